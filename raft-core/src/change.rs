@@ -19,7 +19,7 @@ use alloc::{
     vec::Vec,
 };
 
-use crate::{LogIndex, Membership, MembershipError, NodeId, NodeInfo, Voters};
+use crate::{Attributes, LogIndex, Membership, MembershipError, NodeId, NodeInfo, Voters};
 
 /// A change to one node.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -262,7 +262,25 @@ impl Membership {
         } else {
             Voters::Joint { old: old.clone(), new }
         };
-        Ok(Self::from_parts(voters, learners, demoted, nodes, highest_id)?)
+        Ok(Self::from_parts(voters, learners, demoted, nodes, highest_id)?.inheriting(self))
+    }
+
+    /// Copies the attributes of `before`, except for those that the change has made obsolete.
+    fn inheriting(self, before: &Self) -> Self {
+        let inherit = |(id, attributes): (&NodeId, &Attributes)| {
+            let (old, new) = (before.nodes().get(id)?, self.nodes().get(id)?);
+            let mut attributes = attributes.clone();
+            if old.peer_addr != new.peer_addr {
+                attributes.peer_urls.clear();
+            }
+            if old.client_addr != new.client_addr {
+                attributes.client_urls.clear();
+            }
+            attributes.promote_when_ready &= !self.is_voter(*id);
+            Some((*id, attributes))
+        };
+        let inherited: Vec<_> = before.attributes().iter().filter_map(inherit).collect();
+        self.with_attributes(inherited)
     }
 
     /// Returns the uniform membership that follows this joint one.
@@ -278,6 +296,7 @@ impl Membership {
         let mut nodes = self.nodes().clone();
         nodes.retain(|id, _| new.contains(id) || learners.contains(id));
         let voters = Voters::Uniform(new.clone());
-        Ok(Self::from_parts(voters, learners, BTreeSet::new(), nodes, self.highest_id())?)
+        let next = Self::from_parts(voters, learners, BTreeSet::new(), nodes, self.highest_id())?;
+        Ok(next.inheriting(self))
     }
 }

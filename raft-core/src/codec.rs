@@ -8,9 +8,11 @@
 //! entry       term u64 | index u64 | kind u8 | length u32 | body
 //! kind        1 no-op (empty body)   2 command (opaque)   3 membership
 //! membership  highest id u64 | form u8 (1 uniform, 2 joint) | set (twice if joint) |
-//!             learners set | demote-on-leave set | count u32 | node…
+//!             learners set | demote-on-leave set | count u32 | node… | [attributes]
 //! set         count u32 | id u64…            ascending
 //! node        id u64 | peer address | client address | has storage id u8 | [storage id u128]
+//! attributes  mark u8 (0xA1) | count u32 | (id u64 | name | peer URLs | client URLs | promote u8)…    if there are any
+//! URLs        count u32 | address…
 //! address     length u32 | UTF-8
 //! ```
 //!
@@ -26,7 +28,8 @@ use alloc::{
 use bytes::{Buf as _, BufMut as _, Bytes};
 
 use crate::{
-    Body, Entry, LogIndex, LogPos, Membership, MembershipError, NodeId, NodeInfo, Term, Voters,
+    Attributes, Body, Entry, LogIndex, LogPos, Membership, MembershipError, NodeId, NodeInfo, Term,
+    Voters,
 };
 
 /// The size of an entry's header in bytes.
@@ -37,6 +40,7 @@ const KIND_COMMAND: u8 = 2;
 const KIND_CONFIG: u8 = 3;
 const FORM_UNIFORM: u8 = 1;
 const FORM_JOINT: u8 = 2;
+const MARK_ATTRIBUTES: u8 = 0xA1;
 
 /// An error from decoding an entry or a membership.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -174,8 +178,7 @@ pub fn encode_membership_into(membership: &Membership, out: &mut Vec<u8>) {
     for (id, node) in membership.nodes() {
         out.put_u64_le(id.get());
         for address in [&node.peer_addr, &node.client_addr] {
-            out.put_u32_le(length(address.len()));
-            out.put_slice(address.as_bytes());
+            put_address(address, out);
         }
         match node.storage_id {
             Some(storage_id) => {
@@ -185,6 +188,43 @@ pub fn encode_membership_into(membership: &Membership, out: &mut Vec<u8>) {
             None => out.put_u8(0),
         }
     }
+    if !membership.attributes().is_empty() {
+        out.put_u8(MARK_ATTRIBUTES);
+        put_attributes(membership.attributes(), out);
+    }
+}
+
+fn put_address(address: &str, out: &mut Vec<u8>) {
+    out.put_u32_le(length(address.len()));
+    out.put_slice(address.as_bytes());
+}
+
+fn put_attributes(all: &BTreeMap<NodeId, Attributes>, out: &mut Vec<u8>) {
+    out.put_u32_le(length(all.len()));
+    for (id, attributes) in all {
+        out.put_u64_le(id.get());
+        put_address(&attributes.name, out);
+        for urls in [&attributes.peer_urls, &attributes.client_urls] {
+            out.put_u32_le(length(urls.len()));
+            urls.iter().for_each(|url| put_address(url, out));
+        }
+        out.put_u8(attributes.promote_when_ready.into());
+    }
+}
+
+fn get_attributes(input: &mut Bytes) -> Result<(NodeId, Attributes), DecodeError> {
+    let get_urls = |input: &mut Bytes| -> Result<Vec<String>, DecodeError> {
+        (0..get_u32(input, "the number of URLs")?).map(|_| get_address(input)).collect()
+    };
+    let (id, name) = (get_id(input, "a node's id")?, get_address(input)?);
+    let (peer_urls, client_urls) = (get_urls(input)?, get_urls(input)?);
+    let field = "a node's flags";
+    let promote_when_ready = match get_u8(input, field)? {
+        0 => false,
+        1 => true,
+        other => return Err(DecodeError::Unknown { field, value: other.into() }),
+    };
+    Ok((id, Attributes { name, peer_urls, client_urls, promote_when_ready }))
 }
 
 /// Decodes and validates a membership that spans all of `input`.
@@ -227,10 +267,18 @@ pub fn decode_membership(mut input: Bytes) -> Result<Membership, DecodeError> {
         };
         nodes.insert(id, NodeInfo { peer_addr, client_addr, storage_id });
     }
+    let mut attributes = Vec::new();
+    if input.first() == Some(&MARK_ATTRIBUTES) {
+        input.advance(1);
+        for _ in 0..get_u32(input, "the number of attributes")? {
+            attributes.push(get_attributes(input)?);
+        }
+    }
     if !input.is_empty() {
         return Err(DecodeError::Trailing { count: input.len() });
     }
-    Ok(Membership::from_parts(voters, learners, demote_on_leave, nodes, highest_id)?)
+    let membership = Membership::from_parts(voters, learners, demote_on_leave, nodes, highest_id)?;
+    Ok(membership.with_attributes(attributes))
 }
 
 /// Converts a length to `u32`. Bodies are bounded by the request size, far below 4 GiB, and memberships are small.

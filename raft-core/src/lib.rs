@@ -183,7 +183,7 @@ pub use io::{
     RoleKind, TransferError, WriteOp,
 };
 pub use lease::Leases;
-pub use membership::{Membership, MembershipError, NodeInfo, Voters};
+pub use membership::{Attributes, Membership, MembershipError, NodeInfo, Voters};
 pub use message::{Envelope, Message, VoteKind};
 pub use quarantine::Quarantine;
 pub use raft::Raft;

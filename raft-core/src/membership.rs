@@ -22,6 +22,21 @@ pub struct NodeInfo {
     pub storage_id: Option<u128>,
 }
 
+/// A member's name and URLs. Opaque to consensus.
+///
+/// Releases before 0.4.0 cannot decode a membership that has attributes.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Attributes {
+    /// The member's name, or an empty string if it is not known yet.
+    pub name: String,
+    /// The URLs for peer connections. Cleared when [`NodeInfo::peer_addr`] changes.
+    pub peer_urls: Vec<String>,
+    /// The URLs for client connections. Cleared when [`NodeInfo::client_addr`] changes.
+    pub client_urls: Vec<String>,
+    /// Whether this learner is to become a voter once it has caught up. Cleared by the promotion.
+    pub promote_when_ready: bool,
+}
+
 /// The voters: one set, or two during a change.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Voters {
@@ -74,6 +89,7 @@ pub struct Membership {
     learners: BTreeSet<NodeId>,
     demote_on_leave: BTreeSet<NodeId>,
     nodes: BTreeMap<NodeId, NodeInfo>,
+    attributes: BTreeMap<NodeId, Attributes>,
     highest_id: NodeId,
 }
 
@@ -97,6 +113,7 @@ impl Membership {
             learners: BTreeSet::new(),
             demote_on_leave: BTreeSet::new(),
             nodes: BTreeMap::new(),
+            attributes: BTreeMap::new(),
             highest_id: NodeId(NonZeroU64::MIN),
         }
     }
@@ -112,9 +129,20 @@ impl Membership {
         nodes: BTreeMap<NodeId, NodeInfo>,
         highest_id: NodeId,
     ) -> Result<Self, MembershipError> {
-        let membership = Self { voters, learners, demote_on_leave, nodes, highest_id };
+        let attributes = BTreeMap::new();
+        let membership = Self { voters, learners, demote_on_leave, nodes, attributes, highest_id };
         membership.check()?;
         Ok(membership)
+    }
+
+    /// Sets the attributes of the given members. Ids of non-members are ignored.
+    #[must_use]
+    pub fn with_attributes(
+        mut self,
+        given: impl IntoIterator<Item = (NodeId, Attributes)>,
+    ) -> Self {
+        self.attributes.extend(given.into_iter().filter(|(id, _)| self.nodes.contains_key(id)));
+        self
     }
 
     fn check(&self) -> Result<(), MembershipError> {
@@ -227,6 +255,12 @@ impl Membership {
     #[must_use]
     pub const fn nodes(&self) -> &BTreeMap<NodeId, NodeInfo> {
         &self.nodes
+    }
+
+    /// Returns the attributes of the members that have any.
+    #[must_use]
+    pub const fn attributes(&self) -> &BTreeMap<NodeId, Attributes> {
+        &self.attributes
     }
 
     /// Returns the highest id ever assigned. A non-member at or below it has been removed permanently.

@@ -8,12 +8,12 @@
 
 use core::time::Duration;
 
-use alloc::sync::Arc;
+use alloc::{sync::Arc, vec::Vec};
 
 use crate::{
-    Config, Effect, Effects, Entry, Envelope, FatalError, FetchFailed, FetchId, Input, Membership,
-    Message, Micros, NodeId, Recovered, Reject, RoleChange, RoleKind, StartError, Status, Term,
-    Ticket,
+    Attributes, Config, Effect, Effects, Entry, Envelope, FatalError, FetchFailed, FetchId, Input,
+    Membership, MembershipChange, Message, Micros, NodeId, Recovered, Reject, RoleChange, RoleKind,
+    StartError, Status, Term, Ticket,
     common::Common,
     read_index::Requester,
     role::{ElectionTimer, Follower, Role, leader::AppendResponse},
@@ -95,12 +95,9 @@ impl Raft {
                 }
             },
             Input::Read { ticket } => self.on_read(ticket),
-            Input::ChangeMembership { ticket, change } => match &mut self.role {
-                Role::Leader(leader) => leader.on_change(&mut self.common, ticket, &change),
-                Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) | Role::Halted => {
-                    self.reject_as_not_leader(ticket);
-                }
-            },
+            Input::ChangeMembership { ticket, change } => {
+                self.change_membership(now, ticket, &change, Vec::new());
+            }
             Input::TransferLeader { ticket, to } => match &mut self.role {
                 Role::Leader(leader) => leader.on_transfer(&mut self.common, ticket, to),
                 Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) | Role::Halted => {
@@ -144,6 +141,23 @@ impl Raft {
                 Role::Follower(follower) => follower.on_disconnected(&mut self.common, id),
                 Role::PreCandidate(_) | Role::Candidate(_) | Role::Halted => {}
             },
+        }
+    }
+
+    /// Like [`Input::ChangeMembership`], and replaces the attributes of some members in the same log entry.
+    pub fn change_membership(
+        &mut self,
+        now: Micros,
+        ticket: Ticket,
+        change: &MembershipChange,
+        attributes: Vec<(NodeId, Attributes)>,
+    ) {
+        self.common.now = self.common.now.max(now);
+        match &mut self.role {
+            Role::Leader(leader) => leader.on_change(&mut self.common, ticket, change, attributes),
+            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) | Role::Halted => {
+                self.reject_as_not_leader(ticket);
+            }
         }
     }
 
@@ -199,10 +213,8 @@ impl Raft {
                 let peers = leader.peers.iter().map(|peer| peer.status(now, span));
                 (peers.collect(), leader.waiting_reads())
             }
-            Role::Follower(follower) => (alloc::vec::Vec::new(), follower.waiting_reads()),
-            Role::PreCandidate(_) | Role::Candidate(_) | Role::Halted => {
-                (alloc::vec::Vec::new(), 0)
-            }
+            Role::Follower(follower) => (Vec::new(), follower.waiting_reads()),
+            Role::PreCandidate(_) | Role::Candidate(_) | Role::Halted => (Vec::new(), 0),
         };
         let mut counters = common.counters;
         counters.overflowed_messages += common.outbox.overflowed;

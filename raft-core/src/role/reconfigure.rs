@@ -13,12 +13,12 @@
 //! 4. A leader that is no longer a voter keeps leading, without counting itself, until the change is committed. It then
 //!    transfers leadership and steps down.
 
-use alloc::{collections::BTreeSet, sync::Arc};
+use alloc::{collections::BTreeSet, sync::Arc, vec::Vec};
 
 use super::leader::Leader;
 use crate::{
-    Body, ChangeError, LogIndex, Membership, MembershipChange, Message, NodeId, Outcome, Reject,
-    Ticket, common::Common, progress::Progress,
+    Attributes, Body, ChangeError, LogIndex, Membership, MembershipChange, Message, NodeId,
+    Outcome, Reject, Ticket, common::Common, progress::Progress,
 };
 
 /// Returns the replication targets: all other nodes of the committed membership and of later ones.
@@ -35,6 +35,7 @@ impl Leader {
         common: &mut Common,
         ticket: Ticket,
         change: &MembershipChange,
+        attributes: Vec<(NodeId, Attributes)>,
     ) {
         if let Some(to) = self.transferring_to() {
             common.reject(ticket, Reject::Transferring { to });
@@ -42,7 +43,7 @@ impl Leader {
         }
         match self.admit(common, change) {
             Ok(next) => {
-                self.append_membership(common, next);
+                self.append_membership(common, next.with_attributes(attributes));
                 self.change = Some(ticket);
             }
             Err(reason) => common.reject(ticket, Reject::Change(reason)),
