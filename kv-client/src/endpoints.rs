@@ -417,7 +417,8 @@ impl Directory {
             .members
             .iter()
             .find(|member| member.id == leader)
-            .map(|member| member.client_addr.as_str());
+            .map(|member| member.client_addr.as_str())
+            .filter(|address| !address.is_empty());
         match self.find(leader, address) {
             Some(position) => self.lead(position),
             None => {
@@ -437,7 +438,8 @@ impl Directory {
         if status.members.is_empty() || status.commit_index < known_at {
             return;
         }
-        for member in &status.members {
+        // A member that has not started may have no client address yet.
+        for member in status.members.iter().filter(|member| !member.client_addr.is_empty()) {
             self.add(member.client_addr.clone());
         }
         for endpoint in self.endpoints() {

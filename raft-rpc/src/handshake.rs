@@ -79,6 +79,8 @@ pub enum Purpose {
     Snapshot = 3,
     /// Client requests, on a client port.
     Client = 4,
+    /// A query from a node that has no id yet, on a peer port. Since protocol version 9.
+    Discovery = 5,
 }
 
 impl Purpose {
@@ -88,6 +90,7 @@ impl Purpose {
             2 => Some(Self::Forward),
             3 => Some(Self::Snapshot),
             4 => Some(Self::Client),
+            5 => Some(Self::Discovery),
             _ => None,
         }
     }
@@ -96,7 +99,7 @@ impl Purpose {
     #[must_use]
     pub const fn port(self) -> Port {
         match self {
-            Self::Raft | Self::Forward | Self::Snapshot => Port::Peer,
+            Self::Raft | Self::Forward | Self::Snapshot | Self::Discovery => Port::Peer,
             Self::Client => Port::Client,
         }
     }
@@ -109,6 +112,7 @@ impl fmt::Display for Purpose {
             Self::Forward => "forward",
             Self::Snapshot => "snapshot",
             Self::Client => "client",
+            Self::Discovery => "discovery",
         })
     }
 }
@@ -220,6 +224,9 @@ impl Hello {
     pub fn check_received(&self, ours: &Self, port: Port) -> Result<(), Refusal> {
         if self.purpose.port() != port {
             return Err(Refusal::Purpose { port, purpose: self.purpose as u8 });
+        }
+        if self.purpose == Purpose::Discovery {
+            return Ok(());
         }
         self.check_cluster(ours, port == Port::Client)?;
         match (port, self.node) {

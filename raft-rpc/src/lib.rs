@@ -89,6 +89,7 @@ pub use kv_types::{
     other_lock_queue,
 };
 pub use kv_types::{LOCKED_HASH, NAME_BYTES_MAX, TokenId, show_name};
+pub use kv_types::{MemberUpdate, NewMember};
 pub use link::*;
 pub use peer::*;
 pub use raft_core::NodeId;

@@ -3,7 +3,7 @@
 use std::{io, sync::Arc};
 
 use raft_core::RoleKind;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use crate::{
     auth::Auth,
@@ -26,6 +26,7 @@ pub struct Control {
     pub(crate) telemetry: Arc<Telemetry>,
     pub(crate) auth: Arc<Auth>,
     pub(crate) rate_limiter: Arc<RateLimiter>,
+    pub(crate) published: watch::Receiver<bool>,
 }
 
 impl Control {
@@ -43,6 +44,11 @@ impl Control {
         // A full queue wakes it as well.
         drop(self.consensus.queue.offer(Class::Client, load, Work::Status(sender)));
         silent < LIVENESS_TIMEOUT
+    }
+
+    /// Returns whether a quorum has confirmed since the start that the node is a member, and its name and URLs are in the log.
+    pub fn is_published(&self) -> bool {
+        *self.published.borrow()
     }
 
     /// Returns a short description of the node's current role.

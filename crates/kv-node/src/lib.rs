@@ -16,6 +16,7 @@
 //! | [`auth`] | authentication and authorization |
 //! | `handle` | the queue into consensus, its published state, and pending responses |
 //! | [`cluster`] | the membership, outgoing peer connections, forwarding and TLS |
+//! | [`discovery`] | how a node without an id bootstraps or joins its cluster |
 //! | `read` | the read gate, the reader threads and waiting watches |
 //! | `dispatch` | the routing of authorized requests to consensus, the leader or the readers |
 //! | `driver` | the threads that drive the replica: consensus, log, apply, snapshots and space reclamation |
@@ -30,6 +31,7 @@ pub mod base;
 pub mod cluster;
 pub mod config;
 pub mod control;
+pub mod discovery;
 pub(crate) mod dispatch;
 pub(crate) mod driver;
 pub(crate) mod handle;

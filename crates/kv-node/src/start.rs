@@ -59,7 +59,10 @@ use crate::{
         pending::{Batch, ReadJob, Waiter},
         work::{Replica, Work},
     },
-    monitor::{Monitor, addresses::AddressMonitor, divergence::StateChecker, sampler::Sampler},
+    monitor::{
+        Monitor, addresses::AddressMonitor, divergence::StateChecker, publish::publish,
+        sampler::Sampler,
+    },
     peer::PeerPort,
     read::{
         gate::ReadGate,
@@ -230,6 +233,7 @@ impl Node {
             telemetry: Arc::clone(telemetry),
             auth: Arc::clone(auth),
             rate_limiter: Arc::clone(&self.rate_limiter),
+            published: self.threads.monitor.cluster.published.subscribe(),
         }
     }
 
@@ -276,15 +280,18 @@ fn local_node(
     let (cluster, storage) = (ClusterId(identity.cluster_id), StorageId(identity.storage_id));
     let hello =
         Hello::of_node(config.node_id, cluster, identity.generation, storage, Purpose::Raft);
+    let members = env.settings.load().members.clone();
+    let is_founder = !replica.consensus.status().membership.nodes().is_empty();
     LocalNode {
         id: config.node_id,
         hello: Hello { start: Some(entropy()), ..hello },
         limits: config.limits.clone(),
+        members: members.with_ports(env.client_addr.port(), env.peer_addr.port()),
         settings: Arc::clone(&env.settings),
         comparable: env.comparable.clone(),
         election_timeout: config.raft.election,
         newest_level,
-        may_bootstrap: replica.report.formatted && config.join.is_none(),
+        may_bootstrap: replica.report.formatted && is_founder,
         log_end: replica.report.last.index,
         vfs: Arc::clone(&env.vfs),
         data_dir: config.data_dir.clone(),
@@ -402,6 +409,7 @@ fn spawn_tasks(
     };
     drop(runtime.spawn(Arc::clone(&monitor.watchers).run()));
     drop(runtime.spawn(checker.run()));
+    drop(runtime.spawn(publish(Arc::clone(monitor), client_addr.port())));
     drop(runtime.spawn(addresses.run()));
     drop(runtime.spawn(sampler.run()));
     drop(

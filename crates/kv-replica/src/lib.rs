@@ -44,9 +44,11 @@ pub use kv_state::{Applier, StateReader, jobs::*};
 pub use lsm_store::Executor;
 pub use membership::{
     address::{MEMBERS_MAX, check_address},
-    changes::{InForce, members, plan},
+    changes::{InForce, members, plan, plan_with_attributes},
     levels::PeerProgram,
+    named::{PEER_URL_IN_USE, Plan, TOO_MANY_LEARNERS},
     peer_pins::{PeerPins, PeerRefused},
+    urls::{check_name, main_address, peer_addresses, url_address},
 };
 pub use progress::Progress;
 pub use raft_log::{LogReader, LogWriter};
@@ -58,4 +60,5 @@ pub use startup::{
     open::{LOG_DIR, OpenError, OpenOptions, Parts, StartReport, open, open_with},
     rebuild::{SetAside, condemn_store},
     recover::{RecoverError, Recovery, recover},
+    vacancy::{Directory, Seat, Vacancy},
 };

@@ -100,6 +100,41 @@ pub enum MemberChange {
         /// The learner to promote.
         promote: u64,
     },
+    /// Adds a learner that is known by its peer URLs, and that publishes its client URLs when it starts. Needs level 4.
+    AddByUrls(Growing<NewMember>),
+    /// Changes the name or the URLs of a member. Needs level 4.
+    Update(Growing<MemberUpdate>),
+}
+
+/// The argument of [`MemberChange::AddByUrls`].
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct NewMember {
+    /// The name, or an empty string if the member publishes it later.
+    pub name: String,
+    /// The URLs for peers.
+    #[serde(deserialize_with = "crate::decode_budget::counted")]
+    pub peer_urls: Vec<String>,
+    /// Whether the leader promotes the learner once it has caught up.
+    pub promote_when_ready: bool,
+    /// The only storage that may run as this member, if it is known.
+    pub storage_id: Option<u128>,
+    /// The limit on learners that await a manual promotion, including this one.
+    pub learners_max: Option<u64>,
+}
+
+/// The argument of [`MemberChange::Update`]. An empty field keeps its current value.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct MemberUpdate {
+    /// The member.
+    pub id: u64,
+    /// The name.
+    pub name: String,
+    /// The URLs for peers.
+    #[serde(deserialize_with = "crate::decode_budget::counted")]
+    pub peer_urls: Vec<String>,
+    /// The URLs for clients.
+    #[serde(deserialize_with = "crate::decode_budget::counted")]
+    pub client_urls: Vec<String>,
 }
 
 /// The response to an [`AdminRequest`].

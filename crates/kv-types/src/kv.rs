@@ -506,6 +506,8 @@ pub struct NodeDescription {
     pub client_addr_hint: Option<String>,
     /// The etcd database that the node was founded on, if any.
     pub etcd_import: Option<crate::EtcdImport>,
+    /// The ids and names of the members that have a name.
+    pub member_names: Vec<(u64, String)>,
 }
 
 /// A member of the cluster.
@@ -515,7 +517,7 @@ pub struct MemberStatus {
     pub id: u64,
     /// The address for peers.
     pub peer_addr: String,
-    /// The address for clients.
+    /// The address for clients. Empty until a member that was added by its peer URL has started.
     pub client_addr: String,
     /// Whether the member is a voter.
     pub voter: bool,

@@ -240,6 +240,7 @@ impl Since for MemberChange {
             | Self::Demote { .. }
             | Self::Remove { .. }
             | Self::Replace { .. } => 6,
+            Self::AddByUrls(_) | Self::Update(_) => 9,
         }
     }
 }

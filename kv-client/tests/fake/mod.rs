@@ -204,6 +204,9 @@ impl Fake {
                 }
                 MemberChange::Promote { id } => vote(id, true),
                 MemberChange::Demote { id } => vote(id, false),
+                MemberChange::AddByUrls(_) | MemberChange::Update(_) => {
+                    unreachable!("{NEEDS_REAL_NODE}")
+                }
                 MemberChange::Remove { id } => drop(changed.insert(id, None)),
                 MemberChange::Replace { remove, promote } => {
                     vote(promote, true);

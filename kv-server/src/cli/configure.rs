@@ -4,7 +4,7 @@ use std::{fs, io, path::Path};
 
 use super::{logging, output};
 use crate::config::{
-    self, ConfigError, Given, LogConfig, Missing, OperationsConfig, Resolved,
+    self, ConfigError, Given, LogConfig, MembersConfig, Missing, OperationsConfig, Resolved,
     variables::{UnknownVariable, Variables},
 };
 
@@ -37,7 +37,11 @@ pub(super) fn configure(
     errors.extend(variables.errors);
     given.extend(flags);
     match config::resolve_all(given.clone(), missing) {
-        Ok((resolved, operations)) => {
+        Ok((resolved, mut operations)) => {
+            name_after_host(
+                &mut operations.members,
+                &rustix::system::uname().nodename().to_string_lossy(),
+            );
             errors.extend(check_filter(&resolved.log));
             if errors.is_empty() {
                 return Ok(Configured { resolved, operations, given, unknown: variables.unknown });
@@ -47,6 +51,14 @@ pub(super) fn configure(
     }
     errors.extend(variables.unknown.iter().filter_map(UnknownVariable::as_error));
     Err(errors)
+}
+
+/// Gives a node with `node.peers` the name of its host, if it has none. The domain is dropped unless the list has it.
+fn name_after_host(members: &mut MembersConfig, host: &str) {
+    if members.name.is_empty() && !members.peers.is_empty() {
+        let short = host.split_once('.').map_or(host, |(short, _domain)| short);
+        members.name = if members.peers.contains_key(host) { host } else { short }.to_owned();
+    }
 }
 
 /// Prints one error per line.

@@ -14,7 +14,7 @@ use std::{
 };
 
 use clap::ArgMatches;
-use kv_replica::{Progress, fd_budget};
+use kv_replica::{Progress, ReplicaFailure, fd_budget};
 use parking_lot::Mutex;
 use tokio::{runtime, sync::oneshot};
 
@@ -30,10 +30,10 @@ use super::{
 };
 use crate::{
     config::{
-        Given, Missing, OperationsConfig, ServerConfig, TlsConfig,
+        AfterRemoval, Given, Missing, OperationsConfig, ServerConfig, TlsConfig,
         variables::{self, UnknownVariable},
     },
-    server::{Control, Server},
+    server::{Control, Server, ServerFailure},
 };
 
 /// Runs the node.
@@ -155,17 +155,37 @@ fn serve(
     if let Err(error) = thread::Builder::new().name("kv-signals".to_owned()).spawn(listener) {
         return refuse(&format!("cannot start a thread: {error}"));
     }
-    let mut restarts = VecDeque::new();
+    let (mut restarts, mut after_removal) = (VecDeque::new(), None);
     loop {
-        let ((config, operations), progress) = shared.starting();
-        let server = match Server::start_observed(&config, &operations, progress) {
+        let ((config, mut operations), progress) = shared.starting();
+        operations.members.after_removal = after_removal.take();
+        let server = match Server::start_observed(&config, &operations, Arc::clone(&progress)) {
             Ok(server) => server,
+            Err(_) if progress.is_cancelled() => return exit::DONE,
             Err(error) => return refuse(&error.to_string()),
         };
         shared.running(server.control());
         server.wait_for_end();
         shared.stopped();
+        let was_member = server.control().is_published();
         let Err(failure) = server.wait() else { return exit::DONE };
+        if matches!(failure, ServerFailure::Replica(ReplicaFailure::Removed { .. })) {
+            if operations.members.is_auto() && may_restart(&mut restarts) {
+                // A running node was removed on purpose. If it exited, its supervisor would restart it, and it would rejoin.
+                after_removal =
+                    Some(if was_member { AfterRemoval::StandBy } else { AfterRemoval::Rejoin });
+                continue;
+            }
+            if operations.etcd_strict {
+                // Startup scripts look for this text, and etcd's exit code is 0.
+                tracing::warn!(
+                    error = "the member has been permanently removed from the cluster",
+                    "server error"
+                );
+                tracing::warn!("data-dir used by this member must be removed");
+                return exit::DONE;
+            }
+        }
         if !failure.is_mended_by_restart() || !may_restart(&mut restarts) {
             output::narrate(&format!("error: {failure}"));
             return exit::FAILED;
@@ -194,7 +214,10 @@ impl SharedState {
     /// Records that the node is starting, and returns its settings and a progress tracker.
     fn starting(&self) -> ((ServerConfig, OperationsConfig), Arc<Progress>) {
         let mut state = self.0.lock();
-        let progress = Arc::default();
+        let progress = Arc::<Progress>::default();
+        if state.is_stopping {
+            progress.cancel();
+        }
         state.activity = Activity::Starting(Arc::clone(&progress));
         (state.settings.clone(), progress)
     }
@@ -250,8 +273,10 @@ impl SharedState {
     fn stop(&self) {
         let mut state = self.0.lock();
         state.is_stopping = true;
-        if let Activity::Running(control) = &state.activity {
-            control.stop();
+        match &state.activity {
+            Activity::Starting(progress) => progress.cancel(),
+            Activity::Running(control) => control.stop(),
+            Activity::Stopped => {}
         }
     }
 

@@ -9,6 +9,7 @@
 //! * `server`, `operations`, `log`: the plain structs that a node starts from, and their defaults.
 //! * [`units`]: durations and sizes as text. A duration always has a unit.
 //! * [`cluster`]: the member list, `1=PEER/CLIENT,2=…`.
+//! * `members`: named members, `NAME=URL,…`.
 //! * [`setting`]: the settings table, from which flags, variables and file keys are derived.
 //! * [`file`](mod@file): the TOML file. An unknown key is an error that suggests the nearest known one.
 //! * [`variables`]: the environment. Only an exact name is a setting.
@@ -25,6 +26,7 @@ pub mod file;
 mod given;
 mod listeners;
 mod log;
+mod members;
 #[cfg(test)]
 mod release_0_1;
 mod resolve;
@@ -35,6 +37,7 @@ pub mod variables;
 
 pub use given::{ConfigError, Given, Origin};
 pub use kv_node::config::listen::{ListenAddress, ListenConfig, ListenSocket, Scheme};
+pub use kv_node::config::members::{AfterRemoval, ClusterState, MembersConfig};
 pub(crate) use kv_node::config::operations::LiveOperations;
 pub use kv_node::config::operations::{OperationsConfig, TlsConfig};
 pub use kv_node::config::server::{RaftSettings, ServerConfig};

@@ -4,8 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use raft_core::NodeId;
+
 use super::{
-    ConfigError, Given, LogConfig, OperationsConfig, Origin, ServerConfig, listeners,
+    ConfigError, Given, LogConfig, OperationsConfig, Origin, ServerConfig, listeners, members,
     setting::{Draft, SETTINGS, Setting},
     tls,
     units::{show_duration, show_size},
@@ -140,6 +142,7 @@ pub fn from_variables(
 fn problems(draft: &Draft) -> Vec<(&'static str, String)> {
     let mut found = Vec::new();
     check_members(draft, &mut found);
+    members::check(draft, &mut found);
     listeners::check(&draft.operations.listen, &mut found);
     let outside =
         SETTINGS.iter().filter_map(|setting| Some((setting.name, (setting.check)(draft)?)));
@@ -205,12 +208,15 @@ fn check_pairs(draft: &Draft, found: &mut Vec<(&'static str, String)>) {
 }
 
 fn finish(draft: Draft) -> Option<ServerConfig> {
+    // With `node.peers`, the ids are resolved when the node starts.
+    let is_named = !draft.operations.members.peers.is_empty();
     let (initial_cluster, join) = match draft.join {
+        _ if is_named => (BTreeMap::new(), None),
         true => (BTreeMap::new(), Some(draft.cluster_id?)),
         false => (draft.cluster?, None),
     };
     Some(ServerConfig {
-        node_id: draft.node_id?,
+        node_id: draft.node_id.or(NodeId::new(1).filter(|_| is_named))?,
         data_dir: draft.data_dir?,
         listen_client: listeners::primary(&draft.operations.listen.client)?,
         listen_peer: listeners::primary(&draft.operations.listen.peer)?,

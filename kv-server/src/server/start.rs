@@ -37,8 +37,8 @@ use crate::{
         Server,
         http::HttpService,
         listen::{
-            accept::Acceptor, accept_http::HTTP_IDLE_MIN, socket::Socket, sockets::Sockets,
-            starting::StartupResponder,
+            accept::Acceptor, accept_http::HTTP_IDLE_MIN, seeking::resolve_ids, socket::Socket,
+            sockets::Sockets, starting::StartupResponder,
         },
         net::connection_limit::ConnectionLimit,
     },
@@ -92,7 +92,8 @@ pub(crate) fn start(
     operations: &OperationsConfig,
     progress: Arc<Progress>,
 ) -> Result<Server, StartError> {
-    if config.join.is_none() && !config.initial_cluster.contains_key(&config.node_id) {
+    let has_ids = operations.members.peers.is_empty();
+    if has_ids && config.join.is_none() && !config.initial_cluster.contains_key(&config.node_id) {
         return Err(StartError::NotAMember { node: config.node_id });
     }
     let client_addr = Socket::first_address(&sockets.client);
@@ -100,7 +101,9 @@ pub(crate) fn start(
 
     let live: LiveOperations = Arc::new(ArcSwap::from_pointee(operations.clone()));
     let tls = operations.tls.clone();
-    let tls = tls.map(|files| NodeTls::new(files, Arc::clone(&live), config.node_id)).transpose();
+    let tls = tls
+        .map(|files| NodeTls::new(files, Arc::clone(&live), has_ids.then_some(config.node_id)))
+        .transpose();
     let tls = tls.map_err(|source| cannot_serve(config, source))?;
     let runtime = network_runtime(config)?;
     let for_clients = operations.http.then_some(&sockets.client);
@@ -122,6 +125,7 @@ pub(crate) fn start(
         client_addr,
         peer_addr,
     };
+    let config = &resolve_ids(config, &env, &sockets.peer)?;
     let node = Node::start(config, &env).map_err(|error| match error {
         NodeError::Membership(error) => error.into(),
         NodeError::Open(error) => error.into(),
@@ -215,6 +219,7 @@ impl Server {
         drop(runtime.spawn(async move {
             // Without a leader the check would fail, and its result is cached.
             drop(service.view().roles().wait_for(|role| role.leader.is_some()).await);
+            service.view().published().await;
             while service.health().is_ready().await.is_err() {
                 tokio::time::sleep(READY_POLL).await;
             }
@@ -241,7 +246,7 @@ impl Server {
             torn_tail = report.torn_tail,
             "started"
         );
-        if self.node.is_joining {
+        if self.node.is_joining && view.settings().members.peers.is_empty() {
             tracing::info!(
                 node,
                 "waiting for the leader to connect, which it does after `kvctl members add` has added this node"

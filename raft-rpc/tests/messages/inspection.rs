@@ -27,6 +27,7 @@ pub(super) fn description() -> NodeDescription {
             hash: "af".to_owned(),
             stage: ImportStage::Done,
         }),
+        member_names: vec![(2, "kv-1".to_owned())],
     }
 }
 

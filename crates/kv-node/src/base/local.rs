@@ -8,7 +8,7 @@ use raft_core::{LogIndex, NodeId};
 use raft_rpc::Hello;
 
 use super::{client_gate::ClientGate, clock::Clock, lifecycle::Lifecycle};
-use crate::config::operations::LiveOperations;
+use crate::config::{members::MembersConfig, operations::LiveOperations};
 
 /// The identity, settings and clock of this node, available to every layer.
 #[derive(Debug)]
@@ -17,6 +17,8 @@ pub(crate) struct LocalNode {
     /// The handshake, without the purpose and the feature levels.
     pub(crate) hello: Hello,
     pub(crate) limits: Limits,
+    /// The node's name and URLs, with the ports that it listens on.
+    pub(crate) members: MembersConfig,
     /// The settings that can be reloaded.
     pub(crate) settings: LiveOperations,
     /// The settings that should be the same on all nodes, as text.

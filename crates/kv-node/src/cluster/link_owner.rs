@@ -1,6 +1,6 @@
 //! The callbacks of outgoing links: this node's part of the handshake, and its reaction to refusals.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Instant};
 
 use futures::future::BoxFuture;
 use kv_replica::{ConsensusInput, PeerPins, ReplicaFailure};
@@ -20,9 +20,23 @@ pub(crate) struct Owner {
     pub(crate) pins: PeerPins,
 }
 
+impl Owner {
+    fn established(&self, peer: NodeId) {
+        let cluster = self.cluster.current();
+        let mut established = self.cluster.established.lock();
+        established.retain(|id, _| cluster.peer(*id).is_some());
+        established.insert(peer, Instant::now());
+        drop(established);
+        // Startup scripts for etcd wait for this line.
+        if self.cluster.local.settings.load().etcd_strict {
+            tracing::info!(target: LOG_TARGET, peer = peer.get(), "established TCP streaming connection with remote peer");
+        }
+    }
+}
+
 impl LinkOwner for Owner {
     fn hello(&self) -> Hello {
-        let address = self.cluster.current().address(self.cluster.local.id);
+        let address = self.cluster.own_address(&self.cluster.current());
         Hello { address, ..self.cluster.hello(Purpose::Raft) }
     }
 
@@ -30,7 +44,7 @@ impl LinkOwner for Owner {
         Box::pin(async move {
             let mut cluster = self.cluster.subscribe();
             let moved = |cluster: &Arc<Cluster>| {
-                let address = cluster.address(self.cluster.local.id);
+                let address = self.cluster.own_address(cluster);
                 address.is_some() && address != sent.address
             };
             // `self` holds the sender, so this cannot fail.
@@ -44,7 +58,7 @@ impl LinkOwner for Owner {
                 return Err(Refusal::UnknownNode { node: 0 }.into());
             };
             match check_peer(&self.cluster, &self.pins, peer, answer).await {
-                Ok(admitted) => admitted,
+                Ok(admitted) => admitted.inspect(|()| self.established(peer)),
                 Err(error) => {
                     tracing::error!(target: LOG_TARGET, peer = peer.get(), %error, "peer not admitted");
                     Err(Refusal::Stopping.into())
@@ -65,6 +79,13 @@ impl LinkOwner for Owner {
         let node = self.cluster.local.node();
         let cluster = self.cluster.current();
         let is_member = cluster.membership().nodes().contains_key(&peer);
+        // Startup scripts for etcd look for this field.
+        if matches!(refusal, Refusal::Cluster { .. })
+            && self.cluster.local.settings.load().etcd_strict
+            && self.cluster.telemetry.refusals.is_new(&peer.to_string(), "cluster id")
+        {
+            tracing::warn!(target: LOG_TARGET, peer = peer.get(), error = "cluster ID mismatch", "ignored streaming request; ID mismatch");
+        }
         if refusal == Refusal::COPY && is_member {
             let reason = format!(
                 "another process runs as node {node}, with a copy of this data directory: both would vote. Let one of them \

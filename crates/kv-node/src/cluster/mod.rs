@@ -7,12 +7,17 @@ pub(crate) mod link_owner;
 pub(crate) mod peers;
 pub mod tls;
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use kv_state::level;
-use raft_core::NodeId;
+use parking_lot::Mutex;
+use raft_core::{Membership, NodeId};
 use raft_rpc::{AdminRequest, Hello, Levels, Purpose, Response};
 use tokio::sync::watch;
+
+pub use kv_replica::{
+    PEER_URL_IN_USE, TOO_MANY_LEARNERS, main_address, peer_addresses, url_address,
+};
 
 use self::{
     peers::{Cluster, Peer},
@@ -27,6 +32,10 @@ pub(crate) struct ClusterHandle {
     consensus: Arc<ConsensusHandle>,
     telemetry: Arc<Telemetry>,
     current: watch::Sender<Arc<Cluster>>,
+    /// Whether this node's name and URLs are in the log.
+    pub(crate) published: watch::Sender<bool>,
+    /// The time of the last successful handshake of each outgoing link.
+    established: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
 impl ClusterHandle {
@@ -40,6 +49,8 @@ impl ClusterHandle {
             consensus,
             telemetry,
             current: watch::Sender::new(Arc::new(Cluster::unknown())),
+            published: watch::Sender::new(false),
+            established: Mutex::default(),
         }
     }
 
@@ -49,6 +60,28 @@ impl ClusterHandle {
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<Cluster>> {
         self.current.subscribe()
+    }
+
+    /// Returns the time since which the link to `peer` has been up, or `None` if it is down.
+    pub(crate) fn connected_since(&self, peer: NodeId) -> Option<Instant> {
+        let is_up = self.current().peer(peer)?.link.status().connected;
+        self.established.lock().get(&peer).copied().filter(|_| is_up)
+    }
+
+    /// Returns the peer addresses of member `id`. If members move themselves, `node.peers` may be more recent than the log.
+    pub(crate) fn addresses_in(&self, membership: &Membership, id: NodeId) -> Vec<String> {
+        let config = &self.local.members;
+        let attributes = membership.attributes().get(&id).filter(|_| config.is_auto());
+        let listed = attributes.and_then(|it| config.peers.get(&it.name)).into_iter().flatten();
+        let listed = listed.filter_map(|url| url_address(url).ok());
+        peer_addresses(membership, id).into_iter().chain(listed).collect()
+    }
+
+    /// Returns the address at which peers should dial this node. A node that moves itself knows it before the log does.
+    fn own_address(&self, cluster: &Cluster) -> Option<String> {
+        let members = Some(&self.local.members).filter(|members| members.is_auto());
+        let configured = members.and_then(|it| main_address(it.peer_urls()).ok());
+        configured.or_else(|| cluster.address(self.local.id))
     }
 
     /// Returns this node's handshake for a connection of `purpose`.

@@ -76,6 +76,11 @@ impl Cluster {
         &self.in_force
     }
 
+    /// Returns the last membership that is known to be committed, and the index of its entry.
+    pub(crate) const fn committed(&self) -> (&Arc<Membership>, LogIndex) {
+        (&self.committed, self.committed_at)
+    }
+
     /// Returns whether the current membership is committed and not joint.
     pub(crate) fn is_settled(&self) -> bool {
         Arc::ptr_eq(&self.in_force, &self.committed) && !self.in_force.is_joint()
@@ -187,8 +192,8 @@ impl PeerKeeper {
     /// Publishes `next` with the links that it needs, reusing existing ones.
     fn publish(&mut self, mut next: Cluster) {
         let mut wanted: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
-        let members = [&next.in_force, &next.committed].into_iter().flat_map(|it| it.nodes());
-        let members = members.map(|(id, info)| (*id, &info.peer_addr));
+        let members = [&next.in_force, &next.committed].map(|it| self.addresses(it)).concat();
+        let members = members.iter().map(|(id, address)| (*id, address));
         let inbound = self.inbound.iter().filter_map(|(id, (_, at))| Some((*id, at.as_ref()?)));
         let mut non_members = 0;
         for (id, address) in members.chain(inbound) {
@@ -232,6 +237,13 @@ impl PeerKeeper {
             drop(self.runtime.spawn(link.run()));
             drop(self.runtime.spawn(forwarder.run()));
         }
+    }
+
+    fn addresses(&self, membership: &Membership) -> Vec<(NodeId, String)> {
+        let of = |&id: &NodeId| {
+            self.handle.addresses_in(membership, id).into_iter().map(move |it| (id, it))
+        };
+        membership.nodes().keys().flat_map(of).collect()
     }
 
     fn connect(&self, id: NodeId, addresses: Vec<String>) -> (Peer, LinkTask, ForwardTask) {

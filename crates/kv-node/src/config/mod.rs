@@ -3,6 +3,7 @@
 pub mod auth;
 mod jwt;
 pub mod listen;
+pub mod members;
 pub mod operations;
 pub mod server;
 pub mod tls;

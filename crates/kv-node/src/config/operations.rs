@@ -7,7 +7,7 @@ use kv_state::level::Level;
 
 pub use super::tls::TlsConfig;
 
-use super::listen::ListenConfig;
+use super::{listen::ListenConfig, members::MembersConfig};
 
 /// The settings of a running node, some of which can be reloaded.
 pub type LiveOperations = Arc<ArcSwap<OperationsConfig>>;
@@ -63,6 +63,8 @@ pub struct OperationsConfig {
     pub first_level: u16,
     /// The data size above which writes are refused, in bytes. Zero disables the quota.
     pub quota_bytes: u64,
+    /// The node's name and URLs, and how it finds its cluster.
+    pub members: MembersConfig,
 }
 
 impl Default for OperationsConfig {
@@ -90,6 +92,7 @@ impl Default for OperationsConfig {
             client_memory_bytes: 256 << 20,
             first_level: Level::NEWEST.get(),
             quota_bytes: 0,
+            members: MembersConfig::default(),
         }
     }
 }

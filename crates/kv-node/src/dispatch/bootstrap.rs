@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use kv_state::{FIRST_REVISION, jobs::Applied, level::Level};
-use raft_core::Micros;
+use raft_core::{Membership, Micros};
 
 /// The interval at which the leader tries to raise the level.
 const INTERVAL: Duration = Duration::from_millis(20);
@@ -31,11 +31,21 @@ impl Bootstrap {
     }
 
     /// Returns the level to propose, if the cluster is new and an attempt is due.
-    pub(crate) fn due(&mut self, now: Micros, applied: &Applied) -> Option<u16> {
-        if !self.is_new || now < self.next_check {
+    pub(crate) fn due(
+        &mut self,
+        now: Micros,
+        applied: &Applied,
+        members: &Membership,
+    ) -> Option<u16> {
+        // Such a cluster was bootstrapped from `node.peers`. Any leader raises its level, however late.
+        let is_named = applied.level < Level::FOUR && !members.attributes().is_empty();
+        if !(self.is_new || is_named) || now < self.next_check {
             return None;
         }
         self.next_check = now.after(INTERVAL);
+        if is_named {
+            return Some(Level::FOUR.get());
+        }
         self.is_new = applied.level < self.target && is_young(applied);
         self.is_new.then_some(self.target.get())
     }

@@ -20,9 +20,10 @@
 use std::{ops::ControlFlow, sync::Arc, time::Instant};
 
 use kv_replica::{
-    Answer, ApplyJob, Consensus, ConsensusInput, FetchJob, LogJob, Outputs, SetAside,
+    Answer, ApplyJob, Consensus, ConsensusInput, FetchJob, LogJob, Outputs, Plan, SetAside,
     pipeline::HeldWrites,
 };
+use kv_state::level::{self, Level};
 use raft_core::{
     Envelope, LogIndex, MembershipChange, Message, Micros, NodeId, RoleKind, SnapshotMeta,
 };
@@ -39,7 +40,7 @@ use crate::{
     cluster::peers::PeerKeeper,
     dispatch::bootstrap::Bootstrap,
     driver::{
-        capacity::Capacity, roles, snapshots::SnapshotWork, storage_events,
+        capacity::Capacity, promotions::Promotions, roles, snapshots::SnapshotWork, storage_events,
         storage_ids::StorageIds, storage_threads::StorageThreads,
     },
     handle::{
@@ -101,6 +102,7 @@ pub(crate) struct ConsensusDriver {
     peers: PeerKeeper,
     storage_ids: StorageIds,
     bootstrap: Bootstrap,
+    promotions: Promotions,
     held: HeldWrites<Waiter>,
     out: Outputs<Waiter>,
     /// Outgoing messages by peer, reused.
@@ -177,6 +179,7 @@ impl ConsensusDriver {
             peers,
             storage_ids,
             bootstrap,
+            promotions: Promotions::new(),
             held: HeldWrites::default(),
             out: Outputs::new(),
             outgoing: Vec::new(),
@@ -187,12 +190,16 @@ impl ConsensusDriver {
         }
     }
 
-    /// Proposes the changes that a leader makes on its own: storage ids, and the feature level of a new cluster.
+    /// Proposes the changes that a leader makes on its own: storage ids, promotions, and the feature level of a new cluster.
     fn maintain_cluster(&mut self, now: Micros) {
         let waiter = Waiter::Internal;
-        if let Some(change) = self.storage_ids.due(now, self.peers.cluster().membership()) {
+        let membership = self.peers.cluster().membership();
+        let change = self.storage_ids.due(now, membership);
+        let change =
+            change.or_else(|| self.promotions.due(now, membership, || self.consensus.peers()));
+        if let Some(change) = change {
             self.consensus.handle(now, ConsensusInput::ChangeMembership { change, waiter });
-        } else if let Some(to) = self.bootstrap.due(now, &self.gate.applied()) {
+        } else if let Some(to) = self.bootstrap.due(now, &self.gate.applied(), membership) {
             let programs = self.peers.cluster().programs();
             self.consensus.handle(now, ConsensusInput::RaiseLevel { to, programs, waiter });
         }
@@ -280,8 +287,8 @@ impl ConsensusDriver {
                 ConsensusInput::ChangeMembership { change: MembershipChange(Vec::new()), waiter }
             }
             AdminRequest::ChangeMembers { changes } => match self.plan(&changes) {
-                ControlFlow::Continue(change) => {
-                    ConsensusInput::ChangeMembership { change, waiter }
+                ControlFlow::Continue(plan) => {
+                    return self.consensus.change_membership(self.local.clock.now(), plan, waiter);
                 }
                 ControlFlow::Break(answer) => return waiter.answer(answer),
             },
@@ -322,15 +329,24 @@ impl ConsensusDriver {
     }
 
     /// Returns the membership change to propose, or the response if there is nothing to propose.
-    fn plan(&self, changes: &[MemberChange]) -> ControlFlow<Answer, MembershipChange> {
+    fn plan(&self, changes: &[MemberChange]) -> ControlFlow<Answer, Plan> {
         let refused = |reason, retry_after_ms| {
             let node = self.local.node();
             ControlFlow::Break(Err(WireError::ChangeRefused { node, reason, retry_after_ms }))
         };
         let cluster = self.peers.cluster();
-        match kv_replica::plan(cluster.membership(), changes) {
+        match kv_replica::plan_with_attributes(cluster.membership(), changes) {
             Err(reason) => refused(reason, 0),
-            Ok(change) if !change.0.is_empty() => ControlFlow::Continue(change),
+            // Older releases cannot decode attributes, so the first ones need level 4.
+            Ok(plan)
+                if !plan.attributes.is_empty() && cluster.membership().attributes().is_empty() =>
+            {
+                match level::check(self.local.node(), Level::FOUR, self.gate.applied().level) {
+                    Ok(()) => ControlFlow::Continue(plan),
+                    Err(error) => ControlFlow::Break(Err(error)),
+                }
+            }
+            Ok(plan) if !plan.change.0.is_empty() => ControlFlow::Continue(plan),
             Ok(_) if !cluster.is_settled() => {
                 refused("that change is still under way".to_owned(), RETRY_AFTER_MS)
             }

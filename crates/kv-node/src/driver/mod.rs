@@ -2,6 +2,7 @@
 
 pub(crate) mod capacity;
 pub(crate) mod consensus;
+mod promotions;
 pub(crate) mod replica_config;
 pub(crate) mod roles;
 pub(crate) mod snapshots;

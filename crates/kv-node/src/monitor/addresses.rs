@@ -71,7 +71,9 @@ impl AddressMonitor {
 
     fn update_client_hint(&self, registered: &NodeInfo, is_alone: bool) {
         let NodeInfo { peer_addr, client_addr, .. } = registered;
-        let hint = differs(self.client_addr, client_addr).then(|| {
+        // A node with `node.peers` publishes its own client address.
+        let is_fixed = self.monitor.local.members.peers.is_empty() && !client_addr.is_empty();
+        let hint = (is_fixed && differs(self.client_addr, client_addr)).then(|| {
             let (id, listen) = (self.monitor.local.id, self.client_addr);
             let client = suggest(listen, client_addr, None);
             let peer = if is_alone { &suggest(self.peer_addr, peer_addr, None) } else { peer_addr };

@@ -24,6 +24,7 @@ pub(crate) async fn describe(monitor: &Monitor) -> NodeDescription {
     let unix = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let members = Arc::clone(monitor.cluster.current().membership());
     let verdict = monitor.telemetry.divergence.lock().verdict(&members);
+    let named = members.attributes().iter().filter(|(_, it)| !it.name.is_empty());
     NodeDescription {
         release: RELEASE.to_owned(),
         levels: monitor.cluster.levels(),
@@ -40,6 +41,7 @@ pub(crate) async fn describe(monitor: &Monitor) -> NodeDescription {
         is_restoring,
         is_misaddressed: monitor.telemetry.addresses.problem().is_some(),
         client_addr_hint: monitor.telemetry.addresses.client_hint(),
+        member_names: named.map(|(id, it)| (id.get(), it.name.clone())).collect(),
     }
 }
 
@@ -87,6 +89,7 @@ impl Redact for NodeDescription {
             is_diverged: self.is_diverged,
             is_restoring: self.is_restoring,
             is_misaddressed: self.is_misaddressed,
+            member_names: self.member_names,
             ..Self::default()
         }
     }

@@ -7,6 +7,7 @@ pub(crate) mod etcd_metrics;
 pub(crate) mod exposition;
 pub(crate) mod health;
 pub(crate) mod inspection;
+pub(crate) mod publish;
 pub(crate) mod sampler;
 pub(crate) mod status;
 pub(crate) mod summary;

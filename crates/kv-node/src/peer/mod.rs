@@ -1,5 +1,6 @@
 //! [`PeerPort`]: the services that a node offers to other nodes.
 
+mod discovery;
 mod incarnations;
 mod services;
 
@@ -67,9 +68,16 @@ impl PeerPort {
         let mut address = theirs.address.clone().filter(|it| certificate.fits(it));
         if let Some(node) = theirs.node {
             let cluster = self.monitor.cluster.current();
-            let (registered, advertised) = (cluster.addresses(node), theirs.address.clone());
+            let (mut registered, advertised) = (cluster.addresses(node), theirs.address.clone());
+            registered.extend(self.monitor.cluster.addresses_in(cluster.membership(), node));
+            registered.dedup();
             let known = if !registered.is_empty() {
                 Known::Member(registered)
+            } else if cluster.membership().nodes().is_empty()
+                && self.monitor.local.members.is_auto()
+            {
+                // The leader may have added itself, and be missing from `node.peers`.
+                Known::Stranger { advertised, has_leader: false }
             } else if cluster.membership().nodes().is_empty() {
                 Known::Nothing { advertised }
             } else if cluster.check_removed(node).is_err() {
@@ -89,6 +97,9 @@ impl PeerPort {
     /// # Errors
     /// The storage id of a new peer cannot be stored.
     pub async fn admit(&self, theirs: &Hello) -> Result<Result<(), Refused>, PeerRefused> {
+        if theirs.purpose == Purpose::Discovery {
+            return Ok(Ok(()));
+        }
         let Some(node) = theirs.node.filter(|node| !self.is_non_member(*node)) else {
             return Ok(Err(
                 Refusal::UnknownNode { node: theirs.node.map_or(0, NodeId::get) }.into()
@@ -152,8 +163,8 @@ impl PeerPort {
                 )
                 .await
             }
-            // The handshake refuses it.
-            Purpose::Client => Ok(()),
+            // The handshake refuses the first, and `serve_discovery` serves the second.
+            Purpose::Client | Purpose::Discovery => Ok(()),
         }
     }
 

@@ -79,6 +79,18 @@ impl NodeView {
         kv_replica::members(&self.membership())
     }
 
+    /// Returns for how long the link to `peer` has been up, or `None` if it is down.
+    #[must_use]
+    pub fn connected_for(&self, peer: NodeId) -> Option<Duration> {
+        self.0.cluster.connected_since(peer).map(|since| since.elapsed())
+    }
+
+    /// Completes once this node's name and URLs are in the log.
+    pub async fn published(&self) {
+        // `self` holds the sender, so this cannot fail.
+        drop(self.0.cluster.published.subscribe().wait_for(|is_published| *is_published).await);
+    }
+
     /// Returns this node's role, and the leader that it knows of.
     #[must_use]
     pub fn role(&self) -> RoleChange {

@@ -25,6 +25,7 @@ impl<W> Consensus<W> {
             return WireError::NoLeader { node };
         };
         let hint_addr = self.membership.nodes().get(&hint).map(|info| info.client_addr.clone());
+        let hint_addr = hint_addr.filter(|address| !address.is_empty());
         WireError::NotLeader { node, hint: Some(hint.get()), hint_addr }
     }
 

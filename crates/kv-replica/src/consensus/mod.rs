@@ -19,6 +19,7 @@ mod internal_commands;
 mod lease_requests;
 mod leases;
 mod pending;
+mod reconfigure;
 mod report;
 pub(crate) mod status;
 mod upgrade;
@@ -55,7 +56,10 @@ use crate::{
     },
     config::{HistoryConfig, StorageConfig},
     io::{ConsensusInput, Outputs, Proposal, ReadsReady, ReplicaFailure},
-    membership::changes::{self, Changes, InForce},
+    membership::{
+        changes::{self, Changes, InForce},
+        named::Plan,
+    },
 };
 
 pub use disk::Admission;
@@ -288,9 +292,7 @@ impl<W> Consensus<W> {
                 self.step(now, Input::PeerDisconnected(peer));
             }
             ConsensusInput::ChangeMembership { change, waiter } => {
-                let ticket = self.ticket();
-                self.changes.push(ticket, Some(change.clone()), waiter);
-                self.step(now, Input::ChangeMembership { ticket, change });
+                self.change_membership(now, Plan { change, attributes: Vec::new() }, waiter);
             }
             ConsensusInput::RaiseLevel { to, programs, waiter } => {
                 self.raise_level(to, &programs, waiter);

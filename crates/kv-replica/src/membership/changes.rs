@@ -14,7 +14,7 @@ use raft_core::{
     Status, Ticket, Voters,
 };
 
-use crate::membership::address::{MEMBERS_MAX, check_address};
+use crate::membership::{address::check_address, named::Plan};
 
 /// The retry delay for transient rejections: roughly the time to commit an entry.
 const RETRY_AFTER_MS: u32 = 50;
@@ -136,8 +136,18 @@ pub fn members(membership: &Membership) -> Vec<MemberStatus> {
 /// # Errors
 /// Returns the reason if a change is invalid in a way that the core does not check.
 pub fn plan(membership: &Membership, changes: &[MemberChange]) -> Result<MembershipChange, String> {
-    let mut planned = Vec::new();
-    let mut highest_id = membership.highest_id().get();
+    plan_with_attributes(membership, changes).map(|plan| plan.change)
+}
+
+/// Like [`plan`], and also returns the names and URLs that change.
+///
+/// # Errors
+/// See [`plan`].
+pub fn plan_with_attributes(
+    membership: &Membership,
+    changes: &[MemberChange],
+) -> Result<Plan, String> {
+    let mut plan = Plan { change: MembershipChange(Vec::new()), attributes: Vec::new() };
     for change in changes {
         match change {
             MemberChange::Add { peer_addr, client_addr } => {
@@ -151,50 +161,48 @@ pub fn plan(membership: &Membership, changes: &[MemberChange]) -> Result<Members
                 if membership.nodes().iter().any(|node| is_same_node(&node)) {
                     continue;
                 }
-                if membership.nodes().len() + planned.len() >= MEMBERS_MAX {
-                    return Err(format!("a cluster has at most {MEMBERS_MAX} members"));
-                }
-                highest_id += 1;
-                let id = node_id(highest_id)?;
+                let id = plan.next_id(membership)?;
                 let info = addresses(membership, id, peer_addr, client_addr)?;
-                planned.push(NodeChange::AddLearner { id, info });
+                plan.change.0.push(NodeChange::AddLearner { id, info });
             }
+            MemberChange::AddByUrls(new) => plan.add(membership, new)?,
+            MemberChange::Update(update) => plan.update(membership, node_id(update.id)?, update)?,
             MemberChange::Move { id, peer_addr, client_addr } => {
                 let id = node_id(*id)?;
                 let info = addresses(membership, id, peer_addr, client_addr)?;
                 let known = membership.nodes().get(&id);
                 let info = NodeInfo { storage_id: known.and_then(|it| it.storage_id), ..info };
                 if known != Some(&info) {
-                    planned.push(NodeChange::SetInfo { id, info });
+                    plan.change.0.push(NodeChange::SetInfo { id, info });
                 }
             }
             MemberChange::Promote { id } => {
                 let id = node_id(*id)?;
                 if !membership.is_voter(id) {
-                    planned.push(NodeChange::Promote(id));
+                    plan.change.0.push(NodeChange::Promote(id));
                 }
             }
             MemberChange::Demote { id } => {
                 let id = node_id(*id)?;
                 if !membership.learners().contains(&id) {
-                    planned.push(NodeChange::Demote(id));
+                    plan.change.0.push(NodeChange::Demote(id));
                 }
             }
             MemberChange::Remove { id } => {
                 let id = node_id(*id)?;
                 if !membership.is_removed(id) {
-                    planned.push(NodeChange::Remove(id));
+                    plan.change.0.push(NodeChange::Remove(id));
                 }
             }
             MemberChange::Replace { remove, promote } => {
                 let (remove, promote) = (node_id(*remove)?, node_id(*promote)?);
                 if !membership.is_removed(remove) || !membership.is_voter(promote) {
-                    planned.push(NodeChange::Replace { remove, promote });
+                    plan.change.0.push(NodeChange::Replace { remove, promote });
                 }
             }
         }
     }
-    Ok(MembershipChange(planned))
+    Ok(plan)
 }
 
 fn node_id(id: u64) -> Result<NodeId, String> {

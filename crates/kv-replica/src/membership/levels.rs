@@ -42,6 +42,8 @@ pub(crate) fn steps(
     }
     for id in membership.nodes().keys().filter(|id| **id != this) {
         match programs.get(id) {
+            // Only releases that support level 4 can bootstrap a cluster with attributes.
+            None if target <= Level::FOUR && membership.attributes().contains_key(id) => {}
             None => {
                 return Err(format!(
                     "node {id} is not connected: start it, or remove it from the cluster with `kvctl members remove {id}`"

@@ -3,7 +3,9 @@
 pub(crate) mod address;
 pub(crate) mod changes;
 pub(crate) mod levels;
+pub(crate) mod named;
 pub(crate) mod peer_pins;
+pub(crate) mod urls;
 
 use std::collections::BTreeSet;
 

@@ -4,3 +4,4 @@ pub(crate) mod etcd_directory;
 pub(crate) mod open;
 pub(crate) mod rebuild;
 pub(crate) mod recover;
+pub(crate) mod vacancy;

@@ -3,6 +3,7 @@
 //! ```text
 //! DIR/LOCK        held for the lifetime of the process
 //! DIR/IDENTITY    the directory's owner; fsynced before anything else is written
+//! DIR/BOOTSTRAP   how a node with `node.peers` got its ids (`vacancy.rs`)
 //! DIR/PEERS       the peers' pinned storage ids
 //! DIR/BALLOT      a copy of the log's last ballot
 //! DIR/raft-log/   the replicated log; the name `log` is left free for diagnostic logs
@@ -52,6 +53,7 @@ use crate::{
     startup::{
         etcd_directory::refuse_etcd_directory,
         rebuild::{Damaged, SetAside, check_diverged, clear_diverged, finish_log_swap},
+        vacancy::BootstrapFile,
     },
 };
 
@@ -59,7 +61,7 @@ const LOCK_FILE: &str = "LOCK";
 /// The name of the replicated log's directory within the data directory.
 pub const LOG_DIR: &str = "raft-log";
 pub(crate) const STORE_DIR: &str = "store";
-const SNAPSHOT_DIR: &str = "snapshot";
+pub(crate) const SNAPSHOT_DIR: &str = "snapshot";
 
 /// The limit on repairs per start. After the second repair, both the log and the engine are new.
 const REPAIRS_MAX: usize = 3;
@@ -230,7 +232,14 @@ pub fn open_with<W>(
     let lock = lock_directory(&*vfs, data_dir)?;
     refuse_unclaimed_data(&*vfs, data_dir)?;
     let (cluster_id, newest) = (config.cluster_id, config.newest_level);
-    let identity = Identity::claim(&*vfs, data_dir, cluster_id, node_id, seed, newest)?;
+    let bootstrap = BootstrapFile::of(&*vfs, data_dir, cluster_id, node_id)?;
+    let identity = match bootstrap.storage_id {
+        Some(id) => Identity::claim_as(&*vfs, data_dir, cluster_id, node_id, id, newest)?,
+        None => Identity::claim(&*vfs, data_dir, cluster_id, node_id, seed, newest)?,
+    };
+    let founders = bootstrap.seat.as_ref().and_then(|seat| seat.founders.clone());
+    let founded = founders.map(|it| ReplicaConfig { initial_membership: it, ..config.clone() });
+    let config = founded.as_ref().unwrap_or(config);
     let identity = IdentityFile::new(Arc::clone(&vfs), data_dir, identity, newest);
     let peer_pins = PeerPins::open(Arc::clone(&vfs), data_dir)?;
     finish_log_swap(&*vfs, data_dir)?;
@@ -241,6 +250,7 @@ pub fn open_with<W>(
             .and_then(|()| context.open_parts(&identity, peer_pins.clone()));
         let damage = match opened {
             Ok(mut parts) => {
+                bootstrap.spend(&*vfs, data_dir)?;
                 parts.report.mended = mended;
                 return Ok(parts);
             }
@@ -428,7 +438,7 @@ fn staggered(memtable_bytes: usize, node: NodeId) -> usize {
     memtable_bytes - memtable_bytes / 16 * sixteenths
 }
 
-fn lock_directory(vfs: &dyn Vfs, dir: &Path) -> Result<Arc<dyn VfsLock>, OpenError> {
+pub(crate) fn lock_directory(vfs: &dyn Vfs, dir: &Path) -> Result<Arc<dyn VfsLock>, OpenError> {
     let failed =
         |operation| move |source| OpenError::Directory { operation, dir: dir.to_owned(), source };
     create_dir_durable(vfs, dir).map_err(failed("create"))?;
@@ -446,7 +456,7 @@ fn lock_directory(vfs: &dyn Vfs, dir: &Path) -> Result<Arc<dyn VfsLock>, OpenErr
 }
 
 /// Rejects a directory with data but no `IDENTITY`. That file is written first, so it must have been lost.
-fn refuse_unclaimed_data(vfs: &dyn Vfs, dir: &Path) -> Result<(), OpenError> {
+pub(crate) fn refuse_unclaimed_data(vfs: &dyn Vfs, dir: &Path) -> Result<(), OpenError> {
     let exists = |name: &str| {
         vfs.exists(&dir.join(name)).map_err(|source| OpenError::Directory {
             operation: "look into",

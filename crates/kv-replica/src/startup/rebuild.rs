@@ -45,10 +45,10 @@ use crate::{
 };
 
 /// The temporary name of a replacement log.
-const NEW_LOG_DIR: &str = "raft-log.new";
-const DAMAGED_DIR: &str = "damaged";
+pub(crate) const NEW_LOG_DIR: &str = "raft-log.new";
+pub(crate) const DAMAGED_DIR: &str = "damaged";
 /// A marker file whose presence makes the engine count as damaged.
-const DIVERGED_MARKER: &str = "CONDEMNED";
+pub(crate) const DIVERGED_MARKER: &str = "CONDEMNED";
 
 /// The damaged files that were set aside in a data directory.
 #[derive(Clone, Debug)]

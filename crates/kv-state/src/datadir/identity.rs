@@ -142,6 +142,22 @@ impl Identity {
         seed: u64,
         newest: Level,
     ) -> Result<Self, IdentityError> {
+        let storage_id = new_storage_id(cluster_id, node_id, seed);
+        Self::claim_as(vfs, dir, cluster_id, node_id, storage_id, newest)
+    }
+
+    /// Like [`Identity::claim`], with the storage id that a new identity gets.
+    ///
+    /// # Errors
+    /// See [`Identity::claim`].
+    pub fn claim_as(
+        vfs: &dyn Vfs,
+        dir: &Path,
+        cluster_id: u128,
+        node_id: NodeId,
+        storage_id: u128,
+        newest: Level,
+    ) -> Result<Self, IdentityError> {
         match Self::read(vfs, dir, newest)? {
             Some(found) if found.cluster_id != cluster_id => Err(IdentityError::OtherCluster {
                 dir: dir.to_owned(),
@@ -160,7 +176,7 @@ impl Identity {
                 let new = Self {
                     cluster_id,
                     node_id,
-                    storage_id: new_storage_id(cluster_id, node_id, seed),
+                    storage_id,
                     generation: 0,
                     state: DirectoryState::Formatting,
                     level: Level::ONE,

@@ -3,17 +3,27 @@
 use super::translation::Translation;
 
 pub(super) fn translate(to: &mut Translation) {
-    let mut first = |flag| {
-        let urls = to.text(flag);
-        let url = urls.split(',').next().unwrap_or_default();
-        url.split_once("://").map_or(url, |(_scheme, address)| address).to_owned()
-    };
-    let (peer, client) = (first("initial-advertise-peer-urls"), first("advertise-client-urls"));
-    to.text("initial-cluster-token");
-    to.text("strict-reconfig-check");
-    if to.text("initial-cluster").contains(',') {
-        to.error("initial-cluster", "only one member is supported".to_owned());
+    to.copy("node.name", "name");
+    to.copy("node.advertise-peer", "initial-advertise-peer-urls");
+    to.copy("node.advertise-client", "advertise-client-urls");
+    to.copy("node.cluster-token", "initial-cluster-token");
+    to.copy("etcd.strict-reconfig-check", "strict-reconfig-check");
+    to.copy("etcd.max-learners", "max-learners");
+    match to.text("initial-cluster-state").as_str() {
+        state @ ("new" | "existing") => {
+            to.set("node.cluster-state", state, "initial-cluster-state")
+        }
+        other => to.error(
+            "initial-cluster-state",
+            format!("invalid value {other:?}: expected new or existing"),
+        ),
     }
-    to.set("node.id", 1, "name");
-    to.set("node.cluster", format_args!("1={peer}/{client}"), "initial-cluster");
+    match to.text("initial-cluster").trim() {
+        "" => {
+            let (name, urls) = (to.text("name"), to.text("initial-advertise-peer-urls"));
+            let alone: Vec<String> = urls.split(',').map(|url| format!("{name}={url}")).collect();
+            to.set("node.peers", alone.join(","), "initial-advertise-peer-urls");
+        }
+        peers => to.set("node.peers", peers, "initial-cluster"),
+    }
 }

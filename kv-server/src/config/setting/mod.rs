@@ -115,6 +115,7 @@ impl Setting {
     /// Returns whether the setting is required. An initial member needs the member list, a joining node the cluster id.
     pub(super) fn is_needed(&self, draft: &Draft) -> bool {
         match self.name {
+            "node.id" | "node.cluster" if !draft.operations.members.peers.is_empty() => false,
             "node.cluster" => !draft.join,
             "node.cluster-id" => draft.join,
             _ => self.default().is_none(),

@@ -19,6 +19,7 @@ use crate::server::{
     http::{self, HttpService, Protocols},
     listen::{
         error::ConnectionError,
+        seeking::may_claim,
         socket::{Incoming, Remote},
     },
     native::NativeConnection,
@@ -164,6 +165,10 @@ impl Acceptor {
         }
         handshake::answer(&mut io, &response).await?;
         let _open = open.hold(1);
+        if theirs.purpose == Purpose::Discovery {
+            let may_claim = |address: &str| may_claim(self.tls.as_deref(), &remote, address);
+            return Ok(self.peers.serve_discovery(io, &remote.address, may_claim).await?);
+        }
         let who =
             || theirs.node.map_or_else(|| Who::Client(Arc::clone(&remote.address)), Who::Peer);
         let _plaintext = remote.lacks_tls().then(|| self.telemetry.plaintext.connected(who()));

@@ -6,6 +6,7 @@ mod brief;
 mod error;
 mod held;
 mod probe_port;
+pub(crate) mod seeking;
 pub(crate) mod socket;
 pub(crate) mod sockets;
 pub(crate) mod starting;

@@ -148,6 +148,12 @@ fn member_change(change: &MemberChange) -> Value {
         MemberChange::Move { id, peer_addr, client_addr } => {
             json!({ "change": "move", "id": id, "peer_addr": peer_addr, "client_addr": client_addr })
         }
+        MemberChange::AddByUrls(new) => {
+            json!({ "change": "add", "name": new.name, "peer_urls": new.peer_urls, "promote": new.promote_when_ready })
+        }
+        MemberChange::Update(it) => {
+            json!({ "change": "update", "id": it.id, "name": it.name, "peer_urls": it.peer_urls, "client_urls": it.client_urls })
+        }
         MemberChange::Promote { id } => json!({ "change": "promote", "id": id }),
         MemberChange::Demote { id } => json!({ "change": "demote", "id": id }),
         MemberChange::Remove { id } => json!({ "change": "remove", "id": id }),

@@ -1,0 +1,110 @@
+//! The discovery protocol: after the handshake, one [`Query`] and one [`Reply`], each as JSON behind a `u32` length.
+
+use std::io;
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use raft_core::{Membership, NodeId, codec};
+use raft_rpc::Io;
+use ring::digest::{SHA256, digest};
+use serde::{
+    Deserialize, Deserializer, Serialize, Serializer, de::DeserializeOwned, de::Error as _,
+};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+/// The maximum size of a query in bytes.
+pub(crate) const QUERY_BYTES_MAX: u32 = 16 << 10;
+/// The maximum size of a reply in bytes.
+pub(crate) const REPLY_BYTES_MAX: u32 = 1 << 20;
+
+/// A request from a node that has no id.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Query {
+    /// A hash of the sender's `node.peers` and cluster token.
+    pub(crate) fingerprint: u128,
+    /// Whether the sender bootstraps the cluster if all replies are the same as in its previous round.
+    pub(crate) is_confirmation: bool,
+    /// Asks the leader to add the sender.
+    pub(crate) application: Option<Application>,
+}
+
+/// A node's request to become a member.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Application {
+    pub(crate) cluster_id: u128,
+    pub(crate) token_digest: Vec<u8>,
+    pub(crate) name: String,
+    pub(crate) peer_urls: Vec<String>,
+    pub(crate) storage_id: u128,
+}
+
+/// The response to a [`Query`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Reply {
+    /// The node has no id either.
+    Vacant {
+        name: String,
+        storage_id: u128,
+        /// The reason why the sender must not bootstrap a cluster with this node.
+        objection: Option<String>,
+    },
+    /// The node belongs to a cluster.
+    Member(View),
+    /// The outcome of an application.
+    Admitted(Result<(), String>),
+}
+
+/// A member's view of its cluster.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct View {
+    pub(crate) cluster_id: u128,
+    /// The leader that the member knows of.
+    pub(crate) leader: Option<NodeId>,
+    /// Whether the member is the leader, and no membership change is in progress.
+    pub(crate) is_authoritative: bool,
+    /// The last committed membership, which has no members if none is known.
+    #[serde(serialize_with = "encode_membership", deserialize_with = "decode_membership")]
+    pub(crate) membership: Membership,
+    /// The index of that membership's entry, or 0 for the initial one.
+    pub(crate) membership_at: u64,
+    /// The members that are known to have run.
+    pub(crate) started: Vec<NodeId>,
+}
+
+/// Returns the form in which a cluster token is sent and compared.
+pub(crate) fn token_digest(token: &str) -> Vec<u8> {
+    digest(&SHA256, format!("kv cluster token\0{token}").as_bytes()).as_ref().to_vec()
+}
+
+fn encode_membership<S: Serializer>(membership: &Membership, to: S) -> Result<S::Ok, S::Error> {
+    let mut bytes = Vec::new();
+    if !membership.nodes().is_empty() {
+        codec::encode_membership_into(membership, &mut bytes);
+    }
+    to.serialize_str(&STANDARD.encode(bytes))
+}
+
+fn decode_membership<'de, D: Deserializer<'de>>(from: D) -> Result<Membership, D::Error> {
+    let bytes = STANDARD.decode(String::deserialize(from)?).map_err(D::Error::custom)?;
+    if bytes.is_empty() {
+        return Ok(Membership::unknown());
+    }
+    codec::decode_membership(bytes.into()).map_err(D::Error::custom)
+}
+
+pub(crate) async fn send(io: &mut Io, message: &impl Serialize) -> io::Result<()> {
+    let body = serde_json::to_vec(message)?;
+    let length = u32::try_from(body.len()).map_err(io::Error::other)?;
+    io.write_all(&[&length.to_le_bytes()[..], &body].concat()).await?;
+    io.flush().await
+}
+
+pub(crate) async fn receive<T: DeserializeOwned>(io: &mut Io, bytes_max: u32) -> io::Result<T> {
+    let length = io.read_u32_le().await?;
+    if length > bytes_max {
+        let reason = format!("a discovery message has {length} bytes, the limit is {bytes_max}");
+        return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+    }
+    let mut body = Vec::new();
+    io.take(length.into()).read_to_end(&mut body).await?;
+    Ok(serde_json::from_slice(&body)?)
+}

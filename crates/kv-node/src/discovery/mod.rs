@@ -1,0 +1,357 @@
+//! How a node with `node.peers` obtains its node id and cluster id, before it opens its data directory.
+//!
+//! A directory that has an identity keeps it. Otherwise the node queries its peers until `seeker` has decided. Members reply
+//! through [`PeerPort`](crate::peer::PeerPort), and other nodes without an id through [`Search::serve`].
+
+pub(crate) mod admission;
+mod founders;
+pub(crate) mod message;
+#[cfg(test)]
+mod model;
+mod seeker;
+
+use std::{
+    io::{
+        self,
+        ErrorKind::{ConnectionReset, UnexpectedEof},
+    },
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use futures::future::join_all;
+use kv_replica::{Directory, OpenError, Progress, Seat, Vacancy, check_name, url_address};
+use lsm_store::vfs::Vfs;
+use parking_lot::Mutex;
+use raft_core::NodeId;
+use raft_rpc::{
+    Connector, HandshakeError, Hello, Io, Port, Purpose, Refusal, Refused, first_success, handshake,
+};
+use tokio::{
+    net::lookup_host,
+    time::{sleep, timeout},
+};
+
+use self::{
+    message::{QUERY_BYTES_MAX, Query, REPLY_BYTES_MAX, Reply},
+    seeker::{Response, Seeker, Step},
+};
+use crate::{
+    base::clock::entropy,
+    cluster::tls::NodeTls,
+    config::members::{AfterRemoval, ClusterState, MembersConfig},
+};
+
+const LOG_TARGET: &str = "kv_server::server::discovery";
+
+/// The timeout of a query, including the connection.
+pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout of an application, which waits for a membership change.
+pub(crate) const APPLICATION_TIMEOUT: Duration = Duration::from_secs(5);
+const ROUND_PAUSE: Duration = Duration::from_millis(200);
+const CANCEL_POLL: Duration = Duration::from_millis(50);
+/// The interval at which an unchanged reason for waiting is logged again.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The resources of a search.
+#[derive(Debug)]
+pub struct Surroundings {
+    /// The file system of the data directory.
+    pub vfs: Arc<dyn Vfs>,
+    /// The transport to other nodes, below TLS.
+    pub connector: Arc<dyn Connector>,
+    /// The node's certificate, if it has one.
+    pub tls: Option<Arc<NodeTls>>,
+    /// Receives the reason for waiting, and may cancel the search.
+    pub progress: Arc<Progress>,
+    /// The port of the peer listener.
+    pub peer_port: u16,
+}
+
+/// The result of examining a data directory.
+#[derive(Debug)]
+pub enum Start {
+    /// The directory has a cluster id and a node id.
+    Known(u128, NodeId),
+    /// The node has to [search](Search::run) for them.
+    Unknown(Arc<Search>, Vacancy),
+    /// The node was removed, and does nothing until it is stopped.
+    Removed,
+}
+
+/// A node's search for its cluster.
+#[derive(Debug)]
+pub struct Search {
+    config: MembersConfig,
+    around: Surroundings,
+    dir: PathBuf,
+    started: Instant,
+    seeker: Mutex<Seeker>,
+}
+
+impl Search {
+    /// Examines `dir`, and prepares a search if it has no identity.
+    ///
+    /// # Errors
+    /// The directory cannot be used.
+    pub fn prepare(
+        mut config: MembersConfig,
+        dir: &Path,
+        around: Surroundings,
+    ) -> Result<Start, OpenError> {
+        if config.after_removal == Some(AfterRemoval::StandBy) {
+            return Ok(Start::Removed);
+        }
+        let fresh_id = u128::from(entropy()) << 64 | u128::from(entropy());
+        let vacancy = match Directory::examine(
+            Arc::clone(&around.vfs),
+            dir,
+            fresh_id,
+            config.after_removal.is_some(),
+        )? {
+            Directory::Taken(cluster, node) => return Ok(Start::Known(cluster, node)),
+            Directory::Vacant(vacancy) => vacancy,
+        };
+        if config.peer_urls().is_empty() {
+            config.advertise_peer = vec![derive_peer_url(&config, around.peer_port)];
+        }
+        let seeker =
+            Mutex::new(Seeker::new(config.clone(), vacancy.storage_id(), vacancy.former_cluster()));
+        let search = Self { config, around, dir: dir.to_owned(), started: Instant::now(), seeker };
+        Ok(Start::Unknown(Arc::new(search), vacancy))
+    }
+
+    /// Queries the peers until the node has a seat, and records it in the directory. Returns the cluster id and the node id.
+    ///
+    /// # Errors
+    /// The settings or the cluster rule out a seat, the search was cancelled, or the directory cannot be written.
+    pub async fn run(&self, vacancy: Vacancy) -> Result<(u128, NodeId), OpenError> {
+        let found = tokio::select! {
+            found = self.find_seat() => found,
+            () = cancelled(&self.around.progress) => Err("the node was stopped".to_owned()),
+        };
+        let seat = found.map_err(|reason| OpenError::Directory {
+            operation: "initialize",
+            dir: self.dir.clone(),
+            source: io::Error::other(reason),
+        })?;
+        vacancy.take(&seat)?;
+        self.around.progress.set_awaited(None);
+        let (name, node, cluster) =
+            (&self.config.name, seat.node_id.get(), format!("{:032x}", seat.cluster_id));
+        match seat.founders {
+            Some(_) => {
+                tracing::info!(target: LOG_TARGET, name, node, cluster, "bootstrapping a new cluster")
+            }
+            None => {
+                tracing::info!(target: LOG_TARGET, name, node, cluster, "joining an existing cluster")
+            }
+        }
+        Ok((seat.cluster_id, seat.node_id))
+    }
+
+    async fn find_seat(&self) -> Result<Seat, String> {
+        self.check_settings().await?;
+        let mut logged = Instant::now();
+        loop {
+            let query = self.seeker.lock().begin_round();
+            let responses = self.query_all(&query).await;
+            let step = self.seeker.lock().finish_round(self.started.elapsed(), &responses);
+            let awaited = match step {
+                Step::Take(seat) => return Ok(seat),
+                Step::Refuse(reason) => return Err(reason),
+                Step::Repeat => continue,
+                Step::Wait(awaited) => awaited,
+                Step::Apply(url, query) => match self.query(&url, &query).await {
+                    Ok(Reply::Admitted(Ok(()))) => {
+                        "waiting for the addition of this node to be committed".to_owned()
+                    }
+                    Ok(Reply::Admitted(Err(reason))) | Err(reason) => {
+                        format!("waiting for the leader at {url} to add this node: {reason}")
+                    }
+                    Ok(Reply::Vacant { .. } | Reply::Member(_)) => {
+                        format!("{url} is no longer the leader")
+                    }
+                },
+            };
+            if self.around.progress.set_awaited(Some(&awaited))
+                || logged.elapsed() >= REMINDER_INTERVAL
+            {
+                tracing::info!(target: LOG_TARGET, name = self.config.name, "{awaited}");
+                logged = Instant::now();
+            }
+            sleep(ROUND_PAUSE).await;
+        }
+    }
+
+    /// Checks the settings that only matter for an empty directory.
+    async fn check_settings(&self) -> Result<(), String> {
+        let config = &self.config;
+        check_name(&config.name)?;
+        if config.state == ClusterState::Auto {
+            return kv_replica::main_address(config.peer_urls()).map(drop);
+        }
+        let listed = config.peers.get(&config.name).ok_or_else(|| founders::not_listed(config))?;
+        let advertised = config.peer_urls();
+        if advertised.iter().any(|url| listed.contains(url)) {
+            return Ok(());
+        }
+        let listed_addresses = resolve(listed).await;
+        if resolve(advertised).await.iter().any(|it| listed_addresses.contains(it)) {
+            return Ok(());
+        }
+        Err(format!(
+            "the initial cluster lists {} at {}, but the node advertises the peer URL {}: make them the same",
+            config.name,
+            listed.join(","),
+            advertised.join(",")
+        ))
+    }
+
+    /// Queries the other listed nodes, and the leader if it is not among those that respond.
+    async fn query_all(&self, query: &Query) -> Vec<Response> {
+        let others = self.config.peers.iter().filter(|(name, _)| **name != self.config.name);
+        let mut responses =
+            join_all(others.map(|(name, urls)| self.query_any(Some(name.clone()), urls, query)))
+                .await;
+        let views = || {
+            responses.iter().filter_map(|it| match &it.reply {
+                Ok(Reply::Member(view)) => Some(view),
+                Ok(Reply::Vacant { .. } | Reply::Admitted(_)) | Err(_) => None,
+            })
+        };
+        let leader_urls = |view: &message::View| {
+            let leader = view.leader?;
+            let scheme = self.config.peer_urls().first()?.split_once("://")?.0;
+            let derived = format!("{scheme}://{}", view.membership.nodes().get(&leader)?.peer_addr);
+            let urls = view.membership.attributes().get(&leader).map(|it| it.peer_urls.clone());
+            Some(urls.filter(|urls| !urls.is_empty()).unwrap_or_else(|| vec![derived]))
+        };
+        let is_leader_missing =
+            self.config.state != ClusterState::New && !views().any(|view| view.is_authoritative);
+        let leader_urls = views().find_map(leader_urls).filter(|_| is_leader_missing);
+        if let Some(urls) = leader_urls {
+            responses.push(self.query_any(None, &urls, query).await);
+        }
+        responses
+    }
+
+    async fn query_any(&self, name: Option<String>, urls: &[String], query: &Query) -> Response {
+        let attempts =
+            urls.iter().map(|url| async move { Ok((url, self.query(url, query).await?)) });
+        match first_success::<_, String, _>(attempts.collect()).await {
+            Ok((url, reply)) => Response { name, url: url.clone(), reply: Ok(reply) },
+            Err(reasons) => Response { name, url: urls.join(","), reply: Err(reasons.join(", ")) },
+        }
+    }
+
+    async fn query(&self, url: &str, query: &Query) -> Result<Reply, String> {
+        let exchange = async {
+            let mut io = self.connect(url).await?;
+            let ours = Hello { purpose: Purpose::Discovery, ..Hello::of_client(None) };
+            handshake::dial(&mut io, &ours).await.map_err(io::Error::other)?;
+            message::send(&mut io, query).await?;
+            message::receive(&mut io, REPLY_BYTES_MAX).await
+        };
+        let limit = if query.application.is_some() { APPLICATION_TIMEOUT } else { QUERY_TIMEOUT };
+        let reply = timeout(limit, exchange).await.map_err(|_elapsed| "timed out".to_owned())?;
+        reply.map_err(|error| error.to_string())
+    }
+
+    /// Connects with TLS if this node has a certificate for peers, and otherwise only if the URL and the settings allow it.
+    async fn connect(&self, url: &str) -> io::Result<Io> {
+        let (address, plain) =
+            (url_address(url).map_err(io::Error::other)?, &self.around.connector);
+        let needs_tls =
+            url.starts_with("https:") || url.starts_with("unixs:") || self.requires_tls();
+        match self.around.tls.as_ref().filter(|tls| tls.serves(Port::Peer)) {
+            Some(tls) => match tls.over(Arc::clone(plain)).connect(&address).await {
+                // A listener without TLS closes the connection without responding.
+                Err(error)
+                    if !needs_tls && matches!(error.kind(), UnexpectedEof | ConnectionReset) =>
+                {
+                    plain.connect(&address).await
+                }
+                connected => connected,
+            },
+            None if needs_tls => Err(io::Error::other("this node has no certificate for peers")),
+            None => plain.connect(&address).await,
+        }
+    }
+
+    /// Returns whether the node refuses peers without TLS.
+    #[must_use]
+    pub fn requires_tls(&self) -> bool {
+        self.around.tls.as_ref().is_some_and(|tls| tls.is_required())
+    }
+
+    /// Serves a connection to the peer port, whose `first` bytes have been read.
+    ///
+    /// # Errors
+    /// The connection broke, or does not follow the protocol.
+    pub async fn serve(
+        &self,
+        first: [u8; 4],
+        mut io: Io,
+        from: &str,
+    ) -> Result<(), HandshakeError> {
+        let ours = Hello::of_client(None);
+        let (theirs, _version) =
+            handshake::receive_after(first, &mut io, &ours, Port::Peer).await?;
+        let response = Hello { purpose: theirs.purpose, ..ours };
+        if theirs.purpose != Purpose::Discovery {
+            if theirs.node.is_some() {
+                self.seeker.lock().on_contact(self.started.elapsed(), from.to_owned());
+            }
+            let advice = Some("has no data, and is looking for its cluster".to_owned());
+            return handshake::answer(
+                &mut io,
+                &response.refusing(Refused { refusal: Refusal::Stopping, advice }),
+            )
+            .await;
+        }
+        handshake::answer(&mut io, &response).await?;
+        let exchange = async {
+            let query = message::receive(&mut io, QUERY_BYTES_MAX).await?;
+            let reply = self.seeker.lock().respond(self.started.elapsed(), &query);
+            match reply {
+                Some(reply) => message::send(&mut io, &reply).await,
+                None => Ok(()),
+            }
+        };
+        Ok(timeout(QUERY_TIMEOUT, exchange).await.map_err(|_elapsed| HandshakeError::Timeout)??)
+    }
+}
+
+/// Completes when the start is cancelled.
+pub async fn cancelled(progress: &Progress) {
+    while !progress.is_cancelled() {
+        sleep(CANCEL_POLL).await;
+    }
+}
+
+/// Returns the peer URL of a node that is not listed: that of a listed node whose host starts with its name, with this
+/// node's name instead, or else the name as the host.
+fn derive_peer_url(config: &MembersConfig, port: u16) -> String {
+    let urls = || {
+        config
+            .peers
+            .iter()
+            .filter_map(|(name, urls)| Some((name, urls.first()?.split_once("://")?)))
+    };
+    let like_sibling = urls().find_map(|(name, (scheme, address))| {
+        let rest = address.strip_prefix(name.as_str()).filter(|rest| rest.starts_with('.'))?;
+        Some(format!("{scheme}://{}{rest}", config.name))
+    });
+    let scheme = urls().next().map_or("http", |(_name, (scheme, _address))| scheme);
+    like_sibling.unwrap_or_else(|| format!("{scheme}://{}:{port}", config.name))
+}
+
+async fn resolve(urls: &[String]) -> Vec<std::net::SocketAddr> {
+    let mut resolved = Vec::new();
+    for address in urls.iter().filter_map(|url| url_address(url).ok()) {
+        resolved.extend(lookup_host(address).await.into_iter().flatten());
+    }
+    resolved
+}

@@ -1,0 +1,131 @@
+//! A member's side of discovery: it describes the cluster, and as the leader adds nodes that apply.
+
+use std::{io, time::Instant};
+
+use raft_core::NodeId;
+use raft_rpc::{AdminRequest, Io};
+use tokio::time::timeout;
+
+use super::PeerPort;
+use crate::{
+    discovery::{
+        APPLICATION_TIMEOUT, QUERY_TIMEOUT,
+        admission::changes_for,
+        message::{self, Application, QUERY_BYTES_MAX, Query, Reply, View, token_digest},
+    },
+    dispatch::dispatcher::Job,
+    telemetry::audit::Record,
+};
+
+const LOG_TARGET: &str = "kv_server::server::discovery";
+
+impl PeerPort {
+    /// Serves a discovery connection from the host `from`. `may_claim` tells whether its certificate, if it needs one, is
+    /// valid for an address.
+    ///
+    /// # Errors
+    /// The connection broke, or does not follow the protocol.
+    pub async fn serve_discovery(
+        &self,
+        mut io: Io,
+        from: &str,
+        may_claim: impl Fn(&str) -> bool,
+    ) -> io::Result<()> {
+        let query: Query =
+            timeout(QUERY_TIMEOUT, message::receive(&mut io, QUERY_BYTES_MAX)).await??;
+        let reply = match query.application {
+            None => Reply::Member(self.view()),
+            Some(application) => {
+                let outcome = self.add(&application, may_claim).await;
+                self.record(&application, from, &outcome);
+                Reply::Admitted(outcome.map(drop))
+            }
+        };
+        timeout(QUERY_TIMEOUT, message::send(&mut io, &reply)).await?
+    }
+
+    fn view(&self) -> View {
+        let (monitor, cluster) = (&self.monitor, self.monitor.cluster.current());
+        let (membership, at) = cluster.committed();
+        let has_run = |id: &NodeId| {
+            *id == monitor.local.id
+                || cluster.storage_id(*id).is_some()
+                || self.pins.known(*id).is_some()
+        };
+        View {
+            cluster_id: monitor.local.hello.cluster.map_or(0, |it| it.0),
+            leader: monitor.consensus.role().leader,
+            is_authoritative: monitor.consensus.is_leader() && cluster.is_settled(),
+            membership: (**membership).clone(),
+            membership_at: at.0,
+            started: membership.nodes().keys().copied().filter(has_run).collect(),
+        }
+    }
+
+    /// Adds the applicant, and returns the request that did so. Never forwarded, so the leader's own settings decide.
+    async fn add(
+        &self,
+        application: &Application,
+        may_claim: impl Fn(&str) -> bool,
+    ) -> Result<AdminRequest, String> {
+        let (local, cluster) = (&self.monitor.local, &self.monitor.cluster);
+        if !local.members.is_auto() {
+            return Err("nodes may only add themselves if the leader has `node.peers` and the cluster state `auto`; otherwise add \
+                        the member first, and start it with the cluster state `existing`".to_owned());
+        }
+        if application.token_digest != token_digest(&local.members.token) {
+            return Err("`node.cluster-token` differs from the leader's".to_owned());
+        }
+        if local.hello.cluster.is_none_or(|it| it.0 != application.cluster_id) {
+            return Err("the leader belongs to another cluster".to_owned());
+        }
+        kv_replica::check_name(&application.name)?;
+        for url in &application.peer_urls {
+            if !may_claim(&kv_replica::url_address(url)?) {
+                return Err(format!("its certificate is not valid for the peer URL {url}"));
+            }
+        }
+        let is_running = |id| id == local.id || cluster.connected_since(id).is_some();
+        let changes = changes_for(cluster.current().membership(), application, is_running)?;
+        let (request, deadline) =
+            (AdminRequest::ChangeMembers { changes }, Instant::now() + APPLICATION_TIMEOUT / 2);
+        let batch = self.monitor.dispatcher.dispatch(
+            [Job::Admin(request.clone())].into_iter(),
+            deadline,
+            Some(local.id),
+        );
+        match batch.wait_until(deadline).await.pop().flatten() {
+            Some(Ok(_members)) => Ok(request),
+            Some(Err(error)) => Err(error.to_string()),
+            None => Err("the membership change has timed out, and may still complete".to_owned()),
+        }
+    }
+
+    /// Logs and audits an application. A refused node keeps applying, so repeated refusals are omitted.
+    fn record(
+        &self,
+        application: &Application,
+        from: &str,
+        outcome: &Result<AdminRequest, String>,
+    ) {
+        let (telemetry, name) = (&self.monitor.telemetry, application.name.as_str());
+        let (record, outcome) = match outcome {
+            Ok(request) => {
+                tracing::info!(target: LOG_TARGET, name, from, "added a node at its own request");
+                (Record::admin(request), "ok")
+            }
+            Err(reason) if telemetry.refusals.is_new(from, reason) => {
+                tracing::warn!(target: LOG_TARGET, name, from, reason, "refused to add a node");
+                (None, reason.as_str())
+            }
+            Err(_repeated) => return,
+        };
+        telemetry.audit.record(|| {
+            let record =
+                record.unwrap_or_default().with("action", "admit_member").with("name", name);
+            let record =
+                record.with("peer_urls", application.peer_urls.clone()).with("outcome", outcome);
+            record.with("user", "").with("from", from).with("protocol", "peer")
+        });
+    }
+}

@@ -1,0 +1,319 @@
+//! [`Vacancy`]: a data directory whose node has no id yet, and its `BOOTSTRAP` file.
+//!
+//! The directory draws its storage id before it contacts any peer. A cluster can then reserve a node id for exactly this
+//! storage, and the node recognizes the reservation after a crash. The file goes through these states, each written durably:
+//!
+//! | state | `storage_id` | seat | meaning |
+//! |---|---|---|---|
+//! | vacant | yes | no | the node is looking for its cluster |
+//! | seated | yes | yes | the directory is being formatted |
+//! | spent | no | yes | the node may have voted, so the storage id must never be offered again |
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use kv_state::{
+    identity::{IDENTITY_FILE, Identity},
+    level::Level,
+    small_file::{self, SmallFileError},
+};
+use lsm_store::vfs::{Vfs, VfsLock};
+use raft_core::{Membership, NodeId, codec};
+
+use crate::startup::{
+    etcd_directory::refuse_etcd_directory,
+    open::{LOG_DIR, OpenError, SNAPSHOT_DIR, STORE_DIR, lock_directory, refuse_unclaimed_data},
+    rebuild::{DAMAGED_DIR, DIVERGED_MARKER, NEW_LOG_DIR, remove_tree},
+};
+
+const FILE: &str = "BOOTSTRAP";
+const NAME: &str = "kv-server bootstrap";
+const VERSION: u32 = 1;
+const ABSENT: &str = "none";
+
+/// A node's place in a cluster.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Seat {
+    /// The cluster id.
+    pub cluster_id: u128,
+    /// The node id.
+    pub node_id: NodeId,
+    /// The initial membership, or `None` if the node receives the membership from the leader.
+    pub founders: Option<Membership>,
+}
+
+/// The contents of the `BOOTSTRAP` file.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct BootstrapFile {
+    pub(crate) storage_id: Option<u128>,
+    /// The cluster that removed the directory's previous node.
+    former_cluster: Option<u128>,
+    pub(crate) seat: Option<Seat>,
+}
+
+impl BootstrapFile {
+    fn read(vfs: &dyn Vfs, dir: &Path) -> Result<Self, SmallFileError> {
+        let Some(mut fields) = small_file::read(vfs, &dir.join(FILE), NAME, VERSION)? else {
+            return Ok(Self::default());
+        };
+        let id = |text: &str| optional(text, |text| u128::from_str_radix(text, 16).ok());
+        let storage_id = fields.take("storage_id", id)?;
+        let former_cluster = fields.take("former_cluster_id", id)?;
+        let cluster_id = fields.take("cluster_id", id)?;
+        let node_id =
+            fields.take("node_id", |text| optional(text, |it| NodeId::new(it.parse().ok()?)))?;
+        let founders = fields.take("founders", |text| optional(text, parse_membership))?;
+        fields.finish()?;
+        let seat = cluster_id.zip(node_id).map(|(cluster_id, node_id)| Seat {
+            cluster_id,
+            node_id,
+            founders,
+        });
+        Ok(Self { storage_id, former_cluster, seat })
+    }
+
+    /// Reads the file if it has a seat with these ids.
+    pub(crate) fn of(
+        vfs: &dyn Vfs,
+        dir: &Path,
+        cluster_id: u128,
+        node_id: NodeId,
+    ) -> Result<Self, SmallFileError> {
+        let file = Self::read(vfs, dir)?;
+        let fits = file
+            .seat
+            .as_ref()
+            .is_some_and(|it| (it.cluster_id, it.node_id) == (cluster_id, node_id));
+        Ok(if fits { file } else { Self::default() })
+    }
+
+    /// Withdraws the storage id. Call this before the node communicates.
+    pub(crate) fn spend(&self, vfs: &dyn Vfs, dir: &Path) -> Result<(), SmallFileError> {
+        match self.storage_id {
+            Some(_) => Self { seat: self.seat.clone(), ..Self::default() }.write(vfs, dir),
+            None => Ok(()),
+        }
+    }
+
+    fn write(&self, vfs: &dyn Vfs, dir: &Path) -> Result<(), SmallFileError> {
+        let (seat, id) = (self.seat.as_ref(), |id: u128| format!("{id:032x}"));
+        let fields = [
+            ("storage_id", self.storage_id.map(id)),
+            ("former_cluster_id", self.former_cluster.map(id)),
+            ("cluster_id", seat.map(|it| id(it.cluster_id))),
+            ("node_id", seat.map(|it| it.node_id.to_string())),
+            ("founders", seat.and_then(|it| it.founders.as_ref()).map(show_membership)),
+        ];
+        let fields = fields.map(|(name, value)| (name, value.unwrap_or_else(|| ABSENT.to_owned())));
+        small_file::write(vfs, &dir.join(FILE), NAME, VERSION, &fields)
+    }
+}
+
+fn optional<T>(text: &str, parse: impl Fn(&str) -> Option<T>) -> Option<Option<T>> {
+    if text == ABSENT { Some(None) } else { parse(text).map(Some) }
+}
+
+fn show_membership(membership: &Membership) -> String {
+    let mut bytes = Vec::new();
+    codec::encode_membership_into(membership, &mut bytes);
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn parse_membership(text: &str) -> Option<Membership> {
+    let byte = |at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
+    let bytes = (0..text.len()).step_by(2).map(byte).collect::<Option<Vec<u8>>>()?;
+    codec::decode_membership(bytes.into()).ok()
+}
+
+/// The state of a data directory before it is opened.
+#[derive(Debug)]
+pub enum Directory {
+    /// The directory has a cluster id and a node id.
+    Taken(u128, NodeId),
+    /// The node has to find its cluster first.
+    Vacant(Vacancy),
+}
+
+/// A locked data directory that is waiting for a [`Seat`].
+#[derive(Debug)]
+pub struct Vacancy {
+    vfs: Arc<dyn Vfs>,
+    dir: PathBuf,
+    storage_id: u128,
+    former_cluster: Option<u128>,
+    _lock: Arc<dyn VfsLock>,
+}
+
+impl Directory {
+    /// Examines `dir`, and creates it if necessary. If it is vacant and has no storage id yet, it gets `fresh_id`.
+    ///
+    /// `is_removed` states that the directory's node was removed from its cluster, which makes the directory vacant. Its data
+    /// is kept until it has a new seat.
+    ///
+    /// # Errors
+    /// The directory is in use, has lost its identity, or cannot be read or written.
+    pub fn examine(
+        vfs: Arc<dyn Vfs>,
+        dir: &Path,
+        fresh_id: u128,
+        is_removed: bool,
+    ) -> Result<Self, OpenError> {
+        refuse_etcd_directory(&*vfs, dir)?;
+        let _lock = lock_directory(&*vfs, dir)?;
+        refuse_unclaimed_data(&*vfs, dir)?;
+        let identity = Identity::read(&*vfs, dir, Level::NEWEST)?;
+        let mut file = BootstrapFile::read(&*vfs, dir)?;
+        let is_current =
+            |it: &Identity| file.former_cluster.is_none() || file.storage_id == Some(it.storage_id);
+        match identity {
+            Some(it) if is_current(&it) && !is_removed => {
+                return Ok(Self::Taken(it.cluster_id, it.node_id));
+            }
+            Some(it) if is_current(&it) => {
+                file = BootstrapFile {
+                    former_cluster: Some(it.cluster_id),
+                    ..BootstrapFile::default()
+                };
+            }
+            Some(_) | None => {}
+        }
+        let BootstrapFile { storage_id, former_cluster, seat } = file;
+        let (dir, seat) = (dir.to_owned(), storage_id.and(seat));
+        let vacancy =
+            Vacancy { vfs, dir, storage_id: storage_id.unwrap_or(fresh_id), former_cluster, _lock };
+        if let Some(seat) = seat {
+            vacancy.take(&seat)?;
+            return Ok(Self::Taken(seat.cluster_id, seat.node_id));
+        }
+        vacancy.record(None)?;
+        Ok(Self::Vacant(vacancy))
+    }
+}
+
+impl Vacancy {
+    /// Returns the storage id that the directory will be formatted with.
+    #[must_use]
+    pub const fn storage_id(&self) -> u128 {
+        self.storage_id
+    }
+
+    /// Returns the cluster that removed the directory's previous node, if there was one.
+    #[must_use]
+    pub const fn former_cluster(&self) -> Option<u128> {
+        self.former_cluster
+    }
+
+    /// Records `seat`, deletes the data of a removed node, and unlocks the directory so that it can be opened.
+    ///
+    /// # Errors
+    /// The directory cannot be written.
+    pub fn take(self, seat: &Seat) -> Result<(), OpenError> {
+        self.record(Some(seat.clone()))?;
+        if self.former_cluster.is_none() {
+            return Ok(());
+        }
+        let failed =
+            |source| OpenError::Directory { operation: "clear", dir: self.dir.clone(), source };
+        self.clear().map_err(failed)
+    }
+
+    fn record(&self, seat: Option<Seat>) -> Result<(), SmallFileError> {
+        let file = BootstrapFile {
+            storage_id: Some(self.storage_id),
+            former_cluster: self.former_cluster,
+            seat,
+        };
+        file.write(&*self.vfs, &self.dir)
+    }
+
+    /// Deletes the previous node's files. Others, such as the audit log, stay.
+    fn clear(&self) -> io::Result<()> {
+        let data = [
+            LOG_DIR,
+            NEW_LOG_DIR,
+            STORE_DIR,
+            SNAPSHOT_DIR,
+            DAMAGED_DIR,
+            DIVERGED_MARKER,
+            "BALLOT",
+            "PEERS",
+        ];
+        // The identity goes last, because data without one is refused.
+        for names in [&data[..], &[IDENTITY_FILE]] {
+            for path in names.iter().map(|name| self.dir.join(name)) {
+                if self.vfs.exists(&path)? && self.vfs.unlink(&path).is_err() {
+                    remove_tree(&*self.vfs, &path)?;
+                }
+            }
+            self.vfs.sync_dir(&self.dir)?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lsm_store::vfs::{CrashPolicy, MemVfs};
+
+    use super::*;
+
+    const DIR: &str = "/node";
+
+    /// Crashes, then returns the node id of a taken directory, or the vacancy.
+    fn examine(vfs: &MemVfs, fresh_id: u128, is_removed: bool) -> Result<u64, Vacancy> {
+        vfs.crash(CrashPolicy::LOSE_UNSYNCED, 1);
+        match Directory::examine(Arc::new(vfs.clone()), Path::new(DIR), fresh_id, is_removed)
+            .unwrap()
+        {
+            Directory::Taken(_cluster, node) => Ok(node.get()),
+            Directory::Vacant(vacancy) => Err(vacancy),
+        }
+    }
+
+    fn seat(node: u64) -> Seat {
+        Seat { cluster_id: 9, node_id: NodeId::new(node).unwrap(), founders: None }
+    }
+
+    /// Does what opening the directory does with its two files.
+    fn open(vfs: &MemVfs, node: u64) {
+        let (dir, node) = (Path::new(DIR), seat(node).node_id);
+        let file = BootstrapFile::of(vfs, dir, 9, node).unwrap();
+        Identity::claim_as(vfs, dir, 9, node, file.storage_id.unwrap(), Level::NEWEST).unwrap();
+        file.spend(vfs, dir).unwrap();
+    }
+
+    #[test]
+    fn storage_id_survives_crashes_but_is_used_once() {
+        let vfs = MemVfs::new(1);
+        assert_eq!(examine(&vfs, 1, false).unwrap_err().storage_id(), 1);
+        assert_eq!(examine(&vfs, 2, false).unwrap_err().storage_id(), 1);
+        examine(&vfs, 2, false).unwrap_err().take(&seat(4)).unwrap();
+        assert_eq!(examine(&vfs, 2, false).unwrap(), 4);
+        open(&vfs, 4);
+        assert_eq!(examine(&vfs, 2, false).unwrap(), 4);
+        vfs.unlink(&Path::new(DIR).join(IDENTITY_FILE)).unwrap();
+        vfs.sync_dir(Path::new(DIR)).unwrap();
+        assert_eq!(examine(&vfs, 3, false).unwrap_err().storage_id(), 3, "an incomplete wipe");
+    }
+
+    #[test]
+    fn removed_node_keeps_its_data_until_it_has_a_seat() {
+        let vfs = MemVfs::new(1);
+        examine(&vfs, 1, false).unwrap_err().take(&seat(4)).unwrap();
+        open(&vfs, 4);
+        let has_identity = || vfs.exists(&Path::new(DIR).join(IDENTITY_FILE)).unwrap();
+        drop(examine(&vfs, 2, true).unwrap_err());
+        let vacancy = examine(&vfs, 3, false).unwrap_err();
+        assert_eq!(
+            (vacancy.storage_id(), vacancy.former_cluster(), has_identity()),
+            (2, Some(9), true)
+        );
+        vacancy.take(&seat(5)).unwrap();
+        assert_eq!((examine(&vfs, 3, false).unwrap(), has_identity()), (5, false));
+        open(&vfs, 5);
+        assert_eq!(examine(&vfs, 3, false).unwrap(), 5);
+    }
+}

@@ -1,0 +1,112 @@
+//! Serves the peer port while a node with `node.peers` looks for its cluster.
+
+use std::{future::pending, io, sync::Arc};
+
+use kv_node::{
+    cluster::tls::NodeTls,
+    config::listen::Scheme,
+    discovery::{Search, Start, Surroundings, cancelled},
+    service::Transport,
+    start::Environment,
+};
+use kv_replica::{OpenError, url_address};
+use raft_rpc::{HandshakeError, Hello, Io, Port, Refusal, Refused, handshake};
+
+use crate::{
+    config::ServerConfig,
+    server::{
+        StartError,
+        listen::{
+            brief,
+            socket::{Remote, Socket},
+        },
+        net::prefixed_io::replay,
+    },
+};
+
+const STANDING_BY: &str =
+    "this node was removed from the cluster: stop it, or restart it to join again";
+
+/// Returns `config` with the node's ids. Blocks until they are known, or the start is cancelled.
+pub(crate) fn resolve_ids(
+    config: &ServerConfig,
+    env: &Environment,
+    sockets: &[Socket],
+) -> Result<ServerConfig, StartError> {
+    let members = env.settings.load().members.clone();
+    if members.peers.is_empty() {
+        return Ok(config.clone());
+    }
+    if let Some(tls) = &env.tls {
+        tls.expect_peers(
+            members.peers.values().flatten().filter_map(|url| url_address(url).ok()).collect(),
+        );
+    }
+    let around = Surroundings {
+        vfs: Arc::clone(&env.vfs),
+        connector: Arc::clone(&env.connector),
+        tls: env.tls.clone(),
+        progress: Arc::clone(&env.progress),
+        peer_port: env.peer_addr.port(),
+    };
+    let members = members.with_ports(env.client_addr.port(), env.peer_addr.port());
+    let (cluster_id, node_id) = match Search::prepare(members, &config.data_dir, around)? {
+        Start::Known(cluster_id, node_id) => (cluster_id, node_id),
+        Start::Unknown(search, vacancy) => {
+            let incoming = Socket::incoming(sockets, &env.runtime)?;
+            let serve = |io, remote| serve(Arc::clone(&search), env.tls.clone(), io, remote);
+            env.runtime.block_on(async {
+                let accepting = async {
+                    brief::accept(incoming, pending(), serve).await;
+                    pending().await
+                };
+                tokio::select! {
+                    found = search.run(vacancy) => found,
+                    never = accepting => never,
+                }
+            })?
+        }
+        Start::Removed => {
+            tracing::warn!("{STANDING_BY}");
+            env.progress.set_awaited(Some(STANDING_BY));
+            env.runtime.block_on(cancelled(&env.progress));
+            let (dir, source) = (config.data_dir.clone(), io::Error::other(STANDING_BY));
+            return Err(OpenError::Directory { operation: "use", dir, source }.into());
+        }
+    };
+    Ok(ServerConfig { node_id, join: Some(cluster_id), ..config.clone() })
+}
+
+/// Returns whether `remote` may add itself as the node at `address`. If this node has a certificate for peers, so must it.
+pub(super) fn may_claim(tls: Option<&NodeTls>, remote: &Remote, address: &str) -> bool {
+    tls.filter(|tls| tls.serves(Port::Peer)).is_none_or(|tls| match &remote.transport {
+        Transport::Tls(certificate) => tls.peer_may_be_at(certificate.as_deref(), address),
+        Transport::Local | Transport::Loopback | Transport::Plaintext => {
+            remote.scheme == Scheme::Plaintext
+        }
+    })
+}
+
+async fn serve(
+    search: Arc<Search>,
+    tls: Option<Arc<NodeTls>>,
+    mut io: Io,
+    remote: Remote,
+) -> Result<(), HandshakeError> {
+    let mut first = handshake::first_bytes(&mut io).await?;
+    if let Some(tls) = tls.filter(|_| remote.may_start_tls() && NodeTls::begins(first)) {
+        (io, _) = tls.accept(replay(first, io), Port::Peer).await?;
+        first = handshake::first_bytes(&mut io).await?;
+    } else if remote.scheme == Scheme::Tls || search.requires_tls() {
+        let ours = Hello::of_client(None);
+        let (theirs, _version) =
+            handshake::receive_after(first, &mut io, &ours, Port::Peer).await?;
+        let refused = Refused::from(Refusal::TLS_REQUIRED);
+        return handshake::answer(
+            &mut io,
+            &Hello { purpose: theirs.purpose, ..ours }.refusing(refused),
+        )
+        .await;
+    }
+    search.serve(first, io, &remote.address).await
+}
