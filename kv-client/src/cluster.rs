@@ -98,7 +98,9 @@ pub struct ClusterStatus {
 pub struct NodeReport {
     /// The node's id; `None` for an endpoint that did not respond and is not known to any node.
     pub id: Option<u64>,
-    /// The client address.
+    /// The member's name, if it has one.
+    pub name: Option<String>,
+    /// The client address. Empty for a member that was added by its peer URL and has not started.
     pub client_addr: String,
     /// The peer address, if known.
     pub peer_addr: Option<String>,
@@ -132,6 +134,7 @@ impl NodeReport {
     pub(crate) fn unreachable(client_addr: &str, failure: &str) -> Self {
         Self {
             id: None,
+            name: None,
             client_addr: client_addr.to_owned(),
             peer_addr: None,
             voter: None,
@@ -277,6 +280,22 @@ impl Cluster {
         merge(&Survey::run(directory, deadline).await)
     }
 
+    /// Returns the names of the members by id, according to the first endpoint that responds.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn member_names(&self) -> BTreeMap<u64, String> {
+        let deadline = Instant::now() + self.client.default_timeout().min(STATUS_TIMEOUT);
+        let endpoints = self.client.directory().endpoints();
+        let mut requests: FuturesUnordered<_> =
+            endpoints.iter().map(|endpoint| fetch_status(endpoint, deadline)).collect();
+        while let Some(reply) = requests.next().await {
+            // A node that is joining knows no members yet.
+            if let Some(info) = reply.ok().filter(|info| !info.status.members.is_empty()) {
+                return info.description.member_names.into_iter().collect();
+            }
+        }
+        BTreeMap::new()
+    }
+
     /// Waits until any endpoint responds.
     pub(crate) async fn wait_for_any(&self, timeout: Duration) -> Result<()> {
         let deadline = Instant::now() + timeout;
@@ -361,6 +380,11 @@ fn node_reports(survey: &Survey) -> Vec<NodeReport> {
         {
             report.record_relayed(*via, inspection.as_ref());
         }
+    }
+    let names: BTreeMap<u64, String> =
+        nodes.values().flat_map(|node| node.details.member_names.clone()).collect();
+    for (id, node) in &mut nodes {
+        node.name = names.get(id).cloned();
     }
     nodes.into_values().chain(unmatched).collect()
 }

@@ -29,6 +29,7 @@ mod import;
 mod members;
 mod memory;
 mod monitoring;
+mod named_members;
 mod old_leader;
 mod permission_changes;
 mod quota;

@@ -32,25 +32,25 @@ pub(crate) enum Members {
     },
     /// Make a learner a voter. Refused while it is down or behind.
     Promote {
-        /// Node id.
-        #[arg(value_parser = clap::value_parser!(u64).range(1..))]
-        id: u64,
+        /// Node id or name.
+        #[arg(value_parser = member)]
+        id: Member,
         /// Wait up to this long for it to catch up.
         #[arg(long, value_name = "TIME", value_parser = duration)]
         wait: Option<Duration>,
     },
     /// Make a voter a learner: it still receives the log.
     Demote {
-        /// Node id.
-        #[arg(value_parser = clap::value_parser!(u64).range(1..))]
-        id: u64,
+        /// Node id or name.
+        #[arg(value_parser = member)]
+        id: Member,
     },
     /// Remove a node permanently: it stops, and its id is never reused. Refused if the remaining nodes would
     /// have no quorum.
     Remove {
-        /// Node id.
-        #[arg(value_parser = clap::value_parser!(u64).range(1..))]
-        id: u64,
+        /// Node id or name.
+        #[arg(value_parser = member)]
+        id: Member,
     },
     /// Remove a node permanently and make a learner a voter, in one step.
     Replace {
@@ -80,6 +80,21 @@ pub(crate) enum UpgradeStep {
     /// Raise the cluster to the highest level that all members support, and print it. Asks for confirmation, as older releases
     /// can no longer be used afterwards.
     Finish,
+}
+
+/// A member, as the user refers to it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Member {
+    Id(u64),
+    Name(String),
+}
+
+fn member(text: &str) -> Result<Member, String> {
+    match text.parse() {
+        Ok(0) => Err(format!("0 is not in 1..{}", u64::MAX)),
+        Ok(id) => Ok(Member::Id(id)),
+        Err(_name) => Ok(Member::Name(text.to_owned())),
+    }
 }
 
 /// The peer and client addresses of a node.

@@ -27,7 +27,7 @@ use crate::Credentials;
 pub(crate) use self::access::{
     Auth, NewSecret, PermissionArgs, PermissionKind, Role, RolePermission, User,
 };
-pub(crate) use self::cluster::{Addresses, Bench, Members, Status, UpgradeStep, Workload};
+pub(crate) use self::cluster::{Addresses, Bench, Member, Members, Status, UpgradeStep, Workload};
 pub(crate) use self::coordination::{Lease, Lock, Locks, Watch};
 pub(crate) use self::files::{Export, FromEtcd, Import, Restore, Snapshot};
 pub(crate) use self::tls::{NodeName, Tls};

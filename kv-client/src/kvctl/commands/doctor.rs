@@ -205,9 +205,22 @@ fn examine_node(status: &ClusterStatus, report: &NodeReport) -> Vec<Finding> {
         let what = |problem: String| format!("{address}: {problem}");
         return problems.into_iter().map(|problem| Finding::problem(what(problem), fix)).collect();
     };
+    let name = report
+        .name
+        .as_ref()
+        .map(|name| format!(" ({})", escape(name.as_bytes())))
+        .unwrap_or_default();
+    if report.contact == Contact::None && address.is_empty() {
+        let peer = escape(report.peer_addr.as_deref().unwrap_or_default().as_bytes());
+        let what = format!("node {id}{name} with the peer address {peer} has not started yet");
+        return vec![Finding::problem(
+            what,
+            format!("start it, or remove it: kvctl members remove {id}"),
+        )];
+    }
     if report.contact == Contact::None {
         let reason = problems.join("; ");
-        let what = format!("node {id} at {address} does not answer: {reason}");
+        let what = format!("node {id}{name} at {address} does not answer: {reason}");
         let fix =
             format!("start it, or replace it: kvctl members add, kvctl members replace {id} NEW");
         return vec![Finding::problem(what, fix)];

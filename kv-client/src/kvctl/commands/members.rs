@@ -1,12 +1,13 @@
 //! `members` and `transfer-leader`: changes of membership and leadership.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use crate::{Client, Effect, Error, ErrorKind, MemberStatus, NewMember};
 
 use super::client;
 use crate::join_command;
-use crate::kvctl::args::{Addresses, Format, Global, Members};
+use crate::kvctl::args::{Addresses, Format, Global, Member, Members};
 use crate::kvctl::failure::Failure;
 use crate::kvctl::json::Object;
 use crate::kvctl::output::{Output, escape, narrate};
@@ -19,10 +20,19 @@ pub(crate) async fn members(global: &Global, args: Members) -> Result<(), Failur
     let output = Output::new(global.output)?;
     let kv = client(global)?;
     let cluster = kv.cluster();
+    // Before the change, which may remove the only node that this client knows.
+    let names = match args {
+        Members::List | Members::Add { .. } => BTreeMap::new(),
+        Members::Promote { .. }
+        | Members::Replace { .. }
+        | Members::Demote { .. }
+        | Members::Remove { .. }
+        | Members::Move { .. } => cluster.member_names().await,
+    };
     let done = match args {
         Members::List => {
             let found = cluster.members().await.map_err(Failure::Read)?;
-            return list(output, &found);
+            return list(output, &found, &cluster.member_names().await);
         }
         Members::Add { addresses } => {
             return match cluster.add_learner(&addresses.peer, &addresses.client).await {
@@ -31,19 +41,40 @@ pub(crate) async fn members(global: &Global, args: Members) -> Result<(), Failur
             };
         }
         Members::Promote { id, wait } => {
+            let id = find(&kv, id, &names).await?;
             retry_while_refused(wait, async || cluster.promote(id).await).await
         }
         Members::Replace { id, by, wait } => {
             retry_while_refused(wait, async || cluster.replace(id, by).await).await
         }
-        Members::Demote { id } => cluster.demote(id).await,
-        Members::Remove { id } => cluster.remove(id).await,
+        Members::Demote { id } => cluster.demote(find(&kv, id, &names).await?).await,
+        Members::Remove { id } => cluster.remove(find(&kv, id, &names).await?).await,
         Members::Move { id, addresses } => {
             cluster.relocate(id, addresses.peer, addresses.client).await
         }
     };
     // Print the resulting membership.
-    list(output, &done.map_err(Failure::Write)?)
+    list(output, &done.map_err(Failure::Write)?, &names)
+}
+
+/// Returns the id of `member`. A name must belong to exactly one current member.
+async fn find(kv: &Client, member: Member, names: &BTreeMap<u64, String>) -> Result<u64, Failure> {
+    let name = match member {
+        Member::Id(id) => return Ok(id),
+        Member::Name(name) => name,
+    };
+    let members = kv.cluster().members().await.map_err(Failure::Read)?.members;
+    let ids: Vec<u64> =
+        members.iter().map(|it| it.id).filter(|id| names.get(id) == Some(&name)).collect();
+    let problem = match *ids {
+        [id] => return Ok(id),
+        [] => "no member has",
+        [..] => "several members have",
+    };
+    Err(Failure::usage(
+        format!("{problem} the name {}", escape(name.as_bytes())),
+        "kvctl members list",
+    ))
 }
 
 /// Retries `change` for up to `wait` while it is refused or its outcome is unknown.
@@ -67,26 +98,35 @@ async fn retry_while_refused(
     }
 }
 
-const HEADER: [&str; 4] = ["node", "peer address", "client address", "voter"];
+/// The last column only appears if any member has a name.
+const HEADER: [&str; 5] = ["node", "peer address", "client address", "voter", "name"];
 
-fn list(mut output: Output, found: &crate::Members) -> Result<(), Failure> {
+fn list(
+    mut output: Output,
+    found: &crate::Members,
+    names: &BTreeMap<u64, String>,
+) -> Result<(), Failure> {
+    let header = &HEADER[..HEADER.len() - usize::from(names.is_empty())];
+    let cell = |text: &str| if text.is_empty() { "-".to_owned() } else { escape(text.as_bytes()) };
     let row = |member: &MemberStatus| {
         let voter = if member.voter { "voter" } else { "learner" };
-        vec![
-            member.id.to_string(),
-            escape(member.peer_addr.as_bytes()),
-            escape(member.client_addr.as_bytes()),
-            voter.to_owned(),
-        ]
+        let name = names.get(&member.id).map_or("", String::as_str);
+        let id = member.id.to_string();
+        let cells: [&str; 5] = [&id, &member.peer_addr, &member.client_addr, voter, name];
+        cells.into_iter().take(header.len()).map(cell).collect::<Vec<_>>()
     };
     match output.format() {
         Format::Json => {
             let members = found.members.iter().map(|member| {
-                Object::new()
+                let object = Object::new()
                     .with("id", member.id)
                     .with("peer_addr", member.peer_addr.as_str())
                     .with("client_addr", member.client_addr.as_str())
-                    .with("voter", member.voter)
+                    .with("voter", member.voter);
+                names
+                    .get(&member.id)
+                    .into_iter()
+                    .fold(object, |object, name| object.with("name", name.as_str()))
             });
             let document = Object::new()
                 .with("revision", found.revision)
@@ -98,7 +138,7 @@ fn list(mut output: Output, found: &crate::Members) -> Result<(), Failure> {
                 output.line(&row(member).join("\t"))?;
             }
         }
-        Format::Table => output.table(&HEADER, found.members.iter().map(row).collect())?,
+        Format::Table => output.table(header, found.members.iter().map(row).collect())?,
     }
     output.flush()
 }

@@ -145,7 +145,8 @@ fn agreement(status: &ClusterStatus) -> Option<(Emphasis, String)> {
 }
 
 fn id(node: &NodeReport) -> String {
-    node.id.map_or_else(|| "?".to_owned(), |id| id.to_string())
+    let id = node.id.map_or_else(|| "?".to_owned(), |id| id.to_string());
+    node.name.as_ref().map_or(id.clone(), |name| format!("{id} ({})", escape(name.as_bytes())))
 }
 
 /// Returns a node's row. `newest` is the highest known commit index.
@@ -155,6 +156,7 @@ fn row(status: &ClusterStatus, report: &NodeReport, newest: u64) -> (Emphasis, V
     let (emphasis, role, behind) = match &report.status {
         Err(_) if report.is_up() => (Emphasis::None, "up", "-".to_owned()),
         Err(_) if is_misaddressed(report) => (Emphasis::Alarm, "cut off", "-".to_owned()),
+        Err(_) if report.client_addr.is_empty() => (Emphasis::Alarm, "unstarted", "-".to_owned()),
         Err(_) => (Emphasis::Alarm, "down", "-".to_owned()),
         Ok(node) => {
             let emphasis = match (report.is_healthy(), report.id == status.leader) {

@@ -91,6 +91,7 @@ fn document(status: &ClusterStatus) -> Object {
 fn node_document(report: &NodeReport) -> Object {
     let object =
         Object::new().with("id", report.id).with("client_addr", report.client_addr.as_str());
+    let object = report.name.iter().fold(object, |object, name| object.with("name", name.as_str()));
     let object = match report.contact {
         Contact::Relayed { via } | Contact::Connected { via } => object.with("via", via),
         Contact::Direct | Contact::Misaddressed | Contact::None => object,
