@@ -57,6 +57,11 @@ pub enum AdminRequest {
         /// If set, only looks for one key in this [queue](crate::lock_queue).
         queue: Option<Bytes>,
     },
+    /// Like `Leases`, but lists only one lease, if it exists.
+    Lease {
+        /// The lease id.
+        lease: u64,
+    },
 }
 
 /// A membership change for one node.

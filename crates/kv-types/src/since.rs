@@ -176,7 +176,7 @@ impl Since for AdminRequest {
             Self::RaiseLevel { .. } => 7,
             Self::Access => 8,
             Self::Inspect { .. } | Self::AnnounceMisaddressed { .. } => 9,
-            Self::AccessBackup | Self::LockKeys { .. } => 9,
+            Self::AccessBackup | Self::LockKeys { .. } | Self::Lease { .. } => 9,
         }
     }
 }

@@ -180,6 +180,7 @@ impl Fake {
             | AdminRequest::AnnounceMisaddressed { .. }
             | AdminRequest::KeepAlive { .. }
             | AdminRequest::Leases
+            | AdminRequest::Lease { .. }
             | AdminRequest::Access
             | AdminRequest::AccessBackup => unreachable!("{NEEDS_REAL_NODE}"),
         };

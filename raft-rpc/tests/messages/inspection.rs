@@ -35,6 +35,7 @@ pub(super) fn add_samples(samples: &mut Samples) {
     for (name, request) in [
         ("forward, inspect", AdminRequest::Inspect { node: 3 }),
         ("forward, announce", AdminRequest::AnnounceMisaddressed { problem: "moved".to_owned() }),
+        ("forward, lease", AdminRequest::Lease { lease: 7 }),
     ] {
         samples.request(
             Side::ForwardRequest,

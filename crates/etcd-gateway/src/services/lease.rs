@@ -96,8 +96,8 @@ impl Caller {
         Ok(LeaseKeepAliveResponse { header: self.header(self.revision()), id, ttl })
     }
 
-    pub(crate) async fn all_leases(&self) -> GrpcResult<Vec<LeaseStatus>> {
-        match self.call(Request::Admin(AdminRequest::Leases)).await? {
+    async fn list_leases(&self, request: AdminRequest) -> GrpcResult<Vec<LeaseStatus>> {
+        match self.call(Request::Admin(request)).await? {
             Response::Admin(AdminResponse::Leases(leases)) => Ok(leases),
             other => Err(mismatch(&other)),
         }
@@ -110,7 +110,13 @@ impl Caller {
         let lease = request.id.cast_unsigned();
         // A lease that is hidden from the user's listing must not look expired.
         self.authorize(Need::Something)?;
-        let leases = self.as_node().all_leases().await?;
+        // Below level 4, the leader may run a release that can only list all leases.
+        let lookup = if self.view().applied().level >= Level::FOUR {
+            AdminRequest::Lease { lease }
+        } else {
+            AdminRequest::Leases
+        };
+        let leases = self.as_node().list_leases(lookup).await?;
         let found = leases.iter().find(|it| it.lease == lease);
         let keys = match found {
             Some(_) if request.keys => self
@@ -131,7 +137,7 @@ impl Caller {
     }
 
     pub(crate) async fn leases(&self, _request: Nothing) -> GrpcResult<LeaseLeasesResponse> {
-        let mut leases = self.all_leases().await?;
+        let mut leases = self.list_leases(AdminRequest::Leases).await?;
         leases.sort_by_key(|it| it.left_ms);
         let leases = leases.into_iter().map(|it| LeaseRequest { id: signed(it.lease) }).collect();
         Ok(LeaseLeasesResponse { header: self.header(self.revision()), leases })

@@ -45,12 +45,6 @@ async fn begin(
         .export(&caller.ctx, caller.timeout)
         .await
         .map_err(|error| caller.status(&error))?;
-    let leases = caller
-        .all_leases()
-        .await?
-        .into_iter()
-        .map(|it| records::lease(it.lease, signed(it.ttl_ms.div_ceil(1_000))));
-    let leases: Vec<(Vec<u8>, Vec<u8>)> = leases.collect();
     if access.enabled && !auth::root_can_log_in(&access) {
         tracing::warn!(target: LOG_TARGET, "no root user has a bcrypt hash, so an etcd restored from this snapshot accepts no administrator's password: \
              to move to etcd, set the passwords again with `etcdctl user passwd` on a node with `etcd.strict`, and save another"
@@ -66,7 +60,7 @@ async fn begin(
             .export(|item| KeyValue::from(item).encoded_len())
             .map_err(|error| status_of(&error))
             .and_then(|export| {
-                send(&export, &leases, &access, |chunk| sender.blocking_send(Ok(chunk)).is_ok())
+                send(&export, &access, |chunk| sender.blocking_send(Ok(chunk)).is_ok())
             });
         if let Err(error) = sent {
             drop(sender.blocking_send(Err(error)));
@@ -77,10 +71,14 @@ async fn begin(
 
 fn send(
     export: &Export,
-    leases: &[(Vec<u8>, Vec<u8>)],
     access: &AccessBackup,
     mut emit: impl FnMut(SnapshotResponse) -> bool,
 ) -> GrpcResult<()> {
+    let leases = export
+        .leases
+        .iter()
+        .map(|(lease, ttl_ms)| records::lease(*lease, signed(ttl_ms.div_ceil(1_000))));
+    let leases: Vec<(Vec<u8>, Vec<u8>)> = leases.collect();
     let keys: Elements =
         export.items.iter().map(|it| (place(it.revision, it.ordinal), it.bytes)).collect();
     let now = place(export.revision, 0);

@@ -277,7 +277,9 @@ impl AuthContext {
 
     pub(crate) fn check_admin(&self, request: &AdminRequest) -> Result<(), WireError> {
         match request {
-            AdminRequest::Members | AdminRequest::Leases => self.check(Need::Something),
+            AdminRequest::Members | AdminRequest::Leases | AdminRequest::Lease { .. } => {
+                self.check(Need::Something)
+            }
             AdminRequest::ChangeMembers { .. }
             | AdminRequest::TransferLeader { .. }
             | AdminRequest::Inspect { .. }

@@ -313,6 +313,9 @@ impl ConsensusDriver {
             AdminRequest::KeepAlive { leases } => {
                 ConsensusInput::KeepAlive { leases: Some(leases), waiter }
             }
+            AdminRequest::Lease { lease } => {
+                return self.consensus.look_up_lease(self.local.clock.now(), lease, waiter);
+            }
             AdminRequest::Leases => ConsensusInput::KeepAlive { leases: None, waiter },
             AdminRequest::Inspect { .. } | AdminRequest::AnnounceMisaddressed { .. } => {
                 return waiter.answer(Err(misdirected()));

@@ -24,6 +24,8 @@ use crate::{
     telemetry::audit::Record,
 };
 
+const LOG_TARGET: &str = "kv_server::server::etcd::snapshot";
+
 /// How long a description waits for the first feature level of a new cluster.
 const FIRST_LEVEL_TIMEOUT: Duration = Duration::from_secs(1);
 const BARRIER_PAUSE: Duration = Duration::from_millis(20);
@@ -111,16 +113,26 @@ impl Service {
         }
     }
 
-    /// Gives an administrator the whole state, with password hashes, for a backup.
+    /// Gives an administrator the whole state, with password hashes, for a backup. Without a quorum, that is the local
+    /// state, since disaster recovery begins with a snapshot of a survivor.
     ///
     /// # Errors
-    /// The principal is not an administrator, there is no leader, or a restore is incomplete.
+    /// The principal is not an administrator, the node is recovering its data, or a restore is incomplete.
     pub async fn export(
         &self,
         ctx: &RequestContext,
         timeout: Duration,
     ) -> Result<(StateReader, AccessBackup), WireError> {
-        self.maintain(ctx, "snapshot", self.barrier(timeout)).await?;
+        let catch_up = async {
+            let has_leader = self.view.role().leader.is_some();
+            let wait = if has_leader { timeout } else { timeout.min(self.view.leaderless_max()) };
+            // Half of the client's time is left for the transfer.
+            if let Err(error) = self.barrier(wait / 2).await {
+                tracing::warn!(target: LOG_TARGET, %error, "no quorum confirms the snapshot, so it may lack the latest writes");
+            }
+            Ok(())
+        };
+        self.maintain(ctx, "snapshot", catch_up).await?;
         if read_restoring(&self.monitor, timeout).await? {
             let (node, reason) = (self.local.node(), INCOMPLETE.to_owned());
             return Err(WireError::ChangeRefused { node, reason, retry_after_ms: 0 });

@@ -1,5 +1,7 @@
 //! Lease requests and lease commands, which only the leader handles.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use kv_state::command;
 use kv_types::{AdminResponse, Response};
@@ -14,13 +16,25 @@ use crate::{
 /// A request to renew leases, or to list them.
 #[derive(Debug)]
 pub(super) struct LeaseRequest<W> {
-    /// The leases to renew, or `None` to list all leases.
+    /// The leases to renew, or `None` to list those with an id in `listed`.
     pub(super) leases: Option<Vec<u64>>,
+    pub(super) listed: RangeInclusive<u64>,
     pub(super) arrived_at: Micros,
     pub(super) waiter: W,
 }
 
 impl<W> Consensus<W> {
+    /// Lists one lease. Call it like [`handle`](Self::handle), whose inputs cannot gain a variant.
+    pub fn look_up_lease(&mut self, now: Micros, lease: u64, waiter: W) {
+        self.now = self.now.max(now);
+        self.queue_lease_request(LeaseRequest {
+            leases: None,
+            listed: lease..=lease,
+            arrived_at: now,
+            waiter,
+        });
+    }
+
     /// Returns the lease timers and the state that they depend on, if this node leads.
     fn leader_leases(&mut self) -> Option<(&mut LeaseKeeper, LeaderView<'_>)> {
         let view = LeaderView {
@@ -100,7 +114,8 @@ impl<W> Consensus<W> {
                         .collect();
                     ttls_ms.map(|ttls_ms| AdminResponse::KeptAlive { ttls_ms })
                 }
-                None => (index <= applied).then(|| AdminResponse::Leases(leases.list(&view))),
+                None => (index <= applied)
+                    .then(|| AdminResponse::Leases(leases.list(&view, request.listed.clone()))),
             };
             match response {
                 Some(response) => out.answers.push((request.waiter, Ok(Response::Admin(response)))),

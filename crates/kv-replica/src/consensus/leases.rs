@@ -19,6 +19,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
     time::Duration,
 };
 
@@ -255,7 +256,7 @@ impl LeaseKeeper {
         (is_safe && !awaits_revocation).then(|| millis(lease.ttl))
     }
 
-    pub(crate) fn list(&self, view: &LeaderView<'_>) -> Vec<LeaseStatus> {
+    pub(crate) fn list(&self, view: &LeaderView<'_>, ids: RangeInclusive<u64>) -> Vec<LeaseStatus> {
         let status = |(id, lease): (&u64, &Lease)| LeaseStatus {
             lease: *id,
             ttl_ms: millis(lease.ttl),
@@ -264,7 +265,7 @@ impl LeaseKeeper {
                 false => millis(lease.expires_at(view.leadership).since(view.now)),
             },
         };
-        self.leases.iter().map(status).collect()
+        self.leases.range(ids).map(status).collect()
     }
 
     /// Returns when to call [`Self::take_expired`] and [`Self::take_extended`].

@@ -251,7 +251,12 @@ impl<W> Consensus<W> {
                 news.into_iter().for_each(|news| self.leases.learn(now, news));
             }
             ConsensusInput::KeepAlive { leases, waiter } => {
-                self.queue_lease_request(LeaseRequest { leases, arrived_at: now, waiter });
+                self.queue_lease_request(LeaseRequest {
+                    leases,
+                    listed: 0..=u64::MAX,
+                    arrived_at: now,
+                    waiter,
+                });
             }
             ConsensusInput::Timer => self.step(now, Input::Timer),
             ConsensusInput::LogDone(LogDone::Persisted { upto }) => {

@@ -115,7 +115,10 @@ fn is_idempotent(kind: RequestKind<'_>) -> bool {
     match kind {
         RequestKind::Write(command) => command::is_retry_safe(command),
         RequestKind::Admin(request) => {
-            matches!(request, AdminRequest::KeepAlive { .. } | AdminRequest::Leases)
+            matches!(
+                request,
+                AdminRequest::KeepAlive { .. } | AdminRequest::Leases | AdminRequest::Lease { .. }
+            )
         }
         // A storage error would only repeat.
         RequestKind::Read => false,

@@ -120,12 +120,16 @@ impl LeaseTable {
         self.0.remove(&lease).is_some()
     }
 
+    /// Returns the id and the TTL of each lease.
+    pub(crate) fn ttls_ms(&self) -> Vec<(u64, u64)> {
+        self.0.iter().map(|(lease, of)| (*lease, of.ttl_ms)).collect()
+    }
+
     /// Returns events that describe all leases.
     pub(crate) fn all(&self) -> [LeaseNews; 2] {
-        let all = self.0.iter().map(|(lease, of)| (*lease, of.ttl_ms)).collect();
         let bounded = self.0.iter().filter(|(_lease, of)| of.bound_ms > 0);
         let bounds = bounded.map(|(lease, of)| (*lease, of.bound_ms)).collect();
-        [LeaseNews::All(all), LeaseNews::Bounds(bounds)]
+        [LeaseNews::All(self.ttls_ms()), LeaseNews::Bounds(bounds)]
     }
 
     /// Loads a stored row.

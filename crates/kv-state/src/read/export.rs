@@ -1,10 +1,19 @@
 //! Exports all keys, in the order in which they were written.
 
+use std::ops::Bound;
+
 use bytes::Bytes;
 use kv_types::{KeyRange, KeyValue, WireError};
 use lsm_store::View;
 
-use crate::{read::reader::StateReader, txn::compare};
+use crate::{
+    model::{
+        lease::{LEASE_PREFIX, LeaseTable},
+        partitions::META,
+    },
+    read::reader::StateReader,
+    txn::compare,
+};
 
 /// The keys of the store at one revision. Their values are read on demand.
 #[derive(Debug)]
@@ -15,6 +24,8 @@ pub struct Export {
     pub revision: u64,
     /// The keys, sorted by revision and ordinal.
     pub items: Vec<Exported>,
+    /// The id and the TTL in milliseconds of each lease, sorted by id.
+    pub leases: Vec<(u64, u64)>,
 }
 
 /// A key in an [`Export`].
@@ -48,7 +59,22 @@ impl StateReader {
         items.sort_unstable_by(|a, b| {
             (a.revision, a.ordinal, &a.key).cmp(&(b.revision, b.ordinal, &b.key))
         });
-        Ok(Export { reader: self.clone(), view, revision, items })
+        let leases = self.leases_in(&view)?;
+        Ok(Export { reader: self.clone(), view, revision, items, leases })
+    }
+
+    fn leases_in(&self, view: &View) -> Result<Vec<(u64, u64)>, WireError> {
+        let failed = |error: lsm_store::Error| self.storage(&error);
+        let (first, end) = ([LEASE_PREFIX], [LEASE_PREFIX + 1]);
+        let mut iter =
+            view.iter(META, Bound::Included(&first), Bound::Excluded(&end)).map_err(failed)?;
+        let mut leases = LeaseTable::default();
+        let mut is_valid = iter.seek_to_first().map_err(failed)?;
+        while is_valid {
+            leases.load_row(iter.key(), iter.value()).map_err(|error| self.storage(&error))?;
+            is_valid = iter.next().map_err(failed)?;
+        }
+        Ok(leases.ttls_ms())
     }
 }
 

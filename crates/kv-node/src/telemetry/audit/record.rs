@@ -39,6 +39,7 @@ impl Record {
             | AdminRequest::KeepAlive { .. }
             | AdminRequest::Leases
             | AdminRequest::LockKeys { .. }
+            | AdminRequest::Lease { .. }
             | AdminRequest::Access
             | AdminRequest::Inspect { .. }
             | AdminRequest::AnnounceMisaddressed { .. } => return None,
