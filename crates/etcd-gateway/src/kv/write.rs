@@ -4,6 +4,7 @@ use etcd_wire::messages::{
     self, CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, HeaderResponse, Operation,
     PutRequest, PutResponse,
 };
+use kv_state::access::Need;
 use raft_rpc::{Condition, Growing, KeyValue, Response, Update, WriteOperation};
 use tonic::Status;
 
@@ -105,6 +106,10 @@ impl Caller {
         let (revision, oldest) =
             (unsigned(request.revision), self.view().applied().oldest_revision);
         // If the oldest revision is 1, the store has never been compacted.
+        if request.revision == 0 && oldest == 1 {
+            self.authorize(Need::Operate)?;
+            return Ok(HeaderResponse { header: self.header(self.revision()) });
+        }
         if revision < oldest || revision == oldest && oldest > 1 {
             return Err(errors::compacted());
         }

@@ -11,6 +11,7 @@ use kv_state::{
     access::{Keys, Need},
     command, first_key,
     level::{self, Level},
+    limits::{Limits, OPERATIONS_MAX, VALUE_BYTES_MAX},
 };
 use raft_rpc::{
     AccessChange, AdminRequest, Consistency, KeyRange, MemberChange, Request, WireError,
@@ -24,6 +25,9 @@ use crate::{
 };
 
 pub(super) const ALL_KEYS: KeyRange = KeyRange { start: Bytes::new(), end: None };
+
+/// `etcd.max-txn-ops` applies to the comparisons and to each branch, while the native limit counts all three together.
+const NATIVE_OPERATIONS: usize = 3;
 
 /// An authorized request that has no response yet.
 #[derive(Debug)]
@@ -170,8 +174,10 @@ impl Service {
             Box::pin(self.auth.prepare(auth, change, level)).await?;
         }
 
-        let limits = if ctx.protocol.is_etcd() { &self.etcd_limits } else { &self.local.limits };
-        limits.check(node, &request)?;
+        match ctx.protocol.is_etcd() {
+            true => self.etcd_limits().check(node, &request)?,
+            false => self.local.limits.check(node, &request)?,
+        }
         self.dispatcher.check_level(level::needed(&request))?;
 
         let lock = joined_queue(&request);
@@ -198,6 +204,19 @@ impl Service {
             }
             Action::Read(request) => auth.check_read(request),
             Action::Admin(request) => Box::pin(self.check_admin(auth, request)).await,
+        }
+    }
+
+    /// Returns the limits for etcd's clients, which admit whatever the settings `etcd.*` promise.
+    fn etcd_limits(&self) -> Limits {
+        let (limits, settings) = (&self.local.limits, self.local.settings.load());
+        let operations =
+            settings.etcd_operations.saturating_mul(NATIVE_OPERATIONS).min(OPERATIONS_MAX);
+        Limits {
+            // As in etcd, a value is limited only by the size of its request.
+            value_bytes: VALUE_BYTES_MAX,
+            operations: limits.operations.max(operations),
+            ..limits.clone()
         }
     }
 

@@ -25,10 +25,7 @@ mod watch;
 
 use std::{sync::Arc, time::Duration};
 
-use kv_state::{
-    jobs::Answer,
-    limits::{Limits, VALUE_BYTES_MAX},
-};
+use kv_state::jobs::Answer;
 use raft_rpc::{AdminRequest, AdminResponse, Request, Response, TimedRequest};
 
 use self::{batcher::Batcher, call::Call, sessions::Sessions};
@@ -94,7 +91,6 @@ pub struct Service {
     monitor: Arc<Monitor>,
     view: NodeView,
     health: Health,
-    etcd_limits: Limits,
     batcher: Batcher,
     sessions: Sessions,
     lock_conflicts: locks::LockConflicts,
@@ -109,8 +105,6 @@ impl Service {
             dispatcher: Arc::clone(&monitor.dispatcher),
             view: NodeView::new(Arc::clone(&monitor)),
             health: Health::new(Arc::clone(&monitor)),
-            // As in etcd, a value is limited only by the size of its request.
-            etcd_limits: Limits { value_bytes: VALUE_BYTES_MAX, ..monitor.local.limits.clone() },
             batcher: Batcher::default(),
             sessions: Sessions::default(),
             lock_conflicts: locks::LockConflicts::default(),

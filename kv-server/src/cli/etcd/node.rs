@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv_state::limits::VALUE_BYTES_MAX;
+use kv_state::limits::{OPERATIONS_MAX, VALUE_BYTES_MAX};
 
 use super::translation::Translation;
 use crate::{config::units::show_duration, server::HEADER_TARGET};
@@ -107,7 +107,7 @@ fn limits(to: &mut Translation) {
     }
     // A lower limit than the one given restricts more, so the node can still start.
     for (setting, flag, max) in [
-        ("etcd.max-txn-ops", "max-txn-ops", 10_000),
+        ("etcd.max-txn-ops", "max-txn-ops", OPERATIONS_MAX as u64),
         ("etcd.max-request-bytes", "max-request-bytes", VALUE_BYTES_MAX as u64),
         ("http.streams", "max-concurrent-streams", 100_000),
     ] {

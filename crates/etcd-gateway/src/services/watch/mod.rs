@@ -7,7 +7,7 @@ pub(crate) mod group;
 pub(crate) mod progress;
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
 };
 
@@ -41,6 +41,9 @@ const OUTBOX_CAPACITY: usize = 4;
 const MEMBER_BYTES: usize = 256;
 const GROUP_BYTES: usize = 4 << 10;
 
+/// The number of ended watches whose cancellation is still answered. Most clients never send one.
+const ENDED_MAX: usize = 128;
+
 /// The watch id of responses that do not belong to a watch.
 const NO_WATCH: i64 = -1;
 
@@ -72,6 +75,7 @@ pub(crate) fn watch(
         holdings,
         tasks: JoinSet::new(),
         running: BTreeMap::new(),
+        ended: BTreeSet::new(),
         live: HashMap::new(),
         next_id: 0,
         progress: Progress::new(),
@@ -97,6 +101,8 @@ struct Watches {
     /// The tasks of the groups. Each returns the ids of the watches that it canceled.
     tasks: JoinSet<Vec<i64>>,
     running: BTreeMap<i64, Running>,
+    /// Watches that the server has ended. As in etcd, a client that cancels one of them gets a response.
+    ended: BTreeSet<i64>,
     /// Groups that new watches can join.
     live: HashMap<group::GroupKey, GroupHandle>,
     next_id: i64,
@@ -220,6 +226,7 @@ impl Watches {
                 };
                 send(&self.outbox, created(now)).await?;
                 if is_compacted {
+                    self.record_end(id);
                     return send(&self.outbox, Outgoing::One(compacted(id, oldest))).await;
                 }
                 let after = after.unwrap_or(now);
@@ -284,11 +291,12 @@ impl Watches {
             }
             id => id,
         };
+        self.ended.remove(&id);
         Ok((id, range))
     }
 
     async fn cancel(&mut self, id: i64) -> Result<(), Disconnected> {
-        if !self.remove(id) {
+        if !self.remove(id) && !self.ended.remove(&id) {
             return Ok(());
         }
         let header = self.caller.header(self.caller.revision());
@@ -319,7 +327,15 @@ impl Watches {
     fn remove_if_canceled(&mut self, id: i64) {
         if self.running.get(&id).is_some_and(|running| !running.handle.group.has(id)) {
             self.remove(id);
+            self.record_end(id);
         }
+    }
+
+    fn record_end(&mut self, id: i64) {
+        if self.ended.len() == ENDED_MAX {
+            self.ended.pop_first();
+        }
+        self.ended.insert(id);
     }
 }
 
