@@ -88,6 +88,7 @@ pub use kv_types::{
     WriteOperation, WriteRequest, bcrypt_cost, first_release, is_valid_name, lock_queue, only,
     other_lock_queue,
 };
+pub use kv_types::{AlarmKind, ClusterAlarm};
 pub use kv_types::{LOCKED_HASH, NAME_BYTES_MAX, TokenId, show_name};
 pub use kv_types::{MemberUpdate, NewMember};
 pub use link::*;

@@ -11,7 +11,7 @@ use crate::{
     caller::Caller,
     errors::GrpcResult,
     kv::range_stream::range_stream,
-    services::{lease, lock, snapshot, watch},
+    services::{health, lease, lock, snapshot, watch},
     transport::{
         grpc, json,
         memory::{CallKind, CallPermit},
@@ -25,7 +25,7 @@ pub(crate) fn operation(path: &str) -> Operation {
         "Range" | "range" | "RangeStream" => Operation::Range,
         "Txn" | "txn" => Operation::Transaction,
         "DeleteRange" | "deleterange" => Operation::DeleteRange,
-        "Watch" | "watch" => Operation::Watch,
+        "Watch" | "watch" if !path.contains("Health/") => Operation::Watch,
         _ if path.contains("Lease/") || path.contains("/lease/") => Operation::Lease,
         _ => Operation::Admin,
     }
@@ -59,6 +59,7 @@ const STREAMS: &[Method] = &[
         json_paths: &["maintenance/snapshot"],
         grpc_type: "server_stream",
     },
+    Method { name: "grpc.health.v1.Health/Watch", json_paths: &[], grpc_type: "server_stream" },
 ];
 
 impl Method {
@@ -134,6 +135,10 @@ async fn grpc_stream(
             let (request, _memory) = grpc::read_one(&caller, body, &permit).await?;
             grpc::respond_all(caller.clone(), permit, range_stream(caller, request))
         }
+        "grpc.health.v1.Health/Watch" => {
+            let (request, _memory) = grpc::read_one(&caller, body, &permit).await?;
+            grpc::respond_all(caller.clone(), permit, health::watch(caller, request))
+        }
         "v3electionpb.Election/Observe" => {
             let (request, _memory) = grpc::read_one(&caller, body, &permit).await?;
             grpc::respond_all(caller.clone(), permit, lock::observe(caller, request))
@@ -198,7 +203,7 @@ methods! {
     "etcdserverpb.Maintenance/Alarm" "maintenance/alarm" => alarms;
     "etcdserverpb.Maintenance/Defragment" "maintenance/defragment" => defragment;
     "etcdserverpb.Maintenance/Hash" "maintenance/hash" => hash;
-    "etcdserverpb.Maintenance/HashKV" "maintenance/hashkv" => hash;
+    "etcdserverpb.Maintenance/HashKV" "maintenance/hashkv" => hash_kv;
     "etcdserverpb.Maintenance/MoveLeader" "maintenance/transfer-leadership" => move_leader;
     "etcdserverpb.Maintenance/Downgrade" "maintenance/downgrade" => downgrade;
     "etcdserverpb.Auth/AuthStatus" "auth/status" => auth_status;
@@ -219,4 +224,5 @@ methods! {
     "etcdserverpb.Auth/RoleGrantPermission" "auth/role/grant" => grant_permission;
     "etcdserverpb.Auth/RoleRevokePermission" "auth/role/revoke" => revoke_permission;
     "grpc.health.v1.Health/Check" "health/check" => health;
+    "grpc.health.v1.Health/List" "health/list" => list_health;
 }

@@ -168,6 +168,7 @@ pub const fn level_of(change: &AccessChange) -> Level {
         | AccessChange::RotateTokenKey { .. }
         | AccessChange::SetPermission { .. }
         | AccessChange::ExtendTokens { .. }
+        | AccessChange::SetAlarm { .. }
         | AccessChange::Restore { .. } => Level::FOUR,
         // Older nodes would store a bcrypt hash, but could not verify it.
         AccessChange::AddUser { secret: Secret::Hash(hash), .. }

@@ -138,7 +138,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// A change to users, roles or the auth state.
+/// A change to users, roles, the auth state, or the alarms that restrict all users.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccessChange {
     /// Adds a user without roles.
@@ -249,6 +249,13 @@ pub enum AccessChange {
         /// The tokens, each with its new expiry in milliseconds since the Unix epoch.
         tokens: Vec<(TokenId, u64)>,
     },
+    /// Raises or disarms an alarm. Repeating either succeeds.
+    SetAlarm {
+        /// The alarm.
+        alarm: crate::ClusterAlarm,
+        /// Whether it is raised.
+        is_active: bool,
+    },
 }
 
 /// Identifies a token without revealing it.
@@ -309,6 +316,11 @@ impl fmt::Debug for AccessChange {
                 .debug_struct("ExtendTokens")
                 .field("now_ms", now_ms)
                 .field("tokens", tokens)
+                .finish(),
+            Self::SetAlarm { alarm, is_active } => f
+                .debug_struct("SetAlarm")
+                .field("alarm", alarm)
+                .field("is_active", is_active)
                 .finish(),
             Self::Disable => f.write_str("Disable"),
             Self::RequireTls(required) => f.debug_tuple("RequireTls").field(required).finish(),

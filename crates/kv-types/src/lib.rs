@@ -7,6 +7,7 @@
 
 mod access;
 mod admin;
+mod alarm;
 mod change_log;
 pub mod decode_budget;
 mod error;
@@ -24,6 +25,7 @@ mod version;
 
 pub use access::*;
 pub use admin::*;
+pub use alarm::*;
 pub use change_log::*;
 pub use error::*;
 pub use growing::Growing;

@@ -9,8 +9,8 @@
 use raft_core::{Message, VoteKind};
 
 use crate::{
-    AccessBackup, AccessChange, AdminRequest, AdminResponse, Check, CompareKeys, Condition,
-    Consistency, Inspection, MemberChange, OLDEST_VERSION, OrderedOperation, Permission,
+    AccessBackup, AccessChange, AdminRequest, AdminResponse, AlarmKind, Check, CompareKeys,
+    Condition, Consistency, Inspection, MemberChange, OLDEST_VERSION, OrderedOperation, Permission,
     Projection, Relation, Request, Response, RestoreMode, Role, Secret, StorageState, Transaction,
     TransactionOperation, WireError, WriteOperation,
 };
@@ -199,6 +199,9 @@ impl Since for AccessChange {
             | Self::RotateTokenKey { .. }
             | Self::SetPermission { .. }
             | Self::ExtendTokens { .. } => 9,
+            Self::SetAlarm { alarm, .. } => match alarm.kind {
+                AlarmKind::NoSpace | AlarmKind::Corrupt => 9,
+            },
             Self::Restore { backup, mode } => match mode {
                 RestoreMode::DryRun
                 | RestoreMode::Apply

@@ -1,15 +1,12 @@
-//! etcd's Maintenance service and the gRPC health check.
+//! etcd's Maintenance service, apart from alarms and snapshots.
 
 use etcd_wire::messages::{
-    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DowngradeInfo, FullStatusResponse,
-    HashKvRequest, HashKvResponse, HeaderResponse, HealthRequest, HealthResponse,
-    MoveLeaderRequest, Nothing, ServingStatus,
+    DowngradeAction, DowngradeInfo, DowngradeRequest, DowngradeResponse, FullStatusResponse,
+    HashKvRequest, HashKvResponse, HashResponse, HeaderResponse, MoveLeaderRequest, Nothing,
 };
 use kv_node::service::{ETCD_CLUSTER_VERSION, ETCD_VERSION};
 use kv_state::{access::Need, successor};
-use raft_rpc::{
-    AdminRequest, AdminResponse, KeyRange, Projection, Request, Response, StorageState, WireError,
-};
+use raft_rpc::{AdminRequest, AdminResponse, KeyRange, Projection, Request, Response, WireError};
 use tonic::Code;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -21,8 +18,20 @@ use crate::{
 impl Caller {
     pub(crate) async fn node_status(&self, _request: Nothing) -> GrpcResult<FullStatusResponse> {
         self.authorize(Need::Something)?;
-        let mut status = self.service().status(&self.ctx).await;
-        status.alarms.extend(self.service().restore_warning().await);
+        let status = self.service().own_status(&self.ctx).await;
+        // Cluster API replaces a member that reports any error, so the problems of peers are left out.
+        let mut errors = Vec::from_iter(
+            status.leader.is_none().then(|| errors::no_leader().message().to_owned()),
+        );
+        if self.view().settings().etcd_strict {
+            let alarms = self.service().alarms().await.into_iter();
+            errors.extend(
+                alarms.map(|it| format!("memberID:{} alarm:{}", it.member, it.kind.name())),
+            );
+        } else {
+            errors.extend(status.alarms);
+        }
+        errors.extend(self.service().restore_warning().await);
         let usage = self.view().usage();
         let size = signed(self.view().db_size());
         Ok(FullStatusResponse {
@@ -33,7 +42,7 @@ impl Caller {
             raft_index: status.commit_index,
             raft_term: status.term,
             raft_applied_index: status.applied_index,
-            errors: status.alarms,
+            errors,
             db_size_in_use: size,
             is_learner: !status.voter,
             storage_version: ETCD_CLUSTER_VERSION.to_owned(),
@@ -42,33 +51,24 @@ impl Caller {
         })
     }
 
-    /// Reports the node as serving if it knows a leader.
-    pub(crate) async fn health(&self, _request: HealthRequest) -> GrpcResult<HealthResponse> {
-        let status = if self.view().role().leader.is_some() {
-            ServingStatus::Serving
-        } else {
-            ServingStatus::NotServing
-        };
-        Ok(HealthResponse { status: status.into() })
-    }
-
-    /// Always fails: etcd's downgrade procedure does not apply to this store.
-    pub(crate) async fn downgrade(&self, _request: Nothing) -> GrpcResult<HeaderResponse> {
-        Err(errors::bad_input("invalid downgrade target version"))
-    }
-
-    /// Lists the active alarms. They clear with their cause, so deactivating one has no effect.
-    pub(crate) async fn alarms(&self, _request: AlarmRequest) -> GrpcResult<AlarmResponse> {
-        self.authorize(Need::Something)?;
-        let status = self.service().status(&self.ctx).await;
-        let alarm = match status.storage {
-            StorageState::Full => Some(AlarmType::NoSpace),
-            StorageState::Damaged | StorageState::Quarantined => Some(AlarmType::Corrupt),
-            StorageState::Ok | StorageState::Stalled => None,
-        };
-        let alarms = alarm.map(|alarm| AlarmMember { member_id: status.id, alarm: alarm.into() });
-        let header = self.header(status.revision);
-        Ok(AlarmResponse { header, alarms: alarms.into_iter().collect() })
+    /// Refuses every target, since no release of etcd can open this store's data. There is thus never a downgrade to cancel.
+    pub(crate) async fn downgrade(
+        &self,
+        request: DowngradeRequest,
+    ) -> GrpcResult<DowngradeResponse> {
+        self.authorize(Need::Admin)?;
+        let parts: Vec<_> = request.version.splitn(4, '.').collect();
+        let is_version =
+            matches!(parts.len(), 2 | 3) && parts.iter().all(|it| it.parse::<u64>().is_ok());
+        match DowngradeAction::try_from(request.action) {
+            Ok(DowngradeAction::Cancel) => Ok(DowngradeResponse {
+                header: self.header(self.revision()),
+                version: ETCD_CLUSTER_VERSION.trim_end_matches(".0").to_owned(),
+            }),
+            Ok(_) if is_version => Err(errors::invalid("invalid downgrade target version")),
+            Ok(_) => Err(errors::invalid("wrong downgrade target version format")),
+            Err(_unknown) => Err(errors::rejected(error(Code::Unknown, "unknown method"))),
+        }
     }
 
     /// Frees the space of all compacted history on this node. Reads and writes continue meanwhile.
@@ -82,14 +82,27 @@ impl Caller {
         }
     }
 
+    pub(crate) async fn hash(&self, _request: Nothing) -> GrpcResult<HashResponse> {
+        let HashKvResponse { header, hash, .. } = self.hash_kv(HashKvRequest::default()).await?;
+        Ok(HashResponse { header, hash })
+    }
+
     /// Hashes all keys at a revision. The result is the same on all members.
-    pub(crate) async fn hash(&self, request: HashKvRequest) -> GrpcResult<HashKvResponse> {
+    pub(crate) async fn hash_kv(&self, request: HashKvRequest) -> GrpcResult<HashKvResponse> {
         let mut hash = Xxh3::new();
         let range = KeyRange { start: bytes::Bytes::new(), end: None };
         let revision = match unsigned(request.revision) {
             0 => self.revision(),
             revision => revision,
         };
+        if revision > self.revision() {
+            // The revision may stem from a member that is slightly ahead.
+            drop(self.service().barrier(self.view().leaderless_max().min(self.timeout)).await);
+            if revision > self.revision() {
+                self.authorize(Need::Something)?;
+                return Err(errors::rejected(errors::future_revision()));
+            }
+        }
         let mut range_request = raft_rpc::RangeRequest {
             range,
             limit: None,
@@ -119,7 +132,11 @@ impl Caller {
             header: self.header(self.revision()),
             #[expect(clippy::cast_possible_truncation, reason = "etcd has 32 bits for it")]
             hash: hash.digest() as u32,
-            compact_revision: signed(self.view().applied().oldest_revision),
+            compact_revision: match self.view().applied().oldest_revision {
+                // The store has never been compacted.
+                ..=1 => -1,
+                oldest => signed(oldest),
+            },
             hash_revision: signed(revision),
         })
     }
@@ -128,6 +145,16 @@ impl Caller {
         &self,
         request: MoveLeaderRequest,
     ) -> GrpcResult<HeaderResponse> {
+        let bad_target = || error(Code::FailedPrecondition, "bad leader transferee");
+        self.authorize(Need::Operate)?;
+        if self.view().settings().etcd_strict && self.view().role().leader != Some(self.view().id())
+        {
+            return Err(errors::rejected(error(Code::FailedPrecondition, "not leader")));
+        }
+        // To the node, 0 would mean any voter.
+        if request.target_id == 0 {
+            return Err(errors::rejected(bad_target()));
+        }
         let transfer = AdminRequest::TransferLeader { from: None, to: Some(request.target_id) };
         match self.call(Request::Admin(transfer)).await {
             Ok(Response::Admin(AdminResponse::HandedOver { .. })) => Ok(HeaderResponse::default()),
@@ -135,7 +162,7 @@ impl Caller {
             Err(refused)
                 if [Code::FailedPrecondition, Code::InvalidArgument].contains(&refused.code()) =>
             {
-                Err(error(Code::FailedPrecondition, "bad leader transferee"))
+                Err(bad_target())
             }
             Err(error) => Err(error),
         }

@@ -1,8 +1,10 @@
-//! The status, hash and downgrade messages of the Maintenance service.
+//! The status, hash and downgrade messages of the Maintenance service, and the list of health statuses.
+
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::ResponseHeader;
+use super::{HealthResponse, ResponseHeader};
 use crate::json;
 
 /// etcd's `StatusResponse` with all of its fields. [`StatusResponse`](super::StatusResponse) decodes the same message
@@ -117,4 +119,12 @@ pub struct HashResponse {
     #[prost(uint32, tag = "2")]
     #[serde(skip_serializing_if = "json::is_default")]
     pub hash: u32,
+}
+
+#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HealthListResponse {
+    #[prost(btree_map = "string, message", tag = "1")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
+    pub statuses: BTreeMap<String, HealthResponse>,
 }

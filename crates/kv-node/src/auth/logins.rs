@@ -305,6 +305,7 @@ impl Auth {
             | AccessChange::Deny { .. }
             | AccessChange::SetPermission { .. }
             | AccessChange::ExtendTokens { .. }
+            | AccessChange::SetAlarm { .. }
             | AccessChange::Restore { .. }
             | AccessChange::Disable
             | AccessChange::RequireTls(_) => return Ok(()),

@@ -1,10 +1,10 @@
 //! Builds the status of a node from its replica, links and counters.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use kv_replica::{ReplicaStatus, WARN_PERCENT};
 use raft_core::{NodeId, Quarantine, RoleKind};
-use raft_rpc::{LinkStatus, NodeStatus, PeerStatus, Role, StorageState};
+use raft_rpc::{AlarmKind, ClusterAlarm, LinkStatus, NodeStatus, PeerStatus, Role, StorageState};
 use tokio::sync::oneshot;
 
 use crate::{
@@ -61,6 +61,50 @@ impl Monitor {
         replica
     }
 
+    /// Returns the replicated alarms, and those that the storage of this node warrants.
+    pub(crate) async fn cluster_alarms(&self) -> BTreeSet<ClusterAlarm> {
+        let own = match self.status().await.storage {
+            StorageState::Full => Some(AlarmKind::NoSpace),
+            StorageState::Damaged | StorageState::Quarantined => Some(AlarmKind::Corrupt),
+            StorageState::Ok | StorageState::Stalled => None,
+        };
+        let mut alarms = self.auth.live.now().alarms().clone();
+        alarms.extend(own.map(|kind| ClusterAlarm { member: self.local.node(), kind }));
+        alarms
+    }
+
+    /// Describes the problems of this node, as opposed to those of its peers.
+    pub(crate) fn own_alarms(&self, replica: &ReplicaStatus) -> Vec<String> {
+        let failure = self.local.lifecycle.failure();
+        let mut alarms: Vec<String> = failure.iter().map(ToString::to_string).collect();
+        alarms.extend(self.telemetry.addresses.problem());
+        alarms.extend(storage_alarms(replica));
+        alarms.extend(self.auth.live.now().alarms().iter().map(ToString::to_string));
+        let usage = self.capacity.usage();
+        alarms.extend(replica.is_over_quota.then(|| quota_exceeded(usage)));
+        let nears_quota = !replica.is_over_quota && usage.exceeds(WARN_PERCENT);
+        // The other kinds were added above, without waiting for the sampler.
+        let sampled_kinds = [
+            Kind::DiskLow,
+            Kind::DiskSlow,
+            Kind::Memory,
+            Kind::Files,
+            Kind::Clock,
+            Kind::Certificate,
+            Kind::PlainText,
+            Kind::Diverged,
+        ];
+        let active = self.telemetry.alarms.lock();
+        let active = active.all().filter(|alarm| {
+            let is_reported = alarm.kind == Kind::DiskSlow && replica.is_stalled
+                || alarm.kind == Kind::DiskLow && replica.space.is_some();
+            let is_quota = alarm.kind == Kind::QuotaLow && nears_quota;
+            is_quota || sampled_kinds.contains(&alarm.kind) && !is_reported
+        });
+        alarms.extend(active.map(ToString::to_string));
+        alarms
+    }
+
     pub(crate) fn describe(&self, replica: &ReplicaStatus) -> NodeStatus {
         let failure = self.local.lifecycle.failure();
         let membership = &replica.membership;
@@ -86,36 +130,12 @@ impl Monitor {
                 changes: link.changes,
             })
             .collect();
-        let mut alarms: Vec<String> = failure.iter().map(ToString::to_string).collect();
-        alarms.extend(self.telemetry.addresses.problem());
-        alarms.extend(storage_alarms(replica));
-        let usage = self.capacity.usage();
-        alarms.extend(replica.is_over_quota.then(|| quota_exceeded(usage)));
-        let nears_quota = !replica.is_over_quota && usage.exceeds(WARN_PERCENT);
+        let mut alarms = self.own_alarms(replica);
         for link in links.iter().filter(|link| !link.connected) {
             if let Some(error) = &link.last_error {
                 alarms.push(format!("no connection to node {}: {error}", link.peer));
             }
         }
-        // The other kinds were added above, without waiting for the sampler.
-        let sampled_kinds = [
-            Kind::DiskLow,
-            Kind::DiskSlow,
-            Kind::Memory,
-            Kind::Files,
-            Kind::Clock,
-            Kind::Certificate,
-            Kind::PlainText,
-            Kind::Diverged,
-        ];
-        let active = self.telemetry.alarms.lock();
-        let active = active.all().filter(|alarm| {
-            let is_reported = alarm.kind == Kind::DiskSlow && replica.is_stalled
-                || alarm.kind == Kind::DiskLow && replica.space.is_some();
-            let is_quota = alarm.kind == Kind::QuotaLow && nears_quota;
-            is_quota || sampled_kinds.contains(&alarm.kind) && !is_reported
-        });
-        alarms.extend(active.map(ToString::to_string));
         let dropped = self.telemetry.metrics.dropped_batches.get();
         if dropped > 0 {
             alarms.push(format!("{dropped} batches of peers were dropped: the queue was full"));

@@ -181,6 +181,7 @@ impl Service {
         self.dispatcher.check_level(level::needed(&request))?;
 
         let lock = joined_queue(&request);
+        let operation = Operation::of(&request);
         let action = Action::of(request, is_serializable);
         let auth = match self.check_action(auth, &action).await {
             // etcd's clients rotate among the nodes, so a permission may just have been granted through another one.
@@ -191,6 +192,9 @@ impl Service {
             }
             checked => checked.map(|()| Arc::clone(auth)),
         }?;
+        if let Action::Write { command, .. } = &action {
+            self.check_alarms(operation, command)?;
+        }
         if let Some(queue) = lock {
             self.lock_conflicts.check(&self.monitor.state, queue, self.view.settings().log_keys);
         }

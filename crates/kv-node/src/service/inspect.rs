@@ -38,6 +38,13 @@ impl Service {
         self.disclose(ctx, self.monitor.status().await)
     }
 
+    /// Like [`status`](Self::status), but without the alarms about peers.
+    pub async fn own_status(&self, ctx: &RequestContext) -> NodeStatus {
+        let replica = self.monitor.replica_status().await.status;
+        let alarms = self.monitor.own_alarms(&replica);
+        self.disclose(ctx, NodeStatus { alarms, ..self.monitor.describe(&replica) })
+    }
+
     /// Returns the description of this node, redacted unless the principal is an operator.
     pub async fn describe(&self, ctx: &RequestContext) -> NodeDescription {
         // Otherwise the client of a new cluster would be advised to finish an upgrade. A node that has replayed its log knows

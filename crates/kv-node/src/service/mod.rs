@@ -10,6 +10,7 @@
 //! and a request whose client disconnects.
 
 mod admit;
+mod alarms;
 mod authenticate;
 mod batcher;
 mod call;
@@ -26,7 +27,8 @@ mod watch;
 use std::{sync::Arc, time::Duration};
 
 use kv_state::jobs::Answer;
-use raft_rpc::{AdminRequest, AdminResponse, Request, Response, TimedRequest};
+use raft_rpc::{AdminRequest, AdminResponse, Request, Response, TimedRequest, WireError};
+use tokio::sync::Semaphore;
 
 use self::{batcher::Batcher, call::Call, sessions::Sessions};
 use crate::{
@@ -94,6 +96,7 @@ pub struct Service {
     batcher: Batcher,
     sessions: Sessions,
     lock_conflicts: locks::LockConflicts,
+    raising_alarm: Semaphore,
 }
 
 impl Service {
@@ -108,6 +111,7 @@ impl Service {
             batcher: Batcher::default(),
             sessions: Sessions::default(),
             lock_conflicts: locks::LockConflicts::default(),
+            raising_alarm: Semaphore::new(1),
             monitor,
         }
     }
@@ -143,10 +147,17 @@ impl Service {
     pub async fn call(self: &Arc<Self>, ctx: &RequestContext, op: Op) -> Answer {
         let lane = batcher::lane(&op);
         let pending = self.admit(ctx, &self.auth_of(ctx), op).await?;
-        match lane {
+        let response = match lane {
             Some(lane) => self.submit(lane, pending).await,
             None => Box::pin(self.call_alone(pending)).await,
+        };
+        // Only a full disk needs a number of bytes. Its error ends by itself, in this mode too.
+        if let Err(WireError::NoSpace { node, needed: 0, .. }) = response
+            && self.local.settings.load().etcd_strict
+        {
+            Box::pin(self.raise_quota_alarm(node)).await;
         }
+        response
     }
 
     /// Returns the facts about the node that need no permission.

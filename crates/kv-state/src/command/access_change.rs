@@ -31,7 +31,10 @@ pub fn check_change(change: &AccessChange) -> Result<(), &'static str> {
             return check_token_key(token_key.expose());
         }
         AccessChange::Restore { backup, .. } => return check_backup(backup),
-        AccessChange::Disable | AccessChange::RequireTls(_) | AccessChange::ExtendTokens { .. } => {
+        AccessChange::Disable
+        | AccessChange::RequireTls(_)
+        | AccessChange::ExtendTokens { .. }
+        | AccessChange::SetAlarm { .. } => {
             return Ok(());
         }
         AccessChange::RemoveUser { .. }

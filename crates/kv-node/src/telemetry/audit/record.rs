@@ -112,6 +112,10 @@ impl Record {
                 of_role(action, role).with("permission", permission).with("ranges", [range(keys)])
             }
             AccessChange::ExtendTokens { .. } => Self::action("extend_tokens"),
+            AccessChange::SetAlarm { alarm, is_active } => {
+                let action = if *is_active { "raise_alarm" } else { "disarm_alarm" };
+                Self::action(action).with("alarm", alarm.kind.name()).with("member", alarm.member)
+            }
             AccessChange::Enable { .. } => Self::action("enable_auth"),
             AccessChange::Disable => Self::action("disable_auth"),
             AccessChange::RequireTls(is_required) => {

@@ -51,7 +51,8 @@ impl Access {
             AccessChange::Enable { .. }
             | AccessChange::RequireTls(_)
             | AccessChange::InitTokenKey { .. }
-            | AccessChange::ExtendTokens { .. } => false,
+            | AccessChange::ExtendTokens { .. }
+            | AccessChange::SetAlarm { .. } => false,
             AccessChange::AddUser { .. }
             | AccessChange::RemoveUser { .. }
             | AccessChange::SetSecret { .. }
@@ -262,6 +263,7 @@ impl Access {
                 self.settings.enabled = false;
                 Ok(Vec::new())
             }
+            AccessChange::SetAlarm { alarm, is_active } => self.set_alarm(*alarm, *is_active),
             AccessChange::RequireTls(requires_tls) => {
                 self.settings.requires_tls = *requires_tls;
                 Ok(Vec::new())

@@ -4,6 +4,7 @@
 //!
 //! ```text
 //! "a"           settings
+//! "aa"          the active alarms, from level 4
 //! "ar" | name   a role
 //! "at" | token  the extension of a token, from level 4
 //! "au" | name   a user
@@ -13,6 +14,7 @@
 //! The *epoch* is the log index of the last change. An authorization stays valid for as long as the epoch is unchanged.
 //! The *auth revision* counts changes as etcd does.
 
+mod alarms;
 mod backup;
 mod change;
 mod live;
@@ -20,12 +22,15 @@ mod needs;
 mod rejection;
 mod tokens;
 
-use std::{borrow::Cow, collections::BTreeMap};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use bytes::Bytes;
 use kv_types::{
-    ANONYMOUS, AccessReport, KeyRange, OPERATOR, Permission, READER, ROOT, Redacted, RoleReport,
-    UserReport, WireError, show_name,
+    ANONYMOUS, AccessReport, ClusterAlarm, KeyRange, OPERATOR, Permission, READER, ROOT, Redacted,
+    RoleReport, UserReport, WireError, show_name,
 };
 use lsm_store::coding::{DecodeError, Reader};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -49,6 +54,7 @@ const FORMAT: u8 = 1;
 
 /// The first byte of the keys of these rows.
 pub(crate) const ACCESS_PREFIX: u8 = b'a';
+const ALARMS: u8 = b'a';
 const ROLE: u8 = b'r';
 const TOKEN: u8 = b't';
 const USER: u8 = b'u';
@@ -70,6 +76,7 @@ pub struct Access {
     users: BTreeMap<String, User>,
     roles: BTreeMap<String, Role>,
     names: BTreeMap<UserId, String>,
+    alarms: BTreeSet<ClusterAlarm>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -102,7 +109,14 @@ impl Default for Access {
     fn default() -> Self {
         let users = BTreeMap::from([(ANONYMOUS.to_owned(), User::default())]);
         let names = BTreeMap::from([(NOBODY, ANONYMOUS.to_owned())]);
-        Self { settings: Settings::default(), revision: None, users, roles: BTreeMap::new(), names }
+        Self {
+            settings: Settings::default(),
+            revision: None,
+            users,
+            roles: BTreeMap::new(),
+            names,
+            alarms: BTreeSet::new(),
+        }
     }
 }
 
@@ -337,6 +351,7 @@ impl Access {
         };
         match key {
             [ACCESS_PREFIX] => self.settings = decode(row)?,
+            [ACCESS_PREFIX, ALARMS] => self.alarms = decode(row)?,
             [ACCESS_PREFIX, REVISION] => self.revision = Some(decode(row)?),
             [ACCESS_PREFIX, ROLE, role @ ..] => {
                 self.roles.insert(name(role)?, decode(row)?);

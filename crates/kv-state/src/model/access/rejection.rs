@@ -57,6 +57,7 @@ impl Rejection {
             Self::LastRoot => {
                 "nobody would have the role root: give it to another user first".to_owned()
             }
+            Self::TooMany if matches!(change, AccessChange::SetAlarm { .. }) => "too many alarms are active: disarm some".to_owned(),
             Self::TooMany => format!(
                 "too many: at most {USERS_MAX} users with {ROLES_OF_USER_MAX} roles each, and {ROLES_MAX} roles with {PERMISSIONS_MAX} permissions each"
             ),
