@@ -37,7 +37,9 @@ async fn read_body(
 ) -> GrpcResult<(Bytes, Reservation)> {
     // Guards against CSRF: any site can make a browser send such a request, but the browser always adds this header.
     if request.headers().contains_key(ORIGIN) {
-        return Err(Status::permission_denied("not for pages in a browser"));
+        return Err(Status::permission_denied(
+            "not for pages in a browser, unless `etcd.cors` lists their origin",
+        ));
     }
     if request.method() != Method::POST {
         return Err(Status::unimplemented("only POST"));

@@ -29,6 +29,12 @@ pub struct OperationsConfig {
     /// The etcd database that `kv-server etcd` has found in the data directory.
     #[doc(hidden)]
     pub etcd_import: Option<raft_rpc::EtcdImport>,
+    /// Whether the etcd API is also served as JSON over HTTP.
+    pub etcd_json: bool,
+    /// The origins of the web pages that may use the JSON API, or `*` for all.
+    pub etcd_cors: Vec<String>,
+    /// The only host names that HTTP requests without TLS may carry, unless the list is empty or has `*`.
+    pub etcd_hosts: Vec<String>,
     /// The maximum number of operations, and of comparisons, in an etcd transaction.
     pub etcd_operations: usize,
     /// The maximum size of an etcd write request, in bytes.
@@ -75,6 +81,9 @@ impl Default for OperationsConfig {
             etcd_strict: false,
             holds_clients: false,
             etcd_import: None,
+            etcd_json: true,
+            etcd_cors: Vec::new(),
+            etcd_hosts: Vec::new(),
             etcd_operations: 128,
             etcd_request_bytes: 1_536 << 10,
             etcd_progress: Duration::from_secs(10 * 60),

@@ -10,10 +10,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use raft_rpc::{StorageState, WireError};
+use raft_rpc::WireError;
 use tokio::sync::Mutex;
 
-use crate::{base::read_request::ReadRequest, monitor::Monitor};
+use crate::{
+    base::read_request::ReadRequest,
+    monitor::{Monitor, description::read_restoring},
+};
 
 /// Consensus is considered hung if it has not run for this long despite being woken.
 pub(crate) const LIVENESS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -95,8 +98,15 @@ impl Health {
         verdict
     }
 
-    /// Returns whether the disk and the quota have capacity for writes.
-    pub async fn has_space(&self) -> bool {
-        self.monitor.status().await.storage != StorageState::Full
+    /// Checks that the node can serve reads from its own state.
+    ///
+    /// # Errors
+    /// The node is not live, or is still recovering its data.
+    pub async fn serves_stale_reads(&self) -> Verdict {
+        self.is_live().await?;
+        read_restoring(&self.monitor, READ_TIMEOUT)
+            .await
+            .map(drop)
+            .map_err(|error| error.to_string())
     }
 }

@@ -10,7 +10,9 @@ use kv_state::{
     StateReader,
     access::{Need, Rules},
 };
+use raft_core::{NodeId, RoleKind};
 use raft_rpc::{AccessBackup, Inspection, NodeDescription, NodeStatus, WireError};
+use rustix::process::{Resource, getrlimit};
 use tokio::time::sleep;
 
 use super::{Format, NodeSummary, Operation, RequestContext, Service};
@@ -96,6 +98,33 @@ impl Service {
         self.authorize(ctx, Operation::Admin, Need::Operate)?;
         let text = Exposition { monitor: Arc::clone(&self.monitor) }.text(format).await;
         text.ok_or(WireError::ShuttingDown { node: self.local.node() })
+    }
+
+    /// Returns the variables of etcd's `/debug/vars` that do not describe the Go runtime, as JSON.
+    ///
+    /// # Errors
+    /// The principal is not an operator.
+    pub async fn debug_vars(&self, ctx: &RequestContext) -> Result<String, WireError> {
+        self.authorize(ctx, Operation::Admin, Need::Operate)?;
+        let status = self.monitor.replica_status().await.status;
+        let state = match status.role {
+            RoleKind::Leader => "StateLeader",
+            RoleKind::Candidate => "StateCandidate",
+            RoleKind::PreCandidate => "StatePreCandidate",
+            RoleKind::Follower | RoleKind::Halted => "StateFollower",
+        };
+        let vars = serde_json::json!({
+            "file_descriptor_limit": getrlimit(Resource::Nofile).current,
+            "raft.status": {
+                "id": format!("{:x}", self.local.node()),
+                "lead": format!("{:x}", status.leader.map_or(0, NodeId::get)),
+                "raftState": state,
+                "term": status.term.0,
+                "commit": status.commit_index.0,
+                "applied": status.applied.index.0,
+            },
+        });
+        Ok(vars.to_string())
     }
 
     /// Waits until this node has applied every write that was acknowledged before the call.

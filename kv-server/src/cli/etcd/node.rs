@@ -31,6 +31,15 @@ pub(super) fn translate(to: &mut Translation) {
     timeouts(to);
     history(to);
     limits(to);
+    gateway(to);
+}
+
+fn gateway(to: &mut Translation) {
+    to.copy("etcd.json", "enable-grpc-gateway");
+    to.copy("etcd.hosts", "host-whitelist");
+    // To etcd, an empty list allows every origin.
+    let origins = to.text("cors");
+    to.set("etcd.cors", if origins.is_empty() { "*" } else { &origins }, "cors");
 }
 
 fn timeouts(to: &mut Translation) {

@@ -51,6 +51,18 @@ fn defaults_are_those_of_etcd() {
 }
 
 #[test]
+fn translates_gateway_flags() {
+    let gateway = |arguments| {
+        let (_server, it) = configs(arguments, &[]);
+        (it.etcd_json, it.etcd_cors.join(" "), it.etcd_hosts.join(" "))
+    };
+    assert_eq!(gateway("--cors="), (true, "*".to_owned(), "*".to_owned()));
+    let restricted =
+        gateway("--enable-grpc-gateway=F --cors http://a,http://b --host-whitelist c,d");
+    assert_eq!(restricted, (false, "http://a http://b".to_owned(), "c d".to_owned()));
+}
+
+#[test]
 fn accepts_go_syntax() {
     let arguments = "-data-dir=a --data-dir b -max-txn-ops 500 --pre-vote -debug=F \
         --experimental-watch-progress-notify-interval=1.5s";

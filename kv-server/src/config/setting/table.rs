@@ -342,11 +342,7 @@ pub static SETTINGS: &[Setting] = &[
         "Maximum concurrent streams per gRPC connection"),
     Setting { name: "http.hosts", flag: "http-hosts", variable: "KV_HTTP_HOSTS", value_name: "LIST",
         help: "Host names allowed for the web console, in addition to those of the members",
-        set: |draft, text| {
-            let names = text.split(',').map(str::trim).filter(|name| !name.is_empty());
-            draft.operations.http_hosts = names.map(str::to_owned).collect();
-            Ok(())
-        },
+        set: |draft, text| { draft.operations.http_hosts = list(text); Ok(()) },
         show: |draft| Some(draft.operations.http_hosts.join(",")),
         check: |_draft| None },
 
@@ -357,6 +353,18 @@ pub static SETTINGS: &[Setting] = &[
         "Serve the etcd API on the client port; requires `http.enabled`"),
     switch!("etcd.strict", "etcd-strict", "KV_ETCD_STRICT", operations.etcd_strict,
         "Follow etcd where its behavior differs from this store's; `kv-server etcd` sets it"),
+    switch!("etcd.json", "etcd-json", "KV_ETCD_JSON", operations.etcd_json,
+        "Serve the etcd API as JSON under /v3 too"),
+    Setting { name: "etcd.cors", flag: "etcd-cors", variable: "KV_ETCD_CORS", value_name: "LIST",
+        help: "Origins of the web pages that may call the JSON API, or * for all",
+        set: |draft, text| { draft.operations.etcd_cors = list(text); Ok(()) },
+        show: |draft| Some(draft.operations.etcd_cors.join(",")),
+        check: |_draft| None },
+    Setting { name: "etcd.hosts", flag: "etcd-hosts", variable: "KV_ETCD_HOSTS", value_name: "LIST",
+        help: "Host names that HTTP requests without TLS must use, against DNS rebinding; any if empty",
+        set: |draft, text| { draft.operations.etcd_hosts = list(text); Ok(()) },
+        show: |draft| Some(draft.operations.etcd_hosts.join(",")),
+        check: |_draft| None },
     count!("etcd.max-txn-ops", "etcd-max-txn-ops", "KV_ETCD_MAX_TXN_OPS", operations.etcd_operations, 1..=OPERATIONS_MAX,
         "Maximum number of comparisons, and of operations per branch, in an etcd transaction; raises limits.operations as needed"),
     size!("etcd.max-request-bytes", "etcd-max-request-bytes", "KV_ETCD_MAX_REQUEST_BYTES", operations.etcd_request_bytes, 1..=VALUE_BYTES_MAX as u64,
@@ -464,3 +472,8 @@ pub static SETTINGS: &[Setting] = &[
     switch!("log.keys", "log-keys", "KV_LOG_KEYS", operations.log_keys,
         "Include keys in log messages"),
 ];
+
+/// Splits a comma-separated list.
+fn list(text: &str) -> Vec<String> {
+    text.split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
+}

@@ -4,6 +4,8 @@
 
 mod console;
 mod credentials;
+mod origins;
+mod probes;
 
 use std::{
     collections::BTreeMap,
@@ -11,7 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::FutureExt as _;
+use futures::{FutureExt as _, future::BoxFuture};
 use http_body_util::Full;
 use hyper::{
     Method, Request, Response, StatusCode,
@@ -19,11 +21,10 @@ use hyper::{
     header::{ACCEPT, ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS},
 };
 use kv_node::{
-    service::{ConnInfo, ETCD_CLUSTER_VERSION, ETCD_VERSION, Format, Service, Verdict},
+    service::{ConnInfo, ETCD_CLUSTER_VERSION, ETCD_VERSION, Format, Service},
     start::Node,
     telemetry::plaintext::{Plain, PlainText, Who},
 };
-use kv_state::level::RELEASE;
 use raft_rpc::Io;
 use tokio::sync::Notify;
 
@@ -31,12 +32,15 @@ use crate::server::{
     http::{
         console::Console,
         credentials::{authenticate, error_response},
+        origins::Screened,
     },
     net::http_connection::{self, HttpOptions},
 };
 
 #[cfg(feature = "etcd")]
 use etcd_gateway::{Body, Connection, Gateway};
+
+pub(crate) use self::probes::etcd_health;
 
 pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
 pub(crate) const JSON: &str = "application/json";
@@ -147,6 +151,9 @@ impl Trust {
     }
 }
 
+#[cfg(not(feature = "etcd"))]
+type Body = Full<Bytes>;
+
 pub(crate) type HttpResponse = Response<Full<Bytes>>;
 
 impl HttpService {
@@ -169,35 +176,59 @@ impl HttpService {
         stop: impl Future<Output = ()>,
     ) -> hyper::Result<()> {
         let options = HttpOptions::for_clients(&self.service.view().settings().listen);
-        let handle = move |request: Request<Incoming>| {
-            if let Some(response) = client.protocols.refuse(&request) {
+        let handle = move |mut request: Request<Incoming>| match origins::screen(
+            self.service.view(),
+            &client.conn,
+            &mut request,
+        ) {
+            Screened::Serve(None) => self.route(request, &client),
+            Screened::Serve(Some(cors)) => {
+                let response = self.route(request, &client).map(|mut response| {
+                    cors.apply(response.headers_mut());
+                    response
+                });
+                response.boxed()
+            }
+            Screened::Respond(response) => {
                 #[cfg(feature = "etcd")]
                 let response = response.map(Body::new);
-                return std::future::ready(response).boxed();
+                std::future::ready(response).boxed()
             }
-            if let Some(from) = client.plaintext_from.as_ref().filter(|_| !is_probe(&request)) {
-                client
-                    .plaintext
-                    .get_or_init(|| self.plaintext.connected(Who::Client(Arc::clone(from))));
-            }
-            #[cfg(feature = "etcd")]
-            if let Some(gateway) = self.etcd.as_ref().filter(|_| Gateway::handles(&request)) {
-                client.called_etcd.notify_one();
-                if let Some(reason) = client.trust.refusal_reason() {
-                    return std::future::ready(Gateway::unauthenticated(&request, reason)).boxed();
-                }
-                let credentials = credentials::from_headers(request.headers());
-                return Arc::clone(gateway)
-                    .handle(request, Arc::clone(&client.etcd), credentials)
-                    .boxed();
-            }
-            let (this, client) = (Arc::clone(&self), Arc::clone(&client));
-            let response = async move { this.handle(request, &client).await };
-            #[cfg(feature = "etcd")]
-            let response = response.map(|response| response.map(Body::new));
-            response.boxed()
         };
         http_connection::serve(first, io, options, stop, handle).await
+    }
+
+    fn route(
+        self: &Arc<Self>,
+        request: Request<Incoming>,
+        client: &Arc<HttpClient>,
+    ) -> BoxFuture<'static, Response<Body>> {
+        if let Some(response) = client.protocols.refuse(&request) {
+            #[cfg(feature = "etcd")]
+            let response = response.map(Body::new);
+            return std::future::ready(response).boxed();
+        }
+        if let Some(from) = client.plaintext_from.as_ref().filter(|_| !is_probe(&request)) {
+            client
+                .plaintext
+                .get_or_init(|| self.plaintext.connected(Who::Client(Arc::clone(from))));
+        }
+        #[cfg(feature = "etcd")]
+        if let Some(gateway) = self.etcd.as_ref().filter(|_| Gateway::handles(&request)) {
+            client.called_etcd.notify_one();
+            if let Some(reason) = client.trust.refusal_reason() {
+                return std::future::ready(Gateway::unauthenticated(&request, reason)).boxed();
+            }
+            let credentials = credentials::from_headers(request.headers());
+            return Arc::clone(gateway)
+                .handle(request, Arc::clone(&client.etcd), credentials)
+                .boxed();
+        }
+        let (this, client) = (Arc::clone(self), Arc::clone(client));
+        let response = async move { this.handle(request, &client).await };
+        #[cfg(feature = "etcd")]
+        let response = response.map(|response| response.map(Body::new));
+        response.boxed()
     }
 
     async fn handle(&self, request: Request<Incoming>, client: &HttpClient) -> HttpResponse {
@@ -219,7 +250,7 @@ impl HttpService {
             return reply(StatusCode::FORBIDDEN, TEXT, format!("{reason}\n"));
         }
         let query = parse_query(request.uri().query().unwrap_or_default());
-        match self.monitoring(request, conn, &query).await {
+        match self.monitoring(request, conn).await {
             Some(response) => response,
             None => {
                 self.console.handle(request, conn, &query).await.unwrap_or_else(|| not_found("/, "))
@@ -236,8 +267,7 @@ impl HttpService {
         if let Some(refused) = refuse_method(request.method()) {
             return refused;
         }
-        let query = parse_query(request.uri().query().unwrap_or_default());
-        self.monitoring(request, conn, &query).await.unwrap_or_else(|| not_found(""))
+        self.monitoring(request, conn).await.unwrap_or_else(|| not_found(""))
     }
 
     /// Handles the routes for supervisors and monitoring. Returns `None` for any other.
@@ -245,35 +275,16 @@ impl HttpService {
         &self,
         request: &Request<Incoming>,
         conn: &Arc<ConnInfo>,
-        query: &BTreeMap<&str, &str>,
     ) -> Option<HttpResponse> {
-        let health = self.service.health();
+        let query = request.uri().query().unwrap_or_default();
         Some(match request.uri().path() {
-            "/livez" => probe_response(health.is_live().await, query),
-            "/readyz" => probe_response(health.is_ready().await, query),
-            "/health" => self.health(query).await,
+            "/health" => probes::health(&self.service, query).await,
             "/version" => version(),
-            "/metrics" => self.metrics(request, conn).await.unwrap_or_else(|response| response),
-            _ => return None,
-        })
-    }
-
-    /// Handles `/health` as etcd does.
-    async fn health(&self, query: &BTreeMap<&str, &str>) -> HttpResponse {
-        let serializable = query.get("serializable") == Some(&"true");
-        let ready = if serializable {
-            self.service.health().is_live().await
-        } else {
-            self.service.health().is_ready().await
-        };
-        let excludes_space = query.get("exclude") == Some(&"NOSPACE");
-        let verdict = match ready {
-            Ok(()) if !excludes_space && !self.service.health().has_space().await => {
-                Err("ALARM NOSPACE".to_owned())
+            "/metrics" | "/debug/vars" => {
+                self.metrics(request, conn).await.unwrap_or_else(|response| response)
             }
-            other => other,
-        };
-        etcd_health(&verdict)
+            path => probes::probe(&self.service, path, query).await?,
+        })
     }
 
     async fn metrics(
@@ -286,6 +297,14 @@ impl HttpService {
             true => self.service.internal_context(),
             false => authenticate(&self.service, conn, request.headers()).await?,
         };
+        if request.uri().path() == "/debug/vars" {
+            let vars = self.service.debug_vars(&ctx).await;
+            return Ok(reply(
+                StatusCode::OK,
+                JSON,
+                vars.map_err(|error| error_response(&ctx, &error))?,
+            ));
+        }
         let accept = request.headers().get(ACCEPT).and_then(|accept| accept.to_str().ok());
         let format = Format::accepted(accept.unwrap_or_default());
         let text = self
@@ -298,7 +317,7 @@ impl HttpService {
 }
 
 fn is_probe(request: &Request<Incoming>) -> bool {
-    matches!(request.uri().path(), "/livez" | "/readyz")
+    probes::is_probe(request.uri().path())
 }
 
 /// Returns a 405 response for any method but GET and HEAD.
@@ -313,29 +332,6 @@ pub(crate) fn refuse_method(method: &Method) -> Option<HttpResponse> {
 
 fn parse_query(query: &str) -> BTreeMap<&str, &str> {
     query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, ""))).collect()
-}
-
-/// Returns the response to a probe. Supervisors read the status code; the body is for humans.
-fn probe_response(verdict: Verdict, query: &BTreeMap<&str, &str>) -> HttpResponse {
-    match verdict {
-        Ok(()) if query.contains_key("verbose") => {
-            reply(StatusCode::OK, TEXT, format!("ok: release {RELEASE}\n"))
-        }
-        Ok(()) => reply(StatusCode::OK, TEXT, "ok\n"),
-        Err(reason) => reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, reason + "\n"),
-    }
-}
-
-/// Returns the response to `/health`.
-pub(crate) fn etcd_health(verdict: &Verdict) -> HttpResponse {
-    let (status, reason) = match verdict {
-        Ok(()) => (StatusCode::OK, ""),
-        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason.as_str()),
-    };
-    // etcd encodes this field as a string.
-    let is_healthy = verdict.is_ok().to_string();
-    let body = serde_json::json!({ "health": is_healthy, "reason": reason });
-    reply(status, JSON, body.to_string())
 }
 
 /// Returns the response to `/version`. Some of etcd's clients reject additional fields.

@@ -119,7 +119,9 @@ pub(super) async fn serve_http(
         let refused = refuse_method(request.method()).filter(|_| !is_post);
         std::future::ready(match (refused, request.uri().path()) {
             (Some(refused), _) => refused,
-            (None, "/livez") => reply(StatusCode::OK, http::TEXT, "ok\n"),
+            (None, "/livez" | "/livez/serializable_read") => {
+                reply(StatusCode::OK, http::TEXT, "ok\n")
+            }
             (None, "/version") => version(),
             (None, "/health") => etcd_health(&Err(activity())),
             // etcd's clients treat this as an unavailable node and try another.
