@@ -8,7 +8,7 @@ mod cluster;
 mod compaction;
 mod differential;
 mod etcd;
-mod etcd_range_stream;
+mod etcd_api;
 mod etcd_watches;
 mod http;
 mod large_requests;
