@@ -23,7 +23,7 @@ pub(super) fn backup() -> AccessBackup {
 /// Returns one sample of each access change.
 pub(super) fn changes() -> Vec<AccessChange> {
     let alarm = |kind, is_active| AccessChange::SetAlarm {
-        alarm: raft_rpc::ClusterAlarm { member: 2, kind },
+        alarm: ClusterAlarm { member: 2, kind },
         is_active,
     };
     let (user, role) = ("ci".to_owned(), "builds".to_owned());
@@ -61,7 +61,7 @@ pub(super) fn changes() -> Vec<AccessChange> {
             now_ms: 1,
             tokens: vec![(TokenId { user: 2, expires: 3 }, 4)],
         },
-        alarm(raft_rpc::AlarmKind::NoSpace, true),
-        alarm(raft_rpc::AlarmKind::Corrupt, false),
+        alarm(AlarmKind::NoSpace, true),
+        alarm(AlarmKind::Corrupt, false),
     ]
 }
