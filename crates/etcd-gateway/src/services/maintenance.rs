@@ -89,6 +89,9 @@ impl Caller {
 
     /// Hashes all keys at a revision. The result is the same on all members.
     pub(crate) async fn hash_kv(&self, request: HashKvRequest) -> GrpcResult<HashKvResponse> {
+        if self.view().settings().etcd_strict {
+            self.authorize(Need::Admin)?;
+        }
         let mut hash = Xxh3::new();
         let range = KeyRange { start: bytes::Bytes::new(), end: None };
         let revision = match unsigned(request.revision) {

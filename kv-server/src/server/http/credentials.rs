@@ -156,6 +156,13 @@ mod tests {
         let pair = Some(("ci".to_owned(), "a:b".to_owned(), String::new()));
         assert_eq!(parse(AUTHORIZATION, "Basic Y2k6YTpi"), pair, "a password may have a colon");
         assert_eq!(parse(AUTHORIZATION, "kvt_x"), token("kvt_x"), "bare token");
+        for name in ["token", "grpc-metadata-token", "grpc-metadata-authorization"] {
+            assert_eq!(
+                parse(hyper::header::HeaderName::from_static(name), "kvt_x"),
+                token("kvt_x"),
+                "{name}"
+            );
+        }
         for invalid in ["Basic !", "Basic Y2k=", "Digest x"] {
             assert_eq!(parse(AUTHORIZATION, invalid), empty, "{invalid}");
         }
