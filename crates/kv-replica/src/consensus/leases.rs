@@ -367,7 +367,7 @@ mod tests {
         keeper.renew(&at(11, &empty), &[1, 7]);
         let promised = [1, 7].map(|id| keeper.promise(&at(11, &empty), id, second(11)));
         assert_eq!(promised, [Some(2_000), Some(0)]);
-        assert_eq!(keeper.list(&at(12, &empty))[0].left_ms, 1_000);
+        assert_eq!(keeper.list(&at(12, &empty), 0..=u64::MAX)[0].left_ms, 1_000);
         assert_eq!(keeper.take_expired(&at(12, &empty), APPLIED), [0; 0]);
         assert_eq!(keeper.take_expired(&at(13, &empty), APPLIED), [1]);
         assert_eq!(keeper.take_expired(&at(14, &empty), APPLIED), [1], "the proposal was rejected");
