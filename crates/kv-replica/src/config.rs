@@ -55,6 +55,16 @@ pub struct StorageConfig {
     pub events: EventSink,
 }
 
+impl StorageConfig {
+    /// Returns the size of each of the two caches of recent writes: log entries and watch events.
+    ///
+    /// It follows the memtable, so that one setting scales the memory of the whole write path.
+    #[must_use]
+    pub fn recent_writes_bytes(&self) -> usize {
+        (self.memtable_bytes / 2).clamp(4 << 20, 32 << 20)
+    }
+}
+
 impl Default for StorageConfig {
     fn default() -> Self {
         Self::from(&StorageSettings::default())

@@ -7,7 +7,7 @@ use std::fs;
 
 use bytes::Bytes;
 use futures::{StreamExt as _, channel::mpsc, future::join_all, stream};
-use kv_client::{Client, Credentials, Secret};
+use kv_client::{Client, Credentials, Secret, prefix};
 use raft_rpc::etcd::{
     client::Channel,
     messages::{
@@ -246,4 +246,22 @@ async fn abandoned_logins_are_bounded() {
         }
     };
     node.survives("abandoned logins", logins).await;
+}
+
+/// The limit also counts address space that is never touched: about 45 MiB of stacks, and the allocator's first 128 MiB.
+#[tokio::test(flavor = "multi_thread")]
+async fn small_nodes_store_and_delete_more_than_their_memory() {
+    const KEYS: u64 = 2_500;
+    let mut cluster = Cluster::new(programs!(), 3).await;
+    let arguments = "--storage-memtable 8MiB --storage-block-cache 8MiB --raft-uncommitted 16MiB --network-threads 1";
+    cluster.set_extra_arguments(&Vec::from_iter(arguments.split(' ')));
+    cluster.set_data_limit(216 * MIB);
+    cluster.start_all();
+    cluster.wait_for_agreement().await;
+    let (client, value) = (cluster.client().await, Bytes::from(vec![b'v'; 100_000]));
+    let put = async |key| drop(client.put(format!("k/{key}"), value.clone()).await.unwrap());
+    stream::iter(0..KEYS).for_each_concurrent(16, put).await;
+    client.delete(prefix("k/")).await.unwrap();
+    // Every node must still be running, and have applied all of it.
+    assert_eq!(cluster.wait_for_equal_states().await.revision, KEYS + 2);
 }

@@ -21,7 +21,7 @@ pub(crate) fn replica_config(config: &ServerConfig) -> Result<ReplicaConfig, Mem
             (identity::cluster_id(&initial), initial)
         }
     };
-    let raft = &config.raft;
+    let (raft, storage) = (&config.raft, StorageConfig::from(&config.storage));
     Ok(ReplicaConfig {
         node_id: config.node_id,
         cluster_id,
@@ -39,6 +39,8 @@ pub(crate) fn replica_config(config: &ServerConfig) -> Result<ReplicaConfig, Mem
             max_unapplied_bytes: raft.uncommitted_bytes_max,
             max_apply_bytes: raft.apply_bytes_max,
             max_waiting_reads: raft.waiting_reads_max,
+            // A follower that keeps up is never further behind than its window, and is served without reading the log.
+            max_tail_bytes: storage.recent_writes_bytes().max(raft.inflight_bytes_max),
             quarantine: true,
             compaction: Some(Compaction {
                 trailing_entries: config.storage.log_trailing_entries as u64,
@@ -51,7 +53,7 @@ pub(crate) fn replica_config(config: &ServerConfig) -> Result<ReplicaConfig, Mem
         history: config.history,
         newest_level: Level::NEWEST,
         progress: Arc::default(),
-        storage: StorageConfig::from(&config.storage),
+        storage,
     })
 }
 

@@ -454,12 +454,16 @@ impl<W> Consensus<W> {
             self.raft.step(now, Input::Propose { ticket, commands: vec![body.freeze()] });
         }
         let mut queued = std::mem::take(&mut self.queued);
-        let mut rest = queued.drain(..).peekable();
-        while rest.peek().is_some() {
-            let mut sizes = Vec::new();
-            let mut waiters = Vec::new();
-            let mut block = BytesMut::new();
-            while let Some(proposal) = rest.next_if(|_next| block.len() < BATCH_BYTES) {
+        let mut rest = queued.drain(..);
+        while !rest.as_slice().is_empty() {
+            // The log's cache keeps the block and counts only its length, so it must have no spare capacity.
+            let (mut count, mut bytes) = (0, 0);
+            while let Some(proposal) = rest.as_slice().get(count).filter(|_| bytes < BATCH_BYTES) {
+                (count, bytes) = (count + 1, bytes + command::STAMP_BYTES + proposal.command.len());
+            }
+            let (mut sizes, mut waiters) = (Vec::with_capacity(count), Vec::with_capacity(count));
+            let mut block = BytesMut::with_capacity(bytes);
+            for proposal in rest.by_ref().take(count) {
                 let before = block.len();
                 command::stamp_into(stamp_ms, &proposal.command, &mut block);
                 sizes.push(block.len() - before);

@@ -311,6 +311,7 @@ impl OpenContext<'_> {
         let mut applier =
             Applier::open(node_id.get(), store.clone(), &config.limits, identity_file.clone())?;
         applier.set_audit_scope(audit);
+        applier.set_event_cache_bytes(config.storage.recent_writes_bytes());
         let replayed_bytes = replay(&log, &mut applier, config)?;
         if formatted {
             identity_file.set_ready()?;

@@ -234,6 +234,11 @@ impl Applier {
         std::mem::take(&mut self.lease_events)
     }
 
+    /// Sets the capacity of the cache of recent watch events.
+    pub const fn set_event_cache_bytes(&mut self, bytes: usize) {
+        self.event_cache.capacity = bytes;
+    }
+
     /// Sets which of the commands applied from now on are audited.
     pub const fn set_audit_scope(&mut self, scope: AuditScope) {
         self.auditor.scope = scope;
@@ -356,7 +361,7 @@ impl Applier {
             self.state.pos.index
         );
         let commands = decode(entries, self.identity.newest_level())?;
-        self.changes = self.event_cache.is_enabled().then(RunEvents::default);
+        self.changes = self.event_cache.begin_run();
         let mut run = self.begin_run(Position {
             index: last.pos.index.0,
             term: last.pos.term.0,

@@ -16,7 +16,7 @@ use parking_lot::RwLock;
 
 use crate::{keys::matches, read::events};
 
-/// The capacity of the cache.
+/// The default capacity of the cache.
 const CACHE_BYTES: usize = 32 << 20;
 
 /// The cost of an event in addition to its key and values.
@@ -26,17 +26,18 @@ const OVERHEAD_BYTES: usize = 256;
 const IDLE_RUNS_MAX: u32 = 20_000;
 
 /// The events of the current run.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct RunEvents {
     changes: Vec<Change>,
     bytes: usize,
+    capacity: usize,
 }
 
 impl RunEvents {
     /// Charges a previous value of this size, and returns whether the run still fits in the cache.
     pub(crate) const fn reserve(&mut self, bytes: usize) -> bool {
         self.bytes = self.bytes.saturating_add(bytes);
-        self.bytes <= CACHE_BYTES
+        self.bytes <= self.capacity
     }
 
     pub(crate) fn push(&mut self, change: Change) {
@@ -50,11 +51,17 @@ pub(crate) struct EventCache {
     ring: Arc<RwLock<Ring>>,
     /// The number of runs since the last read.
     idle_runs: Arc<AtomicU32>,
+    /// The capacity in bytes, which only the publishing clone uses.
+    pub(crate) capacity: usize,
 }
 
 impl Default for EventCache {
     fn default() -> Self {
-        Self { ring: Arc::default(), idle_runs: Arc::new(AtomicU32::new(IDLE_RUNS_MAX)) }
+        Self {
+            ring: Arc::default(),
+            idle_runs: Arc::new(AtomicU32::new(IDLE_RUNS_MAX)),
+            capacity: CACHE_BYTES,
+        }
     }
 }
 
@@ -75,9 +82,10 @@ impl EventCache {
         *self.ring.write() = Ring { complete_after: revision, revision, ..Ring::default() };
     }
 
-    /// Returns whether the applier should collect events.
-    pub(crate) fn is_enabled(&self) -> bool {
-        self.idle_runs.load(Ordering::Relaxed) < IDLE_RUNS_MAX
+    /// Returns a collector for the events of a run, unless the cache is disabled.
+    pub(crate) fn begin_run(&self) -> Option<RunEvents> {
+        let is_enabled = self.idle_runs.load(Ordering::Relaxed) < IDLE_RUNS_MAX;
+        is_enabled.then(|| RunEvents { changes: Vec::new(), bytes: 0, capacity: self.capacity })
     }
 
     /// Adds the events of a published run that ends at `revision`. `None` means that they were not collected.
@@ -91,7 +99,7 @@ impl EventCache {
             ring.bytes += bytes(&change);
             ring.changes.push_back(change);
         }
-        while ring.bytes > CACHE_BYTES
+        while ring.bytes > self.capacity
             && let Some(oldest) = ring.changes.pop_front()
         {
             ring.bytes -= bytes(&oldest);
@@ -149,7 +157,7 @@ mod tests {
     }
 
     fn events(changes: Vec<Change>) -> Option<RunEvents> {
-        Some(RunEvents { changes, bytes: 0 })
+        Some(RunEvents { changes, bytes: 0, capacity: CACHE_BYTES })
     }
 
     fn range(start: &'static str, end: Option<&'static str>) -> KeyRange {
@@ -160,7 +168,7 @@ mod tests {
     fn cache_filters_by_range_and_revision() {
         let cache = EventCache::default();
         cache.reset(4);
-        assert!(!cache.is_enabled(), "disabled before the first read");
+        assert!(cache.begin_run().is_none(), "disabled before the first read");
         cache.publish(events(vec![change(5, "a"), change(6, "b"), change(6, "c")]), 6);
         let all = [range("", None)];
         let keys = |found: Option<(Vec<Change>, u64)>| {
@@ -191,8 +199,8 @@ mod tests {
 
     #[test]
     fn cache_is_bounded_and_reports_eviction() {
-        let cache = EventCache::default();
-        let most = (CACHE_BYTES / (OVERHEAD_BYTES + 1)) as u64;
+        let cache = EventCache { capacity: 1 << 20, ..EventCache::default() };
+        let most = (cache.capacity / (OVERHEAD_BYTES + 1)) as u64;
         for revision in 1..=most + 10 {
             cache.publish(events(vec![change(revision, "k")]), revision);
         }
