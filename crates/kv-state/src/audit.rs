@@ -21,12 +21,13 @@ pub enum AuditScope {
     Writes,
 }
 
-/// A client's command that was executed.
+/// A client's command that was executed, or the expiry of one lease.
 ///
-/// There is no record of a deduplicated retry, a denied command, a session registration, a dry run, or a command of the leader.
+/// There is no record of a deduplicated retry, a denied command, a session registration, a dry run, or any other command of
+/// the leader.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AppliedCommand {
-    /// The log index.
+    /// The log index. Leases that expire together share it.
     pub index: u64,
     /// The user's name before the command: `anonymous` without a login, `root` for the superuser, and `#` followed by the id
     /// for a user who has been removed.
@@ -64,16 +65,19 @@ pub enum Action {
 /// The keys that a command has written. Values, and keys that it only compared or read, are not included.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct WriteSummary {
-    /// One of `put`, `delete`, `delete_range`, `transaction`, `lease`, `compact` and `admin`.
+    /// One of `put`, `delete`, `delete_range`, `transaction`, `grant_lease`, `revoke_lease`, `expire_lease`, `compact`,
+    /// `raise_revision` and `import`.
     pub kind: &'static str,
     /// The keys that were stored.
     pub put: Vec<Bytes>,
-    /// The keys that were named individually, existed, and were deleted.
+    /// The deleted keys that were named individually, or were attached to the lease.
     pub deleted: Vec<Bytes>,
+    /// True if the lease had more keys than `deleted` lists.
+    pub is_truncated: bool,
     /// The ranges from which at least one key was deleted.
     pub deleted_ranges: Vec<KeyRange>,
-    /// The number of deleted keys, including those of ranges and of a revoked lease.
+    /// The number of deleted keys, including those that are not listed.
     pub deleted_count: u64,
-    /// The lease that was granted or revoked, or else the first one that a stored key is attached to.
+    /// The lease that was granted, revoked or has expired, or else the first one that a stored key is attached to.
     pub lease: Option<u64>,
 }

@@ -88,6 +88,11 @@ impl<'a> Row<'a> {
         self
     }
 
+    /// Sets the audited action, where it is more specific than the label of the counter.
+    fn action(self, action: &str) -> Self {
+        self.with("action", json!(action))
+    }
+
     fn audited(self, record: Value) -> Self {
         Self { record: Some(record), ..self }
     }
@@ -112,12 +117,13 @@ fn allowed() -> Vec<Row<'static>> {
         Row::read(Op::Watch("app/fixed/a"), "watch", &["app/fixed/a"]),
         Row::write(Op::Put("app/new", 1), "put", &["app/new"]),
         Row::write(Op::Delete("app/old"), "delete", &["app/old"]).after(Setup::Key("app/old")),
-        // A bulk deletion is audited by its range or lease and a count, not key by key.
+        // A range deletion is audited by its range and a count, not key by key.
         Row::write(Op::DeleteRange("app/tmp/"), "delete_range", &[])
             .with("ranges", json!([{ "start": "app/tmp/", "end": "app/tmp0" }]))
             .with("deleted", json!(1))
             .after(Setup::Key("app/tmp/a")),
-        Row::write(Op::Revoke(SCRATCH), "lease", &[])
+        Row::write(Op::Revoke(SCRATCH), "lease", &["app/leased"])
+            .action("revoke_lease")
             .with("lease", json!(SCRATCH.to_string()))
             .with("deleted", json!(1))
             .after(Setup::ScratchLease),
@@ -132,6 +138,7 @@ fn allowed() -> Vec<Row<'static>> {
         Row::read(Op::Leases, "admin", &[&[OWN][..], &OWNERLESS_LEASES].concat()),
         Row::read(Op::KeepAlive(OWN), "admin", &[OWN]),
         Row::write(Op::Grant { lease: SCRATCH, seconds: HOUR }, "lease", &[])
+            .action("grant_lease")
             .with("lease", json!(SCRATCH.to_string()))
             .after(Setup::NoScratchLease),
         Row::new(Op::AddRole("new"), "admin", Ok(vec![]))

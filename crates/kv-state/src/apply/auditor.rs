@@ -14,9 +14,15 @@ use crate::{
     user::{NOBODY, SUPERUSER},
 };
 
+/// The limits on the keys that the record of a lease lists. Unlike those of a request, they have no bound of their own.
+const LEASE_KEYS_MAX: usize = 1_000;
+const LEASE_KEY_BYTES_MAX: usize = 64 << 10;
+
 #[derive(Debug, Default)]
 pub(crate) struct Auditor {
     pub(crate) scope: AuditScope,
+    /// The log index of the command being applied.
+    index: u64,
     /// The record of the command being applied, if it is audited.
     current: Option<AppliedCommand>,
     /// Records of the current run, which are lost if it fails.
@@ -30,6 +36,7 @@ impl Auditor {
         if self.scope == AuditScope::Off {
             return;
         }
+        self.index = logged.index.0;
         let Some(action) = action_of(&logged.command.operation, self.scope) else { return };
         let origin = logged.body.get(STAMP_BYTES..).and_then(origin_of);
         if origin.is_none() && is_internal(&logged.command) {
@@ -40,9 +47,31 @@ impl Auditor {
             SUPERUSER => ROOT.to_owned(),
             id => access.user_by_id(id).map_or_else(|| format!("#{id}"), |it| it.0.to_owned()),
         };
-        let (index, outcome) = (logged.index.0, AuditOutcome::Applied);
+        let (index, outcome) = (self.index, AuditOutcome::Applied);
         self.current =
             Some(AppliedCommand { index, user, origin, action, revision: None, outcome });
+    }
+
+    /// Starts the record of one of the leases that the current command expires.
+    pub(crate) fn begin_expiry(&mut self, lease: u64) {
+        self.current = (self.scope == AuditScope::Writes).then(|| AppliedCommand {
+            index: self.index,
+            user: ROOT.to_owned(),
+            origin: None,
+            action: Action::Write(WriteSummary {
+                kind: "expire_lease",
+                lease: Some(lease),
+                ..WriteSummary::default()
+            }),
+            revision: None,
+            outcome: AuditOutcome::Applied,
+        });
+    }
+
+    /// Completes the record of an expiry, which has created `revision` if the lease had keys.
+    pub(crate) fn finish_expiry(&mut self, revision: Option<u64>) {
+        self.unpublished
+            .extend(self.current.take().map(|record| AppliedCommand { revision, ..record }));
     }
 
     fn summary(&mut self) -> Option<&mut WriteSummary> {
@@ -62,6 +91,20 @@ impl Auditor {
     /// Records a key that is deleted by name. [`Auditor::count_deleted`] counts it.
     pub(crate) fn record_delete(&mut self, key: &Bytes) {
         if let Some(summary) = self.summary() {
+            summary.deleted.push(key.clone());
+        }
+    }
+
+    /// Records the next keys of a lease that ends, as far as they fit. [`Auditor::count_deleted`] counts them all.
+    pub(crate) fn record_lease_keys(&mut self, keys: &[Bytes]) {
+        let Some(summary) = self.summary().filter(|it| !it.is_truncated) else { return };
+        let mut bytes: usize = summary.deleted.iter().map(Bytes::len).sum();
+        for key in keys {
+            bytes += key.len();
+            if bytes > LEASE_KEY_BYTES_MAX || summary.deleted.len() == LEASE_KEYS_MAX {
+                summary.is_truncated = true;
+                return;
+            }
             summary.deleted.push(key.clone());
         }
     }
@@ -115,7 +158,7 @@ impl Applier {
     }
 }
 
-/// Returns the action to record, or `None` if the operation is out of scope.
+/// Returns the action to record, or `None` if the operation is out of scope or, like an expiry, has a record per lease.
 fn action_of(operation: &Operation, scope: AuditScope) -> Option<Action> {
     let (kind, lease) = match operation {
         Operation::Access(
@@ -134,12 +177,12 @@ fn action_of(operation: &Operation, scope: AuditScope) -> Option<Action> {
         Operation::Delete { .. } => ("delete", None),
         Operation::DeleteRange { .. } => ("delete_range", None),
         Operation::Transaction(_) | Operation::Ordered(_) => ("transaction", None),
-        Operation::GrantLease { .. } => ("lease", None),
-        Operation::GrantLeaseAs { lease, .. } | Operation::RevokeLease { lease } => {
-            ("lease", Some(*lease))
-        }
-        Operation::Compact { .. } | Operation::RaiseRevision { .. } => ("compact", None),
-        Operation::Import(_) => ("admin", None),
+        Operation::GrantLease { .. } => ("grant_lease", None),
+        Operation::GrantLeaseAs { lease, .. } => ("grant_lease", Some(*lease)),
+        Operation::RevokeLease { lease } => ("revoke_lease", Some(*lease)),
+        Operation::Compact { .. } => ("compact", None),
+        Operation::RaiseRevision { .. } => ("raise_revision", None),
+        Operation::Import(_) => ("import", None),
     };
     (scope == AuditScope::Writes)
         .then(|| Action::Write(WriteSummary { kind, lease, ..WriteSummary::default() }))

@@ -54,6 +54,7 @@ impl Applier {
             }
             let Some(last) = keys.last() else { break };
             first = attachment(lease, &successor(last));
+            self.auditor.record_lease_keys(&keys);
             let mut rows = Vec::with_capacity(keys.len());
             for key in keys {
                 // Only watch events need the previous value.

@@ -192,7 +192,9 @@ impl Applier {
         let mut ended = Vec::new();
         for lease in leases {
             if self.leases.exists(*lease) {
-                self.end_lease(run, slots, *lease)?;
+                self.auditor.begin_expiry(*lease);
+                let count = self.end_lease(run, slots, *lease)?;
+                self.auditor.finish_expiry((count > 0).then_some(self.state.revision));
                 ended.push(*lease);
             }
         }

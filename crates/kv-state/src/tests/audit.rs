@@ -1,6 +1,6 @@
 //! The audit records of applied commands.
 
-use kv_types::{ANONYMOUS, AccessBackup, AccessChange, ROOT, RestoreMode};
+use kv_types::{ANONYMOUS, AccessBackup, AccessChange, Growing, ROOT, RestoreMode, Update};
 
 use super::{
     access::{CI, Signed, put},
@@ -69,6 +69,36 @@ fn the_scope_selects_the_commands() {
     }
 }
 
+#[test]
+fn each_ended_lease_is_recorded_with_a_bounded_list_of_keys() {
+    let mut store = Signed::new(&MemVfs::new(1));
+    // The number and length of the keys of leases 1 to 4.
+    for (lease, (count, length)) in (1..).zip([(1_001, 8), (2, 8), (0, 8), (70, 1_024)]) {
+        store.write(None, WriteOperation::GrantLeaseAs { lease, ttl_ms: 1_000 }).unwrap();
+        for number in 0..count {
+            let key = format!("{lease}{number:0>digits$}", digits = length - 1).into();
+            let update = Update { key, lease, ..Update::default() };
+            store.write(None, WriteOperation::Update(Growing(update))).unwrap();
+        }
+    }
+    let (mut store, gone) = (audited(store, AuditScope::Writes), 9);
+    let before = store.applier.applied().revision;
+    store.write(None, WriteOperation::RevokeLease { lease: 1 }).unwrap();
+    store.apply(&command::end_leases(&[2, gone, 3, 4]), false).unwrap();
+    let outline = |record: AppliedCommand| {
+        let Action::Write(it) = record.action else { panic!("{record:?}") };
+        let revision = record.revision.map(|revision| revision - before);
+        (it.kind, it.lease.unwrap(), revision, it.deleted.len(), it.deleted_count, it.is_truncated)
+    };
+    let expected = [
+        ("revoke_lease", 1, Some(1), 1_000, 1_001, true),
+        ("expire_lease", 2, Some(2), 2, 2, false),
+        ("expire_lease", 3, None, 0, 0, false),
+        ("expire_lease", 4, Some(3), 64, 70, true),
+    ];
+    assert_eq!(Vec::from_iter(store.applier.take_audit().into_iter().map(outline)), expected);
+}
+
 /// Checks the record of every generated command against the watch events of its revision.
 #[test]
 fn records_list_exactly_the_written_keys() {
@@ -81,8 +111,13 @@ fn records_list_exactly_the_written_keys() {
             let after = applier.applied().revision;
             let (_, response) = apply(&mut applier, &log, index, 1).unwrap().remove(0);
             let (revision, context) = (applier.applied().revision, format!("{seed}/{index}"));
-            let Some(record) = applier.take_audit().pop() else {
-                assert_eq!(revision, after, "a write without a record, {context}");
+            let mut records = applier.take_audit();
+            // Of the leases that expire together, check the last one that has keys.
+            let written: Vec<u64> = records.iter().filter_map(|it| it.revision).collect();
+            assert_eq!(written.last().copied().unwrap_or(after), revision, "{context}");
+            let after = written.iter().rev().nth(1).copied().unwrap_or(after);
+            records.sort_by_key(|it| it.revision);
+            let Some(record) = records.pop() else {
                 continue;
             };
             assert_eq!(record.revision, (revision > after).then_some(revision), "{context}");
@@ -95,7 +130,7 @@ fn records_list_exactly_the_written_keys() {
             let ranges = vec![KeyRange { start: Bytes::new(), end: None }];
             let watch = WatchRequest { ranges, after, previous: false, wait_ms: 0 };
             let Ok(Response::Changes { changes, .. }) = applier.reader().changes(&watch) else {
-                assert_eq!(summary.kind, "compact", "{context}");
+                assert!(["compact", "raise_revision"].contains(&summary.kind), "{context}");
                 continue;
             };
             let keys = |is_put| {
@@ -108,7 +143,7 @@ fn records_list_exactly_the_written_keys() {
             assert!(summary.deleted.iter().all(|key| deleted.contains(key)), "{context}");
             summary.deleted_ranges.extend(summary.deleted.iter().map(only));
             let is_listed = |key: &Bytes| summary.deleted_ranges.iter().any(|it| it.contains(key));
-            assert!(summary.kind == "lease" || deleted.iter().all(is_listed), "{context}");
+            assert!(deleted.iter().all(is_listed), "{context}");
         }
     }
     assert!(else_branches_that_wrote > 0, "the generator covers them");

@@ -6,6 +6,7 @@
 //! |---|---|---|
 //! | login, denial, change of members, leader or level | with the response | the node that took the request |
 //! | change of users and roles | when it is applied | every node, so that no single disk has the only record |
+//! | expiry of a lease | when it is applied | every node, since no node took a request |
 //! | other write | when it is applied | the node that took the request, or every node if the command has no origin |
 //!
 //! Recording at apply makes a record independent of its client, which may disconnect or retry.

@@ -66,7 +66,8 @@ impl Record {
     }
 
     fn write(summary: &WriteSummary) -> Self {
-        let WriteSummary { kind, put, deleted, deleted_ranges, deleted_count, lease } = summary;
+        let WriteSummary { kind, put, deleted, deleted_ranges, deleted_count, is_truncated, lease } =
+            summary;
         let keys = || put.iter().chain(deleted).map(|key| text(key));
         let first = keys().chain(deleted_ranges.iter().map(|range| text(&range.start))).next();
         let optional = [
@@ -76,6 +77,7 @@ impl Record {
                 (!deleted_ranges.is_empty()).then(|| deleted_ranges.iter().map(range).collect()),
             ),
             ("deleted", (*deleted_count > 0).then(|| json!(deleted_count))),
+            ("truncated", is_truncated.then_some(Value::Bool(true))),
             // As text, since many JSON readers round numbers above 2^53.
             ("lease", lease.map(|lease| lease.to_string().into())),
         ];
