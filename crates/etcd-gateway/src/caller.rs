@@ -50,6 +50,8 @@ pub(crate) struct Caller {
     pub(crate) ctx: RequestContext,
     /// The label under which a rejection is counted.
     pub(crate) operation: Operation,
+    /// The action under which a denial by [`authorize`](Self::authorize) is audited.
+    pub(crate) action: &'static str,
     pub(crate) timeout: Duration,
     /// True if the call must fail on a node without a leader.
     pub(crate) needs_leader: bool,
@@ -114,7 +116,7 @@ impl Caller {
 
     pub(crate) fn authorize(&self, need: Need<'_>) -> GrpcResult<()> {
         self.service()
-            .authorize(&self.ctx, self.operation, need)
+            .authorize(&self.ctx, self.operation, self.action, need)
             .map_err(|error| self.status(&error))
     }
 

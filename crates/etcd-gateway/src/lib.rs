@@ -85,6 +85,7 @@ impl Gateway {
             gateway: Arc::clone(&self.state),
             ctx: service.context(&connection.info, protocol),
             operation: routes::operation(path),
+            action: routes::action(path),
             timeout: grpc::timeout(request.headers()).unwrap_or(TIMEOUT_MAX).min(TIMEOUT_MAX),
             needs_leader: ["hasleader", "grpc-metadata-hasleader"]
                 .into_iter()

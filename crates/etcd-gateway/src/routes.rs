@@ -31,6 +31,40 @@ pub(crate) fn operation(path: &str) -> Operation {
     }
 }
 
+/// Returns the audit log's action for a method whose permissions the gateway checks before it makes a native request.
+pub(crate) fn action(path: &str) -> &'static str {
+    match json::method(path).or_else(|| path.rsplit('/').next()).unwrap_or_default() {
+        "LeaseTimeToLive" | "lease/timetolive" | "kv/lease/timetolive" => "inspect_lease",
+        "MemberList" | "cluster/member/list" => "list_members",
+        "MemberAdd" | "cluster/member/add" | "MemberUpdate" | "cluster/member/update" => {
+            "change_members"
+        }
+        "MemberRemove" | "cluster/member/remove" | "MemberPromote" | "cluster/member/promote" => {
+            "change_members"
+        }
+        "Status" | "maintenance/status" => "status",
+        "Alarm" | "maintenance/alarm" => "alarms",
+        "Compact" | "kv/compaction" => "compact",
+        "Hash" | "maintenance/hash" | "HashKV" | "maintenance/hashkv" => "hash",
+        "MoveLeader" | "maintenance/transfer-leadership" => "transfer_leader",
+        "Downgrade" | "maintenance/downgrade" => "downgrade",
+        "AuthEnable" | "auth/enable" => "enable_auth",
+        "AuthDisable" | "auth/disable" => "disable_auth",
+        "UserGet" | "auth/user/get" | "UserList" | "auth/user/list" => "list_users",
+        "RoleGet" | "auth/role/get" | "RoleList" | "auth/role/list" => "list_users",
+        "UserAdd" | "auth/user/add" => "add_user",
+        "UserDelete" | "auth/user/delete" => "remove_user",
+        "UserChangePassword" | "auth/user/changepw" => "set_secret",
+        "UserGrantRole" | "auth/user/grant" => "grant_role",
+        "UserRevokeRole" | "auth/user/revoke" => "revoke_role",
+        "RoleAdd" | "auth/role/add" => "add_role",
+        "RoleDelete" | "auth/role/delete" => "remove_role",
+        "RoleGrantPermission" | "auth/role/grant" => "allow",
+        "RoleRevokePermission" | "auth/role/revoke" => "deny",
+        _ => operation(path).as_str(),
+    }
+}
+
 /// A method of the API.
 #[derive(Debug)]
 pub(crate) struct Method {

@@ -164,11 +164,14 @@ fn denied() -> Vec<Row<'static>> {
         Row::denied(ci, Op::Delete("secret/a"), "delete"),
         Row::denied(ci, Op::DeleteRange("secret/"), "delete_range"),
         Row::denied(ci, txn("secret/a"), "transaction"),
-        Row::denied(None, Op::Leases, "admin"),
-        Row::denied(ci, Op::KeepAlive(FOREIGN), "admin"),
-        Row::denied(None, Op::Grant { lease: SCRATCH, seconds: HOUR }, "lease"),
-        Row::denied(ci, Op::Revoke(FOREIGN), "lease"),
-        Row::denied(ci, Op::AddRole("other"), "admin"),
+        Row::denied(None, Op::Leases, "admin").action("list_leases"),
+        Row::denied(ci, Op::KeepAlive(FOREIGN), "admin").action("renew_lease"),
+        Row::denied(None, Op::Grant { lease: SCRATCH, seconds: HOUR }, "lease")
+            .action("grant_lease"),
+        Row::denied(ci, Op::Revoke(FOREIGN), "lease")
+            .action("revoke_lease")
+            .with("lease", json!(FOREIGN.to_string())),
+        Row::denied(ci, Op::AddRole("other"), "admin").action("add_role"),
         Row::new(Op::Login { user: "ci", secret: "wrong" }, "", Err(Rejection::Unauthenticated))
             .by(None)
             .audited(login_record("ci", WRONG_PASSWORD)),
@@ -374,7 +377,7 @@ impl Matrix {
         let mut expected = Vec::new();
         for record in records {
             // By design, every node audits a change of users and roles, so that no single disk has the only record.
-            let is_replicated = record["action"] == "add_role";
+            let is_replicated = record["action"] == "add_role" && record["outcome"] == "ok";
             for id in if is_replicated { self.secured.cluster.ids() } else { vec![entry] } {
                 let mut record = record.clone();
                 record["node"] = id.get().into();

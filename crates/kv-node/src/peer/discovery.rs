@@ -14,7 +14,7 @@ use crate::{
         message::{self, Application, QUERY_BYTES_MAX, Query, Reply, View, token_digest},
     },
     dispatch::dispatcher::Job,
-    telemetry::audit::Record,
+    telemetry::audit::ResponseRecord,
 };
 
 const LOG_TARGET: &str = "kv_server::server::discovery";
@@ -112,7 +112,7 @@ impl PeerPort {
         let (record, outcome) = match outcome {
             Ok(request) => {
                 tracing::info!(target: LOG_TARGET, name, from, "added a node at its own request");
-                (Record::admin(request), "ok")
+                (ResponseRecord::admin(request).into_record(), "ok")
             }
             Err(reason) if telemetry.refusals.is_new(from, reason) => {
                 tracing::warn!(target: LOG_TARGET, name, from, reason, "refused to add a node");

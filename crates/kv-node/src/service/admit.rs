@@ -21,7 +21,7 @@ use raft_rpc::{
 use super::{Op, Operation, RequestContext, Service, locks::joined_queue, sessions::PooledTag};
 use crate::{
     auth::AuthContext, base::read_request::ReadRequest, handle::work::misdirected,
-    monitor::inspection::is_diagnostic, telemetry::audit::Record,
+    monitor::inspection::is_diagnostic, telemetry::audit::ResponseRecord,
 };
 
 pub(super) const ALL_KEYS: KeyRange = KeyRange { start: Bytes::new(), end: None };
@@ -41,8 +41,7 @@ pub(super) struct Pending {
     pub(super) retries: Retries,
     /// The tag that a write has borrowed from the session pool.
     pub(super) tag: Option<PooledTag>,
-    /// The audit record of an administrative request, still without its outcome.
-    pub(super) audit: Option<Record>,
+    pub(super) audit: ResponseRecord,
 }
 
 #[derive(Debug)]
@@ -119,8 +118,7 @@ impl Service {
     ) -> Result<Pending, WireError> {
         let (arrived, operation, timeout) =
             (Instant::now(), Operation::of(&op.request), op.timeout);
-        let audit =
-            if let Request::Admin(request) = &op.request { Record::admin(request) } else { None };
+        let audit = ResponseRecord::of(&op.request);
         match self.check(ctx, auth, op).await {
             Ok((action, auth)) => {
                 let (ctx, retries) = (ctx.clone(), Retries::default());
@@ -246,7 +244,7 @@ impl Service {
         Ok(())
     }
 
-    /// Checks a permission for a request that a front end serves from [`view`](Self::view), and records a denial.
+    /// Checks a permission for a request that a front end serves from [`view`](Self::view), and audits a denial as `action`.
     ///
     /// # Errors
     /// `Denied`, or `LoginRefused` if the login has ended.
@@ -254,10 +252,11 @@ impl Service {
         &self,
         ctx: &RequestContext,
         operation: Operation,
+        action: &str,
         need: Need<'_>,
     ) -> Result<(), WireError> {
         let checked = self.auth_of(ctx).check(need);
-        checked.inspect_err(|error| self.reject(ctx, operation, error))
+        checked.inspect_err(|error| self.deny(ctx, operation, action, error))
     }
 }
 

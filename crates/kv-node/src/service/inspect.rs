@@ -23,7 +23,7 @@ use crate::{
         exposition::Exposition,
         inspection::inspect,
     },
-    telemetry::audit::Record,
+    telemetry::audit::{Record, ResponseRecord},
 };
 
 const LOG_TARGET: &str = "kv_server::server::etcd::snapshot";
@@ -82,7 +82,7 @@ impl Service {
     /// # Errors
     /// The principal is not an operator.
     pub async fn summary(&self, ctx: &RequestContext) -> Result<NodeSummary, WireError> {
-        self.authorize(ctx, Operation::Admin, Need::Operate)?;
+        self.authorize(ctx, Operation::Admin, "status", Need::Operate)?;
         Ok(NodeSummary::new(
             &self.monitor,
             &self.monitor.status().await,
@@ -95,7 +95,7 @@ impl Service {
     /// # Errors
     /// The principal is not an operator, or the node is stopping.
     pub async fn metrics(&self, ctx: &RequestContext, format: Format) -> Result<String, WireError> {
-        self.authorize(ctx, Operation::Admin, Need::Operate)?;
+        self.authorize(ctx, Operation::Admin, "metrics", Need::Operate)?;
         let text = Exposition { monitor: Arc::clone(&self.monitor) }.text(format).await;
         text.ok_or(WireError::ShuttingDown { node: self.local.node() })
     }
@@ -105,7 +105,7 @@ impl Service {
     /// # Errors
     /// The principal is not an operator.
     pub async fn debug_vars(&self, ctx: &RequestContext) -> Result<String, WireError> {
-        self.authorize(ctx, Operation::Admin, Need::Operate)?;
+        self.authorize(ctx, Operation::Admin, "debug_vars", Need::Operate)?;
         let status = self.monitor.replica_status().await.status;
         let state = match status.role {
             RoleKind::Leader => "StateLeader",
@@ -205,7 +205,7 @@ impl Service {
         self.record(
             ctx,
             Operation::Admin,
-            Some(Record::action(action)),
+            ResponseRecord::Always(Record::action(action)),
             checked.as_ref().err(),
             Duration::ZERO,
         );

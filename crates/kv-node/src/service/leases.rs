@@ -34,7 +34,7 @@ impl Service {
             self.auth.extend_token_of(&ctx.principal);
             let checked =
                 self.check_admin(&auth, &AdminRequest::KeepAlive { leases: vec![lease] }).await;
-            checked.inspect_err(|error| self.reject(ctx, Operation::Admin, error))?;
+            checked.inspect_err(|error| self.deny(ctx, Operation::Admin, "renew_lease", error))?;
         }
         let ttl = self
             .batcher
@@ -127,7 +127,7 @@ impl Service {
             keys.map_err(|_cancelled| WireError::ShuttingDown { node: self.local.node() })??;
         let checked =
             self.auth_of(ctx).check_all(keys.iter().map(|key| Need::Read(Keys::One(key))));
-        checked.inspect_err(|error| self.reject(ctx, Operation::Lease, error))?;
+        checked.inspect_err(|error| self.deny(ctx, Operation::Lease, "inspect_lease", error))?;
         Ok(keys)
     }
 }

@@ -7,13 +7,16 @@ use raft_rpc::WireError;
 use super::{Operation, RequestContext, RpcMetrics, Service, admit::Pending};
 use crate::{
     handle::pending::{Batch, Stage},
-    telemetry::{audit::Record, slow_requests::CompletedRequest},
+    telemetry::{
+        audit::{Record, ResponseRecord},
+        slow_requests::CompletedRequest,
+    },
 };
 
 impl Service {
     /// Records a request that a front end has rejected while decoding it.
     pub fn reject(&self, ctx: &RequestContext, operation: Operation, error: &WireError) {
-        self.record(ctx, operation, None, Some(error), Duration::ZERO);
+        self.record(ctx, operation, ResponseRecord::IfDenied(None), Some(error), Duration::ZERO);
     }
 
     /// Returns the counters of a gRPC method, given its name as `SERVICE/METHOD` and its `grpc_type` label.
@@ -22,21 +25,33 @@ impl Service {
         self.telemetry.metrics.rpcs.register(name, kind)
     }
 
-    /// Counts a request, and audits it if it was denied or has a `record` of its own. Writes are audited when they are applied.
+    /// Records a request that has failed a permission check outside of admission.
+    pub(super) fn deny(
+        &self,
+        ctx: &RequestContext,
+        operation: Operation,
+        action: &str,
+        error: &WireError,
+    ) {
+        self.record(ctx, operation, ResponseRecord::if_denied(action), Some(error), Duration::ZERO);
+    }
+
+    /// Counts a request, and audits it if `record` applies to its outcome. Writes are audited when they are applied.
     pub(super) fn record(
         &self,
         ctx: &RequestContext,
         operation: Operation,
-        record: Option<Record>,
+        record: ResponseRecord,
         error: Option<&WireError>,
         took: Duration,
     ) {
         ctx.conn.requests.add(1);
         self.telemetry.metrics.requests.record(operation, error, took);
-        if record.is_some()
-            || matches!(error, Some(WireError::Denied { .. } | WireError::LoginRefused { .. }))
-        {
-            let record = || record.unwrap_or_else(|| Record::action(operation.as_str()));
+        let is_denied =
+            matches!(error, Some(WireError::Denied { .. } | WireError::LoginRefused { .. }));
+        if is_denied || matches!(record, ResponseRecord::Always(_)) {
+            let record =
+                || record.into_record().unwrap_or_else(|| Record::action(operation.as_str()));
             self.audit(ctx, ctx.principal.name(), record, error);
         }
     }

@@ -11,7 +11,10 @@ use kv_state::{jobs::Answer, limits::Limits};
 use raft_rpc::{Reservation, Response, WatchRequest, WireError};
 
 use super::{MemoryUse, Operation, RequestContext, Service};
-use crate::{base::read_request::ReadRequest, dispatch::dispatcher::Job, read::watchers::Polled};
+use crate::{
+    base::read_request::ReadRequest, dispatch::dispatcher::Job, read::watchers::Polled,
+    telemetry::audit::ResponseRecord,
+};
 
 /// The time that a read of history may take beyond the timeout of its request.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -78,7 +81,13 @@ impl Service {
         if let Ok((Response::Changes { changes, .. }, _)) = &result {
             self.telemetry.metrics.watch_events.add(changes.len() as u64);
         }
-        self.record(ctx, Operation::Watch, None, result.as_ref().err(), Duration::ZERO);
+        self.record(
+            ctx,
+            Operation::Watch,
+            ResponseRecord::IfDenied(None),
+            result.as_ref().err(),
+            Duration::ZERO,
+        );
         result
     }
 

@@ -20,7 +20,7 @@ use arc_swap::ArcSwapOption;
 use kv_state::audit::{Action, AppliedCommand, AuditScope};
 
 use self::file::AuditFile;
-pub(crate) use self::record::Record;
+pub(crate) use self::record::{Record, ResponseRecord};
 use super::metrics::Counter;
 
 /// The audit log of one node.

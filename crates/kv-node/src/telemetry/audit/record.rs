@@ -3,8 +3,63 @@
 use std::time::SystemTime;
 
 use kv_state::audit::{Action, AppliedCommand, AuditOutcome, WriteSummary};
-use raft_rpc::{AccessChange, AdminRequest, KeyRange, MemberChange, Permission};
+use raft_rpc::{
+    AccessChange, AdminRequest, KeyRange, MemberChange, Permission, Request, WriteOperation,
+};
 use serde_json::{Map, Value, json};
+
+/// The record that the response to a request produces, still without its user and outcome.
+#[derive(Debug)]
+pub(crate) enum ResponseRecord {
+    /// Written for every outcome.
+    Always(Record),
+    /// Written only for a denial. Without a record, the action is the request's label in the metrics.
+    IfDenied(Option<Record>),
+}
+
+impl ResponseRecord {
+    pub(crate) fn of(request: &Request) -> Self {
+        match request {
+            Request::Admin(request) => Self::admin(request),
+            Request::Write(write) => Self::IfDenied(Record::denied_write(&write.operation)),
+            Request::Get(_) | Request::Range(_) | Request::Watch(_) => Self::IfDenied(None),
+        }
+    }
+
+    /// Returns the record, regardless of the outcome.
+    pub(crate) fn into_record(self) -> Option<Record> {
+        match self {
+            Self::Always(record) => Some(record),
+            Self::IfDenied(record) => record,
+        }
+    }
+
+    pub(crate) fn if_denied(action: &str) -> Self {
+        Self::IfDenied(Some(Record::action(action)))
+    }
+
+    pub(crate) fn admin(request: &AdminRequest) -> Self {
+        Self::Always(match request {
+            AdminRequest::ChangeMembers { changes } => Record::action("change_members")
+                .with("changes", Value::from_iter(changes.iter().map(member_change))),
+            AdminRequest::TransferLeader { to, .. } => {
+                Record::action("transfer_leader").with("to", *to)
+            }
+            AdminRequest::RaiseLevel { to } => Record::action("raise_level").with("to", *to),
+            AdminRequest::AccessBackup => Record::action("export_users"),
+            AdminRequest::Members => return Self::if_denied("list_members"),
+            AdminRequest::KeepAlive { .. } => return Self::if_denied("renew_lease"),
+            AdminRequest::Leases => return Self::if_denied("list_leases"),
+            AdminRequest::LockKeys { .. } => return Self::if_denied("list_locks"),
+            AdminRequest::Lease { .. } => return Self::if_denied("inspect_lease"),
+            AdminRequest::Access => return Self::if_denied("list_users"),
+            AdminRequest::Inspect { .. } => return Self::if_denied("status"),
+            AdminRequest::AnnounceMisaddressed { .. } => {
+                return Self::if_denied("report_misaddressed");
+            }
+        })
+    }
+}
 
 /// One line of the audit log.
 #[derive(Clone, Debug, Default)]
@@ -25,24 +80,29 @@ impl Record {
         self
     }
 
-    /// Describes an administrative request, unless it is one that is not audited.
-    pub(crate) fn admin(request: &AdminRequest) -> Option<Self> {
-        Some(match request {
-            AdminRequest::ChangeMembers { changes } => Self::action("change_members")
-                .with("changes", Value::from_iter(changes.iter().map(member_change))),
-            AdminRequest::TransferLeader { to, .. } => {
-                Self::action("transfer_leader").with("to", *to)
+    /// Describes a write by the action that it has when it is applied, unless that is also its label in the metrics.
+    fn denied_write(operation: &WriteOperation) -> Option<Self> {
+        let of_lease = |action, lease: &u64| Self::action(action).with("lease", lease.to_string());
+        Some(match operation {
+            WriteOperation::RegisterSession => Self::action("register_session"),
+            WriteOperation::GrantLease { .. } => Self::action("grant_lease"),
+            WriteOperation::GrantLeaseAs { lease, .. } => of_lease("grant_lease", lease),
+            WriteOperation::RevokeLease { lease } => of_lease("revoke_lease", lease),
+            WriteOperation::RaiseRevision { .. } => Self::action("raise_revision"),
+            WriteOperation::Import(_) => Self::action("import"),
+            WriteOperation::Access(change) => {
+                // The arguments may not have been validated yet, so their size is unbounded.
+                let mut record = Self::access_change(change);
+                record.0.retain(|field, _| field == "action");
+                record
             }
-            AdminRequest::RaiseLevel { to } => Self::action("raise_level").with("to", *to),
-            AdminRequest::AccessBackup => Self::action("export_users"),
-            AdminRequest::Members
-            | AdminRequest::KeepAlive { .. }
-            | AdminRequest::Leases
-            | AdminRequest::LockKeys { .. }
-            | AdminRequest::Lease { .. }
-            | AdminRequest::Access
-            | AdminRequest::Inspect { .. }
-            | AdminRequest::AnnounceMisaddressed { .. } => return None,
+            WriteOperation::Put { .. }
+            | WriteOperation::Update(_)
+            | WriteOperation::Delete { .. }
+            | WriteOperation::DeleteRange { .. }
+            | WriteOperation::Transaction(_)
+            | WriteOperation::Ordered(_)
+            | WriteOperation::Compact { .. } => return None,
         })
     }
 

@@ -185,7 +185,8 @@ macro_rules! label_enum {
             pub(crate) const ALL: [Self; [$($label),*].len()] = [$(Self::$variant),*];
 
             /// Returns the name used in metric labels and logs.
-            pub(crate) const fn as_str(self) -> &'static str {
+            #[must_use]
+            $vis const fn as_str(self) -> &'static str {
                 match self { $(Self::$variant => $label),* }
             }
         }

@@ -88,7 +88,7 @@ impl Console {
         Ok(match (path, bytes("prefix").zip(bytes("from")), bytes("key")) {
             ("/node.json", ..) => json(&service.summary(ctx).await?),
             ("/cluster.json", ..) => {
-                service.authorize(ctx, Operation::Admin, Need::Operate)?;
+                service.authorize(ctx, Operation::Admin, "status", Need::Operate)?;
                 json(&*self.overview.get().await)
             }
             ("/keys.json", Some((prefix, from)), _) => {
