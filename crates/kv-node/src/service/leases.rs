@@ -3,21 +3,19 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use kv_state::access::{Keys, Need, Rules};
-use raft_rpc::{AdminRequest, AdminResponse, LeaseStatus, Request, Response, WireError};
-use tokio::{
-    task::spawn_blocking,
-    time::{sleep, timeout},
+use kv_state::{
+    StateReader,
+    access::{Keys, Need, Rules},
 };
+use raft_rpc::{AdminRequest, AdminResponse, LeaseStatus, Request, Response, WireError};
+use tokio::{task::spawn_blocking, time::sleep};
 
-use super::{Op, Operation, RequestContext, Service, admit::ALL_KEYS};
+use super::{Op, Operation, RequestContext, Service, admit::ALL_KEYS, renewal_check::Renewer};
 use crate::auth::AuthContext;
 
 /// How long renewals are collected for one request. Each request costs a quorum round, and no renewal is urgent.
 const COALESCE_FOR: Duration = Duration::from_millis(10);
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(7);
-/// A renewal goes ahead if its keys cannot be read in this time, because a slow disk must not expire a lease.
-const KEYS_TIMEOUT: Duration = Duration::from_millis(250);
 
 impl Service {
     /// Renews a lease together with others, and returns its TTL in milliseconds, or 0 if it has expired.
@@ -68,13 +66,8 @@ impl Service {
         if auth.permits(Need::Write(Keys::Range(&ALL_KEYS))) {
             return Ok(());
         }
-        let (state, auth, leases) = (self.monitor.state.clone(), auth.clone(), leases.to_vec());
-        let check = spawn_blocking(move || {
-            let keys =
-                leases.into_iter().flat_map(|lease| state.keys_of_lease(lease).unwrap_or_default());
-            keys.into_iter().try_for_each(|key| auth.check(Need::Write(Keys::One(&key))))
-        });
-        timeout(KEYS_TIMEOUT, check).await.ok().and_then(Result::ok).unwrap_or(Ok(()))
+        let renewer = (self.monitor.state.clone(), auth.clone());
+        self.renewal_check.check(self.local.node(), auth.user(), renewer, leases).await
     }
 
     /// Removes from a listing the leases of others that hold a key which the principal may not read. Under etcd's rules, any
@@ -129,5 +122,19 @@ impl Service {
             self.auth_of(ctx).check_all(keys.iter().map(|key| Need::Read(Keys::One(key))));
         checked.inspect_err(|error| self.deny(ctx, Operation::Lease, "inspect_lease", error))?;
         Ok(keys)
+    }
+}
+
+impl Renewer for (StateReader, AuthContext) {
+    fn keys(&self, lease: u64) -> Result<Vec<Bytes>, WireError> {
+        self.0.keys_of_lease(lease)
+    }
+
+    fn may_write(&self, keys: Keys<'_>) -> bool {
+        self.1.permits(Need::Write(keys))
+    }
+
+    fn check_write(&self, key: &[u8]) -> Result<(), WireError> {
+        self.1.check(Need::Write(Keys::One(key)))
     }
 }

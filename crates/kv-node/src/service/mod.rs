@@ -19,6 +19,7 @@ mod inspect;
 mod leases;
 mod locks;
 mod record;
+mod renewal_check;
 mod sessions;
 pub(crate) mod tokens;
 mod view;
@@ -30,7 +31,7 @@ use kv_state::jobs::Answer;
 use raft_rpc::{AdminRequest, AdminResponse, Request, Response, TimedRequest, WireError};
 use tokio::sync::Semaphore;
 
-use self::{batcher::Batcher, call::Call, sessions::Sessions};
+use self::{batcher::Batcher, call::Call, renewal_check::RenewalCheck, sessions::Sessions};
 use crate::{
     auth::Auth, base::local::LocalNode, dispatch::dispatcher::Dispatcher, monitor::Monitor,
     telemetry::Telemetry,
@@ -97,6 +98,7 @@ pub struct Service {
     sessions: Sessions,
     lock_conflicts: locks::LockConflicts,
     raising_alarm: Semaphore,
+    renewal_check: RenewalCheck,
 }
 
 impl Service {
@@ -112,6 +114,7 @@ impl Service {
             sessions: Sessions::default(),
             lock_conflicts: locks::LockConflicts::default(),
             raising_alarm: Semaphore::new(1),
+            renewal_check: RenewalCheck::default(),
             monitor,
         }
     }
