@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::status::{role, storage};
+use super::status::{connected_peers, role, storage};
 use super::upgrade::{levels, release};
 use crate::health::{Contact, Health};
 use crate::kvctl::failure::Failure;
@@ -231,10 +231,9 @@ fn print_details(output: &mut Output, status: &ClusterStatus) -> Result<(), Fail
     output.table(&header, statuses(status).map(log).collect())?;
     output.line("")?;
     let counters = |(report, node): (&NodeReport, &NodeStatus)| {
-        let connected = node.peers.iter().filter(|peer| peer.connected).count();
         vec![
             id(report),
-            format!("{connected} of {}", node.peers.len()),
+            connected_peers(node, " of "),
             node.connection_changes.to_string(),
             node.elections.to_string(),
             node.role_changes.to_string(),

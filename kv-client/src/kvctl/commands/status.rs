@@ -8,7 +8,7 @@ use crate::{ClusterStatus, NodeReport, NodeStatus, Role, StorageState};
 
 use super::restart::restart;
 use super::{builder, overview, upgrade};
-use crate::health::{Contact, Health};
+use crate::health::{Contact, Health, is_redacted};
 use crate::kvctl::args::{Format, Global, Status};
 use crate::kvctl::failure::Failure;
 use crate::kvctl::json::Object;
@@ -168,8 +168,16 @@ fn row(report: &NodeReport) -> Vec<String> {
     row
 }
 
-fn node_cells(node: &NodeStatus) -> Vec<String> {
+/// Formats the number of connected peers and of all peers, or `-` if the node does not disclose them.
+pub(super) fn connected_peers(node: &NodeStatus, separator: &str) -> String {
+    if is_redacted(node) {
+        return "-".to_owned();
+    }
     let connected = node.peers.iter().filter(|peer| peer.connected).count();
+    format!("{connected}{separator}{}", node.peers.len())
+}
+
+fn node_cells(node: &NodeStatus) -> Vec<String> {
     let role = if node.voter {
         role(node.role).to_owned()
     } else {
@@ -190,7 +198,7 @@ fn node_cells(node: &NodeStatus) -> Vec<String> {
         node.elections.to_string(),
         node.role_changes.to_string(),
         node.forwarded.to_string(),
-        format!("{connected}/{}", node.peers.len()),
+        connected_peers(node, "/"),
     ]
 }
 
