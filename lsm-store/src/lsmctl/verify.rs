@@ -93,7 +93,8 @@ fn tables(vfs: &Arc<dyn Vfs>, store: &ClosedStore, report: &mut Report) -> Resul
     {
         report.findings.push(error);
     }
-    let listed = |path: &PathBuf| parse_table(path).is_some_and(|n| open.contains_key(&n));
+    let listed =
+        |path: &PathBuf| parse_table(path).is_some_and(|n| store.state.tables.contains_key(&n));
     let on_disk = names(&**vfs, &table_dir(&store.dir))?;
     report.unlisted =
         on_disk.iter().filter(|path| parse_table(path).is_some() && !listed(path)).count();

@@ -95,6 +95,7 @@ fn verify_reports_damage_and_continues() {
     let said = text(&verify);
     let name = table.file_name().expect("name").to_string_lossy().into_owned();
     assert!(said.contains(&name) && said.contains("1 tables, 12 entries"), "{said}");
+    assert!(said.contains("; 0 unlisted tables"), "the manifest lists the damaged table: {said}");
 }
 
 #[test]
