@@ -370,17 +370,15 @@ impl Error {
                     bytes_text(*limit)
                 )
             }
-            WireError::NoSpace { node, needed: 0, .. } => {
-                format!("the store is full: node {node} has reached its quota (`quota.size`)")
-            }
-            WireError::NoSpace { node, free, needed } => {
+            WireError::NoSpace { node, free, needed: needed @ 1.. } => {
                 format!(
                     "the disk of node {node} is full: {} free, {} needed",
                     bytes_text(*free),
                     bytes_text(*needed)
                 )
             }
-            WireError::NotLeader { .. }
+            WireError::NoSpace { needed: 0, .. }
+            | WireError::NotLeader { .. }
             | WireError::NoLeader { .. }
             | WireError::Overloaded { .. }
             | WireError::Timeout { .. }

@@ -204,9 +204,7 @@ impl<'a> Call<'a> {
 impl Drop for Call<'_> {
     fn drop(&mut self) {
         for (_, pending) in self.open.drain(..) {
-            let reason = "the client has disconnected".to_owned();
-            let error = WireError::OutcomeUnknown { node: self.service.local.node(), reason };
-            self.service.record_response(pending, Some(&error), None);
+            self.service.record_response(pending, Some(&self.service.disconnected()), None);
         }
     }
 }

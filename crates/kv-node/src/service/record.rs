@@ -63,9 +63,13 @@ impl Service {
 
     /// Not counted as refused: a client may log in at several nodes, and leave once the first has responded.
     pub(super) fn record_abandoned_login(&self, ctx: &RequestContext, user: &str) {
+        self.audit(ctx, user, || Record::action("login_abandoned"), Some(&self.disconnected()));
+    }
+
+    /// Returns the outcome to record for a request whose client has left.
+    pub(super) fn disconnected(&self) -> WireError {
         let reason = "the client has disconnected".to_owned();
-        let error = WireError::OutcomeUnknown { node: self.local.node(), reason };
-        self.audit(ctx, user, || Record::action("login_abandoned"), Some(&error));
+        WireError::OutcomeUnknown { node: self.local.node(), reason }
     }
 
     /// Records a request that was dispatched. `batch` is its last attempt.
