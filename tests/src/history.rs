@@ -159,9 +159,9 @@ impl fmt::Display for Operation {
         if self.completed != Moment::NEVER {
             write!(f, "{}", self.completed.0)?;
         }
-        write!(f, "] {}: ", Asked(&self.request))?;
+        write!(f, "] {}: ", ShowRequest(&self.request))?;
         match &self.outcome {
-            Outcome::Answered(response) => write!(f, "{}", Told(response)),
+            Outcome::Answered(response) => write!(f, "{}", ShowResponse(response)),
             Outcome::NoEffect => f.write_str("failed without effect"),
             Outcome::Unknown => f.write_str("outcome unknown"),
         }
@@ -225,9 +225,9 @@ pub fn has_changed(response: &Response) -> bool {
 
 /// A short display form of a request.
 #[derive(Clone, Copy, Debug)]
-pub struct Asked<'a>(pub &'a Request);
+pub struct ShowRequest<'a>(pub &'a Request);
 
-impl fmt::Display for Asked<'_> {
+impl fmt::Display for ShowRequest<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Request::Write(write) => match &write.operation {
@@ -282,9 +282,9 @@ impl fmt::Display for Asked<'_> {
 
 /// A short display form of a response.
 #[derive(Clone, Copy, Debug)]
-pub struct Told<'a>(pub &'a Response);
+pub struct ShowResponse<'a>(pub &'a Response);
 
-impl fmt::Display for Told<'_> {
+impl fmt::Display for ShowResponse<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Response::Session { id } => write!(f, "session {id}"),
@@ -293,15 +293,15 @@ impl fmt::Display for Told<'_> {
                 write!(f, "{count} deleted, revision {revision}")
             }
             Response::Refused { revision, current } => {
-                write!(f, "refused at revision {revision}, holds {}", Held(current.as_ref()))
+                write!(f, "refused at revision {revision}, holds {}", ShowValue(current.as_ref()))
             }
             Response::Value { revision, found } => {
-                write!(f, "at revision {revision} holds {}", Held(found.as_ref()))
+                write!(f, "at revision {revision} holds {}", ShowValue(found.as_ref()))
             }
             Response::Page { revision, items, more } => {
                 write!(f, "at revision {revision} {} items", items.len())?;
                 for item in items {
-                    write!(f, " {}={}", Text(&item.key), Held(Some(item)))?;
+                    write!(f, " {}={}", Text(&item.key), ShowValue(Some(item)))?;
                 }
                 if *more { f.write_str(" and more") } else { Ok(()) }
             }
@@ -318,7 +318,7 @@ impl fmt::Display for Told<'_> {
             Response::Changes { revision, changes } => {
                 write!(f, "up to revision {revision} {} changes", changes.len())?;
                 for change in changes {
-                    let (key, now) = (Text(&change.key), Held(change.now.as_ref()));
+                    let (key, now) = (Text(&change.key), ShowValue(change.now.as_ref()));
                     write!(f, ", {}: {key}={now}", change.revision)?;
                 }
                 Ok(())
@@ -329,9 +329,9 @@ impl fmt::Display for Told<'_> {
 
 /// A display form of a key's value and metadata.
 #[derive(Clone, Copy, Debug)]
-pub struct Held<'a>(pub Option<&'a KeyValue>);
+pub struct ShowValue<'a>(pub Option<&'a KeyValue>);
 
-impl fmt::Display for Held<'_> {
+impl fmt::Display for ShowValue<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             None => f.write_str("nothing"),
@@ -409,7 +409,7 @@ fn display_transaction(request: &Transaction, f: &mut fmt::Formatter<'_>) -> fmt
 fn display_result(result: &TransactionResult, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     f.write_str(if result.succeeded { "held [" } else { "did not hold [" })?;
     for (index, response) in result.results.iter().enumerate() {
-        write!(f, "{}{}", if index == 0 { "" } else { ", " }, Told(response))?;
+        write!(f, "{}{}", if index == 0 { "" } else { ", " }, ShowResponse(response))?;
     }
     f.write_str("]")
 }

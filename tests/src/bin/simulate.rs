@@ -106,15 +106,15 @@ fn hunt_all(mutants: &str, jobs: usize) -> io::Result<u64> {
     let mutants: Vec<&str> = mutants.split_whitespace().collect();
     let out = &mut io::stdout();
     let mut alive = 0;
-    let mut tell = |name: &str, killer: Killer| {
-        alive += u64::from(killer == Killer::Nobody);
+    let mut print_result = |name: &str, killer: Killer| {
+        alive += u64::from(killer == Killer::Survived);
         writeln!(out, "{name:<30}{killer}")
     };
     for sabotage in Sabotage::RELEASES {
-        tell(&format!("{sabotage:?}"), hunt_sabotage(sabotage, jobs))?;
+        print_result(&format!("{sabotage:?}"), hunt_sabotage(sabotage, jobs))?;
     }
     for mutant in &mutants {
-        tell(mutant, hunt(mutant, jobs))?;
+        print_result(mutant, hunt(mutant, jobs))?;
     }
     let all = mutants.len() + Sabotage::RELEASES.len();
     writeln!(out, "mutants={all} alive={alive}")?;
@@ -228,7 +228,7 @@ fn print_failure(
     let [faults, operations, features] = reduced.left;
     writeln!(
         out,
-        "after {} runs it needs {faults} faults and errands, {operations} operations and {features} features\n{}\n",
+        "after {} runs it needs {faults} faults and tasks, {operations} operations and {features} features\n{}\n",
         reduced.runs, reduced.failure
     )
 }

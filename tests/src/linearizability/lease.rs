@@ -81,7 +81,7 @@ impl Observer {
     }
 
     /// Records a possible expiry for every lease that was not revoked.
-    pub(super) fn perhaps_ended(&mut self, history: &History) {
+    pub(super) fn add_indeterminate_lease_ends(&mut self, history: &History) {
         for operation in history.operations() {
             let Request::Write(write) = &operation.request else { continue };
             let ((_, &Outcome::Answered(Response::Lease { lease, .. }))
@@ -91,7 +91,7 @@ impl Observer {
                 continue;
             };
             for key in self.attached.end(lease) {
-                self.perhaps(operation, 0, &key, Effect::End(lease), &Condition::Always);
+                self.add_indeterminate(operation, 0, &key, Effect::End(lease), &Condition::Always);
             }
         }
     }

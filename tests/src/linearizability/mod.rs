@@ -75,7 +75,7 @@ pub enum Violation {
         later: String,
     },
     /// A value was observed that no operation can have written.
-    NobodyWrote {
+    NeverWritten {
         /// The key.
         key: String,
         /// The observed value.
@@ -154,7 +154,7 @@ impl fmt::Display for Violation {
                 "the second operation began after the first had ended, but its revision comes \
                  before:\n  {earlier}\n  {later}"
             ),
-            Self::NobodyWrote { key, seen, observer, denied } => {
+            Self::NeverWritten { key, seen, observer, denied } => {
                 write!(
                     f,
                     "key {} was seen with {}, which no operation wrote:\n  {observer}",

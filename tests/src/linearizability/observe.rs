@@ -160,7 +160,7 @@ pub(super) fn observe(history: &History) -> Result<Observed, Violation> {
             }
         }
     }
-    observer.perhaps_ended(history);
+    observer.add_indeterminate_lease_ends(history);
     let mut observed = observer.observed;
     observed.keys.retain(|key, _operations| is_checked(key));
     pin(history, &mut observed)?;
@@ -224,26 +224,28 @@ impl Observer {
         match &write.operation {
             WriteOperation::Put { key, value, condition, .. } => {
                 let effect = Effect::Put(value.clone(), 0);
-                self.perhaps(operation, 0, key, effect, condition);
+                self.add_indeterminate(operation, 0, key, effect, condition);
             }
             WriteOperation::Delete { key, condition, .. } => {
-                self.perhaps(operation, 0, key, Effect::Delete, condition);
+                self.add_indeterminate(operation, 0, key, Effect::Delete, condition);
             }
             WriteOperation::DeleteRange { range } => {
                 for key in self.keys_in(range) {
-                    self.perhaps(operation, 0, &key, Effect::Delete, &Condition::Always);
+                    self.add_indeterminate(operation, 0, &key, Effect::Delete, &Condition::Always);
                 }
             }
-            WriteOperation::Transaction(request) => self.perhaps_transacted(operation, request),
+            WriteOperation::Transaction(request) => {
+                self.add_indeterminate_transaction(operation, request)
+            }
             WriteOperation::Ordered(request) => {
-                self.perhaps_transacted(operation, &unordered(request))
+                self.add_indeterminate_transaction(operation, &unordered(request))
             }
             _ => {}
         }
     }
 
     /// Records a write that may have happened.
-    pub(super) fn perhaps(
+    pub(super) fn add_indeterminate(
         &mut self,
         operation: &Operation,
         list: usize,
@@ -268,7 +270,7 @@ impl Observer {
             }
             (Request::Get(get), Response::Value { revision, found }) => {
                 if found.as_ref().is_some_and(|found| found.key != get.key) {
-                    return Err(invalid(operation, "another key than the one asked for"));
+                    return Err(invalid(operation, "another key than the requested one"));
                 }
                 let seen = found.as_ref().map(|found| Seen::of(found, true));
                 let fresh = fresh(operation, get.revision, get.consistency, *revision)?;
@@ -453,7 +455,7 @@ impl Observer {
             Projection::KeyValues => true,
             Projection::KeysOnly => false,
             Projection::Count => {
-                return Err(invalid(operation, "a page though a count was asked for"));
+                return Err(invalid(operation, "a page instead of a count"));
             }
         };
         // A truncated page does not cover the keys after its last item.
@@ -622,7 +624,7 @@ fn seen_writes(
         let (observer, seen) = observer_of[value];
         match writers.get(value).map(Vec::as_slice) {
             None => {
-                return Err(Violation::NobodyWrote {
+                return Err(Violation::NeverWritten {
                     key: Text(key).to_string(),
                     seen: format!("{} at revision {}", Text(value), seen.mod_revision),
                     observer: describe(history.operation(observer)),
@@ -668,7 +670,7 @@ fn fresh(
     match consistency {
         Consistency::Linearizable => Ok(requested.is_none()),
         Consistency::AtLeast(least) if revision < least => {
-            Err(invalid(operation, "an older revision than the one asked for"))
+            Err(invalid(operation, "an older revision than the requested one"))
         }
         Consistency::AtLeast(_) | Consistency::Stale { .. } => Ok(false),
     }

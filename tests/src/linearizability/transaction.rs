@@ -185,7 +185,11 @@ impl Observer {
     }
 
     /// Records a transaction with an unknown outcome.
-    pub(super) fn perhaps_transacted(&mut self, operation: &Operation, request: &Transaction) {
+    pub(super) fn add_indeterminate_transaction(
+        &mut self,
+        operation: &Operation,
+        request: &Transaction,
+    ) {
         let mut lists = vec![&request.then, &request.otherwise];
         let mut list = 0;
         while let Some(operations) = lists.get(list).copied() {
@@ -207,7 +211,13 @@ impl Observer {
                     }
                 };
                 for key in &keys {
-                    self.perhaps(operation, list, key, effect.clone(), &Condition::Always);
+                    self.add_indeterminate(
+                        operation,
+                        list,
+                        key,
+                        effect.clone(),
+                        &Condition::Always,
+                    );
                 }
             }
             list += 1;

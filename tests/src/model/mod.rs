@@ -34,7 +34,7 @@ pub const SESSION_WINDOW: u64 = 1024;
 
 /// The expected outcome of a write.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Told {
+pub enum Expected {
     /// A response. Outside transactions, it includes the previous value even if the client did not request it.
     Response(Response),
     /// The session does not exist.
@@ -55,7 +55,7 @@ struct Session {
     /// The cluster time of the last write, or of the registration.
     last_active_ms: u64,
     lowest_unacknowledged: u64,
-    replies: BTreeMap<u64, Told>,
+    replies: BTreeMap<u64, Expected>,
 }
 
 /// The reference model of the store.
@@ -74,9 +74,9 @@ pub struct Model {
     compacted: u64,
     cluster_time_ms: u64,
     /// The outcome of every executed write in a session, including refused ones, by session and sequence number.
-    executed: BTreeMap<(u64, u64), Told>,
+    executed: BTreeMap<(u64, u64), Expected>,
     /// Every write without a session, with its outcome.
-    untagged: Vec<(Operation, Told)>,
+    untagged: Vec<(Operation, Expected)>,
     /// The number of times each value was put.
     puts: BTreeMap<Bytes, u64>,
 }
@@ -192,7 +192,7 @@ impl Model {
 
     /// Returns the original outcome of a write in a session, if it was executed.
     #[must_use]
-    pub fn executed(&self, tag: SessionTag) -> Option<&Told> {
+    pub fn executed(&self, tag: SessionTag) -> Option<&Expected> {
         self.executed.get(&(tag.session, tag.sequence))
     }
 
@@ -205,13 +205,13 @@ impl Model {
     /// Returns the outcome of the first executed write without a session that equals `operation`. A put matches both
     /// of its log encodings, since the feature level determines which one is used.
     #[must_use]
-    pub fn executed_untagged(&self, operation: &Operation) -> Option<&Told> {
+    pub fn executed_untagged(&self, operation: &Operation) -> Option<&Expected> {
         let put = as_update(operation);
         let is_it = |executed: &Operation| match &put {
             Some(put) => as_update(executed).as_ref() == Some(put),
             None => executed == operation,
         };
-        self.untagged.iter().find(|(executed, _)| is_it(executed)).map(|(_, told)| told)
+        self.untagged.iter().find(|(executed, _)| is_it(executed)).map(|(_, modeled)| modeled)
     }
 
     /// Advances cluster time to the timestamp of the next entry. Cluster time never decreases.
@@ -224,7 +224,7 @@ impl Model {
     ///
     /// # Panics
     /// Panics if `index` does not directly follow the last applied index.
-    pub fn apply(&mut self, index: u64, command: Option<&Command>) -> Option<Told> {
+    pub fn apply(&mut self, index: u64, command: Option<&Command>) -> Option<Expected> {
         assert!(index == self.applied + 1, "index {index} after {}", self.applied);
         self.applied = index;
         let command = command?;
@@ -241,7 +241,7 @@ impl Model {
                     let last_active_ms = self.cluster_time_ms;
                     let session = Session { last_active_ms, ..Session::default() };
                     self.sessions.insert(index, session);
-                    Some(Told::Response(Response::Session { id: index }))
+                    Some(Expected::Response(Response::Session { id: index }))
                 }
                 Operation::EndLeases { leases } => {
                     for lease in leases {
@@ -254,17 +254,17 @@ impl Model {
                     // The feature level rises one step at a time; any other request has no effect.
                     self.level += u16::from(*level == self.level + 1);
                     let level = self.level;
-                    Some(Told::Response(Response::Admin(AdminResponse::LevelRaised { level })))
+                    Some(Expected::Response(Response::Admin(AdminResponse::LevelRaised { level })))
                 }
                 operation => {
-                    let told = self.execute(operation);
-                    self.untagged.push((operation.clone(), told.clone()));
-                    Some(told)
+                    let modeled = self.execute(operation);
+                    self.untagged.push((operation.clone(), modeled.clone()));
+                    Some(modeled)
                 }
             };
         };
         let Some(session) = self.sessions.get_mut(&tag.session) else {
-            return Some(Told::SessionExpired);
+            return Some(Expected::SessionExpired);
         };
         session.last_active_ms = self.cluster_time_ms;
         session.lowest_unacknowledged =
@@ -275,14 +275,14 @@ impl Model {
             return Some(reply.clone());
         }
         if tag.sequence < lowest || tag.sequence >= lowest + SESSION_WINDOW {
-            return Some(Told::BadSequence);
+            return Some(Expected::BadSequence);
         }
-        let told = self.execute(&command.operation);
-        self.executed.insert((tag.session, tag.sequence), told.clone());
+        let modeled = self.execute(&command.operation);
+        self.executed.insert((tag.session, tag.sequence), modeled.clone());
         if let Some(session) = self.sessions.get_mut(&tag.session) {
-            session.replies.insert(tag.sequence, told.clone());
+            session.replies.insert(tag.sequence, modeled.clone());
         }
-        Some(told)
+        Some(modeled)
     }
 
     /// Returns the active feature level.
@@ -291,8 +291,8 @@ impl Model {
         self.level
     }
 
-    fn execute(&mut self, operation: &Operation) -> Told {
-        Told::Response(match operation {
+    fn execute(&mut self, operation: &Operation) -> Expected {
+        Expected::Response(match operation {
             Operation::RegisterSession
             | Operation::Tick
             | Operation::EndLeases { .. }
@@ -317,10 +317,10 @@ impl Model {
             }
             Operation::RevokeLease { lease } => match self.end_lease(*lease) {
                 Some(count) => Response::Deleted { revision: self.revision, count, previous: None },
-                None => return Told::LeaseNotFound,
+                None => return Expected::LeaseNotFound,
             },
             Operation::Compact { revision } if *revision > self.revision => {
-                return Told::FutureRevision;
+                return Expected::FutureRevision;
             }
             // The model only records the compaction revision and keeps all versions.
             Operation::Compact { revision } => {
@@ -332,7 +332,7 @@ impl Model {
                 let is_empty = self.range_at(&everything, self.revision).is_empty();
                 if !is_empty || *revision <= self.revision {
                     let revision = self.revision;
-                    return Told::Response(Response::Refused { revision, current: None });
+                    return Expected::Response(Response::Refused { revision, current: None });
                 }
                 self.revision = *revision;
                 self.compacted = *revision;
@@ -341,7 +341,7 @@ impl Model {
             Operation::Put { key, value, condition } => {
                 let previous = self.current(key);
                 if !holds(condition, previous.as_ref()) {
-                    return Told::Response(Response::Refused {
+                    return Expected::Response(Response::Refused {
                         revision: self.revision,
                         current: previous,
                     });
@@ -355,7 +355,7 @@ impl Model {
                 if !holds(&update.condition, previous.as_ref())
                     || update.keep_value && previous.is_none()
                 {
-                    return Told::Response(Response::Refused {
+                    return Expected::Response(Response::Refused {
                         revision: self.revision,
                         current: previous,
                     });
@@ -368,7 +368,7 @@ impl Model {
                     false => update.lease,
                 };
                 if lease > 0 && !self.leases.contains(&lease) {
-                    return Told::LeaseNotFound;
+                    return Expected::LeaseNotFound;
                 }
                 self.revision += 1;
                 self.store(&update.key, &value, lease, before);
@@ -377,7 +377,7 @@ impl Model {
             Operation::Delete { key, condition } => {
                 let previous = self.current(key);
                 if !holds(condition, previous.as_ref()) {
-                    return Told::Response(Response::Refused {
+                    return Expected::Response(Response::Refused {
                         revision: self.revision,
                         current: previous,
                     });
@@ -452,13 +452,13 @@ impl Model {
     }
 
     /// Evaluates a transaction against the current revision, then applies its writes atomically.
-    fn transact(&mut self, transaction: &Transaction) -> Told {
+    fn transact(&mut self, transaction: &Transaction) -> Expected {
         let before = self.revision;
         let mut writes = BTreeMap::new();
         let result = self.decide(transaction, before, &mut writes);
         let known = |lease: &u64| *lease == 0 || self.leases.contains(lease);
         if !writes.values().flatten().all(|(_value, lease)| known(lease)) {
-            return Told::LeaseNotFound;
+            return Expected::LeaseNotFound;
         }
         let changes =
             writes.iter().any(|(key, write)| write.is_some() || self.at(key, before).is_some());
@@ -474,7 +474,7 @@ impl Model {
             }
         }
         let result = Nested::new(dated(result, self.revision));
-        Told::Response(Response::Transaction { revision: self.revision, result })
+        Expected::Response(Response::Transaction { revision: self.revision, result })
     }
 
     /// Evaluates a transaction at revision `at` and buffers its writes. Write responses have revision 0 until `dated`.

@@ -6,7 +6,7 @@ use raft_rpc::{
     Response, TransactionResult, Update,
 };
 
-use super::{Model, Told};
+use super::{Expected, Model};
 
 /// A transaction in progress. Its writes go straight to the model, which is rolled back if an operation fails.
 struct Execution<'a> {
@@ -18,7 +18,7 @@ struct Execution<'a> {
 }
 
 impl Model {
-    pub(super) fn transact_in_order(&mut self, transaction: &OrderedTransaction) -> Told {
+    pub(super) fn transact_in_order(&mut self, transaction: &OrderedTransaction) -> Expected {
         let before = self.revision;
         let mut execution = Execution { model: self, before, values: Vec::new() };
         let result = execution.run(transaction);
@@ -34,7 +34,7 @@ impl Model {
                 for value in values {
                     *self.puts.entry(value).or_default() += 1;
                 }
-                Told::Response(response)
+                Expected::Response(response)
             }
             Err(failure) => {
                 self.revision = before;
@@ -45,7 +45,7 @@ impl Model {
 }
 
 impl Execution<'_> {
-    fn run(&mut self, transaction: &OrderedTransaction) -> Result<Response, Box<Told>> {
+    fn run(&mut self, transaction: &OrderedTransaction) -> Result<Response, Box<Expected>> {
         let succeeded = self.model.all_hold(&transaction.when, self.before);
         let mut results = Vec::new();
         for operation in if succeeded { &transaction.then } else { &transaction.otherwise } {
@@ -65,9 +65,9 @@ impl Execution<'_> {
         Ok(Response::Transaction { revision: self.model.revision, result })
     }
 
-    fn put(&mut self, update: &Update) -> Result<Response, Box<Told>> {
+    fn put(&mut self, update: &Update) -> Result<Response, Box<Expected>> {
         if update.lease > 0 && !update.keep_lease && !self.model.has_lease(update.lease) {
-            return Err(Told::LeaseNotFound.into());
+            return Err(Expected::LeaseNotFound.into());
         }
         let (previous, revision) = (self.model.current(&update.key), self.before + 1);
         let mut now = KeyValue {
@@ -88,7 +88,7 @@ impl Execution<'_> {
             }
         } else if update.keep_value || update.keep_lease {
             let refused = Response::Refused { revision: self.before, current: None };
-            return Err(Told::Response(refused).into());
+            return Err(Expected::Response(refused).into());
         }
         if !update.keep_value {
             self.values.push(update.value.clone());
@@ -97,10 +97,10 @@ impl Execution<'_> {
         Ok(Response::Written { revision, previous: previous.filter(|_| update.return_previous) })
     }
 
-    fn read(&self, read: &OrderedRead) -> Result<Response, Box<Told>> {
+    fn read(&self, read: &OrderedRead) -> Result<Response, Box<Expected>> {
         match read.revision {
-            Some(revision) if revision > self.before => Err(Told::FutureRevision.into()),
-            Some(revision) if revision < self.model.compacted => Err(Told::Compacted.into()),
+            Some(revision) if revision > self.before => Err(Expected::FutureRevision.into()),
+            Some(revision) if revision < self.model.compacted => Err(Expected::Compacted.into()),
             Some(_) | None => Ok(self.model.read_range(&range_request(read), self.model.revision)),
         }
     }

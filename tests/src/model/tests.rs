@@ -22,7 +22,7 @@ fn put(sequence: Option<(u64, u64)>, value: &str) -> Command {
 fn retried_write_applies_once_and_returns_original_response() {
     let mut model = Model::new();
     let register = Command { author: None, tag: None, operation: Operation::RegisterSession };
-    let session = Told::Response(Response::Session { id: 1 });
+    let session = Expected::Response(Response::Session { id: 1 });
     assert_eq!(model.apply(1, Some(&register)), Some(session));
     let first = model.apply(2, Some(&put(Some((1, 1)), "a")));
     assert_eq!(model.apply(3, Some(&put(None, "b"))).is_some(), first.is_some());
@@ -50,6 +50,6 @@ fn old_revisions_stay_readable() {
 #[test]
 fn unknown_session_is_rejected() {
     let mut model = Model::new();
-    assert_eq!(model.apply(1, Some(&put(Some((7, 1)), "a"))), Some(Told::SessionExpired));
+    assert_eq!(model.apply(1, Some(&put(Some((7, 1)), "a"))), Some(Expected::SessionExpired));
     assert_eq!(model.revision(), 1);
 }

@@ -201,8 +201,8 @@ impl World {
             Request::Admin(AdminRequest::KeepAlive { leases }) => {
                 if self.sabotage == Sabotage::KeepAliveForgotten {
                     let ttls_ms = vec![500; leases.len()];
-                    let told = Response::Admin(AdminResponse::KeptAlive { ttls_ms });
-                    self.send_reply(node, via, call, Reply::Answered(Ok(told), None));
+                    let kept_alive = Response::Admin(AdminResponse::KeptAlive { ttls_ms });
+                    self.send_reply(node, via, call, Reply::Answered(Ok(kept_alive), None));
                     return;
                 }
                 let leases = Some(leases.clone());

@@ -11,7 +11,7 @@ use raft_rpc::{
 
 use super::world::World;
 use crate::history::{Operation, Outcome, has_changed, puts};
-use crate::model::Told;
+use crate::model::Expected;
 
 impl World {
     /// Compares the outcome of every write with the log.
@@ -36,7 +36,7 @@ impl World {
     pub(super) fn true_outcome(&self, operation: &Operation) -> Outcome {
         let Request::Write(write) = &operation.request else { return Outcome::Unknown };
         let model = &self.checkers.model;
-        let told = match self.tag_of(operation, write) {
+        let modeled = match self.tag_of(operation, write) {
             Some(tag) => model.executed(tag),
             // Values are unique, so a value identifies its write.
             None if !puts(&write.operation).is_empty() => {
@@ -47,8 +47,8 @@ impl World {
             }
             None => return Outcome::Unknown,
         };
-        match told {
-            Some(Told::Response(response)) => Outcome::Answered(response.clone()),
+        match modeled {
+            Some(Expected::Response(response)) => Outcome::Answered(response.clone()),
             Some(_) | None => Outcome::NoEffect,
         }
     }
@@ -77,8 +77,8 @@ impl World {
         }
         let Some(tag) = self.tag_of(operation, write) else { return Ok(()) };
         match (&operation.outcome, model.executed(tag)) {
-            (Outcome::NoEffect, Some(Told::Response(told)))
-                if took_effect(&write.operation, told) =>
+            (Outcome::NoEffect, Some(Expected::Response(modeled)))
+                if took_effect(&write.operation, modeled) =>
             {
                 Err(format!("an effect was denied, but {tag:?} was executed"))
             }
@@ -91,14 +91,14 @@ impl World {
 }
 
 /// Returns whether a write with this response had an effect.
-fn took_effect(asked: &WriteOperation, told: &Response) -> bool {
-    match asked {
+fn took_effect(requested: &WriteOperation, modeled: &Response) -> bool {
+    match requested {
         WriteOperation::RegisterSession
         | WriteOperation::GrantLease { .. }
         | WriteOperation::RevokeLease { .. }
         | WriteOperation::Compact { .. }
         | WriteOperation::Access(_) => true,
-        WriteOperation::GrantLeaseAs { .. } => matches!(told, Response::Lease { .. }),
+        WriteOperation::GrantLeaseAs { .. } => matches!(modeled, Response::Lease { .. }),
         WriteOperation::Put { .. }
         | WriteOperation::Update(_)
         | WriteOperation::Delete { .. }
@@ -106,42 +106,48 @@ fn took_effect(asked: &WriteOperation, told: &Response) -> bool {
         | WriteOperation::Transaction(_)
         | WriteOperation::Ordered(_)
         | WriteOperation::RaiseRevision { .. }
-        | WriteOperation::Import(_) => has_changed(told),
+        | WriteOperation::Import(_) => has_changed(modeled),
     }
 }
 
 /// Returns the values that a write stored, according to its response.
-fn stored<'a>(asked: &'a WriteOperation, told: &Response) -> Vec<&'a Bytes> {
-    fn add<'a>(asked: &'a Transaction, told: &Response, found: &mut Vec<&'a Bytes>) {
-        let Response::Transaction { result, .. } = told else { return };
-        let chosen = if result.succeeded { &asked.then } else { &asked.otherwise };
-        for (operation, told) in chosen.iter().zip(&result.results) {
+fn stored<'a>(requested: &'a WriteOperation, modeled: &Response) -> Vec<&'a Bytes> {
+    fn add<'a>(requested: &'a Transaction, modeled: &Response, found: &mut Vec<&'a Bytes>) {
+        let Response::Transaction { result, .. } = modeled else { return };
+        let chosen = if result.succeeded { &requested.then } else { &requested.otherwise };
+        for (operation, modeled) in chosen.iter().zip(&result.results) {
             match operation {
                 TransactionOperation::Put { value, .. } => found.push(value),
-                TransactionOperation::Transaction(nested) => add(nested, told, found),
+                TransactionOperation::Transaction(nested) => add(nested, modeled, found),
                 _ => {}
             }
         }
     }
-    fn add_ordered<'a>(asked: &'a OrderedTransaction, told: &Response, found: &mut Vec<&'a Bytes>) {
-        let Response::Transaction { result, .. } = told else { return };
-        let chosen = if result.succeeded { &asked.then } else { &asked.otherwise };
-        for (operation, told) in chosen.iter().zip(&result.results) {
+    fn add_ordered<'a>(
+        requested: &'a OrderedTransaction,
+        modeled: &Response,
+        found: &mut Vec<&'a Bytes>,
+    ) {
+        let Response::Transaction { result, .. } = modeled else { return };
+        let chosen = if result.succeeded { &requested.then } else { &requested.otherwise };
+        for (operation, modeled) in chosen.iter().zip(&result.results) {
             match operation {
                 OrderedOperation::Put(put) => found.push(&put.value),
-                OrderedOperation::Transaction(nested) => add_ordered(nested, told, found),
+                OrderedOperation::Transaction(nested) => add_ordered(nested, modeled, found),
                 OrderedOperation::Delete(_) | OrderedOperation::Read(_) => {}
             }
         }
     }
     let mut found = Vec::new();
-    match (asked, told) {
-        (WriteOperation::Ordered(asked), told) => add_ordered(asked, told, &mut found),
+    match (requested, modeled) {
+        (WriteOperation::Ordered(requested), modeled) => {
+            add_ordered(requested, modeled, &mut found)
+        }
         (WriteOperation::Put { value, .. }, Response::Written { .. }) => found.push(value),
         (WriteOperation::Update(update), Response::Written { .. }) if !update.keep_value => {
             found.push(&update.value);
         }
-        (WriteOperation::Transaction(asked), told) => add(asked, told, &mut found),
+        (WriteOperation::Transaction(requested), modeled) => add(requested, modeled, &mut found),
         _ => {}
     }
     found

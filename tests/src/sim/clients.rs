@@ -415,7 +415,7 @@ impl World {
                 client.acknowledge(&running.request);
                 client.repertoire.learn(&response);
                 self.counts.count_answer(&response);
-                self.note_promises(&running, &response);
+                self.record_promises(&running, &response);
                 self.history.answer(operation, response);
             }
         }
@@ -425,7 +425,7 @@ impl World {
 
     /// Records lease guarantees, which run from the time of the request. For a grant that is the first attempt, because
     /// a retry gets the first attempt's response.
-    fn note_promises(&mut self, running: &Running, response: &Response) {
+    fn record_promises(&mut self, running: &Running, response: &Response) {
         match (&running.request, response) {
             (_, Response::Lease { lease, ttl_ms }) => {
                 let checked = self.checkers.promised(*lease, running.begun_at, *ttl_ms);

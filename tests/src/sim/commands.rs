@@ -10,7 +10,7 @@ use raft_rpc::{AccessChange, Request, WriteOperation, WriteRequest};
 use super::calls::{Call, Caller};
 use super::coverage::Counts;
 use super::decisions::{Feature, Withheld};
-use super::plan::{ErrandKind, Plan, PlannedErrand, Span};
+use super::plan::{Plan, PlannedTask, Span, TaskKind};
 use super::random::Random;
 use super::world::{Event, World};
 
@@ -32,11 +32,7 @@ impl Plan {
         }
         if !is_mixed || random.chance(500) {
             for at in [0, self.fault_time / 4] {
-                self.errands.push(PlannedErrand {
-                    at,
-                    kind: ErrandKind::Finish,
-                    seed: random.any(),
-                });
+                self.tasks.push(PlannedTask { at, kind: TaskKind::Finish, seed: random.any() });
             }
             self.mix.ordered = *random.pick(&[1, 3, 8]);
             self.mix.migration = *random.pick(&[0, 0, 1]);

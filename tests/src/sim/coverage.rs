@@ -146,7 +146,7 @@ counts! {
     /// Periods in which responses to a leader were delayed until after an election.
     answers_held: "answers to a leader held back",
     /// Messages from non-members.
-    strangers: "messages from non-members",
+    non_members: "messages from non-members",
     /// Messages lost.
     messages_lost: "messages lost",
     /// Messages delivered twice.

@@ -21,7 +21,7 @@ use std::str::FromStr;
 const FAULTS_FROM: u32 = 100;
 
 /// The number of the first errand.
-const ERRANDS_FROM: u32 = 50_000;
+const TASKS_FROM: u32 = 50_000;
 
 /// The numbers reserved for each client's operations, and for everything else.
 const OPERATIONS_FROM: u32 = 100_000;
@@ -149,8 +149,8 @@ impl Withheld {
 
     /// Returns whether an operator task is withheld.
     #[must_use]
-    pub fn errand(&self, number: u32) -> bool {
-        self.0.contains(&errand_number(number))
+    pub fn task(&self, number: u32) -> bool {
+        self.0.contains(&task_number(number))
     }
 
     /// Returns whether an operation is withheld.
@@ -174,8 +174,8 @@ pub const fn fault_number(number: u32) -> u32 {
 
 /// Returns the decision number of an operator task.
 #[must_use]
-pub const fn errand_number(number: u32) -> u32 {
-    ERRANDS_FROM + number
+pub const fn task_number(number: u32) -> u32 {
+    TASKS_FROM + number
 }
 
 /// Returns the decision number of a client's operation.
@@ -248,7 +248,7 @@ mod tests {
             "in the order of their numbers"
         );
         numbers.extend([fault_number(0), fault_number(49_899)]);
-        numbers.extend([errand_number(0), errand_number(49_999), operation_number(0, 0)]);
+        numbers.extend([task_number(0), task_number(49_999), operation_number(0, 0)]);
         numbers.extend([operation_number(0, 99_999), operation_number(1, 0)]);
         assert!(numbers.is_sorted_by(|a, b| a < b), "{numbers:?}");
     }

@@ -24,10 +24,10 @@ use raft_rpc::WireError;
 
 use super::Sabotage;
 use super::calls::Caller;
-use super::node::{Fate, Node, Token, position};
+use super::node::{Lifecycle, Node, Token, position};
+use super::non_members::NON_MEMBER;
 use super::plan::Span;
 use super::snapshots::SnapshotWork;
-use super::strangers::STRANGER;
 use super::tamper::{skip_commands, skip_compares};
 use super::trace::brief;
 use super::wait_list::may_skip_revisions;
@@ -141,7 +141,7 @@ impl World {
             self.check(checked);
         }
         if status.role == RoleKind::Leader {
-            self.note_decisions(node, status.term, &outputs.log);
+            self.record_decisions(node, status.term, &outputs.log);
         }
         for job in &outputs.log {
             let checked = match job {
@@ -173,7 +173,7 @@ impl World {
     }
 
     /// Records a leader's decisions to expire leases and to raise the feature level.
-    fn note_decisions(&mut self, node: usize, term: Term, jobs: &[LogJob]) {
+    fn record_decisions(&mut self, node: usize, term: Term, jobs: &[LogJob]) {
         for job in jobs {
             let LogJob::Write(op) = job else { continue };
             for Entry { pos, body } in op.append.iter().filter(|entry| entry.pos.term == term) {
@@ -310,8 +310,8 @@ impl World {
     /// Handles a node's report that it has recovered. It counts as intact if no corrupted file is left.
     pub(super) fn is_whole(&mut self, node: usize) {
         let it = &mut self.nodes[node];
-        if it.fate == Fate::Damaged && it.is_sound() {
-            it.fate = Fate::Intact;
+        if it.lifecycle == Lifecycle::Damaged && it.is_healthy() {
+            it.lifecycle = Lifecycle::Intact;
             it.healed_in = it.boot;
             it.corrupted.clear();
             self.counts.repairs += u64::from(std::mem::take(&mut it.is_mended));
@@ -334,7 +334,7 @@ impl World {
             self.check(checked);
             self.stop(node);
             // Its id is never used again.
-            self.nodes[node].fate = Fate::Removed;
+            self.nodes[node].lifecycle = Lifecycle::Removed;
             self.counts.removed += 1;
             return;
         }
@@ -348,7 +348,7 @@ impl World {
             self.fail(format!("node {node} halts without a fault of its disk: {why}"));
             return;
         }
-        self.counts.damage_found += u64::from(self.nodes[node].fate == Fate::Damaged);
+        self.counts.damage_found += u64::from(self.nodes[node].lifecycle == Lifecycle::Damaged);
         let policy = *self.random.pick(&CrashPolicy::ALL);
         self.crash(node, policy);
         self.start_later(node);
@@ -356,17 +356,17 @@ impl World {
 
     fn send(&mut self, from: usize, envelope: Envelope) {
         let to = position(envelope.to);
-        if to == STRANGER {
+        if to == NON_MEMBER {
             return;
         }
         if to >= self.nodes.len() {
-            self.fail(format!("node {from} sends to a stranger: {envelope:?}"));
+            self.fail(format!("node {from} sends to an unknown node: {envelope:?}"));
             return;
         }
         let delays = self.carry(from, to);
         self.trace.line(self.now, || {
-            let fate = if delays.is_empty() { ", lost" } else { "" };
-            format!("{from} → {to} term {} {}{fate}", envelope.term, brief(&envelope))
+            let delivery = if delays.is_empty() { ", lost" } else { "" };
+            format!("{from} → {to} term {} {}{delivery}", envelope.term, brief(&envelope))
         });
         let is_cut = delays.is_empty() && self.network.is_cut(from, to);
         if (is_cut || self.nodes[to].machine.is_none()) && self.random.chance(100) {
@@ -484,7 +484,7 @@ impl World {
             done = LogDone::Persisted { upto };
         }
         if matches!(done, LogDone::Persisted { .. }) && self.random.chance(NOTED) {
-            self.note_durable(node, boot);
+            self.record_durable(node, boot);
         }
         self.report(node, ConsensusInput::LogDone(done));
         self.start_log(node, boot);
@@ -530,7 +530,7 @@ impl World {
     }
 
     /// Records the durable position on disk, as an idle log writer does.
-    fn note_durable(&mut self, node: usize, boot: u64) {
+    fn record_durable(&mut self, node: usize, boot: u64) {
         let Some(machine) = self.machine(node, boot) else { return };
         let noted = machine.log_writer.note_durable();
         if self.nodes[node].disk.has_stopped() {
@@ -538,7 +538,7 @@ impl World {
         } else if let Err(error) = noted
             && !self.nodes[node].disk_has_failed()
         {
-            self.fail(format!("node {node} cannot note what is durable: {error}"));
+            self.fail(format!("node {node} cannot record its durable position: {error}"));
         }
     }
 

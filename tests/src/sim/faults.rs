@@ -12,7 +12,7 @@ use lsm_store::vfs::{CrashPolicy, Fault, FaultKind as VfsFault, FaultWhen, MemVf
 
 use super::Sabotage;
 use super::disk;
-use super::node::{Fate, Node, SPACE_RESERVE};
+use super::node::{Lifecycle, Node, SPACE_RESERVE};
 use super::plan::{CLOCK_DRIFT_MAX, FaultKind, PlannedFault};
 use super::random::Random;
 use super::world::{Event, World};
@@ -32,8 +32,8 @@ impl World {
                 self.schedule(planned.at, Event::Fault { planned });
             }
         }
-        for (number, planned) in (0..).zip(self.plan.errands.clone()) {
-            if !self.withheld.errand(number) {
+        for (number, planned) in (0..).zip(self.plan.tasks.clone()) {
+            if !self.withheld.task(number) {
                 self.schedule(planned.at, Event::Wanted { planned });
             }
         }
@@ -159,7 +159,7 @@ impl World {
             }
             FaultKind::AnswersHeld => self.hold_answers(&mut random),
             FaultKind::LeaderUnheard => self.disconnect_leader(length),
-            FaultKind::Stranger => self.send_from_non_member(node, &mut random),
+            FaultKind::NonMember => self.send_from_non_member(node, &mut random),
             FaultKind::ApplyStalls => self.stall_apply(&[node], &mut random),
             FaultKind::LeaderApplyStalls => self.stall_apply(leader.as_slice(), &mut random),
             FaultKind::AllAppliesStall => self.stall_apply(&nodes, &mut random),
@@ -195,9 +195,9 @@ impl World {
             }
             FaultKind::Deaf => {
                 self.counts.one_way_cuts += 1;
-                let hears_nobody = random.chance(500);
+                let is_inbound = random.chance(500);
                 for other in (0..nodes).filter(|&other| other != node) {
-                    let (from, to) = if hears_nobody { (other, node) } else { (node, other) };
+                    let (from, to) = if is_inbound { (other, node) } else { (node, other) };
                     self.network.set_cut(from, to, true);
                 }
             }
@@ -254,7 +254,7 @@ impl World {
             self.stop(node);
             // An id whose disk was lost is never used again.
             self.nodes[node].disk = MemVfs::new(random.any());
-            self.nodes[node].fate = Fate::Gone;
+            self.nodes[node].lifecycle = Lifecycle::Gone;
             self.counts.wipes += 1;
             return;
         }
@@ -267,7 +267,7 @@ impl World {
         self.trace.line(self.now, || format!("node {node} is damaged: {}", path.display()));
         let content = disk.content(&path).unwrap_or_default();
         self.nodes[node].corrupted.push(content);
-        self.nodes[node].fate = Fate::Damaged;
+        self.nodes[node].lifecycle = Lifecycle::Damaged;
         match kind {
             FaultKind::BitsFlip => self.counts.bit_flips += 1,
             _ => self.counts.misdirected_writes += 1,
@@ -295,8 +295,8 @@ impl World {
             disk.clear_faults();
             disk.crash_at(u64::MAX);
             self.resume(node);
-            let Node { fate, machine, .. } = &self.nodes[node];
-            if *fate == Fate::Damaged && machine.is_some() {
+            let Node { lifecycle, machine, .. } = &self.nodes[node];
+            if *lifecycle == Lifecycle::Damaged && machine.is_some() {
                 // The start reads the whole log, and both ends of every table.
                 self.kill(node);
             }
@@ -304,10 +304,10 @@ impl World {
         }
         self.start_all();
         for node in 0..self.nodes.len() {
-            if self.nodes[node].fate == Fate::Damaged && !self.nodes[node].is_sound() {
+            if self.nodes[node].lifecycle == Lifecycle::Damaged && !self.nodes[node].is_healthy() {
                 // The operator verifies the disk, and takes the node out of service.
                 self.stop(node);
-                self.nodes[node].fate = Fate::Gone;
+                self.nodes[node].lifecycle = Lifecycle::Gone;
             }
         }
     }

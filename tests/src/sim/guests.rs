@@ -14,7 +14,7 @@ use raft_rpc::{
 };
 
 use super::calls::{Call, Caller, Reply};
-use super::plan::{ErrandKind, Plan, PlannedErrand, Span};
+use super::plan::{Plan, PlannedTask, Span, TaskKind};
 use super::random::Random;
 use super::world::{Event, World};
 use super::{Sabotage, get};
@@ -64,7 +64,7 @@ impl Plan {
         let mut random = Random::new(seed ^ 0x4755_4553_5453);
         for _ in 0..4 {
             let (at, seed) = (random.below(self.fault_time / 4), random.any());
-            self.errands.push(PlannedErrand { at, kind: ErrandKind::Raise, seed });
+            self.tasks.push(PlannedTask { at, kind: TaskKind::Raise, seed });
         }
     }
 }

@@ -13,7 +13,7 @@
 //!   (`operator.rs`);
 //! * in half of the runs, nodes run different releases and are upgraded, and the feature level is raised
 //!   (`releases.rs`);
-//! * in a quarter, responses reach a leader after it was replaced, and non-members send messages (`strangers.rs`).
+//! * in a quarter, responses reach a leader after it was replaced, and non-members send messages (`non_members.rs`).
 //!
 //! In an eighth of the runs, a user's permissions are granted and revoked (`guests.rs`).
 //!
@@ -59,6 +59,7 @@ mod guests;
 pub mod mutation;
 pub mod network;
 pub mod node;
+mod non_members;
 mod operator;
 pub mod plan;
 mod quiet;
@@ -67,7 +68,6 @@ pub mod reduce;
 mod releases;
 mod snapshots;
 pub mod storage;
-mod strangers;
 mod tamper;
 #[cfg(test)]
 mod tests;

@@ -32,7 +32,7 @@ pub enum Killer {
     /// Tests of the core.
     Tests(Vec<String>),
     /// The bug was not detected.
-    Nobody,
+    Survived,
 }
 
 impl fmt::Display for Killer {
@@ -50,7 +50,7 @@ impl fmt::Display for Killer {
                 )?;
                 f.write_str(&names[..names.len().min(3)].join(", "))
             }
-            Self::Nobody => {
+            Self::Survived => {
                 write!(f, "NOT killed, after {SEEDS_MAX} seeds and the tests of raft-core")
             }
         }
@@ -67,7 +67,7 @@ pub fn hunt(mutant: &str, jobs: usize) -> Killer {
         return killer;
     }
     match failing_tests(mutant) {
-        names if names.is_empty() => Killer::Nobody,
+        names if names.is_empty() => Killer::Survived,
         names => Killer::Tests(names),
     }
 }
@@ -76,7 +76,7 @@ pub fn hunt(mutant: &str, jobs: usize) -> Killer {
 #[must_use]
 pub fn hunt_sabotage(sabotage: Sabotage, jobs: usize) -> Killer {
     let options = Options { sabotage, ..Options::default() };
-    killing_seed(|from| first_failure(&options, from, jobs)).unwrap_or(Killer::Nobody)
+    killing_seed(|from| first_failure(&options, from, jobs)).unwrap_or(Killer::Survived)
 }
 
 /// Returns the first seed that fails only with the bug. `failure` finds the next failing seed from a given one.

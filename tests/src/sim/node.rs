@@ -191,7 +191,7 @@ pub(super) struct Opened {
 
 /// The condition of a node and of its synced data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Fate {
+pub(super) enum Lifecycle {
     /// An empty disk and an unused id, for a node that joins later.
     Spare,
     /// All synced data is present.
@@ -204,7 +204,7 @@ pub(super) enum Fate {
     Removed,
 }
 
-impl Fate {
+impl Lifecycle {
     /// Returns whether the node runs or may be started.
     pub(super) const fn is_in_service(self) -> bool {
         matches!(self, Self::Intact | Self::Damaged)
@@ -232,7 +232,7 @@ pub(super) struct Node {
     pub(super) apply_stalled_until: u64,
     /// In bytes; 0 for none.
     pub(super) quota: u64,
-    pub(super) fate: Fate,
+    pub(super) lifecycle: Lifecycle,
     /// The newest feature level that its release supports.
     pub(super) program: Level,
     /// The feature level of its state.
@@ -258,9 +258,9 @@ pub(super) struct Node {
 }
 
 impl Node {
-    /// Creates a node with an empty disk. `fate` determines whether it is a bootstrap member.
+    /// Creates a node with an empty disk. `lifecycle` determines whether it is a bootstrap member.
     #[must_use]
-    pub(super) fn new(position: usize, fate: Fate, seed: u64) -> Self {
+    pub(super) fn new(position: usize, lifecycle: Lifecycle, seed: u64) -> Self {
         Self {
             id: node_id(position),
             disk: MemVfs::new(seed),
@@ -273,7 +273,7 @@ impl Node {
             sync_delay: 0,
             apply_stalled_until: 0,
             quota: 0,
-            fate,
+            lifecycle,
             program: Level::NEWEST,
             level: Level::ONE,
             raised_at: LogIndex(0),
@@ -301,7 +301,7 @@ impl Node {
     }
 
     /// Returns whether no corrupted file is left under any name, except those set aside.
-    pub(super) fn is_sound(&self) -> bool {
+    pub(super) fn is_healthy(&self) -> bool {
         let set_aside = Path::new(DATA_DIR).join("damaged");
         let is_corrupted = |path: &PathBuf| {
             !path.starts_with(&set_aside)
@@ -313,7 +313,7 @@ impl Node {
     /// Returns whether the node may halt with a storage error: a disk fault was injected since its start, or its disk
     /// is or was damaged. A read of a damaged file may complete after that file was replaced.
     pub(super) fn disk_has_failed(&self) -> bool {
-        self.has_fired() || self.fate != Fate::Intact || self.healed_in == self.boot
+        self.has_fired() || self.lifecycle != Lifecycle::Intact || self.healed_in == self.boot
     }
 
     /// Returns whether a disk fault was injected since the node started.
@@ -394,13 +394,13 @@ pub fn position(id: NodeId) -> usize {
 
 /// Returns a node's configuration. A node that joins later starts without a membership.
 fn config(node_id: NodeId, plan: &Plan, program: Level, events: EventSink) -> ReplicaConfig {
-    let founding = founding(plan.nodes);
+    let bootstrap = bootstrap(plan.nodes);
     ReplicaConfig {
         progress: Arc::default(),
         node_id,
-        cluster_id: identity::cluster_id(&founding),
-        initial_membership: match founding.contains(node_id) {
-            true => founding,
+        cluster_id: identity::cluster_id(&bootstrap),
+        initial_membership: match bootstrap.contains(node_id) {
+            true => bootstrap,
             false => Membership::unknown(),
         },
         // As in the server, damaged data is restored from peers, by snapshot if necessary. The default compaction
@@ -436,9 +436,10 @@ pub(super) fn node_info(id: NodeId, moves: u64) -> NodeInfo {
 }
 
 /// Returns the bootstrap membership.
-pub(super) fn founding(nodes: usize) -> Membership {
-    let founder = |position| (node_id(position), node_info(node_id(position), 0));
-    Membership::of_voters((0..nodes).map(founder).collect()).expect("a plan has at least one node")
+pub(super) fn bootstrap(nodes: usize) -> Membership {
+    let initial_member = |position| (node_id(position), node_info(node_id(position), 0));
+    Membership::of_voters((0..nodes).map(initial_member).collect())
+        .expect("a plan has at least one node")
 }
 
 /// Reads all retained entries from disk, for the checkers.

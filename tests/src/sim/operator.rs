@@ -1,6 +1,6 @@
 //! The operator, which adds, replaces and removes nodes and transfers leadership.
 //!
-//! A task is a desired state ([`Aim`]), not a request: the operator repeatedly compares it with the membership and
+//! A task is a desired state ([`Goal`]), not a request: the operator repeatedly compares it with the membership and
 //! requests the difference from some node, until there is none or the task times out. Rejected, lost and indeterminate
 //! requests are thus retried, possibly at another node and while an earlier one is still in flight.
 //!
@@ -14,9 +14,9 @@ use kv_server::replica::{Answer, ConsensusInput};
 use raft_core::{Membership, MembershipChange, NodeChange, NodeId, NodeInfo, Voters};
 use raft_rpc::WireError;
 
-use super::checkers::{Wish, decides};
-use super::node::{Fate, Token, node_id, node_info, position};
-use super::plan::{ErrandKind, PlannedErrand, Span};
+use super::checkers::{OperatorRequest, decides};
+use super::node::{Lifecycle, Token, node_id, node_info, position};
+use super::plan::{PlannedTask, Span, TaskKind};
 use super::random::Random;
 use super::world::{Event, World};
 
@@ -38,7 +38,7 @@ const ANSWERS_LOST: u64 = 50;
 /// The state of the operator.
 #[derive(Debug, Default)]
 pub(super) struct Operator {
-    errands: BTreeMap<u64, Errand>,
+    tasks: BTreeMap<u64, Task>,
     begun: u64,
     orders: BTreeMap<Token, Order>,
 }
@@ -55,13 +55,13 @@ impl Operator {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.errands.is_empty() && self.orders.is_empty()
+        self.tasks.is_empty() && self.orders.is_empty()
     }
 
     fn changes(&self) -> impl Iterator<Item = &MembershipChange> {
-        self.orders.values().filter_map(|order| match &order.wish {
-            Wish::Change(change) => Some(change),
-            Wish::Transfer(_) | Wish::Raise(_) => None,
+        self.orders.values().filter_map(|order| match &order.operator_request {
+            OperatorRequest::Change(change) => Some(change),
+            OperatorRequest::Transfer(_) | OperatorRequest::Raise(_) => None,
         })
     }
 }
@@ -70,14 +70,14 @@ impl Operator {
 #[derive(Debug)]
 struct Order {
     node: usize,
-    errand: u64,
+    task: u64,
     serial: u64,
-    wish: Wish,
+    operator_request: OperatorRequest,
 }
 
 #[derive(Debug)]
-struct Errand {
-    aim: Aim,
+struct Task {
+    goal: Goal,
     random: Random,
     /// Incremented on each response, so that stale events are dropped.
     serial: u64,
@@ -86,7 +86,7 @@ struct Errand {
 
 /// The desired state of a task.
 #[derive(Debug)]
-enum Aim {
+enum Goal {
     Members(Members),
     Moved(NodeId, NodeInfo),
     Led(Option<NodeId>),
@@ -152,61 +152,61 @@ fn voters(membership: &Membership) -> &BTreeSet<NodeId> {
 
 impl World {
     /// Starts a task of the plan.
-    pub(super) fn begin_errand(&mut self, planned: PlannedErrand) {
+    pub(super) fn begin_task(&mut self, planned: PlannedTask) {
         if !self.faults_on {
             return;
         }
-        let PlannedErrand { kind, seed, .. } = planned;
+        let PlannedTask { kind, seed, .. } = planned;
         let mut random = Random::new(seed);
         let deadline = self.now + TIMEOUT.draw(&mut random);
-        let Some(aim) = self.draw_aim(kind, &mut random) else { return };
-        self.set_out(aim, random, deadline);
+        let Some(goal) = self.draw_goal(kind, &mut random) else { return };
+        self.pursue_goal(goal, random, deadline);
     }
 
-    fn set_out(&mut self, aim: Aim, random: Random, deadline: u64) {
-        self.trace.line(self.now, || format!("errand: {aim:?}"));
+    fn pursue_goal(&mut self, goal: Goal, random: Random, deadline: u64) {
+        self.trace.line(self.now, || format!("task: {goal:?}"));
         self.operator.begun += 1;
         let (number, serial) = (self.operator.begun, 0);
-        self.operator.errands.insert(number, Errand { aim, random, serial, deadline });
-        self.schedule(0, Event::Errand { number, serial });
+        self.operator.tasks.insert(number, Task { goal, random, serial, deadline });
+        self.schedule(0, Event::Task { number, serial });
     }
 
-    fn draw_aim(&mut self, kind: ErrandKind, random: &mut Random) -> Option<Aim> {
+    fn draw_goal(&mut self, kind: TaskKind, random: &mut Random) -> Option<Goal> {
         let membership = self.checkers.membership().1.clone();
         let mut members = Members::default();
         match kind {
-            ErrandKind::Move => {
+            TaskKind::Move => {
                 let ids: Vec<_> = membership.nodes().keys().copied().collect();
                 let id = *random.pick(&ids);
-                return Some(Aim::Moved(id, node_info(id, random.between(1, 1_000))));
+                return Some(Goal::Moved(id, node_info(id, random.between(1, 1_000))));
             }
-            ErrandKind::Transfer => {
+            TaskKind::Transfer => {
                 let ids: Vec<_> = membership.nodes().keys().copied().collect();
                 let to = random.chance(600).then(|| *random.pick(&ids));
-                return Some(Aim::Led(to));
+                return Some(Goal::Led(to));
             }
-            ErrandKind::Finish => return Some(Aim::Level(Level::NEWEST.get())),
-            ErrandKind::Raise => {
+            TaskKind::Finish => return Some(Goal::Level(Level::NEWEST.get())),
+            TaskKind::Raise => {
                 let newest = self.plan.releases.iter().max().map_or(1, |level| level.get());
-                return Some(Aim::Level(random.between(2, newest.max(2).into()).try_into().ok()?));
+                return Some(Goal::Level(random.between(2, newest.max(2).into()).try_into().ok()?));
             }
-            ErrandKind::Several => {
+            TaskKind::Several => {
                 for _ in 0..random.between(2, 4) {
                     let parts = [
-                        ErrandKind::Join,
-                        ErrandKind::Replace,
-                        ErrandKind::Replace,
-                        ErrandKind::Leave,
-                        ErrandKind::Demote,
+                        TaskKind::Join,
+                        TaskKind::Replace,
+                        TaskKind::Replace,
+                        TaskKind::Leave,
+                        TaskKind::Demote,
                     ];
                     self.add_part(*random.pick(&parts), &membership, &mut members, random);
                 }
             }
-            ErrandKind::Join
-            | ErrandKind::Learn
-            | ErrandKind::Demote
-            | ErrandKind::Leave
-            | ErrandKind::Replace => self.add_part(kind, &membership, &mut members, random),
+            TaskKind::Join
+            | TaskKind::Learn
+            | TaskKind::Demote
+            | TaskKind::Leave
+            | TaskKind::Replace => self.add_part(kind, &membership, &mut members, random),
         }
         let mut left = voters(&membership).clone();
         left.extend(&members.vote);
@@ -214,13 +214,13 @@ impl World {
         let named =
             !members.vote.is_empty() || !members.learn.is_empty() || !members.leave.is_empty();
         let enough = left.len() >= self.plan.voters_min.min(voters(&membership).len());
-        (named && enough).then_some(Aim::Members(members))
+        (named && enough).then_some(Goal::Members(members))
     }
 
     /// Adds a change of this kind, if there is a suitable node.
     fn add_part(
         &mut self,
-        kind: ErrandKind,
+        kind: TaskKind,
         membership: &Membership,
         members: &mut Members,
         random: &mut Random,
@@ -234,40 +234,40 @@ impl World {
             |random: &mut Random, from: &[NodeId]| (!from.is_empty()).then(|| *random.pick(from));
         let leaver = if lost.is_empty() { &all } else { &lost };
         match kind {
-            ErrandKind::Join => {
+            TaskKind::Join => {
                 let id = pick(random, &learners).or_else(|| self.take_spare(random));
                 members.vote.extend(id);
             }
-            ErrandKind::Learn => members.learn.extend(self.take_spare(random)),
-            ErrandKind::Demote => members.learn.extend(pick(random, &voting)),
-            ErrandKind::Leave => members.leave.extend(pick(random, leaver)),
-            ErrandKind::Replace => {
+            TaskKind::Learn => members.learn.extend(self.take_spare(random)),
+            TaskKind::Demote => members.learn.extend(pick(random, &voting)),
+            TaskKind::Leave => members.leave.extend(pick(random, leaver)),
+            TaskKind::Replace => {
                 let Some(old) = pick(random, leaver) else { return };
                 let learner = pick(random, &learners).filter(|id| *id != old && random.chance(500));
                 let Some(new) = learner.or_else(|| self.take_spare(random)) else { return };
                 members.leave.insert(old);
                 members.vote.insert(new);
             }
-            ErrandKind::Several
-            | ErrandKind::Move
-            | ErrandKind::Transfer
-            | ErrandKind::Raise
-            | ErrandKind::Finish => {}
+            TaskKind::Several
+            | TaskKind::Move
+            | TaskKind::Transfer
+            | TaskKind::Raise
+            | TaskKind::Finish => {}
         }
     }
 
     fn is_lost(&self, id: NodeId) -> bool {
-        self.nodes.get(position(id)).is_none_or(|node| !node.fate.is_in_service())
+        self.nodes.get(position(id)).is_none_or(|node| !node.lifecycle.is_in_service())
     }
 
     /// Starts a new node with an empty disk, usually before it is a member. Ids are assigned in ascending order.
     fn take_spare(&mut self, random: &mut Random) -> Option<NodeId> {
         let highest = self.checkers.membership().1.highest_id();
         let node = (position(highest) + 1..self.nodes.len())
-            .find(|node| self.nodes[*node].fate == Fate::Spare)?;
+            .find(|node| self.nodes[*node].lifecycle == Lifecycle::Spare)?;
         self.trace.line(self.now, || format!("node {node} is new"));
         self.counts.joined += 1;
-        self.nodes[node].fate = Fate::Intact;
+        self.nodes[node].lifecycle = Lifecycle::Intact;
         let boot = self.nodes[node].boot;
         let delay = if random.chance(800) { 0 } else { random.below(1_000_000) };
         self.schedule(delay, Event::Start { node, boot });
@@ -275,40 +275,44 @@ impl World {
     }
 
     /// Compares the cluster with a task's goal, and sends the next request.
-    pub(super) fn errand(&mut self, number: u64, serial: u64) {
-        let Some(errand) = self.operator.errands.get_mut(&number) else { return };
-        if errand.serial != serial {
+    pub(super) fn task(&mut self, number: u64, serial: u64) {
+        let Some(task) = self.operator.tasks.get_mut(&number) else { return };
+        if task.serial != serial {
             return;
         }
-        errand.serial += 1;
-        let serial = errand.serial;
-        if self.now >= errand.deadline {
-            self.operator.errands.remove(&number);
+        task.serial += 1;
+        let serial = task.serial;
+        if self.now >= task.deadline {
+            self.operator.tasks.remove(&number);
             return;
         }
         let membership = self.checkers.membership().1.clone();
-        let random = &mut errand.random;
-        let wish = match &errand.aim {
-            Aim::Members(members) => members.next(&membership, random).map(Wish::Change),
-            Aim::Moved(id, info) => {
+        let random = &mut task.random;
+        let operator_request = match &task.goal {
+            Goal::Members(members) => {
+                members.next(&membership, random).map(OperatorRequest::Change)
+            }
+            Goal::Moved(id, info) => {
                 let moves = membership.nodes().get(id).is_some_and(|known| known != info);
                 let change = NodeChange::SetInfo { id: *id, info: info.clone() };
-                moves.then(|| Wish::Change(change.into()))
+                moves.then(|| OperatorRequest::Change(change.into()))
             }
-            Aim::Led(to) => Some(Wish::Transfer(*to)),
-            Aim::Level(to) => (self.checkers.model.level() < *to).then_some(Wish::Raise(*to)),
+            Goal::Led(to) => Some(OperatorRequest::Transfer(*to)),
+            Goal::Level(to) => {
+                (self.checkers.model.level() < *to).then_some(OperatorRequest::Raise(*to))
+            }
         };
-        let Some(wish) = wish else {
-            self.operator.errands.remove(&number);
+        let Some(operator_request) = operator_request else {
+            self.operator.tasks.remove(&number);
             return;
         };
         let wait = REQUEST_TIMEOUT.draw(random);
         let ask_leader = random.chance(850);
         let drawn = random.any();
-        self.schedule(wait, Event::Errand { number, serial });
-        let change = match &wish {
-            Wish::Change(change) => Some(change),
-            Wish::Transfer(_) | Wish::Raise(_) => None,
+        self.schedule(wait, Event::Task { number, serial });
+        let change = match &operator_request {
+            OperatorRequest::Change(change) => Some(change),
+            OperatorRequest::Transfer(_) | OperatorRequest::Raise(_) => None,
         };
         if self.operator.orders.len() >= ORDERS_MAX
             || change.is_some() && !self.is_survivable(change, None)
@@ -321,10 +325,10 @@ impl World {
         }
         let anybody = present[Random::new(drawn).index(present.len())];
         let node = self.leader().filter(|_| ask_leader).unwrap_or(anybody);
-        self.trace.line(self.now, || format!("node {node} is asked for {wish:?}"));
+        self.trace.line(self.now, || format!("node {node} receives {operator_request:?}"));
         self.tokens += 1;
         let token = Token(self.tokens);
-        self.operator.orders.insert(token, Order { node, errand: number, serial, wish });
+        self.operator.orders.insert(token, Order { node, task: number, serial, operator_request });
         let delay = self.network.client_delay(&mut self.random);
         self.schedule(delay, Event::Order { node, token });
     }
@@ -337,12 +341,16 @@ impl World {
             self.operator.orders.remove(&token);
             return;
         };
-        machine.inbox.push_back(match order.wish.clone() {
-            Wish::Change(change) => ConsensusInput::ChangeMembership { change, waiter: token },
-            Wish::Transfer(to) => ConsensusInput::TransferLeader { to, waiter: token },
-            Wish::Raise(to) => ConsensusInput::RaiseLevel { to, programs, waiter: token },
+        machine.inbox.push_back(match order.operator_request.clone() {
+            OperatorRequest::Change(change) => {
+                ConsensusInput::ChangeMembership { change, waiter: token }
+            }
+            OperatorRequest::Transfer(to) => ConsensusInput::TransferLeader { to, waiter: token },
+            OperatorRequest::Raise(to) => {
+                ConsensusInput::RaiseLevel { to, programs, waiter: token }
+            }
         });
-        self.checkers.wished(node, token, order.wish.clone());
+        self.checkers.operator_requested(node, token, order.operator_request.clone());
         self.wake_soon(node);
     }
 
@@ -351,16 +359,16 @@ impl World {
         let Some(order) = self.operator.orders.remove(&token) else { return Some(answer) };
         let checked = self.checkers.granted(token, &answer);
         self.check(checked);
-        let Order { errand: number, serial, wish, .. } = order;
-        self.trace.line(self.now, || format!("{wish:?} is answered: {answer:?}"));
-        let transfers = matches!(wish, Wish::Transfer(_));
-        if let Wish::Raise(_) = wish {
+        let Order { task: number, serial, operator_request, .. } = order;
+        self.trace.line(self.now, || format!("{operator_request:?} is answered: {answer:?}"));
+        let transfers = matches!(operator_request, OperatorRequest::Transfer(_));
+        if let OperatorRequest::Raise(_) = operator_request {
             self.counts.levels_raised += u64::from(answer.is_ok());
             self.counts.raises_refused +=
                 u64::from(matches!(answer, Err(WireError::ChangeRefused { .. })));
         }
         match (&answer, transfers) {
-            _ if matches!(wish, Wish::Raise(_)) => {}
+            _ if matches!(operator_request, OperatorRequest::Raise(_)) => {}
             (Ok(_), true) => self.counts.handed_over += 1,
             (Ok(_), false) => self.counts.changes_done += 1,
             (Err(WireError::ChangeRefused { .. }), true) => self.counts.handovers_refused += 1,
@@ -373,9 +381,9 @@ impl World {
         }
         let pause = PAUSE.draw(&mut self.random);
         if transfers && answer.is_ok() {
-            self.operator.errands.remove(&number);
-        } else if self.operator.errands.get(&number).is_some_and(|errand| errand.serial == serial) {
-            self.schedule(pause, Event::Errand { number, serial });
+            self.operator.tasks.remove(&number);
+        } else if self.operator.tasks.get(&number).is_some_and(|task| task.serial == serial) {
+            self.schedule(pause, Event::Task { number, serial });
         }
         None
     }
@@ -404,7 +412,8 @@ impl World {
         }
         let is_whole = |id: NodeId| {
             let node = position(id);
-            lost != Some(node) && self.nodes.get(node).is_some_and(|it| it.fate == Fate::Intact)
+            lost != Some(node)
+                && self.nodes.get(node).is_some_and(|it| it.lifecycle == Lifecycle::Intact)
         };
         possible.iter().all(|membership| decides(membership, is_whole))
     }
@@ -424,7 +433,7 @@ impl World {
         }
         if !members.leave.is_empty() {
             let random = self.random.branch();
-            self.set_out(Aim::Members(members), random, self.now + timeout);
+            self.pursue_goal(Goal::Members(members), random, self.now + timeout);
         }
     }
 }

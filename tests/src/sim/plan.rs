@@ -8,7 +8,7 @@ use std::time::Duration;
 use kv_server::level::Level;
 use kv_server::replica::HistoryConfig;
 
-use super::decisions::{Feature, Withheld, errand_number, fault_number};
+use super::decisions::{Feature, Withheld, fault_number, task_number};
 use super::network::{LinkQuality, Spread};
 use super::random::Random;
 use super::storage::Drill;
@@ -67,7 +67,7 @@ pub enum FaultKind {
     /// The leader's messages are lost, and its connections close.
     LeaderUnheard,
     /// A node receives a message from a non-member.
-    Stranger,
+    NonMember,
     /// A node applies nothing for a while, but still writes its log.
     ApplyStalls,
     /// The leader applies nothing for a while.
@@ -122,7 +122,7 @@ pub struct PlannedFault {
 
 /// The kind of an operator task.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ErrandKind {
+pub enum TaskKind {
     /// A learner, or else a new node, is promoted to voter.
     Join,
     /// A new node joins as a learner.
@@ -145,7 +145,7 @@ pub enum ErrandKind {
     Finish,
 }
 
-impl ErrandKind {
+impl TaskKind {
     /// The kinds for single-release runs. Those that add voters appear twice, to make them more likely.
     pub const ALL: [Self; 11] = [
         Self::Join,
@@ -164,11 +164,11 @@ impl ErrandKind {
 
 /// A scheduled operator task.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct PlannedErrand {
+pub struct PlannedTask {
     /// The time in microseconds after faults begin.
     pub at: u64,
     /// The kind of task.
-    pub kind: ErrandKind,
+    pub kind: TaskKind,
     /// The seed for its targets and its timeout.
     pub seed: u64,
 }
@@ -303,7 +303,7 @@ pub struct Plan {
     /// The faults, in chronological order.
     pub faults: Vec<PlannedFault>,
     /// The operator tasks, in chronological order.
-    pub errands: Vec<PlannedErrand>,
+    pub tasks: Vec<PlannedTask>,
     /// The feature levels of the releases that nodes may run. If empty, all run the current release.
     pub releases: Vec<Level>,
     /// Whether a user's permissions are granted and revoked.
@@ -379,7 +379,7 @@ impl Plan {
             fault_time: 2_000_000,
             fault_length: Span { min: 500_000, max: 500_000 },
             faults: Vec::new(),
-            errands: Vec::new(),
+            tasks: Vec::new(),
             releases: Vec::new(),
             has_guests: false,
             has_audits: false,
@@ -399,7 +399,7 @@ impl Plan {
     pub fn of_seed(seed: u64, random: &mut Random, withheld: &Withheld) -> Self {
         let mut plan = Self::draw(random, withheld);
         plan.mix_releases(seed, withheld);
-        plan.add_strangers(seed);
+        plan.add_non_members(seed);
         plan.invite_guests(seed);
         plan.add_newer_commands(seed, withheld);
         plan.add_storage_faults(seed, withheld);
@@ -425,7 +425,7 @@ impl Plan {
         let slow_disk = random.chance(200);
         let fault_time = random.between(5_000_000, 12_000_000);
         let faults = Self::draw_faults(random, fault_time);
-        let errands = Self::draw_errands(random, fault_time, spares);
+        let tasks = Self::draw_tasks(random, fault_time, spares);
         let clients = random.between(2, 5);
         let lockers = *random.pick(&[0, 0, 2, 3]);
         let lanes = *random.pick(&[1, 2, 4, 8]);
@@ -486,7 +486,7 @@ impl Plan {
             fault_time,
             fault_length: Span { min: 20_000, max: *random.pick(&[400_000, 1_500_000]) },
             faults,
-            errands,
+            tasks,
             releases: Vec::new(),
             has_guests: false,
             has_audits: false,
@@ -511,7 +511,7 @@ impl Plan {
     #[must_use]
     pub fn event_numbers(&self) -> Vec<u32> {
         let faults = (0..).zip(&self.faults).map(|(number, _)| fault_number(number));
-        faults.chain((0..).zip(&self.errands).map(|(number, _)| errand_number(number))).collect()
+        faults.chain((0..).zip(&self.tasks).map(|(number, _)| task_number(number))).collect()
     }
 
     fn withhold(&mut self, withheld: &Withheld) {
@@ -614,23 +614,23 @@ impl Plan {
     }
 
     /// Draws the operator tasks. Without spare nodes, there are only leadership transfers.
-    fn draw_errands(random: &mut Random, fault_time: u64, spares: usize) -> Vec<PlannedErrand> {
+    fn draw_tasks(random: &mut Random, fault_time: u64, spares: usize) -> Vec<PlannedTask> {
         let mut random = random.branch();
-        let mut kinds = random.subset(&ErrandKind::ALL);
+        let mut kinds = random.subset(&TaskKind::ALL);
         if spares == 0 {
-            kinds.retain(|kind| *kind == ErrandKind::Transfer);
+            kinds.retain(|kind| *kind == TaskKind::Transfer);
         } else {
-            kinds.push(ErrandKind::Join);
+            kinds.push(TaskKind::Join);
         }
-        let mut errands = Vec::new();
+        let mut tasks = Vec::new();
         let interval = Span { min: 100_000, max: *random.pick(&[800_000, 3_000_000]) };
         let mut at = interval.draw(&mut random);
         while at < fault_time && !kinds.is_empty() {
             let (kind, seed) = (*random.pick(&kinds), random.any());
-            errands.push(PlannedErrand { at, kind, seed });
+            tasks.push(PlannedTask { at, kind, seed });
             at += interval.draw(&mut random);
         }
-        errands
+        tasks
     }
 
     /// In half of the runs, compacts logs so early that a briefly lagging node needs a snapshot.

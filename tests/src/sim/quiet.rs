@@ -63,7 +63,7 @@ pub(super) fn converge(world: &mut World) {
         }
     }
     check_removed(world);
-    check_whole(world);
+    check_recovered(world);
     check_repaired(world);
     check_leases(world);
     check_watchers(world);
@@ -134,12 +134,12 @@ fn repair(world: &mut World) {
 }
 
 /// L3: a node that has lost part of its log or state has recovered.
-fn check_whole(world: &mut World) {
-    let are_whole = |world: &World| {
+fn check_recovered(world: &mut World) {
+    let are_recovered = |world: &World| {
         let statuses = world.members().into_iter().map(|node| world.status(node));
         statuses.flatten().all(|status| status.is_whole)
     };
-    if !world.run_until(TIMEOUT, are_whole) {
+    if !world.run_until(TIMEOUT, are_recovered) {
         world.fail("L3: after healing, a damaged node does not recover".to_owned());
     }
 }
@@ -163,7 +163,7 @@ fn check_repaired(world: &mut World) {
 
 /// L4: a removed node that would campaign forever learns of its removal, if it knows a current member.
 pub(super) fn check_removed(world: &mut World) {
-    let untold = |world: &World| {
+    let uninformed = |world: &World| {
         let membership = world.checkers.membership().1;
         let members = world.members();
         let knows_any = |node| {
@@ -177,8 +177,8 @@ pub(super) fn check_removed(world: &mut World) {
                 && knows_any(node)
         })
     };
-    if !world.run_until(TIMEOUT, |world| untold(world).is_none()) {
-        let node = untold(world).unwrap_or_default();
+    if !world.run_until(TIMEOUT, |world| uninformed(world).is_none()) {
+        let node = uninformed(world).unwrap_or_default();
         world.fail(format!("L4: node {node} was removed and is not notified"));
     }
 }
@@ -242,7 +242,7 @@ impl World {
     #[must_use]
     pub fn members(&self) -> Vec<usize> {
         let ids = self.checkers.membership().1.nodes().keys();
-        let is_there = |node: &usize| self.nodes[*node].fate.is_in_service();
+        let is_there = |node: &usize| self.nodes[*node].lifecycle.is_in_service();
         ids.map(|id| position(*id)).filter(is_there).collect()
     }
 

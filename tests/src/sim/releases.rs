@@ -17,8 +17,8 @@ use raft_core::NodeId;
 
 use super::Sabotage;
 use super::decisions::{Feature, Withheld};
-use super::node::{Fate, node_id, position};
-use super::plan::{ErrandKind, Plan, PlannedErrand};
+use super::node::{Lifecycle, node_id, position};
+use super::plan::{Plan, PlannedTask, TaskKind};
 use super::random::Random;
 use super::world::World;
 
@@ -45,11 +45,11 @@ impl Plan {
             _ => vec![Level::ONE, Level::NEWEST, NEXT],
         };
         self.mix.update = random.between(1, 4);
-        let first = u32::try_from(self.errands.len()).unwrap_or(u32::MAX);
+        let first = u32::try_from(self.tasks.len()).unwrap_or(u32::MAX);
         for number in first..first + u32::try_from(random.below(4)).unwrap_or(0) {
             let (at, seed) = (random.below(self.fault_time), random.any());
-            if !withheld.errand(number) {
-                self.errands.push(PlannedErrand { at, kind: ErrandKind::Raise, seed });
+            if !withheld.task(number) {
+                self.tasks.push(PlannedTask { at, kind: TaskKind::Raise, seed });
             }
         }
     }
@@ -158,7 +158,7 @@ impl World {
             self.fail(format!("I29: the level of node {node} falls from {before} to {level}"));
         }
         // A damaged file may contain anything.
-        if level > Level::ONE && self.nodes[node].fate == Fate::Intact {
+        if level > Level::ONE && self.nodes[node].lifecycle == Lifecycle::Intact {
             let named = named_level(&self.nodes[node].disk);
             if named < level.get() {
                 self.fail(format!(

@@ -28,12 +28,12 @@ pub(super) enum SnapshotWork {
     /// The result of a request of the receiver.
     Answer(SnapshotAnswer),
     /// A request from another node.
-    Asked(SnapshotAsked),
+    Call(SnapshotCall),
 }
 
 /// A snapshot request in flight.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct SnapshotAsked {
+pub(super) struct SnapshotCall {
     from: usize,
     boot: u64,
     /// The number of the request since the node's start, so that stale responses are dropped.
@@ -77,7 +77,7 @@ impl World {
                 let received = machine.snapshot_receiver.answer(answer);
                 self.forward_received(node, received);
             }
-            SnapshotWork::Asked(asked) => self.answer_snapshot(node, asked),
+            SnapshotWork::Call(snapshot_call) => self.answer_snapshot(node, snapshot_call),
         }
         if self.nodes[node].disk.has_stopped() {
             self.lost_power_in_write(node);
@@ -118,10 +118,10 @@ impl World {
         self.schedule(timeout, Event::SnapshotAnswer { node, boot, request_id, answer });
         self.trace
             .line(self.now, || format!("node {node} asks {to} for a snapshot: {id:?} {ask:?}"));
-        let asked = SnapshotAsked { from: node, boot, request_id, id, ask, flushed: false };
+        let snapshot_call = SnapshotCall { from: node, boot, request_id, id, ask, flushed: false };
         let delays = self.carry(node, position(to));
         if let Some(&delay) = delays.first() {
-            self.schedule(delay, Event::SnapshotAsked { node: position(to), asked });
+            self.schedule(delay, Event::SnapshotCall { node: position(to), snapshot_call });
         }
     }
 
@@ -141,22 +141,22 @@ impl World {
     }
 
     /// Responds to another node's request, making a snapshot first if necessary.
-    fn answer_snapshot(&mut self, node: usize, mut asked: SnapshotAsked) {
+    fn answer_snapshot(&mut self, node: usize, mut snapshot_call: SnapshotCall) {
         let now = self.local(node);
         let Some(machine) = &mut self.nodes[node].machine else { return };
         let source = &mut machine.snapshot_source;
         let mut refused = None;
-        if source.has_to_make(now, &asked.ask) {
-            if !asked.flushed {
-                asked.flushed = true;
+        if source.has_to_make(now, &snapshot_call.ask) {
+            if !snapshot_call.flushed {
+                snapshot_call.flushed = true;
                 // The flush falls between two apply jobs, so it has no waiters.
-                let (done, _nobody) = machine.applier.handle::<Token>(ApplyJob::Flush);
+                let (done, _no_waiters) = machine.applier.handle::<Token>(ApplyJob::Flush);
                 self.flushed(node, done);
                 // Consensus needs the applied index to provide the snapshot's metadata.
                 let Some(machine) = &self.nodes[node].machine else { return };
                 let delay = machine.reported_at[1].saturating_sub(self.now);
                 let wake = 2 * self.plan.consensus_latency.max;
-                self.schedule(delay + wake, Event::SnapshotAsked { node, asked });
+                self.schedule(delay + wake, Event::SnapshotCall { node, snapshot_call });
                 return;
             }
             let made = source.make(now, |index| machine.consensus.snapshot_meta(index));
@@ -172,7 +172,7 @@ impl World {
         let result = match refused {
             Some(refusal) => Err(refusal),
             None => {
-                let answer = machine.snapshot_source.answer(now, asked.ask);
+                let answer = machine.snapshot_source.answer(now, snapshot_call.ask);
                 answer.map_err(|refusal| refusal.to_string())
             }
         };
@@ -183,7 +183,7 @@ impl World {
             let checked = self.checkers.snapshot_described(node, about);
             self.check(checked);
         }
-        let SnapshotAsked { from, boot, request_id, id, .. } = asked;
+        let SnapshotCall { from, boot, request_id, id, .. } = snapshot_call;
         let delays = self.carry(node, from);
         if let Some(&delay) = delays.first() {
             let answer = Box::new(SnapshotAnswer { id, result });

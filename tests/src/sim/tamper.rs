@@ -17,17 +17,20 @@ pub(super) fn skip_commands(entries: &mut std::sync::Arc<[Entry]>) {
 
 /// Removes the comparisons from all transactions.
 pub(super) fn skip_compares(entries: &mut std::sync::Arc<[Entry]>) {
-    let skipped = entries.iter().cloned().map(|mut entry| {
-        if let Body::Command(body) = &mut entry.body
-            && let Ok((_, Command { tag, operation: Operation::Transaction(mut asked), .. })) =
-                command::decode_stamped(body.clone())
-        {
-            asked.when.clear();
-            let operation = WriteOperation::Transaction(asked);
-            let command = command::encode(&WriteRequest { tag, operation });
-            *body = [&body[..size_of::<u64>()], &command].concat().into();
-        }
-        entry
-    });
+    let skipped =
+        entries.iter().cloned().map(|mut entry| {
+            if let Body::Command(body) = &mut entry.body
+                && let Ok((
+                    _,
+                    Command { tag, operation: Operation::Transaction(mut transaction), .. },
+                )) = command::decode_stamped(body.clone())
+            {
+                transaction.when.clear();
+                let operation = WriteOperation::Transaction(transaction);
+                let command = command::encode(&WriteRequest { tag, operation });
+                *body = [&body[..size_of::<u64>()], &command].concat().into();
+            }
+            entry
+        });
     *entries = skipped.collect();
 }

@@ -6,7 +6,7 @@ use raft_rpc::{Request, WriteOperation, WriteRequest};
 use super::calls::{Call, Caller, Waiting};
 use super::network::LinkQuality;
 use super::node::{Token, node_id, node_info};
-use super::plan::{ErrandKind, Plan, PlannedErrand};
+use super::plan::{Plan, PlannedTask, TaskKind};
 use super::quiet::{
     check_equal, check_leases, check_removed, check_steady, check_watchers, converge,
 };
@@ -42,7 +42,7 @@ fn healthy_cluster_passes_all_checks() {
 }
 
 #[test]
-fn l1_fires_when_nobody_leads() {
+fn l1_fires_without_a_leader() {
     let (mut world, _) = led();
     for node in 0..3 {
         world.network_mut().partition(&[node]);
@@ -195,7 +195,7 @@ fn with_a_removed_node(heals: bool) -> World {
         world.network_mut().partition(&[cut]);
         world.run_for(SECOND);
         world.faults_on = true;
-        world.begin_errand(PlannedErrand { at: 0, kind: ErrandKind::Leave, seed });
+        world.begin_task(PlannedTask { at: 0, kind: TaskKind::Leave, seed });
         world.run_for(5 * SECOND);
         assert_eq!(world.failure, None);
         if world.checkers.membership().1.is_removed(node_id(cut)) {
@@ -226,7 +226,7 @@ fn data_loss_budget_keeps_a_majority_intact() {
         world.is_survivable(change.map(MembershipChange::from).as_ref(), lost)
     };
     assert!(survives(&world, None, Some(0)), "one of three");
-    world.note_damage(0);
+    world.record_damage(0);
     assert!(survives(&world, None, Some(0)), "the same again");
     assert!(!survives(&world, None, Some(1)), "two of three");
     assert!(

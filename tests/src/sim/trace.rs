@@ -121,6 +121,6 @@ pub(super) fn brief(envelope: &Envelope) -> String {
         Message::Removed { at } => format!("removed at {at}"),
         Message::Regressed { had } => format!("lost up to {had}"),
         Message::SnapshotOffer { at } => format!("snapshot from {}/{} on", at.index, at.term),
-        Message::SnapshotUnderWay { at } => format!("snapshot at {at} under way"),
+        Message::SnapshotUnderWay { at } => format!("snapshot at {at} in flight"),
     }
 }

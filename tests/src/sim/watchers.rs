@@ -163,14 +163,20 @@ impl World {
         }
     }
 
-    fn check_changes(&mut self, name: &str, request: &WatchRequest, upto: u64, told: &[Change]) {
+    fn check_changes(
+        &mut self,
+        name: &str,
+        request: &WatchRequest,
+        upto: u64,
+        received: &[Change],
+    ) {
         if !self.checkers.enabled() {
             return;
         }
         let (model, after) = (&self.checkers.model, request.after);
         let mut expected = model.changes(&request.ranges, after, upto, request.previous);
         // The order within a revision is not specified, and is checked below.
-        let mut sorted = told.to_vec();
+        let mut sorted = received.to_vec();
         sorted.sort_by(|a, b| a.key.cmp(&b.key));
         sorted.sort_by_key(|change| change.revision);
         for (expected, change) in expected.iter_mut().zip(&sorted) {
@@ -179,15 +185,15 @@ impl World {
                 expected.previous = None;
             }
         }
-        let is_right = told.is_sorted_by_key(|change| change.revision)
+        let is_right = received.is_sorted_by_key(|change| change.revision)
             && sorted == expected
             && (after..=model.revision().max(after)).contains(&upto);
         if !is_right {
             self.fail(format!(
-                "I36: {name} receives {told:?} for ({after}, {upto}], expected {expected:?}"
+                "I36: {name} receives {received:?} for ({after}, {upto}], expected {expected:?}"
             ));
         }
-        for changes in told.chunk_by(|a, b| a.revision == b.revision) {
+        for changes in received.chunk_by(|a, b| a.revision == b.revision) {
             match self.event_order.record(changes) {
                 Ok(is_compared) => self.counts.orders_compared += u64::from(is_compared),
                 Err(what) => self.fail(what),

@@ -25,11 +25,11 @@ use super::decisions::Withheld;
 use super::disk;
 use super::guests::Guests;
 use super::network::Network;
-use super::node::{Clock, Fate, Node, Opened, Token, founding, node_id};
+use super::node::{Clock, Lifecycle, Node, Opened, Token, bootstrap, node_id};
 use super::operator::Operator;
-use super::plan::{Plan, PlannedErrand, PlannedFault};
+use super::plan::{Plan, PlannedFault, PlannedTask};
 use super::random::Random;
-use super::snapshots::{SnapshotAsked, SnapshotWork};
+use super::snapshots::{SnapshotCall, SnapshotWork};
 use super::trace::Trace;
 use super::watchers::{EventOrder, Watcher};
 use super::{Options, Sabotage};
@@ -58,7 +58,7 @@ pub(super) enum Event {
     /// The snapshot thread handles its next item.
     Snapshot { node: usize, boot: u64 },
     /// A snapshot request arrives.
-    SnapshotAsked { node: usize, asked: SnapshotAsked },
+    SnapshotCall { node: usize, snapshot_call: SnapshotCall },
     /// A snapshot request gets its response or times out.
     SnapshotAnswer { node: usize, boot: u64, request_id: u64, answer: Box<SnapshotAnswer> },
     /// A read is served.
@@ -92,9 +92,9 @@ pub(super) enum Event {
     /// A fault of the plan.
     Fault { planned: PlannedFault },
     /// An operator task begins.
-    Wanted { planned: PlannedErrand },
+    Wanted { planned: PlannedTask },
     /// The operator checks the progress of a task.
-    Errand { number: u64, serial: u64 },
+    Task { number: u64, serial: u64 },
     /// An operator request arrives.
     Order { node: usize, token: Token },
     /// A node starts.
@@ -123,7 +123,7 @@ impl Event {
             | Self::Forwarded { node, .. }
             | Self::Returned { node, .. }
             | Self::Snapshot { node, .. }
-            | Self::SnapshotAsked { node, .. }
+            | Self::SnapshotCall { node, .. }
             | Self::SnapshotAnswer { node, .. }
             | Self::WatchOver { node, .. }
             | Self::AdvanceWatches { node, .. }
@@ -138,7 +138,7 @@ impl Event {
             | Self::Audit
             | Self::Fault { .. }
             | Self::Wanted { .. }
-            | Self::Errand { .. }
+            | Self::Task { .. }
             | Self::Start { .. }
             | Self::Resume { .. }
             | Self::HealNetwork
@@ -168,10 +168,10 @@ impl Event {
             Self::HealNetwork => [17, 0],
             Self::HealDisk { node } => [18, *node as u64],
             Self::Wanted { planned } => [23, planned.seed],
-            Self::Errand { number, .. } => [24, *number],
+            Self::Task { number, .. } => [24, *number],
             Self::Order { node, .. } => [25, *node as u64],
             Self::Snapshot { node, .. } => [26, *node as u64],
-            Self::SnapshotAsked { node, .. } => [27, *node as u64],
+            Self::SnapshotCall { node, .. } => [27, *node as u64],
             Self::SnapshotAnswer { node, request_id, .. } => [28, *node as u64 + 100 * *request_id],
             Self::DiskFull { node, .. } => [29, *node as u64],
             Self::Watcher { number, .. } => [30, *number as u64],
@@ -261,9 +261,9 @@ impl World {
     #[must_use]
     pub fn new(mut plan: Plan, mut random: Random, options: &Options) -> Self {
         let all = plan.nodes + plan.spares;
-        let fate = |node| if node < plan.nodes { Fate::Intact } else { Fate::Spare };
+        let lifecycle = |node| if node < plan.nodes { Lifecycle::Intact } else { Lifecycle::Spare };
         let mut nodes: Vec<_> =
-            (0..all).map(|node| Node::new(node, fate(node), random.any())).collect();
+            (0..all).map(|node| Node::new(node, lifecycle(node), random.any())).collect();
         if options.sabotage == Sabotage::ClocksBeyondDrift {
             let exact = raft_core::Leases { max_drift_ppm: 0, margin: Duration::ZERO };
             plan.raft.leases = Some(exact);
@@ -276,7 +276,7 @@ impl World {
             network.set_usual(from, to, quality);
         }
         let unapplied_max = plan.raft.max_unapplied_bytes;
-        let checkers = Checkers::new(founding(plan.nodes), all, options.invariants, unapplied_max);
+        let checkers = Checkers::new(bootstrap(plan.nodes), all, options.invariants, unapplied_max);
         let trace = Trace::new(options.lines, options.print);
         Self {
             plan,
@@ -353,15 +353,15 @@ impl World {
     }
 
     /// Records that a node's synced data was corrupted, so that it may halt or refuse to start.
-    pub fn note_damage(&mut self, node: usize) {
-        self.nodes[node].fate = Fate::Damaged;
+    pub fn record_damage(&mut self, node: usize) {
+        self.nodes[node].lifecycle = Lifecycle::Damaged;
     }
 
     /// Replaces the disk of a stopped node with an older copy, without the node's knowledge.
     pub fn put_back(&mut self, node: usize, copy: &MemVfs) {
         assert!(self.nodes[node].machine.is_none(), "node {node} is up");
         self.nodes[node].disk = copy.fork();
-        self.nodes[node].fate = Fate::Damaged;
+        self.nodes[node].lifecycle = Lifecycle::Damaged;
         self.nodes[node].is_old_copy = true;
     }
 
@@ -395,7 +395,7 @@ impl World {
     /// Returns the nodes that run or may be started.
     #[must_use]
     pub fn in_service(&self) -> Vec<usize> {
-        (0..self.nodes.len()).filter(|&node| self.nodes[node].fate.is_in_service()).collect()
+        (0..self.nodes.len()).filter(|&node| self.nodes[node].lifecycle.is_in_service()).collect()
     }
 
     /// Starts every node that is down and can be started.
@@ -480,19 +480,19 @@ impl World {
             Event::AdvanceWatches { node, boot } => self.advance_watches(node, boot),
             Event::GatewayTimer { node, attempt } => self.gateway_timer(node, attempt),
             Event::Fault { planned } => self.fault(planned),
-            Event::Wanted { planned } => self.begin_errand(planned),
-            Event::Errand { number, serial } => self.errand(number, serial),
+            Event::Wanted { planned } => self.begin_task(planned),
+            Event::Task { number, serial } => self.task(number, serial),
             Event::Order { node, token } => self.order(node, token),
             Event::Snapshot { node, boot } => self.snapshot(node, boot),
-            Event::SnapshotAsked { node, asked } => {
-                self.snapshot_work(node, SnapshotWork::Asked(asked));
+            Event::SnapshotCall { node, snapshot_call } => {
+                self.snapshot_work(node, SnapshotWork::Call(snapshot_call));
             }
             Event::SnapshotAnswer { node, boot, request_id, answer } => {
                 self.snapshot_answer(node, boot, request_id, *answer);
             }
             Event::Start { node, boot } => {
-                let Node { fate, machine, .. } = &self.nodes[node];
-                let may_start = machine.is_none() && fate.is_in_service();
+                let Node { lifecycle, machine, .. } = &self.nodes[node];
+                let may_start = machine.is_none() && lifecycle.is_in_service();
                 if self.nodes[node].boot == boot && may_start {
                     self.start(node);
                 }
@@ -580,10 +580,10 @@ impl World {
                 self.replace_program(node);
             }
             // The damage cannot be repaired, so the node is out of service.
-            Err(error) if self.nodes[node].fate == Fate::Damaged => {
+            Err(error) if self.nodes[node].lifecycle == Lifecycle::Damaged => {
                 self.trace.line(self.now, || format!("node {node} does not start: {error}"));
                 self.counts.damage_found += 1;
-                self.nodes[node].fate = Fate::Gone;
+                self.nodes[node].lifecycle = Lifecycle::Gone;
                 self.nodes[node].refusal = Some(error.to_string());
             }
             Err(error) => self.fail(format!("node {node} does not start: {error}")),

@@ -215,7 +215,7 @@ fn over_quota() -> Vec<Row<'static>> {
     ]
 }
 
-/// What all nodes have audited and counted between two fences.
+/// The audit records and counter increments of all nodes between two fences.
 #[derive(Debug)]
 struct Effects {
     records: Vec<Value>,

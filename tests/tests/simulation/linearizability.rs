@@ -230,7 +230,7 @@ fn a_write_promised_to_have_no_effect_but_seen_fails() {
     let denied = history.invoke(B, put("k", "denied"));
     history.no_effect(denied);
     call(&mut history, get("k"), value(1, Some(held("k", "denied", 1, 1, 1))));
-    let Violation::NobodyWrote { denied, .. } = violation(&history) else {
+    let Violation::NeverWritten { denied, .. } = violation(&history) else {
         panic!("{}", violation(&history));
     };
     assert_eq!(denied.len(), 1, "the message names the operation that was denied: {denied:?}");

@@ -88,7 +88,7 @@ fn damage_first_segment(world: &mut World, node: usize) {
     let segment = segments(world.disk(node)).swap_remove(0);
     let middle = world.disk(node).content(&segment).unwrap().len() as u64 / 2;
     world.disk(node).flip(&segment, middle, 1).unwrap();
-    world.note_damage(node);
+    world.record_damage(node);
 }
 
 /// 29 `torn_tail`.
@@ -166,7 +166,7 @@ fn repaired_node_votes_again() {
         disk.unlink(&file).unwrap();
         disk.sync_dir(file.parent().unwrap()).unwrap();
     }
-    world.note_damage(follower);
+    world.record_damage(follower);
     world.start(follower);
     let status = world.status(follower).expect("the ballot stands beside the log");
     assert!(matches!(status.quarantine, Some(Quarantine::After(_))), "{:?}", status.quarantine);
@@ -227,7 +227,7 @@ fn lost_log_does_not_reset_the_vote() {
             disk.unlink(&file).unwrap();
             disk.sync_dir(file.parent().unwrap()).unwrap();
         }
-        world.note_damage(follower);
+        world.record_damage(follower);
         world.start(follower);
         if loses_ballot {
             let refusal = world.refusal(follower).expect("it starts without what it has voted");

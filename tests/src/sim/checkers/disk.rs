@@ -200,7 +200,7 @@ impl Checkers {
         let committed = self.committed.at(upto.index.0).is_some_and(|it| it.term == upto.term.0);
         require!(
             !self.enabled || committed && upto.index.0 <= view.kept,
-            "I11: node {node} cuts its log at {upto:?}, its state machine keeps what is up to {}",
+            "I11: node {node} cuts its log at {upto:?}, its state machine is durable up to {}",
             view.kept
         );
         Ok(())
@@ -278,7 +278,7 @@ impl Checkers {
             view.lost = Some(Lost { log: longest, term });
         }
         // A snapshot would include the membership.
-        view.joined = base == 0 && !self.founding.contains(node_id(node));
+        view.joined = base == 0 && !self.bootstrap.contains(node_id(node));
         view.installed = 0;
         if view.durable_ballot.term.0 < term {
             let mut later = view.writes.iter().filter_map(|write| write.ballot);

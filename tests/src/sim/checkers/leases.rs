@@ -75,7 +75,7 @@ struct Decision {
 }
 
 impl LeaseTimes {
-    pub(super) fn note_role(&mut self, node: usize, role: RoleKind, term: u64) {
+    pub(super) fn record_role(&mut self, node: usize, role: RoleKind, term: u64) {
         if role == RoleKind::Leader {
             self.leading.insert(node, term);
         }

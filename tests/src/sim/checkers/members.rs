@@ -17,15 +17,15 @@ use crate::sim::node::{Token, node_id};
 
 /// A pending operator request at a node.
 #[derive(Clone, Debug)]
-pub(super) struct Asked {
+pub(super) struct PendingRequest {
     node: usize,
-    wish: Wish,
+    operator_request: OperatorRequest,
     appended: Option<Appended>,
 }
 
 /// An operator request.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Wish {
+pub enum OperatorRequest {
     /// A membership change.
     Change(MembershipChange),
     /// A leadership transfer to the given node, or to any.
@@ -72,7 +72,7 @@ impl Checkers {
     pub(super) fn membership_in(&self, log: &Marks, index: u64) -> &Arc<Membership> {
         let config = log.at(index.min(log.last())).unwrap_or_default().config;
         let term = log.at(config).unwrap_or_default().term;
-        self.memberships.get(&(config, term)).unwrap_or(&self.founding)
+        self.memberships.get(&(config, term)).unwrap_or(&self.bootstrap)
     }
 
     /// Returns the committed membership and its index.
@@ -97,7 +97,7 @@ impl Checkers {
         let view = &self.views[node];
         let in_force = view.log.at(view.commit.min(view.log.last())).unwrap_or_default().config;
         let mut known = view.log.configs_down_to(view.commit);
-        in_force == 0 && !view.joined && self.founding.is_voter(node_id(node))
+        in_force == 0 && !view.joined && self.bootstrap.is_voter(node_id(node))
             || known.any(|at| self.membership_in(&view.log, at).is_voter(node_id(node)))
     }
 
@@ -115,13 +115,18 @@ impl Checkers {
     }
 
     /// Records an operator request at a node.
-    pub fn wished(&mut self, node: usize, token: Token, wish: Wish) {
-        self.asked.insert(token, Asked { node, wish, appended: None });
+    pub fn operator_requested(
+        &mut self,
+        node: usize,
+        token: Token,
+        operator_request: OperatorRequest,
+    ) {
+        self.pending.insert(token, PendingRequest { node, operator_request, appended: None });
     }
 
     /// Forgets the pending requests at a node that has stopped.
     pub fn stopped(&mut self, node: usize) {
-        self.asked.retain(|_, asked| asked.node != node);
+        self.pending.retain(|_, pending| pending.node != node);
     }
 
     /// Checks a membership that enters a log for the first time, which is the log of its author.
@@ -134,7 +139,7 @@ impl Checkers {
     ) -> Checked {
         let place =
             (before.config, self.views[node].log.at(before.config).unwrap_or_default().term);
-        let before = Arc::clone(self.memberships.get(&place).unwrap_or(&self.founding));
+        let before = Arc::clone(self.memberships.get(&place).unwrap_or(&self.bootstrap));
         self.memberships.insert((index, term), Arc::clone(after));
         require!(
             !self.enabled || majorities_meet(&before, after),
@@ -143,12 +148,14 @@ impl Checkers {
         if before.leave_joint().as_ref() == Ok(after) {
             return Ok(());
         }
-        let asked = self.asked.values_mut().find(|asked| {
-            asked.node == node && asked.appended.is_none() && asked.wish.makes(&before, after)
+        let pending = self.pending.values_mut().find(|pending| {
+            pending.node == node
+                && pending.appended.is_none()
+                && pending.operator_request.makes(&before, after)
         });
-        match asked {
-            Some(asked) => {
-                asked.appended = Some(Appended { index, term, before, after: Arc::clone(after) });
+        match pending {
+            Some(pending) => {
+                pending.appended = Some(Appended { index, term, before, after: Arc::clone(after) });
                 Ok(())
             }
             None if !self.enabled => Ok(()),
@@ -172,8 +179,8 @@ impl Checkers {
                 || view.log.at(config - 1).unwrap_or_default().config <= self.committed.last(),
             "I13: node {node} has a membership at {config} and one before it that is not committed"
         );
-        let same = view.compared.as_ref().is_some_and(|(compared, told)| {
-            *compared == mark && Arc::ptr_eq(told, &status.membership)
+        let same = view.compared.as_ref().is_some_and(|(compared, reported)| {
+            *compared == mark && Arc::ptr_eq(reported, &status.membership)
         });
         if same {
             return Ok(());
@@ -210,7 +217,7 @@ impl Checkers {
             && self.membership_in(&self.committed, at.0).is_removed(node_id(node));
         require!(
             !self.enabled || is_gone,
-            "I15: node {node} was removed at {at}, it is said; committed up to {} is {:?}",
+            "I15: node {node} is reported as removed at {at}; committed up to {} is {:?}",
             self.committed.last(),
             self.membership_in(&self.committed, at.0)
         );
@@ -222,23 +229,27 @@ impl Checkers {
     /// # Errors
     /// Fails if the response contradicts the log.
     pub fn granted(&mut self, token: Token, answer: &Answer) -> Checked {
-        let Some(Asked { node, wish, appended }) = self.asked.remove(&token) else {
+        let Some(PendingRequest { node, operator_request, appended }) = self.pending.remove(&token)
+        else {
             return Err(format!("I26: {token:?} gets a response without a request: {answer:?}"));
         };
         if !self.enabled {
             return Ok(());
         }
-        match (&wish, answer) {
-            (Wish::Change(_), Ok(Response::Admin(AdminResponse::Members { members, .. }))) => {
+        match (&operator_request, answer) {
+            (
+                OperatorRequest::Change(_),
+                Ok(Response::Admin(AdminResponse::Members { members, .. })),
+            ) => {
                 let in_force = appended.as_ref().and_then(|appended| self.in_force_after(appended));
                 require!(
                     in_force.is_some_and(|in_force| *members == listed(in_force)),
-                    "I13: node {node} says that {wish:?} is done with {members:?}; of {appended:?} is in \
+                    "I13: node {node} reports {operator_request:?} as done with {members:?}; of {appended:?} is in \
                      force {in_force:?}"
                 );
             }
             (
-                Wish::Transfer(to),
+                OperatorRequest::Transfer(to),
                 Ok(Response::Admin(AdminResponse::HandedOver { leader, term })),
             ) => {
                 let kept = *to == Some(node_id(node));
@@ -252,31 +263,34 @@ impl Checkers {
                     self.leaders
                 );
             }
-            (Wish::Raise(to), Ok(Response::Admin(AdminResponse::LevelRaised { level }))) => {
+            (
+                OperatorRequest::Raise(to),
+                Ok(Response::Admin(AdminResponse::LevelRaised { level })),
+            ) => {
                 require!(
                     level >= to && self.model.level() >= *level,
-                    "I29: node {node} says that the level is {level}, asked for {to}; it is {}",
+                    "I29: node {node} reports level {level} after a request for {to}; it is {}",
                     self.model.level()
                 );
             }
             (_, Ok(other)) => {
-                return Err(format!("node {node} answers {other:?} to {wish:?}"));
+                return Err(format!("node {node} answers {other:?} to {operator_request:?}"));
             }
             // The outcome is unknown, or the node is halting.
             (_, Err(WireError::OutcomeUnknown { .. } | WireError::Storage { .. })) => {}
             (_, Err(refusal)) => {
                 let Some(appended) = appended else { return Ok(()) };
                 // Two requests may name the same change, of which one is rejected.
-                let other = self.asked.values_mut().find(|asked| {
-                    asked.node == node
-                        && asked.appended.is_none()
-                        && asked.wish.makes(&appended.before, &appended.after)
+                let other = self.pending.values_mut().find(|pending| {
+                    pending.node == node
+                        && pending.appended.is_none()
+                        && pending.operator_request.makes(&appended.before, &appended.after)
                 });
                 match other {
                     Some(other) => other.appended = Some(appended),
                     None => {
                         return Err(format!(
-                            "I13: node {node} refuses {wish:?} with {refusal}, and has it at {}",
+                            "I13: node {node} refuses {operator_request:?} with {refusal}, and has it at {}",
                             appended.index
                         ));
                     }
@@ -299,7 +313,7 @@ impl Checkers {
     }
 }
 
-impl Wish {
+impl OperatorRequest {
     fn makes(&self, before: &Membership, after: &Membership) -> bool {
         match self {
             Self::Change(change) => before.changed_by(change).as_ref() == Ok(after),

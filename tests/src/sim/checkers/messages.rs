@@ -107,7 +107,7 @@ impl Checkers {
                 });
                 require!(
                     has_all,
-                    "node {node} tells {} to take over at {at:?}, which that does not have",
+                    "node {node} transfers leadership to {}, which lacks {at:?}",
                     envelope.to
                 );
             }

@@ -60,10 +60,10 @@ use raft_core::{Body, Entry, Membership, RoleKind};
 use raft_rpc::{OrderedOperation, OrderedTransaction, Response, WireError};
 
 use self::leases::{End, LeaseTimes};
-use self::members::Asked;
-pub use self::members::{Wish, decides};
+use self::members::PendingRequest;
+pub use self::members::{OperatorRequest, decides};
 use self::view::{Marks, View};
-use crate::model::{Model, Told};
+use crate::model::{Expected, Model};
 use crate::sim::coverage::Counts;
 use crate::sim::node::{Token, position};
 
@@ -80,9 +80,9 @@ pub struct Checkers {
     marks: BTreeMap<(u64, u64), u64>,
     /// By the index and term of their entries.
     memberships: BTreeMap<(u64, u64), Arc<Membership>>,
-    founding: Arc<Membership>,
+    bootstrap: Arc<Membership>,
     /// The pending operator requests.
-    asked: BTreeMap<Token, Asked>,
+    pending: BTreeMap<Token, PendingRequest>,
     committed: Marks,
     /// For each advance of the commit index: the term and the new index.
     commits: Vec<(u64, u64)>,
@@ -90,7 +90,7 @@ pub struct Checkers {
     /// The expected state, up to the last entry that any node has applied.
     pub model: Model,
     /// By index: the expected response.
-    told: Vec<Option<Told>>,
+    modeled: Vec<Option<Expected>>,
     /// The number of truncations of a conflicting log suffix.
     pub truncations: u64,
     leases: LeaseTimes,
@@ -105,26 +105,26 @@ pub struct Checkers {
 }
 
 impl Checkers {
-    /// Creates the checkers for a new cluster with the membership `founding`. Unless `enabled`, they only track state,
+    /// Creates the checkers for a new cluster with the membership `bootstrap`. Unless `enabled`, they only track state,
     /// which shows what the client history alone can detect.
     #[must_use]
     pub fn new(
-        founding: Membership,
+        bootstrap: Membership,
         nodes: usize,
         enabled: bool,
         unapplied_bytes_max: usize,
     ) -> Self {
         let view = View { next_seq: 1, joined: true, ..View::default() };
         let mut views = vec![view; nodes];
-        for founder in founding.nodes().keys() {
-            views[position(*founder)].joined = false;
+        for initial_member in bootstrap.nodes().keys() {
+            views[position(*initial_member)].joined = false;
         }
         Self {
             enabled,
             views,
             memberships: BTreeMap::new(),
-            founding: Arc::new(founding),
-            asked: BTreeMap::new(),
+            bootstrap: Arc::new(bootstrap),
+            pending: BTreeMap::new(),
             leaders: BTreeMap::new(),
             grants: BTreeMap::new(),
             marks: BTreeMap::new(),
@@ -132,7 +132,7 @@ impl Checkers {
             commits: Vec::new(),
             state_hashes: BTreeMap::new(),
             model: Model::new(),
-            told: Vec::new(),
+            modeled: Vec::new(),
             truncations: 0,
             leases: LeaseTimes::default(),
             counts: Counts::default(),
@@ -183,7 +183,7 @@ impl Checkers {
     /// Returns the violation.
     pub fn role(&mut self, node: usize, role: RoleKind, term: u64) -> Checked {
         self.views[node].leads = role == RoleKind::Leader;
-        self.leases.note_role(node, role, term);
+        self.leases.record_role(node, role, term);
         if role != RoleKind::Leader {
             return Ok(());
         }
@@ -240,7 +240,7 @@ impl Checkers {
         if index != self.model.applied() + 1 {
             return Ok(());
         }
-        let told = match &entry.body {
+        let modeled = match &entry.body {
             Body::Noop | Body::Config(_) => self.model.apply(index, None),
             Body::Command(body) => {
                 let (cluster_time_ms, command) = command::decode_stamped(body.clone())
@@ -249,7 +249,7 @@ impl Checkers {
                 self.learn_command(index, entry.pos.term.0, &command)?
             }
         };
-        self.told.push(told);
+        self.modeled.push(modeled);
         Ok(())
     }
 
@@ -258,7 +258,7 @@ impl Checkers {
         index: u64,
         term: u64,
         command: &Command,
-    ) -> Result<Option<Told>, String> {
+    ) -> Result<Option<Expected>, String> {
         if let Operation::EndLeases { leases } = &command.operation {
             let ended = leases.iter().copied().filter(|it| self.model.has_lease(*it));
             let ended: Vec<u64> = ended.collect();
@@ -266,7 +266,7 @@ impl Checkers {
             self.leases.end(index, term, &ended)?;
         }
         let (revision, leases) = (self.model.revision(), self.model.leases());
-        let told = self.model.apply(index, Some(command));
+        let modeled = self.model.apply(index, Some(command));
         let (counts, has_written) = (&mut self.counts, self.model.revision() > revision);
         counts.count_command(command);
         counts.newest_level = u64::from(self.model.level() >= Level::NEWEST.get());
@@ -280,7 +280,7 @@ impl Checkers {
             }
             _ => {}
         }
-        if let Some(Told::Response(Response::Lease { lease, ttl_ms })) = told
+        if let Some(Expected::Response(Response::Lease { lease, ttl_ms })) = modeled
             && self.model.leases() > leases
         {
             match self.leases.grant(lease, index, ttl_ms) {
@@ -289,7 +289,7 @@ impl Checkers {
                 None => {}
             }
         }
-        Ok(told)
+        Ok(modeled)
     }
 
     /// Checks the report of a node's state machine.
@@ -338,24 +338,24 @@ impl Checkers {
             return Ok(());
         }
         let place = usize::try_from(index - 1).unwrap_or(usize::MAX);
-        let Some(Some(told)) = self.told.get(place) else {
+        let Some(Some(modeled)) = self.modeled.get(place) else {
             return Err(format!(
                 "the write at {index} is answered before it is applied: {answer:?}"
             ));
         };
-        let agrees = match (told, answer) {
+        let agrees = match (modeled, answer) {
             // The disk failed during the apply: the node halts, and the outcome is unknown.
             (_, Err(WireError::Storage { .. })) => true,
             // The write was applied, but the data for its response is compacted.
-            (Told::Response(told), Err(WireError::OutcomeUnknown { .. })) => {
+            (Expected::Response(modeled), Err(WireError::OutcomeUnknown { .. })) => {
                 let read = self.oldest_read.get(&index).copied();
-                shown_at(told).into_iter().chain(read).any(|shown| shown < self.model.oldest())
+                shown_at(modeled).into_iter().chain(read).any(|shown| shown < self.model.oldest())
             }
             (
-                Told::Response(Response::Refused { revision, .. }),
+                Expected::Response(Response::Refused { revision, .. }),
                 Err(WireError::Compacted { .. }),
             ) => *revision < self.model.oldest(),
-            (Told::Response(expected), Ok(response)) => {
+            (Expected::Response(expected), Ok(response)) => {
                 let mut expected = expected.clone();
                 if let Response::Written { previous, .. } | Response::Deleted { previous, .. } =
                     &mut expected
@@ -365,26 +365,28 @@ impl Checkers {
                 }
                 expected == *response
             }
-            (Told::SessionExpired, Err(error)) => {
+            (Expected::SessionExpired, Err(error)) => {
                 matches!(error, WireError::SessionExpired { .. })
             }
-            (Told::BadSequence, Err(error)) => matches!(error, WireError::BadSequence { .. }),
-            (Told::LeaseNotFound, Err(error)) => matches!(error, WireError::LeaseNotFound { .. }),
-            (Told::Compacted, Err(error)) => matches!(error, WireError::Compacted { .. }),
-            (Told::FutureRevision, Err(error)) => {
+            (Expected::BadSequence, Err(error)) => matches!(error, WireError::BadSequence { .. }),
+            (Expected::LeaseNotFound, Err(error)) => {
+                matches!(error, WireError::LeaseNotFound { .. })
+            }
+            (Expected::Compacted, Err(error)) => matches!(error, WireError::Compacted { .. }),
+            (Expected::FutureRevision, Err(error)) => {
                 matches!(error, WireError::FutureRevision { .. })
             }
-            (Told::Response(_), Err(_))
+            (Expected::Response(_), Err(_))
             | (
-                Told::SessionExpired
-                | Told::BadSequence
-                | Told::LeaseNotFound
-                | Told::Compacted
-                | Told::FutureRevision,
+                Expected::SessionExpired
+                | Expected::BadSequence
+                | Expected::LeaseNotFound
+                | Expected::Compacted
+                | Expected::FutureRevision,
                 Ok(_),
             ) => false,
         };
-        require!(agrees, "I18: the write at {index} returns {answer:?}, expected {told:?}");
+        require!(agrees, "I18: the write at {index} returns {answer:?}, expected {modeled:?}");
         Ok(())
     }
 
@@ -498,9 +500,9 @@ impl Checkers {
         }
         // Any other entry is committed by the membership in force, or by a later one that was already appended.
         let mut deciding = log.configs_down_to(commit).map(|at| self.membership_in(log, at));
-        let founding = log.at(commit).unwrap_or_default().config == 0;
+        let bootstrap = log.at(commit).unwrap_or_default().config == 0;
         require!(
-            founding && is_held(&self.founding, commit)
+            bootstrap && is_held(&self.bootstrap, commit)
                 || deciding.any(|membership| is_held(membership, commit)),
             "I8: index {commit} is committed by node {node} and not on the disks of a quorum"
         );
@@ -518,8 +520,8 @@ fn oldest_read(transaction: &OrderedTransaction) -> Option<u64> {
 }
 
 /// Returns the revision from which a write's response reads previous values.
-const fn shown_at(told: &Response) -> Option<u64> {
-    match told {
+const fn shown_at(modeled: &Response) -> Option<u64> {
+    match modeled {
         Response::Written { revision, .. }
         | Response::Deleted { revision, .. }
         | Response::Transaction { revision, .. } => Some(*revision - 1),

@@ -99,8 +99,8 @@ fn granted(asked: u64) -> Message {
 
 impl Cluster {
     fn new() -> Self {
-        let founding = (*members(3)).clone();
-        Self { checkers: Checkers::new(founding, 5, true, UNAPPLIED_MAX), issued: [0; 5] }
+        let bootstrap = (*members(3)).clone();
+        Self { checkers: Checkers::new(bootstrap, 5, true, UNAPPLIED_MAX), issued: [0; 5] }
     }
 
     /// Node 0 leads term 1 and has one entry, which is on the disks of nodes 0 and 1.
@@ -359,8 +359,8 @@ fn config(index: u64, membership: &Membership) -> Entry {
 
 impl Cluster {
     /// Requests a change at node 0 under this token.
-    fn wish(&mut self, token: u64, change: MembershipChange) {
-        self.checkers.wished(0, Token(token), Wish::Change(change));
+    fn operator_request(&mut self, token: u64, change: MembershipChange) {
+        self.checkers.operator_requested(0, Token(token), OperatorRequest::Change(change));
     }
 
     /// Node 0 commits a learner, and appends the joint membership that promotes it.
@@ -368,16 +368,16 @@ impl Cluster {
         let mut cluster = Self::with_one_committed();
         let add = NodeChange::AddLearner { id: node_id(3), info: NodeInfo::default() };
         let learning = members(3).changed_by(&add.clone().into()).unwrap();
-        cluster.wish(1, add.into());
+        cluster.operator_request(1, add.into());
         for node in [0, 1] {
             cluster.append(node, None, &[config(2, &learning)]).unwrap();
             cluster.persist(node);
         }
         cluster.believe(0, &learning, [0, 2, 2, 2]).unwrap();
-        let done = told(&learning);
+        let done = members_response(&learning);
         cluster.checkers.granted(Token(1), &done).unwrap();
         let joint = learning.changed_by(&promote()).unwrap();
-        cluster.wish(2, promote());
+        cluster.operator_request(2, promote());
         cluster.append(0, None, &[config(3, &joint)]).unwrap();
         cluster.persist(0);
         (cluster, joint)
@@ -398,7 +398,7 @@ impl Cluster {
 }
 
 /// Returns the response to a change that resulted in `membership`.
-fn told(membership: &Membership) -> Answer {
+fn members_response(membership: &Membership) -> Answer {
     let member = |(id, _): (&raft_core::NodeId, _)| MemberStatus {
         id: id.get(),
         peer_addr: String::new(),
@@ -456,12 +456,12 @@ fn i13_fires_on_an_overlapping_or_unrequested_change() {
 fn i13_fires_when_a_response_contradicts_the_log() {
     let (mut cluster, joint) = Cluster::with_a_joint_membership();
     let last = joint.leave_joint().unwrap();
-    assert_broken(cluster.checkers.granted(Token(2), &told(&last)), "I13");
+    assert_broken(cluster.checkers.granted(Token(2), &members_response(&last)), "I13");
     let (mut cluster, _) = Cluster::with_a_joint_membership();
     assert_broken(cluster.checkers.granted(Token(2), &refused()), "I13");
     // Two identical requests result in one change; the other is rejected.
     let (mut cluster, _) = Cluster::with_a_joint_membership();
-    cluster.wish(3, promote());
+    cluster.operator_request(3, promote());
     cluster.checkers.granted(Token(2), &refused()).unwrap();
     assert_broken(cluster.checkers.granted(Token(3), &refused()), "I13");
     assert_broken(cluster.checkers.granted(Token(3), &refused()), "I26");

@@ -16,20 +16,20 @@ use super::random::Random;
 use super::world::{Event, World};
 
 /// The position of a node that does not exist.
-pub(super) const STRANGER: usize = 998;
+pub(super) const NON_MEMBER: usize = 998;
 
 /// The maximum delay in microseconds, just below the 300 ms of silence after which a leader steps down.
 const HELD_MAX: u64 = 290_000;
 
 impl Plan {
     /// Adds these faults. Uses its own generator, so that other runs are unaffected.
-    pub(super) fn add_strangers(&mut self, seed: u64) {
+    pub(super) fn add_non_members(&mut self, seed: u64) {
         if seed % 4 != 2 {
             return;
         }
         let mut random = Random::new(seed ^ 0x5354_5241_4e47_4552);
         for _ in 0..random.between(4, 12) {
-            let kind = *random.pick(&[FaultKind::AnswersHeld, FaultKind::Stranger]);
+            let kind = *random.pick(&[FaultKind::AnswersHeld, FaultKind::NonMember]);
             let (at, seed) = (random.below(self.fault_time), random.any());
             self.faults.push(PlannedFault { at, kind, seed });
         }
@@ -68,7 +68,7 @@ impl World {
             // A joining node knows no members yet.
             return;
         }
-        self.counts.strangers += 1;
+        self.counts.non_members += 1;
         let beyond = u64::MAX - random.below(3);
         let next = status.term.0 + 1 + random.below(2);
         let last = LogPos { term: status.term, index: LogIndex(status.last_index.0 + 1) };
@@ -90,7 +90,7 @@ impl World {
             }
         };
         let envelope =
-            Envelope { from: node_id(STRANGER), to: node_id(node), term: Term(term), msg };
+            Envelope { from: node_id(NON_MEMBER), to: node_id(node), term: Term(term), msg };
         self.trace
             .line(self.now, || format!("node {node} receives from a non-member: {envelope:?}"));
         let (boot, input) = (self.nodes[node].boot, Box::new(ConsensusInput::Message(envelope)));
