@@ -42,7 +42,7 @@ impl Access {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::Denied`] without the permission `admin`; and those of any read.
+    /// [`ErrorKind::Denied`] without the permission `admin`; or any read error.
     pub async fn report(&self) -> Result<AccessReport> {
         match self.client.cluster().administer(AdminRequest::Access).await {
             Ok(AdminResponse::Access(report)) => Ok(report.into_inner()),
@@ -55,8 +55,8 @@ impl Access {
     ///
     /// # Errors
     /// [`ErrorKind::Refused`] if the user exists; [`ErrorKind::BadInput`] if the name is invalid; [`ErrorKind::Denied`]
-    /// if the secret would be sent [unencrypted](crate::ClientBuilder::allow_plaintext_secrets); and those of any
-    /// write.
+    /// if the secret would be sent [unencrypted](crate::ClientBuilder::allow_plaintext_secrets); or any
+    /// write error.
     pub async fn add_user(&self, user: impl Into<String>, secret: Secret) -> Result<()> {
         self.change(AccessChange::AddUser { user: user.into(), secret }).await
     }
@@ -75,7 +75,7 @@ impl Access {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::Refused`] if there is no such user, or it is the last with the role `root`; and those of any write.
+    /// [`ErrorKind::Refused`] if there is no such user, or it is the last with the role `root`; or any write error.
     pub async fn remove_user(&self, user: impl Into<String>) -> Result<()> {
         self.change(AccessChange::RemoveUser { user: user.into() }).await
     }
@@ -95,7 +95,7 @@ impl Access {
     ///
     /// # Errors
     /// [`ErrorKind::Refused`] if there is no such user; [`ErrorKind::Denied`] if the secret would be sent
-    /// [unencrypted](crate::ClientBuilder::allow_plaintext_secrets); and those of any write.
+    /// [unencrypted](crate::ClientBuilder::allow_plaintext_secrets); or any write error.
     pub async fn set_secret(&self, user: impl Into<String>, secret: Secret) -> Result<()> {
         self.change(AccessChange::SetSecret { user: user.into(), secret }).await
     }
@@ -103,7 +103,7 @@ impl Access {
     /// Invalidates all tokens of a user. [Example](Self::set_secret)
     ///
     /// # Errors
-    /// [`ErrorKind::Refused`] if there is no such user; and those of any write.
+    /// [`ErrorKind::Refused`] if there is no such user; or any write error.
     pub async fn sign_out(&self, user: impl Into<String>) -> Result<()> {
         self.change(AccessChange::SignOut { user: user.into() }).await
     }
@@ -111,7 +111,7 @@ impl Access {
     /// Grants a role to a user. [Example](crate::Credentials)
     ///
     /// # Errors
-    /// [`ErrorKind::Refused`] if the user or the role does not exist; and those of any write.
+    /// [`ErrorKind::Refused`] if the user or the role does not exist; or any write error.
     pub async fn grant(&self, user: impl Into<String>, role: impl Into<String>) -> Result<()> {
         self.change(AccessChange::Grant { user: user.into(), role: role.into() }).await
     }
@@ -129,7 +129,7 @@ impl Access {
     ///
     /// # Errors
     /// [`ErrorKind::Refused`] if there is no such user, if it is the last with the role `root`, or, from feature level
-    /// 4, if it does not have the role; and those of any write.
+    /// 4, if it does not have the role; or any write error.
     pub async fn revoke(&self, user: impl Into<String>, role: impl Into<String>) -> Result<()> {
         self.change(AccessChange::Revoke { user: user.into(), role: role.into() }).await
     }
@@ -137,7 +137,7 @@ impl Access {
     /// Adds a role, without permissions. [Example](crate::Credentials)
     ///
     /// # Errors
-    /// [`ErrorKind::Refused`] if the role exists; and those of any write.
+    /// [`ErrorKind::Refused`] if the role exists; or any write error.
     pub async fn add_role(&self, role: impl Into<String>) -> Result<()> {
         self.change(AccessChange::AddRole { role: role.into() }).await
     }
@@ -157,7 +157,7 @@ impl Access {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::Refused`] if there is no such role, or it is built in; and those of any write.
+    /// [`ErrorKind::Refused`] if there is no such role, or it is built in; or any write error.
     pub async fn remove_role(&self, role: impl Into<String>) -> Result<()> {
         self.change(AccessChange::RemoveRole { role: role.into() }).await
     }
@@ -165,7 +165,7 @@ impl Access {
     /// Adds a permission to a role. [Example](crate::Credentials)
     ///
     /// # Errors
-    /// [`ErrorKind::Refused`] if there is no such role; and those of any write.
+    /// [`ErrorKind::Refused`] if there is no such role; or any write error.
     pub async fn allow(&self, role: impl Into<String>, permission: Permission) -> Result<()> {
         self.change(AccessChange::Allow { role: role.into(), permission }).await
     }
@@ -175,7 +175,7 @@ impl Access {
     ///
     /// # Errors
     /// [`ErrorKind::Refused`] if there is no such role, or, from feature level 4, if it does not have the permission;
-    /// and those of any write.
+    /// or any write error.
     pub async fn deny(&self, role: impl Into<String>, permission: Permission) -> Result<()> {
         self.change(AccessChange::Deny { role: role.into(), permission }).await
     }
@@ -183,7 +183,7 @@ impl Access {
     /// Enables authentication: clients may then do only what their roles permit. [Example](crate::Credentials)
     ///
     /// # Errors
-    /// [`ErrorKind::Refused`] if no user has the role `root`; and those of any write.
+    /// [`ErrorKind::Refused`] if no user has the role `root`; or any write error.
     pub async fn enable(&self) -> Result<()> {
         self.change(AccessChange::Enable { token_key: Vec::new() }).await
     }
@@ -211,7 +211,7 @@ impl Access {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::Unsupported`] below feature level 4; and those of any write.
+    /// [`ErrorKind::Unsupported`] below feature level 4; or any write error.
     pub async fn rotate_token_key(&self) -> Result<()> {
         // The node generates the key.
         self.change(AccessChange::RotateTokenKey { token_key: Redacted::new(Vec::new()) }).await
@@ -228,7 +228,7 @@ impl Access {
     /// ```
     ///
     /// # Errors
-    /// Those of any write.
+    /// Any write error.
     pub async fn disable(&self) -> Result<()> {
         self.change(AccessChange::Disable).await
     }
@@ -237,7 +237,7 @@ impl Access {
     /// allows recovery after all certificates have expired. [Example](Self::disable)
     ///
     /// # Errors
-    /// Those of any write.
+    /// Any write error.
     pub async fn require_tls(&self, required: bool) -> Result<()> {
         self.change(AccessChange::RequireTls(required)).await
     }

@@ -49,7 +49,7 @@ impl ClientBuilder {
     /// ```
     ///
     /// # Errors
-    /// Those of `connect`; also [`ErrorKind::Unavailable`] if no thread can be started.
+    /// The same as `connect`; also [`ErrorKind::Unavailable`] if no thread can be started.
     pub fn connect_blocking(self) -> Result<BlockingClient> {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         builder.worker_threads(1).thread_name("kv-client").enable_all();
@@ -67,7 +67,7 @@ impl BlockingClient {
     /// Connects like [`Client::connect`]. For more settings, use [`ClientBuilder::connect_blocking`]. [Example](Self)
     ///
     /// # Errors
-    /// Those of [`ClientBuilder::connect_blocking`].
+    /// The same as [`ClientBuilder::connect_blocking`].
     pub fn connect<I>(endpoints: I) -> Result<Self>
     where
         I: IntoIterator,

@@ -84,7 +84,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// Those of [`ClientBuilder::connect`].
+    /// The same as [`ClientBuilder::connect`].
     pub async fn connect<I>(endpoints: I) -> Result<Self>
     where
         I: IntoIterator,
@@ -221,7 +221,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// Those of any read.
+    /// Any read error.
     #[doc(alias = "ping")]
     pub async fn revision(&self) -> Result<u64> {
         // This range is always empty.
@@ -259,7 +259,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// [`FutureRevision`](crate::ErrorKind::FutureRevision); and those of any write.
+    /// [`FutureRevision`](crate::ErrorKind::FutureRevision); or any write error.
     pub async fn compact(&self, revision: u64) -> Result<u64> {
         match self.write(WriteOperation::Compact { revision }, None).await? {
             Response::Compacted { oldest } => Ok(oldest),
@@ -284,7 +284,7 @@ impl Client {
     ///
     /// # Errors
     /// [`Refused`](crate::ErrorKind::Refused) if the store has keys, or is already at this revision or a later one;
-    /// [`BadInput`](crate::ErrorKind::BadInput) if the revision is too high; and those of any write.
+    /// [`BadInput`](crate::ErrorKind::BadInput) if the revision is too high; or any write error.
     pub async fn raise_revision(&self, revision: u64) -> Result<u64> {
         match self.write(WriteOperation::RaiseRevision { revision }, None).await? {
             Response::Written { revision, .. } => Ok(revision),

@@ -1,6 +1,6 @@
 //! The endpoints of a client: tracks the leader, and routes each attempt of a call.
 //!
-//! `retry` asks it for a node, and reports the outcome of each attempt; connections report every status they receive.
+//! `retry` gets a node from it, and reports the outcome of each attempt; connections report every status they receive.
 //!
 //! Invariants
 //! 1. Only the given addresses are used, and with discovery those of all members. Otherwise, a leader that is not among the

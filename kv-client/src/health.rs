@@ -9,7 +9,7 @@ use crate::cluster::{ClusterStatus, NodeReport};
 /// The condition of a cluster. If several apply, the first takes precedence.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Health {
-    /// Too few nodes have reported to tell.
+    /// Too few nodes have reported for a verdict.
     Unknown,
     /// Too few voters are up to elect a leader.
     NoQuorum,

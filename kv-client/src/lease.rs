@@ -209,7 +209,7 @@ impl Lease {
     /// Revokes the lease, and deletes the keys attached to it. [Example](Self)
     ///
     /// # Errors
-    /// [`LeaseNotFound`](crate::ErrorKind::LeaseNotFound) if it has expired; and those of any write.
+    /// [`LeaseNotFound`](crate::ErrorKind::LeaseNotFound) if it has expired; or any write error.
     pub async fn revoke(self) -> Result<Deleted> {
         self.client.revoke_lease(self.id).await
     }
@@ -224,7 +224,7 @@ impl Client {
     /// Revokes a lease by its id, and deletes the keys attached to it. [Example](Self::keep_alive)
     ///
     /// # Errors
-    /// [`LeaseNotFound`](crate::ErrorKind::LeaseNotFound) if there is no such lease; and those of any write.
+    /// [`LeaseNotFound`](crate::ErrorKind::LeaseNotFound) if there is no such lease; or any write error.
     pub async fn revoke_lease(&self, lease: u64) -> Result<Deleted> {
         match self.write(WriteOperation::RevokeLease { lease }, None).await? {
             Response::Deleted { revision, count, previous } => {
@@ -250,7 +250,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// Those of any write.
+    /// Any write error.
     pub async fn keep_alive(&self, leases: &[u64]) -> Result<Vec<Option<Duration>>> {
         match self.administer(AdminRequest::KeepAlive { leases: leases.to_vec() }).await? {
             Response::Admin(AdminResponse::KeptAlive { ttls_ms })
@@ -266,7 +266,7 @@ impl Client {
     /// Lists all leases, by id. [Example](Self::keep_alive)
     ///
     /// # Errors
-    /// Those of any read.
+    /// Any read error.
     pub async fn leases(&self) -> Result<Vec<LeaseStatus>> {
         match self.administer(AdminRequest::Leases).await? {
             Response::Admin(AdminResponse::Leases(leases)) => Ok(leases),

@@ -178,7 +178,7 @@
 //!
 //! A [`Lock`] has one holder at a time; waiters acquire it in order of arrival. A holder that was suspended for too long may
 //! have lost the lock without noticing: the store then rejects its fenced writes. For leader election, the holder of a lock is
-//! the leader, and [`Lock::value`] tells the others who it is.
+//! the leader, and [`Lock::value`] identifies it to the others.
 //!
 //! ```
 //! # kv_server::testing::run(async |kv| {
@@ -220,8 +220,8 @@
 //!
 //! # Errors
 //!
-//! An [`Error`] says what happened ([`kind`](Error::kind)), whether the call may have taken effect ([`effect`](Error::effect)),
-//! whether it is safe to retry ([`is_retryable`](Error::is_retryable)), and what to do ([`hint`](Error::hint)).
+//! An [`Error`] reports its cause ([`kind`](Error::kind)), whether the call may have taken effect ([`effect`](Error::effect)),
+//! whether it is safe to retry ([`is_retryable`](Error::is_retryable)), and a remedy ([`hint`](Error::hint)).
 //!
 //! ```
 //! # kv_server::testing::run(async |kv| {

@@ -135,7 +135,7 @@ impl Lock {
     /// Returns the current holder of the lock. [Example](Self::value)
     ///
     /// # Errors
-    /// Those of any read.
+    /// Any read error.
     pub async fn holder(&self) -> Result<Option<Holder>> {
         Ok(entries(&self.client, &self.queue()).await?.first().map(holder))
     }
@@ -175,7 +175,7 @@ impl Lock {
     /// ```
     ///
     /// # Errors
-    /// Those of any write.
+    /// Any write error.
     pub async fn acquire(self) -> Result<LockGuard> {
         match self.acquire_unless(pending::<Infallible>(), |_before| ()).await? {
             Ok(guard) => Ok(guard),
@@ -210,7 +210,7 @@ impl Lock {
     /// Acquires the lock if it is free. [Example](Self)
     ///
     /// # Errors
-    /// Those of any write.
+    /// Any write error.
     pub async fn try_acquire(self) -> Result<Option<LockGuard>> {
         let mut guard = self.begin().await?;
         let before = async {
@@ -344,7 +344,7 @@ impl LockGuard {
     /// Releases the lock. [Example](Lock)
     ///
     /// # Errors
-    /// Those of any write. It is not an error if the lock was lost before.
+    /// Any write error. It is not an error if the lock was lost before.
     pub async fn release(mut self) -> Result<()> {
         let revoked = self.client.revoke_lease(self.lease.id()).await;
         self.waiting = None;

@@ -27,7 +27,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// Those of any read.
+    /// Any read error.
     pub async fn exists(&self, key: impl IntoBytes) -> Result<bool> {
         let key = key.into_bytes();
         check_key(&key)?;
@@ -46,7 +46,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// Those of any read.
+    /// Any read error.
     #[doc(alias = "mget")]
     pub async fn get_many<K: IntoBytes>(
         &self,
@@ -67,7 +67,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// Those of [`Txn::commit`](transaction::Txn::commit).
+    /// The same as [`Txn::commit`](transaction::Txn::commit).
     #[doc(alias = "mset")]
     pub async fn put_many<K: IntoBytes, V: IntoBytes>(
         &self,
@@ -92,7 +92,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// [`BadInput`](crate::ErrorKind::BadInput) if the key holds something else, or the sum exceeds 64 bits; and those of
+    /// [`BadInput`](crate::ErrorKind::BadInput) if the key holds something else, or the sum exceeds 64 bits; or any error of
     /// [`transact`](Self::transact).
     #[doc(alias("incr", "incrby", "decrement", "counter"))]
     pub async fn increment(&self, key: impl IntoBytes, by: i64) -> Result<i64> {

@@ -53,7 +53,7 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// Those of any read.
+    /// Any read error.
     pub async fn members(&self) -> Result<Members> {
         match self.administer(AdminRequest::Members).await? {
             AdminResponse::Members { revision, members } => Ok(Members { revision, members }),
@@ -72,8 +72,8 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::Refused`] if an address belongs to a member, or another change is in progress; and those of any
-    /// write.
+    /// [`ErrorKind::Refused`] if an address belongs to a member, or another change is in progress; or any
+    /// write error.
     pub async fn add_learner(
         &self,
         peer_addr: impl Into<String>,
@@ -113,7 +113,7 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::Refused`] if the learner is unreachable, or has not caught up yet; and those of any write.
+    /// [`ErrorKind::Refused`] if the learner is unreachable, or has not caught up yet; or any write error.
     pub async fn promote(&self, id: u64) -> Result<Members> {
         self.change(vec![MemberChange::Promote { id }]).await
     }
@@ -130,7 +130,7 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::Refused`] if no majority of the remaining voters is reachable; and those of any write.
+    /// [`ErrorKind::Refused`] if no majority of the remaining voters is reachable; or any write error.
     pub async fn demote(&self, id: u64) -> Result<Members> {
         self.change(vec![MemberChange::Demote { id }]).await
     }
@@ -146,7 +146,7 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::Refused`] if no majority of the remaining voters is reachable; and those of any write.
+    /// [`ErrorKind::Refused`] if no majority of the remaining voters is reachable; or any write error.
     pub async fn remove(&self, id: u64) -> Result<Members> {
         self.change(vec![MemberChange::Remove { id }]).await
     }
@@ -170,7 +170,7 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// Those of [`promote`](Self::promote) and [`remove`](Self::remove).
+    /// The same as [`promote`](Self::promote) and [`remove`](Self::remove).
     pub async fn replace(&self, remove: u64, promote: u64) -> Result<Members> {
         self.change(vec![MemberChange::Replace { remove, promote }]).await
     }
@@ -186,7 +186,7 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::Refused`] if an address belongs to another member; and those of any write.
+    /// [`ErrorKind::Refused`] if an address belongs to another member; or any write error.
     pub async fn relocate(
         &self,
         id: u64,
@@ -208,8 +208,8 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::Refused`] if that node is not a voter, is unreachable, or did not take over; and those of any
-    /// write.
+    /// [`ErrorKind::Refused`] if that node is not a voter, is unreachable, or did not take over; or any
+    /// write error.
     pub async fn transfer_leadership(&self, to: Option<u64>) -> Result<u64> {
         let until = Instant::now() + self.client().default_timeout();
         // Name the current leader, so that a retry does not transfer leadership a second time.

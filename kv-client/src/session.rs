@@ -48,11 +48,11 @@ pub(crate) struct Sessions {
 
 #[derive(Debug, Default)]
 struct State {
-    current: Option<Numbers>,
+    current: Option<SequenceWindow>,
 }
 
 #[derive(Debug)]
-struct Numbers {
+struct SequenceWindow {
     session: u64,
     next: u64,
     lowest: u64,
@@ -90,7 +90,7 @@ impl Sessions {
     /// Returns a number for a write. Waits while the window is full, and calls `register` if there is no session.
     ///
     /// # Errors
-    /// Those of `register`.
+    /// The same as `register`.
     pub(crate) async fn tag<F>(self: &Arc<Self>, register: impl Fn() -> F) -> Result<Tag>
     where
         F: Future<Output = Result<u64>>,
@@ -102,17 +102,18 @@ impl Sessions {
             // Created before the check, so that a change between the check and the wait is not missed.
             let advanced = self.advanced.notified();
             match self.take_number() {
-                Taken::Number { session, sequence, lowest } => {
+                Allocation::Number { session, sequence, lowest } => {
                     let sessions = Arc::clone(self);
                     return Ok(Tag { sessions, session, sequence, lowest, _permit: permit });
                 }
-                Taken::WindowFull => advanced.await,
-                Taken::NoSession => {
+                Allocation::WindowFull => advanced.await,
+                Allocation::NoSession => {
                     let registering = self.registering.lock().await;
                     if self.state.lock().current.is_none() {
                         let session = register().await?;
                         let (next, lowest, ended) = (self.first, self.first, VecDeque::new());
-                        self.state.lock().current = Some(Numbers { session, next, lowest, ended });
+                        self.state.lock().current =
+                            Some(SequenceWindow { session, next, lowest, ended });
                     }
                     drop(registering);
                 }
@@ -120,16 +121,16 @@ impl Sessions {
         }
     }
 
-    fn take_number(&self) -> Taken {
+    fn take_number(&self) -> Allocation {
         let mut state = self.state.lock();
         match &mut state.current {
-            None => Taken::NoSession,
-            Some(numbers) if numbers.ended.len() >= WINDOW => Taken::WindowFull,
+            None => Allocation::NoSession,
+            Some(numbers) if numbers.ended.len() >= WINDOW => Allocation::WindowFull,
             Some(numbers) => {
                 let sequence = numbers.next;
                 numbers.next += 1;
                 numbers.ended.push_back(false);
-                Taken::Number { session: numbers.session, sequence, lowest: numbers.lowest }
+                Allocation::Number { session: numbers.session, sequence, lowest: numbers.lowest }
             }
         }
     }
@@ -178,7 +179,7 @@ impl Sessions {
     }
 }
 
-enum Taken {
+enum Allocation {
     Number { session: u64, sequence: u64, lowest: u64 },
     WindowFull,
     NoSession,

@@ -74,7 +74,7 @@ impl Attempt {
     /// [Example](Client::transact)
     ///
     /// # Errors
-    /// Those of any read. Return them from the body; they do not cause a retry.
+    /// Any read error. Return them from the body; they do not cause a retry.
     pub async fn get(&mut self, key: impl IntoBytes) -> Result<Option<Bytes>> {
         let key = key.into_bytes();
         if let Some(written) = self.written.get(&key) {
@@ -89,7 +89,7 @@ impl Attempt {
     /// Reads a range as it was when this run began; its own writes are not included. [Example](Self)
     ///
     /// # Errors
-    /// Those of any read.
+    /// Any read error.
     pub async fn range(&mut self, range: KeyRange) -> Result<Vec<KeyValue>> {
         let first = self.client.range(range.clone()).consistency(Consistency::Session);
         let mut page = first.clone().at(self.revision).await?;
@@ -177,8 +177,8 @@ impl Client {
     /// "is not general enough". To borrow there, use [`transact_scoped`](Self::transact_scoped).
     ///
     /// # Errors
-    /// Those that the body returns; [`ConditionFailed`](ErrorKind::ConditionFailed) if there was a conflict every time; and
-    /// those of any write.
+    /// The error that the body returns; [`ConditionFailed`](ErrorKind::ConditionFailed) if there was a conflict every time; or
+    /// any write error.
     pub async fn transact<T>(&self, body: impl AsyncFn(&mut Attempt) -> Result<T>) -> Result<T> {
         self.transact_scoped(&body).await
     }
@@ -204,7 +204,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// Those of [`transact`](Self::transact).
+    /// The same as [`transact`](Self::transact).
     // The compiler cannot prove `Send` for the future of an `AsyncFn` that captures references, but can for an `AsyncFnOnce`.
     pub async fn transact_scoped<T>(
         &self,

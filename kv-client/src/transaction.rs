@@ -367,7 +367,7 @@ pub struct Committed {
 ///     match result {
 ///         OperationResult::Written(written) => assert_eq!(written.revision, done.revision),
 ///         OperationResult::Count(count) => assert_eq!(count, 0, "as it was before"),
-///         other => return Err(format!("nobody asked for {other:?}").into()),
+///         other => return Err(format!("unexpected result {other:?}").into()),
 ///     }
 /// }
 /// # Ok(()) });
@@ -459,7 +459,7 @@ impl Txn {
     ///
     /// # Errors
     /// [`BadInput`](crate::ErrorKind::BadInput) if a key is written twice; [`LeaseNotFound`](crate::ErrorKind::LeaseNotFound);
-    /// [`TooLarge`](crate::ErrorKind::TooLarge); and those of any write. A failed condition is not an error.
+    /// [`TooLarge`](crate::ErrorKind::TooLarge); or any write error. A failed condition is not an error.
     pub async fn commit(self) -> Result<Committed> {
         check_count(&self.transaction)?;
         let operation = match self.in_order {

@@ -202,7 +202,7 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
     /// Reads a value. [Example](Self)
     ///
     /// # Errors
-    /// [`BadInput`](ErrorKind::BadInput) if the key holds something else; and those of any read.
+    /// [`BadInput`](ErrorKind::BadInput) if the key holds something else; or any read error.
     pub async fn get(&self, key: impl IntoBytes) -> Result<Option<Versioned<T>>> {
         let found = self.client.get(self.key(key)).await?;
         found.map(|found| self.decode(&found)).transpose()
@@ -211,7 +211,7 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
     /// Stores a value. Returns the revision. [Example](Self)
     ///
     /// # Errors
-    /// Those of any write.
+    /// Any write error.
     pub async fn put(&self, key: impl IntoBytes, value: &T) -> Result<u64> {
         let key = self.key(key);
         let bytes = self.encode(&key, value)?;
@@ -221,7 +221,7 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
     /// Stores a value if the key does not exist. Returns the revision; `None` if the key exists. [Example](Self)
     ///
     /// # Errors
-    /// Those of any write.
+    /// Any write error.
     pub async fn create(&self, key: impl IntoBytes, value: &T) -> Result<Option<u64>> {
         let key = self.key(key);
         let bytes = self.encode(&key, value)?;
@@ -235,7 +235,7 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
     /// `None` if the value has changed. [Example](Self)
     ///
     /// # Errors
-    /// Those of any write.
+    /// Any write error.
     pub async fn replace(&self, old: &Versioned<T>, new: &T) -> Result<Option<u64>> {
         let key = self.key(&old.key);
         let bytes = self.encode(&key, new)?;
@@ -275,7 +275,7 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
     /// ```
     ///
     /// # Errors
-    /// Those of any read or write.
+    /// Any read or write error.
     pub async fn update(
         &self,
         key: impl IntoBytes,
@@ -304,7 +304,7 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
     /// Deletes a value. [Example](Self)
     ///
     /// # Errors
-    /// Those of any write.
+    /// Any write error.
     pub async fn delete(&self, key: impl IntoBytes) -> Result<Deleted> {
         self.client.delete(self.key(key)).await
     }
@@ -312,7 +312,7 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
     /// Reads all values, sorted by key, at one revision. [Example](Self)
     ///
     /// # Errors
-    /// [`BadInput`](ErrorKind::BadInput) if a key holds something else; and those of any read.
+    /// [`BadInput`](ErrorKind::BadInput) if a key holds something else; or any read error.
     pub async fn list(&self) -> Result<Vec<Versioned<T>>> {
         let mut items = self.client.range(prefix(&self.prefix)).stream();
         let mut all = Vec::new();

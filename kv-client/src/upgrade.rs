@@ -66,7 +66,7 @@ impl Cluster {
     ///
     /// # Errors
     /// [`ErrorKind::Refused`] if a member is down or its release is too old; [`ErrorKind::Unsupported`] if the leader's release
-    /// is too old; and those of any write.
+    /// is too old; or any write error.
     pub async fn finish_upgrade(&self) -> Result<u16> {
         let status = self.status().await?;
         if status.level_possible > status.level {
@@ -90,7 +90,7 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// Those of [`finish_upgrade`](Self::finish_upgrade).
+    /// The same as [`finish_upgrade`](Self::finish_upgrade).
     pub async fn raise_level(&self, level: u16) -> Result<u16> {
         match self.administer(AdminRequest::RaiseLevel { to: level }).await {
             Ok(AdminResponse::LevelRaised { level }) => Ok(level),

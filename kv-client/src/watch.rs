@@ -137,7 +137,7 @@ impl Client {
     pub(crate) async fn wait_for_deletion(&self, key: &Bytes, created: u64) -> Result<()> {
         let is_same_key =
             |found: Option<&KeyValue>| found.is_some_and(|it| it.create_revision == created);
-        let mut watch = Watching::new(self.watch(only(key)));
+        let mut watch = WatchState::new(self.watch(only(key)));
         loop {
             watch.seen = Some(self.revision_with_retry().await?);
             if !is_same_key(retry_transient(|| self.get(key).into_future()).await?.as_ref()) {
@@ -219,7 +219,7 @@ impl Watch {
     /// as a dead node or an election, are not errors. [Example](Self)
     #[must_use]
     pub fn open(self) -> WatchStream {
-        let mut watching = Watching::new(self);
+        let mut watching = WatchState::new(self);
         WatchStream {
             ready: VecDeque::new(),
             next: Some(Box::pin(async move {
@@ -230,7 +230,7 @@ impl Watch {
     }
 }
 
-type Step = BoxFuture<'static, (Watching, Result<Vec<WatchEvent>>)>;
+type Step = BoxFuture<'static, (WatchState, Result<Vec<WatchEvent>>)>;
 
 /// The events of a watch. Created by [`Watch::open`].
 ///
@@ -276,7 +276,7 @@ impl Stream for WatchStream {
 }
 
 /// The position of a watch.
-struct Watching {
+struct WatchState {
     watch: Watch,
     /// All changes up to this revision were delivered.
     seen: Option<u64>,
@@ -284,7 +284,7 @@ struct Watching {
     cluster: u64,
 }
 
-impl Watching {
+impl WatchState {
     fn new(watch: Watch) -> Self {
         let seen = watch.from.map(|revision| revision.saturating_sub(1));
         let cluster = watch.client.directory().cluster_number();

@@ -132,7 +132,7 @@
 //!     }
 //! };
 //!
-//! let now = raft.deadline(); // Nobody leads: an election is due.
+//! let now = raft.deadline(); // There is no leader, so an election is due.
 //! raft.step(now, Input::Timer);
 //! drive(&mut raft, now);
 //! assert_eq!(raft.status().role, RoleKind::Leader);

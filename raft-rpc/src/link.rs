@@ -78,10 +78,10 @@ pub trait LinkOwner: Send + Sync + 'static {
     /// Returns the `Hello` to send when dialling. The link sets the purpose.
     fn hello(&self) -> Hello;
 
-    /// Completes once this node's `Hello` differs from `said`, above all in its address, which makes the link reconnect.
+    /// Completes once this node's `Hello` differs from `sent_hello`, above all in its address, which makes the link reconnect.
     /// A peer whose log does not list this node yet has no other way to reach it.
-    fn outdated<'a>(&'a self, said: &'a Hello) -> BoxFuture<'a, ()> {
-        let _stays = said;
+    fn outdated<'a>(&'a self, sent_hello: &'a Hello) -> BoxFuture<'a, ()> {
+        let _unused = sent_hello;
         Box::pin(std::future::pending())
     }
 
@@ -316,10 +316,10 @@ impl LinkTask {
         Ok(connection)
     }
 
-    /// Serves one connection, which was opened with the `Hello` in `said`.
-    async fn session(&mut self, connection: Connection<PeerClient>, said: &Hello) -> End {
+    /// Serves one connection, which was opened with the `Hello` in `sent_hello`.
+    async fn session(&mut self, connection: Connection<PeerClient>, sent_hello: &Hello) -> End {
         let owner = Arc::clone(&self.owner);
-        let mut outdated = owner.outdated(said);
+        let mut outdated = owner.outdated(sent_hello);
         let Connection { client, server, version, mut dispatch } = connection;
         self.shared.status.send_modify(|status| {
             status.release = server.release;

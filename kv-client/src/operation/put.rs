@@ -41,7 +41,7 @@ pub struct Written {
 /// use std::time::Duration;
 ///
 /// let written = kv.put("key-01", "content 01").timeout(Duration::from_secs(1)).await?;
-/// assert!(written.previous.is_none(), "it was not asked for");
+/// assert!(written.previous.is_none(), "it was not requested");
 /// # Ok(()) });
 /// ```
 #[must_use = "nothing is written until it is awaited"]

@@ -13,7 +13,7 @@ use crate::internal_key::Kind;
 
 /// The decision for one version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Fate {
+pub(crate) enum GcDecision {
     Keep,
     /// A newer version at or below the bound hides it from every permitted read.
     Shadowed,
@@ -23,7 +23,7 @@ pub(crate) enum Fate {
 
 /// Decides on the versions of one user key, newest first. Each key needs a new instance.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct KeyFate {
+pub(crate) struct KeyGc {
     bound: u64,
     /// The sequence number whose tombstones are always kept.
     kept_deletes: Option<u64>,
@@ -31,7 +31,7 @@ pub(crate) struct KeyFate {
     found: bool,
 }
 
-impl KeyFate {
+impl KeyGc {
     pub(crate) const fn new(bound: u64) -> Self {
         Self { bound, kept_deletes: None, found: false }
     }
@@ -52,18 +52,20 @@ impl KeyFate {
         sequence: u64,
         kind: Kind,
         older_elsewhere: impl FnOnce() -> bool,
-    ) -> Fate {
+    ) -> GcDecision {
         if sequence > self.bound {
-            return Fate::Keep;
+            return GcDecision::Keep;
         }
         if self.found {
-            return Fate::Shadowed;
+            return GcDecision::Shadowed;
         }
         self.found = true;
         match kind {
-            Kind::Value => Fate::Keep,
-            Kind::Delete if self.kept_deletes == Some(sequence) || older_elsewhere() => Fate::Keep,
-            Kind::Delete => Fate::SpentDelete,
+            Kind::Value => GcDecision::Keep,
+            Kind::Delete if self.kept_deletes == Some(sequence) || older_elsewhere() => {
+                GcDecision::Keep
+            }
+            Kind::Delete => GcDecision::SpentDelete,
         }
     }
 }
@@ -83,11 +85,11 @@ mod tests {
     }
 
     fn survivors(inputs: &[(u64, Kind)], bound: u64, older_elsewhere: bool) -> Versions {
-        let mut fate = KeyFate::new(bound);
+        let mut key_gc = KeyGc::new(bound);
         inputs
             .iter()
             .copied()
-            .filter(|(s, k)| fate.next(*s, *k, || older_elsewhere) == Fate::Keep)
+            .filter(|(s, k)| key_gc.next(*s, *k, || older_elsewhere) == GcDecision::Keep)
             .collect()
     }
 

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::compaction::cut::Cutter;
-use crate::compaction::gc::{Fate, KeyFate};
+use crate::compaction::gc::{GcDecision, KeyGc};
 use crate::compaction::neighbours::Neighbours;
 use crate::error::Result;
 use crate::internal_key::SEQUENCE_BELOW_ALL;
@@ -43,8 +43,8 @@ pub(crate) struct MergeSpec {
 }
 
 impl MergeSpec {
-    const fn rule(&self) -> KeyFate {
-        KeyFate::new(self.bound).keeping_deletes_at(self.kept_deletes)
+    const fn rule(&self) -> KeyGc {
+        KeyGc::new(self.bound).keeping_deletes_at(self.kept_deletes)
     }
 }
 
@@ -91,9 +91,9 @@ pub(crate) struct Merge {
     /// Set if the input is one table that is rewritten for its garbage.
     neighbours: Option<Neighbours>,
     started: bool,
-    /// The user key that `fate` applies to.
+    /// The user key that `key_gc` applies to.
     key: Option<Vec<u8>>,
-    fate: KeyFate,
+    key_gc: KeyGc,
     output: Option<TableBuilder>,
     merged: Merged,
     dropped: Tally,
@@ -119,7 +119,7 @@ impl Merge {
             neighbours: None,
             started: false,
             key: None,
-            fate: KeyFate::new(spec.bound),
+            key_gc: KeyGc::new(spec.bound),
             output: None,
             merged: Merged::default(),
             dropped: Tally::default(),
@@ -199,7 +199,7 @@ impl Merge {
             let changed = self.key.get_or_insert_default();
             changed.clear();
             changed.extend_from_slice(self.input.key());
-            self.fate = self.spec.rule();
+            self.key_gc = self.spec.rule();
             // Cut only between user keys, so that all versions of a key stay in one table.
             let bytes = self.output.as_ref().map(TableBuilder::estimated_bytes);
             if self.spec.cutter.ends_before(self.input.key(), bytes)
@@ -211,12 +211,12 @@ impl Merge {
         let key = self.input.key();
         let digest = entry_digest(&mut self.scratch, key, sequence, kind, self.input.value());
         self.merged.read.add(1, digest);
-        let mut fate = self.fate.next(sequence, kind, || self.spec.older.may_hold(key));
-        if let (Fate::Keep, Some(neighbours)) = (fate, &self.neighbours) {
-            fate = neighbours.fate(key, sequence, kind, self.spec.rule())?;
+        let mut decision = self.key_gc.next(sequence, kind, || self.spec.older.may_hold(key));
+        if let (GcDecision::Keep, Some(neighbours)) = (decision, &self.neighbours) {
+            decision = neighbours.decide(key, sequence, kind, self.spec.rule())?;
         }
-        match fate {
-            Fate::Keep => {
+        match decision {
+            GcDecision::Keep => {
                 let builder = match &mut self.output {
                     Some(builder) => builder,
                     none => {
@@ -233,11 +233,11 @@ impl Merge {
                 };
                 builder.add_digested(key, sequence, kind, self.input.value(), digest)?;
             }
-            Fate::Shadowed => {
+            GcDecision::Shadowed => {
                 self.merged.shadowed += 1;
                 self.dropped.add(1, digest);
             }
-            Fate::SpentDelete => {
+            GcDecision::SpentDelete => {
                 self.merged.spent_deletes += 1;
                 self.dropped.add(1, digest);
             }

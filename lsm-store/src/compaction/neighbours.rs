@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use crate::checksum::hash_pair;
-use crate::compaction::gc::{Fate, KeyFate};
+use crate::compaction::gc::{GcDecision, KeyGc};
 use crate::error::Result;
 use crate::internal_key::Kind;
 use crate::iter::level::Tables;
@@ -56,27 +56,27 @@ impl Neighbours {
         })
     }
 
-    /// Decides the fate of an entry that no other entry of its own table shadows. `rule` has seen no version yet.
-    pub(crate) fn fate(
+    /// Decides whether to keep an entry that no other entry of its own table shadows. `rule` has seen no version yet.
+    pub(crate) fn decide(
         &self,
         key: &[u8],
         sequence: u64,
         kind: Kind,
-        mut rule: KeyFate,
-    ) -> Result<Fate> {
+        mut rule: KeyGc,
+    ) -> Result<GcDecision> {
         let bound = rule.bound();
         if sequence > bound {
-            return Ok(Fate::Keep);
+            return Ok(GcDecision::Keep);
         }
         if holds(&self.newer, key, bound)? {
-            return Ok(Fate::Shadowed);
+            return Ok(GcDecision::Shadowed);
         }
         let hides_older = kind == Kind::Delete && holds(&self.older, key, sequence)?;
         Ok(rule.next(sequence, kind, || hides_older))
     }
 
     /// Estimates how many of the table's bytes a rewrite would drop, from at most `samples` data blocks.
-    pub(crate) fn estimate_garbage(&self, rule: KeyFate, samples: u64) -> Result<u64> {
+    pub(crate) fn estimate_garbage(&self, rule: KeyGc, samples: u64) -> Result<u64> {
         let (meta, bound) = (self.table.meta(), rule.bound());
         let mut newer = self.newer.iter().flat_map(|tables| tables.iter());
         let may_have_garbage =
@@ -90,7 +90,7 @@ impl Neighbours {
                     .table
                     .get(key, key_hash(key), bound)?
                     .is_some_and(|newest| newest.sequence > sequence);
-            Ok(is_shadowed || self.fate(key, sequence, kind, rule)? != Fate::Keep)
+            Ok(is_shadowed || self.decide(key, sequence, kind, rule)? != GcDecision::Keep)
         })
     }
 

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::compaction::claims::{ClaimId, Claims};
-use crate::compaction::gc::{Fate, KeyFate};
+use crate::compaction::gc::{GcDecision, KeyGc};
 use crate::compaction::manual::{self, KeyRange, Manual};
 use crate::compaction::picker::{Method, Pick, PickOptions, depth, pick};
 use crate::compaction::shape::{RunInfo, Shape, TableInfo};
@@ -198,14 +198,14 @@ impl World {
             let mut entries: Entries = inputs.into_iter().flat_map(|t| t.entries).collect();
             entries.sort_by_key(|(key, sequence, _)| (*key, std::cmp::Reverse(*sequence)));
             let mut kept = Entries::new();
-            let mut fate = KeyFate::new(bound);
+            let mut key_gc = KeyGc::new(bound);
             let mut current = None;
             for (key, sequence, kind) in entries {
                 if current != Some(key) {
                     current = Some(key);
-                    fate = KeyFate::new(bound);
+                    key_gc = KeyGc::new(bound);
                 }
-                if fate.next(sequence, kind, || older(key)) == Fate::Keep {
+                if key_gc.next(sequence, kind, || older(key)) == GcDecision::Keep {
                     kept.push((key, sequence, kind));
                 }
             }

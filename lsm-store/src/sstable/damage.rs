@@ -1,6 +1,6 @@
 //! Tracks corruption found while reading tables: its location and the keys that it affects.
 //!
-//! A table reports every corrupt block, whoever the reader is. This module only deduplicates and stores the reports;
+//! A table reports every corrupt block, regardless of the reader. This module only deduplicates and stores the reports;
 //! the store acts on them.
 
 use std::collections::{BTreeMap, BTreeSet};

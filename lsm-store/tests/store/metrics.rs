@@ -1,4 +1,4 @@
-//! Checks that each field of `Metrics` counts what its documentation says.
+//! Checks that each field of `Metrics` counts the documented events.
 
 use std::collections::BTreeSet;
 use std::ops::Bound::Unbounded;

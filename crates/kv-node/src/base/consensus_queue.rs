@@ -42,7 +42,7 @@ impl<D: Driver + ?Sized> Driver for Box<D> {
 pub(crate) enum Step {
     /// Run again when there is work, or at this deadline.
     Continue(Option<Instant>),
-    /// The driver was asked to stop, or has failed.
+    /// The driver has been stopped, or has failed.
     Stop,
 }
 

@@ -488,7 +488,7 @@ fn try_parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
 /// Parses a command line. In the position of a `put` value, `-h` and `--help` are values, not requests for help.
 ///
 /// # Errors
-/// Those of [`Parser::try_parse_from`].
+/// The same as [`Parser::try_parse_from`].
 pub(crate) fn parse(mut arguments: Vec<OsString>) -> Result<Cli, clap::Error> {
     const PLACEHOLDER: &str = "a value\u{1}";
     let parsed = try_parse(&arguments);

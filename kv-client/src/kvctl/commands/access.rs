@@ -105,7 +105,7 @@ pub(crate) async fn user(global: &Global, args: User) -> Result<(), Failure> {
 async fn current_user(global: &Global) -> Result<String, Failure> {
     let known = || global.credentials.as_ref().and_then(Credentials::user);
     if global.credentials.is_some() && known().is_none() {
-        // Only a node can tell whose token it is.
+        // Only a node can map a token to its user.
         drop(builder(global).connect().await.map_err(Failure::Read)?);
     }
     known().ok_or_else(|| Failure::usage("whose password?", "kvctl user passwd NAME"))

@@ -13,7 +13,7 @@
 //! 4. No key loses its lease silently: lines of keys that had a lease are skipped and counted, unless `--permanent` is given, and
 //!    a key that has a lease in this cluster keeps it.
 //!
-//! Each write is retried for as long as `--patience` says, across elections and restarts, but takes effect only once. An import
+//! Each write is retried until `--patience` has elapsed, across elections and restarts, but takes effect only once. An import
 //! is idempotent, so it is safe to run it again after a failure.
 
 use std::collections::{HashMap, VecDeque};

@@ -59,11 +59,11 @@ struct View {
     role: String,
     connections: u64,
     alarms: Vec<Alarm>,
-    figures: Figures,
+    figures: Rates,
 }
 
 #[derive(Deserialize)]
-struct Figures {
+struct Rates {
     writes: u64,
     reads: u64,
     p50_ms: f64,
@@ -152,7 +152,7 @@ fn row(node: &Node) -> (Emphasis, Vec<String>) {
         row.push(restart);
         return (if node.is_up { Emphasis::None } else { Emphasis::Alarm }, row);
     };
-    let Figures { writes, reads, p50_ms, p99_ms, log_write_p99_ms } = view.figures;
+    let Rates { writes, reads, p50_ms, p99_ms, log_write_p99_ms } = view.figures;
     let emphasis = if view.role == "leader" { Emphasis::Strong } else { Emphasis::None };
     let millis = [p50_ms, p99_ms, log_write_p99_ms].map(|time| format!("{time:.1}"));
     let mut row = vec![id, escape(view.role.as_bytes()), writes.to_string(), reads.to_string()];

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::compaction::gc::KeyFate;
+use crate::compaction::gc::KeyGc;
 use crate::compaction::neighbours::{Neighbours, newest_first};
 use crate::compaction::picker::{Method, Pick};
 use crate::error::{Error, Result};
@@ -151,7 +151,7 @@ impl Inner {
             return Ok(Visit::Done);
         }
         let bytes = neighbours.table.meta().len;
-        let rule = KeyFate::new(self.bound(slot));
+        let rule = KeyGc::new(self.bound(slot));
         let rule = rule.keeping_deletes_at(self.retention.lock().kept_deletes(slot));
         let garbage = neighbours.estimate_garbage(rule, SAMPLES_AT_THRESHOLD * 100 / percent)?;
         // Both would keep the old file on disk.

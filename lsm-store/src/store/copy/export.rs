@@ -7,7 +7,7 @@
 
 use std::path::Path;
 
-use crate::compaction::gc::{Fate, KeyFate};
+use crate::compaction::gc::{GcDecision, KeyGc};
 use crate::error::{Error, IoContext, Result};
 use crate::internal_key::{Kind, SEQUENCE_ABOVE_ALL};
 use crate::iter::InternalIter;
@@ -69,7 +69,7 @@ impl Store {
         new_dir(&*inner.vfs, dir)?;
         let mut output = Output { inner, dir, range, tables: Vec::new(), open: None };
         let mut merge = superversion.merge(range.partition.slot(), Reading::COMPACTION);
-        let rule = KeyFate::new(floor).keeping_deletes_at(kept_deletes);
+        let rule = KeyGc::new(floor).keeping_deletes_at(kept_deletes);
         let made = output.write(&mut merge, sequence.0, rule).and_then(|()| {
             let mut state =
                 inner.exported_state(&output.tables, range, sequence.0, floor, snapshot_id)?;
@@ -148,22 +148,22 @@ struct Output<'a> {
 }
 
 impl Output<'_> {
-    fn write(&mut self, merge: &mut dyn InternalIter, sequence: u64, rule: KeyFate) -> Result<()> {
+    fn write(&mut self, merge: &mut dyn InternalIter, sequence: u64, rule: KeyGc) -> Result<()> {
         let mut key: Option<Vec<u8>> = None;
-        let mut fate = rule;
+        let mut key_gc = rule;
         merge.seek(&self.range.start, SEQUENCE_ABOVE_ALL)?;
         while merge.valid() && !self.range.is_below(merge.key()) {
             if merge.sequence() <= sequence {
                 if key.as_deref() != Some(merge.key()) {
                     key = Some(merge.key().to_vec());
-                    fate = rule;
+                    key_gc = rule;
                     let full = self.inner.options.table_bytes;
                     if let Some(full) = self.open.take_if(|open| open.estimated_bytes() >= full) {
                         self.tables.push(full.finish()?);
                     }
                 }
                 // No older version exists outside the export, because the receiver replaces the entire range.
-                if fate.next(merge.sequence(), merge.kind(), || false) == Fate::Keep {
+                if key_gc.next(merge.sequence(), merge.kind(), || false) == GcDecision::Keep {
                     let (at, kind) = (merge.sequence(), merge.kind());
                     self.builder()?.add(merge.key(), at, kind, merge.value())?;
                 }

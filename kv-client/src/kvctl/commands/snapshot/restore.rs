@@ -50,7 +50,7 @@ pub(super) async fn restore(global: &Global, args: Restore) -> Result<(), Failur
     } else {
         AccessRestore::plan(global, &kv, &head.access).await?
     };
-    let store = Restoring { kv, claim: totals.checksum.to_string(), access: access.map(Arc::new) };
+    let store = RestoreJob { kv, claim: totals.checksum.to_string(), access: access.map(Arc::new) };
     store.claim(head.revision.saturating_add(margin)).await?;
     let restored = store.fill(&input, totals.checksum).await;
     let revision = restored.inspect_err(|_failure| {
@@ -65,14 +65,14 @@ pub(super) async fn restore(global: &Global, args: Restore) -> Result<(), Failur
 
 /// A restore in progress.
 #[derive(Clone, Debug)]
-struct Restoring {
+struct RestoreJob {
     kv: Client,
     /// The value of [`MARKER`].
     claim: String,
     access: Option<Arc<AccessRestore>>,
 }
 
-impl Restoring {
+impl RestoreJob {
     /// Raises the store to at least `revision`, and claims it.
     async fn claim(&self, revision: u64) -> Result<(), Failure> {
         let kv = &self.kv;

@@ -101,14 +101,14 @@ struct Run {
 }
 
 impl Run {
-    fn read(&self, file: &Input) -> Result<(Reading, Head), Failure> {
+    fn read(&self, file: &Input) -> Result<(KeyScan, Head), Failure> {
         let reader = Reader::rewind(file)?;
         let (head, (bytes, bytes_read)) = (reader.head().clone(), reader.progress());
         let selection = self.selection.clone();
         let batches = Batches::read(reader, None, move |found| selection.has(&found.key));
         let progress = Progress::new(bytes);
         let show = move |keys| progress.show(bytes_read.load(Ordering::Relaxed), keys, "keys");
-        Ok((Reading { batches, keys: 0, show: Box::new(show) }, head))
+        Ok((KeyScan { batches, keys: 0, show: Box::new(show) }, head))
     }
 
     /// Reads the whole file, and counts the keys that would be written.
@@ -212,13 +212,13 @@ impl Run {
 }
 
 /// One pass over the selected keys, with progress reporting.
-struct Reading {
+struct KeyScan {
     batches: Batches,
     keys: u64,
     show: Box<dyn Fn(u64)>,
 }
 
-impl Reading {
+impl KeyScan {
     async fn next(&mut self) -> Result<Batch, Failure> {
         let batch = self.batches.next().await?;
         self.keys += batch.keys.len() as u64;
