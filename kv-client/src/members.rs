@@ -234,7 +234,7 @@ impl Cluster {
                         ErrorKind::NoLeader,
                         Effect::None,
                         "the leader has stepped down, and there is no new one yet",
-                        "`kvctl status` shows who leads",
+                        "`kvctl status` shows the leader",
                     ));
                 }
                 None => sleep(POLL).await,

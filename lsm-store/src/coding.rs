@@ -115,7 +115,7 @@ impl<'a> Reader<'a> {
     #[inline]
     pub fn bytes(&mut self, len: usize) -> Result<&'a [u8], DecodeError> {
         let Some((head, tail)) = self.rest.split_at_checked(len) else {
-            return Err(self.error("fewer bytes left than the length says"));
+            return Err(self.error("the length exceeds the remaining bytes"));
         };
         self.rest = tail;
         Ok(head)

@@ -199,9 +199,8 @@ impl Connector for InProcessConnector {
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Io>> {
         let (listeners, address) = (Arc::clone(&self.listeners), address.to_owned());
         Box::pin(async move {
-            let refused = || {
-                io::Error::new(io::ErrorKind::ConnectionRefused, "nobody listens in this process")
-            };
+            let refused =
+                || io::Error::new(io::ErrorKind::ConnectionRefused, "no listener in this process");
             let listener = listeners.lock().await.get(&address).cloned().ok_or_else(refused)?;
             let (ours, theirs) = tokio::io::duplex(IN_PROCESS_BUFFER_BYTES);
             listener.send(theirs).await.map_err(|_closed| refused())?;

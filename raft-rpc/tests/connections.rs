@@ -504,7 +504,7 @@ async fn link_redials_and_preserves_order() {
     let status = until(&mut watch, false).await;
     assert_eq!(
         status.last_error.as_deref(),
-        Some("cannot connect to peer-2: nobody listens in this process")
+        Some("cannot connect to peer-2: no listener in this process")
     );
     assert_eq!(
         (status.changes, link.send(vec![message(0)])),

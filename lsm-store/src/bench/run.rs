@@ -347,7 +347,7 @@ impl<E: Engine> Bench<E> {
         })?;
         meter.stop();
         if wrong > 0 {
-            return Err(format!("seekrandom: {wrong} entries are not what was written").into());
+            return Err(format!("seekrandom: {wrong} entries differ from the written ones").into());
         }
         meter.row(done, 0, &[samples], &self.config.dir)
     }
@@ -380,7 +380,7 @@ impl<E: Engine> Bench<E> {
         meter.stop();
         if wrong > 0 {
             let name = workload.name();
-            return Err(format!("{name}: {wrong} entries are not what was written").into());
+            return Err(format!("{name}: {wrong} entries differ from the written ones").into());
         }
         meter.row(passes * keys, 0, &[samples], &self.config.dir)
     }

@@ -170,7 +170,7 @@ impl JournalReader {
             *bytes.first_chunk::<HEADER_BYTES>().ok_or_else(|| damaged("no header"))?;
         let header = RecordHeader::parse(&header_bytes, place).map_err(damaged)?;
         if header.record_bytes() > available {
-            return Err(damaged("the record's length reaches beyond what was written"));
+            return Err(damaged("the record extends beyond the written data"));
         }
         let total = HEADER_BYTES + header.body_bytes();
         bytes.resize(total, 0);

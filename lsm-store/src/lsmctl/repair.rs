@@ -97,7 +97,7 @@ fn identity(vfs: &dyn Vfs, dir: &Path) -> Result<(u128, Vec<PartitionOptions>)> 
         }
     }
     let detail = format!(
-        "no manifest in {} tells the store id and the partitions: pass --store-id and --partition",
+        "no manifest in {} records the store id and the partitions: pass --store-id and --partition",
         dir.display()
     );
     Err(Error::InvalidArgument(detail))

@@ -71,7 +71,7 @@ impl IndexPartition {
             iter.next()?;
         }
         if u32::try_from(ends.len()) != Ok(block.entry_count()) {
-            return Err(block.corrupt("index partition does not have as many entries as it says"));
+            return Err(block.corrupt("index partition has a wrong entry count"));
         }
         if sequences.iter().all(|sequence| *sequence == 0) {
             sequences.clear();

@@ -47,7 +47,7 @@ pub(crate) fn verify_table(table: &Table) -> Result<u64> {
         if check.entries - before != top.entries {
             return Err(table.corrupt(
                 top.index,
-                "index partition does not have as many entries as the top block says",
+                "index partition has another entry count than the top block records",
             ));
         }
         if u64::from(filter.keys()) != keys {
@@ -60,7 +60,7 @@ pub(crate) fn verify_table(table: &Table) -> Result<u64> {
         {
             return Err(table.corrupt(
                 top.index,
-                "index partition does not end with the key the top block says",
+                "index partition does not end with the key that the top block records",
             ));
         }
         check.blocks += 2;
@@ -108,11 +108,7 @@ fn verify_digest(table: &Table) -> Result<()> {
     if digester.finish() == table.meta().digest {
         Ok(())
     } else {
-        Err(Error::corruption(
-            table.path(),
-            0,
-            "digest of the file differs from what the manifest says",
-        ))
+        Err(Error::corruption(table.path(), 0, "digest of the file differs from the manifest"))
     }
 }
 
@@ -175,7 +171,7 @@ impl Check<'_> {
             data.next()?;
         }
         if entries != block.entry_count() {
-            return Err(corrupt("block does not have as many entries as it says"));
+            return Err(corrupt("block has a wrong entry count"));
         }
         self.next_offset = handle.end().unwrap_or(u64::MAX);
         self.blocks += 1;

@@ -51,7 +51,7 @@ pub(crate) async fn compare(count: usize, options: &Options) -> Outcome<()> {
         "\n{OURS} / {etcd}, {count} watches on one key over {CLIENTS} connections to the leader:\n"
     );
     println!(
-        "| changes a second | told a second | p50, ms | p99, ms | CPU time of the leader for each, µs | its memory grows by, MiB |"
+        "| changes a second | delivered a second | p50, ms | p99, ms | CPU time of the leader for each, µs | its memory grows by, MiB |"
     );
     println!("|---|---|---|---|---|---|");
     for pace in WRITE_RATES {

@@ -124,7 +124,7 @@ fn doctor_reports_unprotected_ports() {
             --cluster 1=127.0.0.1:4331/127.0.0.1:3331 > /dev/null 2>&1 &
         for _ in $(seq 100); do
             told=$("$1" --endpoints 127.0.0.1:3331 --timeout 2s doctor -o plain 2>&1)
-            case $told in *"whoever reaches 0.0.0.0:3331"*) break ;; esac
+            case $told in *"any client that can reach 0.0.0.0:3331"*) break ;; esac
             sleep 0.1
         done
         kill $!
@@ -143,7 +143,7 @@ fn doctor_reports_unprotected_ports() {
     let output = isolated(&[&shell[..], &[server, kvctl, directory.path().as_os_str()]].concat());
     let output = words(&output.unwrap());
     assert!(
-        output.contains("whoever reaches 0.0.0.0:3331 can read and write everything"),
+        output.contains("any client that can reach 0.0.0.0:3331 can read and write everything"),
         "{output}"
     );
 }

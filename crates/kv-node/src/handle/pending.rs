@@ -146,7 +146,7 @@ impl Slot {
 impl Drop for Slot {
     fn drop(&mut self) {
         if let Some(batch) = self.batch.take() {
-            let reason = "the node stopped while the write was under way".to_owned();
+            let reason = "the node stopped while the write was in flight".to_owned();
             batch.fill(self.index, Err(WireError::OutcomeUnknown { node: batch.node, reason }));
         }
     }

@@ -100,7 +100,7 @@ pub(crate) fn advice(input: &AdviceInput) -> Vec<String> {
     all.extend(input.file_system.map(|it| it.text().to_owned()));
     if !open_ports.is_empty() {
         all.push(format!(
-            "whoever reaches {} can read and write everything: set up TLS and users, or keep the port on a network you trust",
+            "any client that can reach {} can read and write everything: set up TLS and users, or keep the port on a network you trust",
             open_ports.join(" and ")
         ));
     }

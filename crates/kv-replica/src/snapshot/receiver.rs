@@ -89,7 +89,7 @@ enum Stage {
 enum ReceiveError {
     #[error("{0}")]
     NoResponse(String),
-    #[error("what came is not what was asked for: {0}")]
+    #[error("the response does not match the request: {0}")]
     UnexpectedResponse(&'static str),
     #[error(transparent)]
     Membership(#[from] codec::DecodeError),

@@ -148,7 +148,7 @@ pub enum OpenError {
     Apply(#[from] ApplyError),
     /// The log begins after a snapshot that the engine does not have.
     #[error(
-        "the log in {dir} begins after index {}, but the tables hold only what is up to {applied}, and the snapshot between them is missing or incomplete", base.index
+        "the log in {dir} begins after index {}, but the tables end at index {applied}, and the snapshot between them is missing or incomplete", base.index
     )]
     SnapshotMissing {
         /// The data directory.

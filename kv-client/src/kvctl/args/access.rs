@@ -10,7 +10,7 @@ pub(crate) enum User {
     List,
     /// Add a user, and prompt for its password.
     Add {
-        /// User name: letters, digits, and . - _ @ +
+        /// User name: letters, digits, and . - _ @ + :
         name: String,
         #[command(flatten)]
         secret: NewSecret,
@@ -65,7 +65,7 @@ pub(crate) enum Role {
     List,
     /// Add a role without permissions.
     Add {
-        /// Role name: letters, digits, and . - _ @ +
+        /// Role name: letters, digits, and . - _ @ + :
         role: String,
     },
     /// Remove a role, and revoke it from all users.

@@ -29,7 +29,7 @@ pub(super) const OPEN_PEER_PORT_WARNING: &str = "warning: anyone who can reach a
 /// Logs in and stores the token, which expires after an hour without use.
 pub(crate) async fn log_in(global: &Global, user: Option<String>) -> Result<(), Failure> {
     let Some(user) = user.or_else(|| global.user.clone()) else {
-        return Err(Failure::usage("whose login?", "kvctl login NAME"));
+        return Err(Failure::usage("no user name was given", "kvctl login NAME"));
     };
     let credentials = login::password_of(global, &user)?;
     let kv = builder(global).credentials(credentials.clone()).connect().await;
@@ -39,7 +39,7 @@ pub(crate) async fn log_in(global: &Global, user: Option<String>) -> Result<(), 
             login::remember(global, Some(token))?;
             narrate(&format!("logged in as {}", show_name(&user)));
         }
-        None => narrate("the password is right; nobody needs a login before `kvctl auth enable`"),
+        None => narrate("the password is correct; no login is required until `kvctl auth enable`"),
     }
     Ok(())
 }
@@ -108,7 +108,7 @@ async fn current_user(global: &Global) -> Result<String, Failure> {
         // Only a node can map a token to its user.
         drop(builder(global).connect().await.map_err(Failure::Read)?);
     }
-    known().ok_or_else(|| Failure::usage("whose password?", "kvctl user passwd NAME"))
+    known().ok_or_else(|| Failure::usage("no user name was given", "kvctl user passwd NAME"))
 }
 
 fn print_key(output: &mut Output, key: Option<String>) -> Result<(), Failure> {
@@ -155,7 +155,7 @@ fn list_users(mut output: Output, report: &AccessReport) -> Result<(), Failure> 
     }
     output.flush()?;
     if !report.enabled {
-        narrate("everybody may do everything until `kvctl auth enable`");
+        narrate("permissions are not enforced until `kvctl auth enable`");
     }
     Ok(())
 }
@@ -306,9 +306,9 @@ pub(crate) async fn auth(global: &Global, args: Auth) -> Result<(), Failure> {
         Auth::Enable => enable(global, access).await,
         Auth::Disable => {
             if !global.yes {
-                ask::ensure_interactive("let everybody do everything")?;
+                ask::ensure_interactive("disable authentication")?;
                 ask::confirm(
-                    "Let everybody do everything who can reach a node?",
+                    "Disable authentication? Any client that can reach a node gets full access.",
                     "nothing was changed",
                 )
                 .await?;

@@ -227,7 +227,7 @@ fn examine_node(status: &ClusterStatus, report: &NodeReport) -> Vec<Finding> {
     }
     // These messages include their own fix.
     let reported = problems.into_iter().map(|problem| {
-        let (what, fix) = split_fix(&problem, "kvctl status -v says more");
+        let (what, fix) = split_fix(&problem, "see kvctl status -v for details");
         Finding::problem(format!("node {id}: {what}"), fix)
     });
     let mut found: Vec<Finding> = reported.collect();
@@ -353,7 +353,7 @@ fn collect_advice(status: &ClusterStatus) -> Vec<Finding> {
     all.into_iter()
         .map(|(advice, ids)| {
             let advice = escape(advice.as_bytes());
-            let (what, fix) = split_fix(&advice, "kvctl status -v says more");
+            let (what, fix) = split_fix(&advice, "see kvctl status -v for details");
             Finding::advice(format!("{}: {what}", nodes(&ids)), fix)
         })
         .collect()

@@ -335,7 +335,7 @@ impl<'n, N: Nodes> Scenario<'n, N> {
                 leads.then_some(Leader { node: *node, term: status.term })
             });
             leads.max_by_key(|lead| lead.term).ok_or_else(|| {
-                format!("nobody leads a term above {above}: {}", describe(&statuses))
+                format!("no leader in a term above {above}: {}", describe(&statuses))
             })
         })
         .await

@@ -119,7 +119,7 @@ impl Table {
         let source = Source { path, uid: meta.uid, blocks_end };
         let properties = read_properties(source, &footer, read)?;
         if properties.meta(meta.number, meta.len, meta.digest) != meta {
-            let detail = "properties differ from what the manifest says";
+            let detail = "properties differ from the manifest";
             return Err(Error::corruption(path, footer.properties.offset, detail));
         }
         let top_raw = read_block(source, footer.top, BlockKind::Top, read)?;

@@ -98,7 +98,7 @@ impl Inner {
                 let intact = scan.digester.finish() == meta.digest;
                 let read = table.take();
                 if let (false, Some(TableScan { table, .. })) = (intact, read) {
-                    let differs = "digest of the file differs from what the manifest says";
+                    let differs = "digest of the file differs from the manifest";
                     self.report_table(&table, &Error::corruption(table.path(), 0, differs));
                 }
             }

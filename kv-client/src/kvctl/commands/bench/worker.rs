@@ -263,7 +263,7 @@ impl Worker {
         Err(Error::new(
             ErrorKind::ConditionFailed,
             Effect::None,
-            "a key has changed that nobody else writes",
+            "a key that no other client writes has changed",
             "report this",
         ))
     }
