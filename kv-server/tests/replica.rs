@@ -15,6 +15,7 @@ mod history;
 mod leases;
 mod levels;
 mod members;
+mod recovery;
 mod snapshots;
 
 use std::{collections::BTreeMap, path::Path, sync::Arc};

@@ -118,3 +118,40 @@ impl ChangeLog for Backend {
         emit(&mut changes)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use prost::Message as _;
+
+    use super::*;
+    use crate::{bolt::Layout, messages::KeyValue, records::place};
+
+    /// Returns a database with one key, after `--bump-revision 1000 --mark-compacted`.
+    fn bumped(value: &'static str) -> Backend {
+        let (key, value) = ("a".into(), value.into());
+        let item =
+            KeyValue { key, value, create_revision: 2, mod_revision: 2, version: 1, lease: 0 };
+        let keys = vec![(place(2, 0), item.encode_to_vec()), (place(1_002, 0), Vec::new())];
+        let meta = vec![(b"scheduledCompactRev".to_vec(), place(1_002, 0))];
+        let mut file = tempfile::tempfile().unwrap();
+        let layout = Layout::new(vec![("key", keys), ("meta", meta)], Vec::new());
+        layout.write(|_bucket, _element| Ok(Vec::new()), |part| file.write_all(&part)).unwrap();
+        Backend::read(Database::open(file).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn bumped_revision_is_no_change() {
+        let (backend, mut revisions) = (bumped("1"), Vec::new());
+        let read = backend.for_each_revision(&mut |changes| {
+            revisions.extend(changes.iter().map(|it| it.revision));
+            Ok(())
+        });
+        read.unwrap();
+        assert_eq!((revisions, backend.oldest()), (vec![2], 1_002));
+        let [one, other] = [backend, bumped("2")].map(|it| it.fingerprint().unwrap());
+        assert_eq!((one.0, other.0), (1_002, 1_002));
+        assert_ne!(one.1, other.1);
+    }
+}

@@ -57,6 +57,7 @@ pub use startup::{
     etcd_directory::{
         IMPORTED_FILE, IMPORTING_FILE, refuse_etcd_directory, refuse_unfinished_import,
     },
+    in_place::{finish_recovery_in_place, recover_in_place},
     open::{LOG_DIR, OpenError, OpenOptions, Parts, StartReport, open, open_with},
     rebuild::{SetAside, condemn_store},
     recover::{RecoverError, Recovery, recover},

@@ -44,7 +44,7 @@ pub(super) fn run(matches: &ArgMatches) -> exit::Code {
     exit::DONE
 }
 
-fn describe(recovery: &Recovery) -> String {
+pub(super) fn describe(recovery: &Recovery) -> String {
     let Recovery { last, uncertain, revision, was_whole, .. } = recovery;
     let mut text = format!(
         "recovered all data up to revision {revision}: the log ends in term {} at index {}; its last {uncertain} entries \

@@ -50,7 +50,7 @@ pub(super) fn run(matches: &ArgMatches) -> exit::Code {
         Ok(process) => {
             // Outside a service, SIGHUP means that the terminal was closed.
             let reloaded = file.filter(|_| Supervisor::is_present()).map(|file| (file, flags));
-            process.serve(reloaded, matches.get_flag("exit-on-stdin-close"))
+            process.serve(reloaded, matches.get_flag("exit-on-stdin-close"), &|_server| ())
         }
         Err(code) => code,
     }
@@ -58,7 +58,7 @@ pub(super) fn run(matches: &ArgMatches) -> exit::Code {
 
 /// A process that is ready to start its node.
 pub(super) struct Process {
-    settings: (ServerConfig, OperationsConfig),
+    pub(super) settings: (ServerConfig, OperationsConfig),
     given: Vec<Given>,
     change_filter: ChangeFilter,
 }
@@ -87,15 +87,17 @@ impl Process {
         Ok(Self { settings: (server, operations), given, change_filter })
     }
 
-    /// Runs the node. `reloaded` is the file that SIGHUP reloads, with the flags that override it.
+    /// Runs the node. `reloaded` is the file that SIGHUP reloads, with the flags that override it. `on_start` is called
+    /// whenever the node has started.
     pub(super) fn serve(
         self,
         reloaded: Option<(PathBuf, Vec<Given>)>,
         exit_on_stdin_close: bool,
+        on_start: &dyn Fn(&Server),
     ) -> exit::Code {
         let Self { settings, given, change_filter } = self;
         let reload = reloaded.map(|(file, flags)| Reload { file, flags, given, change_filter });
-        serve(settings, reload, exit_on_stdin_close)
+        serve(settings, reload, exit_on_stdin_close, on_start)
     }
 }
 
@@ -123,7 +125,7 @@ fn warn_if_exposed(server: &ServerConfig, tls: Option<&TlsConfig>) {
     }
 }
 
-fn refuse(message: &str) -> exit::Code {
+pub(super) fn refuse(message: &str) -> exit::Code {
     // Bypass the logger, so that the message appears whatever the log filter is.
     output::narrate(&format!("error: {message}"));
     exit::REFUSED
@@ -133,6 +135,7 @@ fn serve(
     settings: (ServerConfig, OperationsConfig),
     reload: Option<Reload>,
     exit_on_stdin_close: bool,
+    on_start: &dyn Fn(&Server),
 ) -> exit::Code {
     // Use a separate runtime: the node's runtime shuts down with the node, and signals must be handled until then.
     let listening =
@@ -165,6 +168,7 @@ fn serve(
             Err(error) => return refuse(&error.to_string()),
         };
         shared.running(server.control());
+        on_start(&server);
         server.wait_for_end();
         shared.stopped();
         let was_member = server.control().is_published();

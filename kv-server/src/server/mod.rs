@@ -171,6 +171,24 @@ impl Server {
         self.node.control()
     }
 
+    /// Returns the request pipeline.
+    #[cfg(feature = "cli")]
+    pub(crate) const fn service(&self) -> &Arc<kv_node::service::Service> {
+        &self.node.service
+    }
+
+    /// Runs a task until it ends or the node stops.
+    #[cfg(feature = "cli")]
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let (Some(runtime), service) = (&self.runtime, Arc::clone(self.service())) else { return };
+        drop(runtime.spawn(async move {
+            tokio::select! {
+                () = task => {}
+                () = service.view().stopping() => {}
+            }
+        }));
+    }
+
     /// Blocks until shutdown is requested or the node fails.
     pub(crate) fn wait_for_end(&self) {
         self.node.lifecycle().wait_for_end();

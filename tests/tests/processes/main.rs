@@ -18,6 +18,7 @@ mod etcd_backup;
 mod etcd_history;
 mod etcd_leader_lost;
 mod etcd_locks;
+mod etcd_restore;
 mod fixture;
 mod founding_scenario;
 mod from_etcd;

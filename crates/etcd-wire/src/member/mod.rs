@@ -37,8 +37,6 @@ pub struct Member {
 pub struct MemberDirectory {
     /// The database.
     pub backend: Backend,
-    /// etcd's id of the cluster.
-    pub cluster_id: u64,
     /// etcd's id of this member.
     pub member_id: u64,
     /// The members with which etcd would start.
@@ -70,7 +68,7 @@ impl MemberDirectory {
         })?;
         if let Some(index) = wal.unapplied {
             return Err(io::Error::other(format!(
-                "etcd did not stop cleanly: its WAL has a write at index {index}, but its database ends at index {applied}; \
+                "etcd's database may lack acknowledged writes: the WAL has one at index {index}, but the database ends at index {applied}; \
                  {USE_A_SNAPSHOT}"
             )));
         }
@@ -80,7 +78,6 @@ impl MemberDirectory {
         Ok(Self {
             members: members.collect::<Result<_, _>>()?,
             backend: Backend::read(database).map_err(in_database)?,
-            cluster_id: wal.cluster_id,
             member_id: wal.member_id,
         })
     }

@@ -35,8 +35,6 @@ struct Record {
 struct Metadata {
     #[prost(uint64, tag = "1")]
     member_id: u64,
-    #[prost(uint64, tag = "2")]
-    cluster_id: u64,
 }
 
 #[derive(Message)]
@@ -114,12 +112,11 @@ impl Entry {
 #[derive(PartialEq, Eq, Debug, Default)]
 pub(super) struct Wal {
     pub(super) member_id: u64,
-    pub(super) cluster_id: u64,
     /// The first index beyond the database at which data may have changed.
     pub(super) unapplied: Option<u64>,
     /// The members, in JSON, as long as the log consists only of their additions, as after a restore.
     pub(super) founders: Option<Vec<Vec<u8>>>,
-    /// The index of the last snapshot.
+    /// The index of the last snapshot that is ahead of the entries, and so came from the leader.
     snapshot: u64,
 }
 
@@ -180,8 +177,7 @@ impl Wal {
             let read = File::open(path).and_then(|it| wal.add_file(BufReader::new(it), applied));
             read.map_err(|error| io::Error::new(error.kind(), format!("{name}: {error}")))?;
         }
-        // A member that was receiving a snapshot has not installed its database yet. In etcd 3.4, a member's own snapshot may be
-        // ahead of the database too, but then the database is not replaced.
+        // A member that was receiving a snapshot may not have installed its database yet.
         wal.unapplied = wal.unapplied.or((wal.snapshot > applied).then_some(wal.snapshot));
         Ok(wal)
     }
@@ -201,8 +197,7 @@ impl Wal {
             crc = Some(expected);
             match record.kind {
                 METADATA => {
-                    let Metadata { member_id, cluster_id } = Metadata::decode(&*record.data)?;
-                    (self.member_id, self.cluster_id) = (member_id, cluster_id);
+                    self.member_id = Metadata::decode(&*record.data)?.member_id;
                 }
                 ENTRY => {
                     let entry = Entry::decode(&*record.data)?;
@@ -249,7 +244,7 @@ mod tests {
     }
 
     fn file(records: &[(i64, Vec<u8>)]) -> Vec<u8> {
-        let metadata = Metadata { member_id: 1, cluster_id: 2 }.encode_to_vec();
+        let metadata = Metadata { member_id: 1 }.encode_to_vec();
         let (mut bytes, mut crc) = (Vec::new(), 7);
         for (kind, data) in [(CRC, Vec::new()), (METADATA, metadata)].iter().chain(records) {
             crc = crc32c(crc, data);

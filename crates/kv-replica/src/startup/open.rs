@@ -52,12 +52,13 @@ use crate::{
     snapshot::{SnapshotReceiver, SnapshotSource},
     startup::{
         etcd_directory::refuse_etcd_directory,
+        in_place::{READY_DIR, RECOVERED_DIR},
         rebuild::{Damaged, SetAside, check_diverged, clear_diverged, finish_log_swap},
         vacancy::BootstrapFile,
     },
 };
 
-const LOCK_FILE: &str = "LOCK";
+pub(crate) const LOCK_FILE: &str = "LOCK";
 /// The name of the replicated log's directory within the data directory.
 pub const LOG_DIR: &str = "raft-log";
 pub(crate) const STORE_DIR: &str = "store";
@@ -468,7 +469,10 @@ pub(crate) fn refuse_unclaimed_data(vfs: &dyn Vfs, dir: &Path) -> Result<(), Ope
     if exists(kv_state::identity::IDENTITY_FILE)? {
         return Ok(());
     }
-    for (name, held) in [(LOG_DIR, "a log"), (STORE_DIR, "tables")] {
+    let forced = "an unfinished --force-new-cluster, which `kv-server etcd` completes,";
+    for (name, held) in
+        [(RECOVERED_DIR, forced), (READY_DIR, forced), (LOG_DIR, "a log"), (STORE_DIR, "tables")]
+    {
         if exists(name)? {
             return Err(IdentityError::Missing { dir: dir.to_owned(), held }.into());
         }

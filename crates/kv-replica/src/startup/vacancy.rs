@@ -217,7 +217,7 @@ impl Vacancy {
         }
         let failed =
             |source| OpenError::Directory { operation: "clear", dir: self.dir.clone(), source };
-        self.clear().map_err(failed)
+        remove_node_files(&*self.vfs, &self.dir).map_err(failed)
     }
 
     fn record(&self, seat: Option<Seat>) -> Result<(), SmallFileError> {
@@ -228,30 +228,30 @@ impl Vacancy {
         };
         file.write(&*self.vfs, &self.dir)
     }
+}
 
-    /// Deletes the previous node's files. Others, such as the audit log, stay.
-    fn clear(&self) -> io::Result<()> {
-        let data = [
-            LOG_DIR,
-            NEW_LOG_DIR,
-            STORE_DIR,
-            SNAPSHOT_DIR,
-            DAMAGED_DIR,
-            DIVERGED_MARKER,
-            "BALLOT",
-            "PEERS",
-        ];
-        // The identity goes last, because data without one is refused.
-        for names in [&data[..], &[IDENTITY_FILE]] {
-            for path in names.iter().map(|name| self.dir.join(name)) {
-                if self.vfs.exists(&path)? && self.vfs.unlink(&path).is_err() {
-                    remove_tree(&*self.vfs, &path)?;
-                }
+/// Deletes a node's files. Others, such as the audit log, stay.
+pub(crate) fn remove_node_files(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
+    let data = [
+        LOG_DIR,
+        NEW_LOG_DIR,
+        STORE_DIR,
+        SNAPSHOT_DIR,
+        DAMAGED_DIR,
+        DIVERGED_MARKER,
+        "BALLOT",
+        "PEERS",
+    ];
+    // The identity goes last, because data without one is refused.
+    for names in [&data[..], &[IDENTITY_FILE]] {
+        for path in names.iter().map(|name| dir.join(name)) {
+            if vfs.exists(&path)? && vfs.unlink(&path).is_err() {
+                remove_tree(vfs, &path)?;
             }
-            self.vfs.sync_dir(&self.dir)?;
         }
-        Ok(())
+        vfs.sync_dir(dir)?;
     }
+    Ok(())
 }
 
 #[cfg(test)]

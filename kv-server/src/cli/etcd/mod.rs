@@ -10,6 +10,7 @@ mod help;
 mod log_outputs;
 mod members;
 mod node;
+mod restore;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -34,6 +35,7 @@ type Environment = [(OsString, OsString)];
 /// A validated configuration, and the flags that are not settings.
 struct Plan {
     configured: Configured,
+    restore: restore::Restore,
     log_outputs: String,
     self_signed: Vec<tls::SelfSigned>,
     ignored: Vec<&'static str>,
@@ -76,8 +78,8 @@ pub(super) fn run(arguments: Vec<OsString>) -> exit::Code {
     }
 }
 
-fn start(Plan { configured, ignored, warnings, .. }: Plan) -> exit::Code {
-    let process = match run::Process::prepare(configured) {
+fn start(Plan { configured, restore, ignored, warnings, .. }: Plan) -> exit::Code {
+    let mut process = match run::Process::prepare(configured) {
         Ok(process) => process,
         Err(code) => return code,
     };
@@ -87,7 +89,11 @@ fn start(Plan { configured, ignored, warnings, .. }: Plan) -> exit::Code {
     for warning in warnings {
         tracing::warn!("{warning}");
     }
-    process.serve(None, false)
+    let dir = process.settings.0.data_dir.clone();
+    if let Err(error) = restore.prepare(&dir, &mut process.settings.1) {
+        return run::refuse(&format!("cannot use data directory {}: {error}", dir.display()));
+    }
+    process.serve(None, false, &|server| restore.attach(&dir, server))
 }
 
 /// Merges etcd's sources, translates them, and validates the result.
@@ -99,6 +105,7 @@ fn plan(flags: Flags, environment: &Environment) -> Result<Plan, Vec<ConfigError
     auth::translate(&mut to);
     let data_dir = node::data_dir(&mut to);
     let self_signed = tls::translate(&mut to, Path::new(&data_dir));
+    let restore = restore::Restore::translate(&mut to);
     let log_outputs = to.text("log-outputs");
     let Translated { defaults, given, ignored, warnings, errors } = to.finish();
     if !errors.is_empty() {
@@ -107,7 +114,7 @@ fn plan(flags: Flags, environment: &Environment) -> Result<Plan, Vec<ConfigError
     let mut variables = variables::read(environment.iter().cloned());
     variables.given.splice(..0, defaults);
     let configured = configure(None, variables, given, Missing::Refused)?;
-    Ok(Plan { configured, log_outputs, self_signed, ignored, warnings })
+    Ok(Plan { configured, restore, log_outputs, self_signed, ignored, warnings })
 }
 
 /// Returns the flags and variables, or the configuration file, which replaces both.

@@ -1,0 +1,44 @@
+//! `--force-new-cluster`: `kv-server recover`, in place.
+//!
+//! etcd drops all other members at every start with this flag, so a flag that is left on splits a cluster that has grown again.
+//! Here it takes effect once: a marker file disables it until the node has started without it.
+
+use std::{
+    hash::{BuildHasher as _, RandomState},
+    io,
+    path::Path,
+    sync::Arc,
+};
+
+use kv_replica::recover_in_place;
+use kv_state::small_file;
+use lsm_store::vfs::{RealVfs, Vfs, create_dir_durable};
+
+use super::record::remove;
+use crate::cli::recover::describe;
+
+const MARKER: &str = "FORCED";
+
+/// Applies the flag to `dir`. `is_formatted` tells whether it holds a node.
+pub(super) fn apply(dir: &Path, is_forced: bool, is_formatted: bool) -> io::Result<()> {
+    let marker = dir.join(MARKER);
+    if !is_forced {
+        return remove(dir, MARKER);
+    }
+    if is_formatted && marker.try_exists()? {
+        tracing::warn!(
+            "ignoring --force-new-cluster, which has already taken effect: remove the flag; to force a new cluster again, \
+             delete {}",
+            marker.display()
+        );
+        return Ok(());
+    }
+    if is_formatted {
+        let vfs: Arc<dyn Vfs> = Arc::new(RealVfs);
+        let recovery = recover_in_place(&vfs, dir, RandomState::new().hash_one(0));
+        let recovery = describe(&recovery.map_err(io::Error::other)?);
+        tracing::warn!("forced a new cluster with this node as its only member; {recovery}");
+    }
+    create_dir_durable(&RealVfs, dir)?;
+    small_file::replace(&RealVfs, &marker, b"").map_err(io::Error::other)
+}
