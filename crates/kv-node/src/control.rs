@@ -46,7 +46,7 @@ impl Control {
         silent < LIVENESS_TIMEOUT
     }
 
-    /// Returns whether a quorum has confirmed since the start that the node is a member, and its name and URLs are in the log.
+    /// Returns whether the leader has accepted or refused the node's name and URLs, which shows that it was a member then.
     pub fn is_published(&self) -> bool {
         *self.published.borrow()
     }

@@ -125,7 +125,15 @@ pub(crate) fn start(
         client_addr,
         peer_addr,
     };
-    let config = &resolve_ids(config, &env, &sockets.peer)?;
+    let config = &match resolve_ids(config, &env, &sockets.peer) {
+        Ok(config) => config,
+        Err(error) => {
+            drop(responders);
+            // Dropping the runtime would wait for name lookups, which can hang.
+            runtime.shutdown_background();
+            return Err(error);
+        }
+    };
     let node = Node::start(config, &env).map_err(|error| match error {
         NodeError::Membership(error) => error.into(),
         NodeError::Open(error) => error.into(),

@@ -31,8 +31,29 @@ pub(super) fn description() -> NodeDescription {
     }
 }
 
+fn named_changes() -> AdminRequest {
+    let (name, peer_urls) = ("kv-1".to_owned(), vec!["https://h:4331".to_owned()]);
+    let update = MemberUpdate {
+        id: 3,
+        name: name.clone(),
+        peer_urls: peer_urls.clone(),
+        client_urls: vec!["https://h:3331".to_owned()],
+    };
+    let new = NewMember {
+        name,
+        peer_urls,
+        promote_when_ready: true,
+        storage_id: Some(7),
+        learners_max: Some(1),
+    };
+    AdminRequest::ChangeMembers {
+        changes: vec![MemberChange::AddByUrls(Growing(new)), MemberChange::Update(Growing(update))],
+    }
+}
+
 pub(super) fn add_samples(samples: &mut Samples) {
     for (name, request) in [
+        ("forward, named members", named_changes()),
         ("forward, inspect", AdminRequest::Inspect { node: 3 }),
         ("forward, announce", AdminRequest::AnnounceMisaddressed { problem: "moved".to_owned() }),
         ("forward, lease", AdminRequest::Lease { lease: 7 }),

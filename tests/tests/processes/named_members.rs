@@ -174,6 +174,7 @@ fn lost_disk_is_replaced_under_a_new_id() {
     fleet.wait_for_log(0, "`node.cluster-token` differs");
     fleet.kill(0);
     fleet.start(0, "");
+    fleet.wait_for_log(0, "joining an existing cluster");
     assert_eq!(fleet.wait_for_voters(1, &[0, 1, 2]), [4, 2, 3]);
     fleet.kill(1);
     fleet.assert_has_data(0);

@@ -32,7 +32,7 @@ pub(crate) struct ClusterHandle {
     consensus: Arc<ConsensusHandle>,
     telemetry: Arc<Telemetry>,
     current: watch::Sender<Arc<Cluster>>,
-    /// Whether this node's name and URLs are in the log.
+    /// Whether the leader has accepted or refused this node's name and URLs, or there is nothing to publish.
     pub(crate) published: watch::Sender<bool>,
     /// The time of the last successful handshake of each outgoing link.
     established: Mutex<BTreeMap<NodeId, Instant>>,

@@ -11,7 +11,7 @@ use super::{
     message::{Application, Query, Reply, View},
     seeker::{Response, Seeker, Step},
 };
-use crate::config::members::MembersConfig;
+use crate::config::members::{ClusterState, MembersConfig};
 
 const NODES: usize = 5;
 
@@ -278,4 +278,17 @@ fn unlisted_member_prevents_bootstrapping_while_it_dials() {
     world.now += Duration::from_secs(11);
     (0..20).for_each(|_| world.advance(0, false));
     assert_eq!(world.clusters.len(), 1);
+}
+
+#[test]
+fn removed_node_never_starts_another_cluster() {
+    for state in [ClusterState::Auto, ClusterState::New] {
+        let peers = BTreeMap::from([(name(0), vec![url(0)])]);
+        let config = MembersConfig { name: name(0), peers, state, ..MembersConfig::default() };
+        let step = Seeker::new(config, 1, Some(9)).finish_round(Duration::from_secs(60), &[]);
+        assert!(
+            matches!(&step, Step::Wait(it) | Step::Refuse(it) if it.contains("member of cluster")),
+            "{step:?}"
+        );
+    }
 }

@@ -140,6 +140,14 @@ impl Seeker {
             }
             ClusterState::Auto => self.join(&views),
         };
+        if let (Step::Take(seat), Some(former)) = (&step, self.former_cluster)
+            && seat.cluster_id != former
+        {
+            // Taking the seat would delete what may be the last copy of that data.
+            return Step::Refuse(format!(
+                "it holds the data of a removed member of cluster {former:032x}: use an empty directory"
+            ));
+        }
         self.is_seated = matches!(step, Step::Take(_));
         step
     }

@@ -35,6 +35,10 @@ pub(crate) async fn publish(monitor: Arc<Monitor>, client_port: u16) {
             if is_refused && logged.replace(error.clone()).as_ref() != Some(&error) {
                 tracing::warn!(target: LOG_TARGET, %error, "cannot publish this node's name and URLs; retrying");
             }
+            // A cluster below level 4 refuses until it is upgraded, which must not keep the node from serving.
+            if is_refused {
+                monitor.cluster.published.send_replace(true);
+            }
             sleep(if is_refused { REFUSED_PAUSE } else { RETRY_PAUSE }).await;
         }
         monitor.cluster.published.send_replace(true);
@@ -68,7 +72,9 @@ async fn attempt(monitor: &Monitor, client_port: u16) -> Result<(), WireError> {
     if !is_configured && has_address(&membership) {
         return Ok(());
     }
-    let scheme = if monitor.tls.is_some() { "https" } else { "http" };
+    // Clients that connect with TLS are given `https` in any case.
+    let scheme =
+        if monitor.tls.as_ref().is_some_and(|tls| tls.is_required()) { "https" } else { "http" };
     let update =
         desired(members, &membership, local.id, (scheme, client_port)).ok_or_else(timed_out)?;
     if membership.attributes().is_empty() {

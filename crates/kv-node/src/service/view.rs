@@ -85,7 +85,7 @@ impl NodeView {
         self.0.cluster.connected_since(peer).map(|since| since.elapsed())
     }
 
-    /// Completes once this node's name and URLs are in the log.
+    /// Completes once the leader has accepted or refused this node's name and URLs.
     pub async fn published(&self) {
         // `self` holds the sender, so this cannot fail.
         drop(self.0.cluster.published.subscribe().wait_for(|is_published| *is_published).await);

@@ -130,6 +130,9 @@ impl Caller {
         let mut client_urls = or_derived(attributes.map(|it| &it.client_urls), &status.client_addr);
         // A TLS client must not be directed to a plaintext URL. With etcd's flags, such a URL is a listener without TLS.
         if has_tls && !is_strict {
+            if client_urls.iter().any(|url| url.starts_with("https:")) {
+                client_urls.retain(|url| !url.starts_with("http:"));
+            }
             for url in client_urls.iter_mut().filter(|url| url.starts_with("http:")) {
                 url.replace_range(.."http".len(), "https");
             }
