@@ -92,3 +92,18 @@ fn check_filter(log: &LogConfig) -> Option<ConfigError> {
     let message = logging::filter(&log.filter).err()?;
     Some(ConfigError { origin: log.filter_origin.clone(), message })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn host_name_loses_its_domain_unless_listed() {
+        for (listed, expected) in [("kv-0", "kv-0"), ("kv-0.shop", "kv-0.shop")] {
+            let mut members = MembersConfig::default();
+            members.peers.insert(listed.to_owned(), Vec::new());
+            name_after_host(&mut members, "kv-0.shop");
+            assert_eq!(members.name, expected);
+        }
+    }
+}

@@ -9,6 +9,7 @@ use std::{
     process::{Output, Stdio},
 };
 
+use kv_server::require;
 use raft_rpc::tls::Authority;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -347,4 +348,69 @@ fn node_with_an_id_publishes_its_client_address_when_added_by_url() {
         (fleet.client(1), fleet.peer_url(1), status["cluster_id"].as_str().unwrap());
     fleet.spawn(1, &format!("run --exit-on-stdin-close --id 2 --join --cluster-id {cluster} --listen-client {client} --listen-peer {peer}"));
     assert_eq!(fleet.wait_for_voters(0, &[0, 1]), [1, 2]);
+}
+
+#[test]
+fn empty_nodes_join_a_recovered_one() {
+    let mut fleet = Fleet::of_three();
+    fleet.assert_has_data(2);
+    fleet.kill(2);
+    (0..2).for_each(|at| fleet.wipe(at));
+    let (old, dir) = (fleet.root.path().join("old"), fleet.dir(2));
+    fs::rename(&dir, &old).unwrap();
+    let recovered = run(
+        &programs!().node,
+        &["recover", "--data-dir", old.to_str().unwrap(), "--into", dir.to_str().unwrap()],
+    );
+    assert!(recovered.status.success(), "{}", text(&recovered));
+    (0..3).for_each(|at| fleet.start(at, ""));
+    fleet.wait_for_voters(2, &[0, 1, 2]);
+    fleet.assert_has_data(0);
+}
+
+#[test]
+fn cluster_with_ids_switches_to_names() {
+    let mut fleet = Fleet::new(1);
+    let (client, peer) = (fleet.client(0), fleet.peer_url(0).replace("http://", ""));
+    fleet.spawn(0, &format!("run --exit-on-stdin-close --id 7 --cluster 7={peer}/{client} --listen-client {client} --listen-peer {peer}"));
+    fleet.wait_for_voters(0, &[0]);
+    fleet.kill(0);
+    fleet.listed.push(1);
+    (0..2).for_each(|at| fleet.start(at, ""));
+    assert_eq!(fleet.wait_for_voters(0, &[0, 1]), [7, 8]);
+}
+
+#[test]
+fn tls_client_is_not_sent_to_a_plaintext_url() {
+    if require::program("etcdctl", "etcd-client").is_none() {
+        return;
+    }
+    let mut fleet = Fleet::new(1);
+    let authority = Authority::create(fleet.root.path()).unwrap();
+    let ca = fleet.root.path().join(Authority::CERTIFICATE);
+    let [cert, key] = authority.sign_hosts("a", &["127.0.0.1".to_owned()]).unwrap();
+    fleet.start(
+        0,
+        &format!(
+            "--tls-ca {} --tls-cert {} --tls-key {}",
+            ca.display(),
+            cert.display(),
+            key.display()
+        ),
+    );
+    fleet.wait_for_voters(0, &[0]);
+    let (plain, secure) =
+        (format!("http://{}", fleet.client(0)), format!("https://{}", fleet.client(0)));
+    assert_eq!(fleet.member(0, "list", "{}")["members"][0]["clientURLs"][0], plain);
+    let arguments = [
+        "--endpoints",
+        &secure,
+        "--cacert",
+        ca.to_str().unwrap(),
+        "--command-timeout=30s",
+        "member",
+        "list",
+    ];
+    let list = text(&run(Path::new("etcdctl"), &arguments));
+    assert!(list.contains(&secure), "{list}");
 }

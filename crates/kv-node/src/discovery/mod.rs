@@ -355,3 +355,21 @@ async fn resolve(urls: &[String]) -> Vec<std::net::SocketAddr> {
     }
     resolved
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unlisted_node_derives_its_url_from_its_siblings() {
+        let derive = |url: &str| {
+            let peers = [("kv-0".to_owned(), vec![url.to_owned()])].into();
+            derive_peer_url(
+                &MembersConfig { name: "kv-3".to_owned(), peers, ..MembersConfig::default() },
+                9,
+            )
+        };
+        assert_eq!(derive("https://kv-0.kv.shop:4331"), "https://kv-3.kv.shop:4331");
+        assert_eq!(derive("http://10.0.0.1:4331"), "http://kv-3:9");
+    }
+}
