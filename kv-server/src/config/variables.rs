@@ -152,7 +152,7 @@ mod tests {
             "KV_HOST",
             "KV_PORT",
             "KV_NODE",
-            "KV_NAME",
+            "KV_NAMESPACE",
             "KV_LOGS",
             "KV_LOG_DIR",
             "KV_DATA",
