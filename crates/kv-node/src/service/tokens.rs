@@ -1,11 +1,15 @@
 //! Background tasks that keep the replicated state of tokens current.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
-use kv_state::level::Level;
+use kv_state::{command, level::Level};
 use raft_rpc::{AccessChange, Redacted, Request, WriteOperation, WriteRequest};
 
 use super::{Op, Service};
+use crate::dispatch::dispatcher::Job;
 
 const LOG_TARGET: &str = "kv_server::server::access::token_key";
 
@@ -45,15 +49,16 @@ pub(crate) async fn extend_tokens(service: Arc<Service>) {
         let (now_ms, tokens) = service.auth.next_extensions().await;
         if service.view.applied().level >= Level::FOUR {
             let change = AccessChange::ExtendTokens { now_ms, tokens: tokens.clone() };
-            let request = Request::Write(WriteRequest {
-                tag: None,
-                operation: WriteOperation::Access(change),
-            });
-            match service.call(&ctx, Op::new(request, PROPOSAL_TIMEOUT)).await {
-                Ok(_written) => service.auth.confirm_extensions(&tokens),
-                Err(error) => {
-                    tracing::debug!(target: LOG_TARGET, %error, "cannot extend tokens yet")
-                }
+            let write = WriteRequest { tag: None, operation: WriteOperation::Access(change) };
+            let command = service.auth_of(&ctx).attribute(command::encode(&write));
+            // It bypasses the pipeline, because it must not count as a client's request.
+            let job = Job::Write { command, return_previous: false };
+            let deadline = Instant::now() + PROPOSAL_TIMEOUT;
+            let batch = service.dispatcher.dispatch([job].into_iter(), deadline, None);
+            let is_applied = matches!(batch.wait_until(deadline).await.pop(), Some(Some(Ok(_))))
+                && service.barrier(PROPOSAL_TIMEOUT).await.is_ok();
+            if is_applied {
+                service.auth.confirm_extensions(&tokens);
             }
         }
         // This also batches the extensions of many tokens.
