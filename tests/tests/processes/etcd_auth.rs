@@ -99,6 +99,9 @@ async fn strict_mode_has_no_built_in_names_and_no_lease_owners() {
     assert_eq!(roles.roles, ["reader"]);
     assert_contains(&shell(&cluster, "admin user list", 0), "\"tenant/app 1\"\treader");
     assert_eq!(set_password(&app, APP).await, DENIED);
+    assert_eq!(outcome(&idle, "Maintenance/Status", &Nothing {}).await, "");
+    assert_eq!(outcome(&idle, "Cluster/MemberList", &Nothing {}).await, "");
+    assert_eq!(outcome(&app, "Maintenance/HashKV", &Nothing {}).await, DENIED);
 
     let grant = LeaseGrantRequest { id: 7, ttl: 3_600 };
     assert_eq!(outcome(&idle, "Lease/LeaseGrant", &grant).await, "");

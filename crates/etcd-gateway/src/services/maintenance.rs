@@ -5,7 +5,10 @@ use etcd_wire::messages::{
     HashKvRequest, HashKvResponse, HashResponse, HeaderResponse, MoveLeaderRequest, Nothing,
 };
 use kv_node::service::{ETCD_CLUSTER_VERSION, ETCD_VERSION};
-use kv_state::{access::Need, successor};
+use kv_state::{
+    access::{Need, Rules},
+    successor,
+};
 use raft_rpc::{AdminRequest, AdminResponse, KeyRange, Projection, Request, Response, WireError};
 use tonic::Code;
 use xxhash_rust::xxh3::Xxh3;
@@ -90,6 +93,9 @@ impl Caller {
     /// Hashes all keys at a revision. The result is the same on all members.
     pub(crate) async fn hash_kv(&self, request: HashKvRequest) -> GrpcResult<HashKvResponse> {
         if self.view().settings().etcd_strict {
+            self.authorize(Need::Admin)?;
+        }
+        if self.service().rules(&self.ctx) == Rules::Etcd {
             self.authorize(Need::Admin)?;
         }
         let mut hash = Xxh3::new();

@@ -206,7 +206,7 @@ fn a_delayed_restore_does_not_undo_later_changes() {
     let once = WriteOperation::Access(AccessChange::Restore { backup, mode: RestoreMode::Once });
     let mut store = Signed::new(&MemVfs::new(1));
     store.write(None, once.clone()).unwrap();
-    let root = Some(Author { user: crate::access::SUPERUSER, epoch: store.epoch() });
+    let root = Some(Author { user: SUPERUSER, epoch: store.epoch() });
     store.write(root, WriteOperation::Access(AccessChange::Disable)).unwrap();
     store.write(None, once).unwrap_err();
     assert!(!store.applier.access.is_enabled());

@@ -95,7 +95,8 @@ fn the_test_covers_every_kind() {
     let unknown = Err(command::CommandError::Malformed { field: "kind" });
     let is_known =
         |kind: &u8| command::decode([&[6, *kind], &[0; 24][..]].concat().into()) != unknown;
-    let wrappers = [sign(&[], AUTHOR)[1], with_origin(&[], &origin())[1]];
+    let as_etcd = command::sign_under(crate::access::Rules::Etcd, &[], AUTHOR);
+    let wrappers = [sign(&[], AUTHOR)[1], as_etcd[1], with_origin(&[], &origin())[1]];
     let known = (0..=u8::MAX).filter(is_known).filter(|kind| !wrappers.contains(kind));
     assert_eq!(covered, known.collect());
 }
