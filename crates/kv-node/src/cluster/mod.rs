@@ -9,15 +9,12 @@ pub mod tls;
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
+use kv_replica::{main_address, peer_addresses, url_address};
 use kv_state::level;
 use parking_lot::Mutex;
 use raft_core::{Membership, NodeId};
 use raft_rpc::{AdminRequest, Hello, Levels, Purpose, Response};
 use tokio::sync::watch;
-
-pub use kv_replica::{
-    PEER_URL_IN_USE, TOO_MANY_LEARNERS, main_address, peer_addresses, url_address,
-};
 
 use self::{
     peers::{Cluster, Peer},

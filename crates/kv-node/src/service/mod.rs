@@ -37,6 +37,10 @@ use crate::{
     telemetry::Telemetry,
 };
 
+pub use kv_replica::{
+    PEER_URL_IN_USE, TOO_MANY_LEARNERS, main_address, peer_addresses, url_address,
+};
+
 pub use self::{
     context::{ConnInfo, Protocol, RequestContext, Transport},
     view::NodeView,

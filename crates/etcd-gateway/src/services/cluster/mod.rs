@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use etcd_wire::messages::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberRequest, MembersResponse,
 };
-use kv_node::cluster::{
+use kv_node::service::{
     PEER_URL_IN_USE, TOO_MANY_LEARNERS, main_address, peer_addresses, url_address,
 };
 use kv_state::{access::Need, level::Level};
