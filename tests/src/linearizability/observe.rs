@@ -234,11 +234,9 @@ impl Observer {
                     self.add_indeterminate(operation, 0, &key, Effect::Delete, &Condition::Always);
                 }
             }
-            WriteOperation::Transaction(request) => {
-                self.add_indeterminate_transaction(operation, request)
-            }
+            WriteOperation::Transaction(request) => self.add_indeterminate_txn(operation, request),
             WriteOperation::Ordered(request) => {
-                self.add_indeterminate_transaction(operation, &unordered(request))
+                self.add_indeterminate_txn(operation, &unordered(request))
             }
             _ => {}
         }

@@ -185,11 +185,7 @@ impl Observer {
     }
 
     /// Records a transaction with an unknown outcome.
-    pub(super) fn add_indeterminate_transaction(
-        &mut self,
-        operation: &Operation,
-        request: &Transaction,
-    ) {
+    pub(super) fn add_indeterminate_txn(&mut self, operation: &Operation, request: &Transaction) {
         let mut lists = vec![&request.then, &request.otherwise];
         let mut list = 0;
         while let Some(operations) = lists.get(list).copied() {
