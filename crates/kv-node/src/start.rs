@@ -370,13 +370,12 @@ fn assemble(
     (Arc::new(monitor), read_jobs)
 }
 
-/// Adds TLS to the connector, if the node has a certificate.
+/// Adds TLS to the connector, where the node's certificate or a peer's URL calls for it.
 fn secure(env: &Environment, monitor: &Monitor) -> Arc<dyn Connector> {
-    let connector = Arc::clone(&env.connector);
-    let Some(tls) = env.tls.clone() else { return connector };
     Arc::new(PeerConnector {
-        tls,
-        connector,
+        tls: env.tls.clone(),
+        cluster: Arc::downgrade(&monitor.cluster),
+        connector: Arc::clone(&env.connector),
         access: Some(monitor.auth.live.clone()),
         secured: Arc::default(),
     })

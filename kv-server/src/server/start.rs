@@ -52,7 +52,7 @@ pub enum StartError {
     /// A listener cannot be opened.
     #[error("cannot listen for {what} on {address}: {source}{hint}")]
     Listen {
-        /// The listener: `clients`, `peers` or `HTTP`.
+        /// The listener: `clients`, `peers`, `HTTP` or `TLS connections`.
         what: &'static str,
         /// The configured address.
         address: SocketAddr,
@@ -104,7 +104,8 @@ pub(crate) fn start(
     let tls = tls
         .map(|files| NodeTls::new(files, Arc::clone(&live), has_ids.then_some(config.node_id)))
         .transpose();
-    let tls = tls.map_err(|source| cannot_serve(config, source))?;
+    let (what, address) = ("TLS connections", config.listen_client);
+    let tls = tls.map_err(|source| StartError::Listen { what, address, source, hint: "" })?;
     let runtime = network_runtime(config)?;
     let for_clients = operations.http.then_some(&sockets.client);
     let responders = for_clients

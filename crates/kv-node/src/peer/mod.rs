@@ -65,9 +65,8 @@ impl PeerPort {
         from: &str,
     ) -> Result<(), String> {
         let Some(tls) = &self.monitor.tls else { return Ok(()) };
-        let mut address = theirs.address.clone().filter(|it| certificate.fits(it));
-        if let Some(node) = theirs.node {
-            let cluster = self.monitor.cluster.current();
+        let cluster = self.monitor.cluster.current();
+        if let Some(node) = theirs.node.filter(|_| theirs.purpose != Purpose::Discovery) {
             let (mut registered, advertised) = (cluster.addresses(node), theirs.address.clone());
             registered.extend(self.monitor.cluster.addresses_in(cluster.membership(), node));
             registered.dedup();
@@ -87,9 +86,13 @@ impl PeerPort {
                 let has_leader = self.monitor.consensus.role().leader.is_some();
                 Known::Stranger { advertised, has_leader }
             };
-            address = tls.check_peer(certificate, node, known)?.or(address);
+            tls.check_peer(certificate, node, known)?;
+        } else {
+            tls.check_applicant(certificate)?;
         }
-        tls.check_source(certificate, address.as_deref(), from).await
+        let members = cluster.membership().nodes().values().map(|it| it.peer_addr.clone());
+        let addresses = theirs.address.clone().into_iter().chain(members).collect();
+        tls.check_source(certificate, addresses, from).await
     }
 
     /// Decides whether to accept a peer.

@@ -1,9 +1,14 @@
 //! [`PeerConnector`]: dials peers with or without TLS.
 //!
 //! A running cluster migrates to TLS node by node: a peer that does not speak TLS is redialled without it. Once a peer has
-//! used TLS there is no fallback, which prevents a downgrade by an impostor. A node that follows etcd never falls back.
+//! used TLS there is no fallback, which prevents a downgrade by an impostor. There is none for an `https://` URL
+//! either, and a node that follows etcd goes by the scheme alone.
 
-use std::{collections::BTreeSet, io, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    io,
+    sync::{Arc, Weak},
+};
 
 use futures::future::BoxFuture;
 use kv_state::access::LiveAccess;
@@ -12,11 +17,17 @@ use raft_core::NodeId;
 use raft_rpc::{Connector, Io};
 
 use super::NodeTls;
+use crate::{
+    cluster::{ClusterHandle, url_address},
+    config::listen::Scheme,
+};
 
 /// A connector that uses TLS with the peers that support it.
 #[derive(Clone, Debug)]
 pub(crate) struct PeerConnector {
-    pub(crate) tls: Arc<NodeTls>,
+    pub(crate) tls: Option<Arc<NodeTls>>,
+    /// The source of the peer URLs, once the node has started. It owns the links that own this connector.
+    pub(crate) cluster: Weak<ClusterHandle>,
     pub(crate) connector: Arc<dyn Connector>,
     /// The source of the cluster-wide TLS requirement, once the node has started.
     pub(crate) access: Option<LiveAccess>,
@@ -34,9 +45,15 @@ impl Connector for PeerConnector {
         address: &str,
         expected: Option<NodeId>,
     ) -> BoxFuture<'static, io::Result<Io>> {
-        let is_required = self.tls.is_required()
-            || self.access.as_ref().is_some_and(|access| access.now().requires_tls());
-        let Some(dialler) = self.tls.now.load().dialler.clone() else {
+        let by_scheme = self.cluster.upgrade().and_then(|cluster| cluster.scheme_has_tls(address));
+        let is_required = by_scheme == Some(true)
+            || self.tls.as_ref().is_some_and(|tls| {
+                tls.is_required()
+                    || self.access.as_ref().is_some_and(|access| access.now().requires_tls())
+            });
+        let skips_tls = |tls: &NodeTls| tls.is_strict && by_scheme == Some(false) && !is_required;
+        let tls = self.tls.as_deref().filter(|tls| !skips_tls(tls));
+        let Some(dialler) = tls.and_then(|tls| tls.now.load().dialler.clone()) else {
             let reason = "TLS is required, but this node has no certificate and CA for peers";
             return match is_required {
                 true => Box::pin(std::future::ready(Err(io::Error::other(reason)))),
@@ -45,7 +62,7 @@ impl Connector for PeerConnector {
         };
         let dialler = dialler.over(Arc::clone(&self.connector));
         let (connector, secured) = (Arc::clone(&self.connector), Arc::clone(&self.secured));
-        let is_required = is_required || self.tls.is_strict;
+        let is_required = is_required || tls.is_some_and(|tls| tls.is_strict);
         let address = address.to_owned();
         Box::pin(async move {
             let error = match dialler.connect_to(&address, expected).await {
@@ -75,5 +92,25 @@ impl Connector for PeerConnector {
         let (this, resolved) = (self.clone(), self.connector.per_address(address));
         let wrap = move |connector| Arc::new(Self { connector, ..this.clone() }) as _;
         Box::pin(async move { Ok(resolved.await?.into_iter().map(wrap).collect()) })
+    }
+}
+
+impl ClusterHandle {
+    /// Returns whether the peer URL with this address has a scheme with TLS, or `None` if there is no such URL.
+    fn scheme_has_tls(&self, address: &str) -> Option<bool> {
+        let has_tls = |urls: &mut dyn Iterator<Item = &String>| {
+            let same = urls.filter(|url| url_address(url).is_ok_and(|it| it == address));
+            same.map(|url| url.starts_with("https:") || url.starts_with("unixs:")).max()
+        };
+        let (cluster, members) = (self.current(), &self.local.members);
+        let attributes = cluster.membership().attributes().values();
+        let logged = has_tls(&mut attributes.flat_map(|it| &it.peer_urls));
+        let configured = has_tls(&mut members.peers.values().flatten());
+        // Members that move themselves may be ahead of the log. For others, the list is only the initial one.
+        let found = if members.is_auto() { logged.max(configured) } else { logged.or(configured) };
+        // A leader that this node does not know yet most likely listens as it does.
+        let settings = self.local.settings.load();
+        let own = settings.listen.peer.iter().map(|it| it.scheme != Scheme::Plaintext).max();
+        found.or(own.filter(|has_tls| settings.etcd_strict && !has_tls))
     }
 }

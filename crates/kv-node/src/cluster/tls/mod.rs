@@ -195,7 +195,8 @@ impl NodeTls {
     #[must_use]
     pub fn over(self: &Arc<Self>, connector: Arc<dyn Connector>) -> Arc<dyn Connector> {
         Arc::new(PeerConnector {
-            tls: Arc::clone(self),
+            tls: Some(Arc::clone(self)),
+            cluster: std::sync::Weak::new(),
             connector,
             access: None,
             secured: Arc::default(),

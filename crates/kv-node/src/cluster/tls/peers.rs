@@ -49,19 +49,19 @@ impl NodeTls {
         *self.configured_peers.lock() = addresses;
     }
 
-    /// Checks that `certificate` identifies `node`. Returns the address that it was checked against, if any.
+    /// Checks that `certificate` identifies `node`.
     pub(crate) fn check_peer(
         &self,
         certificate: &Certificate,
         node: NodeId,
         known: Known,
-    ) -> Result<Option<String>, String> {
+    ) -> Result<(), String> {
         let claim =
             format!("its certificate is that of {certificate}, but it says that it is node {node}");
         match &certificate.holder {
-            Some(holder) if *holder == Holder::Node(node) => return Ok(None),
+            Some(holder) if *holder == Holder::Node(node) => return Ok(()),
             Some(_) => return Err(claim),
-            None if !needs_host(&self.config, certificate) => return Ok(None),
+            None if !needs_host(&self.config, certificate) => return Ok(()),
             None => {}
         }
         let mut addresses = self.configured_peers.lock().clone();
@@ -81,18 +81,28 @@ impl NodeTls {
             Known::Nothing { .. } => {}
         }
         match addresses.iter().find(|address| certificate.fits(address)) {
-            Some(address) => Ok(Some(address.clone())),
+            Some(_address) => Ok(()),
             None if addresses.is_empty() => Err(format!("{claim}, which is not a known member")),
             None => Err(format!("{claim} at {}", addresses.join(" or "))),
         }
     }
 
-    /// Checks, if the node follows etcd, that a peer connects from a host in its certificate. `address` is the peer's own,
-    /// and stands in for wildcards.
+    /// Checks that `certificate` could belong to a node, for a peer that has no id yet.
+    pub(crate) fn check_applicant(&self, certificate: &Certificate) -> Result<(), String> {
+        let could_be_node = match &certificate.holder {
+            Some(holder) => matches!(holder, Holder::Node(_)),
+            None => !certificate.hosts.is_empty() || !needs_host(&self.config, certificate),
+        };
+        let refusal = || format!("its certificate is that of {certificate}, and not of a node");
+        could_be_node.then_some(()).ok_or_else(refusal)
+    }
+
+    /// Checks, if the node follows etcd, that a peer connects from a host in its certificate. The known peer `addresses`
+    /// stand in for wildcards, which etcd matches by a reverse lookup.
     pub(crate) async fn check_source(
         &self,
         certificate: &Certificate,
-        address: Option<&str>,
+        mut addresses: Vec<String>,
         from: &str,
     ) -> Result<(), String> {
         let applies = self.is_strict && self.config.peer_verify == PeerVerify::Host;
@@ -101,10 +111,10 @@ impl NodeTls {
         if certificate.hosts.is_empty() || certificate.fits(&from.to_string()) {
             return Ok(());
         }
-        let names =
-            address.map(host_of).into_iter().chain(certificate.hosts.iter().map(String::as_str));
-        let names: Vec<String> =
-            names.filter(|name| !name.contains('*')).map(str::to_owned).collect();
+        addresses.extend(self.configured_peers.lock().iter().cloned());
+        let known = addresses.iter().filter(|it| certificate.fits(it)).map(|it| host_of(it));
+        let listed = certificate.hosts.iter().map(String::as_str).filter(|it| !it.contains('*'));
+        let names: Vec<String> = known.chain(listed).map(str::to_owned).collect();
         let resolves = |name: String| async move {
             let found = lookup_host((name, 0)).await;
             found.is_ok_and(|mut found| found.any(|it| it.ip().to_canonical() == from))
