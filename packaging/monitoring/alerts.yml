@@ -57,10 +57,13 @@ groups:
           summary: "{{ $labels.instance }}: {{ $labels.name }}"
           action: "kvctl status -v shows the full message"
       - alert: KvCertificateExpires
-        expr: kv_tls_expiry_timestamp_seconds - time() < 14 * 86400
+        # The node's alarm takes the lifetime into account, which may be shorter than two weeks.
+        expr: >
+          kv_tls_expiry_timestamp_seconds - time() < 14 * 86400
+          and on (job, instance) kv_alarm{name="certificate"} == 1
         labels: { severity: warning }
         annotations:
-          summary: "the certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          summary: "a certificate or CA of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           action: "kvctl tls node issues a new one"
       - alert: KvRequestsFail
         expr: >

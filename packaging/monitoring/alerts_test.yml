@@ -31,7 +31,7 @@ tests:
       - { series: 'kv_log_write_duration_seconds_bucket{job="kv",instance="a",le="+Inf"}', values: "0+100x120" }
       - { series: 'kv_raft_peer_lag_entries{job="kv",instance="a",peer="2"}', values: "20000x120" }
       - { series: 'kv_disk_free_bytes{job="kv",instance="a"}', values: "1000000000-5000000x120" }
-      - { series: 'kv_alarm{job="kv",instance="a",name="disk_low"}', values: "1x120" }
+      - { series: 'kv_alarm{job="kv",instance="a",name="certificate"}', values: "1x120" }
       - { series: 'kv_requests_total{job="kv",instance="a",op="put",result="ok"}', values: "0+90x120" }
       - { series: 'kv_requests_total{job="kv",instance="a",op="put",result="timeout"}', values: "0+10x120" }
       - { series: 'process_open_fds{job="kv",instance="a"}', values: "900x120" }
