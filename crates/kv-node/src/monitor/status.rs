@@ -64,6 +64,12 @@ impl Monitor {
     /// Returns the replicated alarms, and those that the storage of this node warrants.
     pub(crate) async fn cluster_alarms(&self) -> BTreeSet<ClusterAlarm> {
         let own = match self.status().await.storage {
+            // As in etcd, the quota's alarm is raised by a rejected write, and disarming it must clear it.
+            StorageState::Full
+                if self.local.settings.load().etcd_strict && self.has_disk_space() =>
+            {
+                None
+            }
             StorageState::Full => Some(AlarmKind::NoSpace),
             StorageState::Damaged | StorageState::Quarantined => Some(AlarmKind::Corrupt),
             StorageState::Ok | StorageState::Stalled => None,
