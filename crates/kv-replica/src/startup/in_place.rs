@@ -3,25 +3,24 @@
 //! ```text
 //! 1. recover into in-place/       a crash leaves the old node
 //! 2. remove IDENTITY              from here on, the next start finishes the job
-//! 3. remove the other old files
-//! 4. rename in-place/ to in-place.ready/
-//! 5. move its files up, IDENTITY last
+//! 3. remove the other old files, and write in-place/CLEARED
+//! 4. move the new files up, IDENTITY last
 //! ```
 
 use std::{io, path::Path, sync::Arc};
 
-use kv_state::identity::IDENTITY_FILE;
-use lsm_store::vfs::Vfs;
+use kv_state::{identity::IDENTITY_FILE, small_file};
+use lsm_store::vfs::{Vfs, create_dir_durable};
 
 use crate::startup::{
     open::{LOCK_FILE, lock_directory},
     rebuild::remove_tree,
-    recover::{RecoverError, Recovery, move_content, recover},
+    recover::{RecoverError, Recovery, recover},
     vacancy::remove_node_files,
 };
 
 pub(crate) const RECOVERED_DIR: &str = "in-place";
-pub(crate) const READY_DIR: &str = "in-place.ready";
+const CLEARED_FILE: &str = "CLEARED";
 
 fn failed(dir: &Path) -> impl Fn(io::Error) -> RecoverError {
     move |source| RecoverError::Directory { operation: "recover in", path: dir.to_owned(), source }
@@ -50,28 +49,41 @@ pub fn recover_in_place(
 /// # Errors
 /// The directory is in use, or cannot be written.
 pub fn finish_recovery_in_place(vfs: &dyn Vfs, dir: &Path) -> Result<(), RecoverError> {
-    let (recovered, ready) = (dir.join(RECOVERED_DIR), dir.join(READY_DIR));
+    let recovered = dir.join(RECOVERED_DIR);
     // Opening the directory reports I/O errors.
-    if ![&recovered, &ready].iter().any(|path| vfs.exists(path).unwrap_or(false)) {
+    if !vfs.exists(&recovered).unwrap_or(false) {
         return Ok(());
     }
     let _lock = lock_directory(vfs, dir)?;
-    let exists = |path: &Path| vfs.exists(path).map_err(failed(dir));
-    if exists(&dir.join(IDENTITY_FILE))? {
-        for leftover in [&recovered, &ready] {
-            if exists(leftover)? {
-                remove_tree(vfs, leftover).map_err(failed(dir))?;
+    let finish = || {
+        if !vfs.exists(&dir.join(IDENTITY_FILE))? {
+            if !vfs.exists(&recovered.join(CLEARED_FILE))? {
+                remove_node_files(vfs, dir)?;
+                small_file::replace(vfs, &recovered.join(CLEARED_FILE), b"")
+                    .map_err(io::Error::other)?;
             }
+            move_files(vfs, &recovered, dir, &[IDENTITY_FILE, LOCK_FILE, CLEARED_FILE])?;
+            vfs.rename(&recovered.join(IDENTITY_FILE), &dir.join(IDENTITY_FILE))?;
         }
-        return vfs.sync_dir(dir).map_err(failed(dir));
+        vfs.sync_dir(dir)?;
+        remove_tree(vfs, &recovered)?;
+        vfs.sync_dir(dir)
+    };
+    finish().map_err(failed(dir))
+}
+
+/// Moves the files of a tree one by one. A crash may leave both names of a renamed directory, which could not be resumed.
+fn move_files(vfs: &dyn Vfs, from: &Path, to: &Path, except: &[&str]) -> io::Result<()> {
+    create_dir_durable(vfs, to)?;
+    for path in vfs.list(from)? {
+        let name = path.file_name().unwrap_or_default();
+        if except.iter().any(|it| name == *it) {
+            continue;
+        }
+        match vfs.list(&path) {
+            Ok(_entries) => move_files(vfs, &path, &to.join(name), &[])?,
+            Err(_not_a_directory) => vfs.rename(&path, &to.join(name))?,
+        }
     }
-    if exists(&recovered)? {
-        remove_node_files(vfs, dir).map_err(failed(dir))?;
-        vfs.rename(&recovered, &ready).and_then(|()| vfs.sync_dir(dir)).map_err(failed(dir))?;
-    }
-    // It must not replace the lock that is held.
-    if exists(&ready.join(LOCK_FILE))? {
-        vfs.unlink(&ready.join(LOCK_FILE)).map_err(failed(dir))?;
-    }
-    move_content(vfs, &ready, dir)
+    vfs.sync_dir(to)
 }

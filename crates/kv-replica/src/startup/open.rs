@@ -52,7 +52,7 @@ use crate::{
     snapshot::{SnapshotReceiver, SnapshotSource},
     startup::{
         etcd_directory::refuse_etcd_directory,
-        in_place::{READY_DIR, RECOVERED_DIR},
+        in_place::RECOVERED_DIR,
         rebuild::{Damaged, SetAside, check_diverged, clear_diverged, finish_log_swap},
         vacancy::BootstrapFile,
     },
@@ -470,9 +470,7 @@ pub(crate) fn refuse_unclaimed_data(vfs: &dyn Vfs, dir: &Path) -> Result<(), Ope
         return Ok(());
     }
     let forced = "an unfinished --force-new-cluster, which `kv-server etcd` completes,";
-    for (name, held) in
-        [(RECOVERED_DIR, forced), (READY_DIR, forced), (LOG_DIR, "a log"), (STORE_DIR, "tables")]
-    {
+    for (name, held) in [(RECOVERED_DIR, forced), (LOG_DIR, "a log"), (STORE_DIR, "tables")] {
         if exists(name)? {
             return Err(IdentityError::Missing { dir: dir.to_owned(), held }.into());
         }

@@ -197,7 +197,7 @@ fn is_ignorable(path: &Path) -> bool {
 }
 
 /// Moves the contents of `from` to `to`. The identity moves last, because no node starts without it.
-pub(crate) fn move_content(vfs: &dyn Vfs, from: &Path, to: &Path) -> Result<(), RecoverError> {
+fn move_content(vfs: &dyn Vfs, from: &Path, to: &Path) -> Result<(), RecoverError> {
     let failed = |operation, path: &Path| {
         let path = path.to_owned();
         move |source| RecoverError::Directory { operation, path, source }
