@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use kv_node::auth::refusal;
+use kv_node::service::refusal;
 use kv_state::{is_response_lost, response_size::RESPONSE};
 use raft_rpc::{Response, WireError};
 use tonic::{Code, Status};

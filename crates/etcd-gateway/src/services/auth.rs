@@ -13,7 +13,7 @@ use etcd_wire::{
         UserRequest, UserResponse, UserRevokeRequest, UsersResponse,
     },
 };
-use kv_node::auth::refusal;
+use kv_node::service::refusal;
 use kv_state::{
     access::{Need, Rules},
     level::Level,

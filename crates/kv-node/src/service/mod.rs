@@ -46,6 +46,7 @@ pub use self::{
     view::NodeView,
 };
 pub use crate::{
+    auth::refusal,
     base::{
         client_gate::ClientGate,
         clock::entropy,
