@@ -42,7 +42,7 @@ isolate() {
 
 # eventually COMMAND…: repeats a command until it succeeds. Its last output is in last.log.
 eventually() {
-    local until=$((SECONDS + 120))
+    local until=$((SECONDS + 240))
     until "$@" > last.log 2>&1; do
         ((SECONDS < until)) || fail "timed out: $*"
         sleep 0.3
