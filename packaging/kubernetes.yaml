@@ -81,7 +81,7 @@ spec:
             - {name: DOMAIN, value: "kv-nodes.$(NAMESPACE).svc"}
             - {name: KVCTL_ENDPOINTS, value: "unix:/data/admin.sock"}
           args:
-            # The first three pods bootstrap the cluster. Further pods join through them, so the list never changes.
+            # The first three pods bootstrap the cluster. Further pods join through them.
             - --peers=kv-0=https://kv-0.$(DOMAIN):4331,kv-1=https://kv-1.$(DOMAIN):4331,kv-2=https://kv-2.$(DOMAIN):4331
             - --cluster-token=$(DOMAIN)
             - --advertise-peer=https://$(POD).$(DOMAIN):4331
