@@ -6,7 +6,7 @@
 use std::fs;
 
 use bytes::Bytes;
-use futures::{StreamExt as _, channel::mpsc, future::join_all, stream};
+use futures::{StreamExt as _, future::join_all, stream};
 use kv_client::{Client, Credentials, Secret, prefix};
 use raft_rpc::etcd::{
     client::Channel,
@@ -28,8 +28,6 @@ const MIB: usize = 1 << 20;
 /// The memory of an idle node, rounded up.
 const IDLE_BYTES: usize = 96 * MIB;
 const WATCH: &str = "etcdserverpb.Watch/Watch";
-/// The watch requests in flight. h2 closes a connection on which thousands of tiny frames pile up.
-const WINDOW: usize = 500;
 const RESOURCE_EXHAUSTED: Option<i32> = Some(8);
 
 fn scaled(full: usize) -> usize {
@@ -196,14 +194,15 @@ async fn streams_and_watches_are_bounded() {
 
     let node = Node::start().await;
     let count = scaled(250_000);
-    let (mut requests, queued) = mpsc::channel(WINDOW);
-    let mut responses = node.etcd().await.stream::<WatchResponse>(WATCH, queued).await.unwrap();
+    let mut responses = node
+        .etcd()
+        .await
+        .stream::<WatchResponse>(WATCH, stream::iter(0..count).map(watch))
+        .await
+        .unwrap();
     let created = async {
         let mut created = 0;
-        for key in 0..count {
-            if key % WINDOW == 0 {
-                (key..key + WINDOW).for_each(|key| requests.try_send(watch(key)).unwrap());
-            }
+        for _ in 0..count {
             let response = responses.next().await.unwrap().unwrap();
             assert!(
                 !response.canceled || response.cancel_reason.contains("limits.client-memory"),

@@ -40,8 +40,11 @@ const BACKLOG_MAX: usize = 8 * BATCH_MAX;
 const HEAD_BYTES_MAX: u16 = 16 << 10;
 /// The maximum number of streams reset before they are accepted. etcd's clients cancel calls frequently.
 const RESETS_MAX: usize = 1_024;
-const STREAM_WINDOW: u32 = 1 << 20;
-const CONNECTION_WINDOW: u32 = 4 << 20;
+const STREAM_WINDOW: u32 = 256 << 10;
+/// h2 charges 256 bytes for each small frame that is buffered, and closes the connection when that exceeds half of this
+/// window. A client that renews all its leases at once fills a stream's window with 15-byte frames, so the ratio of the
+/// windows must allow for that, and for its watches at the same time.
+const CONNECTION_WINDOW: u32 = 64 * STREAM_WINDOW;
 /// The time within which a probe must send its request head, which also bounds the idle time of its connection.
 pub(crate) const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time that a closing connection gets to finish its requests in flight.
