@@ -17,6 +17,7 @@ mod etcd_auth;
 mod etcd_backup;
 mod etcd_history;
 mod etcd_leader_lost;
+mod etcd_listeners;
 mod etcd_locks;
 mod etcd_restore;
 mod fixture;

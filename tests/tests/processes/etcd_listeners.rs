@@ -1,0 +1,148 @@
+//! A node started as `etcd`, with every kind of listener at once. Requires `curl` and `etcdctl` in `PATH`.
+
+use std::{
+    fs,
+    os::unix::{fs::symlink, net::UnixListener},
+    path::Path,
+    process::{Command, Stdio},
+};
+
+use kv_server::require;
+use raft_rpc::tls::{Authority, Holder};
+use tempfile::TempDir;
+use tests::{
+    cluster::{free_ports, node},
+    process::{Process, run, wait_for},
+    programs,
+};
+
+use crate::tls::words;
+
+/// Returns the status of a request, or 0 if there is no response.
+fn status(url: &str, options: &[&str]) -> u16 {
+    let mut curl = Command::new("curl");
+    curl.args(["-s", "-m", "30", "--noproxy", "*", "-o", "/dev/null", "-w", "%{http_code}", url])
+        .args(options);
+    if url.contains("/v3/") {
+        curl.args(["-d", r#"{"key":"YQ=="}"#]);
+    }
+    String::from_utf8(curl.output().unwrap().stdout).unwrap().parse().unwrap()
+}
+
+fn etcdctl(endpoint: &str, arguments: &str) -> String {
+    let mut etcdctl = Command::new("etcdctl");
+    etcdctl.env("ETCDCTL_API", "3").args(["--endpoints", endpoint]).args(arguments.split(' '));
+    words(&etcdctl.output().unwrap())
+}
+
+/// Starts the program under the name `etcd`, and waits for the line that etcd's users wait for.
+fn start(dir: &Path, flags: &str) -> Process {
+    let (program, log) = (dir.join("etcd"), dir.join("etcd.log"));
+    symlink(&programs!().node, &program).unwrap();
+    let flags =
+        format!("-data-dir {0}/data --log-outputs=stderr,{0}/copy.log {flags}", dir.display());
+    let flags: Vec<String> = flags.split_whitespace().map(str::to_owned).collect();
+    let mut process = Process::start(&program, &flags, &log, Stdio::null());
+    wait_for("the node to be ready", || {
+        assert_eq!(process.ended(), None, "{}", process.log());
+        let copy = fs::read_to_string(dir.join("copy.log")).ok()?;
+        copy.contains("ready to serve client requests").then_some(())
+    });
+    process
+}
+
+fn has_programs() -> bool {
+    require::program("curl", "curl").and(require::program("etcdctl", "etcd-client")).is_some()
+}
+
+#[test]
+fn scheme_of_each_listener_decides_on_tls() {
+    if !has_programs() {
+        return;
+    }
+    let dir = TempDir::new().unwrap();
+    let path = |name: &str| dir.path().join(name).display().to_string();
+    let authority = Authority::create(dir.path()).unwrap();
+    authority.sign(&Holder::Node(node(1)), &["localhost".to_owned()]).unwrap();
+    let base = free_ports(5);
+    let [plain, secure, both, probes, secure_probes] =
+        [0, 1, 2, 3, 4].map(|at| format!("localhost:{}", base + at));
+    let (socket, ca, cert, key) =
+        (path("client.sock"), path("ca.pem"), path("node-1.pem"), path("node-1.key"));
+    // A killed process leaves its socket behind.
+    drop(UnixListener::bind(&socket).unwrap());
+    let process = start(
+        dir.path(),
+        &format!(
+            "--listen-client-urls http://{plain},https://{secure},http://{both},https://{both},unix://{socket}
+             --advertise-client-urls https://{secure} --listen-peer-urls http://localhost:0
+             --listen-metrics-urls http://{probes},https://{secure_probes}
+             --cert-file {cert} --key-file {key} --trusted-ca-file {ca} --client-cert-auth"
+        ),
+    );
+    let anonymous: &[&str] = &["--cacert", &ca];
+    let certified: &[&str] = &["--cacert", &ca, "--cert", &cert, "--key", &key];
+    for (url, options, is_served) in [
+        (format!("http://{plain}/v3/kv/range"), &[][..], true),
+        (format!("https://{plain}/v3/kv/range"), certified, false),
+        (format!("http://{secure}/v3/kv/range"), &[], false),
+        (format!("https://{secure}/v3/kv/range"), anonymous, false),
+        (format!("https://{secure}/v3/kv/range"), certified, true),
+        (format!("http://{both}/v3/kv/range"), &[], true),
+        (format!("https://{both}/v3/kv/range"), certified, true),
+        ("http://localhost/v3/kv/range".to_owned(), &["--unix-socket", &socket], true),
+        (format!("http://{probes}/metrics"), &[], true),
+        (format!("http://{probes}/v3/kv/range"), &[], false),
+        (format!("http://{secure_probes}/metrics"), &[], false),
+        (format!("https://{secure_probes}/metrics"), anonymous, false),
+        (format!("https://{secure_probes}/metrics"), certified, true),
+    ] {
+        assert_eq!(status(&url, options) == 200, is_served, "{url} {options:?}\n{}", process.log());
+    }
+
+    // Unlike the admin socket, a client socket grants nothing.
+    for command in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        etcdctl(&plain, command);
+    }
+    let unix = format!("unix://{socket}");
+    assert!(etcdctl(&unix, "put a b").contains("user name is empty"));
+    assert_eq!(etcdctl(&unix, "--user root:secret put a b"), "OK\n");
+    assert_eq!(status(&format!("http://{probes}/metrics"), &[]), 200);
+
+    process.terminate();
+    assert!(process.wait().success());
+    assert!(!Path::new(&socket).exists());
+}
+
+#[test]
+fn http_listener_takes_http_from_the_others() {
+    if !has_programs() {
+        return;
+    }
+    let (dir, base) = (TempDir::new().unwrap(), free_ports(2));
+    let [grpc, http] = [0, 1].map(|at| format!("http://127.0.0.1:{}", base + at));
+    let flags = format!(
+        "--listen-client-urls {grpc} --advertise-client-urls {grpc} --listen-client-http-urls {http}
+         --listen-peer-urls http://localhost:0"
+    );
+    let _process = start(dir.path(), &flags);
+    assert_eq!(etcdctl(&grpc, "put a b"), "OK\n");
+    assert!(etcdctl(&http, "put a b").contains("Error"));
+    assert_eq!([&grpc, &http].map(|url| status(&format!("{url}/v3/kv/range"), &[])), [404, 200]);
+}
+
+#[test]
+fn exit_codes_and_version_are_those_of_etcd() {
+    let etcd = |arguments: &[&str]| run(&programs!().node, &[&["etcd"], arguments].concat());
+    assert!(words(&etcd(&["-version"])).starts_with("etcd Version: 3.7."));
+    assert!(words(&etcd(&["--help"])).contains("\n  --unsafe-no-fsync\n"));
+    assert_eq!(etcd(&["--no-such-flag"]).status.code(), Some(2));
+    let refused = etcd(&[
+        "--listen-client-urls",
+        "https://localhost:0",
+        "--listen-peer-urls",
+        "http://localhost:0",
+    ]);
+    assert_eq!(refused.status.code(), Some(1));
+    assert!(words(&refused).contains("cert"), "{}", words(&refused));
+}
