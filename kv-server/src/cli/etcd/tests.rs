@@ -166,7 +166,6 @@ fn damaged_files_do_not_panic() {
 }
 
 #[test]
-#[ignore = "until all flags are translated"]
 fn every_listed_flag_is_translated() {
     for flag in FLAGS.iter().filter(|flag| flag.treatment == Treatment::Translated) {
         let value = match (flag.kind, flag.default) {
