@@ -19,6 +19,8 @@ mod protocols;
 mod revocation;
 mod roots;
 mod server;
+#[cfg(test)]
+mod tests;
 mod verifier;
 
 use std::{fmt, io, str::FromStr, time::Duration};
@@ -143,103 +145,5 @@ fn describe(error: &CertificateError) -> String {
         }
         CertificateError::Other(reason) => reason.to_string(),
         other => format!("is not accepted: {other}"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::{
-        fs::Permissions,
-        os::unix::fs::PermissionsExt as _,
-        time::{SystemTime, UNIX_EPOCH},
-    };
-
-    use rcgen::{CertificateParams, KeyPair};
-
-    use super::*;
-    use crate::Port;
-
-    #[test]
-    fn holders_are_named_by_uri() {
-        for text in ["kv://node/3", "kv://user/alice"] {
-            assert_eq!(text.parse::<Holder>().unwrap().to_string(), text);
-        }
-        let odd = Holder::User("system:node/é 100%".to_owned());
-        assert_eq!(odd.to_string(), "kv://user/system:node%2F%C3%A9%20100%25");
-        assert_eq!(odd.to_string().parse(), Ok(odd));
-        for other in [
-            "kv://user/%4",
-            "kv://node/0",
-            "kv://node/x",
-            "kv://user/",
-            "kv://group/a",
-            "https://a/b",
-        ] {
-            assert_eq!(other.parse::<Holder>(), Err(()), "{other}");
-        }
-    }
-
-    /// Writes a CA and a node certificate that expired `days` ago.
-    fn expired(days: u64) -> (tempfile::TempDir, Identity) {
-        const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
-        let now = rcgen::date_time_ymd(1970, 1, 1) + now;
-        let directory = tempfile::tempdir().unwrap();
-        let ca_key = KeyPair::generate().unwrap();
-        let mut ca = CertificateParams::default();
-        ca.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-        let key = KeyPair::generate().unwrap();
-        let mut own = CertificateParams::default();
-        let uri = "kv://node/3".try_into().unwrap();
-        own.subject_alt_names = vec![rcgen::SanType::URI(uri)];
-        (own.not_before, own.not_after) =
-            (now - DAY * 400, now - DAY * u32::try_from(days).unwrap());
-        let write = |name: &str, text: &str| {
-            let file = directory.path().join(name);
-            std::fs::write(&file, text).unwrap();
-            std::fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
-            file
-        };
-        write("ca.pem", &ca.self_signed(&ca_key).unwrap().pem());
-        let issuer = rcgen::Issuer::new(ca, ca_key);
-        let cert = write("own.pem", &own.signed_by(&key, &issuer).unwrap().pem());
-        let key = write("own.key", &key.serialize_pem());
-        (directory, Identity::read(&cert, &key).unwrap())
-    }
-
-    /// Connects two ends that present the same certificate.
-    async fn connect(days: u64, port: Port) -> io::Result<Option<Holder>> {
-        let (directory, identity) = expired(days);
-        let ca = directory.path().join("ca.pem");
-        let server = TlsServer::new(&ca, &identity, GRACE).unwrap();
-        let dialler = match port {
-            Port::Peer => TlsConnector::of_node(&ca, &identity, GRACE),
-            Port::Client => TlsConnector::new(&ca, None),
-        };
-        let (near, far) = tokio::io::duplex(64 << 10);
-        let accepted = tokio::spawn(async move { server.accept(Box::new(far), port).await });
-        let dialled = dialler.unwrap().secure("h:1", Box::new(near)).await;
-        let (_io, holder) = dialled?;
-        accepted.await.unwrap()?;
-        Ok(holder)
-    }
-
-    #[tokio::test]
-    async fn peers_accept_expired_certificate_for_a_week() {
-        let node = Some(Holder::Node(NodeId::new(3).unwrap()));
-        assert_eq!(connect(6, Port::Peer).await.unwrap(), node);
-        for (days, port) in [(8, Port::Peer), (1, Port::Client)] {
-            let refused = connect(days, port).await.unwrap_err().to_string();
-            assert_eq!(refused, "its certificate has expired", "{days} days, {port}");
-        }
-    }
-
-    #[test]
-    fn certificate_expiry_is_reported() {
-        let (directory, identity) = expired(2);
-        let server = TlsServer::new(&directory.path().join("ca.pem"), &identity, GRACE).unwrap();
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
-        let ago = now - server.expires_at.unwrap();
-        assert!((2 * 86_400 - 60..2 * 86_400 + 60).contains(&ago), "{ago} s ago");
     }
 }

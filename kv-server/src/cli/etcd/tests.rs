@@ -19,13 +19,16 @@ fn try_plan(arguments: &str, variables: &[(&str, &str)]) -> Result<Plan, String>
         .map_err(|errors| errors.iter().map(|error| format!("{error}\n")).collect())
 }
 
-fn configs(arguments: &str, variables: &[(&str, &str)]) -> (ServerConfig, OperationsConfig) {
+pub(super) fn configs(
+    arguments: &str,
+    variables: &[(&str, &str)],
+) -> (ServerConfig, OperationsConfig) {
     let configured = try_plan(arguments, variables).unwrap().configured;
     (configured.resolved.server.unwrap(), configured.operations)
 }
 
 #[track_caller]
-fn assert_refused(arguments: &str, variables: &[(&str, &str)], expected: &str) {
+pub(super) fn assert_refused(arguments: &str, variables: &[(&str, &str)], expected: &str) {
     let error = try_plan(arguments, variables).err().unwrap_or_default();
     assert!(error.contains(expected), "{arguments}: {error:?}");
 }

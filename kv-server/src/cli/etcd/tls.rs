@@ -173,3 +173,48 @@ fn trust_system(to: &mut Translation, setting: &str, flag: &'static str, missing
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use kv_node::config::tls::PeerVerify;
+    use raft_rpc::Port;
+
+    use crate::cli::etcd::tests::{assert_refused, configs};
+
+    const PEER: &str = "--peer-cert-file p.crt --peer-key-file p.key --peer-trusted-ca-file ca.crt";
+
+    #[test]
+    fn ports_are_independent() {
+        let tls = |arguments: &str| configs(arguments, &[]).1.tls.unwrap();
+        let serves =
+            |arguments| [Port::Client, Port::Peer].map(|it| tls(arguments).serves(it, true));
+        assert_eq!(serves("--cert-file a --key-file b --trusted-ca-file c"), [true, false]);
+        assert_eq!(serves(PEER), [false, true]);
+        assert_eq!(serves("--auto-tls --peer-auto-tls"), [true, true]);
+        assert_eq!(tls(&format!("{PEER} --peer-auto-tls")).peer_verify, PeerVerify::Host);
+        assert!(tls(PEER).grace.is_zero());
+    }
+
+    #[test]
+    fn restrictions_are_never_ignored() {
+        for (arguments, expected) in [
+            ("--client-cert-auth --trusted-ca-file c", "needs tls.cert"),
+            ("--auto-tls --client-crl-file c", "needs tls.ca"),
+            ("--auto-tls --client-cert-allowed-hostname h", "needs tls.ca"),
+            ("--peer-auto-tls --peer-client-cert-auth", "can only be authenticated"),
+            ("--peer-auto-tls --peer-trusted-ca-file c", "needs tls.peer-verify"),
+            ("--peer-auto-tls --peer-cert-allowed-cn a", "needs tls.peer-ca"),
+            ("--peer-auto-tls --peer-crl-file a", "needs tls.peer-ca"),
+            (
+                "--listen-client-urls https://localhost:1 --advertise-client-urls https://a:1",
+                "needs tls.cert",
+            ),
+            ("--auto-tls --self-signed-cert-validity 0", "invalid validity"),
+            ("--tls-min-version TLS1.3 --tls-max-version TLS1.2", "is greater than max version"),
+            ("--tls-min-version TLS1.1", "unexpected TLS version"),
+            ("--cipher-suites TLS_NONE", "unexpected TLS cipher suite"),
+        ] {
+            assert_refused(arguments, &[], expected);
+        }
+    }
+}
