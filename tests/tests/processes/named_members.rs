@@ -357,6 +357,7 @@ fn empty_nodes_join_a_recovered_one() {
     fleet.kill(2);
     (0..2).for_each(|at| fleet.wipe(at));
     let (old, dir) = (fleet.root.path().join("old"), fleet.dir(2));
+    #[expect(clippy::disallowed_methods, reason = "an operator moves the directory")]
     fs::rename(&dir, &old).unwrap();
     let recovered = run(
         &programs!().node,
