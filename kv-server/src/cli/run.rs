@@ -186,7 +186,10 @@ fn serve(
                     error = "the member has been permanently removed from the cluster",
                     "server error"
                 );
-                tracing::warn!("data-dir used by this member must be removed");
+                tracing::warn!(
+                    dir = %config.data_dir.display(),
+                    "data-dir used by this member must be removed: all of it, not only member/"
+                );
                 return exit::DONE;
             }
         }

@@ -107,7 +107,9 @@ pub(crate) fn start(
     let (what, address) = ("TLS connections", config.listen_client);
     let tls = tls.map_err(|source| StartError::Listen { what, address, source, hint: "" })?;
     let runtime = network_runtime(config)?;
-    let for_clients = operations.http.then_some(&sockets.client);
+    // Clients of etcd expect to wait in the backlog, and do not retry a write that a starting node has refused.
+    let waits = operations.etcd_strict && !operations.members.is_auto();
+    let for_clients = (operations.http && !waits).then_some(&sockets.client);
     let responders = for_clients
         .into_iter()
         .chain([&sockets.probes])

@@ -104,9 +104,8 @@ fn scheme_of_each_listener_decides_on_tls() {
     for command in ["user add root:secret", "user grant-role root root", "auth enable"] {
         etcdctl(&plain, command);
     }
-    let unix = format!("unix://{socket}");
-    assert!(etcdctl(&unix, "put a b").contains("user name is empty"));
-    assert_eq!(etcdctl(&unix, "--user root:secret put a b"), "OK\n");
+    assert_eq!(status("http://localhost/v3/kv/range", &["--unix-socket", &socket]), 400);
+    assert_eq!(etcdctl(&plain, "--user root:secret put a b"), "OK\n");
     assert_eq!(status(&format!("http://{probes}/metrics"), &[]), 200);
 
     process.terminate();
@@ -129,6 +128,28 @@ fn http_listener_takes_http_from_the_others() {
     assert_eq!(etcdctl(&grpc, "put a b"), "OK\n");
     assert!(etcdctl(&http, "put a b").contains("Error"));
     assert_eq!([&grpc, &http].map(|url| status(&format!("{url}/v3/kv/range"), &[])), [404, 200]);
+}
+
+#[test]
+fn early_client_waits_for_the_start() {
+    if !has_programs() {
+        return;
+    }
+    let (dir, port) = (TempDir::new().unwrap(), free_ports(2));
+    // A node that joins keeps starting for as long as it finds no member.
+    let peer = format!("http://127.0.0.1:{}", port + 1);
+    let flags = format!(
+        "etcd --data-dir {} --listen-client-urls http://127.0.0.1:{port} --listen-peer-urls http://localhost:0 \
+         --initial-cluster default=http://localhost:2380,other={peer} --initial-cluster-state existing",
+        dir.path().join("data").display()
+    );
+    let flags: Vec<String> = flags.split_whitespace().map(str::to_owned).collect();
+    let process = Process::start(&programs!().node, &flags, &dir.path().join("log"), Stdio::null());
+    wait_for("the search for members", || {
+        process.log().contains("waiting for a member").then_some(())
+    });
+    let error = etcdctl(&format!("127.0.0.1:{port}"), "--command-timeout 500ms put a b");
+    assert!(error.ends_with("Error: context deadline exceeded\n"), "{error}");
 }
 
 #[test]

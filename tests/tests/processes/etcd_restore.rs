@@ -277,6 +277,19 @@ fn directory_of_a_stopped_etcd_is_imported_if_its_database_is_complete() {
 }
 
 #[test]
+fn members_with_different_tokens_are_swapped() {
+    let Some(site) = Site::new() else { return };
+    let etcds = [1, 2, 3].map(|member| site.spawn(Path::new("etcd"), "", member, &[1, 2, 3], ""));
+    let etcds = etcds.map(ready);
+    let before = site.sh("e 1 put a 1 > /dev/null; for m in 1 2 3; do e $m get a; done");
+    etcds.into_iter().for_each(stop);
+    // `etcdctl member add` prints no token, so a member that was added later has the default.
+    let flags = [(1, "--initial-cluster-token t"), (2, "--initial-cluster-token t"), (3, "")];
+    let _nodes = flags.map(|(member, flags)| site.start(member, &[1, 2, 3], flags)).map(ready);
+    assert_eq!(site.sh("for m in 1 2 3; do e $m get a; done"), before);
+}
+
+#[test]
 fn new_cluster_is_forced_once() {
     let Some(site) = Site::new() else { return };
     let etcd = site.etcd();

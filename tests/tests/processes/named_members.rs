@@ -259,6 +259,16 @@ fn joining_needs_a_fitting_certificate_and_is_audited() {
     fleet.start(1, &format!("{other} {advertise}"));
     fleet.wait_for_log(1, "certificate is not valid for the peer URL");
     fleet.kill(1);
+    // A node cannot know which id it will get, so a certificate for one is refused.
+    let holder = raft_rpc::tls::Holder::Node(tests::cluster::node(7));
+    authority.sign(&holder, &["localhost".to_owned()]).unwrap();
+    let by_name = advertise.replace("127.0.0.1", "localhost");
+    fleet.start(1, &format!("{} {by_name}", fitting.replace("node-a.", "node-7.")));
+    wait_for("another refusal", || {
+        let is_refusal = |line: &str| line.contains("localhost") && line.contains("not valid");
+        fs::read_to_string(&audit).unwrap().lines().any(is_refusal).then_some(())
+    });
+    fleet.kill(1);
     fleet.start(1, &format!("{fitting} {advertise}"));
     fleet.wait_for_voters(0, &[0, 1]);
     let is_audited = |audit: &Path, outcome| {

@@ -39,6 +39,8 @@ pub struct MemberDirectory {
     pub backend: Backend,
     /// etcd's id of this member.
     pub member_id: u64,
+    /// etcd's id of the cluster, if etcd has run on the directory since it was restored.
+    pub cluster_id: Option<u64>,
     /// The members with which etcd would start.
     pub members: Vec<Member>,
 }
@@ -72,6 +74,7 @@ impl MemberDirectory {
                  {USE_A_SNAPSHOT}"
             )));
         }
+        let cluster_id = wal.founders.is_none().then_some(wal.cluster_id);
         // A restore by etcd 3.4 leaves the members of the old cluster in the database.
         let members = wal.founders.unwrap_or(stored);
         let members = members.iter().map(|json| serde_json::from_slice(json));
@@ -79,6 +82,7 @@ impl MemberDirectory {
             members: members.collect::<Result<_, _>>()?,
             backend: Backend::read(database).map_err(in_database)?,
             member_id: wal.member_id,
+            cluster_id,
         })
     }
 }

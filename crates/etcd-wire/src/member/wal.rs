@@ -35,6 +35,8 @@ struct Record {
 struct Metadata {
     #[prost(uint64, tag = "1")]
     member_id: u64,
+    #[prost(uint64, tag = "2")]
+    cluster_id: u64,
 }
 
 #[derive(Message)]
@@ -112,6 +114,7 @@ impl Entry {
 #[derive(PartialEq, Eq, Debug, Default)]
 pub(super) struct Wal {
     pub(super) member_id: u64,
+    pub(super) cluster_id: u64,
     /// The first index beyond the database at which data may have changed.
     pub(super) unapplied: Option<u64>,
     /// The members, in JSON, as long as the log consists only of their additions, as after a restore.
@@ -197,7 +200,8 @@ impl Wal {
             crc = Some(expected);
             match record.kind {
                 METADATA => {
-                    self.member_id = Metadata::decode(&*record.data)?.member_id;
+                    let metadata = Metadata::decode(&*record.data)?;
+                    (self.member_id, self.cluster_id) = (metadata.member_id, metadata.cluster_id);
                 }
                 ENTRY => {
                     let entry = Entry::decode(&*record.data)?;
@@ -244,7 +248,7 @@ mod tests {
     }
 
     fn file(records: &[(i64, Vec<u8>)]) -> Vec<u8> {
-        let metadata = Metadata { member_id: 1 }.encode_to_vec();
+        let metadata = Metadata { member_id: 1, cluster_id: 0 }.encode_to_vec();
         let (mut bytes, mut crc) = (Vec::new(), 7);
         for (kind, data) in [(CRC, Vec::new()), (METADATA, metadata)].iter().chain(records) {
             crc = crc32c(crc, data);

@@ -82,7 +82,9 @@ impl PeerPort {
         kv_replica::check_name(&application.name)?;
         for url in &application.peer_urls {
             if !may_claim(&kv_replica::url_address(url)?) {
-                return Err(format!("its certificate is not valid for the peer URL {url}"));
+                return Err(format!(
+                    "its certificate is not valid for the peer URL {url}, or is tied to a node id: `kvctl tls node NAME --address HOST` issues one"
+                ));
             }
         }
         let is_running = |id| id == local.id || cluster.connected_since(id).is_some();

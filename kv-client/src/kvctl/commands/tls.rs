@@ -54,7 +54,9 @@ async fn require(global: &Global) -> Result<(), Failure> {
     let clients = check_nodes_use_tls(global).await?;
     if !clients.is_empty() && !global.yes {
         let clients = Vec::from_iter(clients).join(", ");
-        let what = format!("refuse clients that have used no TLS within the last hour ({clients})");
+        let what = format!(
+            "disconnect clients that connected without TLS within the last hour ({clients})"
+        );
         ask::ensure_interactive(&what)?;
         let question = format!("Without TLS within the last hour: {clients}. Refuse them?");
         ask::confirm(&question, "nothing was changed").await?;
@@ -72,8 +74,11 @@ async fn make(global: &Global, args: Tls) -> Result<(), Failure> {
             }
             if cluster.is_empty() {
                 let status = client(global)?.cluster().status().await.map_err(Failure::Read)?;
-                let member =
-                    |it: &NodeReport| Some((NodeName::Id(NodeId::new(it.id?)?), hosts(it)));
+                // A named node gets a new id when it replaces its disk, so its certificate must not name one.
+                let member = |it: &NodeReport| {
+                    let name = it.name.clone().map(NodeName::Name);
+                    Some((name.or_else(|| NodeId::new(it.id?).map(NodeName::Id))?, hosts(it)))
+                };
                 cluster.extend(status.nodes.iter().filter_map(member));
             }
             let mut nodes: BTreeMap<NodeName, Vec<String>> = BTreeMap::new();
@@ -125,7 +130,7 @@ fn sign_node(
     match node {
         NodeName::Id(id) => authority.sign(&Holder::Node(*id), &hosts).map_err(unusable),
         NodeName::Name(name) if hosts.is_empty() => Err(Failure::usage(
-            format!("{name:?} is no node id, so it needs an address"),
+            format!("{name:?} is not a node id, so it needs an address"),
             "--address HOST",
         )),
         NodeName::Name(name) => authority.sign_hosts(name, &hosts).map_err(unusable),

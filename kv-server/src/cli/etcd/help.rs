@@ -15,6 +15,7 @@ Usage: kv-server etcd [FLAGS]
 
 Each flag can also be an environment variable: --data-dir is ETCD_DATA_DIR. --config-file replaces both.
 Settings that etcd does not have can be given as KV_* variables: see `kv-server run --help`.
+docs/etcd.md lists the differences from etcd.
 ";
 
 /// Returns the version. Scripts parse its first line.
@@ -45,6 +46,6 @@ pub(super) fn help() -> String {
         it == Treatment::Translated
     });
     section("Accepted without effect", |it| it == Treatment::Ignored);
-    section("Refused", |it| matches!(it, Treatment::Refused(_)));
+    section("Refused, except with the value shown", |it| matches!(it, Treatment::Refused(_)));
     help.trim_end().to_owned()
 }

@@ -5,7 +5,10 @@ use super::translation::Translation;
 pub(super) fn translate(to: &mut Translation) {
     to.copy("node.name", "name");
     to.copy("node.advertise-peer", "initial-advertise-peer-urls");
-    to.copy("node.advertise-client", "advertise-client-urls");
+    // The default URL has the default port. Without it, the node advertises the port that it listens on.
+    if to.has("advertise-client-urls") || !to.has("listen-client-urls") {
+        to.copy("node.advertise-client", "advertise-client-urls");
+    }
     to.copy("node.cluster-token", "initial-cluster-token");
     to.copy("etcd.strict-reconfig-check", "strict-reconfig-check");
     to.copy("etcd.max-learners", "max-learners");

@@ -113,8 +113,34 @@ fn plan(flags: Flags, environment: &Environment) -> Result<Plan, Vec<ConfigError
     }
     let mut variables = variables::read(environment.iter().cloned());
     variables.given.splice(..0, defaults);
-    let configured = configure(None, variables, given, Missing::Refused)?;
+    let configured = configure(None, variables, given, Missing::Refused).map_err(name_flags)?;
     Ok(Plan { configured, restore, log_outputs, self_signed, ignored, warnings })
+}
+
+/// Replaces the names of settings in messages with the flags that the user knows.
+fn name_flags(mut errors: Vec<ConfigError>) -> Vec<ConfigError> {
+    let flag = |word: &str| match word {
+        "node.listen-client" => Some("--listen-client-urls"),
+        "node.listen-peer" => Some("--listen-peer-urls"),
+        "node.peers" => Some("--initial-cluster"),
+        "node.name" => Some("--name"),
+        "node.advertise-peer" => Some("--initial-advertise-peer-urls"),
+        "raft.heartbeat" => Some("--heartbeat-interval"),
+        "raft.election" | "raft.election-jitter" => Some("--election-timeout"),
+        "tls.cert" => Some("--cert-file"),
+        "tls.key" => Some("--key-file"),
+        "tls.ca" => Some("--trusted-ca-file"),
+        "tls.peer-cert" => Some("--peer-cert-file"),
+        "tls.peer-key" => Some("--peer-key-file"),
+        "tls.peer-ca" => Some("--peer-trusted-ca-file"),
+        _ => None,
+    };
+    for error in &mut errors {
+        let words: Vec<&str> =
+            error.message.split(' ').map(|word| flag(word).unwrap_or(word)).collect();
+        error.message = words.join(" ");
+    }
+    errors
 }
 
 /// Returns the flags and variables, or the configuration file, which replaces both.

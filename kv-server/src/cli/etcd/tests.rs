@@ -88,6 +88,7 @@ fn errors_name_their_source() {
         "ETCD_LISTEN_PEER_URLS: invalid address",
     );
     assert_refused("--election-timeout 1s", &[], "--election-timeout: invalid number");
+    assert_refused("--election-timeout 100", &[], "at least three times --heartbeat-interval");
     assert_refused("--discovery-srv example.com", &[], "--initial-cluster");
 }
 

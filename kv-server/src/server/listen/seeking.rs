@@ -77,9 +77,11 @@ pub(crate) fn resolve_ids(
     Ok(ServerConfig { node_id, join: Some(cluster_id), ..config.clone() })
 }
 
-/// Returns whether `remote` may add itself as the node at `address`. If this node has a certificate for peers, so must it.
+/// Returns whether `remote` may add itself as the node at `address`. If this node has a certificate for peers, so must it. A
+/// certificate for a node id will not do, because the node is about to get a new one.
 pub(super) fn may_claim(tls: Option<&NodeTls>, remote: &Remote, address: &str) -> bool {
     tls.filter(|tls| tls.serves(Port::Peer)).is_none_or(|tls| match &remote.transport {
+        Transport::Tls(Some(certificate)) if certificate.holder.is_some() => false,
         Transport::Tls(certificate) => tls.peer_may_be_at(certificate.as_deref(), address),
         Transport::Local | Transport::Loopback | Transport::Plaintext => {
             remote.scheme == Scheme::Plaintext

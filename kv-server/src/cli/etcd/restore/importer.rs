@@ -97,8 +97,10 @@ impl Importer {
                     let address =
                         members.iter().find(|it| it.id == node).map_or("", |it| &it.peer_addr);
                     let activity = format!(
-                        "waiting for node {node} at {address} to compare etcd's database: start all members with the \
-                         same --initial-cluster-token, or one with --force-new-cluster on a fresh restore"
+                        "waiting for node {node} at {address} to compare etcd's database: all members must run this \
+                         program, since it cannot join real etcd members. After a restore they need the same \
+                         --initial-cluster-token; to change it, {START_OVER}",
+                        START_OVER = super::START_OVER
                     );
                     if gate.close(&activity) {
                         tracing::warn!("{activity}");

@@ -93,8 +93,8 @@ impl Restore {
     }
 
     /// Sets the founders. Like etcd, it prefers the members in the directory to the `initial-*` flags, which are often stale: the
-    /// first member of a grown cluster lists only itself, and would split off. The token stays that of the flags, or
-    /// an empty founder could not connect and notice the database.
+    /// first member of a grown cluster lists only itself, and would split off. After a restore, the token stays that of
+    /// the flags, or an empty founder could not connect and notice the database.
     fn choose_founders(
         &self,
         found: &MemberDirectory,
@@ -121,6 +121,10 @@ impl Restore {
             members.name = name(own);
             members.peers = voters.iter().map(|it| (name(it), it.peer_urls.clone())).collect();
             members.advertise_peer.clone_from(&own.peer_urls);
+            // Members that were added later have no token in their flags.
+            if let Some(id) = found.cluster_id {
+                members.token = format!("etcd-{id:x}");
+            }
         }
         Ok(())
     }
