@@ -198,16 +198,16 @@ mod tests {
     #[test]
     fn restrictions_are_never_ignored() {
         for (arguments, expected) in [
-            ("--client-cert-auth --trusted-ca-file c", "needs tls.cert"),
-            ("--auto-tls --client-crl-file c", "needs tls.ca"),
-            ("--auto-tls --client-cert-allowed-hostname h", "needs tls.ca"),
+            ("--client-cert-auth --trusted-ca-file c", "needs --cert-file"),
+            ("--auto-tls --client-crl-file c", "needs --trusted-ca-file"),
+            ("--auto-tls --client-cert-allowed-hostname h", "needs --trusted-ca-file"),
             ("--peer-auto-tls --peer-client-cert-auth", "can only be authenticated"),
             ("--peer-auto-tls --peer-trusted-ca-file c", "needs tls.peer-verify"),
-            ("--peer-auto-tls --peer-cert-allowed-cn a", "needs tls.peer-ca"),
-            ("--peer-auto-tls --peer-crl-file a", "needs tls.peer-ca"),
+            ("--peer-auto-tls --peer-cert-allowed-cn a", "needs --peer-trusted-ca-file"),
+            ("--peer-auto-tls --peer-crl-file a", "needs --peer-trusted-ca-file"),
             (
                 "--listen-client-urls https://localhost:1 --advertise-client-urls https://a:1",
-                "needs tls.cert",
+                "needs --cert-file",
             ),
             ("--auto-tls --self-signed-cert-validity 0", "invalid validity"),
             ("--tls-min-version TLS1.3 --tls-max-version TLS1.2", "is greater than max version"),
