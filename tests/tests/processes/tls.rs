@@ -17,7 +17,7 @@ use kv_client::{
 use kv_server::cli::probe::wait_until;
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, free_ports, node},
-    process::{Process, run},
+    process::{Process, run, wait_for},
     programs,
 };
 
@@ -45,7 +45,11 @@ pub(crate) async fn restart_all(cluster: &mut Cluster, certs: &Path, more: &[&st
     cluster.set_extra_arguments(&arguments.iter().map(String::as_str).collect::<Vec<_>>());
     for id in cluster.ids() {
         assert_eq!(cluster.stop(id), Some(0), "{}", cluster.log(id));
+        let starts = |cluster: &Cluster| cluster.log(id).matches(": started node=").count();
+        let before = starts(cluster);
         cluster.start(id);
+        // The status below fails at once for a single node, so it does not wait for this.
+        wait_for("the node to start", || (starts(cluster) > before).then_some(()));
         // At first, not every node has a certificate.
         let secure: &[&str] = if more.is_empty() { &[] } else { &["--tls-ca", &ca] };
         let number = id.to_string();
