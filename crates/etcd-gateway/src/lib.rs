@@ -42,16 +42,28 @@ pub use self::transport::memory::Connection;
 #[derive(Debug)]
 pub struct Gateway {
     state: Arc<GatewayState>,
-    methods: Vec<(&'static Method, Arc<RpcMetrics>)>,
+    routes: Vec<Route>,
+}
+
+/// A method, with everything that its calls share.
+#[derive(Debug)]
+struct Route {
+    method: &'static Method,
+    metrics: Arc<RpcMetrics>,
+    action: Option<&'static str>,
 }
 
 impl Gateway {
     /// Creates a gateway in front of a service.
     #[must_use]
     pub fn new(service: Arc<Service>) -> Arc<Self> {
-        let methods =
-            Method::all().map(|it| (it, service.rpc_metrics(it.name, it.grpc_type))).collect();
-        Arc::new(Self { state: Arc::new(GatewayState::new(service)), methods })
+        let route = |method: &'static Method| Route {
+            method,
+            metrics: service.rpc_metrics(method.name, method.grpc_type),
+            action: routes::action(method),
+        };
+        let routes = Method::all().map(route).collect();
+        Arc::new(Self { state: Arc::new(GatewayState::new(service)), routes })
     }
 
     /// Returns whether a request is for etcd's API.
@@ -80,21 +92,21 @@ impl Gateway {
             Err(status) => return error_response(is_grpc, status),
         };
         let protocol = if is_grpc { Protocol::Grpc } else { Protocol::Json };
+        let route = self.routes.iter().find(|route| route.method.serves(path, is_grpc));
+        let operation = routes::operation(path);
         let caller = Caller {
             uses_gzip,
             gateway: Arc::clone(&self.state),
             ctx: service.context(&connection.info, protocol),
-            operation: routes::operation(path),
-            action: routes::action(path),
+            operation,
+            action: route.and_then(|route| route.action).unwrap_or(operation.as_str()),
             timeout: grpc::timeout(request.headers()).unwrap_or(TIMEOUT_MAX).min(TIMEOUT_MAX),
             needs_leader: ["hasleader", "grpc-metadata-hasleader"]
                 .into_iter()
                 .any(|name| request.headers().get(name).is_some_and(|it| it == "true")),
         };
-        let method = self.methods.iter().find(|(method, _metrics)| method.serves(path, is_grpc));
-        let kind = method.map_or(CallKind::Unary, |(method, _metrics)| method.kind());
-        let (operation, call) =
-            (caller.operation, method.map(|(_method, metrics)| metrics.start()));
+        let kind = route.map_or(CallKind::Unary, |route| route.method.kind());
+        let call = route.map(|route| route.metrics.start());
         // Admission comes first, because the next steps may wait.
         let permit = match connection.admit(&caller, kind, call) {
             Ok(permit) => Arc::new(permit),

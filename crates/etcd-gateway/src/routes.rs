@@ -32,37 +32,31 @@ pub(crate) fn operation(path: &str) -> Operation {
 }
 
 /// Returns the audit log's action for a method whose permissions the gateway checks before it makes a native request.
-pub(crate) fn action(path: &str) -> &'static str {
-    match json::method(path).or_else(|| path.rsplit('/').next()).unwrap_or_default() {
-        "LeaseTimeToLive" | "lease/timetolive" | "kv/lease/timetolive" => "inspect_lease",
-        "MemberList" | "cluster/member/list" => "list_members",
-        "MemberAdd" | "cluster/member/add" | "MemberUpdate" | "cluster/member/update" => {
-            "change_members"
-        }
-        "MemberRemove" | "cluster/member/remove" | "MemberPromote" | "cluster/member/promote" => {
-            "change_members"
-        }
-        "Status" | "maintenance/status" => "status",
-        "Alarm" | "maintenance/alarm" => "alarms",
-        "Compact" | "kv/compaction" => "compact",
-        "Hash" | "maintenance/hash" | "HashKV" | "maintenance/hashkv" => "hash",
-        "MoveLeader" | "maintenance/transfer-leadership" => "transfer_leader",
-        "Downgrade" | "maintenance/downgrade" => "downgrade",
-        "AuthEnable" | "auth/enable" => "enable_auth",
-        "AuthDisable" | "auth/disable" => "disable_auth",
-        "UserGet" | "auth/user/get" | "UserList" | "auth/user/list" => "list_users",
-        "RoleGet" | "auth/role/get" | "RoleList" | "auth/role/list" => "list_users",
-        "UserAdd" | "auth/user/add" => "add_user",
-        "UserDelete" | "auth/user/delete" => "remove_user",
-        "UserChangePassword" | "auth/user/changepw" => "set_secret",
-        "UserGrantRole" | "auth/user/grant" => "grant_role",
-        "UserRevokeRole" | "auth/user/revoke" => "revoke_role",
-        "RoleAdd" | "auth/role/add" => "add_role",
-        "RoleDelete" | "auth/role/delete" => "remove_role",
-        "RoleGrantPermission" | "auth/role/grant" => "allow",
-        "RoleRevokePermission" | "auth/role/revoke" => "deny",
-        _ => operation(path).as_str(),
-    }
+pub(crate) fn action(method: &Method) -> Option<&'static str> {
+    Some(match method.name.rsplit('/').next()? {
+        "LeaseTimeToLive" => "inspect_lease",
+        "MemberList" => "list_members",
+        "MemberAdd" | "MemberUpdate" | "MemberRemove" | "MemberPromote" => "change_members",
+        "Status" => "status",
+        "Alarm" => "alarms",
+        "Compact" => "compact",
+        "Hash" | "HashKV" => "hash",
+        "MoveLeader" => "transfer_leader",
+        "Downgrade" => "downgrade",
+        "AuthEnable" => "enable_auth",
+        "AuthDisable" => "disable_auth",
+        "UserGet" | "UserList" | "RoleGet" | "RoleList" => "list_users",
+        "UserAdd" => "add_user",
+        "UserDelete" => "remove_user",
+        "UserChangePassword" => "set_secret",
+        "UserGrantRole" => "grant_role",
+        "UserRevokeRole" => "revoke_role",
+        "RoleAdd" => "add_role",
+        "RoleDelete" => "remove_role",
+        "RoleGrantPermission" => "allow",
+        "RoleRevokePermission" => "deny",
+        _ => return None,
+    })
 }
 
 /// A method of the API.

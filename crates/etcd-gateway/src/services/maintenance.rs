@@ -92,9 +92,6 @@ impl Caller {
 
     /// Hashes all keys at a revision. The result is the same on all members.
     pub(crate) async fn hash_kv(&self, request: HashKvRequest) -> GrpcResult<HashKvResponse> {
-        if self.view().settings().etcd_strict {
-            self.authorize(Need::Admin)?;
-        }
         if self.service().rules(&self.ctx) == Rules::Etcd {
             self.authorize(Need::Admin)?;
         }
