@@ -172,13 +172,11 @@ impl Server {
     }
 
     /// Returns the request pipeline.
-    #[cfg(feature = "cli")]
     pub(crate) const fn service(&self) -> &Arc<kv_node::service::Service> {
         &self.node.service
     }
 
     /// Runs a task until it ends or the node stops.
-    #[cfg(feature = "cli")]
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let (Some(runtime), service) = (&self.runtime, Arc::clone(self.service())) else { return };
         drop(runtime.spawn(async move {

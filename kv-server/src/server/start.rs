@@ -225,9 +225,8 @@ fn acceptor(
 impl Server {
     /// Logs the line that supervisors and test harnesses wait for after starting etcd.
     fn log_when_ready(&self) {
-        let Some(runtime) = &self.runtime else { return };
-        let service = Arc::clone(&self.node.service);
-        drop(runtime.spawn(async move {
+        let service = Arc::clone(self.service());
+        self.spawn(async move {
             // Without a leader the check would fail, and its result is cached.
             drop(service.view().roles().wait_for(|role| role.leader.is_some()).await);
             service.view().published().await;
@@ -235,7 +234,7 @@ impl Server {
                 tokio::time::sleep(READY_POLL).await;
             }
             tracing::info!("ready to serve client requests");
-        }));
+        });
     }
 
     fn log_start(&self) {

@@ -114,13 +114,9 @@ pub(crate) enum Protocols {
 impl Protocols {
     /// Returns the response to a request that belongs on another listener.
     fn refuse(self, request: &Request<Incoming>) -> Option<HttpResponse> {
-        let is_grpc = || {
-            let content_type = request.headers().get(CONTENT_TYPE);
-            content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"))
-        };
         let reason = match self {
-            Self::Rpc if !is_grpc() => "this listener serves gRPC, and HTTP has its own\n",
-            Self::Http if is_grpc() => "this listener serves HTTP, and gRPC has its own\n",
+            Self::Rpc if !is_grpc(request) => "this listener serves gRPC, and HTTP has its own\n",
+            Self::Http if is_grpc(request) => "this listener serves HTTP, and gRPC has its own\n",
             Self::All | Self::Rpc | Self::Http => return None,
         };
         Some(reply(StatusCode::NOT_FOUND, TEXT, reason))
@@ -314,6 +310,11 @@ impl HttpService {
             .map_err(|error| error_response(&ctx, &error))?;
         Ok(reply(StatusCode::OK, format.content_type(), text))
     }
+}
+
+fn is_grpc<B>(request: &Request<B>) -> bool {
+    let content_type = request.headers().get(CONTENT_TYPE);
+    content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"))
 }
 
 fn is_probe(request: &Request<Incoming>) -> bool {

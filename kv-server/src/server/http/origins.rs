@@ -4,13 +4,13 @@ use hyper::{
     HeaderMap, Method, Request, StatusCode, Version,
     header::{
         ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
-        CONTENT_TYPE, COOKIE, HOST, HeaderValue, ORIGIN, VARY,
+        COOKIE, HOST, HeaderValue, ORIGIN, VARY,
     },
     http::uri::Authority,
 };
 use kv_node::service::{ConnInfo, NodeView};
 
-use super::{HttpResponse, TEXT, probes::is_probe, reply};
+use super::{HttpResponse, TEXT, is_grpc, probes::is_probe, reply};
 
 /// The origin that a response may be shared with.
 pub(super) struct Cors(HeaderValue);
@@ -39,10 +39,7 @@ pub(super) enum Screened {
 /// Applies the rules. A request from a permitted origin loses its `Origin` header, for which the gateway would refuse it.
 pub(super) fn screen<B>(view: &NodeView, conn: &ConnInfo, request: &mut Request<B>) -> Screened {
     // A page can set the content type, but browsers use HTTP/2 only with TLS.
-    let content_type = request.headers().get(CONTENT_TYPE);
-    if request.version() == Version::HTTP_2
-        && content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"))
-    {
+    if request.version() == Version::HTTP_2 && is_grpc(request) {
         return Screened::Serve(None);
     }
     let settings = view.settings();

@@ -6,7 +6,7 @@ use futures::StreamExt as _;
 use kv_node::{
     cluster::tls::NodeTls,
     peer::PeerPort,
-    service::{MemoryUse, Service, Transport},
+    service::{MemoryUse, Service},
     telemetry::{Telemetry, plaintext::Who},
 };
 use raft_rpc::{
@@ -26,7 +26,6 @@ use crate::server::{
     net::{
         connection_limit::ConnectionLimit,
         handshake_limit::{HandshakeLimit, HandshakePermit},
-        prefixed_io::replay,
     },
 };
 
@@ -178,26 +177,6 @@ impl Acceptor {
         }?)
     }
 
-    /// Performs the TLS handshake if the client starts one. Returns the connection and its first bytes.
-    pub(super) async fn secure(
-        &self,
-        mut io: Io,
-        remote: &mut Remote,
-        port: Port,
-    ) -> Result<(Io, [u8; 4]), ConnectionError> {
-        let mut first = handshake::first_bytes(&mut io).await?;
-        if let Some(tls) =
-            self.tls.as_ref().filter(|_| remote.may_start_tls() && NodeTls::begins(first))
-        {
-            let certificate;
-            (io, certificate) =
-                tls.accept(replay(first, io), port).await.map_err(ConnectionError::Tls)?;
-            remote.transport = Transport::Tls(certificate);
-            first = handshake::first_bytes(&mut io).await?;
-        }
-        Ok((io, first))
-    }
-
     /// Secures the connection and detects its protocol.
     async fn greet(
         &self,
@@ -206,7 +185,7 @@ impl Acceptor {
         ours: &Hello,
         port: Port,
     ) -> Result<(Io, Greeting), ConnectionError> {
-        let (mut io, first) = self.secure(io, remote, port).await?;
+        let (mut io, first) = remote.secure(io, self.tls.as_deref(), port).await?;
         let is_http = remote.protocols == Protocols::Http || http::is_http(first);
         if port == Port::Client && self.http.is_some() && is_http {
             return Ok((io, Greeting::Http(first)));

@@ -35,7 +35,7 @@ async fn serve(
     if remote.scheme == Scheme::Unspecified {
         remote.scheme = Scheme::Plaintext;
     }
-    let (io, first) = acceptor.secure(io, &mut remote, Port::Client).await.ok()?;
+    let (io, first) = remote.secure(io, acceptor.tls.as_deref(), Port::Client).await.ok()?;
     let is_exempt = remote.lacks_tls() && remote.scheme != Scheme::Tls;
     if !http::is_http(first)
         || !is_exempt && acceptor.trust(&remote, Port::Client) != Trust::Sufficient

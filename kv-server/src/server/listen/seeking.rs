@@ -10,7 +10,7 @@ use kv_node::{
     start::Environment,
 };
 use kv_replica::{OpenError, url_address};
-use raft_rpc::{HandshakeError, Hello, Io, Port, Refusal, Refused, handshake};
+use raft_rpc::{Hello, Io, Port, Refusal, Refused, handshake};
 
 use crate::{
     config::ServerConfig,
@@ -18,9 +18,9 @@ use crate::{
         StartError,
         listen::{
             brief,
+            error::ConnectionError,
             socket::{Remote, Socket},
         },
-        net::prefixed_io::replay,
     },
 };
 
@@ -77,11 +77,9 @@ pub(crate) fn resolve_ids(
     Ok(ServerConfig { node_id, join: Some(cluster_id), ..config.clone() })
 }
 
-/// Returns whether `remote` may add itself as the node at `address`. If this node has a certificate for peers, so must it. A
-/// certificate for a node id will not do, because the node is about to get a new one.
+/// Returns whether `remote` may add itself as the node at `address`. If this node has a certificate for peers, so must it.
 pub(super) fn may_claim(tls: Option<&NodeTls>, remote: &Remote, address: &str) -> bool {
     tls.filter(|tls| tls.serves(Port::Peer)).is_none_or(|tls| match &remote.transport {
-        Transport::Tls(Some(certificate)) if certificate.holder.is_some() => false,
         Transport::Tls(certificate) => tls.peer_may_be_at(certificate.as_deref(), address),
         Transport::Local | Transport::Loopback | Transport::Plaintext => {
             remote.scheme == Scheme::Plaintext
@@ -92,23 +90,17 @@ pub(super) fn may_claim(tls: Option<&NodeTls>, remote: &Remote, address: &str) -
 async fn serve(
     search: Arc<Search>,
     tls: Option<Arc<NodeTls>>,
-    mut io: Io,
-    remote: Remote,
-) -> Result<(), HandshakeError> {
-    let mut first = handshake::first_bytes(&mut io).await?;
-    if let Some(tls) = tls.filter(|_| remote.may_start_tls() && NodeTls::begins(first)) {
-        (io, _) = tls.accept(replay(first, io), Port::Peer).await?;
-        first = handshake::first_bytes(&mut io).await?;
-    } else if remote.scheme == Scheme::Tls || search.requires_tls() {
+    io: Io,
+    mut remote: Remote,
+) -> Result<(), ConnectionError> {
+    let (mut io, first) = remote.secure(io, tls.as_deref(), Port::Peer).await?;
+    if remote.lacks_tls() && (remote.scheme == Scheme::Tls || search.requires_tls()) {
         let ours = Hello::of_client(None);
         let (theirs, _version) =
             handshake::receive_after(first, &mut io, &ours, Port::Peer).await?;
-        let refused = Refused::from(Refusal::TLS_REQUIRED);
-        return handshake::answer(
-            &mut io,
-            &Hello { purpose: theirs.purpose, ..ours }.refusing(refused),
-        )
-        .await;
+        let response = Hello { purpose: theirs.purpose, ..ours }
+            .refusing(Refused::from(Refusal::TLS_REQUIRED));
+        return Ok(handshake::answer(&mut io, &response).await?);
     }
-    search.serve(first, io, &remote.address).await
+    Ok(search.serve(first, io, &remote.address).await?)
 }

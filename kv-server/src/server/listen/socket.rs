@@ -16,13 +16,16 @@ use futures::{
     stream::{self, BoxStream},
 };
 use kv_node::{
+    cluster::tls::NodeTls,
     config::listen::{ListenAddress, ListenSocket, Scheme},
     service::Transport,
 };
-use raft_rpc::{Io, tcp_io, widen_backlog};
+use raft_rpc::{Io, Port, handshake, tcp_io, widen_backlog};
 use socket2::{Domain, Type};
 
-use crate::server::{StartError, http::Protocols};
+use crate::server::{
+    StartError, http::Protocols, listen::error::ConnectionError, net::prefixed_io::replay,
+};
 
 /// The connections that one or more listeners accept. It never ends.
 pub(crate) type Incoming = BoxStream<'static, io::Result<(Io, Remote)>>;
@@ -50,9 +53,24 @@ impl Remote {
         matches!(self.transport, Transport::Loopback | Transport::Plaintext)
     }
 
-    /// Returns whether the client may start a TLS handshake.
-    pub(crate) fn may_start_tls(&self) -> bool {
-        self.lacks_tls() && self.scheme != Scheme::Plaintext
+    /// Performs the TLS handshake if the client starts one and the listener allows it. Returns the connection and its
+    /// first bytes.
+    pub(super) async fn secure(
+        &mut self,
+        mut io: Io,
+        tls: Option<&NodeTls>,
+        port: Port,
+    ) -> Result<(Io, [u8; 4]), ConnectionError> {
+        let mut first = handshake::first_bytes(&mut io).await?;
+        let is_allowed = self.lacks_tls() && self.scheme != Scheme::Plaintext;
+        if let Some(tls) = tls.filter(|_| is_allowed && NodeTls::begins(first)) {
+            let certificate;
+            (io, certificate) =
+                tls.accept(replay(first, io), port).await.map_err(ConnectionError::Tls)?;
+            self.transport = Transport::Tls(certificate);
+            first = handshake::first_bytes(&mut io).await?;
+        }
+        Ok((io, first))
     }
 }
 

@@ -21,12 +21,10 @@ use crate::server::{
     http::{self, etcd_health, refuse_method, reply, version},
     listen::{
         brief,
+        error::ConnectionError,
         socket::{Remote, Socket},
     },
-    net::{
-        http_connection::{self, HEADER_TIMEOUT, HttpOptions},
-        prefixed_io::replay,
-    },
+    net::http_connection::{self, HEADER_TIMEOUT, HttpOptions},
 };
 
 /// A temporary accept loop that runs until it is dropped. Connections accepted by then still get a response.
@@ -53,10 +51,8 @@ impl StartupResponder {
         let is_open = open.subscribe();
         let accepting = Some(runtime.spawn(async move {
             let opened = || wait_until_open(is_open.clone());
-            let serve = |io, remote: Remote| {
-                let tls = tls.clone().filter(|_| remote.may_start_tls());
-                serve(io, tls, Arc::clone(&progress), opened())
-            };
+            let serve =
+                |io, remote| serve(io, remote, tls.clone(), Arc::clone(&progress), opened());
             brief::accept(incoming, opened(), serve).await.detach_all();
         }));
         Ok(Self { runtime: runtime.handle().clone(), accepting, open })
@@ -79,16 +75,13 @@ async fn wait_until_open(mut open: watch::Receiver<bool>) {
 }
 
 async fn serve(
-    mut io: Io,
+    io: Io,
+    mut remote: Remote,
     tls: Option<Arc<NodeTls>>,
     progress: Arc<Progress>,
     opened: impl Future<Output = ()>,
-) -> Result<(), handshake::HandshakeError> {
-    let mut first = handshake::first_bytes(&mut io).await?;
-    if let Some(tls) = tls.filter(|_| NodeTls::begins(first)) {
-        (io, _) = tls.accept(replay(first, io), Port::Client).await?;
-        first = handshake::first_bytes(&mut io).await?;
-    }
+) -> Result<(), ConnectionError> {
+    let (mut io, first) = remote.secure(io, tls.as_deref(), Port::Client).await?;
     if http::is_http(first) {
         serve_http((first, io), &|| progress.to_string(), opened).await;
         return Ok(());
@@ -98,7 +91,7 @@ async fn serve(
     let (theirs, _version) = handshake::receive_after(first, &mut io, &ours, Port::Client).await?;
     let refused = Refused { refusal: Refusal::Stopping, advice: Some(format!("is {progress}")) };
     let response = Hello { purpose: theirs.purpose, ..ours }.refusing(refused);
-    handshake::answer(&mut io, &response).await
+    Ok(handshake::answer(&mut io, &response).await?)
 }
 
 /// Responds to HTTP requests with the node's `activity`, until it has `opened`.

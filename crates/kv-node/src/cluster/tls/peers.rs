@@ -15,7 +15,7 @@ use crate::config::tls::{PeerVerify, TlsConfig};
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 const LOOKUPS_AT_ONCE: usize = 8;
 
-/// What a node knows about the address of a peer that has connected.
+/// The known addresses of a peer that has connected.
 #[derive(Debug)]
 pub(crate) enum Known {
     /// It is a member, with these addresses.
@@ -34,13 +34,12 @@ pub(super) fn needs_host(config: &TlsConfig, certificate: &Certificate) -> bool 
 }
 
 impl NodeTls {
-    /// Returns whether a connection on the peer port may come from the node at `address`, which is `host:port` or a URL.
-    /// `certificate` is `None` if peers are not authenticated. A `kv://node` certificate is valid at any address.
+    /// Returns whether a peer may join as the node at `address`, which is `host:port` or a URL. `certificate` is `None` if peers
+    /// are not authenticated. A `kv://node` certificate is refused, because the node is about to get a new id.
     #[must_use]
     pub fn peer_may_be_at(&self, certificate: Option<&Certificate>, address: &str) -> bool {
-        certificate.is_none_or(|certificate| match &certificate.holder {
-            Some(holder) => matches!(holder, Holder::Node(_)),
-            None => !needs_host(&self.config, certificate) || certificate.fits(address),
+        certificate.is_none_or(|it| {
+            it.holder.is_none() && (!needs_host(&self.config, it) || it.fits(address))
         })
     }
 
