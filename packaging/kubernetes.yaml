@@ -121,7 +121,7 @@ spec:
             - {name: tls, mountPath: /tls, readOnly: true}
       volumes:
         - name: tls
-          # A node rejects a key that everybody can read.
+          # A node warns about a world-readable key.
           secret: {secretName: kv-tls, defaultMode: 0440}
   volumeClaimTemplates:
     - metadata:

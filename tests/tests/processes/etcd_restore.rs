@@ -164,7 +164,7 @@ fn snapshot_restores_on_three_nodes_and_back() {
     let files = "find m[123]/member -type f -printf '%p %s %T@\\n' | sort";
     let untouched = site.sh(files);
 
-    // The members in the directories count, not those on the command line. A majority serves nobody before all have compared.
+    // The members in the directories count, not those on the command line. A majority serves no client before all have compared.
     let mut two = [1, 2].map(|member| site.start(member, &[member], ""));
     logs(&mut two[0], "waiting for node 3");
     assert!(site.sh("http 1 /livez").ends_with(" 200"));

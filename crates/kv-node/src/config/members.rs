@@ -17,7 +17,7 @@ pub struct MembersConfig {
     pub advertise_client: Vec<String>,
     /// A text that distinguishes this cluster from others.
     pub token: String,
-    /// What the node does if its data directory is empty.
+    /// The startup policy for an empty data directory.
     pub state: ClusterState,
     /// Whether etcd's Cluster service refuses changes unless a quorum has been connected for some time.
     pub strict_reconfig_check: bool,
@@ -27,7 +27,7 @@ pub struct MembersConfig {
     pub after_removal: Option<AfterRemoval>,
 }
 
-/// What a node with an empty data directory does.
+/// The startup policy of a node with an empty data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum ClusterState {
     /// It bootstraps a cluster of the listed peers, without waiting for them.
@@ -39,7 +39,7 @@ pub enum ClusterState {
     Auto,
 }
 
-/// What a removed node does.
+/// The behaviour of a removed node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AfterRemoval {
     /// It only responds to health checks.

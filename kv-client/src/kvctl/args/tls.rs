@@ -58,7 +58,7 @@ pub(crate) struct Directory {
     pub(crate) path: PathBuf,
 }
 
-/// What a node's certificate is issued for.
+/// The subject of a node's certificate.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum NodeName {
     Id(NodeId),

@@ -24,7 +24,7 @@ pub(super) struct Flags {
     pub(super) replaced: Vec<&'static str>,
 }
 
-/// What a command line asks for.
+/// The action that a command line selects.
 #[derive(Debug)]
 pub(super) enum Invocation {
     Help,

@@ -10,7 +10,7 @@ pub(super) enum Kind {
     Duration,
 }
 
-/// What becomes of a flag.
+/// How a flag is handled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Treatment {
     /// It becomes one or more settings. If no translation consumes it, it is refused, never ignored.

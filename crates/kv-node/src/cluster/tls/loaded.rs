@@ -60,7 +60,7 @@ pub(super) enum FlawKind {
     Host,
 }
 
-/// What the certificates of this node must prove, as far as it is known.
+/// The identity and addresses that this node's certificates must match, as far as they are known.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Expected {
     pub(crate) node: Option<NodeId>,

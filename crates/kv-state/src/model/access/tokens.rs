@@ -11,7 +11,7 @@ use crate::model::partitions::MetaRow;
 /// The maximum number of extended tokens. Beyond it, those that expire first are dropped, and their clients log in again.
 pub const EXTENSIONS_MAX: usize = 100_000;
 
-/// Expiries in milliseconds since the Unix epoch. An entry alone authenticates nobody, so it may outlive its user or key.
+/// Expiries in milliseconds since the Unix epoch. An entry is not a credential, so it may outlive its user or key.
 #[derive(PartialEq, Eq, Debug, Default)]
 pub(crate) struct Extensions {
     by_token: BTreeMap<TokenId, u64>,

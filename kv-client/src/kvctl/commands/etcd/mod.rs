@@ -166,7 +166,7 @@ fn check_new(revision: u64, marker: &Marker) -> Result<(), Failure> {
     }
     Err(Failure::refused(
         format!("this cluster is at revision {revision}, and is no copy of that etcd"),
-        "import into a new cluster, which nobody has written to; the expiry of a lease counts as a write",
+        "import into a new cluster that has had no writes; the expiry of a lease counts as a write",
     ))
 }
 

@@ -23,7 +23,7 @@ use super::{
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Founders rarely start at the same moment, so a missing one is not worth a warning before this time.
-const PATIENCE: Duration = Duration::from_secs(5);
+const WARNING_DELAY: Duration = Duration::from_secs(5);
 
 type Failure = Box<dyn Error + Send + Sync>;
 
@@ -91,7 +91,7 @@ impl Importer {
             reports.extend(survey(&self.service).await);
             match compare(&record.import, &others, &reports) {
                 Comparison::Equal => return,
-                Comparison::Missing(_) if began.elapsed() < PATIENCE => {}
+                Comparison::Missing(_) if began.elapsed() < WARNING_DELAY => {}
                 Comparison::Missing(node) => {
                     let members = self.service.view().members();
                     let address =
