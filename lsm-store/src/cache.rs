@@ -246,6 +246,13 @@ impl BlockCache {
         }
     }
 
+    /// Returns the item if it is cached.
+    pub(crate) fn peek(&self, id: BlockId) -> Option<Cached> {
+        let cached = self.shards.as_ref()?.get(&id)?;
+        self.count_hit(id.kind, true);
+        Some(cached)
+    }
+
     /// Counts a hit that bypassed the cache. As in `get`, the hit rate includes it only if `fill` is set.
     pub(crate) fn count_hit(&self, kind: CacheKind, fill: bool) {
         if fill {

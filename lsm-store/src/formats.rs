@@ -12,7 +12,8 @@
 //! 4. A valid checksum proves that the bytes are as written. Unknown content under a valid checksum comes from a newer
 //!    build ([`Error::is_newer`]); without one, it is corruption.
 //!
-//! This module is not part of the public API while there is only one version.
+//! This module is not part of the public API. [`Store::separate_values`](crate::Store::separate_values) raises a store
+//! to version 2.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -35,10 +36,13 @@ impl Formats {
     pub const OLDEST: Self = Self(1);
 
     /// The newest version.
-    pub const NEWEST: Self = Self(1);
+    pub const NEWEST: Self = Self::BLOBS;
 
-    /// A test-only version above all real ones, identical to the newest except for its number. It exercises upgrades
-    /// before a second version exists.
+    /// Version 2, which adds blob files.
+    pub const BLOBS: Self = Self(2);
+
+    /// A test-only version above all real ones, identical to the newest except for its number. It exercises the
+    /// upgrade to the next version.
     pub const PRETENDED: Self = Self(u32::MAX);
 
     /// Returns the version number as stored on disk.

@@ -22,6 +22,8 @@ pub(crate) enum Kind {
     Value = 0,
     /// A tombstone: deletes the key.
     Delete = 1,
+    /// Sets the key's value to one in a blob file. The entry holds a [reference](crate::sstable::blob) to it.
+    Blob = 3,
 }
 
 impl Kind {
@@ -29,6 +31,7 @@ impl Kind {
         match number {
             0 => Some(Self::Value),
             1 => Some(Self::Delete),
+            3 => Some(Self::Blob),
             _ => None,
         }
     }

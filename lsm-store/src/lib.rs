@@ -41,12 +41,15 @@ pub use cache::{CacheLookups, CacheMetrics};
 pub use error::{Error, Result};
 pub use histogram::Distribution;
 pub use iter::reading::FillCache;
-pub use options::{Compression, Executor, Keep, LEVELS, Mode, Options, PartitionOptions};
+pub use options::{
+    Compression, Executor, Keep, LEVELS, Mode, Options, PartitionOptions, Separation,
+};
 pub use read_metrics::ReadMetrics;
 pub use store::{
-    Checkpoint, Damage, IncomingSnapshot, Iter, IterOptions, LevelMetrics, Metrics,
-    PartitionMetrics, Pressure, RangeDigest, Replaced, Run, Salvaged, ScrubProgress, Size,
-    SnapshotTable, StagedSnapshot, Store, VerifyReport, Versions, View, WaitMetrics, Wanted, Work,
+    BlobMetrics, Checkpoint, Damage, IncomingSnapshot, Iter, IterOptions, LazyIter, LazyValue,
+    LevelMetrics, Metrics, PartitionMetrics, Pressure, RangeDigest, Replaced, Run, Salvaged,
+    ScrubProgress, Size, SnapshotTable, StagedSnapshot, Store, VerifyReport, Versions, View,
+    WaitMetrics, Wanted, Work,
 };
 pub use types::{
     FileNumber, Found, KeyRange, MAX_EXTRA_BYTES, MAX_KEY_BYTES, MAX_PARTITIONS, MAX_VALUE_BYTES,

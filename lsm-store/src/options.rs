@@ -7,6 +7,36 @@ use crate::events::EventSink;
 /// The number of levels. Level 0 holds flushed runs, and the last level holds most of the data.
 pub const LEVELS: usize = 7;
 
+/// The level under which the manifest lists blob files. They belong to no level of the tree.
+pub(crate) const BLOB_LEVEL: usize = LEVELS;
+
+/// The rule for keeping values apart from their keys; see [`Store::separate_values`](crate::Store::separate_values).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Separation {
+    /// The length from which a value is stored in a blob file. Each such value costs about 100 bytes of overhead and its
+    /// own read, so 1 KiB is a good choice.
+    pub min_value_bytes: usize,
+    /// The number of leading bytes of such a value that also stay with the key, where lazy reads find them.
+    pub head_bytes: usize,
+}
+
+impl Separation {
+    /// Creates a rule from its two lengths.
+    #[must_use]
+    pub const fn new(min_value_bytes: usize, head_bytes: usize) -> Self {
+        Self { min_value_bytes, head_bytes }
+    }
+
+    /// Describes what is wrong with the rule, if anything.
+    pub(crate) fn problem(self) -> Option<String> {
+        let Self { min_value_bytes, head_bytes } = self;
+        (head_bytes >= min_value_bytes.min(256)).then(|| {
+            format!("head_bytes is {head_bytes}, but must be below 256 and below min_value_bytes ({min_value_bytes})")
+        })
+    }
+}
+
 /// The versions of each key that a partition retains.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Keep {
@@ -51,7 +81,7 @@ pub enum Executor {
 pub enum Compression {
     /// No compression.
     None,
-    /// LZ4 from level 2 down. Levels 0 and 1 are short-lived and stay uncompressed.
+    /// LZ4 in blob files and from level 2 down. Levels 0 and 1 are short-lived and stay uncompressed.
     Lz4,
 }
 

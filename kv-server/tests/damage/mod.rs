@@ -406,7 +406,7 @@ fn make_newer(vfs: &MemVfs, file: &Path) {
         copy.repeat(2)
     } else {
         assert_eq!(stamp::version(&content), Some(1), "{}", file.display());
-        stamp::stamped(&content, 2).unwrap()
+        stamp::stamped(&content, lsm_store::formats::Formats::NEWEST.number() + 1).unwrap()
     };
     vfs.replace(file, &newer).unwrap();
 }

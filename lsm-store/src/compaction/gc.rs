@@ -61,7 +61,7 @@ impl KeyGc {
         }
         self.found = true;
         match kind {
-            Kind::Value => GcDecision::Keep,
+            Kind::Value | Kind::Blob => GcDecision::Keep,
             Kind::Delete if self.kept_deletes == Some(sequence) || older_elsewhere() => {
                 GcDecision::Keep
             }

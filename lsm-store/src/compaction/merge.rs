@@ -6,11 +6,13 @@ use std::sync::Arc;
 use crate::compaction::cut::Cutter;
 use crate::compaction::gc::{GcDecision, KeyGc};
 use crate::compaction::neighbours::Neighbours;
+use crate::compaction::separate::{BlobSpec, BlobWriter};
 use crate::error::Result;
-use crate::internal_key::SEQUENCE_BELOW_ALL;
+use crate::internal_key::{Kind, SEQUENCE_BELOW_ALL};
 use crate::iter::InternalIter;
 use crate::iter::level::Tables;
 use crate::iter::merge::MergeIter;
+use crate::manifest::blobs::{self, Blobs};
 use crate::manifest::version::covering;
 use crate::sstable::builder::{TableBuilder, TableLayout};
 use crate::sstable::{TableMeta, entry_digest};
@@ -29,6 +31,12 @@ pub(crate) struct OutputFile {
     pub(crate) file: Arc<dyn VfsFile>,
 }
 
+impl OutputFile {
+    pub(crate) fn into_builder(self, partition: u8, layout: TableLayout) -> TableBuilder {
+        TableBuilder::new(self.file, self.path, self.number, self.uid, partition, layout)
+    }
+}
+
 /// The parameters of a merge.
 #[derive(Debug)]
 pub(crate) struct MergeSpec {
@@ -38,6 +46,8 @@ pub(crate) struct MergeSpec {
     /// The retention floor, if tombstones with that sequence number are kept.
     pub(crate) kept_deletes: Option<u64>,
     pub(crate) layout: TableLayout,
+    /// Set if the store separates values.
+    pub(crate) blobs: Option<BlobSpec>,
     pub(crate) cutter: Cutter,
     pub(crate) older: Older,
 }
@@ -75,10 +85,13 @@ impl Tally {
 /// The result of a merge.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Merged {
+    /// The new tables and blob files.
     pub(crate) outputs: Vec<TableMeta>,
     pub(crate) read: Tally,
     pub(crate) shadowed: u64,
     pub(crate) spent_deletes: u64,
+    /// The bytes read from blob files that are being collected.
+    pub(crate) relocated: u64,
 }
 
 /// A merge in progress. It advances in steps, so that the caller can apply a rate limit or cancel it.
@@ -90,12 +103,17 @@ pub(crate) struct Merge {
     after: Option<Vec<u8>>,
     /// Set if the input is one table that is rewritten for its garbage.
     neighbours: Option<Neighbours>,
+    /// The blob files whose values are moved to new ones.
+    victims: Option<Blobs>,
     started: bool,
     /// The user key that `key_gc` applies to.
     key: Option<Vec<u8>>,
     key_gc: KeyGc,
     output: Option<TableBuilder>,
+    blobs: Option<BlobWriter>,
     merged: Merged,
+    /// The entries that the merge adds to those read: new references, and the values of the references they replace.
+    derived: Tally,
     dropped: Tally,
     written: Tally,
     scratch: Vec<u8>,
@@ -108,6 +126,7 @@ impl Merged {
         self.read.add(next.read.entries, next.read.digest);
         self.shadowed += next.shadowed;
         self.spent_deletes += next.spent_deletes;
+        self.relocated += next.relocated;
     }
 }
 
@@ -117,11 +136,14 @@ impl Merge {
             input,
             after: None,
             neighbours: None,
+            victims: None,
             started: false,
             key: None,
             key_gc: KeyGc::new(spec.bound),
             output: None,
+            blobs: spec.blobs.map(|blobs| BlobWriter::new(blobs, spec.partition)),
             merged: Merged::default(),
+            derived: Tally::default(),
             dropped: Tally::default(),
             written: Tally::default(),
             scratch: Vec::new(),
@@ -138,6 +160,12 @@ impl Merge {
     /// Also drops the entries that lookups in `neighbours` prove to be garbage.
     pub(crate) fn consulting(mut self, neighbours: Option<Neighbours>) -> Self {
         self.neighbours = neighbours;
+        self
+    }
+
+    /// Also moves the values that are kept out of `victims`.
+    pub(crate) fn collecting(mut self, victims: Option<Blobs>) -> Self {
+        self.victims = victims;
         self
     }
 
@@ -163,9 +191,9 @@ impl Merge {
                 Some(key) => self.input.seek(key, SEQUENCE_BELOW_ALL)?,
             }
         }
-        let mut read = 0;
+        let (mut read, relocated) = (0, self.merged.relocated);
         while self.input.valid() {
-            if read >= budget {
+            if read + (self.merged.relocated - relocated) >= budget {
                 return Ok(None);
             }
             read += (self.input.key().len() + self.input.value().len()) as u64 + ENTRY_BYTES;
@@ -175,21 +203,26 @@ impl Merge {
         if let Some(last) = self.output.take() {
             self.finish(last)?;
         }
-        let mut accounted = self.written;
+        if let Some(blobs) = self.blobs.take() {
+            self.merged.outputs.extend(blobs.finish(&mut self.written)?);
+        }
+        let (mut taken, mut accounted) = (self.merged.read, self.written);
+        taken.add(self.derived.entries, self.derived.digest);
         accounted.add(self.dropped.entries, self.dropped.digest);
         assert_eq!(
-            self.merged.read, accounted,
+            taken, accounted,
             "entries read, and written plus dropped: {:?} + {:?}",
             self.written, self.dropped
         );
         Ok(Some(std::mem::take(&mut self.merged)))
     }
 
-    /// Returns the number of entries read and the approximate number of bytes written so far.
+    /// Returns the number of entries read and the approximate number of bytes written or relocated so far.
     pub(crate) fn progress(&self) -> (u64, u64) {
         let finished: u64 = self.merged.outputs.iter().map(|meta| meta.len).sum();
         let growing = self.output.as_ref().map_or(0, TableBuilder::estimated_bytes);
-        (self.merged.read.entries, finished + growing)
+        let blobs = self.blobs.as_ref().map_or(0, BlobWriter::bytes) + self.merged.relocated;
+        (self.merged.read.entries, finished + growing + blobs)
     }
 
     /// Keeps or drops the current input entry.
@@ -216,23 +249,7 @@ impl Merge {
             decision = neighbours.decide(key, sequence, kind, self.spec.rule())?;
         }
         match decision {
-            GcDecision::Keep => {
-                let builder = match &mut self.output {
-                    Some(builder) => builder,
-                    none => {
-                        let made = create()?;
-                        none.insert(TableBuilder::new(
-                            made.file,
-                            made.path,
-                            made.number,
-                            made.uid,
-                            self.spec.partition,
-                            self.spec.layout,
-                        ))
-                    }
-                };
-                builder.add_digested(key, sequence, kind, self.input.value(), digest)?;
-            }
+            GcDecision::Keep => self.keep(digest, create)?,
             GcDecision::Shadowed => {
                 self.merged.shadowed += 1;
                 self.dropped.add(1, digest);
@@ -243,6 +260,34 @@ impl Merge {
             }
         }
         Ok(())
+    }
+
+    /// Writes the current input entry, whose digest is given.
+    fn keep(&mut self, digest: u64, create: &mut dyn FnMut() -> Result<OutputFile>) -> Result<()> {
+        let (key, sequence) = (self.input.key(), self.input.sequence());
+        let (mut kind, mut value, mut digest) = (self.input.kind(), self.input.value(), digest);
+        let relocated;
+        if let (Kind::Blob, Some(victims)) = (kind, &self.victims) {
+            let reference = blobs::decode(value)?;
+            if let Some(file) = victims.get(reference.blob) {
+                relocated = file.table.value(&reference, sequence, false)?;
+                self.merged.relocated += reference.stored_bytes();
+                self.dropped.add(1, digest);
+                (kind, value) = (Kind::Value, &relocated);
+                digest = entry_digest(&mut self.scratch, key, sequence, kind, value);
+                self.derived.add(1, digest);
+            }
+        }
+        if let Some(blobs) = self.blobs.as_mut().filter(|b| kind == Kind::Value && b.takes(value)) {
+            (kind, value) = (Kind::Blob, blobs.add((key, sequence), value, digest, create)?);
+            digest = entry_digest(&mut self.scratch, key, sequence, kind, value);
+            self.derived.add(1, digest);
+        }
+        let builder = match &mut self.output {
+            Some(builder) => builder,
+            none => none.insert(create()?.into_builder(self.spec.partition, self.spec.layout)),
+        };
+        builder.add_digested(key, sequence, kind, value, digest)
     }
 
     fn finish(&mut self, builder: TableBuilder) -> Result<()> {

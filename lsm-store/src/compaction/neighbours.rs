@@ -10,6 +10,7 @@ use crate::compaction::gc::{GcDecision, KeyGc};
 use crate::error::Result;
 use crate::internal_key::Kind;
 use crate::iter::level::Tables;
+use crate::manifest::blobs;
 use crate::manifest::version::{Levels, covering};
 use crate::sstable::block_iter::BlockIter;
 use crate::sstable::filter::key_hash;
@@ -26,6 +27,15 @@ pub(crate) struct Neighbours {
     pub(crate) epoch: Option<u64>,
     newer: Vec<Tables>,
     older: Vec<Tables>,
+}
+
+/// An estimated size of some of a table's entries.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Estimate {
+    /// Their bytes in the table.
+    pub(crate) own: u64,
+    /// The bytes of their values in blob files.
+    pub(crate) in_blobs: u64,
 }
 
 /// Returns the runs and levels of a partition, newest first.
@@ -76,13 +86,13 @@ impl Neighbours {
     }
 
     /// Estimates how many of the table's bytes a rewrite would drop, from at most `samples` data blocks.
-    pub(crate) fn estimate_garbage(&self, rule: KeyGc, samples: u64) -> Result<u64> {
+    pub(crate) fn estimate_garbage(&self, rule: KeyGc, samples: u64) -> Result<Estimate> {
         let (meta, bound) = (self.table.meta(), rule.bound());
         let mut newer = self.newer.iter().flat_map(|tables| tables.iter());
         let may_have_garbage =
             meta.superseded > 0 || newer.any(|table| table.meta().min_sequence <= bound);
         if meta.min_sequence > bound || !may_have_garbage {
-            return Ok(0);
+            return Ok(Estimate::default());
         }
         self.estimate(samples, bound, |key, sequence, kind| {
             let is_shadowed = meta.superseded > 0
@@ -100,11 +110,8 @@ impl Neighbours {
         if meta.superseded == 0 || !(meta.min_sequence..=meta.max_sequence).contains(&at) {
             return Ok(0);
         }
-        self.estimate(
-            samples,
-            at,
-            |_key, sequence, kind| Ok(kind == Kind::Delete && sequence == at),
-        )
+        let is_kept = |_key: &[u8], sequence, kind| Ok(kind == Kind::Delete && sequence == at);
+        Ok(self.estimate(samples, at, is_kept)?.own)
     }
 
     /// Estimates the bytes of the entries that `matches` selects by key, sequence number and kind.
@@ -113,7 +120,7 @@ impl Neighbours {
         samples: u64,
         seed: u64,
         matches: impl Fn(&[u8], u64, Kind) -> Result<bool>,
-    ) -> Result<u64> {
+    ) -> Result<Estimate> {
         // Sampling by offset weights a block by its size. The jitter keeps periodic data from hiding between samples.
         let offset = |sample: u64| {
             let jitter = hash_pair(&sample.to_le_bytes(), &seed.to_le_bytes());
@@ -121,27 +128,31 @@ impl Neighbours {
             (sample * end + jitter % end) / samples
         };
         let mut offsets = (0..samples).map(offset).peekable();
-        let mut permille = 0;
+        let mut permille = Estimate::default();
         for partition in 0.. {
             let Some(index) = self.table.index_partition(partition, false)? else { break };
             for block in (0..index.len()).filter_map(|at| index.handle(at)) {
                 let within = || offsets.next_if(|offset| Some(*offset) < block.end());
                 let hits = std::iter::from_fn(within).count() as u64;
                 if hits > 0 {
-                    permille += hits * self.permille(block, &matches)?;
+                    let Estimate { own, in_blobs } = self.permille(block, &matches)?;
+                    permille.own += hits * own;
+                    permille.in_blobs += hits * in_blobs;
                 }
             }
         }
-        Ok(self.table.meta().len * (permille / samples) / 1000)
+        let bytes = |permille: u64| self.table.meta().len.saturating_mul(permille / samples) / 1000;
+        Ok(Estimate { own: bytes(permille.own), in_blobs: bytes(permille.in_blobs) })
     }
 
+    /// Returns the size of the matching entries in thousandths of the block's.
     fn permille(
         &self,
         block: Handle,
         matches: impl Fn(&[u8], u64, Kind) -> Result<bool>,
-    ) -> Result<u64> {
+    ) -> Result<Estimate> {
         let mut entries = BlockIter::new(self.table.block(block, BlockKind::Data)?);
-        let (mut total, mut matching) = (0, 0);
+        let (mut total, mut matching, mut in_blobs) = (0, 0, 0);
         entries.seek_to_first()?;
         while entries.valid() {
             let (key, sequence) = (entries.key(), entries.sequence());
@@ -149,10 +160,17 @@ impl Neighbours {
             total += bytes;
             if matches(key, sequence, entries.kind())? {
                 matching += bytes;
+                if entries.kind() == Kind::Blob {
+                    in_blobs +=
+                        blobs::decode(entries.value())?.stored_bytes().min(u64::from(u32::MAX));
+                }
             }
             entries.next()?;
         }
-        Ok(matching * 1000 / total.max(1))
+        Ok(Estimate {
+            own: matching * 1000 / total.max(1),
+            in_blobs: in_blobs * 1000 / total.max(1),
+        })
     }
 }
 

@@ -111,6 +111,7 @@ fn tables(vfs: &MemVfs, rows: &[&Row], table_rows: usize, number: &mut u64) -> V
             index_partition_bytes: 60,
             filter_bits_per_key: 10,
             codec: Codec::None,
+            role: crate::sstable::blob::Role::Plain,
         };
         let uid = u128::from(*number);
         let mut builder =
@@ -143,7 +144,7 @@ fn merge_of(vfs: &MemVfs, rows: &[Row], table_rows: usize) -> MergeIter {
         for row in own {
             let (key, value) = (&row.key[..], &row.value[..]);
             let op = match row.kind {
-                Kind::Value => Op::Put { key, value },
+                Kind::Value | Kind::Blob => Op::Put { key, value },
                 Kind::Delete => Op::Delete { key },
             };
             set.apply(0, row.sequence, &[op]);

@@ -292,8 +292,8 @@ mod tests {
     fn wrong_version_store_or_number_is_rejected() {
         assert!(
             matches!(
-                decode(&changed(8, 2)),
-                Err(Error::UnknownVersion { found: 2, supported: 1, .. })
+                decode(&changed(8, 3)),
+                Err(Error::UnknownVersion { found: 3, supported: 2, .. })
             ),
             "the next version"
         );

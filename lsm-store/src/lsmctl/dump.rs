@@ -3,8 +3,10 @@
 use std::path::Path;
 
 use super::{Outcome, Show, readable};
+use crate::checksum::fold64;
 use crate::coding::Unreadable;
 use crate::error::{Error, IoContext, Result};
+use crate::internal_key::Kind;
 use crate::journal::record::{HEADER_BYTES, kind};
 use crate::journal::scan::{Found, Scanner, Step, settle_tail};
 use crate::journal::segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
@@ -13,6 +15,8 @@ use crate::manifest::edit::{self, Item};
 use crate::manifest::file::{
     FIRST_RECORD, Header, KIND_EDIT, KIND_SNAPSHOT_END, KIND_SNAPSHOT_PART, first_bytes,
 };
+use crate::sstable::TableMeta;
+use crate::sstable::blob::{Reference, Role};
 use crate::sstable::block_iter::BlockIter;
 use crate::sstable::format::BlockKind;
 use crate::sstable::reader::{Table, read_meta};
@@ -81,7 +85,7 @@ fn show_item(item: &Item, show: Show) -> String {
         String::new()
     };
     format!(
-        "add table {} partition {} level {} age {} uid {:032x} bytes {} entries {} deletes {} sequences {} to {}{bounds}",
+        "add table {} partition {} level {} age {} uid {:032x} bytes {} entries {} deletes {} sequences {} to {}{}{bounds}",
         m.number,
         m.partition,
         table.level,
@@ -91,8 +95,20 @@ fn show_item(item: &Item, show: Show) -> String {
         m.entries,
         m.deletes,
         m.min_sequence,
-        m.max_sequence
+        m.max_sequence,
+        show_blobs(m)
     )
+}
+
+/// Describes a blob file's id, or the blob files that a table refers to.
+fn show_blobs(meta: &TableMeta) -> String {
+    if meta.role == Role::Blob {
+        return format!(" is blob file {:016x}", fold64(meta.uid));
+    }
+    meta.blob_uses
+        .iter()
+        .map(|(blob, bytes)| format!(" uses {bytes} bytes of {blob:016x}"))
+        .collect()
 }
 
 fn table(vfs: &dyn Vfs, path: &Path, show: Show, limit: u64) -> Result<()> {
@@ -102,14 +118,15 @@ fn table(vfs: &dyn Vfs, path: &Path, show: Show, limit: u64) -> Result<()> {
     let table = Table::open_alone(file, path, meta)?;
     let meta = table.meta();
     println!(
-        "table uid {:032x} partition {} bytes {} entries {} deletes {} sequences {} to {}",
+        "table uid {:032x} partition {} bytes {} entries {} deletes {} sequences {} to {}{}",
         meta.uid,
         meta.partition,
         meta.len,
         meta.entries,
         meta.deletes,
         meta.min_sequence,
-        meta.max_sequence
+        meta.max_sequence,
+        show_blobs(meta)
     );
     let mut entries = 0;
     for top in table.top() {
@@ -126,7 +143,16 @@ fn table(vfs: &dyn Vfs, path: &Path, show: Show, limit: u64) -> Result<()> {
                 }
                 entries += 1;
                 let op = Entry { kind: format!("{:?}", data.kind()), key: data.key() };
-                println!("  {} sequence {}", op.text(data.value(), show), data.sequence());
+                let text = if data.kind() == Kind::Blob {
+                    let Reference { blob, block, value_len, head } =
+                        Reference::decode(data.value())
+                            .map_err(|e| Error::decode(path, handle.offset, e))?;
+                    let head = op.text(head, show);
+                    format!("{head} (head of {value_len} bytes in {blob:016x} at {})", block.offset)
+                } else {
+                    op.text(data.value(), show)
+                };
+                println!("  {text} sequence {}", data.sequence());
                 data.next()?;
             }
             index.next()?;

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::{ClosedStore, Format, Outcome, names};
 use crate::error::Result;
 use crate::manifest::state::ManifestState;
-use crate::options::Keep;
+use crate::options::{BLOB_LEVEL, Keep};
 use crate::vfs::Vfs;
 use crate::wal;
 
@@ -29,7 +29,7 @@ struct Sum {
 fn levels(state: &ManifestState) -> BTreeMap<u8, BTreeMap<usize, Sum>> {
     let mut sums: BTreeMap<u8, BTreeMap<usize, Sum>> = BTreeMap::new();
     let mut epochs: BTreeMap<u8, Vec<u64>> = BTreeMap::new();
-    for table in state.tables.values() {
+    for table in state.tables.values().filter(|table| table.level != BLOB_LEVEL) {
         let meta = &table.meta;
         let floor = state.floors.get(usize::from(meta.partition)).copied().unwrap_or(0);
         let sum = sums.entry(meta.partition).or_default().entry(table.level).or_default();
@@ -47,6 +47,14 @@ fn levels(state: &ManifestState) -> BTreeMap<u8, BTreeMap<usize, Sum>> {
         }
     }
     sums
+}
+
+/// Returns the number of a partition's blob files, their size, and the bytes of the values that are referenced.
+fn blobs(state: &ManifestState, partition: u8) -> (usize, u64, u64) {
+    let tables = || state.tables.values().filter(|table| table.meta.partition == partition);
+    let files = || tables().filter(|table| table.level == BLOB_LEVEL);
+    let referenced = tables().map(|table| table.meta.blob_uses.bytes()).sum();
+    (files().count(), files().map(|file| file.meta.len).sum(), referenced)
 }
 
 pub(super) fn run(vfs: &dyn Vfs, dir: &Path, output: Format) -> Result<Outcome> {
@@ -84,7 +92,9 @@ fn as_json(store: &ClosedStore, segments: usize) -> Value {
                     })
                 })
                 .collect();
+            let (files, bytes, referenced) = blobs(&store.state, id);
             json!({
+                "blobs": { "files": files, "bytes": bytes, "referenced_bytes": referenced },
                 "id": id, "name": partition.name, "keep": keep(partition.keep),
                 "floor": store.state.floors.get(slot), "sequence": store.state.sequences.get(slot),
                 "levels": levels,
@@ -133,5 +143,8 @@ fn print(store: &ClosedStore, segments: usize) {
             column.set_cell_alignment(CellAlignment::Right);
         }
         println!("{table}");
+        if let (files @ 1.., bytes, referenced) = blobs(state, id) {
+            println!("{files} blob files of {bytes} bytes, {referenced} referenced");
+        }
     }
 }

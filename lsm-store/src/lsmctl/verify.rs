@@ -14,8 +14,10 @@ use crate::journal::segment::{SEGMENT_HEADER_BYTES, Seal, SegmentHeader, parse_f
 use crate::manifest::current::{parse_table, table_dir, table_path};
 use crate::manifest::file::first_bytes;
 use crate::manifest::version::Version;
+use crate::sstable::blob::Role;
 use crate::sstable::reader::Table;
 use crate::sstable::verify::verify_table;
+use crate::store::check_references;
 use crate::types::FileNumber;
 use crate::vfs::{FilePool, Vfs};
 use crate::wal;
@@ -81,7 +83,10 @@ fn tables(vfs: &Arc<dyn Vfs>, store: &ClosedStore, report: &mut Report) -> Resul
         match checked {
             Ok(table) => {
                 report.tables += 1;
-                report.entries += table.meta().entries;
+                // The entries of a blob file are counted with their references.
+                if table.meta().role != Role::Blob {
+                    report.entries += table.meta().entries;
+                }
                 report.bytes += table.meta().len;
                 open.insert(*number, Arc::new(table));
             }
@@ -90,6 +95,7 @@ fn tables(vfs: &Arc<dyn Vfs>, store: &ClosedStore, report: &mut Report) -> Resul
     }
     if report.findings.is_empty()
         && let Err(error) = Version::build(&store.state, &open, &store.manifest)
+            .and_then(|version| version.partitions.iter().try_for_each(check_references))
     {
         report.findings.push(error);
     }

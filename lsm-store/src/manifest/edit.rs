@@ -8,7 +8,8 @@
 
 use crate::coding::{DecodeError, Reader, Unreadable, put_length_prefixed, put_varint};
 use crate::internal_key::InternalKey;
-use crate::options::{Keep, LEVELS};
+use crate::options::{BLOB_LEVEL, Keep, Separation};
+use crate::sstable::blob::{BlobUses, Role};
 use crate::sstable::properties::{put_internal_key, read_internal_key};
 use crate::sstable::{QUANTILES, TableMeta};
 use crate::types::{FileNumber, MAX_EXTRA_BYTES, Position};
@@ -22,16 +23,31 @@ const TAG_FLOOR: u64 = 7;
 const TAG_PARTITION: u64 = 8;
 const TAG_DAMAGED: u64 = 9;
 const TAG_ADOPTED: u64 = 10;
+/// Like `TAG_ADD_TABLE`, followed by the role and the blob files in use; since version 2.
+const TAG_ADD_TABLE_WITH_BLOBS: u64 = 11;
+/// Since version 2.
+const TAG_SEPARATION: u64 = 12;
 const FIRST_SKIPPABLE_TAG: u64 = 128;
 const TAG_KEPT_DELETES: u64 = 129;
 
 /// A table and its position in the tree.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct PlacedTable {
+    /// [`BLOB_LEVEL`] for a blob file.
     pub(crate) level: usize,
     /// The age of the run within level 0; larger is newer. Stored but meaningless in other levels.
     pub(crate) l0_epoch: u64,
     pub(crate) meta: TableMeta,
+}
+
+impl PlacedTable {
+    /// Places an output of a job that writes to `level`.
+    pub(crate) fn output(level: usize, l0_epoch: u64, meta: TableMeta) -> Self {
+        match meta.role {
+            Role::Blob => Self { level: BLOB_LEVEL, l0_epoch: 0, meta },
+            Role::Plain | Role::Separated => Self { level, l0_epoch, meta },
+        }
+    }
 }
 
 /// One change within an edit.
@@ -81,6 +97,8 @@ pub(crate) enum Item {
         /// Set until the snapshot is first opened as a store with a log, so that a missing log is not an error.
         fresh: bool,
     },
+    /// New tables keep their large values in blob files.
+    Separation(Separation),
 }
 
 const KEEP_ALL: u64 = 0;
@@ -92,6 +110,12 @@ impl Item {
         let mut body = Vec::new();
         let b = &mut body;
         let tag = match self {
+            Self::AddTable(table) if table.meta.involves_blobs() => {
+                encode_table(table, b);
+                put_varint(b, table.meta.role as u64);
+                table.meta.blob_uses.put(b);
+                TAG_ADD_TABLE_WITH_BLOBS
+            }
             Self::AddTable(table) => {
                 encode_table(table, b);
                 TAG_ADD_TABLE
@@ -154,6 +178,11 @@ impl Item {
                 put_varint(b, u64::from(*fresh));
                 TAG_ADOPTED
             }
+            Self::Separation(separation) => {
+                put_varint(b, separation.min_value_bytes as u64);
+                put_varint(b, separation.head_bytes as u64);
+                TAG_SEPARATION
+            }
         };
         put_varint(buf, tag);
         put_length_prefixed(buf, &body);
@@ -190,6 +219,20 @@ fn decode_item(tag: u64, b: &mut Reader<'_>) -> Result<Item, Unreadable> {
     let unknown = |b: &Reader<'_>, what| Err(Unreadable::newer(b.error(what)));
     Ok(match tag {
         TAG_ADD_TABLE => Item::AddTable(Box::new(decode_table(b)?)),
+        TAG_ADD_TABLE_WITH_BLOBS => {
+            let mut table = decode_table(b)?;
+            table.meta.role = Role::read(b)?;
+            table.meta.blob_uses = BlobUses::read(b)?;
+            Item::AddTable(Box::new(table))
+        }
+        TAG_SEPARATION => {
+            let mut length = || b.varint().map(|n| usize::try_from(n).unwrap_or(usize::MAX));
+            let separation = Separation::new(length()?, length()?);
+            if separation.problem().is_some() {
+                return unknown(b, "a separation with new limits");
+            }
+            Item::Separation(separation)
+        }
         TAG_DELETE_TABLE => Item::DeleteTable {
             partition: read_u8(b)?,
             level: read_level(b)?,
@@ -248,7 +291,7 @@ fn read_u8(b: &mut Reader<'_>) -> Result<u8, DecodeError> {
 
 fn read_level(b: &mut Reader<'_>) -> Result<usize, Unreadable> {
     match usize::try_from(b.varint()?) {
-        Ok(level) if level < LEVELS => Ok(level),
+        Ok(level) if level <= BLOB_LEVEL => Ok(level),
         Ok(_) | Err(_) => Err(Unreadable::newer(b.error("a level below the last one"))),
     }
 }
@@ -308,6 +351,8 @@ fn decode_table(b: &mut Reader<'_>) -> Result<PlacedTable, Unreadable> {
         superseded,
         superseded_at,
         kv_digest,
+        role: Role::Plain,
+        blob_uses: BlobUses::NONE,
     };
     Ok(PlacedTable { level, l0_epoch, meta })
 }
@@ -335,12 +380,22 @@ pub(crate) mod tests {
                 superseded: 1,
                 superseded_at: [7; QUANTILES],
                 kv_digest: 0xabcd,
+                role: Role::Plain,
+                blob_uses: BlobUses::NONE,
             },
         }
     }
 
     fn all_items() -> Vec<Item> {
+        let mut referring = sample_table(78);
+        let block = crate::sstable::format::Handle { offset: 0, len: 900 };
+        let reference =
+            crate::sstable::blob::Reference { blob: 5, block, value_len: 2000, head: b"" };
+        referring.meta.role = Role::Separated;
+        referring.meta.blob_uses.add(&reference);
         vec![
+            Item::AddTable(Box::new(referring)),
+            Item::Separation(Separation::new(1024, 41)),
             Item::AddTable(Box::new(sample_table(77))),
             Item::DeleteTable { partition: 1, level: 0, number: FileNumber(5) },
             Item::Flushed {
@@ -396,7 +451,7 @@ pub(crate) mod tests {
         let cases: [(&[u8], bool); 6] = [
             (&[4, 2, 7, 1], true),
             (&[8, 3, 0, 0, 2], true),
-            (&[2, 3, 0, 7, 1], true),
+            (&[2, 3, 0, 8, 1], true),
             (&[4, 0], false),
             (&[8, 3, 0, 1, 0xFF], false),
             (&[4, 1, 0x80], false),

@@ -8,11 +8,13 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::checksum::fold64;
 use crate::error::{Error, Result};
 use crate::iter::level::Tables;
 use crate::manifest::edit::{Item, PlacedTable};
 use crate::manifest::state::ManifestState;
 use crate::manifest::version::{SortedRun, Version};
+use crate::options::BLOB_LEVEL;
 use crate::sstable::reader::Table;
 use crate::types::FileNumber;
 
@@ -27,6 +29,36 @@ struct Change {
 }
 
 impl Version {
+    /// Returns the items that delete the blob files to which nothing refers after `items`.
+    pub(crate) fn released_by(&self, items: &[Item], before: &ManifestState) -> Vec<Item> {
+        // By partition and blob id.
+        let mut released: BTreeMap<(u8, u64), u64> = BTreeMap::new();
+        for item in items {
+            let Item::DeleteTable { partition, number, .. } = item else { continue };
+            for (blob, bytes) in
+                before.tables.get(number).iter().flat_map(|t| t.meta.blob_uses.iter())
+            {
+                *released.entry((*partition, blob)).or_default() += bytes;
+            }
+        }
+        for item in items {
+            let Item::AddTable(placed) = item else { continue };
+            for (blob, _) in placed.meta.blob_uses.iter() {
+                released.remove(&(placed.meta.partition, blob));
+            }
+        }
+        let delete = |((partition, blob), bytes): ((u8, u64), u64)| {
+            let file = self.partitions.get(usize::from(partition))?.blobs.get(blob)?;
+            let number = file.table.meta().number;
+            (file.referenced == bytes).then_some(Item::DeleteTable {
+                partition,
+                level: BLOB_LEVEL,
+                number,
+            })
+        };
+        released.into_iter().filter_map(delete).collect()
+    }
+
     /// Returns the version after `items`, and the tables that the edit made obsolete. `before` is the state that this
     /// version reflects, and `opened` holds the added tables that are new to it.
     ///
@@ -73,15 +105,47 @@ impl Version {
             changes.entry(list_id(placed)).or_default().added.push(table);
         }
         let mut next = self.clone();
-        for (list_id, change) in changes {
+        next.change_blobs(&changes)?;
+        for (list_id, change) in
+            changes.into_iter().filter(|((_, level, _), _)| *level != BLOB_LEVEL)
+        {
             next.change(list_id, change)?;
         }
         Ok((next, detached.into_values().collect()))
     }
 
+    /// Adds the new blob files, updates the references to all of them, and then removes the deleted ones.
+    fn change_blobs(
+        &mut self,
+        changes: &BTreeMap<ListId, Change>,
+    ) -> std::result::Result<(), String> {
+        for (partition, levels) in self.partitions.iter_mut().enumerate() {
+            let files = changes.get(&(partition, BLOB_LEVEL, None));
+            for file in files.iter().flat_map(|change| &change.added) {
+                Arc::make_mut(&mut levels.blobs).insert(Arc::clone(file))?;
+            }
+            let refers = |table: &&Arc<Table>| !table.meta().blob_uses.is_empty();
+            for (_, change) in changes.range((partition, 0, None)..(partition, BLOB_LEVEL, None)) {
+                for table in change.added.iter().filter(refers) {
+                    Arc::make_mut(&mut levels.blobs).refer(table.meta())?;
+                }
+                for table in change.removed.iter().filter(refers) {
+                    Arc::make_mut(&mut levels.blobs).release(table.meta())?;
+                }
+            }
+            for file in files.iter().flat_map(|change| &change.removed) {
+                Arc::make_mut(&mut levels.blobs).remove(file)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the open table for a manifest entry.
     fn find(&self, placed: &PlacedTable) -> Option<&Arc<Table>> {
         let levels = self.partitions.get(usize::from(placed.meta.partition))?;
+        if placed.level == BLOB_LEVEL {
+            return levels.blobs.get(fold64(placed.meta.uid)).map(|file| &file.table);
+        }
         let tables = if placed.level == 0 {
             let at =
                 levels.runs.binary_search_by_key(&Reverse(placed.l0_epoch), |r| Reverse(r.epoch));

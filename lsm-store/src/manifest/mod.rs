@@ -10,6 +10,7 @@
 //! * [`mod@file`]: reading and appending to the file.
 //! * [`mod@current`]: markers, and switching between manifests.
 //! * [`mod@version`]: the open tables by level, as readers see them.
+//! * [`mod@blobs`]: the blob files of a version, and the references to them.
 //! * [`mod@edited`]: deriving the next version from an edit.
 //! * [`mod@catalog`]: the current manifest of an open store, which allocates file numbers and commits edits.
 //!
@@ -20,6 +21,7 @@
 //!    before the last record is therefore corruption, never a torn tail.
 //! 3. If an edit may or may not have reached the disk, a new manifest resolves the uncertainty.
 
+pub(crate) mod blobs;
 pub(crate) mod catalog;
 pub(crate) mod current;
 pub(crate) mod edit;

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::manifest::edit::{Item, PlacedTable};
-use crate::options::{Keep, PartitionOptions};
+use crate::options::{BLOB_LEVEL, Keep, PartitionOptions, Separation};
+use crate::sstable::blob::Role;
 use crate::types::{FileNumber, Position};
 
 /// Smallest and largest user key.
@@ -29,6 +30,7 @@ pub(crate) struct ManifestState {
     pub(crate) damaged: BTreeMap<FileNumber, BTreeSet<KeySpan>>,
     /// The id of the snapshot that the store originates from, and its `fresh` flag (see [`Item::Adopted`]).
     pub(crate) adopted: Option<(u128, bool)>,
+    pub(crate) separation: Option<Separation>,
     /// Derived from `tables`, so that an edit need not scan them.
     index: Index,
 }
@@ -72,6 +74,7 @@ impl ManifestState {
             next_file: FileNumber(1),
             damaged: BTreeMap::new(),
             adopted: None,
+            separation: None,
             index: Index::default(),
         }
     }
@@ -105,6 +108,7 @@ impl ManifestState {
                 items.push(Item::KeptDeletes { partition, sequence });
             }
         }
+        items.extend(self.separation.map(Item::Separation));
         items.extend(self.tables.values().map(|table| Item::AddTable(Box::new(table.clone()))));
         items.extend(self.adopted.map(|(id, fresh)| Item::Adopted { id, fresh }));
         for (&number, ranges) in &self.damaged {
@@ -150,6 +154,7 @@ impl ManifestState {
             next_file: self.next_file,
             damaged: self.damaged.clone(),
             adopted: self.adopted,
+            separation: self.separation,
             index: Index::default(),
         }
     }
@@ -181,6 +186,9 @@ impl ManifestState {
                         "table {number} of unknown partition {}",
                         table.meta.partition
                     ));
+                }
+                if (table.level == BLOB_LEVEL) != (table.meta.role == Role::Blob) {
+                    return Err(format!("table {number} does not belong in level {}", table.level));
                 }
                 if number >= self.next_file {
                     return Err(format!(
@@ -252,6 +260,7 @@ impl ManifestState {
                 ranges.insert((smallest.clone(), largest.clone()));
             }
             Item::Adopted { id, fresh } => self.adopted = Some((*id, *fresh)),
+            Item::Separation(separation) => self.separation = Some(*separation),
         }
         Ok(())
     }

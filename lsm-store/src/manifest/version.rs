@@ -12,8 +12,9 @@ use crate::error::{Error, Result};
 use crate::iter::level::{LevelIter, Tables};
 use crate::iter::merge::Source;
 use crate::iter::reading::Reading;
+use crate::manifest::blobs::Blobs;
 use crate::manifest::state::ManifestState;
-use crate::options::LEVELS;
+use crate::options::{BLOB_LEVEL, LEVELS};
 use crate::sstable::key_index::KeyIndex;
 use crate::sstable::reader::{FoundEntry, LastBlock, Table};
 use crate::types::FileNumber;
@@ -75,6 +76,7 @@ pub(crate) struct Levels {
     pub(crate) runs: Vec<SortedRun>,
     /// The levels; the first is always empty, since level 0 is in `runs`.
     pub(crate) levels: Vec<Tables>,
+    pub(crate) blobs: Arc<Blobs>,
     /// The key bounds of each of `levels`.
     bounds: Vec<Bounds>,
     least: Vec<CachedMin>,
@@ -103,6 +105,7 @@ impl Version {
         for partition in 0..state.partitions.len() {
             let mut runs: BTreeMap<u64, Vec<Arc<Table>>> = BTreeMap::new();
             let mut levels: Vec<Vec<Arc<Table>>> = vec![Vec::new(); LEVELS];
+            let mut blobs = Blobs::default();
             for placed in
                 state.tables.values().filter(|t| usize::from(t.meta.partition) == partition)
             {
@@ -112,9 +115,14 @@ impl Version {
                     .ok_or_else(|| corrupt(format!("table {number} is not open")))?;
                 if placed.level == 0 {
                     runs.entry(placed.l0_epoch).or_default().push(Arc::clone(table));
+                } else if placed.level == BLOB_LEVEL {
+                    blobs.insert(Arc::clone(table)).map_err(corrupt)?;
                 } else if let Some(level) = levels.get_mut(placed.level) {
                     level.push(Arc::clone(table));
                 }
+            }
+            for table in runs.values().chain(&levels).flatten() {
+                blobs.refer(table.meta()).map_err(corrupt)?;
             }
             let runs = runs.into_iter().rev().map(|(epoch, tables)| {
                 let tables =
@@ -134,13 +142,14 @@ impl Version {
                 *size = tables.iter().map(|t| t.meta().len).sum();
             }
             sizes[0] = runs.iter().flat_map(|r| r.tables.iter()).map(|t| t.meta().len).sum();
-            partitions.push(Levels { runs, levels, bounds, least, sizes });
+            partitions.push(Levels { runs, levels, blobs: Arc::new(blobs), bounds, least, sizes });
         }
         Ok(Self { partitions })
     }
 
+    /// Returns all files: the tables of the tree and the blob files.
     pub(crate) fn tables(&self) -> impl Iterator<Item = &Arc<Table>> {
-        self.partitions.iter().flat_map(Levels::tables)
+        self.partitions.iter().flat_map(|levels| levels.tables().chain(levels.blobs.tables()))
     }
 }
 
@@ -194,6 +203,7 @@ impl Levels {
         }
     }
 
+    /// Returns the tables of the tree, without the blob files.
     pub(crate) fn tables(&self) -> impl Iterator<Item = &Arc<Table>> {
         let runs = self.runs.iter().flat_map(|r| r.tables.iter());
         runs.chain(self.levels.iter().flat_map(|l| l.iter()))

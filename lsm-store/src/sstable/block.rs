@@ -23,7 +23,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::block_builder::{FLAG_PAD_SHIFT, FLAG_WIDE, FLAGS_KNOWN, HEADER_BYTES, TAIL_BYTES};
+use super::blob::{BlobUses, Reference};
+use super::block_builder::{
+    FLAG_PAD_SHIFT, FLAG_REFERENCES, FLAG_WIDE, FLAGS_KNOWN, HEADER_BYTES, TAIL_BYTES,
+};
 use super::format::{BlockKind, without_trailer};
 use super::key_index::strip;
 use crate::coding::{DecodeError, Reader, Unreadable};
@@ -57,6 +60,7 @@ pub(crate) struct Layout {
     heads: Range<usize>,
     offsets: Range<usize>,
     wide: bool,
+    has_references: bool,
 }
 
 /// An encoded entry. Ranges are relative to the block.
@@ -117,6 +121,7 @@ impl Layout {
             heads: heads..offsets,
             offsets: offsets..body.len(),
             wide,
+            has_references: flags & FLAG_REFERENCES != 0,
         })
     }
 
@@ -173,7 +178,8 @@ impl Layout {
         let value = at + reader.position();
         reader.bytes(usize::try_from(length_kind >> 3).unwrap_or(usize::MAX)).map_err(what)?;
         let next = at + reader.position();
-        let Some(kind) = Kind::from_number(length_kind & 7) else {
+        let kind = Kind::from_number(length_kind & 7);
+        let Some(kind) = kind.filter(|kind| *kind != Kind::Blob || self.has_references) else {
             return Err(newer("an entry of a new kind"));
         };
         let sequence =
@@ -261,6 +267,17 @@ pub(crate) fn find(buffer: &[u8], key: &[u8], sequence: u64) -> Decoded<Option<F
     Layout::of(raw)?.find(raw, key, sequence)
 }
 
+/// Returns the first entry of a block, which in a blob file is the only one.
+///
+/// # Errors
+/// Fails if the block is malformed.
+pub(crate) fn first(buffer: &[u8]) -> Decoded<FoundInBlock> {
+    let raw = without_trailer(buffer);
+    let layout = Layout::of(raw)?;
+    let (RawEntry { sequence, kind, value, .. }, _) = layout.entry_in(raw, layout.entries.start)?;
+    Ok(FoundInBlock { sequence, kind, value })
+}
+
 /// Returns a value of a block, shared if it is long and otherwise copied.
 pub(crate) fn value_bytes(buffer: &Arc<[u8]>, value: Range<usize>) -> Bytes {
     if value.len() >= SHARED_VALUE_BYTES {
@@ -330,6 +347,40 @@ impl Block {
         let layout = layout.map_err(|e| Error::unreadable(path, offset, e))?;
         let is_index = kind == BlockKind::Index;
         Ok(Self { raw, path: Arc::clone(path), offset, is_index, layout })
+    }
+
+    /// Checks that every reference is well-formed and names one of the table's blob files. Whoever follows a reference
+    /// no longer knows its table, so this is the place to report a wrong one.
+    ///
+    /// # Errors
+    /// `Corruption` at the block's offset; `UnknownFeature`.
+    pub(crate) fn check_references(&self, uses: &BlobUses) -> Result<()> {
+        if !self.has_references {
+            return Ok(());
+        }
+        if uses.is_empty() {
+            // As in every version 1 table, where the flag has no meaning.
+            return Err(Error::unknown_feature(&self.path, self.offset, "a block with new flags"));
+        }
+        let (mut at, mut restarts) = (self.entries.start, 0);
+        while at < self.entries.end {
+            restarts += usize::from(self.restart_offset(restarts) == at);
+            let (entry, next) = self.entry_at(at)?;
+            if entry.kind == Kind::Blob {
+                let reference = Reference::decode(self.raw.get(entry.value).unwrap_or_default());
+                if !uses.contains(reference.map_err(|e| self.corrupt(e.what))?.blob) {
+                    return Err(
+                        self.corrupt("reference to a blob file that the table does not list")
+                    );
+                }
+            }
+            at = next;
+        }
+        // A seek could otherwise reach an entry that was not checked.
+        if restarts != self.restart_count {
+            return Err(self.corrupt("entries and restart points do not match"));
+        }
+        Ok(())
     }
 
     /// Returns the underlying buffer, for caching.

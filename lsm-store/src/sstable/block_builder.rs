@@ -7,10 +7,12 @@ use crate::sstable::format::Handle;
 
 /// Set if restart offsets take four bytes instead of two.
 pub(super) const FLAG_WIDE: u8 = 1;
+/// Set if any entry is a reference to a blob file; since version 2.
+pub(super) const FLAG_REFERENCES: u8 = 2;
 /// The bit position in the flags of the padding length between entries and heads.
 pub(super) const FLAG_PAD_SHIFT: u32 = 5;
-/// The defined flags. All others (2: hash index) must be zero.
-pub(super) const FLAGS_KNOWN: u8 = FLAG_WIDE | (7 << FLAG_PAD_SHIFT);
+/// The defined flags. All others (bit 2: hash index) must be zero.
+pub(super) const FLAGS_KNOWN: u8 = FLAG_WIDE | FLAG_REFERENCES | (7 << FLAG_PAD_SHIFT);
 /// Length of a block's header.
 pub(super) const HEADER_BYTES: usize = 16;
 /// Length of a block's tail.
@@ -161,7 +163,10 @@ impl BlockBuilder {
         header.extend_from_slice(&length32(self.entries.len())?.to_le_bytes());
         header.extend_from_slice(&restart_count.to_le_bytes());
         header.push(u8::try_from(prefix.len()).unwrap_or(u8::MAX));
-        header.push((pad << FLAG_PAD_SHIFT) | if wide { FLAG_WIDE } else { 0 });
+        let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
+        let refers = self.entries.iter().any(|entry| entry.kind == Kind::Blob);
+        header
+            .push((pad << FLAG_PAD_SHIFT) | flag(wide, FLAG_WIDE) | flag(refers, FLAG_REFERENCES));
         if let Some(place) = raw.first_chunk_mut::<HEADER_BYTES>() {
             place.copy_from_slice(&header);
         }

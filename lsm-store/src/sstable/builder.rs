@@ -13,6 +13,7 @@ use crate::error::{Error, IoContext, Result};
 use crate::formats::Formats;
 use crate::internal_key::{InternalKey, Kind, SEQUENCE_BELOW_ALL, shortest_separator};
 use crate::perf::{self, Count};
+use crate::sstable::blob::{BlobUses, Reference, Role};
 use crate::sstable::block_builder::BlockBuilder;
 use crate::sstable::filter;
 use crate::sstable::format::{
@@ -48,6 +49,7 @@ pub(crate) struct TableLayout {
     pub(crate) index_partition_bytes: usize,
     pub(crate) filter_bits_per_key: usize,
     pub(crate) codec: Codec,
+    pub(crate) role: Role,
 }
 
 /// An index partition that is complete but not written yet.
@@ -128,6 +130,8 @@ impl TableBuilder {
             superseded: 0,
             superseded_at: [0; QUANTILES],
             kv_digest: 0,
+            role: layout.role,
+            blob_uses: BlobUses::NONE,
         };
         let properties = Properties {
             uid,
@@ -146,6 +150,8 @@ impl TableBuilder {
             tombstone_dense_blocks: 0,
             codec: layout.codec as u64,
             data_blocks: 0,
+            role: layout.role,
+            blob_uses: BlobUses::NONE,
             creator: CREATOR.to_vec(),
         };
         Self {
@@ -211,6 +217,10 @@ impl TableBuilder {
             );
             return Err(Error::corruption(&self.path, self.written, detail));
         }
+        if kind == Kind::Blob {
+            let malformed = |e| Error::decode(&self.path, self.written, e);
+            self.meta.blob_uses.add(&Reference::decode(value).map_err(malformed)?);
+        }
         if let Some(handle) = self.pending.take() {
             self.add_index_entry(handle, Some((key, new_key)))?;
         }
@@ -248,6 +258,12 @@ impl TableBuilder {
             self.finish_data_block()?;
         }
         Ok(())
+    }
+
+    /// Ends the block of the last entry and returns its location.
+    pub(crate) fn end_block(&mut self) -> Result<Handle> {
+        self.finish_data_block()?;
+        Ok(self.pending.unwrap_or_default())
     }
 
     fn finish_data_block(&mut self) -> Result<()> {
@@ -384,6 +400,7 @@ impl TableBuilder {
             kv_digest: self.meta.kv_digest,
             superseded: self.meta.superseded,
             superseded_at: self.meta.superseded_at,
+            blob_uses: self.meta.blob_uses.clone(),
             ..self.properties.clone()
         };
         let properties =

@@ -23,7 +23,7 @@ use crate::sstable::reader::Table;
 
 /// The length of a short scan. A longer scan fills the cache only while there is room, which it rechecks at this
 /// interval.
-const SHORT_SCAN_BYTES: u64 = 256 * 1024;
+pub(crate) const SHORT_SCAN_BYTES: u64 = 256 * 1024;
 
 /// An iterator over one table.
 #[derive(Debug)]

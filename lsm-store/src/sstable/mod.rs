@@ -14,6 +14,7 @@
 //! 4. Decoders check every length against its container. Malformed data is reported as
 //!    [`Error::Corruption`](crate::Error::Corruption) with file and offset, never as a missing key.
 
+pub(crate) mod blob;
 pub(crate) mod block;
 pub(crate) mod block_builder;
 pub(crate) mod block_iter;
@@ -35,6 +36,7 @@ pub(crate) mod top;
 pub(crate) mod verify;
 
 use crate::internal_key::{InternalKey, Kind};
+use crate::sstable::blob::{BlobUses, Role};
 use crate::types::FileNumber;
 
 /// The number of quantiles in [`TableMeta::superseded_at`].
@@ -64,9 +66,16 @@ pub(crate) struct TableMeta {
     pub(crate) superseded_at: [u64; QUANTILES],
     /// Sum of [`entry_digest`] over the entries, modulo 2^64.
     pub(crate) kv_digest: u64,
+    pub(crate) role: Role,
+    pub(crate) blob_uses: BlobUses,
 }
 
 impl TableMeta {
+    /// Returns whether the description needs format version 2.
+    pub(crate) fn involves_blobs(&self) -> bool {
+        self.role != Role::Plain || !self.blob_uses.is_empty()
+    }
+
     /// Returns a lower bound on the entries that can be dropped at `floor`, counting tombstones as if the table were
     /// bottommost.
     pub(crate) fn garbage_at(&self, floor: u64) -> u64 {

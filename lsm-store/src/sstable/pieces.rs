@@ -13,6 +13,14 @@ pub(crate) type Each<'a> = &'a mut dyn FnMut(&[u8], u64, Kind, &[u8]) -> Result<
 /// A callback for each unreadable range, with its inclusive bounds and the error.
 pub(crate) type Lost<'a> = &'a mut dyn FnMut(&[u8], &[u8], Error) -> Result<()>;
 
+/// Visits all entries of a table.
+///
+/// # Errors
+/// Any read error, or an error from `each`.
+pub(crate) fn entries(table: &Table, each: Each<'_>) -> Result<()> {
+    walk(table, &|_, _| false, each, &mut |_, _, error| Err(error))
+}
+
 /// Visits the entries of a table that are outside `range`. Blocks entirely inside it are not read.
 ///
 /// # Errors

@@ -114,6 +114,7 @@ mod tests {
             index_partition_bytes: 4096,
             filter_bits_per_key: 10,
             codec: Codec::None,
+            role: crate::sstable::blob::Role::Plain,
         };
         let file = vfs.create_new(path).expect("creates");
         let mut builder = TableBuilder::new(file, path.to_path_buf(), FileNumber(1), 1, 0, layout);

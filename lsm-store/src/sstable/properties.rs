@@ -10,6 +10,7 @@ use std::path::Path;
 use crate::coding::{DecodeError, Reader, Unreadable, put_length_prefixed, put_varint};
 use crate::error::{Error, Result};
 use crate::internal_key::InternalKey;
+use crate::sstable::blob::{BlobUses, Role};
 use crate::sstable::{QUANTILES, TableMeta};
 use crate::types::FileNumber;
 
@@ -33,11 +34,13 @@ const TAG_SUPERSEDED_AT: u64 = 14;
 const TAG_TOMBSTONE_DENSE_BLOCKS: u64 = 15;
 const TAG_CODEC: u64 = 16;
 const TAG_DATA_BLOCKS: u64 = 17;
+/// The role and the blob files in use; since version 2, and absent from a plain table without references.
+const TAG_BLOBS: u64 = 18;
 /// Identifies the writer of the file. This and all higher tags are optional.
 const TAG_CREATOR: u64 = 128;
 const FIRST_SKIPPABLE_TAG: u64 = 129;
 
-/// The decoded properties of a table. Every field except `creator` is mandatory.
+/// The decoded properties of a table. Every field except `role`, `blob_uses` and `creator` is mandatory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Properties {
     pub(crate) uid: u128,
@@ -56,6 +59,8 @@ pub(crate) struct Properties {
     pub(crate) tombstone_dense_blocks: u64,
     pub(crate) codec: u64,
     pub(crate) data_blocks: u64,
+    pub(crate) role: Role,
+    pub(crate) blob_uses: BlobUses,
     pub(crate) creator: Vec<u8>,
 }
 
@@ -92,6 +97,8 @@ impl Properties {
             tombstone_dense_blocks: 0,
             codec: 0,
             data_blocks: 0,
+            role: Role::Plain,
+            blob_uses: BlobUses::NONE,
             creator: Vec::new(),
         }
     }
@@ -113,6 +120,8 @@ impl Properties {
             superseded: self.superseded,
             superseded_at: self.superseded_at,
             kv_digest: self.kv_digest,
+            role: self.role,
+            blob_uses: self.blob_uses.clone(),
         }
     }
 
@@ -142,6 +151,12 @@ impl Properties {
         put(TAG_TOMBSTONE_DENSE_BLOCKS, &|b| put_varint(b, self.tombstone_dense_blocks));
         put(TAG_CODEC, &|b| put_varint(b, self.codec));
         put(TAG_DATA_BLOCKS, &|b| put_varint(b, self.data_blocks));
+        if self.role != Role::Plain || !self.blob_uses.is_empty() {
+            put(TAG_BLOBS, &|b| {
+                put_varint(b, self.role as u64);
+                self.blob_uses.put(b);
+            });
+        }
         put(TAG_CREATOR, &|b| b.extend_from_slice(&self.creator));
         buf
     }
@@ -194,6 +209,10 @@ impl Properties {
                 TAG_TOMBSTONE_DENSE_BLOCKS => p.tombstone_dense_blocks = value.varint()?,
                 TAG_CODEC => p.codec = value.varint()?,
                 TAG_DATA_BLOCKS => p.data_blocks = value.varint()?,
+                TAG_BLOBS => {
+                    p.role = Role::read(&mut value)?;
+                    p.blob_uses = BlobUses::read(&mut value)?;
+                }
                 TAG_CREATOR => p.creator = value.bytes(value.remaining())?.to_vec(),
                 FIRST_SKIPPABLE_TAG.. => {
                     value.bytes(value.remaining())?;

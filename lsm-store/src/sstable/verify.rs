@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use crate::checksum::Digester;
 use crate::error::{Error, IoContext, Result};
 use crate::internal_key::{InternalKey, Kind, compare};
+use crate::sstable::blob::{BlobUses, Reference, Role};
 use crate::sstable::block_iter::BlockIter;
 use crate::sstable::entry_digest;
 use crate::sstable::filter::{Filter, key_hash};
@@ -31,6 +32,7 @@ pub(crate) fn verify_table(table: &Table) -> Result<u64> {
         max_sequence: 0,
         next_offset: 0,
         blocks: 0,
+        blob_uses: BlobUses::NONE,
         scratch: Vec::new(),
     };
     let mut partition_keys = BTreeSet::new();
@@ -123,6 +125,7 @@ struct Check<'a> {
     max_sequence: u64,
     next_offset: u64,
     blocks: u64,
+    blob_uses: BlobUses,
     scratch: Vec<u8>,
 }
 
@@ -158,6 +161,12 @@ impl Check<'_> {
             if compare((key, sequence), (index.key(), index.sequence())).is_gt() {
                 return Err(corrupt("entry above the separator of its block"));
             }
+            if self.table.meta().role == Role::Blob && (entries > 0 || data.kind() != Kind::Value) {
+                return Err(corrupt("block of a blob file that is not a single value"));
+            }
+            if data.kind() == Kind::Blob {
+                self.blob_uses.add(&Reference::decode(data.value()).map_err(|e| corrupt(e.what))?);
+            }
             let digest = entry_digest(&mut self.scratch, key, sequence, data.kind(), data.value());
             self.digest = self.digest.wrapping_add(digest);
             self.entries += 1;
@@ -183,6 +192,7 @@ impl Check<'_> {
         let consistent = self.entries == meta.entries
             && self.deletes == meta.deletes
             && self.digest == meta.kv_digest
+            && self.blob_uses == meta.blob_uses
             && self.smallest.as_ref() == Some(&meta.smallest)
             && self.last.as_ref() == Some(&meta.largest)
             && self.min_sequence == meta.min_sequence

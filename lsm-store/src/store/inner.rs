@@ -168,6 +168,8 @@ pub(crate) struct Inner {
     pub(crate) dir_lock: Mutex<Option<Box<dyn VfsLock>>>,
     /// A lock-free hint that writes are rejected; `state` holds the reason.
     pub(crate) refusing: AtomicBool,
+    /// Set if the catalog records a separation. Its lock is held across I/O, which metrics must not wait for.
+    pub(crate) separates: AtomicBool,
 }
 
 /// Omits the memtables, which hold user data.
@@ -298,7 +300,8 @@ impl Inner {
     }
 
     /// Commits an edit to the manifest and installs the resulting version. `opened` holds the added tables that are not
-    /// in the current version. Files of removed tables are deleted once their last reader is gone.
+    /// in the current version. The edit also removes the blob files that lose their last reference. Removed files are
+    /// deleted once their last reader is gone.
     ///
     /// # Errors
     /// `NoSpace` if nothing changed. Any other error means that the edit could not be committed or contradicts the
@@ -315,7 +318,8 @@ impl Inner {
         // The version is only replaced here, under the catalog lock.
         let current = Arc::clone(&state.version);
         drop(state);
-        let items = edit(catalog.state());
+        let mut items = edit(catalog.state());
+        items.extend(current.released_by(&items, catalog.state()));
         let installed = current
             .edited(&items, opened, catalog.state(), catalog.path())
             .and_then(|edited| catalog.commit(&items).map(|()| edited));

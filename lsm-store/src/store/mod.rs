@@ -51,14 +51,17 @@ pub use copy::description::SnapshotTable;
 pub use copy::export::RangeDigest;
 pub(crate) use copy::files::read_whole;
 pub use copy::ingest::Replaced;
-pub use metrics::{LevelMetrics, Metrics, PartitionMetrics, WaitMetrics, Work};
+pub use metrics::{BlobMetrics, LevelMetrics, Metrics, PartitionMetrics, WaitMetrics, Work};
 pub use read::iter::{Iter, IterOptions};
+pub use read::lazy::{LazyIter, LazyValue};
 pub use read::versions::Versions;
 pub use read::view::View;
 pub use repair::damage::Damage;
 pub use repair::salvage::Salvaged;
 pub use repair::scrub::ScrubProgress;
 pub use repair::verify::VerifyReport;
+#[cfg(feature = "lsmctl")]
+pub(crate) use repair::verify::check_references;
 use write::group_commit::Wal;
 pub use write::run::Run;
 pub use write::stall::Pressure;

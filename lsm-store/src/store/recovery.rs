@@ -146,6 +146,7 @@ pub(crate) fn open(
         flush_failures: 0,
         last_failure: String::new(),
     };
+    let separates = AtomicBool::new(state.separation.is_some());
     let counters = Counters::default();
     counters.files_left.add(left);
     let space = Space::new(&options);
@@ -177,6 +178,7 @@ pub(crate) fn open(
         dir_lock: Mutex::new(Some(dir_lock)),
         wal_pruner: OnceLock::new(),
         refusing: AtomicBool::new(false),
+        separates,
     };
     inner.measure_tables(&inner.superversion.load().version);
     inner.emit_manifest_rolled();

@@ -1,5 +1,8 @@
 //! A deterministic workload, its model, and checks of a store against the model. Shared by the crash and corruption
 //! tests.
+//!
+//! The first half of the workload writes format version 1. The store then separates values, so the second half covers the
+//! conversion of its tables, blob files and their collection.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::Unbounded;
@@ -10,7 +13,7 @@ use lsm_store::rng::SplitMix64;
 use lsm_store::vfs::MemVfs;
 use lsm_store::{
     Durability, Error, Executor, Iter, Keep, Mode, Op, Options, PartitionId, PartitionOptions,
-    Position, SequenceNumber, Store, View, WriteBatch,
+    Position, Separation, SequenceNumber, Store, View, WriteBatch,
 };
 
 /// The partition that keeps history.
@@ -20,6 +23,12 @@ pub(crate) const META: PartitionId = PartitionId(1);
 
 /// Batches in the whole workload.
 pub(crate) const BATCHES: u64 = 60;
+
+/// The last batch that is written in format version 1.
+pub(crate) const VERSION_1_BATCHES: u64 = 30;
+
+/// Separates about half of the workload's values.
+const SEPARATION: Separation = Separation::new(24, 5);
 
 /// Returns whether to run all cases instead of a fixed sample.
 pub(crate) fn exhaustive() -> bool {
@@ -314,6 +323,9 @@ pub(crate) fn work(
     let mut number = compare_now(&store, "at the start of the workload")?;
     while number < to {
         number += 1;
+        if number > VERSION_1_BATCHES {
+            store.separate_values(SEPARATION)?;
+        }
         let durability =
             if number.is_multiple_of(3) { Durability::Sync } else { Durability::Buffered };
         if let Err(error) = write(&store, mode, number, durability) {
@@ -339,6 +351,9 @@ pub(crate) fn work(
             store.set_floor(DATA, SequenceNumber(floor))?;
             acked.floor = floor;
             ack(acked);
+        }
+        if number == 56 {
+            store.reclaim(1, || false)?;
         }
         if number.is_multiple_of(23) {
             store.flush()?;

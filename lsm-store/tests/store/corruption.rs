@@ -5,10 +5,11 @@
 //! garbage. By default they sample the offsets and lengths; `LSM_STORE_EXHAUSTIVE=1` covers every bit and length, and
 //! longer garbage.
 
+use std::ops::Bound::Unbounded;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use crate::common::{Acked, BATCHES, check, compare, exhaustive, open, run, write};
+use crate::common::{Acked, BATCHES, DATA, META, check, compare, exhaustive, open, run, write};
 use crate::parts::{self, Part};
 use crate::stride;
 use lsm_store::vfs::{MemVfs, Vfs};
@@ -79,7 +80,14 @@ fn examine(vfs: &MemVfs, mode: Mode, blamed: &[&Path], context: &str) -> Found {
     let batches = store.visible_position().index;
     let older = manifest && mode == Mode::External && batches < BATCHES;
     assert!(batches == BATCHES || older, "{context}: only {batches} batches are left, silently");
-    if let Err(error) = compare(&store, batches, context) {
+    // A blob file may hold nothing but old versions.
+    let read_history = |partition| {
+        let mut versions = store.view().versions(partition, Unbounded, Unbounded)?;
+        while versions.next()? {}
+        Ok(())
+    };
+    let read = compare(&store, batches, context);
+    if let Err(error) = read.and_then(|()| [DATA, META].into_iter().try_for_each(read_history)) {
         judge(error);
         return Found::ByRead;
     }
@@ -113,6 +121,11 @@ fn is_log(path: &Path) -> bool {
 
 fn is_table(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "sst")
+}
+
+/// Recognizes a blob file by its property 18. Reads never need its index, its filter or its discarded values.
+fn is_blob_file(content: &[u8]) -> bool {
+    content.windows(6).any(|property| property == [18, 2, 2, 0, 0x80, 1])
 }
 
 fn is_manifest(path: &Path) -> bool {
@@ -224,8 +237,9 @@ fn missing_zeroed_or_swapped_file_is_detected() {
                 vfs.replace(path, &content).expect("zeroed");
                 let context = format!("{mode:?}, {} zeroed from {start} to {end}", path.display());
                 let found = examine(&vfs, mode, &[path], &context);
+                let is_unread = found == Found::ByVerify && is_blob_file(&content);
                 assert!(
-                    found == Found::ByRead || is_log(path) || is_manifest(path),
+                    found == Found::ByRead || is_unread || is_log(path) || is_manifest(path),
                     "{context}: {found:?}"
                 );
             }
@@ -256,6 +270,7 @@ fn undamaged_store_passes() {
         let logs = kinds.iter().filter(|name| name.contains(".wal")).count();
         assert!(tables >= 2 && (logs > 0) == (mode == Mode::Wal), "{kinds:?}");
         let store = open(&vfs, mode).expect("intact");
+        assert!(store.metrics().blobs.files > 0, "{mode:?}: {kinds:?}");
         check(&store, mode, Acked { batches: BATCHES, floor: 0 }, "undamaged").expect("intact");
     }
 }

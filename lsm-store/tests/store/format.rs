@@ -1,5 +1,5 @@
-//! On-disk format tests: this build writes exactly the bytes in `tests/fixtures/v1` and can open them. See
-//! `versions.rs` for later format versions.
+//! On-disk format tests: this build writes exactly the bytes in `tests/fixtures/v1` and `v2`, and can open them.
+//! See `versions.rs` for later format versions.
 //!
 //! A change that breaks these tests changes the format. It needs a new version number, a new fixture and an update to
 //! `FORMAT.md`, and the old fixture must stay readable. `BLESS=overwrite` regenerates the files.
@@ -12,7 +12,7 @@ use lsm_store::journal::{Journal, JournalOptions};
 use lsm_store::vfs::{MemVfs, Vfs};
 use lsm_store::{
     Durability, Executor, Keep, Mode, Op, Options, PartitionId, PartitionOptions, Position,
-    SequenceNumber, Store, WriteBatch,
+    Separation, SequenceNumber, Store, WriteBatch,
 };
 
 const DATA: PartitionId = PartitionId(0);
@@ -39,9 +39,13 @@ fn open(vfs: &Arc<MemVfs>) -> lsm_store::Result<Store> {
 
 /// Builds a deterministic store with compressed tables in the last level, a run in level 0, several versions,
 /// deletes, a key that is a prefix of another, an empty key, an empty value, a value above the block size.
-fn written() -> Arc<MemVfs> {
+/// With a separation, all but the shortest values are in blob files.
+fn written(separation: Option<Separation>) -> Arc<MemVfs> {
     let vfs = Arc::new(MemVfs::new(1));
     let store = open(&vfs).expect("opens");
+    if let Some(separation) = separation {
+        store.separate_values(separation).expect("separates");
+    }
     let long = [b'x'; 600];
     for n in 1..=60_u64 {
         let mut run = store
@@ -73,8 +77,10 @@ fn written() -> Arc<MemVfs> {
     vfs
 }
 
-fn fixtures() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/v1")
+const SEPARATION: Separation = Separation::new(24, 6);
+
+fn fixtures(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name)
 }
 
 /// Returns the name and content of every file except the lock, whose content varies.
@@ -88,8 +94,8 @@ fn content(vfs: &MemVfs) -> Vec<(PathBuf, Vec<u8>)> {
         .collect()
 }
 
-fn fixture_vfs() -> Arc<MemVfs> {
-    read_fixture(&fixtures(), &["sst"])
+fn fixture_vfs(name: &str) -> Arc<MemVfs> {
+    read_fixture(&fixtures(name), &["sst"])
 }
 
 fn read_fixture(root: &Path, dirs: &[&str]) -> Arc<MemVfs> {
@@ -126,11 +132,20 @@ fn write_fixture(root: &Path, files: &[(PathBuf, Vec<u8>)]) {
 
 #[test]
 fn output_matches_v1_fixture() {
-    let written = content(&written());
+    compare_with_fixture("v1", None);
+}
+
+#[test]
+fn output_matches_v2_fixture() {
+    compare_with_fixture("v2", Some(SEPARATION));
+}
+
+fn compare_with_fixture(name: &str, separation: Option<Separation>) {
+    let written = content(&written(separation));
     if updating() {
-        write_fixture(&fixtures(), &written);
+        write_fixture(&fixtures(name), &written);
     }
-    let fixture = content(&fixture_vfs());
+    let fixture = content(&fixture_vfs(name));
     let names =
         |files: &[(PathBuf, Vec<u8>)]| files.iter().map(|f| f.0.clone()).collect::<Vec<_>>();
     assert_eq!(names(&written), names(&fixture), "the same files");
@@ -143,7 +158,23 @@ fn output_matches_v1_fixture() {
 
 #[test]
 fn v1_fixture_opens() {
-    let store = open(&fixture_vfs()).expect("opens");
+    let store = open(&fixture_vfs("v1")).expect("opens");
+    check_fixture(&store);
+    store.separate_values(SEPARATION).expect("separates");
+    store.flush().expect("converts");
+    let blobs = store.metrics().blobs;
+    assert!(blobs.files > 0 && blobs.tables_to_convert == 0, "{blobs:?}");
+    check_fixture(&store);
+}
+
+#[test]
+fn v2_fixture_opens() {
+    let store = open(&fixture_vfs("v2")).expect("opens");
+    assert_eq!((store.separation(), store.metrics().blobs.files), (Some(SEPARATION), 3));
+    check_fixture(&store);
+}
+
+fn check_fixture(store: &Store) {
     assert_eq!(
         store.durable_position(),
         Position { index: 60, term: 3, extra: vec![0xEE] },

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use lsm_store::vfs::RealVfs;
 use lsm_store::{
-    Durability, Executor, Keep, Mode, Options, PartitionId, PartitionOptions, Store, WriteBatch,
+    Durability, Executor, Keep, Mode, Options, PartitionId, PartitionOptions, Separation, Store,
+    WriteBatch,
 };
 
 /// Creates a store with a WAL, two flushed tables and a few unflushed batches.
@@ -59,6 +60,38 @@ fn stats_and_verify_describe_the_store() {
         assert_eq!((&verify["tables"], &verify["entries"]), (&2.into(), &24.into()), "{verify}");
         assert_eq!(verify["findings"], serde_json::json!([]), "{verify}");
     }
+}
+
+#[test]
+fn blob_files_are_described_and_verified() {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let partitions = vec![PartitionOptions { name: "data".to_owned(), keep: Keep::All }];
+    let options = Options { mode: Mode::Wal, ..Options::new(7, partitions) };
+    let store = Store::open(Arc::new(RealVfs::new()), dir.path(), options, Executor::Inline);
+    let store = store.expect("opens");
+    store.separate_values(Separation::new(5, 2)).expect("separates");
+    let mut batch = WriteBatch::new();
+    batch.put(PartitionId(0), b"key", b"a value").expect("small");
+    store.write(batch, Durability::Sync).expect("writes");
+    store.flush().expect("flushes");
+    store.close().expect("closes");
+    let json = |command: &str| -> serde_json::Value {
+        let output = lsmctl(&[command, "--output", "json"], dir.path());
+        serde_json::from_str(&text(&output)).expect("JSON")
+    };
+    let (stats, verify) = (json("stats"), json("verify"));
+    assert_eq!(stats["partitions"][0]["blobs"]["files"], 1, "{stats}");
+    assert_eq!(stats["partitions"][0]["levels"].as_array().map(Vec::len), Some(1), "{stats}");
+    assert_eq!((&verify["tables"], &verify["entries"]), (&2.into(), &1.into()), "{verify}");
+    assert_eq!(verify["findings"], serde_json::json!([]), "{verify}");
+
+    let blob = only_file(&dir.path().join("sst"), "sst");
+    let dump = text(&lsmctl(&["dump", "--show", "values"], &blob));
+    assert!(dump.contains("is blob file") && dump.contains("a value"), "{dump}");
+    std::fs::remove_file(&blob).expect("there");
+    assert_eq!(lsmctl(&["verify"], dir.path()).status.code(), Some(1), "the file is missing");
+    let dump = text(&lsmctl(&["dump"], &only_file(&dir.path().join("sst"), "sst")));
+    assert!(dump.contains("head of 7 bytes") && !dump.contains("a value"), "{dump}");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Integration tests of the store, in a single binary so that they are compiled and linked once.
 
 mod alone;
+mod blobs;
 mod commit;
 mod common;
 mod compaction;

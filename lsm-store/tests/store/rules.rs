@@ -210,7 +210,14 @@ fn point_reads_touch_no_reference_count() {
     let mut seen = 0;
     for file in ["mod.rs", "read/view.rs", "write/run.rs", "read/superversion.rs"] {
         let text = std::fs::read_to_string(src.join(file)).expect("text");
-        for lookup in ["fn get(", "fn multi_get(", "fn get_in_memory("] {
+        for lookup in [
+            "fn get(",
+            "fn get<",
+            "fn get_lazy(",
+            "fn multi_get(",
+            "fn multi_get<",
+            "fn get_in_memory(",
+        ] {
             let Some((_, behind)) = text.split_once(lookup) else { continue };
             let (body, _) = behind.split_once("\n    }\n").expect("a method has an end");
             for counted in ["load_full", "Arc::clone", "to_owned()", ".clone()"] {
@@ -219,10 +226,10 @@ fn point_reads_touch_no_reference_count() {
             seen += 1;
         }
     }
-    assert!(seen >= 8, "{seen} lookups");
+    assert!(seen >= 11, "{seen} lookups");
 }
 
-/// The engine has no single delete, range delete or blob pointer.
+/// The engine has no single delete or range delete, and callers cannot write references to blob files.
 #[test]
 fn operations_are_only_put_and_delete() {
     // A third kind would fail to compile here, and needs an entry in `PITFALLS.md`.

@@ -53,6 +53,7 @@ pub(crate) fn survive(vfs: &MemVfs, mode: Mode, acked: Acked, follow_up: FollowU
 pub(crate) fn no_orphans(vfs: &MemVfs, store: &Store, context: &str) {
     let metrics = store.metrics();
     let tables: usize = metrics.partitions.iter().flat_map(|p| &p.levels).map(|l| l.tables).sum();
+    let tables = tables + metrics.blobs.files;
     let is_table = |path: &PathBuf| path.extension().is_some_and(|e| e == "sst");
     let files = vfs.files().into_iter().filter(is_table).count();
     let started = metrics.compactions_running > 0 && files > tables;

@@ -1,14 +1,14 @@
 //! Format versions: an upgraded store reads old and new files side by side, and files from a newer release are rejected
 //! by name without being modified.
 //!
-//! Only one version exists so far, so the next is simulated: `Formats::PRETENDED` differs only in its number, and files
+//! The next version is simulated: `Formats::PRETENDED` differs only in its number, and files
 //! from a newer release carry a number that this build does not know.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::common::{BATCHES, compare, exhaustive, open, options, run, write};
+use crate::common::{BATCHES, VERSION_1_BATCHES, compare, exhaustive, open, options, run, write};
 use crate::stamp::{stamped, version};
 use lsm_store::checksum::{bind, hash_pair};
 use lsm_store::formats::Formats;
@@ -52,7 +52,7 @@ fn check_order(vfs: &MemVfs, context: &str) {
 fn upgraded_store_reads_both_versions() {
     for mode in MODES {
         let vfs = MemVfs::new(1);
-        run(&vfs, mode, 40, &mut |_| {}).expect("no fault");
+        run(&vfs, mode, VERSION_1_BATCHES, &mut |_| {}).expect("no fault");
         let store = open(&vfs, mode).expect("opens");
         assert_eq!(store.formats(), Formats::OLDEST, "{mode:?}: a new store begins with it");
         assert_eq!(versions(&vfs, "/"), [OLD], "{mode:?}");
@@ -61,7 +61,7 @@ fn upgraded_store_reads_both_versions() {
         assert_eq!(versions(&vfs, "/MANIFEST"), [NEW], "{mode:?}: the manifest first");
         assert_eq!(versions(&vfs, "/sst/"), [OLD], "{mode:?}: existing tables keep their version");
         let mut mixed = 0;
-        for number in 41..=BATCHES {
+        for number in VERSION_1_BATCHES + 1..=BATCHES {
             let context = format!("{mode:?}, batch {number}");
             write(&store, mode, number, Durability::Sync).expect("written");
             store.flush().expect("flushes");
@@ -92,7 +92,7 @@ fn upgraded_store_reads_both_versions() {
 fn upgrade_is_atomic_across_crashes() {
     for mode in MODES {
         let good = MemVfs::new(1);
-        run(&good, mode, 40, &mut |_| {}).expect("no fault");
+        run(&good, mode, VERSION_1_BATCHES, &mut |_| {}).expect("no fault");
         let mut seen = [false; 2];
         for call in 0.. {
             let policies = if exhaustive() { CrashPolicy::ALL.len() } else { 2 };
@@ -107,7 +107,7 @@ fn upgrade_is_atomic_across_crashes() {
                 let context = format!("{mode:?}, call {call}, {policy:?}");
                 check_order(&vfs, &context);
                 let store = open(&vfs, mode).unwrap_or_else(|e| unreachable!("{context}: {e}"));
-                compare(&store, 40, &context).expect("intact");
+                compare(&store, VERSION_1_BATCHES, &context).expect("intact");
                 let is_raised = store.formats() == Formats::PRETENDED;
                 assert!(is_raised || stopped, "{context}: acknowledged upgrade was lost");
                 seen[usize::from(is_raised)] = true;
@@ -196,7 +196,7 @@ fn expect_refusal(vfs: &MemVfs, mode: Mode, newer: &dyn Fn(&Path) -> bool, conte
         let error = apply(&as_dyn, mode).expect_err("a newer build's");
         let named = matches!(
             &error,
-            Error::UnknownVersion { file, found: UNKNOWN, supported: 1 } if newer(file)
+            Error::UnknownVersion { file, found: UNKNOWN, supported: 2 } if newer(file)
         );
         assert!(named && error.is_newer(), "{context}, {name}: {error}");
         let mut after = files(&vfs);
@@ -322,7 +322,7 @@ fn unknown_record_flag_is_not_a_torn_tail() {
 #[test]
 fn adopt_upgrades_but_ingest_does_not() {
     let vfs = MemVfs::new(1);
-    run(&vfs, Mode::External, 40, &mut |_| {}).expect("no fault");
+    run(&vfs, Mode::External, VERSION_1_BATCHES, &mut |_| {}).expect("no fault");
     let store = open(&vfs, Mode::External).expect("opens");
     let twin = vfs.fork();
     store.set_formats(Formats::PRETENDED).expect("raises");
@@ -353,7 +353,7 @@ fn adopt_upgrades_but_ingest_does_not() {
     let new = old.adopt(staged).expect("adopts");
     assert_eq!(new.formats(), Formats::PRETENDED, "its tables may have it");
     check_order(&twin, "adopted");
-    compare(&new, 40, "adopted").expect("intact");
+    compare(&new, VERSION_1_BATCHES, "adopted").expect("intact");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 #![deny(clippy::indexing_slicing)]
 
 mod partitions;
+mod values;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,6 +16,7 @@ use parking_lot::Mutex;
 use crate::cache::{BlockCache, BlockId, CacheKind, Cached};
 use crate::checksum::fold64;
 use crate::error::{Error, IoContext, Result};
+use crate::formats::Formats;
 use crate::internal_key::Kind;
 use crate::perf::{self, Count};
 use crate::read_metrics::ReadCount;
@@ -122,6 +124,9 @@ impl Table {
             let detail = "properties differ from the manifest";
             return Err(Error::corruption(path, footer.properties.offset, detail));
         }
+        if meta.involves_blobs() && footer.formats < Formats::BLOBS {
+            return Err(Error::unknown_feature(path, footer.properties.offset, "a new property"));
+        }
         let top_raw = read_block(source, footer.top, BlockKind::Top, read)?;
         let top = top::decode(without_trailer(&top_raw), path, footer.top.offset)?;
         let entries = top.iter().fold(0_u64, |sum, t| sum.saturating_add(t.entries));
@@ -204,7 +209,9 @@ impl Table {
         let bounds = self.meta.smallest.user_key.len() + self.meta.largest.user_key.len();
         let top: usize =
             self.top.iter().map(|entry| size_of_val(entry) + entry.last_key.len()).sum();
-        let held = size_of_val(&*self.held);
+        // The blob files in use are listed in `meta` and in `properties`.
+        let uses = 2 * self.meta.blob_uses.iter().count() * size_of::<(u64, u64)>();
+        let held = size_of_val(&*self.held) + uses;
         (size_of::<Self>() + bounds + top + self.top_keys.weight() + held) as u64
     }
 
@@ -271,7 +278,7 @@ impl Table {
 
     /// Reads a data or index block from disk, bypassing the cache.
     pub(crate) fn block(&self, handle: Handle, kind: BlockKind) -> Result<Block> {
-        Block::parse(self.read(handle, kind)?, kind, &self.path, handle.offset)
+        self.parse(self.read(handle, kind)?, handle, kind)
     }
 
     /// Returns the form of data block needed to read the newest versions at `newest_at`, or all versions for `None`.
@@ -357,7 +364,7 @@ impl Table {
         let cached = self.cache.get(self.id(handle, kind), fill, || {
             loaded = true;
             let raw = self.read_by(handle, BlockKind::Data, read)?;
-            let block = Block::parse(raw, BlockKind::Data, &self.path, handle.offset)?;
+            let block = self.parse(raw, handle, BlockKind::Data)?;
             // If the block is not cached, skipping superseded entries is cheaper than removing them.
             let raw = if fill && kind == CacheKind::Present {
                 without_superseded(block)?
@@ -603,7 +610,7 @@ pub(crate) fn read_meta(
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::formats::Formats;
+    use crate::sstable::blob::Role;
     use crate::sstable::builder::{TableBuilder, TableLayout};
     use crate::sstable::filter::key_hash;
     use crate::sstable::format::Codec;
@@ -631,6 +638,7 @@ pub(crate) mod tests {
             index_partition_bytes: 256,
             filter_bits_per_key: 10,
             codec: Codec::None,
+            role: Role::Plain,
         };
         let file = vfs.create_new(path).expect("creates");
         let uid = u128::from(number.0);

@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::MutexGuard;
 
+use crate::compaction::blob_gc::GARBAGE_PERCENT;
 use crate::compaction::claims::{ClaimId, Claims};
 use crate::compaction::cut::Cutter;
 use crate::compaction::manual::{self, KeyRange, Manual};
@@ -34,6 +35,7 @@ use crate::iter::bounds::Bounds;
 use crate::iter::level::{LevelIter, Tables};
 use crate::iter::merge::{MergeIter, Source};
 use crate::iter::reading::Reading;
+use crate::manifest::blobs::Blobs;
 use crate::manifest::edit::{Item, PlacedTable};
 use crate::manifest::version::{Levels, SortedRun, Version};
 use crate::options::{Compression, Executor, LEVELS};
@@ -64,6 +66,15 @@ pub(crate) struct Compaction {
     since: Option<Instant>,
     /// The time spent waiting for the rate limiter.
     throttled: Duration,
+}
+
+/// The work of a job beyond merging its inputs.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Extras<'a> {
+    /// See [`Merge::consulting`].
+    pub(super) neighbours: Option<&'a Neighbours>,
+    /// See [`Merge::collecting`].
+    pub(super) victims: Option<&'a Blobs>,
 }
 
 impl Compaction {
@@ -115,8 +126,9 @@ impl Inner {
                 return None;
             }
             let claim = claims.take(pick.claim(id));
-            Some(self.compaction(claim, id, levels, pick, 1, None))
+            Some(self.compaction(claim, id, levels, pick, 1, Extras::default()))
         });
+        let job = job.or_else(|| self.begin_blob_job(&mut claims, &version));
         if job.is_none() {
             self.leave();
         }
@@ -263,7 +275,7 @@ impl Inner {
         levels: &Levels,
         pick: Pick,
         subcompactions_max: usize,
-        neighbours: Option<&Neighbours>,
+        extras: Extras<'_>,
     ) -> Compaction {
         let selected: Vec<(usize, Vec<Tables>)> =
             pick.inputs.iter().map(|(level, n)| (*level, select(levels, *level, n))).collect();
@@ -286,10 +298,8 @@ impl Inner {
             let upper = last.as_deref().map_or(Bound::Unbounded, Bound::Included);
             input.set_bounds(Bounds::shared(lower, upper));
             let merge = Merge::new(input, self.compaction_spec(id, levels, &pick));
-            Subcompaction::new(
-                merge.beginning_after(after).consulting(neighbours.cloned()),
-                &inputs,
-            )
+            let merge = merge.beginning_after(after).consulting(extras.neighbours.cloned());
+            Subcompaction::new(merge.collecting(extras.victims.cloned()), &inputs)
         };
         let mut subcompactions = Vec::new();
         if pick.method != Method::Move {
@@ -366,7 +376,8 @@ impl Inner {
             return Err(imbalance);
         }
         let opened = self.publish_files(&merged.outputs)?;
-        let read: u64 = job.inputs.iter().map(|t| t.meta().len).sum();
+        let inputs: u64 = job.inputs.iter().map(|t| t.meta().len).sum();
+        let read = inputs + merged.relocated;
         let (tables, written) =
             (merged.outputs.len(), merged.outputs.iter().map(|m| m.len).sum::<u64>());
         let l0_epoch = match job.pick.method {
@@ -375,7 +386,7 @@ impl Inner {
         };
         let level = job.pick.output_level;
         let mut items = Self::deletions(job);
-        let place = |meta| Item::AddTable(Box::new(PlacedTable { level, l0_epoch, meta }));
+        let place = |meta| Item::AddTable(Box::new(PlacedTable::output(level, l0_epoch, meta)));
         items.extend(merged.outputs.into_iter().map(place));
         self.install(|_| items, &opened, |_| {})?;
         self.counters.shadowed_dropped.add(merged.shadowed);
@@ -383,8 +394,10 @@ impl Inner {
         self.counters.compactions.add(1);
         self.counters.compaction_bytes_read.add(read);
         self.counters.compaction_bytes_written.add(written);
-        let work = LevelWork { read, written, ..LevelWork::default() };
+        self.counters.blob_bytes_relocated.add(merged.relocated);
+        let work = LevelWork { read: inputs, ..LevelWork::default() };
         self.counters.record_work(job.partition, level, work);
+        opened.iter().for_each(|table| self.counters.record_output(level, table.meta()));
         let charged: u64 = job.subcompactions.iter().map(|s| s.charged).sum();
         self.charge_compaction((read + written).saturating_sub(charged));
         let took = job.since.map(|since| since.elapsed());
@@ -451,7 +464,7 @@ impl Inner {
                             levels,
                             pick,
                             max_subcompactions,
-                            None,
+                            Extras::default(),
                         )));
                     }
                     let free = self.space.free().unwrap_or_default();
@@ -512,7 +525,12 @@ impl Store {
         while let Some(job) = inner.begin_manual(partition.0, range)? {
             inner.drive(job)?;
         }
-        Ok(())
+        // Blob files hold the values of other keys too, so a part of the keys does not justify rewriting them all.
+        let is_everything = range.smallest.is_none() && range.largest.is_none();
+        let percent = if is_everything { 0 } else { GARBAGE_PERCENT };
+        let lacking = inner.collect_blobs(partition.0, percent, &|| false)?;
+        let free = inner.space.free().unwrap_or_default();
+        lacking.map_or(Ok(()), |needed| Err(Error::NoSpace { free, needed }))
     }
 
     /// Runs [`compact`](Store::compact) on all keys of all partitions.

@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use crate::compaction::cut::Cutter;
 use crate::compaction::merge::{Merge, MergeSpec, Merged, Older, OutputFile, Tally};
+use crate::compaction::separate::BlobSpec;
 use crate::error::{Error, IoContext, Result};
 use crate::events::Event;
 use crate::formats::Formats;
@@ -17,14 +18,14 @@ use crate::manifest::edit::{Item, PlacedTable};
 use crate::manifest::state::ManifestState;
 use crate::manifest::version::Levels;
 use crate::memtable::MemSet;
-use crate::options::{Compression, Options};
+use crate::options::{BLOB_LEVEL, Compression, Options};
 use crate::sstable::TableMeta;
+use crate::sstable::blob::Role;
 use crate::sstable::builder::TableLayout;
 use crate::sstable::format::Codec;
 use crate::sstable::reader::Table;
 use crate::store::background::compaction::base;
 use crate::store::inner::Inner;
-use crate::store::metrics::LevelWork;
 
 /// The first level that is compressed if compression is enabled. Tables above it are too short-lived to benefit.
 pub(crate) const COMPRESSED_FROM: usize = 2;
@@ -104,11 +105,10 @@ impl Inner {
             }
         }
         let opened = self.publish_files(&metas)?;
-        let sizes: Vec<(u8, u64)> = metas.iter().map(|m| (m.partition, m.len)).collect();
-        let (tables, bytes) = (sizes.len(), sizes.iter().map(|(_, bytes)| bytes).sum());
+        let (tables, bytes) = (metas.len(), metas.iter().map(|meta| meta.len).sum());
         let edit = |manifest: &ManifestState| {
             let l0_epoch = manifest.next_l0_epoch();
-            let place = |meta| Item::AddTable(Box::new(PlacedTable { level: 0, l0_epoch, meta }));
+            let place = |meta| Item::AddTable(Box::new(PlacedTable::output(0, l0_epoch, meta)));
             let mut items: Vec<_> = metas.into_iter().map(place).collect();
             items.push(Item::Flushed {
                 position: point.position.clone(),
@@ -123,9 +123,7 @@ impl Inner {
         self.measure_space();
         self.counters.flushes.add(1);
         self.counters.flush_bytes.add(bytes);
-        for (partition, written) in sizes {
-            self.counters.record_work(partition, 0, LevelWork { written, ..LevelWork::default() });
-        }
+        opened.iter().for_each(|table| self.counters.record_output(0, table.meta()));
         let took = since.map(|since| since.elapsed());
         self.counters.flush_micros.record_time(took);
         self.options.events.emit(|| Event::Flushed {
@@ -156,7 +154,20 @@ impl Inner {
         let bound = self.bound(usize::from(partition));
         // Read after the bound: if the floor rises in between, the deletes at the old one are no longer needed.
         let kept_deletes = self.retention.lock().kept_deletes(usize::from(partition));
-        MergeSpec { partition, bound, kept_deletes, layout: self.layout(level), cutter, older }
+        // Read before the layouts, whose format version is then at least the one that separation needs.
+        let blobs = self.separation().map(|separation| BlobSpec {
+            separation,
+            // Lookups never consult the filter of a blob file.
+            layout: TableLayout {
+                role: Role::Blob,
+                filter_bits_per_key: 1,
+                ..self.layout(BLOB_LEVEL)
+            },
+            file_bytes: self.options.table_bytes,
+        });
+        let role = if blobs.is_some() { Role::Separated } else { Role::Plain };
+        let layout = TableLayout { role, ..self.layout(level) };
+        MergeSpec { partition, bound, kept_deletes, layout, blobs, cutter, older }
     }
 
     /// Returns the table layout for `level`.
@@ -221,6 +232,7 @@ pub(crate) fn layout(options: &Options, level: usize, formats: Formats) -> Table
         index_partition_bytes: options.index_partition_bytes,
         filter_bits_per_key: options.filter_bits_per_key,
         codec: if compressed { Codec::Lz4 } else { Codec::None },
+        role: Role::Plain,
     }
 }
 

@@ -7,8 +7,10 @@
 //!                                      └─► obsolete_files   paced deletion of replaced tables
 //! ```
 //!
-//! [`compaction`](crate::compaction) picks the jobs, independently of any store; this module runs them.
+//! [`compaction`](crate::compaction) picks the jobs, independently of any store; this module runs them. `reclaim` and
+//! `blobs` free space and convert tables by having them rewritten in place (`rewrite`).
 
+mod blobs;
 pub(crate) mod compaction;
 pub(crate) mod compaction_rate;
 pub(crate) mod flush;
@@ -18,5 +20,6 @@ pub(crate) mod inline;
 mod obsolete_files;
 pub(crate) mod rate_limiter;
 pub(crate) mod reclaim;
+mod rewrite;
 mod subcompaction;
 pub(crate) mod threads;

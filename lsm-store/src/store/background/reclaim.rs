@@ -1,17 +1,17 @@
 //! [`Store::reclaim`]: frees disk space by rewriting the tables that hold garbage, one at a time and in place.
 //!
-//! Tables are visited oldest first: a tombstone can go only after the values that it hides.
+//! Tables are visited oldest first: a tombstone can go only after the values that it hides. Dropping references
+//! leaves garbage in blob files, which are collected last.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::compaction::gc::KeyGc;
 use crate::compaction::neighbours::{Neighbours, newest_first};
-use crate::compaction::picker::{Method, Pick};
 use crate::error::{Error, Result};
-use crate::options::Executor;
+use crate::manifest::version::Levels;
 use crate::store::Store;
-use crate::store::background::compaction::Compaction;
+use crate::store::background::rewrite::Goal;
 use crate::store::inner::Inner;
 use crate::types::{FileNumber, PartitionId};
 
@@ -29,7 +29,7 @@ const PASSES_MAX: usize = 4;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Size {
-    /// Bytes in tables.
+    /// Bytes in tables and blob files.
     pub tables: u64,
     /// Bytes in memtables, not flushed yet.
     pub memtables: u64,
@@ -60,8 +60,9 @@ impl Store {
     pub fn size(&self) -> Size {
         let current = self.inner().superversion.load();
         let memtables = current.frozen.iter().chain([&current.active]);
+        let on_disk = |levels: &Levels| levels.sizes().iter().sum::<u64>() + levels.blobs.bytes();
         Size {
-            tables: current.version.partitions.iter().flat_map(|levels| levels.sizes()).sum(),
+            tables: current.version.partitions.iter().map(on_disk).sum(),
             memtables: memtables.map(|set| set.bytes() as u64).sum(),
         }
     }
@@ -85,7 +86,7 @@ impl Store {
             .sum()
     }
 
-    /// Rewrites every table of which about `garbage_percent` (1 to 100) or more is invisible to all views and to all
+    /// Rewrites every table and blob file of which about `garbage_percent` (1 to 100) or more is invisible to all views and to all
     /// reads at or above the floor, and deletes the old files.
     ///
     /// Unlike [`compact`](Store::compact), this leaves other tables alone and works on a nearly full disk: it needs
@@ -125,6 +126,9 @@ impl Store {
                 break;
             }
         }
+        for partition in (0_u8..).take(inner.options.partitions.len()) {
+            lacking = inner.collect_blobs(partition, percent, &is_cancelled)?.or(lacking);
+        }
         let free = inner.space.free().unwrap_or_default();
         lacking.map_or(Ok(()), |needed| Err(Error::NoSpace { free, needed }))
     }
@@ -156,64 +160,18 @@ impl Inner {
         let garbage = neighbours.estimate_garbage(rule, SAMPLES_AT_THRESHOLD * 100 / percent)?;
         // Both would keep the old file on disk.
         drop((version, neighbours));
-        if garbage * 100 < bytes * percent {
+        // The rewrite costs the size of the table, and also releases the values of the references that it drops.
+        if garbage.own.saturating_add(garbage.in_blobs).saturating_mul(100) < bytes * percent {
             return Ok(Visit::Done);
         }
-        if !self.has_space_to_reclaim(bytes - garbage) {
-            return Ok(Visit::NoSpace(bytes - garbage));
+        if !self.has_space_to_reclaim(bytes - garbage.own) {
+            return Ok(Visit::NoSpace(bytes - garbage.own));
         }
-        let Some(job) = self.begin_rewrite(partition, number)? else { return Ok(Visit::Replaced) };
+        let claimed = self.begin_rewrite(partition, number, Goal::DropGarbage)?;
+        let Some(job) = claimed.job() else { return Ok(Visit::Replaced) };
         self.drive(job)?;
         self.delete_all_obsolete_files();
         self.measure_space();
         Ok(Visit::Done)
-    }
-
-    /// Claims a table for a rewrite, waiting for conflicting jobs. Returns `None` if one of them replaced it.
-    fn begin_rewrite(&self, partition: u8, number: FileNumber) -> Result<Option<Compaction>> {
-        loop {
-            let mut claims = self.claims.lock();
-            if let Some(version) = self.enter()? {
-                let levels = version.partitions.get(usize::from(partition));
-                let neighbours = levels.and_then(|levels| Neighbours::of(levels, number));
-                let Some((levels, neighbours)) = levels.zip(neighbours) else {
-                    self.leave();
-                    return Ok(None);
-                };
-                let pick = in_place(&neighbours);
-                let conflicts = claims.holds(number)
-                    || claims.writes(partition, pick.output_level, &pick.smallest, &pick.largest);
-                if !conflicts {
-                    let claim = claims.take(pick.claim(partition));
-                    return Ok(Some(self.compaction(
-                        claim,
-                        partition,
-                        levels,
-                        pick,
-                        1,
-                        Some(&neighbours),
-                    )));
-                }
-                self.leave();
-            }
-            if self.executor == Executor::Inline {
-                drop(claims);
-                self.work_inline()?;
-            } else {
-                self.wait_for_job(&mut claims);
-            }
-        }
-    }
-}
-
-fn in_place(neighbours: &Neighbours) -> Pick {
-    let meta = neighbours.table.meta();
-    Pick {
-        inputs: vec![(neighbours.level, vec![meta.number])],
-        output_level: neighbours.level,
-        method: neighbours.epoch.map_or(Method::Merge, |epoch| Method::Level0 { epoch }),
-        bytes: meta.len,
-        smallest: meta.smallest.user_key.clone(),
-        largest: meta.largest.user_key.clone(),
     }
 }

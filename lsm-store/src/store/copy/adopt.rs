@@ -526,6 +526,7 @@ fn renumbered(
             | Item::Floor { .. }
             | Item::KeptDeletes { .. }
             | Item::Partition { .. }
+            | Item::Separation(_)
             | Item::Damaged { .. }) => other,
         });
     }

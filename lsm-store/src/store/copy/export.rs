@@ -4,6 +4,8 @@
 //! plus the newest version at or below the floor unless that is an obsolete tombstone. It is self-contained, so it can
 //! replace all of a store's data in the range (see `ingest`). It must never replace just one table: tombstones that the
 //! exporter has already dropped may still be needed to hide values in the receiver's lower levels.
+//!
+//! The tables of an export hold their values themselves. A receiver that separates values converts them afterwards.
 
 use std::path::Path;
 
@@ -12,6 +14,7 @@ use crate::error::{Error, IoContext, Result};
 use crate::internal_key::{Kind, SEQUENCE_ABOVE_ALL};
 use crate::iter::InternalIter;
 use crate::iter::reading::Reading;
+use crate::manifest::blobs::Blobs;
 use crate::manifest::current::table_path;
 use crate::manifest::edit::{Item, PlacedTable};
 use crate::manifest::state::ManifestState;
@@ -67,7 +70,8 @@ impl Store {
         drop(catalog);
         let (_number, snapshot_id) = allocated.inspect_err(|e| inner.on_edit_failure(e))?;
         new_dir(&*inner.vfs, dir)?;
-        let mut output = Output { inner, dir, range, tables: Vec::new(), open: None };
+        let blobs = &superversion.blobs(range.partition.slot()).unwrap_or_default();
+        let mut output = Output { inner, dir, range, blobs, tables: Vec::new(), open: None };
         let mut merge = superversion.merge(range.partition.slot(), Reading::COMPACTION);
         let rule = KeyGc::new(floor).keeping_deletes_at(kept_deletes);
         let made = output.write(&mut merge, sequence.0, rule).and_then(|()| {
@@ -143,6 +147,7 @@ struct Output<'a> {
     inner: &'a Inner,
     dir: &'a Path,
     range: &'a KeyRange,
+    blobs: &'a Blobs,
     tables: Vec<TableMeta>,
     open: Option<TableBuilder>,
 }
@@ -165,7 +170,12 @@ impl Output<'_> {
                 // No older version exists outside the export, because the receiver replaces the entire range.
                 if key_gc.next(merge.sequence(), merge.kind(), || false) == GcDecision::Keep {
                     let (at, kind) = (merge.sequence(), merge.kind());
-                    self.builder()?.add(merge.key(), at, kind, merge.value())?;
+                    if kind == Kind::Blob {
+                        let value = self.blobs.load(merge.value(), at, false)?;
+                        self.builder()?.add(merge.key(), at, Kind::Value, &value)?;
+                    } else {
+                        self.builder()?.add(merge.key(), at, kind, merge.value())?;
+                    }
                 }
             }
             merge.next()?;

@@ -4,6 +4,9 @@
 //! where nothing is left to overlap them. A table that straddles a boundary of the range is rewritten, as two pieces if
 //! it straddles both. Blocks entirely within the range are never read, so damage in them is harmless.
 //!
+//! A blob file also holds values of keys outside the range. If it is damaged, the same edit copies those values back into
+//! their tables, so that the file goes with its damage.
+//!
 //! The caller assigns sequence numbers, and both copies must be at the same one. Otherwise the range would be ahead of
 //! or behind the rest of the store.
 
@@ -13,12 +16,15 @@ use std::time::Instant;
 
 use crate::error::{Error, IoContext, Result};
 use crate::events::Event;
+use crate::internal_key::Kind;
+use crate::manifest::blobs::{self, Blobs};
 use crate::manifest::current::table_path;
 use crate::manifest::edit::{Item, PlacedTable};
 use crate::manifest::version::Levels;
 use crate::options::{Executor, LEVELS};
 use crate::sstable::TableMeta;
-use crate::sstable::builder::TableBuilder;
+use crate::sstable::blob::Role;
+use crate::sstable::builder::{TableBuilder, TableLayout};
 use crate::sstable::pieces::blocks_outside;
 use crate::sstable::reader::Table;
 use crate::store::Store;
@@ -210,18 +216,19 @@ impl Inner {
         let partition = range.partition.0;
         let mut items = Vec::new();
         let mut added = Vec::new();
+        let repaired = self.repaired_blobs(levels, range)?;
         let runs = levels.runs.iter().map(|run| (0, run.epoch, &run.tables));
         let lower = levels.levels.iter().enumerate().map(|(level, tables)| (level, 0, tables));
         for (level, l0_epoch, tables) in runs.chain(lower) {
             for table in tables.iter() {
                 let meta = table.meta();
                 let (smallest, largest) = (&meta.smallest.user_key, &meta.largest.user_key);
-                if !range.overlaps(smallest, largest) {
+                if !range.overlaps(smallest, largest) && repaired.used_by(meta) == 0 {
                     continue;
                 }
                 items.push(Item::DeleteTable { partition, level, number: meta.number });
                 if !range.covers(smallest, largest) {
-                    let kept = self.keep_outside(table, range, level, created)?;
+                    let kept = self.keep_outside(table, range, &repaired, level, created)?;
                     added.extend(kept.into_iter().map(|meta| PlacedTable {
                         level,
                         l0_epoch,
@@ -243,15 +250,45 @@ impl Inner {
         Ok((items, opened))
     }
 
-    /// Rewrites the entries below and above `range` as separate tables, leaving a gap for the ingested ones.
+    /// Returns the damaged blob files of which every value that is needed outside `range` is still readable.
+    fn repaired_blobs(&self, levels: &Levels, range: &KeyRange) -> Result<Blobs> {
+        let mut repaired = Vec::new();
+        for file in
+            levels.blobs.files().filter(|file| self.is_quarantined(file.table.meta().number))
+        {
+            let blob = file.table.blob_id();
+            let mut read = |_key: &[u8], sequence, kind, value: &[u8]| {
+                let reference = (kind == Kind::Blob).then(|| blobs::decode(value)).transpose()?;
+                let own = reference.filter(|reference| reference.blob == blob);
+                own.map_or(Ok(()), |own| file.table.value(&own, sequence, false).map(drop))
+            };
+            let mut users = levels.tables().filter(|table| {
+                let meta = table.meta();
+                meta.blob_uses.contains(blob)
+                    && !range.covers(&meta.smallest.user_key, &meta.largest.user_key)
+            });
+            match users.try_for_each(|table| blocks_outside(table, range, &mut read)) {
+                Ok(()) => repaired.push(file),
+                // The file stays, and so does the report of its damage.
+                Err(Error::Corruption { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(repaired.into_iter().collect())
+    }
+
+    /// Rewrites the entries below and above `range` as separate tables, leaving a gap for the ingested ones. Values in
+    /// `repaired` replace their references.
     fn keep_outside(
         &self,
         table: &Table,
         range: &KeyRange,
+        repaired: &Blobs,
         level: usize,
         created: &mut Vec<PathBuf>,
     ) -> Result<Vec<TableMeta>> {
         let mut kept = Vec::new();
+        let role = if repaired.used_by(table.meta()) > 0 { Role::Plain } else { table.meta().role };
         let mut open: Option<(bool, TableBuilder)> = None;
         blocks_outside(table, range, &mut |key, sequence, kind, value| {
             let above = range.is_below(key);
@@ -263,11 +300,20 @@ impl Inner {
                 none => {
                     let (number, uid, path) = self.new_output(created)?;
                     let file = self.vfs.create_new(&path).context("create", &path)?;
-                    let (partition, layout) = (table.meta().partition, self.layout(level));
+                    let (partition, layout) =
+                        (table.meta().partition, TableLayout { role, ..self.layout(level) });
                     let builder = TableBuilder::new(file, path, number, uid, partition, layout);
                     &mut none.insert((above, builder)).1
                 }
             };
+            if kind == Kind::Blob && repaired.get(blobs::decode(value)?.blob).is_some() {
+                return builder.add(
+                    key,
+                    sequence,
+                    Kind::Value,
+                    &repaired.load(value, sequence, false)?,
+                );
+            }
             builder.add(key, sequence, kind, value)
         })?;
         if let Some((_, last)) = open {

@@ -11,8 +11,10 @@ use parking_lot::Mutex;
 use crate::cache::CacheMetrics;
 use crate::events::StallCause;
 use crate::histogram::{Distribution, Recorder};
-use crate::manifest::version::Levels;
+use crate::manifest::version::{Levels, Version};
 use crate::read_metrics::ReadMetrics;
+use crate::sstable::TableMeta;
+use crate::sstable::blob::Role;
 use crate::sstable::reader::Table;
 use crate::store::inner::Inner;
 use crate::wal::WalMetrics;
@@ -95,6 +97,8 @@ pub(crate) struct Counters {
     pub(crate) tables_removed: Counter,
     pub(crate) files_left: Counter,
     pub(crate) user_bytes: Counter,
+    pub(crate) blob_bytes_written: Counter,
+    pub(crate) blob_bytes_relocated: Counter,
     /// By partition and level.
     pub(crate) levels: Mutex<BTreeMap<(u8, usize), LevelWork>>,
 }
@@ -108,6 +112,18 @@ pub(crate) struct LevelWork {
 }
 
 impl Counters {
+    /// Records an output of an installed job into `level`.
+    pub(crate) fn record_output(&self, level: usize, meta: &TableMeta) {
+        if meta.role == Role::Blob {
+            return self.blob_bytes_written.add(meta.len);
+        }
+        self.record_work(
+            meta.partition,
+            level,
+            LevelWork { written: meta.len, ..LevelWork::default() },
+        );
+    }
+
     /// Records the work of an installed job.
     pub(crate) fn record_work(&self, partition: u8, level: usize, work: LevelWork) {
         let mut levels = self.levels.lock();
@@ -149,6 +165,25 @@ pub struct LevelMetrics {
     pub bytes_written: u64,
     /// Bytes moved into this level by trivial moves.
     pub bytes_moved: u64,
+}
+
+/// Metrics of the blob files of all partitions; see [`Store::separate_values`](crate::Store::separate_values).
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct BlobMetrics {
+    /// Blob files in use. The levels do not count them.
+    pub files: usize,
+    /// Total size of the files in bytes.
+    pub bytes: u64,
+    /// The part of `bytes` that no table refers to any more.
+    pub garbage_bytes: u64,
+    /// Bytes written to blob files, which `flush_bytes` and `compaction_bytes_written` include.
+    pub bytes_written: u64,
+    /// Bytes of values copied out of blob files in order to delete those.
+    pub bytes_relocated: u64,
+    /// Tables whose large values have yet to be moved to blob files.
+    pub tables_to_convert: usize,
 }
 
 /// Metrics of one partition.
@@ -265,6 +300,8 @@ pub struct Metrics {
     pub cache: CacheMetrics,
     /// Lookup and iterator metrics.
     pub reads: ReadMetrics,
+    /// Blob file metrics.
+    pub blobs: BlobMetrics,
 }
 
 impl Metrics {
@@ -370,6 +407,24 @@ impl Inner {
             log: None,
             cache: self.cache.metrics(),
             reads: ReadMetrics::new(self.cache.counts()),
+            blobs: self.blob_metrics(&superversion.version),
+        }
+    }
+
+    fn blob_metrics(&self, version: &Version) -> BlobMetrics {
+        let files = || version.partitions.iter().flat_map(|levels| levels.blobs.files());
+        let plain = version.tables().filter(|table| table.meta().role == Role::Plain);
+        BlobMetrics {
+            files: files().count(),
+            bytes: files().map(|file| file.table.meta().len).sum(),
+            garbage_bytes: files().map(|file| file.garbage_bytes()).sum(),
+            bytes_written: self.counters.blob_bytes_written.get(),
+            bytes_relocated: self.counters.blob_bytes_relocated.get(),
+            tables_to_convert: if self.separates.load(Ordering::Relaxed) {
+                plain.count()
+            } else {
+                0
+            },
         }
     }
 }

@@ -6,7 +6,7 @@ use std::fmt;
 
 use crate::cache::CacheLookups;
 use crate::histogram::Distribution;
-use crate::store::metrics::{LevelMetrics, Metrics, PartitionMetrics};
+use crate::store::metrics::{BlobMetrics, LevelMetrics, Metrics, PartitionMetrics};
 
 /// Formats a byte count.
 struct Size(u64);
@@ -172,6 +172,21 @@ impl Metrics {
         writeln!(f, "files")?;
         let (open, damaged) = (self.open_tables, self.damaged_tables);
         row(f, "tables", format_args!("{open} open, {damaged} damaged"))?;
+        let BlobMetrics {
+            files,
+            bytes,
+            garbage_bytes,
+            bytes_written,
+            bytes_relocated,
+            tables_to_convert,
+        } = self.blobs;
+        if files > 0 || bytes_written > 0 || tables_to_convert > 0 {
+            let (bytes, garbage) = (Size(bytes), Size(garbage_bytes));
+            row(f, "blob files", format_args!("{files} of {bytes}, {garbage} garbage"))?;
+            let (written, relocated) = (Size(bytes_written), Size(bytes_relocated));
+            row(f, "", format_args!("{written} written, {relocated} relocated"))?;
+            row(f, "", format_args!("{tables_to_convert} tables to convert"))?;
+        }
         let (gone, to_go, left) = (self.tables_removed, self.obsolete_files, self.files_left);
         row(
             f,

@@ -13,8 +13,11 @@ use crate::iter::InternalIter;
 use crate::iter::bounds::{Bounds, SharedBounds};
 use crate::iter::merge::MergeIter;
 use crate::iter::reading::{FillCache, Reading};
+use crate::manifest::blobs::{self, Blobs};
 use crate::perf::{self, Count};
 use crate::read_metrics::ReadCount;
+use crate::sstable::iter::SHORT_SCAN_BYTES;
+use crate::store::read::lazy::LazyIter;
 use crate::store::read::superversion::SuperVersion;
 use crate::store::read::view::View;
 use crate::types::SequenceNumber;
@@ -39,7 +42,16 @@ pub struct Iter {
     /// The current key in the `BeforeKey` state; otherwise a scratch buffer.
     key: Vec<u8>,
     entry_sequence: u64,
+    /// The stored value in the `BeforeKey` state, with its kind.
     value: Bytes,
+    kind: Kind,
+    blobs: Option<Arc<Blobs>>,
+    /// Set if moves leave values in their blob files.
+    is_lazy: bool,
+    /// The current value, if the move read it from a blob file.
+    loaded: Option<Bytes>,
+    /// The bytes of values read from blob files since the last seek.
+    scanned: u64,
     /// Holds the read counters.
     cache: Arc<BlockCache>,
 }
@@ -112,8 +124,19 @@ impl Iter {
             key: Vec::new(),
             entry_sequence: 0,
             value: Bytes::new(),
+            kind: Kind::Value,
+            blobs: superversion.blobs(partition),
+            is_lazy: false,
+            loaded: None,
+            scanned: 0,
             cache: Arc::clone(&superversion.cache),
         }
+    }
+
+    /// Converts the iterator into one that reads values from blob files only on request, for counts and scans of keys.
+    #[must_use]
+    pub fn lazy(self) -> LazyIter {
+        LazyIter(Self { is_lazy: true, ..self })
     }
 
     /// Changes the bounds and resets the iterator to its unpositioned state. This is cheaper than creating a new
@@ -153,6 +176,7 @@ impl Iter {
         let reading = Reading::newest_at(self.sequence, self.options.fill_cache);
         self.merge = superversion.merge(self.partition, reading);
         self.merge.set_bounds(self.bounds.clone());
+        self.blobs = superversion.blobs(self.partition);
         self.generation = superversion.generation;
         if !was_valid {
             return Ok(false);
@@ -290,10 +314,19 @@ impl Iter {
         }
     }
 
-    /// Returns the current value; empty unless [`valid`](Iter::valid). Values are accessed lazily, so a key-only scan
-    /// does not touch them.
+    /// Returns the current value; empty unless [`valid`](Iter::valid). A value in a blob file was read by the move; use
+    /// [`lazy`](Iter::lazy) to avoid that.
     #[must_use]
     pub fn value(&self) -> &[u8] {
+        match &self.loaded {
+            Some(loaded) if self.valid() => loaded,
+            Some(_) | None => self.stored(),
+        }
+    }
+
+    /// Returns the current entry's value as it is stored, which may be a reference.
+    #[inline]
+    fn stored(&self) -> &[u8] {
         match self.state {
             State::Forward | State::Backward => self.merge.value(),
             State::BeforeKey => &self.value,
@@ -304,6 +337,9 @@ impl Iter {
     /// Returns the current value, sharing the engine's memory; empty unless [`valid`](Iter::valid).
     #[must_use]
     pub fn value_bytes(&self) -> Bytes {
+        if let Some(loaded) = self.loaded.as_ref().filter(|_| self.valid()) {
+            return loaded.clone();
+        }
         match self.state {
             State::Forward | State::Backward => self.merge.value_bytes(),
             State::BeforeKey => self.value.clone(),
@@ -321,17 +357,57 @@ impl Iter {
         })
     }
 
+    #[inline]
+    fn is_reference(&self) -> bool {
+        match self.state {
+            State::Forward | State::Backward => self.merge.kind() == Kind::Blob,
+            State::BeforeKey => self.kind == Kind::Blob,
+            State::Fresh | State::End | State::Failed => false,
+        }
+    }
+
+    /// See [`LazyIter::head`].
+    pub(super) fn head(&self) -> Result<(&[u8], usize)> {
+        let stored = self.stored();
+        if !self.is_reference() {
+            return Ok((stored, stored.len()));
+        }
+        blobs::decode(stored).map(|reference| (reference.head, reference.value_len))
+    }
+
+    /// See [`LazyIter::load`].
+    pub(super) fn load(&mut self) -> Result<Bytes> {
+        if !self.is_reference() {
+            return Ok(self.value_bytes());
+        }
+        let fill = match self.options.fill_cache {
+            FillCache::WhileRoom => self.scanned < SHORT_SCAN_BYTES || self.cache.has_room(),
+            FillCache::Always => true,
+            FillCache::Never => false,
+        };
+        let none = Blobs::default();
+        let blobs = self.blobs.as_deref().unwrap_or(&none);
+        let value = blobs.load(self.stored(), self.sequence().0, fill)?;
+        self.scanned += value.len() as u64;
+        Ok(value)
+    }
+
     /// Runs a move. On error the state is `Failed`, never `End`.
     #[inline]
     fn run_move(&mut self, step: impl FnOnce(&mut Self) -> Result<State>) -> Result<bool> {
         self.state = State::Failed;
+        self.loaded = None;
         self.state = step(self)?;
+        if !self.is_lazy && self.is_reference() {
+            self.loaded = Some(self.load().inspect_err(|_| self.state = State::Failed)?);
+        }
         Ok(self.valid())
     }
 
     /// Runs a move that starts with a seek, and counts the seek.
     fn run_seek(&mut self, search: impl FnOnce(&mut Self) -> Result<State>) -> Result<bool> {
         self.cache.counts().add(ReadCount::Seeks, 1);
+        self.scanned = 0;
         self.run_move(search)
     }
 
@@ -365,7 +441,7 @@ impl Iter {
             let too_new = self.merge.sequence() > self.sequence;
             if !passed && !too_new {
                 // The newest visible version determines the key's state.
-                if self.merge.kind() == Kind::Value {
+                if self.merge.kind() != Kind::Delete {
                     return Ok(State::Forward);
                 }
                 self.count_skipped(1, Some(Kind::Delete));
@@ -395,7 +471,7 @@ impl Iter {
         while self.merge.valid() {
             if self.merge.is_newest() {
                 // This is known to be the newest version, so the merge can stay on it without looking further back.
-                if self.merge.sequence() <= self.sequence && self.merge.kind() == Kind::Value {
+                if self.merge.sequence() <= self.sequence && self.merge.kind() != Kind::Delete {
                     return Ok(State::Backward);
                 }
                 self.count_skipped(
@@ -406,8 +482,10 @@ impl Iter {
                 continue;
             }
             self.save_key();
-            if let Some((sequence, Kind::Value)) = self.newest_visible_backward()? {
-                self.entry_sequence = sequence;
+            if let Some((sequence, kind @ (Kind::Value | Kind::Blob))) =
+                self.newest_visible_backward()?
+            {
+                (self.entry_sequence, self.kind) = (sequence, kind);
                 return Ok(State::BeforeKey);
             }
         }

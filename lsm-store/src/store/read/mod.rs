@@ -2,9 +2,10 @@
 //!
 //! A read fixes a sequence number (`visible`), then loads the memtables and tables (`superversion`). A `view` pins the
 //! number for many reads, and `retention` keeps jobs from dropping the versions it sees. `iter` iterates over the
-//! newest versions, `versions` over all of them.
+//! newest versions, `versions` over all of them. `lazy` reads leave values in their blob files.
 
 pub(crate) mod iter;
+pub(crate) mod lazy;
 pub(crate) mod retention;
 pub(crate) mod superversion;
 pub(crate) mod versions;

@@ -3,6 +3,8 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use crate::cache::BlockCache;
 use crate::error::Result;
 use crate::internal_key::{Kind, head};
@@ -10,12 +12,14 @@ use crate::iter::bounds::Bounds;
 use crate::iter::mem::MemIter;
 use crate::iter::merge::{MergeIter, Source};
 use crate::iter::reading::Reading;
+use crate::manifest::blobs::Blobs;
 use crate::manifest::version::Version;
 use crate::memtable::{MemFound, MemSet};
 use crate::perf::{self, Count};
 use crate::read_metrics::ReadCount;
 use crate::sstable::TableMeta;
 use crate::sstable::filter::key_hash;
+use crate::sstable::reader::FoundEntry;
 use crate::types::{Found, SequenceNumber};
 
 /// The number of keys whose blocks are prefetched at once.
@@ -41,14 +45,19 @@ pub(crate) struct SuperVersion {
 impl SuperVersion {
     /// Returns the value of `key` at `sequence`. Sources are searched from newest to oldest until one has a version of
     /// the key; an error in any source searched fails the read.
-    pub(crate) fn get(&self, partition: usize, key: &[u8], sequence: u64) -> Result<Option<Found>> {
+    pub(crate) fn get<T: Lookup>(
+        &self,
+        partition: usize,
+        key: &[u8],
+        sequence: u64,
+    ) -> Result<Option<T>> {
         self.cache.counts().add(ReadCount::Gets, 1);
-        if let Some(entry) = self.get_in_memtables(partition, key, sequence) {
-            return Ok(found(entry.kind, entry.value, entry.sequence));
-        }
         let Some(levels) = self.version.partitions.get(partition) else { return Ok(None) };
-        let version = levels.get(key, key_hash(key), sequence)?;
-        Ok(version.and_then(|v| found(v.kind, v.value, v.sequence)))
+        let entry = match self.get_in_memtables(partition, key, sequence) {
+            None => levels.get(key, key_hash(key), sequence)?,
+            found => found,
+        };
+        T::of(entry, &levels.blobs)
     }
 
     /// Like [`get`](SuperVersion::get), but returns `None` if the lookup would need I/O.
@@ -58,31 +67,37 @@ impl SuperVersion {
         key: &[u8],
         sequence: u64,
     ) -> Option<Result<Option<Found>>> {
-        let version = match self.get_in_memtables(partition, key, sequence) {
-            Some(entry) => Ok(found(entry.kind, entry.value, entry.sequence)),
-            None => {
-                let levels = self.version.partitions.get(partition)?;
-                let version = levels.get_in_memory(key, key_hash(key), sequence)?;
-                version.map(|found_in| found_in.and_then(|v| found(v.kind, v.value, v.sequence)))
+        let levels = self.version.partitions.get(partition)?;
+        let entry = match self.get_in_memtables(partition, key, sequence) {
+            None => levels.get_in_memory(key, key_hash(key), sequence)?,
+            found => Ok(found),
+        };
+        let found = match entry {
+            Ok(Some(FoundEntry { kind: Kind::Blob, value, sequence })) => {
+                // The blocking read reports a malformed reference.
+                let (file, reference) = levels.blobs.resolve(&value).ok()?;
+                let value = file.value_in_memory(&reference, sequence)?;
+                value.map(|value| Some(Found::inline(value, sequence)))
             }
+            entry => entry.and_then(|entry| Found::of(entry, &levels.blobs)),
         };
         self.cache.counts().add(ReadCount::Gets, 1);
-        Some(version)
+        Some(found)
     }
 
     /// Looks up many keys and returns the results in the order of `keys`. Lookups run in ascending key order, so that
     /// keys in the same block share it. Once a lookup has waited for the disk, the blocks of the following keys are
     /// prefetched, so that the disk can serve them in parallel.
-    pub(crate) fn multi_get(
+    pub(crate) fn multi_get<T: Lookup>(
         &self,
         partition: usize,
         keys: &[&[u8]],
         sequence: u64,
-    ) -> Result<Vec<Option<Found>>> {
+    ) -> Result<Vec<Option<T>>> {
         self.cache.counts().add(ReadCount::Gets, keys.len() as u64);
         let mut results = vec![None; keys.len()];
         let Some(levels) = self.version.partitions.get(partition) else { return Ok(results) };
-        let mut order: Vec<(u64, &[u8], &mut Option<Found>)> =
+        let mut order: Vec<(u64, &[u8], &mut Option<T>)> =
             keys.iter().zip(&mut results).map(|(key, result)| (head(key), *key, result)).collect();
         order.sort_unstable_by(|a, b| (a.0, a.1).cmp(&(b.0, b.1)));
         let mut last = Vec::new();
@@ -90,12 +105,11 @@ impl SuperVersion {
         let mut prefetched = 0_usize;
         while let Some(((_, key, result), next)) = left.split_first_mut() {
             let mut waited = false;
-            **result = match self.get_in_memtables(partition, key, sequence) {
-                Some(entry) => found(entry.kind, entry.value, entry.sequence),
-                None => levels
-                    .get_next(key, key_hash(key), sequence, &mut last, &mut waited)?
-                    .and_then(|v| found(v.kind, v.value, v.sequence)),
+            let entry = match self.get_in_memtables(partition, key, sequence) {
+                None => levels.get_next(key, key_hash(key), sequence, &mut last, &mut waited)?,
+                found => found,
             };
+            **result = T::of(entry, &levels.blobs)?;
             if waited && prefetched == 0 {
                 for (_, key, _) in next.iter().take(PREFETCH_KEYS) {
                     if self.get_in_memtables(partition, key, sequence).is_none() {
@@ -112,17 +126,24 @@ impl SuperVersion {
     }
 
     /// Searches the non-empty memtables for a key, newest first.
-    fn get_in_memtables(&self, partition: usize, key: &[u8], sequence: u64) -> Option<MemFound> {
+    fn get_in_memtables(&self, partition: usize, key: &[u8], sequence: u64) -> Option<FoundEntry> {
         let sets = std::iter::once(&self.active).chain(self.frozen.iter().rev());
         sets.filter_map(|set| set.table(partition)).filter(|table| !table.is_empty()).find_map(
             |table| {
                 perf::count(Count::Memtables, 1);
-                table.get(key, sequence)
+                let MemFound { sequence, kind, value } = table.get(key, sequence)?;
+                Some(FoundEntry { sequence, kind, value })
             },
         )
     }
 
-    /// Returns the total size of the tables that lie entirely within the bounds.
+    /// Returns the blob files of a partition, if it has any.
+    pub(crate) fn blobs(&self, partition: usize) -> Option<Arc<Blobs>> {
+        let blobs = &self.version.partitions.get(partition)?.blobs;
+        (!blobs.is_empty()).then(|| Arc::clone(blobs))
+    }
+
+    /// Returns the total size of the tables that lie entirely within the bounds, and of the values they refer to.
     pub(crate) fn bytes_within(
         &self,
         partition: usize,
@@ -137,7 +158,7 @@ impl SuperVersion {
             })
         };
         let within = levels.tables().map(|table| table.meta()).filter(is_within);
-        within.map(|meta| meta.len).sum()
+        within.map(|meta| meta.len + meta.blob_uses.bytes()).sum()
     }
 
     /// Returns a merging iterator over a partition. It yields at least the entries that `reading` selects.
@@ -156,9 +177,28 @@ impl SuperVersion {
     }
 }
 
-fn found(kind: Kind, value: bytes::Bytes, sequence: u64) -> Option<Found> {
-    match kind {
-        Kind::Value => Some(Found { value, sequence: SequenceNumber(sequence) }),
-        Kind::Delete => None,
+/// The result of a lookup, which either reads a value from its blob file or defers that.
+pub(crate) trait Lookup: Clone {
+    fn inline(value: Bytes, sequence: u64) -> Self;
+    fn referenced(blobs: &Blobs, stored: &Bytes, sequence: u64) -> Result<Self>;
+
+    #[inline]
+    fn of(entry: Option<FoundEntry>, blobs: &Blobs) -> Result<Option<Self>> {
+        let Some(FoundEntry { sequence, kind, value }) = entry else { return Ok(None) };
+        match kind {
+            Kind::Value => Ok(Some(Self::inline(value, sequence))),
+            Kind::Blob => Self::referenced(blobs, &value, sequence).map(Some),
+            Kind::Delete => Ok(None),
+        }
+    }
+}
+
+impl Lookup for Found {
+    fn inline(value: Bytes, sequence: u64) -> Self {
+        Self { value, sequence: SequenceNumber(sequence) }
+    }
+
+    fn referenced(blobs: &Blobs, stored: &Bytes, sequence: u64) -> Result<Self> {
+        Ok(Self::inline(blobs.load(stored, sequence, true)?, sequence))
     }
 }

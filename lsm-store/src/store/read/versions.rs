@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::ops::{Bound, RangeInclusive};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -11,6 +12,7 @@ use crate::iter::InternalIter;
 use crate::iter::bounds::{Bounds, SharedBounds};
 use crate::iter::merge::MergeIter;
 use crate::iter::reading::Reading;
+use crate::manifest::blobs::Blobs;
 use crate::store::inner::Inner;
 use crate::store::read::superversion::SuperVersion;
 use crate::types::SequenceNumber;
@@ -30,6 +32,9 @@ pub struct Versions {
     state: State,
     /// A scratch copy of the current key, for seeks.
     key: Vec<u8>,
+    blobs: Arc<Blobs>,
+    /// The current value, if it is in a blob file.
+    loaded: Option<Bytes>,
 }
 
 /// Omits keys and values, which are user data.
@@ -66,7 +71,8 @@ impl Versions {
         let reading = Reading::versions_since(*wanted.start());
         let mut merge = superversion.merge(partition, reading);
         merge.set_bounds(bounds.clone());
-        Self { merge, wanted, bounds, state: State::Fresh, key: Vec::new() }
+        let blobs = superversion.blobs(partition).unwrap_or_default();
+        Self { merge, wanted, bounds, state: State::Fresh, key: Vec::new(), blobs, loaded: None }
     }
 
     /// Like [`Versions::new`], but checks that all `wanted` versions are still retained.
@@ -171,24 +177,30 @@ impl Versions {
     /// [`valid`](Versions::valid).
     #[must_use]
     pub fn value(&self) -> Option<&[u8]> {
-        self.has_value().then(|| self.merge.value())
+        self.has_value().then(|| self.loaded.as_deref().unwrap_or_else(|| self.merge.value()))
     }
 
     /// Like [`Versions::value`], but the result may share the engine's memory.
     #[must_use]
     pub fn value_bytes(&self) -> Option<Bytes> {
-        self.has_value().then(|| self.merge.value_bytes())
+        self.has_value().then(|| self.loaded.clone().unwrap_or_else(|| self.merge.value_bytes()))
     }
 
     fn has_value(&self) -> bool {
-        self.valid() && self.merge.kind() == Kind::Value
+        self.valid() && self.merge.kind() != Kind::Delete
     }
 
     /// Runs a move, then advances to the first wanted version.
     fn run_move(&mut self, step: impl FnOnce(&mut Self) -> Result<()>) -> Result<bool> {
         self.state = State::Failed;
+        self.loaded = None;
         step(self)?;
-        self.state = self.find()?;
+        let state = self.find()?;
+        if state == State::Valid && self.merge.kind() == Kind::Blob {
+            self.loaded =
+                Some(self.blobs.load(self.merge.value(), self.merge.sequence(), false)?);
+        }
+        self.state = state;
         Ok(self.valid())
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::error::{Error, Result};
 use crate::store::inner::Inner;
 use crate::store::read::iter::{Iter, IterOptions};
+use crate::store::read::lazy::LazyValue;
 use crate::store::read::superversion::SuperVersion;
 use crate::store::read::versions::Versions;
 use crate::store::read::visible::Visible;
@@ -101,6 +102,15 @@ impl View {
     /// # Errors
     /// `Io` or `Corruption` of a table; `InvalidArgument` for an unknown partition.
     pub fn get(&self, partition: PartitionId, key: &[u8]) -> Result<Option<Found>> {
+        let sequence = self.checked_sequence(partition)?;
+        self.0.inner.superversion.load().get(partition.slot(), key, sequence)
+    }
+
+    /// Like [`get`](View::get), but reads a value from its blob file only on request.
+    ///
+    /// # Errors
+    /// As [`get`](View::get).
+    pub fn get_lazy(&self, partition: PartitionId, key: &[u8]) -> Result<Option<LazyValue>> {
         let sequence = self.checked_sequence(partition)?;
         self.0.inner.superversion.load().get(partition.slot(), key, sequence)
     }

@@ -31,7 +31,7 @@ use crate::sstable::reader::{Table, read_meta};
 use crate::store::background::flush::layout;
 use crate::store::copy::files::read_and_digest;
 use crate::store::repair::damage::Damage;
-use crate::store::repair::salvage::Salvaged;
+use crate::store::repair::salvage::{Salvaged, Target, split_blobs};
 use crate::types::{FileNumber, MAX_KEY_BYTES, PartitionId, Position};
 use crate::vfs::{FilePool, Vfs};
 use crate::wal;
@@ -51,7 +51,7 @@ pub(super) fn rebuild(
     let mut state = ManifestState::create(&options.partitions);
     let mut next = FileNumber(1);
     let mut kept: Vec<Vec<TableMeta>> = vec![Vec::new(); options.partitions.len()];
-    let mut uids = BTreeMap::new();
+    let (mut uids, mut tables) = (BTreeMap::new(), Vec::new());
     for (number, path) in list_tables(&**vfs, dir)? {
         next = FileNumber(number.0 + 1);
         let table = match open(vfs, &files, &path, number) {
@@ -62,11 +62,15 @@ pub(super) fn rebuild(
             }
             Err(error) => return Err(error),
         };
-        let meta = table.meta();
         // Skip a duplicate of a table under another name.
-        if uids.insert(meta.uid, number).is_some() {
-            continue;
+        if uids.insert(table.meta().uid, number).is_none() {
+            tables.push(table);
         }
+    }
+    let (blobs, tables) = split_blobs(tables)?;
+    let target = Target { vfs: &**vfs, options, formats, to, blobs: &blobs };
+    for table in tables {
+        let (meta, path) = (table.meta(), table.path());
         let slot = usize::from(meta.partition);
         let (Some(of), Some(last)) = (kept.get_mut(slot), state.sequences.get_mut(slot)) else {
             let known = options.partitions.len();
@@ -78,11 +82,7 @@ pub(super) fn rebuild(
         };
         *last = (*last).max(meta.max_sequence);
         let placed = PlacedTable { level: LAST_LEVEL, l0_epoch: 0, meta: meta.clone() };
-        of.extend(
-            salvaged
-                .table(&**vfs, options, formats, &table, &placed, to)?
-                .map(|placed| placed.meta),
-        );
+        of.extend(salvaged.table(&target, &table, &placed)?.map(|placed| placed.meta));
     }
     let mut merger = Merger { vfs, files: &files, options, formats, to, next, repeated: 0 };
     let mut items = Vec::new();

@@ -3,7 +3,11 @@
 //! Intact tables are reused; of damaged ones, the readable blocks are kept. Losses are reported as key ranges, in which
 //! deletes and newer versions may be missing and older values may reappear. The damaged store is not modified. If the
 //! manifest is lost, see `rebuild`.
+//!
+//! Values in blob files are copied back into their tables, so that no reference can dangle. The new store separates them
+//! again.
 
+use std::cell::RefCell;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
@@ -12,6 +16,8 @@ use crate::cache::BlockCache;
 use crate::checksum;
 use crate::error::{Error, IoContext, Result};
 use crate::formats::{Formats, newest_in};
+use crate::internal_key::Kind;
+use crate::manifest::blobs::Blobs;
 use crate::manifest::catalog::Catalog;
 use crate::manifest::current::{Listing, manifest_path, parse_table, table_dir, table_path};
 use crate::manifest::edit::{Item, PlacedTable};
@@ -19,6 +25,7 @@ use crate::manifest::file;
 use crate::manifest::state::ManifestState;
 use crate::options::{Executor, Options};
 use crate::sstable::TableMeta;
+use crate::sstable::blob::Role;
 use crate::sstable::builder::TableBuilder;
 use crate::sstable::damage::DamageReports;
 use crate::sstable::pieces::readable;
@@ -92,9 +99,11 @@ impl Store {
         let state = match listed {
             Some((state, tables)) => {
                 let mut kept = Vec::new();
+                let (blobs, tables) = split_blobs(tables)?;
+                let target = Target { vfs: &*vfs, options, formats, to, blobs: &blobs };
                 for table in &tables {
                     let Some(placed) = state.tables.get(&table.meta().number) else { continue };
-                    kept.extend(salvaged.table(&*vfs, options, formats, table, placed, to)?);
+                    kept.extend(salvaged.table(&target, table, placed)?);
                 }
                 with_tables(&state, kept)?
             }
@@ -158,19 +167,37 @@ fn read_manifest(
     Ok((state, tables))
 }
 
+/// Separates the blob files from the other tables.
+pub(super) fn split_blobs(mut tables: Vec<Arc<Table>>) -> Result<(Blobs, Vec<Arc<Table>>)> {
+    let mut blobs = Blobs::default();
+    for file in tables.extract_if(.., |table| table.meta().role == Role::Blob) {
+        blobs.insert(file).map_err(Error::InvalidArgument)?;
+    }
+    Ok((blobs, tables))
+}
+
+/// The new store, and the blob files of the old one.
+#[derive(Clone, Copy)]
+pub(super) struct Target<'a> {
+    pub(super) vfs: &'a dyn Vfs,
+    pub(super) options: &'a Options,
+    pub(super) formats: Formats,
+    pub(super) to: &'a Path,
+    pub(super) blobs: &'a Blobs,
+}
+
 impl Salvaged {
     pub(super) fn table(
         &mut self,
-        vfs: &dyn Vfs,
-        options: &Options,
-        formats: Formats,
+        target: &Target<'_>,
         table: &Table,
         placed: &PlacedTable,
-        to: &Path,
     ) -> Result<Option<PlacedTable>> {
+        let Target { vfs, options, formats, to, blobs } = *target;
         let meta = &placed.meta;
         let path = table_path(to, meta.number);
-        if verify_table(table).is_ok() {
+        let is_intact = verify_table(table).is_ok();
+        if is_intact && meta.blob_uses.is_empty() {
             link_or_copy(vfs, table.path(), &path, meta)?;
             self.tables_whole += 1;
             self.entries += meta.entries;
@@ -179,10 +206,32 @@ impl Salvaged {
         let mut builder: Option<TableBuilder> = None;
         // The contents change, so the table needs a new uid.
         let uid = checksum::digest(&[&meta.uid.to_le_bytes()[..], b"salvaged"].concat());
-        let lost = &mut self.lost;
+        let lost = RefCell::new(&mut self.lost);
+        let lose = |smallest: &[u8], largest: &[u8], error: Error| {
+            let file =
+                if let Error::Corruption { file, .. } = &error { file } else { table.path() };
+            lost.borrow_mut().push(Damage {
+                partition: PartitionId(meta.partition),
+                smallest: smallest.to_vec(),
+                largest: largest.to_vec(),
+                file: file.to_path_buf(),
+                detail: error.to_string(),
+            });
+            Ok(())
+        };
         readable(
             table,
             &mut |key, sequence, kind, value| {
+                let loaded;
+                let (kind, value) = if kind == Kind::Blob {
+                    loaded = match blobs.load(value, sequence, false) {
+                        Err(error @ Error::Corruption { .. }) => return lose(key, key, error),
+                        loaded => loaded?,
+                    };
+                    (Kind::Value, &*loaded)
+                } else {
+                    (kind, value)
+                };
                 let builder = match &mut builder {
                     Some(builder) => builder,
                     none => {
@@ -195,23 +244,18 @@ impl Salvaged {
                 };
                 builder.add(key, sequence, kind, value)
             },
-            &mut |smallest, largest, error| {
-                lost.push(Damage {
-                    partition: PartitionId(meta.partition),
-                    smallest: smallest.to_vec(),
-                    largest: largest.to_vec(),
-                    file: table.path().to_path_buf(),
-                    detail: error.to_string(),
-                });
-                Ok(())
-            },
+            &mut |smallest, largest, error| lose(smallest, largest, error),
         )?;
         let Some(builder) = builder else {
             self.tables_lost += 1;
             return Ok(None);
         };
         let meta: TableMeta = builder.finish()?;
-        self.tables_in_part += 1;
+        if is_intact && meta.entries == placed.meta.entries {
+            self.tables_whole += 1;
+        } else {
+            self.tables_in_part += 1;
+        }
         self.entries += meta.entries;
         Ok(Some(PlacedTable { meta, ..placed.clone() }))
     }

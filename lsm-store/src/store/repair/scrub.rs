@@ -81,6 +81,7 @@ impl Inner {
             if !version.tables().any(|t| t.meta().number == number) {
                 // The table was compacted away in the meantime.
                 *table = None;
+                self.delete_obsolete_files();
                 continue;
             }
             match scan.step(chunk) {

@@ -4,15 +4,18 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::error::{Error, IoContext, Result};
+use crate::internal_key::Kind;
 use crate::manifest::current::table_path;
 use crate::manifest::version::{Levels, Version};
+use crate::sstable::blob::Role;
+use crate::sstable::pieces::entries;
 use crate::sstable::verify::verify_table;
 use crate::store::inner::Inner;
 
 /// Statistics of a successful [`Store::verify`](crate::Store::verify).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct VerifyReport {
-    /// Tables read in full.
+    /// Tables and blob files read in full.
     pub tables: usize,
     /// Data, index and filter blocks read.
     pub blocks: u64,
@@ -34,10 +37,13 @@ impl Inner {
             }
             report.blocks += verified?;
             report.tables += 1;
-            report.entries += table.meta().entries;
+            // The entries of a blob file are counted with their references.
+            report.entries +=
+                if table.meta().role == Role::Blob { 0 } else { table.meta().entries };
             report.bytes += table.meta().len;
         }
         for levels in &version.partitions {
+            check_references(levels)?;
             if let Some(detail) = check_run_order(levels) {
                 return Err(Error::corruption(&manifest, 0, detail));
             }
@@ -87,6 +93,20 @@ impl Inner {
         drop(catalog);
         Ok((manifest, Arc::clone(&version.version)))
     }
+}
+
+/// Checks that every reference leads to the value of its own entry.
+pub(crate) fn check_references(levels: &Levels) -> Result<()> {
+    for table in levels.tables().filter(|table| !table.meta().blob_uses.is_empty()) {
+        entries(table, &mut |key, sequence, kind, value| {
+            if kind != Kind::Blob {
+                return Ok(());
+            }
+            let (file, reference) = levels.blobs.resolve(value)?;
+            file.check_value(&reference, key, sequence)
+        })?;
+    }
+    Ok(())
 }
 
 /// Checks that each level 0 run holds only newer writes than the runs before it, and describes any violation.

@@ -123,6 +123,17 @@ impl Inner {
         bytes <= self.space.free.load(Ordering::Relaxed).saturating_sub(spare)
     }
 
+    /// Returns the bytes that a background merge may write. Unlike the checks above, this also measures without a reserve.
+    pub(crate) fn room_for_merges(&self) -> u64 {
+        self.vfs.free_space(&self.dir).unwrap_or(u64::MAX).saturating_sub(self.space.half())
+    }
+
+    /// Like [`room_for_merges`](Self::room_for_merges), for a rewrite that frees space.
+    pub(crate) fn room_to_reclaim(&self) -> u64 {
+        let spare = self.space.reserve / SPARED_BY_RECLAIM;
+        self.vfs.free_space(&self.dir).unwrap_or(u64::MAX).saturating_sub(spare)
+    }
+
     /// Returns the error for a stall that cannot end because compactions lack disk space, if space is low.
     pub(crate) fn out_of_space(&self) -> Option<Error> {
         self.space.is_low().then(|| self.space.no_space())

@@ -13,6 +13,7 @@ use crate::options::Executor;
 use crate::store::Store;
 use crate::store::inner::{Inner, State};
 use crate::store::read::iter::{Iter, IterOptions};
+use crate::store::read::lazy::LazyValue;
 use crate::store::read::versions::Versions;
 use crate::types::{
     Found, MAX_EXTRA_BYTES, MAX_KEY_BYTES, MAX_VALUE_BYTES, Op, PartitionId, Position,
@@ -173,6 +174,28 @@ impl Run {
     /// # Errors
     /// As [`get`](Run::get): one failed key fails the call.
     pub fn multi_get(&self, partition: PartitionId, keys: &[&[u8]]) -> Result<Vec<Option<Found>>> {
+        self.check_partition(partition)?;
+        self.inner.superversion.load().multi_get(partition.slot(), keys, SEQUENCE_ABOVE_ALL)
+    }
+
+    /// Like [`get`](Run::get), but reads a value from its blob file only on request.
+    ///
+    /// # Errors
+    /// As [`get`](Run::get).
+    pub fn get_lazy(&self, partition: PartitionId, key: &[u8]) -> Result<Option<LazyValue>> {
+        self.check_partition(partition)?;
+        self.inner.superversion.load().get(partition.slot(), key, SEQUENCE_ABOVE_ALL)
+    }
+
+    /// Like [`multi_get`](Run::multi_get), but reads values from their blob files only on request.
+    ///
+    /// # Errors
+    /// As [`multi_get`](Run::multi_get).
+    pub fn multi_get_lazy(
+        &self,
+        partition: PartitionId,
+        keys: &[&[u8]],
+    ) -> Result<Vec<Option<LazyValue>>> {
         self.check_partition(partition)?;
         self.inner.superversion.load().multi_get(partition.slot(), keys, SEQUENCE_ABOVE_ALL)
     }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use lsm_store::vfs::{CrashPolicy, Fault, FaultKind, FaultWhen, MemVfs, OpSet, Vfs};
 use lsm_store::{
     Checkpoint, Error, Executor, IncomingSnapshot, Keep, Mode, Op, Options, PartitionId,
-    PartitionOptions, Position, Result, SequenceNumber, StagedSnapshot, Store,
+    PartitionOptions, Position, Result, Separation, SequenceNumber, StagedSnapshot, Store,
 };
 
 use crate::commit::commit;
@@ -51,6 +51,10 @@ fn open_at(vfs: &MemVfs, dir: &str, store_id: u128, mode: Mode) -> Result<Store>
 }
 
 fn write(store: &Store, mode: Mode, n: u64, salt: u8) {
+    // Longer histories end with blob files.
+    if n == 25 {
+        store.separate_values(Separation::new(20, 4)).expect("separates");
+    }
     let (key, value) = (format!("k{:02}", n % KEYS).into_bytes(), [salt; 30]);
     let op = if n.is_multiple_of(7) {
         Op::Delete { key: &key }

@@ -44,6 +44,7 @@ pub(crate) fn check_old_or_new(world: &MemVfs, staged: &StagedContent, context: 
     store.verify().unwrap_or_else(|e| panic!("{context}: {e}"));
     let tables: usize =
         store.metrics().partitions.iter().flat_map(|p| &p.levels).map(|l| l.tables).sum();
+    let tables = tables + store.metrics().blobs.files;
     let files = world.files();
     let count = files.iter().filter(|p| p.starts_with("/follower/sst")).count();
     assert_eq!(count, tables, "{context}: no table file without a table");

@@ -244,6 +244,7 @@ impl Model {
             | Op::StartFlush
             | Op::Verify
             | Op::Scrub(_)
+            | Op::Reclaim(_)
             | Op::Compact { .. }
             | Op::Close
             | Op::Repair { .. } => self.status(),

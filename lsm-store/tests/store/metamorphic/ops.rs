@@ -107,6 +107,8 @@ pub(crate) enum Op {
     },
     /// Scrubs this many bytes and expects no damage.
     Scrub(u64),
+    /// Frees the files with this percentage of garbage.
+    Reclaim(u8),
     Flush,
     StartFlush,
     Verify,
@@ -271,7 +273,8 @@ impl Generator {
                 Op::Compact { partition: self.partition(), start: self.key(), end }
             }
             81..=88 => Op::Flush,
-            89..=91 => Op::StartFlush,
+            89..=90 => Op::StartFlush,
+            91 => Op::Reclaim(if self.rng.chance(1, 2) { 1 } else { 30 }),
             92 => Op::Verify,
             93 => Op::Scrub(scaled(&mut self.rng, 1, 1 << 16)),
             94..=95 => Op::Close,

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use lsm_store::vfs::{CrashPolicy, MemVfs, Vfs};
 use lsm_store::{
-    Durability, Error, Executor, Iter, KeyRange, Mode, Options, PartitionId, Position,
-    SequenceNumber, Store, View, WriteBatch,
+    Durability, Error, Executor, FillCache, Iter, KeyRange, Mode, Options, PartitionId, Position,
+    Separation, SequenceNumber, Store, View, WriteBatch,
 };
 
 use super::model::{Hit, Model, Outcome, Row, pick};
@@ -19,6 +19,8 @@ pub(crate) struct Setup {
     pub(crate) executor: Executor,
     /// Two option sets, used alternately each time the store is opened.
     pub(crate) options: [Options; 2],
+    /// The separation of values, and the number of batches after which it begins.
+    pub(crate) separation: Option<(Separation, u64)>,
 }
 
 /// A store and its caller's state.
@@ -249,6 +251,16 @@ impl Player {
         let many = view.multi_get(id(partition), &slices).expect("reads");
         let single = keys.iter().map(|key| view.get(id(partition), key).expect("reads"));
         assert_eq!(many, single.collect::<Vec<_>>(), "many reads are as many single ones");
+        for (key, found) in keys.iter().zip(&many) {
+            let lazy = view.get_lazy(id(partition), key).expect("reads").map(|lazy| {
+                let value = lazy.load(FillCache::Never).expect("reads");
+                self.check_head((lazy.head(), lazy.value_len()), &value);
+                lsm_store::Found { value, sequence: lazy.sequence() }
+            });
+            assert_eq!(lazy, *found, "a lazy read");
+            let in_memory = view.get_in_memory(id(partition), key).transpose().expect("reads");
+            assert!(in_memory.is_none_or(|it| it == *found), "a read from memory");
+        }
         let hit = |found: lsm_store::Found| (found.value.to_vec(), found.sequence.0);
         Outcome::Hits(many.into_iter().map(|found| found.map(hit)).collect())
     }
@@ -258,7 +270,23 @@ impl Player {
         let iter = view.iter(id(partition), Bound::Unbounded, Bound::Unbounded);
         let mut iter = iter.expect("opens");
         let step = if backward { Move::Prev } else { Move::Next };
-        Outcome::Rows(std::iter::from_fn(|| go(&mut iter, &view, &step)).collect())
+        let rows: Vec<Row> = std::iter::from_fn(|| go(&mut iter, &view, &step)).collect();
+        let lazy = view.iter(id(partition), Bound::Unbounded, Bound::Unbounded);
+        let mut lazy = lazy.expect("opens").lazy();
+        for row in rows.iter().map(Some).chain([None]) {
+            let moved = if backward { lazy.prev() } else { lazy.next() };
+            let value = lazy.load().expect("reads");
+            self.check_head(lazy.head().expect("reads"), &value);
+            let found = (lazy.key().to_vec(), value.to_vec(), lazy.sequence().0);
+            assert_eq!(moved.expect("moves").then_some(&found), row, "a lazy scan");
+        }
+        Outcome::Rows(rows)
+    }
+
+    fn check_head(&self, (head, len): (&[u8], usize), value: &[u8]) {
+        let promised = self.setup.separation.map_or(usize::MAX, |(it, _)| it.head_bytes);
+        assert_eq!(len, value.len(), "the length of a lazy value");
+        assert!(value.starts_with(head) && head.len() >= promised.min(len), "its head");
     }
 
     fn view_at(&mut self, partition: usize, at: u64) -> Outcome {
@@ -379,6 +407,11 @@ impl Player {
     }
 
     pub(crate) fn play(&mut self, op: &Op) -> Outcome {
+        if let Some((separation, after)) = self.setup.separation
+            && self.written() >= after
+        {
+            self.store().separate_values(separation).expect("separates");
+        }
         match op {
             Op::Run { batches, read } => self.run(batches, read),
             Op::Get { partition, keys } => {
@@ -461,6 +494,10 @@ impl Player {
             Op::Scrub(budget) => {
                 self.store().scrub_step(*budget).expect("reads");
                 assert_eq!(self.store().damage().expect("lists damage"), [], "nothing is damaged");
+                self.status()
+            }
+            Op::Reclaim(percent) => {
+                self.store().reclaim(*percent, || false).expect("reclaims");
                 self.status()
             }
             Op::Verify => {

@@ -1,7 +1,7 @@
 //! Random options that range from hitting every internal limit within a few dozen keys to hitting none.
 
 use lsm_store::rng::SplitMix64;
-use lsm_store::{Compression, Executor, Keep, Mode, Options, PartitionOptions};
+use lsm_store::{Compression, Executor, Keep, Mode, Options, PartitionOptions, Separation};
 
 use super::player::Setup;
 use crate::seeds::index;
@@ -75,5 +75,11 @@ pub(crate) fn draw(seed: u64, nth: u64) -> Setup {
     let first = draw_options(&mut rng, mode);
     // Half of the stores keep the same options across reopens.
     let second = if index(&mut rng, 2) == 0 { first.clone() } else { draw_options(&mut rng, mode) };
-    Setup { executor, options: [first, second] }
+    // Two stores of three separate values, half of those from the start.
+    let separation = (!(seed + nth).is_multiple_of(3)).then(|| {
+        let min_value_bytes = 1 + index(&mut rng, 12).pow(2);
+        let after = if rng.chance(1, 2) { 0 } else { rng.below(80) };
+        (Separation::new(min_value_bytes, index(&mut rng, min_value_bytes)), after)
+    });
+    Setup { executor, options: [first, second], separation }
 }

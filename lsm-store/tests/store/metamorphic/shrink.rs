@@ -95,12 +95,14 @@ impl<F: Fn(&[Op], &Setup) -> Option<String>> Shrinker<F> {
             let mut setup = this.best.setup.clone();
             change(&mut setup);
             if setup.executor != this.best.setup.executor
+                || setup.separation != this.best.setup.separation
                 || setup.options != this.best.setup.options
             {
                 any |= this.try_this(this.best.ops.clone(), setup);
             }
         };
         try_setup(self, &|setup| setup.executor = Executor::Inline);
+        try_setup(self, &|setup| setup.separation = None);
         try_setup(self, &|setup| setup.options[1] = setup.options[0].clone());
         for (_, simplify) in SIMPLIFY {
             for both in [true, false] {
@@ -164,6 +166,7 @@ fn without(op: &Op, part: usize) -> Option<Op> {
         | Op::Repair { .. }
         | Op::Compact { .. }
         | Op::Scrub(_)
+        | Op::Reclaim(_)
         | Op::Flush
         | Op::StartFlush
         | Op::Verify
@@ -193,6 +196,7 @@ pub(crate) fn describe(failure: &Failure) -> String {
     for (i, op) in failure.ops.iter().enumerate() {
         line(format!("{i:4}  {op:?}"));
     }
+    line(format!("\nseparation: {:?}", failure.setup.separation));
     let plain = default_options(failure.setup.options[0].mode);
     line(format!("\n{:?}, {:?}, all options plain but", failure.setup.executor, plain.mode));
     for (i, options) in failure.setup.options.iter().enumerate() {

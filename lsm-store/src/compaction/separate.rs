@@ -1,0 +1,85 @@
+//! Writes the large values of a merge to blob files.
+//!
+//! An entry that already is a reference passes through unread, unless the job is collecting its blob file.
+
+use crate::checksum::fold64;
+use crate::compaction::merge::{OutputFile, Tally};
+use crate::error::Result;
+use crate::internal_key::Kind;
+use crate::options::Separation;
+use crate::sstable::TableMeta;
+use crate::sstable::blob::Reference;
+use crate::sstable::builder::{TableBuilder, TableLayout};
+
+/// The parameters of a job's blob files.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BlobSpec {
+    pub(crate) separation: Separation,
+    pub(crate) layout: TableLayout,
+    /// The size at which a file ends.
+    pub(crate) file_bytes: u64,
+}
+
+/// The writer of a job's blob files.
+#[derive(Debug)]
+pub(super) struct BlobWriter {
+    spec: BlobSpec,
+    partition: u8,
+    /// The open file and its id.
+    open: Option<(TableBuilder, u64)>,
+    finished: Vec<TableMeta>,
+    reference: Vec<u8>,
+}
+
+impl BlobWriter {
+    pub(super) const fn new(spec: BlobSpec, partition: u8) -> Self {
+        Self { spec, partition, open: None, finished: Vec::new(), reference: Vec::new() }
+    }
+
+    /// Returns whether a value belongs in a blob file.
+    pub(super) const fn takes(&self, value: &[u8]) -> bool {
+        value.len() >= self.spec.separation.min_value_bytes
+    }
+
+    /// Writes a value, given the digest of its entry, and returns the encoded reference to it.
+    pub(super) fn add(
+        &mut self,
+        (key, sequence): (&[u8], u64),
+        value: &[u8],
+        digest: u64,
+        create: &mut dyn FnMut() -> Result<OutputFile>,
+    ) -> Result<&[u8]> {
+        let full = self.spec.file_bytes;
+        if let Some((full, _)) = self.open.take_if(|(open, _)| open.estimated_bytes() >= full) {
+            self.finished.push(full.finish()?);
+        }
+        let (builder, blob) = match &mut self.open {
+            Some(open) => open,
+            none => {
+                let made = create()?;
+                let blob = fold64(made.uid);
+                none.insert((made.into_builder(self.partition, self.spec.layout), blob))
+            }
+        };
+        builder.add_digested(key, sequence, Kind::Value, value, digest)?;
+        let block = builder.end_block()?;
+        let head = value.get(..self.spec.separation.head_bytes).unwrap_or(value);
+        Reference { blob: *blob, block, value_len: value.len(), head }.encode(&mut self.reference);
+        Ok(&self.reference)
+    }
+
+    /// Returns the approximate number of bytes written so far.
+    pub(super) fn bytes(&self) -> u64 {
+        let open = self.open.as_ref().map_or(0, |(open, _)| open.estimated_bytes());
+        open + self.finished.iter().map(|meta| meta.len).sum::<u64>()
+    }
+
+    /// Completes the files, and adds their entries to `written`.
+    pub(super) fn finish(mut self, written: &mut Tally) -> Result<Vec<TableMeta>> {
+        if let Some((last, _)) = self.open {
+            self.finished.push(last.finish()?);
+        }
+        self.finished.iter().for_each(|meta| written.add(meta.entries, meta.kv_digest));
+        Ok(self.finished)
+    }
+}
