@@ -46,6 +46,7 @@ use crate::store::background::compaction_rate::CompactionRate;
 use crate::store::background::inline::InlineCompaction;
 use crate::store::background::threads::Wakeups;
 use crate::store::metrics::Counters;
+use crate::store::read::deleted::DeletedRanges;
 use crate::store::read::retention::Retention;
 use crate::store::read::superversion::SuperVersion;
 use crate::store::read::visible::VisibleCell;
@@ -63,6 +64,8 @@ pub(crate) struct State {
     /// Oldest first.
     pub(crate) frozen: Vec<Arc<MemSet>>,
     pub(crate) version: Arc<Version>,
+    /// By partition.
+    pub(crate) deleted: Arc<[Arc<DeletedRanges>]>,
     /// The position up to which all writes have been flushed.
     pub(crate) durable: Position,
     /// True while a run has begun and has been neither published nor dropped.
@@ -93,6 +96,7 @@ impl State {
             active: Arc::clone(&self.active),
             frozen: self.frozen.clone(),
             version: Arc::clone(&self.version),
+            deleted: Arc::clone(&self.deleted),
             cache: Arc::clone(&before.cache),
         }
     }

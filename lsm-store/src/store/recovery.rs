@@ -38,6 +38,7 @@ use crate::store::background::threads::Wakeups;
 use crate::store::copy::adopt::remove_adopted;
 use crate::store::inner::{Inner, State};
 use crate::store::metrics::Counters;
+use crate::store::read::deleted::DeletedRanges;
 use crate::store::read::retention::Retention;
 use crate::store::read::superversion::SuperVersion;
 use crate::store::read::visible::{Visible, VisibleCell};
@@ -122,17 +123,20 @@ pub(crate) fn open(
         retention.keep_deletes(usize::from(*partition));
     }
     let visible = Visible { position: state.position.clone(), sequences: state.sequences.clone() };
+    let deleted: Arc<[_]> = state.sequences.iter().copied().map(DeletedRanges::new).collect();
     let superversion = SuperVersion {
         generation: 0,
         active: Arc::clone(&active),
         frozen: Vec::new(),
         version: Arc::clone(&version),
+        deleted: Arc::clone(&deleted),
         cache: Arc::clone(&cache),
     };
     let shared = State {
         active,
         frozen: Vec::new(),
         version,
+        deleted,
         durable: state.position.clone(),
         run_open: false,
         run_waiters: 0,

@@ -10,6 +10,7 @@ mod copies;
 mod corruption;
 mod crash;
 mod damage;
+mod deleted;
 mod engine;
 mod engine_corruption;
 mod events;

@@ -103,14 +103,15 @@ fn scans(times: usize) -> [WriteOperation; 4] {
 
 #[test]
 fn scans_are_charged_for_keys_bytes_and_tombstones() {
-    for (keys, value_bytes, are_deleted) in [(40, 1, false), (4, 100 << 10, false), (40, 1, true)] {
+    // The engine would remember a longer run of tombstones, and skip it.
+    for (keys, value_bytes, are_deleted) in [(40, 1, false), (4, 100 << 10, false), (30, 1, true)] {
         let mut node = Node::at(Level::FOUR);
         node.fill(keys, value_bytes, 0);
         if are_deleted {
             node.write(WriteOperation::DeleteRange { range: all() }).unwrap();
         }
         assert_eq!(scans(1).map(|it| node.admits(it)), [true; 4]);
-        assert_eq!(scans(3).map(|it| node.admits(it)), [false; 4]);
+        assert_eq!(scans(4).map(|it| node.admits(it)), [false; 4]);
     }
 }
 

@@ -32,6 +32,7 @@ use crate::store::copy::adopt::StagedSnapshot;
 use crate::store::copy::description::ExportedRange;
 use crate::store::copy::files::link_or_copy;
 use crate::store::inner::Inner;
+use crate::store::read::deleted::DeletedRanges;
 use crate::types::{FileNumber, KeyRange};
 
 /// The result of [`Store::excise_and_ingest`].
@@ -195,7 +196,15 @@ impl Inner {
             let removed = items.iter().filter(|i| matches!(i, Item::DeleteTable { .. })).count();
             let added = staged.description.state.tables.len();
             let pieces = opened.len() - added;
-            self.install(|_| items, &opened, |_| {})?;
+            self.install(
+                |_| items,
+                &opened,
+                |state| {
+                    // The range may now have values where it had none.
+                    state.deleted =
+                        state.sequences.iter().copied().map(DeletedRanges::new).collect();
+                },
+            )?;
             Ok(Replaced { tables_removed: removed, pieces, tables_added: added })
         });
         if done.is_err() && self.state.lock().poison.is_none() {

@@ -17,6 +17,7 @@ use crate::manifest::blobs::{self, Blobs};
 use crate::perf::{self, Count};
 use crate::read_metrics::ReadCount;
 use crate::sstable::iter::SHORT_SCAN_BYTES;
+use crate::store::read::deleted::Skipper;
 use crate::store::read::lazy::LazyIter;
 use crate::store::read::superversion::SuperVersion;
 use crate::store::read::view::View;
@@ -52,6 +53,7 @@ pub struct Iter {
     loaded: Option<Bytes>,
     /// The bytes of values read from blob files since the last seek.
     scanned: u64,
+    skipper: Skipper,
     /// Holds the read counters.
     cache: Arc<BlockCache>,
 }
@@ -129,6 +131,7 @@ impl Iter {
             is_lazy: false,
             loaded: None,
             scanned: 0,
+            skipper: superversion.skipper(partition, sequence),
             cache: Arc::clone(&superversion.cache),
         }
     }
@@ -177,6 +180,7 @@ impl Iter {
         self.merge = superversion.merge(self.partition, reading);
         self.merge.set_bounds(self.bounds.clone());
         self.blobs = superversion.blobs(self.partition);
+        self.skipper = superversion.skipper(self.partition, self.sequence);
         self.generation = superversion.generation;
         if !was_valid {
             return Ok(false);
@@ -397,7 +401,9 @@ impl Iter {
     fn run_move(&mut self, step: impl FnOnce(&mut Self) -> Result<State>) -> Result<bool> {
         self.state = State::Failed;
         self.loaded = None;
-        self.state = step(self)?;
+        let moved = step(self);
+        self.skipper.end_run();
+        self.state = moved?;
         if !self.is_lazy && self.is_reference() {
             self.loaded = Some(self.load().inspect_err(|_| self.state = State::Failed)?);
         }
@@ -445,9 +451,12 @@ impl Iter {
                     return Ok(State::Forward);
                 }
                 self.count_skipped(1, Some(Kind::Delete));
-                decided = true;
-                steps = 0;
-                self.merge.next()?;
+                let end = self.skipper.on_deleted(self.merge.key(), false);
+                (decided, steps) = (end.is_none(), 0);
+                match end {
+                    Some(end) => self.merge.seek(end, SEQUENCE_ABOVE_ALL)?,
+                    None => self.merge.next()?,
+                }
                 continue;
             }
             self.count_skipped(1, None);
@@ -474,19 +483,26 @@ impl Iter {
                 if self.merge.sequence() <= self.sequence && self.merge.kind() != Kind::Delete {
                     return Ok(State::Backward);
                 }
-                self.count_skipped(
-                    1,
-                    (self.merge.sequence() <= self.sequence).then(|| self.merge.kind()),
-                );
-                self.merge.prev()?;
+                let visible = (self.merge.sequence() <= self.sequence).then(|| self.merge.kind());
+                self.count_skipped(1, visible);
+                match visible.and_then(|_| self.skipper.on_deleted(self.merge.key(), true)) {
+                    Some(start) => self.merge.seek_for_prev(start, SEQUENCE_ABOVE_ALL)?,
+                    None => self.merge.prev()?,
+                }
                 continue;
             }
             self.save_key();
-            if let Some((sequence, kind @ (Kind::Value | Kind::Blob))) =
-                self.newest_visible_backward()?
-            {
-                (self.entry_sequence, self.kind) = (sequence, kind);
-                return Ok(State::BeforeKey);
+            match self.newest_visible_backward()? {
+                Some((sequence, kind @ (Kind::Value | Kind::Blob))) => {
+                    (self.entry_sequence, self.kind) = (sequence, kind);
+                    return Ok(State::BeforeKey);
+                }
+                Some((_, Kind::Delete)) => {
+                    if let Some(start) = self.skipper.on_deleted(&self.key, true) {
+                        self.merge.seek_for_prev(start, SEQUENCE_ABOVE_ALL)?;
+                    }
+                }
+                None => {}
             }
         }
         Ok(State::End)

@@ -2,8 +2,10 @@
 //!
 //! A read fixes a sequence number (`visible`), then loads the memtables and tables (`superversion`). A `view` pins the
 //! number for many reads, and `retention` keeps jobs from dropping the versions it sees. `iter` iterates over the
-//! newest versions, `versions` over all of them. `lazy` reads leave values in their blob files.
+//! newest versions, `versions` over all of them. `lazy` reads leave values in their blob files, and
+//! `deleted` remembers runs of tombstones.
 
+pub(crate) mod deleted;
 pub(crate) mod iter;
 pub(crate) mod lazy;
 pub(crate) mod retention;

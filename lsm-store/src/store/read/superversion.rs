@@ -20,6 +20,7 @@ use crate::read_metrics::ReadCount;
 use crate::sstable::TableMeta;
 use crate::sstable::filter::key_hash;
 use crate::sstable::reader::FoundEntry;
+use crate::store::read::deleted::{DeletedRanges, Skipper};
 use crate::types::{Found, SequenceNumber};
 
 /// The number of keys whose blocks are prefetched at once.
@@ -38,6 +39,8 @@ pub(crate) struct SuperVersion {
     /// Oldest first.
     pub(crate) frozen: Vec<Arc<MemSet>>,
     pub(crate) version: Arc<Version>,
+    /// By partition.
+    pub(crate) deleted: Arc<[Arc<DeletedRanges>]>,
     /// Holds the read counters.
     pub(crate) cache: Arc<BlockCache>,
 }
@@ -135,6 +138,12 @@ impl SuperVersion {
                 Some(FoundEntry { sequence, kind, value })
             },
         )
+    }
+
+    /// Returns the state for skipping deleted keys at `sequence`.
+    pub(super) fn skipper(&self, partition: usize, sequence: u64) -> Skipper {
+        let ranges = self.deleted.get(partition).map_or_else(|| DeletedRanges::new(0), Arc::clone);
+        Skipper::new(ranges, sequence)
     }
 
     /// Returns the blob files of a partition, if it has any.

@@ -12,6 +12,7 @@ use crate::memtable::MemSet;
 use crate::options::Executor;
 use crate::store::Store;
 use crate::store::inner::{Inner, State};
+use crate::store::read::deleted::DeletedRanges;
 use crate::store::read::iter::{Iter, IterOptions};
 use crate::store::read::lazy::LazyValue;
 use crate::store::read::versions::Versions;
@@ -27,6 +28,7 @@ use crate::types::{
 pub struct Run {
     inner: Arc<Inner>,
     active: Arc<MemSet>,
+    deleted: Arc<[Arc<DeletedRanges>]>,
     position: Position,
     /// The last sequence number applied to each partition, including by this run.
     sequences: Vec<u64>,
@@ -56,6 +58,7 @@ impl Run {
         Self {
             inner: Arc::clone(inner),
             active: Arc::clone(&state.active),
+            deleted: Arc::clone(&state.deleted),
             position,
             sequences: std::mem::take(&mut state.sequences),
             bytes: 0,
@@ -132,6 +135,9 @@ impl Run {
 
     fn write(&mut self, partition: PartitionId, sequence: u64, ops: &[Op<'_>]) {
         self.bytes += ops.iter().map(|op| op.bytes() as u64).sum::<u64>();
+        if let Some(deleted) = self.deleted.get(partition.slot()) {
+            deleted.on_write(sequence, ops);
+        }
         self.active.apply(partition.slot(), sequence, ops);
     }
 
