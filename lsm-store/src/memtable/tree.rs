@@ -33,6 +33,9 @@ use crate::internal_key::{Kind, SEQUENCE_BELOW_ALL};
 /// After skipping this many versions of a key, a seek is cheaper than further steps.
 const STEPS_BEFORE_SEARCH: usize = 8;
 
+/// From this length on, a stretch shares a value with the arena, so that a scan of keys does not copy it.
+const SHARED_BYTES: usize = 1024;
+
 /// The maximum length of the tracked common prefix.
 const PREFIX_BYTES_MAX: usize = 255;
 
@@ -312,7 +315,12 @@ impl Tree {
         let record = self.arena.record(at);
         let target = Target { key: record.key, sequence: record.sequence };
         let cursor = Cursor { leaf: place.leaf, at: place.at, record: at };
-        out.push(target, record.kind, self.arena.value_in_place(&record), Some(cursor));
+        match self.arena.value_in_place(&record) {
+            Ok(value) if value.len() >= SHARED_BYTES => {
+                out.push(target, record.kind, Err(&self.arena.value(at, &record)), Some(cursor));
+            }
+            value => out.push(target, record.kind, value, Some(cursor)),
+        }
     }
 
     /// Returns the position for `target` and whether it already exists. Shortens `prefix` to cover the key.
