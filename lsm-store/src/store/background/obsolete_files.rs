@@ -22,6 +22,10 @@ const PACED_FILES: usize = 8;
 /// The longest wait after one file.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
+/// A reader that releases the last handle to a file wakes nobody, so the queue is polled for a while after each job.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const POLLS: u32 = 60;
+
 /// Runs the deletion thread. Files still queued at shutdown are deleted when the store closes.
 pub(super) fn run(inner: &Inner, wakeup: &Receiver<()>) {
     let limiter = RateLimiter::default();
@@ -30,15 +34,17 @@ pub(super) fn run(inner: &Inner, wakeup: &Receiver<()>) {
     let flushes_when_idle = inner.options.mode == Mode::Wal && !idle.is_zero();
     let mut idle_check_at = flushes_when_idle.then(|| Instant::now() + idle);
     let mut delete_at: Option<Instant> = None;
-    let mut last_index = 0;
+    let (mut last_index, mut polls) = (0, 0_u32);
     loop {
-        let woken = match idle_check_at.into_iter().chain(delete_at).min() {
+        let poll_at = (polls > 0).then(|| Instant::now() + POLL_INTERVAL);
+        let woken = match idle_check_at.into_iter().chain(delete_at).chain(poll_at).min() {
             Some(at) => wakeup.recv_deadline(at),
             None => wakeup.recv().map_err(|_closed| RecvTimeoutError::Disconnected),
         };
         if woken == Err(RecvTimeoutError::Disconnected) || inner.state.lock().closing {
             return;
         }
+        polls = if woken.is_ok() { POLLS } else { polls.saturating_sub(1) };
         let now = Instant::now();
         if idle_check_at.is_some_and(|at| at <= now) {
             idle_check_at = Some(now + idle);

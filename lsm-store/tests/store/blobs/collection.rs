@@ -4,6 +4,7 @@ use std::ops::Bound::Unbounded;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use lsm_store::vfs::MemVfs;
 use lsm_store::{Error, Executor, FillCache, Options, Store};
@@ -99,6 +100,24 @@ fn readers_keep_collected_files() {
     drop(lazy);
     write(&store, [1]);
     no_orphans(&vfs, &store, "released");
+}
+
+#[test]
+fn files_released_by_a_reader_are_deleted_without_another_job() {
+    let store =
+        Store::open(Arc::new(MemVfs::new(1)), Path::new("/db"), options(), Executor::Threads);
+    let store = store.expect("opens");
+    store.separate_values(SEPARATION).expect("separates");
+    churn(&store);
+    let iter = store.view().iter(DATA, Unbounded, Unbounded).expect("opens");
+    discard_history(&store);
+    store.compact_all().expect("compacts");
+    drop(iter);
+    let deadline = Instant::now() + Duration::from_secs(50);
+    while store.metrics().obsolete_files > 0 {
+        assert!(Instant::now() < deadline, "{}", store.metrics());
+        std::thread::park_timeout(Duration::from_millis(20));
+    }
 }
 
 #[test]
