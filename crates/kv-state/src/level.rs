@@ -5,7 +5,7 @@
 //! | 1 | 0.1.0 | everything that release 0.1.0 wrote |
 //! | 2 | 0.2.0 | command version 4: puts that keep a value or lease, leases that expire despite leader changes |
 //! | 3 | 0.3.0 | command version 5: users and roles, divergence checks, ordered transactions, imports |
-//! | 4 | 0.4.0 | command version 6: row scans, origins, restores of users, key rotation, token extensions, etcd's auth rules and alarms; stricter access checks; member names and URLs |
+//! | 4 | 0.4.0 | command version 6: row scans, origins, restores of users, key rotation, token extensions, etcd's auth rules and alarms; stricter access checks; member names and URLs; blob files |
 //!
 //! The level is part of the replicated state. Once every member supports the next one, an operator raises it with a command
 //! in the log, which takes effect from the next entry on. It can never be lowered.
@@ -98,8 +98,12 @@ impl Level {
     /// Returns the file format version that the engine and the log write at this level.
     #[must_use]
     pub const fn formats(self) -> Formats {
-        // No real level has changed the formats yet. Tests use a level above the newest to exercise such a change.
-        if self.0 <= Self::NEWEST.0 { Formats::OLDEST } else { Formats::PRETENDED }
+        match self.0 {
+            ..=3 => Formats::OLDEST,
+            4 => Formats::BLOBS,
+            // Tests use a level above the newest to exercise the next change.
+            _ => Formats::PRETENDED,
+        }
     }
 
     /// Returns the protocol version that all releases with this level support.

@@ -17,7 +17,7 @@
 use std::sync::Arc;
 
 use kv_types::{AdminResponse, Response, WireError};
-use lsm_store::{Error, Position, Run, SequenceNumber, Store, formats::Formats};
+use lsm_store::{Error, Position, Run, Store, formats::Formats};
 use raft_core::{Entry, LogIndex, LogPos};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -44,7 +44,7 @@ use crate::{
         partitions::{DATA, write_rows},
         row::Row,
         session::{DedupResult, Reply, SessionTable},
-        state::{FIRST_REVISION, State, StateChange},
+        state::{State, StateChange},
     },
     read::{
         delete_prefetch::Listings,
@@ -52,7 +52,7 @@ use crate::{
         event_cache::{EventCache, RunEvents},
         reader::StateReader,
     },
-    txn::compare::TxnTrace,
+    txn::compare::{self, TxnTrace},
     user::{Author, NOBODY, UserId},
 };
 
@@ -88,7 +88,7 @@ pub(crate) mod outcome {
 pub struct Applier {
     pub(crate) node: u64,
     /// The current engine.
-    store: Store,
+    pub(crate) store: Store,
     live: LiveStore,
     pub(crate) reader: StateReader,
     pub(crate) state: State,
@@ -110,9 +110,9 @@ pub struct Applier {
     /// The watch events of the current run; `None` if there are no watchers, or too many events to cache.
     pub(crate) changes: Option<RunEvents>,
     /// The compaction revision that the engine has been given.
-    floor: u64,
+    pub(crate) floor: u64,
     /// The file format version that the engine has been given.
-    formats: Formats,
+    pub(crate) formats: Formats,
     /// Records a new feature level before the state uses it.
     identity: IdentityFile,
     /// The failure that stopped the applier, which every later job reports.
@@ -153,12 +153,12 @@ impl Applier {
         event_cache.reset(state.revision);
         let reader =
             StateReader::new(node, live.clone(), event_cache.clone(), live_access.clone(), limits);
-        Ok(Self {
+        let mut this = Self {
             node,
             listings: reader.listings().clone(),
             reader,
             floor: store.floor(DATA).0,
-            formats: store.formats(),
+            formats: Formats::OLDEST,
             store,
             live,
             state,
@@ -175,7 +175,9 @@ impl Applier {
             identity,
             failed: None,
             row: Vec::new(),
-        })
+        };
+        this.raise_formats()?;
+        Ok(this)
     }
 
     /// Returns a reader of the applied state.
@@ -310,7 +312,7 @@ impl Applier {
         self.live_access.replace_leases(self.leases.owners());
         self.live_access.replace_extensions(loaded.extensions);
         self.floor = store.floor(DATA).0;
-        self.formats = store.formats();
+        self.formats = Formats::OLDEST;
         self.store = store.clone();
         self.live.replace(store);
         self.event_cache.reset(self.state.revision);
@@ -368,7 +370,8 @@ impl Applier {
             extra: Vec::new(),
         })?;
         let needs_value = needs_value(&commands, waiters);
-        let mut slots = Slots::resolve(&commands, &run, &needs_value, |row| self.as_previous(row))?;
+        let mut slots =
+            Slots::resolve(&commands, &run, &needs_value, |len| self.keeps_previous(len))?;
         let mut pending = Vec::with_capacity(waiters.len());
         let mut waiting = waiters.iter().peekable();
         for (at, logged) in commands.iter().enumerate() {
@@ -497,7 +500,7 @@ impl Applier {
         }
         let previous_revision = self.state.revision;
         self.auditor.begin(logged, &self.access);
-        let effect = match operation {
+        let mut effect = match operation {
             Operation::RegisterSession => {
                 let evicted = self.sessions.register(logged.index.0, self.user, now_ms);
                 Effect::of_ids(outcome::REGISTERED, &evicted)
@@ -549,6 +552,12 @@ impl Applier {
         if let Operation::Check(check) = *operation {
             let (index, hash) = (logged.index.0, self.state.hash);
             self.checks.push(Checked::Report { index, hash, check });
+        }
+        // A refusal returns the current value, which the comparison may not have read.
+        if let (Some(_), Some(Reply::Refused { .. }), Some(_)) =
+            (wants_previous, effect.reply, &effect.before)
+        {
+            effect.before = compare::row(run, &key_of(operation))?;
         }
         Ok(wants_previous.map(|return_previous| {
             let Some(reply) = effect.reply else {
@@ -628,34 +637,6 @@ impl Applier {
         let change =
             StateChange { outcome: outcome::LEVEL_RAISED, count, ..StateChange::default() };
         Ok(Effect::of(change, None))
-    }
-
-    /// Passes the file format version of the feature level on to the engine. This follows every run, because the engine
-    /// misses a raise if its disk is full or the level arrives with a snapshot.
-    fn raise_formats(&mut self) -> Result<(), Error> {
-        let formats = self.state.level.formats();
-        if formats > self.formats {
-            match self.store.set_formats(formats) {
-                Err(Error::NoSpace { .. }) => return Ok(()),
-                raised => raised?,
-            }
-            self.formats = formats;
-        }
-        Ok(())
-    }
-
-    /// Passes the compaction revision on to the engine. The deletes of that revision stay, because a watch may start there.
-    fn raise_floor(&mut self) -> Result<(), Error> {
-        let floor = self.state.floor();
-        if floor > FIRST_REVISION && floor > self.floor {
-            match self.store.set_floor_keeping_deletes(DATA, SequenceNumber(floor)) {
-                // The next run tries again.
-                Err(Error::NoSpace { .. }) => return Ok(()),
-                raised => raised?,
-            }
-            self.floor = floor;
-        }
-        Ok(())
     }
 }
 

@@ -10,7 +10,10 @@ use crate::{
     command::{self, Command, CommandError, Operation, version_of_body},
     jobs::ApplyWaiter,
     level::{Level, UnknownLevel},
-    model::{partitions::DATA, row::Row},
+    model::{
+        partitions::DATA,
+        row::{LazyRow, Row},
+    },
 };
 
 /// The number of rows per lookup, which bounds the memory for their values.
@@ -34,13 +37,13 @@ pub(crate) struct Slots {
 }
 
 impl Slots {
-    /// Looks up the distinct keys of `commands`. The stored values can be far larger than the chunk, so a row that no
-    /// command needs the value of is passed through `kept`, which may drop the value.
+    /// Looks up the distinct keys of `commands`. The stored values can be far larger than the chunk, so a value that no
+    /// command needs is read only if `is_kept` holds for its length.
     pub(crate) fn resolve(
         commands: &[LoggedCommand],
         run: &Run,
         needs_value: &[bool],
-        mut kept: impl FnMut(Row) -> Row,
+        mut is_kept: impl FnMut(usize) -> bool,
     ) -> Result<Self, ApplyError> {
         let mut order: Vec<(&Bytes, usize)> = Vec::with_capacity(commands.len());
         for (at, logged) in commands.iter().enumerate() {
@@ -66,11 +69,11 @@ impl Slots {
         let borrowed: Vec<&[u8]> = keys.iter().map(|key| &**key).collect();
         let mut rows = Vec::with_capacity(keys.len());
         for (keys, needed) in borrowed.chunks(LOOKUP_BATCH).zip(needed.chunks(LOOKUP_BATCH)) {
-            for (found, needed) in run.multi_get(DATA, keys)?.into_iter().zip(needed) {
-                let row = found.map(|found| Row::decode(&found.value, found.sequence.0));
-                let row = row.transpose();
+            for (found, needed) in run.multi_get_lazy(DATA, keys)?.into_iter().zip(needed) {
+                let row = found.map(LazyRow::decode).transpose();
                 let row = row.map_err(|source| ApplyError::Row { what: "a row", source })?;
-                rows.push(if *needed { row } else { row.map(&mut kept) });
+                let row = row.map(|row| row.replaced(*needed || is_kept(row.value_len())));
+                rows.push(row.transpose()?);
             }
         }
         Ok(Self { keys, rows, of_command })
@@ -98,8 +101,7 @@ pub(crate) fn needs_value<W>(commands: &[LoggedCommand], waiters: &[ApplyWaiter<
         let operation = &logged.command.operation;
         let Some((_key, condition)) = operation.on_one_key() else { return false };
         let keeps_value = matches!(operation, Operation::Update(Update { keep_value: true, .. }));
-        let may_be_refused = !matches!(condition, Condition::Always);
-        let is_returned = waiter.is_some_and(|waiter| waiter.return_previous || may_be_refused);
+        let is_returned = waiter.is_some_and(|waiter| waiter.return_previous);
         keeps_value || is_returned || matches!(condition, Condition::Value(_))
     });
     needs.collect()

@@ -59,7 +59,7 @@ impl Applier {
             for key in keys {
                 // Only watch events need the previous value.
                 let row = match self.changes {
-                    Some(_) => compare::row(run, &key)?.map(|row| self.as_previous(row)),
+                    Some(_) => self.replaced_row(run, &key)?,
                     None => Some(Row::unread(lease)),
                 };
                 rows.extend(row.map(|row| (key, row)));
@@ -91,10 +91,11 @@ impl Applier {
                 return Ok(());
             }
             let mut rows: Vec<(Bytes, Row)> = Vec::new();
-            compare::rows(run, &rest, |key, row| {
-                rows.push((Bytes::copy_from_slice(key), self.as_previous(row)));
+            compare::scan(run, &rest, |mut found| {
+                let row = found.row(self.keeps_previous(found.value_len))?;
+                rows.push((Bytes::copy_from_slice(found.key()), row));
                 let can_use_listing = self.changes.is_none() && listing.is_some();
-                rows.len() < DELETE_BATCH && !can_use_listing
+                Ok(rows.len() < DELETE_BATCH && !can_use_listing)
             })?;
             let Some((last, _row)) = rows.last() else { return Ok(()) };
             rest.start = successor(last);

@@ -24,7 +24,7 @@ use crate::{
     limits::TRANSACTION_BYTES_MAX,
     model::{
         partitions::{DATA, write_rows},
-        row::Row,
+        row::{LazyRow, Row},
         session::Reply,
         state::StateChange,
     },
@@ -107,7 +107,9 @@ impl Applier {
         writes: &mut WriteSet<'t>,
     ) -> Result<Option<Reply>, ApplyError> {
         let (limits_response, mut response_bytes) = (self.state.level >= Level::FOUR, 0);
-        let size = |key: &Bytes, row: Option<Row>| row.map_or(0, |row| item_bytes(key, &row.value));
+        let size = |key: &Bytes, row: Option<LazyRow>| {
+            row.map_or(0, |row| item_bytes(key, &[]) + row.value_len())
+        };
         let (current, oldest) = (self.state.revision, self.state.floor());
         for op in ops {
             response_bytes += match *op {
@@ -132,7 +134,7 @@ impl Applier {
                     writes.delete_range(range);
                     0
                 }
-                TxnOp::Get(key) if limits_response => size(key, compare::row(run, key)?),
+                TxnOp::Get(key) if limits_response => size(key, compare::lazy_row(run, key)?),
                 TxnOp::Range(read) => match read.revision {
                     Some(requested) if requested > current => {
                         return Ok(Some(Reply::Future { requested, current }));
@@ -165,11 +167,13 @@ impl Applier {
         key: &Bytes,
         write: &KeyWrite,
     ) -> Result<Option<Row>, ApplyError> {
-        let row = match &write.before {
-            Some(_) if !write.is_cached && self.changes.is_some() => compare::row(run, key)?,
-            row => row.clone(),
-        };
-        Ok(row.map(|row| self.as_previous(row)))
+        if write.before.is_none() || self.changes.is_none() {
+            return Ok(write.before.clone());
+        }
+        match &write.cached {
+            Some(row) => Ok(Some(row.replaced(self.keeps_previous(row.value_len()))?)),
+            None => self.replaced_row(run, key),
+        }
     }
 
     /// Writes the puts in the revision of the deletes, or in a new one. Returns the hash over the deleted keys and the new rows.

@@ -78,7 +78,8 @@ impl Applier {
         let Some(revision) = changes.first().map(|change| change.revision) else { return Ok(hash) };
         let (mut rows, mut meta) = (Vec::with_capacity(changes.len()), Vec::<MetaRow>::new());
         for (ordinal, Change { key, now, .. }) in (0..).zip(changes) {
-            let previous_lease = compare::row(run, key)?.map_or(0, |row| row.header.lease);
+            let previous_lease =
+                compare::lazy_row(run, key)?.map_or(0, |row| row.without_value().header.lease);
             let lease = now.as_ref().map_or(0, |now| now.lease);
             if previous_lease != lease {
                 meta.extend(detached(key, previous_lease));

@@ -6,6 +6,7 @@ mod auditor;
 mod checks;
 mod chunk;
 mod delete;
+mod engine;
 mod execute;
 mod import;
 pub(crate) mod response;

@@ -246,9 +246,9 @@ impl Applier {
     pub(crate) fn raise(&mut self, run: &mut Run, revision: u64) -> Result<Effect, ApplyError> {
         let everything = KeyRange { start: Bytes::new(), end: None };
         let mut has_keys = false;
-        compare::rows(run, &everything, |_key, _row| {
+        compare::scan(run, &everything, |_found| {
             has_keys = true;
-            false
+            Ok(false)
         })?;
         if has_keys || revision <= self.state.revision {
             return Ok(self.refused(None));
@@ -279,14 +279,21 @@ impl Applier {
         meta
     }
 
-    /// Prepares a row that is about to be replaced. It keeps its value only for watch events. Once the values exceed the
-    /// event cache, the run stops collecting events.
-    pub(crate) fn as_previous(&mut self, row: Row) -> Row {
-        if self.changes.as_mut().is_some_and(|events| events.reserve(row.value.len())) {
-            return row;
-        }
-        self.changes = None;
-        Row { value: Bytes::new(), ..row }
+    /// Returns whether watch events need a replaced value of this length. Once the values exceed the event cache, the run
+    /// stops collecting events.
+    pub(crate) fn keeps_previous(&mut self, value_len: usize) -> bool {
+        self.changes.take_if(|events| !events.reserve(value_len));
+        self.changes.is_some()
+    }
+
+    /// Looks up a row that is about to be replaced. It has its value only if watch events need it.
+    pub(crate) fn replaced_row(
+        &mut self,
+        run: &Run,
+        key: &[u8],
+    ) -> Result<Option<Row>, ApplyError> {
+        let Some(row) = compare::lazy_row(run, key)? else { return Ok(None) };
+        Ok(Some(row.replaced(self.keeps_previous(row.value_len()))?))
     }
 
     /// Queues a watch event.

@@ -1,12 +1,17 @@
 //! The partitions of the engine, and writes to the `meta` partition.
 
-use lsm_store::{Error, Keep, Op, PartitionId, PartitionOptions, Run, SequenceNumber};
+use lsm_store::{Error, Keep, Op, PartitionId, PartitionOptions, Run, Separation, SequenceNumber};
+
+use crate::model::row::HEADER_BYTES_MAX;
 
 /// The partition for keys and values. Its sequence number is the store's revision, and it keeps history.
 pub const DATA: PartitionId = PartitionId(0);
 
 /// The partition for sessions, leases, users and roles. It keeps only the newest versions.
 pub(crate) const META: PartitionId = PartitionId(1);
+
+/// From feature level 4 on, the engine keeps rows of 1 KiB or more in blob files, and their headers with the keys.
+pub(crate) const SEPARATION: Separation = Separation::new(1024, HEADER_BYTES_MAX);
 
 /// Returns the options of the engine's partitions, ordered by id.
 pub fn partitions() -> Vec<PartitionOptions> {

@@ -9,10 +9,16 @@
 
 use bytes::Bytes;
 use kv_types::KeyValue;
-use lsm_store::coding::{DecodeError, Reader, put_varint};
+use lsm_store::{
+    Error, FillCache, LazyValue,
+    coding::{DecodeError, MAX_VARINT_BYTES, Reader, put_varint},
+};
 
 /// The format that this release writes, and the newest that it reads.
 const FORMAT: u8 = 1;
+
+/// The maximum length of a header. The engine keeps this much of a large row with its key.
+pub(crate) const HEADER_BYTES_MAX: usize = 1 + 4 * MAX_VARINT_BYTES;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct RowHeader {
@@ -41,6 +47,49 @@ pub(crate) struct Row {
     pub(crate) header: RowHeader,
     pub(crate) mod_revision: u64,
     pub(crate) value: Bytes,
+}
+
+/// A row whose value is read only on request.
+#[derive(Clone, Debug)]
+pub(crate) struct LazyRow {
+    /// The row. Its value is empty if it is still `stored`.
+    row: Row,
+    /// The encoded row, and the offset of its value.
+    stored: Option<(LazyValue, usize)>,
+}
+
+impl LazyRow {
+    pub(crate) fn decode(stored: LazyValue) -> Result<Self, DecodeError> {
+        let (header, at) = RowHeader::decode(stored.head())?;
+        let row = Row { header, mod_revision: stored.sequence().0, value: Bytes::new() };
+        Ok(Self { row, stored: Some((stored, at)) })
+    }
+
+    pub(crate) fn value_len(&self) -> usize {
+        self.stored.as_ref().map_or(self.row.value.len(), |(stored, at)| stored.value_len() - at)
+    }
+
+    /// Returns the row with an empty value.
+    pub(crate) fn without_value(&self) -> Row {
+        Row { value: Bytes::new(), ..self.row }
+    }
+
+    /// Returns the whole row.
+    pub(crate) fn load(&self, fill: FillCache) -> Result<Row, Error> {
+        let Some((stored, at)) = &self.stored else { return Ok(self.row.clone()) };
+        Ok(Row { value: stored.load(fill)?.slice(at..), ..self.row })
+    }
+
+    /// Returns a row that is about to be replaced, with its value only if that is needed.
+    pub(crate) fn replaced(&self, needs_value: bool) -> Result<Row, Error> {
+        if needs_value { self.load(FillCache::Never) } else { Ok(self.without_value()) }
+    }
+}
+
+impl From<Row> for LazyRow {
+    fn from(row: Row) -> Self {
+        Self { row, stored: None }
+    }
 }
 
 impl RowHeader {

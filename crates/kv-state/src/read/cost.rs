@@ -78,6 +78,7 @@ struct Scan {
     range: KeyRange,
     revision: Option<u64>,
     limit: Option<u64>,
+    reads_values: bool,
     /// Ends after one page of values.
     is_paged: bool,
     /// Ends at the first key that fails this comparison.
@@ -86,7 +87,14 @@ struct Scan {
 
 impl Scan {
     fn all(range: &KeyRange) -> Self {
-        Self { range: range.clone(), revision: None, limit: None, is_paged: false, check: None }
+        Self {
+            range: range.clone(),
+            revision: None,
+            limit: None,
+            reads_values: false,
+            is_paged: false,
+            check: None,
+        }
     }
 
     fn of(read: RangeOp<'_>, mode: Mode) -> Self {
@@ -97,8 +105,9 @@ impl Scan {
             // Counts and reverse reads walk the whole range, whatever their limit.
             (Mode::Ordered, _) => limit.filter(|_| !reverse && projection != Projection::Count),
         };
-        let is_paged = mode == Mode::Snapshot && projection == Projection::KeyValues;
-        Self { revision, limit, is_paged, ..Self::all(range) }
+        let reads_values = projection == Projection::KeyValues;
+        let is_paged = mode == Mode::Snapshot && reads_values;
+        Self { revision, limit, reads_values, is_paged, ..Self::all(range) }
     }
 }
 
@@ -205,7 +214,9 @@ impl Step {
             Part::Compare(compare) => match &compare.keys {
                 CompareKeys::One(compared) => key(compared, false),
                 CompareKeys::Range(range) => {
-                    Self::Scan(Scan { check: Some(compare.check.clone()), ..Scan::all(range) })
+                    let (reads_values, check) =
+                        (compare::reads_value(&compare.check), Some(compare.check.clone()));
+                    Self::Scan(Scan { reads_values, check, ..Scan::all(range) })
                 }
             },
             Part::Op(TxnOp::Put(put)) => key(put.key, put.return_previous),
@@ -243,8 +254,9 @@ struct Meter<'a> {
 
 impl Meter<'_> {
     fn look_up(&mut self, key: &[u8]) -> Result<(), WireError> {
-        let row = compare::row(&self.view, key).map_err(|error| self.reader.storage(&error))?;
-        self.read(1, row.map_or(0, |row| item_bytes(key, &row.value)))
+        let row =
+            compare::lazy_row(&self.view, key).map_err(|error| self.reader.storage(&error))?;
+        self.read(1, row.map_or(0, |row| item_bytes(key, &[]) + row.value_len()))
     }
 
     fn scan(&mut self, scan: &Scan) -> Result<(), WireError> {
@@ -253,14 +265,16 @@ impl Meter<'_> {
         let view = past.unwrap_or_else(|| self.view.clone());
         let (start, mut charged) = (self.used, Ok(()));
         let (walked, engine) = perf::measure(|| {
-            compare::rows(&view, &scan.range, |key, row| {
-                charged = self.read(1, item_bytes(key, &row.value));
+            compare::scan(&view, &scan.range, |mut found| {
+                let value = if scan.reads_values { found.value_len } else { found.bytes_at_hand };
+                charged = self.read(1, item_bytes(found.key(), &[]) + value);
+                let row = found.row(scan.reads_values && scan.check.is_some())?;
                 let keys = self.used.read_entries - start.read_entries;
                 let bytes = self.used.read_bytes - start.read_bytes;
-                charged.is_ok()
+                Ok(charged.is_ok()
                     && scan.limit.is_none_or(|limit| keys <= limit)
                     && !(scan.is_paged && bytes >= self.reader.page_bytes_max)
-                    && scan.check.as_ref().is_none_or(|it| compare::satisfies(it, Some(&row)))
+                    && scan.check.as_ref().is_none_or(|it| compare::satisfies(it, Some(&row))))
             })
         });
         walked.map_err(|error| self.reader.storage(&error))?;

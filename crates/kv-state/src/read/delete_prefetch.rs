@@ -65,7 +65,8 @@ impl Listings {
 }
 
 impl Listing {
-    /// Lists a range, passing each key and row to `visit`. Returns `None` as soon as that returns `false`.
+    /// Lists a range, passing each key and the part of its row that is stored with it to `visit`.
+    /// Returns `None` as soon as that returns `false`.
     pub(crate) fn of(
         view: &View,
         range: &KeyRange,
@@ -73,15 +74,15 @@ impl Listing {
     ) -> Result<Option<Self>, ApplyError> {
         let (lower, upper) = bounds(range);
         let options = IterOptions::default().fill_cache(FillCache::Never);
-        let mut iter = view.iter_with(DATA, lower, upper, options)?;
+        let mut iter = view.iter_with(DATA, lower, upper, options)?.lazy();
         let (mut keys, mut last) = (Vec::new(), Vec::new());
         let mut is_valid = iter.seek_to_first()?;
         while is_valid {
-            let key = iter.key();
-            if !visit(key, iter.value()) {
+            let (key, (head, _len)) = (iter.key(), iter.head()?);
+            if !visit(key, head) {
                 return Ok(None);
             }
-            let (header, _value) = RowHeader::decode(iter.value())
+            let (header, _value) = RowHeader::decode(head)
                 .map_err(|source| ApplyError::Row { what: "a row", source })?;
             let shared = key.iter().zip(&last).take_while(|(a, b)| a == b).count();
             let rest = key.get(shared..).unwrap_or_default();

@@ -48,12 +48,12 @@ impl StateReader {
     pub fn export(&self, measure: impl Fn(KeyValue) -> usize) -> Result<Export, WireError> {
         let (view, revision) = self.newest();
         let (everything, mut items) = (KeyRange { start: Bytes::new(), end: None }, Vec::new());
-        let read = compare::rows(&view, &everything, |key, row| {
-            let key = Bytes::copy_from_slice(key);
+        let read = compare::scan(&view, &everything, |mut found| {
+            let (key, row) = (Bytes::copy_from_slice(found.key()), found.row(true)?);
             let (revision, ordinal) = (row.mod_revision, row.header.ordinal);
             let bytes = measure(row.key_value(key.clone()));
             items.push(Exported { revision, ordinal, key, bytes });
-            true
+            Ok(true)
         });
         read.map_err(|error| self.storage(&error))?;
         items.sort_unstable_by(|a, b| {

@@ -26,12 +26,12 @@ impl StateReader {
     pub fn lock_key_in(&self, queue: &[u8]) -> Result<Option<KeyValue>, WireError> {
         let (view, _revision) = self.newest();
         let (range, mut found, mut searched) = (KeyRange::prefix([queue, b"/"].concat()), None, 0);
-        let read = compare::rows(&view, &range, |key, row| {
-            if lock_queue(key, row.header.lease) == Some(queue) {
-                found = Some(row.key_value(Bytes::copy_from_slice(key)));
+        let read = compare::scan(&view, &range, |mut scanned| {
+            if lock_queue(scanned.key(), scanned.header.lease) == Some(queue) {
+                found = Some(scanned.row(true)?.key_value(Bytes::copy_from_slice(scanned.key())));
             }
             searched += 1;
-            found.is_none() && searched < SEARCHED_KEYS_MAX
+            Ok(found.is_none() && searched < SEARCHED_KEYS_MAX)
         });
         read.map_err(|error| self.storage(&error))?;
         Ok(found)

@@ -7,7 +7,7 @@ use std::{ops::Bound, sync::Arc, time::Instant};
 
 use bytes::{Bytes, BytesMut};
 use kv_types::{GetRequest, KeyRange, KeyValue, Projection, RangeRequest, Response, WireError};
-use lsm_store::{Error, Iter, SequenceNumber, View};
+use lsm_store::{Error, LazyIter, SequenceNumber, View};
 use raft_core::LogIndex;
 
 use crate::{
@@ -20,7 +20,7 @@ use crate::{
         lease::attachment,
         live_store::LiveStore,
         partitions::{DATA, META},
-        row::Row,
+        row::{Row, RowHeader},
         state::{FIRST_REVISION, State},
     },
     read::{delete_prefetch::Listings, event_cache::EventCache, response_size},
@@ -178,7 +178,7 @@ impl StateReader {
     ) -> Answer {
         let limit = request.limit.unwrap_or(u64::MAX);
         let mut iter = self.iter(view, request.range)?;
-        let advance = |iter: &mut Iter, first: bool| {
+        let advance = |iter: &mut LazyIter, first: bool| {
             let moved = match (request.reverse, first) {
                 (false, true) => iter.seek_to_first(),
                 (false, false) => iter.next(),
@@ -204,16 +204,16 @@ impl StateReader {
                 more = true;
                 break;
             }
-            let stored = if iter.value().len() < SHARED_BYTES {
-                copies.copy(iter.value())
+            let (head, len) = iter.head().map_err(|error| self.storage(&error))?;
+            let (header, at) = RowHeader::decode(head).map_err(|error| self.storage(&error))?;
+            let value = if request.projection == Projection::KeysOnly {
+                Bytes::new()
+            } else if head.len() == len && len < SHARED_BYTES {
+                copies.copy(&head[at..])
             } else {
-                iter.value_bytes()
+                iter.load().map_err(|error| self.storage(&error))?.slice(at..)
             };
-            let mut row =
-                Row::decode(&stored, iter.sequence().0).map_err(|error| self.storage(&error))?;
-            if request.projection == Projection::KeysOnly {
-                row.value = Bytes::new();
-            }
+            let row = Row { header, mod_revision: iter.sequence().0, value };
             let key = copies.copy(iter.key());
             bytes += key.len() + row.value.len() + ITEM_OVERHEAD_BYTES;
             items.push(row.key_value(key));
@@ -317,9 +317,9 @@ impl StateReader {
         state.map(|state| state.floor()).map_err(|error| self.storage(&error))
     }
 
-    fn iter(&self, view: &View, range: &KeyRange) -> Result<Iter, WireError> {
+    fn iter(&self, view: &View, range: &KeyRange) -> Result<LazyIter, WireError> {
         let (lower, upper) = bounds(range);
-        view.iter(DATA, lower, upper).map_err(|error| self.storage(&error))
+        Ok(view.iter(DATA, lower, upper).map_err(|error| self.storage(&error))?.lazy())
     }
 
     pub(crate) fn storage(&self, error: &dyn std::fmt::Display) -> WireError {

@@ -5,13 +5,17 @@
 
 use std::slice;
 
-use kv_types::{KeyRange, Nested, OrderedTransaction, Response, TransactionResult, WireError};
-use lsm_store::View;
+use bytes::Bytes;
+use kv_types::{
+    KeyRange, KeyValue, Nested, OrderedTransaction, Response, TransactionResult, WireError,
+};
+use lsm_store::{FillCache, View};
 
 use crate::{
     apply_error::ApplyError,
     command::txn_view::{Mode, PutOp, RangeOp, Txn, TxnOp},
     jobs::Answer,
+    model::row::LazyRow,
     read::{
         reader::{StateReader, answer_bytes},
         response_size,
@@ -66,6 +70,12 @@ const fn observes_state(op: TxnOp<'_>) -> bool {
     }
 }
 
+/// Reads a previous value for a response.
+fn load(previous: Option<LazyRow>, key: &Bytes) -> Result<Option<KeyValue>, ApplyError> {
+    let row = previous.map(|row| row.load(FillCache::Never)).transpose()?;
+    Ok(row.map(|row| row.key_value(key.clone())))
+}
+
 /// A second run of a transaction, which only produces its response.
 struct Replay<'a> {
     reader: &'a StateReader,
@@ -99,8 +109,7 @@ impl<'a> Replay<'a> {
                 TxnOp::Delete { key, return_previous } => {
                     let row = self.writes.delete(&self.view, key).map_err(failed)?;
                     let count = u64::from(row.is_some());
-                    let previous =
-                        row.filter(|_| return_previous).map(|row| row.key_value(key.clone()));
+                    let previous = load(row.filter(|_| return_previous), key).map_err(failed)?;
                     Response::Deleted { revision: self.revision(), count, previous }
                 }
                 TxnOp::DeleteRange(range) => self.delete_range(range).map_err(failed)?,
@@ -142,8 +151,7 @@ impl<'a> Replay<'a> {
             previous = self.writes.put(&self.view, put)?.ok().flatten();
         }
         self.writes.mark_written();
-        let previous =
-            previous.filter(|_| put.return_previous).map(|row| row.key_value(put.key.clone()));
+        let previous = load(previous.filter(|_| put.return_previous), put.key)?;
         Ok(Response::Written { revision: self.revision(), previous })
     }
 

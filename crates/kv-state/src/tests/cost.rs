@@ -179,3 +179,92 @@ fn below_level_4_a_logged_transaction_is_applied_whatever_its_response() {
     assert!(crate::is_response_lost(&error), "{error}");
     assert_eq!(node.0.state.revision, 3);
 }
+
+#[test]
+fn values_are_separated_from_level_4_on() {
+    let vfs = MemVfs::new(1);
+    let mut node = Node(open(&vfs, 1, 64 << 20));
+    for level in [Level::TWO, Level::THREE, Level::FOUR] {
+        node.fill(3, 2000, 0);
+        node.0.store.flush().unwrap();
+        assert_eq!(node.0.store.formats(), Level::ONE.formats(), "below level {level}");
+        node.apply(&command::raise_level(level)).unwrap();
+    }
+    node.0.store.flush().unwrap();
+    let blobs = node.0.store.metrics().blobs;
+    assert!(blobs.files > 0 && blobs.tables_to_convert == 0, "{blobs:?}");
+}
+
+#[test]
+fn a_store_that_missed_the_raise_is_separated_at_startup() {
+    let vfs = MemVfs::new(1);
+    let mut node = Node(open(&vfs, 1, 64 << 20));
+    // As if the engine had been told already.
+    node.0.formats = Level::FOUR.formats();
+    for level in [Level::TWO, Level::THREE, Level::FOUR] {
+        node.apply(&command::raise_level(level)).unwrap();
+    }
+    assert_eq!(node.0.store.separation(), None);
+    node.0.close().unwrap();
+    let store = open(&vfs, 2, 64 << 20).store;
+    assert_eq!((store.formats(), store.separation().is_some()), (Level::FOUR.formats(), true));
+}
+
+#[test]
+fn only_requests_that_need_a_value_read_it() {
+    const VALUE_BYTES: usize = 64 << 10;
+    let put = |update| OrderedOperation::Put(Update { key: key(1), ..update });
+    let compare = |keys, check| {
+        let when = vec![Compare { keys, check }];
+        WriteOperation::Transaction(Transaction { when, ..Transaction::default() })
+    };
+    let one = || CompareKeys::One(key(1));
+    let put_if = |condition| {
+        WriteOperation::Update(kv_types::Growing(Update {
+            key: key(1),
+            condition,
+            ..Update::default()
+        }))
+    };
+    let range = |projection| TransactionOperation::Range {
+        range: all(),
+        limit: None,
+        reverse: true,
+        projection,
+    };
+    let delete = |return_previous| TransactionOperation::Delete { key: key(1), return_previous };
+    let equal = kv_types::Relation::Equal;
+    for (operation, needs_value) in [
+        (ordered([read(all(), Projection::Count, None)]), false),
+        (ordered([read(all(), Projection::KeysOnly, None)]), false),
+        (ordered([read(all(), Projection::KeyValues, None)]), true),
+        (plain([range(Projection::Count), range(Projection::KeysOnly)]), false),
+        (plain([range(Projection::KeyValues)]), true),
+        (compare(one(), Check::ModRevision(equal, 2)), false),
+        (compare(CompareKeys::Range(all()), Check::Lease(equal, 9)), false),
+        (compare(one(), Check::Value(equal, Bytes::new())), true),
+        (ordered([put(Update::default())]), false),
+        (ordered([put(Update { keep_lease: true, ..Update::default() })]), false),
+        (ordered([put(Update { keep_value: true, ..Update::default() })]), true),
+        (ordered([put(Update { return_previous: true, ..Update::default() })]), true),
+        (put_if(Condition::Revision(2)), false),
+        // A refusal returns the current value.
+        (put_if(Condition::Absent), true),
+        (plain([delete(false)]), false),
+        (plain([delete(true)]), true),
+        (WriteOperation::DeleteRange { range: all() }, false),
+        (WriteOperation::RevokeLease { lease: 9 }, false),
+    ] {
+        let mut node = Node::at(Level::FOUR);
+        node.write(WriteOperation::GrantLeaseAs { lease: 9, ttl_ms: 1_000 }).unwrap();
+        let mut rng = SplitMix64::new(1);
+        let value: Bytes =
+            (0..VALUE_BYTES / 8).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
+        let fill = |n| Update { key: key(n), value: value.clone(), lease: 9, ..Update::default() };
+        node.write(ordered((0..3).map(fill).map(OrderedOperation::Put))).unwrap();
+        node.0.store.flush().unwrap();
+        let (answer, cost) = lsm_store::perf::measure(|| node.write(operation.clone()));
+        answer.unwrap();
+        assert_eq!(cost.bytes_read >= VALUE_BYTES as u64, needs_value, "{operation:?}: {cost:?}");
+    }
+}

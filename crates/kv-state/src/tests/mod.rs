@@ -46,6 +46,14 @@ fn open(vfs: &MemVfs, boot: u64, memtable_bytes: usize) -> Applier {
     open_with(vfs, boot, memtable_bytes, &Limits { page_bytes: 400, ..Limits::default() })
 }
 
+/// Like [`open`], but about half of the generated rows go to blob files.
+fn open_separated(vfs: &MemVfs, boot: u64, memtable_bytes: usize) -> Applier {
+    let applier = open(vfs, boot, memtable_bytes);
+    let head = crate::model::row::HEADER_BYTES_MAX;
+    applier.store.separate_values(lsm_store::Separation::new(head + 1, head)).unwrap();
+    applier
+}
+
 fn open_with(vfs: &MemVfs, boot: u64, memtable_bytes: usize, limits: &Limits) -> Applier {
     let options = Options {
         uid_seed: boot,
@@ -181,7 +189,7 @@ fn check_reads(generator: &mut Generator, reader: &StateReader, context: &str) {
 fn responses_and_reads_match_the_model() {
     for seed in 0..30 {
         let vfs = MemVfs::new(seed);
-        let mut applier = open(&vfs, 1, 3000);
+        let mut applier = if seed % 3 == 0 { open } else { open_separated }(&vfs, 1, 3000);
         let reader = applier.reader();
         let mut generator = Generator::new(seed);
         let mut log = Vec::new();
@@ -217,8 +225,9 @@ fn responses_and_reads_match_the_model() {
 fn listings_do_not_change_the_result() {
     let mut removed = 0;
     for seed in 0..60 {
-        let open = || open(&MemVfs::new(seed), 1, 3000);
-        let (mut plain, mut listed) = (open(), open());
+        // Nor do blob files.
+        let mut plain = open(&MemVfs::new(seed), 1, 3000);
+        let mut listed = open_separated(&MemVfs::new(seed), 1, 3000);
         let reader = listed.reader();
         let mut generator = Generator::new(seed);
         let (log, _) = generator.log(200);

@@ -3,14 +3,18 @@
 //! The applier selects the operations with [`select`]. A retry has no [`TxnTrace`], so its response repeats the comparisons on
 //! history.
 
+use bytes::Bytes;
 use kv_types::{Check, Compare, CompareKeys, KeyRange};
-use lsm_store::{Error, Found, Iter, Run, View};
+use lsm_store::{Error, FillCache, Iter, LazyIter, LazyValue, Run, View, coding::DecodeError};
 
 use crate::{
     apply_error::ApplyError,
     command::txn_view::{Txn, TxnOp},
     keys::bounds,
-    model::{partitions::DATA, row::Row},
+    model::{
+        partitions::DATA,
+        row::{LazyRow, Row, RowHeader},
+    },
 };
 
 /// Results of executing a transaction, which save work when its response is built. Empty for a retry.
@@ -24,13 +28,13 @@ pub(crate) struct TxnTrace {
 
 /// A source of rows: the current run, or a view of history.
 pub(crate) trait RowSource {
-    fn find(&self, key: &[u8]) -> Result<Option<Found>, Error>;
+    fn find(&self, key: &[u8]) -> Result<Option<LazyValue>, Error>;
     fn walk(&self, range: &KeyRange) -> Result<Iter, Error>;
 }
 
 impl RowSource for Run {
-    fn find(&self, key: &[u8]) -> Result<Option<Found>, Error> {
-        self.get(DATA, key)
+    fn find(&self, key: &[u8]) -> Result<Option<LazyValue>, Error> {
+        self.get_lazy(DATA, key)
     }
 
     fn walk(&self, range: &KeyRange) -> Result<Iter, Error> {
@@ -40,8 +44,8 @@ impl RowSource for Run {
 }
 
 impl RowSource for View {
-    fn find(&self, key: &[u8]) -> Result<Option<Found>, Error> {
-        self.get(DATA, key)
+    fn find(&self, key: &[u8]) -> Result<Option<LazyValue>, Error> {
+        self.get_lazy(DATA, key)
     }
 
     fn walk(&self, range: &KeyRange) -> Result<Iter, Error> {
@@ -79,48 +83,98 @@ pub(crate) fn succeeds(when: &[Compare], before: &impl RowSource) -> Result<bool
     Ok(true)
 }
 
+fn malformed(source: DecodeError) -> ApplyError {
+    ApplyError::Row { what: "a row", source }
+}
+
+/// Looks up a row without reading its value.
+pub(crate) fn lazy_row(before: &impl RowSource, key: &[u8]) -> Result<Option<LazyRow>, ApplyError> {
+    before.find(key)?.map(LazyRow::decode).transpose().map_err(malformed)
+}
+
+/// Looks up a row with its value.
 pub(crate) fn row(before: &impl RowSource, key: &[u8]) -> Result<Option<Row>, ApplyError> {
-    let found = before.find(key)?;
-    let row = found.map(|found| Row::decode(&found.value, found.sequence.0)).transpose();
-    row.map_err(|source| ApplyError::Row { what: "a row", source })
+    Ok(lazy_row(before, key)?.map(|row| row.load(FillCache::WhileRoom)).transpose()?)
+}
+
+/// The row that a scan is on. Its value is read only on request.
+pub(crate) struct Scanned<'a> {
+    iter: &'a mut LazyIter,
+    pub(crate) header: RowHeader,
+    /// The offset of the value in the encoded row.
+    value_at: usize,
+    pub(crate) value_len: usize,
+    /// The bytes of the value that the scan has read anyway: all of them, unless it is in a blob file.
+    pub(crate) bytes_at_hand: usize,
+}
+
+impl<'a> Scanned<'a> {
+    /// Decodes the header of the row that `iter` is on.
+    pub(crate) fn of(iter: &'a mut LazyIter) -> Result<Self, ApplyError> {
+        let (head, len) = iter.head()?;
+        let (header, at) = RowHeader::decode(head).map_err(malformed)?;
+        let bytes_at_hand = head.len() - at;
+        Ok(Self { iter, header, value_at: at, value_len: len - at, bytes_at_hand })
+    }
+
+    pub(crate) fn key(&self) -> &[u8] {
+        self.iter.key()
+    }
+
+    /// Returns the row, with an empty value unless `with_value`.
+    pub(crate) fn row(&mut self, with_value: bool) -> Result<Row, ApplyError> {
+        let value =
+            if with_value { self.iter.load()?.slice(self.value_at..) } else { Bytes::new() };
+        Ok(Row { header: self.header, mod_revision: self.iter.sequence().0, value })
+    }
 }
 
 /// Visits the rows of a range until `each` returns `false`.
-pub(crate) fn rows(
+pub(crate) fn scan(
     before: &impl RowSource,
     range: &KeyRange,
-    mut each: impl FnMut(&[u8], Row) -> bool,
+    mut each: impl FnMut(Scanned<'_>) -> Result<bool, ApplyError>,
 ) -> Result<(), ApplyError> {
     if range.is_empty() {
         return Ok(());
     }
-    let mut iter = before.walk(range)?;
-    let mut is_valid = iter.seek_to_first()?;
-    while is_valid {
-        let row = Row::decode(&iter.value_bytes(), iter.sequence().0);
-        let row = row.map_err(|source| ApplyError::Row { what: "a row", source })?;
-        if !each(iter.key(), row) {
-            break;
-        }
-        is_valid = iter.next()?;
-    }
+    let mut iter = before.walk(range)?.lazy();
+    while iter.next()? && each(Scanned::of(&mut iter)?)? {}
     Ok(())
 }
 
 fn holds(compare: &Compare, before: &impl RowSource) -> Result<bool, ApplyError> {
+    let with_value = reads_value(&compare.check);
     let range = match &compare.keys {
         CompareKeys::One(key) => {
-            return Ok(satisfies(&compare.check, row(before, key)?.as_ref()));
+            let row = match with_value {
+                true => row(before, key)?,
+                false => lazy_row(before, key)?.map(|row| row.without_value()),
+            };
+            return Ok(satisfies(&compare.check, row.as_ref()));
         }
         CompareKeys::Range(range) => range,
     };
     let (mut any, mut all) = (false, true);
-    rows(before, range, |_key, row| {
+    scan(before, range, |mut found| {
         any = true;
-        all = satisfies(&compare.check, Some(&row));
-        all
+        all = satisfies(&compare.check, Some(&found.row(with_value)?));
+        Ok(all)
     })?;
     Ok(if any { all } else { satisfies(&compare.check, None) })
+}
+
+/// Returns whether [`satisfies`] needs the value of the row.
+pub(crate) const fn reads_value(check: &Check) -> bool {
+    match check {
+        Check::Value(..) => true,
+        Check::Exists
+        | Check::Absent
+        | Check::Version(..)
+        | Check::CreateRevision(..)
+        | Check::ModRevision(..)
+        | Check::Lease(..) => false,
+    }
 }
 
 pub(crate) fn satisfies(check: &Check, row: Option<&Row>) -> bool {

@@ -15,7 +15,7 @@ use crate::{
     apply_error::ApplyError,
     command::txn_view::{Mode, PutOp, RangeOp},
     limits::TRANSACTION_BYTES_MAX,
-    model::row::{Row, RowHeader},
+    model::row::{LazyRow, Row, RowHeader},
     txn::{
         compare::{self, RowSource},
         range_set::RangeSet,
@@ -30,9 +30,10 @@ const CACHED_ROW_BYTES_MIN: usize = 4096;
 /// A key that an operation has put or deleted by name.
 #[derive(Debug)]
 pub(crate) struct KeyWrite {
-    /// The row before the transaction. Its value is empty unless `is_cached`.
+    /// The row before the transaction, without its value.
     pub(crate) before: Option<Row>,
-    pub(crate) is_cached: bool,
+    /// The same row with access to its value, while the limit allows.
+    pub(crate) cached: Option<LazyRow>,
     pub(crate) now: Option<Row>,
 }
 
@@ -109,18 +110,20 @@ impl<'a> WriteSet<'a> {
     }
 
     /// Removes a key, and returns its current row.
-    fn take(&mut self, before: &impl RowSource, key: &'a Bytes) -> Result<Option<Row>, ApplyError> {
+    fn take(
+        &mut self,
+        before: &impl RowSource,
+        key: &'a Bytes,
+    ) -> Result<Option<LazyRow>, ApplyError> {
         if let Some(write) = self.keys.get_mut(key) {
-            return Ok(write.now.take());
+            return Ok(write.now.take().map(LazyRow::from));
         }
-        let found = compare::row(before, key)?;
+        let found = compare::lazy_row(before, key)?;
         self.cached_bytes +=
-            found.as_ref().map_or(0, |row| row.value.len().max(CACHED_ROW_BYTES_MIN));
-        let is_cached = self.cached_bytes <= CACHED_BYTES_MAX;
-        let kept = found
-            .clone()
-            .map(|row| if is_cached { row } else { Row { value: Bytes::new(), ..row } });
-        self.keys.insert(key, KeyWrite { before: kept, is_cached, now: None });
+            found.as_ref().map_or(0, |row| row.value_len().max(CACHED_ROW_BYTES_MIN));
+        let cached = found.clone().filter(|_| self.cached_bytes <= CACHED_BYTES_MAX);
+        let before = found.as_ref().map(LazyRow::without_value);
+        self.keys.insert(key, KeyWrite { before, cached, now: None });
         if found.is_none() || !self.deleted_ranges.contains(key) {
             return Ok(found);
         }
@@ -140,19 +143,20 @@ impl<'a> WriteSet<'a> {
         &mut self,
         before: &impl RowSource,
         put: PutOp<'a>,
-    ) -> Result<Result<Option<Row>, AbortReason>, ApplyError> {
+    ) -> Result<Result<Option<LazyRow>, AbortReason>, ApplyError> {
         let previous = self.take(before, put.key)?;
         if previous.is_none() && (put.keep_value || put.keep_lease) {
             return Ok(Err(AbortReason::KeyNotFound));
         }
-        let value = previous.as_ref().filter(|_| put.keep_value).map(|row| row.value.clone());
+        let replaced = previous.as_ref().map(|row| row.replaced(put.keep_value)).transpose()?;
+        let value = replaced.as_ref().filter(|_| put.keep_value).map(|row| row.value.clone());
         self.kept_bytes += value.as_ref().map_or(0, Bytes::len);
         if self.kept_bytes > TRANSACTION_BYTES_MAX {
             return Ok(Err(AbortReason::TooLarge { bytes: self.kept_bytes }));
         }
         let lease =
-            previous.as_ref().filter(|_| put.keep_lease).map_or(put.lease, |row| row.header.lease);
-        let header = RowHeader::after(previous.as_ref(), self.write_revision, lease, self.puts);
+            replaced.as_ref().filter(|_| put.keep_lease).map_or(put.lease, |row| row.header.lease);
+        let header = RowHeader::after(replaced.as_ref(), self.write_revision, lease, self.puts);
         let value = value.unwrap_or_else(|| put.value.clone());
         let now = Some(Row { header, mod_revision: self.write_revision, value });
         self.puts += 1;
@@ -168,7 +172,7 @@ impl<'a> WriteSet<'a> {
         &mut self,
         before: &impl RowSource,
         key: &'a Bytes,
-    ) -> Result<Option<Row>, ApplyError> {
+    ) -> Result<Option<LazyRow>, ApplyError> {
         let previous = self.take(before, key)?;
         if previous.is_some() {
             self.deletions.push(Deletion::Key(key));
@@ -196,11 +200,13 @@ impl<'a> WriteSet<'a> {
         self.keys.range::<Bytes, _>(key_bounds(range)).map(|(key, write)| (*key, write))
     }
 
-    /// Visits the keys of a range, including buffered writes, until `each` returns `false`.
+    /// Visits the keys of a range, including buffered writes, until `each` returns `false`. Stored rows have empty
+    /// values unless `with_values`.
     fn walk(
         &self,
         before: &impl RowSource,
         range: &KeyRange,
+        with_values: bool,
         mut each: impl FnMut(&[u8], &Row) -> bool,
     ) -> Result<(), ApplyError> {
         if range.is_empty() {
@@ -214,14 +220,16 @@ impl<'a> WriteSet<'a> {
             written.peek().is_some_and(|own| ***own == *key) || self.deleted_ranges.contains(key)
         };
         let mut proceed = true;
-        compare::rows(before, range, |key, row| {
+        compare::scan(before, range, |mut found| {
+            let key = found.key();
             while proceed && let Some((own, now)) = named.next_if(|(own, _now)| ***own < *key) {
                 proceed = each(own, now);
             }
             if proceed && !is_overwritten(key) {
-                proceed = each(key, &row);
+                let row = found.row(with_values)?;
+                proceed = each(found.key(), &row);
             }
-            proceed
+            Ok(proceed)
         })?;
         while proceed && let Some((own, now)) = named.next() {
             proceed = each(own, now);
@@ -236,7 +244,7 @@ impl<'a> WriteSet<'a> {
         range: &KeyRange,
     ) -> Result<u64, ApplyError> {
         let mut count = 0;
-        self.walk(before, range, |_key, _row| {
+        self.walk(before, range, false, |_key, _row| {
             count += 1;
             true
         })?;
@@ -256,7 +264,7 @@ impl<'a> WriteSet<'a> {
             return Ok(Response::Count { revision, count });
         }
         let (mut items, mut bytes, mut more) = (VecDeque::<KeyValue>::new(), 0, false);
-        self.walk(before, range, |key, row| {
+        self.walk(before, range, projection == Projection::KeyValues, |key, row| {
             let is_full = items.len() as u64 >= limit;
             more |= is_full;
             if is_full && !reverse {

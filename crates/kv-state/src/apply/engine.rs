@@ -1,0 +1,45 @@
+//! Passes the parts of the replicated state that concern the engine on to it.
+
+use lsm_store::{Error, SequenceNumber, formats::Formats};
+
+use crate::{
+    apply::applier::Applier,
+    model::{
+        partitions::{DATA, SEPARATION},
+        state::FIRST_REVISION,
+    },
+};
+
+impl Applier {
+    /// Passes the file format version of the feature level on to the engine. This happens at startup and after every run,
+    /// because the engine misses a raise if its disk is full, the process stops, or the level arrives with a snapshot.
+    pub(crate) fn raise_formats(&mut self) -> Result<(), Error> {
+        let formats = self.state.level.formats();
+        if formats > self.formats {
+            let raised = self.store.set_formats(formats).and_then(|()| {
+                let is_due = formats >= Formats::BLOBS && self.store.separation().is_none();
+                if is_due { self.store.separate_values(SEPARATION) } else { Ok(()) }
+            });
+            match raised {
+                Err(Error::NoSpace { .. }) => return Ok(()),
+                raised => raised?,
+            }
+            self.formats = formats;
+        }
+        Ok(())
+    }
+
+    /// Passes the compaction revision on to the engine. The deletes of that revision stay, because a watch may start there.
+    pub(crate) fn raise_floor(&mut self) -> Result<(), Error> {
+        let floor = self.state.floor();
+        if floor > FIRST_REVISION && floor > self.floor {
+            match self.store.set_floor_keeping_deletes(DATA, SequenceNumber(floor)) {
+                // The next run tries again.
+                Err(Error::NoSpace { .. }) => return Ok(()),
+                raised => raised?,
+            }
+            self.floor = floor;
+        }
+        Ok(())
+    }
+}
