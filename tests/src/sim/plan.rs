@@ -467,7 +467,8 @@ impl Plan {
                 chosen_leases: false,
             },
             without_session: *random.pick(&[0, 0, 300]),
-            value_bytes_max: *random.pick(&[16, 64, 600]),
+            // The largest values go to blob files.
+            value_bytes_max: *random.pick(&[16, 64, 1500]),
             think: Span { min: 100, max: think_max.max(1_000) },
             attempt_timeout: Span { min: 150_000, max: 700_000 },
             operation_timeout: Span { min: 500_000, max: *random.pick(&[2_000_000, 8_000_000]) },

@@ -352,10 +352,23 @@ impl Exposition {
         let bytes =
             levels.iter().enumerate().map(|(number, (_, bytes))| (by_level(number), *bytes));
         families.gauge("kv_store_table_bytes", "Size of the tables.", Each(bytes));
+        let blobs = metrics.blobs;
+        families.gauge("kv_store_blob_files", "Files that hold the large values.", blobs.files);
+        families.gauge("kv_store_blob_bytes", "Size of the blob files.", blobs.bytes);
+        families.gauge(
+            "kv_store_blob_garbage_bytes",
+            "Discarded values that are still in blob files.",
+            blobs.garbage_bytes,
+        );
+        families.gauge(
+            "kv_store_tables_to_convert",
+            "Tables whose large values have yet to be moved to blob files.",
+            blobs.tables_to_convert,
+        );
         let usage = self.monitor.capacity.usage();
         families.gauge(
             "kv_quota_used_bytes",
-            "Size of the data that `quota.size` limits: tables and memtables.",
+            "Size of the data that `quota.size` limits: tables, blob files and memtables.",
             usage.used,
         );
         // Absent without a quota: alerts divide by it.
