@@ -52,7 +52,7 @@ func streamRanges(reader *client.RecordingClient, done <-chan struct{}) (succeed
 
 // record runs the traffic and the faults. It returns the history of each client, and the result of streamRanges.
 func record(program string, load traffic.Traffic, fault string) (histories []report.ClientReport, streams int) {
-	c := cluster.New(program, 25200, false)
+	c := cluster.New(program, 25200, cluster.Options{})
 	defer c.Close()
 	ctx, quiet := context.Background(), zap.NewNop()
 	endpoints := []string{c.Endpoint(0), c.Endpoint(1), c.Endpoint(2)}

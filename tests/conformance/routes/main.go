@@ -110,7 +110,7 @@ func main() {
 		fmt.Fprintln(os.Stderr, "usage: routes PROGRAM")
 		os.Exit(2)
 	}
-	nodes := cluster.New(os.Args[1], 25300, false)
+	nodes := cluster.New(os.Args[1], 25300, cluster.Options{})
 	defer nodes.Close()
 	connection := nodes.Client(0).ActiveConnection()
 	for _, method := range api.Methods() {

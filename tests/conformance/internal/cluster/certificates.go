@@ -18,7 +18,10 @@ import (
 	"conformance/internal/must"
 )
 
-// issueCertificates creates a CA, a certificate for each node, and one for the client.
+// Users are the clients that have a certificate.
+var Users = []string{"root", "apiserver"}
+
+// issueCertificates creates a CA, and a certificate for each node and each user.
 func (c *Cluster) issueCertificates() {
 	var ca *x509.Certificate
 	var caKey *ecdsa.PrivateKey
@@ -30,7 +33,11 @@ func (c *Cluster) issueCertificates() {
 			t.IsCA, t.KeyUsage = true, x509.KeyUsageCertSign
 			ca, caKey = t, key
 		} else {
-			t.URIs, t.IPAddresses = []*url.URL{must.Get(url.Parse(uri))}, []net.IP{net.IPv4(127, 0, 0, 1)}
+			// A replaced node gets another id, which etcd's certificates do not name.
+			if !c.options.AsEtcd {
+				t.URIs = []*url.URL{must.Get(url.Parse(uri))}
+			}
+			t.IPAddresses = []net.IP{net.IPv4(127, 0, 0, 1)}
 			t.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}
 		}
 		for ext, block := range map[string]*pem.Block{
@@ -41,11 +48,17 @@ func (c *Cluster) issueCertificates() {
 		}
 	}
 	issue("ca", "")
-	issue("root", "kv://user/root")
+	for _, user := range Users {
+		issue(user, "kv://user/"+user)
+	}
 	for i := 1; i <= Size; i++ {
 		issue(fmt.Sprint("n", i), fmt.Sprint("kv://node/", i))
 	}
+}
+
+func (c *Cluster) clientTLS(user string) *tls.Config {
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(must.Get(os.ReadFile(c.dir + "/ca.crt")))
-	c.tls = &tls.Config{RootCAs: roots, Certificates: []tls.Certificate{must.Get(tls.LoadX509KeyPair(c.dir+"/root.crt", c.dir+"/root.key"))}}
+	pair := must.Get(tls.LoadX509KeyPair(c.dir+"/"+user+".crt", c.dir+"/"+user+".key"))
+	return &tls.Config{RootCAs: roots, Certificates: []tls.Certificate{pair}}
 }

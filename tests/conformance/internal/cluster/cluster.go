@@ -2,8 +2,8 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
-	"crypto/tls"
 	"fmt"
 	"net"
 	"os"
@@ -22,18 +22,30 @@ import (
 // Size is the number of nodes.
 const Size = 3
 
+// Options are the settings that differ from the defaults.
+type Options struct {
+	// TLS requires certificates of clients and peers.
+	TLS bool
+	// AsEtcd starts kv-server with etcd's flags.
+	AsEtcd bool
+	// Quota replaces etcd's quota of 8 GiB.
+	Quota int64
+	// MemoryLimit is the limit of each node in bytes.
+	MemoryLimit int64
+}
+
 // Cluster is a set of node processes that share a temporary directory.
 type Cluster struct {
 	program, dir string
 	port         int
-	tls          *tls.Config
+	options      Options
 	Nodes        [Size]*exec.Cmd
 }
 
 // New starts a cluster on loopback. A program named "etcd" gets etcd's flags.
-func New(program string, port int, mutualTLS bool) *Cluster {
-	c := &Cluster{program: program, port: port, dir: must.Get(os.MkdirTemp("", "cluster"))}
-	if mutualTLS {
+func New(program string, port int, options Options) *Cluster {
+	c := &Cluster{program: program, port: port, options: options, dir: must.Get(os.MkdirTemp("", "cluster"))}
+	if options.TLS {
 		c.issueCertificates()
 	}
 	for i := range Size {
@@ -51,14 +63,24 @@ func (c *Cluster) Endpoint(i int) string { return fmt.Sprintf("127.0.0.1:%d", c.
 func (c *Cluster) peer(i int) string { return fmt.Sprintf("127.0.0.1:%d", c.port+2*i+1) }
 func (c *Cluster) path(i int) string { return fmt.Sprintf("%s/n%d", c.dir, i+1) }
 
+func (c *Cluster) scheme() string {
+	if c.options.TLS {
+		return "https://"
+	}
+	return "http://"
+}
+
 // Start starts node i, on its existing data if it has run before.
-func (c *Cluster) Start(i int) {
-	var args, members []string
+func (c *Cluster) Start(i int, flags ...string) {
+	var members []string
+	args, isEtcd := []string{c.program}, filepath.Base(c.program) == "etcd"
 	cert, key, ca := c.path(i)+".crt", c.path(i)+".key", c.dir+"/ca.crt"
-	if filepath.Base(c.program) == "etcd" {
-		scheme := "http://"
-		if c.tls != nil {
-			scheme = "https://"
+	if isEtcd || c.options.AsEtcd {
+		scheme := c.scheme()
+		if !isEtcd {
+			args = append(args, "etcd")
+		}
+		if c.options.TLS {
 			for _, p := range []string{"--", "--peer-"} {
 				args = append(args, p+"cert-file", cert, p+"key-file", key, p+"trusted-ca-file", ca, p+"client-cert-auth")
 			}
@@ -69,18 +91,19 @@ func (c *Cluster) Start(i int) {
 		args = append(args, "--name", fmt.Sprint("n", i), "--initial-cluster", strings.Join(members, ","),
 			"--listen-client-urls", scheme+c.Endpoint(i), "--advertise-client-urls", scheme+c.Endpoint(i),
 			"--listen-peer-urls", scheme+c.peer(i), "--initial-advertise-peer-urls", scheme+c.peer(i),
-			"--quota-backend-bytes", "8589934592", "--log-level", "error")
+			"--quota-backend-bytes", fmt.Sprint(cmp.Or(c.options.Quota, 8<<30)), "--log-level", "error")
 	} else {
 		for j := range Size {
 			members = append(members, fmt.Sprintf("%d=%s/%s", j+1, c.peer(j), c.Endpoint(j)))
 		}
-		args = []string{"run", "--id", fmt.Sprint(i + 1), "--cluster", strings.Join(members, ","),
-			"--listen-client", c.Endpoint(i), "--listen-peer", c.peer(i)}
-		if c.tls != nil {
+		args = append(args, "run", "--id", fmt.Sprint(i+1), "--cluster", strings.Join(members, ","),
+			"--listen-client", c.Endpoint(i), "--listen-peer", c.peer(i))
+		if c.options.TLS {
 			args = append(args, "--tls-cert", cert, "--tls-key", key, "--tls-ca", ca, "--tls-required", "--tls-client-cert")
 		}
 	}
-	cmd := exec.Command(c.program, append(args, "--data-dir", c.path(i))...)
+	args = c.limited(i, append(append(args, flags...), "--data-dir", c.path(i)))
+	cmd := exec.Command(args[0], args[1:]...)
 	log := must.Get(os.OpenFile(c.path(i)+".log", os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o600))
 	defer log.Close()
 	cmd.Stderr = log
@@ -89,9 +112,19 @@ func (c *Cluster) Start(i int) {
 	c.Nodes[i] = cmd
 }
 
-// Client returns a new client of node i.
-func (c *Cluster) Client(i int) *clientv3.Client {
-	return must.Get(clientv3.New(clientv3.Config{Endpoints: []string{c.Endpoint(i)}, TLS: c.tls, Logger: zap.NewNop()}))
+// Client returns a new client of some nodes, with the certificate of root.
+func (c *Cluster) Client(nodes ...int) *clientv3.Client { return c.ClientAs("root", nodes...) }
+
+// ClientAs is like Client, with the certificate of one of Users.
+func (c *Cluster) ClientAs(user string, nodes ...int) *clientv3.Client {
+	config := clientv3.Config{Logger: zap.NewNop()}
+	for _, i := range nodes {
+		config.Endpoints = append(config.Endpoints, c.Endpoint(i))
+	}
+	if c.options.TLS {
+		config.TLS = c.clientTLS(user)
+	}
+	return must.Get(clientv3.New(config))
 }
 
 // WaitReady returns once node i serves a linearizable read.
@@ -124,6 +157,10 @@ func (c *Cluster) Kill(i int) {
 func (c *Cluster) Close() {
 	for i := range Size {
 		c.Kill(i)
+		if c.options.MemoryLimit != 0 {
+			dir, _ := c.cgroup(i)
+			must.Do(os.Remove(dir))
+		}
 	}
 	os.RemoveAll(c.dir)
 }

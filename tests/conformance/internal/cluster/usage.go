@@ -14,22 +14,62 @@ import (
 	"conformance/internal/must"
 )
 
+// Pids returns the process ids of all nodes, separated by commas.
+func (c *Cluster) Pids() string {
+	var pids []string
+	for _, n := range c.Nodes {
+		pids = append(pids, strconv.Itoa(n.Process.Pid))
+	}
+	return strings.Join(pids, ",")
+}
+
+func (c *Cluster) proc(i int, file string) string {
+	return fmt.Sprintf("/proc/%d/%s", c.Nodes[i].Process.Pid, file)
+}
+
 // CPU returns the seconds of user and system time of all nodes.
 func (c *Cluster) CPU() (seconds float64) {
 	for _, n := range c.Nodes {
-		f := strings.Fields(string(must.Get(os.ReadFile(fmt.Sprintf("/proc/%d/stat", n.Process.Pid)))))
-		seconds += float64(must.Get(strconv.Atoi(f[13]))+must.Get(strconv.Atoi(f[14]))) / 100
+		var spent unix.Timespec
+		// The clock id that clock_getcpuclockid(3) returns. /proc counts only in steps of 10 ms.
+		must.Do(unix.ClockGettime(int32(^n.Process.Pid<<3|2), &spent))
+		seconds += float64(spent.Nano()) / 1e9
 	}
 	return seconds
 }
 
-// Proc returns the mean over all nodes of a field of /proc/PID/file.
+// Threads returns the CPU seconds of each node by the name of the thread, without a trailing number.
+func (c *Cluster) Threads() (nodes [Size]map[string]float64) {
+	for i := range nodes {
+		nodes[i] = map[string]float64{}
+		for _, task := range must.Get(filepath.Glob(c.proc(i, "task/*"))) {
+			// The thread may have ended.
+			name, _ := os.ReadFile(task + "/comm")
+			if stat, err := os.ReadFile(task + "/schedstat"); err == nil {
+				nodes[i][strings.TrimRight(string(name), "-0123456789\n")] += must.Get(strconv.ParseFloat(strings.Fields(string(stat))[0], 64)) / 1e9
+			}
+		}
+	}
+	return nodes
+}
+
+// ProcOf returns a field of /proc/PID/file of node i.
+func (c *Cluster) ProcOf(i int, file, field string) float64 {
+	_, rest, _ := strings.Cut(string(must.Get(os.ReadFile(c.proc(i, file)))), "\n"+field+":")
+	return must.Get(strconv.ParseFloat(strings.Fields(rest)[0], 64))
+}
+
+// Proc returns the mean of ProcOf over all nodes.
 func (c *Cluster) Proc(file, field string) (mean float64) {
-	for _, n := range c.Nodes {
-		_, rest, _ := strings.Cut(string(must.Get(os.ReadFile(fmt.Sprintf("/proc/%d/%s", n.Process.Pid, file)))), "\n"+field+":")
-		mean += must.Get(strconv.ParseFloat(strings.Fields(rest)[0], 64)) / Size
+	for i := range Size {
+		mean += c.ProcOf(i, file, field) / Size
 	}
 	return mean
+}
+
+// Descriptors returns the number of open files and sockets of node i.
+func (c *Cluster) Descriptors(i int) float64 {
+	return float64(len(must.Get(os.ReadDir(c.proc(i, "fd")))))
 }
 
 // DeviceBytes returns the bytes written so far to the device that holds the data, by any process.

@@ -1,0 +1,166 @@
+package main
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	etcd "go.etcd.io/etcd/client/v3"
+
+	"conformance/internal/cluster"
+	"conformance/internal/must"
+)
+
+// kubernetes measures the requests of kube-apiserver one kind at a time.
+func kubernetes(program string, record recorder) {
+	r := start(program, record)
+	defer r.close()
+	pods, leases := newPods(text), newResource(leasePrefix, 1000, 500, text)
+	created := r.writeLoad(pods, leases)
+	r.readLoad(pods, leases, created)
+	r.manyWatches(leases)
+	record("peak-rss MB", r.Proc("status", "VmHWM")/1e3)
+	record("heap MB", r.Proc("status", "RssAnon")/1e3)
+	record("disk MB", r.Disk()/1e6)
+	r.compact("", pods, created+int64(3**podCount))
+	record("idle-heap MB", r.Proc("status", "RssAnon")/1e3)
+	r.measure("", "", workers, 5000, r.update(pods, workers))
+	record("restart ms", r.Restart(2).Seconds()*1000)
+}
+
+// incompressible repeats the rows that depend on compression.
+func incompressible(program string, record recorder) {
+	r := start(program, record)
+	defer r.close()
+	pods, written := newPods(noise), r.DeviceBytes()
+	r.measure("random-create", "ops/s cpu-us", workers, *podCount, r.create(pods))
+	r.measure("random-update", "ops/s cpu-us", workers, 3**podCount, r.update(pods, workers))
+	record("random-bytes-written MB", (r.DeviceBytes()-written)/cluster.Size/1e6)
+	r.measure("random-list", "p50-ms cpu-us", 1, 6, r.relist(pods, pods))
+	r.compact("random-", pods, r.revision())
+}
+
+// users turns authentication on and off in one cluster, in an order that cancels any drift.
+func users(program string, record recorder) {
+	r := start(program, record)
+	defer r.close()
+	root, pods := r.Client(0), newPods(text)
+	defer root.Close()
+	for _, name := range []string{"root", user} {
+		must.Get(root.UserAddWithOptions(ctx, name, "", &etcd.UserAddOptions{NoPassword: true}))
+	}
+	must.Get(root.RoleAdd(ctx, user))
+	must.Get(root.RoleGrantPermission(ctx, user, "/registry/", etcd.GetPrefixRangeEnd("/registry/"), etcd.PermissionType(etcd.PermReadWrite)))
+	must.Get(root.UserGrantRole(ctx, user, user))
+	must.Get(root.UserGrantRole(ctx, "root", "root"))
+	r.measure("", "", workers, *podCount, r.create(pods))
+	turn := func(row string) {
+		r.measure(row+"-update", "ops/s cpu-us", workers, 6000, r.update(pods, workers))
+		r.measure(row+"-get", "ops/s cpu-us", workers, 12000, r.get(pods))
+	}
+	for range 3 {
+		turn("no-users")
+		must.Get(root.AuthEnable(ctx))
+		turn("users")
+		turn("users")
+		must.Get(root.AuthDisable(ctx))
+		turn("no-users")
+	}
+}
+
+func (r *run) writeLoad(pods, leases *resource) (created int64) {
+	n, written := len(pods.revisions), r.DeviceBytes()
+	r.measure("create", "ops/s cpu-us p99-ms", workers, n, r.create(pods))
+	r.measure("", "", workers, len(leases.revisions), r.create(leases))
+	created = r.revision()
+	r.measure("list-fresh", "p50-ms cpu-us", 1, 6, r.relist(leases, pods))
+	r.byThread("update", 3*n, func() { r.measure("update", "ops/s cpu-us p99-ms", workers, 3*n, r.update(pods, workers)) })
+	r.measure("heartbeat", "ops/s cpu-us p99-ms", workers, 100000, r.update(leases, workers))
+	r.measure("lone-update", "p50-ms", 1, 1500, r.update(pods, 1))
+	r.record("bytes-written MB", (r.DeviceBytes()-written)/cluster.Size/1e6)
+	return created
+}
+
+// byThread records the CPU time per operation of kv-server's threads, each on the node where it is highest.
+func (r *run) byThread(row string, total int, load func()) {
+	before := r.Threads()
+	load()
+	highest := map[string]float64{}
+	for node, threads := range r.Threads() {
+		for name, seconds := range threads {
+			highest[name] = max(highest[name], (seconds-before[node][name])*1e6/float64(total))
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(highest)) {
+		if name != "etcd" && highest[name] >= 0.5 {
+			r.record(row+" in "+name+" cpu-us", highest[name])
+		}
+	}
+}
+
+func (r *run) readLoad(pods, leases *resource, created int64) {
+	n := len(pods.revisions)
+	ranged := func(option etcd.OpOption) operation {
+		return func(_, i int) {
+			r.write(pods, i)
+			expect(int(must.Get(r.clients[i%cluster.Size].Get(ctx, podPrefix, etcd.WithPrefix(), option)).Count) == n, "wrong count")
+		}
+	}
+	r.measure("get", "ops/s cpu-us", workers, 50000, r.get(pods))
+	r.measure("list-churned", "p50-ms cpu-us", 1, 6, r.relist(pods, pods))
+	r.measure("list-past", "p50-ms", 1, 6, func(_, i int) { list(r.clients[i%cluster.Size], pods, created+int64(i)) })
+	r.measure("list-stream", "p50-ms cpu-us", 1, 6, func(_, i int) {
+		r.write(pods, i)
+		left := n
+		for chunk := range must.Get(r.clients[i%cluster.Size].GetStream(ctx, podPrefix, etcd.WithPrefix())) {
+			must.Do(chunk.Err())
+			left -= len(chunk.Kvs)
+		}
+		expect(left == 0, "the stream has the wrong number of keys")
+	})
+	r.measure("list-hot-keys", "p50-ms", 1, 30, r.relist(leases, leases))
+	r.measure("count", "p50-ms", 1, 15, ranged(etcd.WithCountOnly()))
+	r.measure("keys-only", "p50-ms", 1, 15, ranged(etcd.WithKeysOnly()))
+	r.measure("limit-1", "p50-ms", 1, 15, ranged(etcd.WithLimit(1)))
+	r.measure("watch-resume", "p50-ms", 1, 3, func(_, i int) {
+		r.write(pods, 0)
+		watching, cancel := context.WithCancel(ctx)
+		defer cancel()
+		for response := range r.clients[i].Watch(watching, podPrefix+"ns-000/", etcd.WithPrefix(), etcd.WithPrevKV(), etcd.WithRev(created)) {
+			must.Do(response.Err())
+			if response.Events[len(response.Events)-1].Kv.ModRevision == pods.revisions[0] {
+				return
+			}
+		}
+	})
+	during(func(i int) { list(r.clients[i%cluster.Size], pods, 0) }, func() {
+		r.measure("update-while-listing", "p99-ms", 4, 2000, r.update(pods, 4))
+	})
+}
+
+func (r *run) manyWatches(leases *resource) {
+	watching, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var seen atomic.Int64
+	for i := range 10000 {
+		responses := r.clients[i%cluster.Size].Watch(watching, leases.key(i))
+		go func() {
+			for response := range responses {
+				seen.Add(int64(len(response.Events)))
+			}
+		}()
+	}
+	const total = 20000
+	r.measure("10k-watches", "ops/s cpu-us", workers, total, r.update(leases, workers))
+	awaitCount(&seen, total, "events of single keys are missing")
+}
+
+// compact measures a compaction, and the disk usage 30 s later.
+func (r *run) compact(prefix string, pods *resource, revision int64) {
+	must.Get(r.clients[0].Compact(ctx, revision))
+	r.measure(prefix+"update-while-compacting", "p99-ms", 4, 4000, r.update(pods, 4))
+	time.Sleep(30 * time.Second)
+	r.record(prefix+"disk-after-compaction MB", r.Disk()/1e6)
+}
