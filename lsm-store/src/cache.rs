@@ -33,6 +33,9 @@ const ESTIMATED_ITEM_BYTES: usize = 4 * 1024;
 /// Free bytes required for the cache to count as having room. The margin allows for shards that fill unevenly.
 const HEADROOM_BYTES: u64 = 1024 * 1024;
 
+/// The share of the cache for items that have been used again. The rest must hold all blocks of a repeated short scan,
+/// or each is evicted just before its next use.
+const HOT_SHARE: f64 = 0.85;
 /// Per-item overhead: the cache entry, reference counts and allocator metadata.
 const ITEM_OVERHEAD_BYTES: usize = 128;
 
@@ -204,6 +207,7 @@ impl BlockCache {
         let shards = OptionsBuilder::new()
             .estimated_items_capacity(items)
             .weight_capacity(bytes as u64)
+            .hot_allocation(HOT_SHARE)
             .build()
             .ok()
             .filter(|_| bytes > 0)
@@ -266,6 +270,11 @@ impl BlockCache {
         self.counts.add(kind.count(false), 1);
     }
 
+    /// Returns the budget in bytes.
+    pub(crate) const fn capacity(&self) -> u64 {
+        self.bytes
+    }
+
     /// Returns whether another block fits without an eviction.
     pub(crate) fn has_room(&self) -> bool {
         let room = |s: &Shards| s.weight() + HEADROOM_BYTES <= s.capacity();
@@ -313,6 +322,16 @@ impl BlockCache {
             *held = held.saturating_sub(weight);
             self.resize(*held);
         }
+    }
+
+    /// Evicts all items that no table has pinned.
+    pub(crate) fn clear(&self) {
+        let held = self.held.lock();
+        // Unlike `Cache::clear`, eviction empties the slots too. The first sweep spares recently used blocks.
+        for shards in [&self.shards; 2].into_iter().flatten() {
+            shards.set_capacity(0);
+        }
+        self.resize(*held);
     }
 
     fn resize(&self, held: u64) {

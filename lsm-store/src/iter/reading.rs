@@ -4,8 +4,8 @@
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub enum FillCache {
-    /// Seeks and short scans fill the cache. A scan of more than 256 KiB fills it only while it has room, and so evicts
-    /// nothing.
+    /// Seeks and short scans fill the cache. Beyond 256 KiB of blob values, or a sixteenth of the cache from one
+    /// table, a scan fills it only while it has room.
     #[default]
     WhileRoom,
     /// Always fill the cache. Suits scans that are soon repeated.

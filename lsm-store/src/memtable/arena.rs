@@ -30,7 +30,7 @@ const CHUNK_BYTES: usize = 256 * 1024;
 const FIRST_CHUNK_BYTES: usize = 512;
 
 /// Values of at least this length get their own allocation.
-pub(crate) const LARGE_BYTES: usize = 4096;
+pub(crate) const LARGE_BYTES: usize = 16 * 1024;
 
 /// Records start at multiples of this, so that a reference fits 32 bits.
 const ALIGN: usize = 8;

@@ -6,7 +6,8 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::arena::{LARGE_BYTES, NewValue, Target};
+use super::arena::{NewValue, Target};
+use super::tree::SHARED_BYTES;
 use super::{MemFound, MemIndex, Start, Stretch};
 use crate::internal_key::{Kind, SEQUENCE_BELOW_ALL};
 use crate::sstable::entry_digest;
@@ -43,7 +44,7 @@ fn copy<'a>(
             break;
         }
         let target = Target { key, sequence: sequence.0 };
-        let value = if value.len() < LARGE_BYTES { Ok(&value[..]) } else { Err(value) };
+        let value = if value.len() < SHARED_BYTES { Ok(&value[..]) } else { Err(value) };
         out.push(target, *kind, value, None);
     }
     out.finish();

@@ -34,7 +34,7 @@ use crate::internal_key::{Kind, SEQUENCE_BELOW_ALL};
 const STEPS_BEFORE_SEARCH: usize = 8;
 
 /// From this length on, a stretch shares a value with the arena, so that a scan of keys does not copy it.
-const SHARED_BYTES: usize = 1024;
+pub(super) const SHARED_BYTES: usize = 1024;
 
 /// The maximum length of the tracked common prefix.
 const PREFIX_BYTES_MAX: usize = 255;

@@ -388,6 +388,11 @@ impl Block {
         self.raw
     }
 
+    /// Returns the size in memory.
+    pub(crate) fn len(&self) -> usize {
+        self.raw.len()
+    }
+
     pub(crate) const fn entry_count(&self) -> u32 {
         self.layout.entry_count
     }

@@ -21,9 +21,11 @@ use crate::sstable::index::IndexPartition;
 use crate::sstable::read_ahead::ReadAhead;
 use crate::sstable::reader::Table;
 
-/// The length of a short scan. A longer scan fills the cache only while there is room, which it rechecks at this
+/// The least length of a short scan. A longer scan fills the cache only while there is room, which it rechecks at this
 /// interval.
 pub(crate) const SHORT_SCAN_BYTES: u64 = 256 * 1024;
+/// A scan of a table is also short below this fraction of the cache, so that values do not keep the keys of a list out.
+const SHORT_SCAN_DIVISOR: u64 = 16;
 
 /// An iterator over one table.
 #[derive(Debug)]
@@ -41,7 +43,7 @@ pub(crate) struct TableIter {
     /// Set if `data` holds the block at `at`.
     loaded: bool,
     ahead: ReadAhead,
-    /// The bytes of data blocks scanned since the last seek. `fill` determines whether the next block is cached.
+    /// The bytes of data blocks scanned since the last seek, as the cache would hold them. `fill` determines whether the next block is cached.
     scanned: u64,
     fill: bool,
     /// Set if the bound in the direction of iteration falls within the current block, so each key must be checked.
@@ -288,14 +290,18 @@ impl TableIter {
     fn read_data(&mut self) -> Result<Option<Block>> {
         self.loaded = false;
         let Some((_, index)) = &self.index else { return Ok(None) };
-        let Some(handle) = index.handle(self.at) else { return Ok(None) };
-        let before = self.scanned / SHORT_SCAN_BYTES;
-        self.scanned = self.scanned.saturating_add(handle.len);
-        if self.reading.fill == FillCache::WhileRoom && self.scanned / SHORT_SCAN_BYTES > before {
-            self.fill = self.table.cache_has_room();
+        if index.handle(self.at).is_none() {
+            return Ok(None);
         }
-        let (table, kind) = (&self.table, self.blocks);
-        table.block_ahead(index, self.at, kind, self.fill, &mut self.ahead).map(Some)
+        let block =
+            self.table.block_ahead(index, self.at, self.blocks, self.fill, &mut self.ahead)?;
+        let before = self.scanned / SHORT_SCAN_BYTES;
+        self.scanned += block.len() as u64;
+        if self.reading.fill == FillCache::WhileRoom && self.scanned / SHORT_SCAN_BYTES > before {
+            let cache = self.table.cache();
+            self.fill = self.scanned < cache.capacity() / SHORT_SCAN_DIVISOR || cache.has_room();
+        }
+        Ok(Some(block))
     }
 
     /// Returns whether the block at `at` holds only superseded versions that can be skipped. Such a block is never the

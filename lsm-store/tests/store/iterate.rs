@@ -248,6 +248,11 @@ fn scan_fills_free_cache_unless_disabled() {
     assert!(walk_all(&vfs, &store, never) > 5, "nothing was kept");
     walk_all(&vfs, &store, IterOptions::default());
     assert_eq!(walk_all(&vfs, &store, never), 0, "all was kept: there is room");
+    let used = store.metrics().cache.cached_bytes;
+    store.clear_cache();
+    assert_eq!(store.metrics().cache.cached_bytes, 0, "of {used}");
+    assert!(walk_all(&vfs, &store, IterOptions::default()) > 5, "no slot has kept its block");
+    assert_eq!(walk_all(&vfs, &store, never), 0, "the capacity is back");
 }
 
 #[test]

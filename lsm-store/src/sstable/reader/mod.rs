@@ -311,9 +311,8 @@ impl Table {
         Block::parsed_before(raw, BlockKind::Data, &self.path, handle.offset)
     }
 
-    /// Returns whether the cache can take another block without an eviction.
-    pub(crate) fn cache_has_room(&self) -> bool {
-        self.cache.has_room()
+    pub(crate) fn cache(&self) -> &BlockCache {
+        &self.cache
     }
 
     /// Returns the slot of a data block, if blocks of this kind have one.

@@ -67,6 +67,11 @@ impl Store {
         }
     }
 
+    /// Frees the memory of cached data blocks. The cache keeps its capacity, and tables keep their indexes and filters.
+    pub fn clear_cache(&self) {
+        self.inner().cache.clear();
+    }
+
     /// Estimates the bytes in tables that hold the tombstones retained by
     /// [`set_floor_keeping_deletes`](Store::set_floor_keeping_deletes). Only a higher floor frees them.
     ///
