@@ -34,7 +34,7 @@ use tarpc::{ClientMessage, Request as RpcRequest, Response as RpcResponse, Serve
 use tokio_util::codec::{Decoder, Encoder, Framed};
 
 use crate::{
-    Io, KvRequest, KvResponse, NEWEST_VERSION, RequestMemory, Reservation, Since,
+    Io, KvRequest, KvResponse, NEWEST_VERSION, RequestMemory, Reservation, Since, buffers::rewind,
     request_memory::Room,
 };
 
@@ -416,6 +416,7 @@ fn write_frame<'a, M: Serialize + 'a>(
     if buffer.is_empty() && buffer.capacity() > KEPT_BUFFER_BYTES {
         *buffer = BytesMut::with_capacity(BUFFER_BYTES);
     }
+    rewind(buffer);
     let start = buffer.len();
     buffer.put_u32_le(0);
     let message = header(buffer);

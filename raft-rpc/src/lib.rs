@@ -51,6 +51,7 @@
 
 #![deny(clippy::indexing_slicing)]
 
+mod buffers;
 mod codec;
 #[cfg(feature = "etcd")]
 pub mod etcd;

@@ -14,8 +14,10 @@ use bytes::{Buf as _, BytesMut};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use crate::buffers::rewind;
+
 /// The buffer is written early at this size, so that the reader can start and the buffer stays small.
-const BUFFER_BYTES_MAX: usize = 32 << 10;
+const BUFFER_BYTES_MAX: usize = 64 << 10;
 
 /// Wraps `io` in a buffering stream for a connection, and returns it with the driver that flushes it.
 pub fn gather<T>(io: T) -> (Gathered<T>, Turns<T>) {
@@ -113,6 +115,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Gathered<T> {
         }
         let (bytes, _later) =
             bytes.split_at(bytes.len().min(BUFFER_BYTES_MAX - outbox.written.len()));
+        rewind(&mut outbox.written);
         outbox.written.extend_from_slice(bytes);
         outbox.is_sent = false;
         Poll::Ready(Ok(bytes.len()))

@@ -12,7 +12,7 @@ use super::{
     host_of,
     verifier::{ServerVerifier, established},
 };
-use crate::{Connector, Io, TcpConnector};
+use crate::{Connector, Io, TcpConnector, buffers::read_ahead};
 
 /// A connector that uses TLS.
 ///
@@ -111,7 +111,7 @@ impl TlsConnector {
     pub async fn secure(&self, address: &str, io: Io) -> io::Result<(Io, Option<Holder>)> {
         let name = ServerName::try_from(host_of(address).to_owned()).map_err(io::Error::other)?;
         let connector = tokio_rustls::TlsConnector::from(Arc::clone(&self.config));
-        let stream = connector.connect(name, io).await.map_err(explain)?;
+        let stream = connector.connect(name, read_ahead(io)).await.map_err(explain)?;
         let chain = stream.get_ref().1.peer_certificates().map(<[_]>::to_vec);
         let (io, certificate) = established(Box::new(stream), chain, self.verifier.as_ref())?;
         Ok((io, certificate.and_then(|it| it.holder.clone())))

@@ -10,7 +10,7 @@ use super::{
     is_disconnect,
     verifier::{ClientVerifier, established},
 };
-use crate::{Io, Port};
+use crate::{Io, Port, buffers::read_ahead};
 
 /// The server side of TLS for one port.
 #[derive(Clone, Debug)]
@@ -56,10 +56,11 @@ impl TlsAcceptor {
     /// Returns a readable description of a failed handshake.
     pub async fn accept(&self, io: Io) -> io::Result<(Io, Option<Arc<Certificate>>)> {
         let acceptor = tokio_rustls::TlsAcceptor::from(Arc::clone(&self.config));
-        let stream = acceptor.accept(io).await.map_err(|error| match is_disconnect(&error) {
-            true => io::Error::new(error.kind(), "it closed the connection"),
-            false => explain(error),
-        })?;
+        let stream =
+            acceptor.accept(read_ahead(io)).await.map_err(|error| match is_disconnect(&error) {
+                true => io::Error::new(error.kind(), "it closed the connection"),
+                false => explain(error),
+            })?;
         let chain = stream.get_ref().1.peer_certificates().map(<[_]>::to_vec);
         established(Box::new(stream), chain, self.verifier.as_ref())
     }

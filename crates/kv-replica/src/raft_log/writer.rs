@@ -249,7 +249,7 @@ impl LogWriter {
             }
             LogJob::Quarantine { quarantine, .. } => {
                 encode_quarantine_into(quarantine, &mut self.payload);
-                let appended = self.append_payload(self.state.last.index);
+                let appended = self.append_payload(self.state.last.index, &[]);
                 appended.map_err(|error| AppendError::new(job, error))?;
                 self.state.quarantine = quarantine;
                 Ok(())
@@ -277,7 +277,7 @@ impl LogWriter {
         meta: &SnapshotMeta,
     ) -> Result<(), Error> {
         encode_install_into(ballot, meta, &mut self.payload);
-        let address = self.append_payload(meta.pos.index)?;
+        let address = self.append_payload(meta.pos.index, &[])?;
         let fits = self.state.install(ballot, meta);
         assert!(fits.is_ok(), "unit {seq} does not fit the log: {fits:?}");
         self.heads.on_snapshot(address.segment, meta.pos);
@@ -292,14 +292,15 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Appends the record in `payload`, preceded by a head record if it starts a segment.
-    fn append_payload(&mut self, last: LogIndex) -> Result<RecordAddress, Error> {
+    /// Appends `payload` and `entries` as one record, preceded by a head record if it starts a segment.
+    fn append_payload(&mut self, last: LogIndex, entries: &[u8]) -> Result<RecordAddress, Error> {
         let state = &self.state;
         let mut begins_segment = false;
-        let address = self.journal.append(KIND_WRITES, last.0, &[&self.payload], &mut |head| {
-            begins_segment = true;
-            encode_head_into(state, head);
-        })?;
+        let address =
+            self.journal.append(KIND_WRITES, last.0, &[&self.payload, entries], &mut |head| {
+                begins_segment = true;
+                encode_head_into(state, head);
+            })?;
         if begins_segment {
             self.heads.on_segment_start(address.segment, state.last);
         }
@@ -318,9 +319,11 @@ impl LogWriter {
                 (Some(last), false) => write.commit_hint.min(last.pos.index),
                 (Some(_) | None, _) => write.commit_hint,
             };
-            encode_write_into(ballot, truncate_from, hint, part, &mut self.payload);
+            encode_write_into(ballot, truncate_from, hint, &[], &mut self.payload);
+            // Copying received entries to just behind this prefix would hit a slow path of glibc's `memcpy` on AMD processors.
+            let entries = codec::encode_entries(part);
             let last = part.last().map_or(self.state.last.index, |entry| entry.pos.index);
-            let address = self.append_payload(last).map_err(|error| {
+            let address = self.append_payload(last, &entries).map_err(|error| {
                 let append = Arc::from(rest);
                 AppendError::new(WriteOp { ballot, truncate_from, append, ..write.clone() }, error)
             })?;
@@ -337,7 +340,7 @@ impl LogWriter {
                 address,
                 truncate_from,
                 entries: part.first().zip(part.last()).map(|(a, b)| (a.pos.index, b.pos.index)),
-                bytes: record_bytes(self.payload.len() as u64),
+                bytes: record_bytes((self.payload.len() + entries.len()) as u64),
             });
             (ballot, truncate_from) = (None, None);
             if rest.is_empty() {
