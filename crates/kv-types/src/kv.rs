@@ -133,8 +133,10 @@ pub enum WriteOperation {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Update {
     /// The key.
+    #[serde(deserialize_with = "crate::shared_bytes::deserialize")]
     pub key: Bytes,
     /// The value, unless it is kept.
+    #[serde(deserialize_with = "crate::shared_bytes::deserialize")]
     pub value: Bytes,
     /// The precondition.
     pub condition: Condition,
@@ -166,6 +168,7 @@ pub enum Condition {
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct KeyRange {
     /// The inclusive start; empty for the first key.
+    #[serde(deserialize_with = "crate::shared_bytes::deserialize")]
     pub start: Bytes,
     /// The exclusive end; `None` for no upper bound.
     pub end: Option<Bytes>,

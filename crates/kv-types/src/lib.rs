@@ -17,6 +17,7 @@ mod kv;
 mod lock_key;
 mod ordered;
 mod redacted;
+pub mod shared_bytes;
 pub mod since;
 mod snapshot;
 mod transaction;

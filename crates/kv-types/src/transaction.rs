@@ -65,7 +65,7 @@ pub struct Compare {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum CompareKeys {
     /// One key.
-    One(Bytes),
+    One(#[serde(deserialize_with = "crate::shared_bytes::deserialize")] Bytes),
     /// All keys of a range.
     Range(KeyRange),
 }

@@ -119,12 +119,11 @@ impl<W> WaitList<W> {
     pub fn advance(&mut self, state: &StateReader, revision: u64, oldest: u64) -> Vec<Woken<W>> {
         let mut woken = Vec::new();
         if revision > self.revision && !self.entries.is_empty() {
-            match state.all_recent_changes(self.revision) {
-                Some(changes) => {
-                    changes.iter().for_each(|it| self.wake(&it.key, it.revision, &mut woken));
-                }
-                // The changes did not fit in the cache.
-                None => woken = self.drain(),
+            let is_cached = state.visit_recent_changes(self.revision, |it| {
+                self.wake(&it.key, it.revision, &mut woken)
+            });
+            if !is_cached {
+                woken = self.drain();
             }
         }
         self.revision = self.revision.max(revision);

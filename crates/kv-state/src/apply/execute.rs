@@ -30,7 +30,7 @@ use crate::{
     },
     read::{reader::answer_bytes, response_size::item_bytes},
     txn::{
-        compare::{self, TxnTrace},
+        compare::{self, Remembering, TxnTrace},
         range_set::{RangeSet, without_keys},
         write_set::{AbortReason, Deletion, KeyWrite, WriteSet},
     },
@@ -44,9 +44,10 @@ impl Applier {
         txn: Txn<'_>,
     ) -> Result<Effect, ApplyError> {
         let (mut ops, mut trace) = (Vec::new(), TxnTrace::default());
-        let succeeded = compare::select(txn, run, &mut ops, &mut trace)?;
+        let rows = Remembering::new(run);
+        let succeeded = compare::select(txn, &rows, &mut ops, &mut trace)?;
         let mut writes = WriteSet::new(self.state.revision);
-        match (self.execute(run, &ops, txn.mode(), &mut writes)?, txn.mode()) {
+        match (self.execute(&rows, &ops, txn.mode(), &mut writes)?, txn.mode()) {
             (None, _) => {}
             // The two modes hash a missing lease differently, and older nodes depend on that.
             (Some(Reply::NoLease { lease }), Mode::Snapshot) => return Ok(no_lease(lease)),
@@ -101,7 +102,7 @@ impl Applier {
     /// Runs the operations against `writes`. Returns the reply if the transaction aborts.
     fn execute<'t>(
         &self,
-        run: &Run,
+        run: &Remembering<'_>,
         ops: &[TxnOp<'t>],
         mode: Mode,
         writes: &mut WriteSet<'t>,
@@ -190,7 +191,7 @@ impl Applier {
         for put in puts {
             meta.append(&mut self.encode_row(put));
             hash = xxh3_64_with_seed(&self.row, hash);
-            rows.push(self.row.clone());
+            rows.push(std::mem::take(&mut self.row));
         }
         let ops = puts.iter().zip(&rows).map(|(put, row)| Op::Put { key: put.key, value: row });
         let ops: Vec<Op<'_>> = ops.collect();

@@ -50,7 +50,7 @@ mod validate;
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use kv_types::{
     AccessChange, Condition, Import, KeyRange, OrderedTransaction, SessionTag, Transaction, Update,
-    WriteOperation, WriteRequest,
+    WriteOperation, WriteRequest, shared_bytes::sharing,
 };
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -334,9 +334,10 @@ pub fn encode(request: &WriteRequest) -> Bytes {
 }
 
 fn encode_wire(kind: u8, tag: Option<SessionTag>, body: &impl Serialize) -> Bytes {
-    let body = postcard::to_stdvec(body).expect("serializing plain data cannot fail");
-    let mut out = header(kind, tag, body.len());
-    out.put_slice(&body);
+    const INFALLIBLE: &str = "serializing plain data cannot fail";
+    let mut out =
+        header(kind, tag, postcard::experimental::serialized_size(body).expect(INFALLIBLE));
+    postcard::to_io(body, (&mut out).writer()).expect(INFALLIBLE);
     out.freeze()
 }
 
@@ -344,7 +345,7 @@ fn decode_wire<T: DeserializeOwned>(
     input: &mut Bytes,
     field: &'static str,
 ) -> Result<T, CommandError> {
-    let read = postcard::take_from_bytes(input);
+    let read = sharing(input, || postcard::take_from_bytes(input));
     let (body, rest) = read.map_err(|_malformed| CommandError::Malformed { field })?;
     let length = input.len() - rest.len();
     input.advance(length);

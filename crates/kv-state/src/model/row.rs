@@ -107,6 +107,7 @@ impl RowHeader {
     /// Encodes a row with this header into `out`, replacing its contents.
     pub(crate) fn encode_with(&self, value: &[u8], out: &mut Vec<u8>) {
         out.clear();
+        out.reserve(HEADER_BYTES_MAX + value.len());
         out.push(FORMAT);
         for number in [self.create_revision, self.version, self.lease, self.ordinal] {
             put_varint(out, number);

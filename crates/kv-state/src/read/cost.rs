@@ -63,10 +63,7 @@ impl Default for Budget {
 #[derive(Debug)]
 enum Step {
     /// Looks up a key, to compare, return, overwrite or delete it.
-    Key {
-        key: Bytes,
-        is_returned: bool,
-    },
+    Key(Bytes),
     Scan(Scan),
     DeleteRange(KeyRange),
     RevokeLease(u64),
@@ -126,17 +123,14 @@ impl Footprint {
         }
         // A malformed command is rejected when it is proposed.
         let operation = command::decode(command.clone()).ok()?.operation;
-        let steps: Vec<Step> = match (&operation, Txn::of(&operation)) {
+        let steps = match (&operation, Txn::of(&operation)) {
+            (_, Some(txn)) if is_cheap(txn) => return None,
             (_, Some(txn)) => txn.parts().filter_map(|part| Step::of(part, txn.mode())).collect(),
             (Operation::DeleteRange { range }, _) => vec![Step::DeleteRange(range.clone())],
             (Operation::RevokeLease { lease }, _) => vec![Step::RevokeLease(*lease)],
             _ => return None,
         };
-        let values = steps.iter().filter(|it| matches!(it, Step::Key { is_returned: true, .. }));
-        let is_cheap = steps.len() <= CHEAP_KEYS_MAX
-            && values.count() <= CHEAP_VALUES_MAX
-            && steps.iter().all(|step| matches!(step, Step::Key { .. }));
-        (!is_cheap).then_some(Self { operation, steps })
+        Some(Self { operation, steps })
     }
 
     /// Measures the command against the current state, and lists the keys of the large ranges that it deletes.
@@ -154,7 +148,7 @@ impl Footprint {
         let mut listings = Vec::new();
         for step in &self.steps {
             match step {
-                Step::Key { key, .. } => meter.look_up(key)?,
+                Step::Key(key) => meter.look_up(key)?,
                 Step::Scan(scan) => meter.scan(scan)?,
                 Step::RevokeLease(lease) => meter.revoke(*lease)?,
                 Step::DeleteRange(range) => {
@@ -183,7 +177,7 @@ impl Footprint {
         let (mut ranges, mut is_split) = (0_usize, false);
         for step in &self.steps {
             match step {
-                Step::Key { key, .. } => is_split |= deleted.contains(key),
+                Step::Key(key) => is_split |= deleted.contains(key),
                 Step::Scan(Scan { range, .. }) | Step::DeleteRange(range) => {
                     let overlaps =
                         ends_after(range, &deleted.start) && ends_after(deleted, &range.start);
@@ -207,27 +201,46 @@ impl Footprint {
     }
 }
 
+/// Returns whether a transaction accesses only a few single keys. Most do, so this allocates nothing for them.
+fn is_cheap(txn: Txn<'_>) -> bool {
+    let (mut keys, mut values) = (0, 0);
+    txn.parts().all(|part| {
+        let is_returned = match part {
+            Part::Op(TxnOp::Nested(_)) => return true,
+            Part::Compare(compare) if matches!(compare.keys, CompareKeys::One(_)) => false,
+            Part::Op(TxnOp::Put(put)) => put.return_previous,
+            Part::Op(TxnOp::Delete { return_previous, .. }) => return_previous,
+            Part::Op(TxnOp::Get(_)) => true,
+            Part::Op(TxnOp::Range(read)) if looked_up(read, txn.mode()).is_some() => true,
+            Part::Compare(_) | Part::Op(TxnOp::Range(_) | TxnOp::DeleteRange(_)) => return false,
+        };
+        (keys, values) = (keys + 1, values + usize::from(is_returned));
+        keys <= CHEAP_KEYS_MAX && values <= CHEAP_VALUES_MAX
+    })
+}
+
+/// Returns the key of a read that is executed as a lookup.
+fn looked_up(read: RangeOp<'_>, mode: Mode) -> Option<&Bytes> {
+    read.range.single_key().filter(|_| mode == Mode::Ordered && read.revision.is_none())
+}
+
 impl Step {
     fn of(part: Part<'_>, mode: Mode) -> Option<Self> {
-        let key = |key: &Bytes, is_returned| Self::Key { key: key.clone(), is_returned };
         Some(match part {
             Part::Compare(compare) => match &compare.keys {
-                CompareKeys::One(compared) => key(compared, false),
+                CompareKeys::One(compared) => Self::Key(compared.clone()),
                 CompareKeys::Range(range) => {
                     let (reads_values, check) =
                         (compare::reads_value(&compare.check), Some(compare.check.clone()));
                     Self::Scan(Scan { reads_values, check, ..Scan::all(range) })
                 }
             },
-            Part::Op(TxnOp::Put(put)) => key(put.key, put.return_previous),
-            Part::Op(TxnOp::Delete { key: deleted, return_previous }) => {
-                key(deleted, return_previous)
-            }
-            Part::Op(TxnOp::Get(read)) => key(read, true),
+            Part::Op(TxnOp::Put(put)) => Self::Key(put.key.clone()),
+            Part::Op(TxnOp::Delete { key, .. } | TxnOp::Get(key)) => Self::Key(key.clone()),
             Part::Op(TxnOp::DeleteRange(range)) => Self::DeleteRange(range.clone()),
-            Part::Op(TxnOp::Range(read)) => match (mode, read.range.single_key(), read.revision) {
-                (Mode::Ordered, Some(single), None) => key(single, true),
-                _ => Self::Scan(Scan::of(read, mode)),
+            Part::Op(TxnOp::Range(read)) => match looked_up(read, mode) {
+                Some(key) => Self::Key(key.clone()),
+                None => Self::Scan(Scan::of(read, mode)),
             },
             Part::Op(TxnOp::Nested(_)) => return None,
         })

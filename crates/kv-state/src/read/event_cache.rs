@@ -76,10 +76,26 @@ struct Ring {
     revision: u64,
 }
 
+impl Ring {
+    fn after(&self, after: u64) -> Option<impl Iterator<Item = &Change>> {
+        let from = self.changes.partition_point(|change| change.revision <= after);
+        (after >= self.complete_after).then(|| self.changes.range(from..))
+    }
+}
+
 impl EventCache {
     /// Empties the cache for a state at `revision`.
     pub(crate) fn reset(&self, revision: u64) {
         *self.ring.write() = Ring { complete_after: revision, revision, ..Ring::default() };
+    }
+
+    /// Frees the cached events. Unlike [`reset`](Self::reset), this may run beside the applier.
+    pub(crate) fn clear(&self) {
+        let mut ring = self.ring.write();
+        (ring.complete_after, ring.bytes) = (ring.revision, 0);
+        let changes = std::mem::take(&mut ring.changes);
+        drop(ring);
+        drop(changes);
     }
 
     /// Returns a collector for the events of a run, unless the cache is disabled.
@@ -108,6 +124,13 @@ impl EventCache {
         }
     }
 
+    /// Visits all events after a revision. Returns `false`, without visiting any, if some have been evicted.
+    pub(crate) fn visit_after(&self, after: u64, visit: impl FnMut(&Change)) -> bool {
+        self.idle_runs.store(0, Ordering::Relaxed);
+        let ring = self.ring.read();
+        ring.after(after).map(|changes| changes.for_each(visit)).is_some()
+    }
+
     /// Returns the events in `ranges` after a revision, and the revision up to which they are complete. It stops at the
     /// first revision boundary after `bytes_max`. Returns `None` if some events have been evicted.
     pub(crate) fn after(
@@ -118,12 +141,8 @@ impl EventCache {
     ) -> Option<(Vec<Change>, u64)> {
         self.idle_runs.store(0, Ordering::Relaxed);
         let ring = self.ring.read();
-        if after < ring.complete_after {
-            return None;
-        }
-        let from = ring.changes.partition_point(|change| change.revision <= after);
         let (mut found, mut size): (Vec<Change>, usize) = (Vec::new(), 0);
-        for change in ring.changes.range(from..) {
+        for change in ring.after(after)? {
             if size > bytes_max
                 && let Some(last) = found.last()
                 && last.revision < change.revision

@@ -13,7 +13,7 @@
 use std::time::Instant;
 
 use bytes::Bytes;
-use kv_types::{Change, KeyRange, Response, WatchRequest, WireError};
+use kv_types::{Change, Response, WatchRequest, WireError};
 use lsm_store::{Error, SequenceNumber, View};
 
 use crate::{
@@ -92,10 +92,10 @@ impl StateReader {
         Some((changes, upto))
     }
 
-    /// Returns the changes to all keys after a revision, if the cache has them all.
-    pub fn all_recent_changes(&self, after: u64) -> Option<Vec<Change>> {
-        let everything = [KeyRange { start: Bytes::new(), end: None }];
-        self.event_cache.after(after, &everything, usize::MAX).map(|(changes, _upto)| changes)
+    /// Visits the changes to all keys after a revision, and returns whether the cache has them all. `visit` delays the
+    /// applier, so it must be quick.
+    pub fn visit_recent_changes(&self, after: u64, visit: impl FnMut(&Change)) -> bool {
+        self.event_cache.visit_after(after, visit)
     }
 
     /// Pins the history after the current revision.

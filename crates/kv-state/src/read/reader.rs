@@ -115,6 +115,12 @@ impl StateReader {
         Arc::clone(&self.store.now())
     }
 
+    /// Frees the cached watch events and table blocks.
+    pub fn clear_caches(&self) {
+        self.event_cache.clear();
+        self.store.now().clear_cache();
+    }
+
     /// Reads one key at the current or a past revision. This may block on the disk. For consistency, the caller must
     /// first wait for the required [`Applied::index`] or [`Applied::revision`].
     ///

@@ -52,7 +52,12 @@ impl StateReader {
             before,
             after: revision,
             writes: WriteSet::new(before),
-            observes_puts: mode == Mode::Ordered && txn.all_ops().any(observes_state),
+            observes_puts: mode == Mode::Ordered
+                && match trace.decisions[..] {
+                    // Kubernetes' updates read only in the branch that is not taken.
+                    [succeeded] => txn.branch(succeeded).any(observes_state),
+                    _ => txn.all_ops().any(observes_state),
+                },
             decisions: trace.decisions.iter(),
             deleted_counts: trace.deleted_counts.iter(),
             bytes: 0,

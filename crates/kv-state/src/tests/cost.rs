@@ -220,11 +220,7 @@ fn only_requests_that_need_a_value_read_it() {
     };
     let one = || CompareKeys::One(key(1));
     let put_if = |condition| {
-        WriteOperation::Update(kv_types::Growing(Update {
-            key: key(1),
-            condition,
-            ..Update::default()
-        }))
+        WriteOperation::Update(Growing(Update { key: key(1), condition, ..Update::default() }))
     };
     let range = |projection| TransactionOperation::Range {
         range: all(),
@@ -233,7 +229,7 @@ fn only_requests_that_need_a_value_read_it() {
         projection,
     };
     let delete = |return_previous| TransactionOperation::Delete { key: key(1), return_previous };
-    let equal = kv_types::Relation::Equal;
+    let equal = Relation::Equal;
     for (operation, needs_value) in [
         (ordered([read(all(), Projection::Count, None)]), false),
         (ordered([read(all(), Projection::KeysOnly, None)]), false),

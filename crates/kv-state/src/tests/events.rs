@@ -141,9 +141,10 @@ fn previous_values_beyond_the_cache_of_the_write_set_reach_watchers() {
     });
     let mut applier = open(&MemVfs::new(1), 1, 64 << 20);
     let reader = applier.reader();
-    assert_eq!(reader.all_recent_changes(1), Some(Vec::new()), "this enables the cache");
+    assert!(reader.visit_recent_changes(1, |_| {}), "this enables the cache");
     apply(&mut applier, &log, 1, 2).unwrap();
-    let events = reader.all_recent_changes(2).unwrap();
+    let mut events = Vec::new();
+    assert!(reader.visit_recent_changes(2, |it| events.push(it.clone())));
     assert_eq!(events.iter().map(|it| &it.key).collect::<Vec<_>>(), ["c", "b", "a"]);
     assert!(
         events.iter().all(|it| it.previous.as_ref().is_some_and(|it| it.value == value)),

@@ -3,6 +3,8 @@
 //! The applier selects the operations with [`select`]. A retry has no [`TxnTrace`], so its response repeats the comparisons on
 //! history.
 
+use std::cell::RefCell;
+
 use bytes::Bytes;
 use kv_types::{Check, Compare, CompareKeys, KeyRange};
 use lsm_store::{Error, FillCache, Iter, LazyIter, LazyValue, Run, View, coding::DecodeError};
@@ -40,6 +42,33 @@ impl RowSource for Run {
     fn walk(&self, range: &KeyRange) -> Result<Iter, Error> {
         let (lower, upper) = bounds(range);
         self.iter(DATA, lower, upper)
+    }
+}
+
+/// A source that remembers its last lookup. A compare-and-swap looks its key up twice: to compare it, and to replace it.
+pub(crate) struct Remembering<'a> {
+    run: &'a Run,
+    last: RefCell<Option<(Vec<u8>, Option<LazyValue>)>>,
+}
+
+impl<'a> Remembering<'a> {
+    pub(crate) const fn new(run: &'a Run) -> Self {
+        Self { run, last: RefCell::new(None) }
+    }
+}
+
+impl RowSource for Remembering<'_> {
+    fn find(&self, key: &[u8]) -> Result<Option<LazyValue>, Error> {
+        if let Some((_key, found)) = self.last.take().filter(|(last, _found)| last == key) {
+            return Ok(found);
+        }
+        let found = self.run.find(key)?;
+        self.last.replace(Some((key.to_vec(), found.clone())));
+        Ok(found)
+    }
+
+    fn walk(&self, range: &KeyRange) -> Result<Iter, Error> {
+        self.run.walk(range)
     }
 }
 
