@@ -1,42 +1,31 @@
-//! Serves an HTTP/1 or HTTP/2 connection and all its requests in a single task.
-//!
-//! With one task per request, hundreds of tasks would queue ahead of those that replicate entries to the followers.
-//! Instead, requests start in bounded batches: while the writes of one batch are replicated, the next batch is read.
+//! Serves an HTTP/1 or HTTP/2 connection.
 
 use std::{
-    collections::VecDeque,
     convert::Infallible,
     error::Error,
     future::poll_fn,
     pin::{Pin, pin},
-    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
 
-use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
+use futures::FutureExt as _;
 use hyper::{
     Request, Response, Uri,
     body::{Body, Incoming},
-    rt::Executor,
     server::conn::{http1, http2},
     service::service_fn,
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
 use kv_node::config::listen::ListenConfig;
-use parking_lot::Mutex;
 use raft_rpc::{Io, Turns, gather};
-use tokio::{task::unconstrained, time::timeout};
+use tokio::time::timeout;
 
-use crate::server::net::prefixed_io::replay;
+use crate::server::net::{http2_streams::Streams, prefixed_io::replay};
 
 /// The first bytes of the HTTP/2 connection preface.
 pub(crate) const HTTP2: [u8; 4] = *b"PRI ";
 
-/// The maximum number of requests started in one batch: about a millisecond of work.
-const BATCH_MAX: usize = 128;
-/// The number of queued requests above which the connection is no longer polled.
-const BACKLOG_MAX: usize = 8 * BATCH_MAX;
 const HEAD_BYTES_MAX: u16 = 16 << 10;
 /// The maximum number of streams reset before they are accepted. etcd's clients cancel calls frequently.
 const RESETS_MAX: usize = 1_024;
@@ -92,7 +81,7 @@ where
     B: Body<Data: Send, Error: Into<Box<dyn Error + Send + Sync>>> + Send + 'static,
 {
     let (io, turns) = gather(replay(first, io));
-    let (io, streams) = (TokioIo::new(io), Streams::default());
+    let (io, streams) = (TokioIo::new(io), Streams::new());
     let service = service_fn(|request| {
         if first == HTTP2 {
             log_target(request.uri());
@@ -100,7 +89,7 @@ where
         handler(request).map(Ok::<_, Infallible>)
     });
     if first == HTTP2 {
-        let connection = http2::Builder::new(streams.queued.clone())
+        let connection = http2::Builder::new(streams.executor())
             .timer(TokioTimer::new())
             .auto_date_header(false)
             .max_concurrent_streams(options.streams)
@@ -154,76 +143,5 @@ async fn until_stopped<C: Future<Output = hyper::Result<()>>>(
             let rest = poll_fn(|context| poll_once(connection.as_mut(), context));
             timeout(CLOSE_TIMEOUT, rest).await.unwrap_or(Ok(()))
         }
-    }
-}
-
-/// The unfinished requests of an HTTP/2 connection.
-#[derive(Default)]
-struct Streams {
-    queued: StreamQueue,
-    running: FuturesUnordered<BoxFuture<'static, ()>>,
-}
-
-/// An executor that queues requests until they are started.
-#[derive(Clone, Default)]
-struct StreamQueue(Arc<Mutex<VecDeque<BoxFuture<'static, ()>>>>);
-
-impl<F: Future<Output = ()> + Send + 'static> Executor<F> for StreamQueue {
-    fn execute(&self, stream: F) {
-        self.0.lock().push_back(stream.boxed());
-    }
-}
-
-impl Streams {
-    /// Polls all running requests that are ready.
-    fn advance(&mut self, context: &mut Context<'_>) {
-        // The requests would exhaust the task's cooperative budget and leave none for sending their responses. Flow
-        // control bounds their work until the connection is polled again.
-        while unconstrained(self.running.next()).poll_unpin(context) == Poll::Ready(Some(())) {}
-    }
-
-    /// Returns whether reading must pause. A client can send and cancel requests faster than they are started.
-    fn has_backlog(&self) -> bool {
-        self.queued.0.lock().len() > BACKLOG_MAX
-    }
-
-    /// Starts the next batch, and wakes the task again if requests remain.
-    fn start_batch(&mut self, context: &mut Context<'_>) {
-        let mut queued = self.queued.0.lock();
-        // Split evenly: a small final batch would still cost every node a full fsync.
-        let batches = queued.len().div_ceil(BATCH_MAX).max(1);
-        let count = queued.len().div_ceil(batches);
-        self.running.extend(queued.drain(..count));
-        if !queued.is_empty() {
-            context.waker().wake_by_ref();
-        }
-        drop(queued);
-        if count > 0 {
-            self.advance(context);
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn requests_start_in_order_in_even_batches() {
-        const COUNT: usize = 2 * BATCH_MAX + 1;
-        let (mut streams, started) = (Streams::default(), Arc::new(Mutex::new(Vec::new())));
-        for number in 0..COUNT {
-            let started = Arc::clone(&started);
-            streams.queued.execute(async move { started.lock().push(number) });
-        }
-        let mut counts = Vec::new();
-        let all = poll_fn(|context| {
-            streams.start_batch(context);
-            counts.push(started.lock().len());
-            if counts.last() == Some(&COUNT) { Poll::Ready(()) } else { Poll::Pending }
-        });
-        timeout(CLOSE_TIMEOUT, all).await.expect("each batch schedules the next");
-        assert_eq!(counts, [86, 172, COUNT]);
-        assert!(started.lock().is_sorted());
     }
 }

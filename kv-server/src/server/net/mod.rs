@@ -2,5 +2,6 @@
 
 pub(crate) mod connection_limit;
 pub(crate) mod handshake_limit;
+mod http2_streams;
 pub(crate) mod http_connection;
 pub(crate) mod prefixed_io;
