@@ -39,6 +39,7 @@ use crate::{
     config::{
         operations::LiveOperations,
         server::{FrameLimits, ServerConfig},
+        sizing::Sizing,
     },
     control::Control,
     dispatch::{bootstrap::Bootstrap, dispatcher::Dispatcher, preflight::Preflight},
@@ -159,6 +160,7 @@ impl Node {
             (events, Arc::clone(&env.progress));
         let options = kv_replica::OpenOptions {
             executor: Executor::Threads,
+            compaction_threads: Sizing::detect().compaction_threads(),
             seed: entropy(),
             now: clock.now(),
             audit: Audit::scope_of(settings.audit_file.as_deref(), settings.audit_writes),
@@ -188,7 +190,7 @@ impl Node {
             (replica.report.clone(), replica.peer_pins.clone(), FrameLimits::of(config));
         threads.start_readers(config, &read_jobs).map_err(NodeError::Threads)?;
         let inbox = threads
-            .start_replica(replica, &env.runtime, &connector, frames)
+            .start_replica(replica, config, &env.runtime, &connector)
             .map_err(NodeError::Threads)?;
 
         let rate_limiter = Arc::new(RateLimiter::new(config.storage.snapshot_bytes_a_second));
@@ -449,10 +451,11 @@ impl Threads {
     fn start_replica(
         &self,
         replica: Parts<Waiter>,
+        config: &ServerConfig,
         runtime: &Handle,
         connector: &Arc<dyn Connector>,
-        frames: FrameLimits,
     ) -> io::Result<Arc<Inbox<SnapshotWork>>> {
+        let (frames, idle_timeout) = (FrameLimits::of(config), config.storage.flush_idle);
         let Monitor {
             local, consensus, cluster, telemetry, auth, gate, watchers, capacity, ..
         } = &*self.monitor;
@@ -479,7 +482,7 @@ impl Threads {
         local.lifecycle.spawn("kv-fetch", move || handles.run_fetch(&jobs, &log_reader))?;
         let (handles, apply) = (Arc::clone(&storage), Arc::clone(&downstream.apply));
         local.lifecycle.spawn("kv-reclaim", move || {
-            Reclaimer::run(&handles.local, &handles.capacity, &handles.gate, &apply)
+            Reclaimer::run(&handles.local, &handles.capacity, &handles.gate, &apply, idle_timeout)
         })?;
 
         let inbox = Arc::clone(&downstream.snapshots);

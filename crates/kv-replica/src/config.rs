@@ -132,8 +132,8 @@ pub struct StorageSettings {
 impl Default for StorageSettings {
     fn default() -> Self {
         Self {
-            memtable_bytes: 64 * (1 << 20),
-            block_cache_bytes: 128 * (1 << 20),
+            memtable_bytes: 16 * (1 << 20),
+            block_cache_bytes: 64 * (1 << 20),
             log_segment_bytes: 64 * (1 << 20),
             flush_log_bytes: 256 * (1 << 20),
             log_trailing_entries: 10_000,

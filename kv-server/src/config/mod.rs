@@ -44,7 +44,7 @@ pub use kv_node::config::server::{RaftSettings, ServerConfig};
 pub use kv_node::config::tls::PeerVerify;
 pub use kv_replica::{HistoryConfig, StorageSettings};
 pub use log::{DEFAULT_LOG_FILTER, LogConfig, LogFormat};
-pub(crate) use resolve::needing_restart;
 pub use resolve::{Missing, Resolved, from_variables, resolve, resolve_all};
+pub(crate) use resolve::{needing_restart, resolve_for};
 
 pub use kv_state::limits::Limits;

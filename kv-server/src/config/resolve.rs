@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kv_node::config::sizing::Sizing;
 use raft_core::NodeId;
 
 use super::{
@@ -53,7 +54,16 @@ pub fn resolve_all(
     given: Vec<Given>,
     missing: Missing,
 ) -> Result<(Resolved, OperationsConfig), Vec<ConfigError>> {
-    let mut draft = Draft::default();
+    resolve_for(Sizing::REFERENCE, given, missing)
+}
+
+/// Like [`resolve_all`], with the defaults of a particular machine.
+pub(crate) fn resolve_for(
+    sizing: Sizing,
+    given: Vec<Given>,
+    missing: Missing,
+) -> Result<(Resolved, OperationsConfig), Vec<ConfigError>> {
+    let mut draft = Draft { sizing, ..Draft::default() };
     let mut errors = Vec::new();
     let mut origins: BTreeMap<&'static str, Origin> = BTreeMap::new();
     let by_flag: BTreeSet<&'static str> = given
@@ -78,6 +88,10 @@ pub fn resolve_all(
                 errors.push(ConfigError { origin: Some(origin), message });
             }
         }
+    }
+    // A size that is out of range is reported once, and not again for the settings that follow from it.
+    if problems(&draft).iter().all(|(name, _message)| *name != "node.memory") {
+        draft.apply_sizing(|name| origins.contains_key(name));
     }
     for (name, message) in problems(&draft) {
         errors.push(ConfigError { origin: origins.get(name).cloned(), message });
@@ -265,6 +279,45 @@ mod tests {
     #[test]
     fn defaults_are_valid() {
         assert_eq!(errors(Vec::new()), Vec::<String>::new());
+    }
+
+    /// Returns the memtable, the block cache, the uncommitted entries and the request budget in MiB, and two thread counts.
+    fn sizes(memory_limit_mib: Option<u64>, cores: usize, extra: Vec<Given>) -> [usize; 6] {
+        let sizing = Sizing::within(memory_limit_mib.map(|mib| mib << 20), cores);
+        let given = node().into_iter().chain(extra).collect();
+        let (resolved, operations) = resolve_for(sizing, given, Missing::Refused).unwrap();
+        let ServerConfig { storage, raft, network_threads, .. } = resolved.server.unwrap();
+        [
+            storage.memtable_bytes >> 20,
+            storage.block_cache_bytes >> 20,
+            raft.uncommitted_bytes_max >> 20,
+            operations.client_memory_bytes >> 20,
+            network_threads,
+            storage.reader_threads,
+        ]
+    }
+
+    #[test]
+    fn sizes_follow_the_machine_unless_given() {
+        assert_eq!(sizes(None, 2, vec![]), [16, 64, 64, 256, 1, 2]);
+        assert_eq!(sizes(Some(64 << 10), 16, vec![]), [16, 64, 64, 256, 8, 8]);
+        assert_eq!(sizes(Some(512), 1, vec![]), [8, 32, 32, 128, 1, 2]);
+        assert_eq!(sizes(Some(1), 1_000, vec![]), [4, 16, 16, 64, 16, 16]);
+        let given = vec![
+            flag("storage.block-cache", "3MiB"),
+            flag("node.memory", "2GiB"),
+            flag("node.network-threads", "1"),
+        ];
+        assert_eq!(sizes(Some(512), 16, given), [64, 3, 64, 1_024, 1, 8]);
+        assert_eq!(errors(vec![flag("node.memory", "128GiB")]), [""; 0]);
+        assert_eq!(errors(vec![flag("node.memory", "1MiB")]).len(), 1);
+    }
+
+    #[test]
+    fn documented_defaults_are_those_of_the_reference_machine() {
+        let mut draft = Draft::default();
+        draft.apply_sizing(|_name| false);
+        assert!(SETTINGS.iter().all(|setting| setting.shown(&draft) == setting.default()));
     }
 
     #[test]

@@ -26,8 +26,9 @@ fn key(number: usize) -> String {
     format!("key/{number:04}")
 }
 
+/// Every other value is large enough for a blob file.
 fn value(number: usize) -> String {
-    format!("value {number} ").repeat(40)
+    format!("value {number} ").repeat([40, 160][number % 2])
 }
 
 /// Returns the files under `directory` whose names end with `suffix`.

@@ -28,6 +28,7 @@ mod front_end_matrix;
 mod full_disk;
 mod host_names;
 mod import;
+mod large_values;
 mod members;
 mod memory;
 mod monitoring;

@@ -17,6 +17,7 @@ use raft_rpc::etcd::{
 };
 use tests::{
     cluster::{Cluster, node},
+    process::wait_for,
     programs,
 };
 use tokio::{
@@ -32,6 +33,14 @@ const RESOURCE_EXHAUSTED: Option<i32> = Some(8);
 
 fn scaled(full: usize) -> usize {
     if std::env::var_os("FULL_LOAD").is_some() { full } else { full / 4 }
+}
+
+/// Returns a size from the first node's `/proc/PID/status`.
+fn status_bytes(cluster: &Cluster, field: &str) -> usize {
+    let status =
+        fs::read_to_string(format!("/proc/{}/status", cluster.process(node(1)).id())).unwrap();
+    let size = status.lines().find_map(|line| line.strip_prefix(field)).unwrap();
+    size.trim_end_matches("kB").trim().parse::<usize>().unwrap() << 10
 }
 
 struct Node {
@@ -69,11 +78,7 @@ impl Node {
             never = writes => never,
         };
         write().await;
-        let status =
-            fs::read_to_string(format!("/proc/{}/status", self.cluster.process(node(1)).id()))
-                .unwrap();
-        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
-        let peak = peak.trim_end_matches("kB").trim().parse::<usize>().unwrap() << 10;
+        let peak = status_bytes(&self.cluster, "VmHWM:");
         println!("{name}: {} MiB", peak / MIB);
         assert!(peak < IDLE_BYTES + scaled(512 * MIB - IDLE_BYTES), "{name}: {} MiB", peak / MIB);
         result
@@ -263,4 +268,29 @@ async fn small_nodes_store_and_delete_more_than_their_memory() {
     client.delete(prefix("k/")).await.unwrap();
     // Every node must still be running, and have applied all of it.
     assert_eq!(cluster.wait_for_equal_states().await.revision, KEYS + 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_idle_node_returns_its_caches() {
+    let mut cluster = Cluster::new(programs!(), 1).await;
+    cluster.set_extra_arguments(&[
+        "--memory",
+        "1GiB",
+        "--storage-memtable",
+        "2MiB",
+        "--storage-flush-idle",
+        "2s",
+    ]);
+    cluster.start_all();
+    cluster.wait_for_agreement().await;
+    let (client, value) = (cluster.client().await, Bytes::from(vec![b'v'; 100_000]));
+    for number in 0..900 {
+        client.put(number.to_string(), value.clone()).await.unwrap();
+    }
+    for number in 0..900 {
+        assert!(client.get(number.to_string()).await.unwrap().is_some());
+    }
+    let heap = || status_bytes(&cluster, "RssAnon:");
+    let loaded = heap();
+    wait_for("the cache of 90 MB to be freed", || (heap() + 50 * MIB < loaded).then_some(()));
 }

@@ -382,6 +382,11 @@ async fn upgrade_and_roll_back(
     let lease = client.lease(Duration::from_secs(10)).keep_alive().await.unwrap();
     client.put("leased", "1").lease(&lease).await.unwrap();
 
+    // The old release flushes these into plain tables, which the new one converts once the upgrade is finished.
+    let large = |number: u8| (format!("large/{number}"), vec![number; 32 << 10]);
+    for (key, value) in (0..40).map(large) {
+        client.put(key, value).await.unwrap();
+    }
     let releases = cluster.ids().into_iter().map(|id| (id, "old")).collect();
     let mut mixed = MixedCluster { cluster, client, releases };
     {
@@ -435,6 +440,9 @@ async fn upgrade_and_roll_back(
     cluster.start(id);
     cluster.wait_for_equal_states().await;
     client.put("after", "the upgrade").await.unwrap();
+    for (key, value) in (0..40).map(large) {
+        assert!(client.get(key).await.unwrap().is_some_and(|item| item.value == value));
+    }
     cluster.set_programs(&old);
     let read = cluster.kvctl(&cluster.ids(), &[login, &["get", "after"]].concat());
     assert_eq!(tls::words(&read), "the upgrade\n", "the old kvctl still works");

@@ -6,4 +6,5 @@ pub mod listen;
 pub mod members;
 pub mod operations;
 pub mod server;
+pub mod sizing;
 pub mod tls;

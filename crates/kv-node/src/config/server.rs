@@ -7,11 +7,9 @@ use kv_state::limits::{KEY_BYTES_MAX, Limits, TRANSACTION_BYTES_MAX};
 use raft_core::{NodeId, NodeInfo};
 use raft_rpc::{client_frame_limit, peer_frame_limit};
 
-const MIB: usize = 1 << 20;
+use super::sizing::Sizing;
 
-/// The default number of network threads. No handler blocks on the disk, so one thread serves 100,000 requests per
-/// second. A second one adds a wake-up to each request, and only helps with many cores and connections.
-pub const NETWORK_THREADS: usize = 1;
+const MIB: usize = 1 << 20;
 
 /// The configuration that a node starts with.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -63,7 +61,7 @@ impl ServerConfig {
             limits: Limits::default(),
             history: HistoryConfig::default(),
             storage: StorageSettings::default(),
-            network_threads: NETWORK_THREADS,
+            network_threads: Sizing::REFERENCE.network_threads(),
         }
     }
 

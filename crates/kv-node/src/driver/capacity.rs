@@ -21,6 +21,7 @@ use crate::{
     base::{inbox::Inbox, local::LocalNode},
     config::operations::LiveOperations,
     dispatch::dispatcher::Dispatcher,
+    driver::idle::IdleCaches,
     handle::pending::Waiter,
     read::gate::ReadGate,
 };
@@ -165,12 +166,13 @@ pub(crate) struct Reclaimer<'a> {
 }
 
 impl<'a> Reclaimer<'a> {
-    /// Runs until the node stops.
+    /// Runs until the node stops. It also frees the caches after `idle_timeout` without load.
     pub(crate) fn run(
         local: &'a LocalNode,
         capacity: &'a Capacity,
         gate: &'a ReadGate,
         apply: &'a Inbox<ApplyJob<Waiter>>,
+        idle_timeout: Duration,
     ) {
         let (urgency, rests_until) = (Urgency::Routine, Instant::now());
         let mut this = Self {
@@ -183,8 +185,10 @@ impl<'a> Reclaimer<'a> {
             has_failed: false,
             rests_until,
         };
+        let mut caches = IdleCaches::new(idle_timeout);
         while !local.lifecycle.has_ended_within(POLL) {
             this.poll();
+            caches.poll(&capacity.state, Instant::now());
         }
     }
 

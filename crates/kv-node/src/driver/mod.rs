@@ -2,6 +2,7 @@
 
 pub(crate) mod capacity;
 pub(crate) mod consensus;
+mod idle;
 mod promotions;
 pub(crate) mod replica_config;
 pub(crate) mod roles;

@@ -10,6 +10,7 @@
 //!    one allocation for their entries, one log write and one message per follower.
 
 pub(crate) mod backlog;
+mod batches;
 mod cluster_clock;
 mod disk;
 mod errors;
@@ -30,7 +31,6 @@ use std::{
     time::Duration,
 };
 
-use bytes::BytesMut;
 use kv_state::{
     command,
     jobs::{
@@ -64,9 +64,6 @@ use crate::{
 
 pub use disk::Admission;
 
-/// The approximate size of a proposal batch. The core accepts or rejects a batch as a whole.
-const BATCH_BYTES: usize = 256 << 10;
-
 /// The retry delay suggested to callers when the node is overloaded.
 const RETRY_AFTER_MS: u32 = 50;
 
@@ -91,9 +88,12 @@ pub struct Consensus<W> {
     role_changes: u64,
     applied: Applied,
     next_ticket: u64,
-    /// Proposals received since the last flush.
+    /// Proposals that have not been passed to the core.
     queued: Vec<Proposal<W>>,
     queued_reads: Vec<W>,
+    /// The time at which lingering proposals are due.
+    lingers_until: Option<Micros>,
+    linger_max: Duration,
     /// Batches passed to the core, whose outcome arrives with the next flush.
     proposed: VecDeque<(Ticket, Vec<(bool, W)>)>,
     /// Proposals that are in the log but not yet applied.
@@ -155,6 +155,7 @@ pub(crate) struct ConsensusParts {
     /// The index of a snapshot that an earlier process partially received.
     pub(crate) received: Option<LogIndex>,
     pub(crate) persist_stall: Duration,
+    pub(crate) linger_max: Duration,
     pub(crate) newest_level: Level,
     /// Whether all data that was set aside has been recovered.
     pub(crate) is_whole: bool,
@@ -191,6 +192,8 @@ impl<W> Consensus<W> {
             next_ticket: 0,
             queued: Vec::new(),
             queued_reads: Vec::new(),
+            lingers_until: None,
+            linger_max: parts.linger_max,
             proposed: VecDeque::new(),
             pending: Pending::new(),
             reads: BTreeMap::new(),
@@ -322,7 +325,9 @@ impl<W> Consensus<W> {
                 self.perform(now, effect, out);
             }
             self.effects = effects;
-            self.settle_quota();
+            if self.queued.is_empty() {
+                self.settle_quota();
+            }
             self.respond_to_lease_requests(out);
             self.report_membership(out);
             self.report_whole(out);
@@ -346,10 +351,15 @@ impl<W> Consensus<W> {
         if self.failure.is_some() {
             return Micros(u64::MAX);
         }
-        [self.tick_at(), self.flush_policy.deadline(), self.leases.deadline(self.applied.index)]
-            .into_iter()
-            .flatten()
-            .fold(self.raft.deadline(), Ord::min)
+        [
+            self.tick_at(),
+            self.lingers_until,
+            self.flush_policy.deadline(),
+            self.leases.deadline(self.applied.index),
+        ]
+        .into_iter()
+        .flatten()
+        .fold(self.raft.deadline(), Ord::min)
     }
 
     /// Returns the number of leases.
@@ -436,62 +446,6 @@ impl<W> Consensus<W> {
             }
         };
         self.step(now, Input::Fetched { id: done.id, result });
-    }
-
-    /// Stamps the queued proposals and passes them to the core in batches.
-    fn propose_queued(&mut self, now: Micros) {
-        let internal = self.take_internal_commands(now);
-        if self.queued.is_empty() && internal.is_empty() {
-            return;
-        }
-        let stamp_ms = self.clock.stamp(now).unwrap_or_else(|| self.logged_time_ms());
-        for (command, waiter) in internal {
-            let mut body = BytesMut::new();
-            command::stamp_into(stamp_ms, &command, &mut body);
-            let ticket = self.ticket();
-            let waiter = waiter.map(|waiter| (false, waiter)).into_iter().collect();
-            self.proposed.push_back((ticket, waiter));
-            self.raft.step(now, Input::Propose { ticket, commands: vec![body.freeze()] });
-        }
-        let mut queued = std::mem::take(&mut self.queued);
-        let mut rest = queued.drain(..);
-        while !rest.as_slice().is_empty() {
-            // The log's cache keeps the block and counts only its length, so it must have no spare capacity.
-            let (mut count, mut bytes) = (0, 0);
-            while let Some(proposal) = rest.as_slice().get(count).filter(|_| bytes < BATCH_BYTES) {
-                (count, bytes) = (count + 1, bytes + command::STAMP_BYTES + proposal.command.len());
-            }
-            let (mut sizes, mut waiters) = (Vec::with_capacity(count), Vec::with_capacity(count));
-            let mut block = BytesMut::with_capacity(bytes);
-            for proposal in rest.by_ref().take(count) {
-                let before = block.len();
-                command::stamp_into(stamp_ms, &proposal.command, &mut block);
-                sizes.push(block.len() - before);
-                waiters.push((proposal.return_previous, proposal.waiter));
-            }
-            let mut block = block.freeze();
-            let commands = sizes.into_iter().map(|size| block.split_to(size)).collect();
-            let ticket = self.ticket();
-            self.proposed.push_back((ticket, waiters));
-            self.raft.step(now, Input::Propose { ticket, commands });
-        }
-        drop(rest);
-        self.queued = queued;
-    }
-
-    /// Requests a single read index for all queued reads.
-    fn read_queued(&mut self, now: Micros) {
-        if self.queued_reads.is_empty() && self.queued_lease_requests.is_empty() {
-            return;
-        }
-        let waiters = std::mem::take(&mut self.queued_reads);
-        let ticket = self.ticket();
-        self.waiting_reads += waiters.len();
-        self.reads.insert(ticket, waiters);
-        if !self.queued_lease_requests.is_empty() {
-            self.lease_requests.insert(ticket, std::mem::take(&mut self.queued_lease_requests));
-        }
-        self.raft.step(now, Input::Read { ticket });
     }
 
     fn perform(&mut self, now: Micros, effect: Effect, out: &mut Outputs<W>) {

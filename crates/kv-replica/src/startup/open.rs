@@ -202,7 +202,12 @@ pub fn open<W>(
     seed: u64,
     now: Micros,
 ) -> Result<Parts<W>, OpenError> {
-    open_with(vfs, data_dir, config, OpenOptions { executor, seed, now, audit: AuditScope::Off })
+    open_with(
+        vfs,
+        data_dir,
+        config,
+        OpenOptions { executor, compaction_threads: 1, seed, now, audit: AuditScope::Off },
+    )
 }
 
 /// The arguments of [`open_with`].
@@ -210,6 +215,8 @@ pub fn open<W>(
 pub struct OpenOptions {
     /// The way in which the engine runs its background work.
     pub executor: Executor,
+    /// The maximum number of concurrent compactions.
+    pub compaction_threads: usize,
     /// The seed of election timeouts and new storage ids.
     pub seed: u64,
     /// The current time.
@@ -286,7 +293,7 @@ impl OpenContext<'_> {
         peer_pins: PeerPins,
     ) -> Result<Parts<W>, OpenError> {
         let Self { vfs, data_dir, config, lock, options } = *self;
-        let OpenOptions { executor, seed, now, audit } = options;
+        let OpenOptions { executor, compaction_threads, seed, now, audit } = options;
         let (node_id, identity) = (config.node_id, &identity_file.get());
         let formatted = identity.state == DirectoryState::Formatting;
         let first = formatted.then(|| LogState::bootstrap(config.initial_membership.clone()));
@@ -297,7 +304,7 @@ impl OpenContext<'_> {
         let Some(log) = opened else {
             return Err(IdentityError::LogLost { dir: data_dir.to_owned() }.into());
         };
-        let store_options = store_options(config, identity, seed);
+        let store_options = Options { compaction_threads, ..store_options(config, identity, seed) };
         let home = StoreHome::new(Arc::clone(vfs), &data_dir.join(STORE_DIR));
         let store = home.open(store_options, executor, log.state.base)?;
         let durable = LogIndex(store.now().durable_position().index);
@@ -367,6 +374,7 @@ impl OpenContext<'_> {
                 replayed_bytes,
                 received: partial.map(|(_id, index)| index),
                 persist_stall: config.raft.persist_stall,
+                linger_max: config.raft.commit_delay * 2,
                 newest_level: config.newest_level,
                 is_whole: state.quarantine.is_none() && !set_aside.exists()?,
             },

@@ -8,7 +8,7 @@ mod table;
 
 use std::{collections::BTreeMap, path::PathBuf};
 
-use kv_node::config::server::NETWORK_THREADS;
+use kv_node::config::sizing::Sizing;
 use kv_state::limits::Limits;
 use raft_core::{NodeId, NodeInfo};
 
@@ -23,6 +23,7 @@ pub(super) struct Draft {
     pub(super) cluster: Option<BTreeMap<NodeId, NodeInfo>>,
     pub(super) join: bool,
     pub(super) cluster_id: Option<u128>,
+    pub(super) sizing: Sizing,
     pub(super) network_threads: usize,
     pub(super) raft: RaftSettings,
     pub(super) limits: Limits,
@@ -45,7 +46,8 @@ impl Default for Draft {
             cluster: None,
             join: false,
             cluster_id: None,
-            network_threads: NETWORK_THREADS,
+            sizing: Sizing::REFERENCE,
+            network_threads: Sizing::REFERENCE.network_threads(),
             raft: RaftSettings::default(),
             limits: Limits::default(),
             history: HistoryConfig::default(),
@@ -53,6 +55,34 @@ impl Default for Draft {
             log: LogConfig::default(),
             operations,
             tls: TlsConfig::default(),
+        }
+    }
+}
+
+impl Draft {
+    /// Derives the settings that were not given from the memory and the cores.
+    pub(super) fn apply_sizing(&mut self, is_given: impl Fn(&str) -> bool) {
+        let sizing = self.sizing;
+        let derived = [
+            ("node.network-threads", &mut self.network_threads, sizing.network_threads()),
+            ("raft.uncommitted", &mut self.raft.uncommitted_bytes_max, sizing.uncommitted_bytes()),
+            (
+                "limits.client-memory",
+                &mut self.operations.client_memory_bytes,
+                sizing.client_memory_bytes(),
+            ),
+            ("storage.memtable", &mut self.storage.memtable_bytes, sizing.memtable_bytes()),
+            (
+                "storage.block-cache",
+                &mut self.storage.block_cache_bytes,
+                sizing.block_cache_bytes(),
+            ),
+            ("storage.reader-threads", &mut self.storage.reader_threads, sizing.reader_threads()),
+        ];
+        for (name, setting, value) in derived {
+            if !is_given(name) {
+                *setting = value;
+            }
         }
     }
 }

@@ -1,0 +1,49 @@
+//! [`IdleCaches`]: frees the caches of a node that has no load.
+//!
+//! The engine flushes an idle memtable by itself. The blocks stay in the page cache, where the kernel can reclaim them.
+
+use std::{
+    hint::black_box,
+    time::{Duration, Instant},
+};
+
+use kv_replica::StateReader;
+
+/// The interval between two looks at the engine's counters.
+const INTERVAL: Duration = Duration::from_secs(1);
+const LARGE_BLOCK_BYTES: usize = 2 << 20;
+
+/// The detector of idleness.
+#[derive(Debug)]
+pub(crate) struct IdleCaches {
+    timeout: Duration,
+    /// The revision and the number of block lookups, which change under any load.
+    activity: (u64, u64),
+    polled_at: Instant,
+    release_at: Option<Instant>,
+}
+
+impl IdleCaches {
+    pub(crate) fn new(timeout: Duration) -> Self {
+        Self { timeout, activity: (0, 0), polled_at: Instant::now(), release_at: None }
+    }
+
+    /// Frees the caches once there has been neither a write nor a read of a table for the timeout.
+    pub(crate) fn poll(&mut self, state: &StateReader, now: Instant) {
+        if now < self.polled_at + INTERVAL {
+            return;
+        }
+        self.polled_at = now;
+        let lookups = state.engine().metrics().cache.data;
+        let activity = (state.applied().revision, lookups.hits + lookups.misses);
+        if std::mem::replace(&mut self.activity, activity) != activity {
+            self.release_at = now.checked_add(self.timeout);
+            return;
+        }
+        if self.release_at.take_if(|at| *at <= now).is_some() {
+            state.clear_caches();
+        }
+        // mimalloc returns free pages to the kernel only while it frees a large block, which an idle node never does.
+        drop(black_box(Vec::<u8>::with_capacity(LARGE_BLOCK_BYTES)));
+    }
+}

@@ -1,0 +1,86 @@
+//! Passes the queued proposals and reads to the core in batches.
+
+use bytes::BytesMut;
+use kv_state::command;
+use raft_core::{Input, Micros, RoleKind, Status};
+
+use super::Consensus;
+
+/// The approximate size of a proposal batch. The core accepts or rejects a batch as a whole.
+const BATCH_BYTES: usize = 256 << 10;
+/// A batch of this many proposals has amortized its fixed cost.
+const LINGERING_MAX: usize = 64;
+
+impl<W> Consensus<W> {
+    /// Stamps the queued proposals and passes them to the core in batches.
+    pub(super) fn propose_queued(&mut self, now: Micros) {
+        let internal = self.take_internal_commands(now);
+        if internal.is_empty() && (self.lingers(now) || self.queued.is_empty()) {
+            return;
+        }
+        self.lingers_until = None;
+        let stamp_ms = self.clock.stamp(now).unwrap_or_else(|| self.logged_time_ms());
+        for (command, waiter) in internal {
+            let mut body = BytesMut::new();
+            command::stamp_into(stamp_ms, &command, &mut body);
+            let ticket = self.ticket();
+            let waiter = waiter.map(|waiter| (false, waiter)).into_iter().collect();
+            self.proposed.push_back((ticket, waiter));
+            self.raft.step(now, Input::Propose { ticket, commands: vec![body.freeze()] });
+        }
+        let mut queued = std::mem::take(&mut self.queued);
+        let mut rest = queued.drain(..);
+        while !rest.as_slice().is_empty() {
+            // The log's cache keeps the block and counts only its length, so it must have no spare capacity.
+            let (mut count, mut bytes) = (0, 0);
+            while let Some(proposal) = rest.as_slice().get(count).filter(|_| bytes < BATCH_BYTES) {
+                (count, bytes) = (count + 1, bytes + command::STAMP_BYTES + proposal.command.len());
+            }
+            let (mut sizes, mut waiters) = (Vec::with_capacity(count), Vec::with_capacity(count));
+            let mut block = BytesMut::with_capacity(bytes);
+            for proposal in rest.by_ref().take(count) {
+                let before = block.len();
+                command::stamp_into(stamp_ms, &proposal.command, &mut block);
+                sizes.push(block.len() - before);
+                waiters.push((proposal.return_previous, proposal.waiter));
+            }
+            let mut block = block.freeze();
+            let commands = sizes.into_iter().map(|size| block.split_to(size)).collect();
+            let ticket = self.ticket();
+            self.proposed.push_back((ticket, waiters));
+            self.raft.step(now, Input::Propose { ticket, commands });
+        }
+        drop(rest);
+        self.queued = queued;
+    }
+
+    /// Returns whether the queued proposals wait for the entries in flight to commit, as in Nagle's algorithm.
+    ///
+    /// Each batch costs every node a sync, messages and wake-ups. A lone writer finds nothing in flight, and never waits.
+    fn lingers(&mut self, now: Micros) -> bool {
+        let until = self.lingers_until.take().unwrap_or_else(|| now.after(self.linger_max));
+        if !(1..LINGERING_MAX).contains(&self.queued.len()) || now >= until {
+            return false;
+        }
+        let bytes: usize = self.queued.iter().map(|proposal| proposal.command.len()).sum();
+        let Status { role, commit, last, .. } = self.raft.status();
+        let lingers = role == RoleKind::Leader && commit < last.index && bytes < BATCH_BYTES;
+        self.lingers_until = lingers.then_some(until);
+        lingers
+    }
+
+    /// Requests a single read index for all queued reads.
+    pub(super) fn read_queued(&mut self, now: Micros) {
+        if self.queued_reads.is_empty() && self.queued_lease_requests.is_empty() {
+            return;
+        }
+        let waiters = std::mem::take(&mut self.queued_reads);
+        let ticket = self.ticket();
+        self.waiting_reads += waiters.len();
+        self.reads.insert(ticket, waiters);
+        if !self.queued_lease_requests.is_empty() {
+            self.lease_requests.insert(ticket, std::mem::take(&mut self.queued_lease_requests));
+        }
+        self.raft.step(now, Input::Read { ticket });
+    }
+}

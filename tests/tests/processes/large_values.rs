@@ -1,0 +1,178 @@
+//! Values move into blob files, and out again, on a cluster with TLS, users, a quota and several network threads.
+
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
+
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use kv_client::{Client, Connector as _, Credentials, Secret, prefix, tls::TlsConnector};
+use kv_server::cli::probe::wait_until;
+use lsm_store::rng::SplitMix64;
+use raft_core::NodeId;
+use raft_rpc::etcd::{
+    client::Channel,
+    messages::{
+        AuthenticateRequest, AuthenticateResponse, PutRequest, PutResponse, RangeRequest,
+        RangeResponse,
+    },
+};
+use tests::{
+    cluster::{Cluster, WAIT_LIMIT, node},
+    programs,
+};
+
+use crate::{monitoring::fetch, tls};
+
+#[rustfmt::skip]
+const SETTINGS: &[&str] = &[
+    "--first-level", "3", "--network-threads", "3", "--quota-size", "64MiB", "--http-open-metrics",
+    "--storage-memtable", "256KiB", "--storage-flush-idle", "1s",
+    "--storage-log-segment", "1MiB", "--storage-log-trailing", "64KiB", "--storage-log-lag", "64KiB",
+];
+const KEYS: u64 = 200;
+const VALUE_BYTES: u64 = 8 << 10;
+const USER: &str = "admin";
+const SECRET: &str = "the key of admin";
+
+struct Secured {
+    cluster: Cluster,
+    ca: PathBuf,
+    client: Client,
+    expected: BTreeMap<Bytes, Bytes>,
+}
+
+impl Secured {
+    async fn start() -> Self {
+        let mut cluster = Cluster::new(programs!(), 3).await;
+        cluster.set_extra_arguments(SETTINGS);
+        cluster.start_all();
+        cluster.wait_for_agreement().await;
+        let certs = tls::certificates(&cluster);
+        cluster.set_extra_arguments(
+            &tls::arguments(&certs, SETTINGS).iter().map(String::as_str).collect::<Vec<_>>(),
+        );
+        cluster.ids().into_iter().for_each(|id| cluster.kill(id));
+        cluster.start_all();
+        cluster.wait_for_agreement().await;
+        let ca = certs.join("ca.pem");
+        let builder = || {
+            let connector = Arc::new(TlsConnector::new(&ca, None).unwrap());
+            Client::builder()
+                .endpoints([cluster.endpoints(&cluster.ids())])
+                .connector(connector)
+                .timeout(WAIT_LIMIT)
+        };
+        let (anonymous, admin) = (builder().connect().await.unwrap(), builder());
+        let raised = wait_until(WAIT_LIMIT, async || {
+            anonymous
+                .access()
+                .add_user(USER, Secret::Key(SECRET.to_owned()))
+                .await
+                .map_err(|error| error.to_string())
+        });
+        raised.await.unwrap();
+        anonymous.access().grant(USER, "root").await.unwrap();
+        cluster.wait_for_equal_states().await;
+        let client =
+            admin.credentials(Credentials::password(USER, SECRET)).connect().await.unwrap();
+        client.access().enable().await.unwrap();
+        Self { cluster, ca, client, expected: BTreeMap::new() }
+    }
+
+    async fn etcd(&self, id: NodeId) -> Channel {
+        let connector = TlsConnector::to_etcd(&self.ca, None).unwrap();
+        let channel = Channel::over(connector.connect(&self.cluster.endpoint(id)).await.unwrap())
+            .await
+            .unwrap();
+        let login = AuthenticateRequest { name: USER.to_owned(), password: SECRET.to_owned() };
+        let AuthenticateResponse { token, .. } =
+            channel.ask("etcdserverpb.Auth/Authenticate", &login).await.unwrap();
+        channel.with_token(&token).unwrap()
+    }
+
+    /// Overwrites all keys with incompressible values, concurrently over one connection of etcd's protocol.
+    async fn write(&mut self, seed: u64) {
+        let (mut random, channel) = (SplitMix64::new(seed), self.etcd(node(1)).await);
+        let mut value =
+            || (0..VALUE_BYTES / 8).flat_map(|_| random.next_u64().to_le_bytes()).collect();
+        self.expected = (0..KEYS).map(|number| (format!("pod/{number}").into(), value())).collect();
+        let put = async |(key, value): (Bytes, Bytes)| {
+            let request = PutRequest { key, value, ..PutRequest::default() };
+            channel.ask::<PutResponse>("etcdserverpb.KV/Put", &request).await.unwrap();
+        };
+        stream::iter(self.expected.clone()).for_each_concurrent(16, put).await;
+    }
+
+    async fn verify(&self) {
+        let items =
+            self.client.range(prefix("pod/")).stream().map_ok(|item| (item.key, item.value));
+        assert!(
+            items.try_collect::<BTreeMap<_, _>>().await.unwrap() == self.expected,
+            "the native client"
+        );
+        for id in self.cluster.ids() {
+            let request = RangeRequest {
+                key: "pod/".into(),
+                range_end: "pod0".into(),
+                ..RangeRequest::default()
+            };
+            let response: RangeResponse =
+                self.etcd(id).await.ask("etcdserverpb.KV/Range", &request).await.unwrap();
+            let items: BTreeMap<_, _> =
+                response.kvs.into_iter().map(|item| (item.key, item.value)).collect();
+            assert!(items == self.expected, "node {id}");
+        }
+    }
+
+    async fn wait_for_metric(&self, name: &str, holds: impl Fn(u64) -> bool) {
+        for id in self.cluster.ids() {
+            let reached = wait_until(WAIT_LIMIT, async || {
+                let text = fetch(&self.cluster.endpoint(id), "/metrics")
+                    .await
+                    .map_err(|error| error.to_string())?;
+                let value = text
+                    .lines()
+                    .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok());
+                value
+                    .filter(|value| holds(*value))
+                    .ok_or(format!("{name} of node {id} is {value:?}"))
+            });
+            reached.await.unwrap();
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn blob_files_survive_conversion_snapshots_and_compaction() {
+    const LIVE_BYTES: u64 = KEYS * VALUE_BYTES;
+    let mut secured = Secured::start().await;
+    secured.write(1).await;
+    secured.wait_for_metric("kv_store_table_bytes", |bytes| bytes >= LIVE_BYTES).await;
+    secured.wait_for_metric("kv_store_blob_files", |files| files == 0).await;
+
+    let finish =
+        async || secured.client.cluster().finish_upgrade().await.map_err(|error| error.to_string());
+    assert_eq!(wait_until(WAIT_LIMIT, finish).await, Ok(4));
+    // It dies before or during its conversion.
+    secured.cluster.kill(node(3));
+    secured.cluster.start(node(3));
+    secured.wait_for_metric("kv_store_blob_bytes", |bytes| bytes >= LIVE_BYTES).await;
+    secured.wait_for_metric("kv_store_tables_to_convert", |tables| tables == 0).await;
+    secured.cluster.wait_for_equal_states().await;
+    secured.verify().await;
+
+    secured.cluster.kill(node(3));
+    secured.cluster.wait_for_leader_above(0, &[node(1), node(2)]).await;
+    for seed in 2..5 {
+        secured.write(seed).await;
+    }
+    secured.cluster.start(node(3));
+    let revision = secured.cluster.wait_for_equal_states().await.revision;
+    tests::process::wait_for("a snapshot", || {
+        secured.cluster.log(node(3)).contains("snapshot installed").then_some(())
+    });
+    secured.wait_for_metric("kv_store_blob_bytes", |bytes| bytes >= 4 * LIVE_BYTES).await;
+
+    secured.client.compact(revision).await.unwrap();
+    secured.wait_for_metric("kv_store_blob_bytes", |bytes| bytes < LIVE_BYTES * 3 / 2).await;
+    secured.verify().await;
+}
