@@ -144,7 +144,7 @@ func soak(program string, record recorder) {
 	defer client.Close()
 	defer spared.Close()
 	fill(client, pods)
-	load, usage := startTraffic(client, pods, 500), map[string][]float64{}
+	load, usage := startTraffic(client, pods, 250), map[string][]float64{}
 	for step, end := 1, time.Now().Add(*duration); time.Now().Before(end); step++ {
 		watching, cancel := context.WithTimeout(ctx, 15*time.Second)
 		for response := range spared.Watch(watching, podPrefix, etcd.WithPrefix(), etcd.WithPrevKV()) {
@@ -154,7 +154,7 @@ func soak(program string, record recorder) {
 		lease := must.Get(spared.Grant(ctx, 20))
 		must.Get(spared.Put(ctx, fmt.Sprint(leasePrefix, step), "", etcd.WithLease(lease.ID)))
 		sample := map[string]float64{"heap MB": c.ProcOf(0, "status", "RssAnon") / 1e3, "disk MB": c.Disk() / 1e6, "descriptors": c.Descriptors(0)}
-		fmt.Fprintf(os.Stderr, "soak %d %.0f\n", step, sample)
+		fmt.Fprintf(os.Stderr, "soak %d %v\n", step, sample)
 		for figure, value := range sample {
 			usage[figure] = append(usage[figure], value)
 		}

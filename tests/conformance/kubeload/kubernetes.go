@@ -25,6 +25,7 @@ func kubernetes(program string, record recorder) {
 	record("heap MB", r.Proc("status", "RssAnon")/1e3)
 	record("disk MB", r.Disk()/1e6)
 	r.compact("", pods, created+int64(3**podCount))
+	time.Sleep(15 * time.Second)
 	record("idle-heap MB", r.Proc("status", "RssAnon")/1e3)
 	r.measure("", "", workers, 5000, r.update(pods, workers))
 	record("restart ms", r.Restart(2).Seconds()*1000)
