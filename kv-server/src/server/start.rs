@@ -160,7 +160,7 @@ pub(crate) fn start(
     if let Some(socket) = &operations.admin_socket {
         server.accept_admin(&acceptor, &config.data_dir.join(socket));
     }
-    server.log_start();
+    server.log_start(config);
     if operations.etcd_strict {
         server.log_when_ready();
     }
@@ -237,7 +237,7 @@ impl Server {
         });
     }
 
-    fn log_start(&self) {
+    fn log_start(&self, config: &ServerConfig) {
         let (view, report) = (self.node.service.view(), &self.node.report);
         let node = view.id().get();
         for mended in &report.mended {
@@ -254,6 +254,10 @@ impl Server {
             durable_index = report.durable.0,
             replayed = report.replayed,
             torn_tail = report.torn_tail,
+            memtable_bytes = config.storage.memtable_bytes,
+            block_cache_bytes = config.storage.block_cache_bytes,
+            network_threads = config.network_threads,
+            reader_threads = config.storage.reader_threads,
             "started"
         );
         if self.node.is_joining && view.settings().members.peers.is_empty() {

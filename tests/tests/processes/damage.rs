@@ -58,6 +58,18 @@ fn flip(file: &Path, from: usize, step: usize) {
     }
 }
 
+/// Flips a bit in a logged value, whichever segment holds it.
+fn damage_log(cluster: &Cluster, id: NodeId) {
+    let (segments, value) =
+        (files_ending_with(&cluster.directory(id).join("raft-log"), ".wal"), value(40));
+    let find = |segment| {
+        fs::read(segment).unwrap().windows(value.len()).position(|it| it == value.as_bytes())
+    };
+    let (segment, at) =
+        segments.iter().find_map(|segment| Some((segment, find(segment)?))).unwrap();
+    flip(segment, at, usize::MAX);
+}
+
 /// Reads and verifies keys until `stop` is set. Returns the number of successful reads.
 async fn read_until_stopped(client: Client, stop: Arc<AtomicBool>) -> usize {
     let mut verified = 0;
@@ -152,8 +164,7 @@ async fn damaged_log_quarantines_the_node_until_recovered() {
     let others = cluster.others(lead.node);
     let id = others[0];
     cluster.stop(id);
-    let segments = files_ending_with(&cluster.directory(id).join("raft-log"), ".wal");
-    flip(&segments[0], 20_000, usize::MAX);
+    damage_log(&cluster, id);
     let stop = Arc::new(AtomicBool::new(false));
     let reads = tokio::spawn(read_until_stopped(cluster.client().await, Arc::clone(&stop)));
 
@@ -192,8 +203,7 @@ async fn single_node_with_damaged_log_refuses_to_start() {
         client.put(key(number), value(number)).await.unwrap();
     }
     cluster.stop(node(1));
-    let segments = files_ending_with(&cluster.directory(node(1)).join("raft-log"), ".wal");
-    flip(&segments[0], 20_000, usize::MAX);
+    damage_log(&cluster, node(1));
     cluster.start(node(1));
     assert_eq!(cluster.wait_for_exit(node(1)), Some(1));
     let log = cluster.log(node(1));

@@ -129,12 +129,12 @@ impl Secured {
                 let text = fetch(&self.cluster.endpoint(id), "/metrics")
                     .await
                     .map_err(|error| error.to_string())?;
-                let value = text
-                    .lines()
-                    .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok());
-                value
-                    .filter(|value| holds(*value))
-                    .ok_or(format!("{name} of node {id} is {value:?}"))
+                let series =
+                    text.lines().filter(|line| line.split([' ', '{']).next() == Some(name));
+                let values =
+                    series.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap());
+                let sum = values.reduce(|sum, value| sum + value);
+                sum.filter(|sum| holds(*sum)).ok_or(format!("{name} of node {id} is {sum:?}"))
             });
             reached.await.unwrap();
         }

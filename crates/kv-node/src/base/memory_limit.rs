@@ -2,10 +2,22 @@
 
 use std::{
     fs,
+    num::NonZero,
     path::{Path, PathBuf},
+    thread::available_parallelism,
 };
 
 use rustix::process::{Resource, getrlimit};
+
+use crate::config::sizing::Sizing;
+
+impl Sizing {
+    /// Returns the default for this process, which respects the CPU and memory limits of its cgroup.
+    #[must_use]
+    pub fn detect() -> Self {
+        Self::within(memory_limit(), available_parallelism().map_or(1, NonZero::get))
+    }
+}
 
 /// Returns the limit in bytes, or `None` where it is unknown.
 pub(crate) fn memory_limit() -> Option<u64> {

@@ -249,9 +249,9 @@ pub static SETTINGS: &[Setting] = &[
         show: |draft| Some(draft.operations.first_level.to_string()),
         check: |draft| outside(draft.operations.first_level, &(1..=Level::NEWEST.get()), |level| level.to_string()) },
     size!("node.memory", "memory", "KV_MEMORY", sizing.memory, 128 * MIB..=128 * GIB,
-        "Memory for requests, caches and memtables, from which their sizes follow; by default, at most half of the process's memory limit"),
+        "Memory that determines the default sizes of the request budget, caches and memtables; under a memory limit below 1GiB, the default is half of that limit, but at least 128MiB"),
     count!("node.network-threads", "network-threads", "KV_NETWORK_THREADS", network_threads, 1..=1_024,
-        "Number of network threads; by default, half of the cores, from 1 to 16"),
+        "Number of network threads; with more than 2 cores, the default is half of them, up to 16"),
 
     duration!("raft.heartbeat", "raft-heartbeat", "KV_RAFT_HEARTBEAT", raft.heartbeat, Duration::from_millis(1)..=HOUR,
         "Interval between heartbeats to idle followers"),
@@ -299,7 +299,7 @@ pub static SETTINGS: &[Setting] = &[
         "Minimum time that old revisions are kept; less if disk space is low"),
 
     size!("storage.memtable", "storage-memtable", "KV_STORAGE_MEMTABLE", storage.memtable_bytes, 64 * KIB..=4 * GIB,
-        "Size at which the memtable is flushed to disk; by default, 1/32 of `node.memory`"),
+        "Size at which the memtable is flushed to disk; by default, 1/32 of `node.memory`, up to 128MiB"),
     size!("storage.block-cache", "storage-block-cache", "KV_STORAGE_BLOCK_CACHE", storage.block_cache_bytes, 0..=TIB,
         "Size of the cache for table blocks; by default, 1/8 of `node.memory`"),
     file_size!("storage.log-segment", "storage-log-segment", "KV_STORAGE_LOG_SEGMENT", storage.log_segment_bytes, MIB..=4 * GIB - 1,
@@ -319,7 +319,7 @@ pub static SETTINGS: &[Setting] = &[
     file_size!("storage.reserve", "storage-reserve", "KV_STORAGE_RESERVE", storage.reserve_bytes, 0..=TIB,
         "Minimum free disk space; below it, writes are refused, but reads still work"),
     count!("storage.reader-threads", "storage-reader-threads", "KV_STORAGE_READER_THREADS", storage.reader_threads, 1..=1_024,
-        "Number of threads for reads from disk; by default, half of the cores, from 2 to 16"),
+        "Number of threads for reads from disk; with more than 4 cores, the default is half of them, up to 16"),
 
     file_size!("quota.size", "quota-size", "KV_QUOTA_SIZE", operations.quota_bytes, 0..=u64::MAX,
         "Maximum size of the data and its history; beyond it, puts are refused; 0 for no limit"),

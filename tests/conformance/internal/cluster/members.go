@@ -30,8 +30,8 @@ func (c *Cluster) Restart(i int) time.Duration {
 	return time.Since(start)
 }
 
-// Replace stops node i, removes it, and adds an empty node in its place. It returns the time until that node votes.
-// The cluster must use etcd's flags.
+// Replace stops node i, removes it, and adds an empty node in its place. It returns the time until that node votes and
+// serves reads. The cluster must use etcd's flags.
 func (c *Cluster) Replace(i int) time.Duration {
 	ctx, client, start := context.Background(), c.Client((i+1)%Size), time.Now()
 	defer client.Close()
@@ -45,6 +45,7 @@ func (c *Cluster) Replace(i int) time.Duration {
 	for ; ; time.Sleep(time.Second) {
 		_, err := client.MemberPromote(ctx, added)
 		if err == nil {
+			c.WaitReady(i)
 			return time.Since(start)
 		}
 		if time.Since(start) > 30*time.Minute {

@@ -81,11 +81,16 @@ func (c *Cluster) DeviceBytes() float64 {
 	return 512 * must.Get(strconv.ParseFloat(strings.Fields(string(stat))[6], 64))
 }
 
-// Disk returns the mean allocated bytes per node.
+// Disk returns the mean allocated bytes per node. A file counts once, even while a snapshot links to it.
 func (c *Cluster) Disk() (mean float64) {
+	seen := map[uint64]bool{}
 	_ = filepath.Walk(c.dir, func(_ string, info fs.FileInfo, err error) error {
-		if err == nil {
-			mean += float64(info.Sys().(*syscall.Stat_t).Blocks) * 512 / Size
+		if err != nil {
+			return nil
+		}
+		if stat := info.Sys().(*syscall.Stat_t); !seen[stat.Ino] {
+			seen[stat.Ino] = true
+			mean += float64(stat.Blocks) * 512 / Size
 		}
 		return nil
 	})
