@@ -5,12 +5,12 @@ use tokio::io::BufReader;
 
 use crate::Io;
 
-/// The unused start of a write buffer. rustls copies its input to offset 5 of a page. On AMD's Zen processors, glibc's `memcpy`
+/// Padding at the start of a write buffer. rustls copies its input to offset 5 of a page. On AMD's Zen processors, glibc's `memcpy`
 /// is 25 times slower if the destination's offset in its page is just above that of the source.
 const PADDING_BYTES: usize = 64;
 const READ_BYTES: usize = 32 << 10;
 
-/// Makes an empty write buffer start over, where its memory is still in the CPU's cache.
+/// Resets an empty write buffer to the start of its allocation, which is still in the CPU's cache.
 pub(crate) fn rewind(buffer: &mut BytesMut) {
     if buffer.is_empty() {
         let _has_moved = buffer.try_reclaim(buffer.capacity() + 1);

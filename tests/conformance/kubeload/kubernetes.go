@@ -58,6 +58,7 @@ func users(program string, record recorder) {
 	must.Get(root.UserGrantRole(ctx, "root", "root"))
 	r.measure("", "", workers, *podCount, r.create(pods))
 	turn := func(row string) {
+		r.watch()
 		r.measure(row+"-update", "ops/s cpu-us", workers, 6000, r.update(pods, workers))
 		r.measure(row+"-get", "ops/s cpu-us", workers, 12000, r.get(pods))
 	}

@@ -18,7 +18,7 @@ var (
 	podSize   = flag.Int("size", 4096, "the size of a pod in bytes")
 	rounds    = flag.Int("rounds", 1, "the number of runs of each store")
 	parts     = flag.String("parts", "kubernetes,incompressible,users", "what to run; also: capacity, soak")
-	alone     = flag.Bool("alone", false, "measure only the first program")
+	alone     = flag.Bool("alone", false, "skip etcd")
 	gigabytes = flag.Float64("gigabytes", 10, "the live data of the capacity part")
 	duration  = flag.Duration("duration", time.Hour, "the length of the soak part")
 	chart     = flag.String("chart", "", "draw the main ratios into this SVG `file`")
@@ -30,12 +30,16 @@ var scenarios = map[string]func(program string, record recorder){
 }
 
 func usage(problem string) {
-	fmt.Fprintf(os.Stderr, "error: %s\nusage: kubeload [FLAGS] KV_SERVER ETCD\n", problem)
-	flag.PrintDefaults()
+	fmt.Fprintln(os.Stderr, "error:", problem)
+	flag.Usage()
 	os.Exit(2)
 }
 
 func main() {
+	flag.Usage = func() {
+		fmt.Fprintln(os.Stderr, "usage: kubeload [FLAGS] KV_SERVER ETCD")
+		flag.PrintDefaults()
+	}
 	flag.Parse()
 	programs, selected := flag.Args(), strings.Split(*parts, ",")
 	switch {

@@ -46,8 +46,20 @@ func start(program string, record recorder) *run {
 	r := &run{Cluster: cluster.New(program, port, cluster.Options{TLS: true}), record: record}
 	for i := range r.clients {
 		r.clients[i] = r.ClientAs(user, i)
+	}
+	r.watch()
+	return r
+}
+
+// watch watches all objects on every node. It replaces the previous streams, which keep the identity that they started with.
+func (r *run) watch() {
+	for _, client := range r.clients {
+		// The node must have applied the latest change of users.
+		must.Get(client.Get(ctx, podPrefix))
+		client.Watcher.Close()
+		client.Watcher = etcd.NewWatcher(client)
 		for _, prefix := range []string{podPrefix, leasePrefix} {
-			responses := r.clients[i].Watch(ctx, prefix, etcd.WithPrefix(), etcd.WithPrevKV())
+			responses := client.Watch(ctx, prefix, etcd.WithPrefix(), etcd.WithPrevKV())
 			go func() {
 				for response := range responses {
 					r.events.Add(int64(len(response.Events)))
@@ -55,7 +67,6 @@ func start(program string, record recorder) *run {
 			}()
 		}
 	}
-	return r
 }
 
 func (r *run) close() {

@@ -61,7 +61,7 @@ impl Sizing {
         (self.cores / 2).clamp(1, 16)
     }
 
-    /// Returns the default of `storage.reader-threads`. One reader may always block on the disk without stopping all reads.
+    /// Returns the default of `storage.reader-threads`. With at least two, one that blocks on the disk does not stall all reads.
     #[must_use]
     pub fn reader_threads(self) -> usize {
         (self.cores / 2).clamp(2, 16)

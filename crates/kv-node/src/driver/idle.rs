@@ -9,11 +9,11 @@ use std::{
 
 use kv_replica::StateReader;
 
-/// The interval between two looks at the engine's counters.
+/// The polling interval for the engine's counters.
 const INTERVAL: Duration = Duration::from_secs(1);
 const LARGE_BLOCK_BYTES: usize = 2 << 20;
 
-/// The detector of idleness.
+/// Detects an idle node.
 #[derive(Debug)]
 pub(crate) struct IdleCaches {
     timeout: Duration,
