@@ -1,6 +1,6 @@
 //! Values move into blob files, and out again, on a cluster with TLS, users, a quota and several network threads.
 
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
+use std::{collections::BTreeMap, path::PathBuf};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -46,21 +46,8 @@ impl Secured {
         cluster.set_extra_arguments(SETTINGS);
         cluster.start_all();
         cluster.wait_for_agreement().await;
-        let certs = tls::certificates(&cluster);
-        cluster.set_extra_arguments(
-            &tls::arguments(&certs, SETTINGS).iter().map(String::as_str).collect::<Vec<_>>(),
-        );
-        cluster.ids().into_iter().for_each(|id| cluster.kill(id));
-        cluster.start_all();
-        cluster.wait_for_agreement().await;
-        let ca = certs.join("ca.pem");
-        let builder = || {
-            let connector = Arc::new(TlsConnector::new(&ca, None).unwrap());
-            Client::builder()
-                .endpoints([cluster.endpoints(&cluster.ids())])
-                .connector(connector)
-                .timeout(WAIT_LIMIT)
-        };
+        let ca = tls::enable_at_once(&mut cluster, SETTINGS).await;
+        let builder = || tls::client_builder(&cluster, &ca);
         let (anonymous, admin) = (builder().connect().await.unwrap(), builder());
         let raised = wait_until(WAIT_LIMIT, async || {
             anonymous

@@ -328,21 +328,9 @@ async fn upgrade_and_rollback_from_0_1_0() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn upgrade_and_rollback_from_0_3_0_with_tls_users_and_etcd() {
     let mut cluster = started(V0_3_0.programs(&programs!())).await;
-    let certs = tls::certificates(&cluster);
-    let arguments = tls::arguments(&certs, SETTINGS);
-    cluster.set_extra_arguments(&arguments.iter().map(String::as_str).collect::<Vec<_>>());
-    cluster.ids().into_iter().for_each(|id| cluster.kill(id));
-    cluster.start_all();
-    cluster.wait_for_agreement().await;
-
-    let (ca, secret) = (certs.join("ca.pem"), cluster.root().join("secret"));
-    let builder = || {
-        let connector = Arc::new(TlsConnector::new(&ca, None).unwrap());
-        Client::builder()
-            .endpoints([cluster.endpoints(&cluster.ids())])
-            .connector(connector)
-            .timeout(WAIT_LIMIT)
-    };
+    let ca = tls::enable_at_once(&mut cluster, SETTINGS).await;
+    let secret = cluster.root().join("secret");
+    let builder = || tls::client_builder(&cluster, &ca);
     let anonymous = builder().connect().await.unwrap();
     // The leader refuses until every member has connected to it.
     let raised = wait_until(WAIT_LIMIT, async || {

@@ -39,6 +39,26 @@ pub(crate) fn arguments(certs: &Path, more: &[&str]) -> Vec<String> {
     all
 }
 
+/// Kills all nodes, and starts them with new certificates and the arguments in `more`. Returns the CA's file.
+pub(crate) async fn enable_at_once(cluster: &mut Cluster, more: &[&str]) -> PathBuf {
+    let certs = certificates(cluster);
+    cluster.set_extra_arguments(
+        &arguments(&certs, more).iter().map(String::as_str).collect::<Vec<_>>(),
+    );
+    cluster.ids().into_iter().for_each(|id| cluster.kill(id));
+    cluster.start_all();
+    cluster.wait_for_agreement().await;
+    certs.join("ca.pem")
+}
+
+/// Returns a builder for a client of all nodes that trusts `ca`.
+pub(crate) fn client_builder(cluster: &Cluster, ca: &Path) -> kv_client::ClientBuilder {
+    Client::builder()
+        .endpoints([cluster.endpoints(&cluster.ids())])
+        .connector(Arc::new(TlsConnector::new(ca, None).unwrap()))
+        .timeout(WAIT_LIMIT)
+}
+
 /// Restarts the nodes one at a time with TLS and the arguments in `more`.
 pub(crate) async fn restart_all(cluster: &mut Cluster, certs: &Path, more: &[&str]) {
     let (arguments, ca) = (arguments(certs, more), certs.join("ca.pem").display().to_string());
