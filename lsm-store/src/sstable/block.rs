@@ -349,8 +349,8 @@ impl Block {
         Ok(Self { raw, path: Arc::clone(path), offset, is_index, layout })
     }
 
-    /// Checks that every reference is well-formed and names one of the table's blob files. Whoever follows a reference
-    /// no longer knows its table, so this is the place to report a wrong one.
+    /// Checks that every reference is well-formed and names one of the table's blob files. A reader resolves a
+    /// reference without its table, so only this check can name the corrupt file.
     ///
     /// # Errors
     /// `Corruption` at the block's offset; `UnknownFeature`.

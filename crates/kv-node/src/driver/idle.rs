@@ -1,6 +1,6 @@
 //! [`IdleCaches`]: frees the caches of a node that has no load.
 //!
-//! The engine flushes an idle memtable by itself. The blocks stay in the page cache, where the kernel can reclaim them.
+//! The flush policy of consensus handles an idle memtable. The blocks stay in the page cache, where the kernel can reclaim them.
 
 use std::{
     hint::black_box,

@@ -22,7 +22,7 @@ const PACED_FILES: usize = 8;
 /// The longest wait after one file.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// A reader that releases the last handle to a file wakes nobody, so the queue is polled for a while after each job.
+/// Dropping the last handle to a file sends no notification, so the queue is polled for a while after each job.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const POLLS: u32 = 60;
 
