@@ -86,8 +86,9 @@ impl Slots {
         let mut low = self.below(head);
         let ties = self.heads[low..self.len()].iter().take_while(|h| **h == head).count();
         let (mut high, mut found) = (low + ties, false);
+        // Ties are mostly versions of one key, and the target is mostly the newest, so try the first one first.
+        let mut middle = low;
         while low < high {
-            let middle = low.midpoint(high);
             let order = arena.compare(self.refs[middle], target);
             found |= order == Ordering::Equal;
             if order <= up_to {
@@ -95,6 +96,7 @@ impl Slots {
             } else {
                 high = middle;
             }
+            middle = low.midpoint(high);
         }
         (low, found)
     }

@@ -40,6 +40,10 @@ const DENSE_DELETES: u64 = 100;
 /// A block is also tombstone-dense if at least one in this many entries is a tombstone.
 const DENSE_DIVISOR: u64 = 2;
 
+/// After this many incompressible values in a row, a blob file tries to compress only one in this many. Neighbouring values tend
+/// to be alike: all encrypted, or compressed by the caller.
+const INCOMPRESSIBLE_RUN: u32 = 8;
+
 /// The layout options of a table.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TableLayout {
@@ -89,6 +93,10 @@ pub(crate) struct TableBuilder {
     // The open data block and index partition.
     data: BlockBuilder,
     data_deletes: u64,
+    /// The number of data blocks since the last one that was compressed.
+    uncompressed_run: u32,
+    /// The size of the largest of them. A larger block is always tried, since it has more to gain.
+    uncompressed_bytes_max: usize,
     index: BlockBuilder,
     /// The handle of the last data block, whose separator depends on the next key.
     pending: Option<Handle>,
@@ -164,6 +172,8 @@ impl TableBuilder {
             digester: Digester::new(),
             data: BlockBuilder::new(layout.restart_interval),
             data_deletes: 0,
+            uncompressed_run: 0,
+            uncompressed_bytes_max: 0,
             index: BlockBuilder::new(layout.restart_interval),
             pending: None,
             hashes: Vec::new(),
@@ -277,7 +287,19 @@ impl TableBuilder {
         self.data_deletes = 0;
         self.properties.data_blocks += 1;
         let raw = self.data.finish()?;
-        self.pending = Some(self.write_block(&raw, BlockKind::Data, self.layout.codec)?);
+        let is_futile = self.layout.role == Role::Blob
+            && raw.len() <= self.uncompressed_bytes_max
+            && self.uncompressed_run > INCOMPRESSIBLE_RUN
+            && !self.uncompressed_run.is_multiple_of(INCOMPRESSIBLE_RUN);
+        let codec = if is_futile { Codec::None } else { self.layout.codec };
+        let handle = self.write_block(&raw, BlockKind::Data, codec)?;
+        (self.uncompressed_run, self.uncompressed_bytes_max) = match handle.len < raw.len() as u64 {
+            true => (0, 0),
+            false => {
+                (self.uncompressed_run.wrapping_add(1), self.uncompressed_bytes_max.max(raw.len()))
+            }
+        };
+        self.pending = Some(handle);
         Ok(())
     }
 

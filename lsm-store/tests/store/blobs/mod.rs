@@ -298,3 +298,25 @@ fn adopted_copy_brings_its_blob_files_once() {
     receiver.verify().expect("verifies");
     no_orphans(&other, &receiver, "adopted");
 }
+
+#[test]
+fn compression_resumes_after_incompressible_values() {
+    let store = open_at(
+        &MemVfs::new(1),
+        "/db",
+        Options { memtable_bytes: 1 << 20, compression: lsm_store::Compression::Lz4, ..options() },
+    );
+    store.separate_values(SEPARATION).expect("separates");
+    for index in 1..=200 {
+        let value = match index {
+            12 => vec![7; 100 * VALUE_BYTES],
+            ..=20 => value(index),
+            _ => vec![7; VALUE_BYTES],
+        };
+        let put = Op::Put { key: &key(index), value: &value };
+        commit(&store, Mode::External, Position { index, ..Position::default() }, &[(DATA, put)]);
+    }
+    store.flush().expect("flushes");
+    let bytes = store.metrics().blobs.bytes;
+    assert!((20_000..50_000).contains(&bytes), "{bytes} bytes");
+}
