@@ -22,6 +22,7 @@ mod apply;
 mod apply_error;
 pub mod audit;
 pub mod command;
+mod compressed;
 pub mod damage;
 mod datadir;
 pub mod jobs;

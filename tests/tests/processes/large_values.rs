@@ -1,6 +1,6 @@
 //! Values move into blob files, and out again, on a cluster with TLS, users, a quota and several network threads.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{collections::BTreeMap, fs, path::PathBuf};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -29,6 +29,7 @@ const SETTINGS: &[&str] = &[
     "--storage-log-segment", "1MiB", "--storage-log-trailing", "64KiB", "--storage-log-lag", "64KiB",
 ];
 const KEYS: u64 = 200;
+/// The size of a value once it is compressed.
 const VALUE_BYTES: u64 = 8 << 10;
 const USER: &str = "admin";
 const SECRET: &str = "the key of admin";
@@ -76,11 +77,14 @@ impl Secured {
         channel.with_token(&token).unwrap()
     }
 
-    /// Overwrites all keys with incompressible values, concurrently over one connection of etcd's protocol.
+    /// Overwrites all keys concurrently over one connection of etcd's protocol. Half of each value is random.
     async fn write(&mut self, seed: u64) {
         let (mut random, channel) = (SplitMix64::new(seed), self.etcd(node(1)).await);
-        let mut value =
-            || (0..VALUE_BYTES / 8).flat_map(|_| random.next_u64().to_le_bytes()).collect();
+        let mut value = || {
+            let words = (0..VALUE_BYTES / 4)
+                .map(|at| if at < VALUE_BYTES / 8 { random.next_u64() } else { 0 });
+            words.flat_map(u64::to_le_bytes).collect()
+        };
         self.expected = (0..KEYS).map(|number| (format!("pod/{number}").into(), value())).collect();
         let put = async |(key, value): (Bytes, Bytes)| {
             let request = PutRequest { key, value, ..PutRequest::default() };
@@ -108,6 +112,17 @@ impl Secured {
                 response.kvs.into_iter().map(|item| (item.key, item.value)).collect();
             assert!(items == self.expected, "node {id}");
         }
+    }
+
+    /// Checks that the log has the random half of a value, but not the zeros that follow it.
+    fn assert_log_is_compressed(&self, id: NodeId) {
+        let files = fs::read_dir(self.cluster.directory(id).join("raft-log")).unwrap();
+        // A segment may be removed meanwhile.
+        let log: Vec<u8> =
+            files.filter_map(|file| fs::read(file.unwrap().path()).ok()).flatten().collect();
+        let contains = |bytes: &[u8]| log.windows(bytes.len()).any(|it| it == bytes);
+        let logged = self.expected.values().rev().find(|value| contains(&value[..16])).unwrap();
+        assert!(!contains(logged));
     }
 
     async fn wait_for_metric(&self, name: &str, holds: impl Fn(u64) -> bool) {
@@ -152,6 +167,7 @@ async fn blob_files_survive_conversion_snapshots_and_compaction() {
     for seed in 2..5 {
         secured.write(seed).await;
     }
+    secured.assert_log_is_compressed(node(1));
     secured.cluster.start(node(3));
     let revision = secured.cluster.wait_for_equal_states().await.revision;
     tests::process::wait_for("a snapshot", || {

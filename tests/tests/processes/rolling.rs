@@ -2,7 +2,7 @@
 //!
 //! Clients of both releases run throughout: `pipe` writes continuously, `watch` sees every change, and `lock` holds a
 //! lock backed by a lease. Nodes are alternately shut down and killed. In each direction, one node stays down until the
-//! others have truncated the log entries it needs. From 0.3.0 on, the cluster has TLS and users, and an etcd client
+//! others have truncated the log entries it needs. From 0.3.0 on, the cluster has TLS, users and a quota, and an etcd client
 //! writes too.
 
 use std::{
@@ -328,7 +328,8 @@ async fn upgrade_and_rollback_from_0_1_0() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn upgrade_and_rollback_from_0_3_0_with_tls_users_and_etcd() {
     let mut cluster = started(V0_3_0.programs(&programs!())).await;
-    let ca = tls::enable_at_once(&mut cluster, SETTINGS).await;
+    let ca =
+        tls::enable_at_once(&mut cluster, &[SETTINGS, &["--quota-size", "256MiB"]].concat()).await;
     let secret = cluster.root().join("secret");
     let builder = || tls::client_builder(&cluster, &ca);
     let anonymous = builder().connect().await.unwrap();

@@ -22,13 +22,27 @@ use crate::{
     kv::{
         range::{Keys, Order, RangeResult, projection},
         sorted_reads,
-        write::{check_put, update, write_result},
+        swap::{as_conditional_put, as_txn_response},
+        write::{check_put, put_operation, update, write_result},
     },
 };
 
 impl Caller {
     pub(crate) async fn transact(&self, request: TxnRequest) -> GrpcResult<TxnResponse> {
         check(self, &request, self.view().settings().etcd_operations)?;
+        // The audit log distinguishes transactions from puts.
+        if let Some((put, condition)) = as_conditional_put(&request)
+            && !self.view().audits_writes()
+        {
+            self.check_size(&request)?;
+            let native = Request::Write(WriteRequest {
+                tag: None,
+                operation: put_operation(put, condition),
+            });
+            let op = Op { sent_as: Some(self.operation), ..Op::new(native, self.timeout) };
+            let result = self.service().call(&self.ctx, op).await;
+            return self.txn_response(&request, result.map(as_txn_response));
+        }
         check_writes(&request)?;
         self.check_size(&request)?;
         let result = self.execute_txn(&request).await?;
@@ -51,7 +65,7 @@ impl Caller {
         }
         Ok(self
             .service()
-            .call(&self.ctx, Op { request: native, timeout: self.timeout, is_serializable })
+            .call(&self.ctx, Op { is_serializable, ..Op::new(native, self.timeout) })
             .await)
     }
 

@@ -41,6 +41,15 @@ pub(crate) fn update(request: &PutRequest) -> Update {
     }
 }
 
+/// Converts a put to the native operation with the lowest feature level that can express it.
+pub(crate) fn put_operation(request: &PutRequest, condition: Condition) -> WriteOperation {
+    if request.lease != 0 || request.ignore_value {
+        return WriteOperation::Update(Growing(Update { condition, ..update(request) }));
+    }
+    let (key, value) = (request.key.clone(), request.value.clone());
+    WriteOperation::Put { key, value, condition, return_previous: request.prev_kv }
+}
+
 impl Caller {
     pub(crate) async fn put(&self, request: PutRequest) -> GrpcResult<PutResponse> {
         check_put(&request)?;
@@ -53,16 +62,7 @@ impl Caller {
             };
             return Ok(PutResponse { header, prev_kv });
         }
-        let operation = match request.lease != 0 || request.ignore_value {
-            true => WriteOperation::Update(Growing(update(&request))),
-            false => WriteOperation::Put {
-                key: request.key,
-                value: request.value,
-                condition: Condition::Always,
-                return_previous: request.prev_kv,
-            },
-        };
-        let response = self.write(operation).await?;
+        let response = self.write(put_operation(&request, Condition::Always)).await?;
         if let Response::Refused { .. } = response {
             return Err(errors::key_not_found());
         }

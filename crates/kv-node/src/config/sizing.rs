@@ -19,7 +19,7 @@ impl Sizing {
     pub const REFERENCE: Self = Self { memory: 512 * MIB, cores: 2 };
 
     /// The minimum of `node.memory`.
-    const MEMORY_MIN: usize = 128 * MIB;
+    pub const MEMORY_MIN: usize = 128 * MIB;
 
     /// Returns the default for a process with the given limits. Half of the memory is left to the page cache, which counts
     /// against the limit of a cgroup.

@@ -74,7 +74,7 @@ impl Action {
         }
     }
 
-    fn of(request: Request, is_serializable: bool) -> Self {
+    fn of(request: Request, is_serializable: bool, level: Level) -> Self {
         Self::Read(match request {
             // It changes nothing, so it need not be logged.
             Request::Write(WriteRequest {
@@ -89,7 +89,10 @@ impl Action {
             }
             Request::Write(write) => {
                 return Self::Write {
-                    command: command::encode(&write),
+                    command: match level >= Level::FOUR {
+                        true => command::encode_compressed(&write),
+                        false => command::encode(&write),
+                    },
                     return_previous: command::returns_previous(&write),
                     changes_access: matches!(write.operation, WriteOperation::Access(_)),
                 };
@@ -116,8 +119,7 @@ impl Service {
         auth: &Arc<AuthContext>,
         op: Op,
     ) -> Result<Pending, WireError> {
-        let (arrived, operation, timeout) =
-            (Instant::now(), Operation::of(&op.request), op.timeout);
+        let (arrived, operation, timeout) = (Instant::now(), op.label(), op.timeout);
         let audit = ResponseRecord::of(&op.request);
         match self.check(ctx, auth, op).await {
             Ok((action, auth)) => {
@@ -148,7 +150,8 @@ impl Service {
         auth: &Arc<AuthContext>,
         op: Op,
     ) -> Result<(Action, Arc<AuthContext>), WireError> {
-        let Op { mut request, timeout, is_serializable } = op;
+        let operation = op.label();
+        let Op { mut request, timeout, is_serializable, .. } = op;
         let (node, level) = (self.local.node(), level::needed(&request));
         if timeout.is_zero() {
             return Err(WireError::Timeout { node });
@@ -179,8 +182,9 @@ impl Service {
         self.dispatcher.check_level(level::needed(&request))?;
 
         let lock = joined_queue(&request);
-        let operation = Operation::of(&request);
-        let action = Action::of(request, is_serializable);
+        // In its own statement, so that the lock is not held while a value is compressed.
+        let level = *self.dispatcher.consensus.level.borrow();
+        let action = Action::of(request, is_serializable, level);
         let auth = match self.check_action(auth, &action).await {
             // etcd's clients rotate among the nodes, so a permission may just have been granted through another one.
             Err(WireError::Denied { .. }) if ctx.protocol.is_etcd() => {

@@ -9,8 +9,8 @@ use std::{
 
 use kv_state::StateReader;
 use raft_rpc::{
-    NATIVE_LOCKS, OrderedOperation, Request, TransactionOperation, WriteOperation, WriteRequest,
-    lock_queue, other_lock_queue,
+    Condition, NATIVE_LOCKS, OrderedOperation, Request, TransactionOperation, WriteOperation,
+    WriteRequest, lock_queue, other_lock_queue,
 };
 use tokio::sync::Mutex;
 
@@ -23,7 +23,8 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Debug, Default)]
 pub(super) struct LockConflicts(Arc<Mutex<Option<Instant>>>);
 
-/// Returns the queue of the lock that a request joins. Clients of both kinds do so with a transaction that starts with a put.
+/// Returns the queue of the lock that a request joins. It is a transaction that starts with a put, or the conditional put that
+/// the gateway makes of one.
 pub(super) fn joined_queue(request: &Request) -> Option<Vec<u8>> {
     let Request::Write(WriteRequest { operation, .. }) = request else { return None };
     let (key, lease) = if let WriteOperation::Transaction(transaction) = operation
@@ -32,6 +33,10 @@ pub(super) fn joined_queue(request: &Request) -> Option<Vec<u8>> {
         (key, *lease)
     } else if let WriteOperation::Ordered(transaction) = operation
         && let Some(OrderedOperation::Put(put)) = transaction.then.first()
+    {
+        (&put.key, put.lease)
+    } else if let WriteOperation::Update(put) = operation
+        && put.condition == Condition::Absent
     {
         (&put.key, put.lease)
     } else {

@@ -73,13 +73,19 @@ pub struct Op {
     pub timeout: Duration,
     /// Whether a read-only transaction may be served from the local state. Other reads carry their own consistency.
     pub is_serializable: bool,
+    /// The label for metrics and denials, if the client sent a different kind of request.
+    pub sent_as: Option<Operation>,
 }
 
 impl Op {
     /// Creates an operation with default options.
     #[must_use]
     pub const fn new(request: Request, timeout: Duration) -> Self {
-        Self { request, timeout, is_serializable: false }
+        Self { request, timeout, is_serializable: false, sent_as: None }
+    }
+
+    fn label(&self) -> Operation {
+        self.sent_as.unwrap_or_else(|| Operation::of(&self.request))
     }
 }
 

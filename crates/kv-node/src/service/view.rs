@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use kv_replica::Usage;
-use kv_state::jobs::Applied;
+use kv_state::{audit::AuditScope, jobs::Applied};
 use raft_core::{Membership, NodeId, RoleChange};
 use raft_rpc::ClusterId;
 use tokio::sync::watch;
@@ -107,6 +107,12 @@ impl NodeView {
     #[must_use]
     pub fn leaderless_max(&self) -> Duration {
         self.0.local.election_timeout * LEADERLESS_ELECTIONS
+    }
+
+    /// Returns whether the audit log records every write.
+    #[must_use]
+    pub fn audits_writes(&self) -> bool {
+        self.0.telemetry.audit.scope() == AuditScope::Writes
     }
 
     /// Returns whether clients must authenticate.

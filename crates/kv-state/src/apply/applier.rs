@@ -534,7 +534,9 @@ impl Applier {
             Operation::Compact { revision } => self.compact(*revision),
             Operation::RaiseRevision { revision } => self.raise(run, *revision)?,
             Operation::RaiseLevel { level, .. } => self.raise_level(run, logged.index.0, *level)?,
-            Operation::Update(update) => self.update(run, slots, slots.slot(at), update)?,
+            Operation::Update(update) => {
+                self.update(run, slots, slots.slot(at), update, logged.compressed.as_deref())?
+            }
             Operation::Access(change) => self.change_access(run, slots, logged, change)?,
             Operation::Check(_) | Operation::ScanRows(_) => Effect::of(
                 StateChange { outcome: outcome::CHECKED, ..StateChange::default() },

@@ -12,7 +12,7 @@ use crate::{
     level::{Level, UnknownLevel},
     model::{
         partitions::DATA,
-        row::{LazyRow, Row},
+        row::{LazyRow, Row, malformed},
     },
 };
 
@@ -25,6 +25,8 @@ pub(crate) struct LoggedCommand {
     pub(crate) body: Bytes,
     pub(crate) stamp_ms: u64,
     pub(crate) command: Command,
+    /// The value of a put in the form that its row stores, if that is compressed.
+    pub(crate) compressed: Option<Bytes>,
 }
 
 /// The current rows of a chunk's keys, kept up to date while the chunk is applied.
@@ -70,8 +72,7 @@ impl Slots {
         let mut rows = Vec::with_capacity(keys.len());
         for (keys, needed) in borrowed.chunks(LOOKUP_BATCH).zip(needed.chunks(LOOKUP_BATCH)) {
             for (found, needed) in run.multi_get_lazy(DATA, keys)?.into_iter().zip(needed) {
-                let row = found.map(LazyRow::decode).transpose();
-                let row = row.map_err(|source| ApplyError::Row { what: "a row", source })?;
+                let row = found.map(LazyRow::decode).transpose().map_err(malformed)?;
                 let row = row.map(|row| row.replaced(*needed || is_kept(row.value_len())));
                 rows.push(row.transpose()?);
             }
@@ -116,9 +117,9 @@ pub(crate) fn decode(entries: &[Entry], newest: Level) -> Result<Vec<LoggedComma
                 let (found, supported) = (version_of_body(body), newest.command_version());
                 let decoded = match found > supported {
                     true => Err(CommandError::UnknownVersion { found, supported }),
-                    false => command::decode_stamped(body.clone()),
+                    false => command::decode_entry(body.clone()),
                 };
-                let (stamp_ms, command) = decoded
+                let (stamp_ms, command, compressed) = decoded
                     .map_err(|source| ApplyError::Command { index: entry.pos.index, source })?;
                 // Later entries may use formats that this release does not know.
                 if let Operation::RaiseLevel { level, release } = &command.operation
@@ -132,6 +133,7 @@ pub(crate) fn decode(entries: &[Entry], newest: Level) -> Result<Vec<LoggedComma
                     body: body.clone(),
                     stamp_ms,
                     command,
+                    compressed,
                 });
             }
             Body::Noop | Body::Config(_) => {}

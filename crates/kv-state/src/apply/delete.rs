@@ -14,7 +14,7 @@ use crate::{
     model::{
         lease::{ATTACHMENT_BYTES, LeaseNews, attachment, attachments_end, lease_key},
         partitions::{DATA, META, MetaRow, write_meta, write_rows},
-        row::Row,
+        row::{Row, RowHeader, malformed},
     },
     read::delete_prefetch::Listing,
     txn::compare,
@@ -143,10 +143,9 @@ impl Applier {
                 // A later change overrides the listing.
                 Some(_) | None => {
                     if let Some(row) = changed.value_bytes() {
-                        let row = Row::decode(&row, changed.sequence().0)
-                            .map_err(|source| ApplyError::Row { what: "a row", source })?;
+                        let (header, _value) = RowHeader::decode(&row).map_err(malformed)?;
                         let key = Bytes::copy_from_slice(changed.key());
-                        rows.push((key, Row::unread(row.header.lease)));
+                        rows.push((key, Row::unread(header.lease)));
                     }
                     is_changed = changed.next_key()?;
                 }

@@ -200,7 +200,7 @@ impl Applier {
             None => run.apply(DATA, SequenceNumber(revision), &ops)?,
         }
         write_rows(run, &meta)?;
-        for Put { key, value, header, before } in puts {
+        for Put { key, value, header, before, .. } in puts {
             let row = Row { header: *header, mod_revision: revision, value: Bytes::clone(value) };
             self.record_event(revision, key, Some(&row), before.as_ref());
             slots.set(key, Some(row));

@@ -15,7 +15,7 @@ use crate::{
     model::{
         lease::attachment,
         partitions::{DATA, MetaRow, write_rows},
-        row::{Row, RowHeader},
+        row::{Encoded, Row, RowHeader},
         session::Reply,
         state::StateChange,
     },
@@ -91,7 +91,7 @@ impl Applier {
             rows.push(now.as_ref().map(|now| {
                 let (create_revision, version) = (now.create_revision, now.version);
                 let header = RowHeader { create_revision, version, lease, ordinal };
-                header.encode_with(&now.value, &mut self.row);
+                header.encode_with(Encoded::Plain(&now.value), &mut self.row);
                 hash = xxh3_64_with_seed(&self.row, hash);
                 slots.set(
                     key,

@@ -17,7 +17,7 @@ use crate::{
     model::{
         lease::{LeaseNews, attachment, lease_key},
         partitions::{DATA, MetaRow, write_meta, write_rows},
-        row::{Row, RowHeader},
+        row::{Encoded, Row, RowHeader},
         session::Reply,
         state::StateChange,
     },
@@ -28,13 +28,21 @@ use crate::{
 pub(crate) struct Put<'a> {
     pub(crate) key: &'a Bytes,
     pub(crate) value: &'a Bytes,
+    /// The form of `value` in the row.
+    encoded: Encoded<'a>,
     pub(crate) header: RowHeader,
     pub(crate) before: Option<Row>,
 }
 
 impl<'a> Put<'a> {
-    pub(crate) const fn of_row(key: &'a Bytes, row: &'a Row, before: Option<Row>) -> Self {
-        Self { key, value: &row.value, header: row.header, before }
+    pub(crate) fn of_row(key: &'a Bytes, row: &'a Row, before: Option<Row>) -> Self {
+        Self {
+            key,
+            value: &row.value,
+            encoded: Encoded::Plain(&row.value),
+            header: row.header,
+            before,
+        }
     }
 }
 
@@ -51,7 +59,7 @@ impl Applier {
         if !holds(condition, before.as_ref()) {
             return Ok(self.refused(before));
         }
-        self.store(run, slots, slot, value, 0)
+        self.store(run, slots, slot, (value, Encoded::Plain(value)), 0)
     }
 
     /// Writes a value in a new revision. A `lease` of 0 means none.
@@ -60,13 +68,13 @@ impl Applier {
         run: &mut Run,
         slots: &mut Slots,
         slot: usize,
-        value: &Bytes,
+        (value, encoded): (&Bytes, Encoded<'_>),
         lease: u64,
     ) -> Result<Effect, ApplyError> {
         let before = slots.rows[slot].clone();
         let revision = self.next_revision();
         let header = RowHeader::after(before.as_ref(), revision, lease, 0);
-        let put = Put { key: &slots.keys[slot], value, header, before: before.clone() };
+        let put = Put { key: &slots.keys[slot], value, encoded, header, before: before.clone() };
         let meta = self.encode_row(&put);
         let op = Op::Put { key: put.key, value: &self.row };
         run.apply(DATA, SequenceNumber(revision), &[op])?;
@@ -95,6 +103,7 @@ impl Applier {
         slots: &mut Slots,
         slot: usize,
         update: &Update,
+        compressed: Option<&[u8]>,
     ) -> Result<Effect, ApplyError> {
         let before = slots.rows[slot].clone();
         if !holds(&update.condition, before.as_ref()) || update.keep_value && before.is_none() {
@@ -108,11 +117,12 @@ impl Applier {
         if lease > 0 && !self.leases.exists(lease) {
             return Ok(no_lease(lease));
         }
-        let value = match &before {
-            Some(row) if update.keep_value => row.value.clone(),
-            Some(_) | None => update.value.clone(),
+        let (value, compressed) = match &before {
+            Some(row) if update.keep_value => (&row.value, None),
+            Some(_) | None => (&update.value, compressed),
         };
-        self.store(run, slots, slot, &value, lease)
+        let encoded = compressed.map_or(Encoded::Plain(value), Encoded::Compressed);
+        self.store(run, slots, slot, (value, encoded), lease)
     }
 
     pub(crate) fn delete(
@@ -267,7 +277,7 @@ impl Applier {
     pub(crate) fn encode_row(&mut self, put: &Put<'_>) -> Vec<MetaRow> {
         let lease = put.header.lease;
         self.auditor.record_put(put.key, lease);
-        put.header.encode_with(put.value, &mut self.row);
+        put.header.encode_with(put.encoded, &mut self.row);
         let previous_lease = put.before.as_ref().map_or(0, |row| row.header.lease);
         if previous_lease == lease {
             return Vec::new();

@@ -12,6 +12,7 @@
 //!               12 raise level   13 update   14 extend leases                                  version 4
 //!               15 access   16 signed   17 check   18 ordered   19 grant lease as   20 import  version 5
 //!               23 scan rows   24 access, for changes that need level 4   26 origin            version 6
+//!               27 update with a compressed value                                              version 6
 //! put           condition | key | value
 //! delete        condition | key
 //! delete range  start | has end u8 (0, 1) | [end]
@@ -62,6 +63,7 @@ use crate::{
         },
         transaction_codec::{get_transaction, put_transaction},
     },
+    compressed,
     level::{Level, level_of},
     user::Author,
 };
@@ -116,6 +118,7 @@ const KIND_ACCESS_V6: u8 = 24;
 /// Reserved for `DiskReport`, which is forwarded like a command but never logged.
 pub const KIND_DISK_REPORT: u8 = 25;
 const KIND_ORIGIN: u8 = 26;
+const KIND_COMPRESSED_UPDATE: u8 = 27;
 
 /// A decoded command. Keys and values may share memory with its log entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -307,16 +310,7 @@ pub fn encode(request: &WriteRequest) -> Bytes {
             number(KIND_RAISE_REVISION, request.tag, *revision)
         }
         WriteOperation::Update(update) => {
-            let size =
-                18 + condition_len(&update.condition) + update.key.len() + update.value.len();
-            let mut out = header(KIND_UPDATE, request.tag, size);
-            out.put_u8(u8::from(update.keep_value));
-            out.put_u8(u8::from(update.keep_lease));
-            out.put_u64_le(update.lease);
-            put_condition(&mut out, &update.condition);
-            put_bytes(&mut out, &update.key);
-            put_bytes(&mut out, &update.value);
-            out.freeze()
+            encode_update(KIND_UPDATE, request.tag, update, &update.value)
         }
         WriteOperation::Access(change) => {
             let kind = if level_of(change) < Level::FOUR { KIND_ACCESS } else { KIND_ACCESS_V6 };
@@ -331,6 +325,42 @@ pub fn encode(request: &WriteRequest) -> Bytes {
         }
         WriteOperation::Import(import) => encode_wire(KIND_IMPORT, request.tag, import),
     }
+}
+
+/// Like [`encode`], but compresses the value of a single put if that is worthwhile. Requires feature level 4.
+#[must_use]
+pub fn encode_compressed(request: &WriteRequest) -> Bytes {
+    encode_compressed_by(request, compressed::compress_if_worthwhile)
+}
+
+pub(crate) fn encode_compressed_by(
+    request: &WriteRequest,
+    compress: impl Fn(&[u8]) -> Option<Vec<u8>>,
+) -> Bytes {
+    if let WriteOperation::Put { key, value, condition, .. } = &request.operation
+        && let Some(value) = compress(value)
+    {
+        let update = Update { key: key.clone(), condition: condition.clone(), ..Update::default() };
+        encode_update(KIND_COMPRESSED_UPDATE, request.tag, &update, &value)
+    } else if let WriteOperation::Update(update) = &request.operation
+        && let Some(value) = compress(&update.value)
+    {
+        encode_update(KIND_COMPRESSED_UPDATE, request.tag, update, &value)
+    } else {
+        encode(request)
+    }
+}
+
+fn encode_update(kind: u8, tag: Option<SessionTag>, update: &Update, value: &[u8]) -> Bytes {
+    let size = 18 + condition_len(&update.condition) + update.key.len() + value.len();
+    let mut out = header(kind, tag, size);
+    out.put_u8(u8::from(update.keep_value));
+    out.put_u8(u8::from(update.keep_lease));
+    out.put_u64_le(update.lease);
+    put_condition(&mut out, &update.condition);
+    put_bytes(&mut out, &update.key);
+    put_bytes(&mut out, value);
+    out.freeze()
 }
 
 fn encode_wire(kind: u8, tag: Option<SessionTag>, body: &impl Serialize) -> Bytes {
@@ -429,17 +459,27 @@ pub fn stamp_into(cluster_time_ms: u64, command: &[u8], out: &mut BytesMut) {
 ///
 /// # Errors
 /// The body is malformed, or has an unknown version.
-pub fn decode_stamped(mut body: Bytes) -> Result<(u64, Command), CommandError> {
+pub fn decode_stamped(body: Bytes) -> Result<(u64, Command), CommandError> {
+    decode_entry(body).map(|(stamp, command, _compressed)| (stamp, command))
+}
+
+/// Like [`decode_stamped`], and also returns the compressed form of the value, if the command has one.
+pub(crate) fn decode_entry(mut body: Bytes) -> Result<(u64, Command, Option<Bytes>), CommandError> {
     let stamp = get_u64(&mut body, "cluster time")?;
-    Ok((stamp, decode(body)?))
+    let (command, compressed) = decode_parts(body)?;
+    Ok((stamp, command, compressed))
 }
 
 /// Decodes a command. Its [`Origin`], if any, is skipped.
 ///
 /// # Errors
 /// The command is malformed, or has an unknown version.
-pub fn decode(mut bytes: Bytes) -> Result<Command, CommandError> {
-    let input = &mut bytes;
+pub fn decode(bytes: Bytes) -> Result<Command, CommandError> {
+    decode_parts(bytes).map(|(command, _compressed)| command)
+}
+
+fn decode_parts(mut bytes: Bytes) -> Result<(Command, Option<Bytes>), CommandError> {
+    let (input, mut compressed) = (&mut bytes, None);
     let (author, kind) = envelope::open(input)?;
     let session = get_u64(input, "session")?;
     let sequence = get_u64(input, "sequence")?;
@@ -478,7 +518,7 @@ pub fn decode(mut bytes: Bytes) -> Result<Command, CommandError> {
                 .map_err(|_not_text| CommandError::Malformed { field: "release" })?;
             Operation::RaiseLevel { level, release }
         }
-        KIND_UPDATE => {
+        KIND_UPDATE | KIND_COMPRESSED_UPDATE => {
             let (keep_value, keep_lease) = (get_flag(input)?, get_flag(input)?);
             Operation::Update(Update {
                 keep_value,
@@ -486,7 +526,11 @@ pub fn decode(mut bytes: Bytes) -> Result<Command, CommandError> {
                 lease: get_u64(input, "lease")?,
                 condition: get_condition(input)?,
                 key: get_bytes(input, "key")?,
-                value: get_bytes(input, "value")?,
+                value: match (kind, get_bytes(input, "value")?) {
+                    (KIND_UPDATE, value) => value,
+                    (_, value) => compressed::decompress(compressed.insert(value))
+                        .ok_or(CommandError::Malformed { field: "compressed value" })?,
+                },
                 return_previous: false,
             })
         }
@@ -508,7 +552,7 @@ pub fn decode(mut bytes: Bytes) -> Result<Command, CommandError> {
     if !input.is_empty() {
         return Err(CommandError::Malformed { field: "end: bytes are left" });
     }
-    Ok(Command { author, tag, operation })
+    Ok((Command { author, tag, operation }, compressed))
 }
 
 fn header(kind: u8, tag: Option<SessionTag>, body_len: usize) -> BytesMut {

@@ -143,6 +143,23 @@ fn command_encoding_is_stable() {
 }
 
 #[test]
+fn compressed_put_is_validated_and_requires_level_four() {
+    let request = put(Condition::Absent);
+    assert_eq!(encode_compressed(&request), encode(&request), "the value is too small");
+
+    let command = encode_compressed_by(&request, |value| Some(compressed::compress(value)));
+    let body = b"\x01\x03\0\0\0key\x08\0\0\0\x03\0\0\0\x30val";
+    assert_eq!(command, [&[6, 27][..], &HEADER, &[0; 10], body].concat());
+    let (key, value) = ("key".into(), "val".into());
+    let update = Update { key, value, condition: Condition::Absent, ..Update::default() };
+    assert_eq!(decode(command.clone()).unwrap().operation, Operation::Update(update));
+    assert_eq!(validate(command), Ok(Level::FOUR));
+
+    let garbled = encode_compressed_by(&request, |value| Some(value.repeat(3)));
+    assert_eq!(validate(garbled), Err(CommandError::Malformed { field: "compressed value" }));
+}
+
+#[test]
 fn stamped_command_round_trips() {
     let command = encode(&put(Condition::Absent));
     let mut body = BytesMut::new();

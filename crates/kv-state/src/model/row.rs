@@ -1,8 +1,10 @@
 //! The rows of the `data` partition: a small header, then the value.
 //!
 //! ```text
-//! row   format u8 = 1 | create revision varint | version varint | lease varint | ordinal varint | value
+//! row   format u8 | create revision varint | version varint | lease varint | ordinal varint | value
 //! ```
+//!
+//! In format 1 the value is plain, and in format 2, from feature level 4, it is [compressed](crate::compressed).
 //!
 //! The `mod_revision` is not stored, because it is the engine's sequence number. A deleted key is a tombstone. The ordinal
 //! is the index of the put within its revision.
@@ -10,14 +12,17 @@
 use bytes::Bytes;
 use kv_types::KeyValue;
 use lsm_store::{
-    Error, FillCache, LazyValue,
+    FillCache, LazyValue,
     coding::{DecodeError, MAX_VARINT_BYTES, Reader, put_varint},
 };
 
-/// The format that this release writes, and the newest that it reads.
-const FORMAT: u8 = 1;
+use crate::{apply_error::ApplyError, compressed};
 
-/// The maximum length of a header. The engine keeps this much of a large row with its key.
+const PLAIN: u8 = 1;
+const COMPRESSED: u8 = 2;
+
+/// The maximum length of a header. The engine keeps this much of a large row with its key. Revisions, versions and ordinals are
+/// far below 2^64, which leaves room for the length of a compressed value.
 pub(crate) const HEADER_BYTES_MAX: usize = 1 + 4 * MAX_VARINT_BYTES;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -41,6 +46,41 @@ pub(crate) fn take_format(reader: &mut Reader<'_>, newest: u8) -> Result<u8, Dec
 /// The error message for a row from a newer release.
 pub(crate) const NEWER: &str = "a row that a newer program wrote: start that program";
 
+/// The form in which a value is written to a row.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Encoded<'a> {
+    Plain(&'a [u8]),
+    Compressed(&'a [u8]),
+}
+
+/// The position and encoding of the value in an encoded row.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ValueLayout {
+    pub(crate) at: usize,
+    /// The original length of a compressed value.
+    pub(crate) original_len: Option<usize>,
+}
+
+impl ValueLayout {
+    pub(crate) fn value_len(self, row_len: usize) -> usize {
+        self.original_len.unwrap_or(row_len - self.at)
+    }
+
+    /// Extracts the value. A plain one shares the memory of `row`.
+    pub(crate) fn value(self, row: &Bytes) -> Result<Bytes, DecodeError> {
+        match self.original_len {
+            None => Ok(row.slice(self.at..)),
+            Some(_) => compressed::decompress(&row[self.at..])
+                .ok_or_else(|| Reader::new(row).error("a value that cannot be decompressed")),
+        }
+    }
+}
+
+/// Converts the error for a malformed row.
+pub(crate) const fn malformed(source: DecodeError) -> ApplyError {
+    ApplyError::Row { what: "a row", source }
+}
+
 /// A live key's row with the revision that wrote it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Row {
@@ -54,19 +94,22 @@ pub(crate) struct Row {
 pub(crate) struct LazyRow {
     /// The row. Its value is empty if it is still `stored`.
     row: Row,
-    /// The encoded row, and the offset of its value.
-    stored: Option<(LazyValue, usize)>,
+    /// The encoded row.
+    stored: Option<(LazyValue, ValueLayout)>,
 }
 
 impl LazyRow {
     pub(crate) fn decode(stored: LazyValue) -> Result<Self, DecodeError> {
-        let (header, at) = RowHeader::decode(stored.head())?;
+        let (header, layout) = RowHeader::decode(stored.head())?;
         let row = Row { header, mod_revision: stored.sequence().0, value: Bytes::new() };
-        Ok(Self { row, stored: Some((stored, at)) })
+        Ok(Self { row, stored: Some((stored, layout)) })
     }
 
     pub(crate) fn value_len(&self) -> usize {
-        self.stored.as_ref().map_or(self.row.value.len(), |(stored, at)| stored.value_len() - at)
+        match &self.stored {
+            Some((stored, layout)) => layout.value_len(stored.value_len()),
+            None => self.row.value.len(),
+        }
     }
 
     /// Returns the row with an empty value.
@@ -75,13 +118,13 @@ impl LazyRow {
     }
 
     /// Returns the whole row.
-    pub(crate) fn load(&self, fill: FillCache) -> Result<Row, Error> {
-        let Some((stored, at)) = &self.stored else { return Ok(self.row.clone()) };
-        Ok(Row { value: stored.load(fill)?.slice(at..), ..self.row })
+    pub(crate) fn load(&self, fill: FillCache) -> Result<Row, ApplyError> {
+        let Some((stored, layout)) = &self.stored else { return Ok(self.row.clone()) };
+        Ok(Row { value: layout.value(&stored.load(fill)?).map_err(malformed)?, ..self.row })
     }
 
     /// Returns a row that is about to be replaced, with its value only if that is needed.
-    pub(crate) fn replaced(&self, needs_value: bool) -> Result<Row, Error> {
+    pub(crate) fn replaced(&self, needs_value: bool) -> Result<Row, ApplyError> {
         if needs_value { self.load(FillCache::Never) } else { Ok(self.without_value()) }
     }
 }
@@ -105,27 +148,35 @@ impl RowHeader {
     }
 
     /// Encodes a row with this header into `out`, replacing its contents.
-    pub(crate) fn encode_with(&self, value: &[u8], out: &mut Vec<u8>) {
+    pub(crate) fn encode_with(&self, value: Encoded<'_>, out: &mut Vec<u8>) {
+        let (format, value) = match value {
+            Encoded::Plain(value) => (PLAIN, value),
+            Encoded::Compressed(value) => (COMPRESSED, value),
+        };
         out.clear();
         out.reserve(HEADER_BYTES_MAX + value.len());
-        out.push(FORMAT);
+        out.push(format);
         for number in [self.create_revision, self.version, self.lease, self.ordinal] {
             put_varint(out, number);
         }
         out.extend_from_slice(value);
     }
 
-    /// Decodes a header, and returns it with the offset of the value.
-    pub(crate) fn decode(bytes: &[u8]) -> Result<(Self, usize), DecodeError> {
+    /// Decodes a header, and returns it with the layout of the value.
+    pub(crate) fn decode(bytes: &[u8]) -> Result<(Self, ValueLayout), DecodeError> {
         let mut reader = Reader::new(bytes);
-        take_format(&mut reader, FORMAT)?;
+        let format = take_format(&mut reader, COMPRESSED)?;
         let header = Self {
             create_revision: reader.varint()?,
             version: reader.varint()?,
             lease: reader.varint()?,
             ordinal: reader.varint()?,
         };
-        Ok((header, reader.position()))
+        let at = reader.position();
+        let original_len = (format == COMPRESSED).then(|| {
+            compressed::original_len(&bytes[at..]).ok_or_else(|| reader.error("a truncated value"))
+        });
+        Ok((header, ValueLayout { at, original_len: original_len.transpose()? }))
     }
 }
 
@@ -136,10 +187,10 @@ impl Row {
         Self { header, mod_revision: 0, value: Bytes::new() }
     }
 
-    /// Decodes a row. The value shares the memory of `bytes`.
+    /// Decodes a row.
     pub(crate) fn decode(bytes: &Bytes, mod_revision: u64) -> Result<Self, DecodeError> {
-        let (header, at) = RowHeader::decode(bytes)?;
-        Ok(Self { header, mod_revision, value: bytes.slice(at..) })
+        let (header, layout) = RowHeader::decode(bytes)?;
+        Ok(Self { header, mod_revision, value: layout.value(bytes)? })
     }
 
     /// Converts the row to its wire type.
@@ -163,18 +214,27 @@ mod tests {
     fn row_encoding_is_stable() {
         let header = RowHeader { create_revision: 300, version: 2, lease: 0, ordinal: 1 };
         let mut bytes = Vec::new();
-        header.encode_with(b"v", &mut bytes);
+        header.encode_with(Encoded::Plain(b"v"), &mut bytes);
         assert_eq!(bytes, [1, 0xac, 2, 2, 0, 1, b'v'], "format, 300, 2, 0, 1, value");
         let row = Row::decode(&Bytes::from(bytes), 301).unwrap();
         assert_eq!(row, Row { header, mod_revision: 301, value: Bytes::from_static(b"v") });
+
+        let mut bytes = Vec::new();
+        header.encode_with(Encoded::Compressed(&compressed::compress(b"v")), &mut bytes);
+        assert_eq!(
+            bytes,
+            [2, 0xac, 2, 2, 0, 1, 1, 0, 0, 0, 0x10, b'v'],
+            "then length and LZ4 block"
+        );
+        assert_eq!(Row::decode(&Bytes::from(bytes), 301).unwrap(), row);
     }
 
     #[test]
     fn unknown_or_truncated_row_is_rejected() {
-        for bytes in [&[0_u8, 1, 1, 0, 0][..], &[1, 1, 1], &[]] {
+        for bytes in [&[0_u8, 1, 1, 0, 0][..], &[1, 1, 1], &[], &[2, 1, 1, 0, 0, 9]] {
             assert_ne!(RowHeader::decode(bytes).unwrap_err().what, NEWER, "{bytes:?}");
         }
-        let error = RowHeader::decode(&[2, 1, 1, 0, 0]).unwrap_err();
+        let error = RowHeader::decode(&[3, 1, 1, 0, 0]).unwrap_err();
         assert_eq!(error.what, NEWER, "it says what to do");
     }
 }

@@ -125,12 +125,12 @@ fn hash_row(hasher: &mut Xxh3, partition: PartitionId, row: &Iter) -> usize {
     let mut value = row.value();
     // The sequence numbers of `meta` differ between nodes. A malformed row is hashed as it is, so that it stands out.
     if partition == DATA
-        && let Ok((header, value_at)) = RowHeader::decode(value)
+        && let Ok((header, layout)) = RowHeader::decode(value)
     {
         for number in [row.sequence().0, header.create_revision, header.version, header.lease] {
             hasher.update(&number.to_le_bytes());
         }
-        value = &value[value_at..];
+        value = &value[layout.at..];
     }
     for bytes in [row.key(), value] {
         hasher.update(&(bytes.len() as u64).to_le_bytes());

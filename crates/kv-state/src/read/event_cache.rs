@@ -1,7 +1,7 @@
 //! An in-memory cache of the latest watch events.
 //!
 //! Watchers that keep up are served from here, and the others from the engine's history. The cache is bounded in bytes, and
-//! disabled while there are no watchers. Values share memory with the log entries.
+//! disabled while there are no watchers. Uncompressed values share memory with the log entries.
 
 use std::{
     collections::VecDeque,

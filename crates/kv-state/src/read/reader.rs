@@ -211,13 +211,14 @@ impl StateReader {
                 break;
             }
             let (head, len) = iter.head().map_err(|error| self.storage(&error))?;
-            let (header, at) = RowHeader::decode(head).map_err(|error| self.storage(&error))?;
+            let (header, layout) = RowHeader::decode(head).map_err(|error| self.storage(&error))?;
             let value = if request.projection == Projection::KeysOnly {
                 Bytes::new()
-            } else if head.len() == len && len < SHARED_BYTES {
-                copies.copy(&head[at..])
+            } else if head.len() == len && len < SHARED_BYTES && layout.original_len.is_none() {
+                copies.copy(&head[layout.at..])
             } else {
-                iter.load().map_err(|error| self.storage(&error))?.slice(at..)
+                let row = iter.load().map_err(|error| self.storage(&error))?;
+                layout.value(&row).map_err(|error| self.storage(&error))?
             };
             let row = Row { header, mod_revision: iter.sequence().0, value };
             let key = copies.copy(iter.key());

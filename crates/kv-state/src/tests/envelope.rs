@@ -66,6 +66,8 @@ fn all_kinds() -> Vec<Bytes> {
     ];
     for tag in [None, Some(TAG)] {
         commands.extend(writes().into_iter().map(|operation| encode(tag, operation)));
+        let put = WriteRequest { tag, operation: access::put("k") };
+        commands.push(command::encode_compressed_by(&put, |it| Some(compressed::compress(it))));
     }
     commands
 }

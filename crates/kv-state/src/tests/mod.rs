@@ -35,6 +35,7 @@ use super::{
     Applier, IDLE_MAX_MS, LEASES_MAX, LONG_TTL_MS_MAX, StateReader, StoreHome, command, partitions,
 };
 use crate::{
+    compressed,
     datadir::identity::IdentityFile,
     jobs::{Answer, ApplyDone, ApplyJob, ApplyWaiter},
     limits::Limits,
@@ -77,7 +78,11 @@ struct Logged {
 
 impl Logged {
     fn entry(&self, index: u64) -> Entry {
-        let command = self.request.as_ref().map_or_else(command::tick, command::encode);
+        // Two of every three single puts are compressed, however small their values are.
+        let compress =
+            |value: &[u8]| (!index.is_multiple_of(3)).then(|| compressed::compress(value));
+        let encode = |request| command::encode_compressed_by(request, compress);
+        let command = self.request.as_ref().map_or_else(command::tick, encode);
         let mut body = BytesMut::new();
         command::stamp_into(self.stamp_ms, &command, &mut body);
         let pos = LogPos { term: Term(1 + index / 50), index: LogIndex(index) };

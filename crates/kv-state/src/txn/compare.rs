@@ -7,7 +7,7 @@ use std::cell::RefCell;
 
 use bytes::Bytes;
 use kv_types::{Check, Compare, CompareKeys, KeyRange};
-use lsm_store::{Error, FillCache, Iter, LazyIter, LazyValue, Run, View, coding::DecodeError};
+use lsm_store::{Error, FillCache, Iter, LazyIter, LazyValue, Run, View};
 
 use crate::{
     apply_error::ApplyError,
@@ -15,7 +15,7 @@ use crate::{
     keys::bounds,
     model::{
         partitions::DATA,
-        row::{LazyRow, Row, RowHeader},
+        row::{LazyRow, Row, RowHeader, ValueLayout, malformed},
     },
 };
 
@@ -112,10 +112,6 @@ pub(crate) fn succeeds(when: &[Compare], before: &impl RowSource) -> Result<bool
     Ok(true)
 }
 
-fn malformed(source: DecodeError) -> ApplyError {
-    ApplyError::Row { what: "a row", source }
-}
-
 /// Looks up a row without reading its value.
 pub(crate) fn lazy_row(before: &impl RowSource, key: &[u8]) -> Result<Option<LazyRow>, ApplyError> {
     before.find(key)?.map(LazyRow::decode).transpose().map_err(malformed)
@@ -123,15 +119,14 @@ pub(crate) fn lazy_row(before: &impl RowSource, key: &[u8]) -> Result<Option<Laz
 
 /// Looks up a row with its value.
 pub(crate) fn row(before: &impl RowSource, key: &[u8]) -> Result<Option<Row>, ApplyError> {
-    Ok(lazy_row(before, key)?.map(|row| row.load(FillCache::WhileRoom)).transpose()?)
+    lazy_row(before, key)?.map(|row| row.load(FillCache::WhileRoom)).transpose()
 }
 
 /// The row that a scan is on. Its value is read only on request.
 pub(crate) struct Scanned<'a> {
     iter: &'a mut LazyIter,
     pub(crate) header: RowHeader,
-    /// The offset of the value in the encoded row.
-    value_at: usize,
+    layout: ValueLayout,
     pub(crate) value_len: usize,
     /// The bytes of the value that the scan has read anyway: all of them, unless it is in a blob file.
     pub(crate) bytes_at_hand: usize,
@@ -141,9 +136,9 @@ impl<'a> Scanned<'a> {
     /// Decodes the header of the row that `iter` is on.
     pub(crate) fn of(iter: &'a mut LazyIter) -> Result<Self, ApplyError> {
         let (head, len) = iter.head()?;
-        let (header, at) = RowHeader::decode(head).map_err(malformed)?;
-        let bytes_at_hand = head.len() - at;
-        Ok(Self { iter, header, value_at: at, value_len: len - at, bytes_at_hand })
+        let (header, layout) = RowHeader::decode(head).map_err(malformed)?;
+        let bytes_at_hand = head.len() - layout.at;
+        Ok(Self { iter, header, layout, value_len: layout.value_len(len), bytes_at_hand })
     }
 
     pub(crate) fn key(&self) -> &[u8] {
@@ -152,8 +147,10 @@ impl<'a> Scanned<'a> {
 
     /// Returns the row, with an empty value unless `with_value`.
     pub(crate) fn row(&mut self, with_value: bool) -> Result<Row, ApplyError> {
-        let value =
-            if with_value { self.iter.load()?.slice(self.value_at..) } else { Bytes::new() };
+        let value = match with_value {
+            true => self.layout.value(&self.iter.load()?).map_err(malformed)?,
+            false => Bytes::new(),
+        };
         Ok(Row { header: self.header, mod_revision: self.iter.sequence().0, value })
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{ops::RangeInclusive, path::PathBuf, time::Duration};
 
+use kv_node::config::sizing::Sizing;
 use kv_state::{
     OPERATIONS_MAX,
     level::Level,
@@ -248,7 +249,7 @@ pub static SETTINGS: &[Setting] = &[
         },
         show: |draft| Some(draft.operations.first_level.to_string()),
         check: |draft| outside(draft.operations.first_level, &(1..=Level::NEWEST.get()), |level| level.to_string()) },
-    size!("node.memory", "memory", "KV_MEMORY", sizing.memory, 128 * MIB..=128 * GIB,
+    size!("node.memory", "memory", "KV_MEMORY", sizing.memory, Sizing::MEMORY_MIN as u64..=128 * GIB,
         "Memory that determines the default sizes of the request budget, caches and memtables; under a memory limit below 1GiB, the default is half of that limit, but at least 128MiB"),
     count!("node.network-threads", "network-threads", "KV_NETWORK_THREADS", network_threads, 1..=1_024,
         "Number of network threads; with more than 2 cores, the default is half of them, up to 16"),

@@ -7,6 +7,7 @@
 
 mod json;
 mod keys_only;
+mod swaps;
 mod transcript;
 mod watches;
 
