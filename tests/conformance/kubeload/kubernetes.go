@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"maps"
+	"os"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -29,6 +30,20 @@ func kubernetes(program string, record recorder) {
 	record("idle-heap MB", r.Proc("status", "RssAnon")/1e3)
 	r.measure("", "", workers, 5000, r.update(pods, workers))
 	record("restart ms", r.Restart(2).Seconds()*1000)
+}
+
+// training exercises a program that is instrumented for profile-guided optimization, and lets it exit to write its profile.
+func training(program string, record recorder) {
+	r := start(program, record)
+	defer r.close()
+	pods, leases := newPods(text), newResource(leasePrefix, 500, 300, text)
+	r.readLoad(pods, leases, r.writeLoad(pods, leases))
+	must.Get(r.clients[0].Compact(ctx, r.revision()))
+	r.manyWatches(leases)
+	for _, node := range r.Nodes[:cluster.Size] {
+		must.Do(node.Process.Signal(os.Interrupt))
+		must.Do(node.Wait())
+	}
 }
 
 // incompressible repeats the rows that depend on compression.

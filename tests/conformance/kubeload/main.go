@@ -17,7 +17,7 @@ var (
 	podCount  = flag.Int("pods", 30000, "the number of pods")
 	podSize   = flag.Int("size", 4096, "the size of a pod in bytes")
 	rounds    = flag.Int("rounds", 1, "the number of runs of each store")
-	parts     = flag.String("parts", "kubernetes,incompressible,users", "what to run; also: capacity, soak")
+	parts     = flag.String("parts", "kubernetes,incompressible,users", "what to run; also: capacity, soak, training")
 	alone     = flag.Bool("alone", false, "skip etcd")
 	gigabytes = flag.Float64("gigabytes", 10, "the live data of the capacity part")
 	duration  = flag.Duration("duration", time.Hour, "the length of the soak part")
@@ -27,6 +27,7 @@ var (
 
 var scenarios = map[string]func(program string, record recorder){
 	"kubernetes": kubernetes, "incompressible": incompressible, "users": users, "capacity": capacity, "soak": soak,
+	"training": training,
 }
 
 func usage(problem string) {
