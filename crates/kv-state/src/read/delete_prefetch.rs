@@ -18,7 +18,10 @@ use parking_lot::Mutex;
 use crate::{
     apply_error::ApplyError,
     keys::bounds,
-    model::{partitions::DATA, row::RowHeader},
+    model::{
+        partitions::DATA,
+        row::{RowHeader, malformed},
+    },
 };
 
 /// The limit on the total size of listings. The oldest are evicted, since their commands may never have been logged.
@@ -82,8 +85,7 @@ impl Listing {
             if !visit(key, head) {
                 return Ok(None);
             }
-            let (header, _value) = RowHeader::decode(head)
-                .map_err(|source| ApplyError::Row { what: "a row", source })?;
+            let (header, _value) = RowHeader::decode(head).map_err(malformed)?;
             let shared = key.iter().zip(&last).take_while(|(a, b)| a == b).count();
             let rest = key.get(shared..).unwrap_or_default();
             put_varint(&mut keys, shared as u64);
