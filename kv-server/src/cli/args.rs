@@ -15,21 +15,20 @@ pub(super) fn command() -> Command {
         .version(env!("CARGO_PKG_VERSION"))
         .about("A strongly consistent, replicated key-value store")
         .after_help(
-            "Exit codes: 0 stopped on request; 1 could not start; 2 bad usage or configuration; \
+            "Exit codes: 0 clean shutdown; 1 failed to start; 2 usage or configuration error; \
              3 stopped after a storage failure, or because it was removed from the cluster.",
         )
         .subcommand_required(true)
         .arg_required_else_help(true)
         .subcommand(run_command())
-        .subcommand(
-            Command::new("etcd")
-                .about("Run one node with etcd's flags, as the program does if it is named `etcd`"),
-        )
+        .subcommand(Command::new("etcd").about(
+            "Run one node with etcd's flags; the default if the program is invoked as `etcd`",
+        ))
         .subcommand(dev_command())
         .subcommand(recover_command())
         .subcommand(
             Command::new("check-config")
-                .about("Check a configuration file and report all errors in it")
+                .about("Validate a configuration file")
                 .arg(Arg::new("file").value_name("FILE.toml").required(true)),
         )
         .subcommand(
@@ -84,9 +83,11 @@ fn setting_argument(setting: &'static Setting) -> Arg {
         "quota" => "Quota, [quota] in the file",
         "http" => "HTTP, [http] in the file",
         "etcd" => "etcd API, [etcd] in the file",
+        "auth" => "Authentication, [auth] in the file",
         "audit" => "Audit, [audit] in the file",
         "tls" => "TLS, [tls] in the file",
-        _ => "Log",
+        "log" => "Log, [log] in the file",
+        other => other,
     };
     let argument = Arg::new(setting.name)
         .long(setting.flag)
@@ -109,7 +110,7 @@ fn dev_command() -> Command {
         .about("Start a local cluster for development")
         .long_about(
             "Start a local cluster for development, with one process per node. Ctrl-C stops it; the next start \
-             uses the same data.\n\nUnless it is a terminal, standard output has a line `node: id=… restart: COMMAND` for \
+             reuses the data.\n\nIf standard output is not a terminal, it has a line `node: id=… restart: COMMAND` for \
              each node, `ready: leader=2 endpoints=…` once all nodes are up, `leader: node=3 term=5` for each \
              new leader, and `down: node=2 restart: COMMAND` for each node that exits. Nodes are not \
              restarted automatically.",
@@ -169,7 +170,7 @@ fn dev_command() -> Command {
                 .short('v')
                 .long("verbose")
                 .action(ArgAction::SetTrue)
-                .help("Also print the logs of the nodes to standard error"),
+                .help("Also print the node logs to standard error"),
         )
 }
 
@@ -183,14 +184,14 @@ fn recover_command() -> Command {
             .help(help)
     };
     Command::new("recover")
-        .about("Create a new cluster from the data of one node, after the majority was lost permanently")
+        .about("Create a new cluster from one node's data after a permanent loss of quorum")
         .long_about(
-            "Create a new cluster from the data of one node, after the majority was lost permanently and no \
-             leader can be elected. Writes that never reached this node are lost. If several nodes are left, run \
+            "Create a new cluster from one node's data after a permanent loss of quorum. Writes \
+             that never reached this node are lost. If several nodes survive, run \
              this for each of them, and use the one whose log ends in the highest term and, within that term, at \
              the highest index: it has the most recent data.\n\nStop the node first. Its directory is not \
-             changed. The copy is a new cluster with this node as its only member, which nodes of the old cluster \
-             cannot join. Prints the command that starts it.",
+             modified. The copy is a new cluster with this node as its only member; nodes of the old cluster \
+             cannot join it. Prints the command that starts the new cluster.",
         )
         .arg(directory("data-dir", "Data directory of the node"))
         .arg(directory("into", "New data directory; must be empty or not exist"))
@@ -214,6 +215,15 @@ mod tests {
     #[test]
     fn command_line_is_consistent() {
         command().debug_assert();
+    }
+
+    #[test]
+    fn every_setting_is_listed_under_its_section() {
+        for setting in SETTINGS {
+            let argument = setting_argument(setting);
+            let heading = argument.get_help_heading().unwrap().to_lowercase();
+            assert!(heading.contains(setting.section()), "{}: {heading}", setting.name);
+        }
     }
 
     #[test]

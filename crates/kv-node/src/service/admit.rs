@@ -274,6 +274,6 @@ fn check_native_name(change: &AccessChange) -> Result<(), WireError> {
     if (1..=64).contains(&name.len()) && name.bytes().all(is_allowed) {
         return Ok(());
     }
-    let reason = "a name of a user or role has 1 to 64 letters, digits and characters of .-_@+";
+    let reason = "a user or role name must have 1 to 64 letters, digits or characters of .-_@+:";
     Err(WireError::BadInput { reason: reason.to_owned() })
 }

@@ -8,14 +8,14 @@ use clap::{Args, Subcommand, ValueEnum};
 pub(crate) enum User {
     /// List all users with their roles.
     List,
-    /// Add a user, and prompt for its password.
+    /// Add a user; prompts for a password.
     Add {
         /// User name: letters, digits, and . - _ @ + :
         name: String,
         #[command(flatten)]
         secret: NewSecret,
     },
-    /// Change a user's password, and log it out everywhere.
+    /// Change a user's password, and invalidate the user's tokens.
     Passwd {
         /// User name [default: the current user].
         name: Option<String>,
@@ -36,12 +36,12 @@ pub(crate) enum User {
         /// Role name.
         role: String,
     },
-    /// Remove a user, and log it out everywhere.
+    /// Remove a user, and invalidate the user's tokens.
     Remove {
         /// User name.
         name: String,
     },
-    /// Log a user out everywhere.
+    /// Invalidate all of a user's tokens.
     SignOut {
         /// User name.
         name: String,
@@ -51,7 +51,7 @@ pub(crate) enum User {
 #[derive(Args, Debug)]
 #[group(multiple = false)]
 pub(crate) struct NewSecret {
-    /// Generate a random key instead, and print it once; for programs.
+    /// Generate a random key instead, and print it once; for services and scripts.
     #[arg(long)]
     pub(crate) generate: bool,
     /// Set no password: the user authenticates with a certificate from `kvctl tls user`.
@@ -75,7 +75,7 @@ pub(crate) enum Role {
     },
     /// Add a permission to a role.
     Allow(RolePermission),
-    /// Remove a permission from a role; it must be given exactly as it was allowed.
+    /// Remove a permission from a role; the arguments must match those given to `allow`.
     Deny(RolePermission),
 }
 
@@ -105,7 +105,7 @@ pub(crate) enum PermissionKind {
     Read,
     /// Write keys.
     Write,
-    /// View the cluster's state; change members, leader and history.
+    /// View the cluster's state, change its membership, transfer leadership, and compact history.
     Operate,
     /// Manage users and roles.
     Admin,
@@ -117,7 +117,7 @@ pub(crate) enum Auth {
     Enable,
     /// Disable authentication; users and roles are kept.
     Disable,
-    /// Replace the key that signs tokens, which invalidates all logins.
+    /// Replace the key that signs tokens, which invalidates all of them.
     RotateKey,
     /// Show whether a user has a permission, and through which role; exit code 1 if not.
     Explain {

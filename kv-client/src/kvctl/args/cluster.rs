@@ -8,7 +8,7 @@ use super::duration;
 
 #[derive(Args, Debug)]
 pub(crate) struct Status {
-    /// Wait up to this long until the cluster is healthy, or, with --restart, until the node can be restarted.
+    /// Wait up to this long until the cluster is healthy, or, with --restart, until it is safe to restart the node.
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(crate) wait: Option<Duration>,
     /// Only check whether node N can be restarted without interrupting service: exit code 0 if so, 6 if not.
@@ -30,7 +30,7 @@ pub(crate) enum Members {
         #[arg(value_name = "PEER_ADDR/CLIENT_ADDR", value_parser = addresses)]
         addresses: Addresses,
     },
-    /// Make a learner a voter. Refused while it is down or behind.
+    /// Promote a learner to voter. Fails while it is down or lagging.
     Promote {
         /// Node id or name.
         #[arg(value_parser = member)]
@@ -39,20 +39,20 @@ pub(crate) enum Members {
         #[arg(long, value_name = "TIME", value_parser = duration)]
         wait: Option<Duration>,
     },
-    /// Make a voter a learner: it still receives the log.
+    /// Demote a voter to learner: it still receives the log, but does not vote.
     Demote {
         /// Node id or name.
         #[arg(value_parser = member)]
         id: Member,
     },
-    /// Remove a node permanently: it stops, and its id is never reused. Refused if the remaining nodes would
+    /// Remove a node permanently: it stops, and its id is never reused. Fails if the remaining nodes would
     /// have no quorum.
     Remove {
         /// Node id or name.
         #[arg(value_parser = member)]
         id: Member,
     },
-    /// Remove a node permanently and make a learner a voter, in one step.
+    /// Remove a node permanently and promote a learner, in one step.
     Replace {
         /// Node to remove.
         #[arg(value_parser = clap::value_parser!(u64).range(1..))]
@@ -132,9 +132,9 @@ pub(crate) enum Workload {
     Range,
     /// Transactions that update three keys if unchanged.
     Txn,
-    /// Writes seen by --watchers; counts the events delivered, and their delay from the start of the write.
+    /// Writes seen by --watchers; measures the events delivered, and their latency from the start of the write.
     Watch,
-    /// Grants and revocations of leases.
+    /// Lease grants and revocations.
     Lease,
 }
 
@@ -142,10 +142,10 @@ pub(crate) enum Workload {
 pub(crate) struct Bench {
     /// Workload to run.
     pub(crate) workload: Workload,
-    /// Concurrent clients, each with one request at a time.
+    /// Number of concurrent clients, each with one request in flight.
     #[arg(long, value_name = "C", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub(crate) clients: u32,
-    /// Connections, spread over the available endpoints [default: 8, but no more than clients].
+    /// Number of connections, spread over the available endpoints [default: 8, but no more than clients].
     #[arg(long, value_name = "K", value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) connections: Option<u32>,
     /// Duration in seconds.
@@ -157,10 +157,10 @@ pub(crate) struct Bench {
     /// Percentage of reads in the mixed workload.
     #[arg(long, value_name = "P", default_value_t = 50, value_parser = clap::value_parser!(u32).range(0..=100))]
     pub(crate) read_percent: u32,
-    /// Watchers of all keys, for the watch workload; those on the same connection share one stream.
+    /// Number of watchers in the watch workload, each on all keys; those on the same connection share one stream.
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub(crate) watchers: u32,
-    /// Ten-second leases to keep alive during the benchmark.
+    /// Number of ten-second leases to keep alive during the benchmark.
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=1_000_000))]
     pub(crate) leases: u32,
     /// Do not delete the keys afterwards.

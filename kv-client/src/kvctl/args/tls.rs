@@ -12,7 +12,7 @@ pub(crate) enum Tls {
     ///
     /// With --cluster or --host, no node needs to be running.
     Init {
-        /// Members, as the nodes are given them: `ID=PEER/CLIENT,…` or `NAME=URL,…`.
+        /// Members, in the format of the nodes' --cluster or --peers: `ID=PEER/CLIENT,…` or `NAME=URL,…`.
         #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = member)]
         cluster: Vec<(NodeName, Vec<String>)>,
         /// Host name, wildcard or IP address for one certificate that all nodes share, `node-shared.pem`; can be repeated.
@@ -42,12 +42,12 @@ pub(crate) enum Tls {
         #[command(flatten)]
         directory: Directory,
     },
-    /// Make all nodes refuse connections without TLS.
+    /// Make all nodes reject plaintext connections.
     ///
-    /// Refused while a node has no certificate or is connected to another without TLS. Clients that have connected
-    /// without TLS in the last hour are listed first.
+    /// Fails while a node has no certificate or has a plaintext connection to a peer. If clients have connected
+    /// without TLS in the last hour, lists them and asks for confirmation.
     Require,
-    /// Let all nodes accept connections without TLS again.
+    /// Let all nodes accept plaintext connections again.
     Optional,
 }
 
