@@ -56,15 +56,15 @@ async fn terminal_shows_next_command_and_pids() {
         let start = format!("node {id} listens on 127.0.0.1:{}, PID ", base + id - 1);
         line.strip_prefix(&start).expect(&line).parse::<u32>().unwrap()
     });
-    let leads = Regex::new("^node ([123]) leads$").unwrap();
+    let leads = Regex::new("^node ([123]) is the leader$").unwrap();
     let leader_in =
         |line: &str| leads.captures(line).map(|found| found[1].parse::<usize>().unwrap());
     let leader = leader_in(&output.next().unwrap()).unwrap();
     let endpoints: Vec<String> = (base..base + 3).map(|port| format!("127.0.0.1:{port}")).collect();
     let command = format!("kvctl --endpoints {} status", endpoints.join(","));
     assert_eq!(output.next().unwrap(), format!("3 nodes are ready. Try: {command}"));
-    assert_eq!(output.next().unwrap(), format!("In the browser: http://{}/", endpoints[0]));
-    let last = format!("Ctrl-C stops them. Data and logs are in {}", data.display());
+    assert_eq!(output.next().unwrap(), format!("Web console: http://{}/", endpoints[0]));
+    let last = format!("Ctrl-C stops the cluster. Data and logs are in {}", data.display());
     assert_eq!(output.next().unwrap(), last);
 
     signal_process(pids[leader - 1], Signal::KILL);
@@ -81,17 +81,17 @@ async fn demo_describes_each_step_on_a_terminal() {
     let output: Vec<String> = output.collect();
     assert_eq!(demo.wait().code(), Some(0), "{output:#?}");
     let patterns = [
-        r"^node \d leads, \d+ ms after all 4 nodes were started$",
-        r"^key-01 is written through node 1, in \d+ ms$",
-        r"^key-02 is written through node \d, a follower, in \d+ ms$",
-        r"^key-02 is read from node 3, in \d+ ms$",
-        r"^node \d, the leader, is killed$",
-        r"^node \d leads, \d+ ms after node \d was killed$",
-        r"^key-03 is written, \d+ ms after node \d was killed$",
-        r"^each of the 3 remaining nodes returns all three keys$",
-        r"^node \d leads, \d+ ms after node \d was frozen$",
-        r"^node \d follows node \d, \d+ ms after it was resumed$",
-        r"^node \d had all data again, \d+ ms after it was restarted$",
+        r"^node \d was elected leader \d+ ms after all 4 nodes started$",
+        r"^wrote key-01 through node 1 in \d+ ms$",
+        r"^wrote key-02 through node \d, a follower, in \d+ ms$",
+        r"^read key-02 from node 3 in \d+ ms$",
+        r"^killed the leader, node \d$",
+        r"^node \d was elected leader \d+ ms after node \d was killed$",
+        r"^wrote key-03 within \d+ ms of killing node \d$",
+        r"^read all three keys from each of the 3 remaining nodes$",
+        r"^node \d was elected leader \d+ ms after node \d was frozen$",
+        r"^node \d became a follower of node \d within \d+ ms of resuming$",
+        r"^node \d caught up within \d+ ms of restarting$",
     ];
     assert_eq!(output.len(), patterns.len(), "{output:#?}");
     for (sentence, expected) in output.iter().zip(patterns) {

@@ -221,7 +221,7 @@ async fn follow(layout: Arc<Layout>, verbose: bool, mut signals: StopSignals) ->
 /// Formats an event for a terminal.
 fn sentence(event: &Event, layout: &Layout) -> String {
     match event {
-        Event::Leader { node, .. } => format!("node {node} leads"),
+        Event::Leader { node, .. } => format!("node {node} is the leader"),
         Event::Ready { endpoints, .. } => {
             let count = layout.nodes.len();
             let directory = layout.nodes.first().and_then(|node| node.directory.parent());
@@ -238,8 +238,8 @@ fn sentence(event: &Event, layout: &Layout) -> String {
             let page = layout.nodes.first().map(|node| node.client.to_string()).unwrap_or_default();
             format!(
                 "{count} nodes are ready. Try: kvctl{option} status\n\
-                 In the browser: {scheme}://{page}/\n\
-                 Ctrl-C stops them. Data and logs are in {directory}"
+                 Web console: {scheme}://{page}/\n\
+                 Ctrl-C stops the cluster. Data and logs are in {directory}"
             )
         }
         Event::Back { node } => format!("node {node} answers again"),

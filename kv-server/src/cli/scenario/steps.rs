@@ -113,7 +113,10 @@ impl<'n, N: Nodes> Scenario<'n, N> {
         let (leader, count) = (lead.node, self.endpoints.len());
         Ok(event(
             took,
-            format!("node {leader} leads, {} after all {count} nodes were started", ms(took)),
+            format!(
+                "node {leader} was elected leader {} after all {count} nodes started",
+                ms(took)
+            ),
         ))
     }
 
@@ -122,7 +125,7 @@ impl<'n, N: Nodes> Scenario<'n, N> {
         let started = Instant::now();
         self.client_of(first).await?.put(FIRST.0, FIRST.1).await.map_err(explain)?;
         let took = started.elapsed();
-        Ok(event(took, format!("{} is written through node {first}, in {}", FIRST.0, ms(took))))
+        Ok(event(took, format!("wrote {} through node {first} in {}", FIRST.0, ms(took))))
     }
 
     async fn put_2(&mut self) -> Result<Event, String> {
@@ -141,10 +144,7 @@ impl<'n, N: Nodes> Scenario<'n, N> {
             ));
         }
         let key = SECOND.0;
-        Ok(event(
-            took,
-            format!("{key} is written through node {through}, a follower, in {}", ms(took)),
-        ))
+        Ok(event(took, format!("wrote {key} through node {through}, a follower, in {}", ms(took))))
     }
 
     async fn get_3(&mut self) -> Result<Event, String> {
@@ -153,7 +153,7 @@ impl<'n, N: Nodes> Scenario<'n, N> {
         let started = Instant::now();
         expect(&client, SECOND, Consistency::Linearizable, third).await?;
         let took = started.elapsed();
-        Ok(event(took, format!("{} is read from node {third}, in {}", SECOND.0, ms(took))))
+        Ok(event(took, format!("read {} from node {third} in {}", SECOND.0, ms(took))))
     }
 
     async fn kill(&mut self) -> Result<Event, String> {
@@ -179,7 +179,7 @@ impl<'n, N: Nodes> Scenario<'n, N> {
             first_write: Some(first_write),
             caught_up_in: None,
         });
-        Ok(event(took, format!("node {}, the leader, is killed", lead.node)))
+        Ok(event(took, format!("killed the leader, node {}", lead.node)))
     }
 
     async fn re_elect(&mut self) -> Result<Event, String> {
@@ -190,7 +190,10 @@ impl<'n, N: Nodes> Scenario<'n, N> {
         let took = at.elapsed();
         self.leader = Some(lead);
         let (new, old) = (lead.node, old.node);
-        Ok(event(took, format!("node {new} leads, {} after node {old} was killed", ms(took))))
+        Ok(event(
+            took,
+            format!("node {new} was elected leader {} after node {old} was killed", ms(took)),
+        ))
     }
 
     async fn first_write(&mut self) -> Result<Event, String> {
@@ -199,10 +202,7 @@ impl<'n, N: Nodes> Scenario<'n, N> {
         let put = killed.first_write.take().ok_or("no put was begun at the kill")?;
         let accepted = put.join().await?.map_err(explain)?;
         let took = accepted - at;
-        Ok(event(
-            took,
-            format!("{} is written, {} after node {node} was killed", THIRD.0, ms(took)),
-        ))
+        Ok(event(took, format!("wrote {} within {} of killing node {node}", THIRD.0, ms(took))))
     }
 
     async fn read_all(&mut self) -> Result<Event, String> {
@@ -215,7 +215,7 @@ impl<'n, N: Nodes> Scenario<'n, N> {
             }
         }
         let (took, count) = (started.elapsed(), self.endpoints.len() - 1);
-        Ok(event(took, format!("each of the {count} remaining nodes returns all three keys")))
+        Ok(event(took, format!("read all three keys from each of the {count} remaining nodes")))
     }
 
     async fn freeze(&mut self) -> Result<Event, String> {
@@ -237,7 +237,10 @@ impl<'n, N: Nodes> Scenario<'n, N> {
         let took = at.elapsed();
         self.leader = Some(lead);
         let (new, old) = (lead.node, old.node);
-        Ok(event(took, format!("node {new} leads, {} after node {old} was frozen", ms(took))))
+        Ok(event(
+            took,
+            format!("node {new} was elected leader {} after node {old} was frozen", ms(took)),
+        ))
     }
 
     async fn step_down(&mut self) -> Result<Event, String> {
@@ -278,7 +281,10 @@ impl<'n, N: Nodes> Scenario<'n, N> {
         let ended = frozen.put.join().await?;
         check_effect(&others, ended).await?;
         let (old, new) = (frozen.node, lead.node);
-        Ok(event(took, format!("node {old} follows node {new}, {} after it was resumed", ms(took))))
+        Ok(event(
+            took,
+            format!("node {old} became a follower of node {new} within {} of resuming", ms(took)),
+        ))
     }
 
     async fn rejoin(&mut self) -> Result<Event, String> {
@@ -291,8 +297,7 @@ impl<'n, N: Nodes> Scenario<'n, N> {
         for pair in [FIRST, SECOND, THIRD, (LED_BY, NEW_VALUE)] {
             expect(&client, pair, stale, node).await?;
         }
-        let what =
-            format!("node {node} had all data again, {} after it was restarted", ms(caught_up_in));
+        let what = format!("node {node} caught up within {} of restarting", ms(caught_up_in));
         Ok(event(caught_up_in, what))
     }
 
