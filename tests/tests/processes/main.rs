@@ -26,6 +26,7 @@ mod from_etcd;
 mod front_end;
 mod front_end_matrix;
 mod full_disk;
+mod guides;
 mod host_names;
 mod import;
 mod large_values;

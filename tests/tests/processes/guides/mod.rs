@@ -1,0 +1,69 @@
+//! Runs the commands of the manual's guides as a reader would: as written, in order, on a terminal.
+//!
+//! | in the Markdown | meaning |
+//! |---|---|
+//! | a `sh` block | its commands run and must succeed |
+//! | a `console` block | the same for lines that start with `$ `; the other lines must appear in the output, in order |
+//! | `…` in such a line | matches any text; dates and times of day match any other |
+//! | any other block | is ignored |
+//! | the comment `# exit code N` or `# exit code N: reason` | the command must fail with that code |
+//! | `kv-server dev` without `&` | keeps running, as if in another terminal |
+//!
+//! Prompts are answered. Each guide has its own network and process namespaces, so it can use the default ports and
+//! leaves no process behind.
+//!
+//! To test installed programs instead of this build, set `INSTALLED_PROGRAMS` to the directory that contains `kv-server` and
+//! `kvctl`.
+
+mod markdown;
+mod session;
+
+use kv_server::require;
+
+use self::markdown::{Step, steps};
+
+/// Returns the steps of a page that starts its own cluster.
+fn page(name: &str) -> Vec<Step> {
+    let path = format!("{}/../{name}", env!("CARGO_MANIFEST_DIR"));
+    steps(&std::fs::read_to_string(path).unwrap())
+}
+
+/// Runs `steps`, and panics at the first one that does not behave as the page says.
+fn follow(steps: &[Step]) {
+    assert!(steps.len() >= 5, "too few commands were found: {steps:#?}");
+    if session::is_supported() {
+        session::run(steps).unwrap_or_else(|failure| panic!("{failure}"));
+    }
+}
+
+#[test]
+fn tls() {
+    if require::program("curl", "curl").is_some() {
+        follow(&page("docs/tls.md"));
+    }
+}
+
+#[test]
+fn users() {
+    follow(&page("docs/access.md"));
+}
+
+#[test]
+fn a_page_that_is_wrong_fails() {
+    if !session::is_supported() {
+        return;
+    }
+    let run = |language, block| session::run(&steps(&format!("```{language}\n{block}\n```\n")));
+    assert_eq!(run("console", "$ echo a 10:00:00 b; echo c\na 09:10:11 …\nc"), Ok(()));
+    assert_eq!(run("sh", "false # exit code 1\ncat <<END |\na\nEND\n  grep \\\n  a"), Ok(()));
+    for (language, block, reason) in [
+        ("sh", "kvctl --no-such-flag", "exit code 2, not 0"),
+        ("sh", "true # exit code 1: a reason", "exit code 0, not 1"),
+        ("sh", "for n in 1 2; do\n  test $n = 2\ndone", "an error was printed"),
+        ("sh", "exit", "the shell exited"),
+        ("console", "$ echo b; echo a\na\nb", "`b` was not printed"),
+    ] {
+        let failure = run(language, block).unwrap_err();
+        assert!(failure.contains(reason), "{failure}");
+    }
+}
