@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_rpc::{Connector, UNIX_ADDRESS};
+use raft_rpc::Connector;
 
+use crate::addresses::addresses;
 use crate::client::{Client, Settings};
 use crate::consistency::Consistency;
 use crate::credentials::Credentials;
 use crate::endpoints::{Directory, DirectoryOptions};
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::transport::Transport;
 
 /// A builder for a [`Client`]. Created by [`Client::builder`].
@@ -80,9 +81,10 @@ impl ClientBuilder {
         }
     }
 
-    /// Adds client addresses of nodes: `host:port`, or `unix:PATH` for the admin socket of a local node. A string may
-    /// contain several, separated by commas. With only one address, every request goes to that node, which forwards to
-    /// the leader as needed.
+    /// Adds client addresses of nodes: `host`, `host:port`, an `http://` or `https://` URL, or `unix:PATH` for the admin socket
+    /// of a local node. A string may contain several, separated by commas. The default port is 3331, and `https://` requires a
+    /// TLS [connector](Self::connector). With only one address, every request goes to that node, which forwards to the leader
+    /// as needed.
     ///
     /// ```
     /// # kv_server::testing::run_on(3, async |cluster| {
@@ -98,13 +100,7 @@ impl ClientBuilder {
         I: IntoIterator,
         I::Item: Into<String>,
     {
-        for several in endpoints {
-            for endpoint in several.into().split(',').map(str::trim) {
-                if !self.endpoints.iter().any(|known| known == endpoint) {
-                    self.endpoints.push(endpoint.to_owned());
-                }
-            }
-        }
+        self.endpoints.extend(endpoints.into_iter().map(Into::into));
         self
     }
 
@@ -250,26 +246,7 @@ impl ClientBuilder {
     ///
     /// [`ErrorKind::BadInput`]: crate::ErrorKind::BadInput
     pub fn connect_lazily(self) -> Result<Client> {
-        if self.endpoints.is_empty() {
-            return Err(Error::bad_input(
-                "no endpoint given",
-                "give the client address of at least one node, such as 127.0.0.1:3331",
-            ));
-        }
-        for endpoint in &self.endpoints {
-            let well_formed = endpoint.starts_with(UNIX_ADDRESS)
-                || endpoint.rsplit_once(':').is_some_and(|(host, port)| {
-                    !host.is_empty()
-                        && !host.contains(char::is_whitespace)
-                        && port.parse::<u16>().is_ok_and(|port| port != 0)
-                });
-            if !well_formed {
-                return Err(Error::bad_input(
-                    format!("endpoint {endpoint:?} is not HOST:PORT"),
-                    "for example 127.0.0.1:3331",
-                ));
-            }
-        }
+        let addresses = addresses(&self.endpoints, self.transport.custom.as_deref())?;
         let options = DirectoryOptions {
             transport: self.transport,
             credentials: self.credentials,
@@ -278,7 +255,7 @@ impl ClientBuilder {
             spread_reads: self.spread_reads,
             program: self.program,
         };
-        let directory = Directory::new(self.endpoints, options);
+        let directory = Directory::new(addresses, options);
         Ok(Client::new(
             directory,
             Settings {

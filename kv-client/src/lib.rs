@@ -288,6 +288,7 @@
 mod readme {}
 
 mod access;
+mod addresses;
 mod backoff;
 mod batch;
 mod blocking;

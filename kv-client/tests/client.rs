@@ -631,7 +631,7 @@ async fn too_stale_read_tries_each_node_once() {
 
 #[tokio::test(start_paused = true)]
 async fn rejects_malformed_endpoints() {
-    for bad in ["", "localhost", "localhost:0", "localhost:99999", ":3331", "a b:1"] {
+    for bad in ["", "https://localhost", "localhost:0", "localhost:99999", ":3331", "a b:1"] {
         let error = failure(Client::builder().endpoints([bad]).connect_lazily());
         assert_eq!(error.kind(), ErrorKind::BadInput, "{bad:?}");
     }

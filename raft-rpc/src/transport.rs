@@ -50,6 +50,11 @@ pub trait Connector: fmt::Debug + Send + Sync + 'static {
         self.connect(address)
     }
 
+    /// Returns whether every connection uses TLS. A client accepts `https://` endpoints only if it does.
+    fn uses_tls(&self) -> bool {
+        false
+    }
+
     /// Resolves the host name in `address`, and returns one connector for each of its IP addresses.
     ///
     /// The kernel of a frozen process still accepts connections, so callers try these connectors until one completes a

@@ -27,16 +27,20 @@ const LONG_FILES: [(&str, usize); 1] = [
 ];
 
 /// The workspace's crates from the bottom up, each with those that it may depend on. Dev-dependencies are exempt.
-const ARROWS: [(&str, &[&str]); 12] = [
+const ARROWS: [(&str, &[&str]); 13] = [
     ("raft-core", &[]),
     ("lsm-store", &[]),
+    ("crates/kv-units", &[]),
     ("crates/kv-types", &["raft-core"]),
     ("crates/etcd-wire", &["kv-types"]),
     ("raft-rpc", &["etcd-wire", "kv-types", "raft-core"]),
-    ("kv-client", &["raft-rpc"]),
+    ("kv-client", &["kv-units", "raft-rpc"]),
     ("crates/kv-state", &["kv-types", "lsm-store", "raft-core"]),
     ("crates/kv-replica", &["kv-state", "kv-types", "lsm-store", "raft-core"]),
-    ("crates/kv-node", &["kv-replica", "kv-state", "lsm-store", "raft-core", "raft-rpc"]),
+    (
+        "crates/kv-node",
+        &["kv-replica", "kv-state", "kv-units", "lsm-store", "raft-core", "raft-rpc"],
+    ),
     ("crates/etcd-gateway", &["etcd-wire", "kv-node", "kv-state", "raft-core", "raft-rpc"]),
     (
         "kv-server",
@@ -46,6 +50,7 @@ const ARROWS: [(&str, &[&str]); 12] = [
             "kv-node",
             "kv-replica",
             "kv-state",
+            "kv-units",
             "lsm-store",
             "raft-core",
             "raft-rpc",

@@ -14,6 +14,7 @@
 mod args;
 mod ask;
 mod commands;
+mod endpoints;
 mod failure;
 mod fields;
 mod json;

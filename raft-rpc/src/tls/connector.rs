@@ -119,6 +119,10 @@ impl TlsConnector {
 }
 
 impl Connector for TlsConnector {
+    fn uses_tls(&self) -> bool {
+        true
+    }
+
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Io>> {
         self.connect_to(address, None)
     }

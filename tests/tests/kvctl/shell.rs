@@ -111,6 +111,8 @@ impl Shell {
             .envs(self.environment.clone())
             .env("LC_ALL", "C.UTF-8")
             .env("COLUMNS", "100")
+            // Unknown host names must fail without a DNS query.
+            .env("RES_OPTIONS", "attempts:0")
             .stdin(Stdio::piped())
             .stdout(printed.try_clone().unwrap())
             .stderr(printed)

@@ -60,9 +60,8 @@ impl JwtConfig {
         let algorithm: Algorithm = method
             .parse()
             .map_err(|_unknown| format!("unsupported sign-method `{method}`: use {METHODS}"))?;
-        let ttl = option("ttl").map_or(Ok(TTL), |ttl| {
-            humantime::parse_duration(ttl).map_err(|error| format!("invalid ttl `{ttl}`: {error}"))
-        })?;
+        let ttl = option("ttl").map_or(Ok(TTL), kv_units::go_duration);
+        let ttl = ttl.map_err(|error| format!("invalid ttl: {error}"))?;
         let read = |name| {
             let read = |path| {
                 fs::read(path).map_err(|error| format!("cannot read {name} {path}: {error}"))

@@ -120,6 +120,12 @@ fn addresses(text: &str) -> Result<Addresses, String> {
     }
 }
 
+fn value_size(text: &str) -> Result<u32, String> {
+    let bytes = u32::try_from(kv_units::size(text.trim_start_matches('+'))?).ok();
+    let bytes = bytes.filter(|bytes| (16..=16 << 20).contains(bytes));
+    bytes.ok_or_else(|| "must be between 16B and 16MiB".to_owned())
+}
+
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Workload {
     /// Writes.
@@ -151,8 +157,8 @@ pub(crate) struct Bench {
     /// Duration in seconds.
     #[arg(long, value_name = "S", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=86_400))]
     pub(crate) seconds: u32,
-    /// Size of values in bytes, at least 16.
-    #[arg(long, value_name = "B", default_value_t = 256, value_parser = clap::value_parser!(u32).range(16..=16_777_216))]
+    /// Size of values, such as 256 or 4KiB; at least 16 bytes.
+    #[arg(long, value_name = "B", default_value_t = 256, value_parser = value_size)]
     pub(crate) value_bytes: u32,
     /// Percentage of reads in the mixed workload.
     #[arg(long, value_name = "P", default_value_t = 50, value_parser = clap::value_parser!(u32).range(0..=100))]

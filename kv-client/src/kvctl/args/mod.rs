@@ -88,15 +88,15 @@ pub(crate) struct Cli {
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Global options")]
 pub(crate) struct Global {
-    /// Client addresses of the nodes, HOST:PORT, separated by commas. With only one, every request
-    /// goes to that node. The admin socket of a node on this machine, as unix:PATH, needs no login.
+    /// Client addresses of the nodes, separated by commas: HOST, HOST:PORT or a URL. The default port is 3331, and
+    /// https:// needs --tls-ca. With only one, every request goes to that node. The admin socket of a node on this machine,
+    /// as unix:PATH, needs no login.
     #[arg(
         long,
         global = true,
         env = "KVCTL_ENDPOINTS",
         value_name = "A,B,…",
         value_delimiter = ',',
-        value_parser = endpoint,
         default_value = DEFAULT_ENDPOINTS,
         hide_env_values = true
     )]
@@ -513,26 +513,10 @@ pub(crate) fn parse(mut arguments: Vec<OsString>) -> Result<Cli, clap::Error> {
     parsed
 }
 
-/// Rejects an endpoint with a URL scheme. The client validates the rest.
-fn endpoint(text: &str) -> Result<String, String> {
-    match text.split_once("://") {
-        Some((scheme, address)) => {
-            Err(format!("write {}, without {scheme}://", address.trim_end_matches('/')))
-        }
-        None => Ok(text.to_owned()),
-    }
-}
-
-/// Parses a duration. The unit is required, since 5 could be seconds or milliseconds.
+/// Parses a duration that is not zero.
 fn duration(text: &str) -> Result<Duration, String> {
-    if text.chars().all(|c| c.is_ascii_digit()) {
-        return Err("missing unit, for example 5s or 500ms".to_owned());
-    }
-    match humantime::parse_duration(text) {
-        Ok(duration) if duration.is_zero() => Err("must be greater than zero".to_owned()),
-        Ok(duration) => Ok(duration),
-        Err(error) => Err(format!("{error}; for example 5s or 500ms")),
-    }
+    let duration = kv_units::duration(text)?;
+    if duration.is_zero() { Err("must be greater than zero".to_owned()) } else { Ok(duration) }
 }
 
 #[cfg(test)]
@@ -559,7 +543,7 @@ mod tests {
     fn durations_need_a_unit() {
         assert_eq!(duration("5s"), Ok(Duration::from_secs(5)));
         assert_eq!(duration("500ms"), Ok(Duration::from_millis(500)));
-        for bad in ["5", "0", "0s", "", "s", "-5s", "5 bananas"] {
+        for bad in ["5", "0", "0s", "", "s", "-5s", "5M", "5 bananas"] {
             assert!(duration(bad).is_err(), "{bad:?} is invalid");
         }
         assert!(parse(&["--timeout", "5", "status"]).is_err(), "no unit");

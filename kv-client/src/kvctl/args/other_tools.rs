@@ -37,15 +37,21 @@ const EQUIVALENTS: [(&str, &str); 30] = [
     ("version", "kvctl --version"),
 ];
 
-/// Adds a tip to `error` if the unknown command has an equivalent.
+/// The tip for `put KEY`, with which etcdctl reads standard input.
+const MISSING_VALUE: &str =
+    "to read the value from standard input, pass '-' as the value; to read a file, pass --file F";
+
+/// Adds a tip to `error` if an unknown command has an equivalent, or if `put` lacks its value.
 pub(super) fn with_tip(mut error: clap::Error) -> clap::Error {
-    if error.kind() != ErrorKind::InvalidSubcommand {
-        return error;
-    }
-    let Some(ContextValue::String(name)) = error.get(ContextKind::InvalidSubcommand) else {
-        return error;
+    let context = error.get(ContextKind::InvalidSubcommand).or(error.get(ContextKind::InvalidArg));
+    let tip = match (error.kind(), context) {
+        (ErrorKind::InvalidSubcommand, Some(ContextValue::String(name))) => tip(name),
+        (ErrorKind::MissingRequiredArgument, Some(ContextValue::Strings(missing))) => {
+            (*missing == ["<VALUE>"]).then(|| MISSING_VALUE.to_owned())
+        }
+        _ => None,
     };
-    let Some(tip) = tip(name) else { return error };
+    let Some(tip) = tip else { return error };
     drop(
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![StyledStr::from(tip)])),
     );

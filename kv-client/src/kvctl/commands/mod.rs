@@ -35,7 +35,8 @@ use clap::CommandFactory as _;
 use raft_rpc::tls::{Identity, TlsConnector, TlsError};
 use raft_rpc::{Connector, UNIX_ADDRESS};
 
-use crate::kvctl::args::{Bounds, Cli, Command, Global, Stale};
+use crate::kvctl::args::{Bounds, Cli, Command, Global, Snapshot, Stale};
+use crate::kvctl::endpoints;
 use crate::kvctl::failure::Failure;
 use crate::kvctl::login::{credentials, renew};
 use crate::kvctl::output::escape;
@@ -44,6 +45,10 @@ use crate::kvctl::silence::report_outages;
 /// Runs the parsed command.
 pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
     let mut global = cli.global;
+    match endpoints::normalize(&mut global) {
+        _ if can_run_offline(&cli.command) => {}
+        parsed => endpoints::check_names(&global, &parsed?).await?,
+    }
     global.connector = connector(&global)?;
     if !matches!(cli.command, Command::Login { .. } | Command::Logout) {
         global.credentials = credentials(&global)?;
@@ -53,6 +58,17 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
         renew(&global, credentials);
     }
     ended
+}
+
+/// Returns whether a command can work without a cluster. Invalid endpoints are then reported only if it creates a client.
+fn can_run_offline(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Completions { .. }
+            | Command::Logout
+            | Command::Snapshot(Snapshot::Verify { .. })
+            | Command::Tls(_)
+    )
 }
 
 async fn perform(global: &Global, command: Command) -> Result<(), Failure> {
@@ -154,7 +170,7 @@ fn bare_builder(global: &Global) -> ClientBuilder {
 fn builder(global: &Global) -> ClientBuilder {
     bare_builder(global)
         .for_kvctl()
-        .endpoints(global.endpoints.iter().map(|endpoint| endpoint.trim()))
+        .endpoints(&global.endpoints)
         .timeout(global.timeout)
         .discover(global.discover)
 }

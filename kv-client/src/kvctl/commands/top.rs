@@ -166,7 +166,6 @@ async fn fetch_cluster(global: &Global, token: Option<&str>) -> Result<String, F
     let transport = Transport::new(global.connector.clone(), global.allow_plaintext_secrets);
     let mut reason = "there are no endpoints".to_owned();
     for endpoint in &global.endpoints {
-        let endpoint = endpoint.trim();
         match timeout(global.timeout, fetch_from_any(&transport, endpoint, token)).await {
             Ok(Ok(text)) => return Ok(text),
             Ok(Err(error)) => reason = format!("{endpoint}: {error}"),

@@ -56,9 +56,8 @@ impl Translation {
     /// Returns the value of a duration flag, or records an error. A negative duration is zero.
     pub(super) fn duration(&mut self, flag: &'static str) -> Option<Duration> {
         let text = self.text(flag);
-        let duration = humantime::parse_duration(text.trim_start_matches(['-', '+']));
-        let duration = duration
-            .map_err(|error| self.error(flag, format!("invalid duration {text:?}: {error}")));
+        let duration = kv_units::go_duration(text.trim_start_matches('-'));
+        let duration = duration.map_err(|message| self.error(flag, message));
         duration.ok().map(|duration| if text.starts_with('-') { Duration::ZERO } else { duration })
     }
 

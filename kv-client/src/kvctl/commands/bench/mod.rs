@@ -134,7 +134,7 @@ async fn reachable(global: &Global) -> Result<Cluster, Failure> {
     let is_reachable = |endpoint: &String| {
         status.nodes.iter().any(|node| node.is_reachable() && node.client_addr == *endpoint)
     };
-    let given: Vec<String> = global.endpoints.iter().map(|it| it.trim().to_owned()).collect();
+    let given = global.endpoints.clone();
     let mut endpoints: Vec<String> = given.iter().filter(|it| is_reachable(it)).cloned().collect();
     let leads = |endpoint: &String| {
         status.nodes.iter().any(|node| node.id == status.leader && node.client_addr == *endpoint)

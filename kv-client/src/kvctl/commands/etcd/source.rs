@@ -23,6 +23,8 @@ use crate::kvctl::failure::Failure;
 use crate::transport::{Transport, secret_withheld};
 use crate::{Effect, Error, ErrorKind, Io};
 
+/// The default client port of etcd.
+const ETCD_PORT: u16 = 2379;
 /// The page size. It is small, because values may be large.
 const PAGE_KEYS: i64 = 200;
 /// etcd's notation for an unbounded range.
@@ -60,15 +62,16 @@ impl Source {
         let tls =
             args.etcd_cacert.as_deref().map(|ca| TlsConnector::to_etcd(ca, identity.as_ref()));
         let tls = tls.transpose().map_err(unusable)?;
-        let is_encrypted = |it: &String| it.starts_with("https://");
-        if tls.is_none() && args.from_etcd.iter().any(is_encrypted) {
+        let invalid = |message| Failure::usage(message, "pass etcd's client URLs to --from-etcd");
+        let endpoints = kv_units::endpoints_with_default_port(&args.from_etcd.join(","), ETCD_PORT)
+            .map_err(invalid)?;
+        if endpoints.is_empty() {
+            return Err(invalid("no endpoint of etcd given".to_owned()));
+        }
+        if tls.is_none() && endpoints.iter().any(|it| it.requires_tls) {
             let hint = "give the authority that signs its certificates";
             return Err(Failure::usage("https:// needs --etcd-cacert", hint));
         }
-        let endpoint = |it: &String| {
-            let address = it.trim().trim_start_matches("http://").trim_start_matches("https://");
-            address.trim_end_matches('/').to_owned()
-        };
         let login = match (&args.etcd_user, &args.etcd_password_file) {
             (Some(name), Some(file)) => {
                 let text = std::fs::read_to_string(file);
@@ -79,7 +82,7 @@ impl Source {
             }
             _ => None,
         };
-        let endpoints = args.from_etcd.iter().map(endpoint).collect();
+        let endpoints = endpoints.into_iter().map(|it| it.address).collect();
         let transport = Transport::new(tls.map(|tls| Arc::new(tls) as _), allow_plaintext_secrets);
         Ok(Self { endpoints, transport, login, retry_timeout, at: 0, channel: None })
     }

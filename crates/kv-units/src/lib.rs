@@ -1,0 +1,23 @@
+//! Parses durations, sizes and endpoints, so that the server, `kvctl` and the client library accept the same spellings.
+//!
+//! ```
+//! use std::time::Duration;
+//!
+//! assert_eq!(kv_units::duration("1h30m")?, Duration::from_secs(5400));
+//! assert_eq!(kv_units::size("1.5GiB")?, 3 << 29);
+//! assert_eq!(kv_units::endpoints("http://kv-0/,")?[0].address, "kv-0:3331");
+//! # Ok::<(), String>(())
+//! ```
+//!
+//! Ambiguous input is rejected. An error is a message for the user that quotes the input and shows a valid form.
+
+mod duration;
+mod endpoint;
+mod number;
+#[cfg(test)]
+mod properties;
+mod size;
+
+pub use self::duration::{duration, go_duration, show_duration};
+pub use self::endpoint::{CLIENT_PORT, Endpoint, endpoints, endpoints_with_default_port};
+pub use self::size::{show_size, size};
