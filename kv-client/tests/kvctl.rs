@@ -191,8 +191,8 @@ async fn import_skips_bom_and_detects_other_formats() {
 
     let snapshot = b"{\"format\":\"kv-snapshot\",\"version\":1}\n\
         {\"key\":\"first\",\"value\":\"old\",\"lease\":0}\n";
-    let array = br#"[{"key":"first","value":"old"}]"#;
-    for (file, hint) in [(&snapshot[..], "kvctl snapshot restore"), (array, "jq -c")] {
+    let array = br#"[{"key":"first","value":"b2xk"}]"#;
+    for (file, hint) in [(&snapshot[..], "kvctl snapshot restore"), (array, "--format consul")] {
         // Not even the valid lines are imported.
         let outcome = run_with(&at, &["-o", "json", "import", "--skip-bad", "-"], file).await;
         assert_eq!(outcome.code, 2, "{outcome:?}");

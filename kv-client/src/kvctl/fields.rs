@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde_json::{Map, Value};
 
 use crate::KeyRange;
-use crate::kvctl::text_file::strip_bom;
+use crate::kvctl::lines::strip_bom;
 
 /// The fields of an object. Each is taken once, so that any remaining field can be reported as unexpected.
 #[derive(Debug)]
@@ -26,6 +26,16 @@ impl Fields {
 
     pub(crate) fn has(&self, name: &str) -> bool {
         self.0.contains_key(name)
+    }
+
+    /// Returns a field without taking it.
+    pub(crate) fn get(&self, name: &str) -> Option<&Value> {
+        self.0.get(name)
+    }
+
+    /// Returns the fields that were not taken.
+    pub(crate) fn rest(&self) -> impl Iterator<Item = (&str, &Value)> {
+        self.0.iter().map(|(name, value)| (name.as_str(), value))
     }
 
     /// Takes a field of any type.

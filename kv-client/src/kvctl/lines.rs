@@ -24,7 +24,12 @@ pub(crate) fn name(path: &Path) -> String {
     if is_standard(path) { "standard input".to_owned() } else { path.display().to_string() }
 }
 
-/// The result of [`Lines::next`].
+/// Strips a leading byte order mark, which some editors write.
+pub(crate) fn strip_bom(text: &[u8]) -> &[u8] {
+    text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text)
+}
+
+/// The result of reading a line.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Found {
     Line,
@@ -93,32 +98,29 @@ impl Lines {
 
     /// Reads the next line into `buffer`, including its newline.
     pub(crate) fn next(&mut self, buffer: &mut Vec<u8>) -> io::Result<Found> {
-        buffer.clear();
         self.number += 1;
-        let limit = LINE_BYTES_MAX as u64 + 1;
-        if (&mut self.reader).take(limit).read_until(b'\n', buffer)? == 0 {
-            return Ok(Found::End);
-        }
-        if buffer.len() > LINE_BYTES_MAX {
-            self.skip_line()?;
-            return Ok(Found::TooLong);
-        }
-        Ok(Found::Line)
+        read_line(&mut self.reader, buffer)
     }
 
-    fn skip_line(&mut self) -> io::Result<()> {
-        loop {
-            let buffer = self.reader.fill_buf()?;
-            let (used, found) = match buffer.iter().position(|byte| *byte == b'\n') {
-                Some(position) => (position + 1, true),
-                None => (buffer.len(), false),
-            };
-            self.reader.consume(used);
-            if found || used == 0 {
-                return Ok(());
-            }
-        }
+    /// Returns the decompressed bytes that have not been read.
+    pub(crate) fn into_reader(self) -> Box<dyn BufRead + Send> {
+        self.reader
     }
+}
+
+/// Reads the next line into `buffer`, including its newline.
+pub(crate) fn read_line(reader: &mut impl BufRead, buffer: &mut Vec<u8>) -> io::Result<Found> {
+    buffer.clear();
+    if reader.take(LINE_BYTES_MAX as u64 + 1).read_until(b'\n', buffer)? == 0 {
+        return Ok(Found::End);
+    }
+    if buffer.len() <= LINE_BYTES_MAX {
+        return Ok(Found::Line);
+    }
+    if !buffer.ends_with(b"\n") {
+        reader.skip_until(b'\n')?;
+    }
+    Ok(Found::TooLong)
 }
 
 /// A reader that counts bytes before decompression.

@@ -17,6 +17,7 @@ mod commands;
 mod endpoints;
 mod failure;
 mod fields;
+mod formats;
 mod json;
 mod lines;
 mod login;
@@ -24,7 +25,6 @@ mod output;
 mod process_group;
 mod progress;
 mod silence;
-mod text_file;
 
 use std::process::ExitCode;
 

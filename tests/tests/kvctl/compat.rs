@@ -1,8 +1,8 @@
 //! The output of earlier releases, which programs and scripts rely on.
 //!
 //! `tests/compat/0.1` holds the transcripts of 0.1.0. Both its `kvctl` and the current one must reproduce them against
-//! the current nodes. Tables, the wording of errors and hints, and version numbers may change, and JSON lines may gain
-//! fields. Everything else must match byte for byte.
+//! the current nodes. Tables, the wording of errors and hints, and version numbers may change, warnings may be added, and
+//! JSON lines may gain fields. Everything else must match byte for byte.
 //!
 //! `tests/compat/0.3` holds transcripts of 0.3.0, for its `kvctl` against the nodes under test. `{RELEASE}` and `{LEVEL}` stand
 //! for the release and the newest feature level of those nodes.
@@ -117,7 +117,7 @@ fn comparable(old: &str, new: &str) -> (String, String) {
     (expected, found)
 }
 
-/// Returns the output lines without tables, error messages and hints.
+/// Returns the output lines without tables, error messages, warnings and hints.
 fn stable_lines<'a>(printed: &[&'a str], is_table: bool) -> Vec<&'a str> {
     const END_OF_USAGE: &str = "For more information, try '--help'.";
     let mut stable_lines = Vec::new();
@@ -127,7 +127,7 @@ fn stable_lines<'a>(printed: &[&'a str], is_table: bool) -> Vec<&'a str> {
             if let Some(end) = rest.as_slice().iter().position(|line| *line == END_OF_USAGE) {
                 rest.nth(end);
             }
-        } else if !["hint: ", "level ", "waiting for lock "]
+        } else if !["hint: ", "warning: ", "level ", "waiting for lock "]
             .iter()
             .any(|advice| line.starts_with(advice))
             && (!is_table || line.starts_with("(exit code "))

@@ -37,7 +37,7 @@ macro_rules! transcripts {
 }
 
 transcripts! {
-    access errors etcdctl help history keys leases locks members moving ranges snapshots status tour transactions
+    access errors etcdctl help history imports keys leases locks members moving ranges snapshots status tour transactions
     upgrade watching
 }
 

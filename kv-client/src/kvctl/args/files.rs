@@ -4,29 +4,94 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{ArgGroup, Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 
 use super::{Stale, duration};
 
 #[derive(Args, Debug)]
 pub(crate) struct Import {
-    /// A .jsonl or .jsonl.zst file; '-' for standard input.
+    /// File to import, which may be compressed with zstd; '-' for standard input.
     #[arg(required_unless_present_any = ["from_etcd", "from_etcd_snapshot"])]
     pub(crate) file: Option<PathBuf>,
-    #[command(flatten)]
-    pub(crate) etcd: FromEtcd,
     /// Number of concurrent writes.
     #[arg(long, value_name = "N", default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub(crate) concurrency: u32,
-    /// Skip and count invalid lines instead of stopping.
-    #[arg(long)]
-    pub(crate) skip_bad: bool,
     /// Also import keys that had a lease, without the lease: they never expire.
     #[arg(long)]
     pub(crate) permanent: bool,
     /// How long to retry a line before giving up.
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = duration)]
     pub(crate) patience: Duration,
+    #[command(flatten)]
+    pub(crate) reading: Reading,
+    #[command(flatten)]
+    pub(crate) etcd: FromEtcd,
+}
+
+/// The options for reading a file.
+#[derive(Args, Clone, Debug, Default)]
+pub(crate) struct Reading {
+    /// Skip and count invalid lines instead of stopping.
+    #[arg(long)]
+    pub(crate) skip_bad: bool,
+    /// Format of the file [default: detected].
+    #[arg(long, value_name = "FORMAT")]
+    pub(crate) format: Option<FileFormat>,
+    /// Drop this field or column without a warning; can be repeated.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) ignore: Vec<String>,
+    /// Store a value that is a number, boolean, null, array or object as its JSON text.
+    #[arg(long)]
+    pub(crate) json_values: bool,
+    #[command(flatten)]
+    pub(crate) csv: CsvOptions,
+}
+
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum FileFormat {
+    /// One {"key":…,"value":…} per line, as `kvctl export` prints.
+    Jsonl,
+    /// The same objects in an array, or spread over several lines.
+    Json,
+    /// A table with a key column and a value column.
+    #[value(alias = "tsv")]
+    Csv,
+    /// The output of `consul kv export`.
+    Consul,
+    /// The output of `etcdctl get -w json`.
+    Etcd,
+}
+
+/// The options for CSV files.
+#[derive(Args, Clone, PartialEq, Eq, Debug, Default)]
+#[command(next_help_heading = "CSV")]
+pub(crate) struct CsvOptions {
+    /// Column with the keys [default: key].
+    #[arg(long, value_name = "NAME")]
+    pub(crate) key_column: Option<String>,
+    /// Column with the values [default: value].
+    #[arg(long, value_name = "NAME")]
+    pub(crate) value_column: Option<String>,
+    /// The file has no header: each row is a key and a value.
+    #[arg(long, conflicts_with_all = ["key_column", "value_column"])]
+    pub(crate) no_header: bool,
+    /// Character between cells, or 'tab' [default: detected].
+    #[arg(long, value_name = "CHAR", value_parser = delimiter)]
+    pub(crate) delimiter: Option<u8>,
+}
+
+impl CsvOptions {
+    pub(crate) fn is_given(&self) -> bool {
+        *self != Self::default()
+    }
+}
+
+fn delimiter(text: &str) -> Result<u8, String> {
+    match text.as_bytes() {
+        b"tab" | b"\\t" => Ok(b'\t'),
+        [byte] if !b"\"\r\n".contains(byte) => Ok(*byte),
+        _ => Err("expected 'tab', or one ASCII character other than a quote".to_owned()),
+    }
 }
 
 /// The options for an import from etcd.

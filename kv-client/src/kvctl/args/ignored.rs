@@ -5,17 +5,23 @@
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 
-use super::Workload;
+use super::{FileFormat, Workload};
+
+const CSV_OPTIONS: &[&str] = &["key_column", "value_column", "no_header", "delimiter"];
 
 /// Returns a warning for each option on the command line that the command ignores.
 pub(super) fn warnings(matches: &ArgMatches) -> Vec<String> {
     let Some((command, matches)) = matches.subcommand() else { return Vec::new() };
     let has = |id: &str| matches.value_source(id) == Some(ValueSource::CommandLine);
     let is_workload = |workload| matches.get_one::<Workload>("workload") == Some(&workload);
+    let may_be_csv =
+        || matches.get_one::<FileFormat>("format").is_none_or(|it| *it == FileFormat::Csv);
     // Whether the options are used, the options, and when they are not.
     let rules: &[(bool, &[&str], &str)] = match command {
         "import" => &[
             (has("file"), &["concurrency", "skip_bad", "permanent"], "in an import from etcd"),
+            (has("file"), &["format", "ignore", "json_values"], "in an import from etcd"),
+            (has("file") && may_be_csv(), CSV_OPTIONS, "unless a CSV file is imported"),
             (has("follow"), &["idle"], "without --follow"),
             (has("from_etcd"), &["etcd_user", "etcd_cacert"], "without --from-etcd"),
         ],
@@ -50,6 +56,7 @@ mod tests {
             ("bench mixed --read-percent 5", None),
             ("import --from-etcd h:1 --skip-bad", Some("--skip-bad")),
             ("import --from-etcd h:1 --idle 1s", Some("--idle")),
+            ("import f --format consul --no-header", Some("--no-header")),
             ("import f --etcd-cacert ca", Some("--etcd-cacert")),
             ("lock --list --wait 1s", Some("--wait")),
             ("status --restart 1 -v", Some("--verbose")),

@@ -29,7 +29,9 @@ pub(crate) use self::access::{
 };
 pub(crate) use self::cluster::{Addresses, Bench, Member, Members, Status, UpgradeStep, Workload};
 pub(crate) use self::coordination::{Lease, Lock, Locks, Watch};
-pub(crate) use self::files::{Export, FromEtcd, Import, Restore, Snapshot};
+pub(crate) use self::files::{
+    CsvOptions, Export, FileFormat, FromEtcd, Import, Reading, Restore, Snapshot,
+};
 pub(crate) use self::tls::{NodeName, Tls};
 
 /// The client addresses of a cluster started with `kv-server dev`.
@@ -241,7 +243,10 @@ pub(crate) enum Command {
         #[arg(value_parser = clap::value_parser!(u64).range(1..))]
         revision: u64,
     },
-    /// Import keys from a file of {"key":…,"value":…} lines, or all data from etcd.
+    /// Import keys from a file, or all data from etcd.
+    ///
+    /// The file may be JSON lines, a JSON array, CSV, or the output of `consul kv export` or `etcdctl get -w json`. Fields and
+    /// columns that are not imported cause a warning.
     ///
     /// If a key occurs more than once, the last line wins. Leader changes do not interrupt the import; --timeout limits a
     /// single request to a single node. If a line cannot be stored within --patience, the import stops with exit code 3; it is

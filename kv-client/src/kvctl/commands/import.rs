@@ -1,4 +1,4 @@
-//! `import`: writes every line of a file.
+//! `import`: writes every entry of a file. `formats` parses it; here, an entry of any format is called a line.
 //!
 //! ```text
 //! file thread: read, unzip, parse ──bounded──► this task: at most N puts in flight, lines of one
@@ -17,55 +17,58 @@
 //! is idempotent, so it is safe to run it again after a failure.
 
 use std::collections::{HashMap, VecDeque};
-use std::io;
-use std::path::PathBuf;
+use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::{Client, Effect, Error, ErrorKind};
 use bytes::Bytes;
 use futures::StreamExt as _;
+use futures::executor::block_on;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::{builder, connect, seconds_text};
-use crate::kvctl::args::{Format, Global, Import};
+use crate::kvctl::args::{Format, Global, Import, Reading};
 use crate::kvctl::failure::Failure;
-use crate::kvctl::fields::Fields;
+use crate::kvctl::formats::{self, Entry, Item, Place, Stop};
 use crate::kvctl::json::Object;
-use crate::kvctl::lines::{self, Found, LINE_BYTES_MAX, Lines};
+use crate::kvctl::lines::{self, Lines};
 use crate::kvctl::output::{Output, narrate};
 use crate::kvctl::progress::Progress;
-use crate::kvctl::text_file::{Other, looks_like_csv, other_format, strip_bom};
 use crate::lock_kind::native_lock_of;
 
 /// The number of lines to read ahead of the puts.
 const LINES_AHEAD: usize = 1024;
+/// The total size of the values that have been read and not yet written. A larger value is written on its own.
+const BYTES_AHEAD: u32 = 64 << 20;
 
 /// A parsed line to be written.
 #[derive(Debug)]
 struct Line {
-    number: u64,
+    place: Place,
     key: Bytes,
     value: Bytes,
+    /// Its share of [`BYTES_AHEAD`].
+    _permit: OwnedSemaphorePermit,
 }
 
 /// A message from the file thread.
 #[derive(Debug)]
 enum Message {
     Line(Line),
-    /// An invalid line.
-    Bad {
-        number: u64,
-        reason: String,
-    },
     /// A line that is skipped because its key had a lease.
     Leased,
-    /// The whole file is in another format.
-    Other(Other),
-    /// A read error.
-    Failed(io::Error),
+    Invalid {
+        place: Place,
+        reason: String,
+        fix: &'static str,
+    },
+    Warning(Place, String),
+    /// The rest of the file cannot be read.
+    Failed(Failure),
 }
 
 /// The running totals of an import.
@@ -77,7 +80,7 @@ struct Counts {
 }
 
 pub(crate) async fn import(global: &Global, args: Import) -> Result<(), Failure> {
-    let Import { file, etcd, skip_bad, permanent, .. } = args;
+    let Import { file, etcd, reading, permanent, .. } = args;
     let Some(file) = file else { return super::etcd::import(global, etcd, args.patience).await };
     let mut output = Output::new(global.output)?;
     let name = lines::name(&file);
@@ -87,8 +90,8 @@ pub(crate) async fn import(global: &Global, args: Import) -> Result<(), Failure>
     let progress = Progress::new(source.bytes());
     let bytes_read = source.bytes_read();
     let (sender, lines) = mpsc::channel(LINES_AHEAD);
-    let reading = Reading { lines: source, file, skip_bad, permanent };
-    drop(tokio::task::spawn_blocking(move || reading.run(&sender)));
+    let skip_bad = reading.skip_bad;
+    drop(tokio::task::spawn_blocking(move || read(source, &file, &reading, permanent, &sender)));
 
     let start = Instant::now();
     let mut run = Run {
@@ -221,18 +224,17 @@ impl Run {
                             puts.push(store(self.kv.clone(), line));
                         }
                     }
-                    Some(Message::Bad { number, reason }) => {
-                        if let Err(failure) = self.bad_line(number, &reason, None) {
-                            stop = Some(failure);
+                    Some(Message::Leased) => self.counts.leased += 1,
+                    Some(Message::Invalid { place, reason, fix }) => {
+                        if !self.skips(place, &reason) {
+                            let hint = format!("{fix}, or pass --skip-bad to skip invalid lines");
+                            stop = Some(Failure::usage(format!("{} {place}: {reason}", self.name), hint));
                         }
                     }
-                    Some(Message::Leased) => self.counts.leased += 1,
-                    Some(Message::Other(Other { what, hint })) => {
-                        stop = Some(Failure::usage(format!("{} is {what}", self.name), hint));
+                    Some(Message::Warning(place, text)) => {
+                        narrate(&format!("warning: {} {place}: {text}", self.name));
                     }
-                    Some(Message::Failed(error)) => {
-                        stop = Some(Failure::io(self.name.clone(), error));
-                    }
+                    Some(Message::Failed(failure)) => stop = Some(failure),
                 },
                 else => break,
             }
@@ -263,9 +265,10 @@ impl Run {
                 let is_the_lines_fault =
                     matches!(error.kind(), ErrorKind::TooLarge | ErrorKind::BadInput)
                         && error.effect() == Effect::None;
-                if is_the_lines_fault {
-                    let reason = error.to_string();
-                    self.bad_line(line.number, &reason, Some(error))
+                if is_the_lines_fault && self.skips(line.place, &error.to_string()) {
+                    Ok(())
+                } else if is_the_lines_fault {
+                    Err(Failure::Line { place: format!("{} {}", self.name, line.place), error })
                 } else if error.kind() == ErrorKind::NoSpace {
                     Err(Failure::Write(error))
                 } else {
@@ -275,148 +278,57 @@ impl Run {
         }
     }
 
-    /// Handles a line that is invalid or that the cluster refused.
-    fn bad_line(
-        &mut self,
-        number: u64,
-        reason: &str,
-        refused: Option<Error>,
-    ) -> Result<(), Failure> {
-        let place = format!("{} line {number}", self.name);
+    /// Counts and reports an invalid or refused line if `--skip-bad` was given, and returns whether it was.
+    fn skips(&mut self, place: Place, reason: &str) -> bool {
         if self.skip_bad {
             self.counts.skipped += 1;
-            narrate(&format!("skipped {place}: {reason}"));
-            return Ok(());
+            narrate(&format!("skipped {} {place}: {reason}", self.name));
         }
-        Err(match refused {
-            Some(error) => Failure::Line { place, error },
-            None => Failure::usage(
-                format!("{place}: {reason}"),
-                "correct the line, or pass --skip-bad to skip invalid lines",
-            ),
-        })
+        self.skip_bad
     }
 }
 
-/// The state of the file thread.
-struct Reading {
-    lines: Lines,
-    file: PathBuf,
-    skip_bad: bool,
-    /// Also import keys that had a lease.
+/// The file thread: parses and sends lines until the file ends or the receiver is dropped.
+fn read(
+    source: Lines,
+    path: &Path,
+    options: &Reading,
     permanent: bool,
-}
-
-impl Reading {
-    /// Parses and sends lines until the file ends or the receiver is dropped.
-    fn run(mut self, sender: &mpsc::Sender<Message>) {
-        let mut buffer = Vec::new();
-        let mut is_first = true;
-        loop {
-            let found = self.lines.next(&mut buffer);
-            let other = is_first.then(|| self.other(&buffer)).flatten();
-            let read = match (found, other) {
-                (Ok(Found::End), _) => return,
-                (Ok(_), Some(other)) => Message::Other(other),
-                (Ok(Found::TooLong), None) => {
-                    let reason = format!("longer than {LINE_BYTES_MAX} bytes");
-                    Message::Bad { number: self.lines.number(), reason }
-                }
-                (Ok(Found::Line), None) if strip_bom(&buffer).trim_ascii().is_empty() => continue,
-                (Ok(Found::Line), None) => self.line(&buffer),
-                (Err(error), _) => Message::Failed(error),
-            };
-            is_first = false;
-            let last = matches!(read, Message::Failed(_) | Message::Other(_));
-            if sender.blocking_send(read).is_err() || last {
-                return;
+    sender: &mpsc::Sender<Message>,
+) {
+    let budget = Arc::new(Semaphore::new(BYTES_AHEAD as usize));
+    let ended = formats::read(source.into_reader(), path, options, &mut |item| {
+        let message = match item {
+            Item::Entry(_, entry) if is_skipped(&entry.key, entry.leased, permanent) => {
+                Message::Leased
             }
-        }
-    }
-
-    /// Detects a file in another format. With `--skip-bad`, the first line may be a header, so CSV is not reported.
-    fn other(&self, first: &[u8]) -> Option<Other> {
-        other_format(first, &self.file)
-            .or_else(|| looks_like_csv(first, &self.file).filter(|_| !self.skip_bad))
-    }
-
-    fn line(&self, line: &[u8]) -> Message {
-        let number = self.lines.number();
-        match parse(line) {
-            Ok(Parsed { key, value, leased }) => {
-                let is_skipped = is_skipped(&key, leased, self.permanent);
-                if is_skipped {
-                    Message::Leased
-                } else {
-                    Message::Line(Line { number, key, value })
-                }
+            Item::Entry(place, Entry { key, value, .. }) => {
+                let bytes =
+                    u32::try_from(key.len() + value.len()).unwrap_or(u32::MAX).min(BYTES_AHEAD);
+                let permit = block_on(Arc::clone(&budget).acquire_many_owned(bytes));
+                let _permit = permit.map_err(|_closed| Stop::Cancelled)?;
+                Message::Line(Line { place, key, value, _permit })
             }
-            Err(reason) => Message::Bad { number, reason },
+            Item::Invalid { place, reason, fix } => Message::Invalid { place, reason, fix },
+            Item::Warning(place, text) => Message::Warning(place, text),
+        };
+        sender.blocking_send(message).map_err(|_closed| Stop::Cancelled)
+    });
+    let name = lines::name(path);
+    let failure = match ended {
+        Ok(()) | Err(Stop::Cancelled) => return,
+        Err(Stop::Io(error)) => Failure::io(name, error),
+        Err(Stop::Unreadable { place, reason, hint }) => {
+            let place = place.map_or_else(String::new, |place| format!(" {place}"));
+            Failure::usage(format!("{name}{place}: {reason}"), hint)
         }
-    }
+    };
+    // The receiver is gone if the import has already failed.
+    drop(sender.blocking_send(Message::Failed(failure)));
 }
 
 /// Returns whether to skip a key because, without its lease, it would never expire.
 pub(super) fn is_skipped(key: &Bytes, had_lease: bool, permanent: bool) -> bool {
     // Without a lease, an entry in the queue of a lock would block that lock for ever.
     had_lease && !permanent || native_lock_of(key).is_some()
-}
-
-/// The contents of a line.
-#[derive(PartialEq, Eq, Debug)]
-struct Parsed {
-    key: Bytes,
-    value: Bytes,
-    /// True if the key was attached to a lease.
-    leased: bool,
-}
-
-/// Parses a line. Unknown fields are ignored, so that the output of `range -o json` can be imported, too.
-///
-/// # Errors
-/// The reason why the line is invalid.
-fn parse(line: &[u8]) -> Result<Parsed, String> {
-    let mut fields = Fields::parse(line)?;
-    let key = fields.required("key", Fields::bytes)?;
-    let value = fields.required("value", Fields::bytes)?;
-    if key.is_empty() {
-        return Err("\"key\" is empty".to_owned());
-    }
-    let leased = matches!(fields.number("lease"), Ok(Some(1..)));
-    Ok(Parsed { key, value, leased })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn reason(line: &str) -> String {
-        parse(line.as_bytes()).expect_err("the line is bad")
-    }
-
-    #[test]
-    fn parses_text_and_base64_lines() {
-        let pair = |key: &'static [u8], value: &'static str, leased| {
-            Ok(Parsed { key: Bytes::from_static(key), value: value.into(), leased })
-        };
-        let parsed = parse(b"{\"key\":\"a\",\"value\":\"{\\\"n\\\":1}\"}\n");
-        assert_eq!(parsed, pair(b"a", "{\"n\":1}", false));
-        let parsed = parse(b"{\"key_base64\":\"/w==\",\"value\":\"\",\"version\":3,\"lease\":0}");
-        assert_eq!(parsed, pair(b"\xff", "", false));
-        let parsed = parse(b"\xef\xbb\xbf{\"key\":\"a\",\"value\":\"\",\"lease\":57}");
-        assert_eq!(parsed, pair(b"a", "", true), "after a byte order mark");
-    }
-
-    #[test]
-    fn invalid_lines_have_a_reason() {
-        assert_eq!(
-            reason("{\"key\":\"a\",\"value\":5}"),
-            "\"value\" must be a string, not a number"
-        );
-        assert_eq!(reason("{\"key\":\"a\"}"), "missing \"value\"");
-        assert_eq!(reason("{\"value\":\"a\"}"), "missing \"key\"");
-        assert_eq!(reason("{\"key\":\"\",\"value\":\"a\"}"), "\"key\" is empty");
-        assert_eq!(reason("[1]"), "expected a JSON object, not a list");
-        assert!(reason("{\"key\":").starts_with("not JSON: "), "{}", reason("{\"key\":"));
-    }
 }

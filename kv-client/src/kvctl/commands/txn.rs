@@ -8,8 +8,8 @@ use crate::kvctl::args::{Format, Global};
 use crate::kvctl::failure::Failure;
 use crate::kvctl::fields::Fields;
 use crate::kvctl::json::{Object, continuation, item};
+use crate::kvctl::lines::strip_bom;
 use crate::kvctl::output::{Output, cell, escape};
-use crate::kvctl::text_file::strip_bom;
 use crate::transaction::{
     Committed, Operation, OperationResult, Subject, count, delete, delete_range, each_of, either,
     get, key, put, range,

@@ -1,0 +1,188 @@
+//! The items that a file is read into, and the warnings that all formats share.
+
+use std::collections::BTreeSet;
+use std::{fmt, io};
+
+use bytes::Bytes;
+
+/// The maximum number of distinct warnings for a file.
+const WARNINGS_MAX: usize = 50;
+/// The maximum number of characters that a message quotes from a file.
+const QUOTED_CHARS_MAX: usize = 60;
+
+/// A location in a file. Both numbers start at 1.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Place {
+    pub(super) line: u64,
+    /// The index in a JSON array, which may be on a single line.
+    pub(super) entry: Option<u64>,
+}
+
+impl Place {
+    pub(super) const fn line(line: u64) -> Self {
+        Self { line, entry: None }
+    }
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "line {}", self.line)?;
+        self.entry.map_or(Ok(()), |entry| write!(f, " (entry {entry})"))
+    }
+}
+
+/// A key and its value.
+#[derive(PartialEq, Eq, Debug)]
+pub(crate) struct Entry {
+    pub(crate) key: Bytes,
+    pub(crate) value: Bytes,
+    /// True if the key had a lease, or a session in Consul.
+    pub(crate) leased: bool,
+}
+
+/// Why an entry is invalid.
+#[derive(Debug)]
+pub(super) struct Invalid {
+    reason: String,
+    fix: &'static str,
+}
+
+impl Invalid {
+    /// `fix` is an imperative clause.
+    pub(super) fn new(reason: impl Into<String>, fix: &'static str) -> Self {
+        Self { reason: reason.into(), fix }
+    }
+}
+
+impl From<String> for Invalid {
+    fn from(reason: String) -> Self {
+        Self::new(reason, "correct the line")
+    }
+}
+
+/// A result of reading a file.
+#[derive(Debug)]
+pub(crate) enum Item {
+    Entry(Place, Entry),
+    /// An invalid entry. Reading can continue after it.
+    Invalid {
+        place: Place,
+        reason: String,
+        fix: &'static str,
+    },
+    Warning(Place, String),
+}
+
+/// Why reading ended early.
+#[derive(Debug)]
+pub(crate) enum Stop {
+    /// The file is malformed, ambiguous or in an unsupported format.
+    Unreadable {
+        place: Option<Place>,
+        reason: String,
+        hint: String,
+    },
+    Io(io::Error),
+    /// The consumer wants no more items.
+    Cancelled,
+}
+
+impl Stop {
+    pub(super) fn file(reason: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self::Unreadable { place: None, reason: reason.into(), hint: hint.into() }
+    }
+
+    pub(super) fn at(line: u64, reason: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self::Unreadable {
+            place: Some(Place::line(line)),
+            reason: reason.into(),
+            hint: hint.into(),
+        }
+    }
+}
+
+impl From<io::Error> for Stop {
+    fn from(error: io::Error) -> Self {
+        if error.kind() == io::ErrorKind::InvalidData {
+            Self::file(error.to_string(), "save the file again, as UTF-8")
+        } else {
+            Self::Io(error)
+        }
+    }
+}
+
+/// Passes items to the consumer, with each kind of warning only once.
+pub(super) struct Sink<'a> {
+    emit: &'a mut dyn FnMut(Item) -> Result<(), Stop>,
+    /// The fields that the user chose to drop.
+    ignored: &'a [String],
+    warned: BTreeSet<String>,
+}
+
+impl<'a> Sink<'a> {
+    pub(super) fn new(
+        emit: &'a mut dyn FnMut(Item) -> Result<(), Stop>,
+        ignored: &'a [String],
+    ) -> Self {
+        Self { emit, ignored, warned: BTreeSet::new() }
+    }
+
+    pub(super) fn entry(
+        &mut self,
+        place: Place,
+        entry: Result<Entry, Invalid>,
+    ) -> Result<(), Stop> {
+        let entry = entry.and_then(|entry| {
+            if entry.key.is_empty() { Err("\"key\" is empty".to_owned().into()) } else { Ok(entry) }
+        });
+        (self.emit)(match entry {
+            Ok(entry) => Item::Entry(place, entry),
+            Err(Invalid { reason, fix }) => Item::Invalid { place, reason, fix },
+        })
+    }
+
+    /// Emits a warning, unless it was already emitted for an earlier place.
+    pub(super) fn warn(&mut self, place: Place, text: &str) -> Result<(), Stop> {
+        if self.warned.len() > WARNINGS_MAX || self.warned.contains(text) {
+            return Ok(());
+        }
+        self.warned.insert(text.to_owned());
+        let text =
+            if self.warned.len() > WARNINGS_MAX { "further warnings are omitted" } else { text };
+        (self.emit)(Item::Warning(place, text.to_owned()))
+    }
+
+    pub(super) fn ignores(&self, name: &str) -> bool {
+        self.ignored.iter().any(|it| it.eq_ignore_ascii_case(name))
+    }
+
+    /// Warns that a field or column is not imported, unless `--ignore` names it.
+    pub(super) fn dropped(&mut self, place: Place, kind: &str, name: &str) -> Result<(), Stop> {
+        if self.ignores(name) {
+            return Ok(());
+        }
+        let advice = match name.to_ascii_lowercase().as_str() {
+            "ttl" | "expires" | "expiry" => {
+                "the keys will not expire: write them with `kvctl put --ttl`"
+            }
+            "namespace" | "partition" => {
+                "keys of the same name overwrite each other: add it to the key"
+            }
+            _ => "to keep the data, move it into the value",
+        };
+        let name = excerpt(name);
+        let argument = shlex::try_quote(&name).unwrap_or("NAME".into());
+        let text = format!(
+            "the {kind} {name:?} is not imported; {advice}, or pass --ignore {argument} to drop it"
+        );
+        self.warn(place, &text)
+    }
+}
+
+/// Shortens text from a file for a message.
+pub(super) fn excerpt(text: &str) -> String {
+    match text.char_indices().nth(QUOTED_CHARS_MAX) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text.to_owned(),
+    }
+}
