@@ -109,7 +109,8 @@ async fn enabling_tls_fails_no_write() {
     assert!(written > 10, "{written} writes");
 
     restart_all(&mut cluster, &certs, &["--tls-required"]).await;
-    let secure = Client::builder().endpoints([&endpoints]).connector(Arc::new(connector));
+    let urls = format!("https://{}/", endpoints.replace(',', ",https://"));
+    let secure = Client::builder().endpoints([&urls]).connector(Arc::new(connector));
     let secure = secure.connect().await.unwrap();
     let found = secure.get("count").await.unwrap().unwrap();
     assert_eq!(found.value, (written - 1).to_string(), "nothing was lost");
@@ -120,6 +121,8 @@ async fn enabling_tls_fails_no_write() {
     let ca = certs.join("ca.pem").display().to_string();
     let read = ["--endpoints", &endpoints, "--tls-ca", &ca, "get", "count"];
     assert!(run(&cluster.programs().kvctl, &read).status.success(), "the right CA is accepted");
+    let read = ["--endpoints", &urls, "--tls-ca", &ca, "get", "count"];
+    assert!(run(&cluster.programs().kvctl, &read).status.success(), "https:// uses TLS");
 
     // A different CA, for a cluster with the same names.
     let other = cluster.root().join("other");
