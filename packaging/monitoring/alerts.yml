@@ -81,3 +81,10 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of its file descriptors in use"
           action: "raise LimitNOFILE, or find the client that opens too many connections"
+      - alert: KvBackupIsOld
+        # Suits a daily snapshot. With a continuous backup, use a few minutes.
+        expr: min by (job) (kv_backup_age_seconds) > 26 * 3600
+        labels: { severity: warning }
+        annotations:
+          summary: "the last backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old"
+          action: "check kvctl backup run, or the snapshot schedule"

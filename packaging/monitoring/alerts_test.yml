@@ -39,6 +39,7 @@ tests:
       - { series: 'process_max_fds{job="kv",instance="a"}', values: "1000x120" }
       - { series: 'kv_quota_used_bytes{job="kv",instance="a"}', values: "91x120" }
       - { series: 'kv_quota_bytes{job="kv",instance="a"}', values: "100x120" }
+      - { series: 'kv_backup_age_seconds{job="kv",instance="a"}', values: "90000+60x120" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
         eval_time: 2h
@@ -54,3 +55,4 @@ tests:
           - { labels: '{alertname="KvCertificateExpires"}', value: 1 }
           - { labels: '{alertname="KvFilesNearlyUsedUp"}', value: 1 }
           - { labels: '{alertname="KvQuotaNearlyReached"}', value: 1 }
+          - { labels: '{alertname="KvBackupIsOld"}', value: 1 }

@@ -167,6 +167,8 @@ pub struct Applied {
     pub oldest_revision: u64,
     /// The feature level that applies from the next entry on.
     pub level: Level,
+    /// The time of the state in the latest backup, in milliseconds since the Unix epoch; 0 if none was recorded.
+    pub backup_unix_ms: u64,
 }
 
 impl ApplyDone {

@@ -5,7 +5,7 @@
 //! | 1 | 0.1.0 | everything that release 0.1.0 wrote |
 //! | 2 | 0.2.0 | command version 4: puts that keep a value or lease, leases that expire despite leader changes |
 //! | 3 | 0.3.0 | command version 5: users and roles, divergence checks, ordered transactions, imports |
-//! | 4 | 0.4.0 | command version 6: row scans, origins, restores of users, key rotation, token extensions, etcd's auth rules and alarms; stricter access checks; member names and URLs; blob files; compressed values |
+//! | 4 | 0.4.0 | command version 6: row scans, origins, restores of users, key rotation, token extensions, etcd's auth rules and alarms; stricter access checks; member names and URLs; blob files; compressed values; times and authors of revisions; records of backups |
 //!
 //! The level is part of the replicated state. Once every member supports the next one, an operator raises it with a command
 //! in the log, which takes effect from the next entry on. It can never be lowered.
@@ -17,7 +17,9 @@
 
 use std::fmt;
 
-use kv_types::{AccessChange, Levels, Request, Secret, WireError, WriteOperation, WriteRequest};
+use kv_types::{
+    AccessChange, AdminRequest, Levels, Request, Secret, WireError, WriteOperation, WriteRequest,
+};
 use lsm_store::formats::Formats;
 
 use crate::user::subjects;
@@ -152,6 +154,7 @@ pub const fn needed(request: &Request) -> Level {
                 | WriteOperation::Import(_),
             ..
         }) => Level::THREE,
+        Request::Admin(AdminRequest::RecordBackup { .. }) => Level::FOUR,
         Request::Write(_)
         | Request::Get(_)
         | Request::Range(_)

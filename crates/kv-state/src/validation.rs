@@ -4,8 +4,9 @@
 //! results in a typed error that names the setting, never in a closed connection.
 
 use kv_types::{
-    AccessChange, Check, CompareKeys, Condition, GetRequest, Import, KeyRange, NESTING_MAX,
-    RangeRequest, Request, WatchRequest, WireError, WriteOperation, WriteRequest,
+    AccessChange, AdminRequest, Check, CompareKeys, Condition, GetRequest, Import, KeyRange,
+    NESTING_MAX, RangeRequest, Request, STAMPS_MAX, WatchRequest, WireError, WriteOperation,
+    WriteRequest,
 };
 
 use crate::{
@@ -29,6 +30,9 @@ impl Limits {
             Request::Write(write) => self.check_write(node, write),
             Request::Get(get) => Self::check_get(node, get),
             Request::Range(range) => Self::check_range(node, range),
+            Request::Admin(AdminRequest::Stamps { changes }) if changes.len() > STAMPS_MAX => {
+                bad(&format!("at most {STAMPS_MAX} revisions can be looked up at once"))
+            }
             Request::Admin(_) => Ok(()),
             Request::Watch(watch) => Self::check_watch(node, watch),
         }

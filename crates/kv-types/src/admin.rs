@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{AccessBackup, AccessReport, Growing, Inspection, KeyValue, MemberStatus};
+use crate::{AccessBackup, AccessReport, Growing, Inspection, KeyValue, MemberStatus, WireStamp};
 
 /// An administrative request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -61,6 +61,24 @@ pub enum AdminRequest {
     Lease {
         /// The lease id.
         lease: u64,
+    },
+    /// Looks up the time and the author of revisions.
+    Stamps {
+        /// At most [`STAMPS_MAX`](crate::STAMPS_MAX) revisions, each with a key that it changed and that the client may read. A
+        /// client that may read all keys can leave the key empty.
+        #[serde(deserialize_with = "crate::decode_budget::counted")]
+        changes: Vec<(u64, Bytes)>,
+    },
+    /// Looks up the revision that the store was at, at a time.
+    RevisionAt {
+        /// The time in milliseconds since the Unix epoch.
+        unix_ms: u64,
+    },
+    /// Records that a backup exists. Needs level 4, and returns [`Response::Written`](crate::Response::Written) with the
+    /// store's unchanged revision.
+    RecordBackup {
+        /// The time of the state that the backup holds, in milliseconds since the Unix epoch.
+        unix_ms: u64,
     },
 }
 
@@ -179,6 +197,15 @@ pub enum AdminResponse {
     Inspected(Inspection),
     /// The keys of locks.
     LockKeys(Vec<KeyValue>),
+    /// The times and authors of revisions, in request order.
+    Stamps(Vec<WireStamp>),
+    /// The revision at a time.
+    RevisionAt {
+        /// The revision; `None` if the history does not reach back that far.
+        revision: Option<u64>,
+        /// The earliest time that has a revision; 0 if none has, or if all have.
+        oldest_unix_ms: u64,
+    },
 }
 
 /// A lease.

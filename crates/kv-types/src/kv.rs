@@ -511,6 +511,8 @@ pub struct NodeDescription {
     pub etcd_import: Option<crate::EtcdImport>,
     /// The ids and names of the members that have a name.
     pub member_names: Vec<(u64, String)>,
+    /// The time of the state in the latest recorded backup, in milliseconds since the Unix epoch; 0 if there is none.
+    pub backup_unix_ms: u64,
 }
 
 /// A member of the cluster.

@@ -177,6 +177,7 @@ impl Since for AdminRequest {
             Self::Access => 8,
             Self::Inspect { .. } | Self::AnnounceMisaddressed { .. } => 9,
             Self::AccessBackup | Self::LockKeys { .. } | Self::Lease { .. } => 9,
+            Self::Stamps { .. } | Self::RevisionAt { .. } | Self::RecordBackup { .. } => 9,
         }
     }
 }
@@ -276,7 +277,7 @@ impl Since for AdminResponse {
             | Self::Leases(_) => 6,
             Self::LevelRaised { .. } => 7,
             Self::Inspected(inspection) => inspection.since(),
-            Self::LockKeys(_) => 9,
+            Self::LockKeys(_) | Self::Stamps(_) | Self::RevisionAt { .. } => 9,
             Self::AccessBackup(backup) => backup.since(),
             Self::Access(report) => {
                 let roles = report.roles.iter();

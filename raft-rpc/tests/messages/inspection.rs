@@ -28,6 +28,7 @@ pub(super) fn description() -> NodeDescription {
             stage: ImportStage::Done,
         }),
         member_names: vec![(2, "kv-1".to_owned())],
+        backup_unix_ms: 1_772_356_200_123,
     }
 }
 

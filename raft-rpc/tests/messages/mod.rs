@@ -446,6 +446,12 @@ fn kv_requests() -> Vec<(&'static str, Request)> {
         ("access", Request::Admin(AdminRequest::Access)),
         ("access backup", Request::Admin(AdminRequest::AccessBackup)),
         ("lock keys", Request::Admin(AdminRequest::LockKeys { queue: Some("nightly".into()) })),
+        ("stamps", Request::Admin(AdminRequest::Stamps { changes: vec![(7, "mode".into())] })),
+        ("revision at", Request::Admin(AdminRequest::RevisionAt { unix_ms: 1_772_356_200_123 })),
+        (
+            "record backup",
+            Request::Admin(AdminRequest::RecordBackup { unix_ms: 1_772_356_200_123 }),
+        ),
         ("ordered transaction", write(WriteOperation::Ordered(ordered()))),
         ("grant lease as", write(WriteOperation::GrantLeaseAs { lease: 7, ttl_ms: 10_000 })),
         (
@@ -612,6 +618,20 @@ fn responses() -> Vec<(&'static str, Result<Response, WireError>)> {
         ),
         ("access", Ok(Response::Admin(AdminResponse::Access(Growing(access::report()))))),
         ("lock keys", Ok(Response::Admin(AdminResponse::LockKeys(Vec::new())))),
+        (
+            "stamps",
+            Ok(Response::Admin(AdminResponse::Stamps(vec![WireStamp {
+                unix_ms: 300,
+                user: "al".into(),
+            }]))),
+        ),
+        (
+            "revision at",
+            Ok(Response::Admin(AdminResponse::RevisionAt {
+                revision: Some(7),
+                oldest_unix_ms: 300,
+            })),
+        ),
         ("access backup", Ok(Response::Admin(AdminResponse::AccessBackup(access::backup())))),
         ("no space", Err(WireError::NoSpace { node: 2, free: 4_096, needed: 268_435_456 })),
     ]

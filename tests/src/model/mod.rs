@@ -300,6 +300,8 @@ impl Model {
             | Operation::RaiseLevel { .. }
             | Operation::Access(_)
             | Operation::Check(_)
+            | Operation::SetClock { .. }
+            | Operation::RecordBackup { .. }
             | Operation::ScanRows(_) => {
                 // None of them changes a key. The model has no users, so responses to `Access` are not compared.
                 Response::Session { id: self.applied }

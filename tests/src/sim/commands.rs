@@ -63,6 +63,7 @@ impl Counts {
             Operation::Import(_) => &mut self.import,
             // By the leader.
             Operation::Tick => &mut self.tick,
+            Operation::SetClock { .. } => &mut self.set_clock,
             Operation::EndLeases { .. } => &mut self.end_leases,
             Operation::ExtendLeases { .. } => &mut self.extend_leases,
             // By the operator (`operator.rs`).
@@ -73,6 +74,8 @@ impl Counts {
             // By `World::audit`.
             Operation::Check(_) => &mut self.check,
             Operation::ScanRows(_) => &mut self.scan_rows,
+            // Never generated: it sets a number that nothing else depends on.
+            Operation::RecordBackup { .. } => return,
         } += 1;
     }
 }

@@ -225,6 +225,8 @@ counts! {
     access_level_4: "command: access, level 4",
     /// Applied commands: check.
     check: "command: check",
+    /// Applied commands: set clock.
+    set_clock: "command: set clock",
     /// Applied commands: scan rows.
     scan_rows: "command: scan rows",
     /// Applied commands: signed by a user.

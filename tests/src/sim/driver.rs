@@ -122,6 +122,11 @@ impl World {
         let local = self.local(node);
         let Some(machine) = self.machine(node, boot) else { return };
         let mut outputs = std::mem::take(&mut machine.outputs);
+        // The wall clocks are as different as the local ones, so a new leader's may be far behind.
+        machine.consensus.set_wall_clock(
+            local,
+            std::time::Duration::from_micros(local.0) + std::time::Duration::from_secs(1 << 30),
+        );
         machine.consensus.flush(local, &mut outputs);
         machine.consensus.check_invariants();
         let status = machine.consensus.status();

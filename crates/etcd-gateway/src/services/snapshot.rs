@@ -3,6 +3,8 @@
 //! The snapshot contains the current keys, leases, users and roles. Its layout is computed up front, so the file is
 //! generated as it is streamed. This holds all keys in memory, but not their values.
 
+use std::time::SystemTime;
+
 use bytes::Bytes;
 use etcd_wire::{
     auth,
@@ -14,7 +16,7 @@ use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use kv_node::service::ETCD_VERSION;
 use kv_state::Export;
 use prost::Message;
-use raft_rpc::AccessBackup;
+use raft_rpc::{AccessBackup, AdminRequest, Request, unix_ms};
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -40,6 +42,7 @@ pub(crate) fn snapshot(
 async fn begin(
     caller: Caller,
 ) -> GrpcResult<impl Stream<Item = GrpcResult<SnapshotResponse>> + Send + 'static> {
+    let unix_ms = unix_ms(SystemTime::now());
     let (state, access) = caller
         .service()
         .export(&caller.ctx, caller.timeout)
@@ -62,8 +65,12 @@ async fn begin(
             .and_then(|export| {
                 send(&export, &access, |chunk| sender.blocking_send(Ok(chunk)).is_ok())
             });
-        if let Err(error) = sent {
-            drop(sender.blocking_send(Err(error)));
+        match sent {
+            // In the background, since a snapshot must not depend on a quorum.
+            Ok(()) => drop(tokio::spawn(async move {
+                caller.as_node().call(Request::Admin(AdminRequest::RecordBackup { unix_ms })).await
+            })),
+            Err(error) => drop(sender.blocking_send(Err(error))),
         }
     }));
     Ok(responses.boxed())

@@ -257,7 +257,8 @@ impl AuthContext {
             ReadRequest::Transaction(transaction, _) => {
                 self.check_all(access::needs_of_ordered(transaction))
             }
-            ReadRequest::Members => self.check(Need::Something),
+            ReadRequest::Stamps(changes) => self.check_stamps(changes),
+            ReadRequest::Members | ReadRequest::RevisionAt(_) => self.check(Need::Something),
             ReadRequest::Access | ReadRequest::AccessBackup => self.check(Need::Admin),
             // The response is filtered.
             ReadRequest::LockKeys(_) => self.check(Need::Something),
@@ -265,6 +266,12 @@ impl AuthContext {
                 self.check_all(request.ranges.iter().map(|range| Need::Read(Keys::Range(range))))
             }
         }
+    }
+
+    fn check_stamps(&self, changes: &[(u64, Bytes)]) -> Result<(), WireError> {
+        let keys =
+            changes.iter().map(|(_, key)| if key.is_empty() { Keys::ALL } else { Keys::One(key) });
+        self.check_all(keys.map(Need::Read))
     }
 
     /// Authorizes a read again after it has run, if users or roles have changed since this snapshot.
@@ -286,7 +293,11 @@ impl AuthContext {
             | AdminRequest::AnnounceMisaddressed { .. }
             | AdminRequest::RaiseLevel { .. } => self.check(Need::Operate),
             AdminRequest::Access | AdminRequest::AccessBackup => self.check(Need::Admin),
-            AdminRequest::LockKeys { .. } => self.check(Need::Something),
+            AdminRequest::LockKeys { .. } | AdminRequest::RevisionAt { .. } => {
+                self.check(Need::Something)
+            }
+            AdminRequest::Stamps { changes } => self.check_stamps(changes),
+            AdminRequest::RecordBackup { .. } => self.check(Need::Read(Keys::ALL)),
             AdminRequest::KeepAlive { leases } => {
                 let is_foreign =
                     |lease: &u64| ![NOBODY, self.user()].contains(&self.live.lease_owner(*lease));

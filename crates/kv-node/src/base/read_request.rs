@@ -23,6 +23,10 @@ pub(crate) enum ReadRequest {
     AccessBackup,
     /// The keys of all locks, or one key of a queue.
     LockKeys(Option<Bytes>),
+    /// The times and authors of changes.
+    Stamps(Arc<[(u64, Bytes)]>),
+    /// The revision at a Unix time in milliseconds.
+    RevisionAt(u64),
     /// Watch events, and the history that is pinned for them.
     Changes(WatchRequest, Option<HistoryPin>),
 }
@@ -34,7 +38,7 @@ impl ReadRequest {
             | Self::Range(RangeRequest { consistency, .. })
             | Self::Transaction(_, consistency) => *consistency,
             Self::Members | Self::Access | Self::AccessBackup => Consistency::Linearizable,
-            Self::LockKeys(_) => Consistency::Linearizable,
+            Self::LockKeys(_) | Self::Stamps(_) | Self::RevisionAt(_) => Consistency::Linearizable,
             // A watch request carries its own position.
             Self::Changes(..) => Consistency::Stale { max_age_ms: None },
         }

@@ -17,7 +17,7 @@
 //!    §10.2.1). Consensus itself withholds messages that depend on durable state.
 //! 2. After a failure, consensus accepts no more input, and waiting callers get an unknown outcome.
 
-use std::{ops::ControlFlow, sync::Arc, time::Instant};
+use std::{ops::ControlFlow, sync::Arc, time::Instant, time::UNIX_EPOCH};
 
 use kv_replica::{
     Answer, ApplyJob, Consensus, ConsensusInput, FetchJob, LogJob, Outputs, Plan, SetAside,
@@ -207,7 +207,9 @@ impl ConsensusDriver {
 
     /// Collects and dispatches the outputs. Returns `true` after a fatal failure.
     fn flush(&mut self) -> bool {
-        self.consensus.flush(self.local.clock.now(), &mut self.out);
+        let now = self.local.clock.now();
+        self.consensus.set_wall_clock(now, UNIX_EPOCH.elapsed().unwrap_or_default());
+        self.consensus.flush(now, &mut self.out);
         if !self.metas.is_empty() {
             self.describe_snapshots();
         }
@@ -323,8 +325,11 @@ impl ConsensusDriver {
             AdminRequest::Members
             | AdminRequest::Access
             | AdminRequest::AccessBackup
-            | AdminRequest::LockKeys { .. } => {
-                let reason = "this is read, and needs no leader".to_owned();
+            | AdminRequest::LockKeys { .. }
+            | AdminRequest::Stamps { .. }
+            | AdminRequest::RevisionAt { .. }
+            | AdminRequest::RecordBackup { .. } => {
+                let reason = "this request cannot be forwarded".to_owned();
                 return waiter.answer(Err(WireError::BadInput { reason }));
             }
         };

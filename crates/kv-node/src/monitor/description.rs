@@ -2,7 +2,7 @@
 
 use std::{
     sync::Arc,
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+    time::{Duration, Instant, SystemTime},
 };
 
 use bytes::Bytes;
@@ -21,7 +21,6 @@ const READ_TIMEOUT: Duration = Duration::from_millis(200);
 pub(crate) async fn describe(monitor: &Monitor) -> NodeDescription {
     let is_restoring = is_restoring(monitor).await;
     let (plain_peers, plain_clients) = monitor.telemetry.plaintext.all();
-    let unix = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let members = Arc::clone(monitor.cluster.current().membership());
     let verdict = monitor.telemetry.divergence.lock().verdict(&members);
     let named = members.attributes().iter().filter(|(_, it)| !it.name.is_empty());
@@ -31,7 +30,7 @@ pub(crate) async fn describe(monitor: &Monitor) -> NodeDescription {
         leads_for_ms: monitor.consensus.leads_for_ms(),
         advice: monitor.telemetry.advice.load().to_vec(),
         settings: monitor.local.comparable.clone(),
-        unix_ms: u64::try_from(unix.as_millis()).unwrap_or_default(),
+        unix_ms: raft_rpc::unix_ms(SystemTime::now()),
         has_certificate: monitor.tls.as_ref().is_some_and(|tls| tls.serves(raft_rpc::Port::Client)),
         plain_peers,
         plain_clients,
@@ -42,6 +41,7 @@ pub(crate) async fn describe(monitor: &Monitor) -> NodeDescription {
         is_misaddressed: monitor.telemetry.addresses.problem().is_some(),
         client_addr_hint: monitor.telemetry.addresses.client_hint(),
         member_names: named.map(|(id, it)| (id.get(), it.name.clone())).collect(),
+        backup_unix_ms: monitor.state.applied().backup_unix_ms,
     }
 }
 

@@ -277,6 +277,14 @@ impl Exposition {
             "Oldest revision that can be read.",
             status.applied.oldest_revision,
         );
+        if let Some(backup) = raft_rpc::from_unix_ms(status.applied.backup_unix_ms) {
+            let help = "Age of the state in the latest backup; absent before the first one.";
+            families.gauge(
+                "kv_backup_age_seconds",
+                help,
+                backup.elapsed().unwrap_or_default().as_secs(),
+            );
+        }
         families.gauge(
             "kv_sessions",
             "Client sessions, which deduplicate retried writes.",

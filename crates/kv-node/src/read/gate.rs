@@ -133,6 +133,8 @@ impl ReadGate {
             | ReadRequest::Access
             | ReadRequest::AccessBackup
             | ReadRequest::LockKeys(_)
+            | ReadRequest::Stamps(_)
+            | ReadRequest::RevisionAt(_)
             | ReadRequest::Changes(..) => None,
         })
     }

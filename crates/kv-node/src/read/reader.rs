@@ -84,6 +84,8 @@ impl Reader {
                 self.state.changes_until(request, pin.as_ref(), Some(until))
             }
             ReadRequest::Transaction(transaction, _) => self.state.read_in_order(transaction),
+            ReadRequest::Stamps(changes) => self.state.stamps(changes),
+            ReadRequest::RevisionAt(unix_ms) => self.state.revision_at(*unix_ms),
             ReadRequest::Access => {
                 let report = self.state.access().now().report();
                 Ok(Response::Admin(AdminResponse::Access(Growing(report))))

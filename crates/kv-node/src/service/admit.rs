@@ -104,6 +104,14 @@ impl Action {
             Request::Admin(AdminRequest::Access) => ReadRequest::Access,
             Request::Admin(AdminRequest::AccessBackup) => ReadRequest::AccessBackup,
             Request::Admin(AdminRequest::LockKeys { queue }) => ReadRequest::LockKeys(queue),
+            Request::Admin(AdminRequest::Stamps { changes }) => ReadRequest::Stamps(changes.into()),
+            Request::Admin(AdminRequest::RevisionAt { unix_ms }) => {
+                ReadRequest::RevisionAt(unix_ms)
+            }
+            Request::Admin(AdminRequest::RecordBackup { unix_ms }) => {
+                let command = command::record_backup(unix_ms);
+                return Self::Write { command, return_previous: false, changes_access: false };
+            }
             Request::Admin(request) => return Self::Admin(request),
         })
     }

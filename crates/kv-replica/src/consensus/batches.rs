@@ -20,7 +20,8 @@ impl<W> Consensus<W> {
         }
         self.lingers_until = None;
         let stamp_ms = self.clock.stamp(now).unwrap_or_else(|| self.logged_time_ms());
-        for (command, waiter) in internal {
+        for (command, waiter) in self.take_clock_command(now, stamp_ms).into_iter().chain(internal)
+        {
             let mut body = BytesMut::new();
             command::stamp_into(stamp_ms, &command, &mut body);
             let ticket = self.ticket();

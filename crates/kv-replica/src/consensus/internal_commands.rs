@@ -1,12 +1,32 @@
 //! Commands that the leader proposes on its own initiative.
 
+use std::time::Duration;
+
 use bytes::Bytes;
-use kv_state::command;
+use kv_state::{command, level::Level};
 use raft_core::{Micros, RoleKind};
 
 use super::Consensus;
 
 impl<W> Consensus<W> {
+    /// Supplies the wall clock, as the time since the Unix epoch. Without it, revisions get no time.
+    pub const fn set_wall_clock(&mut self, now: Micros, unix: Duration) {
+        self.wall_clock.set(now, unix);
+    }
+
+    /// Returns the command that must precede others with the cluster time `stamp_ms`, for them to get the right time.
+    pub(super) fn take_clock_command(
+        &mut self,
+        now: Micros,
+        stamp_ms: u64,
+    ) -> Option<(Bytes, Option<W>)> {
+        let level = self.applied.level.max(self.level_at_start);
+        if self.role.role != RoleKind::Leader || level < Level::FOUR {
+            return None;
+        }
+        self.wall_clock.take_due(now, stamp_ms).map(|unix_ms| (command::set_clock(unix_ms), None))
+    }
+
     /// Returns when to log a tick. Sessions, history and leases expire by cluster time, even without writes.
     pub(super) fn tick_at(&self) -> Option<Micros> {
         let is_needed = self.applied.sessions > 0 || self.history.is_pending();

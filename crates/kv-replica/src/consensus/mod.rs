@@ -24,6 +24,7 @@ mod reconfigure;
 mod report;
 pub(crate) mod status;
 mod upgrade;
+mod wall_clock;
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -48,6 +49,7 @@ use raft_core::{
 use self::{
     backlog::Backlog, cluster_clock::ClusterClock, flush_policy::FlushPolicy,
     history::HistoryPolicy, lease_requests::LeaseRequest, leases::LeaseKeeper, pending::Pending,
+    wall_clock::WallClock,
 };
 use crate::{
     capacity::{
@@ -78,6 +80,9 @@ pub struct Consensus<W> {
     waiting_proposals_max: usize,
     waiting_reads_max: usize,
     clock: ClusterClock,
+    wall_clock: WallClock,
+    /// The feature level at startup, which the state machine may still be replaying its way up to.
+    level_at_start: Level,
     backlog: Backlog,
     flush_policy: FlushPolicy,
     history: HistoryPolicy,
@@ -157,6 +162,8 @@ pub(crate) struct ConsensusParts {
     pub(crate) persist_stall: Duration,
     pub(crate) linger_max: Duration,
     pub(crate) newest_level: Level,
+    /// The feature level that `IDENTITY` records.
+    pub(crate) level: Level,
     /// Whether all data that was set aside has been recovered.
     pub(crate) is_whole: bool,
 }
@@ -181,6 +188,8 @@ impl<W> Consensus<W> {
             waiting_proposals_max: parts.waiting_proposals_max,
             waiting_reads_max: parts.waiting_reads_max,
             clock: ClusterClock::new(),
+            wall_clock: WallClock::default(),
+            level_at_start: parts.level,
             backlog: parts.backlog,
             flush_policy,
             history: HistoryPolicy::new(parts.history, &applied),
@@ -566,6 +575,7 @@ impl<W> Consensus<W> {
                     self.rejected.push((requested.waiter, error));
                     return;
                 }
+                self.wall_clock.forget();
                 let error = self.rejection(reject);
                 for (_previous, waiter) in self.take_proposed(ticket).into_iter().flatten() {
                     self.rejected.push((waiter, error.clone()));
@@ -609,6 +619,7 @@ impl<W> Consensus<W> {
         let newly_leads = change.role == RoleKind::Leader
             && (self.role.role != RoleKind::Leader || self.role.term != change.term);
         if newly_leads {
+            self.wall_clock.forget();
             let leadership = self.clock.start_leading(now, self.logged_time_ms());
             self.leases.lead(leadership, self.applied.level);
         } else if change.role != RoleKind::Leader {

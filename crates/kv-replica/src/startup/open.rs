@@ -376,6 +376,7 @@ impl OpenContext<'_> {
                 persist_stall: config.raft.persist_stall,
                 linger_max: config.raft.commit_delay * 2,
                 newest_level: config.newest_level,
+                level: identity.level,
                 is_whole: state.quarantine.is_none() && !set_aside.exists()?,
             },
             now,

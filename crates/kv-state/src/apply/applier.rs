@@ -27,6 +27,7 @@ use crate::{
         checks::RecentChecks,
         chunk::{LoggedCommand, Slots, decode, needs_value},
         response::{PendingResponse, key_of, matches_operation},
+        timeline::Timeline,
     },
     apply_error::ApplyError,
     audit::{AppliedCommand, AuditScope},
@@ -81,6 +82,8 @@ pub(crate) mod outcome {
     pub(crate) const DENIED: u64 = 18;
     pub(crate) const CHECKED: u64 = 19;
     pub(crate) const IMPORTED: u64 = 20;
+    pub(crate) const CLOCK_SET: u64 = 21;
+    pub(crate) const BACKUP_RECORDED: u64 = 22;
 }
 
 /// Applies committed entries to the engine. Owned by one thread.
@@ -100,6 +103,7 @@ pub struct Applier {
     /// The copy of `access` that is published to readers.
     pub(crate) live_access: LiveAccess,
     pub(crate) auditor: Auditor,
+    pub(crate) timeline: Timeline,
     /// Divergence checks that have not been taken yet.
     pub(crate) checks: RecentChecks,
     /// The author of the command being applied.
@@ -157,6 +161,7 @@ impl Applier {
             node,
             listings: reader.listings().clone(),
             reader,
+            timeline: Timeline::load(&store.view(), &state)?,
             floor: store.floor(DATA).0,
             formats: Formats::OLDEST,
             store,
@@ -311,6 +316,7 @@ impl Applier {
         self.live_access.publish(Arc::clone(&self.access));
         self.live_access.replace_leases(self.leases.owners());
         self.live_access.replace_extensions(loaded.extensions);
+        self.timeline = Timeline::load(&store.view(), &self.state)?;
         self.floor = store.floor(DATA).0;
         self.formats = Formats::OLDEST;
         self.store = store.clone();
@@ -391,6 +397,7 @@ impl Applier {
             waiters.len() - pending.len(),
             waiters.len()
         );
+        self.timeline.write(&mut run, self.state.floor())?;
         self.state.pos = last.pos;
         self.state.session_changes = self.sessions.changes();
         self.state.sessions = self.sessions.len();
@@ -538,13 +545,18 @@ impl Applier {
                 self.update(run, slots, slots.slot(at), update, logged.compressed.as_deref())?
             }
             Operation::Access(change) => self.change_access(run, slots, logged, change)?,
+            Operation::SetClock { unix_ms } => self.set_clock(logged.stamp_ms, *unix_ms),
+            Operation::RecordBackup { unix_ms } => self.record_backup(logged.stamp_ms, *unix_ms),
             Operation::Check(_) | Operation::ScanRows(_) => Effect::of(
                 StateChange { outcome: outcome::CHECKED, ..StateChange::default() },
                 None,
             ),
         };
-        if self.state.revision != previous_revision && !matches!(operation, Operation::Import(_)) {
-            self.end_lease_hold(run, slots)?;
+        if self.state.revision != previous_revision {
+            if !matches!(operation, Operation::Import(_)) {
+                self.end_lease_hold(run, slots)?;
+            }
+            self.stamp_revisions(previous_revision, logged.stamp_ms, operation);
         }
         self.finish_audit(operation, &effect, previous_revision);
         if let (Some(tag), Some(reply)) = (*tag, effect.reply) {

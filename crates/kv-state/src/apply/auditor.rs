@@ -171,6 +171,8 @@ fn action_of(operation: &Operation, scope: AuditScope) -> Option<Action> {
         | Operation::ExtendLeases { .. }
         | Operation::RaiseLevel { .. }
         | Operation::Check(_)
+        | Operation::SetClock { .. }
+        | Operation::RecordBackup { .. }
         | Operation::ScanRows(_) => return None,
         Operation::Access(change) => return Some(Action::Access(change.clone())),
         Operation::Put { .. } | Operation::Update(_) => ("put", None),

@@ -10,4 +10,5 @@ mod engine;
 mod execute;
 mod import;
 pub(crate) mod response;
+mod timeline;
 mod writes;

@@ -203,6 +203,7 @@ pub(crate) const fn matches_operation(reply: Reply, operation: &Operation) -> bo
         Operation::RevokeLease { .. } => {
             matches!(reply, Reply::Deleted { .. } | Reply::NoLease { .. })
         }
+        Operation::RecordBackup { .. } => matches!(reply, Reply::Written { .. }),
         Operation::Access(_) => matches!(reply, Reply::Written { .. } | Reply::Unchanged { .. }),
         Operation::Compact { .. } => {
             matches!(reply, Reply::Compacted { .. } | Reply::Future { .. })
@@ -213,6 +214,7 @@ pub(crate) const fn matches_operation(reply: Reply, operation: &Operation) -> bo
         | Operation::ExtendLeases { .. }
         | Operation::RaiseLevel { .. }
         | Operation::Check(_)
+        | Operation::SetClock { .. }
         | Operation::ScanRows(_) => false,
     }
 }

@@ -2,8 +2,9 @@
 
 use super::{
     HEADER_BYTES, KIND_CHECK, KIND_DELETE_RANGE, KIND_END_LEASES, KIND_EXTEND_LEASES,
-    KIND_GRANT_LEASE, KIND_GRANT_LEASE_AS, KIND_ORDERED, KIND_REGISTER, KIND_REVOKE_LEASE,
-    KIND_SCAN_ROWS, KIND_TICK, KIND_TRANSACTION, STAMP_BYTES, TAG_BYTES, envelope::unwrapped,
+    KIND_GRANT_LEASE, KIND_GRANT_LEASE_AS, KIND_ORDERED, KIND_RECORD_BACKUP, KIND_REGISTER,
+    KIND_REVOKE_LEASE, KIND_SCAN_ROWS, KIND_SET_CLOCK, KIND_TICK, KIND_TRANSACTION, STAMP_BYTES,
+    TAG_BYTES, envelope::unwrapped,
 };
 
 /// Returns the timestamp of an entry's body, unless the body is too short.
@@ -41,7 +42,8 @@ pub fn may_delete_ranges(command: &[u8]) -> bool {
 /// Returns whether an entry's body is periodic housekeeping, which an idle cluster logs too.
 #[inline]
 pub fn is_tick(body: &[u8]) -> bool {
-    matches!(kind_of_body(body), KIND_TICK | KIND_CHECK | KIND_SCAN_ROWS)
+    let kind = kind_of_body(body);
+    matches!(kind, KIND_TICK | KIND_CHECK | KIND_SCAN_ROWS | KIND_SET_CLOCK | KIND_RECORD_BACKUP)
 }
 
 /// Returns whether an entry's body may grant, extend or end a lease.

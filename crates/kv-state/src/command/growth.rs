@@ -39,6 +39,8 @@ pub fn adds_data(command: &Bytes) -> bool {
         | Operation::RaiseLevel { .. }
         | Operation::Access(_)
         | Operation::Check(_)
+        | Operation::SetClock { .. }
+        | Operation::RecordBackup { .. }
         | Operation::ScanRows(_) => false,
     })
 }

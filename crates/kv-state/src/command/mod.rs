@@ -12,7 +12,7 @@
 //!               12 raise level   13 update   14 extend leases                                  version 4
 //!               15 access   16 signed   17 check   18 ordered   19 grant lease as   20 import  version 5
 //!               23 scan rows   24 access, for changes that need level 4   26 origin            version 6
-//!               27 update with a compressed value                                              version 6
+//!               27 update with a compressed value   28 set clock   29 record backup             version 6
 //! put           condition | key | value
 //! delete        condition | key
 //! delete range  start | has end u8 (0, 1) | [end]
@@ -22,6 +22,7 @@
 //! revoke lease  lease u64
 //! end leases, extend leases  count u32 | lease u64 …
 //! compact, raise revision    revision u64
+//! set clock, record backup   Unix time in ms u64
 //! raise level   level u16 | the first release that supports it
 //! update        keeps value u8 | keeps lease u8 | lease u64 | condition | key | value
 //! transaction   see `transaction_codec`
@@ -119,6 +120,8 @@ const KIND_ACCESS_V6: u8 = 24;
 pub const KIND_DISK_REPORT: u8 = 25;
 const KIND_ORIGIN: u8 = 26;
 const KIND_COMPRESSED_UPDATE: u8 = 27;
+const KIND_SET_CLOCK: u8 = 28;
+const KIND_RECORD_BACKUP: u8 = 29;
 
 /// A decoded command. Keys and values may share memory with its log entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -217,6 +220,16 @@ pub enum Operation {
     Import(Import),
     /// Makes every node hash a slice of its rows, and changes nothing.
     ScanRows(RowScan),
+    /// Relates cluster time to the leader's wall clock. Only the leader issues it.
+    SetClock {
+        /// The wall clock at the cluster time of this entry, in milliseconds since the Unix epoch.
+        unix_ms: u64,
+    },
+    /// Records that a backup exists.
+    RecordBackup {
+        /// The time of the state that the backup holds, in milliseconds since the Unix epoch.
+        unix_ms: u64,
+    },
 }
 
 /// An error from decoding or validating a command.
@@ -262,6 +275,8 @@ impl Operation {
             | Self::Access(_)
             | Self::Check(_)
             | Self::ScanRows(_)
+            | Self::SetClock { .. }
+            | Self::RecordBackup { .. }
             | Self::Ordered(_)
             | Self::GrantLeaseAs { .. }
             | Self::Import(_) => None,
@@ -386,6 +401,18 @@ fn decode_wire<T: DeserializeOwned>(
 #[must_use]
 pub fn compact(revision: u64) -> Bytes {
     number(KIND_COMPACT, None, revision)
+}
+
+/// Encodes an [`Operation::SetClock`].
+#[must_use]
+pub fn set_clock(unix_ms: u64) -> Bytes {
+    number(KIND_SET_CLOCK, None, unix_ms)
+}
+
+/// Encodes an [`Operation::RecordBackup`].
+#[must_use]
+pub fn record_backup(unix_ms: u64) -> Bytes {
+    number(KIND_RECORD_BACKUP, None, unix_ms)
 }
 
 /// Encodes an [`Operation::RaiseLevel`].
@@ -540,6 +567,8 @@ fn decode_parts(mut bytes: Bytes) -> Result<(Command, Option<Bytes>), CommandErr
         }
         KIND_CHECK if tag.is_none() => Operation::Check(StateCheck::decode(input)?),
         KIND_SCAN_ROWS if tag.is_none() => Operation::ScanRows(RowScan::decode(input)?),
+        KIND_SET_CLOCK if tag.is_none() => Operation::SetClock { unix_ms: get_u64(input, "time")? },
+        KIND_RECORD_BACKUP => Operation::RecordBackup { unix_ms: get_u64(input, "time")? },
         KIND_ACCESS | KIND_ACCESS_V6 => Operation::Access(decode_wire(input, "change of access")?),
         KIND_ORDERED => Operation::Ordered(decode_wire(input, "transaction")?),
         KIND_GRANT_LEASE_AS => Operation::GrantLeaseAs {

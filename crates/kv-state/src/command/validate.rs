@@ -39,6 +39,8 @@ fn check(operation: Operation) -> Result<(), CommandError> {
         | Operation::ExtendLeases { .. }
         | Operation::Compact { .. }
         | Operation::Check(_)
+        | Operation::SetClock { .. }
+        | Operation::RecordBackup { .. }
         | Operation::ScanRows(_) => Ok(()),
         Operation::RaiseRevision { revision: 1..=REVISION_RAISED_MAX } => Ok(()),
         Operation::RaiseRevision { .. } => {

@@ -8,3 +8,4 @@ pub(crate) mod partitions;
 pub(crate) mod row;
 pub(crate) mod session;
 pub(crate) mod state;
+pub(crate) mod timeline;

@@ -3,10 +3,11 @@
 //!
 //! ```text
 //! extra   format u8 | cluster time in ms u64 | state hash u64 | session changes u64 | sessions u64 | compacted u64
-//!         | level u16
+//!         | level u16 | wall clock offset u64 | ordered from u64 | backup time u64
 //! ```
 //!
-//! Format 1 ends before `compacted`, format 2 before `level`. Format 3 is written from level 2 on.
+//! Format 1 ends before `compacted`, format 2 before `level`, and format 3 before the wall clock. Format 3 is written from
+//! level 2 on, and format 4 once a command of level 4 has set one of its fields.
 
 use lsm_store::{
     Position,
@@ -15,10 +16,10 @@ use lsm_store::{
 use raft_core::{LogIndex, LogPos, Term};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::{jobs::Applied, level::Level};
+use crate::{jobs::Applied, level::Level, model::timeline::WallClock};
 
 /// The newest format that this release reads.
-const NEWEST_FORMAT: u8 = 3;
+const NEWEST_FORMAT: u8 = 4;
 
 /// The revision of a new store. The first write creates the next one.
 pub const FIRST_REVISION: u64 = 1;
@@ -41,6 +42,9 @@ pub(crate) struct State {
     pub(crate) compacted: u64,
     /// The active feature level.
     pub(crate) level: Level,
+    pub(crate) clock: WallClock,
+    /// The time of the state in the latest backup, in milliseconds since the Unix epoch; 0 if none was recorded.
+    pub(crate) backup_unix_ms: u64,
 }
 
 /// The effect of a command, as it enters the state hash.
@@ -79,6 +83,8 @@ impl State {
             sessions: 0,
             compacted: 0,
             level: Level::ONE,
+            clock: WallClock::default(),
+            backup_unix_ms: 0,
         };
         if position.index == 0 && position.extra.is_empty() {
             return Ok(state);
@@ -99,6 +105,10 @@ impl State {
             let level = u16::from_le_bytes(reader.array()?);
             state.level = Level::new(level).ok_or_else(|| reader.error("a level of 0"))?;
         }
+        if format > 3 {
+            state.clock = WallClock { offset_ms: reader.u64()?, ordered_from: reader.u64()? };
+            state.backup_unix_ms = reader.u64()?;
+        }
         reader.finish()?;
         Ok(state)
     }
@@ -106,13 +116,18 @@ impl State {
     /// Encodes the fields that the position stores in addition to the index and term.
     pub(crate) fn extra(&self) -> Vec<u8> {
         let Self { cluster_time_ms, hash, session_changes, sessions, compacted, level, .. } = *self;
-        let mut extra = Vec::with_capacity(43);
-        extra.push(if level < Level::TWO { 2 } else { 3 });
+        let times = [self.clock.offset_ms, self.clock.ordered_from, self.backup_unix_ms];
+        let format = 2 + u8::from(level >= Level::TWO) + u8::from(times != [0; 3]);
+        let mut extra = Vec::with_capacity(67);
+        extra.push(format);
         for number in [cluster_time_ms, hash, session_changes, sessions, compacted] {
             extra.extend_from_slice(&number.to_le_bytes());
         }
-        if level >= Level::TWO {
+        if format > 2 {
             extra.extend_from_slice(&level.get().to_le_bytes());
+        }
+        if format > 3 {
+            extra.extend_from_slice(times.map(u64::to_le_bytes).as_flattened());
         }
         extra
     }
@@ -128,6 +143,7 @@ impl State {
             sessions: self.sessions,
             oldest_revision: self.floor(),
             level: self.level,
+            backup_unix_ms: self.backup_unix_ms,
         }
     }
 
@@ -163,7 +179,9 @@ mod tests {
 
     #[test]
     fn state_round_trips_through_position() {
-        for (level, format, length) in [(Level::ONE, 2, 41), (Level::TWO, 3, 43)] {
+        for (level, times, format, length) in
+            [(Level::ONE, 0, 2, 41), (Level::TWO, 0, 3, 43), (Level::FOUR, 1, 4, 67)]
+        {
             let state = State {
                 pos: LogPos { term: Term(3), index: LogIndex(9) },
                 revision: 7,
@@ -173,13 +191,15 @@ mod tests {
                 sessions: 19,
                 compacted: 5,
                 level,
+                clock: WallClock { offset_ms: 23 * times, ordered_from: 3 * times },
+                backup_unix_ms: 29 * times,
             };
             let extra = state.extra();
             assert_eq!((extra[0], extra.len()), (format, length), "older programs read level 1");
             let position = Position { index: 9, term: 3, extra };
             assert_eq!(State::load(&position, 7).unwrap(), state, "nothing is lost");
         }
-        let newer = Position { index: 9, term: 3, extra: vec![4; 43] };
+        let newer = Position { index: 9, term: 3, extra: vec![5; 67] };
         assert!(State::load(&newer, 7).is_err(), "another format is refused");
     }
 

@@ -8,8 +8,8 @@
 //! cursor   section u8 | key        empty: the first row of the first section
 //! ```
 //!
-//! Sessions are excluded, because each node writes them when it flushes. So is history, which each node discards at its
-//! own pace.
+//! Sessions are excluded, because each node writes them when it flushes. So are history and its timeline, which each
+//! node discards at its own pace.
 
 use std::ops::Bound;
 

@@ -9,4 +9,5 @@ pub(crate) mod export;
 mod locks;
 pub(crate) mod reader;
 pub mod response_size;
+mod timeline;
 pub(crate) mod txn_response;

@@ -9,6 +9,7 @@ mod events;
 mod generator;
 mod model;
 mod release_0_3;
+mod timeline;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -52,6 +52,7 @@ fn applied(index: u64, state_hash: u64) -> Applied {
         sessions,
         oldest_revision: 1,
         level: Level::ONE,
+        backup_unix_ms: 0,
     }
 }
 

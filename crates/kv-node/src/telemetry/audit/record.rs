@@ -51,6 +51,10 @@ impl ResponseRecord {
             AdminRequest::KeepAlive { .. } => return Self::if_denied("renew_lease"),
             AdminRequest::Leases => return Self::if_denied("list_leases"),
             AdminRequest::LockKeys { .. } => return Self::if_denied("list_locks"),
+            AdminRequest::Stamps { .. } | AdminRequest::RevisionAt { .. } => {
+                return Self::if_denied("read_history");
+            }
+            AdminRequest::RecordBackup { .. } => return Self::if_denied("record_backup"),
             AdminRequest::Lease { .. } => return Self::if_denied("inspect_lease"),
             AdminRequest::Access => return Self::if_denied("list_users"),
             AdminRequest::Inspect { .. } => return Self::if_denied("status"),

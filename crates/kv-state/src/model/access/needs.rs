@@ -1,5 +1,6 @@
 //! The permissions that each operation requires.
 
+use bytes::Bytes;
 use kv_types::{
     AccessChange, CompareKeys, Condition, KeyRange, LEASE_HOLD, OrderedTransaction, Update,
 };
@@ -19,6 +20,14 @@ pub enum Keys<'a> {
     One(&'a [u8]),
     /// All keys in a range.
     Range(&'a KeyRange),
+}
+
+impl Keys<'_> {
+    /// All keys of the store.
+    pub const ALL: Self = {
+        static RANGE: KeyRange = KeyRange { start: Bytes::new(), end: None };
+        Self::Range(&RANGE)
+    };
 }
 
 /// A permission that a request requires.
@@ -111,6 +120,7 @@ pub fn needs(operation: &Operation) -> Vec<Need<'_>> {
         | Operation::RevokeLease { .. } => {
             vec![Need::Something]
         }
+        Operation::RecordBackup { .. } => vec![Need::Read(Keys::ALL)],
         Operation::Compact { .. } => vec![Need::Operate],
         Operation::RaiseRevision { .. } | Operation::Import(_) => vec![Need::Admin],
         Operation::Access(AccessChange::SetSecret { user, .. }) => vec![Need::Identity(user)],
@@ -121,6 +131,7 @@ pub fn needs(operation: &Operation) -> Vec<Need<'_>> {
         | Operation::ExtendLeases { .. }
         | Operation::RaiseLevel { .. }
         | Operation::Check(_)
+        | Operation::SetClock { .. }
         | Operation::ScanRows(_) => Vec::new(),
     }
 }
@@ -181,6 +192,8 @@ pub fn leases_used(operation: &Operation) -> Vec<u64> {
         | Operation::RaiseLevel { .. }
         | Operation::Access(_)
         | Operation::Check(_)
+        | Operation::SetClock { .. }
+        | Operation::RecordBackup { .. }
         | Operation::ScanRows(_) => {}
     }
     leases

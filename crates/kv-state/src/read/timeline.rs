@@ -1,0 +1,113 @@
+//! Looks up the time and the author of revisions, and the revision at a time.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+use kv_types::{AdminResponse, Response, WireError, WireStamp};
+use lsm_store::View;
+
+use crate::{
+    jobs::Answer,
+    model::{
+        partitions::{DATA, META},
+        state::State,
+        timeline::{self, Span, Writer, row_key},
+    },
+    read::reader::StateReader,
+};
+
+impl StateReader {
+    /// Returns the time and the author of each revision. Both are unknown outside the history.
+    ///
+    /// The author is disclosed only if the revision changed the key that it is paired with, or if that key is empty. The caller
+    /// can therefore authorize the request by its keys.
+    ///
+    /// # Errors
+    /// `Storage`.
+    pub fn stamps(&self, changes: &[(u64, Bytes)]) -> Answer {
+        let (view, current) = self.newest();
+        let history = self.floor(&view)?..=current;
+        let (mut loaded, mut spans) = (None, Vec::new());
+        let mut stamps = Vec::with_capacity(changes.len());
+        for (revision, key) in changes {
+            let row = history.contains(revision).then(|| row_key(*revision));
+            if row != loaded {
+                spans = row.map_or(Ok(Vec::new()), |row| self.spans(&view, &row))?;
+                loaded = row;
+            }
+            let span = spans.iter().rfind(|span| span.first <= *revision);
+            stamps.push(match span.map(|span| (span.unix_ms, &span.writer)) {
+                None | Some((_, Writer::Foreign)) => WireStamp::default(),
+                Some((unix_ms, Writer::User(name)))
+                    if key.is_empty() || self.changed(*revision, key)? =>
+                {
+                    WireStamp { unix_ms, user: name.to_string() }
+                }
+                Some((unix_ms, _)) => WireStamp { unix_ms, user: String::new() },
+            });
+        }
+        Ok(Response::Admin(AdminResponse::Stamps(stamps)))
+    }
+
+    /// Returns the revision that the store was at, at a time.
+    ///
+    /// # Errors
+    /// `Storage`.
+    pub fn revision_at(&self, unix_ms: u64) -> Answer {
+        let (view, current) = self.newest();
+        let state = State::load(view.position(), view.sequence(DATA).0)
+            .map_err(|error| self.storage(&error))?;
+        let oldest = state.floor().max(state.clock.ordered_from);
+        let oldest_unix_ms = self.reached_at(&view, oldest)?;
+        let mut revision = None;
+        if oldest_unix_ms.is_some_and(|oldest_ms| oldest_ms <= unix_ms) {
+            let (mut low, mut high) = (oldest, current);
+            while low < high {
+                let middle = low + (high - low).div_ceil(2);
+                if self.reached_at(&view, middle)? <= Some(unix_ms) {
+                    low = middle;
+                } else {
+                    high = middle - 1;
+                }
+            }
+            revision = Some(low);
+        }
+        let oldest_unix_ms = oldest_unix_ms.unwrap_or_default();
+        Ok(Response::Admin(AdminResponse::RevisionAt { revision, oldest_unix_ms }))
+    }
+
+    fn spans(&self, view: &View, key: &[u8]) -> Result<Vec<Span>, WireError> {
+        let row = view.get(META, key).map_err(|error| self.storage(&error))?;
+        let spans = row.map_or(Ok(Vec::new()), |row| timeline::decode(key, &row.value));
+        spans.map_err(|error| self.storage(&error))
+    }
+
+    /// Returns the time at which the store reached a revision.
+    fn reached_at(&self, view: &View, revision: u64) -> Result<Option<u64>, WireError> {
+        let failed = |error: lsm_store::Error| self.storage(&error);
+        let (key, end) = (row_key(revision), row_key(u64::MAX));
+        let mut rows =
+            view.iter(META, Bound::Included(&key), Bound::Included(&end)).map_err(failed)?;
+        if !rows.seek_to_first().map_err(failed)? {
+            return Ok(None);
+        }
+        let spans = timeline::decode(rows.key(), rows.value());
+        let spans = spans.map_err(|error| self.storage(&error))?;
+        // A revision without a span was skipped by an import, which ends with the next span.
+        let span = spans.iter().rfind(|span| span.first <= revision).or(spans.first());
+        Ok(span.map(|span| span.unix_ms))
+    }
+
+    /// Returns whether `revision` is known to have changed `key`.
+    fn changed(&self, revision: u64, key: &[u8]) -> Result<bool, WireError> {
+        let written_at = |revision| {
+            let found = self.past(revision)?.get_lazy(DATA, key);
+            Ok(found.map_err(|error| self.storage(&error))?.map(|found| found.sequence().0))
+        };
+        let changed = written_at(revision).and_then(|written| match written {
+            Some(written) => Ok(written == revision),
+            None => Ok(written_at(revision - 1)?.is_some()),
+        });
+        if let Err(WireError::Compacted { .. }) = changed { Ok(false) } else { changed }
+    }
+}
