@@ -288,6 +288,13 @@ impl Error {
         }
     }
 
+    /// Replaces the hint with one that fits the caller.
+    #[cfg(feature = "cli")]
+    pub(crate) fn with_hint(mut self, hint: impl Into<String>) -> Self {
+        self.inner.hint = hint.into();
+        self
+    }
+
     pub(crate) fn bad_input(message: impl Into<String>, hint: impl Into<String>) -> Self {
         Self::new(ErrorKind::BadInput, Effect::None, message, hint)
     }

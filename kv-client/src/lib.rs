@@ -302,6 +302,7 @@ mod credentials;
 mod endpoints;
 mod error;
 mod health;
+mod history;
 mod import;
 mod incompatible;
 mod job;
@@ -337,6 +338,7 @@ pub use cluster::{Cluster, ClusterStatus, NodeReport};
 pub use consistency::Consistency;
 pub use credentials::Credentials;
 pub use error::{Effect, Error, ErrorKind, Result};
+pub use history::Stamp;
 #[doc(hidden)]
 pub use import::import_once;
 pub use join::join_command;

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use futures::Stream;
@@ -15,6 +15,7 @@ use raft_rpc::{Change, KeyRange, KeyValue, Response, WatchRequest, WireError};
 
 use crate::client::Client;
 use crate::error::{Effect, Error, ErrorKind, Result};
+use crate::history::Point;
 use crate::incompatible::recreated;
 use crate::keys::only;
 use crate::operation::mismatch;
@@ -55,7 +56,7 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Watch {
     client: Client,
     ranges: Vec<KeyRange>,
-    from: Option<u64>,
+    from: Option<Point>,
     initial_state: bool,
     resync: bool,
     previous: bool,
@@ -185,7 +186,25 @@ impl Watch {
     /// # Ok(()) });
     /// ```
     pub fn from_revision(mut self, revision: u64) -> Self {
-        self.from = Some(revision);
+        self.from = Some(Point::Revision(revision));
+        self
+    }
+
+    /// Like [`from_revision`](Self::from_revision), with the first revision at or after a time.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// use futures::StreamExt as _;
+    /// use kv_client::prefix;
+    ///
+    /// let start = std::time::SystemTime::now();
+    /// let written = kv.put("job/1", "new").await?;
+    /// let event = kv.watch(prefix("job/")).since(start).open().next().await.transpose()?;
+    /// assert!(event.is_some_and(|event| event.revision() == written.revision));
+    /// # Ok(()) });
+    /// ```
+    pub fn since(mut self, time: SystemTime) -> Self {
+        self.from = Some(Point::Time(time));
         self
     }
 
@@ -286,12 +305,25 @@ struct WatchState {
 
 impl WatchState {
     fn new(watch: Watch) -> Self {
-        let seen = watch.from.map(|revision| revision.saturating_sub(1));
         let cluster = watch.client.directory().cluster_number();
-        Self { watch, seen, cluster }
+        Self { watch, seen: None, cluster }
     }
 
     async fn next(&mut self) -> Result<Vec<WatchEvent>> {
+        if let Some(from) = self.watch.from.take() {
+            let first = match from {
+                Point::Revision(revision) => Ok(revision),
+                Point::Time(time) => {
+                    retry_transient(|| self.watch.client.revision_since(time)).await
+                }
+            };
+            match first {
+                Err(error) if self.watch.resync && was_missed(&error) => {
+                    self.watch.initial_state = true
+                }
+                first => self.seen = Some(first?.saturating_sub(1)),
+            }
+        }
         if self.seen.is_none() {
             self.cluster = self.watch.client.directory().cluster_number();
             let event = if self.watch.initial_state {

@@ -7,6 +7,7 @@ use serde_json::{Map, Value};
 
 use crate::KeyRange;
 use crate::kvctl::lines::strip_bom;
+use crate::kvctl::time::Point;
 
 /// The fields of an object. Each is taken once, so that any remaining field can be reported as unexpected.
 #[derive(Debug)]
@@ -90,6 +91,15 @@ impl Fields {
             },
             Some(other) => Err(wrong(name, "a number", &other)),
         }
+    }
+
+    /// Takes a revision, or a string with a time.
+    pub(crate) fn point(&mut self, name: &str) -> Result<Option<Point>, String> {
+        if !self.0.get(name).is_some_and(Value::is_string) {
+            return Ok(self.number(name)?.map(Point::Revision));
+        }
+        let point = self.text(name)?.map(|text| text.parse());
+        point.transpose().map_err(|reason| format!("\"{name}\": {reason}"))
     }
 
     /// Takes a boolean, which defaults to false.

@@ -25,6 +25,7 @@ mod output;
 mod process_group;
 mod progress;
 mod silence;
+mod time;
 
 use std::process::ExitCode;
 

@@ -1,7 +1,7 @@
 //! Reads of a single key.
 
 use std::future::IntoFuture;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -11,6 +11,7 @@ use super::mismatch;
 use crate::client::Client;
 use crate::consistency::Consistency;
 use crate::error::{Effect, Result};
+use crate::history::Point;
 use crate::keys::check_key;
 
 /// Reads a key when awaited. Created by [`Client::get`]; can be dropped at any time.
@@ -30,7 +31,7 @@ use crate::keys::check_key;
 pub struct Get {
     client: Client,
     key: Bytes,
-    revision: Option<u64>,
+    point: Option<Point>,
     consistency: Option<Consistency>,
     timeout: Option<Duration>,
 }
@@ -48,7 +49,7 @@ pub struct ReadAt {
 
 impl Get {
     pub(crate) fn new(client: Client, key: Bytes) -> Self {
-        Self { client, key, revision: None, consistency: None, timeout: None }
+        Self { client, key, point: None, consistency: None, timeout: None }
     }
 
     /// Reads the key as of `revision`.
@@ -62,7 +63,13 @@ impl Get {
     /// # Ok(()) });
     /// ```
     pub fn at(mut self, revision: u64) -> Self {
-        self.revision = Some(revision);
+        self.point = Some(Point::Revision(revision));
+        self
+    }
+
+    /// Like [`at`](Self::at), with the revision at a time. That takes one more request. [Example](Client::revision_at)
+    pub fn at_time(mut self, time: SystemTime) -> Self {
+        self.point = Some(Point::Time(time));
         self
     }
 
@@ -98,7 +105,7 @@ impl Get {
         check_key(&self.key)?;
         let request = Request::Get(GetRequest {
             key: self.key,
-            revision: self.revision,
+            revision: self.client.revision_of(self.point).await?,
             consistency: self.client.resolve(self.consistency),
         });
         let response = self.client.read(request, self.timeout).await?;

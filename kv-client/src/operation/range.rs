@@ -5,7 +5,7 @@
 use std::future::IntoFuture;
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::Stream;
@@ -16,6 +16,7 @@ use super::mismatch;
 use crate::client::Client;
 use crate::consistency::Consistency;
 use crate::error::{Effect, Error, ErrorKind, Result};
+use crate::history::Point;
 
 /// The position after a page, to read the next one at the same revision.
 ///
@@ -105,7 +106,7 @@ pub struct Range {
     limit: Option<u64>,
     keys_only: bool,
     reverse: bool,
-    revision: Option<u64>,
+    point: Option<Point>,
     cursor: Option<Cursor>,
     consistency: Option<Consistency>,
     timeout: Option<Duration>,
@@ -119,7 +120,7 @@ impl Range {
             limit: None,
             keys_only: false,
             reverse: false,
-            revision: None,
+            point: None,
             cursor: None,
             consistency: None,
             timeout: None,
@@ -156,7 +157,13 @@ impl Range {
     /// # Ok(()) });
     /// ```
     pub fn at(mut self, revision: u64) -> Self {
-        self.revision = Some(revision);
+        self.point = Some(Point::Revision(revision));
+        self
+    }
+
+    /// Like [`at`](Self::at), with the revision at a time. That takes one more request. [Example](Client::revision_at)
+    pub fn at_time(mut self, time: SystemTime) -> Self {
+        self.point = Some(Point::Time(time));
         self
     }
 
@@ -219,7 +226,9 @@ impl Range {
                 };
                 (rest, reverse, Some(revision), consistency)
             }
-            None => (self.range, self.reverse, self.revision, consistency),
+            None => {
+                (self.range, self.reverse, self.client.revision_of(self.point).await?, consistency)
+            }
         };
         let request = Request::Range(RangeRequest {
             range: range.clone(),
@@ -292,7 +301,11 @@ impl RangeStream {
     /// Returns the revision of all items, once the first one has arrived. [Example](Range::stream)
     #[must_use]
     pub fn revision(&self) -> Option<u64> {
-        self.range.cursor.as_ref().map(Cursor::revision).or(self.range.revision)
+        match (&self.range.cursor, self.range.point) {
+            (Some(Cursor { revision, .. }), _) => Some(*revision),
+            (None, Some(Point::Revision(revision))) => Some(revision),
+            (None, Some(Point::Time(_)) | None) => None,
+        }
     }
 }
 
@@ -320,7 +333,7 @@ impl Stream for RangeStream {
                         return Poll::Ready(Some(Err(error)));
                     }
                     Poll::Ready(Ok(page)) => {
-                        this.range.revision.get_or_insert(page.revision);
+                        this.range.point = Some(Point::Revision(page.revision));
                         this.state = StreamState::Yielding {
                             items: page.items.into_iter(),
                             next: page.next,
@@ -376,14 +389,14 @@ pub struct Counted {
 pub struct Count {
     client: Client,
     range: KeyRange,
-    revision: Option<u64>,
+    point: Option<Point>,
     consistency: Option<Consistency>,
     timeout: Option<Duration>,
 }
 
 impl Count {
     pub(crate) fn new(client: Client, range: KeyRange) -> Self {
-        Self { client, range, revision: None, consistency: None, timeout: None }
+        Self { client, range, point: None, consistency: None, timeout: None }
     }
 
     /// Counts the keys as of `revision`.
@@ -398,7 +411,13 @@ impl Count {
     /// # Ok(()) });
     /// ```
     pub fn at(mut self, revision: u64) -> Self {
-        self.revision = Some(revision);
+        self.point = Some(Point::Revision(revision));
+        self
+    }
+
+    /// Like [`at`](Self::at), with the revision at a time. That takes one more request. [Example](Client::revision_at)
+    pub fn at_time(mut self, time: SystemTime) -> Self {
+        self.point = Some(Point::Time(time));
         self
     }
 
@@ -426,7 +445,7 @@ impl IntoFuture for Count {
                 limit: None,
                 reverse: false,
                 projection: Projection::Count,
-                revision: self.revision,
+                revision: self.client.revision_of(self.point).await?,
                 consistency: self.client.resolve(self.consistency),
             });
             let response = self.client.read(request, self.timeout).await?;

@@ -181,7 +181,11 @@ pub(crate) async fn administer(
         Lane::Renewal
     } else if matches!(
         request,
-        AdminRequest::Members | AdminRequest::AccessBackup | AdminRequest::LockKeys { .. }
+        AdminRequest::Members
+            | AdminRequest::AccessBackup
+            | AdminRequest::LockKeys { .. }
+            | AdminRequest::Stamps { .. }
+            | AdminRequest::RevisionAt { .. }
     ) {
         Lane::Read
     } else {

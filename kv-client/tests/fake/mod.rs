@@ -176,7 +176,12 @@ impl Fake {
                 return Ok(AdminResponse::LevelRaised { level: to });
             }
             AdminRequest::LockKeys { .. } => return Ok(AdminResponse::LockKeys(Vec::new())),
-            AdminRequest::Inspect { .. }
+            AdminRequest::Stamps { changes } => {
+                return Ok(AdminResponse::Stamps(vec![Default::default(); changes.len()]));
+            }
+            AdminRequest::RevisionAt { .. }
+            | AdminRequest::RecordBackup { .. }
+            | AdminRequest::Inspect { .. }
             | AdminRequest::AnnounceMisaddressed { .. }
             | AdminRequest::KeepAlive { .. }
             | AdminRequest::Leases

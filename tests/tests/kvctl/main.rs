@@ -38,7 +38,7 @@ macro_rules! transcripts {
 
 transcripts! {
     access errors etcdctl help history imports keys leases locks members moving ranges snapshots status tour transactions
-    upgrade watching
+    undo upgrade watching
 }
 
 fn directory() -> PathBuf {
@@ -59,6 +59,7 @@ fn redactions() -> Redactions {
         ("[PROCESS]", r"held by process (?<redacted>\d+)"),
         ("[HOST]", r" on (?<redacted>\S+), requested at"),
         ("[TIME]", r"requested at (?<redacted>[^\s,]+)"),
+        ("[TIME]", r"\b\d{4}-\d\d-\d\dT[\d:]{8}\.\d{3}(?:Z|[+-]\d\d:\d\d)"),
         ("[SECONDS]", r#""seconds":(?<redacted>[\d.]+)"#),
         ("[TIME]", r"skipped, in (?<redacted>[\d.]+ s \(\d+ rows/s\))"),
         ("[CLUSTER]", r"\b[0-9a-f]{32}\b"),

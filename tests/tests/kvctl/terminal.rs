@@ -4,13 +4,17 @@ use std::{
     fs::File,
     io::{Read as _, Write as _},
     os::unix::fs::OpenOptionsExt as _,
+    process::Stdio,
 };
 
-use kv_client::prefix;
+use kv_client::{prefix, transaction as txn};
 use kv_server::testing::TestCluster;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use tests::programs;
-use tokio::process::Command;
+use tokio::{
+    io::{AsyncBufReadExt as _, BufReader},
+    process::Command,
+};
 
 /// Opens a pseudo-terminal. Returns the user's end and the program's end.
 fn terminal() -> (File, File) {
@@ -245,4 +249,36 @@ async fn slow_command_shows_progress_only_on_a_terminal() {
     assert!(on_terminal.contains(reason), "{on_terminal:?}");
     let piped = run_script(&cluster, &format!("{wait} 2>&1 | cat"), "").await;
     assert!(!piped.contains(reason) && piped.contains("not healthy"), "{piped:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn revert_writes_nothing_if_keys_change_during_the_prompt() {
+    let _permit = crate::CLUSTER_SLOTS.acquire().await.unwrap();
+    let cluster = TestCluster::start(1).await.unwrap();
+    let kv = cluster.client();
+    let good = kv.put("app/mode", "on").await.unwrap().revision.to_string();
+    for (meanwhile, code, mode) in [
+        (txn::put("app/mode", "theirs"), 1, Some("theirs")),
+        (txn::put("app/new", ""), 1, Some("off")),
+        (txn::delete("app/mode"), 1, None),
+        (txn::put("unrelated", ""), 0, Some("on")),
+    ] {
+        kv.put("app/mode", "off").await.unwrap();
+        let (mut user, program) = terminal();
+        let mut revert = Command::new(programs!().kvctl)
+            .args(["revert", "--prefix", "app/", "--to", &good])
+            .env("KVCTL_ENDPOINTS", cluster.node(1).unwrap().client_addr().to_string())
+            .stdin(program)
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let (mut prompt, mut stderr) = (Vec::new(), BufReader::new(revert.stderr.take().unwrap()));
+        stderr.read_until(b']', &mut prompt).await.unwrap();
+        assert!(prompt.ends_with(format!("to revision {good}? [y/N]").as_bytes()));
+        kv.txn().then([meanwhile]).commit().await.unwrap();
+        user.write_all(b"y\n").unwrap();
+        assert_eq!(revert.wait().await.unwrap().code(), Some(code));
+        assert_eq!(kv.get("app/mode").await.unwrap().map(|it| it.value), mode.map(Into::into));
+    }
 }

@@ -27,6 +27,7 @@ mod front_end;
 mod front_end_matrix;
 mod full_disk;
 mod guides;
+mod history;
 mod host_names;
 mod import;
 mod large_values;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use super::duration;
+use crate::kvctl::time::{Point, nonzero_point};
 
 #[derive(Args, Debug)]
 #[command(group = clap::ArgGroup::new("keys").required(true).args(["key", "prefix"]))]
@@ -15,9 +16,9 @@ pub(crate) struct Watch {
     /// Watch all keys that start with P; '' for every key.
     #[arg(long, value_name = "P")]
     pub(crate) prefix: Option<OsString>,
-    /// Start with the changes of revision R.
-    #[arg(long, value_name = "R", conflicts_with = "initial", value_parser = clap::value_parser!(u64).range(1..))]
-    pub(crate) from_revision: Option<u64>,
+    /// Start with the changes of a revision, or at a time such as 09:10 or 2h (ago).
+    #[arg(long, visible_alias = "from-revision", value_name = "WHEN", conflicts_with = "initial", value_parser = nonzero_point)]
+    pub(crate) since: Option<Point>,
     /// Print the current keys first.
     #[arg(long)]
     pub(crate) initial: bool,

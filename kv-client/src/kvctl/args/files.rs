@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 
-use super::{Stale, duration};
+use super::{At, Stale, duration};
 
 #[derive(Args, Debug)]
 pub(crate) struct Import {
@@ -138,9 +138,8 @@ pub(crate) struct Export {
     /// Only keys that start with P.
     #[arg(long, value_name = "P")]
     pub(crate) prefix: Option<OsString>,
-    /// Export an older state: as of revision R.
-    #[arg(long, value_name = "R")]
-    pub(crate) revision: Option<u64>,
+    #[command(flatten)]
+    pub(crate) at: At,
     #[command(flatten)]
     pub(crate) stale: Stale,
 }

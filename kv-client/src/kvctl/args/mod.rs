@@ -7,6 +7,7 @@ mod access;
 mod cluster;
 mod coordination;
 mod files;
+mod history;
 mod ignored;
 mod other_tools;
 mod tls;
@@ -23,6 +24,7 @@ use clap_complete::Shell;
 use raft_rpc::Connector;
 
 use crate::Credentials;
+use crate::kvctl::time::{Point, nonzero_point};
 
 pub(crate) use self::access::{
     Auth, NewSecret, PermissionArgs, PermissionKind, Role, RolePermission, User,
@@ -32,6 +34,7 @@ pub(crate) use self::coordination::{Lease, Lock, Locks, Watch};
 pub(crate) use self::files::{
     CsvOptions, Export, FileFormat, FromEtcd, Import, Reading, Restore, Snapshot,
 };
+pub(crate) use self::history::{At, Diff, Log, Revert};
 pub(crate) use self::tls::{NodeName, Tls};
 
 /// The client addresses of a cluster started with `kv-server dev`.
@@ -43,8 +46,8 @@ const PIPE_HELP: &str = r#"Process JSON requests from standard input, one per li
 {"id":1,"op":"put|get|delete|cas|range","key":…,"value":…,"expect":…|null,"timeout_ms":5000,
 "consistency":"linearizable|session|stale"}
 
-range takes "prefix" or "from" and "to", and "limit". get and range take "revision", to read an
-older state.
+range takes "prefix" or "from" and "to", and "limit". get and range take "revision", a number or a
+time as a string, to read an older state.
 
 Each answer is one line, printed as soon as it is ready: {"id":1,"result":…,"revision":…}, or
 {"id":1,"error":…,"kind":…,"effect":"none|unknown"}. Answers may come out of order; if one request
@@ -225,23 +228,26 @@ pub(crate) enum Command {
         #[command(subcommand)]
         step: Option<Locks>,
     },
-    /// Print the history of a key, oldest change first.
-    Log {
-        /// Key.
-        key: OsString,
-    },
-    /// Show what changed between two revisions; exit code 1 if anything did.
+    /// Show when keys changed and who changed them, oldest change first; exit code 1 if there is no change.
+    Log(Log),
+    /// Show what changed between two revisions or times; exit code 1 if anything did.
     Diff(Diff),
+    /// Return a key, or all keys with a prefix, to an earlier state.
+    ///
+    /// Shows the changes, asks for confirmation, and applies them in one transaction. If the keys have changed in the meantime,
+    /// nothing is written and the exit code is 1. Locks, and keys whose lease has ended, are skipped.
+    #[command(alias = "undo")]
+    Revert(Revert),
     /// Edit a value in $EDITOR; exit code 1 if the key changed in the meantime.
     Edit {
         /// Key; created if it does not exist.
         key: OsString,
     },
-    /// Discard history older than a revision.
+    /// Discard history older than a revision or a time.
     Compact {
-        /// Oldest revision to keep.
-        #[arg(value_parser = clap::value_parser!(u64).range(1..))]
-        revision: u64,
+        /// Oldest revision to keep, or a time such as 09:10 or 2h (ago).
+        #[arg(value_parser = nonzero_point)]
+        revision: Point,
     },
     /// Import keys from a file, or all data from etcd.
     ///
@@ -341,9 +347,9 @@ pub(crate) struct Put {
     /// Read the value from a file.
     #[arg(long, value_name = "F")]
     pub(crate) file: Option<PathBuf>,
-    /// Roll back: store the value that the key had at revision R; exit code 1 if it had none. The key keeps its current lease.
-    #[arg(long, value_name = "R", conflicts_with_all = ["value", "file"])]
-    pub(crate) from_revision: Option<u64>,
+    /// Roll back: store the value that the key had at a revision or a time; exit code 1 if it had none. The key keeps its current lease.
+    #[arg(long, value_name = "WHEN", conflicts_with_all = ["value", "file"])]
+    pub(crate) from_revision: Option<Point>,
     /// Write only if the key does not exist; otherwise exit code 1.
     #[arg(long, group = "condition")]
     pub(crate) if_absent: bool,
@@ -372,9 +378,8 @@ pub(crate) struct Get {
     /// Keys. The value of a single key is printed alone; several are listed as by `kvctl range`, all as of one revision.
     #[arg(value_name = "KEY", required = true)]
     pub(crate) keys: Vec<OsString>,
-    /// Read an older state: as of revision R.
-    #[arg(long, value_name = "R")]
-    pub(crate) revision: Option<u64>,
+    #[command(flatten)]
+    pub(crate) at: At,
     #[command(flatten)]
     pub(crate) stale: Stale,
 }
@@ -406,9 +411,8 @@ pub(crate) struct Range {
     /// List in reverse order.
     #[arg(long)]
     pub(crate) reverse: bool,
-    /// Read an older state: as of revision R.
-    #[arg(long, value_name = "R")]
-    pub(crate) revision: Option<u64>,
+    #[command(flatten)]
+    pub(crate) at: At,
     #[command(flatten)]
     pub(crate) stale: Stale,
 }
@@ -453,17 +457,6 @@ pub(crate) struct Stale {
     )]
     #[expect(clippy::option_option, reason = "absent, present without a value, present with one")]
     pub(crate) stale: Option<Option<Duration>>,
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct Diff {
-    /// Older revision.
-    pub(crate) from: u64,
-    /// Newer revision [default: the latest].
-    pub(crate) to: Option<u64>,
-    /// Only keys that start with P.
-    #[arg(long, value_name = "P")]
-    pub(crate) prefix: Option<OsString>,
 }
 
 /// Builds the parser. Subcommands hide the global options, which would otherwise dominate their help.

@@ -5,6 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use raft_rpc::NodeDescription;
+
 use super::{builder, overview};
 use crate::health::{Contact, Health};
 use crate::kvctl::args::{DEFAULT_ENDPOINTS, Format, Global};
@@ -17,6 +19,11 @@ use crate::{ClusterStatus, NodeReport, Role};
 const LAG_MAX: u64 = 10_000;
 /// The time in which nodes usually notice a failure and elect a leader.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
+
+/// A continuous backup reports several times within this time, so an older backup is worth a mention.
+const BACKUP_FRESH: Duration = Duration::from_secs(60);
+/// A store with fewer revisions is probably an experiment, which needs no backup.
+const REVISIONS_WORTH_A_BACKUP: u64 = 1_000;
 
 /// A problem or a piece of advice.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -102,6 +109,7 @@ fn examine(status: &ClusterStatus) -> Vec<Finding> {
     found.extend(compare_settings(status));
     found.extend(compare_clocks(status));
     found.extend(examine_certificates(status));
+    found.extend(examine_backup(status));
     found.extend(collect_advice(status));
     for blocker in &status.level_blocked {
         let (what, fix) = split_fix(&blocker.reason, "kvctl upgrade");
@@ -244,6 +252,28 @@ fn examine_node(status: &ClusterStatus, report: &NodeReport) -> Vec<Finding> {
         found.push(Finding::advice(what, format!("kvctl members promote {id} --wait 60s")));
     }
     found
+}
+
+/// Reports the age of the last backup. That is only advice, since the store cannot know of backups by other means.
+fn examine_backup(status: &ClusterStatus) -> Option<Finding> {
+    let records_backups =
+        |node: &&NodeReport| !node.is_redacted() && node.details.levels.in_force >= 4;
+    let node =
+        status.nodes.iter().filter(records_backups).max_by_key(|it| it.details.backup_unix_ms)?;
+    let NodeDescription { unix_ms, backup_unix_ms, .. } = node.details;
+    if backup_unix_ms == 0 {
+        let is_used = node.status.as_ref().is_ok_and(|it| it.revision >= REVISIONS_WORTH_A_BACKUP);
+        let fix = "start a continuous backup with `kvctl backup run DEST`, or schedule `kvctl snapshot save`";
+        return is_used.then(|| Finding::advice("no backup has been recorded", fix));
+    }
+    let age = Duration::from_secs(unix_ms.saturating_sub(backup_unix_ms) / 1000);
+    (age > BACKUP_FRESH).then(|| {
+        let what = format!("the last backup is {} old", kv_units::show_duration(age));
+        Finding::advice(
+            what,
+            "if that is longer than planned, check `kvctl backup run` or the snapshot schedule",
+        )
+    })
 }
 
 /// Checks the number of voters.

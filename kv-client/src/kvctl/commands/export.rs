@@ -5,7 +5,7 @@ use std::io::IsTerminal as _;
 
 use futures::StreamExt as _;
 
-use super::{client, consistency, prefix_range};
+use super::{client, consistency, prefix_range, revision_at};
 use crate::kvctl::args::{Export, Format, Global};
 use crate::kvctl::failure::Failure;
 use crate::kvctl::json::exported;
@@ -20,7 +20,7 @@ pub(crate) async fn export(global: &Global, args: Export) -> Result<(), Failure>
     let kv = client(global)?;
     let mut operation =
         kv.range(prefix_range(args.prefix.as_deref())).consistency(consistency(&args.stale));
-    if let Some(revision) = args.revision {
+    if let Some(revision) = revision_at(&kv, &args.at).await? {
         operation = operation.at(revision);
     }
     let mut items = operation.stream();

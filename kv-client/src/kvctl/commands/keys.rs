@@ -8,7 +8,9 @@ use std::time::Duration;
 use crate::{Client, Conditional, Deleted, ErrorKind, KeyValue, VALUE_BYTES_MAX, Written};
 use bytes::Bytes;
 
-use super::{builder, bytes, client, connect, consistency, prefix_range, range};
+use super::{
+    builder, bytes, client, connect, consistency, prefix_range, range, revision_at, revision_of,
+};
 use crate::error::bytes_text;
 use crate::keys::value_too_large;
 use crate::kvctl::args::{Del, Format, Get, Global, Put};
@@ -17,6 +19,7 @@ use crate::kvctl::failure::Failure;
 use crate::kvctl::json::{Object, item};
 use crate::kvctl::output::{Output, cell, counted, escape, narrate, sanitize_bytes};
 use crate::kvctl::progress::waiting;
+use crate::kvctl::time::Point;
 use crate::many::read_together;
 
 /// The default timeout for counting and deleting a prefix, which may have millions of keys.
@@ -42,8 +45,8 @@ pub(crate) async fn put(global: &Global, put: Put) -> Result<(), Failure> {
             read_value(&name, file.map_err(|error| Failure::io(name.clone(), error))?)?
         }
         (None, None) => match put.from_revision {
-            Some(revision) => {
-                let old = item_at(global, &key, revision).await?;
+            Some(point) => {
+                let old = item_at(global, &key, point).await?;
                 if put.ttl.is_none() && put.lease.is_none() {
                     keep_lease = has_lease_to_keep(global, &old).await?;
                 }
@@ -73,9 +76,11 @@ pub(crate) async fn put(global: &Global, put: Put) -> Result<(), Failure> {
     print_conditional(&mut output, conditional.await.map_err(Failure::Write)?, put.prev)
 }
 
-/// Returns a key as it was at `revision`.
-async fn item_at(global: &Global, key: &Bytes, revision: u64) -> Result<KeyValue, Failure> {
-    let Some(found) = client(global)?.get(key).at(revision).await.map_err(Failure::Read)? else {
+/// Returns a key as it was at a point in the history.
+async fn item_at(global: &Global, key: &Bytes, point: Point) -> Result<KeyValue, Failure> {
+    let kv = client(global)?;
+    let revision = revision_of(&kv, point).await?;
+    let Some(found) = kv.get(key).at(revision).await.map_err(Failure::Read)? else {
         narrate(&format!("the key did not exist at revision {revision}; nothing was changed"));
         return Err(Failure::No);
     };
@@ -176,6 +181,7 @@ fn print_refused(output: &mut Output, current: Option<&KeyValue>) -> Result<(), 
 pub(crate) async fn get(global: &Global, mut get: Get) -> Result<(), Failure> {
     let kv = client(global)?;
     let consistency = consistency(&get.stale);
+    let revision = revision_at(&kv, &get.at).await?;
     let read = |key: OsString| kv.get(bytes(key)).consistency(consistency);
     if get.keys.len() > 1 {
         if global.output == Some(Format::Raw) {
@@ -183,14 +189,14 @@ pub(crate) async fn get(global: &Global, mut get: Get) -> Result<(), Failure> {
         }
         let mut output = Output::new(global.output)?;
         let reads = get.keys.into_iter().map(read).collect();
-        let all = read_together(reads, get.revision).await.map_err(Failure::Read)?;
+        let all = read_together(reads, revision).await.map_err(Failure::Read)?;
         return print_several(&mut output, all);
     }
     let Some(key) = get.keys.pop() else {
         return Err(Failure::usage("no key was given", "kvctl get --help"));
     };
     let mut read = read(key);
-    if let Some(revision) = get.revision {
+    if let Some(revision) = revision {
         read = read.at(revision);
     }
     let read = read.with_revision().await.map_err(Failure::Read)?;
@@ -284,9 +290,10 @@ async fn confirm(kv: &Client, prefix: &std::ffi::OsStr) -> Result<(), Failure> {
     ask::confirm(&question, "nothing was deleted").await
 }
 
-pub(crate) async fn compact(global: &Global, revision: u64) -> Result<(), Failure> {
+pub(crate) async fn compact(global: &Global, point: Point) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let kv = client(global)?;
+    let revision = revision_of(&kv, point).await?;
     let oldest = waiting("compacting", kv.compact(revision)).await.map_err(Failure::Write)?;
     output.line(&match output.format() {
         Format::Json => Object::new().with("oldest", oldest).to_line(),

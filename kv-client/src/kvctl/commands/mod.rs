@@ -4,6 +4,7 @@ mod access;
 mod bench;
 mod doctor;
 mod du;
+mod edit;
 mod etcd;
 mod export;
 mod history;
@@ -35,12 +36,13 @@ use clap::CommandFactory as _;
 use raft_rpc::tls::{Identity, TlsConnector, TlsError};
 use raft_rpc::{Connector, UNIX_ADDRESS};
 
-use crate::kvctl::args::{Bounds, Cli, Command, Global, Snapshot, Stale};
+use crate::kvctl::args::{At, Bounds, Cli, Command, Global, Snapshot, Stale};
 use crate::kvctl::endpoints;
 use crate::kvctl::failure::Failure;
 use crate::kvctl::login::{credentials, renew};
 use crate::kvctl::output::escape;
 use crate::kvctl::silence::report_outages;
+use crate::kvctl::time::Point;
 
 /// Runs the parsed command.
 pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
@@ -83,9 +85,10 @@ async fn perform(global: &Global, command: Command) -> Result<(), Failure> {
         Command::Lease(args) => lease::lease(global, args).await,
         Command::Lock(args) => lock::lock(global, args).await,
         Command::Locks { step } => locks::locks(global, step).await,
-        Command::Log { key } => history::log(global, key).await,
+        Command::Log(args) => history::log(global, args).await,
         Command::Diff(args) => history::diff(global, args).await,
-        Command::Edit { key } => history::edit(global, key).await,
+        Command::Revert(args) => history::revert(global, args).await,
+        Command::Edit { key } => edit::edit(global, key).await,
         Command::Compact { revision } => keys::compact(global, revision).await,
         Command::Import(import) => import::import(global, import).await,
         Command::Export(export) => export::export(global, export).await,
@@ -189,6 +192,18 @@ fn connect(builder: ClientBuilder) -> Result<Client, Error> {
 
 fn bytes(argument: OsString) -> Bytes {
     Bytes::from(argument.into_vec())
+}
+
+async fn revision_of(kv: &Client, point: Point) -> Result<u64, Failure> {
+    match point {
+        Point::Revision(revision) => Ok(revision),
+        Point::Time(time) => kv.revision_at(time).await.map_err(Failure::Read),
+    }
+}
+
+/// Returns the revision that `--at` selects, if it was given.
+async fn revision_at(kv: &Client, at: &At) -> Result<Option<u64>, Failure> {
+    kv.revision_of(at.point).await.map_err(Failure::Read)
 }
 
 fn consistency(stale: &Stale) -> Consistency {

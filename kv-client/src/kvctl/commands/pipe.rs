@@ -25,6 +25,7 @@ use crate::kvctl::failure::Failure;
 use crate::kvctl::fields::Fields;
 use crate::kvctl::json::{Object, continuation, item};
 use crate::kvctl::output::sanitize_json;
+use crate::kvctl::time::Point;
 
 /// The maximum number of requests in flight.
 const IN_FLIGHT_MAX: usize = 1024;
@@ -146,10 +147,10 @@ fn write_lines(mut responses: mpsc::Receiver<String>) -> io::Result<()> {
 #[derive(Debug, PartialEq)]
 enum Operation {
     Put { key: Bytes, value: Bytes },
-    Get { key: Bytes, revision: Option<u64> },
+    Get { key: Bytes, revision: Option<Point> },
     Delete { key: Bytes },
     Cas { key: Bytes, value: Bytes, expect: Option<Bytes> },
-    Range { range: KeyRange, limit: Option<u64>, revision: Option<u64> },
+    Range { range: KeyRange, limit: Option<u64>, revision: Option<Point> },
 }
 
 #[derive(Debug, PartialEq)]
@@ -197,7 +198,7 @@ async fn perform(
         }
         Operation::Get { key, revision } => {
             let get = kv.get(key).consistency(consistency).timeout(timeout);
-            let get = match revision {
+            let get = match kv.revision_of(revision).await? {
                 Some(revision) => get.at(revision),
                 None => get,
             };
@@ -233,7 +234,7 @@ async fn perform(
                 Some(limit) => page.limit(limit),
                 None => page,
             };
-            let page = match revision {
+            let page = match kv.revision_of(revision).await? {
                 Some(revision) => page.at(revision),
                 None => page,
             };
@@ -277,7 +278,7 @@ fn parse_request(mut fields: Fields) -> Result<Request, String> {
     let mut bytes = |name| fields.required(name, Fields::bytes);
     let operation = match op.as_str() {
         "put" => Operation::Put { key: bytes("key")?, value: bytes("value")? },
-        "get" => Operation::Get { key: bytes("key")?, revision: fields.number("revision")? },
+        "get" => Operation::Get { key: bytes("key")?, revision: fields.point("revision")? },
         "delete" => Operation::Delete { key: bytes("key")? },
         "cas" => {
             let (key, value) = (bytes("key")?, bytes("value")?);
@@ -289,7 +290,7 @@ fn parse_request(mut fields: Fields) -> Result<Request, String> {
                 return Err("\"limit\" must be greater than zero".to_owned());
             }
             let range = fields.range()?.unwrap_or_else(crate::all);
-            Operation::Range { range, limit, revision: fields.number("revision")? }
+            Operation::Range { range, limit, revision: fields.point("revision")? }
         }
         other => {
             return Err(format!("unknown op {other:?}: expected put, get, delete, cas or range"));

@@ -2,7 +2,7 @@
 
 use futures::StreamExt as _;
 
-use super::{bounds_range, client, consistency};
+use super::{bounds_range, client, consistency, revision_at};
 use crate::KeyValue;
 use crate::kvctl::args::{Format, Global, Range};
 use crate::kvctl::failure::Failure;
@@ -29,9 +29,10 @@ pub(crate) async fn range(global: &Global, args: Range) -> Result<(), Failure> {
     let kv = client(global)?;
     let consistency = consistency(&args.stale);
     let range = bounds_range(args.bounds)?;
+    let revision = revision_at(&kv, &args.at).await?;
     if args.count {
         let operation = kv.count(range).consistency(consistency);
-        let operation = match args.revision {
+        let operation = match revision {
             Some(revision) => operation.at(revision),
             None => operation,
         };
@@ -53,7 +54,7 @@ pub(crate) async fn range(global: &Global, args: Range) -> Result<(), Failure> {
     if let Some(limit) = args.limit {
         operation = operation.limit(limit);
     }
-    if let Some(revision) = args.revision {
+    if let Some(revision) = revision {
         operation = operation.at(revision);
     }
     if args.keys_only {

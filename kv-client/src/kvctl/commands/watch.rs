@@ -14,6 +14,7 @@ use crate::kvctl::args::{Format, Global, Watch};
 use crate::kvctl::failure::Failure;
 use crate::kvctl::json::{Object, item};
 use crate::kvctl::output::{Output, escape, narrate, output_closed};
+use crate::kvctl::time::Point;
 use crate::{Change, KeyValue, WatchEvent, only};
 
 pub(crate) async fn watch(global: &Global, args: Watch) -> Result<(), Failure> {
@@ -22,8 +23,14 @@ pub(crate) async fn watch(global: &Global, args: Watch) -> Result<(), Failure> {
         Some(key) => only(bytes(key)),
         None => prefix_range(args.prefix.as_deref()),
     };
-    let mut watch = client(global)?.watch(range);
-    if let Some(revision) = args.from_revision {
+    let kv = client(global)?;
+    let mut watch = kv.watch(range);
+    let first = match args.since {
+        None => None,
+        Some(Point::Revision(revision)) => Some(revision),
+        Some(Point::Time(time)) => Some(kv.revision_since(time).await.map_err(Failure::Read)?),
+    };
+    if let Some(revision) = first {
         watch = watch.from_revision(revision);
     }
     if args.initial {
@@ -34,8 +41,8 @@ pub(crate) async fn watch(global: &Global, args: Watch) -> Result<(), Failure> {
     }
     let mut events = watch.open();
     // The first event gives the starting revision. Later progress events are printed only in JSON.
-    let mut started = args.from_revision.is_some();
-    if let Some(revision) = args.from_revision {
+    let mut started = first.is_some();
+    if let Some(revision) = first {
         progress(&mut output, revision - 1, false)?;
         output.flush()?;
     }
@@ -66,7 +73,7 @@ pub(crate) async fn watch(global: &Global, args: Watch) -> Result<(), Failure> {
     }
 }
 
-fn as_change(found: KeyValue) -> Change {
+pub(super) fn as_change(found: KeyValue) -> Change {
     let (revision, key) = (found.mod_revision, found.key.clone());
     Change { revision, key, now: Some(found), previous: None }
 }
@@ -83,7 +90,7 @@ fn progress(output: &mut Output, revision: u64, is_first: bool) -> Result<(), Fa
 }
 
 /// Prints a change, or passes it to the `exec` command.
-pub(super) async fn emit_change(
+async fn emit_change(
     output: &mut Output,
     exec: Option<&OsString>,
     change: &Change,
@@ -93,24 +100,40 @@ pub(super) async fn emit_change(
         output.flush()?;
         return run(command, change).await;
     }
-    let kind = if change.now.is_some() { "put" } else { "delete" };
-    if output.format() == Format::Json {
-        let mut object = match &change.now {
-            Some(now) => Object::new().with("type", kind).and(item(now, false)),
-            None => Object::new()
-                .with("type", kind)
-                .with_bytes("key", &change.key)
-                .with("mod_revision", change.revision),
-        };
-        object = object.with("revision", change.revision);
-        if previous {
-            let before = change.previous.as_ref().map(|before| item(before, false));
-            object = object.with_object("previous", before);
-        }
-        return output.line(&object.to_line());
+    print_change(output, change, previous)
+}
+
+pub(super) fn print_change(
+    output: &mut Output,
+    change: &Change,
+    previous: bool,
+) -> Result<(), Failure> {
+    output.line(&match output.format() {
+        Format::Json => change_object(change, previous).to_line(),
+        Format::Plain | Format::Raw | Format::Table => change_line(change, previous),
+    })
+}
+
+pub(super) const fn kind_of(change: &Change) -> &'static str {
+    if change.now.is_some() { "put" } else { "delete" }
+}
+
+pub(super) fn change_object(change: &Change, previous: bool) -> Object {
+    let object = Object::new().with("type", kind_of(change));
+    let object = match &change.now {
+        Some(now) => object.and(item(now, false)),
+        None => object.with_bytes("key", &change.key).with("mod_revision", change.revision),
+    };
+    let object = object.with("revision", change.revision);
+    if !previous {
+        return object;
     }
+    object.with_object("previous", change.previous.as_ref().map(|before| item(before, false)))
+}
+
+pub(super) fn change_line(change: &Change, previous: bool) -> String {
     let before = change.previous.as_ref().filter(|_| previous);
-    let mut line = format!("{kind}\t{}\t{}", change.revision, escape(&change.key));
+    let mut line = format!("{}\t{}\t{}", kind_of(change), change.revision, escape(&change.key));
     // The previous value has a fixed column, even after a delete.
     if change.now.is_some() || before.is_some() {
         line.push('\t');
@@ -120,7 +143,7 @@ pub(super) async fn emit_change(
         line.push('\t');
         line.push_str(&escape(&before.value));
     }
-    output.line(&line)
+    line
 }
 
 /// Runs a command with the change in its environment and the value on standard input, and waits for it.
@@ -132,12 +155,11 @@ async fn run(command: &OsString, change: &Change) -> Result<(), Failure> {
         ));
         return Ok(());
     }
-    let kind = if change.now.is_some() { "put" } else { "delete" };
     let io = |error| Failure::io("--exec", error);
     let mut child = Command::new("sh")
         .arg("-c")
         .arg(command)
-        .env("KV_EVENT", kind)
+        .env("KV_EVENT", kind_of(change))
         .env("KV_KEY", OsString::from_vec(change.key.to_vec()))
         .env("KV_REVISION", change.revision.to_string())
         .stdin(Stdio::piped())

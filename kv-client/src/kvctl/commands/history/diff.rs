@@ -1,0 +1,70 @@
+//! `diff`: the net changes between two points in the history.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::replay;
+use crate::kvctl::args::{Diff, Global};
+use crate::kvctl::commands::watch::print_change;
+use crate::kvctl::commands::{client, prefix_range, revision_of};
+use crate::kvctl::failure::Failure;
+use crate::kvctl::output::Output;
+use crate::kvctl::progress::Progress;
+use crate::{Change, Client, KeyRange, KeyValue};
+
+/// Prints the differences between two revisions. Keys that were changed back are not listed.
+pub(crate) async fn diff(global: &Global, args: Diff) -> Result<(), Failure> {
+    let mut output = Output::new(global.output)?;
+    let kv = client(global)?;
+    let from = revision_of(&kv, args.from).await?;
+    let to = match args.to {
+        Some(to) => revision_of(&kv, to).await?,
+        None => kv.revision().await.map_err(Failure::Read)?,
+    };
+    let mut differs = false;
+    for change in net_changes(&kv, prefix_range(args.prefix.as_deref()), from, to).await? {
+        let value = |found: &Option<KeyValue>| found.as_ref().map(|it| it.value.clone());
+        if value(&change.previous) != value(&change.now) {
+            differs = true;
+            print_change(&mut output, &change, true)?;
+        }
+    }
+    output.flush()?;
+    if differs { Err(Failure::No) } else { Ok(()) }
+}
+
+/// Returns the last change to each key between two revisions, in key order. Its `previous` is the key at `from`.
+pub(super) async fn net_changes(
+    kv: &Client,
+    range: KeyRange,
+    from: u64,
+    to: u64,
+) -> Result<impl Iterator<Item = Change>, Failure> {
+    // Report a revision that cannot be read, even if nothing has changed.
+    for revision in [from, to] {
+        let read = kv.range(range.clone()).limit(1).keys_only().at(revision);
+        drop(read.await.map_err(Failure::Read)?);
+    }
+    if from > to {
+        let message = format!("revision {from} is newer than {to}");
+        return Err(Failure::usage(
+            message,
+            "give the older revision first: kvctl diff OLDER [NEWER]",
+        ));
+    }
+    let mut changed: BTreeMap<Bytes, Change> = BTreeMap::new();
+    replay(kv, range.clone(), (from, to), Progress::new(Some(to - from)), async |changes| {
+        for mut change in changes {
+            if let Some(earlier) = changed.remove(&change.key) {
+                change.previous = earlier.previous;
+            }
+            changed.insert(change.key.clone(), change);
+        }
+        Ok(())
+    })
+    .await?;
+    // A compaction during the replay may have withheld previous values, which would look like keys that did not exist.
+    drop(kv.range(range).limit(1).keys_only().at(from).await.map_err(Failure::Read)?);
+    Ok(changed.into_values())
+}
