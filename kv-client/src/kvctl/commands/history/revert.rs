@@ -13,7 +13,7 @@ use crate::kvctl::failure::Failure;
 use crate::kvctl::json::{Object, item};
 use crate::kvctl::output::{Output, cell, counted, escape, narrate};
 use crate::transaction::{self as txn, Operation};
-use crate::{Change, Client, ErrorKind, KeyRange, KeyValue};
+use crate::{Change, Client, Error, ErrorKind, KeyRange, KeyValue};
 
 /// The number of keys in the first transaction of `--in-batches`. It is halved while the nodes reject it as too large.
 const BATCH_KEYS: usize = 1000;
@@ -114,7 +114,7 @@ async fn plan(kv: &Client, changes: impl Iterator<Item = Change>) -> Result<Vec<
         }
     }
     if locks > 0 {
-        narrate(&format!("skipping {} of locks", counted(locks, "key")));
+        narrate(&format!("skipping {}", counted(locks, "lock key")));
     }
     if expired > 0 {
         narrate(&format!(
@@ -178,7 +178,7 @@ async fn apply(kv: &Client, range: KeyRange, seen: u64, steps: &[Step]) -> Resul
     match revert.commit().await {
         Ok(committed) if committed.succeeded => Ok(committed.revision),
         Ok(_) => Err(conflict(0)),
-        Err(error) if error.kind() == ErrorKind::TooLarge => Err(Failure::Write(error.with_hint(
+        Err(error) if is_too_large(&error) => Err(Failure::Write(error.with_hint(
             "nothing was reverted; pass --in-batches, use a longer prefix, or raise the limit on every node",
         ))),
         Err(error) => Err(Failure::Write(error)),
@@ -202,7 +202,7 @@ async fn apply_in_batches(kv: &Client, steps: &[Step]) -> Result<u64, Failure> {
                 (done, revision) = (done + batch.len(), committed.revision);
             }
             Ok(_) => return Err(conflict(done)),
-            Err(error) if error.kind() == ErrorKind::TooLarge && batch.len() > 1 => {
+            Err(error) if is_too_large(&error) && batch.len() > 1 => {
                 keys_max = batch.len() / 2;
             }
             Err(error) => {
@@ -215,6 +215,11 @@ async fn apply_in_batches(kv: &Client, steps: &[Step]) -> Result<u64, Failure> {
         }
     }
     Ok(revision)
+}
+
+/// A revert is never malformed, so bad input means that it has too many operations.
+fn is_too_large(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::TooLarge | ErrorKind::BadInput)
 }
 
 fn conflict(done: usize) -> Failure {
