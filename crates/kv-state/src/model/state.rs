@@ -117,7 +117,11 @@ impl State {
     pub(crate) fn extra(&self) -> Vec<u8> {
         let Self { cluster_time_ms, hash, session_changes, sessions, compacted, level, .. } = *self;
         let times = [self.clock.offset_ms, self.clock.ordered_from, self.backup_unix_ms];
-        let format = 2 + u8::from(level >= Level::TWO) + u8::from(times != [0; 3]);
+        let format = match times {
+            [0, 0, 0] if level < Level::TWO => 2,
+            [0, 0, 0] => 3,
+            _ => 4,
+        };
         let mut extra = Vec::with_capacity(67);
         extra.push(format);
         for number in [cluster_time_ms, hash, session_changes, sessions, compacted] {
