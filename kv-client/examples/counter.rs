@@ -7,7 +7,7 @@ use kv_client::Client;
 
 #[tokio::main]
 async fn main() -> kv_client::Result<()> {
-    let kv = Client::connect(["127.0.0.1:3331", "127.0.0.1:3332", "127.0.0.1:3333"]).await?;
+    let kv = Client::from_env().await?;
     for _ in 0..100 {
         println!("number {}", kv.increment("example/counter", 1).await?);
     }

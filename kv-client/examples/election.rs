@@ -10,7 +10,7 @@ use kv_client::{Client, ErrorKind};
 
 #[tokio::main]
 async fn main() -> kv_client::Result<()> {
-    let kv = Client::connect(["127.0.0.1:3331", "127.0.0.1:3332", "127.0.0.1:3333"]).await?;
+    let kv = Client::from_env().await?;
     let me = std::process::id();
     let lock = kv.lock("example/leader").ttl(Duration::from_secs(3)).value(me.to_string());
     let mut leaders = Box::pin(lock.watch_holder());

@@ -13,7 +13,7 @@ use kv_client::{
 
 #[tokio::main]
 async fn main() -> kv_client::Result<()> {
-    let kv = Client::connect(["127.0.0.1:3331", "127.0.0.1:3332", "127.0.0.1:3333"]).await?;
+    let kv = Client::from_env().await?;
     let me = std::process::id().to_string();
     // The lease releases this worker's claims if it dies.
     let alive = kv.lease(Duration::from_secs(5)).keep_alive().await?;

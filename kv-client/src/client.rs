@@ -1,13 +1,15 @@
 //! The client: the entry point to everything else.
 //!
 //! It has no task of its own: each connection has one (`connection`), and a call runs in the future of its caller (`retry`).
-//! Connections are closed when the last clone is dropped.
+//! Connections are closed when the last clone is dropped. Every request passes through `write_fenced`, `read`, `changes` or
+//! `administer`, which apply the client's `scope`.
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "any other response is a bug in the node")]
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use raft_rpc::{AdminRequest, KeyRange, Request, Response, WatchRequest, WriteOperation};
 
 use crate::builder::ClientBuilder;
@@ -15,10 +17,12 @@ use crate::cluster::Cluster;
 use crate::consistency::{Consistency, SeenRevision};
 use crate::endpoints::Directory;
 use crate::error::{Effect, Error, ErrorKind, Result};
+use crate::fence::Fence;
 use crate::keys::{IntoBytes, between};
 use crate::lease::LeaseKeeper;
 use crate::operation::{ConditionalPut, Count, DeleteTarget, Get, Put, Range, mismatch};
 use crate::retry::{self, Deadline};
+use crate::scope::Scope;
 use crate::session::Sessions;
 use crate::transaction::Txn;
 use crate::watch::{is_transient, retry_transient};
@@ -44,6 +48,7 @@ use crate::watch_dedup::WatchDedup;
 #[derive(Clone, Debug)]
 pub struct Client {
     inner: Arc<Inner>,
+    scope: Scope,
 }
 
 #[derive(Debug)]
@@ -109,7 +114,56 @@ impl Client {
                 watch_dedup: Arc::default(),
                 settings,
             }),
+            scope: Scope::default(),
         }
+    }
+
+    /// Returns a client that is confined to the keys under `prefix`. It adds the prefix to every key that it sends, and removes
+    /// it from every key that it returns. It shares this client's connections and credentials, and can be scoped further.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// use kv_client::all;
+    ///
+    /// kv.put("blog/mode", "draft").await?;
+    /// let shop = kv.scoped("shop/");
+    /// shop.put("mode", "open").await?;
+    /// assert!(kv.exists("shop/mode").await?);
+    /// assert_eq!(shop.range(all()).await?.items[0].key, "mode");
+    /// assert_eq!(shop.delete(all()).await?.count, 1, "the blog is not affected");
+    /// assert_eq!(shop.scoped("eu/").scope(), "shop/eu/");
+    /// # Ok(()) });
+    /// ```
+    ///
+    /// * End the prefix with a separator: the scope `shop` also contains the keys of `shop2/`.
+    /// * Locks and elections are per scope. Their keys are under the prefix, so permissions on the prefix suffice.
+    /// * Revisions, lease ids and [`cluster`](Self::cluster) are shared by all scopes. Error messages show full keys, and the
+    ///   limit on the length of a key includes the prefix.
+    /// * Calls that could affect other keys fail with [`BadInput`](ErrorKind::BadInput): [`compact`](Self::compact),
+    ///   [`raise_revision`](Self::raise_revision), [`record_backup`](Self::record_backup), changes to
+    ///   [users and roles](Self::access), and [`revoke_lease`](Self::revoke_lease).
+    ///   [`Lease::revoke`](crate::Lease::revoke) works.
+    ///
+    /// The client enforces the scope. To have the cluster enforce it too, restrict the user's [permissions](crate::Access).
+    #[must_use]
+    #[doc(alias("namespace", "with_prefix"))]
+    pub fn scoped(&self, prefix: impl IntoBytes) -> Self {
+        Self { inner: Arc::clone(&self.inner), scope: self.scope.nested(&prefix.into_bytes()) }
+    }
+
+    /// Returns the full prefix that this client is confined to; empty if it is not scoped. [Example](Self::scoped)
+    #[must_use]
+    pub const fn scope(&self) -> &Bytes {
+        self.scope.prefix()
+    }
+
+    pub(crate) fn unscoped(&self) -> Self {
+        Self { inner: Arc::clone(&self.inner), scope: Scope::default() }
+    }
+
+    /// Returns a key with the prefix of the scope.
+    pub(crate) fn full_key(&self, key: &[u8]) -> Bytes {
+        self.scope.full_key(key)
     }
 
     /// Stores `value` under `key`. Keys are 1 to 4,096 bytes long; values are limited by the nodes, by default to 1 MiB.
@@ -318,11 +372,29 @@ impl Client {
         operation: WriteOperation,
         timeout: Option<Duration>,
     ) -> Result<Response> {
+        self.write_fenced(operation, None, timeout).await
+    }
+
+    /// Makes a write. With a fence, it must be a transaction.
+    pub(crate) async fn write_fenced(
+        &self,
+        operation: WriteOperation,
+        fence: Option<&Fence>,
+        timeout: Option<Duration>,
+    ) -> Result<Response> {
         let inner = &*self.inner;
         let deadline = inner.deadline(timeout);
+        let operation = match fence {
+            Some(fence) => fence.wrap(self.scope.apply(operation)?)?,
+            None => self.scope.apply(operation)?,
+        };
         let response = retry::write(&inner.directory, &inner.sessions, operation, deadline).await?;
         inner.seen.observe(revision_of(&response), inner.directory.cluster_number());
-        Ok(response)
+        let response = self.scope.strip(response, Effect::Unknown)?;
+        match fence {
+            Some(fence) => fence.inner_response(response),
+            None => Ok(response),
+        }
     }
 
     pub(crate) async fn read(
@@ -332,9 +404,10 @@ impl Client {
     ) -> Result<Response> {
         let inner = &*self.inner;
         let deadline = inner.deadline(timeout);
+        let request = self.scope.apply(request)?;
         let response = retry::read(&inner.directory, request, deadline).await?;
         inner.seen.observe(revision_of(&response), inner.directory.cluster_number());
-        Ok(response)
+        self.scope.strip(response, Effect::None)
     }
 
     /// Long-polls: a node waits up to `quiet` for changes before it responds. The request is retried, on any node,
@@ -352,11 +425,12 @@ impl Client {
 
     /// Long-polls for changes, as [`wait_for`](Self::wait_for) does. Identical concurrent requests share one response.
     pub(crate) async fn changes(&self, watch: WatchRequest, quiet: Duration) -> Result<Response> {
+        let watch = self.scope.apply(watch)?;
         let result = self.inner.watch_dedup.get_or_send(watch.clone(), || {
             let client = self.clone();
             Box::pin(async move { client.wait_for(Request::Watch(watch), quiet).await })
         });
-        result.await
+        self.scope.strip(result.await?, Effect::None)
     }
 
     /// Returns the revision of the store, retrying until there is a leader.
@@ -371,7 +445,9 @@ impl Client {
     /// Sends an admin request.
     pub(crate) async fn administer(&self, request: AdminRequest) -> Result<Response> {
         let inner = &*self.inner;
-        retry::administer(&inner.directory, request, inner.deadline(None)).await
+        let request = self.scope.apply(request)?;
+        let response = retry::administer(&inner.directory, request, inner.deadline(None)).await?;
+        self.scope.strip(response, Effect::None)
     }
 
     /// Waits until an endpoint responds, or fails after the timeout.

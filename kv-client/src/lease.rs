@@ -211,7 +211,7 @@ impl Lease {
     /// # Errors
     /// [`LeaseNotFound`](crate::ErrorKind::LeaseNotFound) if it has expired; or any write error.
     pub async fn revoke(self) -> Result<Deleted> {
-        self.client.revoke_lease(self.id).await
+        self.client.revoke_own_lease(self.id).await
     }
 }
 
@@ -224,7 +224,8 @@ impl Client {
     /// Revokes a lease by its id, and deletes the keys attached to it. [Example](Self::keep_alive)
     ///
     /// # Errors
-    /// [`LeaseNotFound`](crate::ErrorKind::LeaseNotFound) if there is no such lease; or any write error.
+    /// [`LeaseNotFound`](crate::ErrorKind::LeaseNotFound) if there is no such lease;
+    /// [`BadInput`](crate::ErrorKind::BadInput) if the client is [scoped](Self::scoped); or any write error.
     pub async fn revoke_lease(&self, lease: u64) -> Result<Deleted> {
         match self.write(WriteOperation::RevokeLease { lease }, None).await? {
             Response::Deleted { revision, count, previous } => {
@@ -232,6 +233,11 @@ impl Client {
             }
             other => Err(mismatch("the revocation of a lease", &other, Effect::Unknown)),
         }
+    }
+
+    /// Revokes a lease that was granted through this client, which a scope allows.
+    pub(crate) async fn revoke_own_lease(&self, lease: u64) -> Result<Deleted> {
+        self.unscoped().revoke_lease(lease).await
     }
 
     /// Renews leases. Returns the TTL of each, or `None` if it has expired.

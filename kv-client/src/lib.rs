@@ -3,7 +3,8 @@
 //! # Connect
 //!
 //! List some nodes of the cluster; one reachable node is enough. Create one [`Client`] per program, and clone it for
-//! every task that needs it. [`Client::builder`] has the settings.
+//! every task that needs it. [`Client::builder`] has the settings, and [`Client::from_env`] takes them from the environment
+//! variables of `kvctl`.
 //!
 //! ```
 //! # kv_server::testing::run_on(3, async |cluster| {
@@ -107,7 +108,8 @@
 //! # Transactions
 //!
 //! [`Client::txn`] checks conditions and then applies one of two lists of operations, atomically; [`transaction`] has the
-//! building blocks. If the decision needs code, [`Client::transact`] runs it in isolation, and again on a conflict.
+//! building blocks. If the decision needs code, [`Client::transact`] runs it in isolation, and again on a conflict;
+//! with [`Client::try_transact`], that code can fail with an error type of your own.
 //!
 //! ```
 //! # kv_server::testing::run(async |kv| {
@@ -191,7 +193,7 @@
 //! # Typed values
 //!
 //! With the feature `typed`, [`Client::typed`](Client#method.typed) stores values of your own types under a prefix, as JSON or
-//! with your own codec.
+//! with your own codec. It can also keep a local cache of them, which a watch keeps current.
 //!
 //! ```
 //! # #[cfg(feature = "typed")]
@@ -199,6 +201,21 @@
 //! let visits = kv.typed::<u64>("visits/");
 //! let now = visits.update("home", |visits| visits.unwrap_or(0) + 1).await?;
 //! assert_eq!(now.value, 1);
+//!
+//! let cache = visits.cache().await?;
+//! assert!(cache.get("home")?.is_some_and(|visits| visits.value == 1));
+//! # Ok(()) });
+//! ```
+//!
+//! # Scopes
+//!
+//! [`Client::scoped`] confines a client to a prefix, so that applications or tenants can share a cluster.
+//!
+//! ```
+//! # kv_server::testing::run(async |kv| {
+//! let shop = kv.scoped("shop/");
+//! shop.put("mode", "open").await?;
+//! assert!(kv.exists("shop/mode").await?);
 //! # Ok(()) });
 //! ```
 //!
@@ -278,12 +295,12 @@
 //! });
 //! ```
 
-// Suggested reading order: `client`, `operation`, `retry` (the attempts of a call), `endpoints` (routing), `connection`
+// Suggested reading order: `client` with `scope`, `operation`, `retry` (the attempts of a call), `endpoints` (routing), `connection`
 // with `job`, `batch` and `transport` (the wire), `incompatible` (other clusters and releases), `session` (exactly-once
 // writes), `cluster` (status), `members`, `upgrade`; then `transaction`, `stm`, `watch`, `lease` and `lock`, which
 // build on those.
 
-#[cfg(doctest)]
+#[cfg(all(doctest, feature = "typed"))]
 #[doc = include_str!("../README.md")]
 mod readme {}
 
@@ -300,7 +317,9 @@ mod connection;
 mod consistency;
 mod credentials;
 mod endpoints;
+mod environment;
 mod error;
+mod fence;
 mod health;
 mod history;
 mod import;
@@ -318,6 +337,7 @@ mod members;
 pub mod operation;
 mod ordered;
 mod retry;
+mod scope;
 mod session;
 mod stm;
 mod survey;

@@ -18,11 +18,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
-use raft_rpc::{Check, Compare, CompareKeys, KeyValue, Relation};
+use raft_rpc::{Compare, KeyValue, Relation};
 use tokio::runtime::Handle;
 
 use crate::client::Client;
 use crate::error::{Effect, Error, ErrorKind, Result};
+use crate::fence::Fence;
 use crate::keys::{IntoBytes, check_key, prefix};
 use crate::lease::Lease;
 use crate::lock_kind::{Kind, Queue, conflict};
@@ -263,7 +264,7 @@ impl Drop for LockGuard {
         if let Some(runtime) = self.waiting.take() {
             let (client, lease) = (self.client.clone(), self.lease.id());
             drop(runtime.spawn(async move {
-                if let Err(error) = client.revoke_lease(lease).await {
+                if let Err(error) = client.revoke_own_lease(lease).await {
                     tracing::debug!(%error, lease, "could not leave the queue of a lock: the lease will expire");
                 }
             }));
@@ -346,7 +347,7 @@ impl LockGuard {
     /// # Errors
     /// Any write error. It is not an error if the lock was lost before.
     pub async fn release(mut self) -> Result<()> {
-        let revoked = self.client.revoke_lease(self.lease.id()).await;
+        let revoked = self.client.revoke_own_lease(self.lease.id()).await;
         self.waiting = None;
         match revoked {
             Ok(_removed) => Ok(()),
@@ -355,8 +356,8 @@ impl LockGuard {
         }
     }
 
-    /// Returns the condition that the lock is still held. It fences a transaction as
-    /// [`fenced_by`](crate::operation::Put::fenced_by) fences a single put.
+    /// Returns the condition that the lock is still held. Its key is relative to the [scope](Client::scoped) of the lock, so
+    /// it never holds in another scope; [`Txn::fenced_by`](crate::transaction::Txn::fenced_by) works in all.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
@@ -370,15 +371,20 @@ impl LockGuard {
     /// ```
     #[must_use]
     pub fn held(&self) -> Compare {
-        let check = Check::CreateRevision(Relation::Equal, self.fence);
-        Compare { keys: CompareKeys::One(self.entry.clone()), check }
+        key(&self.entry).created_is(Relation::Equal, self.fence)
+    }
+
+    pub(crate) fn to_fence(&self) -> Fence {
+        let held = key(self.client.full_key(&self.entry)).created_is(Relation::Equal, self.fence);
+        Fence { held, lost: self.lost_error() }
     }
 
     pub(crate) fn lost_error(&self) -> Error {
+        let name = self.client.full_key(&self.name);
         Error::new(
             ErrorKind::LockLost,
             Effect::None,
-            format!("lock {} is no longer held (fence {})", self.name.escape_ascii(), self.fence),
+            format!("lock {} is no longer held (fence {})", name.escape_ascii(), self.fence),
             "stop the protected work, and acquire the lock again",
         )
     }

@@ -97,6 +97,7 @@ impl Client {
     #[doc(alias("incr", "incrby", "decrement", "counter"))]
     pub async fn increment(&self, key: impl IntoBytes, by: i64) -> Result<i64> {
         let key = key.into_bytes();
+        let shown = self.full_key(&key);
         self.transact(async move |attempt| {
             let last = match attempt.get(&key).await? {
                 None => 0,
@@ -104,7 +105,7 @@ impl Client {
                     let number = str::from_utf8(&value).ok().and_then(|text| text.parse().ok());
                     number.ok_or_else(|| {
                         Error::bad_input(
-                            format!("{key:?} does not hold a whole number"),
+                            format!("{shown:?} does not hold a whole number"),
                             "increment only keys that were written by increment, or as digits",
                         )
                     })?
@@ -112,7 +113,7 @@ impl Client {
             };
             let sum = i64::checked_add(last, by).ok_or_else(|| {
                 Error::bad_input(
-                    format!("{key:?} holds {last}: adding {by} exceeds 64 bits"),
+                    format!("{shown:?} holds {last}: adding {by} exceeds 64 bits"),
                     "start again from a smaller number",
                 )
             })?;

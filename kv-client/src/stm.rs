@@ -174,7 +174,8 @@ impl Client {
     /// body runs again, until the client's timeout has passed.
     ///
     /// In a spawned task, the body must own what it captures (`async move`), or the compiler reports that an implementation
-    /// "is not general enough". To borrow there, use [`transact_scoped`](Self::transact_scoped).
+    /// "is not general enough". To borrow there, use [`transact_scoped`](Self::transact_scoped). To fail with an error type of
+    /// your own, use [`try_transact`](Self::try_transact).
     ///
     /// # Errors
     /// The error that the body returns; [`ConditionFailed`](ErrorKind::ConditionFailed) if there was a conflict every time; or
@@ -205,11 +206,52 @@ impl Client {
     ///
     /// # Errors
     /// The same as [`transact`](Self::transact).
-    // The compiler cannot prove `Send` for the future of an `AsyncFn` that captures references, but can for an `AsyncFnOnce`.
     pub async fn transact_scoped<T>(
         &self,
         body: impl AsyncFnOnce(&mut Attempt) -> Result<T> + Clone,
     ) -> Result<T> {
+        self.try_transact(body).await
+    }
+
+    /// Runs a transaction like [`transact_scoped`](Self::transact_scoped), with a body that returns your own error type. If the
+    /// body fails, nothing is written, and it is not retried. The store's errors are converted with [`From`].
+    ///
+    /// ```
+    /// #[derive(Debug)]
+    /// enum PaymentError {
+    ///     InsufficientFunds,
+    ///     Store(kv_client::Error),
+    /// }
+    ///
+    /// impl From<kv_client::Error> for PaymentError {
+    ///     fn from(error: kv_client::Error) -> Self {
+    ///         Self::Store(error)
+    ///     }
+    /// }
+    ///
+    /// # kv_server::testing::run(async |kv| {
+    /// let paid = kv.try_transact(async |attempt| {
+    ///     if attempt.get("voucher/7").await?.is_none() {
+    ///         return Err(PaymentError::InsufficientFunds);
+    ///     }
+    ///     attempt.delete("voucher/7");
+    ///     attempt.put("order/1", "paid");
+    ///     Ok(())
+    /// });
+    /// assert!(matches!(paid.await, Err(PaymentError::InsufficientFunds)));
+    /// # Ok(()) });
+    /// ```
+    ///
+    /// `Box<dyn Error>` and `anyhow::Error` work too. If the body only uses `?`, name the type at its end:
+    /// `Ok::<_, PaymentError>(())`.
+    ///
+    /// # Errors
+    /// The same as [`transact`](Self::transact).
+    // The compiler cannot prove `Send` for the future of an `AsyncFn` that captures references, but can for an `AsyncFnOnce`.
+    pub async fn try_transact<T, E: From<Error>>(
+        &self,
+        body: impl AsyncFnOnce(&mut Attempt) -> Result<T, E> + Clone,
+    ) -> Result<T, E> {
         let until = Instant::now() + self.default_timeout();
         let mut backoff = Backoff::for_attempts();
         loop {
@@ -229,7 +271,7 @@ impl Client {
             match self.write(operation, None).await? {
                 Response::Transaction { result: done, .. } if done.succeeded => return Ok(result),
                 Response::Transaction { .. } => {}
-                other => return Err(mismatch("a transaction", &other, Effect::Unknown)),
+                other => return Err(mismatch("a transaction", &other, Effect::Unknown).into()),
             }
             let pause = backoff.next_delay();
             if Instant::now() + pause >= until {
@@ -238,7 +280,8 @@ impl Client {
                     Effect::None,
                     format!("conflicts with other writes for {:?}", self.default_timeout()),
                     "raise the timeout, or reduce concurrent writes to the same keys",
-                ));
+                )
+                .into());
             }
             sleep(pause).await;
         }

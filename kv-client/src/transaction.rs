@@ -8,7 +8,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use raft_rpc::{
     Check, Compare, CompareKeys, KeyRange, KeyValue, Nested, Projection, Relation, Response,
     Transaction, TransactionOperation, TransactionResult, WriteOperation,
@@ -16,8 +15,10 @@ use raft_rpc::{
 
 use crate::client::Client;
 use crate::error::{Effect, Error, ErrorKind, Result};
+use crate::fence::Fence;
 use crate::keys::IntoBytes;
 use crate::lease::Lease;
+use crate::lock::LockGuard;
 use crate::operation::{Cursor, Deleted, Page, Written, mismatch};
 use crate::txn_ordered::{convert_results, ordered};
 
@@ -340,6 +341,7 @@ pub struct Txn {
     client: Client,
     transaction: Transaction,
     in_order: bool,
+    fence: Option<Fence>,
     timeout: Option<Duration>,
 }
 
@@ -401,7 +403,13 @@ impl OperationResult {
 
 impl Txn {
     pub(crate) fn new(client: Client) -> Self {
-        Self { client, transaction: Transaction::default(), in_order: false, timeout: None }
+        Self {
+            client,
+            transaction: Transaction::default(),
+            in_order: false,
+            fence: None,
+            timeout: None,
+        }
     }
 
     /// Adds conditions, which must all hold. [Example](Self)
@@ -447,6 +455,22 @@ impl Txn {
         self
     }
 
+    /// Runs the transaction only if this lock is still held. Otherwise neither list of operations is applied, and the commit
+    /// fails with [`LockLost`](ErrorKind::LockLost). The check takes one level of nesting.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// use kv_client::transaction::{delete, put};
+    ///
+    /// let guard = kv.lock("jobs").acquire().await?;
+    /// kv.txn().then([delete("job/1"), put("done/1", "by us")]).fenced_by(&guard).commit().await?;
+    /// # Ok(()) });
+    /// ```
+    pub fn fenced_by(mut self, guard: &LockGuard) -> Self {
+        self.fence = Some(guard.to_fence());
+        self
+    }
+
     /// Sets a timeout for this call, retries included, instead of the client's. [Example](Self)
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
@@ -466,7 +490,7 @@ impl Txn {
             true => WriteOperation::Ordered(ordered(&self.transaction)),
             false => WriteOperation::Transaction(self.transaction.clone()),
         };
-        match self.client.write(operation, self.timeout).await? {
+        match self.client.write_fenced(operation, self.fence.as_ref(), self.timeout).await? {
             Response::Transaction { revision, result } if self.in_order => {
                 let result =
                     convert_results(&self.transaction, result.into_inner()).ok_or_else(|| {
@@ -536,21 +560,10 @@ fn committed(revision: u64, result: TransactionResult, request: &Transaction) ->
     })
 }
 
-/// Builds the transaction for a put with a lease or a lock.
-pub(crate) fn single_put(
-    key: Bytes,
-    value: Bytes,
-    lease: u64,
-    return_previous: bool,
-    when: Vec<Compare>,
-) -> Transaction {
-    let read = vec![TransactionOperation::Get { key: key.clone() }];
-    let put = TransactionOperation::Put { key, value, lease, return_previous };
-    Transaction { when, then: vec![put], otherwise: read }
-}
-
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
 
     #[test]

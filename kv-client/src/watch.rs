@@ -21,7 +21,7 @@ use crate::keys::only;
 use crate::operation::mismatch;
 
 /// If nothing changes, a node responds after this time, to show that it is alive.
-const POLL_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const POLL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A builder for a watch. Created by [`Client::watch`].
 ///
@@ -418,7 +418,7 @@ pub(crate) fn is_transient(error: &Error) -> bool {
 }
 
 /// Returns whether a watch can recover from this error by restarting with the current state.
-fn was_missed(error: &Error) -> bool {
+pub(crate) fn was_missed(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::Compacted | ErrorKind::AnotherCluster)
 }
 

@@ -1,11 +1,16 @@
 //! Integration tests of the client and `kvctl`, against fake and real nodes.
 
+#[cfg(feature = "typed")]
+mod cache;
 mod client;
 mod coordination;
+mod environment;
 mod fake;
+mod fencing;
 #[cfg(feature = "cli")]
 mod kvctl;
 #[cfg(feature = "cli")]
 mod kvctl_access;
 mod releases;
+mod scope;
 mod spawn;

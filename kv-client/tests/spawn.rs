@@ -9,6 +9,8 @@ use futures::StreamExt as _;
 use futures::future::try_join_all;
 use kv_client::{Client, Permission, Result, Secret, prefix, transaction};
 
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
 /// Compiles each expression into a task of its own, with a client, a `&str` and a `&[String]` in scope. None of them runs.
 macro_rules! spawnable {
     (|$kv:ident, $key:ident, $keys:ident| $($call:expr;)*) => {
@@ -28,6 +30,7 @@ spawnable! { |kv, key, keys|
     Client::connect(keys);
     Client::connect(keys.iter().map(|host| format!("{host}:3331")));
     Client::connect(key.split(',').map(str::trim));
+    Client::from_env();
     Client::builder().endpoints(keys).connect();
 
     kv.get(key);
@@ -66,6 +69,15 @@ spawnable! { |kv, key, keys|
         attempt.range(prefix(key)).await
     });
 
+    kv.try_transact(async |attempt| {
+        for other in keys {
+            let found = attempt.get(other).await?.ok_or("not found")?;
+            attempt.put(key, str::from_utf8(&found)?.parse::<u64>()?.to_string());
+        }
+        Ok::<_, BoxError>(())
+    });
+    kv.scoped(key).increment(key, 1);
+
     kv.lease(Duration::MAX).keep_alive().await?.lost();
     kv.lease(Duration::MAX).await?.revoke();
     kv.revoke_lease(1);
@@ -74,6 +86,7 @@ spawnable! { |kv, key, keys|
     kv.lock(key).holder();
     Box::pin(kv.lock(key).watch_holder()).next();
     kv.lock(key).try_acquire();
+    kv.delete(prefix(key)).fenced_by(&kv.lock(key).acquire().await?).in_batches();
     kv.lock(key).acquire().await?.lost();
     kv.lock(key).acquire().await?.release();
 
@@ -114,7 +127,11 @@ spawnable! { |kv, key, keys|
     kv.typed(key).create(key, &keys[0]);
     kv.typed(key).replace(&kv.typed(key).list().await?[0], &keys[0]);
     kv.typed::<String>(key).update(key, |old| old.unwrap_or_default() + key);
+    kv.typed::<String>(key).try_update(key, |old| old.ok_or(BoxError::from(key)));
     kv.typed::<String>(key).delete(key);
+    kv.typed::<String>(key).cache().await?.changed();
+    kv.typed::<String>(key).cache().await?.sync();
+    kv.typed::<String>(key).cache().await?.wait_for_revision(2);
     Box::pin(kv.typed::<String>(key).watch()).next();
 }
 
@@ -129,6 +146,47 @@ fn increments_from_spawned_tasks_are_all_counted() {
         let mut sums = sums.into_iter().collect::<Result<Vec<_>>>()?;
         sums.sort_unstable();
         assert_eq!(sums, [1, 2, 3, 4]);
+        Ok(())
+    });
+}
+
+#[derive(PartialEq, Debug)]
+enum PaymentError {
+    InsufficientFunds(u64),
+    Store(kv_client::ErrorKind),
+}
+
+impl From<kv_client::Error> for PaymentError {
+    fn from(error: kv_client::Error) -> Self {
+        Self::Store(error.kind())
+    }
+}
+
+async fn withdraw(kv: Client, account: String, amount: u64) -> Result<u64, PaymentError> {
+    kv.try_transact(async |attempt| {
+        let found = attempt.get(&account).await?;
+        let balance = found.and_then(|text| str::from_utf8(&text).ok()?.parse().ok()).unwrap_or(0);
+        attempt.put(format!("receipt/{balance}"), "");
+        let rest =
+            u64::checked_sub(balance, amount).ok_or(PaymentError::InsufficientFunds(balance))?;
+        attempt.put(&account, rest.to_string());
+        Ok(rest)
+    })
+    .await
+}
+
+#[test]
+fn application_error_aborts_a_transaction() {
+    kv_server::testing::run(async |kv| {
+        kv.put("account", "25").await?;
+        let tasks = (0..4).map(|_| tokio::spawn(withdraw(kv.clone(), "account".to_owned(), 10)));
+        let results = try_join_all(tasks).await?;
+        let errors: Vec<_> = results.into_iter().filter_map(Result::err).collect();
+        assert_eq!(errors, [5, 5].map(PaymentError::InsufficientFunds));
+        assert_eq!(kv.count(prefix("receipt/")).await?.count, 2, "an aborted body writes nothing");
+
+        let error = withdraw(kv, String::new(), 10).await;
+        assert_eq!(error, Err(PaymentError::Store(kv_client::ErrorKind::BadInput)));
         Ok(())
     });
 }

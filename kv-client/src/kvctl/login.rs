@@ -9,11 +9,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use crate::Credentials;
+use crate::environment::{TOKEN, read_password};
 use crate::kvctl::args::Global;
 use crate::kvctl::failure::Failure;
-
-/// The environment variable for a token. An argument would be visible to other users of the machine.
-const TOKEN_VARIABLE: &str = "KVCTL_TOKEN";
 
 /// Returns the credentials to use, if any.
 ///
@@ -28,7 +26,7 @@ pub(crate) fn credentials(global: &Global) -> Result<Option<Credentials>, Failur
         }
         return password_of(global, user).map(Some);
     }
-    if let Some(token) = std::env::var(TOKEN_VARIABLE).ok().filter(|token| !token.is_empty()) {
+    if let Some(token) = std::env::var(TOKEN).ok().filter(|token| !token.is_empty()) {
         return Ok(Some(Credentials::token(token)));
     }
     let tokens = match file() {
@@ -41,17 +39,12 @@ pub(crate) fn credentials(global: &Global) -> Result<Option<Credentials>, Failur
 /// Returns the credentials of `user`, with the password from `--password-file` or from a prompt.
 pub(crate) fn password_of(global: &Global, user: &str) -> Result<Credentials, Failure> {
     let password = match &global.password_file {
-        Some(file) => read_password_file(file)?,
+        Some(file) => {
+            read_password(file).map_err(|error| Failure::io(file.display().to_string(), error))?
+        }
         None => ask(&format!("Password of {user}"))?,
     };
     Ok(Credentials::password(user, password))
-}
-
-/// Returns the first line of a file, without its line ending.
-fn read_password_file(file: &Path) -> Result<String, Failure> {
-    let text =
-        fs::read_to_string(file).map_err(|error| Failure::io(file.display().to_string(), error))?;
-    Ok(text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default().to_owned())
 }
 
 /// Stores the token for these endpoints, or removes it.
@@ -73,7 +66,7 @@ pub(crate) fn remember(global: &Global, token: Option<String>) -> Result<(), Fai
 
 /// Updates the stored token if a node has renewed it.
 pub(crate) fn renew(global: &Global, credentials: &Credentials) {
-    let is_remembered = global.user.is_none() && std::env::var_os(TOKEN_VARIABLE).is_none();
+    let is_remembered = global.user.is_none() && std::env::var_os(TOKEN).is_none();
     if is_remembered && let Some(token) = credentials.latest_token() {
         // The old token remains valid for a while, so a failure is harmless.
         drop(remember(global, Some(token)));

@@ -7,12 +7,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use raft_rpc::{Condition, KeyRange, KeyValue, Response, WriteOperation};
+use raft_rpc::{Condition, KeyRange, KeyValue, Response, TransactionOperation, WriteOperation};
 
+use super::single::SingleWrite;
 use super::{Conditional, mismatch};
 use crate::client::Client;
 use crate::error::{Effect, Error, Result};
+use crate::fence::Fence;
 use crate::keys::{IntoBytes, check_key};
+use crate::lock::LockGuard;
 
 /// Keys per request of [`DeleteRange::in_batches`]; within the server's limits even for the longest keys.
 const BATCH_KEYS: u64 = 10_000;
@@ -74,7 +77,13 @@ impl<K: IntoBytes> DeleteTarget for K {
     type Operation = Delete;
 
     fn delete_with(self, client: Client) -> Delete {
-        Delete { client, key: self.into_bytes(), return_previous: false, timeout: None }
+        Delete {
+            client,
+            key: self.into_bytes(),
+            return_previous: false,
+            fence: None,
+            timeout: None,
+        }
     }
 }
 
@@ -82,7 +91,7 @@ impl DeleteTarget for KeyRange {
     type Operation = DeleteRange;
 
     fn delete_with(self, client: Client) -> DeleteRange {
-        DeleteRange { client, range: self, timeout: None }
+        DeleteRange { client, range: self, fence: None, timeout: None }
     }
 }
 
@@ -106,6 +115,7 @@ pub struct Delete {
     client: Client,
     key: Bytes,
     return_previous: bool,
+    fence: Option<Fence>,
     timeout: Option<Duration>,
 }
 
@@ -119,6 +129,21 @@ impl Delete {
     /// Sets a timeout for this call, retries included, instead of the client's. [Example](Self)
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
+        self
+    }
+
+    /// Deletes the key only if this lock is still held, and otherwise fails with [`LockLost`](crate::ErrorKind::LockLost). The
+    /// store checks the lock as it applies the delete, so a former holder cannot remove the work of its successor.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// kv.put("job/1", "done").await?;
+    /// let guard = kv.lock("cleanup").acquire().await?;
+    /// assert_eq!(kv.delete("job/1").fenced_by(&guard).await?.count, 1);
+    /// # Ok(()) });
+    /// ```
+    pub fn fenced_by(mut self, guard: &LockGuard) -> Self {
+        self.fence = Some(guard.to_fence());
         self
     }
 
@@ -148,13 +173,14 @@ impl Delete {
     }
 
     async fn run(self, condition: Condition) -> Result<Response> {
-        check_key(&self.key)?;
-        let operation = WriteOperation::Delete {
-            key: self.key,
-            condition,
-            return_previous: self.return_previous,
-        };
-        self.client.write(operation, self.timeout).await
+        let Self { client, key, return_previous, fence, timeout } = self;
+        check_key(&key)?;
+        if fence.is_some() {
+            let delete = TransactionOperation::Delete { key: key.clone(), return_previous };
+            let delete = SingleWrite::new(delete).when(key, condition);
+            return delete.commit(&client, fence.as_ref(), timeout).await;
+        }
+        client.write(WriteOperation::Delete { key, condition, return_previous }, timeout).await
     }
 }
 
@@ -196,6 +222,12 @@ pub struct ConditionalDelete {
 }
 
 impl ConditionalDelete {
+    /// Like [`Delete::fenced_by`]. A lost lock is an error, whether or not the condition holds. [Example](Delete::fenced_by)
+    pub fn fenced_by(mut self, guard: &LockGuard) -> Self {
+        self.delete = self.delete.fenced_by(guard);
+        self
+    }
+
     /// Also returns the previous value. [Example](Self)
     pub fn previous(mut self) -> Self {
         self.delete = self.delete.previous();
@@ -250,10 +282,25 @@ impl IntoFuture for ConditionalDelete {
 pub struct DeleteRange {
     client: Client,
     range: KeyRange,
+    fence: Option<Fence>,
     timeout: Option<Duration>,
 }
 
 impl DeleteRange {
+    /// Like [`Delete::fenced_by`]. With [`in_batches`](Self::in_batches), the lock is checked for each batch.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// kv.put("tmp/1", "").await?;
+    /// let guard = kv.lock("cleanup").acquire().await?;
+    /// assert_eq!(kv.delete(kv_client::prefix("tmp/")).fenced_by(&guard).await?.count, 1);
+    /// # Ok(()) });
+    /// ```
+    pub fn fenced_by(mut self, guard: &LockGuard) -> Self {
+        self.fence = Some(guard.to_fence());
+        self
+    }
+
     /// Sets a timeout for this call, retries included, instead of the client's. [Example](Self)
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
@@ -315,8 +362,13 @@ impl IntoFuture for DeleteRange {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            let operation = WriteOperation::DeleteRange { range: self.range };
-            let response = self.client.write(operation, self.timeout).await?;
+            let Self { client, range, fence, timeout } = self;
+            let response = if fence.is_some() {
+                let delete = SingleWrite::new(TransactionOperation::DeleteRange { range });
+                delete.commit(&client, fence.as_ref(), timeout).await?
+            } else {
+                client.write(WriteOperation::DeleteRange { range }, timeout).await?
+            };
             if let Response::Deleted { revision, count, previous } = response {
                 Ok(Deleted { revision, count, previous })
             } else {

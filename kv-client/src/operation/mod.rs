@@ -7,6 +7,7 @@ mod delete;
 mod get;
 mod put;
 mod range;
+mod single;
 
 pub use delete::{ConditionalDelete, Delete, DeleteRange, DeleteTarget, Deleted};
 pub use get::{Get, GetWithRevision, ReadAt};

@@ -8,17 +8,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use raft_rpc::{
-    Check, Compare, CompareKeys, Condition, Growing, KeyValue, Nested, Relation, Response,
-    Transaction, TransactionOperation, TransactionResult, Update, WriteOperation,
+    Condition, Growing, KeyValue, Response, TransactionOperation, Update, WriteOperation,
 };
 
+use super::single::SingleWrite;
 use super::{Conditional, mismatch};
 use crate::client::Client;
 use crate::error::{Effect, Error, Result};
+use crate::fence::Fence;
 use crate::keys::{IntoBytes, check_key, check_value};
 use crate::lease::Lease;
 use crate::lock::LockGuard;
-use crate::transaction::single_put;
 
 /// The result of a write.
 ///
@@ -55,8 +55,7 @@ pub struct Put {
     return_previous: bool,
     timeout: Option<Duration>,
     lifetime: Lifetime,
-    /// The lock that must be held: the condition, and the error if it fails.
-    lock: Option<(Compare, Error)>,
+    fence: Option<Fence>,
 }
 
 /// The expiry of a key.
@@ -81,7 +80,7 @@ impl Put {
             return_previous: false,
             timeout: None,
             lifetime: Lifetime::Never,
-            lock: None,
+            fence: None,
         }
     }
 
@@ -195,7 +194,7 @@ impl Put {
     /// # Ok(()) });
     /// ```
     pub fn fenced_by(mut self, guard: &LockGuard) -> Self {
-        self.lock = Some((guard.held(), guard.lost_error()));
+        self.fence = Some(guard.to_fence());
         self
     }
 
@@ -263,13 +262,13 @@ impl Put {
         check_key(&self.key)?;
         check_value(&self.value)?;
         let is_update = self.keep_value || matches!(self.lifetime, Lifetime::Kept);
-        if is_update && self.lock.is_some() {
+        if is_update && self.fence.is_some() {
             return Err(Error::bad_input(
                 "a write that keeps the value or the lease of a key cannot be fenced",
-                "read the key, and write both in a transaction that compares `LockGuard::held`",
+                "read the key, and write both in a fenced transaction",
             ));
         }
-        if is_update || self.lock.is_some() || !matches!(self.lifetime, Lifetime::Never) {
+        if is_update || self.fence.is_some() || !matches!(self.lifetime, Lifetime::Never) {
             let (client, lease) = (self.client.clone(), self.new_lease().await?);
             let owns_lease = matches!(self.lifetime, Lifetime::Ttl(_));
             let response = match is_update {
@@ -282,7 +281,7 @@ impl Put {
             };
             if owns_lease && is_unwritten {
                 // If this fails too, the lease expires.
-                drop(client.revoke_lease(lease).await);
+                drop(client.revoke_own_lease(lease).await);
             }
             return response;
         }
@@ -320,42 +319,9 @@ impl Put {
 
     /// Performs the write as a transaction, and converts the response to that of a plain put.
     async fn run_as_transaction(self, condition: Condition, lease: u64) -> Result<Response> {
-        let check = match condition {
-            Condition::Always => None,
-            Condition::Absent => Some(Check::Absent),
-            Condition::Value(value) => Some(Check::Value(Relation::Equal, value)),
-            Condition::Revision(revision) => Some(Check::ModRevision(Relation::Equal, revision)),
-        };
-        let of_key = |check| Compare { keys: CompareKeys::One(self.key.clone()), check };
-        let key_condition: Vec<Compare> = check.map(of_key).into_iter().collect();
-        let put = single_put(self.key, self.value, lease, self.return_previous, key_condition);
-        let (transaction, lost) = match self.lock {
-            None => (put, None),
-            Some((held, lost)) => {
-                let then = vec![TransactionOperation::Transaction(Nested::new(put))];
-                (Transaction { when: vec![held], then, otherwise: Vec::new() }, Some(lost))
-            }
-        };
-        let operation = WriteOperation::Transaction(transaction);
-        let mut response = self.client.write(operation, self.timeout).await?;
-        if let Some(lost) = lost
-            && let Response::Transaction { result, .. } = response
-        {
-            response = result.into_inner().results.pop().ok_or(lost)?;
-        }
-        match response {
-            Response::Transaction { revision, result } => {
-                let TransactionResult { succeeded, mut results } = result.into_inner();
-                match results.pop() {
-                    Some(Response::Value { found, .. }) if !succeeded => {
-                        Ok(Response::Refused { revision, current: found })
-                    }
-                    Some(response) => Ok(response),
-                    None => Ok(Response::Written { revision, previous: None }),
-                }
-            }
-            other => Ok(other),
-        }
+        let Self { client, key, value, return_previous, timeout, fence, .. } = self;
+        let put = TransactionOperation::Put { key: key.clone(), value, lease, return_previous };
+        SingleWrite::new(put).when(key, condition).commit(&client, fence.as_ref(), timeout).await
     }
 }
 

@@ -6,6 +6,7 @@
 mod access;
 mod backup;
 mod bench;
+mod client_library;
 mod coordination;
 mod damage;
 mod dev;

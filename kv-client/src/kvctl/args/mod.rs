@@ -24,6 +24,7 @@ use clap_complete::Shell;
 use raft_rpc::Connector;
 
 use crate::Credentials;
+pub(crate) use crate::environment::DEFAULT_ENDPOINTS;
 use crate::kvctl::time::{Point, nonzero_point};
 
 pub(crate) use self::access::{
@@ -36,10 +37,6 @@ pub(crate) use self::files::{
 };
 pub(crate) use self::history::{At, Diff, Log, Revert};
 pub(crate) use self::tls::{NodeName, Tls};
-
-/// The client addresses of a cluster started with `kv-server dev`.
-pub(crate) const DEFAULT_ENDPOINTS: &str =
-    "127.0.0.1:3331,127.0.0.1:3332,127.0.0.1:3333,127.0.0.1:3334";
 
 const PIPE_HELP: &str = r#"Process JSON requests from standard input, one per line; for programs.
 

@@ -33,9 +33,9 @@ use std::sync::Arc;
 use crate::{Client, ClientBuilder, Consistency, Error, KeyRange};
 use bytes::Bytes;
 use clap::CommandFactory as _;
-use raft_rpc::tls::{Identity, TlsConnector, TlsError};
-use raft_rpc::{Connector, UNIX_ADDRESS};
+use raft_rpc::Connector;
 
+use crate::environment::TlsFiles;
 use crate::kvctl::args::{At, Bounds, Cli, Command, Global, Snapshot, Stale};
 use crate::kvctl::endpoints;
 use crate::kvctl::failure::Failure;
@@ -127,35 +127,14 @@ fn completions(shell: clap_complete::Shell) -> Result<(), Failure> {
 
 /// Returns a TLS connector if a CA was given, unless all endpoints are Unix sockets.
 fn connector(global: &Global) -> Result<Option<Arc<dyn Connector>>, Failure> {
-    if global.endpoints.iter().all(|it| it.starts_with(UNIX_ADDRESS)) {
-        return Ok(None);
-    }
-    let unusable = |error: TlsError| Failure::usage(error.to_string(), "see `kvctl tls --help`");
-    let identity = match (&global.tls_cert, &global.tls_key) {
-        (Some(cert), Some(key)) => {
-            let (identity, exposed) = Identity::read_any_mode(cert, key).map_err(unusable)?;
-            if let Some(exposed) = exposed {
-                crate::kvctl::output::narrate(&format!("warning: {exposed}"));
-            }
-            Some(identity)
-        }
-        (None, None) => None,
-        _ => {
-            let hint = "a certificate of this client also needs its key";
-            return Err(Failure::usage("--tls-cert and --tls-key belong together", hint));
-        }
+    let files = TlsFiles {
+        ca: ("--tls-ca", global.tls_ca.as_deref()),
+        cert: ("--tls-cert", global.tls_cert.as_deref()),
+        key: ("--tls-key", global.tls_key.as_deref()),
     };
-    match &global.tls_ca {
-        Some(ca) => {
-            let connector = TlsConnector::new(ca, identity.as_ref()).map_err(unusable)?;
-            Ok(Some(Arc::new(connector)))
-        }
-        None if identity.is_some() => {
-            let hint = "without it, no node can be trusted";
-            Err(Failure::usage("--tls-cert needs --tls-ca", hint))
-        }
-        None => Ok(None),
-    }
+    let warn = |warning: &str| crate::kvctl::output::narrate(&format!("warning: {warning}"));
+    let connector = files.connector(&global.endpoints, warn);
+    connector.map_err(|error| Failure::usage(error.to_string(), error.hint()))
 }
 
 /// Returns a builder with transport and credentials, but no endpoints.

@@ -1,6 +1,11 @@
 //! Typed keyspaces: values of your own types under a common prefix. Start at [`Typed`].
 //!
 //! Values are stored as JSON, or with another [`Codec`]. If a value cannot be decoded, that is an error which names its key.
+//! A [`Cache`] keeps a local copy of a keyspace.
+
+mod cache;
+mod snapshot;
+mod updater;
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -10,6 +15,8 @@ use futures::{Stream, StreamExt as _};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub use self::cache::Cache;
+pub use self::snapshot::Snapshot;
 use crate::KeyValue;
 use crate::client::Client;
 use crate::error::{Effect, Error, ErrorKind, Result};
@@ -176,8 +183,14 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
         [&*self.prefix, &*key.into_bytes()].concat().into()
     }
 
+    /// Returns a key of this keyspace without the prefix.
+    fn relative(&self, key: &Bytes) -> Bytes {
+        key.slice(self.prefix.len().min(key.len())..)
+    }
+
     fn encode(&self, key: &Bytes, value: &T) -> Result<Bytes> {
         self.codec.encode(value).map(Bytes::from).map_err(|error| {
+            let key = self.client.full_key(key);
             let shown = key.escape_ascii();
             Error::bad_input(
                 format!("the value for {shown} cannot be written: {error}"),
@@ -187,13 +200,16 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
     }
 
     fn decode(&self, found: &KeyValue) -> Result<Versioned<T>> {
-        let key = found.key.slice(self.prefix.len().min(found.key.len())..);
+        let key = self.relative(&found.key);
         match self.codec.decode(&found.value) {
             Ok(value) => Ok(Versioned { key, value, revision: found.mod_revision }),
             Err(error) => Err(Error::new(
                 ErrorKind::BadInput,
                 Effect::None,
-                format!("cannot decode the value of {}: {error}", found.key.escape_ascii()),
+                format!(
+                    "cannot decode the value of {}: {error}",
+                    self.client.full_key(&found.key).escape_ascii()
+                ),
                 "another client writes under this prefix, or the type has changed",
             )),
         }
@@ -281,12 +297,36 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
         key: impl IntoBytes,
         mut next: impl FnMut(Option<T>) -> T + Send,
     ) -> Result<Versioned<T>> {
+        self.try_update(key, move |old| Ok(next(old))).await
+    }
+
+    /// Like [`update`](Self::update), but `next` can fail with your own error type. Nothing is written then.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// type Error = Box<dyn std::error::Error + Send + Sync>;
+    ///
+    /// let stock = kv.typed::<u32>("stock/");
+    /// let sold = stock.try_update("nails", |count| {
+    ///     count.unwrap_or(0).checked_sub(1).ok_or(Error::from("sold out"))
+    /// });
+    /// assert!(sold.await.is_err_and(|error| error.to_string() == "sold out"));
+    /// # Ok(()) });
+    /// ```
+    ///
+    /// # Errors
+    /// The error that `next` returns, or any read or write error.
+    pub async fn try_update<E: From<Error>>(
+        &self,
+        key: impl IntoBytes,
+        mut next: impl FnMut(Option<T>) -> Result<T, E> + Send,
+    ) -> Result<Versioned<T>, E> {
         let key = key.into_bytes();
         let full = self.key(&key);
         let mut found = self.client.get(&full).await?;
         loop {
             let old = found.as_ref().map(|found| self.decode(found)).transpose()?;
-            let value = next(old.map(|old| old.value));
+            let value = next(old.map(|old| old.value))?;
             let put = self.client.put(&full, self.encode(&full, &value)?);
             let put = match &found {
                 Some(found) => put.replacing(found),
@@ -360,7 +400,7 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
                     let each = |change: &crate::Change| match &change.now {
                         Some(now) => this.decode(now).map(TypedEvent::Put),
                         None => Ok(TypedEvent::Deleted {
-                            key: change.key.slice(this.prefix.len().min(change.key.len())..),
+                            key: this.relative(&change.key),
                             revision: change.revision,
                         }),
                     };

@@ -1,0 +1,117 @@
+//! An application's view of a secured cluster: settings from variables, a scope, a cache and fenced deletes, together.
+
+use std::{fs, time::Duration};
+
+use futures::StreamExt as _;
+use kv_client::{
+    Client, ClientBuilder, Credentials, ErrorKind, Permission, WatchEvent, all, prefix,
+    typed::Cache,
+};
+use kv_server::cli::probe::wait_until;
+use tests::{
+    cluster::{Cluster, WAIT_LIMIT, node},
+    process::run,
+    programs,
+};
+use tokio::time::timeout;
+
+use crate::{secured::Secured, tls::words};
+
+async fn connect(vars: &[(&str, &str)]) -> Client {
+    let builder = ClientBuilder::from_vars(vars.iter().copied()).unwrap();
+    builder.timeout(WAIT_LIMIT).connect().await.unwrap()
+}
+
+async fn next_values(cache: &mut Cache<u32>) -> Vec<u32> {
+    let snapshot = timeout(WAIT_LIMIT, cache.changed()).await.unwrap().unwrap();
+    snapshot.iter().map(|it| it.value).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scoped_cache_survives_a_new_leader_compaction_and_lost_permissions() {
+    let Secured { mut cluster, .. } = Secured::start(3).await;
+    let file = |name: &str| cluster.root().join(name).display().to_string();
+    let (ca, password) = (file("certs/ca.pem"), file("password"));
+    let (cert, key) = (file("certs/user-alice.pem"), file("certs/user-alice.key"));
+    let issued = run(&cluster.programs().kvctl, &["tls", "user", "alice", "--dir", &file("certs")]);
+    assert!(issued.status.success(), "{}", words(&issued));
+    fs::write(&password, "\u{feff}ci\r\n").unwrap();
+    let endpoints =
+        cluster.ids().into_iter().map(|id| format!("https://{}/,", cluster.endpoint(id)));
+    let endpoints: String = endpoints.collect();
+    let tls = [("KVCTL_ENDPOINTS", &*endpoints), ("KVCTL_TLS_CA", &*ca)];
+
+    let with_certificate = [("KVCTL_TLS_CERT", &*cert), ("KVCTL_TLS_KEY", &*key)];
+    let root = connect(&[tls, with_certificate].concat()).await;
+    root.access().require_tls(true).await.unwrap();
+    root.put("other", "untouched").await.unwrap();
+    let with_password = [("KVCTL_USER", "ci"), ("KVCTL_PASSWORD_FILE", &*password)];
+    let ci = connect(&[tls, with_password].concat()).await;
+    assert_eq!(ci.count(all()).await.unwrap_err().kind(), ErrorKind::Denied);
+    let error = ci.scoped("web/").put("key", "").await.unwrap_err();
+    assert!(error.kind() == ErrorKind::Denied && error.to_string().contains("web/key"), "{error}");
+
+    // Permissions on the prefix suffice for everything in the scope.
+    let app = ci.scoped("app/");
+    let guard = app.lock("leader").ttl(Duration::from_secs(600)).acquire().await.unwrap();
+    app.put("n/a", "1").fenced_by(&guard).await.unwrap();
+    assert_eq!(app.increment("n/b", 2).await.unwrap(), 2);
+    let mut history = app.watch(prefix("n/")).from_revision(guard.fence()).open();
+    let Some(Ok(WatchEvent::Changes { changes, .. })) = history.next().await else {
+        panic!("the history starts with the put");
+    };
+    let stamp = app.stamps(&changes).await.unwrap().remove(0);
+    assert_eq!(stamp.user.as_deref(), Some("ci"));
+    assert!(app.get("n/a").at_time(stamp.time.unwrap()).await.unwrap().is_some());
+    let mut cache = app.typed::<u32>("n/").cache().await.unwrap();
+
+    let leader = root.cluster().status().await.unwrap().leader.unwrap();
+    cluster.kill(node(leader));
+    app.delete("n/a").fenced_by(&guard).await.unwrap();
+    assert_eq!(next_values(&mut cache).await, [2]);
+
+    // Without its permission, the cache misses changes, which are then compacted.
+    let read = || Permission::Read(prefix("app/"));
+    root.access().deny("app", read()).await.unwrap();
+    let denied = wait_until(WAIT_LIMIT, async || cache.error().ok_or("no error".to_owned()));
+    assert_eq!(denied.await.unwrap().kind(), ErrorKind::Denied);
+    root.put("app/n/c", "3").await.unwrap();
+    root.delete("app/n/b").await.unwrap();
+    root.compact(root.put("app/n/d", "4").await.unwrap().revision).await.unwrap();
+    assert!(cache.get("b").unwrap().is_some());
+    root.access().allow("app", read()).await.unwrap();
+    assert_eq!(next_values(&mut cache).await, [3, 4]);
+    cache.sync().await.unwrap();
+    assert_eq!(cache.error(), None);
+
+    // A token from a login works as well.
+    let credentials = Credentials::password("ci", "ci");
+    let builder = ClientBuilder::from_vars(tls).unwrap().credentials(credentials.clone());
+    builder.timeout(WAIT_LIMIT).connect().await.unwrap().get("app/n/c").await.unwrap();
+    let token = credentials.latest_token().unwrap();
+    let app = connect(&[tls[0], tls[1], ("KVCTL_TOKEN", &token)]).await.scoped("app/");
+    assert_eq!(app.delete(prefix("n/")).fenced_by(&guard).await.unwrap().count, 2);
+    assert_eq!(next_values(&mut cache).await, [0; 0]);
+    guard.release().await.unwrap();
+    assert_eq!(root.count(all()).await.unwrap().count, 1, "only the key outside the scope remains");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cache_reloads_from_a_recreated_cluster() {
+    let mut cluster = Cluster::started(programs!(), 1).await;
+    let numbers = cluster.client().await.typed::<u32>("n/");
+    for value in 0..5 {
+        numbers.put("old", &value).await.unwrap();
+    }
+    let cache = numbers.cache().await.unwrap();
+    let old_revision = cache.snapshot().revision();
+
+    cluster.kill(node(1));
+    fs::remove_dir_all(cluster.directory(node(1))).unwrap();
+    cluster.start(node(1));
+    cluster.wait_for_agreement().await;
+    let written = cluster.client().await.put("n/new", "7").await.unwrap();
+    assert!(written.revision < old_revision);
+    let snapshot = cache.sync().await.unwrap();
+    assert_eq!(snapshot.iter().map(|it| it.value).collect::<Vec<_>>(), [7]);
+}
