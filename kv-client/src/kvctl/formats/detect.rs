@@ -117,6 +117,7 @@ fn array(head: &[u8]) -> Result<FileFormat, Stop> {
                 let text = value.as_ref().map(|it| serde_json::from_slice::<String>(it));
                 match text {
                     Ok(Ok(text)) if text.is_empty() => {}
+                    Ok(Err(_)) if value.as_ref().is_ok_and(|it| it.trim_ascii() == b"null") => {}
                     Ok(Ok(text)) if STANDARD.decode(&text).is_ok() => has_base64 = true,
                     Ok(_) => has_plain = true,
                     Err(_cut_off) => has_base64 = true,
@@ -125,9 +126,9 @@ fn array(head: &[u8]) -> Result<FileFormat, Stop> {
             value.map(drop)
         })
     }));
-    if has_flags {
+    if has_flags && !has_plain {
         Ok(FileFormat::Consul)
-    } else if has_base64 && !has_plain {
+    } else if has_base64 && (has_flags || !has_plain) {
         Err(Stop::file(
             "cannot tell whether the values in this JSON array are base64",
             "pass --format consul to decode them, or --format json to store them as they are",

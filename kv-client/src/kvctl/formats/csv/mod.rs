@@ -78,9 +78,12 @@ fn delimiter_of_header(head: &[u8], candidates: &[u8], options: &CsvOptions) -> 
     headers.min().map(|(_, delimiter)| delimiter)
 }
 
-/// Returns the delimiter that splits the most rows into two cells.
+/// Returns the delimiter that splits the most rows into two cells, not counting empty ones at the end.
 fn delimiter_of_pairs(head: &[u8], candidates: &[u8]) -> Result<u8, Stop> {
-    let is_pair = |row: &Row| row.cells.len() == 2 && row.quoted.is_some();
+    let is_pair = |row: &Row| {
+        let extra = row.cells.iter().skip(2).any(|cell| !cell.trim_ascii().is_empty());
+        row.cells.len() >= 2 && !extra && row.quoted.is_some()
+    };
     let mut scores: Vec<(usize, u8)> =
         candidates.iter().map(|it| (sample(head, *it).filter(is_pair).count(), *it)).collect();
     scores.sort_unstable();
