@@ -399,11 +399,11 @@ impl WatchState {
         let mut items = Vec::new();
         for range in &self.watch.ranges {
             let first = client.range(range.clone());
-            let mut page = first.clone().at(revision).await?;
+            let mut page = retry_transient(|| first.clone().at(revision).into_future()).await?;
             loop {
                 items.append(&mut page.items);
                 let Some(next) = page.next.take() else { break };
-                page = first.clone().from(next).await?;
+                page = retry_transient(|| first.clone().from(next.clone()).into_future()).await?;
             }
         }
         items.sort_by(|a: &KeyValue, b: &KeyValue| a.key.cmp(&b.key));
