@@ -123,7 +123,9 @@ impl Applier {
             None => {}
         }
         if matches!(operation, Operation::Import(_) | Operation::RaiseRevision { .. }) {
-            // These may skip any number of revisions, so the rows in between are left out.
+            // The other store's state at an earlier time is unknown. Any number of revisions may be skipped, so the rows in
+            // between are left out.
+            self.state.clock.ordered_from = last;
             for first in [first, last] {
                 self.timeline.push(Span { first, unix_ms, writer: Writer::Foreign });
             }

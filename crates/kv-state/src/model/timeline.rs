@@ -31,7 +31,7 @@ const FIRST_REFERENCE: u8 = 3;
 pub(crate) struct WallClock {
     /// Unix time minus cluster time in milliseconds, wrapping.
     pub(crate) offset_ms: u64,
-    /// The revision from which on times never decrease; 0 until a leader has logged its clock.
+    /// The revision from which on times are complete and never decrease; 0 until a leader has logged its clock.
     pub(crate) ordered_from: u64,
 }
 

@@ -1,7 +1,5 @@
 //! Looks up the time and the author of revisions, and the revision at a time.
 
-use std::ops::Bound;
-
 use bytes::Bytes;
 use kv_types::{AdminResponse, Response, WireError, WireStamp};
 use lsm_store::View;
@@ -84,18 +82,8 @@ impl StateReader {
 
     /// Returns the time at which the store reached a revision.
     fn reached_at(&self, view: &View, revision: u64) -> Result<Option<u64>, WireError> {
-        let failed = |error: lsm_store::Error| self.storage(&error);
-        let (key, end) = (row_key(revision), row_key(u64::MAX));
-        let mut rows =
-            view.iter(META, Bound::Included(&key), Bound::Included(&end)).map_err(failed)?;
-        if !rows.seek_to_first().map_err(failed)? {
-            return Ok(None);
-        }
-        let spans = timeline::decode(rows.key(), rows.value());
-        let spans = spans.map_err(|error| self.storage(&error))?;
-        // A revision without a span was skipped by an import, which ends with the next span.
-        let span = spans.iter().rfind(|span| span.first <= revision).or(spans.first());
-        Ok(span.map(|span| span.unix_ms))
+        let spans = self.spans(view, &row_key(revision))?;
+        Ok(spans.iter().rfind(|span| span.first <= revision).map(|span| span.unix_ms))
     }
 
     /// Returns whether `revision` is known to have changed `key`.

@@ -140,6 +140,7 @@ fn older_and_imported_revisions_have_no_time() {
     log.push(0, &put("k"));
     assert_eq!(revision_at(&log.apply(), NOON), None, "no clock has been logged");
     log.push(10, &command::set_clock(NOON));
+    assert_eq!(revision_at(&log.apply(), NOON), Some(2));
     let import = Import { after: 2, changes: Vec::new(), revision: 1 << 40, oldest: 1 };
     log.push(20, &write(WriteOperation::Import(import)));
     log.push(30, &put("k"));
@@ -147,7 +148,7 @@ fn older_and_imported_revisions_have_no_time() {
     let times = [2, 3, 1 << 30, 1 << 40, (1 << 40) + 1].map(|it| stamp(&reader, it, "").0);
     assert_eq!(times, [0, 0, 0, 0, NOON + 20]);
     let revisions = [NOON - 1, NOON, NOON + 10, NOON + 20].map(|it| revision_at(&reader, it));
-    assert_eq!(revisions, [None, Some(2), Some(1 << 40), Some((1 << 40) + 1)]);
+    assert_eq!(revisions, [None, None, Some(1 << 40), Some((1 << 40) + 1)]);
 }
 
 #[test]

@@ -11,7 +11,11 @@ use crate::kvctl::commands::{client, prefix_range, revision_of};
 use crate::kvctl::failure::Failure;
 use crate::kvctl::output::Output;
 use crate::kvctl::progress::Progress;
+use crate::many::read_together;
 use crate::{Change, Client, KeyRange, KeyValue};
+
+/// The number of old values that are requested together.
+const READS_PER_ROUND: usize = 10_000;
 
 /// Prints the differences between two revisions. Keys that were changed back are not listed.
 pub(crate) async fn diff(global: &Global, args: Diff) -> Result<(), Failure> {
@@ -40,7 +44,7 @@ pub(super) async fn net_changes(
     range: KeyRange,
     from: u64,
     to: u64,
-) -> Result<impl Iterator<Item = Change>, Failure> {
+) -> Result<Vec<Change>, Failure> {
     // Report a revision that cannot be read, even if nothing has changed.
     for revision in [from, to] {
         let read = kv.range(range.clone()).limit(1).keys_only().at(revision);
@@ -54,17 +58,17 @@ pub(super) async fn net_changes(
         ));
     }
     let mut changed: BTreeMap<Bytes, Change> = BTreeMap::new();
-    replay(kv, range.clone(), (from, to), Progress::new(Some(to - from)), async |changes| {
-        for mut change in changes {
-            if let Some(earlier) = changed.remove(&change.key) {
-                change.previous = earlier.previous;
-            }
-            changed.insert(change.key.clone(), change);
-        }
+    replay(kv, range, (from, to), Progress::new(Some(to - from)), async |changes| {
+        changed.extend(changes.into_iter().map(|change| (change.key.clone(), change)));
         Ok(())
     })
     .await?;
-    // A compaction during the replay may have withheld previous values, which would look like keys that did not exist.
-    drop(kv.range(range).limit(1).keys_only().at(from).await.map_err(Failure::Read)?);
-    Ok(changed.into_values())
+    // A watch could supply the old values, but not those of a large delete, which exceed the size of a response.
+    let mut changes: Vec<Change> = changed.into_values().collect();
+    for changes in changes.chunks_mut(READS_PER_ROUND) {
+        let reads = changes.iter().map(|change| kv.get(&change.key)).collect();
+        let old = read_together(reads, Some(from)).await.map_err(Failure::Read)?;
+        changes.iter_mut().zip(old).for_each(|(change, old)| change.previous = old);
+    }
+    Ok(changes)
 }

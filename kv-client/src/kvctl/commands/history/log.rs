@@ -48,7 +48,7 @@ pub(crate) async fn log(global: &Global, args: Log) -> Result<(), Failure> {
     }
     replay(&kv, range, (after, upto), Progress::beside_output(), async |changes| {
         for change in changes {
-            printer.push(Change { previous: None, ..change }).await?;
+            printer.push(change).await?;
         }
         Ok(())
     })

@@ -31,7 +31,7 @@ async fn replay(
         return Ok(());
     }
     let mut count = 0;
-    let mut events = kv.watch(range).from_revision(after + 1).previous().settled(upto).open();
+    let mut events = kv.watch(range).from_revision(after + 1).settled(upto).open();
     while let Some(event) = events.next().await {
         let event = event.map_err(Failure::Read)?;
         let seen = event.revision();

@@ -86,14 +86,15 @@ pub(crate) async fn revert(global: &Global, args: Revert) -> Result<(), Failure>
 }
 
 /// Returns the steps that undo `changes`, except where that would break a lock or outlive a lease.
-async fn plan(kv: &Client, changes: impl Iterator<Item = Change>) -> Result<Vec<Step>, Failure> {
-    let (mut steps, mut locks, mut expired) = (Vec::new(), 0, 0);
+async fn plan(kv: &Client, changes: Vec<Change>) -> Result<Vec<Step>, Failure> {
+    let (mut steps, mut locks, mut expired, mut detached) = (Vec::new(), 0, 0, 0);
     let mut live_leases = BTreeMap::from([(0, true)]);
     for Change { key, now: current, previous: old, .. } in changes {
         if current.iter().chain(&old).any(|it| lock_queue(&key, it.lease).is_some()) {
             locks += 1;
             continue;
         }
+        let old_lease = old.as_ref().map_or(0, |old| old.lease);
         let mut target = old.map(|old| (old.value, old.lease));
         if let Some((_value, lease)) = &mut target {
             let is_live = match live_leases.entry(*lease) {
@@ -110,6 +111,7 @@ async fn plan(kv: &Client, changes: impl Iterator<Item = Change>) -> Result<Vec<
             }
         }
         if target != current.as_ref().map(|it| (it.value.clone(), it.lease)) {
+            detached += u64::from(old_lease != 0 && matches!(target, Some((_, 0))));
             steps.push(Step { key, current, target });
         }
     }
@@ -118,8 +120,14 @@ async fn plan(kv: &Client, changes: impl Iterator<Item = Change>) -> Result<Vec<
     }
     if expired > 0 {
         narrate(&format!(
-            "skipping {} whose lease has ended; `kvctl put KEY --from-revision WHEN` restores such a key",
+            "skipping {} whose lease has ended or is not yours; `kvctl put KEY --from-revision WHEN` restores such a key",
             counted(expired, "key")
+        ));
+    }
+    if detached > 0 {
+        let keys = counted(detached, "key");
+        narrate(&format!(
+            "warning: {keys} will not expire, since the earlier lease has ended or is not yours"
         ));
     }
     Ok(steps)
