@@ -8,3 +8,8 @@ pub mod process;
 pub mod releases;
 pub mod sim;
 pub mod workload;
+
+/// Compiles the Rust example in the repository's README.
+#[cfg(doctest)]
+#[doc = include_str!("../../README.md")]
+struct Readme;

@@ -126,27 +126,6 @@ fn every_transcript_has_a_test() {
     assert_eq!(names, TRANSCRIPTS.iter().map(ToString::to_string).collect());
 }
 
-/// Returns the commands of the README's tour, without comments and trailing `&`.
-fn tour_of(readme: &str) -> Vec<&str> {
-    let (_, tour) = readme.split_once("## The five-minute tour").unwrap();
-    let (tour, _) = tour.split_once("\n## ").unwrap();
-    tour.lines()
-        .filter(|line| line.starts_with("kvctl ") || line.contains("| kvctl "))
-        .map(|line| line.split("  #").next().unwrap().trim_end().trim_end_matches(" &"))
-        .collect()
-}
-
-#[test]
-fn readme_tour_is_tested() {
-    let readme = fs::read_to_string(directory().join("../../../README.md")).unwrap();
-    let tested = fs::read_to_string(directory().join("tour.md")).unwrap();
-    let commands = tour_of(&readme);
-    assert!(commands.len() > 10, "the tour was found: {commands:?}");
-    let missing: Vec<_> =
-        commands.into_iter().filter(|command| !tested.contains(command)).collect();
-    assert!(missing.is_empty(), "not in tour.md: {missing:#?}");
-}
-
 #[test]
 fn help_transcript_covers_every_command() {
     let text = fs::read_to_string(directory().join("help.md")).unwrap();

@@ -22,7 +22,7 @@ use kv_server::require;
 
 use self::markdown::{Step, steps};
 
-/// Returns the steps of a page that starts its own cluster.
+/// Returns the steps of a page, given its path in the repository.
 fn page(name: &str) -> Vec<Step> {
     let path = format!("{}/../{name}", env!("CARGO_MANIFEST_DIR"));
     steps(&std::fs::read_to_string(path).unwrap())
@@ -37,6 +37,16 @@ fn follow(steps: &[Step]) {
 }
 
 #[test]
+fn tour() {
+    let (_, tour) =
+        include_str!("../../../../README.md").split_once("## The five-minute tour").unwrap();
+    let (tour, _) = tour.split_once("\n## ").unwrap();
+    if require::program("etcdctl", "etcd-client").is_some() {
+        follow(&steps(tour));
+    }
+}
+
+#[test]
 fn tls() {
     if require::program("curl", "curl").is_some() {
         follow(&page("docs/tls.md"));
@@ -46,6 +56,13 @@ fn tls() {
 #[test]
 fn users() {
     follow(&page("docs/access.md"));
+}
+
+#[test]
+fn history() {
+    let mut all = steps("```sh\nkv-server dev\n```");
+    all.extend(page("docs/history.md"));
+    follow(&all);
 }
 
 #[test]
