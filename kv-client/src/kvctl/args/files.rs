@@ -153,7 +153,7 @@ pub(crate) enum Snapshot {
     /// The file holds password hashes, so only its owner can read it. Without the permission `admin`, users and roles are left
     /// out, with a warning.
     ///
-    /// On a terminal, you are asked before an existing file is overwritten. Scripts are not asked: the file is overwritten.
+    /// On a terminal, prompts before overwriting an existing file. In a script, the file is overwritten.
     Save {
         /// Output file or pipe; '-' for standard output.
         file: PathBuf,
@@ -171,16 +171,16 @@ pub(crate) enum Snapshot {
     },
     /// Restore a snapshot into an empty cluster, or some of its keys into any cluster.
     ///
-    /// The file is verified first; a pipe is copied to TMPDIR for that. An interrupted restore can be run again.
+    /// The file is verified first; a pipe is copied to TMPDIR for that. If a restore is interrupted, rerun it.
     ///
-    /// With --key or --prefix, only those keys are restored, as new writes; all others stay as they are. You are asked before
-    /// existing values are overwritten. Keys that had a lease are skipped and counted, unless --permanent is given; entries of
+    /// With --key or --prefix, only those keys are restored, as new writes; other keys are unchanged. Prompts before
+    /// overwriting existing values. Keys that had a lease are skipped and counted, unless --permanent is given; entries of
     /// locks are always skipped. Keys that have a lease in this cluster keep it.
     ///
-    /// Without them, the cluster must be empty. Revisions continue above all those that the old cluster can have used, so
-    /// watches and conditional writes that name an old revision fail instead of going wrong. Create revisions and versions of
-    /// keys start again; leases get new ids and their full time. Keep programs away from the cluster until the restore is
-    /// complete, and restart those that used the old cluster: a lease id they remember may belong to another lease.
+    /// Without them, the cluster must be empty. Revisions continue above any that the old cluster can have reached, so
+    /// watches and conditional writes that refer to an old revision fail. Create revisions and versions are reset, and
+    /// leases get new ids and their full TTL. Keep clients disconnected until the restore is complete, and restart those
+    /// that used the old cluster: their lease ids may now belong to other leases.
     ///
     /// Users, roles and the auth state are restored last. Existing users and roles are kept.
     Restore(Restore),

@@ -46,11 +46,11 @@ const PIPE_HELP: &str = r#"Process JSON requests from standard input, one per li
 range takes "prefix" or "from" and "to", and "limit". get and range take "revision", a number or a
 time as a string, to read an older state.
 
-Each answer is one line, printed as soon as it is ready: {"id":1,"result":…,"revision":…}, or
-{"id":1,"error":…,"kind":…,"effect":"none|unknown"}. Answers may come out of order; if one request
-depends on another, wait for the answer first. At most 1,024 requests run at once.
+Each response is one line, printed as soon as it is ready: {"id":1,"result":…,"revision":…}, or
+{"id":1,"error":…,"kind":…,"effect":"none|unknown"}. Responses may be out of order; if one request
+depends on another, wait for the response first. At most 1,024 requests are in flight.
 
-A range that does not fit into one answer has "more":true, and "next" with the fields of the request
+A range that does not fit into one response has "more":true, and "next" with the fields of the request
 that continues it: "from", "to" and "revision"."#;
 
 const TXN_HELP: &str = r#"Run a transaction: check conditions, then apply one of two lists of operations, atomically. Exit
@@ -62,18 +62,18 @@ One statement per line:
   else …
   in order
 
-Quote a KEY or PREFIX that contains spaces, as in a shell. VALUE is the rest of the line, as it is.
+Quote a KEY or PREFIX that contains spaces, as in a shell. VALUE is the rest of the line, verbatim.
 
 Or as JSON: {"when":[{"key":K,"absent":true}|{"key":K,"value":V}|{"key":K,"mod_revision":R}…],
 "then":[{"op":"put|get|delete|range|count|txn",…}],"otherwise":[…],"in_order":true}
 
 Conditions and reads see the state before the transaction, and no key may be written twice. With `in
-order`, reads see what the operations before them have done, and the last write of a key counts."#;
+order`, reads see the effects of earlier operations, and the last write to a key wins."#;
 
 /// Command-line client for a kv-server cluster.
 ///
 /// Exit codes: 0 success; 1 key not found, or a condition failed; 2 bad usage or input; 3 no
-/// leader, no answer or overloaded, and nothing was written, or a read failed; 4 refused (too
+/// leader, no response or overloaded, and nothing was written, or a read failed; 4 refused (too
 /// large, compacted, no space, not permitted); 5 a write may or may not have been applied; 6 a
 /// check found a problem; 7 local input or output failed; 130 interrupted.
 #[derive(Parser, Debug)]
@@ -103,7 +103,7 @@ pub(crate) struct Global {
         hide_env_values = true
     )]
     pub(crate) endpoints: Vec<String>,
-    /// Time limit for a request, retries included, such as 5s or 500ms.
+    /// Timeout for a request, including retries, such as 5s or 500ms.
     #[arg(long, global = true, value_name = "TIME", default_value = "5s", value_parser = duration)]
     pub(crate) timeout: Duration,
     /// True if `--timeout` was not given.
@@ -167,7 +167,7 @@ pub(crate) struct Global {
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Format {
-    /// For people.
+    /// Human-readable.
     Table,
     /// For line-oriented tools: fields separated by tabs; tabs, newlines, backslashes and invalid
     /// UTF-8 are escaped.
@@ -209,8 +209,8 @@ pub(crate) enum Command {
     Lease(Lease),
     /// Run a command while holding a lock, and exit with its status.
     ///
-    /// The command finds the lock's name in `KV_LOCK` and the fencing token in `KV_FENCE`. SIGINT, SIGTERM, SIGHUP and SIGQUIT
-    /// are passed on to it and its child processes. If the lock is lost, they get SIGTERM, then SIGKILL before anyone else can
+    /// The command gets the lock's name in `KV_LOCK` and the fencing token in `KV_FENCE`. SIGINT, SIGTERM, SIGHUP and SIGQUIT
+    /// are forwarded to it and its child processes. If the lock is lost, they get SIGTERM, then SIGKILL before anyone else can
     /// acquire the lock, or after 5 s if the lock was broken; the exit code is then 4. As in a shell, it is 127 if the command
     /// was not found, and 126 if it could not be run.
     ///
@@ -272,8 +272,8 @@ pub(crate) enum Command {
     /// Process JSON requests from standard input, one per line; for programs.
     #[command(long_about = PIPE_HELP)]
     Pipe,
-    /// Show the state of the cluster: exit code 0 if it is working and consistent, 6 if not, 3 if no
-    /// node answers.
+    /// Show the state of the cluster: exit code 0 if it is available and consistent, 6 if not, 3 if no
+    /// node responds.
     Status(Status),
     /// Show each node's request rates, latency and alarms, refreshed every second.
     Top {
@@ -281,10 +281,10 @@ pub(crate) enum Command {
         #[arg(long)]
         once: bool,
     },
-    /// Create a CA and certificates, or make TLS required.
+    /// Create a CA and certificates, or require TLS.
     #[command(subcommand)]
     Tls(Tls),
-    /// Log in to a cluster with authentication. The login expires after an hour without use.
+    /// Log in to a cluster with authentication. The login expires when it has been idle for an hour.
     Login {
         /// User name.
         name: Option<String>,
