@@ -26,7 +26,7 @@ impl Backoff {
         Self::new(Duration::from_millis(20), Duration::from_millis(500))
     }
 
-    fn new(first: Duration, longest: Duration) -> Self {
+    pub(crate) fn new(first: Duration, longest: Duration) -> Self {
         Self { first, longest, step: first }
     }
 

@@ -240,6 +240,15 @@ fn minimal_server_has_no_cli_dependencies() {
 }
 
 #[test]
+fn s3_client_is_built_only_where_it_is_used() {
+    assert!(!tree(&["-p", "kv-server"]).contains("object_store"), "the server makes no backups");
+    let without = tree(&["-p", "kv-client", "--no-default-features", "--features", "cli"]);
+    assert!(!without.contains("reqwest"), "kvctl without `s3` builds an HTTP client");
+    let with = tree(&["-p", "kv-client"]);
+    assert!(with.contains("object_store") && with.contains("reqwest"), "the names are real ones");
+}
+
+#[test]
 fn every_file_has_a_module_header() {
     let without: Vec<String> = rust_files()
         .iter()

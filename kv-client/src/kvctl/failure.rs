@@ -27,6 +27,8 @@ pub(crate) enum Failure {
     BadFile { message: String },
     /// A local I/O error.
     Io { what: String, error: io::Error },
+    /// A failed request to an S3 bucket: exit 7.
+    Bucket { message: String },
     /// A command could not be started: exit 127 if it was not found and 126 otherwise, as in a shell.
     NotRun { command: String, error: io::Error },
     /// Standard output was closed: exit 0, silently.
@@ -73,7 +75,7 @@ impl Failure {
             Self::NoResponse | Self::Import(_) => 3,
             Self::Write(error) | Self::Read(error) | Self::Line { error, .. } => code_of(error),
             Self::Problem | Self::BadFile { .. } => 6,
-            Self::Io { .. } => 7,
+            Self::Io { .. } | Self::Bucket { .. } => 7,
             Self::NotRun { error, .. } if error.kind() == io::ErrorKind::NotFound => 127,
             Self::NotRun { .. } => 126,
             Self::Command(code) => *code,
@@ -114,6 +116,10 @@ impl Failure {
             }
             Self::Io { what, error } => {
                 Some(local(format!("{what}: {error}"), "local_io", "check the path and the disk"))
+            }
+            Self::Bucket { message } => {
+                let hint = "check that the bucket exists, and the AWS_* variables";
+                Some(local(message.clone(), "local_io", hint))
             }
             Self::NotRun { command, error } => {
                 let hint = "check that it is in PATH, or give its path, and that it is executable";

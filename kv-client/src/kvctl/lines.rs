@@ -65,7 +65,8 @@ impl Lines {
         Self::new(Box::new(file), metadata.is_file().then_some(metadata.len()))
     }
 
-    fn new(raw: Box<dyn Read + Send>, bytes: Option<u64>) -> io::Result<Self> {
+    /// Reads from any source, whose size is `bytes` if it is known.
+    pub(crate) fn new(raw: Box<dyn Read + Send>, bytes: Option<u64>) -> io::Result<Self> {
         let bytes_read = Arc::new(AtomicU64::new(0));
         let mut counted = Counting { inner: raw, bytes_read: Arc::clone(&bytes_read) };
         // A pipe may deliver the first bytes in several reads.

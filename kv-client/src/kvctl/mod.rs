@@ -31,7 +31,7 @@ use std::process::ExitCode;
 
 use clap::error::ErrorKind as UsageKind;
 
-use crate::kvctl::args::{Command, Format};
+use crate::kvctl::args::{Backup, Command, Format};
 use crate::kvctl::failure::{Failure, Report};
 use crate::kvctl::output::{narrate, print_error};
 
@@ -51,8 +51,8 @@ pub fn main() -> ExitCode {
             return ExitCode::from(7);
         }
     };
-    // `lock` handles signals itself, to release the lock first.
-    let handles_signals = matches!(cli.command, Command::Lock(_));
+    // These handle signals themselves, to release the lock or to save the last changes.
+    let handles_signals = matches!(cli.command, Command::Lock(_) | Command::Backup(Backup::Run(_)));
     let ended = runtime.block_on(async {
         tokio::select! {
             // Poll the command first, in case it handles the interruption.

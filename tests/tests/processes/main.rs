@@ -7,6 +7,8 @@ mod access;
 mod backup;
 mod bench;
 mod client_library;
+mod continuous_backup;
+mod continuous_backup_s3;
 mod coordination;
 mod damage;
 mod dev;

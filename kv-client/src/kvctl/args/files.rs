@@ -183,14 +183,17 @@ pub(crate) enum Snapshot {
     /// that used the old cluster: their lease ids may now belong to other leases.
     ///
     /// Users, roles and the auth state are restored last. Existing users and roles are kept.
-    Restore(Restore),
+    Restore {
+        /// Snapshot to restore; '-' for standard input.
+        file: PathBuf,
+        #[command(flatten)]
+        options: RestoreOptions,
+    },
 }
 
 #[derive(Args, Debug)]
 #[command(group = ArgGroup::new("selection").args(["keys", "prefixes"]).multiple(true))]
-pub(crate) struct Restore {
-    /// Snapshot to restore; '-' for standard input.
-    pub(crate) file: PathBuf,
+pub(crate) struct RestoreOptions {
     /// Restore key K; can be repeated.
     #[arg(long = "key", value_name = "K")]
     pub(crate) keys: Vec<OsString>,

@@ -4,6 +4,7 @@
 //! appear in `--help` and in error messages.
 
 mod access;
+mod backup;
 mod cluster;
 mod coordination;
 mod files;
@@ -30,10 +31,11 @@ use crate::kvctl::time::{Point, nonzero_point};
 pub(crate) use self::access::{
     Auth, NewSecret, PermissionArgs, PermissionKind, Role, RolePermission, User,
 };
+pub(crate) use self::backup::{Backup, BackupRestore, BackupRun};
 pub(crate) use self::cluster::{Addresses, Bench, Member, Members, Status, UpgradeStep, Workload};
 pub(crate) use self::coordination::{Lease, Lock, Locks, Watch};
 pub(crate) use self::files::{
-    CsvOptions, Export, FileFormat, FromEtcd, Import, Reading, Restore, Snapshot,
+    CsvOptions, Export, FileFormat, FromEtcd, Import, Reading, RestoreOptions, Snapshot,
 };
 pub(crate) use self::history::{At, Diff, Log, Revert};
 pub(crate) use self::tls::{NodeName, Tls};
@@ -269,6 +271,9 @@ pub(crate) enum Command {
     /// Back up the whole store to a file, verify such a file, or restore it.
     #[command(subcommand)]
     Snapshot(Snapshot),
+    /// Back up continuously to a directory or an S3 bucket, and restore any point in time.
+    #[command(subcommand)]
+    Backup(Backup),
     /// Process JSON requests from standard input, one per line; for programs.
     #[command(long_about = PIPE_HELP)]
     Pipe,

@@ -4,8 +4,7 @@ use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 /// Commands of other tools, and their equivalents in `kvctl`.
-const EQUIVALENTS: [(&str, &str); 30] = [
-    ("backup", "kvctl snapshot save FILE"),
+const EQUIVALENTS: [(&str, &str); 29] = [
     ("dump", "kvctl snapshot save FILE"),
     ("elect", "kvctl lock"),
     ("endpoint", "kvctl status"),

@@ -1,6 +1,7 @@
 //! The commands, one per file, and shared helpers that build the client and convert arguments.
 
 mod access;
+mod backup;
 mod bench;
 mod doctor;
 mod du;
@@ -93,6 +94,7 @@ async fn perform(global: &Global, command: Command) -> Result<(), Failure> {
         Command::Import(import) => import::import(global, import).await,
         Command::Export(export) => export::export(global, export).await,
         Command::Snapshot(args) => snapshot::snapshot(global, args).await,
+        Command::Backup(args) => backup::backup(global, args).await,
         Command::Pipe => pipe::pipe(global).await,
         Command::Status(status) => status::status(global, status).await,
         Command::Top { once } => top::top(global, once).await,

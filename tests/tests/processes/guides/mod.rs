@@ -66,6 +66,11 @@ fn history() {
 }
 
 #[test]
+fn backup() {
+    follow(&page("docs/backup.md"));
+}
+
+#[test]
 fn a_page_that_is_wrong_fails() {
     if !session::is_supported() {
         return;

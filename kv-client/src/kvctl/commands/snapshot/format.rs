@@ -35,18 +35,18 @@ const FORMAT: &str = "kv-snapshot";
 /// The newest version that this program reads.
 const VERSION: u64 = 2;
 /// zstd's default level. Higher ones are much slower and save little.
-const COMPRESSION: i32 = 3;
+pub(crate) const COMPRESSION: i32 = 3;
 
 /// The first line of a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) struct Head {
+pub(crate) struct Head {
     /// The id of the source cluster.
-    pub(super) cluster_id: String,
+    pub(crate) cluster_id: String,
     /// The revision at which the keys were read.
-    pub(super) revision: u64,
+    pub(crate) revision: u64,
     /// The start time, in RFC 3339 format.
-    pub(super) created: String,
-    pub(super) access: SavedAccess,
+    pub(crate) created: String,
+    pub(crate) access: SavedAccess,
 }
 
 impl Head {
@@ -62,15 +62,15 @@ impl Head {
 
 /// The last line of a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(super) struct Totals {
-    pub(super) keys: u64,
-    pub(super) leases: u64,
-    pub(super) checksum: Checksum,
+pub(crate) struct Totals {
+    pub(crate) keys: u64,
+    pub(crate) leases: u64,
+    pub(crate) checksum: Checksum,
 }
 
 /// The checksum of all lines but the last, which also identifies the snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(super) struct Checksum(u64);
+pub(crate) struct Checksum(u64);
 
 impl fmt::Display for Checksum {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -80,13 +80,13 @@ impl fmt::Display for Checksum {
 
 /// A line between the first and the last.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Record {
+pub(crate) enum Record {
     Lease { id: u64, ttl_ms: u64 },
     Key(KeyValue),
 }
 
 /// A snapshot writer.
-pub(super) struct Writer<W: Write> {
+pub(crate) struct Writer<W: Write> {
     out: BufWriter<zstd::Encoder<'static, W>>,
     hash: Xxh3,
     keys: u64,
@@ -94,7 +94,7 @@ pub(super) struct Writer<W: Write> {
 }
 
 impl<W: Write> Writer<W> {
-    pub(super) fn begin(out: W, head: &Head) -> io::Result<Self> {
+    pub(crate) fn begin(out: W, head: &Head) -> io::Result<Self> {
         let out = BufWriter::new(zstd::Encoder::new(out, COMPRESSION)?);
         let mut writer = Self { out, hash: Xxh3::new(), keys: 0, leases: 0 };
         let first = Object::new()
@@ -113,7 +113,7 @@ impl<W: Write> Writer<W> {
         self.out.write_all(line.as_bytes())
     }
 
-    pub(super) fn write(&mut self, record: &Record) -> io::Result<()> {
+    pub(crate) fn write(&mut self, record: &Record) -> io::Result<()> {
         match record {
             Record::Lease { id, ttl_ms } => {
                 self.leases += 1;
@@ -126,8 +126,13 @@ impl<W: Write> Writer<W> {
         }
     }
 
+    /// Returns the destination, which has received the output so far, except for what is buffered.
+    pub(crate) fn get_mut(&mut self) -> &mut W {
+        self.out.get_mut().get_mut()
+    }
+
     /// Writes the last line. Nothing is synced.
-    pub(super) fn finish(mut self) -> io::Result<(W, Totals)> {
+    pub(crate) fn finish(mut self) -> io::Result<(W, Totals)> {
         let Self { keys, leases, .. } = self;
         let checksum = Checksum(self.hash.digest());
         let last = Object::new()
@@ -141,7 +146,7 @@ impl<W: Write> Writer<W> {
 }
 
 /// A blocking snapshot reader that validates all input.
-pub(super) struct Reader {
+pub(crate) struct Reader {
     name: String,
     lines: Lines,
     buffer: Vec<u8>,
@@ -158,12 +163,12 @@ impl Reader {
     ///
     /// # Errors
     /// [`Failure::Io`] if it cannot be read; [`Failure::BadFile`] if it is not a snapshot, or has a newer version.
-    pub(super) fn open(path: &Path) -> Result<Self, Failure> {
+    pub(crate) fn open(path: &Path) -> Result<Self, Failure> {
         Self::new(lines::name(path), Lines::open(path))
     }
 
     /// Starts another pass over `input`. Fails like [`open`](Self::open).
-    pub(super) fn rewind(input: &Input) -> Result<Self, Failure> {
+    pub(crate) fn rewind(input: &Input) -> Result<Self, Failure> {
         Self::new(input.name.clone(), input.rewound().and_then(Lines::from_file))
     }
 
@@ -186,17 +191,17 @@ impl Reader {
         Ok(reader)
     }
 
-    pub(super) fn head(&self) -> &Head {
+    pub(crate) fn head(&self) -> &Head {
         &self.head
     }
 
     /// Returns the file size and a counter of the bytes read, for progress reporting.
-    pub(super) fn progress(&self) -> (Option<u64>, Arc<AtomicU64>) {
+    pub(crate) fn progress(&self) -> (Option<u64>, Arc<AtomicU64>) {
         (self.lines.bytes(), self.lines.bytes_read())
     }
 
     /// Returns the totals, once [`next`](Self::next) has reached the end.
-    pub(super) fn totals(&self) -> Option<Totals> {
+    pub(crate) fn totals(&self) -> Option<Totals> {
         self.totals
     }
 
@@ -204,7 +209,7 @@ impl Reader {
     ///
     /// # Errors
     /// [`Failure::Io`]; [`Failure::BadFile`] with the line and what is wrong with it.
-    pub(super) fn next(&mut self) -> Result<Option<Record>, Failure> {
+    pub(crate) fn next(&mut self) -> Result<Option<Record>, Failure> {
         if self.totals.is_some() {
             return Ok(None);
         }

@@ -44,13 +44,22 @@ impl Input {
     }
 
     fn spool(name: String, mut stream: impl Read) -> Result<Self, Failure> {
-        let directory = std::env::temp_dir();
-        let failed = |error| {
-            Failure::io(format!("copying {name} to {} (TMPDIR)", directory.display()), error)
-        };
-        let mut file = tempfile::tempfile_in(&directory).map_err(failed)?;
-        io::copy(&mut stream, &mut file).map_err(failed)?;
-        Ok(Self { name, file })
+        let mut input = Self::temporary(name)?;
+        io::copy(&mut stream, &mut input.file).map_err(|error| input.write_failed(error))?;
+        Ok(input)
+    }
+
+    /// Creates an empty temporary file, to be written through [`rewound`](Self::rewound).
+    pub(crate) fn temporary(name: String) -> Result<Self, Failure> {
+        match tempfile::tempfile() {
+            Ok(file) => Ok(Self { name, file }),
+            Err(error) => Err(copy_failed(&name, error)),
+        }
+    }
+
+    /// Describes an error from writing the temporary file.
+    pub(crate) fn write_failed(&self, error: io::Error) -> Failure {
+        copy_failed(&self.name, error)
     }
 
     /// Returns a handle at the start of the file. All handles share one position, so use one at a time.
@@ -63,4 +72,8 @@ impl Input {
     pub(super) fn bytes(&self) -> u64 {
         self.file.metadata().map_or(0, |file| file.len())
     }
+}
+
+fn copy_failed(name: &str, error: io::Error) -> Failure {
+    Failure::io(format!("copying {name} to {} (TMPDIR)", std::env::temp_dir().display()), error)
 }

@@ -1,8 +1,7 @@
 //! `snapshot`: saves the whole store to a file, and restores it.
 //!
-//! `format` defines the file and `batches` reads its keys; `save`, `restore` and `selected` move data to and from a
-//! cluster.
-//! `saved_access` and `restore_access` handle users and roles, and `input` handles pipes.
+//! `format` defines the file and `batches` reads its keys. `source` reads a cluster for `save`; `restore` and `selected` write
+//! to one. `saved_access` and `restore_access` handle users and roles, and `input` handles pipes.
 
 mod batches;
 mod format;
@@ -12,17 +11,20 @@ mod restore_access;
 mod save;
 mod saved_access;
 mod selected;
+mod source;
 
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use self::format::{Head, Reader, Totals};
+pub(super) use self::format::{COMPRESSION, Head, Reader, Record, Totals, Writer};
 pub(super) use self::input::Input;
 pub(super) use self::restore_access::{AccessRestore, warn_if_exposed};
+pub(super) use self::save::{directory, keep, may_replace, temp_file_beside};
 pub(super) use self::saved_access::SavedAccess;
+pub(super) use self::source::{Source, check_not_restoring};
 use super::seconds_text;
-use crate::kvctl::args::{Format, Global, Snapshot};
+use crate::kvctl::args::{Format, Global, RestoreOptions, Snapshot};
 use crate::kvctl::failure::Failure;
 use crate::kvctl::json::Object;
 use crate::kvctl::output::{Output, counted, narrate};
@@ -32,10 +34,26 @@ pub(crate) async fn snapshot(global: &Global, args: Snapshot) -> Result<(), Fail
     match args {
         Snapshot::Save { file, force, patience } => save::save(global, file, force, patience).await,
         Snapshot::Verify { file } => verify(global, file).await,
-        Snapshot::Restore(args) if args.keys.is_empty() && args.prefixes.is_empty() => {
-            restore::restore(global, args).await
+        Snapshot::Restore { file, options } => {
+            let output = Output::new(global.output)?;
+            restore(global, output, Input::open(file).await?, 0, options).await
         }
-        Snapshot::Restore(args) => selected::restore(global, args).await,
+    }
+}
+
+/// Restores a snapshot, or the keys that `options` select. The source cluster is known to have reached the revision `reached`,
+/// which may be later than the snapshot's.
+pub(super) async fn restore(
+    global: &Global,
+    output: Output,
+    input: Input,
+    reached: u64,
+    options: RestoreOptions,
+) -> Result<(), Failure> {
+    if options.keys.is_empty() && options.prefixes.is_empty() {
+        restore::restore(global, output, input, reached, options).await
+    } else {
+        selected::restore(global, output, input, options).await
     }
 }
 
@@ -52,14 +70,14 @@ async fn verify(global: &Global, file: PathBuf) -> Result<(), Failure> {
 
 /// The summary of a valid file.
 #[derive(Debug)]
-struct Verified {
-    head: Head,
+pub(super) struct Verified {
+    pub(super) head: Head,
     totals: Totals,
     bytes: u64,
 }
 
 /// Reads a file to its end. Blocks.
-fn read_all(mut reader: Reader) -> Result<Verified, Failure> {
+pub(super) fn read_all(mut reader: Reader) -> Result<Verified, Failure> {
     let (bytes, bytes_read) = reader.progress();
     let progress = Progress::new(bytes);
     let mut records = 0_u64;
@@ -75,7 +93,7 @@ fn read_all(mut reader: Reader) -> Result<Verified, Failure> {
 }
 
 /// Runs file I/O on a thread of its own, so that Ctrl-C still works while it blocks.
-async fn blocking<T: Send + 'static>(
+pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
     let done = tokio::task::spawn_blocking(work).await;

@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 use super::batches::{BATCH_KEYS, Batches};
 use super::format::{Checksum, Reader, Record, Totals};
 use super::{AccessRestore, Done, Input, Verified, blocking, read_all, warn_if_exposed};
-use crate::kvctl::args::{Global, Restore};
+use crate::kvctl::args::{Global, RestoreOptions};
 use crate::kvctl::commands::{builder, connect};
 use crate::kvctl::failure::Failure;
 use crate::kvctl::json::Object;
@@ -35,11 +35,15 @@ const BATCHES_IN_FLIGHT: usize = 8;
 /// The maximum number of lease grants in flight.
 const LEASES_IN_FLIGHT: usize = 256;
 
-pub(super) async fn restore(global: &Global, args: Restore) -> Result<(), Failure> {
-    let Restore { file, margin, patience, skip_users, .. } = args;
-    let mut output = Output::new(global.output)?;
+pub(super) async fn restore(
+    global: &Global,
+    mut output: Output,
+    input: Input,
+    reached: u64,
+    options: RestoreOptions,
+) -> Result<(), Failure> {
+    let RestoreOptions { margin, patience, skip_users, .. } = options;
     let started = Instant::now();
-    let input = Input::open(file).await?;
     let reader = Reader::rewind(&input)?;
     let Verified { head, totals, bytes } = blocking(move || read_all(reader)).await?;
     let settings = builder(global).timeout(patience).attempt_timeout(global.timeout);
@@ -51,7 +55,7 @@ pub(super) async fn restore(global: &Global, args: Restore) -> Result<(), Failur
         AccessRestore::plan(global, &kv, &head.access).await?
     };
     let store = RestoreJob { kv, claim: totals.checksum.to_string(), access: access.map(Arc::new) };
-    store.claim(head.revision.saturating_add(margin)).await?;
+    store.claim(head.revision.max(reached).saturating_add(margin)).await?;
     let restored = store.fill(&input, totals.checksum).await;
     let revision = restored.inspect_err(|_failure| {
         narrate("the restore is incomplete: run the same command again");

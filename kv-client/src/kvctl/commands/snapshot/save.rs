@@ -1,10 +1,6 @@
-//! `snapshot save`: reads all keys at one revision, page by page, from any available node.
-//!
-//! Leases have no history, so they are listed right after the revision is chosen. A lease that expires in between is
-//! omitted, and so are its keys.
+//! `snapshot save`: writes a snapshot to a pipe, or atomically to a file.
 
 use std::{
-    collections::BTreeSet,
     fs::{File, Metadata},
     io::{self, IsTerminal as _, Write},
     os::{
@@ -12,20 +8,20 @@ use std::{
         unix::fs::{FileTypeExt as _, MetadataExt as _},
     },
     path::{Path, PathBuf},
+    pin::pin,
     time::{Duration, Instant, SystemTime},
 };
 
-use futures::StreamExt as _;
-use raft_rpc::{IMPORT_MARKER, RESTORE_MARKER};
+use futures::TryStreamExt as _;
 use tempfile::NamedTempFile;
+use tokio::time::timeout;
 
 use super::{
-    Done, SavedAccess, blocking,
+    Done, Source, blocking,
     format::{Head, Record, Totals, Writer},
 };
 use crate::{
-    Client, all,
-    health::Health,
+    Client,
     kvctl::{
         args::Global,
         ask,
@@ -46,7 +42,7 @@ pub(super) async fn save(
     if !force && !global.yes && !is_standard(&file) {
         may_replace(&file).await?;
     }
-    let started = Instant::now();
+    let (started, covers) = (Instant::now(), SystemTime::now());
     let settings = builder(global).timeout(patience).attempt_timeout(global.timeout);
     let kv = connect(settings).map_err(Failure::Read)?;
     let done = |saved: &Saved| {
@@ -63,6 +59,7 @@ pub(super) async fn save(
         // Unlike for a listing, a closed pipe is an error: the backup is incomplete.
         let failed = |error| Failure::io("cannot write the snapshot", error);
         let (saved, _stream) = copy(&kv, stream, failed).await?;
+        record(global, &kv, covers).await;
         done(&saved).narrate("saved");
         return Ok(());
     }
@@ -72,6 +69,7 @@ pub(super) async fn save(
     let failed = |error| Failure::io(file.display().to_string(), error);
     let (saved, written) = copy(&kv, temp_file_beside(&file).map_err(failed)?, failed).await?;
     keep(written, &file).map_err(failed)?;
+    record(global, &kv, covers).await;
     done(&saved).print(&mut output, "saved", saved.head.access.summary())
 }
 
@@ -104,29 +102,12 @@ fn open_stream(path: &Path) -> Result<Option<File>, Failure> {
 }
 
 /// Prompts on a terminal before a file is overwritten. Scripts are not prompted, for compatibility.
-async fn may_replace(file: &Path) -> Result<(), Failure> {
+pub(crate) async fn may_replace(file: &Path) -> Result<(), Failure> {
     let is_interactive = io::stdin().is_terminal() && io::stdout().is_terminal();
     if !is_interactive || !file.is_file() {
         return Ok(());
     }
     ask::confirm(&format!("overwrite {}?", file.display()), "nothing was saved").await
-}
-
-/// Refuses to save the partial data of an import from etcd.
-async fn check_not_importing(kv: &Client, access: &SavedAccess) -> Result<(), Failure> {
-    let is_incomplete = if let SavedAccess::Complete(backup) = access {
-        backup.roles.iter().any(|role| role.name == IMPORT_MARKER)
-    } else {
-        // Only administrators can list roles.
-        kv.cluster().report().await.health() == Health::Restoring
-    };
-    if is_incomplete {
-        return Err(Failure::refused(
-            "data is being imported or restored into this cluster, so it is incomplete",
-            "wait until `kvctl import` or `kvctl snapshot restore` is done, or run it again if it was interrupted",
-        ));
-    }
-    Ok(())
 }
 
 /// Writes the snapshot to `out`.
@@ -135,45 +116,32 @@ async fn copy<W: Write>(
     out: W,
     failed: impl Fn(io::Error) -> Failure,
 ) -> Result<(Saved, W), Failure> {
-    let revision = kv.revision().await.map_err(Failure::Read)?;
-    let leases = kv.leases().await.map_err(Failure::Read)?;
-    let access = SavedAccess::fetch(kv).await?;
-    check_not_importing(kv, &access).await?;
-    let cluster_id = kv.directory().cluster_id().map(|id| id.to_string()).unwrap_or_default();
-    let created = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
-    let head = Head { cluster_id, revision, created, access };
+    let source = Source::open(kv).await?;
+    let head = source.head.clone();
     let mut writer = Writer::begin(Counting { out, bytes: 0 }, &head).map_err(&failed)?;
-    let mut ids = BTreeSet::new();
-    for lease in leases {
-        ids.insert(lease.lease);
-        let record = Record::Lease { id: lease.lease, ttl_ms: lease.ttl_ms };
-        writer.write(&record).map_err(&failed)?;
-    }
+    let mut records = pin!(source.records());
     let progress = Progress::new(None);
-    let mut items = kv.range(all()).at(revision).stream();
     let mut keys = 0_u64;
-    while let Some(found) = items.next().await {
-        let found = found.map_err(Failure::Read)?;
-        if found.key == RESTORE_MARKER {
-            return Err(Failure::refused(
-                "a snapshot is being restored into this cluster, so its data is incomplete",
-                "wait until `kvctl snapshot restore` is done, or run it again if it was interrupted",
-            ));
-        }
-        if found.lease == 0 || ids.contains(&found.lease) {
-            writer.write(&Record::Key(found)).map_err(&failed)?;
-        }
-        keys += 1;
-        if keys.is_multiple_of(SHOWN_EVERY) {
-            progress.show(0, keys, "keys");
+    while let Some(record) = records.try_next().await? {
+        writer.write(&record).map_err(&failed)?;
+        if let Record::Key(_) = record {
+            keys += 1;
+            if keys.is_multiple_of(SHOWN_EVERY) {
+                progress.show(0, keys, "keys");
+            }
         }
     }
     let (counting, totals) = writer.finish().map_err(&failed)?;
     Ok((Saved { head, totals, bytes: counting.bytes }, counting.out))
 }
 
+/// Reports the backup to the cluster, for its metrics. The snapshot is good even if that fails.
+async fn record(global: &Global, kv: &Client, covers: SystemTime) {
+    drop(timeout(global.timeout, kv.record_backup(covers)).await);
+}
+
 /// Creates a temporary file next to `target`, with mode 0600: a snapshot holds password hashes.
-fn temp_file_beside(target: &Path) -> io::Result<NamedTempFile> {
+pub(crate) fn temp_file_beside(target: &Path) -> io::Result<NamedTempFile> {
     if std::fs::metadata(target).is_ok_and(|existing| !existing.is_file()) {
         return Err(io::Error::new(
             io::ErrorKind::AlreadyExists,
@@ -183,13 +151,15 @@ fn temp_file_beside(target: &Path) -> io::Result<NamedTempFile> {
     tempfile::Builder::new().prefix(".kvctl-").tempfile_in(directory(target))
 }
 
-fn keep(file: NamedTempFile, target: &Path) -> io::Result<()> {
+/// Makes a temporary file durable under the name `target`.
+pub(crate) fn keep(file: NamedTempFile, target: &Path) -> io::Result<()> {
     file.as_file().sync_all()?;
     file.persist(target)?;
     File::open(directory(target))?.sync_all()
 }
 
-fn directory(file: &Path) -> &Path {
+/// Returns the directory that contains `file`.
+pub(crate) fn directory(file: &Path) -> &Path {
     match file.parent() {
         Some(parent) if parent != Path::new("") => parent,
         Some(_) | None => Path::new("."),

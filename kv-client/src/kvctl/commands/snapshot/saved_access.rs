@@ -31,7 +31,7 @@ pub(crate) enum SavedAccess {
 impl SavedAccess {
     /// Fetches users and roles. Warns instead of failing if that is not allowed or supported: the keys still need a
     /// backup.
-    pub(super) async fn fetch(kv: &Client) -> Result<Self, Failure> {
+    pub(crate) async fn fetch(kv: &Client) -> Result<Self, Failure> {
         let omitted = |enabled, reason: &str| {
             narrate(&format!("warning: the snapshot will not include users and roles: {reason}"));
             Ok(Self::Omitted { enabled })
@@ -61,7 +61,7 @@ impl SavedAccess {
     }
 
     /// Returns whether the saved cluster is known to have required authentication.
-    pub(super) const fn was_enabled(&self) -> bool {
+    pub(crate) const fn was_enabled(&self) -> bool {
         matches!(
             self,
             Self::Omitted { enabled: true } | Self::Complete(AccessBackup { enabled: true, .. })
@@ -69,7 +69,7 @@ impl SavedAccess {
     }
 
     /// Returns a one-line description.
-    pub(super) fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         match self {
             Self::Unknown | Self::Omitted { .. } => "users and roles are not included".to_owned(),
             Self::Complete(backup) => {
@@ -80,7 +80,7 @@ impl SavedAccess {
     }
 
     /// Returns the fields for a command's JSON output, which are null where unknown.
-    pub(super) fn summary(&self) -> Object {
+    pub(crate) fn summary(&self) -> Object {
         let backup = if let Self::Complete(backup) = self { Some(backup) } else { None };
         Object::new()
             .with("users", backup.map(|it| it.users.len()))
@@ -89,7 +89,7 @@ impl SavedAccess {
     }
 
     /// Adds the field `auth` to the first line of a snapshot.
-    pub(super) fn write(&self, head: Object) -> Object {
+    pub(crate) fn write(&self, head: Object) -> Object {
         let auth = Object::new().with("enabled", self.was_enabled());
         let auth = match self {
             Self::Unknown => return head,
@@ -103,7 +103,7 @@ impl SavedAccess {
     }
 
     /// Parses the field `auth` of the first line of a snapshot.
-    pub(super) fn read(head: &mut Fields) -> Result<Self, String> {
+    pub(crate) fn read(head: &mut Fields) -> Result<Self, String> {
         let Some(mut auth) = head.object("auth")? else { return Ok(Self::Unknown) };
         let enabled = auth.flag("enabled")?;
         if auth.flag("omitted")? {
@@ -123,7 +123,7 @@ fn role_count(backup: &AccessBackup) -> usize {
     backup.roles.iter().filter(|role| role.name != raft_rpc::ROOT).count()
 }
 
-pub(super) fn counts(backup: &AccessBackup) -> String {
+pub(crate) fn counts(backup: &AccessBackup) -> String {
     let (users, roles) = (backup.users.len() as u64, role_count(backup) as u64);
     format!("{} and {}", counted(users, "user"), counted(roles, "role"))
 }

@@ -15,7 +15,7 @@ use super::batches::{Batch, Batches};
 use super::format::{Head, Reader, Totals};
 use super::restore::{failed, unchanged};
 use super::{Done, Input, warn_if_exposed};
-use crate::kvctl::args::{Global, Restore};
+use crate::kvctl::args::{Global, RestoreOptions};
 use crate::kvctl::ask;
 use crate::kvctl::commands::import::is_skipped;
 use crate::kvctl::commands::{builder, bytes, connect};
@@ -26,10 +26,13 @@ use crate::kvctl::progress::Progress;
 use crate::transaction::{key, put};
 use crate::{Client, KeyRange, KeyValue, only, prefix};
 
-pub(super) async fn restore(global: &Global, args: Restore) -> Result<(), Failure> {
-    let mut output = Output::new(global.output)?;
+pub(super) async fn restore(
+    global: &Global,
+    mut output: Output,
+    input: Input,
+    args: RestoreOptions,
+) -> Result<(), Failure> {
     let started = Instant::now();
-    let input = Input::open(args.file).await?;
     let settings = builder(global).timeout(args.patience).attempt_timeout(global.timeout);
     let kv = connect(settings).map_err(Failure::Write)?;
     let run =
