@@ -7,7 +7,7 @@ use kv_state::{
     access::{self, Access, Author, Keys, LiveAccess, NOBODY, Need, Rules, SUPERUSER, UserId},
     command,
 };
-use raft_rpc::{AdminRequest, Redacted, TokenId, WireError};
+use raft_rpc::{AdminRequest, KeyRange, Permission, Redacted, TokenId, WireError};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::refusal;
@@ -203,6 +203,20 @@ impl AuthContext {
     pub(crate) fn permits(&self, need: Need<'_>) -> bool {
         !self.is_enabled()
             || self.current_user().is_some_and(|user| self.user_has(user, need.under(self.rules)))
+    }
+
+    /// Returns the permissions of the principal's roles.
+    pub(crate) fn permissions(&self) -> Vec<Permission> {
+        if !self.is_enabled() || self.principal == Principal::Superuser {
+            let all = KeyRange::prefix("");
+            let (read, write) = (Permission::Read(all.clone()), Permission::Write(all));
+            return vec![read, write, Permission::Operate, Permission::Admin];
+        }
+        self.current_user()
+            .into_iter()
+            .flat_map(|user| self.access.permissions(user))
+            .cloned()
+            .collect()
     }
 
     pub(crate) fn check(&self, need: Need<'_>) -> Result<(), WireError> {

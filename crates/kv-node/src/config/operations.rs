@@ -43,6 +43,8 @@ pub struct OperationsConfig {
     pub etcd_progress: Duration,
     /// The host names under which the web console is served, in addition to those of the members.
     pub http_hosts: Vec<String>,
+    /// Whether the web console lets visitors edit keys without logging in.
+    pub http_anonymous_edit: bool,
     /// An additional address that serves health checks and metrics without TLS.
     pub http_listen: Option<SocketAddr>,
     /// Lists of listeners, and the limits of their HTTP/2 connections.
@@ -88,6 +90,7 @@ impl Default for OperationsConfig {
             etcd_request_bytes: 1_536 << 10,
             etcd_progress: Duration::from_secs(10 * 60),
             http_hosts: Vec::new(),
+            http_anonymous_edit: false,
             http_listen: None,
             listen: ListenConfig::default(),
             tls: None,

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     monitor::Monitor,
-    telemetry::{alarms::Alarm, rates::Rates},
+    telemetry::{alarms::Alarm, rates::Rates, slow_requests::SlowRequest},
 };
 
 /// The status of a node, as served at `/node.json`.
@@ -53,6 +53,12 @@ pub struct NodeSummary {
     pub disk_free: Option<u64>,
     /// The load of the last second.
     pub figures: Rates,
+    /// The size of the keys, values and history in bytes. Unknown before release 0.4.0.
+    pub data_bytes: Option<u64>,
+    /// `quota.size` in bytes, or 0 for no limit.
+    pub quota_bytes: u64,
+    /// The latest slow requests, newest first.
+    pub slow_requests: Vec<SlowRequest>,
 }
 
 /// An active alarm.
@@ -82,6 +88,7 @@ impl NodeSummary {
         let is_full = status.storage == StorageState::Full;
         // A node over its quota still replicates.
         let can_store = status.storage == StorageState::Ok || is_full && description.has_disk_space;
+        let usage = monitor.capacity.usage();
         Self {
             id: status.id,
             release: RELEASE.to_owned(),
@@ -102,7 +109,15 @@ impl NodeSummary {
             connections: monitor.telemetry.metrics.connections.clients.get(),
             disk_free: monitor.disk_free(),
             figures: Rates::clone(&monitor.telemetry.rates.load()),
+            data_bytes: Some(usage.used),
+            quota_bytes: usage.quota,
+            slow_requests: monitor.telemetry.slow_requests.recent(),
         }
+    }
+
+    /// Removes the keys of slow requests, for an operator who may not read all keys.
+    pub fn hide_keys(&mut self) {
+        self.slow_requests.iter_mut().for_each(|request| request.key = None);
     }
 }
 

@@ -14,8 +14,8 @@ use kv_state::{
     limits::{Limits, OPERATIONS_MAX, VALUE_BYTES_MAX},
 };
 use raft_rpc::{
-    AccessChange, AdminRequest, Consistency, KeyRange, MemberChange, Request, WireError,
-    WriteOperation, WriteRequest,
+    AccessChange, AdminRequest, Consistency, KeyRange, MemberChange, Permission, Request,
+    WireError, WriteOperation, WriteRequest,
 };
 
 use super::{Op, Operation, RequestContext, Service, locks::joined_queue, sessions::PooledTag};
@@ -269,6 +269,18 @@ impl Service {
     ) -> Result<(), WireError> {
         let checked = self.auth_of(ctx).check(need);
         checked.inspect_err(|error| self.deny(ctx, operation, action, error))
+    }
+
+    /// Returns whether a permission is granted, so that a front end can offer only what will succeed. Nothing is audited.
+    #[must_use]
+    pub fn permits(&self, ctx: &RequestContext, need: Need<'_>) -> bool {
+        self.auth_of(ctx).permits(need)
+    }
+
+    /// Returns all permissions of the principal. Their ranges may overlap.
+    #[must_use]
+    pub fn permissions(&self, ctx: &RequestContext) -> Vec<Permission> {
+        self.auth_of(ctx).permissions()
     }
 }
 

@@ -74,6 +74,11 @@ impl Protocol {
         matches!(self, Self::Grpc | Self::Json)
     }
 
+    /// Returns whether the node tags the client's writes, which makes its own retries idempotent.
+    pub(super) const fn uses_session_pool(self) -> bool {
+        matches!(self, Self::Grpc | Self::Json | Self::Http)
+    }
+
     /// Returns whether the node retries on behalf of the client. Only a native client can do that safely itself.
     pub(super) const fn server_retries(self) -> bool {
         !matches!(self, Self::Native)

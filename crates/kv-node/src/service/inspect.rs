@@ -8,7 +8,7 @@ use std::{
 use kv_replica::pipeline::{Attempt, Decision, RequestKind, Retries};
 use kv_state::{
     StateReader,
-    access::{Need, Rules},
+    access::{Keys, Need, Rules},
 };
 use raft_core::{NodeId, RoleKind};
 use raft_rpc::{AccessBackup, Inspection, NodeDescription, NodeStatus, WireError};
@@ -60,7 +60,22 @@ impl Service {
 
     /// Returns a report on any member, redacted unless the principal is an operator.
     pub async fn inspect(&self, ctx: &RequestContext, node: u64) -> Inspection {
-        self.disclose(ctx, inspect(&self.monitor, node).await)
+        let mut inspection = inspect(&self.monitor, node).await;
+        if let Inspection::Report(report) = &mut inspection
+            && !self.may_read_all(ctx)
+        {
+            let json = &mut report.0.node_json;
+            let mut summary: NodeSummary = serde_json::from_str(json).unwrap_or_default();
+            summary.hide_keys();
+            *json = serde_json::to_string(&summary).unwrap_or_default();
+        }
+        self.disclose(ctx, inspection)
+    }
+
+    /// Returns whether the principal may read all keys, and so may see those that a report names.
+    #[must_use]
+    pub fn may_read_all(&self, ctx: &RequestContext) -> bool {
+        self.permits(ctx, Need::Read(Keys::ALL))
     }
 
     /// Returns a warning while a restore or an import from etcd is incomplete.
@@ -83,11 +98,12 @@ impl Service {
     /// The principal is not an operator.
     pub async fn summary(&self, ctx: &RequestContext) -> Result<NodeSummary, WireError> {
         self.authorize(ctx, Operation::Admin, "status", Need::Operate)?;
-        Ok(NodeSummary::new(
-            &self.monitor,
-            &self.monitor.status().await,
-            &describe(&self.monitor).await,
-        ))
+        let (status, description) = (self.monitor.status().await, describe(&self.monitor).await);
+        let mut summary = NodeSummary::new(&self.monitor, &status, &description);
+        if !self.may_read_all(ctx) {
+            summary.hide_keys();
+        }
+        Ok(summary)
     }
 
     /// Returns all metrics.

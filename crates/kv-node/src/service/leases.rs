@@ -123,6 +123,26 @@ impl Service {
         checked.inspect_err(|error| self.deny(ctx, Operation::Lease, "inspect_lease", error))?;
         Ok(keys)
     }
+
+    /// Returns the first `limit` keys of each lease from the local state, without those that the principal may not read.
+    ///
+    /// # Errors
+    /// `Storage`, or the node is stopping.
+    pub async fn sample_lease_keys(
+        &self,
+        ctx: &RequestContext,
+        leases: Vec<u64>,
+        limit: usize,
+    ) -> Result<Vec<Vec<Bytes>>, WireError> {
+        let (state, auth) = (self.monitor.state.clone(), self.auth_of(ctx));
+        let sample = move |lease| {
+            let mut keys = state.first_keys_of_lease(lease, limit)?;
+            keys.retain(|key| auth.permits(Need::Read(Keys::One(key))));
+            Ok(keys)
+        };
+        let samples = spawn_blocking(move || leases.into_iter().map(sample).collect()).await;
+        samples.map_err(|_cancelled| WireError::ShuttingDown { node: self.local.node() })?
+    }
 }
 
 impl Renewer for (StateReader, AuthContext) {

@@ -62,6 +62,7 @@ pub use crate::{
         families::Format,
         rpc::{RpcCall, RpcMetrics},
     },
+    telemetry::slow_requests::SlowRequest,
 };
 
 /// A request and its execution options.

@@ -1,4 +1,4 @@
-//! Tags the writes of etcd clients, which have no sessions, from a [`SessionPool`] per user.
+//! Tags the writes of etcd clients and the web console, which have no sessions, from a [`SessionPool`] per user.
 //!
 //! A write waits for a session. It is sent untagged only if the cluster refuses to register one.
 
@@ -67,7 +67,7 @@ impl Service {
         // Any user could guess, and use up, the sequence numbers of an anonymous session.
         let is_guessable = user == NOBODY && pending.auth.is_enabled();
         if pending.tag.is_some()
-            || !pending.ctx.protocol.is_etcd()
+            || !pending.ctx.protocol.uses_session_pool()
             || pending.operation == Operation::Session
             || is_guessable
         {

@@ -1,11 +1,16 @@
-//! [`SlowRequests`]: logs each slow request with the time that it spent in each stage.
+//! [`SlowRequests`]: logs each slow request with the time that it spent in each stage, and keeps the latest for the
+//! web console.
 //!
 //! The log target is `kv_server::server::slow_requests`.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::VecDeque,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 
 use crate::{config::operations::LiveOperations, telemetry::metrics::Operation};
 
@@ -16,6 +21,8 @@ const LINES_MAX: u32 = 10;
 const SECOND: Duration = Duration::from_secs(1);
 /// Keys are truncated to this many bytes.
 const KEY_BYTES_SHOWN: usize = 128;
+/// The number of requests that are kept.
+const RECENT_MAX: usize = 20;
 
 /// The rate-limited log of slow requests.
 #[derive(Debug)]
@@ -23,6 +30,24 @@ pub(crate) struct SlowRequests {
     /// The source of `log.slow` and `log.keys`.
     operations: LiveOperations,
     lines: Mutex<Lines>,
+    /// The latest requests with the time of their completion, newest first.
+    recent: Mutex<VecDeque<(Instant, SlowRequest)>>,
+}
+
+/// A slow request, with the fields of its log line.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SlowRequest {
+    /// The seconds since it completed.
+    ago_s: u64,
+    op: String,
+    pub(crate) key: Option<String>,
+    from: String,
+    ok: bool,
+    took_ms: u64,
+    queue_ms: Option<u64>,
+    quorum_ms: Option<u64>,
+    data_ms: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -50,7 +75,7 @@ pub(crate) struct CompletedRequest<'a> {
 impl SlowRequests {
     pub(crate) fn new(operations: LiveOperations) -> Self {
         let lines = Mutex::new(Lines { since: Instant::now(), written: 0, left_out: 0 });
-        Self { operations, lines }
+        Self { operations, lines, recent: Mutex::default() }
     }
 
     /// Returns whether a request of this duration is slow.
@@ -66,19 +91,40 @@ impl SlowRequests {
             tracing::warn!(target: LOG_TARGET, left_out, "more requests were slow");
         }
         let key = if self.operations.load().log_keys { key() } else { None };
-        let key = key.map(|key| format_key(&key));
-        let CompletedRequest { operation, from, took, queued, quorum, data, is_ok } = request;
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        tracing::warn!(target: LOG_TARGET, op = operation.as_str(),
-            key,
-            from,
-            ok = is_ok,
-            took_ms = millis(*took),
-            queue_ms = queued.map(millis),
-            quorum_ms = quorum.map(millis),
-            data_ms = data.map(millis),
+        let slow = SlowRequest {
+            ago_s: 0,
+            op: request.operation.as_str().to_owned(),
+            key: key.map(|key| format_key(&key)),
+            from: request.from.to_owned(),
+            ok: request.is_ok,
+            took_ms: millis(request.took),
+            queue_ms: request.queued.map(millis),
+            quorum_ms: request.quorum.map(millis),
+            data_ms: request.data.map(millis),
+        };
+        tracing::warn!(target: LOG_TARGET, op = slow.op,
+            key = slow.key,
+            from = slow.from,
+            ok = slow.ok,
+            took_ms = slow.took_ms,
+            queue_ms = slow.queue_ms,
+            quorum_ms = slow.quorum_ms,
+            data_ms = slow.data_ms,
             "slow request"
         );
+        let mut recent = self.recent.lock();
+        recent.truncate(RECENT_MAX - 1);
+        recent.push_front((Instant::now(), slow));
+    }
+
+    /// Returns the latest requests that were logged, newest first.
+    pub(crate) fn recent(&self) -> Vec<SlowRequest> {
+        let aged = |(at, request): &(Instant, SlowRequest)| SlowRequest {
+            ago_s: at.elapsed().as_secs(),
+            ..request.clone()
+        };
+        self.recent.lock().iter().map(aged).collect()
     }
 }
 

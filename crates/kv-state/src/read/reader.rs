@@ -234,6 +234,14 @@ impl StateReader {
     /// # Errors
     /// `Storage`.
     pub fn keys_of_lease(&self, lease: u64) -> Result<Vec<Bytes>, WireError> {
+        self.first_keys_of_lease(lease, usize::MAX)
+    }
+
+    /// Like [`keys_of_lease`](Self::keys_of_lease), but returns at most `limit` keys.
+    ///
+    /// # Errors
+    /// `Storage`.
+    pub fn first_keys_of_lease(&self, lease: u64, limit: usize) -> Result<Vec<Bytes>, WireError> {
         let prefix = attachment(lease, b"");
         let view = self.store.now().view();
         let failed = |error: Error| self.storage(&error);
@@ -241,7 +249,10 @@ impl StateReader {
             view.iter(META, Bound::Included(&prefix), Bound::Unbounded).map_err(failed)?;
         let mut is_valid = iter.seek_to_first().map_err(failed)?;
         let mut keys = Vec::new();
-        while is_valid && let Some(key) = iter.key().strip_prefix(&*prefix) {
+        while is_valid
+            && keys.len() < limit
+            && let Some(key) = iter.key().strip_prefix(&*prefix)
+        {
             keys.push(Bytes::copy_from_slice(key));
             is_valid = iter.next().map_err(failed)?;
         }

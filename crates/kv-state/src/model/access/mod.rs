@@ -167,7 +167,7 @@ impl Access {
     }
 
     /// Returns the permissions of all roles of a user.
-    pub(crate) fn permissions(&self, user: UserId) -> impl Iterator<Item = &Permission> + Clone {
+    pub fn permissions(&self, user: UserId) -> impl Iterator<Item = &Permission> + Clone {
         let roles = self.user_by_id(user).into_iter().flat_map(|(_name, user)| &user.roles);
         roles.flat_map(|role| match self.roles.get(role) {
             Some(added) if role != ROOT => &added.permissions[..],
