@@ -35,7 +35,7 @@ pub(crate) enum FrontEnd {
 
 impl FrontEnd {
     pub(crate) const ALL: [Self; 4] = [Self::Native, Self::Grpc, Self::Json, Self::Console];
-    /// All but the console, which is read-only.
+    /// All but the console, which has no plain writes: see `console_api`.
     pub(crate) const APIS: [Self; 3] = [Self::Native, Self::Grpc, Self::Json];
 
     /// Returns the name in the audit log.
@@ -161,10 +161,44 @@ pub(crate) struct Session {
 }
 
 /// An HTTP response whose body has not been read yet.
-struct HttpResponse {
-    status: u16,
-    head: String,
+pub(crate) struct HttpResponse {
+    pub(crate) status: u16,
+    pub(crate) head: String,
     body: BufReader<Io>,
+}
+
+impl HttpResponse {
+    /// Sends a request on a new connection. `head` has the request line and the headers, except for the length.
+    pub(crate) async fn to(
+        connector: &dyn Connector,
+        address: &str,
+        head: &str,
+        body: &[u8],
+    ) -> Self {
+        let head = format!("{head}content-length: {}\r\n\r\n", body.len());
+        let mut io = BufReader::new(connector.connect(address).await.unwrap());
+        io.write_all(&[head.as_bytes(), body].concat()).await.unwrap();
+        io.flush().await.unwrap();
+        let mut head = String::new();
+        while !head.ends_with("\r\n\r\n") {
+            assert_ne!(io.read_line(&mut head).await.unwrap(), 0, "closed after {head:?}");
+        }
+        let status = head.split(' ').nth(1).unwrap().parse().unwrap();
+        Self { status, head, body: io }
+    }
+
+    /// Reads a body whose length is given in the head.
+    pub(crate) async fn text(&mut self) -> String {
+        let head = self.head.to_lowercase();
+        let length = head.lines().find_map(|it| it.strip_prefix("content-length:")).unwrap();
+        let mut text = String::new();
+        (&mut self.body)
+            .take(length.trim().parse().unwrap())
+            .read_to_string(&mut text)
+            .await
+            .unwrap();
+        text
+    }
 }
 
 impl Session {
@@ -460,10 +494,8 @@ impl Session {
         request: &str,
         body: &str,
     ) -> Result<(String, String), Rejection> {
-        let (mut response, mut text) = (self.http(request, body).await, String::new());
-        let length = response.head.lines().find_map(|it| it.strip_prefix("content-length: "));
-        let length = length.unwrap().parse().unwrap();
-        (&mut response.body).take(length).read_to_string(&mut text).await.unwrap();
+        let mut response = self.http(request, body).await;
+        let text = response.text().await;
         match response.status {
             200 => Ok((response.head, text)),
             400 => Err(Rejection::Invalid),
@@ -481,20 +513,11 @@ impl Session {
             (token, FrontEnd::Console) => format!("cookie: kv-token={token}\r\n"),
             (token, _) => format!("authorization: {token}\r\n"),
         };
-        let (host, length) = (&self.endpoint, body.len());
-        let request = format!(
-            "{request} HTTP/1.0\r\nhost: {host}\r\n{credentials}\
-             content-type: application/json\r\ncontent-length: {length}\r\n\r\n{body}"
+        let host = &self.endpoint;
+        let head = format!(
+            "{request} HTTP/1.0\r\nhost: {host}\r\n{credentials}content-type: application/json\r\n"
         );
-        let mut io = BufReader::new(self.connector.connect(host).await.unwrap());
-        io.write_all(request.as_bytes()).await.unwrap();
-        io.flush().await.unwrap();
-        let mut head = String::new();
-        while !head.ends_with("\r\n\r\n") {
-            assert_ne!(io.read_line(&mut head).await.unwrap(), 0, "closed after {head:?}");
-        }
-        let status = head.split(' ').nth(1).unwrap().parse().unwrap();
-        HttpResponse { status, head, body: io }
+        HttpResponse::to(&*self.connector, host, &head, body.as_bytes()).await
     }
 }
 

@@ -1,5 +1,4 @@
-//! Monitoring: Prometheus and its rules, the web console, `kvctl top` and the log. Uses Debian's Prometheus and
-//! Chromium.
+//! Monitoring: Prometheus and its rules, `kvctl top` and the log. Uses Debian's Prometheus.
 
 use std::{
     collections::BTreeSet,
@@ -106,35 +105,6 @@ async fn alerts_and_dashboard_use_existing_metrics() {
     referenced.remove("kv_tls_expiry_timestamp_seconds");
     let missing: Vec<&String> = referenced.iter().filter(|name| !metrics.contains(*name)).collect();
     assert!(missing.is_empty(), "{missing:?} are not in:\n{metrics}");
-}
-
-#[tokio::test]
-async fn console_shows_nodes_and_escapes_keys() {
-    let Some(chromium) = require::program("chromium", "chromium") else { return };
-    let cluster = Cluster::started(programs!(), 3).await;
-    let kv = cluster.client().await;
-    kv.put("<img src=x onerror=document.title='run'>", "<b>bold</b>").await.unwrap();
-    let profile = cluster.root().join("chromium");
-    let url = format!("http://{}/", cluster.endpoint(node(2)));
-    let output = tokio::task::spawn_blocking(move || {
-        Command::new(chromium)
-            .args(["--headless=new", "--no-sandbox", "--disable-gpu", "--dump-dom"])
-            .args(["--timeout=20000", "--virtual-time-budget=3000"])
-            .arg(format!("--user-data-dir={}", profile.display()))
-            .arg(url)
-            .stderr(Stdio::null())
-            .output()
-    });
-    let page = String::from_utf8(output.await.unwrap().unwrap().stdout).unwrap();
-    for part in [
-        "3 of 3 nodes up, 1 more may fail",
-        "restart: safe",
-        "&lt;img src=x onerror=document.title='run'&gt;",
-        "&lt;b&gt;bold&lt;/b&gt;",
-        "<title>✓ kv-server",
-    ] {
-        assert!(page.contains(part), "no {part:?} in {page}");
-    }
 }
 
 #[tokio::test]

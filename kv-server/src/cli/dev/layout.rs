@@ -139,6 +139,7 @@ impl Layout {
             node.peer.to_string(),
             "--cluster".to_owned(),
             self.cluster.clone(),
+            "--http-anonymous-edit".to_owned(),
         ];
         if let Some((directory, _)) = &self.tls {
             let file = |name: &str| directory.join(name).display().to_string();

@@ -158,6 +158,7 @@ const LIVE: &[&str] = &[
     "storage.snapshot-rate",
     "quota.size",
     "http.hosts",
+    "http.anonymous-edit",
     "http.open-metrics",
     "etcd.max-txn-ops",
     "etcd.max-request-bytes",

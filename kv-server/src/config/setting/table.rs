@@ -349,6 +349,8 @@ pub static SETTINGS: &[Setting] = &[
         show: |draft| Some(draft.operations.http_hosts.join(",")),
         check: |_draft| None },
 
+    switch!("http.anonymous-edit", "http-anonymous-edit", "KV_HTTP_ANONYMOUS_EDIT", operations.http_anonymous_edit,
+        "Allow editing keys in the web console without logging in; `kv-server dev` sets it"),
     switch!("http.open-metrics", "http-open-metrics", "KV_HTTP_OPEN_METRICS", operations.open_metrics,
         "Serve metrics without authentication, even if the cluster has users"),
 

@@ -132,7 +132,9 @@ pub(crate) fn error_response(ctx: &RequestContext, error: &WireError) -> HttpRes
         | WireError::LeaseNotFound { .. }
         | WireError::Unsupported { .. } => StatusCode::SERVICE_UNAVAILABLE,
     };
-    let text = if let WireError::Denied { reason, advice, .. } = error {
+    let text = if let WireError::Denied { reason, advice, .. }
+    | WireError::Unsupported { reason, advice, .. } = error
+    {
         format!("{reason}: {advice}\n")
     } else {
         format!("{error}\n")

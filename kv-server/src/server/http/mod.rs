@@ -7,10 +7,7 @@ mod credentials;
 mod origins;
 mod probes;
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, OnceLock},
-};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures::{FutureExt as _, future::BoxFuture};
@@ -232,25 +229,26 @@ impl HttpService {
         if client.trust == Trust::Sufficient && request.method() == Method::POST {
             match request.uri().path() {
                 "/login" => return credentials::log_in(&self.service, conn, request).await,
-                "/logout" => return credentials::log_out(conn),
+                "/logout" => {
+                    return console::refuse_other_origin(&request)
+                        .unwrap_or_else(|| credentials::log_out(conn));
+                }
                 _ => {}
             }
         }
-        let request = &request;
-        if let Some(refused) = refuse_method(request.method()) {
+        if !console::is_edit(&request)
+            && let Some(refused) = refuse_method(request.method())
+        {
             return refused;
         }
-        if !is_probe(request)
+        if !is_probe(&request)
             && let Some(reason) = client.trust.refusal_reason()
         {
             return reply(StatusCode::FORBIDDEN, TEXT, format!("{reason}\n"));
         }
-        let query = parse_query(request.uri().query().unwrap_or_default());
-        match self.monitoring(request, conn).await {
+        match self.monitoring(&request, conn).await {
             Some(response) => response,
-            None => {
-                self.console.handle(request, conn, &query).await.unwrap_or_else(|| not_found("/, "))
-            }
+            None => self.console.handle(request, conn).await.unwrap_or_else(|| not_found("/, ")),
         }
     }
 
@@ -329,10 +327,6 @@ pub(crate) fn refuse_method(method: &Method) -> Option<HttpResponse> {
     let mut refused = reply(StatusCode::METHOD_NOT_ALLOWED, TEXT, "only GET and HEAD\n");
     refused.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
     Some(refused)
-}
-
-fn parse_query(query: &str) -> BTreeMap<&str, &str> {
-    query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, ""))).collect()
 }
 
 /// Returns the response to `/version`. Some of etcd's clients reject additional fields.

@@ -45,6 +45,15 @@ pub(crate) struct ClusterView {
     nodes: Vec<Member>,
 }
 
+impl ClusterView {
+    /// Returns a copy without the keys of slow requests.
+    pub(crate) fn without_keys(&self) -> Self {
+        let mut copy = self.clone();
+        copy.nodes.iter_mut().flat_map(|node| &mut node.view).for_each(NodeSummary::hide_keys);
+        copy
+    }
+}
+
 #[derive(Clone, PartialEq, Debug, Serialize)]
 struct Member {
     id: u64,
@@ -159,8 +168,7 @@ impl Overview {
             };
             serde_json::from_slice::<NodeSummary>(&body).map_err(io::Error::other)
         };
-        let timed_out =
-            |_elapsed| io::Error::new(io::ErrorKind::TimedOut, "it does not answer in time");
+        let timed_out = |_elapsed| io::Error::new(io::ErrorKind::TimedOut, "the request timed out");
         let view = timeout(FETCH_TIMEOUT, fetch).await.map_err(timed_out)??;
         if view.id != id.get() {
             return Err(io::Error::other(format!("node {} answers there", view.id)));
@@ -239,17 +247,22 @@ fn healthy(nodes: &[Member], without: Option<u64>) -> impl Iterator<Item = &Memb
 fn assess_restart(nodes: &[Member], id: u64) -> Restart {
     let needed = quorum_size(nodes);
     let others: Vec<String> = healthy(nodes, Some(id)).map(|node| node.id.to_string()).collect();
-    let leader = leader(nodes);
-    let (is_safe, reason) = match leader {
+    let keep_quorum = match &*others {
+        [only] => format!("node {only} keeps the quorum"),
+        [first @ .., last] => format!("nodes {} and {last} keep the quorum", first.join(", ")),
+        [] => String::new(),
+    };
+    let (is_safe, reason) = match leader(nodes) {
         None => (false, "the cluster has no leader".to_owned()),
         Some(_) if is_diverged(nodes) => (false, "the nodes have diverged".to_owned()),
-        Some(_) if others.len() < needed => {
-            (false, format!("the others are {} of {needed} voters that are needed", others.len()))
-        }
+        Some(_) if others.len() < needed => (
+            false,
+            format!("a quorum needs {needed} healthy voters, and {} would remain", others.len()),
+        ),
         Some(leader) if leader == id => {
-            (true, format!("{} keep the quorum; it hands over first", others.join(", ")))
+            (true, format!("{keep_quorum}; leadership is transferred first"))
         }
-        Some(_) => (true, format!("{} keep the quorum", others.join(", "))),
+        Some(_) => (true, keep_quorum),
     };
     Restart { is_safe, reason }
 }
@@ -296,11 +309,12 @@ mod tests {
     #[test]
     fn restart_is_safe_with_caught_up_quorum() {
         let all = cluster(&[Some(9_000), Some(9_000), Some(8_500)]);
-        assert_eq!(verdict(&all, 2), (true, "1, 3 keep the quorum".to_owned()));
-        let hands_over = "2, 3 keep the quorum; it hands over first".to_owned();
+        assert_eq!(verdict(&all, 2), (true, "nodes 1 and 3 keep the quorum".to_owned()));
+        let hands_over =
+            "nodes 2 and 3 keep the quorum; leadership is transferred first".to_owned();
         assert_eq!(verdict(&all, 1), (true, hands_over));
         let behind = cluster(&[Some(9_000), Some(9_000), Some(100)]);
-        let reason = "the others are 1 of 2 voters that are needed".to_owned();
+        let reason = "a quorum needs 2 healthy voters, and 1 would remain".to_owned();
         assert_eq!(verdict(&behind, 2), (false, reason));
         assert!(verdict(&behind, 3).0, "it is not needed itself");
         let away = cluster(&[None, Some(9_000), Some(9_000)]);

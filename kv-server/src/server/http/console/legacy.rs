@@ -1,4 +1,4 @@
-//! The console's key browser: lists keys page by page, and their history, through ordinary client requests.
+//! `/keys.json` and `/history.json`, which remain for scripts that were written against release 0.3.0.
 
 use std::{sync::Arc, time::Duration};
 

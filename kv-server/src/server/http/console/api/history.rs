@@ -1,0 +1,168 @@
+//! The history of a key, and of a prefix, newest first. A page starts at the revision `from`.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use raft_rpc::{AdminRequest, AdminResponse, Change, KeyRange, KeyValue, WireError};
+use serde_json::{Value, json};
+
+use super::{
+    describe_change, kind,
+    store::{Store, unexpected_response},
+};
+use crate::server::http::console::query::Query;
+
+/// The number of revisions in a page.
+const REVISIONS_MAX: usize = 25;
+/// The number of keys that are listed for one revision.
+const KEYS_MAX: usize = 100;
+/// A page ends early after this many steps, or after this time.
+const STEPS_MAX: usize = 64;
+const TIME_MAX: Duration = Duration::from_secs(1);
+/// The most revisions that the store covers in one read.
+const SPAN_MAX: u64 = 10_000;
+
+/// Returns the versions and deletions of `key`.
+pub(super) async fn of_key(store: &mut Store<'_>, query: Query<'_>) -> Result<Value, WireError> {
+    let key = query.bytes("key")?;
+    let ranges = vec![raft_rpc::only(&key)];
+    let mut walk = Walk::new(store, ranges, query.number("from")?, SPAN_MAX).await?;
+    let mut revisions = Vec::new();
+    while revisions.len() < REVISIONS_MAX && walk.may_continue() {
+        let Some((revision, now)) = walk.previous_version(store, &key).await? else { continue };
+        let size = now.as_ref().map(|item| item.value.len());
+        let entry = json!({ "revision": revision, "kind": kind(now.as_ref()), "size": size });
+        revisions.push((revision, key.clone(), entry));
+    }
+    walk.into_page(store, revisions).await
+}
+
+/// Returns the revisions that changed keys with `prefix`. With `unix_ms`, the page starts at that time.
+pub(super) async fn of_prefix(store: &mut Store<'_>, query: Query<'_>) -> Result<Value, WireError> {
+    let ranges = store.readable_in(&query.bytes("prefix")?)?;
+    let from = match (query.number("from")?, query.number("unix_ms")?) {
+        (None, Some(unix_ms)) => Some(revision_at(store, unix_ms).await?),
+        (from, _) => from,
+    };
+    let mut walk = Walk::new(store, ranges, from, REVISIONS_MAX as u64).await?;
+    let mut revisions = Vec::new();
+    while revisions.len() < REVISIONS_MAX && walk.may_continue() {
+        let changes = walk.previous_span(store).await?;
+        for changes in changes.chunk_by(|a, b| a.revision == b.revision).rev() {
+            let [Change { revision, key, .. }, ..] = changes else { continue };
+            if revisions.len() == REVISIONS_MAX {
+                walk.at = *revision;
+                break;
+            }
+            let listed = Value::from_iter(changes.iter().take(KEYS_MAX).map(describe_change));
+            let entry = json!({ "revision": revision, "count": changes.len(), "changes": listed });
+            revisions.push((*revision, key.clone(), entry));
+        }
+    }
+    walk.into_page(store, revisions).await
+}
+
+/// Returns the last revision at or before a time, or 0 if the history starts later.
+async fn revision_at(store: &Store<'_>, unix_ms: u64) -> Result<u64, WireError> {
+    let response = store.admin(AdminRequest::RevisionAt { unix_ms }).await?;
+    let AdminResponse::RevisionAt { revision, .. } = response else {
+        return Err(unexpected_response());
+    };
+    Ok(revision.unwrap_or(0))
+}
+
+/// A walk backward through history, which the store can only read forward.
+struct Walk {
+    ranges: Vec<KeyRange>,
+    /// The newest revision that has not been visited.
+    at: u64,
+    /// The oldest revision that can be read.
+    oldest: u64,
+    /// The number of revisions that the next read tries to cover. It adapts to the density of the changes.
+    span: u64,
+    steps: usize,
+    started: Instant,
+}
+
+impl Walk {
+    async fn new(
+        store: &mut Store<'_>,
+        ranges: Vec<KeyRange>,
+        from: Option<u64>,
+        span: u64,
+    ) -> Result<Self, WireError> {
+        let at = store.catch_up().await?.min(from.unwrap_or(u64::MAX));
+        let oldest = store.service.view().applied().oldest_revision.max(1);
+        Ok(Self { ranges, at, oldest, span, steps: 0, started: Instant::now() })
+    }
+
+    const fn is_finished(&self) -> bool {
+        self.at < self.oldest
+    }
+
+    fn may_continue(&self) -> bool {
+        let has_time = self.steps == 0 || self.started.elapsed() < TIME_MAX;
+        !self.is_finished() && self.steps < STEPS_MAX && has_time
+    }
+
+    /// Steps back to the previous change of a key, and returns its revision and the key after it. Returns `None` if the
+    /// step passed only revisions at which the key did not exist.
+    async fn previous_version(
+        &mut self,
+        store: &Store<'_>,
+        key: &Bytes,
+    ) -> Result<Option<(u64, Option<KeyValue>)>, WireError> {
+        self.steps += 1;
+        let found = match store.get(key, Some(self.at)).await {
+            // A version names its own revision, however far back that is. A deletion has to be searched for.
+            Ok(Some(item)) => Some((item.mod_revision, Some(item))),
+            Ok(None) => self.previous_span(store).await?.pop().map(|it| (it.revision, it.now)),
+            Err(error) => self.finish_if_compacted(error)?,
+        };
+        Ok(found.inspect(|(revision, _)| self.at = revision.saturating_sub(1)))
+    }
+
+    /// Steps back by at least one revision, and returns the changes that it passed, oldest first.
+    async fn previous_span(&mut self, store: &Store<'_>) -> Result<Vec<Change>, WireError> {
+        loop {
+            self.steps += 1;
+            let after = self.at.saturating_sub(self.span).max(self.oldest - 1);
+            let (mut changes, upto) = match store.changes(&self.ranges, after).await {
+                Ok(page) => page,
+                Err(error) => return self.finish_if_compacted(error),
+            };
+            if upto >= self.at {
+                changes.retain(|change| change.revision <= self.at);
+                (self.at, self.span) = (after, (self.span * 8).min(SPAN_MAX));
+                return Ok(changes);
+            }
+            // The page was full before it reached `at`. It holds at least one revision, so this ends.
+            self.span = upto.saturating_sub(after).min((self.at - after) / 2);
+            if self.span == 0 {
+                return Err(unexpected_response());
+            }
+        }
+    }
+
+    /// Ends the walk if a compaction has overtaken it. The next page then starts from the new floor.
+    fn finish_if_compacted<T: Default>(&mut self, error: WireError) -> Result<T, WireError> {
+        let WireError::Compacted { oldest, .. } = error else { return Err(error) };
+        (self.oldest, self.steps) = (oldest.max(self.oldest), STEPS_MAX);
+        Ok(T::default())
+    }
+
+    /// Adds stamps to the entries, each of which comes with its revision and a key that it changed.
+    async fn into_page(
+        self,
+        store: &Store<'_>,
+        entries: Vec<(u64, Bytes, Value)>,
+    ) -> Result<Value, WireError> {
+        let (changes, mut entries): (Vec<_>, Vec<_>) =
+            entries.into_iter().map(|(revision, key, entry)| ((revision, key), entry)).unzip();
+        for (entry, stamp) in entries.iter_mut().zip(store.stamps(changes).await?) {
+            entry["stamp"] = json!(stamp);
+        }
+        let next = (!self.is_finished()).then_some(self.at);
+        Ok(json!({ "revisions": entries, "oldest": self.oldest, "next": next }))
+    }
+}

@@ -1,0 +1,150 @@
+//! The routes below `/api/`. They serve the page of the same release, and may change with it.
+//!
+//! Keys are percent-encoded in URLs. In JSON, keys and values are base64, and lease ids are strings, since JavaScript's
+//! numbers cannot hold them. Every route does a bounded amount of work, and returns a position in `next` if there is
+//! more.
+
+mod edit;
+mod history;
+mod keys;
+mod leases;
+mod live;
+mod store;
+
+use std::sync::Arc;
+
+use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
+use bytes::Bytes;
+use hyper::{Method, Request, StatusCode, body::Incoming};
+use kv_node::service::{RequestContext, Service};
+use kv_state::access::Need;
+use raft_rpc::{Change, KeyValue, Permission, Reservation, WireError};
+use serde_json::{Value, json};
+
+use self::store::Store;
+use crate::server::http::{
+    HttpResponse, JSON, TEXT, console::query::Query, credentials::error_response, reply,
+};
+
+/// The prefix of all paths.
+pub(super) const ROOT: &str = "/api/";
+
+/// Returns whether a request puts or deletes a key.
+pub(crate) fn is_edit<B>(request: &Request<B>) -> bool {
+    [Method::PUT, Method::DELETE].contains(request.method()) && request.uri().path() == "/api/key"
+}
+
+/// Serves an authenticated request.
+pub(super) async fn handle(
+    service: &Arc<Service>,
+    ctx: &RequestContext,
+    request: Request<Incoming>,
+) -> HttpResponse {
+    let store = Store::new(service, ctx);
+    let response = match is_edit(&request) {
+        true => edit::handle(store, request).await,
+        false => read(store, request.uri().path(), Query::of(request.uri())).await,
+    };
+    response.unwrap_or_else(|error| {
+        let mut response = error_response(ctx, &error);
+        if let Some(status) = specific_status(&error) {
+            *response.status_mut() = status;
+        }
+        response
+    })
+}
+
+async fn read(
+    mut store: Store<'_>,
+    path: &str,
+    query: Query<'_>,
+) -> Result<HttpResponse, WireError> {
+    let store = &mut store;
+    let body = match path.strip_prefix(ROOT).unwrap_or_default() {
+        "session" => session(store),
+        "tree" => keys::tree(store, query).await?,
+        "count" => keys::count(store, query).await?,
+        "keys" => keys::list(store, query).await?,
+        "search" => keys::search(store, query).await?,
+        "key" => keys::get(store, query).await?,
+        "history" => history::of_key(store, query).await?,
+        "changes" => history::of_prefix(store, query).await?,
+        "watch" => live::watch(store, query).await?,
+        "leases" => leases::list(store, query).await?,
+        "lease" => leases::get(store, query).await?,
+        "locks" => leases::locks(store).await?,
+        _ => return Ok(reply(StatusCode::NOT_FOUND, TEXT, "no such route: reload the page\n")),
+    };
+    let text = body.to_string();
+    let _memory = store.service.memory().try_reserve_response(text.len())?;
+    Ok(reply(StatusCode::OK, JSON, Bytes::from_owner(Reserved { text, _memory })))
+}
+
+/// Describes the visitor, so that the page offers only what is permitted.
+fn session(store: &Store<'_>) -> Value {
+    let Store { service, ctx, .. } = *store;
+    let has_users = service.view().is_auth_enabled();
+    let may_write = service.permissions(ctx).iter().any(|it| matches!(it, Permission::Write(_)));
+    json!({
+        "revision": service.view().applied().revision,
+        "has_users": has_users,
+        "user": ctx.user().filter(|_| has_users),
+        "may_operate": service.permits(ctx, Need::Operate),
+        "may_read": !store.readable().is_empty(),
+        "may_read_all": service.may_read_all(ctx),
+        "may_edit": may_write && store.may_edit(),
+    })
+}
+
+/// Returns the status of the errors that a retry cannot resolve, and that other routes report as 400 or 503.
+#[expect(clippy::wildcard_enum_match_arm, reason = "`error_response` covers every error")]
+const fn specific_status(error: &WireError) -> Option<StatusCode> {
+    match error {
+        WireError::Compacted { .. } => Some(StatusCode::GONE),
+        WireError::FutureRevision { .. } | WireError::LeaseNotFound { .. } => {
+            Some(StatusCode::NOT_FOUND)
+        }
+        WireError::TooLarge { .. } => Some(StatusCode::PAYLOAD_TOO_LARGE),
+        WireError::NoSpace { .. } => Some(StatusCode::INSUFFICIENT_STORAGE),
+        _ => None,
+    }
+}
+
+/// A response body that counts against the memory budget until it has been sent.
+struct Reserved {
+    text: String,
+    _memory: Reservation,
+}
+
+impl AsRef<[u8]> for Reserved {
+    fn as_ref(&self) -> &[u8] {
+        self.text.as_bytes()
+    }
+}
+
+fn base64(bytes: impl AsRef<[u8]>) -> String {
+    BASE64.encode(bytes)
+}
+
+/// Encodes as much of a value as a row of a table can show.
+fn preview(value: &[u8]) -> String {
+    const BYTES_MAX: usize = 512;
+    base64(&value[..value.len().min(BYTES_MAX)])
+}
+
+fn lease_id(lease: u64) -> Option<String> {
+    (lease != 0).then(|| lease.to_string())
+}
+
+fn describe_change(change: &Change) -> Value {
+    json!({ "key": base64(&change.key), "kind": kind(change.now.as_ref()) })
+}
+
+/// Names a change, given the key after it.
+const fn kind(now: Option<&KeyValue>) -> &'static str {
+    match now {
+        Some(KeyValue { version: 1, .. }) => "created",
+        Some(_) => "updated",
+        None => "deleted",
+    }
+}

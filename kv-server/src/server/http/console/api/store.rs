@@ -1,0 +1,243 @@
+//! [`Store`]: typed requests through the [`Service`], on behalf of one visitor.
+
+use std::{collections::VecDeque, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use kv_node::service::{Op, Operation, RequestContext, Service};
+use kv_state::access::{Keys, Need};
+use raft_rpc::{
+    AdminRequest, AdminResponse, Change, Consistency, GetRequest, KeyRange, KeyValue, Permission,
+    Projection, RangeRequest, Request, Response, WatchRequest, WireError,
+};
+use serde::Serialize;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The store, for the duration of one HTTP request.
+pub(super) struct Store<'a> {
+    pub(super) service: &'a Arc<Service>,
+    pub(super) ctx: &'a RequestContext,
+    /// The revision of the first read. That one is linearizable, so the others need no round trip to the leader.
+    revision: Option<u64>,
+}
+
+/// The time and the user of a revision, where they are known.
+#[derive(Serialize)]
+pub(super) struct Stamp {
+    unix_ms: Option<u64>,
+    user: Option<String>,
+}
+
+impl<'a> Store<'a> {
+    pub(super) const fn new(service: &'a Arc<Service>, ctx: &'a RequestContext) -> Self {
+        Self { service, ctx, revision: None }
+    }
+
+    /// Returns whether the console accepts edits from this visitor. Each also needs the permission for its key.
+    pub(super) fn may_edit(&self) -> bool {
+        let view = self.service.view();
+        view.settings().http_anonymous_edit || view.is_auth_enabled() && !self.ctx.is_anonymous()
+    }
+
+    /// Returns the sorted, disjoint ranges that the visitor may read.
+    pub(super) fn readable(&self) -> Vec<KeyRange> {
+        let permissions = self.service.permissions(self.ctx).into_iter();
+        let ranges = permissions.filter_map(|permission| match permission {
+            Permission::Read(range) => Some(range),
+            Permission::Write(_) | Permission::Operate | Permission::Admin => None,
+        });
+        merge(ranges.collect())
+    }
+
+    /// Returns the parts of a prefix that the visitor may read, or the denial if there are none.
+    pub(super) fn readable_in(&self, prefix: &Bytes) -> Result<Vec<KeyRange>, WireError> {
+        let range = KeyRange::prefix(prefix.clone());
+        let parts = self.readable().into_iter().map(|readable| intersect(&readable, &range));
+        let parts: Vec<_> = parts.filter(|part| !part.is_empty()).collect();
+        if parts.is_empty() {
+            let need = Need::Read(Keys::Range(&range));
+            self.service.authorize(self.ctx, Operation::Range, "range", need)?;
+        }
+        Ok(parts)
+    }
+
+    pub(super) async fn call(&self, request: Request) -> Result<Response, WireError> {
+        self.service.call(self.ctx, Op::new(request, TIMEOUT)).await
+    }
+
+    pub(super) async fn admin(&self, request: AdminRequest) -> Result<AdminResponse, WireError> {
+        let Response::Admin(response) = self.call(Request::Admin(request)).await? else {
+            return Err(unexpected_response());
+        };
+        Ok(response)
+    }
+
+    /// Returns the current revision, once this node has applied every acknowledged write.
+    pub(super) async fn catch_up(&mut self) -> Result<u64, WireError> {
+        self.service.barrier(TIMEOUT).await?;
+        Ok(*self.revision.insert(self.service.view().applied().revision))
+    }
+
+    pub(super) async fn get(
+        &self,
+        key: &Bytes,
+        revision: Option<u64>,
+    ) -> Result<Option<KeyValue>, WireError> {
+        let request = GetRequest { key: key.clone(), revision, consistency: self.consistency() };
+        let Response::Value { found, .. } = self.call(Request::Get(request)).await? else {
+            return Err(unexpected_response());
+        };
+        Ok(found)
+    }
+
+    /// Counts the readable keys with a prefix, and stops at `limit`.
+    pub(super) async fn count(&mut self, prefix: &Bytes, limit: u64) -> Result<u64, WireError> {
+        let mut total = 0;
+        for part in self.readable_in(prefix)? {
+            let response = self.range(part, limit - total, Projection::Count).await?;
+            let Response::Count { count, .. } = response else { return Err(unexpected_response()) };
+            total += count;
+            if total >= limit {
+                break;
+            }
+        }
+        Ok(total)
+    }
+
+    /// Reads one page of the changes after a revision. Returns them with the revision up to which they are complete.
+    pub(super) async fn changes(
+        &self,
+        ranges: &[KeyRange],
+        after: u64,
+    ) -> Result<(Vec<Change>, u64), WireError> {
+        let request = WatchRequest { ranges: ranges.to_vec(), after, previous: false, wait_ms: 0 };
+        let Response::Changes { changes, revision } = self.call(Request::Watch(request)).await?
+        else {
+            return Err(unexpected_response());
+        };
+        Ok((changes, revision))
+    }
+
+    /// Returns the stamp of each revision, given a key that it changed.
+    pub(super) async fn stamps(&self, changes: Vec<(u64, Bytes)>) -> Result<Vec<Stamp>, WireError> {
+        let AdminResponse::Stamps(stamps) = self.admin(AdminRequest::Stamps { changes }).await?
+        else {
+            return Err(unexpected_response());
+        };
+        let stamps = stamps.into_iter().map(|stamp| Stamp {
+            unix_ms: Some(stamp.unix_ms).filter(|unix_ms| *unix_ms != 0),
+            user: Some(stamp.user).filter(|user| !user.is_empty()),
+        });
+        Ok(stamps.collect())
+    }
+
+    async fn range(
+        &mut self,
+        range: KeyRange,
+        limit: u64,
+        projection: Projection,
+    ) -> Result<Response, WireError> {
+        let (limit, consistency) = (Some(limit), self.consistency());
+        let request =
+            RangeRequest { range, limit, reverse: false, projection, revision: None, consistency };
+        let response = self.call(Request::Range(request)).await?;
+        if let Response::Page { revision, .. } | Response::Count { revision, .. } = response {
+            self.revision.get_or_insert(revision);
+        }
+        Ok(response)
+    }
+
+    fn consistency(&self) -> Consistency {
+        self.revision.map_or(Consistency::Linearizable, Consistency::AtLeast)
+    }
+}
+
+/// A position among the readable keys with a prefix.
+pub(super) struct Cursor {
+    /// The ranges that have not been read yet.
+    rest: VecDeque<KeyRange>,
+}
+
+impl Cursor {
+    /// Starts at the first key whose part after `prefix` is at least `from`.
+    pub(super) fn new(store: &Store<'_>, prefix: &Bytes, from: &[u8]) -> Result<Self, WireError> {
+        let mut cursor = Self { rest: store.readable_in(prefix)?.into() };
+        cursor.seek(&[prefix, from].concat().into());
+        Ok(cursor)
+    }
+
+    /// Returns a lower bound of the remaining keys, or `None` at the end.
+    pub(super) fn position(&self) -> Option<&Bytes> {
+        self.rest.front().map(|range| &range.start)
+    }
+
+    /// Skips the keys before `key`.
+    pub(super) fn seek(&mut self, key: &Bytes) {
+        while let Some(range) = self.rest.front_mut().filter(|range| range.start < *key) {
+            range.start = key.clone();
+            if range.is_empty() {
+                self.rest.pop_front();
+            }
+        }
+    }
+
+    /// Reads up to `limit` keys, or returns `None` at the end. A page may be short, or even empty, before the end.
+    pub(super) async fn next_page(
+        &mut self,
+        store: &mut Store<'_>,
+        limit: usize,
+        projection: Projection,
+    ) -> Result<Option<Vec<KeyValue>>, WireError> {
+        let Some(range) = self.rest.front().cloned() else { return Ok(None) };
+        let Response::Page { items, more, .. } =
+            store.range(range, limit as u64, projection).await?
+        else {
+            return Err(unexpected_response());
+        };
+        match items.last().filter(|_| more) {
+            Some(last) => self.seek(&[&last.key, &b"\0"[..]].concat().into()),
+            None => drop(self.rest.pop_front()),
+        }
+        Ok(Some(items))
+    }
+}
+
+pub(super) fn unexpected_response() -> WireError {
+    WireError::BadInput { reason: "unexpected response from the store".to_owned() }
+}
+
+/// Sorts ranges, and joins those that overlap or touch.
+fn merge(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
+    ranges.retain(|range| !range.is_empty());
+    ranges.sort_unstable_by(|a, b| a.start.cmp(&b.start));
+    ranges.dedup_by(|next, last| {
+        let touches = last.end.as_ref().is_none_or(|end| next.start <= *end);
+        if touches {
+            last.end = last.end.take().zip(next.end.take()).map(|(a, b)| a.max(b));
+        }
+        touches
+    });
+    ranges
+}
+
+fn intersect(a: &KeyRange, b: &KeyRange) -> KeyRange {
+    let end = a.end.iter().chain(&b.end).min().cloned();
+    KeyRange { start: (&a.start).max(&b.start).clone(), end }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn range(start: &'static str, end: Option<&'static str>) -> KeyRange {
+        KeyRange { start: start.into(), end: end.map(Bytes::from) }
+    }
+
+    #[test]
+    fn merges_overlapping_ranges() {
+        let ranges = [("x", None), ("b", Some("c")), ("a", Some("d")), ("d", Some("e"))];
+        let more = [("y", Some("z")), ("g", Some("h")), ("k", Some("j"))];
+        let merged = merge(ranges.into_iter().chain(more).map(|(a, b)| range(a, b)).collect());
+        assert_eq!(merged, [range("a", Some("e")), range("g", Some("h")), range("x", None)]);
+    }
+}

@@ -1,0 +1,67 @@
+//! [`Query`]: the parameters in a URL. They are percent-encoded bytes, since a key need not be UTF-8.
+
+use bytes::Bytes;
+use hyper::Uri;
+use raft_rpc::WireError;
+
+/// The query of a URL. A `+` stands for itself.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Query<'a>(&'a str);
+
+impl<'a> Query<'a> {
+    pub(super) fn of(uri: &'a Uri) -> Self {
+        Self(uri.query().unwrap_or_default())
+    }
+
+    /// Returns the last value of a parameter, without decoding it.
+    pub(super) fn raw(self, name: &str) -> Option<&'a str> {
+        let mut pairs = self.0.rsplit('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+        pairs.find_map(|(found, value)| (found == name).then_some(value))
+    }
+
+    /// Returns the decoded value of a parameter, which is empty if it is missing.
+    pub(super) fn bytes(self, name: &str) -> Result<Bytes, WireError> {
+        percent_decode(self.raw(name).unwrap_or_default())
+            .ok_or_else(|| invalid(name, "has a % that is not followed by two hexadecimal digits"))
+    }
+
+    pub(super) fn number(self, name: &str) -> Result<Option<u64>, WireError> {
+        let parse = |text: &str| text.parse().map_err(|_invalid| invalid(name, "is not a number"));
+        self.raw(name).map(parse).transpose()
+    }
+
+    pub(super) fn required_number(self, name: &str) -> Result<u64, WireError> {
+        self.number(name)?.ok_or_else(|| invalid(name, "is missing"))
+    }
+}
+
+fn invalid(name: &str, problem: &str) -> WireError {
+    WireError::BadInput { reason: format!("the parameter `{name}` {problem}") }
+}
+
+fn percent_decode(text: &str) -> Option<Bytes> {
+    let (mut input, mut decoded) = (text.bytes(), Vec::with_capacity(text.len()));
+    while let Some(byte) = input.next() {
+        let mut digit = || char::from(input.next()?).to_digit(16);
+        decoded.push(match byte {
+            b'%' => u8::try_from(digit()? * 16 + digit()?).ok()?,
+            byte => byte,
+        });
+    }
+    Some(decoded.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn decodes_bytes_and_numbers() {
+        let query = Query("key=a+b%2f%FF%00&empty&at=7&bad=%4&sign=%+1");
+        assert_eq!(query.bytes("key"), Ok(Bytes::from_static(b"a+b/\xff\0")));
+        assert_eq!((query.bytes("empty"), query.bytes("none")), (Ok("".into()), Ok("".into())));
+        assert_eq!((query.number("at"), query.number("none")), (Ok(Some(7)), Ok(None)));
+        assert!(query.bytes("bad").is_err() && query.bytes("sign").is_err());
+        assert!(query.number("key").is_err() && query.required_number("none").is_err());
+    }
+}

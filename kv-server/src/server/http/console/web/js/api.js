@@ -1,0 +1,95 @@
+// Requests to the node. Parameters are byte strings or numbers.
+
+import { percentEncode, toArray } from "./bytes.js";
+import { byId } from "./dom.js";
+
+/** An error response. `status` is 0 if the node could not be reached. */
+export class RequestError extends Error {
+  constructor(status, message) {
+    super(message);
+    this.status = status;
+  }
+}
+
+let [reauthenticate, reportUnavailable] = [null, null];
+/** The login in progress. Other requests wait for it, so that polling does not fill the audit log with denials. */
+let login = null;
+
+/** Sets the function that asks for credentials after a 401. If it resolves to true, the request is repeated. */
+export function onUnauthorized(handler) {
+  reauthenticate = handler;
+}
+
+/** Sets the function that is called after a 503, such as during an election. */
+export function onUnavailable(handler) {
+  reportUnavailable = handler;
+}
+
+/** Sends a request once, and returns its JSON. */
+export async function send(url, options) {
+  let response, text;
+  try {
+    response = await fetch(url, options);
+    text = await response.text();
+  } catch (error) {
+    throw error.name === "AbortError" ? error : new RequestError(0, "This node does not respond.");
+  }
+  if (!response.ok) throw new RequestError(response.status, text.trim() || `status ${response.status}`);
+  return JSON.parse(text, keepLargeIntegers);
+}
+
+/** Node ids have 64 bits. They become strings instead of being rounded. */
+const keepLargeIntegers = (_name, value, context) =>
+  typeof value === "number" && value > Number.MAX_SAFE_INTEGER ? (context?.source ?? value) : value;
+
+async function request(path, parameters, options) {
+  const given = Object.entries(parameters).filter(([, value]) => value !== null && value !== undefined);
+  const query = given.map(([name, value]) => `${name}=${percentEncode(String(value))}`).join("&");
+  for (;;) {
+    await login;
+    try {
+      return await send(query ? `${path}?${query}` : path, options);
+    } catch (error) {
+      if (error.status === 503) reportUnavailable?.();
+      if (error.status !== 401 || !reauthenticate) throw error;
+      login ??= reauthenticate().finally(() => (login = null));
+      if (!(await login)) throw error;
+    }
+  }
+}
+
+export const get = (route, parameters = {}, signal) => request(`api/${route}`, parameters, { signal });
+
+export const getCluster = () => request("cluster.json", {}, { signal: AbortSignal.timeout(10_000) });
+
+/** Reads a key, now or as of a revision. `item` is null if it does not exist. */
+export async function getKey(key, revision, signal) {
+  const found = await get("key", { key, revision }, signal);
+  if (found.item) found.item.value = atob(found.item.value);
+  return found;
+}
+
+/**
+ * Replaces the item `seen` (null: a missing key) with `value` (null: a deletion). Resolves to `{ isDone: true }`, or to
+ * the `current` item if the key has changed.
+ */
+export async function compareAndSwap(key, seen, value) {
+  const options = value === null ? { method: "DELETE" } : { method: "PUT", body: toArray(value) };
+  try {
+    await request("api/key", { key, revision: seen?.revision ?? 0 }, options);
+    return { isDone: true };
+  } catch (error) {
+    if (error.status !== 409) throw error;
+    const { item } = await getKey(key);
+    // A browser repeats a request whose connection was closed, and the repetition conflicts with the original.
+    return { isDone: (item?.value ?? null) === value, current: item };
+  }
+}
+
+/** Shows or hides the banner that marks the page as out of date. */
+export function setOffline(error) {
+  const banner = byId("offline");
+  const text = error ? `${error.message} What you see may be out of date. Retrying…` : "";
+  if (banner.textContent !== text) banner.textContent = text;
+  banner.hidden = !error;
+}

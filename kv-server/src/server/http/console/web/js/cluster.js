@@ -1,0 +1,109 @@
+// The cluster page: problems, load, data size, nodes and slow requests.
+
+import { fromText } from "./bytes.js";
+import { h, morph, svg } from "./dom.js";
+import { capitalize, duration, millis, number, size } from "./format.js";
+import { SAMPLES_MAX, onStatus, problems, tolerance } from "./status.js";
+import { badge, bytesText, facts, meter, notice, table } from "./widgets.js";
+
+/** The nodes are sampled at different times, so a smaller lag means nothing. */
+const LAG_MIN = 1000;
+const SLOW_REQUESTS_MAX = 20;
+
+export function clusterPage(signal) {
+  const page = h("div.page", h("p.loading", "Loading…"));
+  onStatus(signal, (cluster, samples) => {
+    const leader = cluster.leader ? `Node ${cluster.leader} is the leader.` : "There is no leader.";
+    // With a node down, the banner says it.
+    const spare = cluster.nodes.every((node) => node.is_up) && !cluster.problem && tolerance(cluster);
+    const title = h("h1", "Cluster ", h("span.mono.quiet", cluster.id.slice(0, 8)));
+    morph(
+      page,
+      h("header.heading", h("div", title, h("p.quiet", leader, " ", spare))),
+      h("div.problems", problems(cluster).map(({ tone, title, text }) => notice(tone, h("strong", title), " ", text))),
+      h("dl.tiles", tiles(cluster, samples)),
+      h("h2", "Nodes"),
+      h("ul.nodes", cluster.nodes.map((node) => nodeCard(node, cluster))),
+      h("h2", "Slow requests"),
+      slowRequests(cluster),
+    );
+  });
+  return page;
+}
+
+function tiles(cluster, samples) {
+  const tile = (label, value, extra) => h("div.card", h("dt", label), h("dd", h("strong", value), extra));
+  const charted = (label, name, format) => tile(label, format(samples.at(-1)[name]), chart(samples.map((it) => it[name])));
+  const views = cluster.nodes.flatMap((node) => node.view ?? []);
+  const [largest] = views.filter((view) => view.data_bytes !== null).sort((a, b) => b.data_bytes - a.data_bytes);
+  const [busiest] = views.map((view) => view.figures.busiest).filter(Boolean).sort((a, b) => b[1] - a[1]);
+  const quota = largest?.quota_bytes
+    ? [h("small", `of a ${size(largest.quota_bytes)} quota`), meter(largest.data_bytes, largest.quota_bytes, "Share of the quota")]
+    : h("small", "with history; no quota");
+  return [
+    charted("Writes per second", "writes", number),
+    charted("Reads per second", "reads", number),
+    charted("Latency, p50", "p50", millis),
+    charted("Latency, p99", "p99", millis),
+    tile("Data size", largest ? size(largest.data_bytes) : "unknown", quota),
+    tile("Revision", number(cluster.revision), busiest && h("small", `Busiest client: ${busiest[0]} (${number(busiest[1] * 100)}%)`)),
+  ];
+}
+
+/** Draws the samples across the whole width, which therefore covers more time until there are `SAMPLES_MAX`. */
+function chart(values) {
+  const series = values.length > 1 ? values : [values[0], values[0]];
+  const highest = Math.max(1, ...series);
+  const line = series.map((value, index) => `${((index / (series.length - 1)) * SAMPLES_MAX).toFixed(1)},${(39 - (value / highest) * 36).toFixed(1)}`);
+  return svg(
+    "svg.chart",
+    { viewBox: `0 0 ${SAMPLES_MAX} 40`, preserveAspectRatio: "none", "aria-hidden": "true" },
+    svg("polygon", { points: `0,40 ${line.join(" ")} ${SAMPLES_MAX},40` }),
+    svg("polyline", { points: line.join(" ") }),
+  );
+}
+
+function nodeCard({ id, address, is_up, is_voter, view, error, restart }, cluster) {
+  const role = view?.role ?? (is_up ? "up" : "down");
+  const tone = { leader: "info", follower: "neutral", learner: "neutral", up: "neutral", down: "bad", halted: "bad" }[role] ?? "warn";
+  const tenure = view?.leads_for_s ? ` for ${duration(view.leads_for_s)}` : "";
+  return h(
+    is_up ? "li.card" : "li.card.down",
+    h("header", h("h3", `Node ${id}`), badge(tone, role + tenure + (is_voter || role === "learner" ? "" : ", no vote"))),
+    h("p.quiet", h("span.mono", address), view && ` · ${view.release}`),
+    view ? nodeFacts(view, cluster) : h(is_up ? "p.reason.quiet" : "p.reason.bad", is_up ? `No details: ${error}` : capitalize(error)),
+    h(
+      "footer",
+      restart.is_safe ? h("strong.good", "Safe to restart") : h("strong.warn", "Not safe to restart"),
+      h("p.quiet", capitalize(restart.reason)),
+    ),
+  );
+}
+
+function nodeFacts(view, cluster) {
+  const lag = Math.max(...cluster.nodes.map((other) => other.view?.last_index ?? 0)) - view.applied_index;
+  return facts([
+    ["Replication", lag > LAG_MIN ? `${number(lag)} entries behind` : "up to date"],
+    ["Log write, p99", millis(view.figures.log_write_p99_ms)],
+    view.data_bytes !== null && ["Data size", size(view.data_bytes)],
+    view.disk_free !== null && ["Free disk space", size(view.disk_free)],
+    ["Clients", number(view.connections)],
+  ]);
+}
+
+function slowRequests(cluster) {
+  const all = cluster.nodes.flatMap(({ id, view }) => (view?.slow_requests ?? []).map((request) => ({ ...request, id })));
+  if (!all.length) return h("p.card.none", "No request has taken longer than ", h("span.mono", "log.slow"), " since the nodes started.");
+  const stage = (ms) => (ms === null ? "–" : millis(ms));
+  const row = (it) => [
+    `${duration(it.ago_s)} ago`,
+    [it.op, !it.ok && badge("bad", "failed")],
+    bytesText(fromText(it.key ?? "")),
+    it.id,
+    it.from,
+    h("strong", millis(it.took_ms)),
+    ...[it.queue_ms, it.quorum_ms, it.data_ms].map(stage),
+  ];
+  const columns = ["When", "Request", "Key.preview.mono", "Node.wide", "Client.wide", "Total.number", "Queue.number.wide", "Quorum.number.wide", "Data.number.wide"];
+  return table(columns, all.sort((a, b) => a.ago_s - b.ago_s).slice(0, SLOW_REQUESTS_MAX).map(row));
+}

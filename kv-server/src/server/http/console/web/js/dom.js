@@ -1,0 +1,63 @@
+// Builds and updates elements. Strings always become text nodes, so no key or value is ever parsed as markup.
+
+export const byId = (id) => document.getElementById(id);
+
+/**
+ * Creates an element from `tag.class.class`, optional attributes, and children. An attribute such as `onclick` adds a
+ * listener. Children may be nested in arrays; `null`, `undefined` and `false` are skipped.
+ */
+export const h = (name, ...rest) => build(name, rest, (tag) => document.createElement(tag));
+
+/** Like `h`, for SVG. */
+export const svg = (name, ...rest) =>
+  build(name, rest, (tag) => document.createElementNS("http://www.w3.org/2000/svg", tag));
+
+const isPresent = (value) => value !== null && value !== undefined && value !== false;
+
+function build(name, children, create) {
+  const [tag, ...classes] = name.split(".");
+  const element = create(tag);
+  element.classList.add(...classes.filter(Boolean));
+  if (!element.classList.length) element.removeAttribute("class");
+  const attributes = children[0]?.constructor === Object ? children.shift() : {};
+  for (const [key, value] of Object.entries(attributes)) {
+    if (key.startsWith("on")) element.addEventListener(key.slice(2), value);
+    else if (isPresent(value)) element.setAttribute(key, value === true ? "" : value);
+  }
+  return fill(element, children);
+}
+
+/** Replaces the children of an element, and returns it. */
+export function fill(element, ...children) {
+  element.replaceChildren();
+  for (const child of children.flat(Infinity)) if (isPresent(child)) element.append(child);
+  return element;
+}
+
+/**
+ * Like `fill`, but changes the existing nodes in place, so that focus, selection and scroll positions survive a live
+ * update. The children must have no listeners.
+ */
+export const morph = (element, ...children) => morphChildren(element, fill(new DocumentFragment(), children));
+
+function morphChildren(element, model) {
+  const wanted = [...model.childNodes];
+  const existing = [...element.childNodes];
+  for (const surplus of existing.slice(wanted.length)) surplus.remove();
+  wanted.forEach((node, index) => {
+    const old = existing[index];
+    if (!old) element.append(node);
+    else if (old.nodeName !== node.nodeName) old.replaceWith(node);
+    else if (!old.isEqualNode(node)) morphNode(old, node);
+  });
+}
+
+function morphNode(old, node) {
+  if (old instanceof Text) {
+    old.data = node.data;
+    return;
+  }
+  for (const name of old.getAttributeNames()) if (!node.hasAttribute(name)) old.removeAttribute(name);
+  for (const { name, value } of node.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value);
+  morphChildren(old, node);
+}

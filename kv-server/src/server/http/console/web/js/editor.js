@@ -1,0 +1,140 @@
+// The dialog that creates and edits a key.
+
+import { compareAndSwap } from "./api.js";
+import { displayParts, fromArray, fromText, toReadable, toText } from "./bytes.js";
+import { ask, openDialog, submitButton, toast } from "./dialog.js";
+import { diffView } from "./diff_view.js";
+import { fill, h } from "./dom.js";
+import { size } from "./format.js";
+import { format, isJson, minify } from "./json.js";
+import { announce } from "./live.js";
+import { NOTATIONS, notationFor } from "./notations.js";
+import { navigate } from "./routes.js";
+import { button, bytesText, notice, stampText } from "./widgets.js";
+
+/** The largest value that any node accepts. */
+const VALUE_BYTES_MAX = 16 << 20;
+
+/** Edits `item`, or creates the key if it is null. */
+export function editKey(key, item) {
+  const keyField = { element: h("p.mono.subject", bytesText(key)), read: () => key };
+  return edit(item ? "Edit key" : "New key", keyField, item);
+}
+
+/** Asks for the name and the value of a new key. */
+export function createKey(prefix) {
+  // A text field cannot hold every prefix, so an unusual one stays outside it.
+  const fixed = displayParts(prefix).length > 1 ? prefix : "";
+  const value = fixed ? "" : toText(prefix);
+  const input = h("input.mono", { name: "key", value, required: true, autocomplete: "off", autocapitalize: "off", spellcheck: "false" });
+  input.setSelectionRange(value.length, value.length);
+  const element = h("label.field", h("span", "Key", fixed && [" in ", h("span.mono", bytesText(fixed))]), input);
+  return edit("New key", { element, read: () => fixed + fromText(input.value) }, null);
+}
+
+async function edit(title, keyField, item) {
+  const original = item?.value ?? "";
+  const field = valueField(original);
+  const [conflict, action] = [h("div", { role: "alert" }), submitButton(item ? "Save" : "Create")];
+  /** The key and the item that a save replaces. They change once the user has been shown a conflict. */
+  let base = { key: keyField.read(), item };
+
+  async function submit() {
+    const [key, value] = [keyField.read(), field.read()];
+    if (key !== base.key) base = { key, item: null };
+    const breaksJson = isJson(toReadable(original)) && !isJson(toReadable(value));
+    if (breaksJson && !(await ask("Save invalid JSON?", "The value was valid JSON, and no longer is.", "Save anyway"))) return false;
+    const { isDone, current } = await compareAndSwap(key, base.item, value);
+    if (isDone) return true;
+    const what = !current ? "has been deleted" : base.item ? "has changed" : "already exists";
+    const when = current && [" (", stampText(current.stamp), ")"];
+    const advice = current ? "Overwriting it makes these changes:" : "You can create it again.";
+    fill(conflict, notice("warn", `Not saved: the key ${what}`, when, `. ${advice}`), current && diffView(current.value, value));
+    action.textContent = current ? "Overwrite" : "Create";
+    base = { key, item: current };
+    return false;
+  }
+
+  const closed = new AbortController();
+  addEventListener("beforeunload", (event) => field.isModified() && event.preventDefault(), { signal: closed.signal });
+  const isSaved = await openDialog({
+    title,
+    style: "large",
+    body: [keyField.element, field.element, item?.lease && h("p.quiet", `The key keeps its lease ${item.lease}.`), conflict],
+    action,
+    submit,
+    mayCancel: () => !field.isModified() || ask("Discard your changes?", "The value has not been saved.", "Discard"),
+  });
+  closed.abort();
+  if (!isSaved) return;
+  announce([{ key: base.key, kind: base.item ? "updated" : "created" }]);
+  navigate("key", base.key);
+  toast("Saved ", h("span.mono", bytesText(base.key)));
+}
+
+/** Returns the `element` that edits a value in a choice of notations, and functions to `read` it and to tell if it `isModified`. */
+function valueField(original) {
+  let notation;
+  const area = h("textarea.mono", { name: "value", "aria-label": "Value", spellcheck: "false", autocapitalize: "off", oninput: () => describe() });
+  const options = Object.entries(NOTATIONS).map(([value, { label }]) => h("option", { value }, label));
+  const select = h("select", { "aria-label": "Notation", onchange: attempt(() => write(read(), select.value)) }, options);
+  const file = h("input", { type: "file", hidden: true, onchange: attempt(loadFile) });
+  const rewrite = (label, change) => button(label, attempt(() => replaceText(change(area.value))), { style: "plain" });
+  const jsonButtons = [rewrite("Format", format), rewrite("Minify", minify)];
+  const status = h("span.status");
+
+  const read = () => NOTATIONS[notation].read(area.value);
+
+  function write(bytes, name = notationFor(bytes)) {
+    const text = NOTATIONS[name].write(bytes);
+    if (text === null) throw new Error(`“${NOTATIONS[name].label}” cannot hold this value without changing it.`);
+    select.value = notation = name;
+    replaceText(text);
+  }
+
+  function replaceText(text) {
+    area.value = text;
+    area.setSelectionRange(0, 0);
+    describe();
+  }
+
+  async function loadFile() {
+    const [chosen] = file.files;
+    if (chosen?.size > VALUE_BYTES_MAX) throw new Error(`A value has at most ${size(VALUE_BYTES_MAX)}.`);
+    if (chosen) write(fromArray(new Uint8Array(await chosen.arrayBuffer())));
+    file.value = "";
+  }
+
+  /** Wraps an action, so that its error appears in the status line. */
+  function attempt(action) {
+    return async () => {
+      try {
+        await action();
+      } catch (error) {
+        select.value = notation;
+        fill(status, h("span.bad", error.message));
+      }
+    };
+  }
+
+  function describe() {
+    const isText = ["json", "text", "crlf"].includes(notation);
+    const isValid = isText && isJson(area.value);
+    for (const control of jsonButtons) control.hidden = !isValid || notation === "json";
+    const json = isValid ? " · valid JSON" : isText && /^\s*[[{]/.test(area.value) && [" · ", h("span.warn", "not valid JSON")];
+    attempt(() => fill(status, size(read().length), json))();
+  }
+
+  function isModified() {
+    try {
+      return read() !== original;
+    } catch {
+      return true;
+    }
+  }
+
+  write(original);
+  const upload = button("Load a file", () => file.click(), { style: "plain" });
+  const element = h("div.editor", area, h("div.toolbar", h("div.actions", select, jsonButtons, upload, file), status));
+  return { element, read, isModified };
+}

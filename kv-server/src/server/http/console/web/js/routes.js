@@ -1,0 +1,23 @@
+// Routes are URL fragments such as `#/key/config/app`: a name, and a percent-encoded argument.
+
+import { percentDecode, percentEncode } from "./bytes.js";
+
+const ROUTE = /^\/(cluster|keys|key|changes|search|leases|lease|locks)(?:\/|$)(.*)/;
+
+export const href = (name, argument = "") => `#/${name}${argument && `/${percentEncode(argument)}`}`;
+
+/** Returns the `name` and `argument` of the current route, or null if the URL has none. */
+export function currentRoute() {
+  const fragment = location.hash.slice(1);
+  if (!fragment) return null;
+  // In links from release 0.3.0, the whole fragment is a prefix.
+  const [, name, argument] = ROUTE.exec(fragment) ?? [null, "keys", fragment];
+  return { name, argument: percentDecode(argument) };
+}
+
+export function navigate(name, argument) {
+  location.hash = href(name, argument);
+}
+
+/** Returns the folders that a path lies in, outermost first: "a/b/c" and "a/b/" both give "a/" and "a/b/". */
+export const foldersOf = (path) => Array.from(path.matchAll(/\//g), ({ index }) => path.slice(0, index + 1));

@@ -1,0 +1,68 @@
+// Shows a whole value as formatted JSON, as text, or as a hex dump.
+
+import { display, fromText, hexDump, toArray, toReadable } from "./bytes.js";
+import { copy } from "./dialog.js";
+import { fill, h } from "./dom.js";
+import { size } from "./format.js";
+import { format, isJson, tokens } from "./json.js";
+import { button, bytesText } from "./widgets.js";
+
+/** Laying out megabytes takes a browser seconds, so it waits for a click. */
+const SHOWN_AT_FIRST = 100_000;
+/** Indentation can make deeply nested JSON fifty times as long. */
+const FORMATTED_MAX = 8_000_000;
+
+/** Returns the viewer's `element`, and a function to `show` a value in it. */
+export function valueView(key) {
+  let [bytes, text, formatted, chosen, isWhole] = ["", null, null, null, false];
+  const choose = (mode) => () => ((chosen = mode), render());
+  const modes = Object.fromEntries(["JSON", "Text", "Hex"].map((mode) => [mode, button(mode, choose(mode))]));
+  const output = h("pre.code", { tabindex: 0, role: "group", "aria-label": "Value" });
+  const showAll = button("", () => ((isWhole = true), render()), { style: "rest" });
+  const copyButton = button("Copy", () => copy(text, "the value"), { style: "plain", symbol: "copy" });
+
+  function render() {
+    const mode = [chosen, "JSON", "Text", "Hex"].find((mode) => modes[mode]?.hidden === false);
+    for (const [name, control] of Object.entries(modes)) control.ariaPressed = String(name === mode);
+    const whole = { JSON: formatted, Text: text, Hex: bytes }[mode];
+    const shown = isWhole ? whole : whole.slice(0, SHOWN_AT_FIRST);
+    const decorate = mode === "JSON" ? highlight : markInvisible;
+    if (!bytes) fill(output, h("i.quiet", "The value is empty."));
+    else if (mode === "Hex") fill(output, hexDump(shown).join("\n"));
+    else fill(output, shown.length > SHOWN_AT_FIRST ? shown : decorate(shown));
+    output.classList.toggle("hex", mode === "Hex");
+    showAll.hidden = shown.length === whole.length;
+    showAll.textContent = `Show all ${size(bytes.length)}`;
+  }
+
+  function show(value) {
+    [bytes, text] = [value, toReadable(value)];
+    formatted = isJson(text) ? format(text) : null;
+    modes.JSON.hidden = formatted === null || formatted.length > FORMATTED_MAX;
+    modes.Text.hidden = copyButton.hidden = text === null;
+    render();
+  }
+
+  function download() {
+    const url = URL.createObjectURL(new Blob([toArray(bytes)], { type: "application/octet-stream" }));
+    h("a", { href: url, download: display(key).split("/").at(-1) || "value" }).click();
+    URL.revokeObjectURL(url);
+  }
+
+  const toolbar = h(
+    "div.toolbar",
+    h("div.segments", { role: "group", "aria-label": "Format" }, Object.values(modes)),
+    h("div.actions", copyButton, button("Download", download, { style: "plain", symbol: "download" })),
+  );
+  return { element: h("section.card.value", toolbar, output, showAll), show };
+}
+
+const markInvisible = (text) => text.split(/([\n\t])/).map((part, index) => (index % 2 ? part : bytesText(fromText(part))));
+
+function highlight(text) {
+  return [...tokens(text)].map((token, index, all) => {
+    if (token[0] === '"') return h(all[index + 1] === ":" ? "span.field-name" : "span.string", markInvisible(token));
+    if (/^[-\d]/.test(token)) return h("span.numeral", token);
+    return /^[tfn]/.test(token) ? h("span.literal", token) : token;
+  });
+}

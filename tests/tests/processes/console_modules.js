@@ -1,0 +1,54 @@
+// Seeded property tests of the console's modules. `console_page.rs` runs this as a function in the page.
+
+const names = ["bytes", "notations", "diff", "json", "status"];
+const modules = Promise.all(names.map((name) => import(`${location.origin}/js/${name}.js`)));
+return modules.then(([bytes, { NOTATIONS, notationFor }, { diff }, json, status]) => {
+  let seed = 1;
+  const below = (bound) => (seed = (seed * 48271) % 0x7fffffff) % bound;
+  const pick = (items) => items[below(items.length)];
+  const several = (make) => Array.from({ length: below(9) }, make);
+  function same(actual, expected, what) {
+    const [a, b] = [actual, expected].map((it) => JSON.stringify(it));
+    if (a !== b) throw new Error(`${what}: ${a} is not ${b}`);
+  }
+
+  // Every notation that accepts a value returns it from a real textarea.
+  const area = document.createElement("textarea");
+  const pieces = ["a", "n", "x41", "\\", "%", "\r", "\n", "\r\n", "\t", "\0", "\xff", "\xc3\xa9", "\xc2\xa0", "\xef\xbb\xbf", "\xe2\x80\xa8"];
+  for (let round = 0; round < 1000; round++) {
+    const content = several(() => pick(pieces)).join("");
+    const value = pick([content, content, `["${content}"]`, `[ "${content}"]`]);
+    for (const [name, { write, read }] of Object.entries(NOTATIONS)) {
+      if (write(value) === null && name !== notationFor(value)) continue;
+      area.value = write(value);
+      same(read(area.value), value, name);
+    }
+    same(bytes.percentDecode(bytes.percentEncode(value)), value, "a link");
+  }
+
+  // A diff reproduces both sides, and keeps a longest common subsequence.
+  const commonLength = (a, b) =>
+    a.reduce((above, x) => b.reduce((row, y, at) => [...row, x === y ? above[at] + 1 : Math.max(above[at + 1], row[at])], [0]), Array(b.length + 1).fill(0)).at(-1);
+  for (let round = 0; round < 1000; round++) {
+    const [a, b] = [several(() => pick("abc")), several(() => pick("abc"))];
+    const lines = (signs) => diff(a, b).filter(([sign]) => signs.includes(sign)).map(([, line]) => line);
+    same([lines("- "), lines("+ "), lines(" ").length], [a, b, commonLength(a, b)], "a diff");
+  }
+
+  // Formatting moves only whitespace.
+  const scalar = () => pick([1, -2.5, null, true, "", ' {"a": [\\,', "\\"]);
+  const object = (depth) => Object.fromEntries(several(() => [scalar(), any(depth - 1)]));
+  const any = (depth) => (depth === 0 ? scalar() : pick([scalar, object, () => several(() => any(depth - 1))])(depth));
+  for (let round = 0; round < 200; round++) {
+    const value = object(3);
+    same(json.format(JSON.stringify(value)), JSON.stringify(value, null, 2), "formatted");
+    same(json.minify(JSON.stringify(value, null, 2)), JSON.stringify(value), "minified");
+  }
+
+  // Each survivor raises an alarm for a dead node, but the page reports it once. A broken link is reported too.
+  const member = (id, lost) => ({ id, is_up: true, view: { figures: {}, alarms: [{ name: "peer_down", text: `no connection to node ${lost}` }] } });
+  const titles = (...nodes) => status.problems({ nodes, problem: null, to_spare: 0 }).map(({ title }) => title);
+  same(titles(member(1, 4), member(2, 4), member(3, 4), { id: 4, is_up: false }), ["Node 4 is down."], "a dead node");
+  same(titles(member(1, 3), member(2, 3), member(3, "1, 2")), ["Nodes 1 and 2:", "Node 3:"], "a broken link");
+  return null;
+});

@@ -1,0 +1,208 @@
+//! The web console in Chromium, as a user operates it.
+
+use std::time::Duration;
+
+use kv_client::Client;
+use serde_json::Value;
+use tests::{
+    cluster::{Cluster, node},
+    programs,
+};
+
+use crate::{
+    console_browser::{
+        Browser,
+        keys::{BACKSPACE, CONTROL, DOWN, END, ENTER, ESCAPE, RIGHT},
+    },
+    front_end::Op,
+    secured::Secured,
+};
+
+async fn stored(kv: &Client, key: impl AsRef<[u8]>) -> Option<Vec<u8>> {
+    kv.get(key.as_ref().to_vec()).await.unwrap().map(|item| item.value.into())
+}
+
+/// Presses a dialog's button, and waits until it has closed.
+async fn confirm(browser: &Browser, label: &str) {
+    browser.click("dialog button", label).await;
+    browser.sees_no("dialog").await;
+}
+
+/// One browser serves all flows, because it takes longer to start than they take to run.
+#[tokio::test(flavor = "multi_thread")]
+async fn browse_edit_and_revert() {
+    let mut cluster = Cluster::new(programs!(), 3).await;
+    let Some(browser) = Browser::start(cluster.root()).await else { return };
+    cluster.set_extra_arguments(&["--http-anonymous-edit"]);
+    cluster.start_all();
+    let leader = cluster.wait_for_agreement().await.node;
+    let (kv, url) =
+        (cluster.client_of(leader).await, format!("http://{}/", cluster.endpoint(leader)));
+    kv.cluster().finish_upgrade().await.unwrap();
+
+    navigates_by_keyboard(&browser, &kv, &url).await;
+    edits_without_changing_other_bytes(&browser, &kv, &url).await;
+    resolves_a_conflict_and_reverts(&browser, &kv, &url).await;
+    lists_leases_and_locks(&browser, &kv).await;
+    assert_eq!(browser.run(include_str!("console_modules.js")).await, Value::Null);
+
+    browser.click("#sections a", "Cluster").await;
+    browser.sees("#status", "3 of 3 nodes up").await;
+    browser.sees(".nodes", "Safe to restart").await;
+    let dead = cluster.others(leader)[0];
+    cluster.kill(dead);
+    browser.sees(".problems", &format!("Node {dead} is down. One more node failure")).await;
+    browser.sees(".nodes", "Not safe to restart").await;
+    browser.assert_no_script_errors().await;
+
+    // A page of another origin: `/livez` of another node, which has no content security policy.
+    browser.open(&format!("http://{}/livez", cluster.endpoint(cluster.others(leader)[1]))).await;
+    let put =
+        format!("fetch('{url}api/key?key=forged&revision=0', {{ method: 'PUT', body: 'x' }})");
+    assert_eq!(
+        browser.run(&format!("return {put}.then(() => 'sent', () => 'blocked')")).await,
+        "blocked"
+    );
+    assert_eq!(stored(&kv, "forged").await, None);
+}
+
+async fn navigates_by_keyboard(browser: &Browser, kv: &Client, url: &str) {
+    let markup = "<img src=x onerror=document.title='run'>";
+    kv.put_many([("app/config/a", "1"), ("app/config/b", "2"), (markup, "<b>bold</b>")])
+        .await
+        .unwrap();
+    // A link in the form of release 0.3.0.
+    browser.open(&format!("{url}#<img")).await;
+    browser.sees("td", markup).await;
+    browser.sees("td", "<b>bold</b>").await;
+    browser.sees("[role=treeitem]", "app/2").await;
+
+    browser.press(&["t", DOWN, DOWN, RIGHT]).await;
+    browser.sees("[role=treeitem]", "config/").await;
+    browser.press(&[DOWN, ENTER]).await;
+    browser.sees("[role=treeitem][aria-level='4']", "b").await;
+    browser.press(&[DOWN, DOWN, ENTER]).await;
+    browser.sees("h1", "app/config/b").await;
+    browser.sees(".code", "2").await;
+
+    kv.put_many([("app/config/b", "live"), ("app/config/c", "3")]).await.unwrap();
+    browser.sees(".code", "live").await;
+    browser.sees("[role=treeitem]", "app/3").await;
+
+    browser.press(&["/", "G", "/", "C", ENTER]).await;
+    browser.sees(".content", "1 result in 4 keys").await;
+    browser.sees("td", "app/config/c").await;
+}
+
+async fn edits_without_changing_other_bytes(browser: &Browser, kv: &Client, url: &str) {
+    let json = r#"{"id":12345678901234567890,"price":1.10,"id":"\u00e9"}"#;
+    let edited_json = json.replace("\"}", "\",\"n\":2}");
+    /// The value, a part of its display, what is typed at its end, and the value after that.
+    type Case<'a> = (&'a [u8], &'a str, &'a str, &'a [u8]);
+    let cases: [Case<'_>; 4] = [
+        (
+            json.as_bytes(),
+            "\"id\": 12345678901234567890,\n  \"price\": 1.10",
+            &format!("{BACKSPACE}, \"n\": 2}}"),
+            edited_json.as_bytes(),
+        ),
+        (b"\xef\xbb\xbfa\r\nb", "a\\r\nb", "\nc", b"\xef\xbb\xbfa\r\nb\r\nc"),
+        (b"a\r\nb\nc\r\\n", "c\\r\\n", "\\xff", b"a\r\nb\nc\r\\n\xff"),
+        (b"\xff\0<b>", "ff 00 3c 62 3e", " 0d", b"\xff\0<b>\r"),
+    ];
+    for (number, (value, shown, typed, expected)) in cases.into_iter().enumerate() {
+        let key = [b"raw/\xff %", number.to_string().as_bytes()].concat();
+        kv.put(key.clone(), value.to_vec()).await.unwrap();
+        browser.open(&format!("{url}#/key/raw/%FF%20%25{number}")).await;
+        browser.sees(".code", shown).await;
+        browser.press(&["e"]).await;
+        browser.type_in("textarea", &[CONTROL, END]).await;
+        browser.type_in("textarea", &[typed, CONTROL, ENTER]).await;
+        browser.sees_no("dialog").await;
+        assert_eq!(stored(kv, key).await.unwrap(), expected, "case {number}");
+    }
+}
+
+async fn resolves_a_conflict_and_reverts(browser: &Browser, kv: &Client, url: &str) {
+    browser.open(&format!("{url}#/keys/app/")).await;
+    browser.click("button", "New key").await;
+    browser.type_in("input[name=key]", &["motd"]).await;
+    browser.type_in("textarea", &["first"]).await;
+    confirm(browser, "Create").await;
+    browser.sees(".code", "first").await;
+
+    browser.click("button", "Edit").await;
+    browser.type_in("textarea", &[END, " and mine", ESCAPE]).await;
+    browser.sees("dialog", "Discard your changes?").await;
+    browser.press(&[ESCAPE]).await;
+    kv.put("app/motd", "theirs").await.unwrap();
+    browser.click("dialog button", "Save").await;
+    browser.sees("dialog del", "theirs").await;
+    assert_eq!(stored(kv, "app/motd").await.unwrap(), b"theirs");
+    confirm(browser, "Overwrite").await;
+    assert_eq!(stored(kv, "app/motd").await.unwrap(), b"first and mine");
+
+    browser.sees(".history details:first-child ins", "first and mine").await;
+    browser.click(".history summary", "created").await;
+    browser.click(".history details:last-child button", "Revert to this version").await;
+    confirm(browser, "Revert").await;
+    assert_eq!(stored(kv, "app/motd").await.unwrap(), b"first");
+
+    browser.click("button", "Delete").await;
+    confirm(browser, "Delete").await;
+    assert_eq!(stored(kv, "app/motd").await, None);
+    browser.click("h1 a", "app/").await;
+    browser.click(".tabs a", "Changes").await;
+    browser.sees("tbody tr:first-child time", ":").await;
+    browser.click("tbody tr:first-child a", "motd").await;
+    browser.click("button", "Restore the deleted value").await;
+    confirm(browser, "Revert").await;
+    assert_eq!(stored(kv, "app/motd").await.unwrap(), b"first");
+}
+
+async fn lists_leases_and_locks(browser: &Browser, kv: &Client) {
+    let lease = kv.lease(Duration::from_secs(600)).id((1 << 62) + 1).await.unwrap();
+    kv.put("service/a", "up").lease(&lease).await.unwrap();
+    let _held = kv.lock("nightly").value("worker 7").acquire().await.unwrap();
+    browser.click("#sections a", "Leases").await;
+    browser.click("td a", &lease.id().to_string()).await;
+    browser.sees("h1", &lease.id().to_string()).await;
+    browser.sees("td", "service/a").await;
+    browser.click("#sections a", "Locks").await;
+    browser.sees("tr", "nightlyheldworker 7").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn user_with_one_prefix_logs_in_and_edits() {
+    let mut secured = Secured::start(1).await;
+    let Some(browser) = Browser::start(secured.cluster.root()).await else { return };
+    for key in ["app/a", "secret/a"] {
+        secured.root.run(Op::Put(key, 0)).await.unwrap();
+    }
+    browser.open(&format!("https://{}/", secured.cluster.endpoint(node(1)))).await;
+    browser.type_in("input[name=user]", &["ci"]).await;
+    browser.type_in("input[name=secret]", &["wrong", ENTER]).await;
+    browser.sees("dialog .notice", "").await;
+    browser.type_in("input[name=secret]", &["ci", ENTER]).await;
+    browser.click("td a", "app/a").await;
+    browser.sees("[role=treeitem]", "Keys you may read1").await;
+    let page = browser.run("return document.body.innerText").await.to_string();
+    assert!(!page.contains("secret") && !page.contains("Cluster"), "{page}");
+
+    // The login ends during an edit, which must survive.
+    browser.click("button", "Edit").await;
+    browser.type_in("textarea", &["draft"]).await;
+    secured.root.change_access(raft_rpc::AccessChange::SignOut { user: "ci".to_owned() }).await;
+    browser.type_in("input[name=secret]", &["ci", ENTER]).await;
+    browser.sees_no("dialog.login").await;
+    confirm(&browser, "Save").await;
+    browser.sees(".code", "draft").await;
+    browser.sees(".history details:first-child", "by ci").await;
+    browser.sees(".history details:last-child", "by alice").await;
+
+    browser.run("location.hash = '#/cluster'").await;
+    browser.sees("main", "You do not have permission").await;
+    browser.click("button", "Log out").await;
+    browser.sees("dialog", "This cluster requires a login").await;
+    browser.assert_no_script_errors().await;
+}
