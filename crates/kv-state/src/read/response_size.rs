@@ -41,7 +41,9 @@ pub fn fit_frame(node: u64, responses: &mut [Answer]) {
     for slot in responses {
         let Ok(response) = slot else { continue };
         let bytes = total_bytes(response);
-        if total == 0 || bytes == 0 || total + bytes <= TRANSACTION_BYTES_MAX {
+        if let Some(error) = check_changes(node, response, bytes) {
+            *slot = Err(error);
+        } else if total == 0 || bytes == 0 || total + bytes <= TRANSACTION_BYTES_MAX {
             total += bytes;
         } else if let Response::Value { .. } | Response::Page { .. } | Response::Changes { .. } =
             response
@@ -54,9 +56,39 @@ pub fn fit_frame(node: u64, responses: &mut [Answer]) {
     }
 }
 
+/// Rejects watch events that no frame can hold. They are those of one revision, so a retry would fail in the same way.
+fn check_changes(node: u64, response: &Response, bytes: usize) -> Option<WireError> {
+    const LIMIT: usize = kv_types::CLIENT_FRAME_BYTES - (64 << 10);
+    // Encoding at most doubles the estimate, so that ordinary responses need not be measured.
+    if bytes <= LIMIT / 2 || !matches!(response, Response::Changes { .. }) {
+        return None;
+    }
+    let size = postcard::experimental::serialized_size(response).ok().filter(|it| *it > LIMIT)?;
+    let (what, setting) = ("what one revision has changed".to_owned(), "fixed".to_owned());
+    Some(WireError::TooLarge { node, what, size: size as u64, limit: LIMIT as u64, setting })
+}
+
 /// Returns the size of a response, including the results of a transaction.
 #[must_use]
 pub fn total_bytes(response: &Response) -> usize {
     let Response::Transaction { result, .. } = response else { return answer_bytes(response) };
     result.results.iter().map(total_bytes).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_types::Change;
+
+    use super::*;
+
+    #[test]
+    fn events_that_exceed_a_frame_only_when_encoded_are_rejected() {
+        for (key_bytes, fits) in [(320, true), (332, false)] {
+            let key = vec![b'k'; key_bytes].into();
+            let changes = vec![Change { revision: 2, key, now: None, previous: None }; 100_000];
+            let mut responses = [Ok(Response::Changes { revision: 2, changes })];
+            fit_frame(1, &mut responses);
+            assert_eq!(!matches!(responses, [Err(WireError::TooLarge { .. })]), fits);
+        }
+    }
 }
