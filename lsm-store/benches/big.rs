@@ -15,9 +15,8 @@
 
 #![expect(clippy::print_stdout, reason = "prints its results")]
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, OpenOptions};
 use std::io::Write as _;
-use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,7 +27,7 @@ use lsm_store::bench::{
     peak_memory, rest,
 };
 use lsm_store::rng::SplitMix64;
-use rustix::fs::{Advice, fadvise};
+use lsm_store::vfs::{Advice, RealVfs, Vfs as _};
 use rustix::process::{Resource, Rlimit, setrlimit};
 
 const MIB: u64 = 1 << 20;
@@ -223,25 +222,18 @@ fn compare_reads(
     rows: u64,
     tables: &[(PathBuf, u64)],
 ) -> Outcome<(f64, f64)> {
-    let files: Vec<(File, u64)> =
-        tables.iter().map(|(path, len)| Ok((File::open(path)?, *len))).collect::<Outcome<_>>()?;
-    let drop_page_cache = || -> Outcome<()> {
-        for (file, _) in &files {
-            fadvise(file, 0, None, Advice::DontNeed)?;
-        }
-        Ok(())
-    };
-    for (file, _) in &files {
-        // Disable read-ahead, as the store does.
-        fadvise(file, 0, None, Advice::Random)?;
-    }
+    let open = |(path, len): &(PathBuf, u64)| Ok((RealVfs.open_read(path)?, *len));
+    let files: Vec<_> = tables.iter().map(open).collect::<Outcome<_>>()?;
+    let advise = |advice| files.iter().for_each(|(file, len)| file.advise(0, *len, advice));
+    // Disable read-ahead, as the store does.
+    advise(Advice::Random);
     let blocks: u64 = files.iter().map(|(_, len)| len / READ_BYTES as u64).sum();
     let mut rng = SplitMix64::new(2);
     let mut block = [0; READ_BYTES];
     let (mut getting, mut plain) = (Duration::ZERO, Duration::ZERO);
     // The first round only warms the store's cache with indexes and filters.
     for round in 0..=ROUNDS {
-        drop_page_cache()?;
+        advise(Advice::DontNeed);
         let mut reader = store.reader(false)?;
         let started = Instant::now();
         for _ in 0..ROUND_READS {
@@ -255,7 +247,7 @@ fn compare_reads(
         if round > 0 {
             getting += started.elapsed();
         }
-        drop_page_cache()?;
+        advise(Advice::DontNeed);
         let started = Instant::now();
         for _ in 0..ROUND_READS {
             let mut place = rng.below(blocks);

@@ -29,6 +29,7 @@ mod iter;
 mod manifest;
 mod memtable;
 mod options;
+mod platform;
 mod read_metrics;
 mod sharded_counters;
 mod sstable;

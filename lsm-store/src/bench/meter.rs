@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 
-use crate::bench::{Outcome, system};
+use crate::bench::Outcome;
+use crate::platform::system;
 
 /// The longest wait for background work.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);

@@ -8,7 +8,7 @@
 //! * `engine` defines the engine traits; `own` implements them for [`Store`](crate::Store).
 //! * `run` has one loop for each kind of [`Workload`].
 //! * `meter` measures latencies, process CPU time including background threads, bytes written, peak memory, and the
-//!   load from other processes. `system` reads these from the operating system.
+//!   load from other processes. `platform` reads these from the operating system.
 //!
 //! Only `own` may contain engine-specific code.
 
@@ -17,7 +17,6 @@ mod engine;
 mod meter;
 mod own;
 mod run;
-mod system;
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -28,7 +27,8 @@ pub use engine::{Durability, Engine, Reader, Settings};
 pub use meter::{Latencies, Row, pause, rest};
 pub use own::{LsmStore, StoreReader};
 pub use run::Bench;
-pub use system::peak_memory;
+
+pub use crate::platform::system::peak_memory;
 
 /// The result type of benchmarks. Any engine error aborts the run.
 pub type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;

@@ -162,7 +162,8 @@ pub trait VfsFile: Send + Sync + Debug {
     }
 
     /// Reserves space for `[0, len)` and extends the file to `len`, so that later syncs need not
-    /// record a new length. New bytes read as zero.
+    /// record a new length. New bytes read as zero. It never shortens the file, even if another thread is writing to it.
+    /// Where the file system cannot reserve space, it only sets the length.
     ///
     /// # Errors
     /// `StorageFull`, or any other I/O error.

@@ -7,10 +7,10 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::FallocateFlags;
-use rustix::io::Errno;
+use parking_lot::RwLock;
 
 use super::{Advice, Vfs, VfsFile, VfsLock};
+use crate::platform;
 
 /// The real file system. Stateless.
 #[derive(Debug, Clone, Copy, Default)]
@@ -26,6 +26,9 @@ impl RealVfs {
 #[derive(Debug)]
 struct RealFile {
     file: File,
+    /// Held exclusively while [`RealFile::allocate_with`] reads and then sets the length, and shared by the other calls that
+    /// may change it. The journal preallocates on a helper thread, which must not cut off what the writer has appended.
+    length: RwLock<()>,
 }
 
 #[derive(Debug)]
@@ -37,7 +40,7 @@ struct RealLock {
 impl VfsLock for RealLock {}
 
 fn shared(file: File) -> Arc<dyn VfsFile> {
-    Arc::new(RealFile { file })
+    Arc::new(RealFile::new(file))
 }
 
 /// Maps an empty path to the current directory.
@@ -130,6 +133,7 @@ impl VfsFile for RealFile {
     }
 
     fn write_all_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {
+        let _length = self.length.read();
         self.file.write_all_at(buf, offset)
     }
 
@@ -146,49 +150,89 @@ impl VfsFile for RealFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
+        let _length = self.length.read();
         self.file.set_len(len)
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
-        loop {
-            return match rustix::fs::fallocate(&self.file, FallocateFlags::empty(), 0, len) {
-                Ok(()) => Ok(()),
-                Err(Errno::INTR) => continue,
-                // Without fallocate, the space is not reserved, but the length can still be set.
-                Err(Errno::OPNOTSUPP | Errno::NOSYS) => self.file.set_len(len.max(self.len()?)),
-                Err(error) => Err(error.into()),
-            };
-        }
+        self.allocate_with(platform::reserve, len)
     }
 
     fn advise(&self, offset: u64, len: u64, advice: Advice) {
-        let advice = match advice {
-            Advice::Sequential => rustix::fs::Advice::Sequential,
-            Advice::Random => rustix::fs::Advice::Random,
-            Advice::WillNeed => rustix::fs::Advice::WillNeed,
-            Advice::DontNeed => rustix::fs::Advice::DontNeed,
-        };
-        self.fadvise(offset, len, advice);
+        platform::advise(&self.file, offset, len, advice);
     }
 
     fn hint_write_back(&self, offset: u64, len: u64) {
         // On Linux, this starts asynchronous writeback of dirty pages and drops only clean ones. The pages that were
         // just written are all dirty.
-        self.fadvise(offset, len, rustix::fs::Advice::DontNeed);
+        self.advise(offset, len, Advice::DontNeed);
     }
 }
 
 impl RealFile {
-    fn fadvise(&self, offset: u64, len: u64, advice: rustix::fs::Advice) {
-        // A length of zero would mean "to the end of the file".
-        let Some(len) = std::num::NonZeroU64::new(len) else { return };
-        let _advice_only = rustix::fs::fadvise(&self.file, offset, Some(len), advice).is_ok();
+    fn new(file: File) -> Self {
+        Self { file, length: RwLock::new(()) }
+    }
+
+    /// Extends the file to at least `len`, even if `reserve` cannot reserve the space.
+    fn allocate_with(
+        &self,
+        reserve: fn(&File, u64) -> io::Result<bool>,
+        len: u64,
+    ) -> io::Result<()> {
+        if reserve(&self.file, len)? {
+            return Ok(());
+        }
+        let _length = self.length.write();
+        if self.len()? < len {
+            self.file.set_len(len)?;
+        }
+        Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::platform::portable;
+
+    fn temporary() -> RealFile {
+        RealFile::new(tempfile::tempfile().expect("a temporary file"))
+    }
+
+    #[test]
+    fn allocation_extends_with_zeros_and_never_truncates() {
+        for reserve in [platform::reserve, portable::reserve] {
+            let file = temporary();
+            file.write_all_at(b"kept", 0).expect("written");
+            file.allocate_with(reserve, 6).expect("extended");
+            file.allocate_with(reserve, 2).expect("already longer");
+            portable::advise(&file.file, 0, 6, Advice::DontNeed);
+            let mut content = [1; 6];
+            file.read_exact_at(&mut content, 0).expect("read");
+            assert_eq!((&content, file.len().expect("a length")), (b"kept\0\0", 6));
+        }
+    }
+
+    #[test]
+    fn portable_allocation_keeps_concurrent_appends() {
+        const APPENDS: usize = 50_000;
+        let file = temporary();
+        let end = || file.len().expect("a length");
+        let append = || {
+            // Skip a byte, so that the append overtakes an allocation that is in progress.
+            file.write_all_at(&[1], end() + 1).expect("written");
+        };
+        std::thread::scope(|scope| {
+            let writer = scope.spawn(|| (0..APPENDS).for_each(|_| append()));
+            while !writer.is_finished() {
+                file.allocate_with(portable::reserve, end() + 1).expect("extended");
+            }
+        });
+        let mut content = vec![0; usize::try_from(end()).expect("a small file")];
+        file.read_exact_at(&mut content, 0).expect("read");
+        assert_eq!(content.iter().filter(|byte| **byte == 1).count(), APPENDS);
+    }
 
     #[test]
     fn create_write_and_read_back() {
