@@ -10,6 +10,7 @@
 //!
 //! | module | responsibility |
 //! |---|---|
+//! | `platform` | the calls that differ between operating systems |
 //! | [`config`] | settings and their defaults |
 //! | [`base`] | queues, the clock, the memory budget and the lifecycle |
 //! | [`telemetry`] | metrics, alarms, the audit log and the slow request log |
@@ -37,6 +38,7 @@ pub(crate) mod driver;
 pub(crate) mod handle;
 pub(crate) mod monitor;
 pub mod peer;
+pub(crate) mod platform;
 pub(crate) mod read;
 pub mod service;
 pub mod start;

@@ -28,7 +28,6 @@ use crate::{
         lifecycle::Lifecycle,
         local::LocalNode,
         memory::MemoryBudget,
-        memory_limit::memory_limit,
     },
     cluster::{
         ClusterHandle,
@@ -65,6 +64,7 @@ use crate::{
         sampler::Sampler,
     },
     peer::PeerPort,
+    platform::memory_limit,
     read::{
         gate::ReadGate,
         reader::{LONG_READ_QUEUE, Reader},

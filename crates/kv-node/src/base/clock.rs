@@ -6,7 +6,8 @@ use std::{
 };
 
 use raft_core::Micros;
-use rustix::time::{ClockId, clock_gettime};
+
+use crate::platform::since_boot;
 
 /// Monotonic time since the node started. It includes time spent in suspend, because the other nodes keep running and
 /// their promises to this one expire meanwhile.
@@ -32,15 +33,6 @@ impl Clock {
         let left = time.since(self.now());
         Instant::now().checked_add(left)
     }
-}
-
-/// Uses `CLOCK_BOOTTIME` on Linux, where `Instant` does not advance during suspend (`clock_gettime(2)`).
-fn since_boot() -> Duration {
-    #[cfg(target_os = "linux")]
-    const CLOCK: ClockId = ClockId::Boottime;
-    #[cfg(not(target_os = "linux"))]
-    const CLOCK: ClockId = ClockId::Monotonic;
-    Duration::try_from(clock_gettime(CLOCK)).unwrap_or_default()
 }
 
 /// Returns an unpredictable number. The standard library seeds its hash maps from the operating system.

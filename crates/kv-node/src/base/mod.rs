@@ -11,7 +11,5 @@ mod inbox_tests;
 pub mod lifecycle;
 pub(crate) mod local;
 pub(crate) mod memory;
-pub(crate) mod memory_limit;
-pub(crate) mod process;
 pub(crate) mod read_request;
 pub(crate) mod sync;

@@ -1,5 +1,9 @@
 //! [`Sizing`]: the settings that follow from the memory and the cores that a node may use.
 
+use std::{num::NonZero, thread::available_parallelism};
+
+use crate::platform::memory_limit;
+
 const MIB: usize = 1 << 20;
 
 /// The resources of a node. The defaults of the individual settings are those of [`Sizing::REFERENCE`].
@@ -20,6 +24,12 @@ impl Sizing {
 
     /// The minimum of `node.memory`.
     pub const MEMORY_MIN: usize = 128 * MIB;
+
+    /// Returns the default for this process, which respects the CPU and memory limits of its cgroup.
+    #[must_use]
+    pub fn detect() -> Self {
+        Self::within(memory_limit(), available_parallelism().map_or(1, NonZero::get))
+    }
 
     /// Returns the default for a process with the given limits. Half of the memory is left to the page cache, which counts
     /// against the limit of a cgroup.

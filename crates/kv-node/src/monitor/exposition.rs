@@ -10,9 +10,9 @@ use lsm_store::{Work, events::StallCause};
 use raft_core::{NodeId, RoleKind};
 
 use crate::{
-    base::process::Process,
     handle::work::Replica,
     monitor::{Monitor, description::is_restoring, etcd_metrics},
+    platform::Process,
     telemetry::metrics::{
         Counts,
         families::{Each, Families, Format, label},
@@ -49,9 +49,7 @@ impl Exposition {
             u64::from(is_restoring),
         );
         etcd_metrics::export(&self.monitor, &replica.status, &mut families);
-        if let Some(process) = Process::now() {
-            process_metrics(&mut families, process);
-        }
+        process_metrics(&mut families, Process::now());
         families
     }
 
@@ -450,18 +448,17 @@ impl Exposition {
 
 /// Adds the standard process metrics.
 fn process_metrics(families: &mut Families, process: Process) {
-    families.gauge(
-        "process_start_time_seconds",
-        "Start time of the process, as a Unix timestamp.",
-        process.started_at,
-    );
+    if let Some(started_at) = process.started_at {
+        let help = "Start time of the process, as a Unix timestamp.";
+        families.gauge("process_start_time_seconds", help, started_at);
+    }
     families.counter("process_cpu_seconds", "CPU time of the process.", process.cpu_seconds);
-    families.gauge(
-        "process_resident_memory_bytes",
-        "Memory of the process.",
-        process.resident_bytes,
-    );
-    families.gauge("process_open_fds", "Open files and connections.", process.open_files);
+    if let Some(bytes) = process.resident_bytes {
+        families.gauge("process_resident_memory_bytes", "Memory of the process.", bytes);
+    }
+    if let Some(count) = process.open_files {
+        families.gauge("process_open_fds", "Open files and connections.", count);
+    }
     if let Some(limit) = process.files_max {
         families.gauge("process_max_fds", "Limit on open files and connections.", limit);
     }

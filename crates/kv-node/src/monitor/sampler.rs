@@ -15,8 +15,8 @@ use rustix::time::{ClockId, clock_gettime};
 use tokio::time::MissedTickBehavior;
 
 use crate::{
-    base::{memory_limit::memory_limit, process::Process},
     monitor::Monitor,
+    platform::{Process, file_system_magic, memory_limit},
     telemetry::{
         advice::{AdviceInput, Elections, FileSystem, advice},
         alarms::{Change, Sample, Utilization},
@@ -199,10 +199,7 @@ impl Sampler {
 
 /// Returns the file system of `dir`, if it is unsuitable for the data.
 fn file_system(dir: &Path) -> Option<FileSystem> {
-    #[cfg(target_os = "linux")]
-    return FileSystem::of_kind(u64::try_from(rustix::fs::statfs(dir).ok()?.f_type).ok()?);
-    #[cfg(not(target_os = "linux"))]
-    return None;
+    FileSystem::of_kind(file_system_magic(dir)?)
 }
 
 /// Extrapolates from the first and last sample the time until only the reserve is free. Returns `None` beyond a day.
@@ -223,9 +220,10 @@ fn offset(now: Micros) -> Duration {
 
 /// Returns the memory usage and the file descriptor usage of the process.
 fn resources() -> (Option<Utilization>, Option<Utilization>) {
-    let Some(process) = Process::now() else { return (None, None) };
-    let memory = memory_limit().map(|limit| Utilization { used: process.resident_bytes, limit });
-    let files = process.files_max.map(|limit| Utilization { used: process.open_files, limit });
+    let process = Process::now();
+    let utilization = |(used, limit)| Utilization { used, limit };
+    let memory = process.resident_bytes.zip(memory_limit()).map(utilization);
+    let files = process.open_files.zip(process.files_max).map(utilization);
     (memory, files)
 }
 

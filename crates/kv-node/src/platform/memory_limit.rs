@@ -2,24 +2,12 @@
 
 use std::{
     fs,
-    num::NonZero,
     path::{Path, PathBuf},
-    thread::available_parallelism,
 };
 
 use rustix::process::{Resource, getrlimit};
 
-use crate::config::sizing::Sizing;
-
-impl Sizing {
-    /// Returns the default for this process, which respects the CPU and memory limits of its cgroup.
-    #[must_use]
-    pub fn detect() -> Self {
-        Self::within(memory_limit(), available_parallelism().map_or(1, NonZero::get))
-    }
-}
-
-/// Returns the limit in bytes, or `None` where it is unknown.
+/// Returns the limit in bytes, or `None` where it is unknown. Without `/proc`, only `RLIMIT_DATA` is known.
 pub(crate) fn memory_limit() -> Option<u64> {
     let limits =
         [limit_from(|path| fs::read_to_string(path).ok()), getrlimit(Resource::Data).current];
@@ -77,6 +65,7 @@ mod tests {
             Some(256)
         );
         let v1 = [("/sys/fs/cgroup/memory/memory.limit_in_bytes", "128\n")];
+        assert_eq!(limit_from(|_path| None), None, "without /proc");
         assert_eq!(limit("5:cpu:/a\n4:memory:/docker/1\n", &v1), Some(128));
     }
 }
