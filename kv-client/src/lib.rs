@@ -336,6 +336,7 @@ mod many;
 mod members;
 pub mod operation;
 mod ordered;
+mod platform;
 mod retry;
 mod scope;
 mod session;
@@ -370,6 +371,8 @@ pub use lock::{Holder, Lock, LockGuard};
 pub use members::{Members, NewMember};
 pub use operation::{Conditional, Counted, Cursor, Deleted, Page, ReadAt, Written};
 pub use ordered::{Ordered, ordered};
+#[doc(hidden)]
+pub use platform::ignores_hangup;
 pub use stm::Attempt;
 pub use upgrade::LevelBlocker;
 pub use watch::{Watch, WatchEvent, WatchStream};

@@ -7,10 +7,11 @@
 
 use std::borrow::Cow;
 use std::io::{self, BufWriter, IsTerminal as _, StdoutLock, Write as _};
+use std::os::fd::AsFd;
 
 use comfy_table::{Attribute, Cell, Color, ContentArrangement, Row, Table, presets};
-use rustix::event::{PollFd, PollFlags};
-use rustix::io::Errno;
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::io::retry_on_intr;
 
 use crate::kvctl::args::Format;
 use crate::kvctl::failure::{Failure, Report};
@@ -152,21 +153,20 @@ fn terminal_width() -> Option<u16> {
 
 /// Waits until the reader of standard output has gone. An idle command would not notice otherwise.
 pub(crate) async fn output_closed() {
-    let watching = tokio::task::spawn_blocking(|| {
-        let stdout = io::stdout();
-        // Errors and hangups are reported even with an empty event mask.
-        let mut watched = [PollFd::new(&stdout, PollFlags::empty())];
-        loop {
-            match rustix::event::poll(&mut watched, None) {
-                Err(Errno::INTR) => {}
-                result => break result.is_ok(),
-            }
-        }
-    });
+    let watching = tokio::task::spawn_blocking(|| wait_for_hangup(io::stdout()));
     if !watching.await.unwrap_or(false) {
         // Polling failed, so leave it to the next write to notice.
         std::future::pending::<()>().await;
     }
+}
+
+/// Blocks until the reader of `output` has gone. Returns `false` if the descriptor cannot be polled, as is the case for
+/// devices on macOS.
+fn wait_for_hangup(output: impl AsFd) -> bool {
+    // POSIX reports hangups even with an empty event mask, but macOS does not.
+    let mut watched = [PollFd::new(&output, PollFlags::HUP)];
+    retry_on_intr(|| poll(&mut watched, None)).is_ok()
+        && watched[0].revents().intersects(PollFlags::HUP | PollFlags::ERR)
 }
 
 /// Prints a message to standard error.
@@ -284,6 +284,13 @@ pub(crate) fn cell(bytes: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn notices_a_closed_pipe() {
+        let (reader, writer) = io::pipe().unwrap();
+        drop(reader);
+        assert!(wait_for_hangup(writer));
+    }
 
     #[test]
     fn escapes_separators_and_invalid_utf8() {

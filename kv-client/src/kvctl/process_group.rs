@@ -19,6 +19,8 @@ use tokio::process::{Child, Command};
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::{Instant, sleep};
 
+use crate::platform::adopt_orphans;
+
 /// How long to wait after SIGKILL. Processes of other users cannot be killed.
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -50,9 +52,7 @@ impl ProcessGroup {
     pub(crate) fn start(command: &mut Command) -> io::Result<Self> {
         let changed = unix::signal(SignalKind::child())?;
         let suspend = unix::signal(SignalKind::from_raw(Signal::TSTP.as_raw()))?;
-        // Reap the command's orphans here, since a container may have no init process.
-        #[cfg(target_os = "linux")]
-        rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
+        adopt_orphans()?;
         let child = command.process_group(0).spawn()?;
         let id = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
         let id = id.ok_or_else(|| io::Error::other("the command has no process id"))?;
@@ -72,7 +72,11 @@ impl ProcessGroup {
                 return Ok(Change::Ended(ended));
             }
             let stopped = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG;
-            let stopped = waitid(WaitId::Pid(self.id), stopped)?;
+            let stopped = match waitid(WaitId::Pid(self.id), stopped) {
+                // It has exited since the check above.
+                Err(Errno::CHILD) => continue,
+                stopped => stopped?,
+            };
             if let Some(by) = stopped.and_then(|status| status.stopping_signal())
                 && self.stopped(by)?
             {
@@ -89,7 +93,8 @@ impl ProcessGroup {
     fn has_ended(&self) -> io::Result<bool> {
         let ended = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
         match waitid(WaitId::Pid(self.id), ended) {
-            Ok(status) => Ok(status.is_some()),
+            // macOS also reports a stopped child, whatever the options say.
+            Ok(status) => Ok(status.is_some_and(|status| !status.stopped())),
             // It has already been reaped.
             Err(Errno::CHILD) => Ok(true),
             Err(error) => Err(error.into()),

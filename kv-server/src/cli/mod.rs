@@ -12,6 +12,7 @@
 //! * `dev`: runs a local cluster as child processes
 //! * [`scenario`]: the failover scenario that `dev --demo` and the tests run
 //! * `reload`, `supervisor`: configuration reload and systemd notifications
+//! * `platform`: what differs between operating systems
 //! * `logging`, `signals`, [`exit`]: the logger, signal handling and exit codes
 //!
 //! Standard output is for scripts, and standard error is for people.
@@ -25,6 +26,7 @@ pub mod exit;
 mod line_queue;
 mod logging;
 mod output;
+mod platform;
 pub mod probe;
 mod recover;
 mod reload;

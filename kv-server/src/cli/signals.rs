@@ -1,11 +1,11 @@
 //! Stop requests: SIGTERM, SIGINT, SIGHUP and, for children of `dev`, the closing of standard input.
 
 use std::{
-    fs,
     io::{self, Read as _},
     thread,
 };
 
+use kv_client::ignores_hangup;
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
     sync::oneshot,
@@ -26,13 +26,10 @@ impl StopSignals {
     /// # Errors
     /// Fails if a handler cannot be registered.
     pub(super) fn listen() -> io::Result<Self> {
-        // Registering a handler would stop SIGHUP from being ignored.
-        let is_ignored =
-            fs::read_to_string("/proc/self/status").is_ok_and(|it| ignores_hangup(&it));
         Ok(Self {
             terminate: signal(SignalKind::terminate())?,
             interrupt: signal(SignalKind::interrupt())?,
-            hangup: (!is_ignored).then(|| signal(SignalKind::hangup())).transpose()?,
+            hangup: (!ignores_hangup()).then(|| signal(SignalKind::hangup())).transpose()?,
         })
     }
 
@@ -44,14 +41,6 @@ impl StopSignals {
             Some(_) = async { self.hangup.as_mut()?.recv().await } => "SIGHUP",
         }
     }
-}
-
-/// Returns whether `status` (`proc_pid_status(5)`) shows SIGHUP as ignored. The lowest bit is signal 1.
-fn ignores_hangup(status: &str) -> bool {
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    ignored
-        .and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
-        .is_some_and(|mask| mask & 1 > 0)
 }
 
 /// Returns a receiver that completes when standard input is closed.
@@ -74,17 +63,4 @@ pub(super) fn stdin_closed() -> io::Result<oneshot::Receiver<()>> {
         }
     })?;
     Ok(receiver)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn detects_ignored_sighup() {
-        let status = |mask| format!("Name:\tkv-server\nSigBlk:\t{:016x}\nSigIgn:\t{mask}\n", 1);
-        assert!(ignores_hangup(&status("0000000000001001")), "with SIGPIPE");
-        assert!(!ignores_hangup(&status("0000000000001000")));
-        assert!(!ignores_hangup(""), "another system");
-    }
 }

@@ -3,14 +3,11 @@
 //! The node is ready once it accepts connections. It does not wait for a leader, because `systemctl start` would then
 //! block on the first node of a new cluster until a second one is up.
 
-use std::{
-    env,
-    ffi::OsStr,
-    io,
-    os::unix::net::{SocketAddr, UnixDatagram},
-};
+use std::{env, ffi::OsStr, io, os::unix::net::UnixDatagram};
 
 use sd_notify::NotifyState;
+
+use super::platform::unix_address;
 
 const SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
 
@@ -73,18 +70,8 @@ fn notify(state: &[NotifyState<'_>]) {
 /// Sends one notification. Unlike `sd_notify::notify`, this supports abstract sockets.
 fn send(socket: &OsStr, state: &[NotifyState<'_>]) -> io::Result<()> {
     let message: String = state.iter().map(|field| format!("{field}\n")).collect();
-    UnixDatagram::unbound()?.send_to_addr(message.as_bytes(), &socket_address(socket)?)?;
+    UnixDatagram::unbound()?.send_to_addr(message.as_bytes(), &unix_address(socket)?)?;
     Ok(())
-}
-
-/// Parses the value of `NOTIFY_SOCKET`: a path, or `@` followed by a name in the abstract namespace.
-fn socket_address(socket: &OsStr) -> io::Result<SocketAddr> {
-    #[cfg(target_os = "linux")]
-    if let Some(name) = socket.as_encoded_bytes().strip_prefix(b"@") {
-        use std::os::linux::net::SocketAddrExt as _;
-        return SocketAddr::from_abstract_name(name);
-    }
-    SocketAddr::from_pathname(socket)
 }
 
 #[cfg(test)]
@@ -109,7 +96,7 @@ mod tests {
     #[test]
     #[cfg(target_os = "linux")]
     fn notifies_abstract_socket() {
-        use std::os::linux::net::SocketAddrExt as _;
+        use std::os::{linux::net::SocketAddrExt as _, unix::net::SocketAddr};
 
         let name = format!("kv-server-test-notify-{}", std::process::id());
         let address = SocketAddr::from_abstract_name(&name).unwrap();

@@ -7,7 +7,7 @@ use std::os::unix::ffi::OsStringExt as _;
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
 use raft_rpc::{OPERATOR, READER, ROOT, show_name};
-use rustix::rand::{GetRandomFlags, getrandom};
+use ring::rand::{SecureRandom as _, SystemRandom};
 
 use super::{builder, client, connect};
 use crate::kvctl::args::{
@@ -58,8 +58,7 @@ fn new_secret(args: &NewSecret, name: &str) -> Result<(Secret, Option<String>), 
         return Ok((Secret::Password(login::ask(&format!("New password of {name}"))?), None));
     }
     let mut random = [0; 32];
-    let length = getrandom(&mut random, GetRandomFlags::empty());
-    if length.map_err(|error| Failure::io("random numbers", error.into()))? != random.len() {
+    if SystemRandom::new().fill(&mut random).is_err() {
         return Err(Failure::usage("the system gave no random numbers", "try again"));
     }
     let key = format!("kvk_{}", BASE64.encode(random));

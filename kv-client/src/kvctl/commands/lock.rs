@@ -26,6 +26,7 @@ use crate::kvctl::failure::Failure;
 use crate::kvctl::json::Object;
 use crate::kvctl::output::{Output, escape, narrate};
 use crate::kvctl::process_group::{Change, ProcessGroup};
+use crate::platform::ignores_hangup;
 use crate::{KeyValue, LockGuard};
 
 /// The maximum time between SIGTERM and SIGKILL.
@@ -222,12 +223,11 @@ impl StopSignals {
         let listen = |kind| {
             unix::signal(kind).map_err(|error| Failure::io("cannot wait for signals", error))
         };
-        let hangup = SignalKind::hangup();
         Ok(Self {
             interrupt: listen(SignalKind::interrupt())?,
             terminate: listen(SignalKind::terminate())?,
             quit: listen(SignalKind::quit())?,
-            hangup: if is_ignored(hangup) { None } else { Some(listen(hangup)?) },
+            hangup: if ignores_hangup() { None } else { Some(listen(SignalKind::hangup())?) },
         })
     }
 
@@ -245,14 +245,6 @@ impl StopSignals {
             () = hangup => Signal::HUP,
         }
     }
-}
-
-/// Returns whether a signal is ignored, from bit N-1 of `SigIgn` (proc(5)). Always false on systems other than Linux.
-fn is_ignored(signal: SignalKind) -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
-    mask >> (signal.as_raw_value() - 1) & 1 == 1
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use raft_rpc::tls::{Identity, host_of, self_sign};
 
 use super::translation::Translation;
 
-/// Where Linux distributions keep the CAs that etcd trusts if it is given none.
+/// Where Linux distributions and macOS keep the CAs that etcd trusts if it is given none.
 const SYSTEM_CAS: [&str; 4] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",

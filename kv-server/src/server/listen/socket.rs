@@ -1,7 +1,9 @@
 //! [`Socket`]: a bound TCP or Unix socket, and the stream of its connections.
 
 use std::{
-    fs, io,
+    fs,
+    future::ready,
+    io,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs as _},
     os::unix::{
         fs::FileTypeExt as _,
@@ -186,9 +188,11 @@ impl Socket {
                     let ip = from.ip().to_canonical();
                     let transport =
                         if ip.is_loopback() { Transport::Loopback } else { Transport::Plaintext };
-                    Ok((tcp_io(stream)?, remote(&ip.to_string(), transport)))
+                    Ok((tcp_io(stream).map_err(as_aborted)?, remote(&ip.to_string(), transport)))
                 };
-                accepted.map(move |accepted| accepted.and_then(connection)).boxed()
+                let connections = accepted.map(move |accepted| accepted.and_then(connection));
+                // A client that has already left is no reason to report an error and back off.
+                connections.filter(|result| ready(!result.as_ref().is_err_and(is_aborted))).boxed()
             }
             Listener::Unix(listener, file) => {
                 let listener = tokio::net::UnixListener::from_std(listener.try_clone()?)?;
@@ -202,6 +206,18 @@ impl Socket {
             }
         })
     }
+}
+
+/// Translates an error in setting the options of an accepted socket. macOS returns `EINVAL` after a reset.
+fn as_aborted(error: io::Error) -> io::Error {
+    match error.kind() == io::ErrorKind::InvalidInput {
+        true => io::ErrorKind::ConnectionAborted.into(),
+        false => error,
+    }
+}
+
+fn is_aborted(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset)
 }
 
 /// Stands for the address of a Unix socket where an IP address is required.

@@ -9,7 +9,6 @@
 
 mod check;
 mod leases;
-mod server_cpu;
 mod watchers;
 mod worker;
 
@@ -19,7 +18,6 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use crate::{Client, prefix};
 use hdrhistogram::Histogram;
 
-use self::server_cpu::Servers;
 use self::watchers::{Seen, Watchers};
 use self::worker::{Keys, Tally, Worker};
 use super::{bare_builder, builder};
@@ -27,6 +25,7 @@ use crate::kvctl::args::{Bench, Format, Global, Workload};
 use crate::kvctl::failure::Failure;
 use crate::kvctl::json::Object;
 use crate::kvctl::output::{Output, narrate};
+use crate::platform::server_cpu::Servers;
 
 /// The minimum number of keys. With fewer, the run would only measure the store's caches.
 const KEYS_MIN: u64 = 10_000;

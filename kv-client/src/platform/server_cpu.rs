@@ -14,13 +14,13 @@ const LISTENING: &str = "0A";
 
 /// The processes of all members.
 #[derive(Debug)]
-pub(super) struct Servers {
+pub(crate) struct Servers {
     processes: BTreeSet<u32>,
 }
 
 impl Servers {
     /// Finds the processes that listen on these addresses. Returns `None` unless all of them are on this machine.
-    pub(super) fn find<'a>(addresses: impl Iterator<Item = &'a str>) -> Option<Self> {
+    pub(crate) fn find<'a>(addresses: impl Iterator<Item = &'a str>) -> Option<Self> {
         let ports = addresses.map(local_port).collect::<Option<BTreeSet<u16>>>()?;
         let sockets = listening_sockets(&ports);
         if ports.is_empty() || sockets.values().copied().collect::<BTreeSet<u16>>() != ports {
@@ -47,7 +47,7 @@ impl Servers {
     }
 
     /// Returns the total CPU time in microseconds, or `None` if a process has exited.
-    pub(super) fn used_us(&self) -> Option<u64> {
+    pub(crate) fn used_us(&self) -> Option<u64> {
         self.processes
             .iter()
             .map(|process| used_ticks(*process))
@@ -105,8 +105,6 @@ fn ticks(stat: &str) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use std::net::TcpListener;
-
     use super::*;
 
     #[test]
@@ -119,8 +117,9 @@ mod tests {
     }
 
     #[test]
+    #[cfg(target_os = "linux")]
     fn finds_all_local_servers_or_none() {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let ours = listener.local_addr().expect("bound").to_string();
         let servers = Servers::find([ours.as_str()].into_iter()).expect("this process");
         assert!(servers.processes.contains(&std::process::id()), "{servers:?}");
