@@ -9,6 +9,7 @@ mod api_0_1;
 mod api_0_3;
 mod documents;
 mod layers;
+mod portability;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -21,7 +21,7 @@ const LAYERED: [(&str, &str); 5] = [
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
 /// Returns the paths that a file names, with `use` trees expanded. Comments and unit tests are skipped.
-fn paths(source: &str) -> Vec<String> {
+pub(crate) fn paths(source: &str) -> Vec<String> {
     let source = source.split("#[cfg(test)]\nmod tests {").next().unwrap();
     let code: Vec<_> = source.lines().map(|line| line.split("//").next().unwrap()).collect();
     let (code, mut prefixes, mut paths) = (code.join(" "), vec![String::new()], Vec::new());
