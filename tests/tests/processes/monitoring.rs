@@ -99,7 +99,8 @@ async fn alerts_and_dashboard_use_existing_metrics() {
         referenced.extend(names.map(str::to_owned));
     }
     assert!(referenced.len() > 10, "{referenced:?}");
-    // These need followers, a quota and a certificate.
+    // These need followers, a quota, a certificate and a backup.
+    referenced.remove("kv_backup_age_seconds");
     referenced.remove("kv_quota_bytes");
     referenced.remove("kv_raft_peer_lag_entries");
     referenced.remove("kv_tls_expiry_timestamp_seconds");
