@@ -16,6 +16,7 @@ const PAGES = { cluster: clusterPage, leases: leasesPage, lease: leasePage, lock
 
 const deniedPage = () => emptyState("lock", "You do not have permission to see this page");
 
+/** @type {{ name: string, link: HTMLElement }[]} */
 let sections = [];
 /** Ends the requests and subscriptions of the current page. */
 let page = new AbortController();
@@ -46,6 +47,7 @@ async function start() {
     byId("main").append(emptyState("lock", `${session.user} may not read any keys`, advice));
     return;
   }
+  /** @type {[name: string, label: string, isPermitted: boolean][]} */
   const offered = [
     ["cluster", "Cluster", session.may_operate],
     ["keys", "Keys", session.may_read],

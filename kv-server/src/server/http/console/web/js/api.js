@@ -3,8 +3,14 @@
 import { percentEncode, toArray } from "./bytes.js";
 import { byId } from "./dom.js";
 
+/** @typedef {Record<string, Bytes | number | null | undefined>} Query */
+
 /** An error response. `status` is 0 if the node could not be reached. */
 export class RequestError extends Error {
+  /**
+   * @param {number} status
+   * @param {string} message
+   */
   constructor(status, message) {
     super(message);
     this.status = status;
@@ -15,17 +21,26 @@ let [reauthenticate, reportUnavailable] = [null, null];
 /** The login in progress. Other requests wait for it, so that polling does not fill the audit log with denials. */
 let login = null;
 
-/** Sets the function that asks for credentials after a 401. If it resolves to true, the request is repeated. */
+/**
+ * Sets the function that asks for credentials after a 401. If it resolves to true, the request is repeated.
+ * @type {(handler: () => Promise<boolean>) => void}
+ */
 export function onUnauthorized(handler) {
   reauthenticate = handler;
 }
 
-/** Sets the function that is called after a 503, such as during an election. */
+/**
+ * Sets the function that is called after a 503, such as during an election.
+ * @type {(handler: () => void) => void}
+ */
 export function onUnavailable(handler) {
   reportUnavailable = handler;
 }
 
-/** Sends a request once, and returns its JSON. */
+/**
+ * Sends a request once, and returns its JSON.
+ * @type {(url: string, options?: RequestInit) => Promise<any>}
+ */
 export async function send(url, options) {
   let response, text;
   try {
@@ -58,11 +73,16 @@ async function request(path, parameters, options) {
   }
 }
 
+/** @type {<R extends keyof Api.Routes>(route: R, parameters?: Query, signal?: AbortSignal) => Promise<Api.Routes[R]>} */
 export const get = (route, parameters = {}, signal) => request(`api/${route}`, parameters, { signal });
 
+/** @type {() => Promise<Api.Cluster>} */
 export const getCluster = () => request("cluster.json", {}, { signal: AbortSignal.timeout(10_000) });
 
-/** Reads a key, now or as of a revision. `item` is null if it does not exist. */
+/**
+ * Reads a key, now or as of a revision. `item` is null if it does not exist.
+ * @type {(key: Bytes, revision?: number | null, signal?: AbortSignal) => Promise<Api.Routes["key"]>}
+ */
 export async function getKey(key, revision, signal) {
   const found = await get("key", { key, revision }, signal);
   if (found.item) found.item.value = atob(found.item.value);
@@ -72,6 +92,7 @@ export async function getKey(key, revision, signal) {
 /**
  * Replaces the item `seen` (null: a missing key) with `value` (null: a deletion). Resolves to `{ isDone: true }`, or to
  * the `current` item if the key has changed.
+ * @type {(key: Bytes, seen: Api.Item | null, value: Bytes | null) => Promise<{ isDone: boolean, current?: Api.Item | null }>}
  */
 export async function compareAndSwap(key, seen, value) {
   const options = value === null ? { method: "DELETE" } : { method: "PUT", body: toArray(value) };
@@ -86,7 +107,10 @@ export async function compareAndSwap(key, seen, value) {
   }
 }
 
-/** Shows or hides the banner that marks the page as out of date. */
+/**
+ * Shows or hides the banner that marks the page as out of date.
+ * @type {(error: Error | null) => void}
+ */
 export function setOffline(error) {
   const banner = byId("offline");
   const text = error ? `${error.message} What you see may be out of date. Retrying…` : "";

@@ -11,7 +11,10 @@ import { icon } from "./widgets.js";
 
 const PAGES = { key: keyPage, keys: folderPage, changes: changesPage, search: searchPage };
 
-/** Returns the browser's `element`, and a function to `show` a route in it. */
+/**
+ * Returns the browser's `element`, and a function to `show` a route in it.
+ * @type {(signal: AbortSignal) => { element: HTMLElement, show: (route: Route) => void }}
+ */
 export function keyBrowser(signal) {
   const tree = keyTree(signal);
   const input = h("input", {
@@ -25,7 +28,7 @@ export function keyBrowser(signal) {
     onkeydown(event) {
       if (event.key !== "ArrowDown" && event.key !== "Escape") return;
       event.preventDefault();
-      tree.element.querySelector("[tabindex='0']").focus();
+      /** @type {HTMLElement} */ (tree.element.querySelector("[tabindex='0']")).focus();
     },
   });
   function onsubmit(event) {
@@ -49,7 +52,7 @@ export function keyBrowser(signal) {
     const hadFocus = document.activeElement === input || content.contains(document.activeElement);
     fill(content, PAGES[name](page.signal, argument)).scrollTo(0, 0);
     // Otherwise a keyboard user who follows a link would start again at the top of the page.
-    if (hadFocus) Object.assign(content.firstChild, { tabIndex: -1 }).focus({ preventScroll: true });
+    if (hadFocus) Object.assign(/** @type {HTMLElement} */ (content.firstChild), { tabIndex: -1 }).focus({ preventScroll: true });
   }
 
   return { element, show };

@@ -10,6 +10,7 @@ import { badge, bytesText, facts, meter, notice, table } from "./widgets.js";
 const LAG_MIN = 1000;
 const SLOW_REQUESTS_MAX = 20;
 
+/** @type {Page} */
 export function clusterPage(signal) {
   const page = h("div.page", h("p.loading", "Loading…"));
   onStatus(signal, (cluster, samples) => {
@@ -31,6 +32,7 @@ export function clusterPage(signal) {
   return page;
 }
 
+/** @type {(cluster: Api.Cluster, samples: Sample[]) => Child} */
 function tiles(cluster, samples) {
   const tile = (label, value, extra) => h("div.card", h("dt", label), h("dd", h("strong", value), extra));
   const charted = (label, name, format) => tile(label, format(samples.at(-1)[name]), chart(samples.map((it) => it[name])));
@@ -63,6 +65,7 @@ function chart(values) {
   );
 }
 
+/** @type {(node: Api.Member, cluster: Api.Cluster) => HTMLElement} */
 function nodeCard({ id, address, is_up, is_voter, view, error, restart }, cluster) {
   const role = view?.role ?? (is_up ? "up" : "down");
   const tone = { leader: "info", follower: "neutral", learner: "neutral", up: "neutral", down: "bad", halted: "bad" }[role] ?? "warn";
@@ -80,6 +83,7 @@ function nodeCard({ id, address, is_up, is_voter, view, error, restart }, cluste
   );
 }
 
+/** @type {(view: Api.NodeSummary, cluster: Api.Cluster) => HTMLElement} */
 function nodeFacts(view, cluster) {
   const lag = Math.max(...cluster.nodes.map((other) => other.view?.last_index ?? 0)) - view.applied_index;
   return facts([
@@ -91,6 +95,7 @@ function nodeFacts(view, cluster) {
   ]);
 }
 
+/** @type {(cluster: Api.Cluster) => HTMLElement} */
 function slowRequests(cluster) {
   const all = cluster.nodes.flatMap(({ id, view }) => (view?.slow_requests ?? []).map((request) => ({ ...request, id })));
   if (!all.length) return h("p.card.none", "No request has taken longer than ", h("span.mono", "log.slow"), " since the nodes started.");

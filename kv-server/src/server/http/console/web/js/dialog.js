@@ -11,6 +11,16 @@ const TOAST_MS = 4000;
  * - `submit` runs when the form is submitted. The dialog stays open if it returns false or throws.
  * - `action` is the submit button, and `cancel` the label of the other one. Either may be null.
  * - `mayCancel` can veto closing the dialog.
+ *
+ * @param {object} options
+ * @param {string} options.title
+ * @param {Child} options.body
+ * @param {HTMLButtonElement | null} [options.action]
+ * @param {string | null} [options.cancel]
+ * @param {string} [options.style]
+ * @param {() => unknown} [options.submit]
+ * @param {() => boolean | Promise<boolean>} [options.mayCancel]
+ * @returns {Promise<boolean>}
  */
 export function openDialog({ title, body, action, cancel = "Cancel", style = "", submit, mayCancel = () => true }) {
   const problem = h("div", { role: "alert" });
@@ -56,17 +66,23 @@ export function openDialog({ title, body, action, cancel = "Cancel", style = "",
   });
 }
 
+/** @type {(label: string, style?: string) => HTMLButtonElement} */
 export const submitButton = (label, style = "primary") => h(`button.${style}`, { type: "submit" }, label);
 
+/** @type {(title: string, text: string, label: string) => Promise<boolean>} */
 export const ask = (title, text, label) => openDialog({ title, body: h("p", text), action: submitButton(label, "danger") });
 
+/** @type {(...content: Child[]) => void} */
 export function toast(...content) {
   const element = h("div.toast", content);
   byId("toasts").append(element);
   setTimeout(() => element.remove(), TOAST_MS);
 }
 
-/** Copies text. Browsers provide the clipboard API only over HTTPS and on loopback. */
+/**
+ * Copies text. Browsers provide the clipboard API only over HTTPS and on loopback.
+ * @type {(text: string, what: string) => Promise<void>}
+ */
 export async function copy(text, what) {
   try {
     await navigator.clipboard.writeText(text);

@@ -1,9 +1,14 @@
 // Compares two lists of lines with Myers' algorithm.
 
+/** @typedef {[sign: string, line: string]} Step */
+
 /** Beyond this many differing lines, the lines between the common start and end count as replaced. */
 const DISTANCE_MAX = 1000;
 
-/** Returns the steps from `before` to `after`: each is `[sign, line]`, where the sign is "-", "+" or " ". */
+/**
+ * Returns the steps from `before` to `after`: each is `[sign, line]`, where the sign is "-", "+" or " ".
+ * @type {(before: string[], after: string[]) => Step[]}
+ */
 export function diff(before, after) {
   const [start, end] = commonEnds(before, after);
   const [a, b] = [before, after].map((lines) => lines.slice(start, lines.length - end));
@@ -12,7 +17,10 @@ export function diff(before, after) {
   return signed(" ", before.slice(0, start)).concat(middle, signed(" ", before.slice(before.length - end)));
 }
 
-/** Returns how many items two lists share at their start and, of the rest, at their end. */
+/**
+ * Returns how many items two lists share at their start and, of the rest, at their end.
+ * @type {(a: ArrayLike<string>, b: ArrayLike<string>) => [number, number]}
+ */
 export function commonEnds(a, b) {
   const shorter = Math.min(a.length, b.length);
   let [start, end] = [0, 0];

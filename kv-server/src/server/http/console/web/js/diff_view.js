@@ -13,11 +13,14 @@ const ROWS_MAX = 1000;
 /** Each part of a line is cut to this many characters. */
 const PART_MAX = 2000;
 
-/** Returns a unified diff of two values. A missing key is null. */
+/**
+ * Returns a unified diff of two values. A missing key is null.
+ * @type {(before: Bytes | null, after: Bytes | null) => HTMLElement}
+ */
 export function diffView(before, after) {
   if (before === after) return h("div.diff", gap("The value is unchanged."));
   if (!before && !after) return h("div.diff", gap("The value is empty."));
-  const steps = diff(...toLines(before, after));
+  const steps = diff(.../** @type {[string[], string[]]} */ (toLines(before, after)));
   const isNearChange = (index) => steps.slice(Math.max(index - CONTEXT, 0), index + CONTEXT + 1).some(([sign]) => sign !== " ");
   const rows = [];
   let skipped = 0;
@@ -40,7 +43,10 @@ export function diffView(before, after) {
   return h("div.diff", { tabindex: 0, role: "group", "aria-label": "Difference" }, rows);
 }
 
-/** Splits both values into lines: as formatted JSON, as text, or as a hex dump. */
+/**
+ * Splits both values into lines: as formatted JSON, as text, or as a hex dump.
+ * @type {(...values: (Bytes | null)[]) => string[][]}
+ */
 function toLines(...values) {
   let texts = values.map((bytes) => toReadable(bytes ?? ""));
   if (texts.includes(null)) return values.map((bytes) => hexDump(bytes ?? ""));

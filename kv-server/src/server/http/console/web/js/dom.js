@@ -1,14 +1,19 @@
 // Builds and updates elements. Strings always become text nodes, so no key or value is ever parsed as markup.
 
+/** @type {(id: string) => HTMLElement} */
 export const byId = (id) => document.getElementById(id);
 
 /**
  * Creates an element from `tag.class.class`, optional attributes, and children. An attribute such as `onclick` adds a
  * listener. Children may be nested in arrays; `null`, `undefined` and `false` are skipped.
+ * @type {<Name extends string>(name: Name, ...rest: [Attributes, ...Child[]] | Child[]) => ElementOf<Name>}
  */
 export const h = (name, ...rest) => build(name, rest, (tag) => document.createElement(tag));
 
-/** Like `h`, for SVG. */
+/**
+ * Like `h`, for SVG.
+ * @type {(name: string, ...rest: [Attributes, ...Child[]] | Child[]) => SVGElement}
+ */
 export const svg = (name, ...rest) =>
   build(name, rest, (tag) => document.createElementNS("http://www.w3.org/2000/svg", tag));
 
@@ -27,16 +32,20 @@ function build(name, children, create) {
   return fill(element, children);
 }
 
-/** Replaces the children of an element, and returns it. */
+/**
+ * Replaces the children of an element, and returns it.
+ * @type {<Parent extends ParentNode>(element: Parent, ...children: Child[]) => Parent}
+ */
 export function fill(element, ...children) {
   element.replaceChildren();
-  for (const child of children.flat(Infinity)) if (isPresent(child)) element.append(child);
+  for (const child of /** @type {any[]} */ (children).flat(Infinity)) if (isPresent(child)) element.append(child);
   return element;
 }
 
 /**
  * Like `fill`, but changes the existing nodes in place, so that focus, selection and scroll positions survive a live
  * update. The children must have no listeners.
+ * @type {(element: Element, ...children: Child[]) => void}
  */
 export const morph = (element, ...children) => morphChildren(element, fill(new DocumentFragment(), children));
 

@@ -15,13 +15,19 @@ import { button, bytesText, notice, stampText } from "./widgets.js";
 /** The largest value that any node accepts. */
 const VALUE_BYTES_MAX = 16 << 20;
 
-/** Edits `item`, or creates the key if it is null. */
+/**
+ * Edits `item`, or creates the key if it is null.
+ * @type {(key: Bytes, item: Api.Item | null) => Promise<void>}
+ */
 export function editKey(key, item) {
   const keyField = { element: h("p.mono.subject", bytesText(key)), read: () => key };
   return edit(item ? "Edit key" : "New key", keyField, item);
 }
 
-/** Asks for the name and the value of a new key. */
+/**
+ * Asks for the name and the value of a new key.
+ * @type {(prefix: Bytes) => Promise<void>}
+ */
 export function createKey(prefix) {
   // A text field cannot hold every prefix, so an unusual one stays outside it.
   const fixed = displayParts(prefix).length > 1 ? prefix : "";
@@ -32,6 +38,7 @@ export function createKey(prefix) {
   return edit("New key", { element, read: () => fixed + fromText(input.value) }, null);
 }
 
+/** @type {(title: string, keyField: { element: HTMLElement, read: () => Bytes }, item: Api.Item | null) => Promise<void>} */
 async function edit(title, keyField, item) {
   const original = item?.value ?? "";
   const field = valueField(original);

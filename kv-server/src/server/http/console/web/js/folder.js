@@ -14,6 +14,7 @@ import { badge, button, emptyState, keyLink, kindBadge, pathHeading, previewText
 /** The number of keys that a revision shows before it is expanded. */
 const KEYS_SHOWN = 4;
 
+/** @type {Page} */
 export function folderPage(signal, prefix) {
   const list = h("div");
   const row = ({ key, preview, size: bytes, revision, lease }) => [
@@ -36,8 +37,10 @@ export function folderPage(signal, prefix) {
   return frame(signal, "keys", prefix, pages, list);
 }
 
+/** @type {Page} */
 export function changesPage(signal, prefix) {
   const list = h("div");
+  /** @type {HTMLInputElement} */
   const time = h("input", { type: "datetime-local", step: 1, onchange: () => pages.restart() });
   const change = ({ key, kind }) => h("div.change", kindBadge(kind), relativeLink(prefix, atob(key)));
   const row = ({ revision, stamp, count, changes }) => [

@@ -11,6 +11,7 @@ import { button, icon, kindBadge, notice, stampText } from "./widgets.js";
 
 const OPENED_BYTES_MAX = 256 << 10;
 
+/** @type {(signal: AbortSignal, key: Bytes, mayWrite: boolean) => HTMLElement} */
 export function keyHistory(signal, key, mayWrite) {
   const [list, end] = [h("div.history"), h("div")];
   /** The entries that are shown, by revision. They are kept, so that an open diff stays open. */
@@ -79,7 +80,7 @@ export function keyHistory(signal, key, mayWrite) {
         // The diff of a new key would repeat its value, and that of a large one is slow to load.
         if (newest) newest.open = changes[0].kind !== "created" && changes[0].size < OPENED_BYTES_MAX;
       }
-      const focused = document.activeElement;
+      const focused = /** @type {HTMLElement} */ (document.activeElement);
       fill(list, [...entries.values()]);
       if (list.contains(focused)) focused.focus({ preventScroll: true });
       fill(end, historyEnd(changes, page));
@@ -95,7 +96,10 @@ export function keyHistory(signal, key, mayWrite) {
   return h("section", h("h2", { tabindex: -1, "data-shortcut": "h" }, "History"), list, end, pages.footer);
 }
 
-/** Explains why a list of changes ends where it does. */
+/**
+ * Explains why a list of changes ends where it does.
+ * @type {(changes: unknown[], page: Api.History<unknown>) => HTMLElement | null}
+ */
 export function historyEnd(changes, { next, oldest }) {
   if (next !== null) return changes.length ? null : h("p.end", `No changes since revision ${number(next)}.`);
   if (oldest > 1) return h("p.end", `The history before revision ${number(oldest)} has been compacted.`);

@@ -4,7 +4,10 @@
 /** Deeper levels are not indented further, which keeps the output linear in the input. */
 const INDENT_MAX = 24;
 
-/** Returns whether a text is a JSON object or array. */
+/**
+ * Returns whether a text is a JSON object or array.
+ * @type {(text: string | null) => boolean}
+ */
 export function isJson(text) {
   if (text === null || !/^\s*[[{]/.test(text)) return false;
   try {
@@ -15,7 +18,10 @@ export function isJson(text) {
   }
 }
 
-/** Yields the tokens of a JSON text, including whitespace. The text may be truncated. */
+/**
+ * Yields the tokens of a JSON text, including whitespace. The text may be truncated.
+ * @type {(text: string) => Generator<string>}
+ */
 export function* tokens(text) {
   const unquoted = /\s+|[{}[\]:,]|[^\s{}[\]:,"]+/y;
   for (let start = 0, end; start < text.length; start = end) {
@@ -32,12 +38,14 @@ export function* tokens(text) {
   }
 }
 
+/** @type {(text: string) => string} */
 export function minify(text) {
   let result = "";
   for (const token of tokens(text)) result += token.trim();
   return result;
 }
 
+/** @type {(text: string) => string} */
 export function format(text) {
   const opens = (token) => token === "{" || token === "[";
   const closes = (token) => token === "}" || token === "]";

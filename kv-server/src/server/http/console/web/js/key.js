@@ -12,6 +12,7 @@ import { foldersOf } from "./routes.js";
 import { valueView } from "./value.js";
 import { button, emptyState, facts, leaseLink, notice, pathHeading, stampText } from "./widgets.js";
 
+/** @type {Page} */
 export function keyPage(signal, key) {
   const [problem, summary, history] = [h("div"), h("div", h("p.loading", "Loading…")), h("div")];
   const value = valueView(key);
@@ -26,6 +27,7 @@ export function keyPage(signal, key) {
   };
   for (const control of [value.element, ...Object.values(controls)]) control.hidden = true;
 
+  /** @param {Api.Routes["key"]} found */
   function show(found) {
     controls.create.hidden = !found.may_write || found.item !== null;
     controls.edit.hidden = controls.delete.hidden = controls.sibling.hidden = !found.may_write || found.item === null;

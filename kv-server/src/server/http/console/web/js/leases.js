@@ -8,7 +8,10 @@ import { poll } from "./live.js";
 import { href } from "./routes.js";
 import { badge, bytesText, emptyState, facts, keyLink, leaseLink, meter, notice, previewText, table } from "./widgets.js";
 
-/** Returns a page that shows the result of `render`, and keeps it current. */
+/**
+ * Returns a page that shows the result of `render`, and keeps it current.
+ * @type {(signal: AbortSignal, heading: HTMLElement, render: () => Promise<Child>) => HTMLElement}
+ */
 function polled(signal, heading, render) {
   const content = h("div", h("p.loading", "Loading…"));
   poll(signal, async () => {
@@ -22,9 +25,13 @@ function polled(signal, heading, render) {
   return h("div.page", h("header.heading", heading), content);
 }
 
+/** @type {(lease: Api.Lease) => HTMLElement} */
 const remaining = ({ left_ms, ttl_ms }) => h("span.remaining", meter(left_ms, ttl_ms, "Remaining TTL"), duration(left_ms / 1000));
 
-/** Lists the leases from the id `from` on. */
+/**
+ * Lists the leases from the id `from` on.
+ * @type {Page}
+ */
 export const leasesPage = (signal, from) =>
   polled(signal, h("h1", "Leases"), async () => {
     const { leases, total, next } = await get("leases", { from: from || null }, signal);
@@ -46,6 +53,7 @@ export const leasesPage = (signal, from) =>
     ];
   });
 
+/** @type {Page} */
 export function leasePage(signal, id) {
   const heading = h("div.path", h("a.root", { href: href("leases") }, "Leases"), h("h1.mono", bytesText(id)));
   return polled(signal, heading, async () => {
@@ -59,6 +67,7 @@ export function leasePage(signal, id) {
   });
 }
 
+/** @type {Page} */
 export const locksPage = (signal) =>
   polled(signal, h("h1", "Locks"), async () => {
     const { locks, total } = await get("locks", {}, signal);

@@ -16,7 +16,10 @@ async function visible() {
   }
 }
 
-/** Reports the changes after a revision to the listeners, for as long as the page is open. */
+/**
+ * Reports the changes after a revision to the listeners, for as long as the page is open.
+ * @type {(after: number) => Promise<never>}
+ */
 export async function followChanges(after) {
   // A watch needs no quorum, so it does not notice when one returns. Views that failed to load must try again.
   let retry;
@@ -29,6 +32,7 @@ export async function followChanges(after) {
     try {
       // After an outage, views may be showing errors, so all of them reload.
       const isBack = failures > 1;
+      /** @type {{ revision: number, changes?: Api.Change[] | null }} */
       const { revision, changes } = await (isBack ? get("session") : get("watch", { after }));
       announce(changes?.map(({ key, kind }) => ({ key: atob(key), kind })));
       setOffline(null);
@@ -40,12 +44,18 @@ export async function followChanges(after) {
   }
 }
 
-/** Notifies the listeners of changes, or without an argument, that anything may have changed. */
+/**
+ * Notifies the listeners of changes, or without an argument, that anything may have changed.
+ * @type {(changes?: KeyChange[]) => void}
+ */
 export function announce(changes) {
   for (const listener of listeners) listener(changes);
 }
 
-/** Calls `listener` with a function that tells whether some change satisfies a predicate. */
+/**
+ * Calls `listener` with a function that tells whether some change satisfies a predicate.
+ * @type {(signal: AbortSignal, listener: (someChange: (predicate: (change: KeyChange) => boolean) => boolean) => void) => void}
+ */
 export function onChanges(signal, listener) {
   const notify = (changes) => listener((predicate) => changes?.some(predicate) ?? true);
   listeners.add(notify);
@@ -55,6 +65,7 @@ export function onChanges(signal, listener) {
 /**
  * Returns a function that runs `task`, or schedules one more run if it is running. After each run it rests for
  * `restFactor` times as long, which bounds the share of the node's time that a page can take.
+ * @type {(signal: AbortSignal, task: () => Promise<void>, restFactor?: number) => () => Promise<void>}
  */
 export function throttled(signal, task, restFactor = 4) {
   let [isRunning, isWanted] = [false, false];
@@ -75,7 +86,10 @@ export function throttled(signal, task, restFactor = 4) {
   };
 }
 
-/** Runs `task` now, and then about once a second while the tab is visible. */
+/**
+ * Runs `task` now, and then about once a second while the tab is visible.
+ * @type {(signal: AbortSignal | null, task: () => Promise<void>) => Promise<void>}
+ */
 export async function poll(signal, task) {
   while (!signal?.aborted) {
     const start = performance.now();

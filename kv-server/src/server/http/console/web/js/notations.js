@@ -10,6 +10,7 @@ import { format, isJson, minify } from "./json.js";
 const FORMATTED_BYTES_MAX = 100_000;
 const UNESCAPES = { n: "\n", r: "\r", t: "\t", "\\": "\\" };
 
+/** @type {Record<string, { label: string, write: (bytes: Bytes) => string | null, read: (text: string) => Bytes }>} */
 export const NOTATIONS = {
   json: {
     label: "JSON, saved minified",
@@ -50,7 +51,10 @@ export const NOTATIONS = {
   },
 };
 
-/** Returns the name of the notation that suits a value best. */
+/**
+ * Returns the name of the notation that suits a value best.
+ * @type {(bytes: Bytes) => string}
+ */
 export function notationFor(bytes) {
   if (toReadable(bytes) === null) return "hex";
   return ["json", "text", "crlf"].find((name) => NOTATIONS[name].write(bytes) !== null) ?? "escaped";

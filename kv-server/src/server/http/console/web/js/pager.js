@@ -11,6 +11,17 @@ import { button, notice } from "./widgets.js";
  * - The node limits its work per request, so a page may be short. One click makes up to `requests` of them, until
  *   there are `enough` new items.
  * - `isInUse` returns true while a refresh would disturb the user, who then gets a button for it.
+ *
+ * @template {{ items: unknown[], next: Bytes | number | null }} Loaded
+ * @param {AbortSignal} signal
+ * @param {object} options
+ * @param {(from: Bytes | number | null) => Promise<Loaded>} options.load
+ * @param {(items: Loaded["items"], page: Loaded) => void} options.show
+ * @param {string} [options.moreLabel]
+ * @param {number} [options.enough]
+ * @param {number} [options.requests]
+ * @param {() => boolean} [options.isInUse]
+ * @returns {{ footer: HTMLElement, refresh: () => Promise<void>, restart: () => Promise<void> }}
  */
 export function pager(signal, { load, show, moreLabel = "Show more", enough = 1, requests = 1, isInUse = () => false }) {
   const restart = () => extend([], null);

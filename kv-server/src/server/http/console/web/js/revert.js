@@ -8,10 +8,14 @@ import { number } from "./format.js";
 import { announce } from "./live.js";
 import { bytesText, notice } from "./widgets.js";
 
+/** @type {(key: Bytes) => Promise<boolean | void>} */
 export const deleteKey = (key) =>
   replace(key, async () => null, { title: "Delete this key?", action: submitButton("Delete", "danger"), done: "Deleted" });
 
-/** Gives a key the value that it had at a revision. */
+/**
+ * Gives a key the value that it had at a revision.
+ * @type {(key: Bytes, revision: number) => Promise<boolean | void>}
+ */
 export const revertKey = (key, revision) =>
   replace(key, async () => (await getKey(key, revision)).item, {
     title: `Revert to revision ${number(revision)}?`,

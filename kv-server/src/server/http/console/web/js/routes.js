@@ -4,9 +4,13 @@ import { percentDecode, percentEncode } from "./bytes.js";
 
 const ROUTE = /^\/(cluster|keys|key|changes|search|leases|lease|locks)(?:\/|$)(.*)/;
 
+/** @type {(name: string, argument?: Bytes) => string} */
 export const href = (name, argument = "") => `#/${name}${argument && `/${percentEncode(argument)}`}`;
 
-/** Returns the `name` and `argument` of the current route, or null if the URL has none. */
+/**
+ * Returns the `name` and `argument` of the current route, or null if the URL has none.
+ * @type {() => Route | null}
+ */
 export function currentRoute() {
   const fragment = location.hash.slice(1);
   if (!fragment) return null;
@@ -15,9 +19,13 @@ export function currentRoute() {
   return { name, argument: percentDecode(argument) };
 }
 
+/** @type {(name: string, argument?: Bytes) => void} */
 export function navigate(name, argument) {
   location.hash = href(name, argument);
 }
 
-/** Returns the folders that a path lies in, outermost first: "a/b/c" and "a/b/" both give "a/" and "a/b/". */
+/**
+ * Returns the folders that a path lies in, outermost first: "a/b/c" and "a/b/" both give "a/" and "a/b/".
+ * @type {(path: Bytes) => Bytes[]}
+ */
 export const foldersOf = (path) => Array.from(path.matchAll(/\//g), ({ index }) => path.slice(0, index + 1));

@@ -7,6 +7,7 @@ import { pager } from "./pager.js";
 import { href } from "./routes.js";
 import { bytesText, emptyState, keyLink, table } from "./widgets.js";
 
+/** @type {Page} */
 export function searchPage(signal, text) {
   const [list, progress] = [h("div"), h("p.quiet", { role: "status" })];
   let searched = 0;

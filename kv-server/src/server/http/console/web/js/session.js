@@ -6,7 +6,7 @@ import { h } from "./dom.js";
 import { badge, button } from "./widgets.js";
 
 /** The response of `/api/session`. The page is reloaded when the user changes. */
-export const session = {};
+export const session = /** @type {Api.Session} */ ({});
 
 const logOut = () => send("logout", { method: "POST" });
 
@@ -23,7 +23,10 @@ async function load() {
 
 const needsLogin = ({ has_users, user, may_read, may_operate }) => has_users && !user && !may_read && !may_operate;
 
-/** Loads the session, after a login if the cluster requires one. */
+/**
+ * Loads the session, after a login if the cluster requires one.
+ * @type {() => Promise<void>}
+ */
 export async function startSession() {
   Object.assign(session, await load());
   while (needsLogin(session)) {
@@ -59,7 +62,10 @@ function loginDialog(reason, cancel) {
   });
 }
 
-/** Returns the elements for the top bar. */
+/**
+ * Returns the elements for the top bar.
+ * @type {() => HTMLElement[]}
+ */
 export function accountControls() {
   if (session.user) {
     const leave = () => logOut().finally(() => location.reload());

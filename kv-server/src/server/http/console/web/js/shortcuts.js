@@ -4,6 +4,7 @@ import { openDialog } from "./dialog.js";
 import { h } from "./dom.js";
 import { button } from "./widgets.js";
 
+/** @type {[keys: string[], text: string][]} */
 const HELP = [
   [["1", "…", "4"], "Switch the section"],
   [["/"], "Search the keys"],
@@ -18,11 +19,12 @@ const HELP = [
   [["Esc"], "Close a dialog"],
 ];
 
+/** @type {() => void} */
 export function enableShortcuts() {
   document.addEventListener("keydown", (event) => {
-    const isTyping = event.target.matches?.("input, textarea, select");
+    const isTyping = /** @type {Element} */ (event.target).matches?.("input, textarea, select");
     if (isTyping || event.ctrlKey || event.metaKey || event.altKey || document.querySelector("dialog[open]")) return;
-    const controls = [...document.querySelectorAll("[data-shortcut]")];
+    const controls = /** @type {HTMLElement[]} */ ([...document.querySelectorAll("[data-shortcut]")]);
     const control = controls.find((it) => it.dataset.shortcut === event.key && it.getClientRects().length);
     if (!control) return;
     event.preventDefault();
@@ -31,6 +33,7 @@ export function enableShortcuts() {
   });
 }
 
+/** @type {() => HTMLButtonElement} */
 export function helpButton() {
   const rows = () => HELP.map(([keys, text]) => [h("dt", keys.map((key) => (key === "…" ? key : h("kbd", key)))), h("dd", text)]);
   const show = () => openDialog({ title: "Keyboard shortcuts", body: h("dl.shortcuts", rows()), cancel: "Close" });

@@ -9,12 +9,17 @@ import { foldersOf, href } from "./routes.js";
 import { session } from "./session.js";
 import { bytesText, icon } from "./widgets.js";
 
+/** @typedef {{ children: HTMLCollectionOf<HTMLElement> } & HTMLDivElement} Tree */
+
 /** A link opens at most this many levels. */
 const REVEALED_MAX = 16;
 
-/** Returns the tree's `element`, and a function to `select` a key or folder. */
+/**
+ * Returns the tree's `element`, and a function to `select` a key or folder.
+ * @type {(signal: AbortSignal) => { element: HTMLElement, select: (path: Bytes | null, isFolder: boolean) => void }}
+ */
 export function keyTree(signal) {
-  const element = h("div.tree", { role: "tree", "aria-label": "Keys", onclick, onkeydown, onfocusin });
+  const element = /** @type {Tree} */ (h("div.tree", { role: "tree", "aria-label": "Keys", onclick, onkeydown, onfocusin }));
   /** The open folders by path. */
   const open = new Map();
   /** The counts of the folders that are too large to be counted in a listing, and the paths that need counting. */

@@ -12,7 +12,10 @@ const SHOWN_AT_FIRST = 100_000;
 /** Indentation can make deeply nested JSON fifty times as long. */
 const FORMATTED_MAX = 8_000_000;
 
-/** Returns the viewer's `element`, and a function to `show` a value in it. */
+/**
+ * Returns the viewer's `element`, and a function to `show` a value in it.
+ * @type {(key: Bytes) => { element: HTMLElement, show: (value: Bytes) => void }}
+ */
 export function valueView(key) {
   let [bytes, text, formatted, chosen, isWhole] = ["", null, null, null, false];
   const choose = (mode) => () => ((chosen = mode), render());

@@ -23,42 +23,68 @@ const ICONS = {
   undo: "M5.5 3L2.5 6l3 3M2.5 6h7a3.5 3.5 0 010 7H7",
 };
 
+/** @type {(name: keyof typeof ICONS) => SVGElement} */
 export const icon = (name) =>
   svg(`svg.icon.icon-${name}`, { viewBox: "0 0 16 16", "aria-hidden": "true" }, svg("path", { d: ICONS[name] }));
 
-/** Creates a button. `shortcut` is the key that presses it. */
+/**
+ * Creates a button. `shortcut` is the key that presses it.
+ * @param {string} label
+ * @param {(event: MouseEvent) => unknown} onclick
+ * @param {{ style?: string, symbol?: keyof typeof ICONS, shortcut?: string }} [options]
+ * @returns {HTMLButtonElement}
+ */
 export function button(label, onclick, { style = "", symbol, shortcut } = {}) {
   const attributes = { type: "button", onclick, "data-shortcut": shortcut, title: shortcut && `Shortcut: ${shortcut}` };
   return h(`button.${style}`, attributes, symbol && icon(symbol), label);
 }
 
+/** @type {(tone: Tone | `kind.${string}`, text: string) => HTMLElement} */
 export const badge = (tone, text) => h(`span.badge.${tone}`, text);
 
 const KIND_TONES = { created: "good", updated: "info", deleted: "bad" };
+
+/** @type {(kind: Api.Kind) => HTMLElement} */
 export const kindBadge = (kind) => badge(`kind.${KIND_TONES[kind]}`, kind);
 
+/** @type {(tone: Tone, ...content: Child[]) => HTMLElement} */
 export const notice = (tone, ...content) => h(`div.notice.${tone}`, icon("alert"), h("div", content));
 
+/** @type {(symbol: keyof typeof ICONS, title: string, ...rest: Child[]) => HTMLElement} */
 export const emptyState = (symbol, title, ...rest) => h("div.empty", icon(symbol), h("strong", title), h("div", rest));
 
-/** Shows bytes on one line. Escape sequences are marked, so they cannot be confused with text that looks like them. */
+/**
+ * Shows bytes on one line. Escape sequences are marked, so they cannot be confused with text that looks like them.
+ * @type {(bytes: Bytes) => Child}
+ */
 export const bytesText = (bytes) =>
   displayParts(bytes).map((part, index) => (index % 2 ? h("span.escape", part) : part || null));
 
-/** Shows the beginning of a value on one line. */
+/**
+ * Shows the beginning of a value on one line.
+ * @type {(bytes: Bytes) => Child}
+ */
 export const previewText = (bytes) => bytesText(trimPartial(bytes).replace(/[ \t\r\n]+/g, " ").slice(0, 512));
 
+/** @type {(key: Bytes, shown?: Bytes) => HTMLElement} */
 export const keyLink = (key, shown = key) => h("a.mono", { href: href("key", key) }, bytesText(shown));
 
+/** @type {(id: string) => HTMLElement} */
 export const leaseLink = (id) => h("a.mono", { href: href("lease", id) }, id);
 
-/** Shows when a revision was written, and by whom. */
+/**
+ * Shows when a revision was written, and by whom.
+ * @type {(stamp: Api.Stamp) => Child}
+ */
 export const stampText = ({ unix_ms, user }) => [
   unix_ms ? h("time", { title: new Date(unix_ms).toISOString() }, localTime(unix_ms)) : h("span.quiet", "time unknown"),
   user && [h("span.quiet", " by "), h("bdi.user", user)],
 ];
 
-/** Shows a key or prefix as a heading, in which each folder is a link. */
+/**
+ * Shows a key or prefix as a heading, in which each folder is a link.
+ * @type {(path: Bytes) => HTMLElement}
+ */
 export function pathHeading(path) {
   const folders = foldersOf(path).filter((folder) => folder !== path);
   const link = (folder, index) => h("a", { href: href("keys", folder) }, bytesText(folder.slice(folders[index - 1]?.length)));
@@ -69,7 +95,10 @@ export function pathHeading(path) {
   );
 }
 
-/** Creates a table. A column is its title, optionally followed by classes: "Size.number". A row is a list of cells. */
+/**
+ * Creates a table. A column is its title, optionally followed by classes: "Size.number". A row is a list of cells.
+ * @type {(columns: string[], rows: Child[][]) => HTMLElement}
+ */
 export function table(columns, rows) {
   const parts = columns.map((column) => column.split("."));
   const cell = (tag, index, content) => h([tag, ...parts[index].slice(1)].join("."), content);
@@ -78,8 +107,12 @@ export function table(columns, rows) {
   return h("div.table", h("table", h("thead", head), h("tbody", body)));
 }
 
-/** Creates a list of labeled facts from `[label, value]` pairs. Entries that are not pairs are skipped. */
+/**
+ * Creates a list of labeled facts from `[label, value]` pairs. Entries that are not pairs are skipped.
+ * @type {(pairs: Child[]) => HTMLElement}
+ */
 export const facts = (pairs) =>
   h("dl.facts", pairs.filter(Array.isArray).map(([label, value]) => h("div", h("dt", label), h("dd", value))));
 
+/** @type {(value: number, max: number, label: string) => HTMLElement} */
 export const meter = (value, max, label) => h("meter", { value, max, "aria-label": label });

@@ -1,0 +1,140 @@
+// The types that the JSDoc annotations share. Only `.ci/console` reads this file; the node does not serve it.
+
+/** A string with one character per byte. See `js/bytes.js`. */
+type Bytes = string;
+
+/** The content of an element. `null`, `undefined` and `false` are skipped. */
+type Child = Node | string | number | false | null | undefined | Child[];
+
+/** The attributes and listeners of an element. */
+type Attributes = Record<string, string | number | boolean | null | undefined | ((event: any) => unknown)>;
+
+/** The element that `h` creates from `tag.class.class`. */
+type ElementOf<Name extends string> = Name extends `${infer Tag}.${string}`
+  ? ElementOf<Tag>
+  : Name extends keyof HTMLElementTagNameMap
+    ? HTMLElementTagNameMap[Name]
+    : HTMLElement;
+
+type Tone = "good" | "info" | "neutral" | "warn" | "bad";
+
+type Route = { name: string; argument: Bytes };
+
+/** Renders a route's argument. The signal ends the page's requests and subscriptions. */
+type Page = (signal: AbortSignal, argument: Bytes) => HTMLElement;
+
+type KeyChange = { key: Bytes; kind: Api.Kind };
+
+/** The load of the cluster at one poll: requests per second, and latencies in milliseconds. */
+type Sample = { writes: number; reads: number; p50: number; p99: number };
+
+/** The fields that the page uses of the JSON from `../api/` and `../overview.rs`. */
+declare namespace Api {
+  type Base64 = string;
+  /** A string if it is too large for a number. */
+  type NodeId = number | string;
+  type Kind = "created" | "updated" | "deleted";
+  type Stamp = { unix_ms: number | null; user: string | null };
+  type Count = { count: number; is_capped: boolean };
+  type Change = { key: Base64; kind: Kind };
+  type History<Entry> = { revisions: (Entry & { revision: number; stamp: Stamp })[]; oldest: number; next: number | null };
+  type Lease = { id: string; ttl_ms: number; left_ms: number; keys: Base64[]; has_more_keys: boolean };
+  type LockClient = { key: Base64; preview: Base64; fence: number; lease: string | null };
+  type ListedKey = { key: Base64; preview: Base64; size: number; revision: number; lease: string | null };
+
+  /** The responses to `GET /api/ROUTE`. */
+  interface Routes {
+    changes: History<{ count: number; changes: Change[] }>;
+    count: Count;
+    history: History<{ kind: Kind; size: number | null }>;
+    key: { item: Item | null; may_write: boolean };
+    keys: { keys: ListedKey[]; next: Base64 | null };
+    lease: Lease;
+    leases: { leases: Lease[]; total: number; next: string | null };
+    locks: { locks: { name: Base64; kind: string; count: number; clients: LockClient[] }[]; total: number };
+    search: { keys: Base64[]; searched: number; next: Base64 | null };
+    session: Session;
+    tree: { entries: { name: Base64; folder?: Count }[]; next: Base64 | null };
+    watch: { revision: number; changes: Change[] | null };
+  }
+
+  interface Session {
+    revision: number;
+    has_users: boolean;
+    user: string | null;
+    may_operate: boolean;
+    may_read: boolean;
+    may_read_all: boolean;
+    may_edit: boolean;
+  }
+
+  interface Item {
+    /** `getKey` decodes it. */
+    value: Base64 | Bytes;
+    revision: number;
+    create_revision: number;
+    version: number;
+    lease: string | null;
+    stamp: Stamp;
+  }
+
+  /** The response to `GET /cluster.json`. */
+  interface Cluster {
+    id: string;
+    leader: NodeId | null;
+    revision: number;
+    to_spare: number | null;
+    problem: string | null;
+    nodes: Member[];
+  }
+
+  interface Member {
+    id: NodeId;
+    address: string;
+    is_voter: boolean;
+    is_up: boolean;
+    view: NodeSummary | null;
+    error: string;
+    restart: { is_safe: boolean; reason: string };
+  }
+
+  interface NodeSummary {
+    release: string;
+    role: string;
+    leads_for_s: number;
+    last_index: number;
+    applied_index: number;
+    alarms: Alarm[];
+    connections: number;
+    disk_free: number | null;
+    figures: Rates;
+    data_bytes: number | null;
+    quota_bytes: number;
+    slow_requests: SlowRequest[];
+  }
+
+  type Alarm = { name: string; text: string; for_s: number };
+
+  interface Rates {
+    writes: number;
+    reads: number;
+    p50_ms: number;
+    p99_ms: number;
+    log_write_p99_ms: number;
+    disk_full_in_s: number | null;
+    /** A client, and its share of the requests. */
+    busiest: [string, number] | null;
+  }
+
+  interface SlowRequest {
+    ago_s: number;
+    op: string;
+    key: string | null;
+    from: string;
+    ok: boolean;
+    took_ms: number;
+    queue_ms: number | null;
+    quorum_ms: number | null;
+    data_ms: number | null;
+  }
+}
