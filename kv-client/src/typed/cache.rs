@@ -33,8 +33,8 @@ use crate::error::{Error, Result};
 ///   [`snapshot`](Self::snapshot) to read several keys at the same revision.
 /// * **It can lag**, even behind this client's own writes. [`staleness`](Self::staleness) bounds the lag, and
 ///   [`sync`](Self::sync) and [`wait_for_revision`](Self::wait_for_revision) wait for the cache to catch up.
-/// * **It recovers by itself.** It follows leader changes, reloads if changes that it missed were compacted, and retries
-///   after any [`error`](Self::error).
+/// * **It recovers by itself.** It follows leader changes, reloads if changes that it missed were compacted or are too large
+///   for a watch, and retries after any [`error`](Self::error).
 /// * **A value that cannot be decoded affects only its key.** Reading that key fails, and a warning is logged.
 ///
 /// Clones share the copy and its background task, which stops when the last clone is dropped.

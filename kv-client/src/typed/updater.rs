@@ -214,7 +214,9 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Updater<T, C> {
         let (revision, changes) = match client.changes(request, wait).await {
             Ok(Response::Changes { revision, changes }) => (revision, changes),
             Ok(other) => return Err(mismatch("a watch", &other, Effect::None)),
-            Err(error) if was_missed(&error) => return Ok(Polled::Missed),
+            Err(error) if was_missed(&error) || error.kind() == ErrorKind::TooLarge => {
+                return Ok(Polled::Missed);
+            }
             Err(error) => return Err(error),
         };
         // Decode first, since readers wait while the contents are locked.
@@ -250,7 +252,7 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Updater<T, C> {
 /// The outcome of a poll.
 enum Polled {
     Updated,
-    /// The changes are no longer in the history, or the cluster was recreated.
+    /// The changes are no longer in the history, a revision is too large for a watch, or the cluster was recreated.
     Missed,
 }
 
