@@ -4,6 +4,8 @@
 //! |---|---|---|
 //! | native | `__lock/NAME/` and the lease id in 16 hexadecimal digits | the keys of exactly that form |
 //! | etcd | `NAME/` and the lease id in hexadecimal | all keys that start with `NAME/`, as for etcd's clients |
+//!
+//! A scoped client puts its prefix before either.
 
 use std::time::Duration;
 
@@ -86,12 +88,15 @@ pub(crate) async fn conflict(client: &Client, kind: Kind, name: &[u8]) -> Option
     })
 }
 
-/// Returns the name of the native lock that a key belongs to, if it is a queue entry.
+/// Returns the name of the native lock that a key belongs to, if it is a queue entry. The name of a lock in a scope is
+/// its whole queue, such as `shop/__lock/job`, since `shop/job` is another lock.
 #[cfg(feature = "cli")]
 pub(crate) fn native_lock_of(key: &Bytes) -> Option<Bytes> {
     let end = key.len().checked_sub(LEASE_ID_DIGITS)?;
     let (queue, digits) = (key.slice(..end), key.slice(end..));
-    let name = queue.strip_prefix(NATIVE_LOCKS.as_bytes())?.strip_suffix(b"/")?;
+    let (path, namespace) = (queue.strip_suffix(b"/")?, NATIVE_LOCKS.as_bytes());
+    let is_scoped = || path.windows(namespace.len()).any(|part| part == namespace);
+    let name = path.strip_prefix(namespace).or_else(|| is_scoped().then_some(path))?;
     digits.iter().all(u8::is_ascii_hexdigit).then(|| queue.slice_ref(name))
 }
 
@@ -101,7 +106,14 @@ pub(crate) async fn queues(client: &Client, kind: Kind) -> Result<Vec<(Bytes, Ve
     use futures::TryStreamExt as _;
 
     let keys: Vec<KeyValue> = match kind {
-        Kind::Native => client.range(crate::prefix(NATIVE_LOCKS)).stream().try_collect().await?,
+        Kind::Native => {
+            let range = client.range(crate::prefix(NATIVE_LOCKS));
+            let unscoped: Vec<KeyValue> = range.stream().try_collect().await?;
+            // Locks in scopes have no common prefix. Finding them is best effort: older nodes cannot.
+            let mut others = lock_keys(client, None).await.unwrap_or_default();
+            others.retain(|entry| !entry.key.starts_with(NATIVE_LOCKS.as_bytes()));
+            [unscoped, others].concat()
+        }
         Kind::Etcd => lock_keys(client, None).await?,
     };
     let mut queues = std::collections::BTreeMap::<Bytes, Vec<KeyValue>>::new();
@@ -131,6 +143,7 @@ mod tests {
         assert_eq!(name("__lock/nightly/00000000000000af"), Some("nightly".into()));
         assert_eq!(name("__lock/a/b/00000000000000af"), Some("a/b".into()));
         assert_eq!(name("__lock//00000000000000af"), Some("".into()), "a name may be empty");
+        assert_eq!(name("shop/__lock/job/00000000000000af"), Some("shop/__lock/job".into()));
         for other in ["__lock/nightly", "__lock/nightly/gone", "lock/a/00000000000000af", "a"] {
             assert_eq!(name(other), None, "{other}");
         }

@@ -79,8 +79,11 @@ pub(super) async fn locks(store: &Store<'_>) -> Result<Value, WireError> {
     let mut queues = BTreeMap::<_, Vec<&KeyValue>>::new();
     for item in &keys {
         let Some(queue) = lock_queue(&item.key, item.lease) else { continue };
-        let lock = match queue.strip_prefix(NATIVE_LOCKS.as_bytes()) {
+        let namespace = NATIVE_LOCKS.as_bytes();
+        let lock = match queue.strip_prefix(namespace) {
             Some(name) => (name, "native"),
+            // The lock of a scoped client.
+            None if queue.windows(namespace.len()).any(|it| it == namespace) => (queue, "native"),
             None => (queue, "etcd"),
         };
         queues.entry(lock).or_default().push(item);
