@@ -283,17 +283,31 @@ impl Cluster {
     /// Returns the names of the members by id, according to the first endpoint that responds.
     #[cfg(feature = "cli")]
     pub(crate) async fn member_names(&self) -> BTreeMap<u64, String> {
+        // A node that is joining knows no members yet.
+        let info = self.first_info(|info| !info.status.members.is_empty()).await;
+        info.into_iter().flat_map(|info| info.description.member_names).collect()
+    }
+
+    /// Returns the time in milliseconds since the Unix epoch, according to the first endpoint that responds, if it reports one.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn unix_ms(&self) -> Option<u64> {
+        let info = self.first_info(|_any| true).await?;
+        Some(info.description.unix_ms).filter(|unix_ms| *unix_ms > 0)
+    }
+
+    /// Queries all endpoints, and returns the first response that `accept` accepts.
+    #[cfg(feature = "cli")]
+    async fn first_info(&self, accept: impl Fn(&NodeInfo) -> bool) -> Option<NodeInfo> {
         let deadline = Instant::now() + self.client.default_timeout().min(STATUS_TIMEOUT);
         let endpoints = self.client.directory().endpoints();
         let mut requests: FuturesUnordered<_> =
             endpoints.iter().map(|endpoint| fetch_status(endpoint, deadline)).collect();
         while let Some(reply) = requests.next().await {
-            // A node that is joining knows no members yet.
-            if let Some(info) = reply.ok().filter(|info| !info.status.members.is_empty()) {
-                return info.description.member_names.into_iter().collect();
+            if let Some(info) = reply.ok().filter(&accept) {
+                return Some(info);
             }
         }
-        BTreeMap::new()
+        None
     }
 
     /// Waits until any endpoint responds.

@@ -245,6 +245,41 @@ async fn every_covered_revision_is_restored_and_no_other() {
     assert_contains(&shell(&cluster, "kvctl backup verify nowhere", 7), "nowhere");
     assert_contains(&shell(&cluster, "mkdir new; kvctl backup verify new", 4), "holds no backup");
     assert_contains(&shell(&cluster, "kvctl backup run gs://bucket", 2), "gs:// is not supported");
+    let keys = "AWS_ACCESS_KEY_ID=a AWS_SECRET_ACCESS_KEY=b";
+    for (endpoint, bucket) in [("", "id:hunter2/x@bucket"), ("id:hunter2@", "bucket")] {
+        let endpoint = format!("AWS_ENDPOINT_URL=http://{endpoint}{}", cluster.endpoint(node(1)));
+        let said =
+            shell(&cluster, &format!("{keys} {endpoint} kvctl backup verify s3://{bucket}"), 2);
+        assert!(!said.contains("hunter2"), "{said}");
+    }
+
+    // The clock of the backup process does not decide which changes precede a time.
+    let stamps = cluster.client().await.stamps_of([8]).await.unwrap();
+    let to = rfc_3339(&cluster, stamps[0].time.unwrap());
+    fs::remove_file(&files(&cluster, "snapshots")[1]).unwrap();
+    advance_segment_clocks(&cluster, 300_000);
+    let said =
+        shell(&cluster, &format!("kvctl --yes backup restore dest --to {to} --save at.zst"), 0);
+    assert_contains(&said, "rebuilt revision 8,");
+}
+
+/// Rewrites the segments as if the clock of the backup process had been ahead.
+fn advance_segment_clocks(cluster: &Cluster, by_ms: u64) {
+    let mut previous = 0;
+    for path in files(cluster, "changes") {
+        let file = fs::read(&path).unwrap();
+        let plain = String::from_utf8(zstd::decode_all(&*file).unwrap()).unwrap();
+        let (header, rest) = plain.split_once('\n').unwrap();
+        let mut header: Value = serde_json::from_str(header).unwrap();
+        header["previous"] = previous.into();
+        for time in ["from_ms", "until_ms", "seen_ms"] {
+            header[time] = (header[time].as_u64().unwrap() + by_ms).into();
+        }
+        let content = zstd::encode_all(format!("{header}\n{rest}").as_bytes(), 0).unwrap();
+        previous = xxhash_rust::xxh3::xxh3_64(&content);
+        let frame_header = &file[file.len() - 16..][..8];
+        fs::write(path, [&content, frame_header, &previous.to_le_bytes()].concat()).unwrap();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -302,14 +337,28 @@ async fn missing_or_damaged_file_is_named_before_anything_is_written() {
 #[tokio::test(flavor = "multi_thread")]
 async fn retention_keeps_what_the_period_needs() {
     let cluster = with_four_segments().await;
-    shell(&cluster, &format!("{ONCE} --retain 1h; cp -r dest before"), 0);
+    let retain_ms = || lines_with(&cluster, "dest/index.zst", "format")[0]["retain_ms"].as_u64();
+    assert_eq!(retain_ms(), Some(7 * 24 * 3_600_000));
+    shell(&cluster, &format!("{ONCE} --retain 30d; {ONCE}; cp -r dest before"), 0);
+    assert_eq!(retain_ms(), Some(30 * 24 * 3_600_000));
+    let without_index = shell(&cluster, &format!("rm dest/index.zst; {ONCE}"), 0);
+    assert_contains(&without_index, "nothing is deleted");
+    assert_eq!(retain_ms(), None);
+
+    let newest = &files(&cluster, "snapshots")[1];
+    let intact = fs::read(newest).unwrap();
+    fs::write(newest, &intact[..intact.len() - 1]).unwrap();
+    let said = shell(&cluster, &format!("{ONCE} --retain 1ms"), 0);
+    assert_contains(&said, "keeping the snapshot before it");
+    fs::write(newest, intact).unwrap();
     assert_eq!(covered(&cluster), [(2, 8)]);
+
     let abandoned =
         "touch -d '2 hours ago' 'dest/snapshots/1-1-1.zst#1'; touch dest/changes/notes.txt";
-    shell(&cluster, &format!("{abandoned}; {ONCE} --retain 1ms; rm dest/changes/notes.txt"), 0);
+    shell(&cluster, &format!("{abandoned}; {ONCE}; rm dest/changes/notes.txt"), 0);
     assert_eq!(covered(&cluster), [(6, 8)]);
     let counts = || (files(&cluster, "snapshots").len(), files(&cluster, "changes").len());
-    assert_eq!(counts(), (1, 4));
+    assert_eq!(counts(), (1, 7));
     assert_restores(&cluster, 7);
 
     // After a crash, any of the expired files may still exist.
@@ -320,7 +369,7 @@ async fn retention_keeps_what_the_period_needs() {
     );
     assert_eq!(covered(&cluster), [(6, 8)]);
     shell(&cluster, &format!("{ONCE} --retain 1ms"), 0);
-    assert_eq!(counts(), (1, 5));
+    assert_eq!(counts(), (1, 8));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -357,14 +406,19 @@ async fn another_history_is_refused_but_a_restored_one_continues() {
     let mut runner = start(&cluster, "", "dest --interval 50ms");
     // The new cluster has the same id.
     wipe(&mut cluster, &[]).await;
-    wait_for_log(&mut runner, "has revision 8, but the cluster is only at revision 1");
-    assert_eq!(runner.wait().code(), Some(4));
-    let overtake = format!("for n in $(seq 8); do kvctl put a $n; done; {ONCE}");
+    wait_for_log(&mut runner, "retrying: the cluster is empty");
+    runner.freeze();
+    assert_contains(&shell(&cluster, ONCE, 4), "the cluster is empty");
+    let behind = shell(&cluster, "kvctl put a 0; kvctl backup run dest", 4);
+    assert_contains(&behind, "has revision 8, but the cluster is only at revision 2");
+    let overtake = format!("for n in $(seq 6); do kvctl put a $n; done; {ONCE}");
     assert_contains(&shell(&cluster, &overtake, 4), "revision 8 differs");
     assert_eq!(covered(&cluster), [(2, 8)]);
 
-    let restore = format!("kvctl del a; kvctl backup restore dest --to 4 --margin 100; {ONCE}");
-    shell(&cluster, &restore, 0);
+    shell(&cluster, "kvctl del a; kvctl backup restore dest --to 4 --margin 100", 0);
+    runner.thaw();
+    wait_for_log(&mut runner, "saved a snapshot");
+    runner.kill();
     let revision = cluster.client().await.revision().await.unwrap();
     assert!(revision > 108, "the margin counts from the newest revision: {revision}");
     assert_eq!(covered(&cluster), [(2, 8), (revision, revision)]);
@@ -391,13 +445,21 @@ async fn users_and_leases_are_restored_as_of_the_point_and_a_restore_can_be_reru
     let latest = shell(&cluster, "kvctl backup restore dest --save latest.zst", 0);
     assert_contains(&latest, "includes 5 users");
     assert_eq!(lines_with(&cluster, "latest.zst", "ttl_ms")[0]["ttl_ms"], 3_600_000);
+    // The revision predates them, even once it has a later snapshot.
+    let revision = covered(&cluster)[0].1;
+    let at_revision = format!("kvctl --yes backup restore dest --to {revision} --save at.zst");
+    for script in [at_revision.clone(), format!("{ONCE} --snapshot-every 1ms; {at_revision}")] {
+        assert_contains(&shell(&cluster, &script, 0), "includes 6 users");
+    }
     let as_reader = "kvctl --user backup --password-file <(echo backup-key) backup run keys --once";
     assert_contains(&shell(&cluster, as_reader, 0), "will not include users and roles");
     shell(&cluster, "kvctl backup run anonymous", 4);
 
     let restore = format!("kvctl upgrade finish --yes; kvctl backup restore dest --to {to}");
     wipe(&mut cluster, &["--limits-value", "1KiB"]).await;
-    assert_contains(&shell(&cluster, &restore, 4), "the restore is incomplete");
+    let interrupted = shell(&cluster, &restore, 4);
+    assert_contains(&interrupted, "the restore is incomplete");
+    assert_contains(&interrupted, "run this again with --to 2");
     assert!(cluster.client().await.get(RESTORE_MARKER).await.unwrap().is_some());
     assert_contains(&shell(&cluster, ONCE, 4), "being restored");
     cluster.set_extra_arguments(&[]);
@@ -448,6 +510,22 @@ async fn idle_store_is_covered_without_new_files() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn lock_of_a_scoped_client_is_native_and_never_becomes_permanent() {
+    let cluster = Cluster::started(programs!(), 1).await;
+    let kv = cluster.client().await;
+    kv.put("shop/open", "yes").await.unwrap();
+    let _guard = kv.scoped("shop/").lock("job").acquire().await.unwrap();
+    let lock = report(&cluster, "kvctl locks", 0);
+    assert_eq!([&lock["lock"], &lock["kind"]], ["shop/__lock/job", "native"]);
+    let script = format!(
+        "{ONCE}; kvctl export > keys.jsonl; admin locks break shop/__lock/job
+        admin backup restore dest --prefix shop/ --permanent; admin import --permanent keys.jsonl"
+    );
+    shell(&cluster, &script, 0);
+    assert_eq!(shell(&cluster, "kvctl range", 0), "shop/open\tyes\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn revisions_without_times_are_never_restored_too_late() {
     let mut cluster = Cluster::new(programs!(), 1).await;
     cluster.set_extra_arguments(&["--first-level", "3"]);
@@ -469,12 +547,14 @@ async fn delete_that_is_too_large_for_a_watch_leaves_no_gap() {
     let kv = kv.connect().await.unwrap();
     let padding = "x".repeat(4_080);
     for batch in 0..9 {
-        let puts = (0..950).map(|n| put(format!("big/{batch}/{n}/{padding}"), ""));
+        let puts = (0..950).map(|n| put(format!("big/{batch}/{n}/{padding}"), "0"));
         kv.txn().then(puts).commit().await.unwrap();
     }
     let before = kv.put("kept", "1").await.unwrap().revision;
     shell(&cluster, ONCE, 0);
+    let cache = kv.typed::<u8>("big/").cache().await.unwrap();
     kv.delete(prefix("big/")).await.unwrap();
+    assert_eq!(cache.sync().await.unwrap().len(), 0, "a cache reloads");
     let mut watch = kv.watch(all()).from_revision(before + 1).open();
     let refused = futures::StreamExt::next(&mut watch).await.unwrap();
     assert_eq!(refused.err().map(|error| error.kind()), Some(ErrorKind::TooLarge));

@@ -39,8 +39,10 @@ pub(crate) struct BackupRun {
     #[arg(value_name = "DEST")]
     pub(crate) destination: PathBuf,
     /// How far back restores must remain possible; files that are not needed for that are deleted.
-    #[arg(long, value_name = "TIME", default_value = "7d", value_parser = duration)]
-    pub(crate) retain: Duration,
+    ///
+    /// The destination stores this period for later runs. For a new backup, the default is 7d.
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    pub(crate) retain: Option<Duration>,
     /// Maximum time between snapshots.
     #[arg(long, value_name = "TIME", default_value = "1d", value_parser = duration)]
     pub(crate) snapshot_every: Duration,

@@ -25,6 +25,8 @@ pub(super) struct Index {
     pub(super) until_ms: u64,
     /// The snapshots, oldest first. Older files have expired, and may be partly deleted.
     pub(super) snapshots: Vec<SnapshotId>,
+    /// The retention period, unless it was lost with an earlier index.
+    pub(super) retain_ms: Option<u64>,
 }
 
 impl Index {

@@ -236,18 +236,25 @@ fn s3(location: &str) -> Result<Arc<dyn ObjectStore>, Failure> {
 
     let invalid = |reason: String| {
         let hint = "name s3://BUCKET/PREFIX, and check the AWS_* variables";
-        Failure::usage(format!("s3://{location}: {reason}"), hint)
+        Failure::usage(format!("s3://{}: {reason}", redacted(location)), hint)
     };
     let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
     if bucket.is_empty() || !bucket.chars().all(is_allowed) {
-        return Err(invalid(format!("{bucket:?} is not a bucket name")));
+        return Err(invalid("the bucket name is invalid".to_owned()));
     }
     let prefix = Location::parse(prefix).map_err(|error| invalid(error.to_string()))?;
     let builder = AmazonS3Builder::from_env();
     let setting = |key| builder.get_config_value(&key);
     // `object_store` panics on the first request if its URL is malformed.
     if let Some(endpoint) = setting(Key::S3Endpoint).or_else(|| setting(Key::Endpoint)) {
+        // The error of each request would show them.
+        if endpoint.contains('@') {
+            return Err(Failure::usage(
+                "the URL of the S3 endpoint must not contain credentials",
+                "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY instead",
+            ));
+        }
         let url = reqwest::Url::parse(&endpoint).ok().filter(|_| !endpoint.contains(' '));
         let allows_http = setting(Key::Client(ClientConfigKey::AllowHttp));
         match url.as_ref().map(reqwest::Url::scheme) {
@@ -270,6 +277,12 @@ fn s3(location: &str) -> Result<Arc<dyn ObjectStore>, Failure> {
     let retry = RetryConfig { max_retries: 6, ..RetryConfig::default() };
     let bucket = builder.with_bucket_name(bucket).with_retry(retry).build();
     Ok(Arc::new(PrefixStore::new(bucket.map_err(|error| invalid(error.to_string()))?, prefix)))
+}
+
+/// Hides the credentials in a URL without its scheme. They end at the last `@`, since a secret key may contain `/`.
+#[cfg(feature = "s3")]
+fn redacted(location: &str) -> String {
+    location.rsplit_once('@').map_or_else(|| location.to_owned(), |(_, rest)| format!("***@{rest}"))
 }
 
 #[cfg(not(feature = "s3"))]

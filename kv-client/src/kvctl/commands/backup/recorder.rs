@@ -24,7 +24,7 @@ use crate::kvctl::args::BackupRun;
 use crate::kvctl::commands::snapshot::{SavedAccess, Source, check_not_restoring};
 use crate::kvctl::failure::Failure;
 use crate::kvctl::output::narrate;
-use crate::{AccessReport, Client, ErrorKind};
+use crate::{AccessReport, Client, ErrorKind, all};
 
 /// How often the index is rewritten while the store is idle, and the destination is checked for outside changes.
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(5);
@@ -63,6 +63,14 @@ struct Observation {
     seen_ms: u64,
 }
 
+/// The result of a background step of retention.
+enum Expiry {
+    /// The snapshot is intact, so the files before it can be deleted.
+    Verified(SnapshotId),
+    Damaged(SnapshotId, String),
+    Deleted,
+}
+
 /// A point in time after which something is due; initially, it is.
 #[derive(Clone, Copy, Default, Debug)]
 struct Timer(Option<Instant>);
@@ -95,10 +103,14 @@ pub(super) struct Recorder<'a> {
     snapshots: BTreeMap<SnapshotId, Option<u64>>,
     /// The size of the segments after the newest snapshot.
     replay_bytes: u64,
+    /// The retention period. While it is unknown, nothing is deleted.
+    retain_ms: Option<u64>,
+    /// The latest snapshot that retention has found intact.
+    verified: Option<SnapshotId>,
     /// The files before this snapshot are deleted, or being deleted.
     deleted_before: Option<SnapshotId>,
     uploading: JoinSet<Result<(SnapshotId, u64), Failure>>,
-    deleting: JoinSet<Result<(), Failure>>,
+    expiring: JoinSet<Result<Expiry, Failure>>,
     next_check: Timer,
     next_index: Timer,
     next_export: Timer,
@@ -150,11 +162,13 @@ impl<'a> Recorder<'a> {
             checksum,
             access: SavedAccess::Unknown,
             listing: None,
+            retain_ms: retention::period_ms(args.retain, &catalog),
+            verified: None,
             snapshots: catalog.snapshots,
             replay_bytes: catalog.recent.iter().map(|(_, bytes)| bytes).sum(),
             deleted_before: None,
             uploading: JoinSet::new(),
-            deleting: JoinSet::new(),
+            expiring: JoinSet::new(),
             next_check: Timer::after(HEARTBEAT),
             next_index: Timer::default(),
             next_export: Timer::default(),
@@ -167,24 +181,34 @@ impl<'a> Recorder<'a> {
             let file = destination.name_of(&segment::path(catalog.last));
             narrate(&format!("warning: {file} is missing or damaged; taking a new snapshot"));
         }
+        if recorder.retain_ms.is_none() {
+            narrate(
+                "warning: the retention period is unknown; nothing is deleted until --retain is given",
+            );
+        }
         Ok(recorder)
     }
 
     async fn check_history(&self) -> Result<(), Stop> {
-        let (current, saved) =
-            (self.kv.revision().await.map_err(Failure::Read)?, self.tail.revision);
-        if current < saved {
-            let what =
-                format!("has revision {saved}, but the cluster is only at revision {current}");
-            return Err(refusal(self.destination, &what));
-        }
-        if let Some(expected) = &self.tail.fingerprint
+        let first = self.kv.range(all()).keys_only().limit(1).await.map_err(Failure::Read)?;
+        let (current, saved) = (first.revision, self.tail.revision);
+        let what = if current < saved {
+            format!("has revision {saved}, but the cluster is only at revision {current}")
+        } else if let Some(expected) = &self.tail.fingerprint
             && self.feed().contradicts(expected).await?
         {
-            let what = format!("has another history: revision {} differs", expected.revision);
-            return Err(refusal(self.destination, &what));
+            format!("has another history: revision {} differs", expected.revision)
+        } else {
+            return Ok(());
+        };
+        if first.items.is_empty() {
+            // The backup continues once the cluster is restored, so this is worth retrying.
+            return Err(Stop::Failed(Failure::refused(
+                format!("the cluster is empty, and {} {what}", self.destination.name()),
+                "restore the cluster from it, or back up this cluster to a new destination",
+            )));
         }
-        Ok(())
+        Err(refusal(self.destination, &what))
     }
 
     const fn feed(&self) -> Feed<'a> {
@@ -242,16 +266,21 @@ impl<'a> Recorder<'a> {
                 break;
             }
         }
-        // The second deletion covers what the new snapshot has made obsolete.
-        for _ in 0..2 {
+        loop {
             self.publish().await?;
-            self.deleting.join_next().await.map_or(Ok(()), flatten)?;
+            let Some(step) = self.expiring.join_next().await else { return Ok(()) };
+            self.record_expiry(flatten(step)?);
         }
-        Ok(())
+    }
+
+    /// Returns the current time, but no later than by the cluster's clock. Otherwise the backup would claim to cover times at which
+    /// the cluster has yet to write.
+    async fn until_ms(&self) -> u64 {
+        self.kv.cluster().unix_ms().await.unwrap_or(u64::MAX).min(now_ms())
     }
 
     async fn start_snapshot(&mut self) -> Result<(), Stop> {
-        let until_ms = now_ms();
+        let until_ms = self.until_ms().await;
         let source = Source::open(self.kv).await?;
         let (revision, access) = (source.head.revision, source.head.access.clone());
         self.save(Observation { revision, access, until_ms, seen_ms: now_ms() }).await?;
@@ -280,14 +309,29 @@ impl<'a> Recorder<'a> {
             }
             None => {}
         }
-        if let Some(Err(failure)) = self.deleting.try_join_next().map(flatten) {
-            narrate(&format!("warning: cannot delete expired files: {}", reason(&failure)));
-            (self.deleted_before, self.next_deletion) = (None, Timer::after(RETRY_AFTER));
+        match self.expiring.try_join_next().map(flatten) {
+            Some(Ok(step)) => self.record_expiry(step),
+            Some(Err(failure)) => {
+                narrate(&format!("warning: cannot delete expired files: {}", reason(&failure)));
+                (self.deleted_before, self.next_deletion) = (None, Timer::after(RETRY_AFTER));
+            }
+            None => {}
+        }
+    }
+
+    fn record_expiry(&mut self, step: Expiry) {
+        match step {
+            Expiry::Verified(id) => self.verified = Some(id),
+            Expiry::Damaged(id, problem) => {
+                narrate(&format!("warning: {problem}; keeping the snapshot before it"));
+                self.snapshots.insert(id, None);
+            }
+            Expiry::Deleted => {}
         }
     }
 
     async fn catch_up(&mut self) -> Result<(), Stop> {
-        let until_ms = now_ms();
+        let until_ms = self.until_ms().await;
         let access = self.changed_access().await?;
         let revision = self.kv.revision().await.map_err(Failure::Read)?;
         self.save(Observation { revision, access, until_ms, seen_ms: now_ms() }).await
@@ -420,25 +464,44 @@ impl<'a> Recorder<'a> {
     async fn write_index(&mut self) -> Result<(), Failure> {
         let Header { number: segment, revision, until_ms, .. } = self.tail;
         let snapshots = self.snapshots.keys().copied().collect();
-        Index { segment, revision, until_ms, snapshots }.write(self.destination).await?;
+        let index = Index { segment, revision, until_ms, snapshots, retain_ms: self.retain_ms };
+        index.write(self.destination).await?;
         self.next_index = Timer::after(HEARTBEAT);
+        Ok(())
+    }
+
+    /// Starts the next step of retention, if there is one.
+    async fn expire(&mut self) -> Result<(), Failure> {
+        let existing = self.snapshots.iter().filter_map(|(id, bytes)| bytes.map(|_| *id));
+        let cutoff_ms = self.retain_ms.map(|retain_ms| now_ms().saturating_sub(retain_ms));
+        let oldest = cutoff_ms.and_then(|cutoff_ms| retention::oldest_needed(existing, cutoff_ms));
+        let Some(oldest) = oldest.filter(|id| self.deleted_before != Some(*id)) else {
+            return Ok(());
+        };
+        let from = self.destination.clone();
+        // An older snapshot can stand in for a damaged one, so it must not be deleted on trust.
+        if self.snapshots.range(..oldest).next().is_some() && self.verified != Some(oldest) {
+            self.expiring.spawn(async move {
+                Ok(match checked(oldest.verify(&from).await)? {
+                    Ok(_head) => Expiry::Verified(oldest),
+                    Err(problem) => Expiry::Damaged(oldest, problem),
+                })
+            });
+            return Ok(());
+        }
+        self.snapshots.retain(|id, _| *id >= oldest);
+        self.write_index().await?;
+        self.expiring.spawn(async move {
+            retention::delete_before(&from, oldest).await.map(|()| Expiry::Deleted)
+        });
+        self.deleted_before = Some(oldest);
         Ok(())
     }
 
     /// Applies the retention period, and updates the index and the cluster's record of the backup, as far as they are due.
     async fn publish(&mut self) -> Result<(), Stop> {
-        let existing = self.snapshots.iter().filter_map(|(id, bytes)| bytes.map(|_| *id));
-        let cutoff_ms = now_ms().saturating_sub(millis(self.args.retain));
-        if let Some(oldest) = retention::oldest_needed(existing, cutoff_ms)
-            && self.deleted_before != Some(oldest)
-            && self.deleting.is_empty()
-            && self.next_deletion.is_due()
-        {
-            self.snapshots.retain(|id, _| *id >= oldest);
-            self.write_index().await?;
-            let from = self.destination.clone();
-            self.deleting.spawn(async move { retention::delete_before(&from, oldest).await });
-            self.deleted_before = Some(oldest);
+        if self.expiring.is_empty() && self.next_deletion.is_due() {
+            self.expire().await?;
         }
         // The cluster is never told more than the destination records.
         if self.next_index.is_due() || self.next_report.is_due() && self.base().is_some() {

@@ -12,15 +12,11 @@ use super::overlay::Overlay;
 use super::segment::{Link, Segment};
 use super::snapshots::SnapshotId;
 use super::{system_time, time_text, unix_ms};
-use crate::kvctl::commands::snapshot::{Head, Input, Totals, blocking};
+use crate::kvctl::commands::snapshot::{Head, Input, SavedAccess, Totals, blocking};
 use crate::kvctl::failure::Failure;
 use crate::kvctl::output::narrate;
 use crate::kvctl::progress::Progress;
 use crate::kvctl::time::Point;
-
-/// How far beyond a time segments are searched for its changes. The clocks of the writer and the leader may differ, and a write
-/// gets its time before it commits.
-const CLOCK_SLACK_MS: u64 = 60_000;
 
 /// The point to restore.
 #[derive(Clone, Copy, Debug)]
@@ -107,6 +103,26 @@ pub(super) async fn rebuild(
     })
 }
 
+/// Returns the users and roles as they were when the backup reached the revision of a snapshot, which may be much later.
+async fn first_access(
+    from: &Destination,
+    snapshot: SnapshotId,
+) -> Result<Option<SavedAccess>, Failure> {
+    let mut earliest = None;
+    let mut segments = pin!(Segment::read_each(from, (1..=snapshot.segment).rev()));
+    while let Some((_, segment)) = segments.next().await
+        && let Ok(Segment { header, access, .. }) = checked(segment)?
+    {
+        if access.is_some() {
+            earliest = access;
+            if header.after < snapshot.revision || header.follows_gap() {
+                break;
+            }
+        }
+    }
+    Ok(earliest)
+}
+
 /// The changes between a snapshot and a target.
 struct Replay {
     target: Target,
@@ -140,6 +156,12 @@ impl Replay {
     }
 
     async fn run(&mut self, from: &Destination, catalog: &Catalog) -> Result<(), Failure> {
+        if matches!(self.target, Target::Revision(revision) if revision == self.base.revision) {
+            if let Some(access) = first_access(from, self.base).await? {
+                self.head.access = access;
+            }
+            return Ok(());
+        }
         let mut link = Link { revision: self.base.revision, checksum: None };
         let progress = Progress::new(Some(catalog.last - self.base.segment));
         self.cover(catalog.idle_until(self.base.segment));
@@ -198,20 +220,20 @@ impl Replay {
             (self.head.revision, self.time_ms) = (entry.revision, time_ms);
             self.overlay.insert(entry)?;
         }
-        if let Some(access) = segment.access
-            && self.target.includes(header.revision, header.seen_ms)
-        {
-            self.head.access = access;
+        if self.target.includes(header.revision, header.seen_ms) {
+            self.head.revision = header.revision;
+            if let Some(access) = segment.access {
+                self.head.access = access;
+            }
         }
         self.cover(Some(header.until_ms));
-        self.head.revision = header.revision;
         Ok(match self.target {
-            Target::Latest => true,
             Target::Revision(revision) => {
                 self.head.revision = header.revision.min(revision);
-                header.revision <= revision
+                header.revision < revision
             }
-            Target::Time(time_ms) => self.until_ms < time_ms.saturating_add(CLOCK_SLACK_MS),
+            // Only a later change ends the search for a time: `until_ms` may come from another clock than the changes.
+            Target::Latest | Target::Time(_) => true,
         })
     }
 

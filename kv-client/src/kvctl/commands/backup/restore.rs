@@ -28,12 +28,17 @@ pub(super) async fn restore(global: &Global, args: BackupRestore) -> Result<(), 
         }
     }
     let catalog = Catalog::read_existing(&from).await?;
-    let rebuilt = rebuild(&from, &catalog, Target::from(args.to)).await?;
+    let target = Target::from(args.to);
+    let rebuilt = rebuild(&from, &catalog, target).await?;
     let revision = rebuilt.head.revision;
     narrate(&format!("rebuilt revision {revision}, as of {}", time_text(rebuilt.time_ms)));
     if let Some(file) = &args.save {
         narrate(&rebuilt.head.access.describe());
         return save(rebuilt, file, output).await;
+    }
+    if let Target::Time(time_ms) = target {
+        // A relative time moves, and the revision may select other users.
+        narrate(&format!("if interrupted, run this again with --to {}", time_text(time_ms)));
     }
     // Clients may have seen any revision of the old cluster, not only those up to the restored one.
     let newest = catalog.newest_intact(&from).await?.map_or(0, |segment| segment.header.revision);

@@ -3,10 +3,23 @@
 //! A snapshot expires by leaving the index. Files are deleted only afterwards, and readers ignore whatever precedes the index's
 //! oldest snapshot, so a crash at any point leaves a complete backup.
 
+use std::time::Duration;
+
+use super::catalog::Catalog;
 use super::destination::Destination;
-use super::segment;
 use super::snapshots::{self, SnapshotId};
+use super::{millis, segment};
 use crate::kvctl::failure::Failure;
+
+/// The retention period of a new backup.
+const DEFAULT_PERIOD: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+
+/// Returns the retention period: the `requested` one, or else the one that the backup has. `None` if that was lost.
+pub(super) fn period_ms(requested: Option<Duration>, catalog: &Catalog) -> Option<u64> {
+    let stored = catalog.index.as_ref().ok().and_then(|index| index.retain_ms);
+    let default = catalog.snapshots.is_empty().then(|| millis(DEFAULT_PERIOD));
+    requested.map(millis).or(stored).or(default)
+}
 
 /// Returns the oldest snapshot that restores from `cutoff_ms` on need, if older ones can go. `snapshots` are in order.
 pub(super) fn oldest_needed(

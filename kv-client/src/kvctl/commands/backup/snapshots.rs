@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::destination::Destination;
 use super::sealed::encoding_failed;
-use crate::kvctl::commands::snapshot::{Head, Input, Reader, Source, Writer};
+use crate::kvctl::commands::snapshot::{Head, Input, Reader, Source, Writer, blocking, read_all};
 use crate::kvctl::failure::Failure;
 
 pub(super) const FOLDER: &str = "snapshots";
@@ -46,6 +46,12 @@ impl SnapshotId {
             return Err(from.bad(&self.path(), &what));
         }
         Ok((input, head))
+    }
+
+    /// Reads the whole snapshot. Fails with [`Failure::BadFile`] if it is missing or damaged.
+    pub(super) async fn verify(self, from: &Destination) -> Result<Head, Failure> {
+        let (input, _head) = self.download(from).await?;
+        blocking(move || Ok(read_all(Reader::rewind(&input)?)?.head)).await
     }
 
     /// Streams a snapshot to the destination, and returns its size.

@@ -13,7 +13,7 @@ use super::snapshots::SnapshotId;
 use super::{time_text, utc_text};
 use crate::error::bytes_text;
 use crate::kvctl::args::{Format, Global};
-use crate::kvctl::commands::snapshot::{Head, Reader, SavedAccess, blocking, read_all};
+use crate::kvctl::commands::snapshot::{Head, SavedAccess};
 use crate::kvctl::failure::Failure;
 use crate::kvctl::json::Object;
 use crate::kvctl::output::{Output, counted, narrate};
@@ -60,17 +60,12 @@ pub(super) async fn verify(global: &Global, destination: &Path) -> Result<(), Fa
     if report.problems.is_empty() { Ok(()) } else { Err(Failure::Problem) }
 }
 
-async fn read_snapshot(from: &Destination, id: SnapshotId) -> Result<Head, Failure> {
-    let (input, _head) = id.download(from).await?;
-    blocking(move || Ok(read_all(Reader::rewind(&input)?)?.head)).await
-}
-
 impl Report {
     async fn walk(&mut self, from: &Destination, catalog: &Catalog) -> Result<(), Failure> {
         // First, because downloads of segments would time out while they wait for a large snapshot.
         let mut snapshots = BTreeMap::new();
         for (id, bytes) in &catalog.snapshots {
-            snapshots.insert(*id, checked(read_snapshot(from, *id).await)?);
+            snapshots.insert(*id, checked(id.verify(from).await)?);
             self.bytes += bytes.unwrap_or_default();
         }
         let first = catalog.snapshots.keys().next().map_or(0, |id| id.segment);
