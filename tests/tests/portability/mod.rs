@@ -7,13 +7,13 @@ use crate::{layers::paths, rust_files, shown};
 /// The items of rustix that macOS has too, by module. Check the documentation for that target before adding one.
 const PORTABLE: [(&str, &str); 7] = [
     ("event", "PollFd PollFlags poll"),
-    ("fs", "statvfs"),
+    ("fs", "Mode statvfs"),
     ("io", "Errno retry_on_intr"),
     (
         "process",
         "Pid Resource Rlimit Signal WaitId WaitIdOptions WaitOptions getpgrp getpid getrlimit \
          kill_current_process_group kill_process kill_process_group setpgid setrlimit \
-         test_kill_process test_kill_process_group waitid waitpgid",
+         test_kill_process test_kill_process_group umask waitid waitpgid",
     ),
     ("system", "uname"),
     ("termios", "tcgetpgrp tcgetwinsize tcsetpgrp"),
