@@ -62,13 +62,14 @@ pub(super) async fn of_prefix(store: &mut Store<'_>, query: Query<'_>) -> Result
     walk.into_page(store, revisions).await
 }
 
-/// Returns the last revision at or before a time, or 0 if the history starts later.
+/// Returns the last revision at or before a time.
 async fn revision_at(store: &Store<'_>, unix_ms: u64) -> Result<u64, WireError> {
     let response = store.admin(AdminRequest::RevisionAt { unix_ms }).await?;
     let AdminResponse::RevisionAt { revision, .. } = response else {
         return Err(unexpected_response());
     };
-    Ok(revision.unwrap_or(0))
+    let reason = "the history has no times that far back: choose a later time, or none";
+    revision.ok_or_else(|| WireError::BadInput { reason: reason.to_owned() })
 }
 
 /// A walk backward through history, which the store can only read forward.

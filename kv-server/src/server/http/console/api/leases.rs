@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use kv_state::level::Level;
 use raft_rpc::{
     AdminRequest, AdminResponse, KeyValue, LeaseStatus, NATIVE_LOCKS, WireError, lock_queue,
 };
@@ -38,7 +39,11 @@ pub(super) async fn list(store: &Store<'_>, query: Query<'_>) -> Result<Value, W
 /// Returns the lease `id`.
 pub(super) async fn get(store: &Store<'_>, query: Query<'_>) -> Result<Value, WireError> {
     let lease = query.required_number("id")?;
-    let found = leases(store, AdminRequest::Lease { lease }).await?;
+    // Below level 4, the leader may be too old to look up one lease.
+    let is_current = store.service.view().applied().level >= Level::FOUR;
+    let request = if is_current { AdminRequest::Lease { lease } } else { AdminRequest::Leases };
+    let mut found = leases(store, request).await?;
+    found.retain(|it| it.lease == lease);
     describe(store, &found, KEYS_MAX).await?.pop().ok_or(WireError::LeaseNotFound { lease })
 }
 

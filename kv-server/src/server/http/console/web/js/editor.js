@@ -43,6 +43,7 @@ async function edit(title, keyField, item) {
   const original = item?.value ?? "";
   const field = valueField(original);
   const [conflict, action] = [h("div", { role: "alert" }), submitButton(item ? "Save" : "Create")];
+  const lease = h("p.quiet", item?.lease && `The key keeps its lease ${item.lease}.`);
   /** The key and the item that a save replaces. They change once the user has been shown a conflict. */
   let base = { key: keyField.read(), item };
 
@@ -57,6 +58,8 @@ async function edit(title, keyField, item) {
     const when = current && [" (", stampText(current.stamp), ")"];
     const advice = current ? "Overwriting it makes these changes:" : "You can create it again.";
     fill(conflict, notice("warn", `Not saved: the key ${what}`, when, `. ${advice}`), current && diffView(current.value, value));
+    const withoutLease = item?.lease && "The key will have no lease, and will not expire.";
+    fill(lease, current?.lease ? `The key keeps its lease ${current.lease}.` : withoutLease);
     action.textContent = current ? "Overwrite" : "Create";
     base = { key, item: current };
     return false;
@@ -67,7 +70,7 @@ async function edit(title, keyField, item) {
   const isSaved = await openDialog({
     title,
     style: "large",
-    body: [keyField.element, field.element, item?.lease && h("p.quiet", `The key keeps its lease ${item.lease}.`), conflict],
+    body: [keyField.element, field.element, lease, conflict],
     action,
     submit,
     mayCancel: () => !field.isModified() || ask("Discard your changes?", "The value has not been saved.", "Discard"),
