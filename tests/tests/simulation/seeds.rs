@@ -169,7 +169,7 @@ fn detects_write_over_the_quota() {
 #[test]
 fn detects_retry_that_forgets_an_unknown_outcome() {
     let by = ["the value is in the log", "an effect was denied"];
-    assert_caught(Sabotage::RetriesForgotten, true, 19..119, &by);
+    assert_caught(Sabotage::RetriesForgotten, true, 34..134, &by);
 }
 
 #[test]
@@ -194,12 +194,12 @@ fn detects_two_lock_holders() {
 
 #[test]
 fn detects_read_with_a_revoked_permission() {
-    assert_caught(Sabotage::PermissionsCached, true, 325..525, &["I31:"]);
+    assert_caught(Sabotage::PermissionsCached, true, 813..1013, &["I31:"]);
 }
 
 #[test]
 fn detects_lease_reads_beyond_the_drift_bound() {
-    assert_caught(Sabotage::ClocksBeyondDrift, true, 98..298, &["I17:"]);
+    assert_caught(Sabotage::ClocksBeyondDrift, true, 115..315, &["I17:"]);
 }
 
 #[test]

@@ -58,6 +58,8 @@ fn all_kinds() -> Vec<Bytes> {
     let mut commands = vec![
         encode(None, WriteOperation::RegisterSession),
         command::tick(),
+        command::set_clock(1),
+        command::record_backup(1),
         command::end_leases(&[1]),
         command::extend_leases(&[1]),
         command::raise_level(Level::TWO),
