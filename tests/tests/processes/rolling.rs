@@ -34,7 +34,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, node},
-    process::{Process, Programs, signal_process},
+    process::{Process, Programs, run, signal_process},
     programs,
     releases::{V0_1_0, V0_3_0},
 };
@@ -376,11 +376,13 @@ async fn upgrade_and_roll_back(
     for (key, value) in (0..40).map(large) {
         client.put(key, value).await.unwrap();
     }
+    assert_eq!(revert_and_back_up(&cluster, login), "-", "the old release records no times");
     let releases = cluster.ids().into_iter().map(|id| (id, "old")).collect();
     let mut mixed = MixedCluster { cluster, client, releases };
     {
         use Shutdown::{Graceful, Killed};
         mixed.roll(("new", &new), [Graceful, Killed, Graceful], true).await;
+        assert_eq!(revert_and_back_up(&mixed.cluster, login), "-", "nor does its feature level");
         mixed.roll(("old", &old), [Killed, Graceful, Killed], true).await;
         mixed.roll(("new", &new), [Killed, Graceful, Killed], false).await;
     }
@@ -416,6 +418,7 @@ async fn upgrade_and_roll_back(
         cluster.kvctl(&cluster.ids(), &[login, &["upgrade", "finish", "--yes"]].concat());
     assert!(finished.status.success(), "{}", String::from_utf8_lossy(&finished.stderr));
     cluster.wait_for_equal_states().await;
+    assert!(revert_and_back_up(&cluster, login).starts_with("20"), "now there are times");
     let id = node(1);
     assert_eq!(cluster.stop(id), Some(0));
     let before = cluster.log(id).len();
@@ -435,4 +438,29 @@ async fn upgrade_and_roll_back(
     cluster.set_programs(&old);
     let read = cluster.kvctl(&cluster.ids(), &[login, &["get", "after"]].concat());
     assert_eq!(tls::words(&read), "the upgrade\n", "the old kvctl still works");
+}
+
+/// Reverts a key with the new `kvctl`, and continues the cluster's backup. Returns the time that `log` shows for the revert.
+fn revert_and_back_up(cluster: &Cluster, login: &[&str]) -> String {
+    let endpoints = cluster.endpoints(&cluster.ids());
+    let kvctl = |arguments: &[&str]| {
+        let global = ["--endpoints", &endpoints, "--timeout", "30s", "--yes"];
+        let output = run(&programs!().kvctl, &[&global, login, arguments].concat());
+        assert!(output.status.success(), "{arguments:?}: {}", tls::words(&output));
+        String::from_utf8(output.stdout).unwrap().trim_end().to_owned()
+    };
+    let good = kvctl(&["put", "undo", "good"]);
+    let bad = kvctl(&["put", "undo", "bad"]);
+    kvctl(&["revert", "undo", "--to", &good]);
+    assert_eq!(kvctl(&["get", "undo"]), "good");
+    let log = kvctl(&["log", "undo", "--since", &bad]);
+
+    let backup = cluster.root().join("backup").display().to_string();
+    let is_continued = cluster.root().join("backup").exists();
+    kvctl(&["backup", "run", &backup, "--once"]);
+    if is_continued {
+        kvctl(&["backup", "restore", &backup, "--to", &bad, "--key", "undo"]);
+        assert_eq!(kvctl(&["get", "undo"]), "bad");
+    }
+    log.lines().last().and_then(|line| line.split('\t').next()).unwrap().to_owned()
 }
