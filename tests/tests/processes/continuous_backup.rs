@@ -332,6 +332,16 @@ async fn missing_or_damaged_file_is_named_before_anything_is_written() {
     wipe(&mut cluster, &[]).await;
     shell(&cluster, "kvctl backup restore dest", 0);
     assert_eq!(shell(&cluster, "kvctl range", 0), "d\t1\n");
+
+    // Nor on a segment that follows a lost one.
+    let run = "kvctl backup run holed --once";
+    shell(
+        &cluster,
+        &format!("for n in 1 2 3; do kvctl put d $n; {run}; done; rm holed/changes/*2.zst"),
+        0,
+    );
+    assert_contains(&shell(&cluster, run, 0), "a recent segment is missing");
+    shell(&cluster, "kvctl backup restore holed --save holed.zst", 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -152,6 +152,8 @@ impl<'a> Recorder<'a> {
         }
         let is_intact = tail.number == catalog.last;
         tail.until_ms = catalog.idle_until(tail.number).unwrap_or_default().max(tail.until_ms);
+        let has_hole = catalog.recent.windows(2).any(|pair| pair[0].0 + 1 != pair[1].0);
+        let replay_bytes = catalog.recent.iter().map(|(_, bytes)| bytes).sum();
         let recorder = Self {
             kv,
             destination,
@@ -165,7 +167,8 @@ impl<'a> Recorder<'a> {
             retain_ms: retention::period_ms(args.retain, &catalog),
             verified: None,
             snapshots: catalog.snapshots,
-            replay_bytes: catalog.recent.iter().map(|(_, bytes)| bytes).sum(),
+            // Changes after a missing segment cannot be replayed at any cost.
+            replay_bytes: if has_hole { u64::MAX } else { replay_bytes },
             deleted_before: None,
             uploading: JoinSet::new(),
             expiring: JoinSet::new(),
@@ -180,6 +183,9 @@ impl<'a> Recorder<'a> {
         if !is_intact {
             let file = destination.name_of(&segment::path(catalog.last));
             narrate(&format!("warning: {file} is missing or damaged; taking a new snapshot"));
+        }
+        if has_hole {
+            narrate("warning: a recent segment is missing; taking a new snapshot");
         }
         if recorder.retain_ms.is_none() {
             narrate(
@@ -424,7 +430,7 @@ impl<'a> Recorder<'a> {
             fingerprint: changes.fingerprint.or(self.tail.fingerprint),
         };
         let (file, checksum) = changes.seal(&header, access)?;
-        self.replay_bytes += file.len() as u64;
+        self.replay_bytes = self.replay_bytes.saturating_add(file.len() as u64);
         if !self.destination.create(&segment::path(header.number), file).await? {
             return Err(Stop::Superseded);
         }

@@ -194,6 +194,10 @@ impl Report {
                 bytes_text(self.bytes)
             ));
             narrate(&self.access.describe());
+        } else {
+            narrate(
+                "hint: to make the current state restorable, take a new snapshot: kvctl backup run DEST --once --snapshot-every 1s",
+            );
         }
         Ok(())
     }

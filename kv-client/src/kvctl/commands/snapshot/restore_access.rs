@@ -6,6 +6,7 @@
 use raft_rpc::{AccessBackup, AccessChange, Response, RestoreMode, WriteOperation};
 
 use super::saved_access::{SavedAccess, counts};
+use crate::error::LOGIN_HINT;
 use crate::kvctl::args::Global;
 use crate::kvctl::commands::access::OPEN_PEER_PORT_WARNING;
 use crate::kvctl::commands::tls::check_nodes_use_tls;
@@ -55,7 +56,13 @@ impl AccessRestore {
                 return Failure::Write(error);
             }
             let message = format!("cannot restore users and roles: {error}");
-            let hint = format!("{}; or leave them out with --skip-users", error.hint());
+            let hint = match error.hint() {
+                LOGIN_HINT => {
+                    "a new cluster has no users yet: unset KVCTL_USER, or run `kvctl logout`"
+                        .to_owned()
+                }
+                hint => format!("{hint}; or leave them out with --skip-users"),
+            };
             Failure::Write(Error::new(error.kind(), Effect::None, message, hint))
         })?;
         let existing = kv.access().backup().await.map_err(Failure::Read)?;
