@@ -45,7 +45,11 @@ pub fn duration(text: &str) -> Result<Duration, String> {
         let Quantity { number, unit } = quantity;
         let factor = match unit {
             "" if !after.is_empty() => return Err(invalid()),
-            "" => return Err(format!("missing unit in `{text}`: write {number}s or {number}ms")),
+            "" => {
+                return Err(format!(
+                    "missing unit in `{text}`: write {number}ms, {number}s, {number}h or {number}d"
+                ));
+            }
             "M" => {
                 return Err(format!(
                     "ambiguous unit `M` in `{text}`: write {number}m for minutes, or {number}months"
@@ -127,7 +131,7 @@ mod tests {
     #[test]
     fn errors_name_the_cause() {
         for (text, part) in [
-            ("300", "write 300s or 300ms"),
+            ("300", "write 300ms, 300s, 300h or 300d"),
             ("0", "missing unit"),
             ("1m30", "missing unit"),
             ("5M", "write 5m for minutes"),

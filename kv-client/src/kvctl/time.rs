@@ -1,5 +1,6 @@
 //! Parses and formats points in the history: revisions, and times as people write them.
 
+use std::path::Path;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime};
 
@@ -24,6 +25,7 @@ impl FromStr for Point {
         if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
             return text.parse().map(Self::Revision).map_err(|error| error.to_string());
         }
+        check_time_zone()?;
         let now = Local::now();
         let time = parse_time(text, &now)?;
         if time > SystemTime::from(now) + SKEW_MAX {
@@ -39,6 +41,33 @@ pub(crate) fn nonzero_point(text: &str) -> Result<Point, String> {
         Point::Revision(0) => Err("revisions start at 1".to_owned()),
         point @ (Point::Revision(_) | Point::Time(_)) => Ok(point),
     }
+}
+
+/// Parses the end of a period. A local time stands for the whole second, minute or day that it names.
+pub(crate) fn end_point(text: &str) -> Result<Point, String> {
+    let last = text.trim().rsplit([' ', 'T']).next().unwrap_or_default();
+    let is = |format| NaiveTime::parse_from_str(last, format).is_ok();
+    let is_day = date_and_time(last, Local::now().date_naive()).is_some();
+    let seconds = [(is("%T"), 1), (is("%R"), 60), (is_day, 86_400)].into_iter().find(|it| it.0);
+    Ok(match (text.parse()?, seconds) {
+        (Point::Time(start), Some((_, seconds))) => {
+            Point::Time(start + Duration::from_secs(seconds) - Duration::from_millis(1))
+        }
+        (point, _) => point,
+    })
+}
+
+/// Rejects a `TZ` such as `Europe/Berln`, which would silently mean another zone.
+fn check_time_zone() -> Result<(), String> {
+    const DATABASES: [&str; 3] = ["/usr/share/zoneinfo", "/share/zoneinfo", "/etc/zoneinfo"];
+    let Ok(zone) = std::env::var("TZ") else { return Ok(()) };
+    // A comma starts the rules of a POSIX zone, which may have slashes too.
+    let name = zone.trim_start_matches(':');
+    let is_name = name.contains('/') && !name.contains(',');
+    if is_name && !DATABASES.iter().any(|it| Path::new(it).join(name).is_file()) {
+        return Err(format!("TZ={zone} is not a known time zone: correct it, or install tzdata"));
+    }
+    Ok(())
 }
 
 /// Parses a time. One without an offset is in the time zone of `now`, and one without a date is its latest occurrence.
@@ -134,6 +163,25 @@ mod tests {
         for text in ["", "25:00", "01-02-03", "03/01/2026", "2026-02-30", "-2h", "ago", "9.10"] {
             assert!(parsed(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn a_period_ends_with_the_unit_that_it_names() {
+        for (text, extra_ms) in [
+            ("2026-02-03", 86_399_999),
+            ("2026-02-03 09:10", 59_999),
+            ("2026-02-03T09:10:11", 999),
+            ("2026-02-03 09:10:11.250", 0),
+            ("2026-02-03T09:10:11Z", 0),
+        ] {
+            let Ok(Point::Time(start)) = text.parse() else { panic!("{text}") };
+            assert_eq!(
+                end_point(text),
+                Ok(Point::Time(start + Duration::from_millis(extra_ms))),
+                "{text}"
+            );
+        }
+        assert_eq!(end_point("7"), Ok(Point::Revision(7)));
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use clap::Args;
 
-use crate::kvctl::time::Point;
+use crate::kvctl::time::{Point, end_point};
 
 #[derive(Args, Debug)]
 pub(crate) struct At {
@@ -25,8 +25,8 @@ pub(crate) struct Log {
     /// Start at a revision, or at a time such as 09:10, 2h (ago) or 2026-03-01T09:10:00Z.
     #[arg(long, value_name = "WHEN")]
     pub(crate) since: Option<Point>,
-    /// End at a revision or a time.
-    #[arg(long, value_name = "WHEN")]
+    /// End at a revision or a time; 09:10 includes that whole minute.
+    #[arg(long, value_name = "WHEN", value_parser = end_point)]
     pub(crate) until: Option<Point>,
     /// Start each line of plain output with the time and the user. The other options imply this.
     #[arg(short, long)]

@@ -2,7 +2,7 @@
 
 use raft_rpc::STAMPS_MAX;
 
-use super::{replay, selected};
+use super::{replay, selected, suggest_prefix};
 use crate::kvctl::args::{Format, Global, Log};
 use crate::kvctl::commands::watch::{as_change, change_line, change_object, kind_of};
 use crate::kvctl::commands::{client, revision_of};
@@ -46,14 +46,18 @@ pub(crate) async fn log(global: &Global, args: Log) -> Result<(), Failure> {
     {
         printer.push(as_change(found)).await?;
     }
-    replay(&kv, range, (after, upto), Progress::beside_output(), async |changes| {
+    replay(&kv, range.clone(), (after, upto), Progress::beside_output(), async |changes| {
         for change in changes {
             printer.push(change).await?;
         }
         Ok(())
     })
     .await?;
-    printer.finish().await
+    if printer.finish().await? {
+        return Ok(());
+    }
+    suggest_prefix(&range);
+    Err(Failure::No)
 }
 
 async fn oldest_revision(kv: &Client, range: &KeyRange) -> Result<u64, Failure> {
@@ -99,13 +103,14 @@ impl Printer {
         Ok(())
     }
 
-    async fn finish(mut self) -> Result<(), Failure> {
+    /// Returns whether there was anything to print.
+    async fn finish(mut self) -> Result<bool, Failure> {
         self.print_batch().await?;
         if !self.rows.is_empty() {
             self.output.table(&HEADER, self.rows)?;
         }
         self.output.flush()?;
-        if self.has_printed { Ok(()) } else { Err(Failure::No) }
+        Ok(self.has_printed)
     }
 
     async fn print_batch(&mut self) -> Result<(), Failure> {

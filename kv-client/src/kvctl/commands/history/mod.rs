@@ -11,12 +11,20 @@ use futures::StreamExt as _;
 pub(crate) use self::{diff::diff, log::log, revert::revert};
 use super::{bytes, prefix_range};
 use crate::kvctl::failure::Failure;
+use crate::kvctl::output::{escape, narrate};
 use crate::kvctl::progress::Progress;
 use crate::{Change, Client, KeyRange, WatchEvent, only};
 
 /// Returns the range of a key, or else of a prefix.
 fn selected(key: Option<OsString>, prefix: Option<OsString>) -> KeyRange {
     key.map_or_else(|| prefix_range(prefix.as_deref()), |key| only(bytes(key)))
+}
+
+/// Suggests `--prefix` after an empty result for a key that looks like a prefix.
+fn suggest_prefix(range: &KeyRange) {
+    if let Some(key) = range.single_key().filter(|key| key.ends_with(b"/")) {
+        narrate(&format!("hint: for the keys below it, use --prefix {}", escape(key)));
+    }
 }
 
 /// Calls `each` with the changes of every revision after `after` and up to `upto` that changed `range`, in order.

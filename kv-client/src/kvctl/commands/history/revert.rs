@@ -5,13 +5,14 @@ use std::collections::{BTreeMap, btree_map::Entry};
 use bytes::Bytes;
 use raft_rpc::{AdminRequest, AdminResponse, Compare, Relation, Response, lock_queue};
 
-use super::{diff::net_changes, selected};
+use super::{diff::net_changes, selected, suggest_prefix};
 use crate::kvctl::args::{Format, Global, Revert};
 use crate::kvctl::ask;
 use crate::kvctl::commands::{client, revision_of};
 use crate::kvctl::failure::Failure;
 use crate::kvctl::json::{Object, item};
 use crate::kvctl::output::{Output, cell, counted, escape, narrate};
+use crate::kvctl::time::{Point, format_time};
 use crate::transaction::{self as txn, Operation};
 use crate::{Change, Client, Error, ErrorKind, KeyRange, KeyValue};
 
@@ -56,10 +57,20 @@ pub(crate) async fn revert(global: &Global, args: Revert) -> Result<(), Failure>
     let kv = client(global)?;
     let range = selected(args.key, args.prefix);
     let to = revision_of(&kv, args.to).await?;
+    if let Point::Time(time) = args.to {
+        // A time of day that is a little late means yesterday.
+        let time = format_time(time);
+        if to == 1 {
+            let hint = "check the time and the time zone; to delete the keys, pass --to 1";
+            return Err(Failure::usage(format!("the store was still empty at {time}"), hint));
+        }
+        narrate(&format!("at {time}, the store was at revision {to}"));
+    }
     let seen = kv.revision().await.map_err(Failure::Read)?;
     let steps = plan(&kv, net_changes(&kv, range.clone(), to, seen).await?).await?;
     if steps.is_empty() {
         narrate(&format!("nothing to revert since revision {to}"));
+        suggest_prefix(&range);
         return Ok(());
     }
     print_steps(&mut output, &steps)?;
