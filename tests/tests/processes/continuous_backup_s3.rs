@@ -27,21 +27,22 @@ const DESTINATION: &str = "s3://backups/kv/main";
 struct S3 {
     _server: Process,
     url: String,
+    tls_url: String,
     /// The sockets that the server creates in `/tmp`, whatever its options.
     _sockets: Vec<TempPath>,
     _root: TempDir,
 }
 
 impl S3 {
-    /// Starts a server with the bucket `backups`.
-    fn start() -> Self {
+    /// Starts a server with the bucket `backups`. For TLS, it borrows the certificate of node 1 from `certs`.
+    fn start(certs: &Path) -> Self {
         let root = tempfile::tempdir().unwrap();
         let directory = root.path();
         let credentials = [json!({"accessKey": KEY_ID, "secretKey": SECRET})];
         let identity = json!({"name": KEY_ID, "credentials": credentials, "actions": ["Admin"]});
         fs::write(directory.join("s3.json"), json!({"identities": [identity]}).to_string())
             .unwrap();
-        let (directory, first) = (directory.display(), free_ports(8));
+        let (directory, first) = (directory.display(), free_ports(9));
         let fixed = "-logtostderr server -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false -master.peers=none \
              -master.volumeSizeLimitMB=64 -volume.max=32 -volume.minFreeSpace=10MiB -s3 -s3.port.iceberg=0";
         let mut arguments: Vec<String> = fixed.split(' ').map(str::to_owned).collect();
@@ -56,6 +57,9 @@ impl S3 {
         }
         arguments.extend([
             format!("-dir={directory}"),
+            format!("-s3.port.https={}", first + 8),
+            format!("-s3.cert.file={}/node-1.pem", certs.display()),
+            format!("-s3.key.file={}/node-1.key", certs.display()),
             format!("-s3.config={directory}/s3.json"),
             format!("-s3.localSocket={directory}/s3.sock"),
             format!("-filer.localSocket={directory}/filer.sock"),
@@ -70,7 +74,8 @@ impl S3 {
                 request(&url, "PUT", path, body).then_some(())
             });
         }
-        Self { _server: server, url, _sockets: sockets, _root: root }
+        let tls_url = format!("https://127.0.0.1:{}", first + 8);
+        Self { _server: server, url, tls_url, _sockets: sockets, _root: root }
     }
 
     /// Returns the variables for `kvctl`. With an endpoint and static credentials, it contacts no other host.
@@ -102,8 +107,9 @@ async fn backs_up_to_a_bucket_and_restores_from_it() {
     {
         return;
     }
-    let s3 = S3::start();
     let mut cluster = Cluster::started(programs!(), 1).await;
+    let certs = crate::tls::certificates(&cluster);
+    let s3 = S3::start(&certs);
     let variables = s3.variables();
     let backup = |command: &str| format!("{variables} kvctl backup {command} {DESTINATION}");
     let kv = cluster.client().await;
@@ -135,7 +141,9 @@ async fn backs_up_to_a_bucket_and_restores_from_it() {
     assert_contains(&shell(&cluster, &plaintext, 2), "AWS_ALLOW_HTTP");
 
     wipe(&mut cluster, &[]).await;
-    shell(&cluster, &format!("{} --to 13", backup("restore")), 0);
+    let over_tls =
+        backup("restore").replace(&s3.url, &s3.tls_url).replace("AWS_ALLOW_HTTP=true", "");
+    shell(&cluster, &format!("SSL_CERT_FILE={}/ca.pem {over_tls} --to 13", certs.display()), 0);
     assert_eq!(shell(&cluster, "kvctl export | cksum", 0), expected);
 
     let first = "backups/kv/main/changes/000000000001.zst";
