@@ -125,6 +125,8 @@ async fn edits_without_changing_other_bytes(browser: &Browser, kv: &Client, url:
 
 async fn resolves_a_conflict_and_reverts(browser: &Browser, kv: &Client, url: &str) {
     browser.open(&format!("{url}#/keys/app/")).await;
+    // Only the fragment changes, so the previous page and its buttons are still there for a moment.
+    browser.sees("h1", "app/").await;
     browser.click("button", "New key").await;
     browser.type_in("input[name=key]", &["motd"]).await;
     browser.type_in("textarea", &["first"]).await;
