@@ -39,7 +39,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// Those of [`ClientBuilder::from_env`] and [`ClientBuilder::connect`].
+    /// Fails like [`ClientBuilder::from_env`] and [`ClientBuilder::connect`].
     pub async fn from_env() -> Result<Self> {
         ClientBuilder::from_env()?.connect().await
     }

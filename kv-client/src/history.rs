@@ -52,7 +52,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// Those of a linearizable read.
+    /// Fails like a linearizable read.
     pub async fn stamps(&self, changes: &[Change]) -> Result<Vec<Stamp>> {
         self.look_up_stamps(changes.iter().map(|it| (it.revision, it.key.clone())).collect()).await
     }
@@ -68,7 +68,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// Those of a linearizable read.
+    /// Fails like a linearizable read.
     pub async fn stamps_of(&self, revisions: impl IntoIterator<Item = u64>) -> Result<Vec<Stamp>> {
         let changes = revisions.into_iter().map(|revision| (revision, Bytes::new())).collect();
         self.look_up_stamps(changes).await
@@ -125,7 +125,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// Those of a write.
+    /// Fails like a write.
     pub async fn record_backup(&self, covers: SystemTime) -> Result<()> {
         match self.administer(AdminRequest::RecordBackup { unix_ms: unix_ms(covers) }).await {
             Err(error) if error.kind() == ErrorKind::Unsupported => Ok(()),
@@ -171,9 +171,12 @@ impl Client {
     }
 }
 
-/// Formats a time in RFC 3339, within the years that the format has.
-fn shown(time: SystemTime) -> String {
+/// Converts a Unix time in milliseconds, and clamps it to the years that RFC 3339 can express.
+pub(crate) fn system_time(unix_ms: u64) -> SystemTime {
     const LAST_MS: u64 = 253_402_300_799_999;
-    let time = from_unix_ms(unix_ms(time).min(LAST_MS)).unwrap_or(SystemTime::UNIX_EPOCH);
-    humantime::format_rfc3339_millis(time).to_string()
+    SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms.min(LAST_MS))
+}
+
+fn shown(time: SystemTime) -> String {
+    humantime::format_rfc3339_millis(system_time(unix_ms(time))).to_string()
 }

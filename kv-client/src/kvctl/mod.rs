@@ -19,6 +19,7 @@ mod failure;
 mod fields;
 mod formats;
 mod json;
+mod lease_ttls;
 mod lines;
 mod login;
 mod output;

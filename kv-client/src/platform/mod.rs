@@ -1,4 +1,4 @@
-//! What `kvctl` and `kv-server` need from the operating system and cannot get portably, with the fallbacks for other
+//! The non-portable system calls of `kvctl` and `kv-server`, with the fallbacks for other
 //! systems. The client library itself uses none of it.
 
 #[cfg(feature = "cli")]

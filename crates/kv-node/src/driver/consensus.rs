@@ -17,7 +17,11 @@
 //!    §10.2.1). Consensus itself withholds messages that depend on durable state.
 //! 2. After a failure, consensus accepts no more input, and waiting callers get an unknown outcome.
 
-use std::{ops::ControlFlow, sync::Arc, time::Instant, time::UNIX_EPOCH};
+use std::{
+    ops::ControlFlow,
+    sync::Arc,
+    time::{Instant, UNIX_EPOCH},
+};
 
 use kv_replica::{
     Answer, ApplyJob, Consensus, ConsensusInput, FetchJob, LogJob, Outputs, Plan, SetAside,

@@ -14,8 +14,8 @@ use kv_state::{
     limits::{Limits, OPERATIONS_MAX, VALUE_BYTES_MAX},
 };
 use raft_rpc::{
-    AccessChange, AdminRequest, Consistency, KeyRange, MemberChange, Permission, Request,
-    WireError, WriteOperation, WriteRequest,
+    AccessChange, AdminRequest, Consistency, MemberChange, Permission, Request, WireError,
+    WriteOperation, WriteRequest,
 };
 
 use super::{Op, Operation, RequestContext, Service, locks::joined_queue, sessions::PooledTag};
@@ -23,8 +23,6 @@ use crate::{
     auth::AuthContext, base::read_request::ReadRequest, handle::work::misdirected,
     monitor::inspection::is_diagnostic, telemetry::audit::ResponseRecord,
 };
-
-pub(super) const ALL_KEYS: KeyRange = KeyRange { start: Bytes::new(), end: None };
 
 /// `etcd.max-txn-ops` applies to the comparisons and to each branch, while the native limit counts all three together.
 const NATIVE_OPERATIONS: usize = 3;
@@ -251,7 +249,7 @@ impl Service {
             && self.monitor.tls.is_some()
             && !self.view.requires_tls()
         {
-            auth.check(Need::Read(Keys::Range(&ALL_KEYS)))?;
+            auth.check(Need::Read(Keys::ALL))?;
         }
         Ok(())
     }

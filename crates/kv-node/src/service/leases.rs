@@ -10,7 +10,7 @@ use kv_state::{
 use raft_rpc::{AdminRequest, AdminResponse, LeaseStatus, Request, Response, WireError};
 use tokio::{task::spawn_blocking, time::sleep};
 
-use super::{Op, Operation, RequestContext, Service, admit::ALL_KEYS, renewal_check::Renewer};
+use super::{Op, Operation, RequestContext, Service, renewal_check::Renewer};
 use crate::auth::AuthContext;
 
 /// How long renewals are collected for one request. Each request costs a quorum round, and no renewal is urgent.
@@ -63,7 +63,7 @@ impl Service {
         auth: &AuthContext,
         leases: &[u64],
     ) -> Result<(), WireError> {
-        if auth.permits(Need::Write(Keys::Range(&ALL_KEYS))) {
+        if auth.permits(Need::Write(Keys::ALL)) {
             return Ok(());
         }
         let renewer = (self.monitor.state.clone(), auth.clone());
@@ -77,7 +77,7 @@ impl Service {
         auth: &Arc<AuthContext>,
         leases: &mut Vec<LeaseStatus>,
     ) -> Result<(), WireError> {
-        if auth.permits(Need::Operate) || auth.permits(Need::Read(Keys::Range(&ALL_KEYS))) {
+        if auth.permits(Need::Operate) || auth.permits(Need::Read(Keys::ALL)) {
             return Ok(());
         }
         let (state, viewer, mut all) =
@@ -98,7 +98,7 @@ impl Service {
         *leases = visible.await.unwrap_or_default();
         match auth.rules() {
             // The error must not name a hidden key.
-            Rules::Etcd if leases.len() < count => auth.check(Need::Read(Keys::Range(&ALL_KEYS))),
+            Rules::Etcd if leases.len() < count => auth.check(Need::Read(Keys::ALL)),
             Rules::Etcd | Rules::Native => Ok(()),
         }
     }

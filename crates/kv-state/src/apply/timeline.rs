@@ -133,7 +133,7 @@ impl Applier {
         }
         let user = self.access.user_by_id(self.user).filter(|_| self.user != NOBODY);
         let writer = match (user, newest.map(|span| &span.writer)) {
-            (None, _) => Writer::Nobody,
+            (None, _) => Writer::Anonymous,
             (Some((name, _)), Some(same @ Writer::User(last))) if **last == *name => same.clone(),
             (Some((name, _)), _) => Writer::User(name.into()),
         };

@@ -8,7 +8,7 @@
 //! key      'h' | revision / 64 as a big-endian u64
 //! row      span …
 //! span     first revision % 64 u8 | milliseconds since the previous span, or the epoch, wrapping: varint | author
-//! author   0 nobody   1 foreign   2 a name follows, with a varint length   3 + n: the name of span n
+//! author   0 anonymous   1 foreign   2 a name follows, with a varint length   3 + n: the name of span n
 //! ```
 
 use std::sync::Arc;
@@ -21,7 +21,7 @@ pub(crate) const TIMELINE_PREFIX: u8 = b'h';
 /// The number of revisions per row. Every run rewrites the newest row, and a compaction deletes the old ones one by one.
 pub(crate) const ROW_REVISIONS: u64 = 64;
 
-const NOBODY: u8 = 0;
+const ANONYMOUS: u8 = 0;
 const FOREIGN: u8 = 1;
 const NEW_NAME: u8 = 2;
 const FIRST_REFERENCE: u8 = 3;
@@ -46,7 +46,7 @@ impl WallClock {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Writer {
     /// An anonymous client, or the leader when it expires a lease.
-    Nobody,
+    Anonymous,
     /// Another store or an older release. The span's time is only when this store had reached its revisions.
     Foreign,
     /// A user, by name, since the history outlives removed users.
@@ -77,7 +77,7 @@ pub(crate) fn encode(spans: &[Span]) -> Vec<u8> {
         put_varint(&mut row, unix_ms.wrapping_sub(previous_ms));
         previous_ms = *unix_ms;
         match writer {
-            Writer::Nobody => row.push(NOBODY),
+            Writer::Anonymous => row.push(ANONYMOUS),
             Writer::Foreign => row.push(FOREIGN),
             Writer::User(name) => {
                 let mut earlier = (FIRST_REFERENCE..).zip(&spans[..at]);
@@ -104,7 +104,7 @@ pub(crate) fn decode(key: &[u8], row: &[u8]) -> Result<Vec<Span>, DecodeError> {
         let first = start.saturating_add(reader.u8()?.into());
         unix_ms = unix_ms.wrapping_add(reader.varint()?);
         let writer = match reader.u8()? {
-            NOBODY => Writer::Nobody,
+            ANONYMOUS => Writer::Anonymous,
             FOREIGN => Writer::Foreign,
             NEW_NAME => Writer::User(String::from_utf8_lossy(reader.length_prefixed()?).into()),
             reference => match spans.get(usize::from(reference - FIRST_REFERENCE)) {
@@ -127,7 +127,7 @@ mod tests {
         let spans = [
             span(128, 300, Writer::Foreign),
             span(130, 301, Writer::User("al".into())),
-            span(131, 301, Writer::Nobody),
+            span(131, 301, Writer::Anonymous),
             span(191, 305, Writer::User("al".into())),
         ];
         let row = encode(&spans);

@@ -5,13 +5,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures::{StreamExt as _, TryStreamExt as _, stream};
-use raft_rpc::{AdminRequest, AdminResponse, LeaseStatus, Response, WatchRequest};
+use futures::TryStreamExt as _;
+use raft_rpc::{Response, WatchRequest};
 use tokio::time::timeout;
 
 use super::segment::{Changes, Entry, Fingerprint};
 use super::unix_ms;
 use crate::kvctl::failure::Failure;
+use crate::kvctl::lease_ttls::lease_ttls;
 use crate::operation::mismatch;
 use crate::{Change, Client, Effect, Error, ErrorKind, KeyRange, all};
 
@@ -21,7 +22,6 @@ const SEGMENT_BYTES: usize = 8 << 20;
 const PART_BYTES: usize = 2 << 20;
 /// How long a node may wait for a revision that it has not applied yet.
 const WAIT_MS: u32 = 100;
-const LEASES_IN_FLIGHT: usize = 256;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Feed<'a> {
@@ -132,8 +132,10 @@ impl Feed<'_> {
         let lease_of = |change: &Change| change.now.as_ref().map_or(0, |now| now.lease);
         let leases = changes.iter().map(lease_of).filter(|lease| *lease > 0).collect();
         let revisions: BTreeSet<u64> = changes.iter().map(|change| change.revision).collect();
-        let (stamps, ttls) =
-            futures::try_join!(self.kv.stamps_of(revisions.iter().copied()), self.ttls(leases))?;
+        let (stamps, ttls) = futures::try_join!(
+            self.kv.stamps_of(revisions.iter().copied()),
+            lease_ttls(self.kv, leases)
+        )?;
         let stamps: BTreeMap<u64, _> = revisions.into_iter().zip(stamps).collect();
         let entries = changes.into_iter().map(|change| {
             let stamp = stamps.get(&change.revision);
@@ -147,24 +149,6 @@ impl Feed<'_> {
             }
         });
         Ok(entries.collect())
-    }
-
-    /// Returns the TTL of each lease that still exists.
-    async fn ttls(self, leases: BTreeSet<u64>) -> Result<BTreeMap<u64, u64>, Error> {
-        let lookups = stream::iter(leases).map(|id| self.lease(id));
-        let found = match lookups.buffer_unordered(LEASES_IN_FLIGHT).try_concat().await {
-            Err(error) if error.kind() == ErrorKind::Unsupported => self.kv.leases().await?,
-            found => found?,
-        };
-        Ok(found.into_iter().map(|it| (it.lease, it.ttl_ms)).collect())
-    }
-
-    async fn lease(self, lease: u64) -> Result<Vec<LeaseStatus>, Error> {
-        let response = self.kv.administer(AdminRequest::Lease { lease }).await?;
-        let Response::Admin(AdminResponse::Leases(found)) = response else {
-            return Err(mismatch("a lease", &response, Effect::None));
-        };
-        Ok(found)
     }
 }
 

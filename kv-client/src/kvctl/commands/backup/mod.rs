@@ -31,6 +31,7 @@ use std::time::{Duration, SystemTime};
 
 use raft_rpc::unix_ms;
 
+use crate::history::system_time;
 use crate::kvctl::args::{Backup, Global};
 use crate::kvctl::failure::Failure;
 use crate::kvctl::time::{format_time, format_utc};
@@ -49,12 +50,6 @@ fn millis(duration: Duration) -> u64 {
 
 fn now_ms() -> u64 {
     unix_ms(SystemTime::now())
-}
-
-fn system_time(unix_ms: u64) -> SystemTime {
-    /// The end of the year 9999, beyond which times cannot be formatted.
-    const MAX: u64 = 253_402_300_799_000;
-    SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms.min(MAX))
 }
 
 fn time_text(unix_ms: u64) -> String {

@@ -1,9 +1,7 @@
 //! `revert`: returns keys to an earlier state, as a new revision.
 
-use std::collections::{BTreeMap, btree_map::Entry};
-
 use bytes::Bytes;
-use raft_rpc::{AdminRequest, AdminResponse, Compare, Relation, Response, lock_queue};
+use raft_rpc::{Compare, Relation, lock_queue};
 
 use super::{diff::net_changes, selected, suggest_prefix};
 use crate::kvctl::args::{Format, Global, Revert};
@@ -11,6 +9,7 @@ use crate::kvctl::ask;
 use crate::kvctl::commands::{client, revision_of};
 use crate::kvctl::failure::Failure;
 use crate::kvctl::json::{Object, item};
+use crate::kvctl::lease_ttls::lease_ttls;
 use crate::kvctl::output::{Output, cell, counted, escape, narrate};
 use crate::kvctl::time::{Point, format_time};
 use crate::transaction::{self as txn, Operation};
@@ -99,7 +98,9 @@ pub(crate) async fn revert(global: &Global, args: Revert) -> Result<(), Failure>
 /// Returns the steps that undo `changes`, except where that would break a lock or outlive a lease.
 async fn plan(kv: &Client, changes: Vec<Change>) -> Result<Vec<Step>, Failure> {
     let (mut steps, mut locks, mut expired, mut detached) = (Vec::new(), 0, 0, 0);
-    let mut live_leases = BTreeMap::from([(0, true)]);
+    let old_leases = changes.iter().filter_map(|change| Some(change.previous.as_ref()?.lease));
+    let live_leases = lease_ttls(kv, old_leases.filter(|lease| *lease != 0).collect()).await;
+    let live_leases = live_leases.map_err(Failure::Read)?;
     for Change { key, now: current, previous: old, .. } in changes {
         if current.iter().chain(&old).any(|it| lock_queue(&key, it.lease).is_some()) {
             locks += 1;
@@ -108,12 +109,8 @@ async fn plan(kv: &Client, changes: Vec<Change>) -> Result<Vec<Step>, Failure> {
         let old_lease = old.as_ref().map_or(0, |old| old.lease);
         let mut target = old.map(|old| (old.value, old.lease));
         if let Some((_value, lease)) = &mut target {
-            let is_live = match live_leases.entry(*lease) {
-                Entry::Occupied(known) => *known.get(),
-                Entry::Vacant(unknown) => *unknown.insert(lease_exists(kv, *lease).await?),
-            };
             match &current {
-                _ if is_live => {}
+                _ if *lease == 0 || live_leases.contains_key(lease) => {}
                 Some(current) => *lease = current.lease,
                 None => {
                     expired += 1;
@@ -142,19 +139,6 @@ async fn plan(kv: &Client, changes: Vec<Change>) -> Result<Vec<Step>, Failure> {
         ));
     }
     Ok(steps)
-}
-
-async fn lease_exists(kv: &Client, lease: u64) -> Result<bool, Failure> {
-    let found = match kv.administer(AdminRequest::Lease { lease }).await {
-        Err(error) if error.kind() == ErrorKind::Unsupported => {
-            kv.administer(AdminRequest::Leases).await
-        }
-        found => found,
-    };
-    Ok(matches!(
-        found.map_err(Failure::Read)?,
-        Response::Admin(AdminResponse::Leases(leases)) if leases.iter().any(|it| it.lease == lease)
-    ))
 }
 
 fn print_steps(output: &mut Output, steps: &[Step]) -> Result<(), Failure> {
