@@ -13,7 +13,7 @@ use crate::health::Contact;
 use crate::members::unexpected_admin_response;
 
 /// The first release that supports each level, from level 1, as in `level.rs` of `kv-server`.
-const RELEASES: [&str; 4] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0"];
+const RELEASES: [&str; 5] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"];
 
 /// The failure of a member that was not contacted, because the client has no endpoint for it.
 pub(crate) const NOT_CONTACTED: &str = "not contacted, as it is not among the endpoints";
@@ -213,7 +213,7 @@ mod tests {
             let level = kv_server::level::Level::new(number).expect("not 0");
             assert_eq!(level.release(), release);
         }
-        assert_eq!(kv_server::level::Level::NEWEST.get(), 4, "RELEASES has them all");
+        assert_eq!(kv_server::level::Level::NEWEST.get(), 5, "RELEASES has them all");
         assert_eq!((first_release(0), first_release(5)), (None, None));
     }
 

@@ -6,6 +6,7 @@
 //! | 2 | 0.2.0 | command version 4: puts that keep a value or lease, leases that expire despite leader changes |
 //! | 3 | 0.3.0 | command version 5: users and roles, divergence checks, ordered transactions, imports |
 //! | 4 | 0.4.0 | command version 6: row scans, origins, restores of users, key rotation, token extensions, etcd's auth rules and alarms; stricter access checks; member names and URLs; blob files; compressed values; times and authors of revisions; records of backups |
+//! | 5 | 0.5.0 | protocol version 10 between all members |
 //!
 //! The level is part of the replicated state. Once every member supports the next one, an operator raises it with a command
 //! in the log, which takes effect from the next entry on. It can never be lowered.
@@ -40,8 +41,10 @@ impl Level {
     pub const THREE: Self = Self(3);
     /// Release 0.4.0.
     pub const FOUR: Self = Self(4);
+    /// Release 0.5.0.
+    pub const FIVE: Self = Self(5);
     /// The highest level that this release supports.
-    pub const NEWEST: Self = Self::FOUR;
+    pub const NEWEST: Self = Self::FIVE;
 
     /// Returns the level with this number, or `None` for 0.
     #[must_use]
@@ -69,6 +72,7 @@ impl Level {
             2 => "0.2.0",
             3 => "0.3.0",
             4 => "0.4.0",
+            5 => "0.5.0",
             _ => "a later release",
         }
     }
@@ -102,7 +106,7 @@ impl Level {
     pub const fn formats(self) -> Formats {
         match self.0 {
             ..=3 => Formats::OLDEST,
-            4 => Formats::BLOBS,
+            4 | 5 => Formats::BLOBS,
             // Tests use a level above the newest to exercise the next change.
             _ => Formats::PRETENDED,
         }
@@ -115,7 +119,8 @@ impl Level {
             ..=1 => kv_types::OLDEST_VERSION,
             2 => 7,
             3 => 8,
-            _ => 9,
+            4 => 9,
+            _ => 10,
         }
     }
 }

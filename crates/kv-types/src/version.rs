@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 /// The oldest protocol version that this release supports. Until release 2.0, it is that of release 0.1.0.
 pub const OLDEST_VERSION: u16 = 6;
 /// The newest protocol version that this release supports.
-pub const NEWEST_VERSION: u16 = 9;
+pub const NEWEST_VERSION: u16 = 10;
 
 /// The release to assume for a peer that does not report one.
 pub const UNNAMED_RELEASE: &str = "0.1.0";
@@ -26,10 +26,11 @@ pub const fn first_release(version: u16) -> &'static str {
         ..=OLDEST_VERSION => UNNAMED_RELEASE,
         7 => "0.2.0",
         8 => "0.3.0",
-        _ => "0.4.0",
+        9 => "0.4.0",
+        _ => "0.5.0",
     }
 }
-const _: () = assert!(NEWEST_VERSION == 9, "name the release of a new version above");
+const _: () = assert!(NEWEST_VERSION == 10, "name the release of a new version above");
 
 /// The protocol versions that one end of a connection supports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
