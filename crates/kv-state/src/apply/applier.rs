@@ -16,7 +16,7 @@
 
 use std::sync::Arc;
 
-use kv_types::{AdminResponse, Response, WireError};
+use kv_types::WireError;
 use lsm_store::{Error, Position, Run, Store, formats::Formats};
 use raft_core::{Entry, LogIndex, LogPos};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -25,8 +25,8 @@ use crate::{
     apply::{
         auditor::Auditor,
         checks::RecentChecks,
-        chunk::{LoggedCommand, Slots, decode, needs_value},
-        response::{PendingResponse, key_of, matches_operation},
+        chunk::{LoggedCommand, Slots, decode},
+        response::{PendingResponse, matches_operation},
         timeline::Timeline,
     },
     apply_error::ApplyError,
@@ -53,7 +53,7 @@ use crate::{
         event_cache::{EventCache, RunEvents},
         reader::StateReader,
     },
-    txn::compare::{self, TxnTrace},
+    txn::compare::TxnTrace,
     user::{Author, NOBODY, UserId},
 };
 
@@ -121,6 +121,8 @@ pub struct Applier {
     identity: IdentityFile,
     /// The failure that stopped the applier, which every later job reports.
     failed: Option<ApplyDone>,
+    /// See [`report_revisions`](Self::report_revisions).
+    pub(crate) reports_revisions: bool,
     /// A reusable buffer for the row being written.
     pub(crate) row: Vec<u8>,
 }
@@ -130,7 +132,7 @@ pub(crate) struct Effect {
     pub(crate) change: StateChange,
     /// The reply that the session stores for retries.
     pub(crate) reply: Option<Reply>,
-    /// The previous row of the key, for the response.
+    /// The previous row of the key, which may lack its value.
     pub(crate) before: Option<Row>,
     pub(crate) trace: TxnTrace,
 }
@@ -179,6 +181,7 @@ impl Applier {
             changes: None,
             identity,
             failed: None,
+            reports_revisions: false,
             row: Vec::new(),
         };
         this.raise_formats()?;
@@ -201,6 +204,17 @@ impl Applier {
     ///
     /// After the first [`ApplyDone::Failed`] every later job fails too.
     pub fn handle<W>(&mut self, job: ApplyJob<W>) -> (ApplyDone, Vec<(W, Answer)>) {
+        self.handle_with(job, &|_waiter, response| response)
+    }
+
+    /// Like [`handle`](Self::handle), but passes each response through `filter` before it builds the next one. Together, the
+    /// responses of a job may not fit in memory.
+    #[doc(hidden)]
+    pub fn handle_with<W>(
+        &mut self,
+        job: ApplyJob<W>,
+        filter: &dyn Fn(&W, Answer) -> Answer,
+    ) -> (ApplyDone, Vec<(W, Answer)>) {
         let (entries, waiters) = match job {
             ApplyJob::Entries { entries, waiters } => (entries, waiters),
             ApplyJob::Flush => {
@@ -222,7 +236,7 @@ impl Applier {
             let responses = self.fail_waiters(waiters, &reason);
             return (failure.clone(), responses);
         }
-        let result = self.apply_and_pin(&entries, &waiters);
+        let result = self.apply_and_pin(&entries, &waiters, filter);
         match result {
             Ok(responses) => {
                 let responses = waiters.into_iter().map(|waiting| waiting.waiter).zip(responses);
@@ -359,6 +373,15 @@ impl Applier {
         entries: &[Entry],
         waiters: &[ApplyWaiter<W>],
     ) -> Result<Vec<Answer>, ApplyError> {
+        self.apply_run(entries, waiters, &|_waiter, response| response)
+    }
+
+    pub(crate) fn apply_run<W>(
+        &mut self,
+        entries: &[Entry],
+        waiters: &[ApplyWaiter<W>],
+        filter: &dyn Fn(&W, Answer) -> Answer,
+    ) -> Result<Vec<Answer>, ApplyError> {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
             return Ok(Vec::new());
         };
@@ -375,9 +398,7 @@ impl Applier {
             term: last.pos.term.0,
             extra: Vec::new(),
         })?;
-        let needs_value = needs_value(&commands, waiters);
-        let mut slots =
-            Slots::resolve(&commands, &run, &needs_value, |len| self.keeps_previous(len))?;
+        let mut slots = Slots::resolve(&commands, &run, |len| self.keeps_previous(len))?;
         let mut pending = Vec::with_capacity(waiters.len());
         let mut waiting = waiters.iter().peekable();
         for (at, logged) in commands.iter().enumerate() {
@@ -413,7 +434,8 @@ impl Applier {
         self.auditor.publish();
         self.event_cache.publish(self.changes.take(), self.state.revision);
         // Build the responses before raising the floor: they read history that a compaction in this run may discard.
-        let responses = pending.into_iter().map(|pending| self.response(pending)).collect();
+        let responses = pending.into_iter().zip(waiters);
+        let responses = responses.map(|(it, to)| filter(&to.waiter, self.response(it))).collect();
         self.raise_floor()?;
         self.raise_formats()?;
         Ok(responses)
@@ -505,9 +527,9 @@ impl Applier {
             self.state.fold(logged.index, &logged.body, &change);
             return Ok(wants_previous.map(|_| PendingResponse::Now(Err(denied))));
         }
-        let previous_revision = self.state.revision;
+        let (previous_revision, previous_floor) = (self.state.revision, self.state.floor());
         self.auditor.begin(logged, &self.access);
-        let mut effect = match operation {
+        let effect = match operation {
             Operation::RegisterSession => {
                 let evicted = self.sessions.register(logged.index.0, self.user, now_ms);
                 Effect::of_ids(outcome::REGISTERED, &evicted)
@@ -567,35 +589,8 @@ impl Applier {
             let (index, hash) = (logged.index.0, self.state.hash);
             self.checks.push(Checked::Report { index, hash, check });
         }
-        // A refusal returns the current value, which the comparison may not have read.
-        if let (Some(_), Some(Reply::Refused { .. }), Some(_)) =
-            (wants_previous, effect.reply, &effect.before)
-        {
-            effect.before = compare::row(run, &key_of(operation))?;
-        }
         Ok(wants_previous.map(|return_previous| {
-            let Some(reply) = effect.reply else {
-                if let Operation::RaiseLevel { .. } = operation {
-                    let level = self.state.level.get();
-                    return PendingResponse::Now(Ok(Response::Admin(AdminResponse::LevelRaised {
-                        level,
-                    })));
-                }
-                return PendingResponse::Now(Ok(Response::Session { id: logged.index.0 }));
-            };
-            if let Reply::Transacted { .. } = reply {
-                return PendingResponse::FromHistory {
-                    reply,
-                    operation: operation.clone(),
-                    return_previous,
-                    trace: effect.trace,
-                };
-            }
-            let previous = effect
-                .before
-                .filter(|_row| return_previous || matches!(reply, Reply::Refused { .. }));
-            let previous = previous.map(|row| row.key_value(key_of(operation)));
-            PendingResponse::Now(self.response_from_reply(reply, operation, previous))
+            self.first_response(logged, effect, return_previous, previous_floor)
         }))
     }
 

@@ -36,10 +36,11 @@ impl Applier {
         &mut self,
         entries: &[Entry],
         mut waiters: &[ApplyWaiter<W>],
+        filter: &dyn Fn(&W, Answer) -> Answer,
     ) -> Result<Vec<Answer>, ApplyError> {
         let is_scan = |entry: &Entry| row_scan_of(entry).is_some();
         if !entries.iter().any(is_scan) {
-            return self.apply(entries, waiters);
+            return self.apply_run(entries, waiters, filter);
         }
         let mut answers = Vec::with_capacity(waiters.len());
         for run in entries.split_inclusive(is_scan) {
@@ -47,7 +48,7 @@ impl Applier {
             let (own, later) =
                 waiters.split_at(waiters.partition_point(|it| it.index <= last.pos.index));
             waiters = later;
-            answers.extend(self.apply(run, own)?);
+            answers.extend(self.apply_run(run, own, filter)?);
             if let Some(scan) = row_scan_of(last) {
                 let view = self.reader.engine().view();
                 self.checks.push(Checked::Scan(Slice { scan, view, state_hash: self.state.hash }));

@@ -8,7 +8,6 @@ use raft_core::{Body, Entry, LogIndex};
 use crate::{
     apply_error::ApplyError,
     command::{self, Command, CommandError, Operation, version_of_body},
-    jobs::ApplyWaiter,
     level::{Level, UnknownLevel},
     model::{
         partitions::DATA,
@@ -44,7 +43,6 @@ impl Slots {
     pub(crate) fn resolve(
         commands: &[LoggedCommand],
         run: &Run,
-        needs_value: &[bool],
         mut is_kept: impl FnMut(usize) -> bool,
     ) -> Result<Self, ApplyError> {
         let mut order: Vec<(&Bytes, usize)> = Vec::with_capacity(commands.len());
@@ -63,8 +61,8 @@ impl Slots {
                 keys.push(key.clone());
                 needed.push(false);
             }
-            if let (Some(needed), Some(true)) = (needed.last_mut(), needs_value.get(at)) {
-                *needed = true;
+            if let Some(needed) = needed.last_mut() {
+                *needed |= needs_value(&commands[at].command.operation);
             }
             of_command[at] = Some(keys.len() - 1);
         }
@@ -94,18 +92,10 @@ impl Slots {
     }
 }
 
-/// Returns for each command whether it uses the current value of its key, or returns it to a waiter.
-pub(crate) fn needs_value<W>(commands: &[LoggedCommand], waiters: &[ApplyWaiter<W>]) -> Vec<bool> {
-    let mut waiting = waiters.iter().peekable();
-    let needs = commands.iter().map(|logged| {
-        let waiter = waiting.next_if(|waiter| waiter.index == logged.index);
-        let operation = &logged.command.operation;
-        let Some((_key, condition)) = operation.on_one_key() else { return false };
-        let keeps_value = matches!(operation, Operation::Update(Update { keep_value: true, .. }));
-        let is_returned = waiter.is_some_and(|waiter| waiter.return_previous);
-        keeps_value || is_returned || matches!(condition, Condition::Value(_))
-    });
-    needs.collect()
+/// Returns whether a command uses the current value of its key. A response reads the values that it returns from history.
+const fn needs_value(operation: &Operation) -> bool {
+    matches!(operation, Operation::Update(Update { keep_value: true, .. }))
+        || matches!(operation.on_one_key(), Some((_, Condition::Value(_))))
 }
 
 /// Decodes the commands in `entries`, supporting feature levels up to `newest`.

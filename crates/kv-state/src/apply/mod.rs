@@ -11,4 +11,5 @@ mod execute;
 mod import;
 pub(crate) mod response;
 mod timeline;
+pub(crate) mod withheld;
 mod writes;

@@ -1,14 +1,17 @@
 //! Builds the responses to commands: immediately, or from history after the run is published.
 
 use bytes::Bytes;
-use kv_types::{KeyValue, Response, WireError};
+use kv_types::{AdminResponse, KeyValue, Nested, Response, TransactionResult, WireError};
 
 use crate::{
-    apply::applier::Applier,
+    apply::{
+        applier::{Applier, Effect},
+        chunk::LoggedCommand,
+    },
     command::{Operation, txn_view::Txn},
     jobs::Answer,
     limits::TRANSACTION_BYTES_MAX,
-    model::{access::Rejection, session::Reply},
+    model::{access::Rejection, session::Reply, state::FIRST_REVISION},
     read::response_size,
     txn::compare::TxnTrace,
 };
@@ -16,7 +19,7 @@ use crate::{
 /// A response, or the inputs for building it after the run.
 pub(crate) enum PendingResponse {
     Now(Answer),
-    /// The response to a transaction or a retry, which is read from history.
+    /// The response to a transaction or a retry, or one with a value, which is read from history.
     FromHistory {
         reply: Reply,
         operation: Operation,
@@ -26,7 +29,7 @@ pub(crate) enum PendingResponse {
 }
 
 /// The start of the reason of an `OutcomeUnknown` that no retry can resolve. The wire protocol has no other way to mark it.
-const APPLIED: &str = "applied at revision";
+pub(crate) const APPLIED: &str = "applied at revision";
 
 /// Returns whether a write took effect although its response cannot be built.
 pub fn is_response_lost(error: &WireError) -> bool {
@@ -34,6 +37,54 @@ pub fn is_response_lost(error: &WireError) -> bool {
 }
 
 impl Applier {
+    /// Lets a waiter request the revision of a compaction or a lease grant, by setting `return_previous`.
+    ///
+    /// The response is then the only result of a transaction, which has not succeeded if the revision was compacted already. The
+    /// response to a retry is never wrapped.
+    #[doc(hidden)]
+    pub const fn report_revisions(&mut self) {
+        self.reports_revisions = true;
+    }
+
+    /// Returns the response to a command that has just been executed. `floor` is the oldest readable revision before it.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the exceptions are listed")]
+    pub(crate) fn first_response(
+        &self,
+        logged: &LoggedCommand,
+        effect: Effect,
+        return_previous: bool,
+        floor: u64,
+    ) -> PendingResponse {
+        let operation = &logged.command.operation;
+        let Some(reply) = effect.reply else {
+            return PendingResponse::Now(Ok(match operation {
+                Operation::RaiseLevel { .. } => {
+                    Response::Admin(AdminResponse::LevelRaised { level: self.state.level.get() })
+                }
+                _ => Response::Session { id: logged.index.0 },
+            }));
+        };
+        let has_value =
+            effect.before.is_some() && (return_previous || matches!(reply, Reply::Refused { .. }));
+        if has_value || matches!(reply, Reply::Transacted { .. }) {
+            let (operation, trace) = (operation.clone(), effect.trace);
+            return PendingResponse::FromHistory { reply, operation, return_previous, trace };
+        }
+        let response = self.response_from_reply(reply, operation, None);
+        let wants_revision = return_previous && self.reports_revisions;
+        let succeeded = match reply {
+            Reply::Leased { .. } if wants_revision => true,
+            Reply::Compacted { oldest } if wants_revision => {
+                oldest > floor || oldest == FIRST_REVISION
+            }
+            _ => return PendingResponse::Now(response),
+        };
+        PendingResponse::Now(response.map(|response| Response::Transaction {
+            revision: self.state.revision,
+            result: Nested::new(TransactionResult { succeeded, results: vec![response] }),
+        }))
+    }
+
     pub(crate) fn response(&self, pending: PendingResponse) -> Answer {
         match pending {
             PendingResponse::Now(response) => response,

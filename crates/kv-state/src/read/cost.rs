@@ -9,7 +9,7 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use kv_types::{Check, CompareKeys, KeyRange, Projection, WireError};
+use kv_types::{Check, CompareKeys, Condition, KeyRange, Projection, WireError};
 use lsm_store::{View, perf};
 
 use crate::{
@@ -198,6 +198,48 @@ impl Footprint {
             // The applier reports other failures, such as a compacted revision, in log order.
             Ok(_) | Err(_) => Ok(()),
         }
+    }
+}
+
+impl StateReader {
+    /// Returns whether the response to a write could exceed `limit` bytes in the current state. It reads no value, and counts both
+    /// branches of a transaction. A failed read counts as nothing: the applier reports it.
+    #[doc(hidden)]
+    pub fn may_return_more(&self, command: Bytes, return_previous: bool, limit: usize) -> bool {
+        let Ok(command::Command { operation, .. }) = command::decode(command) else { return false };
+        let (view, _revision) = self.newest();
+        let size = |key: &Bytes| {
+            let row = compare::lazy_row(&view, key).ok().flatten();
+            row.map_or(0, |row| item_bytes(key, &[]) + row.value_len())
+        };
+        if let Some((key, condition)) = operation.on_one_key() {
+            return (return_previous || *condition != Condition::Always) && size(key) > limit;
+        }
+        let mut bytes = 0;
+        Txn::of(&operation).into_iter().flat_map(Txn::all_ops).any(|op| {
+            match op {
+                TxnOp::Put(put) if put.return_previous => bytes += size(put.key),
+                TxnOp::Delete { key, return_previous: true } | TxnOp::Get(key) => {
+                    bytes += size(key)
+                }
+                TxnOp::Range(read) if read.projection != Projection::Count => {
+                    let mut left = read.limit.unwrap_or(u64::MAX);
+                    drop(compare::scan(&view, read.range, |found| {
+                        let has_value = read.projection == Projection::KeyValues;
+                        bytes += item_bytes(found.key(), &[]);
+                        bytes += if has_value { found.value_len } else { 0 };
+                        left = left.saturating_sub(1);
+                        Ok(left > 0 && bytes <= limit)
+                    }));
+                }
+                TxnOp::Put(_)
+                | TxnOp::Delete { .. }
+                | TxnOp::DeleteRange(_)
+                | TxnOp::Range(_)
+                | TxnOp::Nested(_) => {}
+            }
+            bytes > limit
+        })
     }
 }
 

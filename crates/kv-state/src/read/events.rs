@@ -38,6 +38,16 @@ pub struct HistoryPin {
     revision: u64,
 }
 
+impl HistoryPin {
+    /// Returns the state at a revision, if the pin retains it.
+    pub(crate) fn view_at(&self, revision: u64) -> Option<View> {
+        match revision == self.revision {
+            true => Some(self.view.clone()),
+            false => self.view.advance(DATA, SequenceNumber(revision)).ok(),
+        }
+    }
+}
+
 /// An event from history, with the ordinal of its row; a delete has none.
 struct Stored {
     change: Change,
@@ -102,6 +112,12 @@ impl StateReader {
     pub fn pin_history(&self) -> HistoryPin {
         let (view, revision) = self.newest();
         HistoryPin { view, revision }
+    }
+
+    /// Pins the history after an earlier revision, unless it is compacted.
+    #[doc(hidden)]
+    pub fn pin_history_after(&self, revision: u64) -> Option<HistoryPin> {
+        Some(HistoryPin { view: self.view_of(revision).ok()?, revision })
     }
 
     /// Reads as many whole revisions from history as fit in a page.

@@ -6,6 +6,7 @@ pub(crate) mod digest;
 pub(crate) mod event_cache;
 pub(crate) mod events;
 pub(crate) mod export;
+mod leases;
 mod locks;
 pub(crate) mod reader;
 pub mod response_size;

@@ -23,7 +23,7 @@ use crate::{
         row::{Row, RowHeader},
         state::{FIRST_REVISION, State},
     },
-    read::{delete_prefetch::Listings, event_cache::EventCache, response_size},
+    read::{delete_prefetch::Listings, event_cache::EventCache, events::HistoryPin, response_size},
 };
 
 /// The cost of an item in addition to its key and value.
@@ -58,6 +58,8 @@ pub struct StateReader {
     access: LiveAccess,
     pub(crate) page_bytes_max: usize,
     page_items_max: usize,
+    /// History that stays readable after a compaction.
+    pin: Option<HistoryPin>,
 }
 
 /// A view and the revision it shows.
@@ -82,7 +84,13 @@ impl StateReader {
             access,
             page_bytes_max: limits.page_bytes,
             page_items_max: PAGE_ITEMS_MAX,
+            pin: None,
         }
+    }
+
+    /// Returns a reader whose [`past`](Self::past) reaches back to `pin`.
+    pub(crate) fn with_pin(&self, pin: HistoryPin) -> Self {
+        Self { pin: Some(pin), ..self.clone() }
     }
 
     /// Returns the applied users and roles.
@@ -242,8 +250,16 @@ impl StateReader {
     /// # Errors
     /// `Storage`.
     pub fn first_keys_of_lease(&self, lease: u64, limit: usize) -> Result<Vec<Bytes>, WireError> {
+        self.lease_keys_in(&self.store.now().view(), lease, limit)
+    }
+
+    pub(crate) fn lease_keys_in(
+        &self,
+        view: &View,
+        lease: u64,
+        limit: usize,
+    ) -> Result<Vec<Bytes>, WireError> {
         let prefix = attachment(lease, b"");
-        let view = self.store.now().view();
         let failed = |error: Error| self.storage(&error);
         let mut iter =
             view.iter(META, Bound::Included(&prefix), Bound::Unbounded).map_err(failed)?;
@@ -316,6 +332,9 @@ impl StateReader {
 
     /// Returns a view at an applied revision. It ignores the compaction revision, which the engine learns slightly later.
     pub(crate) fn past(&self, revision: u64) -> Result<View, WireError> {
+        if let Some(view) = self.pin.as_ref().and_then(|pin| pin.view_at(revision)) {
+            return Ok(view);
+        }
         let store = self.store.now();
         let newest = store.view();
         if newest.sequence(DATA) <= SequenceNumber(revision) {

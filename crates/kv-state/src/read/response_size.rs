@@ -4,7 +4,7 @@
 //! from feature level 4 on, before it writes. That check must be deterministic, so it leaves out reads of the past, which a node
 //! may have compacted when it replays its log, and pages, whose size is a setting. `WRITTEN_BYTES_MAX` leaves room for those.
 
-use kv_types::{Response, WireError};
+use kv_types::{AdminResponse, Change, KeyValue, LeaseStatus, Response, WireError};
 
 use crate::{
     jobs::Answer,
@@ -75,10 +75,26 @@ pub fn total_bytes(response: &Response) -> usize {
     result.results.iter().map(total_bytes).sum()
 }
 
+/// Returns the memory that a response occupies beyond its fixed part, whether it is encoded or not.
+#[must_use]
+#[expect(clippy::wildcard_enum_match_arm, reason = "other responses have at most one item")]
+pub fn memory_bytes(response: &Response) -> usize {
+    let lists = match response {
+        Response::Transaction { result, .. } => {
+            return result.results.iter().map(memory_bytes).sum();
+        }
+        Response::Page { items, .. } | Response::Admin(AdminResponse::LockKeys(items)) => {
+            items.len() * size_of::<KeyValue>()
+        }
+        Response::Changes { changes, .. } => changes.len() * size_of::<Change>(),
+        Response::Admin(AdminResponse::Leases(leases)) => leases.len() * size_of::<LeaseStatus>(),
+        _ => 0,
+    };
+    lists + answer_bytes(response)
+}
+
 #[cfg(test)]
 mod tests {
-    use kv_types::Change;
-
     use super::*;
 
     #[test]

@@ -3,7 +3,7 @@
 //! The applier only keeps the revision of a transaction. Its reads and previous values are read from the state before that
 //! revision, for the first response and for a retry alike.
 
-use std::slice;
+use std::{ops::RangeInclusive, slice};
 
 use bytes::Bytes;
 use kv_types::{
@@ -32,8 +32,18 @@ impl StateReader {
     /// # Errors
     /// `Compacted` or `FutureRevision` for a read at another revision; `TooLarge`; `Storage`.
     pub fn read_in_order(&self, transaction: &OrderedTransaction) -> Answer {
-        let (_view, revision) = self.newest();
-        self.txn_response(Txn::Ordered(transaction), revision, false, &TxnTrace::default())
+        let (txn, trace) = (Txn::Ordered(transaction), TxnTrace::default());
+        loop {
+            let (view, revision) = self.newest();
+            let oldest = self.floor(&view)?;
+            let mut replay = Replay::new(self, txn, view, (revision, revision), &trace);
+            replay.readable = oldest..=revision;
+            match replay.response(txn) {
+                // The error belongs to a later state, in which the comparisons may select another branch.
+                Err(WireError::Compacted { .. }) if self.floor(&self.newest().0)? > oldest => {}
+                response => return response,
+            }
+        }
     }
 
     /// Returns the response to an applied transaction. `revision` is the store's after it, and its own if it `wrote`.
@@ -44,25 +54,8 @@ impl StateReader {
         wrote: bool,
         trace: &TxnTrace,
     ) -> Answer {
-        let (before, mode) = (revision - u64::from(wrote), txn.mode());
-        let mut replay = Replay {
-            reader: self,
-            view: self.past(before)?,
-            mode,
-            before,
-            after: revision,
-            writes: WriteSet::new(before),
-            observes_puts: mode == Mode::Ordered
-                && match trace.decisions[..] {
-                    // Kubernetes' updates read only in the branch that is not taken.
-                    [succeeded] => txn.branch(succeeded).any(observes_state),
-                    _ => txn.all_ops().any(observes_state),
-                },
-            decisions: trace.decisions.iter(),
-            deleted_counts: trace.deleted_counts.iter(),
-            bytes: 0,
-        };
-        Ok(Response::Transaction { revision, result: Nested::new(replay.result(txn)?) })
+        let before = revision - u64::from(wrote);
+        Replay::new(self, txn, self.past(before)?, (before, revision), trace).response(txn)
     }
 }
 
@@ -90,6 +83,9 @@ struct Replay<'a> {
     /// The store's revisions before and after the transaction.
     before: u64,
     after: u64,
+    /// The revisions that a read may name. The applier has checked those of an applied transaction, which a later compaction
+    /// must not cost its response.
+    readable: RangeInclusive<u64>,
     writes: WriteSet<'a>,
     /// Whether a put can affect the response to another operation. If not, it needs no lookup.
     observes_puts: bool,
@@ -100,6 +96,37 @@ struct Replay<'a> {
 }
 
 impl<'a> Replay<'a> {
+    fn new(
+        reader: &'a StateReader,
+        txn: Txn<'a>,
+        view: View,
+        (before, after): (u64, u64),
+        trace: &'a TxnTrace,
+    ) -> Self {
+        Self {
+            reader,
+            view,
+            mode: txn.mode(),
+            before,
+            after,
+            readable: 0..=u64::MAX,
+            writes: WriteSet::new(before),
+            observes_puts: txn.mode() == Mode::Ordered
+                && match trace.decisions[..] {
+                    // Kubernetes' updates read only in the branch that is not taken.
+                    [succeeded] => txn.branch(succeeded).any(observes_state),
+                    _ => txn.all_ops().any(observes_state),
+                },
+            decisions: trace.decisions.iter(),
+            deleted_counts: trace.deleted_counts.iter(),
+            bytes: 0,
+        }
+    }
+
+    fn response(mut self, txn: Txn<'a>) -> Answer {
+        Ok(Response::Transaction { revision: self.after, result: Nested::new(self.result(txn)?) })
+    }
+
     fn result(&mut self, txn: Txn<'a>) -> Result<TransactionResult, WireError> {
         let reader = self.reader;
         let failed = |error: ApplyError| reader.storage(&error);
@@ -176,13 +203,16 @@ impl<'a> Replay<'a> {
         let response = match (self.mode, read.revision) {
             (Mode::Snapshot, _) => return self.reader.page(&self.view, self.before, read, None),
             (Mode::Ordered, None) => self.writes.read(&self.view, read),
-            (Mode::Ordered, Some(revision)) => {
-                let view = match self.after > self.before {
-                    // Apply has checked the revision. A compaction later in the same batch must not cost a write its response.
-                    true => self.reader.past(revision)?,
-                    false => self.reader.view_of(revision)?,
-                };
-                WriteSet::new(self.writes.revision).read(&view, read)
+            (Mode::Ordered, Some(requested)) => {
+                let (oldest, current) = (*self.readable.start(), *self.readable.end());
+                if requested < oldest {
+                    return Err(WireError::Compacted { requested, oldest });
+                }
+                if requested > current {
+                    let node = self.reader.node;
+                    return Err(WireError::FutureRevision { node, requested, current });
+                }
+                WriteSet::new(self.writes.revision).read(&self.reader.past(requested)?, read)
             }
         };
         response.map_err(|error| self.reader.storage(&error))

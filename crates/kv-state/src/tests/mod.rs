@@ -10,6 +10,7 @@ mod generator;
 mod model;
 mod release_0_3;
 mod timeline;
+mod withheld;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
