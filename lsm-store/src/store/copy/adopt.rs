@@ -7,7 +7,8 @@
 //! ```
 //!
 //! 1. A table counts as received only if its digest matches the description; it is then synced and renamed. Tables that
-//!    the store already has, by uid and digest, are linked instead of transferred.
+//!    the store already has, by uid and digest, are linked instead of transferred, and those that arrived for an
+//!    earlier copy are moved.
 //! 2. Adoption assigns new file numbers to the received tables (reserved first, so that none is reused), syncs their
 //!    names, and writes a manifest with the state of the copy. That manifest's marker is the commit point: a crash
 //!    leaves either the old store or the new one intact.
@@ -16,7 +17,7 @@
 //! "Send a copy to another machine" in the crate documentation describes the sequence of calls on both machines,
 //! including crash recovery.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -51,6 +52,51 @@ fn incoming_dir(dir: &Path) -> PathBuf {
 
 fn snapshot_dir(dir: &Path, id: u128) -> PathBuf {
     incoming_dir(dir).join(format!("{id:032x}"))
+}
+
+fn complete_path(dir: &Path, uid: u128) -> PathBuf {
+    dir.join(format!("{uid:032x}.sst"))
+}
+
+fn part_path(dir: &Path, uid: u128) -> PathBuf {
+    dir.join(format!("{uid:032x}.part"))
+}
+
+/// Removes the tables of the incoming copy in `dir` that `newer` does not contain. Returns whether any are left;
+/// otherwise the whole copy is removed.
+fn prune(vfs: &dyn Vfs, dir: &Path, newer: &Description) -> Result<bool> {
+    let identities = |of: &Description| -> BTreeSet<_> {
+        of.state.tables.values().map(|it| (it.meta.uid, it.meta.len, it.meta.digest)).collect()
+    };
+    let described = description_path(dir);
+    // Without a readable description, nothing is known about the tables.
+    let older = read_whole(vfs, &described).and_then(|it| Description::decode(&it, &described));
+    let older = older.map(|older| identities(&older)).unwrap_or_default();
+    let common: BTreeSet<PathBuf> = (&older & &identities(newer))
+        .into_iter()
+        .flat_map(|(uid, ..)| [complete_path(dir, uid), part_path(dir, uid)])
+        .collect();
+    let paths = vfs.list(dir).context("list", dir)?;
+    if !paths.iter().any(|path| common.contains(path)) {
+        remove_dir(vfs, dir)?;
+        return Ok(false);
+    }
+    for path in paths.iter().filter(|path| !common.contains(*path) && **path != described) {
+        vfs.unlink(path).context("remove", path)?;
+    }
+    Ok(true)
+}
+
+/// Moves the tables of the incoming copy in `from` to `to`, and removes the rest of it.
+fn move_tables(vfs: &dyn Vfs, from: &Path, to: &Path) -> Result<()> {
+    let described = description_path(from);
+    for path in vfs.list(from).context("list", from)? {
+        if let Some(name) = path.file_name().filter(|_| path != described) {
+            vfs.rename(&path, &to.join(name)).context("rename", &path)?;
+        }
+    }
+    vfs.sync_dir(to).context("sync", to)?;
+    remove_dir(vfs, from)
 }
 
 /// The part of a table that has yet to be sent.
@@ -116,8 +162,9 @@ impl fmt::Debug for StagedSnapshot {
 }
 
 impl IncomingSnapshot {
-    /// Begins or resumes receiving the described copy for the store in `store_dir`, and removes any other incoming
-    /// copy. If the store is open, prefer [`Store::receive`], which reuses its existing tables.
+    /// Begins or resumes receiving the described copy for the store in `store_dir`. Any other incoming copy is removed,
+    /// except for the tables that the two have in common. If the store is open, prefer [`Store::receive`], which also
+    /// reuses its existing tables.
     ///
     /// # Errors
     /// `Corruption`, `UnknownVersion` or `UnknownFeature` for an unreadable description; `Io`.
@@ -136,10 +183,12 @@ impl IncomingSnapshot {
         let description = Description::decode(encoded, described)?;
         let dir = snapshot_dir(store_dir, description.snapshot_id);
         let all = incoming_dir(store_dir);
+        let mut superseded = Vec::new();
         if vfs.exists(&all).context("look for", &all)? {
             for other in vfs.list(&all).context("list", &all)? {
-                if other != dir {
-                    remove_dir(&*vfs, &other)?;
+                // Pruning comes first, since the disk may be full.
+                if other != dir && prune(&*vfs, &other, &description)? {
+                    superseded.push(other);
                 }
             }
         }
@@ -151,6 +200,9 @@ impl IncomingSnapshot {
         }
         if !vfs.exists(&path).context("look for", &path)? {
             write_file(&*vfs, &path, encoded)?;
+        }
+        for other in superseded {
+            move_tables(&*vfs, &other, &dir)?;
         }
         let mut this = Self {
             vfs,
@@ -251,11 +303,11 @@ impl IncomingSnapshot {
     }
 
     fn complete_path(&self, uid: u128) -> PathBuf {
-        self.dir.join(format!("{uid:032x}.sst"))
+        complete_path(&self.dir, uid)
     }
 
     fn part_path(&self, uid: u128) -> PathBuf {
-        self.dir.join(format!("{uid:032x}.part"))
+        part_path(&self.dir, uid)
     }
 
     /// Returns the unique ID of the copy.
@@ -479,7 +531,7 @@ impl StagedSnapshot {
 
     /// Returns the path of a received table.
     pub(crate) fn received(&self, uid: u128) -> PathBuf {
-        self.dir.join(format!("{uid:032x}.sst"))
+        complete_path(&self.dir, uid)
     }
 
     fn new_state(

@@ -6,6 +6,7 @@
 //! most a partial checkpoint left by a crash. A copy never has a manifest without a description, which distinguishes it
 //! from a store.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,6 +22,8 @@ use crate::manifest::edit::Item;
 use crate::manifest::file::{Header, ManifestFile};
 use crate::manifest::version::Version;
 use crate::sstable::TableMeta;
+use crate::sstable::verify::verify_table;
+use crate::store::Store;
 use crate::store::copy::description::{Description, SnapshotTable};
 use crate::store::copy::files::{check_digest, link_or_copy, read_whole, remove_dir, write_file};
 use crate::store::inner::Inner;
@@ -172,6 +175,16 @@ impl Checkpoint {
         check_digest(&*self.vfs, &table_path(&self.dir, meta.number), meta)
     }
 
+    /// Removes one table, so that a large copy can be [removed](Self::remove) in steps. The copy is incomplete
+    /// afterwards.
+    ///
+    /// # Errors
+    /// `InvalidArgument` for a table that is not part of the copy; `Io`.
+    pub fn remove_table(&self, uid: u128) -> Result<()> {
+        let path = table_path(&self.dir, self.meta(uid)?.number);
+        self.vfs.unlink(&path).context("remove", &path)
+    }
+
     /// Removes the copy, which releases the disk space held by its tables.
     ///
     /// # Errors
@@ -247,6 +260,38 @@ fn check_discardable(vfs: &dyn Vfs, dir: &Path, listing: &Listing) -> Result<()>
 
 pub(crate) fn unknown_table(uid: u128) -> Error {
     Error::InvalidArgument(format!("table {uid:032x} is not part of the snapshot"))
+}
+
+impl Store {
+    /// Returns the tables of `checkpoint` that this store has replaced since. Only removing those frees disk space.
+    #[must_use]
+    pub fn replaced_tables(&self, checkpoint: &Checkpoint) -> Vec<SnapshotTable> {
+        let version = Arc::clone(&self.inner().superversion.load().version);
+        let live: BTreeSet<u128> = version.tables().map(|table| table.meta().uid).collect();
+        let mut tables = checkpoint.tables();
+        tables.retain(|table| !live.contains(&table.uid));
+        tables
+    }
+
+    /// Verifies the table or blob file `uid`, if this store still has it. Findings appear in [`damage`](Self::damage).
+    ///
+    /// A checkpoint shares its files with the store, so call this when [`Checkpoint::verify_table`] fails.
+    ///
+    /// # Errors
+    /// `Corruption`; `Io`.
+    pub fn verify_table(&self, uid: u128) -> Result<()> {
+        let inner = self.inner();
+        let version = Arc::clone(&inner.superversion.load().version);
+        let Some(table) = version.tables().find(|table| table.meta().uid == uid) else {
+            return Ok(());
+        };
+        let verified = verify_table(table).map(drop);
+        if let Err(error) = &verified {
+            inner.report_table(table, error);
+            inner.settle_damage()?;
+        }
+        verified
+    }
 }
 
 impl Inner {
