@@ -57,6 +57,8 @@ pub(crate) struct Common {
     /// The cap on the extra time that a candidate waits for votes when its own vote was slow to persist.
     pub(crate) max_vote_delay: Duration,
     pub(crate) receiver: Receiver,
+    /// The additional log that a leader retains for a peer that is restored from a snapshot, in bytes.
+    pub(crate) restore_allowance: u64,
     /// The size of the log, which determines how much is compacted.
     pub(crate) sizes: Sizes,
     /// The index up to which the state machine survives a crash.
@@ -107,6 +109,7 @@ impl Common {
             promise: Promise::after_restart(&config, now),
             max_vote_delay: config.election_min,
             receiver: Receiver::default(),
+            restore_allowance: 0,
             sizes: Sizes::new(
                 recovered.base.index,
                 last,

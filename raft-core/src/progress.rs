@@ -46,6 +46,10 @@ pub(crate) struct Progress {
     pub(crate) acked_read: ReadSeq,
     pub(crate) flow: Flow,
     pub(crate) fetch: Fetch,
+    /// True from the start of a snapshot fetch until the peer has caught up.
+    pub(crate) is_restoring: bool,
+    /// The last time that the driver saw data reach the peer while its responses were delayed.
+    pub(crate) receiving_at: Micros,
     /// True once the peer has responded in this term.
     heard: bool,
     /// Set if the peer has lost acknowledged entries.
@@ -105,7 +109,8 @@ pub(crate) struct Replicate {
     pub(crate) next: LogIndex,
     pub(crate) inflight: VecDeque<Inflight>,
     pub(crate) inflight_bytes: usize,
-    /// The empty append that checks whether the window has arrived.
+    /// The first empty append that checks whether the window has arrived. Later ones count too: on a slow link, the next
+    /// check is sent before the response to the last one arrives.
     pub(crate) check: Option<ProbeId>,
     pub(crate) check_due: bool,
     /// The earliest time for the next check.
@@ -151,6 +156,8 @@ impl Progress {
             acked_read: ReadSeq(0),
             flow: Flow::Probe(Probe { next, awaited: None, omit_entries: false }),
             fetch: Fetch::Idle,
+            is_restoring: false,
+            receiving_at: now,
             heard: false,
             loss: None,
             catch_up: CatchUp { upto: next.prev(), began: now, short_rounds: 0 },
@@ -183,6 +190,7 @@ impl Progress {
         if self.matched >= upto {
             let is_short = began.after(span) >= now;
             let short_rounds = if is_short { short_rounds.saturating_add(1) } else { 0 };
+            self.is_restoring &= !is_short || matches!(self.flow, Flow::Snapshot(_));
             self.catch_up = CatchUp { upto: last, began: now, short_rounds };
         }
     }
@@ -214,6 +222,7 @@ impl Progress {
                 {
                     window.inflight_bytes -= oldest.bytes;
                     window.inflight.pop_front();
+                    window.check = None;
                 }
                 window.next = window.next.max(matched.next());
                 window.check_if_lost(echo, now);
@@ -264,7 +273,9 @@ impl Progress {
             }
             Flow::Replicate(window) => {
                 let sent = window.inflight.iter().any(|message| message.probe == id);
-                if sent || window.check == Some(id) {
+                let is_check =
+                    !id.prev_was_acknowledged() && window.check.is_some_and(|it| it <= id);
+                if sent || is_check {
                     let next = next.clamp(lowest, window.next);
                     self.flow = Flow::Probe(Probe { next, awaited: None, omit_entries: false });
                     self.sent_commit = LogIndex(0);

@@ -161,6 +161,20 @@ impl Raft {
         }
     }
 
+    /// Reports that messages to or from `peer` are late because they queue behind data that is still moving. This defers
+    /// a follower's campaign, and counts for a leader's quorum check. It confirms no read and extends no lease.
+    pub fn link_congested(&mut self, now: Micros, peer: NodeId) {
+        self.common.now = self.common.now.max(now);
+        match &mut self.role {
+            Role::Leader(leader) => leader.on_receiving(&self.common, peer),
+            // The data may be left over from a leader that has stepped down, so other candidates still get a vote.
+            Role::Follower(follower) if follower.follows(peer) => {
+                follower.restart_timeout(self.common.now);
+            }
+            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) | Role::Halted => {}
+        }
+    }
+
     /// Emits the pending work as a minimal set of effects: at most one write, one message per free slot in a peer's
     /// window, and one batch to apply. An immediate second call emits nothing.
     pub fn flush(&mut self, now: Micros, out: &mut Effects) {

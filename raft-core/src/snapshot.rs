@@ -205,6 +205,13 @@ impl Raft {
         meta.is_well_formed().then_some(meta)
     }
 
+    /// Makes this node, as leader, retain up to `bytes` of log beyond [`Compaction::lag_bytes_max`] for a responsive peer
+    /// that is fetching a snapshot, or catching up after one. Without that log, a slow peer needs the next snapshot as
+    /// soon as it has installed one. Default: 0.
+    pub const fn set_restore_allowance(&mut self, bytes: u64) {
+        self.common.restore_allowance = bytes;
+    }
+
     /// Handles a leader's offer.
     pub(crate) fn on_snapshot_offer(&mut self, from: NodeId, term: Term, at: LogPos) {
         let well_formed = at.index > LogIndex(0) && at.term > Term(0) && at.term <= term;

@@ -24,6 +24,7 @@ use raft_core::{Envelope, FatalError, LogIndex, MembershipChange, NodeId, RoleCh
 use crate::{
     capacity::space::Space,
     membership::{changes::InForce, levels::PeerProgram},
+    snapshot::MadeSnapshot,
 };
 
 /// A write to be appended to the log.
@@ -100,6 +101,10 @@ pub enum ConsensusInput<W> {
         /// The caller waiting for the response.
         waiter: W,
     },
+    /// Messages to or from a peer are late, but data is still moving. See [`raft_core::Raft::link_congested`].
+    LinkCongested(NodeId),
+    /// This node has made a snapshot, whose receivers will need the log that follows it.
+    SnapshotMade(MadeSnapshot),
 }
 
 /// The work requested by [`Consensus`](crate::Consensus). The driver drains and reuses it between calls.

@@ -24,6 +24,10 @@ use crate::{
     role::Role,
 };
 
+/// The number of election timeouts for which a peer may be silent without losing its restore allowance. This covers a
+/// restart.
+const RESTORE_SILENCE_MAX: u32 = 200;
+
 /// Leader state.
 #[derive(Debug)]
 pub(crate) struct Leader {
@@ -221,6 +225,7 @@ impl Leader {
             && let Flow::Snapshot(offer) = &mut peer.flow
         {
             offer.fetching_index = at;
+            peer.is_restoring = true;
         }
     }
 
@@ -232,8 +237,14 @@ impl Leader {
             return;
         }
         let base = common.log.base().index;
-        let held = self.peers.iter().map(|peer| peer.compactable_up_to(base));
-        let needed = held.filter(|at| common.sizes.above(*at) <= limits.lag_bytes_max).min();
+        let silence_max = common.config.election_min * RESTORE_SILENCE_MAX;
+        let held = self.peers.iter().filter_map(|peer| {
+            let is_restoring = peer.is_restoring && peer.is_heard(common.now, silence_max);
+            let allowance = if is_restoring { common.restore_allowance } else { 0 };
+            let at = peer.compactable_up_to(base);
+            (common.sizes.above(at) <= limits.lag_bytes_max.saturating_add(allowance)).then_some(at)
+        });
+        let needed = held.min();
         common.flush_compaction(needed, out);
         let base = common.log.base().index;
         for peer in &mut self.peers {
@@ -266,6 +277,13 @@ impl Leader {
     pub(crate) fn on_unreachable(&mut self, common: &Common, id: NodeId) {
         if let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == id) {
             peer.on_unreachable(common.now);
+        }
+    }
+
+    /// Records that data is reaching a peer, ahead of the heartbeats that it has yet to answer.
+    pub(crate) fn on_receiving(&mut self, common: &Common, id: NodeId) {
+        if let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == id) {
+            peer.receiving_at = common.now;
         }
     }
 
@@ -308,7 +326,8 @@ impl Leader {
         self.quorum_check_at = now.after(common.config.election_min);
         let heard = common.membership().quorum_value(|voter| {
             let peer = self.peer(voter);
-            if voter == common.id { Some(now) } else { peer.map(|peer| peer.answered_at) }
+            let heard_at = peer.map(|peer| peer.answered_at.max(peer.receiving_at));
+            if voter == common.id { Some(now) } else { heard_at }
         });
         !after_pause && heard.after(common.config.election_min) < now
     }
@@ -529,7 +548,7 @@ impl Sender<'_> {
             let id = self.append(common, peer, prev, None);
             let heartbeat = common.config.heartbeat;
             if let Flow::Replicate(window) = &mut peer.flow {
-                window.check = Some(id);
+                window.check.get_or_insert(id);
                 window.check_due = false;
                 window.check_after = common.now.after(heartbeat);
             }

@@ -422,9 +422,10 @@ impl World {
             | ConsensusInput::ChangeMembership { .. }
             | ConsensusInput::TransferLeader { .. }
             | ConsensusInput::RaiseLevel { .. }
+            | ConsensusInput::LinkCongested(_)
             | ConsensusInput::PeerUnreachable(_)
             | ConsensusInput::PeerDisconnected(_) => 2,
-            ConsensusInput::Snapshot(_) => 3,
+            ConsensusInput::Snapshot(_) | ConsensusInput::SnapshotMade(_) => 3,
         };
         let at = machine.reported_at[thread].max(now + delay);
         machine.reported_at[thread] = at;

@@ -145,6 +145,7 @@ impl World {
         let now = self.local(node);
         let Some(machine) = &mut self.nodes[node].machine else { return };
         let source = &mut machine.snapshot_source;
+        source.expire(now);
         let mut refused = None;
         if source.has_to_make(now, &snapshot_call.ask) {
             if !snapshot_call.flushed {
@@ -164,6 +165,7 @@ impl World {
                 Ok(made) => {
                     self.counts.snapshots_made += 1;
                     self.trace.line(self.now, || format!("node {node} makes a snapshot: {made:?}"));
+                    self.report(node, ConsensusInput::SnapshotMade(made));
                 }
                 Err(refusal) => refused = Some(refusal.to_string()),
             }

@@ -1,5 +1,4 @@
-//! Snapshot transfer: the thread that drives the source and the receiver, the service for other nodes, and the task
-//! that fetches from them.
+//! Snapshot transfer: the thread that drives the source and the receiver, and the service for other nodes.
 //!
 //! ```text
 //!  other nodes ──► SnapshotService ──► ┌─ thread ─────────┐ ◄── jobs ── consensus
@@ -24,10 +23,7 @@ use kv_replica::{
 };
 use parking_lot::Mutex;
 use raft_core::{FetchId, NodeId};
-use raft_rpc::{
-    ConnectOptions, Connector, Purpose, SnapshotAsk, SnapshotPart, SnapshotRefusal, Snapshots,
-    SnapshotsClient, connect_snapshots, context_for,
-};
+use raft_rpc::{SnapshotAsk, SnapshotPart, SnapshotRefusal, Snapshots};
 use tarpc::context::Context;
 use tokio::sync::{mpsc, oneshot};
 
@@ -36,19 +32,15 @@ use crate::{
         inbox::{Inbox, Taken},
         local::LocalNode,
     },
-    cluster::ClusterHandle,
+    driver::capacity::Capacity,
     handle::{ConsensusHandle, pending::Waiter, work::Work},
     telemetry::{Telemetry, metrics::Metrics},
 };
 
 const LOG_TARGET: &str = "kv_server::server::snapshots";
 
-/// The time that a peer may take to create a snapshot, which includes a flush.
-const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The time that a peer may take to read a chunk.
-const READ_TIMEOUT: Duration = Duration::from_secs(10);
-/// An idle connection is closed after this time.
-const CONNECTION_IDLE: Duration = Duration::from_secs(1);
+/// The interval at which the free disk space is checked while there is a snapshot on disk.
+const SPACE_POLL: Duration = Duration::from_secs(1);
 /// The limit on requests in flight per connection. A receiver has one, and a second one after it restarts a transfer.
 pub(crate) const SNAPSHOT_REQUESTS_MAX: usize = 4;
 /// The minimum number of chunks per second, so that other traffic can interleave.
@@ -73,6 +65,7 @@ pub(crate) struct SnapshotThread {
     pub(crate) local: Arc<LocalNode>,
     pub(crate) consensus: Arc<ConsensusHandle>,
     pub(crate) telemetry: Arc<Telemetry>,
+    pub(crate) capacity: Arc<Capacity>,
     pub(crate) inbox: Arc<Inbox<SnapshotWork>>,
     pub(crate) apply: Arc<Inbox<ApplyJob<Waiter>>>,
     pub(crate) requests: mpsc::Sender<SnapshotQuestion>,
@@ -87,8 +80,9 @@ impl SnapshotThread {
     pub(crate) fn run(mut self) {
         let clock = self.local.clock;
         let mut taken = Vec::new();
+        let mut space_check_at = clock.now();
         loop {
-            let due = self.source.deadline().and_then(|due| clock.instant(due));
+            let due = self.source.deadline().and_then(|due| clock.instant(due.min(space_check_at)));
             if self.inbox.take(&mut taken, due) == Taken::Closed {
                 return;
             }
@@ -112,7 +106,14 @@ impl SnapshotThread {
                     }
                 }
             }
-            self.source.expire(clock.now());
+            let now = clock.now();
+            self.source.expire(now);
+            if space_check_at <= now {
+                space_check_at = now.after(SPACE_POLL);
+                if self.capacity.disk.borrow().is_some_and(|disk| disk.is_short) {
+                    self.source.release_space(now);
+                }
+            }
         }
     }
 
@@ -120,7 +121,9 @@ impl SnapshotThread {
         let clock = self.local.clock;
         if self.source.has_to_make(clock.now(), &request) {
             self.make().inspect_err(|refusal| {
-                tracing::warn!(target: LOG_TARGET, %refusal, "cannot make a snapshot");
+                if self.telemetry.refusals.is_new("snapshot source", &refusal.to_string()) {
+                    tracing::warn!(target: LOG_TARGET, %refusal, "cannot make a snapshot");
+                }
             })?;
         }
         self.source.answer(clock.now(), request).inspect_err(|refusal| match refusal {
@@ -136,6 +139,7 @@ impl SnapshotThread {
     /// Creates a snapshot of the current applied state.
     fn make(&mut self) -> Result<(), SnapshotRefusal> {
         let started = Instant::now();
+        self.source.check_undamaged()?;
         let applied = self.source.applied();
         self.apply.push(ApplyJob::Flush);
         self.source.wait_for_tables(applied)?;
@@ -145,6 +149,7 @@ impl SnapshotThread {
             inbox.push(Work::SnapshotMeta { index, reply });
             answer.blocking_recv().ok().flatten()
         })?;
+        inbox.push(Work::Input(ConsensusInput::SnapshotMade(made)));
         tracing::info!(target: LOG_TARGET, index = made.index.0,
             tables = made.tables,
             bytes = made.bytes,
@@ -310,101 +315,6 @@ impl Snapshots for SnapshotService {
         }
         answer
     }
-}
-
-/// The task that sends the receiver's requests to other nodes.
-pub(crate) struct SnapshotFetcher {
-    pub(crate) cluster: Arc<ClusterHandle>,
-    pub(crate) connector: Arc<dyn Connector>,
-    pub(crate) max_frame_bytes: usize,
-    pub(crate) requests: mpsc::Receiver<SnapshotQuestion>,
-    pub(crate) inbox: Arc<Inbox<SnapshotWork>>,
-}
-
-impl SnapshotFetcher {
-    /// Runs until the snapshot thread exits.
-    pub(crate) async fn run(mut self) {
-        let mut next = None;
-        let mut open: Option<(NodeId, SnapshotsClient)> = None;
-        loop {
-            if next.is_none() {
-                next = match tokio::time::timeout(CONNECTION_IDLE, self.requests.recv()).await {
-                    Ok(request) => request,
-                    Err(_idle) => {
-                        open = None;
-                        self.requests.recv().await
-                    }
-                };
-            }
-            let Some(request) = next.take() else { return };
-            let client = open.take_if(|(peer, _client)| *peer == request.to);
-            let response = send_request(
-                &self.cluster,
-                &*self.connector,
-                self.max_frame_bytes,
-                request,
-                client,
-            );
-            let result = tokio::select! {
-                result = response => result,
-                // The receiver makes one request at a time, so a new one supersedes the previous one.
-                newer = self.requests.recv() => {
-                    next = newer;
-                    if next.is_none() { return }
-                    continue;
-                }
-            };
-            let result = result.map(|(part, client)| {
-                open = Some((request.to, client));
-                part
-            });
-            self.inbox.push(SnapshotWork::Response(SnapshotAnswer { id: request.id, result }));
-        }
-    }
-}
-
-/// Sends one request, reusing the connection `open` if there is one.
-async fn send_request(
-    cluster: &ClusterHandle,
-    connector: &dyn Connector,
-    max_frame_bytes: usize,
-    request: SnapshotQuestion,
-    open: Option<(NodeId, SnapshotsClient)>,
-) -> Result<(SnapshotPart, SnapshotsClient), String> {
-    let client = match open {
-        Some((_peer, client)) => client,
-        None => connect(cluster, connector, max_frame_bytes, request.to).await?,
-    };
-    let timeout = match request.ask {
-        SnapshotAsk::Describe { .. } => DESCRIBE_TIMEOUT,
-        SnapshotAsk::Read { .. } => READ_TIMEOUT,
-    };
-    let answer = client.fetch(context_for(timeout), request.ask).await;
-    let answer = answer.map_err(|error| format!("node {} does not answer: {error}", request.to))?;
-    answer.map(|part| (part, client)).map_err(|refusal| refusal.to_string())
-}
-
-/// Dials a node at any of its known addresses.
-async fn connect(
-    cluster: &ClusterHandle,
-    connector: &dyn Connector,
-    max_frame_bytes: usize,
-    to: NodeId,
-) -> Result<SnapshotsClient, String> {
-    let ours = cluster.hello(Purpose::Snapshot);
-    let options = ConnectOptions { max_frame_bytes, ..ConnectOptions::default() };
-    let peer = cluster.current().peer(to).cloned();
-    let mut failure = format!("the address of node {to} is not known");
-    for address in peer.into_iter().flat_map(|peer| peer.addresses) {
-        match connect_snapshots(connector, &address, &ours, to, &options).await {
-            Ok(connection) => {
-                drop(tokio::spawn(connection.dispatch));
-                return Ok(connection.client);
-            }
-            Err(error) => failure = error.to_string(),
-        }
-    }
-    Err(failure)
 }
 
 #[cfg(test)]

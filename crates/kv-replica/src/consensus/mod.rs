@@ -138,6 +138,8 @@ pub struct Consensus<W> {
     rejected: Vec<(W, WireError)>,
     /// The index of a snapshot that has files on disk but is not installed.
     received: Option<LogIndex>,
+    /// The additional log to retain for the receivers of a snapshot, unless disk space is low.
+    restore_allowance: u64,
     failure: Option<ReplicaFailure>,
     failure_reported: bool,
 }
@@ -227,6 +229,7 @@ impl<W> Consensus<W> {
             whole_reported: parts.is_whole,
             rejected: Vec::new(),
             received: parts.received,
+            restore_allowance: 0,
             failure: None,
             failure_reported: false,
         }
@@ -302,6 +305,8 @@ impl<W> Consensus<W> {
             ConsensusInput::Damaged(reason) => self.on_damage(reason),
             ConsensusInput::Fetched(done) => self.on_fetched(now, done),
             ConsensusInput::Snapshot(news) => self.on_snapshot(now, news),
+            ConsensusInput::SnapshotMade(made) => self.restore_allowance = made.log_allowance(),
+            ConsensusInput::LinkCongested(peer) => self.raft.link_congested(now, peer),
             ConsensusInput::PeerUnreachable(peer) => {
                 self.step(now, Input::PeerUnreachable(peer));
             }
@@ -328,6 +333,7 @@ impl<W> Consensus<W> {
         if self.failure.is_none() {
             self.propose_queued(now);
             self.read_queued(now);
+            self.raft.set_restore_allowance(if self.is_short { 0 } else { self.restore_allowance });
             self.raft.flush(now, &mut self.effects);
             let mut effects = std::mem::take(&mut self.effects);
             for effect in effects.drain() {

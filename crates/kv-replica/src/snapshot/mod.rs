@@ -9,7 +9,7 @@
 //!      └─ Adopt ───► Applier: the engine becomes the snapshot
 //! ```
 //!
-//! * [`SnapshotSource`] creates one checkpoint, shared by all receivers, and serves requests for its bytes.
+//! * [`SnapshotSource`] creates checkpoints, which receivers share, and serves requests for their bytes.
 //! * [`SnapshotReceiver`] sends one request at a time, and stages the data next to the live engine.
 //!
 //! Invariants:
@@ -22,6 +22,7 @@
 //!    damaged data instead of sending it.
 
 mod receiver;
+mod retired;
 mod source;
 #[cfg(test)]
 mod tests;

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! One request is in flight at a time. An error ends the fetch but keeps the received data. The next fetch starts with
-//! `Describe` again, and resumes if the source still has the same snapshot.
+//! `Describe` again, and keeps every table that is also part of the snapshot that it then gets.
 
 use kv_state::{
     LiveStore,

@@ -1,13 +1,16 @@
-//! [`SnapshotSource`]: one checkpoint of the engine, shared by all receivers.
+//! [`SnapshotSource`]: the checkpoints of the engine that other nodes are fetching.
+//!
+//! Receivers share a checkpoint if it is recent enough for them. A newer one never displaces one that is in use. A
+//! checkpoint pins the tables that the engine replaces, so it is removed as soon as its receivers seem to be gone.
 
 use std::{
-    collections::BTreeSet,
-    path::{Path, PathBuf},
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
     time::Duration,
 };
 
 use bytes::Bytes;
-use kv_state::{LiveStore, StoreHome};
+use kv_state::LiveStore;
 use kv_types::{
     DESCRIPTION_TABLE, SnapshotAsk, SnapshotChunk, SnapshotDescription, SnapshotPart,
     SnapshotRefusal,
@@ -15,7 +18,7 @@ use kv_types::{
 use lsm_store::{Checkpoint, Error};
 use raft_core::{LogIndex, Micros, SnapshotMeta, codec};
 
-use crate::snapshot::chunk_digest;
+use crate::snapshot::{chunk_digest, retired::Retired};
 
 /// The maximum size of a chunk, well below the frame limit of a peer port.
 const CHUNK_BYTES_MAX: u32 = 2 << 20;
@@ -24,8 +27,18 @@ const CHUNK_BYTES_MAX: u32 = 2 << 20;
 /// need less log afterwards.
 const SHARING_WINDOW: Duration = Duration::from_secs(10);
 
-/// An idle checkpoint is removed after this time, because it pins tables that the engine has replaced.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
+/// The idle time after which a checkpoint is removed if its last response completed a table, as that of a finished
+/// transfer does. A receiver that has only paused there keeps its tables for the next checkpoint.
+const FINISHED_TIMEOUT: Duration = Duration::from_secs(12);
+
+/// The idle time after which a checkpoint is removed if a transfer was interrupted.
+const INTERRUPTED_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// While disk space is low, a checkpoint in use may pin the free space divided by this number.
+const PINNED_DIVISOR: u64 = 4;
+
+/// The limit on checkpoints. Beyond it, the least recently used one is removed.
+const CHECKPOINTS_MAX: usize = 8;
 
 /// The sending side of snapshot transfer. Owned by one thread, which may block on disk I/O.
 #[derive(Debug)]
@@ -35,16 +48,22 @@ pub struct SnapshotSource {
     /// The parent of the checkpoint directories.
     dir: PathBuf,
     made: u64,
-    active: Option<ActiveCheckpoint>,
+    /// From oldest to newest.
+    active: Vec<ActiveCheckpoint>,
+    retired: Retired,
 }
 
 #[derive(Debug)]
 struct ActiveCheckpoint {
     checkpoint: Checkpoint,
     meta: SnapshotMeta,
+    /// The length of each table, by uid.
+    lengths: BTreeMap<u128, u64>,
     /// The tables whose digests have been verified.
     verified: BTreeSet<u128>,
     last_used_at: Micros,
+    /// Whether the last response completed a table.
+    seems_finished: bool,
 }
 
 /// Statistics of a newly created snapshot.
@@ -58,6 +77,15 @@ pub struct MadeSnapshot {
     pub bytes: u64,
 }
 
+impl MadeSnapshot {
+    /// Returns how much additional log to retain for its receivers. If their link is faster than the writes, the log
+    /// grows by less than the size of the snapshot during the transfer. The rest is a margin for bursts, and for a low
+    /// `storage.snapshot-rate`.
+    pub(crate) fn log_allowance(&self) -> u64 {
+        self.bytes.saturating_mul(2).max(1 << 30)
+    }
+}
+
 impl SnapshotSource {
     /// Creates a source, removing any checkpoints that an earlier process left in `dir`.
     pub(crate) fn open(node: u64, store: LiveStore, dir: PathBuf) -> Result<Self, Error> {
@@ -68,7 +96,7 @@ impl SnapshotSource {
                 Checkpoint::discard(vfs, &left)?;
             }
         }
-        Ok(Self { node, store, dir, made: 0, active: None })
+        Ok(Self { node, store, dir, made: 0, active: Vec::new(), retired: Retired::default() })
     }
 
     /// Returns the applied index, which a snapshot can cover after a flush.
@@ -86,6 +114,19 @@ impl SnapshotSource {
         waited.map(drop).map_err(|error| self.refusal(&error))
     }
 
+    /// Checks that the engine knows of no damage, which a snapshot would spread. This is much cheaper than the flush
+    /// that precedes [`SnapshotSource::make`].
+    ///
+    /// # Errors
+    /// Returns [`SnapshotRefusal::NotNow`] until the damage is repaired.
+    pub fn check_undamaged(&self) -> Result<(), SnapshotRefusal> {
+        let damage = self.store.now().damage().map_err(|error| self.refusal(&error))?;
+        damage.first().map_or(Ok(()), |damage| {
+            let reason = format!("{} is damaged, and not yet repaired", damage.file.display());
+            Err(SnapshotRefusal::NotNow { node: self.node, reason })
+        })
+    }
+
     /// Returns whether serving `ask` requires [a new snapshot](Self::make). A snapshot only holds flushed data, so
     /// submit [`ApplyJob::Flush`](kv_state::jobs::ApplyJob::Flush) first.
     #[must_use]
@@ -93,26 +134,25 @@ impl SnapshotSource {
         match *ask {
             SnapshotAsk::Read { .. } => false,
             SnapshotAsk::Describe { at_least, begun } => {
-                !self.active.as_ref().is_some_and(|active| {
-                    let continued = begun == Some(active.checkpoint.id());
-                    let shared = now.since(active.last_used_at) < SHARING_WINDOW;
-                    active.meta.pos.index >= at_least && (continued || shared)
-                })
+                !self.active.iter().any(|active| active.suits(now, at_least, begun))
             }
         }
     }
 
-    /// Creates a snapshot of the flushed state, replacing the previous one. `meta_of` should call
+    /// Creates a snapshot of the flushed state. `meta_of` should call
     /// [`Consensus::snapshot_meta`](crate::Consensus::snapshot_meta). Blocks for hard links and a few syncs.
     ///
     /// # Errors
-    /// Returns [`SnapshotRefusal::Damaged`] if the engine has detected damage, or else [`SnapshotRefusal::NotNow`].
+    /// Returns [`SnapshotRefusal::NotNow`], or [`SnapshotRefusal::Damaged`] if it comes across new damage.
     pub fn make(
         &mut self,
         now: Micros,
         meta_of: impl FnOnce(LogIndex) -> Option<SnapshotMeta>,
     ) -> Result<MadeSnapshot, SnapshotRefusal> {
-        self.remove();
+        self.check_undamaged()?;
+        let is_full = self.active.len() >= CHECKPOINTS_MAX;
+        let oldest_use = self.active.iter().map(|it| it.last_used_at).min().filter(|_| is_full);
+        self.retire(now, |it| it.expires_at() <= now || Some(it.last_used_at) == oldest_use);
         self.made += 1;
         let dir = self.dir.join(self.made.to_string());
         let made = self.store.now().checkpoint(&dir);
@@ -120,7 +160,8 @@ impl SnapshotSource {
         let position = checkpoint.position();
         let (index, term) = (LogIndex(position.index), position.term);
         let Some(meta) = meta_of(index).filter(|meta| meta.pos.term.0 == term) else {
-            discard(self.store.home(), &dir);
+            self.retired.push(now, &self.store, checkpoint);
+            self.retired.remove_due(now);
             let reason = format!("its log does not reach back to index {index}");
             return Err(SnapshotRefusal::NotNow { node: self.node, reason });
         };
@@ -130,11 +171,13 @@ impl SnapshotSource {
             tables: tables.len(),
             bytes: tables.iter().map(|table| table.len).sum(),
         };
-        self.active = Some(ActiveCheckpoint {
+        self.active.push(ActiveCheckpoint {
             checkpoint,
             meta,
+            lengths: tables.iter().map(|table| (table.uid, table.len)).collect(),
             verified: BTreeSet::new(),
             last_used_at: now,
+            seems_finished: false,
         });
         Ok(made)
     }
@@ -149,52 +192,72 @@ impl SnapshotSource {
         ask: SnapshotAsk,
     ) -> Result<SnapshotPart, SnapshotRefusal> {
         let unknown = SnapshotRefusal::Unknown { node: self.node };
-        let Some(active) = &mut self.active else { return Err(unknown) };
-        active.last_used_at = now;
         let (snapshot, table, offset, max_bytes) = match ask {
-            SnapshotAsk::Describe { at_least, .. } if active.meta.pos.index >= at_least => {
+            SnapshotAsk::Describe { at_least, begun } => {
+                // The one that the receiver has begun, or else the newest.
+                let active = self.active.iter_mut().filter(|it| it.meta.pos.index >= at_least);
+                let active = active.max_by_key(|it| {
+                    (Some(it.checkpoint.id()) == begun, it.suits(now, at_least, begun))
+                });
+                let active = active.ok_or(unknown)?;
+                (active.last_used_at, active.seems_finished) = (now, false);
                 return Ok(SnapshotPart::Description(active.describe()));
             }
-            SnapshotAsk::Describe { .. } => return Err(unknown),
             SnapshotAsk::Read { snapshot, table, offset, max_bytes } => {
                 (snapshot, table, offset, max_bytes)
             }
         };
-        if snapshot != active.checkpoint.id() {
+        let Some(active) = self.active.iter_mut().find(|it| it.checkpoint.id() == snapshot) else {
             return Err(unknown);
-        }
+        };
+        active.last_used_at = now;
         match active.read(table, offset, max_bytes.min(CHUNK_BYTES_MAX)) {
             Ok(bytes) if bytes.is_empty() => Err(unknown),
             Ok(bytes) => {
+                let end = offset + bytes.len() as u64;
+                active.seems_finished = active.lengths.get(&table) == Some(&end);
                 let digest = chunk_digest(table, offset, &bytes);
                 Ok(SnapshotPart::Chunk(SnapshotChunk { bytes, digest }))
             }
             Err(error) => {
-                // Discard the checkpoint, so that the next request gets a fresh one.
-                let refusal = self.refusal(&error);
-                self.remove();
-                Err(refusal)
+                // The engine shares the file, and reports its own findings, which start the repair.
+                let _reported = self.store.now().verify_table(table).is_err();
+                self.retire(now, |it| it.checkpoint.id() == snapshot);
+                Err(self.refusal(&error))
             }
         }
     }
 
-    /// Returns when to call [`SnapshotSource::expire`].
+    /// Returns when to call [`SnapshotSource::expire`], or `None` if there is no checkpoint on disk.
     #[must_use]
     pub fn deadline(&self) -> Option<Micros> {
-        self.active.as_ref().map(|active| active.last_used_at.after(IDLE_TIMEOUT))
+        self.active.iter().map(ActiveCheckpoint::expires_at).chain(self.retired.deadline()).min()
     }
 
-    /// Removes the snapshot if it has been idle for too long.
+    /// Removes the snapshots that have been idle for too long. Large ones take several calls.
     pub fn expire(&mut self, now: Micros) {
-        if self.deadline().is_some_and(|due| due <= now) {
-            self.remove();
-        }
+        self.retire(now, |it| it.expires_at() <= now);
     }
 
-    fn remove(&mut self) {
-        if let Some(active) = self.active.take() {
-            discard(self.store.home(), active.checkpoint.dir());
+    /// Frees disk space at once. Call it periodically while space is low. A snapshot in use is kept unless it pins much
+    /// of what is left; its receivers then continue with a newer one.
+    pub fn release_space(&mut self, now: Micros) {
+        let (store, home) = (self.store.now(), self.store.home());
+        let pinned_max = home.vfs.free_space(&home.dir).unwrap_or(0) / PINNED_DIVISOR;
+        self.retire(now, |it| {
+            let pinned: u64 = store.replaced_tables(&it.checkpoint).iter().map(|it| it.len).sum();
+            let is_idle = now.since(it.last_used_at) >= FINISHED_TIMEOUT;
+            pinned > if is_idle { 0 } else { pinned_max }
+        });
+        self.retired.remove_all();
+    }
+
+    /// Stops serving the checkpoints that match `condition`, and continues the removal of all such.
+    fn retire(&mut self, now: Micros, mut condition: impl FnMut(&ActiveCheckpoint) -> bool) {
+        for active in self.active.extract_if(.., |it| condition(it)) {
+            self.retired.push(now, &self.store, active.checkpoint);
         }
+        self.retired.remove_due(now);
     }
 
     fn refusal(&self, error: &Error) -> SnapshotRefusal {
@@ -208,6 +271,18 @@ impl SnapshotSource {
 }
 
 impl ActiveCheckpoint {
+    /// Returns whether to offer this to a receiver that needs the index `at_least`, and has a part of `begun`.
+    fn suits(&self, now: Micros, at_least: LogIndex, begun: Option<u128>) -> bool {
+        let is_continued = begun == Some(self.checkpoint.id());
+        let is_shared = now.since(self.last_used_at) < SHARING_WINDOW;
+        self.meta.pos.index >= at_least && (is_continued || is_shared)
+    }
+
+    fn expires_at(&self) -> Micros {
+        let timeout = if self.seems_finished { FINISHED_TIMEOUT } else { INTERRUPTED_TIMEOUT };
+        self.last_used_at.after(timeout)
+    }
+
     fn describe(&self) -> SnapshotDescription {
         let mut membership = Vec::new();
         codec::encode_membership_into(&self.meta.membership, &mut membership);
@@ -228,8 +303,9 @@ impl ActiveCheckpoint {
             let to = from.saturating_add(max_bytes as usize).min(description.len());
             return Ok(Bytes::copy_from_slice(description.get(from..to).unwrap_or_default()));
         }
-        // Verification leaves the table in the page cache, so the disk is read only once.
-        if !self.verified.contains(&table) {
+        // Verification leaves the table in the page cache, so the disk is read only once. A receiver that starts a table
+        // again may have found damage that is more recent than the last verification.
+        if offset == 0 || !self.verified.contains(&table) {
             self.checkpoint.verify_table(table)?;
             self.verified.insert(table);
         }
@@ -238,9 +314,4 @@ impl ActiveCheckpoint {
         bytes.truncate(len);
         Ok(bytes.into())
     }
-}
-
-/// Removes a checkpoint. On failure, the next start removes it.
-fn discard(home: &StoreHome, dir: &Path) {
-    let _removed_later = Checkpoint::discard(&*home.vfs, dir).is_err();
 }

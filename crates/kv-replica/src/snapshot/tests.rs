@@ -1,6 +1,6 @@
 //! Tests of snapshot transfer between two engines on one simulated disk.
 
-use std::{path::Path, sync::Arc};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use kv_state::{
     DATA, LiveStore, StoreHome,
@@ -159,6 +159,10 @@ fn damaged_tables_and_chunks_are_rejected() {
     let (news, _) = relay(&mut source, &mut receiver, begun, u32::MAX);
     let Some(SnapshotNews::Failed { reason, .. }) = news else { panic!("{news:?}") };
     assert!(reason.contains("/snapshot/1/sst/"), "names the file: {reason}");
+    assert!(!sender.now().damage().unwrap().is_empty(), "the engine knows");
+    let again = ask(&mut source, SnapshotAsk::Describe { at_least: LogIndex(1), begun: None });
+    assert!(matches!(again, Err(SnapshotRefusal::NotNow { .. })), "{again:?}");
+    assert_eq!(source.deadline(), None, "no checkpoint is made of a damaged engine");
 }
 
 #[test]
@@ -183,17 +187,95 @@ fn checkpoint_is_shared_and_expires() {
     write_table(&sender, 2);
     assert_eq!(describe(&mut source, 1, NOW), (false, 1), "the second shares it");
     assert_eq!(describe(&mut source, 2, NOW), (true, 2), "the third needs more");
-    let one = files(&vfs);
     write_table(&sender, 3);
-    let later = NOW.after(std::time::Duration::from_secs(60));
+    let later = NOW.after(Duration::from_secs(60));
     assert_eq!(describe(&mut source, 1, later), (true, 3), "a late receiver gets a fresh one");
-    assert!(files(&vfs) <= one + 2, "and the one before is gone");
-    source.expire(later);
-    assert!(files(&vfs) > 0, "it is in use");
+    source.expire(source.deadline().unwrap());
+    assert!(files(&vfs) > 0, "it was used later than the others");
     source.expire(source.deadline().unwrap());
     assert_eq!((files(&vfs), source.deadline()), (0, None), "removed when idle");
 
     describe(&mut source, 1, later);
     drop(self::source(&sender));
     assert_eq!(files(&vfs), 0, "leftovers are removed at startup");
+}
+
+/// A sender with three tables, and a receiver that has one and a half of them.
+struct HalfWay {
+    vfs: MemVfs,
+    sender: LiveStore,
+    source: SnapshotSource,
+    receiver: SnapshotReceiver,
+    next: Received,
+}
+
+impl HalfWay {
+    fn new() -> Self {
+        let vfs = MemVfs::new(1);
+        let (sender, live) = (store(&vfs, SENDER, 7), store(&vfs, "/receiver", 8));
+        (1..=3).for_each(|index| write_table(&sender, index));
+        let (mut source, mut receiver) = (source(&sender), receiver_for(&live, None));
+        let begun = receiver.handle(job(1));
+        let mut question = relay(&mut source, &mut receiver, begun, 3).1.unwrap();
+        if let SnapshotAsk::Read { max_bytes, .. } = &mut question.ask {
+            *max_bytes = 50 << 10;
+        }
+        let result = Ok(ask(&mut source, question.ask).unwrap());
+        let next = receiver.answer(SnapshotAnswer { id: question.id, result });
+        Self { vfs, sender, source, receiver, next }
+    }
+
+    /// Continues the fetch, and returns how it ends.
+    fn finish(&mut self) -> SnapshotNews {
+        let next = std::mem::take(&mut self.next);
+        relay(&mut self.source, &mut self.receiver, next, u32::MAX).0.unwrap()
+    }
+
+    fn has_checkpoint(&self) -> bool {
+        self.vfs.files().iter().any(|path| path.starts_with("/snapshot"))
+    }
+}
+
+#[test]
+fn second_receiver_does_not_restart_the_first() {
+    let mut it = HalfWay::new();
+    write_table(&it.sender, 4);
+    ask(&mut it.source, SnapshotAsk::Describe { at_least: LogIndex(4), begun: None }).unwrap();
+    let SnapshotNews::Staged { meta: staged, .. } = it.finish() else { panic!("restarted") };
+    assert_eq!(Some(staged), meta(LogIndex(3)));
+}
+
+#[test]
+fn receiver_keeps_what_a_newer_checkpoint_contains() {
+    let mut it = HalfWay::new();
+    // The sender restarts.
+    it.source = source(&it.sender);
+    assert!(matches!(it.finish(), SnapshotNews::Failed { .. }), "the checkpoint is gone");
+    it.next = it.receiver.handle(job(2));
+    let SnapshotNews::Staged { bytes, .. } = it.finish() else { panic!("not staged") };
+    assert!((140 << 10..180 << 10).contains(&bytes), "{bytes} bytes for a table and a half");
+    assert_eq!(it.vfs.list(Path::new("/receiver/incoming")).unwrap().len(), 1);
+}
+
+#[test]
+fn finished_transfer_releases_its_checkpoint() {
+    let mut it = HalfWay::new();
+    let soon = NOW.after(Duration::from_secs(15));
+    it.source.expire(soon);
+    assert!(matches!(it.finish(), SnapshotNews::Staged { .. }), "an interrupted one is kept");
+    it.source.expire(soon);
+    assert!(!it.has_checkpoint());
+}
+
+#[test]
+fn low_disk_space_releases_replaced_tables() {
+    let mut it = HalfWay::new();
+    let later = NOW.after(Duration::from_secs(15));
+    it.source.release_space(later);
+    assert!(it.has_checkpoint(), "it takes no space of its own");
+    it.sender.now().compact_all().unwrap();
+    it.source.release_space(NOW);
+    assert!(it.has_checkpoint(), "it is in use, and small");
+    it.source.release_space(later);
+    assert!(!it.has_checkpoint());
 }
