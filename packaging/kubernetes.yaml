@@ -72,7 +72,7 @@ spec:
                   matchLabels: {app.kubernetes.io/name: kv}
       containers:
         - name: kv
-          image: kv-server:0.4.0
+          image: kv-server:0.5.0
           env:
             - name: POD
               valueFrom: {fieldRef: {fieldPath: metadata.name}}

@@ -214,7 +214,7 @@ mod tests {
             assert_eq!(level.release(), release);
         }
         assert_eq!(kv_server::level::Level::NEWEST.get(), 5, "RELEASES has them all");
-        assert_eq!((first_release(0), first_release(5)), (None, None));
+        assert_eq!((first_release(0), first_release(6)), (None, None));
     }
 
     #[test]
@@ -255,12 +255,12 @@ mod tests {
 
     #[test]
     fn next_level_is_the_highest_common_one() {
-        let nodes = [node(1, "0.5.1", 5), node(2, "0.4.0", 4)];
-        assert_eq!(next(1, &nodes), (4, Vec::new()), "both support level 4");
-        let (possible, blocked) = next(4, &nodes);
-        assert_eq!((possible, blocked.len()), (5, 1));
-        // This client does not know which release was the first with level 5.
-        assert_eq!(blocked[0].1, "release 0.4.0 supports levels up to 4: install 0.5.1 or newer");
+        let nodes = [node(1, "0.6.1", 6), node(2, "0.5.0", 5)];
+        assert_eq!(next(1, &nodes), (5, Vec::new()), "both support level 5");
+        let (possible, blocked) = next(5, &nodes);
+        assert_eq!((possible, blocked.len()), (6, 1));
+        // This client does not know which release was the first with level 6.
+        assert_eq!(blocked[0].1, "release 0.5.0 supports levels up to 5: install 0.6.1 or newer");
     }
 
     #[test]

@@ -16,9 +16,10 @@ use raft_rpc::{
 };
 use tokio::io::AsyncWriteExt as _;
 
-/// The sample that has gained fields since it was introduced. The original file keeps the released encoding, the newest
-/// file has the current one, and a separate test checks that they share a prefix.
-const GROWN: &str = "kv answer, description";
+/// The samples that have gained fields since they were introduced. Earlier files keep the released encodings, the newest
+/// file has the current one, and separate tests check that the released ones are still read, and are a prefix of it.
+const GROWN: [&str; 2] = [DESCRIPTION, "kv answer, inspected, report"];
+const DESCRIPTION: &str = "kv answer, description";
 
 #[test]
 fn messages_match_golden_bytes() {
@@ -28,7 +29,7 @@ fn messages_match_golden_bytes() {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
         let mut found = String::new();
         let written = |sample: &&Sample| {
-            let since = if sample.name == GROWN { NEWEST_VERSION } else { sample.since };
+            let since = if GROWN.contains(&&*sample.name) { NEWEST_VERSION } else { sample.since };
             since == version
         };
         for sample in samples.iter().filter(written) {
@@ -38,11 +39,11 @@ fn messages_match_golden_bytes() {
             std::fs::write(&path, &found).expect("the golden file can be written");
         }
         let mut expected = std::fs::read_to_string(&path).expect("the golden file is there");
-        if version < NEWEST_VERSION
-            && let Some((before, after)) = expected.split_once(&format!("{GROWN}\n"))
-        {
-            let (_bytes, after) = after.split_once('\n').expect("its bytes");
-            expected = format!("{before}{after}");
+        for name in GROWN.iter().filter(|_| version < NEWEST_VERSION) {
+            if let Some((before, after)) = expected.split_once(&format!("{name}\n")) {
+                let (_bytes, after) = after.split_once('\n').expect("its bytes");
+                expected = format!("{before}{after}");
+            }
         }
         for (found, expected) in found.lines().zip(expected.lines()) {
             assert_eq!(found, expected, "the wire format of version {version} changed");
@@ -52,18 +53,37 @@ fn messages_match_golden_bytes() {
     }
 }
 
+/// Returns the encoding of a sample in the golden file of `version`, in hex.
+fn released(name: &str, version: u16) -> String {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/golden/v{version}.txt"));
+    let golden = std::fs::read_to_string(path).expect("the golden file is there");
+    let (_, after) = golden.split_once(&format!("{name}\n")).expect("it has the sample");
+    after.lines().next().expect("its bytes").trim().to_owned()
+}
+
 #[test]
-fn description_extends_the_0_2_0_encoding() {
-    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/v7.txt");
-    let golden = std::fs::read_to_string(golden).expect("the golden file is there");
-    let (_, of_0_2_0) = golden.split_once(&format!("{GROWN}\n")).expect("it has it");
-    let of_0_2_0 = of_0_2_0.lines().next().expect("its bytes").trim();
-    let today = samples().into_iter().find(|sample| sample.name == GROWN).expect("a sample");
+fn description_extends_the_released_encodings() {
+    let today = samples().into_iter().find(|sample| sample.name == DESCRIPTION).expect("a sample");
     let today = hex(&today.bytes);
     // The fields follow the frame length, kind, id, message variant and struct length.
     const BEFORE: usize = 2 * (4 + 1 + 8 + 1 + 1);
-    assert!(today.len() > of_0_2_0.len());
-    assert_eq!(today[BEFORE..of_0_2_0.len()], of_0_2_0[BEFORE..]);
+    for version in [7, 9] {
+        let released = released(DESCRIPTION, version);
+        assert!(today[BEFORE..].starts_with(&released[BEFORE..]), "version {version}");
+    }
+}
+
+#[test]
+fn grown_messages_of_0_4_0_are_decoded() {
+    for name in GROWN {
+        let released = released(name, 9);
+        let byte = |at| u8::from_str_radix(&released[at..at + 2], 16).expect("hex");
+        let bytes: Vec<u8> = (0..released.len()).step_by(2).map(byte).collect();
+        let again = rewrite(Side::KvResponse, &bytes, 9).expect(name).expect("a whole frame");
+        // Both end with the time of the last backup, or with the fields that follow the description.
+        let last_field = &released[released.len() - 6..];
+        assert!(again.len() >= bytes.len() && hex(&again).contains(last_field), "{name}");
+    }
 }
 
 #[test]

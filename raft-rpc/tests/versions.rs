@@ -90,7 +90,7 @@ async fn version_refusal_is_readable_by_0_1_0() {
     let mut ancient = hello(1, "0.1.0", (6, 6)).encode();
     ancient[12] = 5;
     let (error, answer) = send_raw(&ancient).await;
-    assert_eq!(error.to_string(), "speaks protocol version 5, supported is 6 to 9");
+    assert_eq!(error.to_string(), "speaks protocol version 5, supported is 6 to 10");
     let refusal = answer.expect("answered").refusal;
     assert_eq!(refusal, Some(Refusal::Version { found: 5, supported: 6 }));
 }

@@ -13,8 +13,21 @@ use std::{
 
 use crate::process::Programs;
 
-/// The crates of a release.
-const CRATES: [&str; 5] = ["raft-core", "raft-rpc", "lsm-store", "kv-client", "kv-server"];
+/// The crates of all releases. Cargo ignores the settings for those that a release does not have.
+const CRATES: [&str; 12] = [
+    "raft-core",
+    "raft-rpc",
+    "lsm-store",
+    "kv-client",
+    "kv-server",
+    "kv-units",
+    "kv-types",
+    "etcd-wire",
+    "kv-state",
+    "kv-replica",
+    "kv-node",
+    "etcd-gateway",
+];
 
 /// Dependency declarations of the first release, each with a replacement that has today's features. With different
 /// features, these crates and their dependents would be compiled again.
@@ -62,6 +75,13 @@ pub const V0_1_0: Release = Release {
 pub const V0_3_0: Release = Release {
     number: "0.3.0",
     commit: "11416ffa70512f5785f4fbc34740a7dba46a6974",
+    align_features: None,
+};
+
+/// The first release with named members, blob files and continuous backups.
+pub const V0_4_0: Release = Release {
+    number: "0.4.0",
+    commit: "d7b03ee9f6d25df9106b2272a3fb9c81ae983943",
     align_features: None,
 };
 

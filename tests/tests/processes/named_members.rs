@@ -284,7 +284,7 @@ fn joining_needs_a_fitting_certificate_and_is_audited() {
 fn follows_the_procedures_of_etcd() {
     let mut fleet = Fleet::new(3);
     let peers = fleet.peers();
-    // A majority of the initial members suffices, even for requests that need the newest feature level.
+    // A majority of the initial members suffices, even for requests that need feature level 4.
     (0..2).for_each(|at| fleet.start_as_etcd(at, &peers, "new"));
     fleet.wait_for_log(0, "ready to serve client requests");
     fleet.wait_for_log(0, "established TCP streaming connection with remote peer");
@@ -293,6 +293,10 @@ fn follows_the_procedures_of_etcd() {
     );
     fleet.start_as_etcd(2, &peers, "new");
     fleet.wait_for_voters(0, &[0, 1, 2]);
+    let newest = format!("level {0}\tpossible {0}", kv_server::level::Level::NEWEST);
+    wait_for("the newest level", || {
+        text(&fleet.kvctl(0, "upgrade")).contains(&newest).then_some(())
+    });
 
     // A lost disk is refused in every state, until its member has been removed and added again.
     fleet.wipe(2);

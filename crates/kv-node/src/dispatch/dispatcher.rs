@@ -229,9 +229,10 @@ impl Dispatcher {
             )
     }
 
-    /// Waits while a new cluster is about to reach its first feature level. It does not while a member is missing.
-    pub(crate) async fn wait_for_first_level(&self, wait_max: Duration) {
-        let (target, mut level) = (self.local.first_level(), self.consensus.level.subscribe());
+    /// Waits while a new cluster is about to reach the feature level `wanted`, or its first level if that is lower.
+    pub(crate) async fn wait_for_first_level(&self, wanted: Level, wait_max: Duration) {
+        let target = self.local.first_level().min(wanted);
+        let mut level = self.consensus.level.subscribe();
         if self.is_about_to_reach(target) {
             drop(timeout(wait_max, level.wait_for(|level| *level >= target)).await);
         }

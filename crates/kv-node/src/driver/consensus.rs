@@ -203,7 +203,10 @@ impl ConsensusDriver {
             change.or_else(|| self.promotions.due(now, membership, || self.consensus.peers()));
         if let Some(change) = change {
             self.consensus.handle(now, ConsensusInput::ChangeMembership { change, waiter });
-        } else if let Some(to) = self.bootstrap.due(now, &self.gate.applied(), membership) {
+        } else if let Some(to) = self
+            .bootstrap
+            .due(now, &self.gate.applied(), membership, || self.peers.cluster().programs())
+        {
             let programs = self.peers.cluster().programs();
             self.consensus.handle(now, ConsensusInput::RaiseLevel { to, programs, waiter });
         }

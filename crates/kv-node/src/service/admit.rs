@@ -20,8 +20,9 @@ use raft_rpc::{
 
 use super::{Op, Operation, RequestContext, Service, locks::joined_queue, sessions::PooledTag};
 use crate::{
-    auth::AuthContext, base::read_request::ReadRequest, handle::work::misdirected,
-    monitor::inspection::is_diagnostic, telemetry::audit::ResponseRecord,
+    auth::AuthContext, base::read_request::ReadRequest, dispatch::bootstrap::CLIENT_LEVEL,
+    handle::work::misdirected, monitor::inspection::is_diagnostic,
+    telemetry::audit::ResponseRecord,
 };
 
 /// `etcd.max-txn-ops` applies to the comparisons and to each branch, while the native limit counts all three together.
@@ -169,7 +170,8 @@ impl Service {
             && ctx.protocol.server_retries()
             && self.dispatcher.is_about_to_reach(level)
         {
-            Box::pin(self.dispatcher.wait_for_first_level(timeout / 2)).await;
+            Box::pin(self.dispatcher.wait_for_first_level(level.max(CLIENT_LEVEL), timeout / 2))
+                .await;
         }
         if let Request::Write(WriteRequest { operation: WriteOperation::Access(change), .. }) =
             &mut request

@@ -9,7 +9,10 @@ use raft_rpc::{
 };
 
 use super::{ConnInfo, Protocol, RequestContext, Service, Transport};
-use crate::auth::{AuthContext, Principal, refusal};
+use crate::{
+    auth::{AuthContext, Principal, refusal},
+    dispatch::bootstrap::CLIENT_LEVEL,
+};
 
 /// How long a request waits for this node to apply the latest changes to users and roles.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -130,9 +133,9 @@ impl Service {
         }
     }
 
-    /// Returns the feature level, after waiting for a new cluster to reach its first.
+    /// Returns the feature level, after waiting for a new cluster to reach the one that clients need.
     pub async fn settled_level(&self, timeout: Duration) -> Level {
-        self.dispatcher.wait_for_first_level(timeout).await;
+        self.dispatcher.wait_for_first_level(CLIENT_LEVEL, timeout).await;
         *self.dispatcher.consensus.level.borrow()
     }
 

@@ -9,6 +9,7 @@ use kv_replica::pipeline::{Attempt, Decision, RequestKind, Retries};
 use kv_state::{
     StateReader,
     access::{Keys, Need, Rules},
+    level::Level,
 };
 use raft_core::{NodeId, RoleKind};
 use raft_rpc::{AccessBackup, Inspection, NodeDescription, NodeStatus, WireError};
@@ -53,7 +54,7 @@ impl Service {
         // the level, and a low one then does mean an upgrade.
         let may_rise = self.local.may_bootstrap || self.view.applied().index < self.local.log_end;
         if may_rise && self.view.role().leader.is_some() {
-            self.dispatcher.wait_for_first_level(FIRST_LEVEL_TIMEOUT).await;
+            self.dispatcher.wait_for_first_level(Level::NEWEST, FIRST_LEVEL_TIMEOUT).await;
         }
         self.disclose(ctx, describe(&self.monitor).await)
     }

@@ -151,9 +151,9 @@ impl Importer {
         {
             pause().await;
         }
-        // A cluster that has been restarted does not raise its first level by itself.
-        if self.service.view().applied().level < Level::FOUR {
-            self.kv.cluster().raise_level(Level::FOUR.get()).await?;
+        // The leader of named members raises the level by itself, to the highest that they support.
+        while self.service.view().applied().level < Level::FOUR {
+            pause().await;
         }
         let (dir, wal_dir) = (self.dir.clone(), self.wal_dir.clone());
         let member =
