@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use jsonwebtoken::{Header, Validation, errors::ErrorKind};
+use jsonwebtoken::{Header, Validation, errors::ErrorKind, get_current_timestamp};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -15,6 +15,11 @@ pub(super) struct Claims {
     pub(super) username: String,
     /// Some issuers write every number with a fraction or an exponent.
     revision: f64,
+    /// The library skips a time that it cannot parse (CVE-2026-25537), so the optional ones are parsed here.
+    #[serde(default)]
+    nbf: f64,
+    #[serde(default, rename = "iat")]
+    _issued_at: f64,
 }
 
 impl Claims {
@@ -43,12 +48,16 @@ pub(super) fn sign(
 pub(super) fn verify(config: &JwtConfig, token: &str) -> Result<Claims, &'static str> {
     let mut validation = Validation::new(config.algorithm);
     validation.set_required_spec_claims(&["exp"]);
-    (validation.leeway, validation.validate_nbf, validation.validate_aud) = (0, true, false);
-    match jsonwebtoken::decode(token, &config.verifying_key, &validation) {
+    (validation.leeway, validation.validate_aud) = (0, false);
+    match jsonwebtoken::decode::<Claims>(token, &config.verifying_key, &validation) {
+        Ok(token) if token.claims.nbf.round() > get_current_timestamp() as f64 => {
+            Err("the JWT is not valid yet: check its claim nbf, and the clocks")
+        }
         Ok(token) => Ok(token.claims),
         Err(error) if *error.kind() == ErrorKind::ExpiredSignature => Err(refusal::EXPIRED),
         Err(_) => Err(
-            "the JWT is invalid: check its method and key, and the claims username, revision and exp",
+            "the JWT is invalid: check its method and key, and the claims username, revision and exp; \
+             exp, nbf and iat must be numbers",
         ),
     }
 }
@@ -115,6 +124,29 @@ mod tests {
             claims.as_object_mut().unwrap().remove(claim);
             assert!(!is_valid(Algorithm::RS256, key, &claims), "without {claim}");
         }
+    }
+
+    #[test]
+    fn time_claims_must_be_numbers() {
+        let config = load("sign-method=ES256,priv-key=p256.key").unwrap();
+        let (past, future) = (now().as_secs() - 600, now().as_secs() + 600);
+        let is_valid = |claim: &str, value: serde_json::Value| {
+            let mut claims = json!({ "username": "ci", "revision": 1, "exp": future });
+            claims[claim] = value;
+            let key = config.signing_key.as_ref().unwrap();
+            let token = jsonwebtoken::encode(&Header::new(config.algorithm), &claims, key);
+            verify(&config, &token.unwrap()).is_ok()
+        };
+        for (claim, valid) in [("nbf", past), ("iat", past), ("exp", future)] {
+            assert!(is_valid(claim, json!(valid)) && is_valid(claim, json!(valid as f64 + 0.5)));
+            let texts = [json!(past.to_string()), json!(future.to_string())];
+            let others = [json!(null), json!(true), json!([valid]), json!({ "at": valid })];
+            for value in texts.into_iter().chain(others) {
+                assert!(!is_valid(claim, value.clone()), "{claim}: {value}");
+            }
+        }
+        assert!(!is_valid("nbf", json!(future)));
+        assert!(!is_valid("nbf", json!(1e30)), "too large for the library");
     }
 
     #[test]
