@@ -1,21 +1,19 @@
 //! The status of the cluster, merged from what each node reports.
 //!
-//! Each node reports separately (see `survey`), so no leader is needed. If nodes disagree, the leader of the highest
-//! term wins, provided that it is up: a leader that no node can reach is probably dead, even if its followers still
-//! name it.
+//! Each node reports separately (see `survey`), so no leader is needed. `health` draws the conclusions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use raft_rpc::{Inspection, NodeDescription, NodeStatus, OLDEST_VERSION, Role};
+use raft_rpc::{Inspection, NodeDescription, NodeStatus, OLDEST_VERSION};
 use tokio::time::{Instant, sleep};
 
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Effect, Error, ErrorKind, Result};
-use crate::health::{Contact, Health, is_redacted};
+use crate::health::{Contact, is_redacted, rules};
 use crate::job::NodeInfo;
 use crate::survey::{Relayed, Survey, TIMED_OUT, fetch_status};
 use crate::upgrade::{LevelBlocker, NOT_CONTACTED, next_level};
@@ -67,8 +65,8 @@ pub struct ClusterStatus {
     pub revision: u64,
     /// The cluster's id, 32 hexadecimal digits; `None` if no node responded.
     pub cluster_id: Option<String>,
-    /// True if the cluster has a leader and a quorum, and is not stalled, diverged or partly restored. A full cluster
-    /// counts as healthy: it serves reads, and the deletes that free space.
+    /// True if the cluster has a leader and a quorum, is not stalled, diverged or partly restored, and a quorum has
+    /// intact data. A full cluster counts as healthy: it serves reads, and the deletes that free space.
     pub healthy: bool,
     /// All known members, by id, followed by endpoints that could not be matched to a member.
     pub nodes: Vec<NodeReport>,
@@ -212,16 +210,11 @@ impl ClusterStatus {
     /// ```
     #[must_use]
     pub fn voters_to_spare(&self) -> Option<usize> {
-        let healthy = self.voters().filter(|node| node.is_healthy()).count();
-        match self.health() {
-            Health::Unknown | Health::NoQuorum | Health::NoLeader | Health::Stalled => None,
-            Health::Diverged | Health::Restoring | Health::Full | Health::Ok => {
-                Some(healthy.saturating_sub(self.quorum_size()))
-            }
-        }
+        self.rules().voters_to_spare()
     }
 
     /// Returns the known voters.
+    #[cfg(feature = "cli")]
     pub(crate) fn voters(&self) -> impl Iterator<Item = &NodeReport> {
         self.nodes.iter().filter(|node| node.voter == Some(true))
     }
@@ -403,20 +396,11 @@ fn node_reports(survey: &Survey) -> Vec<NodeReport> {
     nodes.into_values().chain(unmatched).collect()
 }
 
-/// Finds the leader and its term.
-fn find_leader(nodes: &[NodeReport]) -> Option<(&NodeReport, u64)> {
-    let statuses = nodes.iter().flat_map(|node| &node.status);
-    // The highest term, since a deposed leader may not have noticed yet.
-    let (term, id) = statuses.filter_map(|status| Some((status.term, status.leader?))).max()?;
-    let leader = nodes.iter().find(|node| node.id == Some(id))?;
-    let leads = leader.status.as_ref().map_or(leader.is_up(), |it| it.role == Role::Leader);
-    leads.then_some((leader, term))
-}
-
 /// Merges the responses of the nodes.
 fn merge(survey: &Survey) -> ClusterStatus {
     let nodes = node_reports(survey);
-    let (leader, term) = find_leader(&nodes).unzip();
+    let (leader, term) = rules(&nodes).leader().map(|(leader, term)| (leader.id, term)).unzip();
+    let leader = leader.and_then(|id| nodes.iter().find(|node| node.id == Some(id)));
     let leader_for = leader.map(|leader| Duration::from_millis(leader.details.leads_for_ms));
     // The level never decreases: a node that reports a lower one is behind with the log.
     let reachable = nodes.iter().filter(|node| node.is_reachable());
@@ -436,15 +420,16 @@ fn merge(survey: &Survey) -> ClusterStatus {
         level_possible,
         level_blocked,
     };
-    status.healthy = matches!(status.health(), Health::Ok | Health::Full);
+    status.healthy = status.health().is_healthy();
     status
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use raft_rpc::{Levels, MemberStatus, PeerStatus, StorageState};
+    use raft_rpc::{Levels, MemberStatus, PeerStatus, Role, StorageState};
 
     use super::*;
+    use crate::health::Health;
 
     pub(crate) fn status(id: u64, role: Role, term: u64, leader: Option<u64>) -> NodeStatus {
         let members = (1..=4)

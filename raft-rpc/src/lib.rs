@@ -74,6 +74,8 @@ pub use handshake::{
     ClusterId, HELLO_BYTES_MAX, HELLO_TIMEOUT, HandshakeError, Hello, Port, Purpose, StorageId,
 };
 pub use kv::*;
+#[doc(hidden)]
+pub use kv_types::health;
 pub use kv_types::{
     ANONYMOUS, AccessBackup, AccessChange, AccessReport, AdminRequest, AdminResponse,
     BCRYPT_COST_MAX, CLIENT_FRAME_BYTES, Change, ChangeLog, Check, Compare, CompareKeys, Condition,

@@ -513,6 +513,9 @@ pub struct NodeDescription {
     pub member_names: Vec<(u64, String)>,
     /// The time of the state in the latest recorded backup, in milliseconds since the Unix epoch; 0 if there is none.
     pub backup_unix_ms: u64,
+    /// The members that have made no progress for a while: this node if it cannot get a snapshot, and if it is the leader, the
+    /// followers that do not respond or do not catch up.
+    pub stuck_members: Vec<u64>,
 }
 
 /// A member of the cluster.

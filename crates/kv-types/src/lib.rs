@@ -12,6 +12,8 @@ mod change_log;
 pub mod decode_budget;
 mod error;
 mod growing;
+#[doc(hidden)]
+pub mod health;
 mod inspection;
 mod kv;
 mod lock_key;

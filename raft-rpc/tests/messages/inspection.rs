@@ -29,6 +29,7 @@ pub(super) fn description() -> NodeDescription {
         }),
         member_names: vec![(2, "kv-1".to_owned())],
         backup_unix_ms: 1_772_356_200_123,
+        stuck_members: vec![4],
     }
 }
 

@@ -50,5 +50,6 @@ return modules.then(([bytes, { NOTATIONS, notationFor }, { diff }, json, status]
   const titles = (...nodes) => status.problems({ nodes, problem: null, to_spare: 0 }).map(({ title }) => title);
   same(titles(member(1, 4), member(2, 4), member(3, 4), { id: 4, is_up: false }), ["Node 4 is down."], "a dead node");
   same(titles(member(1, 3), member(2, 3), member(3, "1, 2")), ["Nodes 1 and 2:", "Node 3:"], "a broken link");
+  same(titles({ id: 4, is_up: true, problem: "it is stuck" }), ["Node 4:"], "a stuck node");
   return null;
 });

@@ -2,7 +2,7 @@
 
 use std::process::Stdio;
 
-use kv_server::cli::probe::wait_until;
+use kv_server::{cli::probe::wait_until, level::Level};
 use lsm_store::rng::SplitMix64;
 use raft_core::NodeId;
 use serde_json::Value;
@@ -67,7 +67,7 @@ pub(crate) async fn full_cluster() -> Cluster {
     cluster.set_extra_arguments(&["--quota-size", "64KiB", "--storage-flush-idle", "1s"]);
     cluster.start_all();
     let endpoint = cluster.endpoint(node(1));
-    await_status(&cluster, &endpoint, |status| status["level"] == 4).await;
+    await_status(&cluster, &endpoint, |status| status["level"] == Level::NEWEST.get()).await;
     let (client, mut rng) = (cluster.client().await, SplitMix64::new(1));
     client.put("balance", "100").await.unwrap();
     let blob: Vec<u8> = (0..16_000).flat_map(|_| rng.below(u64::MAX).to_le_bytes()).collect();

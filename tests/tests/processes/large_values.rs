@@ -153,7 +153,7 @@ async fn blob_files_survive_conversion_snapshots_and_compaction() {
 
     let finish =
         async || secured.client.cluster().finish_upgrade().await.map_err(|error| error.to_string());
-    assert_eq!(wait_until(WAIT_LIMIT, finish).await, Ok(4));
+    assert_eq!(wait_until(WAIT_LIMIT, finish).await, Ok(kv_server::level::Level::NEWEST.get()));
     // It dies before or during its conversion.
     secured.cluster.kill(node(3));
     secured.cluster.start(node(3));

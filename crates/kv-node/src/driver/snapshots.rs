@@ -168,6 +168,9 @@ impl SnapshotThread {
             let result = Err("the request could not be sent".to_owned());
             self.inbox.push(SnapshotWork::Response(SnapshotAnswer { id: request.id, result }));
         }
+        if let Some(bytes) = self.receiver.remaining_bytes() {
+            self.telemetry.progress.lock().snapshot_lacks(bytes);
+        }
         let Some(news) = news else { return };
         let since = |id| match self.fetching {
             Some((fetching, since)) if fetching == id => millis(since),
@@ -179,11 +182,13 @@ impl SnapshotThread {
             }
             SnapshotNews::Staged { id, meta, bytes } => {
                 let (index, took_ms) = (meta.pos.index.0, since(*id));
+                self.telemetry.progress.lock().snapshot_received();
                 self.telemetry.metrics.snapshots_received.add(1);
                 self.telemetry.metrics.snapshot_bytes_received.add(*bytes);
                 tracing::info!(target: LOG_TARGET, index, bytes, took_ms, "snapshot received");
             }
             SnapshotNews::Failed { reason, .. } => {
+                self.telemetry.progress.lock().snapshot_failed();
                 if self.telemetry.refusals.is_new("snapshot", reason) {
                     tracing::warn!(target: LOG_TARGET, %reason, "cannot get a snapshot yet; retrying");
                 }

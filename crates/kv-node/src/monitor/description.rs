@@ -42,6 +42,7 @@ pub(crate) async fn describe(monitor: &Monitor) -> NodeDescription {
         client_addr_hint: monitor.telemetry.addresses.client_hint(),
         member_names: named.map(|(id, it)| (id.get(), it.name.clone())).collect(),
         backup_unix_ms: monitor.state.applied().backup_unix_ms,
+        stuck_members: monitor.telemetry.progress.lock().stuck().to_vec(),
     }
 }
 
@@ -90,6 +91,7 @@ impl Redact for NodeDescription {
             is_restoring: self.is_restoring,
             is_misaddressed: self.is_misaddressed,
             member_names: self.member_names,
+            stuck_members: self.stuck_members,
             ..Self::default()
         }
     }

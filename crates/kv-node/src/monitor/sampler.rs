@@ -15,6 +15,7 @@ use rustix::time::{ClockId, clock_gettime};
 use tokio::time::MissedTickBehavior;
 
 use crate::{
+    handle::work::Replica,
     monitor::Monitor,
     platform::{Process, file_system_magic, memory_limit},
     telemetry::{
@@ -163,7 +164,9 @@ impl Sampler {
     }
 
     async fn measure(&self, last: &mut Last) -> Sample {
-        let replica = self.monitor.replica_status().await.status;
+        let Replica { status: replica, peers, .. } = self.monitor.replica_status().await;
+        let (own, now) = (replica.node_id, Duration::from_micros(self.monitor.local.clock.now().0));
+        self.monitor.telemetry.progress.lock().sample(now, own, replica.last_index, &peers);
         let log_writes = self.monitor.telemetry.metrics.log_write.counts();
         let log_write_p99 = log_writes.since(&last.log_writes).quantile(0.99);
         last.log_writes = log_writes;

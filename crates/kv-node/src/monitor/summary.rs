@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kv_state::level::RELEASE;
-use raft_rpc::{NodeDescription, NodeStatus, Role, StorageState};
+use raft_rpc::{NodeDescription, NodeStatus, Role, StorageState, health::Member};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -84,10 +84,9 @@ impl NodeSummary {
             for_s: now.saturating_sub(alarm.since).as_secs(),
         };
         let alarms = monitor.telemetry.alarms.lock().all().map(view).collect();
-        let is_member = matches!(status.role, Role::Follower | Role::Leader | Role::Learner);
-        let is_full = status.storage == StorageState::Full;
-        // A node over its quota still replicates.
-        let can_store = status.storage == StorageState::Ok || is_full && description.has_disk_space;
+        let (id, is_voter) = (status.id, status.voter);
+        let member = Member { id, is_voter, is_up: true, status: Some(status), description };
+        let is_candidate = matches!(status.role, Role::PreCandidate | Role::Candidate);
         let usage = monitor.capacity.usage();
         Self {
             id: status.id,
@@ -99,8 +98,8 @@ impl NodeSummary {
             revision: status.revision,
             last_index: status.last_index,
             applied_index: status.applied_index,
-            is_sound: is_member && can_store,
-            is_full,
+            is_sound: member.reports_no_fault() && !is_candidate,
+            is_full: status.storage == StorageState::Full,
             is_stalled: status.storage == StorageState::Stalled,
             is_diverged: description.is_diverged,
             is_restoring: description.is_restoring,

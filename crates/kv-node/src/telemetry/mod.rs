@@ -7,6 +7,7 @@ pub(crate) mod audit;
 pub(crate) mod divergence;
 pub mod metrics;
 pub mod plaintext;
+pub(crate) mod progress;
 pub mod rates;
 pub mod refusals;
 pub(crate) mod slow_requests;
@@ -19,7 +20,8 @@ use raft_core::LogIndex;
 
 use self::{
     addresses::Addresses, alarms::Alarms, audit::Audit, divergence::StateChecks, metrics::Metrics,
-    plaintext::PlainText, rates::Rates, refusals::RefusedLog, slow_requests::SlowRequests,
+    plaintext::PlainText, progress::Progress, rates::Rates, refusals::RefusedLog,
+    slow_requests::SlowRequests,
 };
 use crate::base::local::LocalNode;
 
@@ -39,6 +41,7 @@ pub struct Telemetry {
     pub(crate) rates: ArcSwap<Rates>,
     pub(crate) addresses: Addresses,
     pub(crate) divergence: Mutex<StateChecks>,
+    pub(crate) progress: Mutex<Progress>,
 }
 
 impl Telemetry {
@@ -55,6 +58,7 @@ impl Telemetry {
             rates: ArcSwap::default(),
             addresses: Addresses::default(),
             divergence: Mutex::new(StateChecks::new(local.id, applied)),
+            progress: Mutex::default(),
         }
     }
 }

@@ -166,6 +166,13 @@ impl SnapshotReceiver {
         }
     }
 
+    /// Returns the number of bytes that are still to be received, once the list of tables is known.
+    #[must_use]
+    pub fn remaining_bytes(&self) -> Option<u64> {
+        let Stage::Tables { incoming, .. } = &self.current.as_ref()?.stage else { return None };
+        Some(incoming.wanted().iter().map(|table| table.len - table.offset).sum())
+    }
+
     /// Removes the received data. On failure, the next start removes it.
     fn remove(&mut self) {
         self.begun = None;

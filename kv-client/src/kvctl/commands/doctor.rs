@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use raft_rpc::NodeDescription;
 
+use super::status::await_catch_up;
 use super::{builder, overview};
 use crate::health::{Contact, Health};
 use crate::kvctl::args::{DEFAULT_ENDPOINTS, Format, Global};
@@ -54,11 +55,19 @@ pub(crate) async fn doctor(global: &Global) -> Result<(), Failure> {
         tokio::time::sleep(SETTLE_TIME).await;
         status = kv.cluster().report().await;
     }
+    let index = status.rules().commit_index();
+    let is_final = |it: &ClusterStatus| {
+        let rules = it.rules();
+        let mut learners =
+            it.nodes.iter().filter(|it| it.voter == Some(false)).filter_map(|it| it.id);
+        learners.all(|id| rules.keeps_up(id, index) || !rules.is_healthy(id))
+    };
+    let mut status = await_catch_up(&kv, status, is_final).await;
     // Default endpoints without a node are not a problem.
     if status.anyone_answered() && global.endpoints.join(",") == DEFAULT_ENDPOINTS {
         status.nodes.retain(|node| node.id.is_some());
     }
-    let findings = examine(&status);
+    let findings = examine(&status, index);
     for Finding { is_problem, what, fix } in &findings {
         let kind = if *is_problem { "problem" } else { "advice" };
         match output.format() {
@@ -96,13 +105,14 @@ pub(crate) async fn doctor(global: &Global) -> Result<(), Failure> {
     }
 }
 
-/// Returns all findings, problems first.
-fn examine(status: &ClusterStatus) -> Vec<Finding> {
+/// Returns all findings, problems first. Members have had time to reach the commit index `index`.
+fn examine(status: &ClusterStatus, index: u64) -> Vec<Finding> {
     let mut found = Vec::from_iter(examine_health(status));
     found.extend(examine_data(status));
     found.extend(report_skipped_checks(status));
     for node in &status.nodes {
         found.extend(examine_node(status, node));
+        found.extend(examine_progress(status, node, index));
     }
     found.extend(examine_client_addresses(status));
     found.extend(examine_voters(status));
@@ -136,15 +146,22 @@ fn examine_health(status: &ClusterStatus) -> Option<Finding> {
             Finding::problem(what, "give the addresses of more nodes with --endpoints")
         }),
         // If one node has moved, the silent ones may have moved with it.
-        Health::NoQuorum if is_any_moved || running.count() >= status.quorum_size() => outage(
-            "start a majority of the voters at their registered addresses, then move them one at a time",
-        ),
+        Health::NoQuorum if is_any_moved || running.count() >= status.rules().quorum_size() => {
+            outage(
+                "start a majority of the voters at their registered addresses, then move them one at a time",
+            )
+        }
         Health::NoQuorum => outage(
             "start the nodes that are down, and check the network between them; only if a majority is lost for good: \
              kv-server recover --help",
         ),
         Health::NoLeader => outage("check the disks of the voters, and the network between them"),
-        Health::Stalled => impaired("check the disks of the stalled nodes, or restart those nodes"),
+        Health::Stalled => {
+            impaired("check the disks and connections of the stalled nodes, or restart those nodes")
+        }
+        Health::Damaged => impaired(
+            "keep all nodes running, so that they can repair each other; their alarms say what is left to do",
+        ),
         Health::Restoring => {
             impaired("wait for it, or run `kvctl snapshot restore` or `kvctl import` again")
         }
@@ -157,7 +174,7 @@ fn examine_health(status: &ClusterStatus) -> Option<Finding> {
 fn examine_data(status: &ClusterStatus) -> Option<Finding> {
     let what = match overview::differing(status) {
         Some(groups) => format!("the data of nodes {groups} differ"),
-        None if status.is_diverged() => "the nodes have diverged".to_owned(),
+        None if status.rules().is_diverged() => "the nodes have diverged".to_owned(),
         None => return None,
     };
     let fix = "from level 3 on, a node that differs from a majority repairs itself; otherwise replace it: \
@@ -238,20 +255,27 @@ fn examine_node(status: &ClusterStatus, report: &NodeReport) -> Vec<Finding> {
         let (what, fix) = split_fix(&problem, "see kvctl status -v for details");
         Finding::problem(format!("node {id}: {what}"), fix)
     });
-    let mut found: Vec<Finding> = reported.collect();
-    let Ok(node) = &report.status else { return found };
-    let newest =
-        status.nodes.iter().filter_map(|it| Some(it.status.as_ref().ok()?.commit_index)).max();
-    let lacks = newest.unwrap_or(0).saturating_sub(node.last_index);
+    reported.collect()
+}
+
+/// Reports a node that lags, and a learner that could be promoted. A stuck node is among the problems already.
+fn examine_progress(status: &ClusterStatus, report: &NodeReport, index: u64) -> Option<Finding> {
+    let rules = status.rules();
+    let node = report.status.as_ref().ok().filter(|node| !rules.is_stuck(node.id))?;
+    let (id, lacks) = (node.id, index.saturating_sub(node.last_index));
     if lacks > LAG_MAX {
         let fix =
             "compare its disk and its network with those of the others; it catches up by itself";
-        found.push(Finding::problem(format!("node {id} lacks {lacks} entries"), fix));
-    } else if node.role == Role::Learner && report.is_healthy() {
+        Some(Finding::problem(format!("node {id} lacks {lacks} entries"), fix))
+    } else if node.role != Role::Learner || !rules.is_healthy(id) {
+        None
+    } else if rules.keeps_up(id, index) {
         let what = format!("node {id} has no vote, though it keeps up");
-        found.push(Finding::advice(what, format!("kvctl members promote {id} --wait 60s")));
+        Some(Finding::advice(what, format!("kvctl members promote {id} --wait 60s")))
+    } else {
+        let what = format!("node {id} has no vote, and has not caught up with a leader");
+        Some(Finding::advice(what, "wait, and watch its progress with kvctl status"))
     }
-    found
 }
 
 /// Reports the age of the last backup. That is only advice, since the store cannot know of backups by other means.
@@ -414,7 +438,11 @@ mod tests {
         let line = |it: Finding| {
             format!("{}{}: {}", if it.is_problem { "!" } else { "" }, it.what, it.fix)
         };
-        examine(status).into_iter().map(line).filter(|line| line != EVEN).collect()
+        examine(status, status.rules().commit_index())
+            .into_iter()
+            .map(line)
+            .filter(|line| line != EVEN)
+            .collect()
     }
 
     #[test]
@@ -481,7 +509,7 @@ mod tests {
 
     #[test]
     fn advice_is_not_a_problem() {
-        let even = examine(&cluster([true; 4]));
+        let even = examine(&cluster([true; 4]), 0);
         assert_eq!((even.len(), even[0].is_problem), (1, false), "{even:?}");
         let mut two = cluster([true; 4]);
         two.nodes.truncate(2);
@@ -492,6 +520,27 @@ mod tests {
         let expected = "node 4 has no vote, though it keeps up: kvctl members promote 4 --wait 60s";
         assert_eq!(reported(&learner), [expected]);
     }
+
+    #[test]
+    fn learner_that_is_behind_stuck_or_damaged_is_not_to_be_promoted() {
+        let mut status = cluster([true; 4]);
+        status.nodes[3].voter = Some(false);
+        change(&mut status, 4, |node| node.role = Role::Learner);
+        change(&mut status, 1, |node| (node.commit_index, node.last_index) = (500, 500));
+        let behind = "node 4 has no vote, and has not caught up with a leader: wait, and watch its progress with kvctl status";
+        assert_eq!(reported(&status), [behind]);
+
+        let mut stuck = status.clone();
+        stuck.nodes[3].details.stuck_members = vec![4];
+        assert_eq!(reported(&stuck), [format!("!node 4: {}", raft_rpc::health::STUCK)]);
+
+        change(&mut status, 4, |it| (it.last_index, it.storage) = (500, StorageState::Quarantined));
+        assert_eq!(
+            reported(&status),
+            ["!node 4: storage quarantined: see kvctl status -v for details"]
+        );
+    }
+
     #[test]
     fn reports_differences_between_nodes() {
         let mut status = cluster([true; 4]);

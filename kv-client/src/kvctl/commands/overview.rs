@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use raft_rpc::health::STUCK;
+
 use super::status::{connected_peers, role, storage};
 use super::upgrade::{levels, release};
 use crate::health::{Contact, Health};
@@ -13,6 +15,8 @@ use crate::{ClusterStatus, NodeReport, NodeStatus};
 /// The hint for a node that redacts its status.
 pub(super) const NEEDS_OPERATE: &str =
     "this needs the permission `operate`: log in as a user with the role operator or root";
+
+pub(super) const DIVERGED: &str = "the nodes have diverged, so reads may be wrong";
 
 const NODES: [&str; 5] = ["node", "address", "role", "behind", "problem"];
 
@@ -33,7 +37,7 @@ pub(super) fn print(
         }
         None => output.fact("leader", Emphasis::Alarm, "none")?,
     }
-    let is_intact = status.healthy && status.voters().all(NodeReport::is_healthy);
+    let is_intact = status.healthy && status.voters().all(|node| status.is_node_healthy(node));
     let emphasis = if is_intact { Emphasis::None } else { Emphasis::Alarm };
     output.fact("voters", emphasis, &quorum(status))?;
     if let Some((emphasis, text)) = agreement(status) {
@@ -43,7 +47,7 @@ pub(super) fn print(
         output.fact("problem", Emphasis::Alarm, impairment)?;
     }
     output.line("")?;
-    let newest = statuses(status).map(|(_, node)| node.commit_index).max().unwrap_or(0);
+    let newest = status.rules().commit_index();
     output.emphasized_table(&NODES, status.nodes.iter().map(|node| row(status, node, newest)))?;
     if verbose {
         return print_details(output, status);
@@ -65,7 +69,8 @@ pub(super) fn is_misaddressed(node: &NodeReport) -> bool {
 pub(super) fn impairment(status: &ClusterStatus) -> Option<&'static str> {
     match status.health() {
         Health::Stalled => Some("the cluster is stalled, so writes do not complete"),
-        Health::Diverged => Some("the nodes have diverged, so reads may be wrong"),
+        Health::Diverged => Some(DIVERGED),
+        Health::Damaged => Some("too few voters have intact data, so some reads may fail"),
         Health::Restoring => {
             Some("a snapshot restore or an import from etcd is incomplete, so keys may be missing")
         }
@@ -90,7 +95,7 @@ pub(super) fn quorum(status: &ClusterStatus) -> String {
     let voters = status.voters().count();
     let up = status.voters().filter(|node| node.can_vote()).count();
     let more = if up == voters { "" } else { "more " };
-    let (needed, health) = (status.quorum_size(), status.health());
+    let (needed, health) = (status.rules().quorum_size(), status.health());
     match status.voters_to_spare() {
         _ if voters == 0 => "unknown, as no node answers".to_owned(),
         None if health == Health::Unknown => {
@@ -113,7 +118,7 @@ fn statuses(status: &ClusterStatus) -> impl Iterator<Item = (&NodeReport, &NodeS
 
 /// Formats the groups of nodes whose data differs at the same applied index: `(1, 3) and (2)`.
 pub(super) fn differing(status: &ClusterStatus) -> Option<String> {
-    let different = status.state_hashes().into_values().find(|same| same.len() > 1)?;
+    let different = status.rules().state_hashes().into_values().find(|same| same.len() > 1)?;
     let groups = different.values().map(|nodes| {
         let ids: Vec<String> = nodes.iter().map(ToString::to_string).collect();
         format!("({})", ids.join(", "))
@@ -126,10 +131,10 @@ fn agreement(status: &ClusterStatus) -> Option<(Emphasis, String)> {
     if let Some(groups) = differing(status) {
         return Some((Emphasis::Alarm, format!("INCONSISTENT: nodes {groups} differ")));
     }
-    if status.is_diverged() {
+    if status.rules().is_diverged() {
         return Some((Emphasis::Alarm, "INCONSISTENT: the divergence check has failed".to_owned()));
     }
-    let hashes = status.state_hashes();
+    let hashes = status.rules().state_hashes();
     let compared = statuses(status).filter(|(report, _)| !report.is_redacted()).count();
     let (_, newest) = hashes.last_key_value()?;
     let same = newest.values().map(Vec::len).sum::<usize>();
@@ -159,7 +164,7 @@ fn row(status: &ClusterStatus, report: &NodeReport, newest: u64) -> (Emphasis, V
         Err(_) if report.client_addr.is_empty() => (Emphasis::Alarm, "unstarted", "-".to_owned()),
         Err(_) => (Emphasis::Alarm, "down", "-".to_owned()),
         Ok(node) => {
-            let emphasis = match (report.is_healthy(), report.id == status.leader) {
+            let emphasis = match (status.is_node_healthy(report), report.id == status.leader) {
                 (false, _) => Emphasis::Alarm,
                 (true, true) => Emphasis::Strong,
                 (true, false) => Emphasis::None,
@@ -178,23 +183,34 @@ pub(super) fn root_problems(status: &ClusterStatus, report: &NodeReport) -> Vec<
     let peers = report.status.iter().flat_map(|node| &node.peers).map(|peer| peer.id);
     let implied: Vec<String> =
         peers.filter(|id| is_down(*id)).map(|id| format!("no connection to node {id}:")).collect();
-    let mut problems = problems(report);
+    let mut problems = problems(status, report);
     problems.retain(|problem| !implied.iter().any(|implied| problem.starts_with(implied)));
     problems
 }
 
 /// Returns a node's problems, the shortest first.
-fn problems(report: &NodeReport) -> Vec<String> {
+fn problems(status: &ClusterStatus, report: &NodeReport) -> Vec<String> {
     match &report.status {
         Err(_) if report.is_up() => Vec::new(),
         Err(failure) => vec![short(failure, &report.client_addr)],
         Ok(node) => {
             let state = storage(node.storage);
             let storage = (state != "ok").then(|| format!("storage {state}"));
-            let alarms = node.alarms.iter().map(|alarm| escape(alarm.as_bytes()));
-            storage.into_iter().chain(alarms).collect()
+            storage
+                .into_iter()
+                .chain(alarms(status, node).map(|it| escape(it.as_bytes())))
+                .collect()
         }
     }
+}
+
+/// Returns the alarms of a node, preceded by one that it may not know of itself.
+pub(super) fn alarms<'a>(
+    status: &ClusterStatus,
+    node: &'a NodeStatus,
+) -> impl Iterator<Item = &'a str> + use<'a> {
+    let stuck = status.rules().is_stuck(node.id).then_some(STUCK);
+    stuck.into_iter().chain(node.alarms.iter().map(String::as_str))
 }
 
 /// Strips the address and the OS error code from a connection failure.
@@ -245,7 +261,7 @@ fn print_details(output: &mut Output, status: &ClusterStatus) -> Result<(), Fail
     output.table(&header, statuses(status).map(counters).collect())?;
     // The first table may have truncated these.
     for report in &status.nodes {
-        for problem in problems(report) {
+        for problem in problems(status, report) {
             output.line(&format!("node {}: {problem}", id(report)))?;
         }
     }

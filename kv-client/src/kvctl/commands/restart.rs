@@ -5,20 +5,17 @@
 
 use std::time::{Duration, Instant};
 
+use raft_rpc::health::Restart;
 use tokio::time::sleep;
 
-use super::overview::{impairment, is_misaddressed};
-use super::status::POLL;
-use crate::health::Health;
+use super::overview::{DIVERGED, is_misaddressed};
+use super::status::{POLL, await_catch_up};
 use crate::kvctl::args::Format;
 use crate::kvctl::failure::Failure;
 use crate::kvctl::json::Object;
 use crate::kvctl::output::{Output, escape};
 use crate::kvctl::progress::Progress;
-use crate::{Client, ClusterStatus, NodeReport};
-
-/// The maximum lag of a voter.
-const LAG_MAX: Duration = Duration::from_secs(1);
+use crate::{Client, ClusterStatus};
 
 /// The result of the check, with its reason.
 #[derive(PartialEq, Eq, Debug)]
@@ -64,75 +61,57 @@ pub(super) async fn restart(
     if is_safe { Ok(()) } else { Err(Failure::Problem) }
 }
 
-/// Polls for up to [`LAG_MAX`] until enough voters have reached the initial commit index.
+/// Gives the other voters time to reach the initial commit index.
 async fn check_restart(kv: &Client, node: u64) -> Result<Verdict, Failure> {
     let first = kv.cluster().status().await.map_err(Failure::Read)?;
     if !first.nodes.iter().any(|it| it.id == Some(node)) {
         let hint = "`kvctl members list` shows all members";
         return Err(Failure::usage(format!("node {node} is not a member of the cluster"), hint));
     }
-    let index = first.nodes.iter().filter_map(commit_index).max().unwrap_or(0);
-    // Not earlier: unreachable addresses can delay the first report by more than the limit.
-    let started = Instant::now();
-    let mut status = first;
-    loop {
-        let verdict = without(&status, node, index);
-        if matches!(verdict, Verdict::Safe(_)) || started.elapsed() >= LAG_MAX {
-            return Ok(verdict);
-        }
-        sleep(POLL).await;
-        status = kv.cluster().report().await;
-    }
+    let index = first.rules().commit_index();
+    let is_safe = |it: &ClusterStatus| matches!(without(it, node, index), Verdict::Safe(_));
+    Ok(without(&await_catch_up(kv, first, is_safe).await, node, index))
 }
 
-fn commit_index(node: &NodeReport) -> Option<u64> {
-    node.status.as_ref().ok().map(|status| status.commit_index)
-}
-
-/// Checks whether the other voters include a quorum whose logs reach `index`.
+/// Words the verdict on whether the other voters include a quorum whose logs reach `index`.
 fn without(status: &ClusterStatus, node: u64, index: u64) -> Verdict {
-    let needed = status.quorum_size();
-    let others = || status.voters().filter(|it| it.id != Some(node));
-    let lacks = |it: &NodeReport| {
-        it.status.as_ref().map_or(index, |status| index.saturating_sub(status.last_index))
-    };
-    let is_healthy = |it: &NodeReport| it.is_reachable() && it.is_healthy();
-    let ready = others().filter(|it| is_healthy(it) && lacks(it) == 0);
-    let ready: Vec<String> = ready.filter_map(|it| it.id).map(|id| id.to_string()).collect();
-    if status.leader.is_none() {
-        return Verdict::Unsafe("the cluster has no leader".to_owned());
-    }
-    // A diverged node is about to restart by itself, and needs the others for its repair.
-    if let Some(reason) = impairment(status).filter(|_| status.health() == Health::Diverged) {
-        return Verdict::Unsafe(reason.to_owned());
-    }
-    if ready.len() >= needed {
-        let transfer = match status.leader == Some(node) {
-            true => format!("; node {node} leads and hands over first"),
-            false => String::new(),
-        };
-        return Verdict::Safe(format!("{} keep the quorum{transfer}", listed(&ready)));
-    }
-    // Report a lagging node first: it catches up by itself, whereas an unhealthy one needs an operator.
-    let unhealthy = others().find(|it| !is_healthy(it));
-    let behind = others().filter(|it| is_healthy(it) && lacks(it) > 0).min_by_key(|it| lacks(it));
-    let id = |it: &NodeReport| it.id.unwrap_or_default();
-    Verdict::Unsafe(match (behind, unhealthy) {
-        (Some(behind), _) => {
-            format!("node {} lacks {} entries; try again soon", id(behind), lacks(behind))
+    let rules = status.rules();
+    Verdict::Unsafe(match rules.restart(node, index) {
+        Restart::Safe { quorum } => {
+            let quorum: Vec<String> = quorum.iter().map(ToString::to_string).collect();
+            let transfer = match status.leader == Some(node) {
+                true => format!("; node {node} leads and hands over first"),
+                false => String::new(),
+            };
+            return Verdict::Safe(format!("{} keep the quorum{transfer}", listed(&quorum)));
         }
-        (None, Some(unhealthy)) => match &unhealthy.status {
-            Ok(_impaired) => format!("node {} has a problem: kvctl doctor", id(unhealthy)),
-            Err(_failure) if unhealthy.is_up() => {
-                format!("the progress of node {} is unknown: add it to --endpoints", id(unhealthy))
-            }
-            Err(problem) if is_misaddressed(unhealthy) => {
-                format!("node {}: {}", id(unhealthy), escape(problem.as_bytes()))
-            }
-            Err(_failure) => format!("node {} does not answer: start it first", id(unhealthy)),
-        },
-        (None, None) => format!("of {} voters {needed} are needed", status.voters().count()),
+        Restart::NoLeader => "the cluster has no leader".to_owned(),
+        Restart::Diverged => DIVERGED.to_owned(),
+        Restart::Behind { id, entries } => {
+            format!("node {id} lacks {entries} entries; try again soon")
+        }
+        Restart::Unhealthy { id } => describe_unhealthy(status, id),
+        Restart::TooFewVoters => {
+            format!("of {} voters {} are needed", status.voters().count(), rules.quorum_size())
+        }
     })
+}
+
+fn describe_unhealthy(status: &ClusterStatus, id: u64) -> String {
+    let report = status.nodes.iter().find(|it| it.id == Some(id));
+    match report.map(|it| (it, &it.status)) {
+        Some((it, Ok(_))) if status.is_node_healthy(it) => {
+            format!("node {id} does not follow the leader; try again soon")
+        }
+        Some((_, Ok(_))) | None => format!("node {id} has a problem: kvctl doctor"),
+        Some((it, Err(_))) if it.is_up() => {
+            format!("the progress of node {id} is unknown: add it to --endpoints")
+        }
+        Some((it, Err(problem))) if is_misaddressed(it) => {
+            format!("node {id}: {}", escape(problem.as_bytes()))
+        }
+        Some((_, Err(_))) => format!("node {id} does not answer: start it first"),
+    }
 }
 
 /// Joins ids as `1`, `1 and 3` or `1, 3 and 4`.

@@ -4,6 +4,8 @@
 
 use std::time::{Duration, Instant};
 
+use raft_rpc::health::CATCH_UP_TIME;
+
 use crate::{ClusterStatus, NodeReport, NodeStatus, Role, StorageState};
 
 use super::restart::restart;
@@ -43,7 +45,8 @@ pub(crate) async fn status(global: &Global, args: Status) -> Result<(), Failure>
     }
     output.flush()?;
     // The table and the JSON document already include this.
-    if output.format() == Format::Plain && status.voters().any(|node| !node.is_healthy()) {
+    if output.format() == Format::Plain && status.voters().any(|node| !status.is_node_healthy(node))
+    {
         narrate(&format!("voters: {}", overview::quorum(&status)));
     }
     if let Some(impairment) =
@@ -71,6 +74,21 @@ pub(super) async fn report(kv: &crate::Client) -> Result<ClusterStatus, Failure>
     }
 }
 
+/// Reports again until `is_final` accepts a report, for as long as a member may take to catch up with `status`.
+pub(super) async fn await_catch_up(
+    kv: &crate::Client,
+    mut status: ClusterStatus,
+    is_final: impl Fn(&ClusterStatus) -> bool,
+) -> ClusterStatus {
+    // Not earlier: unreachable addresses can delay the first report by more than the limit.
+    let started = Instant::now();
+    while !is_final(&status) && started.elapsed() < CATCH_UP_TIME {
+        tokio::time::sleep(POLL).await;
+        status = kv.cluster().report().await;
+    }
+    status
+}
+
 fn document(status: &ClusterStatus) -> Object {
     let leader_for_ms = status.leader_for.and_then(|time| u64::try_from(time.as_millis()).ok());
     Object::new()
@@ -85,10 +103,10 @@ fn document(status: &ClusterStatus) -> Object {
         .with("level", status.level)
         .with("level_possible", status.level_possible)
         .with_list("level_blocked", upgrade::blockers(status))
-        .with_list("nodes", status.nodes.iter().map(node_document).collect())
+        .with_list("nodes", status.nodes.iter().map(|node| node_document(status, node)).collect())
 }
 
-fn node_document(report: &NodeReport) -> Object {
+fn node_document(status: &ClusterStatus, report: &NodeReport) -> Object {
     let object =
         Object::new().with("id", report.id).with("client_addr", report.client_addr.as_str());
     let object = report.name.iter().fold(object, |object, name| object.with("name", name.as_str()));
@@ -122,12 +140,13 @@ fn node_document(report: &NodeReport) -> Object {
         .with("version", node.version.as_str())
         .with("levels", upgrade::levels_document(report))
         .with("storage", storage(node.storage))
-        .with("alarms", node.alarms.clone())
+        .with("alarms", overview::alarms(status, node).map(str::to_owned).collect::<Vec<_>>())
         .with("elections", node.elections)
         .with("role_changes", node.role_changes)
         .with("connection_changes", node.connection_changes)
         .with("forwarded", node.forwarded)
         .with_list("peers", peers)
+        .with("healthy", status.is_node_healthy(report))
 }
 
 const HEADER: [&str; 12] = [
@@ -155,11 +174,11 @@ fn summary(status: &ClusterStatus) -> String {
     )
 }
 
-fn row(report: &NodeReport) -> Vec<String> {
+fn row(status: &ClusterStatus, report: &NodeReport) -> Vec<String> {
     let id = report.id.map_or_else(|| "?".to_owned(), |id| id.to_string());
     let mut row = vec![id, escape(report.client_addr.as_bytes())];
     match &report.status {
-        Ok(node) => row.extend(node_cells(node)),
+        Ok(node) => row.extend(node_cells(status, node)),
         Err(error) => {
             row.push(format!("unreachable: {}", escape(error.as_bytes())));
             row.resize(HEADER.len(), "-".to_owned());
@@ -177,14 +196,14 @@ pub(super) fn connected_peers(node: &NodeStatus, separator: &str) -> String {
     format!("{connected}{separator}{}", node.peers.len())
 }
 
-fn node_cells(node: &NodeStatus) -> Vec<String> {
+fn node_cells(status: &ClusterStatus, node: &NodeStatus) -> Vec<String> {
     let role = if node.voter {
         role(node.role).to_owned()
     } else {
         format!("{}, no voter", role(node.role))
     };
     let mut storage = storage(node.storage).to_owned();
-    for alarm in &node.alarms {
+    for alarm in overview::alarms(status, node) {
         storage.push_str("; ");
         storage.push_str(&escape(alarm.as_bytes()));
     }
@@ -206,7 +225,7 @@ fn print_plain(output: &mut Output, status: &ClusterStatus) -> Result<(), Failur
     output.line(&summary(status))?;
     output.line(&HEADER.join("\t"))?;
     for report in &status.nodes {
-        output.line(&row(report).join("\t"))?;
+        output.line(&row(status, report).join("\t"))?;
     }
     Ok(())
 }
@@ -218,6 +237,7 @@ const fn condition(health: Health) -> &'static str {
         Health::NoLeader => "no_leader",
         Health::Stalled => "stalled",
         Health::Diverged => "diverged",
+        Health::Damaged => "damaged",
         Health::Restoring => "restoring",
         Health::Full => "full",
         Health::Ok => "ok",

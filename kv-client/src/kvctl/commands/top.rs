@@ -52,6 +52,8 @@ struct Node {
     #[serde(default)]
     is_up: bool,
     restart: Restart,
+    /// Absent before release 0.5.0.
+    problem: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -136,8 +138,9 @@ fn print(output: &mut Output, cluster: &ClusterView) -> Result<(), Failure> {
     output.line("")?;
     output.emphasized_table(&HEADER, cluster.nodes.iter().map(row))?;
     for node in &cluster.nodes {
-        for alarm in node.view.iter().flat_map(|view| &view.alarms) {
-            output.line(&format!("node {}: {}", node.id, escape(alarm.text.as_bytes())))?;
+        let alarms = node.view.iter().flat_map(|view| &view.alarms).map(|alarm| &alarm.text);
+        for text in node.problem.iter().chain(alarms) {
+            output.line(&format!("node {}: {}", node.id, escape(text.as_bytes())))?;
         }
     }
     Ok(())

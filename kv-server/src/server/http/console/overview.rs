@@ -1,6 +1,7 @@
 //! [`Overview`]: the state of all nodes, and whether each is safe to restart.
 //!
-//! Each member is queried over its peer port, at most once a second however many browsers are open.
+//! Each member is queried over its peer port, at most once a second however many browsers are open, and again while it
+//! catches up. The verdicts are those of [`raft_rpc::health`].
 
 use std::{
     io,
@@ -19,15 +20,23 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use kv_node::service::{NodeSummary, Service};
-use raft_core::NodeId;
-use raft_rpc::{Connector, Inspection};
+use raft_core::{Membership, NodeId};
+use raft_rpc::{
+    Connector, Inspection, NodeDescription, NodeStatus, Role, SelfReport, StorageState,
+    health::{self, CATCH_UP_TIME, Health, STUCK},
+};
 use serde::Serialize;
-use tokio::{sync::Mutex, time::timeout};
+use tokio::{
+    sync::Mutex,
+    time::{sleep, timeout},
+};
 
 /// The timeout for fetching a member's summary over HTTP.
 const FETCH_TIMEOUT: Duration = Duration::from_millis(800);
 /// The time for which an overview is cached.
 const CACHE_TTL: Duration = Duration::from_secs(1);
+/// The pause before members that lag are queried again.
+const CATCH_UP_POLL: Duration = Duration::from_millis(100);
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 /// The body of `/cluster.json`.
@@ -66,6 +75,22 @@ struct Member {
     /// The reason why `view` is missing.
     error: String,
     restart: Restart,
+    /// Whether a quorum could rely on the node.
+    is_healthy: bool,
+    /// A problem that is not among the node's own alarms.
+    problem: Option<&'static str>,
+}
+
+/// The result of querying one member.
+#[derive(Debug)]
+struct Observation {
+    id: NodeId,
+    address: String,
+    is_voter: bool,
+    is_up: bool,
+    status: Option<NodeStatus>,
+    description: NodeDescription,
+    view: Result<NodeSummary, String>,
 }
 
 /// An assessment of whether the cluster stays available while a node restarts.
@@ -102,42 +127,44 @@ impl Overview {
     }
 
     async fn collect(&self) -> ClusterView {
-        let (members, ctx) = (&self.service.view().membership(), &self.service.internal_context());
-        let nodes = members.nodes().iter().map(|(id, info)| async move {
-            let inspection = self.service.inspect(ctx, id.get()).await;
-            let is_up = matches!(inspection, Inspection::Report(_) | Inspection::Connected { .. });
-            let view = match inspection {
-                Inspection::Report(report) => {
-                    serde_json::from_str(&report.node_json).map_err(io::Error::other)
-                }
-                Inspection::Connected { .. } => self.fetch_summary(*id, &info.client_addr).await,
-                Inspection::Misaddressed(reason) | Inspection::Unreachable(reason) => {
-                    Err(io::Error::other(reason))
-                }
-            };
-            let (view, error) = match view {
-                Ok(view) => (Some(view), String::new()),
-                Err(error) => (None, error.to_string()),
-            };
-            let restart = Restart { is_safe: false, reason: String::new() };
-            let (address, is_voter) = (info.client_addr.clone(), members.is_voter(*id));
-            Member { id: id.get(), address, is_voter, is_up, view, error, restart }
-        });
-        let mut nodes = join_all(nodes).await;
-        let restarts: Vec<Restart> =
-            nodes.iter().map(|node| assess_restart(&nodes, node.id)).collect();
-        nodes.iter_mut().zip(restarts).for_each(|(node, restart)| node.restart = restart);
-        let views = || nodes.iter().filter_map(|node| node.view.as_ref());
-        let cluster_id = self.service.view().cluster_id().map(|id| id.to_string());
-        ClusterView {
-            id: cluster_id.unwrap_or_default(),
-            told_by: self.service.view().id().get(),
-            leader: leader(&nodes),
-            revision: views().map(|view| view.revision).max().unwrap_or_default(),
-            to_spare: to_spare(&nodes),
-            problem: problem(&nodes),
-            nodes,
+        let members = &self.service.view().membership();
+        let mut nodes = join_all(members.nodes().keys().map(|id| self.observe(members, *id))).await;
+        let (index, started) = (rules(&nodes).commit_index(), Instant::now());
+        loop {
+            let lagging = lagging(&nodes, index);
+            if lagging.is_empty() || started.elapsed() >= CATCH_UP_TIME {
+                break;
+            }
+            sleep(CATCH_UP_POLL).await;
+            let again = nodes.iter_mut().filter(|node| lagging.contains(&node.id));
+            join_all(again.map(|node| async { *node = self.observe(members, node.id).await }))
+                .await;
         }
+        let cluster_id = self.service.view().cluster_id().map(|id| id.to_string());
+        judge(&nodes, index, cluster_id.unwrap_or_default(), self.service.view().id())
+    }
+
+    async fn observe(&self, members: &Membership, id: NodeId) -> Observation {
+        let address = members.nodes().get(&id).map(|it| it.client_addr.clone()).unwrap_or_default();
+        let inspection = self.service.inspect(&self.service.internal_context(), id.get()).await;
+        let is_up = matches!(inspection, Inspection::Report(_) | Inspection::Connected { .. });
+        let (report, view) = match inspection {
+            Inspection::Report(report) => {
+                let SelfReport { status, description, node_json } = report.into_inner();
+                let view = serde_json::from_str(&node_json).map_err(|error| error.to_string());
+                (Some((status, description.into_inner())), view)
+            }
+            Inspection::Connected { .. } => {
+                let view = self.fetch_summary(id, &address).await.map_err(|it| it.to_string());
+                (view.as_ref().ok().map(report_of_old_node), view)
+            }
+            Inspection::Misaddressed(reason) | Inspection::Unreachable(reason) => {
+                (None, Err(reason))
+            }
+        };
+        let (status, description) = report.unzip();
+        let (is_voter, description) = (members.is_voter(id), description.unwrap_or_default());
+        Observation { id, address, is_voter, is_up, status, description, view }
     }
 
     /// Fetches the view of a node before release 0.4.0 from its client port.
@@ -177,94 +204,130 @@ impl Overview {
     }
 }
 
-/// Returns the leader of the highest term, provided that it is up.
-fn leader(nodes: &[Member]) -> Option<u64> {
-    let views = nodes.iter().filter_map(|node| node.view.as_ref());
-    let (_term, id) = views.filter_map(|view| Some((view.term, view.leader?))).max()?;
-    let node = nodes.iter().find(|node| node.id == id && node.is_up)?;
-    node.view.as_ref().is_none_or(|view| view.leader == Some(id)).then_some(id)
-}
-
-fn quorum_size(nodes: &[Member]) -> usize {
-    nodes.iter().filter(|node| node.is_voter).count() / 2 + 1
-}
-
-/// Returns whether a quorum is up apart from the nodes that are `excluded`.
-fn has_quorum_without(nodes: &[Member], excluded: impl Fn(&NodeSummary) -> bool) -> bool {
-    let up = nodes.iter().filter(|node| node.is_voter && node.is_up);
-    up.filter(|node| !node.view.as_ref().is_some_and(&excluded)).count() >= quorum_size(nodes)
-}
-
-fn to_spare(nodes: &[Member]) -> Option<usize> {
-    let without_view = nodes.iter().filter(|it| it.is_voter && it.is_up && it.view.is_none());
-    let healthy = healthy(nodes, None).count() + without_view.count();
-    let works = leader(nodes).is_some() && has_quorum_without(nodes, |view| view.is_stalled);
-    works.then(|| healthy.saturating_sub(quorum_size(nodes)))
-}
-
-fn is_diverged(nodes: &[Member]) -> bool {
-    let views = || nodes.iter().flat_map(|node| &node.view).filter(|it| !it.state_hash.is_empty());
-    views().any(|a| {
-        a.is_diverged
-            || views().any(|b| a.applied_index == b.applied_index && a.state_hash != b.state_hash)
-    })
-}
-
-/// Judges the cluster by the same rules as `kvctl status`.
-fn problem(nodes: &[Member]) -> Option<&'static str> {
-    if !has_quorum_without(nodes, |_view| false) {
-        return Some("no quorum: nothing can be written");
-    }
-    let Some(leader) = leader(nodes) else { return Some("no leader: nothing can be written") };
-    let leader = nodes.iter().flat_map(|node| &node.view).find(|view| view.id == leader);
-    if leader.is_some_and(|it| it.is_stalled) || !has_quorum_without(nodes, |it| it.is_stalled) {
-        Some("stalled: writes do not complete")
-    } else if is_diverged(nodes) {
-        Some("diverged: reads may be wrong")
-    } else if leader.is_some_and(|it| it.is_restoring) {
-        Some("incomplete restore: keys may be missing")
-    } else if leader.is_some_and(|it| it.is_full)
-        || !has_quorum_without(nodes, |it| it.is_full && !it.is_sound)
-    {
-        Some("full: puts, new leases and imports are refused")
-    } else {
-        None
-    }
-}
-
-/// Returns the healthy voters that are caught up, except for `without`.
-fn healthy(nodes: &[Member], without: Option<u64>) -> impl Iterator<Item = &Member> {
-    let logs = nodes.iter().filter_map(|node| node.view.as_ref());
-    // A second's worth of entries does not count as lag.
-    let leader = logs.max_by_key(|view| view.last_index);
-    let wanted = leader.map_or(0, |it| it.last_index.saturating_sub(it.figures.writes.max(1_000)));
-    nodes.iter().filter(move |node| {
-        let is_sound = |view: &NodeSummary| view.is_sound && view.last_index >= wanted;
-        node.is_voter && Some(node.id) != without && node.view.as_ref().is_some_and(is_sound)
-    })
-}
-
-fn assess_restart(nodes: &[Member], id: u64) -> Restart {
-    let needed = quorum_size(nodes);
-    let others: Vec<String> = healthy(nodes, Some(id)).map(|node| node.id.to_string()).collect();
-    let keep_quorum = match &*others {
-        [only] => format!("node {only} keeps the quorum"),
-        [first @ .., last] => format!("nodes {} and {last} keep the quorum", first.join(", ")),
-        [] => String::new(),
+/// Derives the facts that the rules need from the summary of a node before release 0.4.0.
+fn report_of_old_node(view: &NodeSummary) -> (NodeStatus, NodeDescription) {
+    let status = NodeStatus {
+        id: view.id,
+        cluster_id: String::new(),
+        version: view.release.clone(),
+        role: match &*view.role {
+            "leader" => Role::Leader,
+            "follower" => Role::Follower,
+            "learner" => Role::Learner,
+            "candidate" => Role::Candidate,
+            _ => Role::Quarantined,
+        },
+        voter: view.role != "learner",
+        term: view.term,
+        leader: view.leader,
+        revision: view.revision,
+        last_index: view.last_index,
+        commit_index: view.applied_index,
+        applied_index: view.applied_index,
+        state_hash: view.state_hash.clone(),
+        // Such a summary does not say why a node is not sound. A full disk is the usual reason.
+        storage: if view.is_sound || view.role == "candidate" {
+            StorageState::Ok
+        } else {
+            StorageState::Full
+        },
+        alarms: Vec::new(),
+        elections: 0,
+        role_changes: 0,
+        connection_changes: 0,
+        forwarded: 0,
+        members: Vec::new(),
+        peers: Vec::new(),
     };
-    let (is_safe, reason) = match leader(nodes) {
-        None => (false, "the cluster has no leader".to_owned()),
-        Some(_) if is_diverged(nodes) => (false, "the nodes have diverged".to_owned()),
-        Some(_) if others.len() < needed => (
-            false,
-            format!("a quorum needs {needed} healthy voters, and {} would remain", others.len()),
-        ),
-        Some(leader) if leader == id => {
-            (true, format!("{keep_quorum}; leadership is transferred first"))
+    (status, NodeDescription::default())
+}
+
+fn rules(nodes: &[Observation]) -> health::Cluster<'_> {
+    let members = nodes.iter().map(|node| health::Member {
+        id: node.id.get(),
+        is_voter: node.is_voter,
+        is_up: node.is_up,
+        status: node.status.as_ref(),
+        description: &node.description,
+    });
+    members.collect()
+}
+
+/// Returns the voters that may yet reach `index`.
+fn lagging(nodes: &[Observation], index: u64) -> Vec<NodeId> {
+    let rules = rules(nodes);
+    let voters = nodes.iter().filter(|node| node.is_voter).map(|node| node.id);
+    voters.filter(|id| rules.is_replicating(id.get()) && !rules.keeps_up(id.get(), index)).collect()
+}
+
+/// Applies the rules to members that have had time to reach the commit index `index`.
+fn judge(nodes: &[Observation], index: u64, id: String, told_by: NodeId) -> ClusterView {
+    let rules = rules(nodes);
+    let member = |node: &Observation| Member {
+        id: node.id.get(),
+        address: node.address.clone(),
+        is_voter: node.is_voter,
+        is_up: node.is_up,
+        view: node.view.clone().ok(),
+        error: node.view.as_ref().err().cloned().unwrap_or_default(),
+        restart: describe_restart(&rules, node.id.get(), index),
+        is_healthy: rules.is_healthy(node.id.get()),
+        problem: rules.is_stuck(node.id.get()).then_some(STUCK),
+    };
+    ClusterView {
+        id,
+        told_by: told_by.get(),
+        leader: rules.leader().map(|(leader, _term)| leader.id),
+        revision: nodes.iter().flat_map(|it| &it.status).map(|it| it.revision).max().unwrap_or(0),
+        to_spare: rules.voters_to_spare(),
+        problem: describe_health(rules.health()),
+        nodes: nodes.iter().map(member).collect(),
+    }
+}
+
+const fn describe_health(health: Health) -> Option<&'static str> {
+    Some(match health {
+        // This node has tried to reach all members, so those that have not reported are down for it.
+        Health::Unknown | Health::NoQuorum => "no quorum: nothing can be written",
+        Health::NoLeader => "no leader: nothing can be written",
+        Health::Stalled => "stalled: writes do not complete",
+        Health::Diverged => "diverged: reads may be wrong",
+        Health::Damaged => "damaged: too few voters have intact data",
+        Health::Restoring => "incomplete restore: keys may be missing",
+        Health::Full => "full: puts, new leases and imports are refused",
+        Health::Ok => return None,
+    })
+}
+
+fn describe_restart(rules: &health::Cluster<'_>, id: u64, index: u64) -> Restart {
+    let verdict = rules.restart(id, index);
+    let reason = match &verdict {
+        health::Restart::Safe { quorum } => {
+            let ids: Vec<String> = quorum.iter().map(ToString::to_string).collect();
+            let keep_quorum = match &*ids {
+                [first @ .., last] if !first.is_empty() => {
+                    format!("nodes {} and {last} keep the quorum", first.join(", "))
+                }
+                only => format!("node {} keeps the quorum", only.concat()),
+            };
+            match rules.leader() {
+                Some((leader, _term)) if leader.id == id => {
+                    format!("{keep_quorum}; leadership is transferred first")
+                }
+                Some(_) | None => keep_quorum,
+            }
         }
-        Some(_) => (true, keep_quorum),
+        health::Restart::NoLeader => "the cluster has no leader".to_owned(),
+        health::Restart::Diverged => "the nodes have diverged".to_owned(),
+        health::Restart::Behind { id, entries } => {
+            format!("the quorum needs node {id}, which lacks {entries} entries")
+        }
+        health::Restart::Unhealthy { id } => {
+            format!("the quorum needs node {id}, which is down or not healthy")
+        }
+        health::Restart::TooFewVoters => "the other voters are too few for a quorum".to_owned(),
     };
-    Restart { is_safe, reason }
+    Restart { is_safe: matches!(verdict, health::Restart::Safe { .. }), reason }
 }
 
 #[cfg(test)]
@@ -272,52 +335,61 @@ mod tests {
     use super::*;
 
     /// Returns voters with these last log indexes, where `None` is a node that is down. The first is the leader.
-    fn cluster(logs: &[Option<u64>]) -> Vec<Member> {
-        let member = |(id, end): (u64, &Option<u64>)| Member {
-            id,
-            address: String::new(),
-            is_voter: true,
-            is_up: end.is_some(),
-            view: end.map(|last_index| NodeSummary {
+    fn cluster(logs: [Option<u64>; 3]) -> Vec<Observation> {
+        let observe = |(id, end): (u64, Option<u64>)| {
+            let view = end.map(|last_index| NodeSummary {
                 id,
                 last_index,
                 is_sound: true,
                 leader: Some(1),
                 role: if id == 1 { "leader" } else { "follower" }.to_owned(),
                 ..NodeSummary::default()
-            }),
-            error: String::new(),
-            restart: Restart { is_safe: false, reason: String::new() },
+            });
+            Observation {
+                id: NodeId::new(id).unwrap(),
+                address: String::new(),
+                is_voter: true,
+                is_up: end.is_some(),
+                status: view.as_ref().map(|view| report_of_old_node(view).0),
+                description: NodeDescription::default(),
+                view: view.ok_or_else(String::new),
+            }
         };
-        (1..).zip(logs).map(member).collect()
+        (1..).zip(logs).map(observe).collect()
     }
 
-    fn verdict(nodes: &[Member], id: u64) -> (bool, String) {
-        let Restart { is_safe, reason } = assess_restart(nodes, id);
+    fn view(nodes: &[Observation]) -> ClusterView {
+        judge(nodes, 9_000, String::new(), nodes[0].id)
+    }
+
+    fn verdict(nodes: &[Observation], id: usize) -> (bool, String) {
+        let Restart { is_safe, reason } = view(nodes).nodes.swap_remove(id - 1).restart;
         (is_safe, reason)
     }
 
     #[test]
     fn stalled_leader_is_a_problem_but_missing_view_is_not() {
-        let mut nodes = cluster(&[Some(9); 3]);
-        nodes[0].view.as_mut().unwrap().is_stalled = true;
-        assert_eq!(problem(&nodes), Some("stalled: writes do not complete"));
-        nodes[0].view = None;
-        assert_eq!((leader(&nodes), problem(&nodes), to_spare(&nodes)), (Some(1), None, Some(1)));
+        let mut nodes = cluster([Some(9_000); 3]);
+        nodes[0].status.as_mut().unwrap().storage = StorageState::Stalled;
+        assert_eq!(view(&nodes).problem, Some("stalled: writes do not complete"));
+        nodes[0].status = None;
+        let ClusterView { leader, problem, to_spare, .. } = view(&nodes);
+        assert_eq!((leader, problem, to_spare), (Some(1), None, Some(1)));
     }
 
     #[test]
     fn restart_is_safe_with_caught_up_quorum() {
-        let all = cluster(&[Some(9_000), Some(9_000), Some(8_500)]);
+        let all = cluster([Some(9_000); 3]);
         assert_eq!(verdict(&all, 2), (true, "nodes 1 and 3 keep the quorum".to_owned()));
         let hands_over =
             "nodes 2 and 3 keep the quorum; leadership is transferred first".to_owned();
         assert_eq!(verdict(&all, 1), (true, hands_over));
-        let behind = cluster(&[Some(9_000), Some(9_000), Some(100)]);
-        let reason = "a quorum needs 2 healthy voters, and 1 would remain".to_owned();
+        let behind = cluster([Some(9_000), Some(9_000), Some(8_500)]);
+        let reason = "the quorum needs node 3, which lacks 500 entries".to_owned();
         assert_eq!(verdict(&behind, 2), (false, reason));
         assert!(verdict(&behind, 3).0, "it is not needed itself");
-        let away = cluster(&[None, Some(9_000), Some(9_000)]);
+        assert_eq!(lagging(&behind, 9_000), [behind[2].id]);
+        let away = cluster([None, Some(9_000), Some(9_000)]);
         assert_eq!(verdict(&away, 2), (false, "the cluster has no leader".to_owned()));
     }
 }

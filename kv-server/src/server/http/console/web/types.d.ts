@@ -96,6 +96,8 @@ declare namespace Api {
     view: NodeSummary | null;
     error: string;
     restart: { is_safe: boolean; reason: string };
+    is_healthy: boolean;
+    problem: string | null;
   }
 
   interface NodeSummary {

@@ -66,7 +66,7 @@ function chart(values) {
 }
 
 /** @type {(node: Api.Member, cluster: Api.Cluster) => HTMLElement} */
-function nodeCard({ id, address, is_up, is_voter, view, error, restart }, cluster) {
+function nodeCard({ id, address, is_up, is_voter, view, error, restart, problem }, cluster) {
   const role = view?.role ?? (is_up ? "up" : "down");
   const tone = { leader: "info", follower: "neutral", learner: "neutral", up: "neutral", down: "bad", halted: "bad" }[role] ?? "warn";
   const tenure = view?.leads_for_s ? ` for ${duration(view.leads_for_s)}` : "";
@@ -74,7 +74,7 @@ function nodeCard({ id, address, is_up, is_voter, view, error, restart }, cluste
     is_up ? "li.card" : "li.card.down",
     h("header", h("h3", `Node ${id}`), badge(tone, role + tenure + (is_voter || role === "learner" ? "" : ", no vote"))),
     h("p.quiet", h("span.mono", address), view && ` · ${view.release}`),
-    view ? nodeFacts(view, cluster) : h(is_up ? "p.reason.quiet" : "p.reason.bad", is_up ? `No details: ${error}` : capitalize(error)),
+    view ? nodeFacts(view, cluster, problem !== null) : h(is_up ? "p.reason.quiet" : "p.reason.bad", is_up ? `No details: ${error}` : capitalize(error)),
     h(
       "footer",
       restart.is_safe ? h("strong.good", "Safe to restart") : h("strong.warn", "Not safe to restart"),
@@ -83,11 +83,12 @@ function nodeCard({ id, address, is_up, is_voter, view, error, restart }, cluste
   );
 }
 
-/** @type {(view: Api.NodeSummary, cluster: Api.Cluster) => HTMLElement} */
-function nodeFacts(view, cluster) {
+/** @type {(view: Api.NodeSummary, cluster: Api.Cluster, isStuck: boolean) => HTMLElement} */
+function nodeFacts(view, cluster, isStuck) {
   const lag = Math.max(...cluster.nodes.map((other) => other.view?.last_index ?? 0)) - view.applied_index;
+  const progress = lag > LAG_MIN ? `${number(lag)} entries behind` : "up to date";
   return facts([
-    ["Replication", lag > LAG_MIN ? `${number(lag)} entries behind` : "up to date"],
+    ["Replication", isStuck ? "stuck" : progress],
     ["Log write, p99", millis(view.figures.log_write_p99_ms)],
     view.data_bytes !== null && ["Data size", size(view.data_bytes)],
     view.disk_free !== null && ["Free disk space", size(view.disk_free)],

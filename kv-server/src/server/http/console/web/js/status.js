@@ -78,11 +78,13 @@ export function problems(cluster) {
     (name === "no_quorum" && /^no (quorum|leader)/.test(cluster.problem)) ||
     (name === "peer_down" && text.match(/\d+/g)?.every((id) => down.includes(id)));
   const alarms = new Map();
-  for (const { id, view } of cluster.nodes) {
+  for (const { id, view, problem } of cluster.nodes) {
     const diskFullIn = view?.figures.disk_full_in_s;
     /** @type {Partial<Api.Alarm>[]} */
     const filling = diskFullIn ? [{ text: `at the current rate, the disk will be full in about ${duration(diskFullIn)}` }] : [];
-    for (const alarm of [...(view?.alarms ?? []), ...filling]) {
+    /** @type {Partial<Api.Alarm>[]} */
+    const observed = problem ? [{ text: problem }] : [];
+    for (const alarm of [...observed, ...(view?.alarms ?? []), ...filling]) {
       if (isExplained(alarm)) continue;
       const { ids, seconds } = alarms.get(alarm.text) ?? { ids: [], seconds: 0 };
       alarms.set(alarm.text, { ids: [...ids, id], seconds: Math.max(seconds, alarm.for_s ?? 0) });
