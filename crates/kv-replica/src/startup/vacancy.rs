@@ -1,7 +1,8 @@
 //! [`Vacancy`]: a data directory whose node has no id yet, and its `BOOTSTRAP` file.
 //!
-//! The directory draws its storage id before it contacts any peer. A cluster can then reserve a node id for exactly this
-//! storage, and the node recognizes the reservation after a crash. The file goes through these states, each written durably:
+//! The node draws a storage id before it contacts any peer, so that a cluster can reserve a node id for exactly this storage.
+//! It draws another at each start until it has a seat: the directory may be an image, whose original has used the id since.
+//! The file goes through these states, each written durably:
 //!
 //! | state | `storage_id` | seat | meaning |
 //! |---|---|---|---|
@@ -148,7 +149,7 @@ pub struct Vacancy {
 }
 
 impl Directory {
-    /// Examines `dir`, and creates it if necessary. If it is vacant and has no storage id yet, it gets `fresh_id`.
+    /// Examines `dir`, and creates it if necessary. If it is vacant, its storage id becomes `fresh_id`.
     ///
     /// `is_removed` states that the directory's node was removed from its cluster, which makes the directory vacant. Its data
     /// is kept until it has a new seat.
@@ -182,8 +183,8 @@ impl Directory {
         }
         let BootstrapFile { storage_id, former_cluster, seat } = file;
         let (dir, seat) = (dir.to_owned(), storage_id.and(seat));
-        let vacancy =
-            Vacancy { vfs, dir, storage_id: storage_id.unwrap_or(fresh_id), former_cluster, _lock };
+        let storage_id = storage_id.filter(|_| seat.is_some()).unwrap_or(fresh_id);
+        let vacancy = Vacancy { vfs, dir, storage_id, former_cluster, _lock };
         if let Some(seat) = seat {
             vacancy.take(&seat)?;
             return Ok(Self::Taken(seat.cluster_id, seat.node_id));
@@ -286,10 +287,10 @@ mod tests {
     }
 
     #[test]
-    fn storage_id_survives_crashes_but_is_used_once() {
+    fn storage_id_is_kept_only_with_a_seat() {
         let vfs = MemVfs::new(1);
         assert_eq!(examine(&vfs, 1, false).unwrap_err().storage_id(), 1);
-        assert_eq!(examine(&vfs, 2, false).unwrap_err().storage_id(), 1);
+        assert_eq!(examine(&vfs, 2, false).unwrap_err().storage_id(), 2, "it may be an image");
         examine(&vfs, 2, false).unwrap_err().take(&seat(4)).unwrap();
         assert_eq!(examine(&vfs, 2, false).unwrap(), 4);
         open(&vfs, 4);
@@ -309,7 +310,7 @@ mod tests {
         let vacancy = examine(&vfs, 3, false).unwrap_err();
         assert_eq!(
             (vacancy.storage_id(), vacancy.former_cluster(), has_identity()),
-            (2, Some(9), true)
+            (3, Some(9), true)
         );
         vacancy.take(&seat(5)).unwrap();
         assert_eq!((examine(&vfs, 3, false).unwrap(), has_identity()), (5, false));
