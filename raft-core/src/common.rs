@@ -18,6 +18,7 @@ use crate::{
     log::Log,
     outbox::Outbox,
     quarantine::Loss,
+    rollback::RollbackBounds,
     sizes::Sizes,
     snapshot::{Receiver, mark_interval},
     unapplied::Unapplied,
@@ -52,6 +53,7 @@ pub(crate) struct Common {
     /// True if the quarantine state is not part of any issued write yet.
     quarantine_unwritten: bool,
     pub(crate) loss: Loss,
+    pub(crate) rollback: RollbackBounds,
     /// The promise that backs the leader's lease.
     pub(crate) promise: Option<Promise>,
     /// The cap on the extra time that a candidate waits for votes when its own vote was slow to persist.
@@ -106,6 +108,7 @@ impl Common {
             quarantine: recovered.quarantine,
             quarantine_unwritten: false,
             loss: Loss::before(recovered.ballot.term),
+            rollback: RollbackBounds::None,
             promise: Promise::after_restart(&config, now),
             max_vote_delay: config.election_min,
             receiver: Receiver::default(),

@@ -84,6 +84,7 @@
 //! for candidates whose logs are at least as up to date as its own could have been. The loss therefore cannot elect a
 //! leader that lacks a committed entry. If the extent of the loss is not recorded on disk, the leader supplies a bound.
 //! With [`Config::quarantine`], a leader also detects a loss that the node itself missed, and notifies the node.
+//! A driver that finds its whole storage rolled back to an earlier copy calls [`Raft::report_rollback`].
 //! Detection fails if a disk is restored from an older copy while all nodes that have the missing entries are
 //! unreachable. A node that has lost its *ballot* may have voted for any candidate: it must not be restarted, and
 //! rejoins under a new id.
@@ -169,6 +170,7 @@ mod raft;
 mod read_index;
 mod recovered;
 mod role;
+mod rollback;
 mod sizes;
 mod snapshot;
 mod status;

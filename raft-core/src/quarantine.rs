@@ -18,8 +18,8 @@
 //! repeats the notification with every heartbeat until the follower has caught up. A re-elected leader remembers the
 //! match indexes from its previous term, up to the commit index.
 //!
-//! One loss goes undetected: a disk, including its ballot, is restored from an older copy while all nodes that have the
-//! lost entries are unreachable. The node then forms an ordinary quorum with one that never had them.
+//! Without a leader, the core cannot detect that a whole disk, including its ballot, was restored from an older copy.
+//! The driver can, and reports it (`rollback.rs`).
 
 use alloc::vec::Vec;
 
@@ -84,7 +84,8 @@ impl Common {
             None => last,
             Some(Quarantine::Until(index)) => last.max(LogPos { term: self.loss.term, index }),
             Some(Quarantine::After(term)) => {
-                last.max(LogPos { term: term.next(), index: LogIndex(0) })
+                let beyond_loss = LogPos { term: term.next(), index: LogIndex(0) };
+                last.max(self.rollback_end().unwrap_or(beyond_loss))
             }
         }
     }
@@ -95,8 +96,10 @@ impl Common {
             None => return,
             Some(Quarantine::Until(had)) => self.recovered() >= had,
             Some(Quarantine::After(term)) => {
-                let known = self.commit.min(self.writer.durable_index());
-                self.log.term_at(known).is_some_and(|local| local > term)
+                let durable = self.writer.durable_index();
+                let reaches = |end| self.log.position(durable).is_some_and(|local| local >= end);
+                self.log.term_at(self.commit.min(durable)).is_some_and(|local| local > term)
+                    || self.rollback_end().is_some_and(reaches)
             }
         };
         if is_over {

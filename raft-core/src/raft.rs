@@ -294,6 +294,9 @@ impl Raft {
         if !self.compare_terms(from, term, &msg) {
             return;
         }
+        if self.common.has_lost_ballot() && !matches!(msg, Message::Removed { .. }) {
+            return;
+        }
         match msg {
             Message::Append { prev, entries, commit, probe, sent_at, read } => {
                 self.on_append(crate::role::Append {

@@ -8,7 +8,7 @@ use std::{
 };
 
 use crossbeam_channel::Receiver;
-use kv_replica::{OpenError, Parts, Progress, StartReport};
+use kv_replica::{OpenError, Parts, Progress, StartReport, roll_call::RollCall};
 use kv_state::level::Level;
 use lsm_store::{Executor, vfs::Vfs};
 use parking_lot::Mutex;
@@ -46,6 +46,7 @@ use crate::{
         capacity::{Capacity, Reclaimer, report_disk},
         consensus::{ConsensusDriver, Downstream},
         replica_config::replica_config,
+        roll_call::{Caller, RollCallDriver},
         snapshot_fetcher::SnapshotFetcher,
         snapshots::{
             RateLimiter, SNAPSHOT_REQUESTS_MAX, SnapshotServer, SnapshotThread, SnapshotWork,
@@ -509,6 +510,15 @@ impl Threads {
         };
         local.lifecycle.spawn("kv-snapshot", move || snapshots.run())?;
 
+        let (vfs, now) = (&*local.vfs, local.clock.now());
+        let roll_call = RollCall::open(vfs, &local.data_dir, &replica.consensus, entropy(), now);
+        let caller = Caller {
+            cluster: Arc::clone(cluster),
+            consensus: Arc::clone(consensus),
+            connector: Arc::clone(&connector),
+            pins: peer_pins.clone(),
+        };
+        let roll_call = RollCallDriver::start(roll_call, local, caller, runtime)?;
         let storage_ids =
             StorageIds::new(peer_pins.clone(), (local.id, replica.identity.storage_id));
         let owner = Arc::new(Owner { cluster: Arc::clone(cluster), pins: peer_pins });
@@ -521,6 +531,7 @@ impl Threads {
             downstream,
             peers,
             storage_ids,
+            roll_call,
             bootstrap,
         );
         let queue = Arc::clone(&consensus.queue);

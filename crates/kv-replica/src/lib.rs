@@ -28,6 +28,7 @@ mod membership;
 pub mod pipeline;
 mod progress;
 pub mod raft_log;
+pub mod roll_call;
 pub mod snapshot;
 mod startup;
 #[cfg(test)]

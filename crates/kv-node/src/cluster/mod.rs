@@ -75,7 +75,7 @@ impl ClusterHandle {
     }
 
     /// Returns the address at which peers should dial this node. A node that moves itself knows it before the log does.
-    fn own_address(&self, cluster: &Cluster) -> Option<String> {
+    pub(crate) fn own_address(&self, cluster: &Cluster) -> Option<String> {
         let members = Some(&self.local.members).filter(|members| members.is_auto());
         let configured = members.and_then(|it| main_address(it.peer_urls()).ok());
         configured.or_else(|| cluster.address(self.local.id))

@@ -44,8 +44,9 @@ use crate::{
     cluster::peers::PeerKeeper,
     dispatch::bootstrap::Bootstrap,
     driver::{
-        capacity::Capacity, promotions::Promotions, roles, snapshots::SnapshotWork, storage_events,
-        storage_ids::StorageIds, storage_threads::StorageThreads,
+        capacity::Capacity, promotions::Promotions, roles, roll_call::RollCallDriver,
+        snapshots::SnapshotWork, storage_events, storage_ids::StorageIds,
+        storage_threads::StorageThreads,
     },
     handle::{
         ConsensusHandle,
@@ -105,6 +106,7 @@ pub(crate) struct ConsensusDriver {
     downstream: Downstream,
     peers: PeerKeeper,
     storage_ids: StorageIds,
+    roll_call: RollCallDriver,
     bootstrap: Bootstrap,
     promotions: Promotions,
     held: HeldWrites<Waiter>,
@@ -148,6 +150,7 @@ impl Driver for ConsensusDriver {
             self.maintain_cluster(now);
         }
         self.ended |= self.flush();
+        self.roll_call.save(now, &self.consensus, self.ended);
         if self.ended {
             return Step::Stop;
         }
@@ -170,6 +173,7 @@ impl ConsensusDriver {
         downstream: Downstream,
         peers: PeerKeeper,
         storage_ids: StorageIds,
+        roll_call: RollCallDriver,
         bootstrap: Bootstrap,
     ) -> Self {
         Self {
@@ -182,6 +186,7 @@ impl ConsensusDriver {
             downstream,
             peers,
             storage_ids,
+            roll_call,
             bootstrap,
             promotions: Promotions::new(),
             held: HeldWrites::default(),
@@ -230,8 +235,10 @@ impl ConsensusDriver {
             Work::Input(input) => self.consensus.handle(now, input),
             Work::Messages(messages) => {
                 for message in messages {
-                    self.record_contact(&message);
-                    self.consensus.handle(now, ConsensusInput::Message(message));
+                    if self.roll_call.admits(now, &message) {
+                        self.record_contact(&message);
+                        self.consensus.handle(now, ConsensusInput::Message(message));
+                    }
                 }
             }
             Work::Propose { proposals, deadline } if Instant::now() >= deadline => {
@@ -257,6 +264,9 @@ impl ConsensusDriver {
             Work::Read(job) => {
                 job.reached(Stage::Dequeued, Instant::now());
                 self.reads.push(Waiter::Read(job));
+            }
+            Work::RollCall(peer, work) => {
+                self.roll_call.handle(now, &mut self.consensus, peer, work)
             }
             Work::SnapshotMeta { index, reply } => self.metas.push((index, reply)),
             Work::Connected { peer, address } => self.peers.connected(peer, address),

@@ -6,6 +6,7 @@ mod idle;
 mod promotions;
 pub(crate) mod replica_config;
 pub(crate) mod roles;
+pub(crate) mod roll_call;
 pub(crate) mod snapshot_fetcher;
 pub(crate) mod snapshots;
 pub(crate) mod storage_events;

@@ -12,10 +12,10 @@ use std::{
 };
 
 use kv_state::level::Level;
-use raft_core::{Micros, RoleChange, RoleKind, Term};
-use tokio::sync::watch;
+use raft_core::{Micros, NodeId, RoleChange, RoleKind, Term};
+use tokio::sync::{oneshot, watch};
 
-use self::work::Work;
+use self::work::{RollCallWork, Work};
 use crate::base::{
     clock::Clock,
     consensus_queue::{ConsensusQueue, Driver},
@@ -46,6 +46,17 @@ pub(crate) struct ConsensusHandle {
 }
 
 impl ConsensusHandle {
+    /// Runs a step of the roll call with `peer`. Returns `None` if consensus has stopped.
+    pub(crate) fn roll_call<T>(
+        &self,
+        peer: NodeId,
+        work: impl FnOnce(oneshot::Sender<T>) -> RollCallWork,
+    ) -> impl Future<Output = Option<T>> {
+        let (reply, result) = oneshot::channel();
+        self.queue.push(Work::RollCall(peer, work(reply)));
+        async { result.await.ok() }
+    }
+
     /// Creates a handle whose queue takes up to `queue_max` client requests.
     pub(crate) fn new(clock: Clock, queue_max: usize, level: Level, is_recovered: bool) -> Self {
         let clients = Load { items: queue_max, bytes: CLIENT_BYTES_MAX };

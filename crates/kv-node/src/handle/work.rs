@@ -1,8 +1,11 @@
 //! The input of the consensus thread.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use kv_replica::{ConsensusInput, Proposal, ReplicaStatus};
+use kv_replica::{
+    ConsensusInput, Proposal, ReplicaStatus,
+    roll_call::{Call, CallOutcome, CallResponse},
+};
 use raft_core::{Envelope, LogIndex, NodeId, SnapshotMeta};
 use raft_rpc::{AdminRequest, WireError};
 use tokio::sync::oneshot;
@@ -43,6 +46,8 @@ pub(crate) enum Work {
     },
     /// An incoming peer connection has closed. This follows all its messages.
     Disconnected(NodeId),
+    /// A step of the roll call with a peer.
+    RollCall(NodeId, RollCallWork),
     /// A request for the status.
     Status(oneshot::Sender<Replica>),
     /// A request for the metadata of a snapshot at `index`.
@@ -54,6 +59,17 @@ pub(crate) enum Work {
     },
     /// A request to stop the thread.
     Stop,
+}
+
+/// A step of the roll call, with the destination of its result.
+#[derive(Debug)]
+pub(crate) enum RollCallWork {
+    /// Returns the next call to the peer.
+    Begin(oneshot::Sender<Call>),
+    /// Handles the peer's call.
+    Respond(Call, oneshot::Sender<CallResponse>),
+    /// Handles the outcome of a call, and returns the pause before the next.
+    Finish(CallOutcome, oneshot::Sender<Duration>),
 }
 
 /// The status that consensus reports.

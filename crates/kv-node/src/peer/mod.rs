@@ -2,6 +2,7 @@
 
 mod discovery;
 mod incarnations;
+mod roll_call;
 mod services;
 
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use std::sync::Arc;
 use kv_replica::{PeerPins, PeerRefused};
 use raft_core::NodeId;
 use raft_rpc::{
-    DELIVER_ANSWER_DELAY, Forward as _, FrameError, Hello, Io, Peer as _, Purpose, Refusal,
+    DELIVER_ANSWER_DELAY, Forward as _, FrameError, Hello, Io, Peer as _, Port, Purpose, Refusal,
     Refused, Snapshots as _, serve, serve_with_delay, server_transport, tls::Certificate,
 };
 
@@ -66,7 +67,7 @@ impl PeerPort {
     ) -> Result<(), String> {
         let Some(tls) = &self.monitor.tls else { return Ok(()) };
         let cluster = self.monitor.cluster.current();
-        if let Some(node) = theirs.node.filter(|_| theirs.purpose != Purpose::Discovery) {
+        if let Some(node) = theirs.node {
             let (mut registered, advertised) = (cluster.addresses(node), theirs.address.clone());
             registered.extend(self.monitor.cluster.addresses_in(cluster.membership(), node));
             registered.dedup();
@@ -101,7 +102,14 @@ impl PeerPort {
     /// The storage id of a new peer cannot be stored.
     pub async fn admit(&self, theirs: &Hello) -> Result<Result<(), Refused>, PeerRefused> {
         if theirs.purpose == Purpose::Discovery {
-            return Ok(Ok(()));
+            if theirs.node.is_none() {
+                return Ok(Ok(()));
+            }
+            // A roll call, which only members of this cluster may make.
+            let member = Hello { purpose: Purpose::Raft, ..theirs.clone() };
+            if let Err(refusal) = member.check_received(&self.hello(Purpose::Raft), Port::Peer) {
+                return Ok(Err(refusal.into()));
+            }
         }
         let Some(node) = theirs.node.filter(|node| !self.is_non_member(*node)) else {
             return Ok(Err(
@@ -166,8 +174,15 @@ impl PeerPort {
                 )
                 .await
             }
-            // The handshake refuses the first, and `serve_discovery` serves the second.
-            Purpose::Client | Purpose::Discovery => Ok(()),
+            // `serve_discovery` serves the nodes that have no id.
+            Purpose::Discovery => {
+                tokio::select! {
+                    () = self.serve_roll_call(io, from) => Ok(()),
+                    () = stop => Ok(()),
+                }
+            }
+            // The handshake refuses it.
+            Purpose::Client => Ok(()),
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use raft_core::RoleKind;
+use raft_core::{Raft, RoleKind};
 
 use super::Consensus;
 use crate::consensus::status::ReplicaStatus;
@@ -43,5 +43,14 @@ impl<W> Consensus<W> {
     #[must_use]
     pub fn peers(&self) -> Vec<raft_core::PeerStatus> {
         self.raft.status().peers
+    }
+
+    pub(crate) const fn core(&self) -> &Raft {
+        &self.raft
+    }
+
+    /// Returns the core, for inputs that complete no caller's request. The next flush performs their effects.
+    pub(crate) const fn core_mut(&mut self) -> &mut Raft {
+        &mut self.raft
     }
 }

@@ -24,6 +24,7 @@ use kv_state::{
 use lsm_store::vfs::{Vfs, VfsLock};
 use raft_core::{Membership, NodeId, codec};
 
+use crate::roll_call::MARKS_FILE;
 use crate::startup::{
     etcd_directory::refuse_etcd_directory,
     open::{LOG_DIR, OpenError, SNAPSHOT_DIR, STORE_DIR, lock_directory, refuse_unclaimed_data},
@@ -242,6 +243,7 @@ pub(crate) fn remove_node_files(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
         DIVERGED_MARKER,
         "BALLOT",
         "PEERS",
+        MARKS_FILE,
     ];
     // The identity goes last, because data without one is refused.
     for names in [&data[..], &[IDENTITY_FILE]] {

@@ -164,7 +164,7 @@ impl Acceptor {
         }
         handshake::answer(&mut io, &response).await?;
         let _open = open.hold(1);
-        if theirs.purpose == Purpose::Discovery {
+        if theirs.purpose == Purpose::Discovery && theirs.node.is_none() {
             let may_claim = |address: &str| may_claim(self.tls.as_deref(), &remote, address);
             return Ok(self.peers.serve_discovery(io, &remote.address, may_claim).await?);
         }

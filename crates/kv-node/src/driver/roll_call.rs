@@ -1,0 +1,202 @@
+//! Drives the [`RollCall`]: a task per peer makes the calls, and a thread writes the marks.
+//!
+//! The calls travel on a connection of their own, with the purpose `Discovery` and the node's ids in the handshake.
+
+use std::{collections::BTreeMap, convert::Infallible, io, sync::Arc, time::Duration};
+
+use crossbeam_channel::{Receiver, Sender};
+use kv_replica::{
+    Consensus, PeerPins,
+    roll_call::{CallOutcome, Marks, RollCall},
+};
+use kv_state::level::Level;
+use raft_core::{Envelope, Micros, NodeId};
+use raft_rpc::{Connector, Hello, Io, LinkStatus, Purpose, handshake};
+use tokio::{
+    runtime::Handle,
+    sync::watch,
+    task::{AbortHandle, JoinSet},
+    time::{sleep, timeout},
+};
+
+use crate::{
+    base::local::LocalNode,
+    cluster::{ClusterHandle, admission::check_peer},
+    discovery::message::{self, REPLY_BYTES_MAX},
+    handle::{ConsensusHandle, pending::Waiter, work::RollCallWork},
+};
+
+const LOG_TARGET: &str = "kv_server::server::roll_call";
+
+/// The timeout of a call, including the connection. Generous, because the call may share a slow link with a snapshot.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause after a call that has failed although the link to the peer is up.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// The part of the roll call that runs with consensus.
+pub(crate) struct RollCallDriver {
+    roll_call: RollCall,
+    /// The marks that wait for the writer. Newer ones replace them, through the receiver.
+    unsaved: (Sender<Marks>, Receiver<Marks>),
+}
+
+impl RollCallDriver {
+    /// Starts the calls and the writer, which ends with the returned driver.
+    pub(crate) fn start(
+        roll_call: RollCall,
+        local: &Arc<LocalNode>,
+        caller: Caller,
+        runtime: &Handle,
+    ) -> io::Result<Self> {
+        let unsaved = crossbeam_channel::bounded::<Marks>(1);
+        let (node, queue) = (Arc::clone(local), unsaved.1.clone());
+        local.lifecycle.spawn("kv-marks", move || {
+            let mut is_failing = false;
+            for marks in queue {
+                let written = marks.write(&*node.vfs, &node.data_dir);
+                if let (Err(error), false) = (&written, is_failing) {
+                    tracing::warn!(target: LOG_TARGET, %error, "cannot record the progress of the peers");
+                }
+                is_failing = written.is_err();
+            }
+        })?;
+        drop(runtime.spawn(Arc::new(caller).call_all()));
+        Ok(Self { roll_call, unsaved })
+    }
+
+    /// Returns whether consensus may receive this message.
+    pub(crate) fn admits(&self, now: Micros, envelope: &Envelope) -> bool {
+        self.roll_call.admits(now, envelope)
+    }
+
+    /// Handles the work of a connection, which may have ended meanwhile.
+    pub(crate) fn handle(
+        &mut self,
+        now: Micros,
+        consensus: &mut Consensus<Waiter>,
+        peer: NodeId,
+        work: RollCallWork,
+    ) {
+        let roll_call = &mut self.roll_call;
+        let _is_awaited = match work {
+            RollCallWork::Begin(reply) => reply.send(roll_call.call(consensus, peer)).is_ok(),
+            RollCallWork::Respond(call, reply) => {
+                reply.send(roll_call.respond(now, consensus, peer, call)).is_ok()
+            }
+            RollCallWork::Finish(outcome, reply) => {
+                reply.send(roll_call.finish_call(now, consensus, peer, outcome)).is_ok()
+            }
+        };
+    }
+
+    /// Passes the marks to the writer if they are due, or if the node stops.
+    pub(crate) fn save(&mut self, now: Micros, consensus: &Consensus<Waiter>, is_stopping: bool) {
+        let marks = match is_stopping {
+            true => self.roll_call.take_unsaved(consensus),
+            false => self.roll_call.take_due(now, consensus),
+        };
+        if let Some(marks) = marks {
+            drop(self.unsaved.1.try_recv());
+            // This is the only sender, and it has just made room.
+            drop(self.unsaved.0.try_send(marks));
+        }
+    }
+}
+
+/// The resources of the tasks that call the peers.
+pub(crate) struct Caller {
+    pub(crate) cluster: Arc<ClusterHandle>,
+    pub(crate) consensus: Arc<ConsensusHandle>,
+    pub(crate) connector: Arc<dyn Connector>,
+    pub(crate) pins: PeerPins,
+}
+
+impl Caller {
+    /// Keeps a task for every link.
+    async fn call_all(self: Arc<Self>) {
+        let (mut clusters, mut tasks) = (self.cluster.subscribe(), JoinSet::new());
+        let mut links: BTreeMap<NodeId, (watch::Receiver<LinkStatus>, AbortHandle)> =
+            BTreeMap::new();
+        loop {
+            let cluster = Arc::clone(&clusters.borrow_and_update());
+            let is_gone = |id: &NodeId, status: &watch::Receiver<LinkStatus>| {
+                cluster.peer(*id).is_none_or(|peer| !peer.link.watch().same_channel(status))
+            };
+            links.extract_if(.., |id, it| is_gone(id, &it.0)).for_each(|(_id, it)| it.1.abort());
+            while tasks.try_join_next().is_some() {}
+            for peer in cluster.peers() {
+                links.entry(peer.id).or_insert_with(|| {
+                    let calls = Arc::clone(&self).call_regularly(peer.id, peer.link.watch());
+                    (peer.link.watch(), tasks.spawn(calls))
+                });
+            }
+            drop(cluster);
+            if clusters.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Calls `peer` whenever its link is up. Returns `None` when the link or consensus has ended.
+    async fn call_regularly(
+        self: Arc<Self>,
+        peer: NodeId,
+        mut link: watch::Receiver<LinkStatus>,
+    ) -> Option<()> {
+        loop {
+            let status = link.borrow_and_update().clone();
+            if status.connected && status.levels.highest >= Level::FIVE.get() {
+                tokio::select! {
+                    changed = link.changed() => changed.ok()?,
+                    error = self.call_until_failure(peer, &status.address) => {
+                        tracing::debug!(target: LOG_TARGET, peer = peer.get(), %error, "the roll call failed");
+                        self.finish(peer, CallOutcome::Failed).await?;
+                        sleep(RETRY_PAUSE).await;
+                    }
+                }
+            } else if status.connected {
+                let pause = self.finish(peer, CallOutcome::Unsupported).await?;
+                timeout(pause, link.changed()).await.unwrap_or(Ok(())).ok()?;
+            } else {
+                if status.last_error.is_some() {
+                    self.finish(peer, CallOutcome::Failed).await?;
+                }
+                link.changed().await.ok()?;
+            }
+        }
+    }
+
+    async fn call_until_failure(&self, peer: NodeId, address: &str) -> io::Error {
+        let calls = async {
+            let mut io = timeout(CALL_TIMEOUT, self.connect(peer, address)).await??;
+            loop {
+                let call = self.consensus.roll_call(peer, RollCallWork::Begin).await;
+                let call = call.ok_or(io::ErrorKind::Interrupted)?;
+                let exchange = async {
+                    message::send(&mut io, &call).await?;
+                    message::receive(&mut io, REPLY_BYTES_MAX).await
+                };
+                let response = timeout(CALL_TIMEOUT, exchange).await??;
+                let pause = self.finish(peer, CallOutcome::Responded(response)).await;
+                sleep(pause.ok_or(io::ErrorKind::Interrupted)?).await;
+            }
+        };
+        let Err(error): io::Result<Infallible> = calls.await;
+        error
+    }
+
+    async fn connect(&self, peer: NodeId, address: &str) -> io::Result<Io> {
+        let mut io = self.connector.connect(address).await?;
+        let address = self.cluster.own_address(&self.cluster.current());
+        let ours = Hello { address, ..self.cluster.hello(Purpose::Discovery) };
+        let (theirs, _version) = handshake::dial(&mut io, &ours).await.map_err(io::Error::other)?;
+        theirs.check_answer(&ours, Some(peer)).map_err(io::Error::other)?;
+        let checked = check_peer(&self.cluster, &self.pins, peer, &theirs).await;
+        checked.map_err(io::Error::other)?.map_err(io::Error::other)?;
+        Ok(io)
+    }
+
+    async fn finish(&self, peer: NodeId, outcome: CallOutcome) -> Option<Duration> {
+        self.consensus.roll_call(peer, |reply| RollCallWork::Finish(outcome, reply)).await
+    }
+}

@@ -1,0 +1,30 @@
+//! A member's side of the roll call: it records the progress of the caller, and returns what it has on record.
+
+use std::{io, time::Duration};
+
+use raft_core::NodeId;
+use raft_rpc::Io;
+use tokio::time::timeout;
+
+use super::PeerPort;
+use crate::{
+    discovery::message::{self, QUERY_BYTES_MAX},
+    handle::work::RollCallWork,
+};
+
+/// The time without a call after which the connection is presumed dead.
+const IDLE_MAX: Duration = Duration::from_secs(30);
+
+impl PeerPort {
+    /// Responds to the calls of `from` until the connection ends, which the caller reports if it matters.
+    pub(super) async fn serve_roll_call(&self, mut io: Io, from: NodeId) {
+        while matches!(timeout(IDLE_MAX, self.respond(&mut io, from)).await, Ok(Ok(()))) {}
+    }
+
+    async fn respond(&self, io: &mut Io, from: NodeId) -> io::Result<()> {
+        let call = message::receive(io, QUERY_BYTES_MAX).await?;
+        let work = |reply| RollCallWork::Respond(call, reply);
+        let response = self.monitor.consensus.roll_call(from, work).await;
+        message::send(io, &response.ok_or(io::ErrorKind::Interrupted)?).await
+    }
+}

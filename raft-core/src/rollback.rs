@@ -1,0 +1,109 @@
+//! Recovery of a node whose storage was rolled back to an earlier copy, ballot included.
+//!
+//! Only its peers can reveal such a loss, so detecting it is up to the driver. The node knows neither the entries that it
+//! has acknowledged nor the terms in which it has voted, and regains its rights in three steps:
+//!
+//! 1. It ignores its peers. Otherwise it could help a deposed leader to commit.
+//! 2. The driver supplies a bound on its former terms. The node enters that term without a vote to give, and follows leaders.
+//! 3. Its quarantine ends like any other once a leader reports its last index (`quarantine.rs`). If there is no leader,
+//!    the driver can supply the end of the most up-to-date log of all voters, and the node votes for any log that reaches it.
+//!
+//! Only the quarantine is persisted, so a restart returns to the first step.
+
+use crate::{
+    Ballot, LogIndex, LogPos, Micros, NodeId, Quarantine, Term,
+    common::Common,
+    raft::Raft,
+    role::{ElectionTimer, Role},
+};
+
+impl Quarantine {
+    /// The quarantine of a node whose storage was rolled back: no term is known to be later than the loss.
+    pub const ROLLED_BACK: Self = Self::After(Term(u64::MAX));
+}
+
+/// The bounds that the driver has supplied since the rollback was reported, or since the start.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum RollbackBounds {
+    None,
+    /// The ballot is at least as late as the lost one.
+    Term,
+    /// In addition, no voter's log is more up to date than this position.
+    Log(LogPos),
+}
+
+impl Common {
+    fn is_rolled_back(&self) -> bool {
+        self.quarantine == Some(Quarantine::ROLLED_BACK)
+    }
+
+    /// Returns whether the node may have been in a later term than its ballot shows.
+    pub(crate) fn has_lost_ballot(&self) -> bool {
+        self.is_rolled_back() && matches!(self.rollback, RollbackBounds::None)
+    }
+
+    /// Returns the position that a log must reach to hold all that can be recovered after a rollback, if it is known.
+    pub(crate) fn rollback_end(&self) -> Option<LogPos> {
+        match self.rollback {
+            RollbackBounds::Log(end) => self.is_rolled_back().then_some(end),
+            RollbackBounds::None | RollbackBounds::Term => None,
+        }
+    }
+}
+
+impl Raft {
+    /// Reports that this node's storage is older than a state that a peer has seen. The node enters
+    /// [`Quarantine::ROLLED_BACK`], and ignores its peers until [`Raft::bound_rollback`] is called. So does a node that
+    /// starts in that quarantine.
+    pub fn report_rollback(&mut self, now: Micros) {
+        if matches!(self.role, Role::Halted) {
+            return;
+        }
+        self.common.now = self.common.now.max(now);
+        self.common.rollback = RollbackBounds::None;
+        self.common.loss.begin_term();
+        self.common.set_quarantine(Some(Quarantine::ROLLED_BACK));
+        self.become_follower(self.common.term(), None, ElectionTimer::Reset);
+    }
+
+    /// Bounds the loss of a node in [`Quarantine::ROLLED_BACK`], with what other voters have reported since the rollback.
+    ///
+    /// `term` is the highest term among a majority of the voters without this node, or among all others. `last` is the
+    /// end of the most up-to-date log of any voter, and must be `None` unless all have reported.
+    pub fn bound_rollback(&mut self, now: Micros, term: Term, last: Option<LogPos>) {
+        if matches!(self.role, Role::Halted) || !self.common.is_rolled_back() {
+            return;
+        }
+        self.common.now = self.common.now.max(now);
+        if self.common.has_lost_ballot() {
+            self.become_follower(term.max(self.common.term()), None, ElectionTimer::Reset);
+            // The lost ballot may have held a vote in this term. One for the node itself is of no use to any candidate.
+            let voted_for = self.common.ballot.voted_for.or(Some(self.common.id));
+            self.common.set_ballot(Ballot { voted_for, ..self.common.ballot });
+            self.common.rollback = RollbackBounds::Term;
+        }
+        if let (RollbackBounds::Term, Some(last)) = (self.common.rollback, last) {
+            self.common.rollback = RollbackBounds::Log(last);
+        }
+    }
+
+    /// Returns the current term, if it is durable. Unless the storage is rolled back, the node never returns to an earlier one.
+    #[must_use]
+    pub fn durable_term(&self) -> Option<Term> {
+        self.common.ballot_is_durable().then_some(self.common.term())
+    }
+
+    /// Returns the last committed index that `peer` has acknowledged to this node, in its current or last term as leader.
+    /// Unless the peer loses data, its log never ends before that index.
+    #[must_use]
+    pub fn committed_on(&self, peer: NodeId) -> LogIndex {
+        match &self.role {
+            Role::Leader(leader) => {
+                leader.peer(peer).map_or(LogIndex(0), |it| it.matched.min(self.common.commit))
+            }
+            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) | Role::Halted => {
+                self.common.acknowledged_by(peer)
+            }
+        }
+    }
+}
