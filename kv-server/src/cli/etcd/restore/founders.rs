@@ -14,6 +14,8 @@ const SLOW_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 const RESTORE_ALL: &str =
     "stop all members, delete their data directories, and restore the same snapshot on each";
+const REPLACE_THIS: &str = "a majority has chosen that one: to join it, remove this member, add it again, and start it on an \
+    empty data directory";
 
 /// The databases of the other members. A member is missing if it has not responded, and `None` if it has no database.
 pub(super) type Reports = BTreeMap<u64, Option<EtcdImport>>;
@@ -54,34 +56,55 @@ pub(super) async fn pause() {
 #[derive(PartialEq, Eq, Debug)]
 pub(super) enum Comparison {
     Equal,
+    /// A majority has this database, and the given member has not responded yet.
+    Quorum(u64),
     /// This member has not responded yet.
     Missing(u64),
     /// The databases differ, as the phrase describes.
     Conflict(String),
 }
 
-pub(super) fn compare(ours: &EtcdImport, others: &[u64], reports: &Reports) -> Comparison {
-    let is_same = |it: &EtcdImport| (it.revision, &it.hash) == (ours.revision, &ours.hash);
-    // That member has heard from all founders. By now, the cluster may have members that never had a database.
-    if reports.values().flatten().any(|it| is_same(it) && it.stage != ImportStage::Comparing) {
-        return Comparison::Equal;
-    }
-    let describe = |it: &EtcdImport| format!("revision {} with hash {}", it.revision, it.hash);
-    let differing = reports.iter().find(|(_node, it)| !it.as_ref().is_some_and(is_same));
-    if let Some((node, theirs)) = differing {
-        let theirs = theirs.as_ref().map_or_else(|| "no database".to_owned(), describe);
-        return Comparison::Conflict(format!(
-            "refusing to import etcd's database: this node has {}, but node {node} has {theirs}; {RESTORE_ALL}",
-            describe(ours)
-        ));
-    }
-    others
-        .iter()
-        .find(|it| !reports.contains_key(it))
-        .map_or(Comparison::Equal, |it| Comparison::Missing(*it))
+/// Returns whether two members have the same database.
+pub(super) fn is_same(ours: &EtcdImport, theirs: &EtcdImport) -> bool {
+    (theirs.revision, &theirs.hash) == (ours.revision, &ours.hash)
 }
 
-/// Keeps clients off a founder without a database, for as long as it would hide the database of another founder.
+/// A majority with one database suffices: no other database can have one, and a directory is only accepted if its database
+/// has every write in its log, so a majority has all that etcd has committed. Members without a database catch up later.
+pub(super) fn compare(ours: &EtcdImport, others: &[u64], reports: &Reports) -> Comparison {
+    let databases = || reports.iter().filter_map(|(node, it)| Some((node, it.as_ref()?)));
+    let describe = |it: &EtcdImport| format!("revision {} with hash {}", it.revision, it.hash);
+    let conflict = |node, theirs: &str, remedy: &str| {
+        Comparison::Conflict(format!(
+            "refusing to import etcd's database: this node has {}, but node {node} has {theirs}; {remedy}",
+            describe(ours)
+        ))
+    };
+    // That member has found a quorum. By now, the cluster may have members that never had a database.
+    if let Some((node, theirs)) = databases().find(|(_, it)| it.stage != ImportStage::Comparing) {
+        return match is_same(ours, theirs) {
+            true => Comparison::Equal,
+            false => conflict(node, &describe(theirs), REPLACE_THIS),
+        };
+    }
+    if let Some((node, theirs)) = databases().find(|(_, it)| !is_same(ours, it)) {
+        return conflict(node, &describe(theirs), RESTORE_ALL);
+    }
+    let has_quorum = 2 * (databases().count() + 1) > others.len() + 1;
+    let missing = others.iter().find(|it| !reports.contains_key(it));
+    match (has_quorum, missing) {
+        (true, None) => Comparison::Equal,
+        (true, Some(node)) => Comparison::Quorum(*node),
+        (false, Some(node)) => Comparison::Missing(*node),
+        (false, None) => {
+            let empty = reports.iter().find(|(_, it)| it.is_none()).map_or(&0, |(node, _)| node);
+            conflict(empty, "no database", RESTORE_ALL)
+        }
+    }
+}
+
+/// Keeps clients off a member without a database, for as long as it would hide the database of another founder, or serve a
+/// part of it.
 ///
 /// It cannot wait for all founders, as etcd does not either. It waits for the first election, by which time it is connected to
 /// those that are running.
@@ -90,27 +113,34 @@ pub(super) async fn guard_empty(service: &Service) {
     let (gate, mut roles) = (view.client_gate(), view.roles());
     loop {
         let others = others(service).await;
-        let is_used =
-            view.applied().revision > FIRST_REVISION || *view.access_changes().borrow() > 0;
-        if is_used || others.is_empty() {
+        // An import ends with a change of users and roles.
+        if *view.access_changes().borrow() > 0 || others.is_empty() {
             return gate.open();
         }
-        let has_leader = roles.borrow_and_update().leader.is_some();
+        let is_used = view.applied().revision > FIRST_REVISION;
+        let leader = roles.borrow_and_update().leader;
         reports.extend(survey(service).await);
-        let is_waiting = |it: &EtcdImport| it.stage == ImportStage::Comparing;
-        if let Some((node, _import)) =
-            reports.iter().find(|it| it.1.as_ref().is_some_and(is_waiting))
-        {
+        let holder = |is_waiting: bool| {
+            let has = |it: &EtcdImport| (it.stage == ImportStage::Comparing) == is_waiting;
+            reports.iter().find(|it| it.1.as_ref().is_some_and(has)).map(|it| *it.0)
+        };
+        if holder(false).is_some() {
+            gate.close("receiving etcd's database from the other members");
+        } else if let Some(node) = holder(true).filter(|_| !is_used) {
             let activity = format!(
-                "refusing to serve an empty store: node {node} has etcd's database, but this node has none; {RESTORE_ALL}"
+                "refusing to serve an empty store: node {node} has etcd's database, but this node has none; unless a \
+                 majority of the members has it, {RESTORE_ALL}"
             );
             if gate.close(&activity) {
                 tracing::error!("{activity}");
             }
         } else if others.iter().all(|it| reports.contains_key(it)) {
             return gate.open();
-        } else if has_leader {
+        } else if leader.is_some_and(|it| it == view.id() || reports.contains_key(&it.get())) {
             gate.open();
+            if is_used {
+                return;
+            }
         }
         let interval = if gate.closed().is_some() { POLL_INTERVAL } else { SLOW_POLL_INTERVAL };
         drop(tokio::time::timeout(interval, roles.changed()).await);
@@ -122,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn founders_agree_only_if_all_have_the_same_database() {
+    fn founders_agree_if_a_majority_has_the_only_database() {
         let import =
             |revision, hash: &str, stage| EtcdImport { revision, hash: hash.to_owned(), stage };
         let ours = import(7, "a", ImportStage::Comparing);
@@ -131,13 +161,17 @@ mod tests {
         };
         let same = Some(ours.clone());
         assert_eq!(with(&[same.clone(), same.clone()]), Comparison::Equal);
-        assert_eq!(with(std::slice::from_ref(&same)), Comparison::Missing(3));
+        assert_eq!(with(&[same.clone(), None]), Comparison::Equal);
+        assert_eq!(with(std::slice::from_ref(&same)), Comparison::Quorum(3));
+        assert_eq!(with(&[None]), Comparison::Missing(3));
         assert_eq!(with(&[Some(import(7, "a", ImportStage::Agreed))]), Comparison::Equal);
         assert_eq!(with(&[Some(import(7, "a", ImportStage::Done)), None]), Comparison::Equal);
-        for other in
-            [None, Some(import(8, "a", ours.stage)), Some(import(7, "b", ImportStage::Done))]
-        {
-            assert!(matches!(with(&[same.clone(), other]), Comparison::Conflict(_)));
+        for (reports, remedy) in [
+            ([None, None], RESTORE_ALL),
+            ([same.clone(), Some(import(8, "a", ours.stage))], RESTORE_ALL),
+            ([same, Some(import(7, "b", ImportStage::Done))], REPLACE_THIS),
+        ] {
+            assert!(matches!(with(&reports), Comparison::Conflict(it) if it.ends_with(remedy)));
         }
     }
 }

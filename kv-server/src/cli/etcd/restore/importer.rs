@@ -14,16 +14,21 @@ use kv_client::{Client, import_once};
 use kv_node::service::Service;
 use kv_state::level::Level;
 use raft_rpc::{ImportStage, etcd::member::MemberDirectory};
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::{
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
 
 use super::{
-    founders::{Comparison, Reports, compare, others, pause, survey},
+    founders::{Comparison, Reports, compare, is_same, others, pause, survey},
     record::{Record, Stamp},
 };
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Founders rarely start at the same moment, so a missing one is not worth a warning before this time.
 const WARNING_DELAY: Duration = Duration::from_secs(5);
+/// The time for which a majority waits for the other founders, one of which may reveal a mistake with its database.
+const QUORUM_DELAY: Duration = Duration::from_secs(5);
 
 type Failure = Box<dyn Error + Send + Sync>;
 
@@ -83,21 +88,31 @@ impl Importer {
         Ok(())
     }
 
-    /// Waits until all founders are known to have this database. After a conflict, the node stays up, so that they all see it.
+    /// Waits until a majority of the founders is known to have this database. After a conflict, the node stays up, so that they all see it.
     async fn agree(&self, record: &Record) {
         let (gate, began) = (self.service.view().client_gate(), Instant::now());
         let (others, mut reports) = (others(&self.service).await, Reports::new());
+        let mut quorum_at = None;
         loop {
             reports.extend(survey(&self.service).await);
             match compare(&record.import, &others, &reports) {
                 Comparison::Equal => return,
+                Comparison::Quorum(node) => {
+                    if quorum_at.get_or_insert_with(Instant::now).elapsed() >= QUORUM_DELAY {
+                        tracing::warn!(
+                            missing = node,
+                            "importing etcd's database without all members, since a majority has the same one"
+                        );
+                        return;
+                    }
+                }
                 Comparison::Missing(_) if began.elapsed() < WARNING_DELAY => {}
                 Comparison::Missing(node) => {
                     let members = self.service.view().members();
                     let address =
                         members.iter().find(|it| it.id == node).map_or("", |it| &it.peer_addr);
                     let activity = format!(
-                        "waiting for node {node} at {address} to compare etcd's database: all members must run this \
+                        "waiting for node {node} at {address} to compare etcd's database: a majority must run this \
                          program, since it cannot join real etcd members. After a restore they need the same \
                          --initial-cluster-token; to change it, {START_OVER}",
                         START_OVER = super::START_OVER
@@ -128,7 +143,10 @@ impl Importer {
         let view = self.service.view();
         let mut roles = view.roles();
         loop {
-            drop(roles.wait_for(|role| role.leader == Some(view.id())).await);
+            while roles.borrow_and_update().leader != Some(view.id()) {
+                self.replace_idle_leader(record).await;
+                drop(timeout(RETRY_INTERVAL, roles.changed()).await);
+            }
             let deposed =
                 async { drop(roles.wait_for(|role| role.leader != Some(view.id())).await) };
             tokio::select! {
@@ -141,13 +159,25 @@ impl Importer {
         }
     }
 
+    /// Takes over from a leader that lacks this database, and so would never import it.
+    async fn replace_idle_leader(&self, record: &Record) {
+        let (view, reports) = (self.service.view(), survey(&self.service).await);
+        let leader = view.roles().borrow().leader;
+        let Some(theirs) = leader.and_then(|it| reports.get(&it.get())) else { return };
+        if !theirs.as_ref().is_some_and(|it| is_same(&record.import, it))
+            && let Err(error) = self.kv.cluster().transfer_leadership(Some(view.id().get())).await
+        {
+            tracing::info!(%error, "cannot take over from a leader without etcd's database; retrying");
+        }
+    }
+
     async fn import(&self, record: &Record) -> Result<(), Failure> {
         // A follower that still compares could not take over, if this node failed and was the only one to know the result.
         while survey(&self.service)
             .await
             .values()
             .flatten()
-            .any(|it| it.stage == ImportStage::Comparing)
+            .any(|it| it.stage == ImportStage::Comparing && is_same(&record.import, it))
         {
             pause().await;
         }

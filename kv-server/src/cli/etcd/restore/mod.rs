@@ -1,8 +1,8 @@
 //! Starts a cluster from etcd's data directories.
 //!
 //! 1. Before a directory is formatted, the node verifies etcd's files, and records the revision and the hash of the database.
-//! 2. The node starts, but holds its clients back, and the founders compare their databases (`founders`).
-//! 3. The leader imports through the log. Its successor resumes, since it has the same database (`importer`).
+//! 2. The node starts, but holds its clients back, until a majority of the founders has the same database (`founders`).
+//! 3. The leader imports through the log. Its successor resumes, or hands over to one with the database (`importer`).
 //! 4. Each node records the end, and accepts clients.
 //!
 //! `member/` is only ever read.
