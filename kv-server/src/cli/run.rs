@@ -162,7 +162,8 @@ fn serve(
     loop {
         let ((config, mut operations), progress) = shared.starting();
         operations.members.after_removal = after_removal.take();
-        let server = match Server::start_observed(&config, &operations, Arc::clone(&progress)) {
+        let server = match Server::start_observed(&config, &operations, Some(Arc::clone(&progress)))
+        {
             Ok(server) => server,
             Err(_) if progress.is_cancelled() => return exit::DONE,
             Err(error) => return refuse(&error.to_string()),

@@ -84,14 +84,14 @@ impl Server {
         config: &ServerConfig,
         operations: &OperationsConfig,
     ) -> Result<Self, StartError> {
-        Self::start_observed(config, operations, Arc::default())
+        Self::start_observed(config, operations, None)
     }
 
     /// Like [`Server::start_with`], and reports the progress of recovery to `progress`.
     pub(crate) fn start_observed(
         config: &ServerConfig,
         operations: &OperationsConfig,
-        progress: Arc<Progress>,
+        progress: Option<Arc<Progress>>,
     ) -> Result<Self, StartError> {
         let sockets = Sockets::bind(config, operations)?;
         if let Err(error) = keep_private(&config.data_dir) {
@@ -128,7 +128,7 @@ impl Server {
         vfs: Arc<dyn Vfs>,
     ) -> Result<Self, StartError> {
         let sockets = Sockets::adopt(listeners, config, operations)?;
-        start::start(config, sockets, connector, vfs, operations, Arc::default())
+        start::start(config, sockets, connector, vfs, operations, None)
     }
 
     /// Returns a connector for in-process clients, which bypasses the network. Dial [`Server::client_addr`] with it.

@@ -37,8 +37,12 @@ use crate::{
         Server,
         http::HttpService,
         listen::{
-            accept::Acceptor, accept_http::HTTP_IDLE_MIN, seeking::resolve_ids, socket::Socket,
-            sockets::Sockets, starting::StartupResponder,
+            accept::Acceptor,
+            accept_http::HTTP_IDLE_MIN,
+            seeking::{check_founding, resolve_ids},
+            socket::Socket,
+            sockets::Sockets,
+            starting::StartupResponder,
         },
         net::connection_limit::ConnectionLimit,
     },
@@ -84,14 +88,18 @@ pub enum StartError {
 }
 
 /// Starts a node on bound sockets.
+///
+/// `supervised` is set for the node of a program that can report a waiting start, and cancel it. Only such a founder with
+/// an id first looks for an existing cluster: other callers start their nodes one by one, and expect each to return.
 pub(crate) fn start(
     config: &ServerConfig,
     sockets: Sockets,
     connector: Arc<dyn Connector>,
     vfs: Arc<dyn Vfs>,
     operations: &OperationsConfig,
-    progress: Arc<Progress>,
+    supervised: Option<Arc<Progress>>,
 ) -> Result<Server, StartError> {
+    let (is_supervised, progress) = (supervised.is_some(), supervised.unwrap_or_default());
     let has_ids = operations.members.peers.is_empty();
     if has_ids && config.join.is_none() && !config.initial_cluster.contains_key(&config.node_id) {
         return Err(StartError::NotAMember { node: config.node_id });
@@ -128,7 +136,13 @@ pub(crate) fn start(
         client_addr,
         peer_addr,
     };
-    let config = &match resolve_ids(config, &env, &sockets.peer) {
+    let resolved = resolve_ids(config, &env, &sockets.peer).and_then(|config| {
+        if is_supervised {
+            check_founding(&config, &env, &sockets.peer)?;
+        }
+        Ok(config)
+    });
+    let config = &match resolved {
         Ok(config) => config,
         Err(error) => {
             drop(responders);

@@ -6,6 +6,27 @@ use raft_rpc::{Growing, MemberChange, NewMember};
 
 use super::message::Application;
 
+/// Returns the members that have the applicant's name or one of its addresses.
+///
+/// # Errors
+/// A URL is invalid.
+pub(super) fn predecessors(
+    membership: &Membership,
+    application: &Application,
+) -> Result<Vec<NodeId>, String> {
+    let Application { name, peer_urls, .. } = application;
+    let addresses = peer_urls.iter().map(|url| url_address(url)).collect::<Result<Vec<_>, _>>()?;
+    let is_predecessor = |id: &NodeId| {
+        membership.attributes().get(id).is_some_and(|it| !it.name.is_empty() && it.name == *name)
+            || peer_addresses(membership, *id).iter().any(|it| addresses.contains(it))
+    };
+    Ok(membership.nodes().keys().copied().filter(is_predecessor).collect())
+}
+
+pub(super) fn still_running(id: NodeId) -> String {
+    format!("node {id} has the same name or peer URL, and is running")
+}
+
 /// Returns the changes that add the applicant as a learner under a new id. Members with its name or one of its addresses
 /// are its predecessors, whose storage is lost, and are removed in the same step.
 ///
@@ -20,16 +41,10 @@ pub(crate) fn changes_for(
     if membership.nodes().values().any(|it| it.storage_id == Some(*storage_id)) {
         return Ok(Vec::new());
     }
-    let addresses = peer_urls.iter().map(|url| url_address(url)).collect::<Result<Vec<_>, _>>()?;
     let attributes = |id: &NodeId| membership.attributes().get(id);
-    let is_predecessor = |id: &NodeId| {
-        attributes(id).is_some_and(|it| !it.name.is_empty() && it.name == *name)
-            || peer_addresses(membership, *id).iter().any(|it| addresses.contains(it))
-    };
-    let predecessors: Vec<NodeId> =
-        membership.nodes().keys().copied().filter(is_predecessor).collect();
+    let predecessors = predecessors(membership, application)?;
     if let Some(id) = predecessors.iter().find(|id| is_running(**id)) {
-        return Err(format!("node {id} has the same name or peer URL, and is running"));
+        return Err(still_running(*id));
     }
     // A learner that an operator has added or demoted stays one.
     let is_to_vote = |id: &NodeId| {

@@ -25,6 +25,9 @@ pub(crate) struct Query {
     pub(crate) is_confirmation: bool,
     /// Asks the leader to add the sender.
     pub(crate) application: Option<Application>,
+    /// The id of the cluster that a sender with `--cluster` is about to bootstrap.
+    #[serde(default)]
+    pub(crate) cluster_id: Option<u128>,
 }
 
 /// A node's request to become a member.
@@ -68,6 +71,12 @@ pub(crate) struct View {
     pub(crate) membership_at: u64,
     /// The members that are known to have run.
     pub(crate) started: Vec<NodeId>,
+    /// The members that are connected to this one, and itself.
+    #[serde(default)]
+    pub(crate) running: Vec<NodeId>,
+    /// Whether the member has no data, and has never taken part in an election.
+    #[serde(default)]
+    pub(crate) is_pristine: bool,
 }
 
 /// Returns the form in which a cluster token is sent and compared.

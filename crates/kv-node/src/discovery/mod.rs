@@ -9,6 +9,7 @@ pub(crate) mod message;
 #[cfg(test)]
 mod model;
 mod seeker;
+mod succession;
 
 use std::{
     io::{
@@ -21,10 +22,13 @@ use std::{
 };
 
 use futures::future::join_all;
-use kv_replica::{Directory, OpenError, Progress, Seat, Vacancy, check_name, url_address};
+use kv_replica::{
+    Directory, IMPORTING_FILE, LOG_DIR, OpenError, Progress, Seat, Vacancy, check_name, url_address,
+};
+use kv_state::identity::IDENTITY_FILE;
 use lsm_store::vfs::Vfs;
 use parking_lot::Mutex;
-use raft_core::NodeId;
+use raft_core::{Membership, NodeId, NodeInfo};
 use raft_rpc::{
     Connector, HandshakeError, Hello, Io, Port, Purpose, Refusal, Refused, first_success, handshake,
 };
@@ -88,6 +92,8 @@ pub struct Search {
     dir: PathBuf,
     started: Instant,
     seeker: Mutex<Seeker>,
+    /// The address of the last member that has dialled this node.
+    dialler: Mutex<Option<String>>,
 }
 
 impl Search {
@@ -116,10 +122,83 @@ impl Search {
         if config.peer_urls().is_empty() {
             config.advertise_peer = vec![derive_peer_url(&config, around.peer_port)];
         }
-        let seeker =
-            Mutex::new(Seeker::new(config.clone(), vacancy.storage_id(), vacancy.former_cluster()));
-        let search = Self { config, around, dir: dir.to_owned(), started: Instant::now(), seeker };
-        Ok(Start::Unknown(Arc::new(search), vacancy))
+        let mut seeker =
+            Seeker::new(config.clone(), vacancy.storage_id(), vacancy.former_cluster());
+        if around.vfs.exists(&dir.join(IMPORTING_FILE)).unwrap_or(false) {
+            seeker.set_restored();
+        }
+        Ok(Start::Unknown(Self::new(config, dir, around, seeker), vacancy))
+    }
+
+    /// Prepares [`Search::check_founding`] for a node with `--id` and `--cluster`. Returns `None` if `dir` is not empty.
+    #[must_use]
+    pub fn of_founder(
+        id: NodeId,
+        founders: &Membership,
+        dir: &Path,
+        around: Surroundings,
+    ) -> Option<Arc<Self>> {
+        // Opening the directory reports errors, and data without an identity.
+        let is_absent = |name: &&str| around.vfs.exists(&dir.join(name)).is_ok_and(|it| !it);
+        [IDENTITY_FILE, LOG_DIR].iter().all(is_absent).then_some(())?;
+        let peer = |(id, info): (&NodeId, &NodeInfo)| {
+            (id.to_string(), vec![format!("http://{}", info.peer_addr)])
+        };
+        let (name, peers) = (id.to_string(), founders.nodes().iter().map(peer).collect());
+        let config =
+            MembersConfig { name, peers, state: ClusterState::New, ..MembersConfig::default() };
+        Some(Self::new(config.clone(), dir, around, Seeker::new(config, 0, None)))
+    }
+
+    fn new(config: MembersConfig, dir: &Path, around: Surroundings, seeker: Seeker) -> Arc<Self> {
+        let (dir, started, seeker) = (dir.to_owned(), Instant::now(), Mutex::new(seeker));
+        Arc::new(Self { config, around, dir, started, seeker, dialler: Mutex::default() })
+    }
+
+    /// Waits until no peer with data stands in the way of bootstrapping the cluster `cluster_id`.
+    ///
+    /// # Errors
+    /// The start was cancelled.
+    pub async fn check_founding(&self, cluster_id: u128) -> Result<(), OpenError> {
+        let checks = async {
+            let mut logged = Instant::now();
+            loop {
+                let query =
+                    Query { cluster_id: Some(cluster_id), ..self.seeker.lock().begin_round() };
+                let responses = self.query_all(&query).await;
+                let now = self.started.elapsed();
+                let checked = self.seeker.lock().check_founding(now, cluster_id, &responses);
+                let Err(awaited) = checked else { return Ok(()) };
+                self.pause(&awaited, &mut logged).await;
+            }
+        };
+        self.unless_cancelled(checks).await
+    }
+
+    async fn unless_cancelled<T>(
+        &self,
+        search: impl Future<Output = Result<T, String>>,
+    ) -> Result<T, OpenError> {
+        let found = tokio::select! {
+            found = search => found,
+            () = cancelled(&self.around.progress) => Err("the node was stopped".to_owned()),
+        };
+        self.around.progress.set_awaited(None);
+        found.map_err(|reason| OpenError::Directory {
+            operation: "initialize",
+            dir: self.dir.clone(),
+            source: io::Error::other(reason),
+        })
+    }
+
+    /// Reports the reason for waiting, and waits for the next round.
+    async fn pause(&self, awaited: &str, logged: &mut Instant) {
+        if self.around.progress.set_awaited(Some(awaited)) || logged.elapsed() >= REMINDER_INTERVAL
+        {
+            tracing::info!(target: LOG_TARGET, name = self.config.name, "{awaited}");
+            *logged = Instant::now();
+        }
+        sleep(ROUND_PAUSE).await;
     }
 
     /// Queries the peers until the node has a seat, and records it in the directory. Returns the cluster id and the node id.
@@ -127,17 +206,8 @@ impl Search {
     /// # Errors
     /// The settings or the cluster rule out a seat, the search was cancelled, or the directory cannot be written.
     pub async fn run(&self, vacancy: Vacancy) -> Result<(u128, NodeId), OpenError> {
-        let found = tokio::select! {
-            found = self.find_seat() => found,
-            () = cancelled(&self.around.progress) => Err("the node was stopped".to_owned()),
-        };
-        let seat = found.map_err(|reason| OpenError::Directory {
-            operation: "initialize",
-            dir: self.dir.clone(),
-            source: io::Error::other(reason),
-        })?;
+        let seat = self.unless_cancelled(self.find_seat()).await?;
         vacancy.take(&seat)?;
-        self.around.progress.set_awaited(None);
         let (name, node, cluster) =
             (&self.config.name, seat.node_id.get(), format!("{:032x}", seat.cluster_id));
         match seat.founders {
@@ -175,13 +245,7 @@ impl Search {
                     }
                 },
             };
-            if self.around.progress.set_awaited(Some(&awaited))
-                || logged.elapsed() >= REMINDER_INTERVAL
-            {
-                tracing::info!(target: LOG_TARGET, name = self.config.name, "{awaited}");
-                logged = Instant::now();
-            }
-            sleep(ROUND_PAUSE).await;
+            self.pause(&awaited, &mut logged).await;
         }
     }
 
@@ -209,7 +273,8 @@ impl Search {
         ))
     }
 
-    /// Queries the other listed nodes, and the leader if it is not among those that respond.
+    /// Queries the other listed nodes, and the leader if it is not among those that respond. A node that does not
+    /// wait for its peers queries a member that dials it instead, which the list may omit.
     async fn query_all(&self, query: &Query) -> Vec<Response> {
         let others = self.config.peers.iter().filter(|(name, _)| **name != self.config.name);
         let mut responses =
@@ -223,18 +288,28 @@ impl Search {
         };
         let leader_urls = |view: &message::View| {
             let leader = view.leader?;
-            let scheme = self.config.peer_urls().first()?.split_once("://")?.0;
-            let derived = format!("{scheme}://{}", view.membership.nodes().get(&leader)?.peer_addr);
+            let address = &view.membership.nodes().get(&leader)?.peer_addr;
+            let derived = format!("{}://{address}", self.scheme());
             let urls = view.membership.attributes().get(&leader).map(|it| it.peer_urls.clone());
             Some(urls.filter(|urls| !urls.is_empty()).unwrap_or_else(|| vec![derived]))
         };
         let is_leader_missing =
             self.config.state != ClusterState::New && !views().any(|view| view.is_authoritative);
         let leader_urls = views().find_map(leader_urls).filter(|_| is_leader_missing);
-        if let Some(urls) = leader_urls {
+        let dialler =
+            self.dialler.lock().clone().filter(|_| self.config.state == ClusterState::New);
+        if let Some(urls) =
+            leader_urls.or(dialler.map(|address| vec![format!("{}://{address}", self.scheme())]))
+        {
             responses.push(self.query_any(None, &urls, query).await);
         }
         responses
+    }
+
+    /// Returns the scheme of this node's peer URL.
+    fn scheme(&self) -> &str {
+        let url = self.config.peer_urls().first();
+        url.and_then(|url| url.split_once("://")).map_or("http", |(scheme, _address)| scheme)
     }
 
     async fn query_any(&self, name: Option<String>, urls: &[String], query: &Query) -> Response {
@@ -300,9 +375,11 @@ impl Search {
         let (theirs, _version) =
             handshake::receive_after(first, &mut io, &ours, Port::Peer).await?;
         let response = Hello { purpose: theirs.purpose, ..ours };
-        if theirs.purpose != Purpose::Discovery {
+        if theirs.purpose != Purpose::Discovery || theirs.node.is_some() {
             if theirs.node.is_some() {
                 self.seeker.lock().on_contact(self.started.elapsed(), from.to_owned());
+                let mut dialler = self.dialler.lock();
+                *dialler = theirs.address.clone().or(dialler.take());
             }
             let advice = Some("has no data, and is looking for its cluster".to_owned());
             return handshake::answer(

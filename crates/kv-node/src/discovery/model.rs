@@ -100,6 +100,8 @@ impl World {
                     membership,
                     membership_at,
                     started: Vec::new(),
+                    running: Vec::new(),
+                    is_pristine: false,
                 }))
             }
             _ => Err("down".to_owned()),
@@ -140,6 +142,12 @@ impl World {
 
     /// Lets a node take its smallest step: starting a round, one query, or the decision.
     fn advance(&mut self, at: usize, is_reply_lost: bool) {
+        let dials = |node: &Node| {
+            let members = node.seat.as_ref().map(|seat| &self.clusters[&seat.cluster_id].0);
+            node.is_up
+                && members.is_some_and(|it| it.attributes().values().any(|it| it.name == name(at)))
+        };
+        let is_dialled = self.nodes.iter().any(dials);
         let node = &mut self.nodes[at];
         if !node.is_up {
             return;
@@ -163,7 +171,13 @@ impl World {
             self.nodes[at].round = Some((query, responses));
             return;
         }
-        match seeker.finish_round(self.now, &responses) {
+        if is_dialled {
+            seeker.on_contact(self.now, String::new());
+        }
+        let step = seeker.finish_round(self.now, &responses);
+        // The connections of a lost cluster have ended by the time that a new one is bootstrapped.
+        self.now += Duration::from_secs(if is_dialled { 11 } else { 0 });
+        match step {
             Step::Take(seat) => self.take(at, seat),
             Step::Apply(_leader, query) => self.admit(&query.application.unwrap()),
             Step::Repeat | Step::Wait(_) => {}

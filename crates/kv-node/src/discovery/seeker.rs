@@ -3,27 +3,35 @@
 //! The node queries all listed peers in rounds. With `node.cluster-state = auto`, these rules apply:
 //!
 //! 1. **A node only takes an id that is reserved for its storage id.** A replaced disk has a new storage id, so it can never
-//!    vote under an old node id. It applies to the leader for a new one.
+//!    vote under an old node id. It applies to the leader for a new one (`succession.rs`). The exception is a bootstrap that
+//!    was interrupted: if every listed node responds and none has ever voted, the founders' ids are still unused.
 //! 2. **Only the first listed node bootstraps, and only if every listed node is vacant**, with the same storage id, in two
 //!    consecutive rounds. All of them were thus vacant at one moment, so none holds data. An unreachable node might.
 //! 3. **A node that replies to the second round discards its own round in progress**, whose replies may come from a cluster
 //!    that has since lost its disks. It could otherwise revive that cluster beside the new one.
 //! 4. **A node objects to bootstrapping while it knows of a cluster**: it was removed from one, or a member dials it. This
 //!    covers members that the list omits, as long as they are reachable.
+//!
+//! With `new`, or with `--id` and `--cluster`, a node does not wait for its peers, but still bootstraps no cluster beside
+//! one that it can reach ([`Seeker::check_founding`]).
 
 use std::{collections::BTreeMap, time::Duration};
 
 use kv_replica::{Seat, peer_addresses, url_address};
-use raft_core::NodeId;
+use raft_core::{Attributes, NodeId};
 
 use super::{
+    admission::predecessors,
     founders,
     message::{Application, Query, Reply, View, token_digest},
+    succession::Succession,
 };
 use crate::config::members::{ClusterState, MembersConfig};
 
 /// The time that a node listens for members before it agrees to bootstrap. They redial at least twice per second.
 const LISTEN_MIN: Duration = Duration::from_millis(1_500);
+/// The time that a sole founder listens for the members of a cluster that has grown from an earlier one.
+const LISTEN_ALONE: Duration = Duration::from_millis(600);
 /// The time for which a connection from a member prevents bootstrapping.
 const CONTACT_TTL: Duration = Duration::from_secs(10);
 
@@ -63,10 +71,16 @@ pub(super) struct Seeker {
     census: Option<BTreeMap<String, u128>>,
     is_round_void: bool,
     is_seated: bool,
+    succession: Succession,
+    /// Whether the directory holds a database to import, which makes a second cluster the operator's intent.
+    is_restored: bool,
+    /// The peers whose last reply ruled out a new cluster, with the reason.
+    occupied: BTreeMap<String, String>,
 }
 
 impl Seeker {
-    pub(super) const fn new(
+    /// Creates the state of a node whose directory has this storage id, and was removed from `former_cluster`, if any.
+    pub(super) fn new(
         config: MembersConfig,
         storage_id: u128,
         former_cluster: Option<u128>,
@@ -79,7 +93,21 @@ impl Seeker {
             census: None,
             is_round_void: false,
             is_seated: false,
+            succession: Succession::default(),
+            is_restored: false,
+            occupied: BTreeMap::new(),
         }
+    }
+
+    /// Records that the directory holds a database to import.
+    pub(super) const fn set_restored(&mut self) {
+        self.is_restored = true;
+    }
+
+    /// Returns the address of a member that has dialled this node lately.
+    fn contact(&self, now: Duration) -> Option<&str> {
+        let (at, from) = self.contact.as_ref()?;
+        (now < *at + CONTACT_TTL).then_some(from)
     }
 
     /// Records that the member at `from` has dialled this node.
@@ -98,15 +126,14 @@ impl Seeker {
     }
 
     fn objection(&self, now: Duration) -> Option<String> {
-        let contact = self.contact.as_ref().filter(|(at, _from)| now < *at + CONTACT_TTL);
-        Some(match (self.config.state, self.former_cluster, contact) {
+        Some(match (self.config.state, self.former_cluster, self.contact(now)) {
             (state @ (ClusterState::New | ClusterState::Existing), ..) => {
                 format!("its cluster state is `{state}`")
             }
             (ClusterState::Auto, Some(cluster), _) => {
                 format!("it was a member of cluster {cluster:032x}")
             }
-            (ClusterState::Auto, None, Some((_at, from))) => {
+            (ClusterState::Auto, None, Some(from)) => {
                 format!("a member of an existing cluster dials it from {from}")
             }
             (ClusterState::Auto, None, None) if now < LISTEN_MIN => {
@@ -120,7 +147,12 @@ impl Seeker {
     pub(super) fn begin_round(&mut self) -> Query {
         self.is_round_void = false;
         let fingerprint = founders::fingerprint(&self.config);
-        Query { fingerprint, is_confirmation: self.census.is_some(), application: None }
+        Query {
+            fingerprint,
+            is_confirmation: self.census.is_some(),
+            application: None,
+            cluster_id: None,
+        }
     }
 
     /// Ends a round. `responses` has an item for every other listed node.
@@ -131,14 +163,17 @@ impl Seeker {
             Ok(Reply::Vacant { .. } | Reply::Admitted(_)) | Err(_) => None,
         });
         let views: Vec<(&Response, &View)> = views.collect();
+        if !views.iter().any(|(_, view)| view.is_authoritative) {
+            self.succession.interrupt();
+        }
         let step = match self.config.state {
-            ClusterState::New => self.bootstrap_alone(&views),
+            ClusterState::New => self.bootstrap_alone(now, &views, responses),
             ClusterState::Existing => self.find_addition(&views, responses),
             ClusterState::Auto if self.is_round_void => Step::Repeat,
             ClusterState::Auto if views.is_empty() => {
                 self.bootstrap_together(now, responses, previous.as_ref())
             }
-            ClusterState::Auto => self.join(&views),
+            ClusterState::Auto => self.join(now, &views, responses),
         };
         if let (Step::Take(seat), Some(former)) = (&step, self.former_cluster)
             && seat.cluster_id != former
@@ -152,8 +187,13 @@ impl Seeker {
         step
     }
 
-    /// `new`: takes the listed seat, unless a peer knows that it was taken before.
-    fn bootstrap_alone(&self, views: &[(&Response, &View)]) -> Step {
+    /// `new`: takes the listed seat, unless a peer knows that it was taken before, or belongs to another cluster.
+    fn bootstrap_alone(
+        &mut self,
+        now: Duration,
+        views: &[(&Response, &View)],
+        responses: &[Response],
+    ) -> Step {
         let seat = match founders::seat(&self.config, &BTreeMap::new()) {
             Ok(seat) => seat,
             Err(reason) => return Step::Refuse(reason),
@@ -163,9 +203,47 @@ impl Seeker {
                 && (view.started.contains(&seat.node_id)
                     || view.membership.is_removed(seat.node_id))
         };
-        match views.iter().any(|(_, view)| was_taken(view)) {
-            true => Step::Refuse(already_bootstrapped(seat.node_id)),
-            false => Step::Take(seat),
+        if views.iter().any(|(_, view)| was_taken(view)) {
+            return Step::Refuse(already_bootstrapped(seat.node_id));
+        }
+        match self.check_founding(now, seat.cluster_id, responses) {
+            Err(reason) if !self.is_restored && self.occupied.is_empty() => Step::Wait(reason),
+            Err(reason) if !self.is_restored => Step::Refuse(reason),
+            Ok(()) | Err(_) => Step::Take(seat),
+        }
+    }
+
+    /// Checks that this empty node may bootstrap the cluster `cluster_id` without waiting for its peers.
+    ///
+    /// A recovery or an import gives a cluster another id than its members' settings imply, so any member with data counts,
+    /// whatever its cluster. It counts until its address responds differently, because it may only be restarting.
+    ///
+    /// # Errors
+    /// Returns the reason why it may not, or not yet.
+    pub(super) fn check_founding(
+        &mut self,
+        now: Duration,
+        cluster_id: u128,
+        responses: &[Response],
+    ) -> Result<(), String> {
+        let is_alone = self.config.peers.len() == 1;
+        for Response { url, reply, .. } in responses {
+            match reply {
+                Ok(Reply::Member(view))
+                    if !view.is_pristine && (view.cluster_id != cluster_id || is_alone) =>
+                {
+                    self.occupied.insert(url.clone(), occupied(url, view.cluster_id, cluster_id));
+                }
+                Ok(_) => drop(self.occupied.remove(url)),
+                Err(_) => {}
+            }
+        }
+        match self.occupied.values().next() {
+            Some(reason) => Err(reason.clone()),
+            None if is_alone && now < LISTEN_ALONE => {
+                Err("listening for members of an existing cluster".to_owned())
+            }
+            None => Ok(()),
         }
     }
 
@@ -202,13 +280,18 @@ impl Seeker {
     }
 
     /// `auto`, if a cluster exists: takes the seat that is reserved for this storage, or applies for one.
-    fn join(&self, views: &[(&Response, &View)]) -> Step {
+    fn join(
+        &mut self,
+        now: Duration,
+        views: &[(&Response, &View)],
+        responses: &[Response],
+    ) -> Step {
         let reserved = views.iter().find_map(|(_, view)| {
             let mut nodes = view.membership.nodes().iter();
             let (id, _) = nodes.find(|(_, info)| info.storage_id == Some(self.storage_id))?;
             Some(seat_in(view, *id))
         });
-        if let Some(seat) = reserved {
+        if let Some(seat) = reserved.or_else(|| self.unused_seat(now, responses)) {
             return Step::Take(seat);
         }
         let expected = self.former_cluster.or(views.first().map(|(_, view)| view.cluster_id));
@@ -236,11 +319,38 @@ impl Seeker {
             peer_urls: self.config.peer_urls().to_vec(),
             storage_id: self.storage_id,
         };
-        let fingerprint = founders::fingerprint(&self.config);
-        Step::Apply(
-            leader.url.clone(),
-            Query { fingerprint, is_confirmation: false, application: Some(application) },
-        )
+        let is_dialled = self.contact(now).is_some();
+        let checked = predecessors(&view.membership, &application)
+            .and_then(|ids| self.succession.check(now, &ids, &view.running, is_dialled));
+        if let Err(reason) = checked {
+            return Step::Wait(format!("waiting to join the cluster: {reason}"));
+        }
+        let (fingerprint, application) = (founders::fingerprint(&self.config), Some(application));
+        let query = Query { fingerprint, is_confirmation: false, application, cluster_id: None };
+        Step::Apply(leader.url.clone(), query)
+    }
+
+    /// Returns the seat that the bootstrap has reserved for an earlier start of this node, if the cluster has never been used.
+    /// Without it, a majority that restarts between the census and its seats could never form the cluster.
+    fn unused_seat(&self, now: Duration, responses: &[Response]) -> Option<Seat> {
+        // Being dialled shows that this node is the one at the founder's address.
+        self.contact(now).filter(|_| self.former_cluster.is_none())?;
+        let mut found: Option<&View> = None;
+        for response in responses {
+            match response.reply.as_ref().ok()? {
+                Reply::Member(view) if view.is_pristine => {
+                    (found.get_or_insert(view).cluster_id == view.cluster_id).then_some(())?;
+                }
+                Reply::Vacant { .. } => {}
+                Reply::Member(_) | Reply::Admitted(_) => return None,
+            }
+        }
+        let View { cluster_id, membership, .. } = found?;
+        let storage_id = |(id, attributes): (&NodeId, &Attributes)| {
+            Some((attributes.name.clone(), membership.nodes().get(id)?.storage_id?))
+        };
+        let census = membership.attributes().iter().map(storage_id).collect::<Option<_>>()?;
+        founders::seat(&self.config, &census).ok().filter(|seat| seat.cluster_id == *cluster_id)
     }
 
     /// `auto`, if no member responds: bootstraps if that is provably safe.
@@ -291,6 +401,18 @@ fn already_bootstrapped(id: NodeId) -> String {
     format!(
         "member {id:x} has already been bootstrapped, so this node has lost its data: remove that member, add it again, and start the node with the cluster state `existing`",
         id = id.get()
+    )
+}
+
+fn occupied(url: &str, found: u128, derived: u128) -> String {
+    let relation = match found == derived {
+        true => "which has grown from an earlier disk of this node".to_owned(),
+        false => format!("whereas this node's settings would bootstrap {derived:032x}"),
+    };
+    format!(
+        "the peer at {url} has data and belongs to cluster {found:032x}, {relation}; this empty node does not form a second \
+         cluster. To join, remove its old member if that is still listed, add a new one, and start the node as \
+         `etcdctl member add` or `kvctl members add` prints it. To start over, stop that peer first"
     )
 }
 

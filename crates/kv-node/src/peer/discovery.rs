@@ -2,8 +2,8 @@
 
 use std::{io, time::Instant};
 
-use raft_core::NodeId;
-use raft_rpc::{AdminRequest, Io};
+use raft_core::{NodeId, Term};
+use raft_rpc::{AdminRequest, Io, Refusal};
 use tokio::time::timeout;
 
 use super::PeerPort;
@@ -34,7 +34,16 @@ impl PeerPort {
         let query: Query =
             timeout(QUERY_TIMEOUT, message::receive(&mut io, QUERY_BYTES_MAX)).await??;
         let reply = match query.application {
-            None => Reply::Member(self.view()),
+            None => {
+                let view = self.view();
+                if let Some(found) = query.cluster_id.filter(|it| *it != view.cluster_id)
+                    && self.monitor.telemetry.refusals.is_new(from, "cluster id")
+                {
+                    let reason = Refusal::Cluster { found, expected: view.cluster_id };
+                    tracing::warn!(target: LOG_TARGET, from, %reason, "an empty node lists this one as its peer");
+                }
+                Reply::Member(view)
+            }
             Some(application) => {
                 let outcome = self.add(&application, may_claim).await;
                 self.record(&application, from, &outcome);
@@ -52,6 +61,8 @@ impl PeerPort {
                 || cluster.storage_id(*id).is_some()
                 || self.pins.known(*id).is_some()
         };
+        // The role is only published when it changes, so it lacks the term that the node started in.
+        let term = monitor.consensus.role().term.max(monitor.last_status.lock().status.term);
         View {
             cluster_id: monitor.local.hello.cluster.map_or(0, |it| it.0),
             leader: monitor.consensus.role().leader,
@@ -59,7 +70,13 @@ impl PeerPort {
             membership: (**membership).clone(),
             membership_at: at.0,
             started: membership.nodes().keys().copied().filter(has_run).collect(),
+            running: membership.nodes().keys().copied().filter(|id| self.is_running(*id)).collect(),
+            is_pristine: term == Term(0) && monitor.local.settings.load().etcd_import.is_none(),
         }
+    }
+
+    fn is_running(&self, id: NodeId) -> bool {
+        id == self.monitor.local.id || self.monitor.cluster.connected_since(id).is_some()
     }
 
     /// Adds the applicant, and returns the request that did so. Never forwarded, so the leader's own settings decide.
@@ -87,7 +104,7 @@ impl PeerPort {
                 ));
             }
         }
-        let is_running = |id| id == local.id || cluster.connected_since(id).is_some();
+        let is_running = |id| self.is_running(id);
         let changes = changes_for(cluster.current().membership(), application, is_running)?;
         let (request, deadline) =
             (AdminRequest::ChangeMembers { changes }, Instant::now() + APPLICATION_TIMEOUT / 2);

@@ -223,8 +223,10 @@ impl Vacancy {
     }
 
     fn record(&self, seat: Option<Seat>) -> Result<(), SmallFileError> {
+        // A founder of a cluster that was never used takes over the id that an earlier start has reserved.
+        let reserved = |seat: &Seat| seat.founders.as_ref()?.nodes().get(&seat.node_id)?.storage_id;
         let file = BootstrapFile {
-            storage_id: Some(self.storage_id),
+            storage_id: seat.as_ref().and_then(reserved).or(Some(self.storage_id)),
             former_cluster: self.former_cluster,
             seat,
         };

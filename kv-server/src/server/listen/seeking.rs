@@ -10,6 +10,8 @@ use kv_node::{
     start::Environment,
 };
 use kv_replica::{OpenError, url_address};
+use kv_state::identity::cluster_id;
+use raft_core::Membership;
 use raft_rpc::{Hello, Io, Port, Refusal, Refused, handshake};
 
 use crate::{
@@ -42,29 +44,12 @@ pub(crate) fn resolve_ids(
             members.peers.values().flatten().filter_map(|url| url_address(url).ok()).collect(),
         );
     }
-    let around = Surroundings {
-        vfs: Arc::clone(&env.vfs),
-        connector: Arc::clone(&env.connector),
-        tls: env.tls.clone(),
-        progress: Arc::clone(&env.progress),
-        peer_port: env.peer_addr.port(),
-    };
     let members = members.with_ports(env.client_addr.port(), env.peer_addr.port());
-    let (cluster_id, node_id) = match Search::prepare(members, &config.data_dir, around)? {
+    let (cluster_id, node_id) = match Search::prepare(members, &config.data_dir, surroundings(env))?
+    {
         Start::Known(cluster_id, node_id) => (cluster_id, node_id),
         Start::Unknown(search, vacancy) => {
-            let incoming = Socket::incoming(sockets, &env.runtime)?;
-            let serve = |io, remote| serve(Arc::clone(&search), env.tls.clone(), io, remote);
-            env.runtime.block_on(async {
-                let accepting = async {
-                    brief::accept(incoming, pending(), serve).await;
-                    pending().await
-                };
-                tokio::select! {
-                    found = search.run(vacancy) => found,
-                    never = accepting => never,
-                }
-            })?
+            serve_during(&search, env, sockets, search.run(vacancy))?
         }
         Start::Removed => {
             tracing::warn!("{STANDING_BY}");
@@ -75,6 +60,52 @@ pub(crate) fn resolve_ids(
         }
     };
     Ok(ServerConfig { node_id, join: Some(cluster_id), ..config.clone() })
+}
+
+/// Blocks while a founder with `--id` and `--cluster` has an empty directory, and would form a cluster beside another.
+pub(crate) fn check_founding(
+    config: &ServerConfig,
+    env: &Environment,
+    sockets: &[Socket],
+) -> Result<(), StartError> {
+    if config.join.is_some() {
+        return Ok(());
+    }
+    let founders = Membership::of_voters(config.initial_cluster.clone())?;
+    let search = Search::of_founder(config.node_id, &founders, &config.data_dir, surroundings(env));
+    let Some(search) = search else { return Ok(()) };
+    serve_during(&search, env, sockets, search.check_founding(cluster_id(&founders)))
+}
+
+fn surroundings(env: &Environment) -> Surroundings {
+    Surroundings {
+        vfs: Arc::clone(&env.vfs),
+        connector: Arc::clone(&env.connector),
+        tls: env.tls.clone(),
+        progress: Arc::clone(&env.progress),
+        peer_port: env.peer_addr.port(),
+    }
+}
+
+/// Lets `search` serve the peer port until `work` has completed.
+fn serve_during<T>(
+    search: &Arc<Search>,
+    env: &Environment,
+    sockets: &[Socket],
+    work: impl Future<Output = Result<T, OpenError>>,
+) -> Result<T, StartError> {
+    let incoming = Socket::incoming(sockets, &env.runtime)?;
+    let serve = |io, remote| serve(Arc::clone(search), env.tls.clone(), io, remote);
+    Ok(env.runtime.block_on(async {
+        let accepting = async {
+            brief::accept(incoming, pending(), serve).await;
+            pending().await
+        };
+        tokio::select! {
+            done = work => done,
+            never = accepting => never,
+        }
+    })?)
 }
 
 /// Returns whether `remote` may add itself as the node at `address`. If this node has a certificate for peers, so must it.
