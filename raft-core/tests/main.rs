@@ -13,6 +13,7 @@ mod pitfalls;
 mod quarantine;
 mod reads;
 mod rejections;
+mod rollback;
 mod snapshots;
 mod transcripts;
 mod transfer;

@@ -164,9 +164,9 @@ fn snapshot_restores_on_three_nodes_and_back() {
     let files = "find m[123]/member -type f -printf '%p %s %T@\\n' | sort";
     let untouched = site.sh(files);
 
-    // The members in the directories count, not those on the command line. A majority serves no client before all have compared.
-    let mut two = [1, 2].map(|member| site.start(member, &[member], ""));
-    logs(&mut two[0], "waiting for node 3");
+    // The members in the directories count, not those on the command line. A minority serves no client.
+    let mut first = site.start(1, &[1], "");
+    logs(&mut first, "waiting for node 2");
     assert!(site.sh("http 1 /livez").ends_with(" 200"));
     for request in ["/readyz", "/health", r#"/v3/kv/range -d '{"key":"YQ==","serializable":true}'"#]
     {
@@ -174,7 +174,7 @@ fn snapshot_restores_on_three_nodes_and_back() {
     }
     site.sh("! etcdctl --endpoints $(client 1) --command-timeout 1s get a --consistency s");
     let third = site.start(3, &[3], "--initial-cluster-state existing");
-    let [first, second] = two;
+    let second = site.start(2, &[2], "");
     let nodes = [first, second, third].map(ready);
     for member in 1..=3 {
         assert_eq!(site.sh(&format!("m={member}; dump $m; {history}; ! e $m get app/a")), before);
@@ -223,6 +223,24 @@ fn founders_with_different_databases_serve_nobody() {
         logs(empty, "refusing to serve an empty store");
         logs(&mut restored, "has no database");
         assert!(!empty.log().contains(READY));
+    }
+}
+
+#[test]
+fn restored_majority_serves_and_the_missing_member_joins_later() {
+    let Some(site) = Site::new() else { return };
+    let etcd = site.etcd();
+    site.sh("e 0 put a 1; e 0 snapshot save a.db");
+    stop(etcd);
+    for (late, script) in
+        [(true, "rm -rf m3"), (true, "restore 3 a.db '1 2 3'"), (false, "rm -r m3")]
+    {
+        site.sh(&format!("for m in 1 2; do restore $m a.db '1 2 3'; done; {script}"));
+        let early = (!late).then(|| site.start(3, &[1, 2, 3], ""));
+        let _two = [1, 2].map(|member| site.start(member, &[1, 2, 3], "")).map(ready);
+        site.sh("e 1 put b 2");
+        let _third = ready(early.unwrap_or_else(|| site.start(3, &[1, 2, 3], "")));
+        assert_eq!(site.sh("e 3 get a c"), "a\n1\nb\n2\n", "{script}");
     }
 }
 

@@ -37,6 +37,7 @@ mod history;
 mod host_names;
 mod import;
 mod large_values;
+mod lost_data;
 mod members;
 mod memory;
 mod monitoring;

@@ -20,12 +20,12 @@ use tests::{
 };
 
 /// Up to eight nodes, named `kv-0` and so on. Those from 8 up are the same nodes at other ports.
-struct Fleet {
-    running: BTreeMap<u16, Process>,
+pub(crate) struct Fleet {
+    pub(crate) running: BTreeMap<u16, Process>,
     root: TempDir,
     base: u16,
     /// The nodes in `node.peers`.
-    listed: Vec<u16>,
+    pub(crate) listed: Vec<u16>,
     client_flags: Vec<String>,
 }
 
@@ -33,18 +33,18 @@ fn name(at: u16) -> String {
     format!("kv-{}", at % 8)
 }
 
-fn text(output: &Output) -> String {
+pub(crate) fn text(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
 }
 
 impl Fleet {
-    fn new(listed: u16) -> Self {
+    pub(crate) fn new(listed: u16) -> Self {
         let (root, base, listed) = (TempDir::new().unwrap(), free_ports(16), (0..listed).collect());
         Self { running: BTreeMap::new(), root, base, listed, client_flags: Vec::new() }
     }
 
     /// Returns three voters that hold the key `k`.
-    fn of_three() -> Self {
+    pub(crate) fn of_three() -> Self {
         let mut fleet = Self::new(3);
         (0..3).for_each(|at| fleet.start(at, ""));
         fleet.wait_for_voters(0, &[0, 1, 2]);
@@ -52,38 +52,42 @@ impl Fleet {
         fleet
     }
 
-    fn client(&self, at: u16) -> String {
+    pub(crate) fn client(&self, at: u16) -> String {
         format!("127.0.0.1:{}", self.base + at)
     }
 
-    fn peer_url(&self, at: u16) -> String {
+    pub(crate) fn peer_url(&self, at: u16) -> String {
         format!("http://127.0.0.1:{}", self.base + at + 1_000)
     }
 
-    fn peers(&self) -> String {
+    pub(crate) fn peers(&self) -> String {
         let peers = self.listed.iter().map(|at| format!("{}={}", name(*at), self.peer_url(*at)));
         peers.collect::<Vec<_>>().join(",")
     }
 
-    fn dir(&self, at: u16) -> PathBuf {
+    pub(crate) fn dir(&self, at: u16) -> PathBuf {
         self.root.path().join(name(at))
     }
 
-    fn spawn(&mut self, at: u16, line: &str) {
-        let line = format!("{line} --name {} --data-dir {}", name(at), self.dir(at).display());
+    pub(crate) fn spawn(&mut self, at: u16, line: &str) {
+        self.spawn_as(at, &name(at), line);
+    }
+
+    pub(crate) fn spawn_as(&mut self, at: u16, name: &str, line: &str) {
+        let line = format!("{line} --name {name} --data-dir {}", self.dir(at).display());
         let arguments: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
         let log = self.dir(at).with_extension("log");
         fs::write(&log, "").unwrap();
         self.running.insert(at, Process::start(&programs!().node, &arguments, &log, Stdio::null()));
     }
 
-    fn start(&mut self, at: u16, extra: &str) {
+    pub(crate) fn start(&mut self, at: u16, extra: &str) {
         let (client, peer, peers) =
             (self.client(at), self.peer_url(at).replace("http://", ""), self.peers());
         self.spawn(at, &format!("run --exit-on-stdin-close --listen-client {client} --listen-peer {peer} --peers {peers} {extra}"));
     }
 
-    fn start_as_etcd(&mut self, at: u16, peers: &str, state: &str) {
+    pub(crate) fn start_as_etcd(&mut self, at: u16, peers: &str, state: &str) {
         let (client, peer) = (self.client(at), self.peer_url(at));
         self.spawn(at, &format!(
             "etcd --listen-client-urls http://{client} --advertise-client-urls http://{client} --listen-peer-urls {peer} \
@@ -92,26 +96,26 @@ impl Fleet {
         ));
     }
 
-    fn kill(&mut self, at: u16) {
+    pub(crate) fn kill(&mut self, at: u16) {
         self.running.remove(&at).unwrap().kill();
     }
 
-    fn wipe(&mut self, at: u16) {
+    pub(crate) fn wipe(&mut self, at: u16) {
         self.kill(at);
         fs::remove_dir_all(self.dir(at)).unwrap();
     }
 
-    fn exit_code(&mut self, at: u16) -> Option<i32> {
+    pub(crate) fn exit_code(&mut self, at: u16) -> Option<i32> {
         self.running.remove(&at).unwrap().wait().code()
     }
 
-    fn wait_for_log(&self, at: u16, part: &str) {
+    pub(crate) fn wait_for_log(&self, at: u16, part: &str) {
         wait_for(&format!("{part:?} in the log of {at}"), || {
             self.running[&at].log().contains(part).then_some(())
         });
     }
 
-    fn kvctl(&self, at: u16, line: &str) -> Output {
+    pub(crate) fn kvctl(&self, at: u16, line: &str) -> Output {
         let line =
             format!("--endpoints {} {} {line}", self.client(at), self.client_flags.join(" "));
         run(&programs!().kvctl, &line.split_whitespace().collect::<Vec<_>>())
@@ -129,14 +133,14 @@ impl Fleet {
         response
     }
 
-    fn member(&self, at: u16, action: &str, body: &str) -> Value {
+    pub(crate) fn member(&self, at: u16, action: &str, body: &str) -> Value {
         let response = self.http(at, &format!("/v3/cluster/member/{action}"), body);
         serde_json::from_str(&response[response.find('{').unwrap()..=response.rfind('}').unwrap()])
             .unwrap()
     }
 
     /// Waits until the members are exactly `voters`, each with its name and client address. Returns their ids.
-    fn wait_for_voters(&self, via: u16, voters: &[u16]) -> Vec<u64> {
+    pub(crate) fn wait_for_voters(&self, via: u16, voters: &[u16]) -> Vec<u64> {
         wait_for(&format!("the voters {voters:?}"), || {
             let list: Value =
                 serde_json::from_slice(&self.kvctl(via, "-o json members list").stdout).ok()?;
@@ -152,7 +156,7 @@ impl Fleet {
         })
     }
 
-    fn assert_has_data(&self, at: u16) {
+    pub(crate) fn assert_has_data(&self, at: u16) {
         assert_eq!(text(&self.kvctl(at, "get k")).trim(), "v", "node {at}");
     }
 }
