@@ -381,6 +381,10 @@ impl Search {
                 let mut dialler = self.dialler.lock();
                 *dialler = theirs.address.clone().or(dialler.take());
             }
+            // Such a node is about to start, so a refusal would only alarm the other founders.
+            if self.config.state == ClusterState::New {
+                return Ok(());
+            }
             let advice = Some("has no data, and is looking for its cluster".to_owned());
             return handshake::answer(
                 &mut io,

@@ -11,7 +11,7 @@ use kv_replica::{
 };
 use kv_state::level::Level;
 use raft_core::{Envelope, Micros, NodeId};
-use raft_rpc::{Connector, Hello, Io, LinkStatus, Purpose, handshake};
+use raft_rpc::{Connector, Hello, Io, LinkStatus, Purpose, first_success, handshake};
 use tokio::{
     runtime::Handle,
     sync::watch,
@@ -32,6 +32,8 @@ const LOG_TARGET: &str = "kv_server::server::roll_call";
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after a call that has failed although the link to the peer is up.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The number of such failures at which they are logged. A few are normal when the peer stops.
+const FAILURES_REPORTED: u32 = 10;
 
 /// The part of the roll call that runs with consensus.
 pub(crate) struct RollCallDriver {
@@ -143,13 +145,21 @@ impl Caller {
         peer: NodeId,
         mut link: watch::Receiver<LinkStatus>,
     ) -> Option<()> {
+        let mut failures = 0_u32;
         loop {
             let status = link.borrow_and_update().clone();
             if status.connected && status.levels.highest >= Level::FIVE.get() {
                 tokio::select! {
-                    changed = link.changed() => changed.ok()?,
+                    changed = link.changed() => {
+                        changed.ok()?;
+                        failures = 0;
+                    }
                     error = self.call_until_failure(peer, &status.address) => {
-                        tracing::debug!(target: LOG_TARGET, peer = peer.get(), %error, "the roll call failed");
+                        failures = failures.saturating_add(1);
+                        if failures == FAILURES_REPORTED {
+                            tracing::warn!(target: LOG_TARGET, peer = peer.get(), %error,
+                                "cannot compare progress with a connected peer, whose messages are ignored until that has succeeded once");
+                        }
                         self.finish(peer, CallOutcome::Failed).await?;
                         sleep(RETRY_PAUSE).await;
                     }
@@ -185,8 +195,24 @@ impl Caller {
         error
     }
 
+    /// Connects as a link does: to whichever of the addresses behind the name responds as `peer`.
     async fn connect(&self, peer: NodeId, address: &str) -> io::Result<Io> {
-        let mut io = self.connector.connect(address).await?;
+        let mut routes = self.connector.per_address(address).await?;
+        if routes.is_empty() {
+            routes.push(Arc::clone(&self.connector));
+        }
+        let attempts = routes.iter().map(|route| self.connect_over(&**route, peer, address));
+        let failed = |mut errors: Vec<_>| errors.pop().unwrap_or(io::ErrorKind::NotFound.into());
+        first_success(attempts.collect()).await.map_err(failed)
+    }
+
+    async fn connect_over(
+        &self,
+        route: &dyn Connector,
+        peer: NodeId,
+        address: &str,
+    ) -> io::Result<Io> {
+        let mut io = route.connect_to(address, Some(peer)).await?;
         let address = self.cluster.own_address(&self.cluster.current());
         let ours = Hello { address, ..self.cluster.hello(Purpose::Discovery) };
         let (theirs, _version) = handshake::dial(&mut io, &ours).await.map_err(io::Error::other)?;
