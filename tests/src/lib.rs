@@ -4,6 +4,7 @@ pub mod cluster;
 pub mod history;
 pub mod linearizability;
 pub mod model;
+pub mod mount;
 pub mod process;
 pub mod releases;
 pub mod sim;

@@ -113,8 +113,11 @@ impl Vfs for RealVfs {
             Err(TryLockError::Error(error)) => return Err(error),
         }
         file.set_len(0)?;
-        file.write_all_at(content, 0)?;
-        Ok(Box::new(RealLock { _file: file }))
+        match file.write_all_at(content, 0) {
+            // The content only names the holder, and freeing space on a full disk may need the lock.
+            Err(error) if error.kind() != io::ErrorKind::StorageFull => Err(error),
+            Ok(()) | Err(_) => Ok(Box::new(RealLock { _file: file })),
+        }
     }
 
     fn free_space(&self, path: &Path) -> io::Result<u64> {

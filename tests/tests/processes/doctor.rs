@@ -8,15 +8,13 @@ use kv_server::{cli::probe::wait_until, require};
 use raft_rpc::{Connector, Io, tcp_io};
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, node},
+    mount::Mount,
     process::run,
     programs,
 };
 use tokio::{net::TcpSocket, task::JoinSet, time::interval};
 
-use crate::{
-    full_disk::Mount,
-    tls::{arguments, certificates, words},
-};
+use crate::tls::{arguments, certificates, words};
 
 /// Runs `kvctl doctor`, and returns its output and exit code.
 fn doctor(cluster: &Cluster, endpoints: &str) -> (String, Option<i32>) {

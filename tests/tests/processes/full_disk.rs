@@ -1,45 +1,16 @@
 //! Full disks, using a small tmpfs where the test is permitted to mount one.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-    process::{Command, Stdio},
-};
+use std::fs;
 
 use kv_client::{ErrorKind, prefix};
 use kv_server::cli::probe::wait_until;
-use kv_server::require;
 use raft_rpc::StorageState;
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, node},
+    mount::Mount,
     programs,
 };
 use xxhash_rust::xxh3::xxh3_64;
-
-/// A tmpfs that is unmounted on drop.
-pub(crate) struct Mount(PathBuf);
-
-impl Mount {
-    /// Mounts a tmpfs, or skips the test if that is not permitted.
-    pub(crate) fn new(at: &Path, size: &str) -> Option<Self> {
-        fs::create_dir_all(at).unwrap();
-        let options = format!("size={size}");
-        let mounted = Command::new("mount")
-            .args(["-t", "tmpfs", "-o", &options, "tmpfs"])
-            .arg(at)
-            .stderr(Stdio::null())
-            .status();
-        let is_mounted = mounted.is_ok_and(|status| status.success());
-        require::that(is_mounted, "permission to mount a tmpfs").then(|| Self(at.to_owned()))
-    }
-}
-
-impl Drop for Mount {
-    fn drop(&mut self) {
-        // Unmount lazily: an exiting process may still have a file open.
-        drop(Command::new("umount").arg("-l").arg(&self.0).status());
-    }
-}
 
 #[tokio::test]
 async fn full_disk_refuses_writes_until_space_is_freed() {
@@ -100,6 +71,24 @@ async fn full_disk_refuses_writes_until_space_is_freed() {
     cluster.wait_for_status(id, "has free space", |s| s.storage == StorageState::Ok).await;
     assert!(put(&cluster, "after").status.success(), "writes resume");
     assert_eq!(cluster.stop(id), Some(0), "{}", cluster.log(id));
+}
+
+#[tokio::test]
+async fn node_starts_on_a_full_disk_after_sending_a_snapshot() {
+    let mut cluster = Cluster::new(programs!(), 1).await;
+    let id = node(1);
+    let Some(_mount) = Mount::new(cluster.directory(id), "16m") else { return };
+    cluster.set_extra_arguments(&["--storage-reserve=4MiB", "--storage-log-segment=1MiB"]);
+    cluster.start(id);
+    cluster.wait_for_agreement().await;
+    cluster.kill(id);
+    let checkpoint = cluster.directory(id).join("snapshot/1");
+    fs::create_dir_all(&checkpoint).unwrap();
+    fs::write(cluster.directory(id).join("ballast"), vec![1; 16 << 20]).unwrap_err();
+
+    cluster.start(id);
+    cluster.wait_for_status(id, "is full", |s| s.storage == StorageState::Full).await;
+    assert!(!checkpoint.exists());
 }
 
 #[tokio::test(flavor = "multi_thread")]
