@@ -1,0 +1,109 @@
+//! The operations test: random sequences of operator actions and faults, on real processes under write load.
+//!
+//! A run is a [`script`] of [`actions`], drawn from a seed or read from a file. Each action changes the [`world`] and the
+//! [`model`], which predicts what the cluster can do next. The [`checks`] compare the two after every step. At the end,
+//! the faults are lifted, and the manual's [`procedures`] repair whatever the cluster cannot repair by itself.
+//!
+//! | variable | meaning |
+//! |---|---|
+//! | `OPERATIONS_SEEDS` | the seeds to run: `100` for the first hundred, or a range such as `42..43` |
+//! | `OPERATIONS_SCRIPT` | a script to run instead |
+//! | `OPERATIONS_JOBS` | the number of concurrent runs; four per core by default |
+//! | `OPERATIONS_OLD`, `OPERATIONS_NEW` | directories with `kv-server` and `kvctl`, instead of the last release and this build |
+
+mod actions;
+mod checks;
+mod deployment;
+mod disk;
+mod ledger;
+mod link;
+mod load;
+mod machine;
+mod model;
+mod outcome;
+mod procedures;
+mod run;
+mod script;
+mod security;
+mod world;
+
+use std::{
+    collections::BTreeMap,
+    env, fs,
+    io::{self, Write as _},
+    ops::Range,
+    thread,
+};
+
+use parking_lot::Mutex;
+
+use crate::{
+    run::{Environment, Report},
+    script::Script,
+};
+
+/// The seeds that run by default.
+const DEFAULT_SEEDS: Range<u64> = 20..21;
+/// The number of seeds from which every action must have run.
+const COVERED_FROM: usize = 100;
+
+#[test]
+fn cluster_survives_random_operations() {
+    let environment = Environment::detect();
+    let reports = run_all(&environment, scripts());
+    let mut counts: BTreeMap<&str, usize> = environment.actions().map(|it| (it.name, 0)).collect();
+    for line in reports.iter().flat_map(|report| &report.script) {
+        let name = line.split(' ').next().unwrap_or_default();
+        *counts.entry(name).or_default() += 1;
+    }
+    let failed: Vec<&str> =
+        reports.iter().filter(|it| it.failure.is_some()).map(|it| it.name.as_str()).collect();
+    let slowest = reports.iter().map(|it| it.slowest).max().unwrap_or_default();
+    print(&format!("steps: {counts:?}"));
+    print(&format!("runs={} failed={} slowest={slowest:.1?}", reports.len(), failed.len()));
+    assert!(failed.is_empty(), "failed: {failed:?}");
+    counts.retain(|_, count| *count == 0);
+    assert!(reports.len() < COVERED_FROM || counts.is_empty(), "never ran: {counts:?}");
+}
+
+/// Returns the scripts that the variables select, with their names.
+fn scripts() -> Vec<(String, Script)> {
+    if let Ok(path) = env::var("OPERATIONS_SCRIPT") {
+        let text = fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path}: {error}"));
+        return vec![("replay".to_owned(), Script::parse(&text))];
+    }
+    let seeds = env::var("OPERATIONS_SEEDS").map_or(DEFAULT_SEEDS, |text| {
+        let (first, end) = text.split_once("..").unwrap_or(("0", &text));
+        let number = |it: &str| it.parse().expect("OPERATIONS_SEEDS is COUNT or FIRST..END");
+        number(first)..number(end)
+    });
+    assert!(!seeds.is_empty(), "OPERATIONS_SEEDS selects no seed");
+    seeds.map(|seed| (format!("seed-{seed}"), Script::random(seed))).collect()
+}
+
+fn run_all(environment: &Environment, scripts: Vec<(String, Script)>) -> Vec<Report> {
+    // A run waits most of the time.
+    let jobs = env::var("OPERATIONS_JOBS").map_or_else(
+        |_| 4 * thread::available_parallelism().map_or(1, usize::from),
+        |jobs| jobs.parse().expect("OPERATIONS_JOBS is a number"),
+    );
+    let (queue, reports) = (Mutex::new(scripts.into_iter()), Mutex::new(Vec::new()));
+    let next = || queue.lock().next();
+    thread::scope(|scope| {
+        for _ in 0..jobs.max(1) {
+            scope.spawn(|| {
+                while let Some((name, script)) = next() {
+                    let report = run::run(environment, name, script);
+                    print(&report.to_string());
+                    reports.lock().push(report);
+                }
+            });
+        }
+    });
+    reports.into_inner()
+}
+
+/// Prints a line at once. The test harness would hold back `eprintln!` until the last seed has finished.
+fn print(line: &str) {
+    drop(io::stderr().write_all(format!("{line}\n").as_bytes()));
+}
