@@ -15,6 +15,7 @@
 //!    the response to `deliver` only means "queued".
 //! 7. A partly received request has a timeout that depends on its length, so that a stalled client
 //!    cannot hold memory.
+//! 8. A write buffer that large responses have grown is freed once they are sent.
 //!
 //! When the connection closes, pending handlers are dropped; work they dispatched is not cancelled.
 
@@ -26,6 +27,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::BytesMut;
 use futures::{Sink as _, Stream as _, StreamExt as _, stream::FuturesUnordered};
 use serde::{Serialize, de::DeserializeOwned};
 use tarpc::{ClientMessage, RequestName, Response as RpcResponse, ServerError, server::Serve};
@@ -92,6 +94,7 @@ where
     let mut stopping = false;
     let mut unflushed = Unflushed::new(delay);
     let mut unfinished = Unfinished::default();
+    let mut has_grown = false;
     let mut running = FuturesUnordered::new();
     poll_fn(|cx| {
         stopping = stopping || stop.as_mut().poll(cx).is_ready();
@@ -105,6 +108,7 @@ where
                     break;
                 };
                 send(transport.as_mut(), RpcResponse { request_id, message })?;
+                has_grown |= transport.write_buffer().len() > KEPT_WRITE_BYTES;
                 unflushed.count += 1;
                 (progressed, writable) = (true, false);
             }
@@ -157,6 +161,9 @@ where
             {
                 flushed?;
                 unflushed.clear();
+                if std::mem::take(&mut has_grown) {
+                    *transport.write_buffer_mut() = BytesMut::new();
+                }
             }
             if stopping && running.is_empty() && unflushed.count == 0 {
                 return Poll::Ready(Ok(()));
@@ -166,6 +173,9 @@ where
     })
     .await
 }
+
+/// The size of the write buffer that an idle connection may keep.
+const KEPT_WRITE_BYTES: usize = 128 << 10;
 
 /// The timeout for receiving a request from its first byte, and the extra time per MiB.
 const ARRIVAL: Duration = Duration::from_secs(30);

@@ -10,10 +10,14 @@ use std::{
 
 use etcd_wire::messages::ResponseHeader;
 use futures::{Stream, StreamExt as _, stream};
-use kv_node::service::{NodeView, Op, Operation, RequestContext, Service};
-use kv_state::{access::Need, jobs::Answer};
+use kv_node::service::{Account, Charge, NodeView, Op, Operation, RequestContext, Service};
+use kv_state::{
+    access::Need,
+    jobs::{Answer, Applied},
+};
 use raft_rpc::{
-    Consistency, GetRequest, Request, Response, WireError, WriteOperation, WriteRequest,
+    Consistency, GetRequest, Request, Response, TransactionResult, WireError, WriteOperation,
+    WriteRequest,
 };
 use tonic::Status;
 
@@ -68,7 +72,20 @@ impl Caller {
         self.service().view()
     }
 
-    /// Executes a native request.
+    pub(crate) fn account(&self) -> &Arc<Account> {
+        self.ctx.conn().account()
+    }
+
+    /// Executes a native request whose response is passed on, and returns the memory to hold until it is sent.
+    pub(crate) async fn call_charged(&self, op: Op) -> GrpcResult<(Response, Charge)> {
+        self.service().call_charged(&self.ctx, op).await.map_err(|error| self.status(&error))
+    }
+
+    pub(crate) const fn op(&self, request: Request) -> Op {
+        Op::new(request, self.timeout)
+    }
+
+    /// Executes a native request whose response is small, or is consumed at once.
     pub(crate) async fn call(&self, request: Request) -> GrpcResult<Response> {
         self.call_native(request).await.map_err(|error| self.status(&error))
     }
@@ -80,6 +97,26 @@ impl Caller {
 
     pub(crate) async fn write(&self, operation: WriteOperation) -> GrpcResult<Response> {
         self.call(Request::Write(WriteRequest { tag: None, operation })).await
+    }
+
+    /// Executes a compaction or a lease grant, whose native response has no revision. Returns the revision at which it was
+    /// applied, whether it had an effect, and the response.
+    pub(crate) async fn write_with_revision(
+        &self,
+        operation: WriteOperation,
+    ) -> GrpcResult<(u64, bool, Response)> {
+        match self.write(operation).await? {
+            Response::Transaction { revision, result } => {
+                let TransactionResult { succeeded, mut results } = result.into_inner();
+                let response = results.pop().ok_or_else(|| errors::internal("empty response"))?;
+                Ok((revision, succeeded, response))
+            }
+            // Neither a retry nor a leader of release 0.4.0 reports the revision. A later one still includes the write.
+            response => {
+                self.service().catch_up().await;
+                Ok((self.revision(), true, response))
+            }
+        }
     }
 
     /// Translates an error of the node.
@@ -171,7 +208,7 @@ impl Caller {
         })
     }
 
-    /// Returns the header of a response at a revision.
+    /// Returns the header of a response. `revision` must stem from the state that the rest of the response describes.
     pub(crate) fn header(&self, revision: u64) -> Option<ResponseHeader> {
         let view = self.view();
         self.gateway.reported.fetch_max(revision, Ordering::Relaxed);
@@ -184,12 +221,23 @@ impl Caller {
         })
     }
 
-    /// Waits until this node has applied every write that was acknowledged before the call.
-    pub(crate) async fn barrier(&self) -> GrpcResult<()> {
+    /// Waits until this node has applied every write that was acknowledged before the call, and returns its position.
+    pub(crate) async fn barrier(&self) -> GrpcResult<Applied> {
         self.service().barrier(self.timeout).await.map_err(|error| self.reject(&error))
     }
 
-    /// Returns the newest revision that this node has applied or reported.
+    /// Like [`barrier`](Self::barrier), for methods that etcd serves without a quorum. These fall back on the local state.
+    pub(crate) async fn catch_up(&self) -> Applied {
+        let mut roles = self.view().roles();
+        tokio::select! {
+            biased;
+            () = async { drop(roles.wait_for(|it| it.leader.is_none()).await) } => {}
+            _result = self.service().barrier(self.timeout) => {}
+        }
+        self.view().applied()
+    }
+
+    /// Returns the newest revision that this node has applied or reported. It suits only responses that describe no state.
     pub(crate) fn revision(&self) -> u64 {
         self.view().applied().revision.max(self.gateway.reported.load(Ordering::Relaxed))
     }

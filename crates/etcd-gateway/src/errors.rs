@@ -85,6 +85,10 @@ pub(crate) fn compacted() -> Status {
     error(Code::OutOfRange, "mvcc: required revision has been compacted")
 }
 
+pub(crate) fn is_compacted(status: &Status) -> bool {
+    status.code() == Code::OutOfRange && status.message() == compacted().message()
+}
+
 pub(crate) fn future_revision() -> Status {
     error(Code::OutOfRange, "mvcc: required revision is a future revision")
 }

@@ -123,7 +123,7 @@ macro_rules! methods {
             match request.uri().path().strip_prefix('/').unwrap_or_default() {
                 $($name => async move {
                     let (request, _memory) = grpc::read_one(&caller, request.into_body(), &permit).await?;
-                    Ok(grpc::respond(&caller, caller.$method(request).await?))
+                    grpc::respond(&caller, caller.$method(request).await?)
                 }
                 .boxed(),)+
                 _ => grpc_stream(caller, permit, request).boxed(),
@@ -161,7 +161,8 @@ async fn grpc_stream(
         }
         "etcdserverpb.KV/RangeStream" => {
             let (request, _memory) = grpc::read_one(&caller, body, &permit).await?;
-            grpc::respond_all(caller.clone(), permit, range_stream(caller, request))
+            let chunks = range_stream(caller.clone(), permit.holdings().clone(), request);
+            grpc::respond_all(caller, permit, chunks)
         }
         "grpc.health.v1.Health/Watch" => {
             let (request, _memory) = grpc::read_one(&caller, body, &permit).await?;
@@ -169,7 +170,8 @@ async fn grpc_stream(
         }
         "v3electionpb.Election/Observe" => {
             let (request, _memory) = grpc::read_one(&caller, body, &permit).await?;
-            grpc::respond_all(caller.clone(), permit, lock::observe(caller, request))
+            let leaders = lock::observe(caller.clone(), permit.holdings().clone(), request);
+            grpc::respond_all(caller, permit, leaders)
         }
         "etcdserverpb.Maintenance/Snapshot" => {
             let (request, _memory) = grpc::read_one(&caller, body, &permit).await?;
@@ -196,7 +198,8 @@ async fn json_stream(
         }
         "election/observe" => {
             let (request, _memory) = json::read_one(&caller, request, &permit).await?;
-            json::respond_all(caller.clone(), permit, lock::observe(caller, request))
+            let leaders = lock::observe(caller.clone(), permit.holdings().clone(), request);
+            json::respond_all(caller, permit, leaders)
         }
         "maintenance/snapshot" => {
             let (request, _memory) = json::read_one(&caller, request, &permit).await?;

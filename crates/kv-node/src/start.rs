@@ -335,13 +335,8 @@ fn assemble(
         Arc::clone(&consensus),
         Arc::clone(&telemetry),
     ));
-    let (gate, read_jobs) = ReadGate::new(
-        node,
-        config.raft.waiting_reads_max,
-        applied,
-        Some(state.clone()),
-        Arc::clone(&memory),
-    );
+    let (gate, read_jobs) =
+        ReadGate::new(node, config.raft.waiting_reads_max, applied, Some(state.clone()));
     let gate = Arc::new(gate);
     let dispatcher = Dispatcher {
         local: Arc::clone(&local),
@@ -428,14 +423,13 @@ fn spawn_tasks(
 impl Threads {
     /// Starts the pool that serves reads, and the thread for long reads.
     fn start_readers(&self, config: &ServerConfig, jobs: &Receiver<ReadJob>) -> io::Result<()> {
-        let Monitor { local, cluster, telemetry, memory, state, .. } = &*self.monitor;
+        let Monitor { local, cluster, telemetry, state, .. } = &*self.monitor;
         let (long, long_jobs) = crossbeam_channel::bounded(LONG_READ_QUEUE);
         let reader = Reader {
             node: local.node(),
             state: state.clone(),
             cluster: Arc::clone(cluster),
             telemetry: Arc::clone(telemetry),
-            memory: Arc::clone(memory),
             answer_bytes_max: FrameLimits::of(config).client / 2,
             long_reads: None,
         };

@@ -24,8 +24,9 @@ pub(crate) struct NativeConnection {
 
 impl Kv for NativeConnection {
     async fn execute(self, _: Context, batch: Vec<TimedRequest>) -> Vec<Answer> {
-        let mut responses = self.service.execute(&self.context(), batch).await;
+        let (mut responses, memory) = self.service.execute(&self.context(), batch).await;
         fit_frame(self.service.view().id().get(), &mut responses);
+        self.conn.account().hold_until_flushed(memory);
         responses
     }
 

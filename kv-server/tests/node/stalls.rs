@@ -1,101 +1,17 @@
 //! Leases and locks while the disks of all nodes hang.
 
-use std::{
-    io,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use kv_client::Client;
-use lsm_store::vfs::{RealVfs, Vfs, VfsFile, VfsLock};
-use parking_lot::RwLock;
 use raft_rpc::{
     AdminRequest, AdminResponse, Request, Response, StorageState, TimedRequest, context_for,
 };
 use tokio::time::timeout;
 
-use crate::cluster::{Cluster, TIMEOUT, put, until};
-
-/// A real file system whose syncs block while the gate is write-locked.
-#[derive(Debug, Default)]
-struct GatedDisk {
-    gate: Arc<RwLock<()>>,
-}
-
-#[derive(Debug)]
-struct GatedFile {
-    file: Arc<dyn VfsFile>,
-    gate: Arc<RwLock<()>>,
-}
-
-impl Vfs for GatedDisk {
-    fn open_rw(&self, path: &Path) -> io::Result<Arc<dyn VfsFile>> {
-        Ok(Arc::new(GatedFile { file: RealVfs.open_rw(path)?, gate: Arc::clone(&self.gate) }))
-    }
-    fn create_new(&self, path: &Path) -> io::Result<Arc<dyn VfsFile>> {
-        Ok(Arc::new(GatedFile { file: RealVfs.create_new(path)?, gate: Arc::clone(&self.gate) }))
-    }
-    fn open_read(&self, path: &Path) -> io::Result<Arc<dyn VfsFile>> {
-        RealVfs.open_read(path)
-    }
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        RealVfs.rename(from, to)
-    }
-    fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
-        RealVfs.link(from, to)
-    }
-    fn unlink(&self, path: &Path) -> io::Result<()> {
-        RealVfs.unlink(path)
-    }
-    fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        RealVfs.create_dir_all(path)
-    }
-    fn remove_dir(&self, path: &Path) -> io::Result<()> {
-        RealVfs.remove_dir(path)
-    }
-    fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
-        RealVfs.list(dir)
-    }
-    fn exists(&self, path: &Path) -> io::Result<bool> {
-        RealVfs.exists(path)
-    }
-    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        RealVfs.sync_dir(dir)
-    }
-    fn free_space(&self, path: &Path) -> io::Result<u64> {
-        RealVfs.free_space(path)
-    }
-    fn lock(&self, path: &Path, content: &[u8]) -> io::Result<Box<dyn VfsLock>> {
-        RealVfs.lock(path, content)
-    }
-}
-
-impl VfsFile for GatedFile {
-    fn sync_data(&self) -> io::Result<()> {
-        drop(self.gate.read());
-        self.file.sync_data()
-    }
-    fn sync_all(&self) -> io::Result<()> {
-        drop(self.gate.read());
-        self.file.sync_all()
-    }
-    fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
-        self.file.read_exact_at(buf, offset)
-    }
-    fn write_all_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {
-        self.file.write_all_at(buf, offset)
-    }
-    fn len(&self) -> io::Result<u64> {
-        self.file.len()
-    }
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.file.set_len(len)
-    }
-    fn allocate(&self, len: u64) -> io::Result<()> {
-        self.file.allocate(len)
-    }
-}
+use crate::{
+    cluster::{Cluster, TIMEOUT, put, until},
+    gated_disk::GatedDisk,
+};
 
 const TTL: Duration = Duration::from_secs(3);
 
@@ -117,7 +33,7 @@ fn lock_is_kept_while_writes_stall() {
     let (runtime, node) = (&cluster.runtime, cluster.client(1));
     let lock = runtime.block_on(kv.lock("job").ttl(TTL).acquire()).unwrap();
 
-    let stall = disk.gate.write();
+    let stall = disk.stall_syncs("");
     let slow_grant = runtime.spawn(kv.lease(TTL).keep_alive().into_future());
     // Writes that are sent one by one occupy every batch of the connection.
     for _ in 0..20 {
@@ -139,7 +55,7 @@ fn follower_forwards_renewals_past_stalled_writes() {
     let follower = cluster.client(cluster.leader(1, None) % 3 + 1);
     cluster.one(&follower, put("key", "value")).unwrap();
 
-    let _stall = disk.gate.write();
+    let _stall = disk.stall_syncs("");
     // As many calls as a follower has in flight to its leader.
     for _ in 0..64 {
         let (client, before) = (follower.clone(), cluster.status(&follower).forwarded);

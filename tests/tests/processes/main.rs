@@ -60,3 +60,4 @@ mod snapshot;
 mod terminal;
 mod tls;
 mod tls_commands;
+mod unsent_responses;

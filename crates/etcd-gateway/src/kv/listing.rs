@@ -3,9 +3,9 @@
 //! Listings that waited for memory while holding some could deadlock, so a listing first tries without waiting. If that
 //! fails, it releases its reservation and restarts as the only listing that may wait.
 
-use kv_node::service::{MemoryBudget, MemoryUse, overloaded};
+use kv_node::service::{Charge, MemoryBudget, MemoryUse, Op, overloaded};
 use kv_state::response_size::RESPONSE;
-use raft_rpc::{RequestMemory, Reservation, WireError};
+use raft_rpc::{Request, Reservation, Response, WireError};
 use tokio::time::timeout;
 
 use crate::{
@@ -21,12 +21,27 @@ const RESPONSE_BYTES_MAX: usize = 2_000 << 20;
 pub(crate) struct ListingMemory<'a> {
     caller: &'a Caller,
     may_wait: bool,
-    held: Reservation,
+    held: Charge,
 }
 
 impl<'a> ListingMemory<'a> {
     pub(crate) fn new(caller: &'a Caller, may_wait: bool) -> Self {
-        Self { caller, may_wait, held: Reservation::default() }
+        Self { caller, may_wait, held: Charge::default() }
+    }
+
+    /// Reads the next page. Returns `None` if the listing must restart to wait for its memory.
+    pub(crate) async fn read(&self, request: Request) -> GrpcResult<Option<(Response, Charge)>> {
+        let (caller, holds_memory) = (self.caller, !self.may_wait && self.held.is_shared());
+        let op = Op { holds_memory, ..caller.op(request) };
+        match caller.service().call_charged(&caller.ctx, op).await {
+            Err(WireError::Overloaded { .. }) if holds_memory => Ok(None),
+            result => result.map(Some).map_err(|error| caller.status(&error)),
+        }
+    }
+
+    /// Keeps the memory of a listing's only page.
+    pub(crate) fn keep(&mut self, page: Charge) {
+        self.held.merge(page);
     }
 
     /// Grows the reservation to `bytes`, leaving headroom for another page if `has_more`. Returns `false` if the memory
@@ -51,23 +66,21 @@ impl<'a> ListingMemory<'a> {
         let share = budget.share(MemoryUse::Responses);
         let headroom = PAGE_BYTES.min(share.capacity() / 4);
         let missing = bytes.min(share.capacity() - headroom).saturating_sub(self.held.bytes());
-        let Some(more) = self.reserve(share, missing).await else { return Ok(false) };
-        self.held.merge(more);
+        let Some(more) = self.reserve(missing).await else { return Ok(false) };
+        self.held.merge(more.into());
         Ok(!has_more
-            || self
-                .reserve(share, headroom.min(share.capacity() - self.held.bytes()))
-                .await
-                .is_some())
+            || self.reserve(headroom.min(share.capacity() - self.held.bytes())).await.is_some())
     }
 
-    async fn reserve(&self, share: &RequestMemory, bytes: usize) -> Option<Reservation> {
+    async fn reserve(&self, bytes: usize) -> Option<Reservation> {
+        let (budget, limit) = (self.caller.service().memory(), self.caller.timeout);
         match self.may_wait {
-            true => Box::pin(timeout(self.caller.timeout, share.reserve(bytes))).await.ok(),
-            false => share.try_reserve(bytes),
+            true => Box::pin(timeout(limit, budget.reserve_response(bytes))).await.ok(),
+            false => budget.try_reserve_response(bytes),
         }
     }
 
-    pub(crate) fn into_reservation(self) -> Reservation {
+    pub(crate) fn into_charge(self) -> Charge {
         self.held
     }
 }

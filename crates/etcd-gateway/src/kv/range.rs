@@ -1,11 +1,13 @@
 //! The `Range` method: reads native pages, then filters, sorts and counts the keys as etcd does.
 
+use std::time::Instant;
+
 use bytes::Bytes;
 use etcd_wire::messages::{self, SortOrder, SortTarget};
+use kv_node::service::Charge;
 use kv_state::successor;
 use raft_rpc::{
-    Consistency, GetRequest, KeyRange, KeyValue, Projection, RangeRequest, Request, Reservation,
-    Response,
+    Consistency, GetRequest, KeyRange, KeyValue, Projection, RangeRequest, Request, Response,
 };
 
 use crate::{
@@ -86,9 +88,9 @@ impl Caller {
         &self,
         range: KeyRange,
         keys_only: bool,
-    ) -> GrpcResult<RangeResult> {
+    ) -> GrpcResult<(RangeResult, Charge)> {
         let request = messages::RangeRequest { keys_only, ..Default::default() };
-        Ok(self.read_range(&Keys::Range(range), &request, Order::of(&request)?).await?.0)
+        self.read_range(&Keys::Range(range), &request, Order::of(&request)?).await
     }
 
     async fn read_range(
@@ -96,16 +98,25 @@ impl Caller {
         keys: &Keys,
         request: &messages::RangeRequest,
         order: Order,
-    ) -> GrpcResult<(RangeResult, Reservation)> {
+    ) -> GrpcResult<(RangeResult, Charge)> {
         let read = |may_wait| async move {
             let mut memory = ListingMemory::new(self, may_wait);
             let found = self.read_pages(keys, request, order, &mut memory).await?;
-            Ok(found.map(|found| (found, memory.into_reservation())))
+            Ok(found.map(|found| (found, memory.into_charge())))
         };
-        let first_attempt = read(false).await?;
-        match first_attempt {
-            Some(found) => Ok(found),
-            None => Box::pin(with_exclusive_wait(self, read(true))).await,
+        let begun = Instant::now();
+        loop {
+            let result = match read(false).await.transpose() {
+                Some(result) => result,
+                None => Box::pin(with_exclusive_wait(self, read(true))).await,
+            };
+            // A compaction has overtaken the pages of a listing that named no revision.
+            if request.revision > 0 || !result.as_ref().is_err_and(errors::is_compacted) {
+                return result;
+            }
+            if begun.elapsed() >= self.timeout {
+                return Err(errors::timed_out());
+            }
         }
     }
 
@@ -122,7 +133,9 @@ impl Caller {
         let consistency = consistency(request);
         if let Keys::One(key) = keys {
             let get = GetRequest { key: key.clone(), revision, consistency };
-            return match self.call(Request::Get(get)).await? {
+            let (response, charge) = self.call_charged(self.op(Request::Get(get))).await?;
+            memory.keep(charge);
+            return match response {
                 Response::Value { revision, found: item } => {
                     let items = Vec::from_iter(item);
                     Ok(Some(RangeResult { revision, count: items.len() as u64, items }))
@@ -137,7 +150,10 @@ impl Caller {
             RangeRequest { range, limit, reverse: false, projection, revision, consistency };
         let (mut found, mut bytes) = (RangeResult::default(), 0);
         loop {
-            match self.call(Request::Range(native.clone())).await? {
+            let Some((response, page)) = memory.read(Request::Range(native.clone())).await? else {
+                return Ok(None);
+            };
+            match response {
                 Response::Count { revision, count } => {
                     self.gateway.counts.insert(native.range, revision, count);
                     found.count += count;
@@ -145,13 +161,19 @@ impl Caller {
                     return Ok(Some(found));
                 }
                 Response::Page { revision, items, more } => {
+                    let is_first = found.count == 0;
                     found.revision = revision;
                     found.count += items.len() as u64;
                     // The next page starts after the last key.
                     let next = items.last().filter(|_| more).map(|last| successor(&last.key));
                     bytes = order.accumulate(request, (&mut found.items, bytes), items);
-                    if !memory.grow(bytes, next.is_some()).await? {
-                        return Ok(None);
+                    if is_first && (next.is_none() || limit == Some(found.count)) {
+                        memory.keep(page);
+                    } else {
+                        drop(page);
+                        if !memory.grow(bytes, next.is_some()).await? {
+                            return Ok(None);
+                        }
                     }
                     let Some(next) = next else { return Ok(Some(found)) };
                     native.range.start = next;
@@ -177,13 +199,25 @@ impl Caller {
 
     pub(crate) async fn range(&self, request: messages::RangeRequest) -> GrpcResult<RangeReply> {
         let (keys, order) = (Keys::new(&request.key, &request.range_end)?, Order::of(&request)?);
+        let current = self.begin_read(&request).await?;
+        let (found, memory) = self.read_range(&keys, &request, order).await?;
+        let revision = found.revision.max(current);
+        Ok(RangeReply { response: order.response(&request, found, self.header(revision)), memory })
+    }
+
+    /// Prepares for a read. For a historical one, returns the store's revision, which its header carries.
+    ///
+    /// That revision is taken *before* the read. If the read then succeeds, it would have in that state too, since a compaction is
+    /// never undone. A revision that is taken afterwards may follow a compaction that the read did not see.
+    pub(crate) async fn begin_read(&self, request: &messages::RangeRequest) -> GrpcResult<u64> {
         if request.serializable {
             self.wait_for_reported().await;
         }
-        let (found, memory) = self.read_range(&keys, &request, order).await?;
-        // The header of a historical read carries the current revision.
-        let revision = found.revision.max(if request.revision > 0 { self.revision() } else { 0 });
-        Ok(RangeReply { response: order.response(&request, found, self.header(revision)), memory })
+        Ok(match (request.revision > 0, request.serializable) {
+            (false, _) => 0,
+            (true, true) => self.view().applied().revision,
+            (true, false) => Box::pin(self.barrier()).await?.revision,
+        })
     }
 }
 
@@ -192,9 +226,11 @@ fn items_max(request: &messages::RangeRequest) -> usize {
 }
 
 pub(crate) const fn consistency(request: &messages::RangeRequest) -> Consistency {
-    match request.serializable {
-        true => Consistency::Stale { max_age_ms: None },
-        false => Consistency::Linearizable,
+    match (request.serializable, request.revision > 0) {
+        (true, _) => Consistency::Stale { max_age_ms: None },
+        // `begin_read` has waited for a quorum already.
+        (false, true) => Consistency::AtLeast(0),
+        (false, false) => Consistency::Linearizable,
     }
 }
 

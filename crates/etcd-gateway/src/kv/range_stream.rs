@@ -13,6 +13,10 @@ use crate::{
     caller::{Caller, signed, unsigned},
     errors::{GrpcResult, mismatch, rejected},
     kv::range::{Keys, Order, consistency, projection},
+    transport::{
+        memory::{Held, Holdings},
+        reply::{RangeReply, into_chunks},
+    },
 };
 
 /// The keys in the first chunk. As in etcd, the number doubles with each chunk, up to the size of a page.
@@ -20,14 +24,16 @@ const FIRST_CHUNK_KEYS: u64 = 10;
 
 pub(crate) fn range_stream(
     caller: Caller,
+    holdings: Holdings,
     request: messages::RangeRequest,
 ) -> impl Stream<Item = GrpcResult<RangeStreamResponse>> + Send + 'static {
-    let chunks = stream::once(begin(caller.clone(), request)).try_flatten();
+    let chunks = stream::once(begin(caller.clone(), holdings, request)).try_flatten();
     caller.until_interrupted(chunks.map_ok(|it| RangeStreamResponse { range_response: Some(it) }))
 }
 
 async fn begin(
     caller: Caller,
+    holdings: Holdings,
     request: messages::RangeRequest,
 ) -> GrpcResult<impl Stream<Item = GrpcResult<RangeResponse>> + Send + 'static> {
     let (keys, order) = (Keys::new(&request.key, &request.range_end)?, Order::of(&request)?);
@@ -45,13 +51,15 @@ async fn begin(
         }
         // These results are small, or sorted by a target that was given without an order.
         _ => {
-            let chunks = caller.range(request).await?.into_chunks();
+            let RangeReply { response, memory } = caller.range(request).await?;
+            let memory = holdings.hold(memory);
+            let chunks = into_chunks(response).inspect(move |_| {
+                let _memory = &memory;
+            });
             return Ok(stream::iter(chunks.map(Ok)).left_stream());
         }
     };
-    if request.serializable {
-        caller.wait_for_reported().await;
-    }
+    let current = caller.begin_read(&request).await?;
     let cursor = Cursor {
         next: RangeRequest {
             range,
@@ -64,14 +72,20 @@ async fn begin(
         limit: Some(unsigned(request.limit)).filter(|limit| *limit > 0).unwrap_or(u64::MAX),
         chunk_keys: FIRST_CHUNK_KEYS,
         sent: 0,
-        header_revision: None,
+        header_revision: current,
+        holdings,
+        memory: None,
+        is_finished: false,
         caller,
     };
-    let chunks = stream::try_unfold(Some(cursor), |cursor| async {
-        let Some(mut cursor) = cursor else { return Ok(None) };
+    let chunks = stream::try_unfold(cursor, |mut cursor| async {
+        cursor.memory = None;
+        if cursor.is_finished {
+            return Ok(None);
+        }
         let chunk = cursor.read_chunk().await?;
-        let rest = chunk.header.is_none().then_some(cursor);
-        Ok(Some((chunk, rest)))
+        cursor.is_finished = chunk.header.is_some();
+        Ok(Some((chunk, cursor)))
     });
     Ok(chunks.right_stream())
 }
@@ -84,22 +98,24 @@ struct Cursor {
     limit: u64,
     chunk_keys: u64,
     sent: u64,
-    /// The store's revision when the first chunk was read.
-    header_revision: Option<u64>,
+    /// The store's revision when the stream began.
+    header_revision: u64,
+    holdings: Holdings,
+    /// The memory of the last chunk, until it is encoded.
+    memory: Held,
+    is_finished: bool,
 }
 
 impl Cursor {
     async fn read_chunk(&mut self) -> GrpcResult<RangeResponse> {
         let limit = Some(self.chunk_keys.min(self.limit - self.sent));
         let request = Request::Range(RangeRequest { limit, ..self.next.clone() });
-        let response = self.caller.call(request).await?;
+        let (response, memory) = self.caller.call_charged(self.caller.op(request)).await?;
+        self.memory = self.holdings.hold(memory);
         let Response::Page { revision, items, more } = response else {
             return Err(mismatch(&response));
         };
-        let header_revision = *self.header_revision.get_or_insert(match self.next.revision {
-            Some(_) => revision.max(self.caller.revision()),
-            None => revision,
-        });
+        self.header_revision = self.header_revision.max(revision);
         (self.next.revision, self.next.consistency) =
             (Some(revision), Consistency::AtLeast(revision));
         self.sent += items.len() as u64;
@@ -115,7 +131,7 @@ impl Cursor {
             remaining = self.count_remaining().await?;
         }
         Ok(RangeResponse {
-            header: self.caller.header(header_revision),
+            header: self.caller.header(self.header_revision),
             kvs,
             more: remaining > 0,
             count: signed(self.sent + remaining),

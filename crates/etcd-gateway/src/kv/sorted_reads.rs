@@ -10,6 +10,7 @@ use crate::{
     caller::Caller,
     errors::{self, GrpcResult},
     kv::range::Order,
+    transport::reply::Charged,
 };
 
 /// The maximum number of keys that the deferred reads of a branch with writes may return. More could exceed the limit
@@ -52,12 +53,13 @@ pub(crate) fn with_counts(request: &TxnRequest) -> Option<TxnRequest> {
 }
 
 impl Caller {
-    /// Replaces the counts in the response to [`with_counts`] by the reads that they stand for.
+    /// Replaces the counts in the response to [`with_counts`] by the reads that they stand for. Returns `None` if a compaction
+    /// has overtaken a branch without writes, which can be executed again.
     pub(crate) async fn read_deferred(
         &self,
         request: &TxnRequest,
-        mut response: TxnResponse,
-    ) -> GrpcResult<TxnResponse> {
+        Charged { mut response, mut memory }: Charged<TxnResponse>,
+    ) -> GrpcResult<Option<Charged<TxnResponse>>> {
         let branch = if response.succeeded { &request.success } else { &request.failure };
         for (index, read) in Vec::from_iter(deferrable(branch)) {
             let slot = response.responses.get_mut(index).and_then(|it| it.response.as_mut());
@@ -69,14 +71,18 @@ impl Caller {
             let revision = if read.revision > 0 { read.revision } else { seen };
             let serializable = read.serializable && crate::kv::txn::is_serializable(request);
             match self.range(RangeRequest { revision, serializable, ..read.clone() }).await {
-                Ok(found) => *counted = messages::RangeResponse { header, ..found.response },
+                Ok(found) => {
+                    *counted = messages::RangeResponse { header, ..found.response };
+                    memory.merge(found.memory);
+                }
                 Err(status) if branch.iter().any(is_write) => {
                     let reason = format!("applied, but a read in it failed: {}", status.message());
                     return Err(errors::response_lost(&reason));
                 }
+                Err(status) if errors::is_compacted(&status) => return Ok(None),
                 Err(status) => return Err(status),
             }
         }
-        Ok(response)
+        Ok(Some(Charged { response, memory }))
     }
 }

@@ -1,14 +1,14 @@
 //! The `Txn` method: validates a transaction as etcd does, and translates it to a native ordered transaction.
 
-use std::{collections::BTreeSet, vec};
+use std::{collections::BTreeSet, time::Instant, vec};
 
 use bytes::Bytes;
 use etcd_wire::messages::{
     self, CompareResult, CompareTarget, DeleteRangeResponse, Operand, Operation, PutResponse,
     RangeRequest, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
-use kv_node::service::Op;
-use kv_state::{jobs::Answer, matches};
+use kv_node::service::{Charge, Op};
+use kv_state::matches;
 use raft_rpc::{
     Check, Compare, CompareKeys, KeyRange, Nested, OrderedOperation, OrderedRead,
     OrderedTransaction, Projection, Relation, Request, Response, TransactionResult, WireError,
@@ -25,10 +25,13 @@ use crate::{
         swap::{as_conditional_put, as_txn_response},
         write::{check_put, put_operation, update, write_result},
     },
+    transport::reply::Charged,
 };
 
+type NativeResult = Result<(Response, Charge), WireError>;
+
 impl Caller {
-    pub(crate) async fn transact(&self, request: TxnRequest) -> GrpcResult<TxnResponse> {
+    pub(crate) async fn transact(&self, request: TxnRequest) -> GrpcResult<Charged<TxnResponse>> {
         check(self, &request, self.view().settings().etcd_operations)?;
         // The audit log distinguishes transactions from puts.
         if let Some((put, condition)) = as_conditional_put(&request)
@@ -40,8 +43,9 @@ impl Caller {
                 operation: put_operation(put, condition),
             });
             let op = Op { sent_as: Some(self.operation), ..Op::new(native, self.timeout) };
-            let result = self.service().call(&self.ctx, op).await;
-            return self.txn_response(&request, result.map(as_txn_response));
+            let result = self.service().call_charged(&self.ctx, op).await;
+            let result = result.map(|(response, memory)| (as_txn_response(response), memory));
+            return self.txn_response(&request, result);
         }
         check_writes(&request)?;
         self.check_size(&request)?;
@@ -49,14 +53,20 @@ impl Caller {
         if let Err(WireError::TooLarge { .. }) = result
             && let Some(counting) = sorted_reads::with_counts(&request)
         {
-            let result = Box::pin(self.execute_txn(&counting)).await?;
-            let response = self.txn_response(&counting, result)?;
-            return Box::pin(self.read_deferred(&request, response)).await;
+            let begun = Instant::now();
+            while begun.elapsed() < self.timeout {
+                let result = Box::pin(self.execute_txn(&counting)).await?;
+                let counted = self.txn_response(&counting, result)?;
+                if let Some(response) = Box::pin(self.read_deferred(&request, counted)).await? {
+                    return Ok(response);
+                }
+            }
+            return Err(errors::timed_out());
         }
         self.txn_response(&request, result)
     }
 
-    async fn execute_txn(&self, request: &TxnRequest) -> GrpcResult<Answer> {
+    async fn execute_txn(&self, request: &TxnRequest) -> GrpcResult<NativeResult> {
         let operation = WriteOperation::Ordered(translate(request)?);
         let native = Request::Write(WriteRequest { tag: None, operation });
         let is_serializable = is_serializable(request);
@@ -65,16 +75,22 @@ impl Caller {
         }
         Ok(self
             .service()
-            .call(&self.ctx, Op { is_serializable, ..Op::new(native, self.timeout) })
+            .call_charged(&self.ctx, Op { is_serializable, ..Op::new(native, self.timeout) })
             .await)
     }
 
-    fn txn_response(&self, request: &TxnRequest, result: Answer) -> GrpcResult<TxnResponse> {
-        match result.map_err(|error| self.status(&error))? {
+    fn txn_response(
+        &self,
+        request: &TxnRequest,
+        result: NativeResult,
+    ) -> GrpcResult<Charged<TxnResponse>> {
+        let (response, memory) = result.map_err(|error| self.status(&error))?;
+        match response {
             Response::Transaction { revision, result } => {
                 let succeeded = result.succeeded;
                 let responses = branch_responses(request, result.into_inner())?;
-                Ok(TxnResponse { header: self.header(revision), succeeded, responses })
+                let response = TxnResponse { header: self.header(revision), succeeded, responses };
+                Ok(Charged { response, memory })
             }
             // A put with `ignore_value` or `ignore_lease` found no key.
             Response::Refused { .. } => Err(errors::key_not_found()),
@@ -86,12 +102,13 @@ impl Caller {
     pub(crate) async fn execute_single(
         &self,
         operation: Operation,
-    ) -> GrpcResult<(Option<ResponseHeader>, messages::Outcome)> {
+    ) -> GrpcResult<(Option<ResponseHeader>, messages::Outcome, Charge)> {
         let success = vec![RequestOp { request: Some(operation) }];
         let request = TxnRequest { success, ..TxnRequest::default() };
-        let TxnResponse { header, responses, .. } = self.transact(request).await?;
+        let Charged { response: TxnResponse { header, responses, .. }, memory } =
+            self.transact(request).await?;
         let result = responses.into_iter().next().and_then(|op| op.response);
-        Ok((header, result.ok_or_else(missing_response)?))
+        Ok((header, result.ok_or_else(missing_response)?, memory))
     }
 }
 

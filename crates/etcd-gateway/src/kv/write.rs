@@ -4,14 +4,18 @@ use etcd_wire::messages::{
     self, CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, HeaderResponse, Operation,
     PutRequest, PutResponse,
 };
+use kv_node::service::Charge;
 use kv_state::access::Need;
-use raft_rpc::{Condition, Growing, KeyValue, Response, Update, WriteOperation};
+use raft_rpc::{
+    Condition, Growing, KeyValue, Request, Response, Update, WriteOperation, WriteRequest,
+};
 use tonic::Status;
 
 use crate::{
     caller::{Caller, signed, unsigned},
     errors::{self, GrpcResult, mismatch},
     kv::range::Keys,
+    transport::reply::Charged,
 };
 
 /// Validates a put as etcd does before it accesses the store.
@@ -51,29 +55,37 @@ pub(crate) fn put_operation(request: &PutRequest, condition: Condition) -> Write
 }
 
 impl Caller {
-    pub(crate) async fn put(&self, request: PutRequest) -> GrpcResult<PutResponse> {
+    async fn write_charged(&self, operation: WriteOperation) -> GrpcResult<(Response, Charge)> {
+        self.call_charged(self.op(Request::Write(WriteRequest { tag: None, operation }))).await
+    }
+
+    pub(crate) async fn put(&self, request: PutRequest) -> GrpcResult<Charged<PutResponse>> {
         check_put(&request)?;
         self.check_size(&request)?;
         if request.ignore_lease {
             // `ignore_lease` requires the key to exist, which a transaction checks.
-            let (header, response) = Box::pin(self.execute_single(Operation::Put(request))).await?;
+            let (header, response, memory) =
+                Box::pin(self.execute_single(Operation::Put(request))).await?;
             let messages::Outcome::Put(PutResponse { prev_kv, .. }) = response else {
                 return Err(Status::internal("unexpected response to a put"));
             };
-            return Ok(PutResponse { header, prev_kv });
+            return Ok(Charged { response: PutResponse { header, prev_kv }, memory });
         }
-        let response = self.write(put_operation(&request, Condition::Always)).await?;
+        let (response, memory) =
+            self.write_charged(put_operation(&request, Condition::Always)).await?;
         if let Response::Refused { .. } = response {
             return Err(errors::key_not_found());
         }
         let (revision, _count, previous) = write_result(response)?;
-        Ok(PutResponse { header: self.header(revision), prev_kv: previous.map(Into::into) })
+        let response =
+            PutResponse { header: self.header(revision), prev_kv: previous.map(Into::into) };
+        Ok(Charged { response, memory })
     }
 
     pub(crate) async fn delete(
         &self,
         request: DeleteRangeRequest,
-    ) -> GrpcResult<DeleteRangeResponse> {
+    ) -> GrpcResult<Charged<DeleteRangeResponse>> {
         let operation = match Keys::new(&request.key, &request.range_end)? {
             Keys::One(key) => WriteOperation::Delete {
                 key,
@@ -84,41 +96,50 @@ impl Caller {
             // A transaction reads the previous values and deletes them atomically.
             Keys::Range(_) | Keys::None => {
                 let execute_single = self.execute_single(Operation::DeleteRange(request));
-                let (header, response) = Box::pin(execute_single).await?;
+                let (header, response, memory) = Box::pin(execute_single).await?;
                 let messages::Outcome::DeleteRange(response) = response else {
                     return Err(Status::internal("unexpected response to a delete"));
                 };
-                return Ok(DeleteRangeResponse { header, ..response });
+                return Ok(Charged {
+                    response: DeleteRangeResponse { header, ..response },
+                    memory,
+                });
             }
         };
-        let response = self.write(operation).await?;
+        let (response, memory) = self.write_charged(operation).await?;
         let (revision, count, previous) = write_result(response)?;
-        Ok(DeleteRangeResponse {
+        let response = DeleteRangeResponse {
             header: self.header(revision),
             deleted: signed(count),
             prev_kvs: previous.into_iter().map(Into::into).collect(),
-        })
+        };
+        Ok(Charged { response, memory })
     }
 
     pub(crate) async fn compact(&self, request: CompactionRequest) -> GrpcResult<HeaderResponse> {
         // A compaction through another node may not have been applied here yet.
-        self.barrier().await?;
-        let (revision, oldest) =
-            (unsigned(request.revision), self.view().applied().oldest_revision);
+        let applied = self.barrier().await?;
+        let (revision, oldest) = (unsigned(request.revision), applied.oldest_revision);
         // If the oldest revision is 1, the store has never been compacted.
         if request.revision == 0 && oldest == 1 {
             self.authorize(Need::Operate)?;
-            return Ok(HeaderResponse { header: self.header(self.revision()) });
+            return Ok(HeaderResponse { header: self.header(applied.revision) });
         }
         if revision < oldest || revision == oldest && oldest > 1 {
             return Err(errors::compacted());
         }
-        match self.write(WriteOperation::Compact { revision }).await? {
-            Response::Compacted { .. } => {
-                Ok(HeaderResponse { header: self.header(self.revision()) })
-            }
-            other => Err(mismatch(&other)),
+        let (current, has_effect, response) =
+            self.write_with_revision(WriteOperation::Compact { revision }).await?;
+        let Response::Compacted { oldest } = response else { return Err(mismatch(&response)) };
+        // A concurrent compaction came first.
+        if !has_effect || revision < oldest {
+            return Err(errors::compacted());
         }
+        // Serializable reads on this node must see it too. It has taken effect, so a failure to catch up is not reported.
+        if self.view().applied().oldest_revision < oldest {
+            self.catch_up().await;
+        }
+        Ok(HeaderResponse { header: self.header(current) })
     }
 }
 

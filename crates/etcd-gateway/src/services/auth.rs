@@ -19,15 +19,14 @@ use kv_state::{
     level::Level,
 };
 use raft_rpc::{
-    AccessChange, AccessReport, AdminRequest, AdminResponse, KeyRange, LOCKED_HASH, Login,
-    OPERATOR, Permission, READER, ROOT, Request, Response, RoleReport, Secret, UserReport,
-    WireError, WriteOperation, bcrypt_cost,
+    AccessChange, AccessReport, AdminRequest, KeyRange, LOCKED_HASH, Login, OPERATOR, Permission,
+    READER, ROOT, Request, RoleReport, Secret, UserReport, WireError, WriteOperation, bcrypt_cost,
 };
 use tonic::{Code, Status};
 
 use crate::{
     caller::Caller,
-    errors::{self, GrpcResult, error, mismatch, status_of},
+    errors::{self, GrpcResult, error, status_of},
     kv::write::write_result,
 };
 
@@ -38,6 +37,8 @@ fn refused(text: &str) -> Status {
 /// The users and roles as etcd's API shows them.
 struct Directory {
     report: AccessReport,
+    /// The store's revision in the same state.
+    revision: u64,
     /// True if the state machine applies etcd's rules to this client's changes.
     is_strict: bool,
 }
@@ -117,20 +118,19 @@ impl Caller {
         self.service().settled_level(self.timeout / 2).await >= Level::FOUR
     }
 
-    async fn directory_of(&self, report: AccessReport) -> Directory {
+    /// Returns the users and roles that this node has applied.
+    async fn local_directory(&self) -> Directory {
         let is_strict =
             self.service().rules(&self.ctx) == Rules::Etcd && self.is_level_four().await;
-        Directory { report, is_strict }
+        let (revision, access) = self.view().access();
+        Directory { report: access.report(), revision, is_strict }
     }
 
     /// Returns the users and roles to an administrator.
     async fn directory(&self) -> GrpcResult<Directory> {
-        match self.call(Request::Admin(AdminRequest::Access)).await? {
-            Response::Admin(AdminResponse::Access(report)) => {
-                Ok(self.directory_of(report.into_inner()).await)
-            }
-            other => Err(mismatch(&other)),
-        }
+        // This authorizes, records and waits for the state, but its response has no revision.
+        self.call(Request::Admin(AdminRequest::Access)).await?;
+        Ok(self.local_directory().await)
     }
 
     /// Returns the users and roles to an administrator, or to a user for whom `is_own` holds.
@@ -148,7 +148,7 @@ impl Caller {
     async fn lookup(&self, need: Need<'_>) -> GrpcResult<Directory> {
         self.barrier().await?;
         self.authorize(need)?;
-        Ok(self.directory_of(self.view().access_report()).await)
+        Ok(self.local_directory().await)
     }
 
     /// Makes the changes that `plan` derives from the current users and roles, or returns its error.
@@ -157,8 +157,8 @@ impl Caller {
         need: Need<'_>,
         plan: impl Fn(&Directory) -> GrpcResult<Vec<AccessChange>>,
     ) -> GrpcResult<HeaderResponse> {
-        let changes = plan(&self.lookup(need).await?)?;
-        let mut revision = self.revision();
+        let directory = self.lookup(need).await?;
+        let (changes, mut revision) = (plan(&directory)?, directory.revision);
         for change in changes {
             match self.write(WriteOperation::Access(change)).await {
                 Ok(response) => revision = write_result(response)?.0,
@@ -175,10 +175,11 @@ impl Caller {
 
     pub(crate) async fn auth_status(&self, _request: Nothing) -> GrpcResult<AuthStatusResponse> {
         self.service().catch_up().await;
+        let (revision, access) = self.view().access();
         Ok(AuthStatusResponse {
-            header: self.header(self.revision()),
-            enabled: self.view().is_auth_enabled(),
-            auth_revision: self.view().auth_revision(),
+            header: self.header(revision),
+            enabled: access.is_enabled(),
+            auth_revision: access.revision(),
         })
     }
 
@@ -188,7 +189,8 @@ impl Caller {
     ) -> GrpcResult<AuthenticateResponse> {
         // The password may just have been set through another node.
         self.service().catch_up().await;
-        if !self.view().is_auth_enabled() {
+        let (revision, access) = self.view().access();
+        if !access.is_enabled() {
             return Err(refused("authentication is not enabled"));
         }
         let AuthenticateRequest { name: user, password: secret } = request;
@@ -196,10 +198,9 @@ impl Caller {
         match self.service().login(&self.ctx, login).await {
             // No leader has installed a signing key yet.
             Ok((_caller, logged_in)) if logged_in.token.is_empty() => Err(errors::no_leader()),
-            Ok((_caller, logged_in)) => Ok(AuthenticateResponse {
-                header: self.header(self.revision()),
-                token: logged_in.token,
-            }),
+            Ok((_caller, logged_in)) => {
+                Ok(AuthenticateResponse { header: self.header(revision), token: logged_in.token })
+            }
             Err(error) => Err(login_status(&error)),
         }
     }
@@ -249,12 +250,13 @@ impl Caller {
         let directory = self.directory_for(|user| user.name == request.name).await?;
         let mut roles = directory.user(&request.name)?.roles.clone();
         roles.sort_unstable();
-        Ok(UserResponse { header: self.header(self.revision()), roles })
+        Ok(UserResponse { header: self.header(directory.revision), roles })
     }
 
     pub(crate) async fn users(&self, _request: Nothing) -> GrpcResult<UsersResponse> {
-        let users = self.directory().await?.users().map(|it| it.name.clone()).collect();
-        Ok(UsersResponse { header: self.header(self.revision()), users })
+        let directory = self.directory().await?;
+        let users = directory.users().map(|it| it.name.clone()).collect();
+        Ok(UsersResponse { header: self.header(directory.revision), users })
     }
 
     pub(crate) async fn remove_user(&self, request: UserRequest) -> GrpcResult<HeaderResponse> {
@@ -336,7 +338,7 @@ impl Caller {
                 range_end: "\0".into(),
             }];
         }
-        Ok(RoleResponse { header: self.header(self.revision()), perm })
+        Ok(RoleResponse { header: self.header(directory.revision), perm })
     }
 
     pub(crate) async fn roles(&self, _request: Nothing) -> GrpcResult<RolesResponse> {
@@ -345,7 +347,7 @@ impl Caller {
         roles.extend(directory.report.roles.into_iter().map(|it| it.name));
         roles.sort_unstable();
         roles.dedup();
-        Ok(RolesResponse { header: self.header(self.revision()), roles })
+        Ok(RolesResponse { header: self.header(directory.revision), roles })
     }
 
     pub(crate) async fn remove_role(&self, request: RoleRequest) -> GrpcResult<HeaderResponse> {

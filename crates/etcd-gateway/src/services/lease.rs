@@ -1,6 +1,6 @@
 //! etcd's Lease service: grants, renews, lists and revokes leases.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use etcd_wire::messages::{
     HeaderResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse,
@@ -54,10 +54,9 @@ impl Caller {
             drop(self.reject(&raft_rpc::WireError::BadInput { reason: reason.to_owned() }));
             return Err(errors::error(Code::OutOfRange, reason));
         }
-        // The result of a grant has no revision, and this node's may be older than one that the client has seen elsewhere.
-        // Catching up comes first because it can fail, which must not be reported for a lease that exists.
-        self.barrier().await?;
-        let level = self.view().applied().level;
+        // This node's revision stands in if the grant reports none, and must not be older than one that the client has seen
+        // elsewhere. Catching up comes first because it can fail, which must not be reported for a lease that exists.
+        let level = self.barrier().await?.level;
         let operation = match request.id.cast_unsigned() {
             // Below level 3, the store assigns small sequential ids, which may collide with those that clients choose.
             0 if level < Level::THREE && ttl_ms <= TTL_MS_MAX => {
@@ -66,12 +65,13 @@ impl Caller {
             0 => WriteOperation::GrantLeaseAs { lease: random_id(), ttl_ms },
             lease => WriteOperation::GrantLeaseAs { lease, ttl_ms },
         };
-        match self.write(operation).await? {
+        let (revision, _has_effect, response) = self.write_with_revision(operation).await?;
+        match response {
             Response::Refused { .. } => {
                 Err(errors::error(Code::FailedPrecondition, "lease already exists"))
             }
             Response::Lease { lease, ttl_ms } => Ok(LeaseGrantResponse {
-                header: self.header(self.revision()),
+                header: self.header(revision),
                 id: signed(lease),
                 ttl: seconds(ttl_ms),
                 error: String::new(),
@@ -91,9 +91,13 @@ impl Caller {
     }
 
     async fn renew(&self, id: i64) -> GrpcResult<LeaseKeepAliveResponse> {
+        // A renewal must not wait for the disk, so the header has a local revision. A lease that is alive was so before the
+        // renewal, and one that has ended stays so.
+        let before = self.revision();
         let renewed = self.service().keep_alive(&self.ctx, id.cast_unsigned()).await;
         let ttl = seconds(renewed.map_err(|error| self.status(&error))?);
-        Ok(LeaseKeepAliveResponse { header: self.header(self.revision()), id, ttl })
+        let revision = if ttl > 0 { before } else { self.revision() };
+        Ok(LeaseKeepAliveResponse { header: self.header(revision), id, ttl })
     }
 
     async fn list_leases(&self, request: AdminRequest) -> GrpcResult<Vec<LeaseStatus>> {
@@ -116,18 +120,21 @@ impl Caller {
         } else {
             AdminRequest::Leases
         };
-        let leases = self.as_node().list_leases(lookup).await?;
-        let found = leases.iter().find(|it| it.lease == lease);
-        let keys = match found {
-            Some(_) if request.keys => self
-                .service()
-                .lease_keys(&self.ctx, lease, self.timeout)
-                .await
-                .map_err(|error| self.status(&error))?,
-            Some(_) | None => Vec::new(),
-        };
+        // The keys and the revision are of one state. Only the remaining time comes from the leader.
+        let read = self.service().lease(&self.ctx, lease, request.keys, self.timeout).await;
+        let (mut revision, keys) = read.map_err(|error| self.status(&error))?;
+        let mut found = None;
+        if keys.is_some() {
+            found =
+                self.as_node().list_leases(lookup).await?.into_iter().find(|it| it.lease == lease);
+            if found.is_none() {
+                // It has ended since, so report a state without it.
+                revision = self.barrier().await?.revision;
+            }
+        }
+        let keys = keys.filter(|_| found.is_some()).unwrap_or_default();
         Ok(LeaseTimeToLiveResponse {
-            header: self.header(self.revision()),
+            header: self.header(revision),
             id: request.id,
             // etcd reports a missing lease with a TTL of -1.
             ttl: found.map_or(-1, |it| signed(it.left_ms / 1_000)),
@@ -137,9 +144,16 @@ impl Caller {
     }
 
     pub(crate) async fn leases(&self, _request: Nothing) -> GrpcResult<LeaseLeasesResponse> {
-        let mut leases = self.list_leases(AdminRequest::Leases).await?;
-        leases.sort_by_key(|it| it.left_ms);
-        let leases = leases.into_iter().map(|it| LeaseRequest { id: signed(it.lease) }).collect();
-        Ok(LeaseLeasesResponse { header: self.header(self.revision()), leases })
+        // The leader's listing authorizes and orders the leases, but has no revision. They are therefore read again with one.
+        let listed = self.list_leases(AdminRequest::Leases).await?;
+        let left_ms = BTreeMap::from_iter(listed.into_iter().map(|it| (it.lease, it.left_ms)));
+        let read = self.service().lease_ids(self.timeout).await;
+        let (revision, mut ids) = read.map_err(|error| self.status(&error))?;
+        if !self.service().may_read_all(&self.ctx) {
+            ids.retain(|id| left_ms.contains_key(id));
+        }
+        ids.sort_by_cached_key(|id| left_ms.get(id).copied().unwrap_or(u64::MAX));
+        let leases = ids.into_iter().map(|id| LeaseRequest { id: signed(id) }).collect();
+        Ok(LeaseLeasesResponse { header: self.header(revision), leases })
     }
 }

@@ -10,6 +10,7 @@ use etcd_wire::messages::{
     LockRequest, LockResponse, ProclaimRequest, ResignRequest, UnlockRequest,
 };
 use futures::{Stream, TryStreamExt as _, stream};
+use kv_node::service::Charge;
 use raft_rpc::{
     Change, Check, Compare, CompareKeys, Condition, KeyRange, KeyValue, Relation, Response,
     Transaction, TransactionOperation, WatchRequest, WireError, WriteOperation, only,
@@ -20,6 +21,7 @@ use crate::{
     caller::{Caller, signed, unsigned},
     errors::{self, GrpcResult, mismatch},
     kv::{range::RangeResult, write::write_result},
+    transport::{memory::Holdings, reply::Charged},
 };
 
 /// The TTL of the lease granted to a contender that has none.
@@ -114,10 +116,14 @@ impl Caller {
         Ok(HeaderResponse { header: self.header(revision) })
     }
 
-    pub(crate) async fn leader(&self, request: LeaderRequest) -> GrpcResult<LeaderResponse> {
-        let (revision, first) = self.first(&request.name).await?;
+    pub(crate) async fn leader(
+        &self,
+        request: LeaderRequest,
+    ) -> GrpcResult<Charged<LeaderResponse>> {
+        let (revision, first, memory) = self.first(&request.name).await?;
         let first = first.ok_or_else(|| Status::unknown("election: no leader"))?;
-        Ok(LeaderResponse { header: self.header(revision), kv: Some(first.into()) })
+        let response = LeaderResponse { header: self.header(revision), kv: Some(first.into()) };
+        Ok(Charged { response, memory })
     }
 
     /// Executes `operation` if the leader's key still has its original create revision.
@@ -137,7 +143,11 @@ impl Caller {
 
     async fn enqueue(&self, name: &Bytes, lease: i64, value: &Bytes) -> GrpcResult<Contender> {
         let lease = match lease {
-            0 => match self.write(WriteOperation::GrantLease { ttl_ms: DEFAULT_TTL_MS }).await? {
+            0 => match self
+                .write_with_revision(WriteOperation::GrantLease { ttl_ms: DEFAULT_TTL_MS })
+                .await?
+                .2
+            {
                 Response::Lease { lease, .. } => signed(lease),
                 other => return Err(mismatch(&other)),
             },
@@ -184,7 +194,7 @@ impl Caller {
         let mut guard = WaitGuard { caller: self, key: Some(contender.key.clone()) };
         loop {
             let RangeResult { revision, items, .. } =
-                self.range_all(queue_range(name), true).await?;
+                self.range_all(queue_range(name), true).await?.0;
             if !items
                 .iter()
                 .any(|it| it.key == contender.key && it.create_revision == contender.created)
@@ -197,64 +207,66 @@ impl Caller {
                 guard.key = None;
                 return Ok(revision);
             };
-            self.next_changes(only(&predecessor.key), revision).await?;
+            drop(self.next_changes(only(&predecessor.key), revision).await?);
         }
     }
 
     /// Waits for changes to a range after a revision. Returns none if they were compacted; the caller must then reread.
-    async fn next_changes(&self, range: KeyRange, mut after: u64) -> GrpcResult<Vec<Change>> {
+    async fn next_changes(
+        &self,
+        range: KeyRange,
+        mut after: u64,
+    ) -> GrpcResult<(Vec<Change>, Charge)> {
         // Polls return immediately during shutdown, so this loop would spin.
         while !self.view().is_stopping() {
             let ranges = vec![range.clone()];
             let request = WatchRequest { ranges, after, previous: false, wait_ms: POLL_TIMEOUT_MS };
-            match self
-                .service()
-                .watch(&self.ctx, request, std::future::pending())
-                .await
-                .map(|(response, _memory)| response)
-            {
-                Ok(Response::Changes { revision, changes }) if changes.is_empty() => {
+            match self.service().watch(&self.ctx, request, std::future::pending()).await {
+                Ok((Response::Changes { revision, changes }, _)) if changes.is_empty() => {
                     after = revision
                 }
-                Ok(Response::Changes { changes, .. }) => return Ok(changes),
-                Ok(other) => return Err(mismatch(&other)),
-                Err(WireError::Compacted { .. }) => return Ok(Vec::new()),
+                Ok((Response::Changes { changes, .. }, memory)) => return Ok((changes, memory)),
+                Ok((other, _)) => return Err(mismatch(&other)),
+                Err(WireError::Compacted { .. }) => return Ok(Default::default()),
                 Err(error) => return Err(self.status(&error)),
             }
         }
         Err(errors::stopped())
     }
 
-    /// Waits for the next values that `leader` proclaims, or else for its successor. Returns none if there is no
-    /// successor.
+    /// Waits for the next values that the leader proclaims, or else for its successor. `last`
+    /// is the key and the revision of the last value that was sent.
     async fn next_proclaimed(
         &self,
         name: &[u8],
-        leader: Option<&KeyValue>,
-    ) -> GrpcResult<Vec<KeyValue>> {
+        mut last: Option<(Bytes, u64)>,
+    ) -> GrpcResult<(Vec<KeyValue>, Charge)> {
         loop {
-            let (revision, first) = self.first(name).await?;
-            let last_sent = leader.map(|it| it.mod_revision);
-            if first.as_ref().map(|it| it.mod_revision) != last_sent {
-                let mut values = Vec::new();
-                if let Some(leader) = leader {
-                    let changes = self.next_changes(only(&leader.key), leader.mod_revision).await?;
-                    values.extend(changes.into_iter().map_while(|change| change.now));
-                }
-                if values.is_empty() {
-                    values.extend(first);
-                }
-                return Ok(values);
+            let (revision, first, memory) = self.first(name).await?;
+            let has_changed =
+                first.as_ref().map(|it| it.mod_revision) != last.as_ref().map(|it| it.1);
+            if has_changed && last.is_none() {
+                return Ok((Vec::from_iter(first), memory));
             }
-            self.next_changes(queue_range(name), revision).await?;
+            // Nothing is held while waiting.
+            drop((first, memory));
+            let Some((key, after)) = last.take_if(|_| has_changed) else {
+                drop(self.next_changes(queue_range(name), revision).await?);
+                continue;
+            };
+            let (changes, memory) = self.next_changes(only(&key), after).await?;
+            let values = Vec::from_iter(changes.into_iter().map_while(|change| change.now));
+            if !values.is_empty() {
+                return Ok((values, memory));
+            }
         }
     }
 
     /// Returns the store revision and the oldest key under a name.
-    async fn first(&self, name: &[u8]) -> GrpcResult<(u64, Option<KeyValue>)> {
-        let found = self.range_all(queue_range(name), false).await?;
+    async fn first(&self, name: &[u8]) -> GrpcResult<(u64, Option<KeyValue>, Charge)> {
+        let (found, memory) = self.range_all(queue_range(name), false).await?;
         let first = found.items.into_iter().min_by_key(|it| it.create_revision);
-        Ok((found.revision, first))
+        Ok((found.revision, first, memory))
     }
 }
 
@@ -265,17 +277,19 @@ fn no_leader_key() -> Status {
 /// Streams the current leader and every value that it proclaims.
 pub(crate) fn observe(
     caller: Caller,
+    holdings: Holdings,
     request: LeaderRequest,
 ) -> impl Stream<Item = GrpcResult<LeaderResponse>> + Send + 'static {
-    let observed = (caller.clone(), request.name, None);
-    let values = stream::try_unfold(observed, |(caller, name, leader)| async move {
-        let values = caller.next_proclaimed(&name, leader.as_ref()).await?;
-        let leader = values.last().cloned();
-        let response = |value: KeyValue| {
-            Ok(LeaderResponse { header: caller.header(value.mod_revision), kv: Some(value.into()) })
-        };
-        let responses: Vec<_> = values.into_iter().map(response).collect();
-        GrpcResult::Ok(Some((stream::iter(responses), (caller, name, leader))))
+    let observed = (caller.clone(), holdings, request.name, None);
+    let values = stream::try_unfold(observed, |(caller, holdings, name, last)| async move {
+        let (values, memory) = caller.next_proclaimed(&name, last).await?;
+        let last = values.last().map(|it| (Bytes::copy_from_slice(&it.key), it.mod_revision));
+        let (sender, memory) = (caller.clone(), holdings.hold(memory));
+        let responses = values.into_iter().map(move |value| {
+            let _memory = &memory;
+            Ok(LeaderResponse { header: sender.header(value.mod_revision), kv: Some(value.into()) })
+        });
+        GrpcResult::Ok(Some((stream::iter(responses), (caller, holdings, name, last))))
     });
     caller.until_interrupted(values.try_flatten())
 }

@@ -1,5 +1,7 @@
 //! etcd's Maintenance service, apart from alarms and snapshots.
 
+use std::time::Instant;
+
 use etcd_wire::messages::{
     DowngradeAction, DowngradeInfo, DowngradeRequest, DowngradeResponse, FullStatusResponse,
     HashKvRequest, HashKvResponse, HashResponse, HeaderResponse, MoveLeaderRequest, Nothing,
@@ -21,6 +23,8 @@ use crate::{
 impl Caller {
     pub(crate) async fn node_status(&self, _request: Nothing) -> GrpcResult<FullStatusResponse> {
         self.authorize(Need::Something)?;
+        // Brief, since the status of a node that has fallen behind is wanted too.
+        self.service().catch_up().await;
         let status = self.service().own_status(&self.ctx).await;
         // Cluster API replaces a member that reports any error, so the problems of peers are left out.
         let mut errors = Vec::from_iter(
@@ -95,20 +99,45 @@ impl Caller {
         if self.service().rules(&self.ctx) == Rules::Etcd {
             self.authorize(Need::Admin)?;
         }
-        let mut hash = Xxh3::new();
-        let range = KeyRange { start: bytes::Bytes::new(), end: None };
-        let revision = match unsigned(request.revision) {
-            0 => self.revision(),
-            revision => revision,
-        };
-        if revision > self.revision() {
-            // The revision may stem from a member that is slightly ahead.
-            drop(self.service().barrier(self.view().leaderless_max().min(self.timeout)).await);
-            if revision > self.revision() {
+        let begun = Instant::now();
+        loop {
+            // As for a historical read, the state in the response is one from before the hash.
+            let applied = self.catch_up().await;
+            let revision = match unsigned(request.revision) {
+                0 => applied.revision,
+                revision => revision,
+            };
+            if revision > applied.revision {
                 self.authorize(Need::Something)?;
                 return Err(errors::rejected(errors::future_revision()));
             }
+            let hash = match self.hash_at(revision).await {
+                // A compaction has overtaken a request that named no revision.
+                Err(status) if request.revision <= 0 && errors::is_compacted(&status) => {
+                    if begun.elapsed() < self.timeout {
+                        continue;
+                    }
+                    return Err(errors::timed_out());
+                }
+                hash => hash?,
+            };
+            return Ok(HashKvResponse {
+                header: self.header(applied.revision),
+                hash,
+                compact_revision: match applied.oldest_revision {
+                    // The store has never been compacted.
+                    ..=1 => -1,
+                    oldest => signed(oldest),
+                },
+                hash_revision: signed(revision),
+            });
         }
+    }
+
+    #[expect(clippy::cast_possible_truncation, reason = "etcd has 32 bits for a hash")]
+    async fn hash_at(&self, revision: u64) -> GrpcResult<u32> {
+        let mut hash = Xxh3::new();
+        let range = KeyRange { start: bytes::Bytes::new(), end: None };
         let mut range_request = raft_rpc::RangeRequest {
             range,
             limit: None,
@@ -134,17 +163,7 @@ impl Caller {
             let Some(last) = items.last().filter(|_| more) else { break };
             range_request.range.start = successor(&last.key);
         }
-        Ok(HashKvResponse {
-            header: self.header(self.revision()),
-            #[expect(clippy::cast_possible_truncation, reason = "etcd has 32 bits for it")]
-            hash: hash.digest() as u32,
-            compact_revision: match self.view().applied().oldest_revision {
-                // The store has never been compacted.
-                ..=1 => -1,
-                oldest => signed(oldest),
-            },
-            hash_revision: signed(revision),
-        })
+        Ok(hash.digest() as u32)
     }
 
     pub(crate) async fn move_leader(

@@ -31,7 +31,7 @@ use crate::{
     errors::{GrpcResult, internal, rejected},
     transport::{
         gzip,
-        memory::{CallPermit, charged, meter},
+        memory::{CallPermit, Cover, meter},
         reply::{Encoded, Reply},
         request_body::{RequestBody, deadline, message_bytes_max, reserve_body, reserve_items},
         txn_items::{count_fields, count_txn_items},
@@ -127,8 +127,8 @@ fn check_length(caller: &Caller, length: usize) -> GrpcResult<()> {
 }
 
 /// Returns the response to a unary call.
-pub(crate) fn respond(caller: &Caller, reply: impl Reply) -> Response<Body> {
-    match reply.into_grpc(caller.service().memory(), caller.uses_gzip) {
+pub(crate) fn respond(caller: &Caller, reply: impl Reply) -> GrpcResult<Response<Body>> {
+    Ok(match reply.into_grpc(caller.account(), caller.uses_gzip)? {
         Encoded::Whole(data) => response(
             Body::new(Unary { data: Some(data), trailers: Some(OK.clone()) }),
             caller.uses_gzip,
@@ -138,7 +138,7 @@ pub(crate) fn respond(caller: &Caller, reply: impl Reply) -> Response<Body> {
                 chunks.map(|chunk| chunk.map(Frame::data)).chain([Ok(Frame::trailers(OK.clone()))]);
             response(Body::new(StreamBody::new(stream::iter(frames))), caller.uses_gzip)
         }
-    }
+    })
 }
 
 /// Returns the response to a streaming call.
@@ -147,25 +147,23 @@ pub(crate) fn respond_all<A: Message + 'static>(
     permit: Arc<CallPermit>,
     responses: impl Stream<Item = GrpcResult<A>> + Send + 'static,
 ) -> Response<Body> {
-    let uses_gzip = caller.uses_gzip;
+    let (uses_gzip, account) = (caller.uses_gzip, Arc::clone(caller.account()));
     let responses = Box::pin(meter(caller, permit, responses, A::encoded_len).peekable());
-    let frames = stream::unfold(Some(responses), move |responses| async move {
-        let mut responses = responses?;
+    let frames = stream::unfold(Some((responses, account)), move |open| async move {
+        let (mut responses, account) = open?;
         let mut next = match responses.next().await {
             Some(Ok(first)) => Some(first),
             Some(Err(status)) => return Some((Frame::trailers(trailers(&status)), None)),
             None => return Some((Frame::trailers(OK.clone()), None)),
         };
-        let (mut data, mut memory) = (Vec::new(), None);
+        let (mut data, mut memory) = (Vec::new(), Cover::default());
         while let Some((message, reserved)) = next.take() {
             let start = data.len();
             append_frame(&mut data, &message);
             if uses_gzip {
                 gzip::compress_frame(&mut data, start);
             }
-            // Only a large message has a reservation, and it is the last one of its frame.
-            memory = reserved;
-            if memory.is_none() && data.len() < FRAME_BYTES {
+            if memory.extend(reserved) && data.len() < FRAME_BYTES {
                 next = responses
                     .as_mut()
                     .next_if(Result::is_ok)
@@ -174,7 +172,7 @@ pub(crate) fn respond_all<A: Message + 'static>(
                     .and_then(Result::ok);
             }
         }
-        Some((Frame::data(charged(data, memory)), Some(responses)))
+        Some((Frame::data(account.attach(data, memory)), Some((responses, account))))
     });
     response(Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>))), uses_gzip)
 }

@@ -19,7 +19,7 @@ use crate::{
     caller::Caller,
     errors::{GrpcResult, rejected},
     transport::{
-        memory::{CallPermit, charged, meter},
+        memory::{CallPermit, Cover, meter},
         reply::{Encoded, Reply},
         request_body::{RequestBody, deadline, message_bytes_max, reserve_items},
     },
@@ -94,7 +94,7 @@ pub(crate) async fn read_all<Q: DeserializeOwned + Send>(
 
 /// Returns the response to a unary call.
 pub(crate) fn respond(caller: &Caller, reply: impl Reply) -> GrpcResult<Response<Body>> {
-    let body = match reply.into_json(caller.service().memory())? {
+    let body = match reply.into_json(caller.account())? {
         Encoded::Whole(data) => Body::new(Full::new(data)),
         Encoded::Chunks(chunks) => {
             Body::new(StreamBody::new(stream::iter(chunks.map(|chunk| chunk.map(Frame::data)))))
@@ -109,15 +109,18 @@ pub(crate) fn respond_all<A: Serialize + Send + 'static>(
     permit: Arc<CallPermit>,
     responses: impl Stream<Item = GrpcResult<A>> + Send + 'static,
 ) -> Response<Body> {
-    let lines = meter(caller, permit, responses, encoded_len).map(|next| {
+    let account = Arc::clone(caller.account());
+    let lines = meter(caller, permit, responses, encoded_len).map(move |next| {
         let (line, memory) = match next {
             Ok((result, memory)) => (serde_json::to_vec(&Line { result }), memory),
-            Err(status) => (serde_json::to_vec(&json!({ "error": describe(&status) })), None),
+            Err(status) => {
+                (serde_json::to_vec(&json!({ "error": describe(&status) })), Cover::default())
+            }
         };
         let mut line = line?;
         line.push(b'\n');
         line.shrink_to_fit();
-        serde_json::Result::Ok(Frame::data(charged(line, memory)))
+        serde_json::Result::Ok(Frame::data(account.attach(line, memory)))
     });
     response(StatusCode::OK, Body::new(StreamBody::new(lines)))
 }

@@ -5,11 +5,13 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering},
 };
 
-use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream};
-use kv_node::service::{ConnInfo, MemoryBudget, MemoryUse, RpcCall};
-use raft_rpc::{RequestMemory, Reservation};
-use tokio::{sync::watch, time::timeout};
+use kv_node::service::{Account, Charge, ConnInfo, MemoryBudget, MemoryUse, RpcCall};
+use raft_rpc::Reservation;
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore, watch},
+    time::timeout,
+};
 use tonic::Code;
 
 use crate::{
@@ -23,6 +25,8 @@ const FREE_CALLS: usize = 16;
 /// The memory of an open unary call and of a stream, as measured and rounded up.
 const UNARY_BYTES: usize = 4 << 10;
 const STREAM_BYTES: usize = 12 << 10;
+/// The size of a message that the memory of its stream has room for.
+const STREAM_MESSAGE_BYTES: usize = 4 << 10;
 
 /// The gateway's state for one HTTP connection.
 #[derive(Debug)]
@@ -49,41 +53,72 @@ pub(crate) struct CallPermit {
     call: Option<RpcCall>,
 }
 
-/// The reservations of the responses that a stream has queued.
+/// The memory of the responses that a stream has queued.
 ///
-/// They are released only as the stream advances. If it waited for more memory to encode the first response, streams
-/// could exhaust the budget and wait for each other. It borrows one of these reservations instead.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Holdings(watch::Sender<Vec<Weak<Reservation>>>);
+/// It is released only as the stream advances. If the stream waited for more memory to encode the first response, streams could
+/// exhaust the budget and wait for each other. So the charge of a queued response includes room for one encoded message, which
+/// the stream borrows when the budget is exhausted.
+#[derive(Clone, Debug)]
+pub(crate) struct Holdings {
+    held: watch::Sender<Vec<Weak<Charge>>>,
+    /// Limits the stream to one borrowed message at a time.
+    loans: Arc<Semaphore>,
+}
 
-/// The memory that an encoded response of a stream is charged to, unless it is small.
-pub(crate) type Charge = Option<Arc<Reservation>>;
+/// The memory of a queued response, if it needs any.
+pub(crate) type Held = Option<Arc<Charge>>;
+
+/// The memory of the encoded messages in a frame of a stream.
+#[derive(Debug, Default)]
+pub(crate) struct Cover {
+    charge: Charge,
+    loan: Option<(OwnedSemaphorePermit, Held)>,
+}
+
+impl Cover {
+    /// Adds the memory of the next message. Returns whether another one may follow it in the same frame.
+    pub(crate) fn extend(&mut self, next: Self) -> bool {
+        self.charge.merge(next.charge);
+        self.loan = next.loan;
+        self.loan.is_none()
+    }
+}
+
+impl Default for Holdings {
+    fn default() -> Self {
+        Self { held: watch::Sender::default(), loans: Arc::new(Semaphore::new(1)) }
+    }
+}
 
 impl Holdings {
-    /// Registers a reservation for as long as the result is held.
-    pub(crate) fn hold(&self, memory: Reservation) -> Charge {
+    /// Registers a charge for as long as the result is held.
+    pub(crate) fn hold(&self, memory: Charge) -> Held {
         let memory = (memory.bytes() > 0).then(|| Arc::new(memory))?;
-        self.0.send_modify(|held| {
+        self.held.send_modify(|held| {
             held.retain(|it| it.strong_count() > 0);
             held.push(Arc::downgrade(&memory));
         });
         Some(memory)
     }
 
-    /// Reserves `bytes`, or borrows a reservation as soon as the stream holds one.
-    async fn reserve(&self, share: &RequestMemory, bytes: usize) -> Charge {
-        let (mut held, mut borrowed) = (self.0.subscribe(), None);
-        let holds_any = held.wait_for(|held| {
-            borrowed = held.iter().filter_map(Weak::upgrade).max_by_key(|it| it.bytes());
-            borrowed.is_some()
-        });
+    /// Reserves `bytes`, or borrows them as soon as the stream can.
+    async fn cover(&self, account: &Account, bytes: usize) -> Cover {
+        let borrow = async {
+            // `self` has the semaphore and the sender, so neither wait can fail.
+            let permit = Arc::clone(&self.loans).acquire_owned().await.ok()?;
+            let (mut held, mut lender) = (self.held.subscribe(), None);
+            let has_room = held.wait_for(|held| {
+                lender = held.iter().filter_map(Weak::upgrade).max_by_key(|it| it.bytes());
+                lender.is_some() || bytes <= STREAM_MESSAGE_BYTES
+            });
+            drop(has_room.await);
+            Some((permit, lender))
+        };
         tokio::select! {
             biased;
-            memory = share.reserve(bytes) => return Some(Arc::new(memory)),
-            // `self` has the sender, so the wait cannot fail.
-            () = async { drop(holds_any.await) } => {}
+            charge = account.charge(bytes) => Cover { charge, loan: None },
+            loan = borrow => Cover { loan, ..Cover::default() },
         }
-        borrowed
     }
 }
 
@@ -155,23 +190,6 @@ pub(crate) fn try_reserve(
     caller.service().memory().try_reserve(usage, bytes).map_err(|error| caller.reject(&error))
 }
 
-/// Returns `data` as bytes that hold a reservation until the connection has sent them.
-pub(crate) fn charged(data: Vec<u8>, memory: Charge) -> Bytes {
-    struct Charged {
-        data: Vec<u8>,
-        _memory: Arc<Reservation>,
-    }
-    impl AsRef<[u8]> for Charged {
-        fn as_ref(&self) -> &[u8] {
-            &self.data
-        }
-    }
-    match memory {
-        Some(memory) => Bytes::from_owner(Charged { data, _memory: memory }),
-        None => data.into(),
-    }
-}
-
 /// Pairs each response of a stream with the memory for its encoding, which `encoded_len` measures. Keeps the call's permit
 /// until the stream ends, which it does after the first error.
 ///
@@ -181,7 +199,7 @@ pub(crate) fn meter<A: Send + 'static>(
     permit: Arc<CallPermit>,
     responses: impl Stream<Item = GrpcResult<A>> + Send + 'static,
     encoded_len: fn(&A) -> usize,
-) -> impl Stream<Item = GrpcResult<(A, Charge)>> + Send + Unpin + 'static {
+) -> impl Stream<Item = GrpcResult<(A, Cover)>> + Send + Unpin + 'static {
     let metered =
         stream::unfold(Some((caller, permit, Box::pin(responses))), move |open| async move {
             let (caller, permit, mut responses) = open?;
@@ -192,12 +210,11 @@ pub(crate) fn meter<A: Send + 'static>(
             let metered = async {
                 let response = response?;
                 let bytes = encoded_len(&response);
-                if bytes <= MemoryBudget::SMALL {
-                    return Ok((response, None));
+                if let Some(charge) = caller.account().try_charge(bytes) {
+                    return Ok((response, Cover { charge, loan: None }));
                 }
-                let share = caller.service().memory().share(MemoryUse::Responses);
-                let memory =
-                    Box::pin(timeout(TIMEOUT_MAX, permit.holdings().reserve(share, bytes))).await;
+                let cover = permit.holdings().cover(caller.account(), bytes);
+                let memory = Box::pin(timeout(TIMEOUT_MAX, cover)).await;
                 Ok((response, memory.map_err(|_elapsed| errors::timed_out())?))
             };
             let metered: GrpcResult<_> = metered.await;
@@ -222,18 +239,29 @@ mod tests {
     const MIB: usize = 1 << 20;
 
     #[tokio::test]
-    async fn stream_never_waits_while_it_holds_memory() {
-        let (share, holdings) = (RequestMemory::new(3 * MIB), Holdings::default());
-        let reserved = holdings.reserve(&share, MIB).await;
-        let page = share.try_reserve(2 * MIB).unwrap();
-        let mut waiting = Box::pin(holdings.reserve(&share, MIB));
-        assert!((&mut waiting).now_or_never().is_none(), "it holds nothing, so it may wait");
+    async fn stream_borrows_for_one_message_at_a_time() {
+        let budget = Arc::new(MemoryBudget::new(1, 8 * MIB, None));
+        let (account, holdings) = (Account::new(Arc::clone(&budget)), Holdings::default());
+        let page = account.try_charge(7 * MIB).unwrap();
+        let mut first = Box::pin(holdings.cover(&account, MIB));
+        assert!((&mut first).now_or_never().is_none(), "it holds nothing, so it may wait");
 
         let queued = holdings.hold(page);
-        let borrowed = waiting.now_or_never().expect("its own page would never be released");
-        drop((queued, reserved));
-        assert_eq!(share.used(), 2 * MIB as u64, "the response keeps what it has borrowed");
-        drop(borrowed);
-        assert_eq!(share.used(), 0);
+        let first = first.now_or_never().expect("its own page would never be released");
+        let mut second = Box::pin(holdings.cover(&account, MIB));
+        assert!((&mut second).now_or_never().is_none(), "the first one has not been sent");
+        drop(first);
+        let second = second.await;
+        drop(queued);
+        assert_eq!(budget.total().used(), 7 * MIB as u64, "it keeps what it has borrowed");
+        drop(second);
+        assert_eq!(budget.total().used(), 0);
+    }
+
+    #[tokio::test]
+    async fn lease_renewal_is_sent_without_any_memory() {
+        let account = Account::new(Arc::new(MemoryBudget::new(1, MIB, None)));
+        let _all: Vec<_> = std::iter::from_fn(|| account.try_charge(1 << 10)).collect();
+        assert!(Holdings::default().cover(&account, 100).now_or_never().is_some());
     }
 }

@@ -7,15 +7,14 @@ use etcd_wire::{
     Prefix, append_frame,
     messages::{KeyValue, RangeResponse},
 };
-use kv_node::service::MemoryBudget;
+use kv_node::service::{Account, Charge, MemoryBudget, overloaded};
 use parking_lot::Mutex;
 use prost::Message;
-use raft_rpc::Reservation;
 use serde::Serialize;
 
 use crate::{
-    errors::{GrpcResult, internal, timed_out},
-    transport::{gzip, memory::charged},
+    errors::{GrpcResult, internal, status_of, timed_out},
+    transport::gzip,
 };
 
 /// The size of the chunks in which a large range is encoded.
@@ -34,41 +33,66 @@ pub(crate) enum Encoded {
 /// The response to a unary call.
 pub(crate) trait Reply {
     /// Encodes the response as a gRPC message. One that is encoded in chunks is never compressed, since its length comes first.
-    fn into_grpc(self, memory: &MemoryBudget, uses_gzip: bool) -> Encoded;
+    fn into_grpc(self, account: &Arc<Account>, uses_gzip: bool) -> GrpcResult<Encoded>;
 
     /// Encodes the response as a JSON object.
-    fn into_json(self, memory: &MemoryBudget) -> GrpcResult<Encoded>;
+    fn into_json(self, account: &Arc<Account>) -> GrpcResult<Encoded>;
 }
 
+/// A response without values. Only a listing of leases, users or keys can be large, and that can be rejected.
 impl<A: Message + Serialize> Reply for A {
-    fn into_grpc(self, memory: &MemoryBudget, uses_gzip: bool) -> Encoded {
-        let mut frame = Vec::new();
-        append_frame(&mut frame, &self);
-        if uses_gzip {
-            gzip::compress_frame(&mut frame, 0);
-        }
-        whole(frame.into(), memory)
+    fn into_grpc(self, account: &Arc<Account>, uses_gzip: bool) -> GrpcResult<Encoded> {
+        charge_or_reject(frame(&self, uses_gzip), account)
     }
 
-    fn into_json(self, memory: &MemoryBudget) -> GrpcResult<Encoded> {
-        Ok(whole(json(&self)?.into(), memory))
+    fn into_json(self, account: &Arc<Account>) -> GrpcResult<Encoded> {
+        charge_or_reject(json(&self)?, account)
     }
 }
 
-/// Charges an encoded response to the budget if possible. It is sent even if the budget is exhausted, because its
-/// request may have been a write. Reads go through admission earlier.
-fn whole(data: Bytes, memory: &MemoryBudget) -> Encoded {
-    Encoded::Whole(match memory.try_reserve_response(data.len()) {
-        Ok(memory) if memory.bytes() > 0 => charged(data.into(), Some(Arc::new(memory))),
-        Ok(_) | Err(_) => data,
-    })
+/// A response with the memory that the node has reserved for its keys and values. It is never rejected, because its request may
+/// have been a write.
+pub(crate) struct Charged<A> {
+    pub(crate) response: A,
+    pub(crate) memory: Charge,
 }
 
-/// Drops `chunks`, and with them their memory, once the client has stopped reading. The response then ends with an error.
+impl<A: Message + Serialize> Reply for Charged<A> {
+    fn into_grpc(self, account: &Arc<Account>, uses_gzip: bool) -> GrpcResult<Encoded> {
+        Ok(whole(frame(&self.response, uses_gzip), account, self.memory))
+    }
+
+    fn into_json(self, account: &Arc<Account>) -> GrpcResult<Encoded> {
+        Ok(whole(json(&self.response)?, account, self.memory))
+    }
+}
+
+fn charge_or_reject(data: Vec<u8>, account: &Arc<Account>) -> GrpcResult<Encoded> {
+    let mut memory = Charge::default();
+    if data.len() > MemoryBudget::SMALL && !account.try_cover(&mut memory, data.len()) {
+        return Err(status_of(&overloaded(0)));
+    }
+    Ok(whole(data, account, memory))
+}
+
+fn whole(mut data: Vec<u8>, account: &Arc<Account>, mut memory: Charge) -> Encoded {
+    // Headers and field names are charged if possible. The memory of the request is of their order of magnitude.
+    account.try_cover(&mut memory, data.len());
+    if memory.bytes() == 0 {
+        return Encoded::Whole(data.into());
+    }
+    data.shrink_to_fit();
+    Encoded::Whole(account.attach(data, memory))
+}
+
+/// Keeps `memory` until all chunks are sent. Drops both once the client has stopped reading them, even if it reads other
+/// responses on its connection. The response then ends with an error.
 fn abandon_if_stalled(
-    chunks: impl Iterator<Item = GrpcResult<Bytes>> + Send + 'static,
+    chunks: impl Iterator<Item = GrpcResult<Vec<u8>>> + Send + 'static,
+    account: Arc<Account>,
+    memory: Charge,
 ) -> Box<dyn Iterator<Item = GrpcResult<Bytes>> + Send> {
-    let state = Arc::new(Mutex::new((Some(chunks), true)));
+    let state = Arc::new(Mutex::new((Some((chunks, memory)), true)));
     let watched = Arc::downgrade(&state);
     drop(tokio::spawn(async move {
         while let Some(state) = watched.upgrade() {
@@ -86,8 +110,18 @@ fn abandon_if_stalled(
     Box::new(iter::from_fn(move || {
         let (chunks, has_progressed) = &mut *state.lock();
         *has_progressed = true;
-        chunks.as_mut().map_or_else(|| Some(Err(timed_out())), Iterator::next)
+        let Some((chunks, _memory)) = chunks else { return Some(Err(timed_out())) };
+        Some(chunks.next()?.map(|chunk| account.attach(chunk, Arc::clone(&state))))
     }))
+}
+
+fn frame(message: &impl Message, uses_gzip: bool) -> Vec<u8> {
+    let mut frame = Vec::new();
+    append_frame(&mut frame, message);
+    if uses_gzip {
+        gzip::compress_frame(&mut frame, 0);
+    }
+    frame
 }
 
 fn json(value: &impl Serialize) -> GrpcResult<Vec<u8>> {
@@ -97,82 +131,83 @@ fn json(value: &impl Serialize) -> GrpcResult<Vec<u8>> {
 /// The response to a range request, with the memory of its keys and values. A large one is never encoded as a whole.
 pub(crate) struct RangeReply {
     pub(crate) response: RangeResponse,
-    pub(crate) memory: Reservation,
+    pub(crate) memory: Charge,
 }
 
 impl RangeReply {
-    fn is_small(&self) -> bool {
-        self.memory.bytes() == 0 || self.response.kvs.is_empty()
-    }
-
-    /// Returns the chunks of a range stream. The last one has all fields besides the items.
-    pub(crate) fn into_chunks(self) -> impl Iterator<Item = RangeResponse> {
-        let (head, chunks, tail) = self.split();
-        let (mut chunks, mut last) =
-            (chunks.peekable(), Some(RangeResponse { header: head.header, ..tail }));
-        iter::from_fn(move || {
-            let kvs = chunks.next().unwrap_or_default();
-            let rest =
-                if chunks.peek().is_some() { RangeResponse::default() } else { last.take()? };
-            Some(RangeResponse { kvs, ..rest })
-        })
-    }
-
-    /// Splits the response into the fields before the items, the items in chunks, and the fields after them.
-    fn split(self) -> (RangeResponse, impl Iterator<Item = Vec<KeyValue>>, RangeResponse) {
-        let Self { response: RangeResponse { header, kvs, more, count }, memory } = self;
-        let mut items = kvs.into_iter();
-        let chunks = iter::from_fn(move || {
-            let (_memory, mut chunk, mut bytes) = (&memory, Vec::new(), 0);
-            while bytes < CHUNK_BYTES
-                && let Some(item) = items.next()
-            {
-                bytes += item.encoded_len();
-                chunk.push(item);
-            }
-            (!chunk.is_empty()).then_some(chunk)
-        });
-        (
-            RangeResponse { header, ..Default::default() },
-            chunks,
-            RangeResponse { more, count, ..Default::default() },
-        )
+    fn is_whole(&self) -> bool {
+        self.memory.bytes() <= MemoryBudget::SMALL || self.response.kvs.len() <= 1
     }
 }
 
+/// Returns the chunks of a range stream. The last one has all fields besides the items.
+pub(crate) fn into_chunks(response: RangeResponse) -> impl Iterator<Item = RangeResponse> {
+    let (head, chunks, tail) = split(response);
+    let (mut chunks, mut last) =
+        (chunks.peekable(), Some(RangeResponse { header: head.header, ..tail }));
+    iter::from_fn(move || {
+        let kvs = chunks.next().unwrap_or_default();
+        let rest = if chunks.peek().is_some() { RangeResponse::default() } else { last.take()? };
+        Some(RangeResponse { kvs, ..rest })
+    })
+}
+
+/// Splits a response into the fields before the items, the items in chunks, and the fields after them.
+fn split(
+    response: RangeResponse,
+) -> (RangeResponse, impl Iterator<Item = Vec<KeyValue>>, RangeResponse) {
+    let RangeResponse { header, kvs, more, count } = response;
+    let mut items = kvs.into_iter();
+    let chunks = iter::from_fn(move || {
+        let (mut chunk, mut bytes) = (Vec::new(), 0);
+        while bytes < CHUNK_BYTES
+            && let Some(item) = items.next()
+        {
+            bytes += item.encoded_len();
+            chunk.push(item);
+        }
+        (!chunk.is_empty()).then_some(chunk)
+    });
+    (
+        RangeResponse { header, ..Default::default() },
+        chunks,
+        RangeResponse { more, count, ..Default::default() },
+    )
+}
+
 impl Reply for RangeReply {
-    fn into_grpc(self, memory: &MemoryBudget, uses_gzip: bool) -> Encoded {
-        if self.is_small() {
-            return self.response.into_grpc(memory, uses_gzip);
+    fn into_grpc(self, account: &Arc<Account>, uses_gzip: bool) -> GrpcResult<Encoded> {
+        if self.is_whole() {
+            return Ok(whole(frame(&self.response, uses_gzip), account, self.memory));
         }
         let prefix = Prefix::of(&self.response).encode();
-        let (head, chunks, tail) = self.split();
+        let (head, chunks, tail) = split(self.response);
         // In protobuf, concatenated messages are merged.
         let parts = iter::once(head)
             .chain(chunks.map(|kvs| RangeResponse { kvs, ..Default::default() }))
             .chain([tail]);
         let parts = iter::once(prefix.to_vec()).chain(parts.map(|part| part.encode_to_vec()));
-        Encoded::Chunks(abandon_if_stalled(parts.map(|part| Ok(part.into()))))
+        Ok(Encoded::Chunks(abandon_if_stalled(parts.map(Ok), Arc::clone(account), self.memory)))
     }
 
-    fn into_json(self, memory: &MemoryBudget) -> GrpcResult<Encoded> {
-        if self.is_small() {
-            return self.response.into_json(memory);
+    fn into_json(self, account: &Arc<Account>) -> GrpcResult<Encoded> {
+        if self.is_whole() {
+            return Ok(whole(json(&self.response)?, account, self.memory));
         }
         let inner = |text: &[u8]| text[1..text.len() - 1].to_vec();
-        let (head, chunks, tail) = self.split();
+        let (head, chunks, tail) = split(self.response);
         // Neither object is empty: there is a header, and the count is positive.
-        let head = [b"{", &*inner(&json(&head)?), b",\"kvs\":["].concat();
+        let head = [b"{", &*inner(&json(&head)?), b",\"kvs\":"].concat();
         let tail = [b"],", &*inner(&json(&tail)?), b"}"].concat();
         let chunks = chunks.enumerate().map(|(index, chunk)| {
+            // The chunks continue the list that the first one opens.
             let mut text = json(&chunk)?;
             text.pop();
-            text[0] = b',';
-            Ok(Bytes::from(text).slice(usize::from(index == 0)..))
+            text[0] = if index == 0 { b'[' } else { b',' };
+            Ok(text)
         });
-        Ok(Encoded::Chunks(abandon_if_stalled(
-            iter::once(Ok(head.into())).chain(chunks).chain([Ok(tail.into())]),
-        )))
+        let parts = iter::once(Ok(head)).chain(chunks).chain([Ok(tail)]);
+        Ok(Encoded::Chunks(abandon_if_stalled(parts, Arc::clone(account), self.memory)))
     }
 }
 
@@ -192,21 +227,23 @@ mod tests {
         let header = Some(ResponseHeader { revision: 7, ..Default::default() });
         let response =
             RangeResponse { header, kvs: (0..10).map(item).collect(), more: true, count: 11 };
-        let budget = MemoryBudget::new(1, 8 << 20, None);
+        let budget = Arc::new(MemoryBudget::new(1, 8 << 20, None));
+        let account = Account::new(Arc::clone(&budget));
         let reply = || RangeReply {
             response: response.clone(),
-            memory: budget.try_reserve_response(1 << 20).unwrap(),
+            memory: account.try_charge(1 << 20).unwrap(),
         };
         let join = |encoded| {
             let Encoded::Chunks(chunks) = encoded else { panic!("not chunked") };
+            let unsent = Vec::from_iter(chunks.map(Result::unwrap));
             assert_eq!(budget.total().used(), 1 << 20);
-            chunks.flat_map(Result::unwrap).collect::<Vec<u8>>()
+            unsent.concat()
         };
-        assert!(join(reply().into_grpc(&budget, false)) == framed(&response));
-        assert!(join(reply().into_json(&budget).unwrap()) == json(&response).unwrap());
+        assert!(join(reply().into_grpc(&account, false).unwrap()) == framed(&response));
+        assert!(join(reply().into_json(&account).unwrap()) == json(&response).unwrap());
         assert_eq!(budget.total().used(), 0);
 
-        let Encoded::Chunks(mut stalled) = reply().into_grpc(&budget, false) else {
+        let Encoded::Chunks(mut stalled) = reply().into_grpc(&account, false).unwrap() else {
             panic!("not chunked")
         };
         tokio::time::sleep(3 * STALL_TIMEOUT).await;

@@ -1,7 +1,9 @@
 //! [`MemoryBudget`]: the memory that clients can make a node hold, over all protocols.
 //!
 //! Each use has a share that is smaller than the whole, so that no single kind of load starves the others. Small requests and
-//! responses are not counted, and keep flowing when the budget is exhausted.
+//! responses keep flowing when the budget is exhausted: see [`Account`](super::account::Account).
+
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use raft_rpc::{RequestMemory, Reservation, WireError};
 use tokio::sync::{Mutex, MutexGuard};
@@ -19,6 +21,19 @@ pub struct MemoryBudget {
     responses: RequestMemory,
     hashing: RequestMemory,
     large_response: Mutex<()>,
+    /// The number of responses that wait for memory.
+    waiting: AtomicUsize,
+    /// The number of times that a response has found no memory.
+    shortages: AtomicUsize,
+}
+
+/// Counts a waiting response until it is dropped.
+struct Waiting<'a>(&'a AtomicUsize);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 /// A use of memory.
@@ -35,7 +50,7 @@ pub enum MemoryUse {
 }
 
 impl MemoryBudget {
-    /// The size up to which a request or a response needs no reservation.
+    /// The size up to which a request needs no reservation, and a response can use the allowance of its connection.
     pub const SMALL: usize = 64 << 10;
 
     /// Creates a budget of `bytes`, or less if the process is limited to `process_limit`.
@@ -51,6 +66,8 @@ impl MemoryBudget {
             hashing: total.share(bytes / 4),
             total,
             large_response: Mutex::new(()),
+            waiting: AtomicUsize::new(0),
+            shortages: AtomicUsize::new(0),
         }
     }
 
@@ -77,15 +94,34 @@ impl MemoryBudget {
         self.share(usage).try_reserve(bytes).ok_or(overloaded(self.node))
     }
 
-    /// Reserves memory for a response without waiting, unless it is small.
-    ///
-    /// # Errors
-    /// `Overloaded` if it is not free.
-    pub fn try_reserve_response(&self, bytes: usize) -> Result<Reservation, WireError> {
-        match bytes <= Self::SMALL {
-            true => Ok(Reservation::default()),
-            false => self.try_reserve(MemoryUse::Responses, bytes),
+    /// Reserves memory for a response, if it is free and no other response waits.
+    pub fn try_reserve_response(&self, bytes: usize) -> Option<Reservation> {
+        let reserved = self.responses.try_reserve(bytes);
+        if reserved.is_none() {
+            self.shortages.fetch_add(1, Ordering::Relaxed);
         }
+        reserved
+    }
+
+    /// Waits for the memory of a response, in order of arrival. A caller that holds some already needs
+    /// [`large_response`](Self::large_response), or a timeout.
+    pub async fn reserve_response(&self, bytes: usize) -> Reservation {
+        if let Some(reserved) = self.try_reserve_response(bytes) {
+            return reserved;
+        }
+        self.waiting.fetch_add(1, Ordering::Relaxed);
+        let _waiting = Waiting(&self.waiting);
+        self.responses.reserve(bytes).await
+    }
+
+    /// Returns whether a response waits for memory.
+    pub(crate) fn is_contended(&self) -> bool {
+        self.waiting.load(Ordering::Relaxed) > 0
+    }
+
+    /// Returns how often a response has found no memory.
+    pub(crate) fn shortages(&self) -> usize {
+        self.shortages.load(Ordering::Relaxed)
     }
 
     /// Acquires the right to wait for more memory while holding some. Only one response has it at a time, which
@@ -112,10 +148,9 @@ mod tests {
         let bodies = budget.try_reserve(MemoryUse::Bodies, 32 * MIB).unwrap();
         assert!(budget.try_reserve(MemoryUse::Bodies, 1).is_err());
         let _streams = budget.try_reserve(MemoryUse::Streams, 32 * MIB).unwrap();
-        assert!(budget.try_reserve_response(MIB).is_err());
-        assert!(budget.try_reserve_response(MemoryBudget::SMALL).is_ok());
+        assert!(budget.try_reserve_response(MIB).is_none());
         drop(bodies);
-        assert!(budget.try_reserve_response(32 * MIB).is_ok());
+        assert!(budget.try_reserve_response(32 * MIB).is_some());
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Queues, clocks and the lifecycle of a node.
 
+pub(crate) mod account;
 pub(crate) mod client_gate;
 pub(crate) mod clock;
 pub(crate) mod consensus_queue;

@@ -73,7 +73,17 @@ impl Dispatcher {
         deadline: Instant,
         leader: Option<NodeId>,
     ) -> Arc<Batch> {
-        let batch = Batch::new(self.local.node(), jobs.len());
+        self.dispatch_to(Batch::new(self.local.node(), jobs.len()), jobs, deadline, leader)
+    }
+
+    /// Like [`dispatch`](Self::dispatch), with a batch that has a slot for each job.
+    pub(crate) fn dispatch_to(
+        &self,
+        batch: Arc<Batch>,
+        jobs: impl Iterator<Item = Job>,
+        deadline: Instant,
+        leader: Option<NodeId>,
+    ) -> Arc<Batch> {
         let (mut writes, mut linearizable, mut stale) = (Vec::new(), Vec::new(), Vec::new());
         let read_job = |reads| ReadJob::new(Arc::clone(&batch), reads, deadline);
         for (index, job) in jobs.enumerate() {

@@ -102,6 +102,7 @@ impl StorageThreads {
 
     /// Runs the apply thread. On exit it flushes the applied state, so that the next start replays little.
     pub(crate) fn run_apply(&self, jobs: &Inbox<ApplyJob<Waiter>>, mut applier: Applier) {
+        applier.report_revisions();
         let mut taken = Vec::new();
         while jobs.take(&mut taken, None) == Taken::Open {
             let is_single = taken.len() == 1;
@@ -119,7 +120,7 @@ impl StorageThreads {
                 }
                 applier.set_audit_scope(self.telemetry.audit.scope());
                 let pin = self.watchers.pin_history();
-                let (result, answers) = applier.handle(job);
+                let (result, answers) = applier.handle_with(job, &Waiter::charge);
                 self.telemetry.metrics.apply.record(begun.elapsed());
                 let failed = match &result {
                     ApplyDone::Applied(applied) => {

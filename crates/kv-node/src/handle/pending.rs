@@ -5,6 +5,8 @@
 //! # Invariants
 //! 1. A slot is filled exactly once: by [`Slot::fill`], or with `OutcomeUnknown` when it is dropped.
 //! 2. Filling a slot never blocks.
+//! 3. A slot with a [`Payer`] holds no response that is not charged. A read that finds no memory yields `Overloaded`, and a write
+//!    yields [`Withheld`].
 
 use std::{
     future::poll_fn,
@@ -17,13 +19,17 @@ use std::{
 };
 
 use kv_replica::Answer;
-use kv_state::response_size::total_bytes as response_bytes;
+use kv_state::{Withheld, response_size::memory_bytes};
 use parking_lot::Mutex;
-use raft_rpc::{Reservation, WireError};
+use raft_rpc::WireError;
 
 use crate::{
     auth::AuthContext,
-    base::{memory::MemoryBudget, read_request::ReadRequest},
+    base::{
+        account::{Charge, Payer},
+        memory::overloaded,
+        read_request::ReadRequest,
+    },
 };
 
 /// The stages that a call passes, in order.
@@ -50,16 +56,35 @@ struct BatchState {
     answers: Vec<Option<Answer>>,
     missing: usize,
     waker: Option<Waker>,
-    /// The memory of the responses, held until the batch is dropped.
-    memory: Reservation,
+    /// One for each request, or none if the responses stay within the node.
+    bills: Vec<Bill>,
+}
+
+/// The memory of one response.
+#[derive(Debug)]
+pub(crate) struct Bill {
+    payer: Payer,
+    pub(crate) charge: Charge,
+    /// The size of the response, if it was dropped for lack of memory.
+    pub(crate) unpaid: Option<usize>,
 }
 
 impl Batch {
-    /// Creates the batch for a call of `size` requests to `node`.
+    /// Creates the batch for a call of `size` requests to `node`, whose responses are not charged.
     pub(crate) fn new(node: u64, size: usize) -> Arc<Self> {
+        Self::with_bills(node, size, Vec::new())
+    }
+
+    /// Creates the batch for a call with one request for each payer.
+    pub(crate) fn charged(node: u64, payers: impl Iterator<Item = Payer>) -> Arc<Self> {
+        let bill = |payer| Bill { payer, charge: Charge::default(), unpaid: None };
+        let bills = Vec::from_iter(payers.map(bill));
+        Self::with_bills(node, bills.len(), bills)
+    }
+
+    fn with_bills(node: u64, size: usize, bills: Vec<Bill>) -> Arc<Self> {
         let answers = std::iter::repeat_with(|| None).take(size).collect();
-        let state =
-            BatchState { answers, missing: size, waker: None, memory: Reservation::default() };
+        let state = BatchState { answers, missing: size, waker: None, bills };
         let stages = Default::default();
         Arc::new(Self { node, begun: Instant::now(), stages, state: Mutex::new(state) })
     }
@@ -105,9 +130,28 @@ impl Batch {
         std::mem::take(&mut self.state.lock().answers)
     }
 
-    /// Takes the memory that is reserved for the responses.
-    pub(crate) fn take_memory(&self) -> Reservation {
-        std::mem::take(&mut self.state.lock().memory)
+    /// Takes the memory of the responses, in the order of the requests.
+    pub(crate) fn take_bills(&self) -> Vec<Bill> {
+        std::mem::take(&mut self.state.lock().bills)
+    }
+
+    /// Charges the response to a request, unless that has been done. Without memory, returns the error that stands in for it.
+    fn charge(&self, index: usize, answer: Answer, is_read: bool) -> Answer {
+        let (response, node) = (answer?, self.node);
+        let bytes = memory_bytes(&response);
+        if bytes == 0 {
+            return Ok(response);
+        }
+        if let Some(bill) = self.state.lock().bills.get_mut(index) {
+            let Some(charge) = bill.payer.try_charge(bytes) else {
+                let withheld = Withheld::of(&response).filter(|_| !is_read);
+                bill.unpaid = Some(bytes).filter(|_| withheld.is_none());
+                return Err(withheld.map_or(overloaded(node), |it| it.into_error(node)));
+            };
+            bill.charge.merge(charge);
+            bill.payer.prepaid = bill.payer.cost(bytes);
+        }
+        Ok(response)
     }
 
     fn fill(&self, index: usize, answer: Answer) {
@@ -138,7 +182,7 @@ impl Slot {
     /// Delivers the response.
     pub(crate) fn fill(mut self, answer: Answer) {
         if let Some(batch) = self.batch.take() {
-            batch.fill(self.index, answer);
+            batch.fill(self.index, batch.charge(self.index, answer, false));
         }
     }
 }
@@ -198,26 +242,24 @@ impl ReadJob {
     }
 
     /// Responds to the reads for which `execute` returns a result, and returns a job with the rest. A result is withheld if its
-    /// permission has been withdrawn meanwhile, or if `memory` cannot hold it.
+    /// permission has been withdrawn meanwhile, or if there is no memory for it.
     pub(crate) fn execute(
         mut self,
-        memory: &MemoryBudget,
         mut execute: impl FnMut(&ReadRequest) -> Option<Answer>,
     ) -> Option<Self> {
         let batch = &self.batch;
         self.requests.retain(|Read { index, request, auth }| {
             let Some(result) = execute(request) else { return true };
-            let result = auth.recheck_read(request).and(result).and_then(|response| {
-                let reserved = memory.try_reserve_response(response_bytes(&response))?;
-                if reserved.bytes() > 0 {
-                    batch.state.lock().memory.merge(reserved);
-                }
-                Ok(response)
-            });
-            batch.fill(*index, result);
+            let result = auth.recheck_read(request).and(result);
+            batch.fill(*index, batch.charge(*index, result, true));
             false
         });
         (!self.requests.is_empty()).then_some(self)
+    }
+
+    /// Returns whether the responses are sent in one frame, which limits their total size.
+    pub(crate) fn shares_frame(&self) -> bool {
+        self.batch.state.lock().bills.first().is_none_or(|bill| bill.payer.shares_frame)
     }
 
     /// Returns the caller's deadline.
@@ -259,6 +301,14 @@ impl Waiter {
             Self::Write(slot) => slot.batch.iter().for_each(|batch| batch.reached(stage, now)),
             Self::Read(job) => job.reached(stage, now),
             Self::Internal => {}
+        }
+    }
+
+    /// Charges the response to a write ahead of its delivery, or replaces it with [`Withheld`].
+    pub(crate) fn charge(&self, answer: Answer) -> Answer {
+        match self {
+            Self::Write(Slot { batch: Some(batch), index }) => batch.charge(*index, answer, false),
+            Self::Write(_) | Self::Read(_) | Self::Internal => answer,
         }
     }
 

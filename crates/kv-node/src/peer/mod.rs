@@ -151,17 +151,15 @@ impl PeerPort {
         match theirs.purpose {
             Purpose::Raft => self.serve_raft(io, from, theirs, version, stop).await,
             Purpose::Forward => {
-                let transport = server_transport(io, version, self.frames.client);
-                let service = ForwardService { monitor: Arc::clone(monitor), from };
+                let service = ForwardService::new(Arc::clone(monitor), from, version);
+                let account = Arc::clone(&service.account);
+                let transport = server_transport(account.meter(io), version, self.frames.client);
                 let overloaded = |request: &_| overloaded_forward(monitor.local.node(), request);
-                serve(
-                    transport,
-                    service.serve(),
-                    monitor.local.limits.requests_per_connection,
-                    overloaded,
-                    stop,
-                )
-                .await
+                let limit = monitor.local.limits.requests_per_connection;
+                tokio::select! {
+                    served = serve(transport, service.serve(), limit, overloaded, stop) => served,
+                    () = account.stalled() => Ok(()),
+                }
             }
             Purpose::Snapshot => {
                 let transport = server_transport(io, version, self.frames.peer);

@@ -4,12 +4,13 @@
 //! accepted over the connection of its sender.
 
 use std::{
+    iter,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use kv_replica::Answer;
-use kv_state::response_size::fit_frame;
+use kv_state::{Withheld, limits::TRANSACTION_BYTES_MAX, response_size::total_bytes};
 use raft_core::{Envelope, NodeId};
 use raft_rpc::{
     AdminRequest, Forward, ForwardRequest, ForwardResponse, ForwardedCommand, Peer, PeerRequest,
@@ -19,16 +20,22 @@ use tarpc::context::Context;
 
 use crate::{
     base::{
+        account::{Account, Payer},
         inbox::{Class, Load},
         memory::overloaded,
     },
     dispatch::dispatcher::Job,
-    handle::work::Work,
+    handle::{pending::Batch, work::Work},
     monitor::{Monitor, inspection},
     peer::incarnations::ProcessConnection,
 };
 
 const LOG_TARGET: &str = "kv_server::server::peer_service";
+
+/// The protocol version from which a follower builds a [`Withheld`] response itself. An older one retries the write.
+const REBUILDS_SINCE: u16 = 10;
+/// The size of the responses to a batch beyond which they are left to such a follower. It must read a frame before it can charge it.
+const FORWARDED_BYTES_MAX: usize = 2 << 20;
 
 /// The service that receives the messages of one peer.
 #[derive(Clone)]
@@ -82,14 +89,25 @@ pub(crate) const fn overloaded_peer(_request: &PeerRequest) -> Option<PeerRespon
 }
 
 /// The service for requests that followers forward. They enter the pipeline at dispatch, because the follower
-/// authorizes and records them. They are never forwarded again.
+/// authorizes and records them. They are never forwarded again, and never wait for memory.
 #[derive(Clone)]
 pub(crate) struct ForwardService {
-    pub(crate) monitor: Arc<Monitor>,
-    pub(crate) from: NodeId,
+    monitor: Arc<Monitor>,
+    from: NodeId,
+    pub(crate) account: Arc<Account>,
+    /// The limit on the responses to a batch. The first one may exceed it.
+    bytes_max: usize,
 }
 
 impl ForwardService {
+    /// Creates the service for a connection from the peer `from`, with protocol `version`.
+    pub(crate) fn new(monitor: Arc<Monitor>, from: NodeId, version: u16) -> Self {
+        let account = Account::new(Arc::clone(&monitor.memory));
+        let bytes_max =
+            if version >= REBUILDS_SINCE { FORWARDED_BYTES_MAX } else { TRANSACTION_BYTES_MAX };
+        Self { monitor, from, account, bytes_max }
+    }
+
     async fn dispatch(
         &self,
         jobs: impl ExactSizeIterator<Item = Job>,
@@ -97,9 +115,25 @@ impl ForwardService {
     ) -> Vec<Answer> {
         let (id, deadline) =
             (self.monitor.local.id, Instant::now() + Duration::from_millis(timeout_ms.into()));
-        let results =
-            self.monitor.dispatcher.dispatch(jobs, deadline, Some(id)).wait_until(deadline).await;
-        results.into_iter().map(|result| result.unwrap_or_else(|| self.unknown())).collect()
+        let account = Arc::clone(&self.account);
+        let payer = Payer { account, percent: 100, shares_frame: true, prepaid: 0 };
+        let batch = Batch::charged(id.get(), iter::repeat_n(payer, jobs.len()));
+        let batch = self.monitor.dispatcher.dispatch_to(batch, jobs, deadline, Some(id));
+        let (results, mut total) = (batch.wait_until(deadline).await, 0);
+        let responses = results.into_iter().zip(batch.take_bills()).map(|(result, bill)| {
+            let response = result.unwrap_or_else(|| self.unknown())?;
+            let bytes = total_bytes(&response);
+            if total > 0
+                && total + bytes > self.bytes_max
+                && let Some(withheld) = Withheld::of(&response)
+            {
+                return Err(withheld.into_error(id.get()));
+            }
+            total += bytes;
+            self.account.hold_until_flushed(bill.charge);
+            Ok(response)
+        });
+        responses.collect()
     }
 
     fn unknown(&self) -> Answer {
@@ -115,9 +149,7 @@ impl Forward for ForwardService {
             command: write.command,
             return_previous: write.return_previous,
         };
-        let mut responses = self.dispatch(batch.into_iter().map(job), timeout_ms).await;
-        fit_frame(self.monitor.local.node(), &mut responses);
-        responses
+        self.dispatch(batch.into_iter().map(job), timeout_ms).await
     }
 
     async fn administer(self, _: Context, timeout_ms: u32, request: AdminRequest) -> Answer {

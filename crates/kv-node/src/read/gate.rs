@@ -22,15 +22,13 @@ use std::{
 
 use crossbeam_channel::{Receiver, Sender, TrySendError};
 use kv_replica::{Applied, StateReader};
+use kv_state::access::Access;
 use parking_lot::{Mutex, RwLock};
 use raft_core::LogIndex;
 use raft_rpc::WireError;
 
 use crate::{
-    base::{
-        memory::{MemoryBudget, overloaded},
-        read_request::ReadRequest,
-    },
+    base::{memory::overloaded, read_request::ReadRequest},
     handle::pending::ReadJob,
 };
 
@@ -46,7 +44,6 @@ pub(crate) struct ReadGate {
     waiting: Mutex<Waiting>,
     /// Serves in-memory reads inline.
     state: Option<StateReader>,
-    memory: Arc<MemoryBudget>,
     /// `None` once the node stops.
     pool: RwLock<Option<Sender<ReadJob>>>,
 }
@@ -54,6 +51,8 @@ pub(crate) struct ReadGate {
 #[derive(Debug, Default)]
 struct Waiting {
     applied: Applied,
+    /// The users and roles at `applied`. The live ones are published before the data, and so may be ahead.
+    access: Arc<Access>,
     for_index: BTreeMap<LogIndex, Vec<ReadJob>>,
     for_revision: BTreeMap<u64, Vec<ReadJob>>,
     /// The number of requests in both lists.
@@ -67,11 +66,11 @@ impl ReadGate {
         waiting_max: usize,
         applied: Applied,
         state: Option<StateReader>,
-        memory: Arc<MemoryBudget>,
     ) -> (Self, Receiver<ReadJob>) {
         let (pool, jobs) = crossbeam_channel::bounded(POOL_QUEUE);
-        let waiting = Mutex::new(Waiting { applied, ..Waiting::default() });
-        (Self { node, waiting_max, waiting, state, memory, pool: RwLock::new(Some(pool)) }, jobs)
+        let access = state.as_ref().map(|state| state.access().now()).unwrap_or_default();
+        let waiting = Mutex::new(Waiting { applied, access, ..Waiting::default() });
+        (Self { node, waiting_max, waiting, state, pool: RwLock::new(Some(pool)) }, jobs)
     }
 
     /// Serves `job` once everything up to `index` is applied here.
@@ -125,7 +124,7 @@ impl ReadGate {
     /// Serves a single read inline if it needs no I/O. Otherwise returns the job.
     fn answer_from_memory(&self, job: ReadJob) -> Option<ReadJob> {
         let Some(state) = self.state.as_ref().filter(|_| job.len() == 1) else { return Some(job) };
-        job.execute(&self.memory, |request| match request {
+        job.execute(|request| match request {
             ReadRequest::Get(get) => state.get_in_memory(get),
             ReadRequest::Range(_)
             | ReadRequest::Transaction(..)
@@ -149,12 +148,21 @@ impl ReadGate {
         self.waiting.lock().applied
     }
 
+    /// Returns the visible revision, and the users and roles of the same state.
+    pub(crate) fn access(&self) -> (u64, Arc<Access>) {
+        let waiting = self.waiting.lock();
+        (waiting.applied.revision, Arc::clone(&waiting.access))
+    }
+
     /// Advances the visible position, and releases the reads that waited for it.
     pub(crate) fn publish(&self, applied: Applied) {
         let mut ready = Vec::new();
         {
             let mut waiting = self.waiting.lock();
             waiting.applied = applied;
+            if let Some(state) = &self.state {
+                waiting.access = state.access().now();
+            }
             while let Some(first) = waiting.for_index.first_entry()
                 && *first.key() <= applied.index
             {
@@ -236,13 +244,7 @@ mod tests {
     };
 
     fn gate(waiting_max: usize) -> (ReadGate, Receiver<ReadJob>) {
-        ReadGate::new(
-            1,
-            waiting_max,
-            applied(5, 50),
-            None,
-            Arc::new(MemoryBudget::new(1, 1 << 20, None)),
-        )
+        ReadGate::new(1, waiting_max, applied(5, 50), None)
     }
 
     fn job(deadline: Instant) -> ReadJob {

@@ -10,10 +10,7 @@ use kv_state::{StateReader, answer_bytes, jobs::Answer};
 use raft_rpc::{AdminResponse, Growing, Response, WireError};
 
 use crate::{
-    base::{
-        memory::{MemoryBudget, overloaded},
-        read_request::ReadRequest,
-    },
+    base::{memory::overloaded, read_request::ReadRequest},
     cluster::ClusterHandle,
     handle::pending::ReadJob,
     telemetry::Telemetry,
@@ -31,8 +28,7 @@ pub(crate) struct Reader {
     pub(crate) state: StateReader,
     pub(crate) cluster: Arc<ClusterHandle>,
     pub(crate) telemetry: Arc<Telemetry>,
-    pub(crate) memory: Arc<MemoryBudget>,
-    /// The limit on the response bytes of one call. Further reads are rejected as overloaded, and the client retries
+    /// The limit on the response bytes of one native call. Further reads are rejected as overloaded, and the client retries
     /// them.
     pub(crate) answer_bytes_max: usize,
     /// The queue of the thread for long reads; `None` on that thread itself.
@@ -53,9 +49,9 @@ impl Reader {
                 Some(_) => job.deadline().min(begun + SLICE),
                 None => job.deadline(),
             };
-            let mut bytes = 0_usize;
-            let rest = job.execute(&self.memory, |request| {
-                if bytes > self.answer_bytes_max {
+            let (mut bytes, shares_frame) = (0_usize, job.shares_frame());
+            let rest = job.execute(|request| {
+                if shares_frame && bytes > self.answer_bytes_max {
                     return Some(Err(WireError::Overloaded { node, retry_after_ms: 0 }));
                 }
                 let answer = self.read(request, until);

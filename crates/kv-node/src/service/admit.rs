@@ -8,14 +8,15 @@ use std::{
 use bytes::Bytes;
 use kv_replica::pipeline::{RequestKind, Retries};
 use kv_state::{
+    HistoryPin,
     access::{Keys, Need},
     command, first_key,
     level::{self, Level},
     limits::{Limits, OPERATIONS_MAX, VALUE_BYTES_MAX},
 };
 use raft_rpc::{
-    AccessChange, AdminRequest, Consistency, MemberChange, Permission, Request, WireError,
-    WriteOperation, WriteRequest,
+    AccessChange, AdminRequest, Condition, Consistency, MemberChange, Permission, Request,
+    WireError, WriteOperation, WriteRequest,
 };
 
 use super::{Op, Operation, RequestContext, Service, locks::joined_queue, sessions::PooledTag};
@@ -41,6 +42,12 @@ pub(super) struct Pending {
     /// The tag that a write has borrowed from the session pool.
     pub(super) tag: Option<PooledTag>,
     pub(super) audit: ResponseRecord,
+    /// The history from before the first attempt at a write, from which its response can be built again.
+    pub(super) pin: Option<HistoryPin>,
+    /// The memory that has been reserved for the response to a read.
+    pub(super) prepaid: usize,
+    /// See [`Op::holds_memory`].
+    pub(super) holds_memory: bool,
 }
 
 #[derive(Debug)]
@@ -49,6 +56,8 @@ pub(super) enum Action {
         /// The command without its user and origin.
         command: Bytes,
         return_previous: bool,
+        /// Whether the response can hold keys or values.
+        returns_data: bool,
         changes_access: bool,
     },
     Read(ReadRequest),
@@ -73,7 +82,7 @@ impl Action {
         }
     }
 
-    fn of(request: Request, is_serializable: bool, level: Level) -> Self {
+    fn of(request: Request, is_serializable: bool, is_etcd: bool, level: Level) -> Self {
         Self::Read(match request {
             // It changes nothing, so it need not be logged.
             Request::Write(WriteRequest {
@@ -87,12 +96,20 @@ impl Action {
                 ReadRequest::Transaction(Arc::new(transaction), consistency)
             }
             Request::Write(write) => {
+                // etcd's responses need the revision. See `Applier::report_revisions`.
+                let lacks_revision = matches!(
+                    write.operation,
+                    WriteOperation::Compact { .. }
+                        | WriteOperation::GrantLease { .. }
+                        | WriteOperation::GrantLeaseAs { .. }
+                );
                 return Self::Write {
                     command: match level >= Level::FOUR {
                         true => command::encode_compressed(&write),
                         false => command::encode(&write),
                     },
-                    return_previous: command::returns_previous(&write),
+                    return_previous: command::returns_previous(&write) || is_etcd && lacks_revision,
+                    returns_data: returns_data(&write),
                     changes_access: matches!(write.operation, WriteOperation::Access(_)),
                 };
             }
@@ -109,7 +126,12 @@ impl Action {
             }
             Request::Admin(AdminRequest::RecordBackup { unix_ms }) => {
                 let command = command::record_backup(unix_ms);
-                return Self::Write { command, return_previous: false, changes_access: false };
+                return Self::Write {
+                    command,
+                    return_previous: false,
+                    returns_data: false,
+                    changes_access: false,
+                };
             }
             Request::Admin(request) => return Self::Admin(request),
         })
@@ -127,7 +149,7 @@ impl Service {
         op: Op,
     ) -> Result<Pending, WireError> {
         let (arrived, operation, timeout) = (Instant::now(), op.label(), op.timeout);
-        let audit = ResponseRecord::of(&op.request);
+        let (audit, holds_memory) = (ResponseRecord::of(&op.request), op.holds_memory);
         match self.check(ctx, auth, op).await {
             Ok((action, auth)) => {
                 let (ctx, retries) = (ctx.clone(), Retries::default());
@@ -141,6 +163,9 @@ impl Service {
                     retries,
                     tag: None,
                     audit,
+                    pin: None,
+                    prepaid: 0,
+                    holds_memory,
                 })
             }
             Err(error) => {
@@ -192,7 +217,7 @@ impl Service {
         let lock = joined_queue(&request);
         // In its own statement, so that the lock is not held while a value is compressed.
         let level = *self.dispatcher.consensus.level.borrow();
-        let action = Action::of(request, is_serializable, level);
+        let action = Action::of(request, is_serializable, ctx.protocol.is_etcd(), level);
         let auth = match self.check_action(auth, &action).await {
             // etcd's clients rotate among the nodes, so a permission may just have been granted through another one.
             Err(WireError::Denied { .. }) if ctx.protocol.is_etcd() => {
@@ -204,6 +229,13 @@ impl Service {
         }?;
         if let Action::Write { command, .. } = &action {
             self.check_alarms(operation, command)?;
+        }
+        // A native client needs no turn, since it can fetch a response later by repeating its write.
+        if let Action::Write { command, return_previous, returns_data: true, .. } = &action
+            && ctx.protocol.server_retries()
+            && self.memory().is_contended()
+        {
+            Box::pin(self.wait_for_turn(command.clone(), *return_previous, timeout)).await?;
         }
         if let Some(queue) = lock {
             self.lock_conflicts.check(&self.monitor.state, queue, self.view.settings().log_keys);
@@ -282,6 +314,20 @@ impl Service {
     pub fn permissions(&self, ctx: &RequestContext) -> Vec<Permission> {
         self.auth_of(ctx).permissions()
     }
+}
+
+/// Returns whether the response to a write can hold keys or values.
+#[expect(clippy::wildcard_enum_match_arm, reason = "other writes have no condition and no reads")]
+fn returns_data(write: &WriteRequest) -> bool {
+    let condition = match &write.operation {
+        WriteOperation::Transaction(_) | WriteOperation::Ordered(_) => return true,
+        WriteOperation::Put { condition, .. } | WriteOperation::Delete { condition, .. } => {
+            condition
+        }
+        WriteOperation::Update(update) => &update.0.condition,
+        _ => return false,
+    };
+    *condition != Condition::Always || command::returns_previous(write)
 }
 
 /// Restricts the names that native clients create, which scripts rely on. etcd clients and restores may use any.

@@ -62,7 +62,7 @@ impl Service {
         let op = Op::new(Request::Write(WriteRequest { tag: None, operation }), RAISE_TIMEOUT);
         let ctx = self.internal_context();
         if let Ok(pending) = self.admit(&ctx, &self.auth_of(&ctx), op).await
-            && self.call_alone(pending).await.is_ok()
+            && self.call_alone(pending).await.answer.is_ok()
         {
             tracing::warn!(target: LOG_TARGET, "the quota is exceeded, and {alarm}");
         }

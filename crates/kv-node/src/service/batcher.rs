@@ -4,12 +4,11 @@
 
 use std::sync::Arc;
 
-use kv_state::jobs::Answer;
 use parking_lot::Mutex;
 use raft_rpc::{Consistency, OrderedOperation, Request, WireError, WriteOperation, WriteRequest};
 use tokio::{sync::oneshot, task::yield_now};
 
-use super::{Op, Service, admit::Pending, call::Call};
+use super::{Op, Service, admit::Pending, call::Call, responses::Settled};
 
 /// A transaction with more operations is dispatched alone.
 const OPERATIONS_MAX: usize = 16;
@@ -54,7 +53,7 @@ pub(super) enum Lane {
 
 #[derive(Debug, Default)]
 pub(super) struct Batcher {
-    lanes: [Queue<Pending, Answer>; 2],
+    lanes: [Queue<Pending, Settled>; 2],
     /// Authorized lease renewals, which result in the remaining milliseconds.
     pub(super) renewals: Queue<u64, Result<u64, WireError>>,
 }
@@ -93,11 +92,13 @@ impl Service {
         self: &Arc<Self>,
         lane: Lane,
         pending: Pending,
-    ) -> impl Future<Output = Answer> + use<> {
+    ) -> impl Future<Output = Settled> + use<> {
         let schedule = || drop(tokio::spawn(Arc::clone(self).flush(lane)));
         let response = self.batcher.lanes[lane as usize].push(pending, schedule);
         let node = self.local.node();
-        async move { response.await.unwrap_or(Err(WireError::ShuttingDown { node })) }
+        async move {
+            response.await.unwrap_or_else(|_dropped| Err(WireError::ShuttingDown { node }).into())
+        }
     }
 
     async fn flush(self: Arc<Self>, lane: Lane) {
@@ -116,8 +117,9 @@ impl Service {
             senders.push(sender);
         }
         for (sender, response) in senders.into_iter().zip(call.run().await) {
-            // The client may have disconnected.
-            drop(sender.send(response));
+            if let Err(mut unwanted) = sender.send(response) {
+                self.give_up(&mut unwanted, &self.disconnected());
+            }
         }
     }
 }

@@ -7,6 +7,7 @@ use std::{
 
 use kv_replica::pipeline::{Attempt, Decision};
 use kv_state::{
+    Withheld,
     access::{Keys, Need, Rules},
     audit::AuditScope,
     command::{self, Origin},
@@ -20,9 +21,13 @@ use tokio::time::timeout_at;
 use super::{
     Operation, Service,
     admit::{Action, Pending},
+    responses::Settled,
 };
 use crate::{
-    base::read_request::ReadRequest,
+    base::{
+        account::{Charge, Payer},
+        read_request::ReadRequest,
+    },
     dispatch::dispatcher::Job,
     handle::pending::{Batch, Stage},
     telemetry::metrics::Held,
@@ -36,7 +41,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Requests that are dispatched together. Dropping it records those that are still open.
 pub(super) struct Call<'a> {
     service: &'a Service,
-    responses: Vec<Option<Answer>>,
+    responses: Vec<Option<Settled>>,
     /// The requests without a response, each with its index.
     open: Vec<(usize, Pending)>,
     _in_flight: Held,
@@ -67,12 +72,19 @@ impl<'a> Call<'a> {
                 self.open.push((self.responses.len(), pending));
                 self.responses.push(None);
             }
-            Err(error) => self.responses.push(Some(Err(error))),
+            Err(error) => self.responses.push(Some(Err(error).into())),
         }
     }
 
-    /// Returns the responses in the order of the requests.
-    pub(super) async fn run(mut self) -> Vec<Answer> {
+    /// Responds to all requests with an error, without dispatching them.
+    pub(super) fn reject(mut self, error: &WireError) {
+        for (_, pending) in self.open.drain(..) {
+            self.service.record_response(pending, Some(error), None);
+        }
+    }
+
+    /// Returns the results in the order of the requests.
+    pub(super) async fn run(mut self) -> Vec<Settled> {
         let (service, requests) = (self.service, || self.open.iter().map(|(_, pending)| pending));
         if let Some(deadline) = requests().map(|it| it.arrived + it.timeout).max() {
             // The second half is left to the last attempt.
@@ -89,7 +101,7 @@ impl<'a> Call<'a> {
                 );
             }
         }
-        let timeout = || Err(WireError::Timeout { node: service.local.node() });
+        let timeout = || Err(WireError::Timeout { node: service.local.node() }).into();
         self.responses.drain(..).map(|response| response.unwrap_or_else(timeout)).collect()
     }
 
@@ -100,10 +112,14 @@ impl<'a> Call<'a> {
             if self.open.iter_mut().any(|(_, pending)| !service.try_tag(pending)) {
                 Box::pin(self.wait_for_sessions(deadline)).await;
             }
+            self.pin_history();
             let role = service.dispatcher.consensus.role();
             let scope = service.telemetry.audit.scope();
             let jobs = self.open.iter().map(|(_, pending)| service.job(pending, scope));
-            let batch = service.dispatcher.dispatch(jobs, deadline, redirect);
+            let payers =
+                self.open.iter().map(|(_, it)| Payer { prepaid: it.prepaid, ..it.ctx.payer() });
+            let batch = Batch::charged(service.local.node(), payers);
+            let batch = service.dispatcher.dispatch_to(batch, jobs, deadline, redirect);
             let mut results = batch.wait_until(deadline).await;
             for ((_, pending), result) in self.open.iter().zip(&mut results) {
                 if let Some(Ok(Response::Admin(AdminResponse::Leases(leases)))) = result
@@ -127,6 +143,19 @@ impl<'a> Call<'a> {
         }
     }
 
+    /// Keeps the history that the responses to writes may have to be built from, even if a compaction follows them.
+    fn pin_history(&mut self) {
+        let mut pin = None;
+        for (_, pending) in &mut self.open {
+            if let (Action::Write { returns_data: true, .. }, None) =
+                (&pending.action, &pending.pin)
+            {
+                let pin = pin.get_or_insert_with(|| self.service.monitor.state.pin_history());
+                pending.pin = Some(pin.clone());
+            }
+        }
+    }
+
     /// Registers the sessions that are missing, and fails the writes that get none.
     async fn wait_for_sessions(&mut self, deadline: Instant) {
         let mut at = 0;
@@ -135,7 +164,7 @@ impl<'a> Call<'a> {
                 Ok(()) => at += 1,
                 Err(error) => {
                     let (index, pending) = self.open.remove(at);
-                    self.respond(index, pending, Err(error), None);
+                    self.respond(index, pending, (Err(error), Charge::default()), None);
                 }
             }
         }
@@ -158,9 +187,22 @@ impl<'a> Call<'a> {
         let (has_time, level) =
             (Instant::now() < retry_until, *service.dispatcher.consensus.level.borrow());
         let mut retry = Retry::default();
-        for ((index, mut pending), result) in
-            std::mem::take(&mut self.open).into_iter().zip(results)
+        for (((index, mut pending), result), bill) in
+            std::mem::take(&mut self.open).into_iter().zip(results).zip(batch.take_bills())
         {
+            if let Some(bytes) = bill.unpaid {
+                self.responses[index] = Some(Settled::unread(service.local.node(), pending, bytes));
+                continue;
+            }
+            if let Some(Err(error)) = &result
+                && Withheld::from_error(error).is_some()
+                && pending.pin.is_some()
+            {
+                let settled = Settled::new(&pending, Err(error.clone()), bill.charge);
+                service.record_response(pending, None, Some(batch));
+                self.responses[index] = Some(settled);
+                continue;
+            }
             if let Some((tag, result)) = pending.tag.as_ref().zip(result.as_ref()) {
                 tag.observe(service.local.clock, result);
             }
@@ -169,7 +211,7 @@ impl<'a> Call<'a> {
             let attempt = Attempt { node: service.local.id, level, kind, server_retries, has_time };
             match pending.retries.decide(&attempt, result) {
                 Decision::Respond(response) => {
-                    self.respond(index, pending, response, Some(batch));
+                    self.respond(index, pending, (response, bill.charge), Some(batch));
                     continue;
                 }
                 Decision::Retry { redirect } => {
@@ -182,9 +224,16 @@ impl<'a> Call<'a> {
         retry
     }
 
-    fn respond(&mut self, index: usize, pending: Pending, response: Answer, batch: Option<&Batch>) {
-        self.service.record_response(pending, response.as_ref().err(), batch);
-        self.responses[index] = Some(response);
+    fn respond(
+        &mut self,
+        index: usize,
+        pending: Pending,
+        (response, charge): (Answer, Charge),
+        batch: Option<&Batch>,
+    ) {
+        let settled = Settled::new(&pending, response, charge);
+        self.service.record_response(pending, settled.answer.as_ref().err(), batch);
+        self.responses[index] = Some(settled);
     }
 
     /// Waits until this node knows of another leader than the one in `tried`, or for a pause.
@@ -210,10 +259,13 @@ impl Drop for Call<'_> {
 }
 
 impl Service {
-    pub(super) async fn call_alone(&self, pending: Pending) -> Answer {
+    pub(super) async fn call_alone(&self, pending: Pending) -> Settled {
         let mut call = Call::new(self, 1);
         call.push(Ok(pending));
-        call.run().await.pop().unwrap_or(Err(WireError::Timeout { node: self.local.node() }))
+        call.run()
+            .await
+            .pop()
+            .unwrap_or_else(|| Err(WireError::Timeout { node: self.local.node() }).into())
     }
 
     /// Builds one attempt at a request. A write gets its user, and its origin if it will be audited.
@@ -221,7 +273,7 @@ impl Service {
         match &pending.action {
             Action::Read(request) => Job::Read(request.clone(), Arc::clone(&pending.auth)),
             Action::Admin(request) => Job::Admin(request.clone()),
-            Action::Write { command, return_previous, changes_access } => {
+            Action::Write { command, return_previous, changes_access, .. } => {
                 let has_level_four = || *self.dispatcher.consensus.level.borrow() >= Level::FOUR;
                 let mut command = match pending.auth.rules() {
                     Rules::Etcd if has_level_four() => {

@@ -5,7 +5,11 @@ use std::sync::Arc;
 use raft_rpc::tls::Certificate;
 
 use super::Service;
-use crate::{auth::Principal, telemetry::metrics::Counter};
+use crate::{
+    auth::Principal,
+    base::account::{Account, Payer},
+    telemetry::metrics::Counter,
+};
 
 /// The kind of a connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -27,9 +31,16 @@ pub struct ConnInfo {
     pub(super) transport: Transport,
     /// The number of requests from this address.
     pub(super) requests: Arc<Counter>,
+    account: Arc<Account>,
 }
 
 impl ConnInfo {
+    /// Returns the account that the connection's responses are charged to.
+    #[must_use]
+    pub const fn account(&self) -> &Arc<Account> {
+        &self.account
+    }
+
     /// Returns whether the connection is safe from eavesdropping: it uses TLS, or does not leave the machine.
     #[must_use]
     pub const fn is_secure(&self) -> bool {
@@ -96,6 +107,19 @@ pub struct RequestContext {
 }
 
 impl RequestContext {
+    /// Returns the terms on which a response is charged.
+    pub(super) fn payer(&self) -> Payer {
+        let percent = match self.protocol {
+            Protocol::Native | Protocol::Grpc | Protocol::Internal => 100,
+            // Base64 adds a third, and field names add some more.
+            Protocol::Json => 140,
+            // A value, its base64 and the JSON text exist at the same time.
+            Protocol::Http => 300,
+        };
+        let shares_frame = self.protocol == Protocol::Native;
+        Payer { account: Arc::clone(&self.conn.account), percent, shares_frame, prepaid: 0 }
+    }
+
     /// Returns the connection.
     #[must_use]
     pub fn conn(&self) -> &ConnInfo {
@@ -120,7 +144,8 @@ impl Service {
     #[must_use]
     pub fn connect(&self, address: Arc<str>, transport: Transport) -> Arc<ConnInfo> {
         let requests = self.telemetry.metrics.clients.of(&address);
-        Arc::new(ConnInfo { address, transport, requests })
+        let account = Account::new(Arc::clone(&self.monitor.memory));
+        Arc::new(ConnInfo { address, transport, requests, account })
     }
 
     /// Returns a context with all permissions, for work that the node does on its own authority.
@@ -130,6 +155,7 @@ impl Service {
             address: "this node".into(),
             transport: Transport::Local,
             requests: Arc::default(),
+            account: Account::new(Arc::clone(&self.monitor.memory)),
         };
         RequestContext {
             conn: Arc::new(conn),

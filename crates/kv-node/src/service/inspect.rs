@@ -9,6 +9,7 @@ use kv_replica::pipeline::{Attempt, Decision, RequestKind, Retries};
 use kv_state::{
     StateReader,
     access::{Keys, Need, Rules},
+    jobs::Applied,
     level::Level,
 };
 use raft_core::{NodeId, RoleKind};
@@ -144,11 +145,12 @@ impl Service {
         Ok(vars.to_string())
     }
 
-    /// Waits until this node has applied every write that was acknowledged before the call.
+    /// Waits until this node has applied every write that was acknowledged before the call, and returns the position of a
+    /// state that is at least as new.
     ///
     /// # Errors
     /// There was no leader or quorum in time.
-    pub async fn barrier(&self, timeout: Duration) -> Result<(), WireError> {
+    pub async fn barrier(&self, timeout: Duration) -> Result<Applied, WireError> {
         let (begun, mut retries) = (Instant::now(), Retries::default());
         loop {
             let result = self.dispatcher.read_internal(ReadRequest::Members, begun + timeout).await;
@@ -160,7 +162,7 @@ impl Service {
                 has_time: begun.elapsed() < timeout / 2,
             };
             match retries.decide(&attempt, Some(result)) {
-                Decision::Respond(response) => return response.map(drop),
+                Decision::Respond(response) => return response.map(|_| self.view.applied()),
                 Decision::Retry { .. } | Decision::NewSession => sleep(BARRIER_PAUSE).await,
             }
         }

@@ -103,25 +103,42 @@ impl Service {
         }
     }
 
-    /// Returns the keys that are attached to a lease.
+    /// Reads a lease linearizably. Returns the store's revision and, if the lease exists, its keys, or none unless `with_keys`.
     ///
     /// # Errors
-    /// The principal may not read one of them, or there is no leader.
-    pub async fn lease_keys(
+    /// The principal may not read one of the keys, or there is no leader.
+    pub async fn lease(
         &self,
         ctx: &RequestContext,
         lease: u64,
+        with_keys: bool,
         timeout: Duration,
-    ) -> Result<Vec<Bytes>, WireError> {
+    ) -> Result<(u64, Option<Vec<Bytes>>), WireError> {
+        let limit = if with_keys { usize::MAX } else { 0 };
+        let (revision, keys) = self.read_state(timeout, move |it| it.lease(lease, limit)).await?;
+        let needs = keys.iter().flatten().map(|key| Need::Read(Keys::One(key)));
+        let checked = self.auth_of(ctx).check_all(needs);
+        checked.inspect_err(|error| self.deny(ctx, Operation::Lease, "inspect_lease", error))?;
+        Ok((revision, keys))
+    }
+
+    /// Reads the store's revision and the sorted ids of all leases linearizably. Authorize a client before disclosing them.
+    ///
+    /// # Errors
+    /// There is no leader.
+    pub async fn lease_ids(&self, timeout: Duration) -> Result<(u64, Vec<u64>), WireError> {
+        self.read_state(timeout, StateReader::lease_ids).await
+    }
+
+    async fn read_state<T: Send + 'static>(
+        &self,
+        timeout: Duration,
+        read: impl FnOnce(&StateReader) -> Result<T, WireError> + Send + 'static,
+    ) -> Result<T, WireError> {
         self.barrier(timeout).await?;
         let state = self.monitor.state.clone();
-        let keys = spawn_blocking(move || state.keys_of_lease(lease)).await;
-        let keys =
-            keys.map_err(|_cancelled| WireError::ShuttingDown { node: self.local.node() })??;
-        let checked =
-            self.auth_of(ctx).check_all(keys.iter().map(|key| Need::Read(Keys::One(key))));
-        checked.inspect_err(|error| self.deny(ctx, Operation::Lease, "inspect_lease", error))?;
-        Ok(keys)
+        let result = spawn_blocking(move || read(&state)).await;
+        result.map_err(|_cancelled| WireError::ShuttingDown { node: self.local.node() })?
     }
 
     /// Returns the first `limit` keys of each lease from the local state, without those that the principal may not read.

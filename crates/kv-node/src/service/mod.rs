@@ -20,6 +20,7 @@ mod leases;
 mod locks;
 mod record;
 mod renewal_check;
+mod responses;
 mod sessions;
 pub(crate) mod tokens;
 mod view;
@@ -31,7 +32,10 @@ use kv_state::jobs::Answer;
 use raft_rpc::{AdminRequest, AdminResponse, Request, Response, TimedRequest, WireError};
 use tokio::sync::Semaphore;
 
-use self::{batcher::Batcher, call::Call, renewal_check::RenewalCheck, sessions::Sessions};
+use self::{
+    batcher::Batcher, call::Call, renewal_check::RenewalCheck, responses::Settled,
+    sessions::Sessions,
+};
 use crate::{
     auth::Auth, base::local::LocalNode, dispatch::dispatcher::Dispatcher, monitor::Monitor,
     telemetry::Telemetry,
@@ -48,6 +52,7 @@ pub use self::{
 pub use crate::{
     auth::refusal,
     base::{
+        account::{Account, Charge},
         client_gate::ClientGate,
         clock::entropy,
         memory::{MemoryBudget, MemoryUse, overloaded},
@@ -76,13 +81,15 @@ pub struct Op {
     pub is_serializable: bool,
     /// The label for metrics and denials, if the client sent a different kind of request.
     pub sent_as: Option<Operation>,
+    /// Whether the caller holds memory for other responses. A read is then rejected instead of waiting for more.
+    pub holds_memory: bool,
 }
 
 impl Op {
     /// Creates an operation with default options.
     #[must_use]
     pub const fn new(request: Request, timeout: Duration) -> Self {
-        Self { request, timeout, is_serializable: false, sent_as: None }
+        Self { request, timeout, is_serializable: false, sent_as: None, holds_memory: false }
     }
 
     fn label(&self) -> Operation {
@@ -110,6 +117,8 @@ pub struct Service {
     sessions: Sessions,
     lock_conflicts: locks::LockConflicts,
     raising_alarm: Semaphore,
+    /// Limits the threads that estimate and rebuild the responses to writes.
+    response_threads: Semaphore,
     renewal_check: RenewalCheck,
 }
 
@@ -126,53 +135,89 @@ impl Service {
             sessions: Sessions::default(),
             lock_conflicts: locks::LockConflicts::default(),
             raising_alarm: Semaphore::new(1),
+            response_threads: Semaphore::new(responses::THREADS),
             renewal_check: RenewalCheck::default(),
             monitor,
         }
     }
 
-    /// Executes a batch of requests concurrently, and returns their responses in the same order.
+    /// Executes a batch of requests concurrently, and returns their responses in the same order, with their memory.
     ///
     /// A watch or an inspection blocks, so it must be the only request in its batch.
-    pub async fn execute(&self, ctx: &RequestContext, mut batch: Vec<TimedRequest>) -> Vec<Answer> {
+    pub async fn execute(
+        &self,
+        ctx: &RequestContext,
+        mut batch: Vec<TimedRequest>,
+    ) -> (Vec<Answer>, Charge) {
         if let [TimedRequest { request: Request::Watch(_), .. }] = &*batch
             && let Some(Op { request: Request::Watch(request), timeout, .. }) =
                 batch.pop().map(Op::from)
         {
-            return vec![Box::pin(self.watch_once(ctx, request, timeout)).await];
+            return match Box::pin(self.watch_once(ctx, request, timeout)).await {
+                Ok((response, memory)) => (vec![Ok(response)], memory),
+                Err(error) => (vec![Err(error)], Charge::default()),
+            };
         }
         if let [TimedRequest { request: Request::Admin(AdminRequest::Inspect { node }), .. }] =
             *batch
         {
             let inspection = Box::pin(self.inspect(ctx, node)).await;
-            return vec![Ok(Response::Admin(AdminResponse::Inspected(inspection)))];
+            let response = Response::Admin(AdminResponse::Inspected(inspection));
+            return (vec![Ok(response)], Charge::default());
         }
         let auth = self.auth_of(ctx);
         let mut call = Call::new(self, batch.len());
         for timed in batch {
             call.push(self.admit(ctx, &auth, timed.into()).await);
         }
-        call.run().await
+        let mut settled = call.run().await;
+        self.limit_to_frame(&mut settled);
+        if settled.iter().any(Settled::lacks_memory) {
+            Box::pin(self.wait_for_memory(ctx, &mut settled)).await;
+        }
+        let mut memory = Charge::default();
+        let responses = settled.into_iter().map(|settled| {
+            memory.merge(settled.charge);
+            settled.answer
+        });
+        (responses.collect(), memory)
     }
 
-    /// Executes one request. Small requests that arrive at the same time are dispatched together, even those of different users.
+    /// Like [`call_charged`](Self::call_charged), for a response that is small or that the caller consumes at once.
     ///
     /// # Errors
     /// The request was rejected, or has failed.
     pub async fn call(self: &Arc<Self>, ctx: &RequestContext, op: Op) -> Answer {
+        self.call_charged(ctx, op).await.map(|(response, _memory)| response)
+    }
+
+    /// Executes one request, and returns its response with the memory to hold until that is sent. Small requests that arrive at the same time are dispatched together, even those of different users.
+    ///
+    /// # Errors
+    /// The request was rejected, or has failed.
+    pub async fn call_charged(
+        self: &Arc<Self>,
+        ctx: &RequestContext,
+        op: Op,
+    ) -> Result<(Response, Charge), WireError> {
         let lane = batcher::lane(&op);
         let pending = self.admit(ctx, &self.auth_of(ctx), op).await?;
-        let response = match lane {
+        let mut settled = match lane {
             Some(lane) => self.submit(lane, pending).await,
             None => Box::pin(self.call_alone(pending)).await,
         };
+        // Outside the batch, whose other requests must not wait too.
+        if settled.lacks_memory() {
+            Box::pin(self.wait_for_memory(ctx, std::slice::from_mut(&mut settled))).await;
+        }
+        let Settled { answer: response, charge, .. } = settled;
         // Only a full disk needs a number of bytes. Its error ends by itself, in this mode too.
         if let Err(WireError::NoSpace { node, needed: 0, .. }) = response
             && self.local.settings.load().etcd_strict
         {
             Box::pin(self.raise_quota_alarm(node)).await;
         }
-        response
+        Ok((response?, charge))
     }
 
     /// Returns the facts about the node that need no permission.

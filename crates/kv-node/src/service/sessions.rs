@@ -125,7 +125,7 @@ impl Service {
                 operation: WriteOperation::RegisterSession,
             });
             let op = Op::new(request, deadline.saturating_duration_since(Instant::now()));
-            self.call_alone(self.admit(&pending.ctx, &pending.auth, op).await?).await
+            self.call_alone(self.admit(&pending.ctx, &pending.auth, op).await?).await.answer
         })
     }
 }

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use kv_replica::Usage;
-use kv_state::{audit::AuditScope, jobs::Applied};
+use kv_state::{access::Access, audit::AuditScope, jobs::Applied};
 use raft_core::{Membership, NodeId, RoleChange};
 use raft_rpc::ClusterId;
 use tokio::sync::watch;
@@ -121,16 +121,10 @@ impl NodeView {
         self.0.auth.live.now().is_enabled()
     }
 
-    /// Returns the auth revision, which counts the changes to users and roles as etcd does.
+    /// Returns the applied revision, and the users and roles of the same state. Authorize a client before disclosing them.
     #[must_use]
-    pub fn auth_revision(&self) -> u64 {
-        self.0.auth.live.now().revision()
-    }
-
-    /// Returns the users and roles that this node has applied. Authorize a client before disclosing them.
-    #[must_use]
-    pub fn access_report(&self) -> raft_rpc::AccessReport {
-        self.0.auth.live.now().report()
+    pub fn access(&self) -> (u64, Arc<Access>) {
+        self.0.gate.access()
     }
 
     /// Subscribes to changes of users, roles and security settings. The value is the log index of the last change.

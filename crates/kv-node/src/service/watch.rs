@@ -1,19 +1,22 @@
 //! Watch requests, which wait for a change.
 
 use std::{
+    iter,
+    ops::ControlFlow::{Break, Continue},
     pin::pin,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use futures::future::{FusedFuture as _, FutureExt as _};
-use kv_state::{jobs::Answer, limits::Limits};
+use kv_state::{limits::Limits, response_size::memory_bytes};
 use raft_rpc::{Reservation, Response, WatchRequest, WireError};
+use tokio::time::timeout_at;
 
-use super::{MemoryUse, Operation, RequestContext, Service};
+use super::{Charge, MemoryUse, Operation, RequestContext, Service, overloaded};
 use crate::{
-    base::read_request::ReadRequest, dispatch::dispatcher::Job, read::watchers::Polled,
-    telemetry::audit::ResponseRecord,
+    base::read_request::ReadRequest, dispatch::dispatcher::Job, handle::pending::Batch,
+    read::watchers::Polled, telemetry::audit::ResponseRecord,
 };
 
 /// The time that a read of history may take beyond the timeout of its request.
@@ -57,11 +60,11 @@ impl Service {
         ctx: &RequestContext,
         mut request: WatchRequest,
         timeout: Duration,
-    ) -> Answer {
+    ) -> Result<(Response, Charge), WireError> {
         let _memory = self.admit_watch(ctx, &request, REQUEST_BYTES)?;
         request.wait_ms =
             request.wait_ms.min(u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX));
-        self.watch(ctx, request, std::future::pending()).await.map(|(response, _memory)| response)
+        self.watch(ctx, request, std::future::pending()).await
     }
 
     /// Returns the next changes of an admitted watch, with the memory that they occupy.
@@ -76,7 +79,7 @@ impl Service {
         ctx: &RequestContext,
         request: WatchRequest,
         interrupt: impl Future<Output = ()>,
-    ) -> Result<(Response, Reservation), WireError> {
+    ) -> Result<(Response, Charge), WireError> {
         let result = self.next_changes(ctx, request, interrupt).await;
         if let Ok((Response::Changes { changes, .. }, _)) = &result {
             self.telemetry.metrics.watch_events.add(changes.len() as u64);
@@ -96,9 +99,9 @@ impl Service {
         ctx: &RequestContext,
         mut request: WatchRequest,
         interrupt: impl Future<Output = ()>,
-    ) -> Result<(Response, Reservation), WireError> {
+    ) -> Result<(Response, Charge), WireError> {
         let auth = Arc::new(Arc::unwrap_or_clone(self.auth_of(ctx)).for_open_watch());
-        let watchers = &self.monitor.watchers;
+        let (watchers, node) = (&self.monitor.watchers, self.local.node());
         let permission = ReadRequest::Changes(request.clone(), None);
         auth.check_read(&permission)?;
         let wait = Duration::from_millis(request.wait_ms.into());
@@ -107,40 +110,64 @@ impl Service {
         // A position beyond this node's may stem from a store that is about to be restored here, whose history is lost.
         let may_use_pin = client_after <= watchers.revision();
         let mut pin = None;
-        let cached = |revision, changes| {
-            Ok((Response::Changes { revision, changes }, Reservation::default()))
-        };
+        let (mut payer, mut prepaid) = (ctx.payer(), Charge::default());
+        if ctx.protocol.is_etcd() {
+            // The events are kept while they are sent to each watch of a group.
+            payer.percent += 100;
+        }
         loop {
             let polled = match self.dispatcher.consensus.is_recovered() {
                 true => watchers.poll(&request, client_after),
                 // The read reports that the node is still recovering its data.
                 false => Polled::NotCached,
             };
-            let watcher = match polled {
+            let found = match polled {
+                Polled::Pending(watcher) => Continue(watcher),
                 Polled::Ready(changes, revision) => {
                     auth.recheck_read(&permission)?;
-                    return cached(revision, changes);
+                    // The cache may evict these events before they are sent.
+                    let response = Response::Changes { revision, changes };
+                    let bytes = memory_bytes(&response);
+                    Break(payer.try_charge(bytes).map(|charge| (response, charge)).ok_or(bytes))
                 }
-                Polled::Pending(watcher) => watcher,
                 Polled::NotCached => {
-                    let read = Job::Read(
-                        ReadRequest::Changes(request.clone(), pin.clone()),
-                        Arc::clone(&auth),
-                    );
+                    let read = ReadRequest::Changes(request.clone(), pin.clone());
+                    let jobs = iter::once(Job::Read(read, Arc::clone(&auth)));
                     let deadline = Instant::now().max(wait_until) + READ_TIMEOUT;
-                    let batch = self.dispatcher.dispatch([read].into_iter(), deadline, None);
+                    let batch = Batch::charged(node, iter::once(payer.clone()));
+                    let batch = self.dispatcher.dispatch_to(batch, jobs, deadline, None);
                     let result = batch.wait_until(deadline).await.pop().flatten();
-                    let response =
-                        result.unwrap_or(Err(WireError::Timeout { node: self.local.node() }))?;
-                    if let Response::Changes { revision, changes } = &response
-                        && changes.is_empty()
-                    {
-                        request.after = *revision;
-                        continue;
-                    }
-                    return Ok((response, batch.take_memory()));
+                    let bill = batch.take_bills().pop().ok_or(WireError::Timeout { node })?;
+                    Break(match (bill.unpaid, result.ok_or(WireError::Timeout { node })?) {
+                        (Some(bytes), _) => Err(bytes),
+                        (None, Ok(Response::Changes { revision, changes }))
+                            if changes.is_empty() =>
+                        {
+                            request.after = revision;
+                            continue;
+                        }
+                        (None, result) => Ok((result?, bill.charge)),
+                    })
                 }
             };
+            let watcher = match found {
+                Continue(watcher) => watcher,
+                Break(Ok((response, charge))) => {
+                    prepaid.merge(charge);
+                    return Ok((response, prepaid));
+                }
+                Break(Err(bytes)) => {
+                    drop(std::mem::take(&mut prepaid));
+                    // The delay is not the client's fault, so a compaction must not cancel the watch meanwhile.
+                    pin = pin.or_else(|| self.monitor.state.pin_history_after(request.after));
+                    payer.prepaid = payer.cost(bytes);
+                    let deadline = Instant::now().max(wait_until) + READ_TIMEOUT;
+                    let charge = timeout_at(deadline.into(), payer.account.charge(payer.prepaid));
+                    prepaid = Box::pin(charge).await.map_err(|_elapsed| overloaded(node))?;
+                    continue;
+                }
+            };
+            (payer.prepaid, prepaid) = (0, Charge::default());
             drop(pin.take());
             // A change of permissions wakes all watchers for this check.
             auth.recheck_read(&permission)?;
@@ -156,7 +183,9 @@ impl Service {
                     request.after = request.after.max(wakeup.unchanged_until);
                     pin = wakeup.pin.filter(|_| may_use_pin);
                 }
-                Err(revision) => return cached(revision, Vec::new()),
+                Err(revision) => {
+                    return Ok((Response::Changes { revision, changes: Vec::new() }, prepaid));
+                }
             }
         }
     }

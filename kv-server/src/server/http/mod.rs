@@ -169,6 +169,7 @@ impl HttpService {
         stop: impl Future<Output = ()>,
     ) -> hyper::Result<()> {
         let options = HttpOptions::for_clients(&self.service.view().settings().listen);
+        let account = Arc::clone(client.conn.account());
         let handle = move |mut request: Request<Incoming>| match origins::screen(
             self.service.view(),
             &client.conn,
@@ -188,7 +189,11 @@ impl HttpService {
                 std::future::ready(response).boxed()
             }
         };
-        http_connection::serve(first, io, options, stop, handle).await
+        tokio::select! {
+            biased;
+            served = http_connection::serve(first, account.meter(io), options, stop, handle) => served,
+            () = account.stalled() => Ok(()),
+        }
     }
 
     fn route(

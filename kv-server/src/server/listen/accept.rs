@@ -204,8 +204,9 @@ impl Acceptor {
         let (service, lacks_tls) = (&self.service, remote.lacks_tls());
         let member_left = self.member_left(&remote.transport);
         let conn = service.connect(remote.address, remote.transport);
+        let account = Arc::clone(conn.account());
         let connection = NativeConnection::new(Arc::clone(service), conn);
-        let (io, tracked) = limit.clients.track(io);
+        let (io, tracked) = limit.clients.track(account.meter(io));
         let is_revoked =
             || connection.is_logged_out() || lacks_tls && service.view().requires_tls();
         let stop = async {
@@ -229,6 +230,7 @@ impl Acceptor {
             biased;
             () = member_left => Ok(()),
             served = served => served,
+            () = account.stalled() => Ok(()),
         }
     }
 

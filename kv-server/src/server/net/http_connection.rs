@@ -105,6 +105,8 @@ where
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(options.header_timeout)
+        // Otherwise hyper copies a body, and drops it, along with its memory reservation, before it is sent.
+        .writev(true)
         .max_buf_size(HEAD_BYTES_MAX.into())
         .serve_connection(io, service);
     until_stopped(connection, turns, streams, stop, |it| it.graceful_shutdown()).await

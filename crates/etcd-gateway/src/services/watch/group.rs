@@ -9,6 +9,7 @@ use std::{
 use etcd_wire::messages::{
     Event, EventType, FilterType, KeyValue, ResponseHeader, WatchCreateRequest, WatchResponse,
 };
+use kv_node::service::Charge;
 use parking_lot::Mutex;
 use prost::Message as _;
 use raft_rpc::{Change, KeyRange, Reservation, Response, WireError};
@@ -18,7 +19,7 @@ use crate::{
     services::watch::{
         Caller, Disconnected, Outbox, Outgoing, compacted, errors, progress::Target, signed,
     },
-    transport::memory::{Charge, Holdings},
+    transport::memory::{Held, Holdings},
 };
 
 /// The delay before retrying a poll that failed with a transient error.
@@ -220,7 +221,7 @@ impl Group {
                 }
                 Ok(_) | Err(WireError::ShuttingDown { .. }) => return End::Disconnected,
                 Err(WireError::Compacted { oldest, .. }) => match self.skip_to(oldest).await {
-                    Ok(true) => (oldest - 1, Vec::new(), Reservation::default()),
+                    Ok(true) => (oldest - 1, Vec::new(), Charge::default()),
                     Ok(false) => return End::Compacted(oldest),
                     Err(Disconnected) => return End::Disconnected,
                 },
@@ -270,7 +271,7 @@ impl Group {
     async fn dispatch(
         &self,
         (mut events, upto): (Vec<Event>, u64),
-        memory: Reservation,
+        memory: Charge,
         target: &watch::Receiver<Target>,
         progress_interval: Duration,
     ) -> Result<u64, Disconnected> {
@@ -328,7 +329,7 @@ pub(crate) struct EventBatch {
     header: Option<ResponseHeader>,
     events: Vec<Event>,
     recipients: Vec<Member>,
-    memory: Charge,
+    memory: Held,
 }
 
 impl EventBatch {

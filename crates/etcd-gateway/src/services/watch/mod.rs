@@ -15,8 +15,9 @@ use bytes::Bytes;
 use etcd_wire::messages::{
     ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse, Watching,
 };
-use futures::{Stream, StreamExt as _, stream};
+use futures::{FutureExt as _, Stream, StreamExt as _, stream};
 use kv_node::service::{MemoryUse, Operation};
+use prost::Message as _;
 use raft_rpc::{KeyRange, Reservation, WireError};
 use tokio::{
     sync::mpsc,
@@ -43,6 +44,10 @@ const GROUP_BYTES: usize = 4 << 10;
 
 /// The number of ended watches whose cancellation is still answered. Most clients never send one.
 const ENDED_MAX: usize = 128;
+
+/// The limits on the requests that share one round of catching up with the leader.
+const BATCH_REQUESTS_MAX: usize = 256;
+const BATCH_BYTES_MAX: usize = 16 << 10;
 
 /// The watch id of responses that do not belong to a watch.
 const NO_WATCH: i64 = -1;
@@ -147,32 +152,35 @@ impl Watches {
                 },
                 request = requests.next(), if is_open => request,
             };
-            let result = match request {
-                Some(Ok(WatchRequest { request: Some(Watching::Create(create)) })) => {
-                    self.create(create).await
-                }
-                Some(Ok(WatchRequest { request: Some(Watching::Cancel(cancel)) })) => {
-                    self.cancel(cancel.watch_id).await
-                }
-                Some(Ok(WatchRequest { request: Some(Watching::Progress(_)) })) => {
-                    self.request_progress();
-                    Ok(())
-                }
-                Some(Ok(WatchRequest { request: None })) => Ok(()),
-                // Existing watches continue after the client half-closes the stream.
-                None => {
-                    is_open = false;
-                    Ok(())
-                }
-                Some(Err(status)) => {
-                    drop(send(&self.outbox, Outgoing::Error(status)).await);
-                    return;
-                }
-            };
-            if result.is_err() {
+            let batch = take_ready(request, &mut requests);
+            // Existing watches continue after the client half-closes the stream.
+            is_open = batch.last().is_some_and(Option::is_some);
+            if self.handle(batch.into_iter().flatten().collect()).await.is_err() {
                 return;
             }
         }
+    }
+
+    /// Handles requests that have arrived together.
+    async fn handle(&mut self, batch: Vec<GrpcResult<WatchRequest>>) -> Result<(), Disconnected> {
+        // A new watch and a progress response must reflect every write and compaction that was acknowledged before the request.
+        let mut requests = batch.iter().flatten().filter_map(|it| it.request.as_ref());
+        if requests.any(|it| matches!(it, Watching::Create(_) | Watching::Progress(_))) {
+            Box::pin(self.caller.catch_up()).await;
+        }
+        for request in batch {
+            match request.map(|it| it.request) {
+                Ok(Some(Watching::Create(create))) => self.create(create).await?,
+                Ok(Some(Watching::Cancel(cancel))) => self.cancel(cancel.watch_id).await?,
+                Ok(Some(Watching::Progress(_))) => self.request_progress(),
+                Ok(None) => {}
+                Err(status) => {
+                    send(&self.outbox, Outgoing::Error(status)).await?;
+                    return Err(Disconnected);
+                }
+            }
+        }
+        Ok(())
     }
 
     async fn create(&mut self, request: WatchCreateRequest) -> Result<(), Disconnected> {
@@ -191,8 +199,10 @@ impl Watches {
                 Ok(memory) => memory,
                 Err(error) => return self.reject_with(&error).await,
             };
-        let oldest = self.caller.view().applied().oldest_revision;
-        let (member, now) = (Member::new(id, &request, oldest), self.caller.revision());
+        // In this order: the revision must not follow a compaction that the watch is not checked against.
+        let (now, oldest) = (self.caller.revision(), self.caller.view().applied().oldest_revision);
+        // If a compaction has passed it meanwhile, the watch starts in the later state.
+        let (member, now) = (Member::new(id, &request, oldest), now.max(oldest));
         let after = match request.start_revision {
             0 => None,
             start => Some(start.cast_unsigned() - 1),
@@ -337,6 +347,23 @@ impl Watches {
         }
         self.ended.insert(id);
     }
+}
+
+/// Returns `first` and the items that follow it without waiting. A final `None` is the end of the stream.
+fn take_ready(
+    first: Option<GrpcResult<WatchRequest>>,
+    requests: &mut (impl Stream<Item = GrpcResult<WatchRequest>> + Unpin),
+) -> Vec<Option<GrpcResult<WatchRequest>>> {
+    let (mut batch, mut bytes) = (vec![first], 0);
+    while let Some(Some(Ok(last))) = batch.last() {
+        bytes += last.encoded_len();
+        if batch.len() == BATCH_REQUESTS_MAX || bytes >= BATCH_BYTES_MAX {
+            break;
+        }
+        let Some(next) = requests.next().now_or_never() else { break };
+        batch.push(next);
+    }
+    batch
 }
 
 /// Returns the response that cancels a watch whose next revision has been compacted.

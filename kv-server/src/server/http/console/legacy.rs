@@ -45,6 +45,7 @@ pub(crate) async fn history(
     ctx: &RequestContext,
     key: &[u8],
 ) -> Result<Value, WireError> {
+    service.catch_up().await;
     let oldest = service.view().applied().oldest_revision;
     let request = Request::Watch(WatchRequest {
         ranges: vec![raft_rpc::only(&Bytes::copy_from_slice(key))],

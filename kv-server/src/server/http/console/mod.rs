@@ -5,6 +5,7 @@
 
 mod api;
 mod assets;
+mod body;
 mod guard;
 mod legacy;
 mod overview;
@@ -13,14 +14,14 @@ mod query;
 use std::sync::Arc;
 
 use hyper::{Request, StatusCode, body::Incoming};
-use kv_node::service::{ConnInfo, Operation, RequestContext, Service};
+use kv_node::service::{Charge, ConnInfo, Operation, RequestContext, Service};
 use kv_state::access::Need;
 use raft_rpc::{Connector, WireError};
 use serde::Serialize;
 
 use self::{overview::Overview, query::Query};
 use crate::server::http::{
-    HttpResponse, JSON, TEXT,
+    HttpResponse, TEXT,
     credentials::{authenticate, error_response},
     reply,
 };
@@ -89,28 +90,31 @@ impl Console {
     ) -> Result<HttpResponse, WireError> {
         let service = &self.service;
         let bytes = |name| legacy::unhex(query.raw(name).unwrap_or_default());
-        Ok(match (path, bytes("prefix").zip(bytes("from")), bytes("key")) {
-            ("/node.json", ..) => json(&service.summary(ctx).await?),
+        match (path, bytes("prefix").zip(bytes("from")), bytes("key")) {
+            ("/node.json", ..) => json(service, ctx, &service.summary(ctx).await?),
             ("/cluster.json", ..) => {
                 service.authorize(ctx, Operation::Admin, "status", Need::Operate)?;
                 let cluster = self.overview.get().await;
                 match service.may_read_all(ctx) {
-                    true => json(&*cluster),
-                    false => json(&cluster.without_keys()),
+                    true => json(service, ctx, &*cluster),
+                    false => json(service, ctx, &cluster.without_keys()),
                 }
             }
             ("/keys.json", Some((prefix, from)), _) => {
-                json(&legacy::list(service, ctx, &prefix, &from).await?)
+                json(service, ctx, &legacy::list(service, ctx, &prefix, &from).await?)
             }
-            ("/history.json", _, Some(key)) => json(&legacy::history(service, ctx, &key).await?),
-            _ => reply(StatusCode::BAD_REQUEST, TEXT, "keys are given as hexadecimal digits\n"),
-        })
+            ("/history.json", _, Some(key)) => {
+                json(service, ctx, &legacy::history(service, ctx, &key).await?)
+            }
+            _ => Ok(reply(StatusCode::BAD_REQUEST, TEXT, "keys are given as hexadecimal digits\n")),
+        }
     }
 }
 
-fn json(value: &impl Serialize) -> HttpResponse {
-    match serde_json::to_string(value) {
-        Ok(text) => reply(StatusCode::OK, JSON, text),
-        Err(error) => reply(StatusCode::INTERNAL_SERVER_ERROR, TEXT, format!("{error}\n")),
-    }
+fn json(
+    service: &Service,
+    ctx: &RequestContext,
+    value: &impl Serialize,
+) -> Result<HttpResponse, WireError> {
+    body::json_response(service, ctx, value, Charge::default())
 }

@@ -92,8 +92,9 @@ impl Walk {
         from: Option<u64>,
         span: u64,
     ) -> Result<Self, WireError> {
-        let at = store.catch_up().await?.min(from.unwrap_or(u64::MAX));
-        let oldest = store.service.view().applied().oldest_revision.max(1);
+        let applied = store.catch_up().await?;
+        let at = applied.revision.min(from.unwrap_or(u64::MAX));
+        let oldest = applied.oldest_revision.max(1);
         Ok(Self { ranges, at, oldest, span, steps: 0, started: Instant::now() })
     }
 
@@ -114,7 +115,7 @@ impl Walk {
         key: &Bytes,
     ) -> Result<Option<(u64, Option<KeyValue>)>, WireError> {
         self.steps += 1;
-        let found = match store.get(key, Some(self.at)).await {
+        let found = match store.get(key, Some(self.at)).await.map(|(item, _memory)| item) {
             // A version names its own revision, however far back that is. A deletion has to be searched for.
             Ok(Some(item)) => Some((item.mod_revision, Some(item))),
             Ok(None) => self.previous_span(store).await?.pop().map(|it| (it.revision, it.now)),

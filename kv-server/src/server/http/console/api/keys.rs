@@ -3,6 +3,7 @@
 //! A visitor sees the keys that they may read, as if there were no others.
 
 use bytes::Bytes;
+use kv_node::service::Charge;
 use kv_state::access::{Keys, Need};
 use raft_rpc::{KeyRange, Projection, WireError};
 use serde_json::{Value, json};
@@ -111,17 +112,16 @@ pub(super) async fn search(store: &mut Store<'_>, query: Query<'_>) -> Result<Va
     Ok(json!({ "keys": keys, "searched": searched, "next": cursor.position().map(base64) }))
 }
 
-/// Returns a key with its whole value, now or as of `revision`.
-pub(super) async fn get(store: &Store<'_>, query: Query<'_>) -> Result<Value, WireError> {
+/// Returns a key with its whole value, now or as of `revision`, and the memory for sending it.
+pub(super) async fn get(store: &Store<'_>, query: Query<'_>) -> Result<(Value, Charge), WireError> {
     let key = query.bytes("key")?;
     let may_write =
         store.may_edit() && store.service.permits(store.ctx, Need::Write(Keys::One(&key)));
-    let Some(item) = store.get(&key, query.number("revision")?).await? else {
-        return Ok(json!({ "item": null, "may_write": may_write }));
+    let (item, memory) = store.get(&key, query.number("revision")?).await?;
+    let Some(item) = item else {
+        return Ok((json!({ "item": null, "may_write": may_write }), memory));
     };
     let stamp = store.stamps(vec![(item.mod_revision, key)]).await?.pop();
-    // The value, its base64 and the JSON text exist at the same time.
-    let _memory = store.service.memory().try_reserve_response(3 * item.value.len())?;
     let mut body = json!({ "may_write": may_write, "item": {
         "revision": item.mod_revision,
         "create_revision": item.create_revision,
@@ -131,5 +131,5 @@ pub(super) async fn get(store: &Store<'_>, query: Query<'_>) -> Result<Value, Wi
     }});
     // `json!` would copy it.
     body["item"]["value"] = base64(&item.value).into();
-    Ok(body)
+    Ok((body, memory))
 }

@@ -14,16 +14,18 @@ mod store;
 use std::sync::Arc;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
-use bytes::Bytes;
 use hyper::{Method, Request, StatusCode, body::Incoming};
-use kv_node::service::{RequestContext, Service};
+use kv_node::service::{Charge, RequestContext, Service};
 use kv_state::access::Need;
-use raft_rpc::{Change, KeyValue, Permission, Reservation, WireError};
+use raft_rpc::{Change, KeyValue, Permission, WireError};
 use serde_json::{Value, json};
 
 use self::store::Store;
 use crate::server::http::{
-    HttpResponse, JSON, TEXT, console::query::Query, credentials::error_response, reply,
+    HttpResponse, TEXT,
+    console::{body::json_response, query::Query},
+    credentials::error_response,
+    reply,
 };
 
 /// The prefix of all paths.
@@ -59,14 +61,18 @@ async fn read(
     path: &str,
     query: Query<'_>,
 ) -> Result<HttpResponse, WireError> {
-    let store = &mut store;
+    let (store, mut memory) = (&mut store, Charge::default());
     let body = match path.strip_prefix(ROOT).unwrap_or_default() {
         "session" => session(store),
         "tree" => keys::tree(store, query).await?,
         "count" => keys::count(store, query).await?,
         "keys" => keys::list(store, query).await?,
         "search" => keys::search(store, query).await?,
-        "key" => keys::get(store, query).await?,
+        "key" => {
+            let (body, charge) = keys::get(store, query).await?;
+            memory = charge;
+            body
+        }
         "history" => history::of_key(store, query).await?,
         "changes" => history::of_prefix(store, query).await?,
         "watch" => live::watch(store, query).await?,
@@ -75,9 +81,7 @@ async fn read(
         "locks" => leases::locks(store).await?,
         _ => return Ok(reply(StatusCode::NOT_FOUND, TEXT, "no such route: reload the page\n")),
     };
-    let text = body.to_string();
-    let _memory = store.service.memory().try_reserve_response(text.len())?;
-    Ok(reply(StatusCode::OK, JSON, Bytes::from_owner(Reserved { text, _memory })))
+    json_response(store.service, store.ctx, &body, memory)
 }
 
 /// Describes the visitor, so that the page offers only what is permitted.
@@ -107,18 +111,6 @@ const fn specific_status(error: &WireError) -> Option<StatusCode> {
         WireError::TooLarge { .. } => Some(StatusCode::PAYLOAD_TOO_LARGE),
         WireError::NoSpace { .. } => Some(StatusCode::INSUFFICIENT_STORAGE),
         _ => None,
-    }
-}
-
-/// A response body that counts against the memory budget until it has been sent.
-struct Reserved {
-    text: String,
-    _memory: Reservation,
-}
-
-impl AsRef<[u8]> for Reserved {
-    fn as_ref(&self) -> &[u8] {
-        self.text.as_bytes()
     }
 }
 

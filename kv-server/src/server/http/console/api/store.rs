@@ -3,8 +3,11 @@
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use kv_node::service::{Op, Operation, RequestContext, Service};
-use kv_state::access::{Keys, Need};
+use kv_node::service::{Charge, Op, Operation, RequestContext, Service};
+use kv_state::{
+    access::{Keys, Need},
+    jobs::Applied,
+};
 use raft_rpc::{
     AdminRequest, AdminResponse, Change, Consistency, GetRequest, KeyRange, KeyValue, Permission,
     Projection, RangeRequest, Request, Response, WatchRequest, WireError,
@@ -72,22 +75,25 @@ impl<'a> Store<'a> {
         Ok(response)
     }
 
-    /// Returns the current revision, once this node has applied every acknowledged write.
-    pub(super) async fn catch_up(&mut self) -> Result<u64, WireError> {
-        self.service.barrier(TIMEOUT).await?;
-        Ok(*self.revision.insert(self.service.view().applied().revision))
+    /// Returns this node's position, once it has applied every acknowledged write.
+    pub(super) async fn catch_up(&mut self) -> Result<Applied, WireError> {
+        let applied = self.service.barrier(TIMEOUT).await?;
+        self.revision = Some(applied.revision);
+        Ok(applied)
     }
 
+    /// Returns a key, and the memory for sending it.
     pub(super) async fn get(
         &self,
         key: &Bytes,
         revision: Option<u64>,
-    ) -> Result<Option<KeyValue>, WireError> {
+    ) -> Result<(Option<KeyValue>, Charge), WireError> {
         let request = GetRequest { key: key.clone(), revision, consistency: self.consistency() };
-        let Response::Value { found, .. } = self.call(Request::Get(request)).await? else {
+        let read = self.service.call_charged(self.ctx, Op::new(Request::Get(request), TIMEOUT));
+        let (Response::Value { found, .. }, memory) = read.await? else {
             return Err(unexpected_response());
         };
-        Ok(found)
+        Ok((found, memory))
     }
 
     /// Counts the readable keys with a prefix, and stops at `limit`.
