@@ -220,3 +220,9 @@ impl<T> IoContext<T> for io::Result<T> {
         self.map_err(|source| Error::io(op, path, source))
     }
 }
+
+/// Returns whether a read failed because the device has lost the data.
+pub(crate) fn is_bad_sector(error: &io::Error) -> bool {
+    const EIO: i32 = 5;
+    cfg!(unix) && error.raw_os_error() == Some(EIO)
+}

@@ -21,6 +21,11 @@ pub mod vfs;
 #[doc = include_str!("../PITFALLS.md")]
 pub mod pitfalls {}
 
+/// The exchange by which [`Store::repair`] obtains lost data from other copies of a store.
+pub mod repair {
+    pub use crate::store::{Donor, Entry, Page, Region, VersionId};
+}
+
 mod cache;
 mod compaction;
 mod histogram;

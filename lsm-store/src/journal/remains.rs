@@ -76,6 +76,45 @@ impl Remains {
         None
     }
 
+    /// Visits all intact records of the caller, oldest first, including those after damage. The flag is set if records
+    /// may be missing before the visited one.
+    pub fn visit(&self, mut each: impl FnMut(Record, bool)) {
+        let mut follows_gap = true;
+        for segment in &self.segments {
+            let Some(segment) = segment else {
+                follows_gap = true;
+                continue;
+            };
+            // Only a seal proves that the end of a segment is intact.
+            let mut is_sealed = false;
+            let mut read = |scanner: &mut Scanner, follows_gap: &mut bool| {
+                let mut end = None;
+                while let Ok(Step::Record(found)) = scanner.step() {
+                    let RecordHeader { kind, sequence, .. } = found.header;
+                    (end, is_sealed) = (Some(found.end), kind == kind::SEAL);
+                    if !kind::is_own(kind) {
+                        let payload = Bytes::copy_from_slice(found.payload);
+                        each(Record { kind, sequence, payload }, std::mem::take(follows_gap));
+                    }
+                }
+                end
+            };
+            let mut scanner = scanner(segment, segment.len);
+            let mut end = read(&mut scanner, &mut follows_gap).unwrap_or(0);
+            let mut later = Vec::new();
+            // A failed read only hides further records.
+            let _unreadable = scanner.scan_remainder(|offset, _| later.push(offset)).is_err();
+            for offset in later {
+                if offset >= end {
+                    follows_gap = true;
+                    scanner.skip_to(offset);
+                    end = read(&mut scanner, &mut follows_gap).unwrap_or(end);
+                }
+            }
+            follows_gap |= !is_sealed;
+        }
+    }
+
     /// Returns the readable prefix of each segment, oldest first.
     pub fn stretches(&self) -> impl Iterator<Item = Stretch> {
         self.segments.iter().flatten().map(|segment| Stretch(scanner(segment, segment.len)))

@@ -177,6 +177,11 @@ impl Scanner {
         Ok(Advance::Record { offset, header })
     }
 
+    /// Moves to a record that [`Scanner::scan_remainder`] has found.
+    pub(super) const fn skip_to(&mut self, offset: u64) {
+        self.offset = offset;
+    }
+
     /// Returns the payload of the record most recently advanced over.
     pub(super) fn payload(&self, offset: u64, header: &RecordHeader) -> &[u8] {
         let from = offset + HEADER_BYTES as u64 - self.window_start;

@@ -25,6 +25,8 @@ pub(crate) struct DamageReports {
     known: Mutex<BTreeMap<Place, Report>>,
     /// Set if `known` may contain unsettled reports.
     pending: AtomicBool,
+    /// Set if `known` may be non-empty. Changes only under its lock.
+    any: AtomicBool,
     /// Wakes the thread that settles reports.
     wakeup: OnceLock<Sender<()>>,
 }
@@ -49,6 +51,7 @@ impl DamageReports {
             return;
         }
         known.insert(place, Report { detail: detail.to_owned(), settled: false });
+        self.any.store(true, Ordering::Release);
         drop(known);
         self.pending.store(true, Ordering::Release);
         if let Some(wakeup) = self.wakeup.get() {
@@ -60,7 +63,21 @@ impl DamageReports {
     /// Registers damage that was recorded earlier, at an unknown offset in the table.
     pub(crate) fn settled_earlier(&self, table: FileNumber, detail: &str) {
         let report = Report { detail: detail.to_owned(), settled: true };
-        self.known.lock().insert((table, u64::MAX), report);
+        let mut known = self.known.lock();
+        known.insert((table, u64::MAX), report);
+        self.any.store(true, Ordering::Release);
+    }
+
+    /// Returns `false` if there are no reports, without taking the lock.
+    pub(crate) fn may_have_any(&self) -> bool {
+        self.any.load(Ordering::Acquire)
+    }
+
+    /// Drops the reports of the tables in `gone`.
+    pub(crate) fn forget(&self, gone: &BTreeSet<FileNumber>) {
+        let mut known = self.known.lock();
+        known.retain(|(table, _), _| !gone.contains(table));
+        self.any.store(!known.is_empty(), Ordering::Release);
     }
 
     /// Returns whether anything was reported since the last call.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::checksum::{bind, bound_hash, fold64, hash_pair};
 use crate::coding::{DecodeError, Reader, put_varint};
-use crate::error::{Error, IoContext, Result};
+use crate::error::{Error, IoContext, Result, is_bad_sector};
 use crate::formats::Formats;
 use crate::perf::{self, Count};
 use crate::vfs::VfsFile;
@@ -130,6 +130,8 @@ pub(crate) fn read_block(
     perf::time(Count::ReadNanos, || read(whole, handle.offset)).map_err(|e| {
         if e.kind() == ErrorKind::UnexpectedEof {
             corrupt("the file ends inside the block".to_owned())
+        } else if is_bad_sector(&e) {
+            corrupt(format!("the block cannot be read: {e}"))
         } else {
             Error::io("read", source.path, e)
         }

@@ -13,7 +13,7 @@
 //! | `write/` | runs, group commit, write stalls, the disk space reserve |
 //! | `background/` | flushes, compactions, deletion of obsolete files; on background threads or inline |
 //! | `copy/` | checkpoints and exports, and their transfer to another store |
-//! | `repair/` | detecting damage, quarantining tables, salvaging data |
+//! | `repair/` | detecting damage, repairing tables from other copies, salvaging data |
 //! | `metrics/` | counters and their report |
 
 mod background;
@@ -57,6 +57,8 @@ pub use read::lazy::{LazyIter, LazyValue};
 pub use read::versions::Versions;
 pub use read::view::View;
 pub use repair::damage::Damage;
+pub use repair::donate::{Entry, Page, Region, VersionId};
+pub use repair::patch::Donor;
 pub use repair::salvage::Salvaged;
 pub use repair::scrub::ScrubProgress;
 pub use repair::verify::VerifyReport;

@@ -25,6 +25,7 @@ mod lookup;
 #[cfg(feature = "lsmctl")]
 mod lsmctl;
 mod memory;
+mod mend;
 mod metamorphic;
 mod metrics;
 mod open_files;

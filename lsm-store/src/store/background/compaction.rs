@@ -139,7 +139,7 @@ impl Inner {
     ///
     /// # Errors
     /// `Poisoned`, `Closed`.
-    pub(super) fn enter(&self) -> Result<Option<Arc<Version>>> {
+    pub(crate) fn enter(&self) -> Result<Option<Arc<Version>>> {
         let mut state = self.state.lock();
         state.check_writable()?;
         if state.jobs_stopped {
@@ -149,7 +149,7 @@ impl Inner {
         Ok(Some(Arc::clone(&state.version)))
     }
 
-    pub(super) fn leave(&self) {
+    pub(crate) fn leave(&self) {
         self.state.lock().compactions -= 1;
         self.changed.notify_all();
     }

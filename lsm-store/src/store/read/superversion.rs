@@ -129,7 +129,12 @@ impl SuperVersion {
     }
 
     /// Searches the non-empty memtables for a key, newest first.
-    fn get_in_memtables(&self, partition: usize, key: &[u8], sequence: u64) -> Option<FoundEntry> {
+    pub(crate) fn get_in_memtables(
+        &self,
+        partition: usize,
+        key: &[u8],
+        sequence: u64,
+    ) -> Option<FoundEntry> {
         let sets = std::iter::once(&self.active).chain(self.frozen.iter().rev());
         sets.filter_map(|set| set.table(partition)).filter(|table| !table.is_empty()).find_map(
             |table| {
@@ -172,6 +177,15 @@ impl SuperVersion {
 
     /// Returns a merging iterator over a partition. It yields at least the entries that `reading` selects.
     pub(crate) fn merge(&self, partition: usize, reading: Reading) -> MergeIter {
+        let mut sources = self.memtable_sources(partition, reading);
+        if let Some(levels) = self.version.partitions.get(partition) {
+            levels.sources(reading, &mut sources);
+        }
+        MergeIter::new(sources)
+    }
+
+    /// Returns an iterator for each non-empty memtable of a partition, newest first.
+    pub(crate) fn memtable_sources(&self, partition: usize, reading: Reading) -> Vec<Source> {
         let mut sources = Vec::new();
         for set in std::iter::once(&self.active).chain(self.frozen.iter().rev()) {
             if set.table(partition).is_some_and(|t| !t.is_empty()) {
@@ -179,10 +193,7 @@ impl SuperVersion {
                 sources.push(Source::Mem(mem));
             }
         }
-        if let Some(levels) = self.version.partitions.get(partition) {
-            levels.sources(reading, &mut sources);
-        }
-        MergeIter::new(sources)
+        sources
     }
 }
 

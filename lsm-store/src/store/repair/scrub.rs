@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 
 use crate::checksum::Digester;
-use crate::error::{Error, IoContext, Result};
+use crate::error::{Error, IoContext, Result, is_bad_sector};
 use crate::events::Event;
 use crate::sstable::reader::Table;
 use crate::store::background::rate_limiter::RateLimiter;
@@ -21,8 +21,14 @@ use crate::vfs::Advice;
 /// Bytes read at once.
 const CHUNK_BYTES: u64 = 256 * 1024;
 
-/// The pause between background passes, and the upper bound on any other wait.
+/// The longest pause between background passes, and the upper bound on any other wait.
 const PASS_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+
+/// The shortest pause. A pass over a new store ends at once, and says nothing about the data that follows.
+const PAUSE_MIN: Duration = Duration::from_secs(60);
+
+/// Between these limits, the pause is this many times as long as the pass.
+const PAUSE_PER_PASS: u32 = 10;
 
 /// The result of one call to [`Store::scrub_step`](crate::Store::scrub_step).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -118,8 +124,10 @@ impl TableScan {
         file.advise(self.offset, len, Advice::DontNeed);
         match file.read_exact_at(chunk, self.offset) {
             Ok(()) => self.digester.update(chunk),
-            // A truncated file is damaged, so force a digest mismatch.
-            Err(e) if e.kind() == std::io::ErrorKind::UnexpectedEof => self.digester.update(&[0]),
+            // A truncated or unreadable file is damaged, so force a digest mismatch.
+            Err(e) if e.kind() == std::io::ErrorKind::UnexpectedEof || is_bad_sector(&e) => {
+                self.digester.update(&[0]);
+            }
             Err(e) => return Err(e).context("read", self.table.path()),
         }
         self.offset += len;
@@ -133,6 +141,7 @@ pub(crate) fn run(inner: &Inner, wakeup: &Receiver<()>) {
     let limiter = RateLimiter::default();
     let after = |bytes: u64| limiter.charge(Instant::now(), bytes, rate, PASS_INTERVAL);
     let mut next = after(CHUNK_BYTES);
+    let mut pass_began = next;
     loop {
         let woken = if rate == 0 {
             wakeup.recv().map_err(|_closed| RecvTimeoutError::Disconnected)
@@ -148,7 +157,11 @@ pub(crate) fn run(inner: &Inner, wakeup: &Receiver<()>) {
             }
             Err(RecvTimeoutError::Disconnected) => return,
             Err(RecvTimeoutError::Timeout) => match inner.scrub_step(CHUNK_BYTES) {
-                Ok(progress) if progress.pass_ended => next = Instant::now() + PASS_INTERVAL,
+                Ok(progress) if progress.pass_ended => {
+                    let pause = pass_began.elapsed().saturating_mul(PAUSE_PER_PASS);
+                    next = Instant::now() + pause.clamp(PAUSE_MIN, PASS_INTERVAL);
+                    pass_began = next;
+                }
                 Ok(progress) => next = after(progress.bytes),
                 Err(e) => {
                     let event = || Event::JobFailed { job: "scrub", error: e.to_string() };
