@@ -3,7 +3,8 @@
 //! Invariants
 //! 1. `applied <= sent`, and entries are dispatched consecutively after `sent`.
 //! 2. `sent` never exceeds `min(commit, durable)`: after a crash, the state machine must not be ahead of the log.
-//! 3. At most [`MAX_BATCHES`] batches are not yet reported as applied.
+//! 3. At most [`MAX_BATCHES`] batches and one snapshot are not yet reported as applied. The snapshot does not wait for
+//!    a free slot, because the batches may wait for the snapshot's data (`repair.rs`).
 //! 4. A snapshot is adopted in order with the batches, and only after the log on disk has been reset to it, so the
 //!    applied index never decreases.
 
@@ -32,6 +33,12 @@ pub(crate) struct Apply {
     pub(crate) fetch: Fetch,
     /// The snapshot to adopt before any further entries, and the write that must be durable first.
     adopt: Option<(PersistSeq, LogPos)>,
+    /// The index of that snapshot, until it is reported as applied.
+    pub(crate) adopting: Option<LogIndex>,
+    /// True until a snapshot replaces a state machine that holds nothing usable.
+    pub(crate) is_lost: bool,
+    /// True while a snapshot is fetched to replace a damaged state machine. It must cover every dispatched entry.
+    pub(crate) is_paused: bool,
 }
 
 impl Apply {
@@ -44,6 +51,9 @@ impl Apply {
             batches,
             fetch: Fetch::Idle,
             adopt: None,
+            adopting: None,
+            is_lost: false,
+            is_paused: false,
         }
     }
 
@@ -58,6 +68,7 @@ impl Apply {
             self.applied = upto;
             self.waiting_since = None;
         }
+        self.adopting.take_if(|at| self.adopt.is_none() && *at <= upto);
         while self.batches.front().is_some_and(|last| *last <= upto) {
             self.batches.pop_front();
         }
@@ -71,6 +82,7 @@ impl Apply {
     /// Schedules the adoption of the snapshot at `at` for when write `seq`, which resets the log, is durable.
     pub(crate) fn adopt_after(&mut self, seq: PersistSeq, at: LogPos) {
         self.adopt = Some((seq, at));
+        self.adopting = Some(at.index);
     }
 
     /// Returns when to retry a failed fetch.
@@ -98,15 +110,17 @@ impl Apply {
     ) {
         self.waiting_since = (self.applied < upto).then(|| self.waiting_since.unwrap_or(now));
         if let Some((seq, at)) = self.adopt {
-            if seq <= durable && self.batches.len() < MAX_BATCHES {
+            if seq <= durable && at.index <= upto {
                 self.adopt = None;
+                self.is_lost = false;
                 self.sent = at.index;
                 self.batches.push_back(at.index);
                 out.push(Effect::AdoptSnapshot { at });
             }
             return;
         }
-        if self.sent >= upto || self.batches.len() >= MAX_BATCHES {
+        if self.sent >= upto || self.batches.len() >= MAX_BATCHES || self.is_lost || self.is_paused
+        {
             return;
         }
         let lo = self.sent.next();
@@ -157,6 +171,6 @@ impl Apply {
             self.applied,
             self.sent
         );
-        assert!(self.batches.len() <= MAX_BATCHES, "{} batches in flight", self.batches.len());
+        assert!(self.batches.len() <= MAX_BATCHES + 1, "{} batches in flight", self.batches.len());
     }
 }

@@ -360,6 +360,7 @@ impl Common {
 
     pub(crate) fn flush_apply(&mut self, out: &mut Effects) {
         let upto = self.commit.min(self.writer.durable_index());
+        self.apply.is_paused = self.receiver.is_replacing();
         self.apply.flush(
             &self.log,
             upto,

@@ -169,6 +169,7 @@ mod quarantine;
 mod raft;
 mod read_index;
 mod recovered;
+mod repair;
 mod role;
 mod rollback;
 mod sizes;

@@ -30,7 +30,7 @@ use alloc::sync::Arc;
 
 use crate::{
     Effect, Effects, FatalError, FetchId, LogIndex, LogPos, Membership, Message, Micros, NodeId,
-    Term,
+    PersistSeq, Term,
     common::Common,
     raft::Raft,
     role::{ElectionTimer, Role},
@@ -70,9 +70,19 @@ struct SnapshotFetch {
     at_least: LogIndex,
     /// The last index that the snapshot covers, or 0 until the driver reports it.
     at: LogIndex,
+    /// True if the snapshot is to replace a damaged state machine, however far the log reaches.
+    replaces: bool,
 }
 
 impl Receiver {
+    pub(crate) const fn is_fetching(&self) -> bool {
+        self.current.is_some()
+    }
+
+    pub(crate) fn is_replacing(&self) -> bool {
+        self.current.as_ref().is_some_and(|fetch| fetch.replaces)
+    }
+
     fn take(&mut self, id: FetchId) -> Option<SnapshotFetch> {
         self.current.take_if(|fetch| fetch.id == id)
     }
@@ -107,17 +117,29 @@ impl Common {
             fetch.at
         } else if self.is_adopting() {
             self.log.base().index
-        } else if self.now >= self.receiver.not_before {
-            self.next_fetch = FetchId(self.next_fetch.0 + 1);
-            let (id, at_least) = (self.next_fetch, at.index);
-            self.receiver.current = Some(SnapshotFetch { id, at_least, at: LogIndex(0) });
-            self.emit(Effect::FetchSnapshot { id, from, at_least });
+        } else if self.begin_fetch(from, at.index, false) {
             LogIndex(0)
         } else {
             return Ok(());
         };
         self.outbox.send(from, self.term(), Message::SnapshotUnderWay { at: fetching_index });
         Ok(())
+    }
+
+    /// Starts a fetch that replaces the state machine (`repair.rs`). Returns `false` during the backoff after a failure.
+    pub(crate) fn begin_replacement(&mut self, from: NodeId) -> bool {
+        self.begin_fetch(from, self.apply.sent.max(LogIndex(1)), true)
+    }
+
+    fn begin_fetch(&mut self, from: NodeId, at_least: LogIndex, replaces: bool) -> bool {
+        if self.now < self.receiver.not_before {
+            return false;
+        }
+        self.next_fetch = FetchId(self.next_fetch.0 + 1);
+        let id = self.next_fetch;
+        self.receiver.current = Some(SnapshotFetch { id, at_least, at: LogIndex(0), replaces });
+        self.emit(Effect::FetchSnapshot { id, from, at_least });
+        true
     }
 
     /// Records the last index covered by the snapshot being fetched.
@@ -134,15 +156,17 @@ impl Common {
         }
     }
 
-    /// Returns whether the state machine has yet to adopt the snapshot at the log's base.
+    /// Returns whether the state machine has yet to adopt a snapshot.
     pub(crate) fn is_adopting(&self) -> bool {
-        self.apply.applied < self.log.base().index
+        self.apply.applied < self.log.base().index || self.apply.adopting.is_some()
     }
 
     /// Discards the snapshot being fetched if the commit index has caught up without it.
     pub(crate) fn discard_obsolete_fetch(&mut self) {
         let commit = self.commit;
-        if let Some(fetch) = self.receiver.current.take_if(|it| it.at_least <= commit) {
+        if let Some(fetch) =
+            self.receiver.current.take_if(|it| !it.replaces && it.at_least <= commit)
+        {
             self.emit(Effect::DiscardSnapshot { id: fetch.id });
         }
     }
@@ -231,7 +255,8 @@ impl Raft {
     /// Installs or discards a snapshot that is complete, verified and synced.
     pub(crate) fn on_snapshot_staged(&mut self, id: FetchId, meta: SnapshotMeta) {
         let common = &mut self.common;
-        let is_awaited = common.receiver.take(id).is_some();
+        let fetch = common.receiver.take(id);
+        let (is_awaited, replaces) = (fetch.is_some(), fetch.is_some_and(|it| it.replaces));
         if is_awaited && !meta.is_well_formed() {
             common.counters.invalid_messages += 1;
         }
@@ -242,6 +267,14 @@ impl Raft {
             && !common.is_adopting()
             && !matches!(self.role, Role::Leader(_) | Role::Halted);
         let is_in_log = common.log.position(meta.pos.index) == Some(meta.pos);
+        if replaces && is_in_log && meta.pos.index >= common.apply.sent {
+            // A leader commits by its own rule, and the adoption waits for that.
+            if is_needed {
+                common.commit_to(meta.pos.index);
+            }
+            common.apply.cancel_fetch();
+            return common.apply.adopt_after(PersistSeq(0), meta.pos);
+        }
         if is_needed && is_in_log {
             common.commit_to(meta.pos.index);
         } else if is_needed {

@@ -13,6 +13,7 @@ mod pitfalls;
 mod quarantine;
 mod reads;
 mod rejections;
+mod repair;
 mod rollback;
 mod snapshots;
 mod transcripts;

@@ -284,10 +284,12 @@ impl Checks {
                 );
             }
             Effect::AdoptSnapshot { at } => {
+                // A snapshot that replaces a damaged state leaves the log alone.
+                let replaces = node.fetching.is_some()
+                    && node.disk.log.iter().any(|entry| entry.pos == *at)
+                    && node.dispatched() <= at.index;
                 assert!(
-                    node.disk.base == *at
-                        && *at >= LogPos::default()
-                        && node.dispatched() < at.index,
+                    replaces || (node.disk.base == *at && node.dispatched() < at.index),
                     "{id} adopts {at:?}, its log begins after {:?}",
                     node.disk.base
                 );

@@ -327,7 +327,10 @@ impl Cluster {
             Effect::Quarantine { seq, quarantine } => {
                 node.writes.push_back(Write::Quarantine { seq, quarantine });
             }
-            Effect::AdoptSnapshot { at } => node.to_apply.push_back(Job::Adopt(at)),
+            Effect::AdoptSnapshot { at } => {
+                node.fetching = None;
+                node.to_apply.push_back(Job::Adopt(at));
+            }
             Effect::ReadReady { .. } | Effect::Reply { .. } | Effect::MembershipEffective(_) => {}
         }
     }
