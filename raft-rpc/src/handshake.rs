@@ -81,6 +81,8 @@ pub enum Purpose {
     Client = 4,
     /// A query from a node that has no id yet, on a peer port. Since protocol version 9.
     Discovery = 5,
+    /// The repair of a damaged member, on a peer port. Since protocol version 10.
+    Repair = 6,
 }
 
 impl Purpose {
@@ -91,6 +93,7 @@ impl Purpose {
             3 => Some(Self::Snapshot),
             4 => Some(Self::Client),
             5 => Some(Self::Discovery),
+            6 => Some(Self::Repair),
             _ => None,
         }
     }
@@ -99,7 +102,9 @@ impl Purpose {
     #[must_use]
     pub const fn port(self) -> Port {
         match self {
-            Self::Raft | Self::Forward | Self::Snapshot | Self::Discovery => Port::Peer,
+            Self::Raft | Self::Forward | Self::Snapshot | Self::Discovery | Self::Repair => {
+                Port::Peer
+            }
             Self::Client => Port::Client,
         }
     }
@@ -113,6 +118,7 @@ impl fmt::Display for Purpose {
             Self::Snapshot => "snapshot",
             Self::Client => "client",
             Self::Discovery => "discovery",
+            Self::Repair => "repair",
         })
     }
 }

@@ -94,6 +94,7 @@ pub use kv_types::{
 pub use kv_types::{AlarmKind, ClusterAlarm};
 pub use kv_types::{LOCKED_HASH, NAME_BYTES_MAX, TokenId, show_name};
 pub use kv_types::{MemberUpdate, NewMember};
+pub use kv_types::{RepairRequest, RepairResponse};
 pub use kv_types::{STAMPS_MAX, WireStamp, from_unix_ms, unix_ms};
 pub use link::*;
 pub use peer::*;

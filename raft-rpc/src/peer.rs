@@ -4,7 +4,10 @@ use bytes::Bytes;
 use raft_core::Envelope;
 use serde::{Deserialize, Serialize};
 
-use crate::{AdminRequest, Response, SnapshotAsk, SnapshotPart, SnapshotRefusal, WireError};
+use crate::{
+    AdminRequest, RepairRequest, RepairResponse, Response, SnapshotAsk, SnapshotPart,
+    SnapshotRefusal, WireError,
+};
 
 /// Consensus messages (handshake purpose `Raft`).
 #[tarpc::service]
@@ -40,4 +43,11 @@ pub struct ForwardedCommand {
 pub trait Snapshots {
     /// Serves one snapshot request. A receiver has one request in flight at a time.
     async fn fetch(ask: SnapshotAsk) -> Result<SnapshotPart, SnapshotRefusal>;
+}
+
+/// The data that a damaged member has lost (handshake purpose `Repair`). Since protocol version 10.
+#[tarpc::service]
+pub trait Repairs {
+    /// Serves one request. A member has one request in flight at a time.
+    async fn repair(request: RepairRequest) -> RepairResponse;
 }

@@ -3,9 +3,9 @@
 use kv_types::since::newest;
 
 use crate::{
-    ForwardRequest, ForwardResponse, KvRequest, KvResponse, PeerRequest, PeerResponse, Response,
-    Since, SnapshotAsk, SnapshotPart, SnapshotRefusal, SnapshotsRequest, SnapshotsResponse,
-    WireError,
+    ForwardRequest, ForwardResponse, KvRequest, KvResponse, PeerRequest, PeerResponse,
+    RepairsRequest, RepairsResponse, Response, Since, SnapshotAsk, SnapshotPart, SnapshotRefusal,
+    SnapshotsRequest, SnapshotsResponse, WireError,
 };
 
 impl Since for KvRequest {
@@ -103,6 +103,18 @@ impl Since for SnapshotsResponse {
                 | SnapshotRefusal::Damaged { .. },
             )) => 6,
         }
+    }
+}
+
+impl Since for RepairsRequest {
+    fn since(&self) -> u16 {
+        10
+    }
+}
+
+impl Since for RepairsResponse {
+    fn since(&self) -> u16 {
+        10
     }
 }
 

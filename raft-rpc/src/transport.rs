@@ -23,7 +23,7 @@ use tokio::{
 
 use crate::{
     CLIENT_FRAME_BYTES, ClusterId, ForwardClient, FrameError, HandshakeError, Hello, KvClient,
-    NoCommonVersion, OLDEST_VERSION, PeerClient, Purpose, Refusal, SnapshotsClient,
+    NoCommonVersion, OLDEST_VERSION, PeerClient, Purpose, Refusal, RepairsClient, SnapshotsClient,
     client_transport, handshake,
 };
 
@@ -414,6 +414,24 @@ pub async fn connect_snapshots(
         config(options),
         client_transport(io, version, options.max_frame_bytes),
     );
+    Ok(Connection { client: new.client, server, version, dispatch: Box::pin(new.dispatch) })
+}
+
+/// Connects to the peer port of node `expected` at `address` to fetch lost data. The node must support version 10.
+///
+/// # Errors
+/// Fails if the connection or the handshake fails.
+pub async fn connect_repairs(
+    connector: &dyn Connector,
+    address: &str,
+    ours: &Hello,
+    expected: NodeId,
+    options: &ConnectOptions,
+) -> Result<Connection<RepairsClient>, ConnectError> {
+    let ours = Hello { purpose: Purpose::Repair, ..ours.clone() };
+    let (io, server, version) = connect(connector, address, &ours, Some(expected), options).await?;
+    let new =
+        RepairsClient::new(config(options), client_transport(io, version, options.max_frame_bytes));
     Ok(Connection { client: new.client, server, version, dispatch: Box::pin(new.dispatch) })
 }
 

@@ -4,6 +4,7 @@
 mod access;
 mod inspection;
 mod peer;
+mod repair;
 mod transactions;
 
 use bytes::{Bytes, BytesMut};
@@ -30,6 +31,8 @@ pub(crate) enum Side {
     ForwardResponse,
     SnapshotsRequest,
     SnapshotsResponse,
+    RepairsRequest,
+    RepairsResponse,
 }
 
 /// A named frame.
@@ -53,6 +56,8 @@ pub(crate) fn rewrite(side: Side, bytes: &[u8], version: u16) -> Result<Option<V
         Side::PeerResponse => rewrite_response::<PeerResponse>(bytes, version),
         Side::ForwardResponse => rewrite_response::<ForwardResponse>(bytes, version),
         Side::SnapshotsResponse => rewrite_response::<SnapshotsResponse>(bytes, version),
+        Side::RepairsRequest => rewrite_request::<RepairsRequest>(bytes, version),
+        Side::RepairsResponse => rewrite_response::<RepairsResponse>(bytes, version),
     }
 }
 
@@ -212,6 +217,7 @@ pub(crate) fn samples() -> Vec<Sample> {
         let response = SnapshotsResponse::Fetch(answer);
         samples.response(Side::SnapshotsResponse, &format!("snapshot answer, {name}"), response);
     }
+    repair::add_samples(&mut samples);
     samples.0
 }
 
