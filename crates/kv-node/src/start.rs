@@ -8,7 +8,7 @@ use std::{
 };
 
 use crossbeam_channel::Receiver;
-use kv_replica::{OpenError, Parts, Progress, StartReport, roll_call::RollCall};
+use kv_replica::{OpenError, Parts, Progress, Repairer, StartReport, roll_call::RollCall};
 use kv_state::level::Level;
 use lsm_store::{Executor, vfs::Vfs};
 use parking_lot::Mutex;
@@ -45,6 +45,7 @@ use crate::{
     driver::{
         capacity::{Capacity, Reclaimer, report_disk},
         consensus::{ConsensusDriver, Downstream},
+        repair::{RepairService, RepairThread},
         replica_config::replica_config,
         roll_call::{Caller, RollCallDriver},
         snapshot_fetcher::SnapshotFetcher,
@@ -155,7 +156,7 @@ impl Node {
     pub fn start(config: &ServerConfig, env: &Environment) -> Result<Self, NodeError> {
         let (clock, settings) = (Clock::start(), env.settings.load_full());
         let audit = Audit::new(config.node_id.get());
-        let (events, engine_events) = storage_events::listen(config.node_id);
+        let (events, damage_reports) = storage_events::listen(config.node_id);
         let mut replica_config = replica_config(config)?;
         (replica_config.storage.events, replica_config.progress) =
             (events, Arc::clone(&env.progress));
@@ -169,7 +170,7 @@ impl Node {
         if settings.etcd_import.is_none() {
             kv_replica::refuse_unfinished_import(&*env.vfs, &config.data_dir)?;
         }
-        let mut replica = kv_replica::open_with(
+        let (mut replica, repairer) = kv_replica::open_repairable(
             Arc::clone(&env.vfs),
             &config.data_dir,
             &replica_config,
@@ -184,14 +185,14 @@ impl Node {
         let local = local_node(config, env, &replica, replica_config.newest_level, clock);
         let (monitor, read_jobs) = assemble(config, env, local, audit, &replica);
         let threads = Threads { monitor: Arc::clone(&monitor), is_joined: false };
-        engine_events.forward_to(&monitor.consensus, replica.report.mended.is_empty());
+        let repairs = RepairService(repairer.source());
         let connector = secure(env, &monitor);
         let is_joining = replica.consensus.status().membership.nodes().is_empty();
         let (report, pins, frames) =
             (replica.report.clone(), replica.peer_pins.clone(), FrameLimits::of(config));
         threads.start_readers(config, &read_jobs).map_err(NodeError::Threads)?;
         let inbox = threads
-            .start_replica(replica, config, &env.runtime, &connector)
+            .start_replica(replica, (repairer, damage_reports), config, &env.runtime, &connector)
             .map_err(NodeError::Threads)?;
 
         let rate_limiter = Arc::new(RateLimiter::new(config.storage.snapshot_bytes_a_second));
@@ -202,7 +203,7 @@ impl Node {
             inbox,
             rate_limiter: Arc::clone(&rate_limiter),
         };
-        let peers = Arc::new(PeerPort::new(Arc::clone(&monitor), pins, snapshots, frames));
+        let peers = Arc::new(PeerPort::new(Arc::clone(&monitor), pins, snapshots, repairs, frames));
         let service = Arc::new(Service::new(Arc::clone(&monitor)));
         spawn_tasks(config, env, &monitor, &service);
         Ok(Self { service, peers, connector, report, is_joining, rate_limiter, threads })
@@ -446,6 +447,7 @@ impl Threads {
     fn start_replica(
         &self,
         replica: Parts<Waiter>,
+        (repairer, damage_reports): (Repairer, Arc<Inbox<()>>),
         config: &ServerConfig,
         runtime: &Handle,
         connector: &Arc<dyn Connector>,
@@ -468,7 +470,7 @@ impl Threads {
             capacity: Arc::clone(capacity),
         });
         // If a thread does not start, dropping this ends the ones before it.
-        let downstream = Downstream::new(replica.set_aside);
+        let downstream = Downstream::new(replica.set_aside, Arc::clone(&damage_reports));
         let (handles, jobs) = (Arc::clone(&storage), Arc::clone(&downstream.log));
         local.lifecycle.spawn("kv-log", move || handles.run_log(&jobs, log_writer, space))?;
         let (handles, jobs) = (Arc::clone(&storage), Arc::clone(&downstream.apply));
@@ -503,6 +505,16 @@ impl Threads {
             fetching: None,
         };
         local.lifecycle.spawn("kv-snapshot", move || snapshots.run())?;
+
+        let repair = RepairThread {
+            local: Arc::clone(local),
+            consensus: Arc::clone(consensus),
+            cluster: Arc::clone(cluster),
+            connector: Arc::clone(&connector),
+            runtime: runtime.clone(),
+            max_frame_bytes: frames.peer,
+        };
+        local.lifecycle.spawn("kv-repair", move || repair.run(repairer, &damage_reports))?;
 
         let (vfs, now) = (&*local.vfs, local.clock.now());
         let roll_call = RollCall::open(vfs, &local.data_dir, &replica.consensus, entropy(), now);

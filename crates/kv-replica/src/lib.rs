@@ -28,6 +28,7 @@ mod membership;
 pub mod pipeline;
 mod progress;
 pub mod raft_log;
+mod repair;
 pub mod roll_call;
 pub mod snapshot;
 mod startup;
@@ -53,14 +54,17 @@ pub use membership::{
 };
 pub use progress::Progress;
 pub use raft_log::{LogReader, LogWriter};
+pub use repair::{NoResponse, RepairPeers, RepairReport, RepairSource, RepairStatus, Repairer};
 pub use snapshot::{SnapshotReceiver, SnapshotSource};
 pub use startup::{
     etcd_directory::{
         IMPORTED_FILE, IMPORTING_FILE, refuse_etcd_directory, refuse_unfinished_import,
     },
     in_place::{finish_recovery_in_place, recover_in_place},
-    open::{LOG_DIR, OpenError, OpenOptions, Parts, StartReport, open, open_with},
-    rebuild::{SetAside, condemn_store},
+    open::{LOG_DIR, OpenError, OpenOptions, Parts, StartReport, open, open_repairable, open_with},
+    rebuild::condemn_store,
     recover::{RecoverError, Recovery, recover},
+    salvage::recover_readable,
+    set_aside::SetAside,
     vacancy::{Directory, Seat, Vacancy},
 };

@@ -195,6 +195,9 @@ fn recover_command() -> Command {
         )
         .arg(directory("data-dir", "Data directory of the node"))
         .arg(directory("into", "New data directory; must be empty or not exist"))
+        .arg(Arg::new("accept-loss").long("accept-loss").action(ArgAction::SetTrue).help(
+            "Give up the keys that are damaged on this node, and list them. Use it only if no node has an intact copy",
+        ))
 }
 
 /// Returns the settings given as flags.

@@ -8,7 +8,8 @@ use std::{
 
 use clap::ArgMatches;
 use kv_client::join_command;
-use kv_replica::{Recovery, recover};
+use kv_replica::{OpenError, RecoverError, Recovery, recover, recover_readable};
+use kv_state::damage::name_keys;
 use lsm_store::vfs::{RealVfs, Vfs};
 
 use super::{exit, output};
@@ -19,10 +20,26 @@ pub(super) fn run(matches: &ArgMatches) -> exit::Code {
     let path = |name| matches.get_one::<PathBuf>(name).cloned();
     let (Some(from), Some(to)) = (path("data-dir"), path("into")) else { return exit::USAGE };
     let vfs: Arc<dyn Vfs> = Arc::new(RealVfs);
-    let recovery = match recover(&vfs, &from, &to, RandomState::new().hash_one(0)) {
-        Ok(recovery) => recovery,
+    let (seed, accepts_loss) = (RandomState::new().hash_one(0), matches.get_flag("accept-loss"));
+    let recovered = match accepts_loss {
+        true => recover_readable(&vfs, &from, &to, seed),
+        false => recover(&vfs, &from, &to, seed).map(|recovery| (recovery, Vec::new())),
+    };
+    let (recovery, lost) = match recovered {
+        Ok(recovered) => recovered,
         Err(error) => {
             output::narrate(&format!("error: {error}"));
+            if !accepts_loss
+                && matches!(
+                    error,
+                    RecoverError::Open(OpenError::Storage(_) | OpenError::Apply(_))
+                        | RecoverError::Copy { .. }
+                )
+            {
+                output::narrate(
+                    "if a table is damaged, use another node's data, or give up its keys with --accept-loss",
+                );
+            }
             return exit::REFUSED;
         }
     };
@@ -33,6 +50,12 @@ pub(super) fn run(matches: &ArgMatches) -> exit::Code {
         ));
     }
     output::narrate(&describe(&recovery));
+    for range in lost.chunks(1) {
+        let keys = name_keys(range);
+        output::narrate(&format!(
+            "warning: {keys} may be missing or outdated, and must be checked"
+        ));
+    }
     match start_command(&recovery, &to) {
         Ok(command) => output::out(&command),
         // Quoting fails only for a NUL byte, which no path contains.

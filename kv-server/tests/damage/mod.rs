@@ -18,6 +18,8 @@ use crate::{
     written,
 };
 
+mod together;
+
 #[path = "../../../lsm-store/tests/store/stamp.rs"]
 mod stamp;
 
@@ -71,6 +73,17 @@ fn flip(vfs: &MemVfs, file: &Path, rng: &mut SplitMix64) {
     let content = vfs.content(file).unwrap();
     let used = content.iter().rposition(|byte| *byte != 0).unwrap_or(0) as u64 + 1;
     vfs.flip(file, rng.below(used), 1 << rng.below(8)).unwrap();
+}
+
+/// Flips a bit in the last value in the log, which no table holds yet. Returns the file.
+fn flip_in_last_entries(vfs: &MemVfs) -> PathBuf {
+    let find = |file: PathBuf| {
+        let at = vfs.content(&file).unwrap().windows(8).rposition(|bytes| bytes == b"vvvvvvvv")?;
+        Some((file, at as u64))
+    };
+    let (file, at) = files_of(vfs, LOG).into_iter().rev().find_map(find).expect("a value");
+    vfs.flip(&file, at, 1).unwrap();
+    file
 }
 
 /// Flips a bit in every block of every table.
@@ -177,7 +190,7 @@ fn corrupt_table_fails_reads_until_repaired() {
         }
     }
     assert!(refused > 0, "some are in the tables");
-    // Overwriting those keys reads their previous values.
+    // Overwriting those keys reads their previous values. A driver without a repair stops the node.
     fill(&mut cluster, 1, 40);
     cluster.run(100);
     let failure = cluster.node(id).failure.clone();
@@ -246,7 +259,7 @@ fn node_with_lost_log_does_not_elect_stale_peer() {
                 vfs.unlink(segment).unwrap();
             }
         } else {
-            vfs.flip(&segments[0], 2000, 1).unwrap();
+            flip_in_last_entries(&vfs);
         }
         cluster.crash(leader, CrashPolicy::LOSE_UNSYNCED);
         cluster.cut.clear();
@@ -274,14 +287,16 @@ fn corrupt_log_keeps_tables() {
     let mut cluster = Cluster::with(3, 8, tune);
     fill(&mut cluster, 0, 300);
     cluster.run(500);
-    let durable = cluster.parts(2).applier.applied().durable;
+    let (durable, last) =
+        (cluster.parts(2).applier.applied().durable, cluster.status(2).last_index);
     cluster.crash(2, CrashPolicy::KEEP_ALL);
     let vfs = cluster.node(2).vfs.clone();
     vfs.flip(&files_of(&vfs, LOG)[0], 2000, 1).unwrap();
     cluster.start(2).unwrap();
     let report = cluster.parts(2).report.clone();
     assert!(durable > LogIndex(0) && report.durable == durable, "the tables are kept: {report:?}");
-    assert_eq!(report.last.index, durable, "the new log begins after them");
+    assert_eq!(report.last.index, last, "and so are the entries after them");
+    assert_eq!(cluster.status(2).quarantine, None, "nothing that it needs was lost");
     await_recovery(&mut cluster, 2, "with its tables");
 }
 
@@ -328,17 +343,18 @@ fn only_voter_keeps_its_only_copy() {
 
     let mut cluster = Cluster::with(1, 9, tune_short);
     fill(&mut cluster, 0, 300);
+    cluster.parts(1).log_writer.note_durable().unwrap();
     cluster.crash(1, CrashPolicy::KEEP_ALL);
     let whole = cluster.node(1).vfs.clone();
     for part in [LOG, STORE] {
         let disk = whole.fork();
-        let file = match part {
-            STORE => tables(&disk)[0].clone(),
-            _ => files_of(&disk, LOG)[0].clone(),
+        let file = if part == STORE {
+            let table = tables(&disk)[0].clone();
+            disk.flip(&table, disk.content(&table).unwrap().len() as u64 - 20, 1).unwrap();
+            table
+        } else {
+            flip_in_last_entries(&disk)
         };
-        let len = disk.content(&file).unwrap().len() as u64;
-        let damage = if part == STORE { len - 20 } else { 1000 };
-        disk.flip(&file, damage, 1).unwrap();
         cluster.node(1).vfs = disk.clone();
         let error = cluster.start(1).unwrap_err();
         assert!(matches!(error, OpenError::OnlyCopy { .. }), "{part}: {error}");

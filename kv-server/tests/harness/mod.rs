@@ -10,6 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use kv_replica::{NoResponse, OpenOptions, RepairPeers, RepairSource, Repairer};
 use kv_server::{
     identity,
     level::Level,
@@ -27,8 +28,8 @@ use raft_core::{
     Envelope, LogIndex, Membership, MembershipChange, Message, Micros, NodeId, NodeInfo, RoleKind,
 };
 use raft_rpc::{
-    Condition, Consistency, GetRequest, KeyRange, KeyValue, Projection, RangeRequest, Response,
-    SessionTag, WireError, WriteOperation, WriteRequest,
+    Condition, Consistency, GetRequest, KeyRange, KeyValue, Projection, RangeRequest,
+    RepairRequest, RepairResponse, Response, SessionTag, WireError, WriteOperation, WriteRequest,
 };
 
 pub(crate) const DIR: &str = "/data";
@@ -86,6 +87,8 @@ pub(crate) struct Node {
     pub(crate) stalls: bool,
     /// While set, no entries are applied.
     pub(crate) applies_nothing: bool,
+    /// The repair of a node in a [repairing](Cluster::repairing) cluster, and the time of its next round.
+    repair: Option<(Repairer, Option<u64>)>,
     log: Vec<LogJob>,
     apply: VecDeque<ApplyJob<u64>>,
     /// Reads that have a read index and wait for it to be applied.
@@ -108,6 +111,8 @@ pub(crate) struct Cluster {
     pub(crate) snapshot_interval_ms: u64,
     /// The results of snapshot transfers, with the receiving node.
     pub(crate) snapshot_events: Vec<(u64, SnapshotNews)>,
+    /// Whether nodes keep damaged tables and repair them, as in the server.
+    repairs: bool,
     wire: VecDeque<Envelope>,
     next_token: u64,
     seed: u64,
@@ -119,7 +124,17 @@ impl Cluster {
     }
 
     pub(crate) fn with(nodes: u64, seed: u64, tune: impl Fn(&mut ReplicaConfig)) -> Self {
+        Self::build(nodes, seed, false, tune)
+    }
+
+    /// Creates a cluster whose nodes run a [`Repairer`].
+    pub(crate) fn repairing(nodes: u64, seed: u64, tune: impl Fn(&mut ReplicaConfig)) -> Self {
+        Self::build(nodes, seed, true, tune)
+    }
+
+    fn build(nodes: u64, seed: u64, repairs: bool, tune: impl Fn(&mut ReplicaConfig)) -> Self {
         let mut cluster = Self {
+            repairs,
             nodes: BTreeMap::new(),
             now_ms: 1,
             responses: BTreeMap::new(),
@@ -153,6 +168,7 @@ impl Cluster {
             whole: Vec::new(),
             stalls: false,
             applies_nothing: false,
+            repair: None,
             log: Vec::new(),
             apply: VecDeque::new(),
             ready: Vec::new(),
@@ -186,13 +202,19 @@ impl Cluster {
 
     pub(crate) fn start(&mut self, id: u64) -> Result<(), OpenError> {
         let now = self.now();
-        let seed = self.seed;
+        let (seed, repairs) = (self.seed, self.repairs);
         let node = self.node(id);
         node.boots += 1;
         let vfs: Arc<dyn Vfs> = Arc::new(node.vfs.clone());
         let seed = seed * 1000 + node.boots;
-        let parts = replica::open(vfs, Path::new(DIR), &node.config, Executor::Inline, seed, now)?;
-        node.parts = Some(parts);
+        let (dir, inline) = (Path::new(DIR), Executor::Inline);
+        if repairs {
+            let options = OpenOptions::plain(inline, seed, now);
+            let (parts, repairer) = kv_replica::open_repairable(vfs, dir, &node.config, options)?;
+            (node.parts, node.repair) = (Some(parts), Some((repairer, Some(0))));
+        } else {
+            node.parts = Some(replica::open(vfs, dir, &node.config, inline, seed, now)?);
+        }
         node.failure = None;
         node.ready.clear();
         node.log.clear();
@@ -203,7 +225,7 @@ impl Cluster {
     pub(crate) fn crash(&mut self, id: u64, policy: CrashPolicy) {
         let seed = self.now_ms;
         let node = self.node(id);
-        node.parts = None;
+        (node.parts, node.repair) = (None, None);
         node.vfs.crash(policy, seed);
         self.wire.retain(|envelope| envelope.to.get() != id);
         self.snapshot_requests.retain(|(requester, _question)| *requester != id);
@@ -253,6 +275,7 @@ impl Cluster {
             self.deliver_snapshots();
             let ids: Vec<u64> = self.nodes.keys().copied().collect();
             for id in ids {
+                self.repair(id);
                 self.pump(id);
             }
         }
@@ -277,6 +300,26 @@ impl Cluster {
     pub(crate) fn input(&mut self, id: u64, input: ConsensusInput<u64>) {
         let now = self.now();
         self.parts(id).consensus.handle(now, input);
+    }
+
+    /// Runs a round of repair, if one is due.
+    fn repair(&mut self, id: u64) {
+        let (now, now_ms) = (self.now(), self.now_ms);
+        let Node { parts: Some(parts), repair: Some((_, due)), .. } = &self.nodes[&id] else {
+            return;
+        };
+        if !due.map_or_else(|| parts.state_reader.is_damaged(), |due| due <= now_ms) {
+            return;
+        }
+        let linked = self.nodes.values().filter(|other| !self.cut.contains(&(id, other.id)));
+        let sources = linked.filter_map(|it| Some((it.id, it.repair.as_ref()?.0.source())));
+        let mut peers = Peers(sources.collect());
+        let Node { parts: Some(parts), repair: Some((repairer, due)), .. } = self.node(id) else {
+            return;
+        };
+        let report = repairer.round(&parts.consensus.repair_status(), &mut peers);
+        *due = report.pause().map(|pause| now_ms + u64::try_from(pause.as_millis()).unwrap());
+        parts.consensus.on_repair(now, report);
     }
 
     /// Processes the outputs of a node until it is idle.
@@ -309,7 +352,10 @@ impl Cluster {
             }
             while !node.applies_nothing
                 && !parts.applier.waits_for_space()
-                && let Some(job) = node.apply.pop_front()
+                && let Some(job) = match node.repair {
+                    Some(_) => parts.applier.next_job(&mut node.apply),
+                    None => node.apply.pop_front(),
+                }
             {
                 is_idle = false;
                 let (done, responses) = parts.applier.handle(job);
@@ -448,6 +494,19 @@ impl Cluster {
             }
             other => unexpected(&other),
         }
+    }
+}
+
+/// The repair sources that a node can reach.
+struct Peers(BTreeMap<u64, RepairSource>);
+
+impl RepairPeers for Peers {
+    fn request(
+        &mut self,
+        to: NodeId,
+        request: RepairRequest,
+    ) -> Result<RepairResponse, NoResponse> {
+        Ok(self.0.get(&to.get()).ok_or(NoResponse::Unreachable)?.serve(request))
     }
 }
 

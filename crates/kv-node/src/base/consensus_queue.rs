@@ -101,11 +101,6 @@ impl<D: Driver> ConsensusQueue<D> {
         self.inbox.push(work);
     }
 
-    /// Enqueues several internal items with a single wake-up.
-    pub(crate) fn push_all(&self, work: impl IntoIterator<Item = D::Work>) {
-        self.inbox.push_all(work);
-    }
-
     /// See [`Inbox::push_lazily`].
     pub(crate) fn push_lazily(&self, work: D::Work) {
         self.inbox.push_lazily(work);

@@ -13,7 +13,7 @@ use kv_replica::{main_address, peer_addresses, url_address};
 use kv_state::level;
 use parking_lot::Mutex;
 use raft_core::{Membership, NodeId};
-use raft_rpc::{AdminRequest, Hello, Levels, Purpose, Response};
+use raft_rpc::{AdminRequest, ConnectError, Connection, Hello, Levels, Purpose, Response};
 use tokio::sync::watch;
 
 use self::{
@@ -79,6 +79,29 @@ impl ClusterHandle {
         let members = Some(&self.local.members).filter(|members| members.is_auto());
         let configured = members.and_then(|it| main_address(it.peer_urls()).ok());
         configured.or_else(|| cluster.address(self.local.id))
+    }
+
+    /// Connects to a member at the first of its known addresses that works, and spawns the connection's task.
+    pub(crate) async fn dial<C, F>(
+        &self,
+        to: NodeId,
+        connect: impl Fn(String) -> F,
+    ) -> Result<C, String>
+    where
+        F: Future<Output = Result<Connection<C>, ConnectError>>,
+    {
+        let peer = self.current().peer(to).cloned();
+        let mut failure = format!("the address of node {to} is not known");
+        for address in peer.into_iter().flat_map(|peer| peer.addresses) {
+            match connect(address).await {
+                Ok(connection) => {
+                    drop(tokio::spawn(connection.dispatch));
+                    return Ok(connection.client);
+                }
+                Err(error) => failure = error.to_string(),
+            }
+        }
+        Err(failure)
     }
 
     /// Returns this node's handshake for a connection of `purpose`.

@@ -2,16 +2,23 @@
 //!
 //! A potentially expensive command is measured first, off the apply thread, and rejected if it would stall other writes
 //! (see [`Footprint`]). Other commands may overtake it meanwhile.
+//!
+//! While the store is damaged, every command is checked for reads of the damaged keys. If no member has an intact copy, no
+//! node could apply such a command, or any entry after it.
 
 use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
 
+use bytes::Bytes;
 use kv_replica::Proposal;
 use kv_state::{Budget, Footprint, StateReader};
 use raft_rpc::WireError;
-use tokio::{sync::Semaphore, time::timeout_at};
+use tokio::{
+    sync::Semaphore,
+    time::{sleep, timeout_at},
+};
 
 use crate::{
     base::{
@@ -29,6 +36,10 @@ const FAST_LANE_THREADS: usize = 2;
 const QUEUE_BYTES: usize = 128 << 20;
 /// The memory that a waiting command takes beyond its own bytes.
 const TASK_BYTES: usize = 2 << 10;
+
+/// The time for which a command waits for the repair of its keys, and the interval between its checks.
+const REPAIR_TIME: Duration = Duration::from_secs(1);
+const REPAIR_POLL: Duration = Duration::from_millis(50);
 
 /// The queue and threads for measuring commands.
 #[derive(Debug)]
@@ -64,14 +75,16 @@ impl Preflight {
         deadline: Instant,
     ) {
         let mut cheap = Vec::with_capacity(proposals.len());
+        let is_damaged = self.state.is_damaged();
         for proposal in proposals {
-            let Some(footprint) = Footprint::of(&proposal.command) else {
+            let footprint = Footprint::of(&proposal.command);
+            if footprint.is_none() && !is_damaged {
                 cheap.push(proposal);
                 continue;
-            };
+            }
             let this = Arc::clone(self);
             drop(tokio::spawn(async move {
-                match this.admit(footprint, proposal.command.len(), deadline).await {
+                match this.admit(&proposal.command, footprint, deadline).await {
                     Ok(()) => this.enqueue(vec![proposal], deadline),
                     Err(error) => proposal.waiter.answer(Err(error)),
                 }
@@ -97,16 +110,18 @@ impl Preflight {
 
     async fn admit(
         self: &Arc<Self>,
-        footprint: Footprint,
-        command_bytes: usize,
+        command: &Bytes,
+        footprint: Option<Footprint>,
         deadline: Instant,
     ) -> Result<(), WireError> {
         let node = self.local.node();
-        let bytes = u32::try_from(command_bytes + TASK_BYTES).unwrap_or(u32::MAX);
+        let bytes = u32::try_from(command.len() + TASK_BYTES).unwrap_or(u32::MAX);
         let Ok(_queued) = self.queue.try_acquire_many(bytes) else { return Err(overloaded(node)) };
         // Leave time to commit and apply: a rejection is better than an unknown outcome.
         let timeout = deadline.saturating_duration_since(Instant::now()) * 3 / 4;
-        let (deadline, footprint) = (Instant::now() + timeout, Arc::new(footprint));
+        let deadline = Instant::now() + timeout;
+        self.await_readable(command, deadline).await?;
+        let Some(footprint) = footprint.map(Arc::new) else { return Ok(()) };
         for (lane, time) in [(&self.fast_lane, FAST_LANE_TIME), (&self.slow_lane, timeout)] {
             let Ok(Ok(_permit)) = timeout_at(deadline.into(), lane.acquire()).await else { break };
             let (this, footprint) = (Arc::clone(self), Arc::clone(&footprint));
@@ -117,12 +132,33 @@ impl Preflight {
             });
             match checked.await {
                 Ok(Err(WireError::Timeout { .. })) => {}
-                // The applier hits the same fault, and has the node repaired.
-                Ok(Err(WireError::Storage { .. })) => return Ok(()),
+                // The measurement has found new damage.
+                Ok(Err(WireError::Storage { .. })) => {
+                    return self.await_readable(command, deadline).await;
+                }
                 Ok(verdict) => return verdict,
                 Err(_cancelled) => return Err(WireError::ShuttingDown { node }),
             }
         }
         Err(WireError::Timeout { node })
+    }
+
+    /// Waits briefly until this node can read everything that a command needs.
+    async fn await_readable(&self, command: &Bytes, deadline: Instant) -> Result<(), WireError> {
+        let (node, deadline) = (self.local.node(), deadline.min(Instant::now() + REPAIR_TIME));
+        while self.state.is_damaged() {
+            let (state, command) = (self.state.clone(), command.clone());
+            let permit = self.fast_lane.acquire().await;
+            let checked = tokio::task::spawn_blocking(move || state.check_readable(&command)).await;
+            drop(permit);
+            match checked {
+                Ok(Err(_damaged)) if Instant::now() + REPAIR_POLL < deadline => {
+                    sleep(REPAIR_POLL).await
+                }
+                Ok(verdict) => return verdict,
+                Err(_cancelled) => return Err(WireError::ShuttingDown { node }),
+            }
+        }
+        Ok(())
     }
 }

@@ -67,19 +67,22 @@ pub(crate) struct Downstream {
     pub apply: Arc<Inbox<ApplyJob<Waiter>>>,
     pub fetch: Arc<Inbox<FetchJob>>,
     pub snapshots: Arc<Inbox<SnapshotWork>>,
+    /// Wakes the repair thread.
+    pub repair: Arc<Inbox<()>>,
     /// The damaged files, until the node has recovered everything.
     pub set_aside: SetAside,
 }
 
 impl Downstream {
     /// Creates empty inboxes. Their threads are started later.
-    pub(crate) fn new(set_aside: SetAside) -> Self {
+    pub(crate) fn new(set_aside: SetAside, repair: Arc<Inbox<()>>) -> Self {
         // No limits are needed, because the windows of consensus bound its output.
         Self {
             log: Arc::new(Inbox::new(Load::NONE, Load::NONE)),
             apply: Arc::new(Inbox::new(Load::NONE, Load::NONE)),
             fetch: Arc::new(Inbox::new(Load::NONE, Load::NONE)),
             snapshots: Arc::new(Inbox::new(Load::NONE, Load::NONE)),
+            repair,
             set_aside,
         }
     }
@@ -92,6 +95,7 @@ impl Drop for Downstream {
         self.apply.close();
         self.fetch.close();
         self.snapshots.close();
+        self.repair.close();
     }
 }
 
@@ -281,6 +285,9 @@ impl ConsensusDriver {
                 let (peers, leases) = (self.consensus.peers(), self.consensus.leases());
                 drop(reply.send(Replica { status, peers, leases }));
             }
+            // The caller may have ended.
+            Work::RepairStatus(reply) => drop(reply.send(self.consensus.repair_status())),
+            Work::Repair(report) => self.consensus.on_repair(now, report),
             Work::Stop => return true,
         }
         false

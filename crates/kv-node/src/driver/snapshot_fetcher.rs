@@ -130,7 +130,6 @@ async fn send_request(
     answer.map(|part| (part, client)).map_err(|refusal| refusal.to_string())
 }
 
-/// Dials a node at any of its known addresses.
 async fn connect(
     cluster: &ClusterHandle,
     connector: &dyn Connector,
@@ -139,18 +138,12 @@ async fn connect(
 ) -> Result<SnapshotsClient, String> {
     let ours = cluster.hello(Purpose::Snapshot);
     let options = ConnectOptions { max_frame_bytes, ..ConnectOptions::default() };
-    let peer = cluster.current().peer(to).cloned();
-    let mut failure = format!("the address of node {to} is not known");
-    for address in peer.into_iter().flat_map(|peer| peer.addresses) {
-        match connect_snapshots(connector, &address, &ours, to, &options).await {
-            Ok(connection) => {
-                drop(tokio::spawn(connection.dispatch));
-                return Ok(connection.client);
-            }
-            Err(error) => failure = error.to_string(),
-        }
-    }
-    Err(failure)
+    let (ours, options) = (&ours, &options);
+    cluster
+        .dial(to, |address| async move {
+            connect_snapshots(connector, &address, ours, to, options).await
+        })
+        .await
 }
 
 #[cfg(test)]

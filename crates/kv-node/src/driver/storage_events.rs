@@ -1,21 +1,20 @@
-//! Logs disk and storage engine events, and reports them to consensus.
+//! Logs disk and storage engine events, and reports them to consensus and to the repair thread.
 //!
 //! The log target is `kv_server::server::storage_events`.
 
-use std::{
-    fmt,
-    sync::{Arc, Weak},
-};
+use std::{fmt, sync::Arc};
 
 use kv_replica::{ConsensusInput, SetAside, Space, SpaceWatch};
 use lsm_store::events::{Event, EventSink, Listener};
-use parking_lot::Mutex;
 use raft_core::NodeId;
 
 use crate::{
-    base::local::LocalNode,
+    base::{
+        inbox::{Inbox, Load},
+        local::LocalNode,
+    },
     driver::capacity::Capacity,
-    handle::{ConsensusHandle, Queue, work::Work},
+    handle::{ConsensusHandle, work::Work},
 };
 
 const LOG_TARGET: &str = "kv_server::server::storage_events";
@@ -23,43 +22,14 @@ const LOG_TARGET: &str = "kv_server::server::storage_events";
 /// The listener for the engine's events.
 struct EngineListener {
     node: u64,
-    receiver: Mutex<Receiver>,
+    repair: Arc<Inbox<()>>,
 }
 
-#[derive(Default)]
-struct Receiver {
-    /// Weak, because the engine may outlive the node. It refers to the queue alone, because the node owns the engine,
-    /// and an engine thread could otherwise end up dropping the engine here.
-    inbox: Weak<Queue>,
-    /// Damage that was reported before the queue existed.
-    early: Vec<String>,
-}
-
-/// The engine events that must reach consensus.
-pub(crate) struct EngineEvents(Arc<EngineListener>);
-
-/// Returns the event sink for the engine, and its receiving end.
-pub(crate) fn listen(node: NodeId) -> (EventSink, EngineEvents) {
-    let receiver = Mutex::default();
-    let listener = Arc::new(EngineListener { node: node.get(), receiver });
-    (EventSink::new(Arc::<EngineListener>::clone(&listener)), EngineEvents(listener))
-}
-
-impl EngineEvents {
-    /// Starts forwarding events to consensus. If `is_same` is false, earlier events belong to an engine that was set
-    /// aside, and are discarded.
-    pub(crate) fn forward_to(self, consensus: &ConsensusHandle, is_same: bool) {
-        let mut receiver = self.0.receiver.lock();
-        receiver.inbox = Arc::downgrade(&consensus.queue);
-        if !is_same {
-            receiver.early.clear();
-        }
-        consensus.queue.push_all(receiver.early.drain(..).map(damaged));
-    }
-}
-
-const fn damaged(reason: String) -> Work {
-    Work::Input(ConsensusInput::Damaged(reason))
+/// Returns the event sink for the engine, and the inbox that it notifies of damage.
+pub(crate) fn listen(node: NodeId) -> (EventSink, Arc<Inbox<()>>) {
+    let repair = Arc::new(Inbox::new(Load::NONE, Load::NONE));
+    let listener = EngineListener { node: node.get(), repair: Arc::clone(&repair) };
+    (EventSink::new(Arc::new(listener)), repair)
 }
 
 impl fmt::Debug for EngineListener {
@@ -73,13 +43,8 @@ impl Listener for EngineListener {
         let node = self.node;
         // Other events are covered by metrics, or are of no use to an operator.
         if let Event::Damaged { file, offset, detail } = event {
-            let reason = format!("{} is damaged at byte {offset}: {detail}", file.display());
-            tracing::error!(target: LOG_TARGET, node, "{reason}");
-            let mut receiver = self.receiver.lock();
-            match receiver.inbox.upgrade() {
-                Some(inbox) => inbox.push(damaged(reason)),
-                None => receiver.early.push(reason),
-            }
+            tracing::error!(target: LOG_TARGET, node, "{} is damaged at byte {offset}: {detail}", file.display());
+            self.repair.push(());
         } else if let Event::JobFailed { job, error } = event {
             tracing::warn!(target: LOG_TARGET, node,
                 job,

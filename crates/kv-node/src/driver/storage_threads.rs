@@ -6,6 +6,7 @@
 //! 2. After a failure, a thread reports it to consensus and exits, and the node stops.
 
 use std::{
+    collections::VecDeque,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -40,6 +41,9 @@ const LOG_IDLE: Duration = Duration::from_millis(100);
 
 /// How often a full disk is measured again.
 const FULL_DISK: Duration = Duration::from_millis(500);
+
+/// How often entries are retried that wait for disk space or for a repair.
+const APPLY_RETRY: Duration = Duration::from_millis(50);
 
 /// The handles of the threads that wait for the disk.
 pub(crate) struct StorageThreads {
@@ -103,17 +107,14 @@ impl StorageThreads {
     /// Runs the apply thread. On exit it flushes the applied state, so that the next start replays little.
     pub(crate) fn run_apply(&self, jobs: &Inbox<ApplyJob<Waiter>>, mut applier: Applier) {
         applier.report_revisions();
-        let mut taken = Vec::new();
-        while jobs.take(&mut taken, None) == Taken::Open {
-            let is_single = taken.len() == 1;
-            for job in taken.drain(..) {
+        let (mut taken, mut queue) = (Vec::new(), VecDeque::new());
+        while jobs.take(&mut taken, (!queue.is_empty()).then(|| Instant::now() + APPLY_RETRY))
+            == Taken::Open
+        {
+            queue.extend(taken.drain(..));
+            let is_single = queue.len() == 1;
+            while let Some(job) = applier.next_job(&mut queue) {
                 let adopts = matches!(job, ApplyJob::Adopt { .. }).then(Instant::now);
-                while applier.waits_for_space() {
-                    if self.local.lifecycle.has_ended_within(FULL_DISK) {
-                        // The log holds the entries.
-                        return;
-                    }
-                }
                 let begun = Instant::now();
                 if let ApplyJob::Entries { waiters, .. } = &job {
                     waiters.iter().for_each(|it| it.waiter.reached(Stage::Agreed, begun));
@@ -160,7 +161,9 @@ impl StorageThreads {
                 }
             }
         }
+        // The log holds the entries that are still waiting.
         if self.local.lifecycle.failure().is_none()
+            && !applier.waits_for_space()
             && let Err(reason) = applier.close()
         {
             tracing::warn!(target: LOG_TARGET, %reason, "the last flush failed; the log holds everything");

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use kv_replica::{
-    ConsensusInput, Proposal, ReplicaStatus,
+    ConsensusInput, Proposal, RepairReport, RepairStatus, ReplicaStatus,
     roll_call::{Call, CallOutcome, CallResponse},
 };
 use raft_core::{Envelope, LogIndex, NodeId, SnapshotMeta};
@@ -59,6 +59,10 @@ pub(crate) enum Work {
     },
     /// A request to stop the thread.
     Stop,
+    /// A request for the input of a round of repair.
+    RepairStatus(oneshot::Sender<RepairStatus>),
+    /// The result of a round of repair.
+    Repair(RepairReport),
 }
 
 /// A step of the roll call, with the destination of its result.

@@ -192,7 +192,7 @@ fn storage_alarms(replica: &ReplicaStatus) -> Vec<String> {
     let mut alarms = Vec::new();
     if let Some(damage) = &replica.damage {
         alarms.push(format!(
-            "{damage}; no other voter has the data: restore a backup, or use `lsmctl repair`"
+            "{damage}, and no reachable member has an intact copy: start the members that are down, restore a backup, or give up these keys with `kv-server recover --accept-loss`"
         ));
     }
     if !replica.is_whole {

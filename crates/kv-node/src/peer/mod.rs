@@ -11,7 +11,8 @@ use kv_replica::{PeerPins, PeerRefused};
 use raft_core::NodeId;
 use raft_rpc::{
     DELIVER_ANSWER_DELAY, Forward as _, FrameError, Hello, Io, Peer as _, Port, Purpose, Refusal,
-    Refused, Snapshots as _, serve, serve_with_delay, server_transport, tls::Certificate,
+    Refused, Repairs as _, Snapshots as _, serve, serve_with_delay, server_transport,
+    tls::Certificate,
 };
 
 use self::{
@@ -21,6 +22,7 @@ use self::{
 use crate::{
     cluster::{admission::check_peer, tls::Known},
     config::server::FrameLimits,
+    driver::repair::{REPAIR_REQUESTS_MAX, RepairService},
     driver::snapshots::{SNAPSHOT_REQUESTS_MAX, SnapshotServer},
     handle::work::Work,
     monitor::Monitor,
@@ -35,6 +37,7 @@ pub struct PeerPort {
     monitor: Arc<Monitor>,
     pins: PeerPins,
     snapshots: SnapshotServer,
+    repairs: RepairService,
     frames: FrameLimits,
     processes: PeerProcesses,
 }
@@ -44,9 +47,10 @@ impl PeerPort {
         monitor: Arc<Monitor>,
         pins: PeerPins,
         snapshots: SnapshotServer,
+        repairs: RepairService,
         frames: FrameLimits,
     ) -> Self {
-        Self { monitor, pins, snapshots, frames, processes: PeerProcesses::default() }
+        Self { monitor, pins, snapshots, repairs, frames, processes: PeerProcesses::default() }
     }
 
     /// Returns this node's handshake, which is the same on both ports.
@@ -167,6 +171,17 @@ impl PeerPort {
                     transport,
                     self.snapshots.service(from).serve(),
                     SNAPSHOT_REQUESTS_MAX,
+                    |_request| None,
+                    stop,
+                )
+                .await
+            }
+            Purpose::Repair => {
+                let transport = server_transport(io, version, self.frames.peer);
+                serve(
+                    transport,
+                    self.repairs.clone().serve(),
+                    REPAIR_REQUESTS_MAX,
                     |_request| None,
                     stop,
                 )

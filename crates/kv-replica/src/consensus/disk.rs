@@ -13,6 +13,7 @@ use crate::{
     },
     io::{Outputs, ReplicaFailure},
     membership::is_only_voter,
+    repair::Condition,
 };
 
 /// The size up to which an append is still accepted on a nearly full disk.
@@ -80,7 +81,8 @@ impl<W> Consensus<W> {
 
     /// Returns whether writes that add data are admitted. A non-leader admits them, since the core redirects them.
     pub fn admission(&self) -> Admission {
-        if self.role.role != RoleKind::Leader {
+        // `self.role` lags until the next flush, and a node that was just elected already takes proposals.
+        if self.role.role != RoleKind::Leader && self.raft.status().role != RoleKind::Leader {
             return Admission::Open;
         }
         let own =
@@ -148,7 +150,7 @@ impl<W> Consensus<W> {
         let is_only_copy =
             is_only_voter(status.membership, self.node_id) && status.base.index > LogIndex(0);
         if is_only_copy {
-            self.damage.get_or_insert(reason);
+            self.repair.condition = Condition::Unreadable(reason);
         } else {
             self.fail(ReplicaFailure::Damaged { reason });
         }

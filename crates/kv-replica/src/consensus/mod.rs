@@ -21,6 +21,7 @@ mod lease_requests;
 mod leases;
 mod pending;
 mod reconfigure;
+mod repair;
 mod report;
 pub(crate) mod status;
 mod upgrade;
@@ -49,7 +50,7 @@ use raft_core::{
 use self::{
     backlog::Backlog, cluster_clock::ClusterClock, flush_policy::FlushPolicy,
     history::HistoryPolicy, lease_requests::LeaseRequest, leases::LeaseKeeper, pending::Pending,
-    wall_clock::WallClock,
+    repair::Repair, wall_clock::WallClock,
 };
 use crate::{
     capacity::{
@@ -129,8 +130,7 @@ pub struct Consensus<W> {
     full_peers: BTreeMap<NodeId, (Micros, DiskReport)>,
     /// Whether disk space is low, in which case history is compacted early.
     is_short: bool,
-    /// Damage to the engine that no other node could repair.
-    damage: Option<String>,
+    repair: Repair,
     quarantine: Option<Quarantine>,
     is_whole: bool,
     whole_reported: bool,
@@ -223,7 +223,7 @@ impl<W> Consensus<W> {
             quota: Quota::default(),
             full_peers: BTreeMap::new(),
             is_short: false,
-            damage: None,
+            repair: Repair::default(),
             quarantine,
             is_whole: parts.is_whole,
             whole_reported: parts.is_whole,
@@ -334,6 +334,7 @@ impl<W> Consensus<W> {
             self.propose_queued(now);
             self.read_queued(now);
             self.raft.set_restore_allowance(if self.is_short { 0 } else { self.restore_allowance });
+            self.continue_repair(now, out);
             self.raft.flush(now, &mut self.effects);
             let mut effects = std::mem::take(&mut self.effects);
             for effect in effects.drain() {
@@ -418,7 +419,9 @@ impl<W> Consensus<W> {
             Some(self.on_disk_report(report))
         } else if let Some(full) = self.space_error_for(&proposal.command) {
             Some(full)
-        } else if self.waiting_proposals() >= self.waiting_proposals_max {
+        } else if self.waiting_proposals() >= self.waiting_proposals_max
+            || self.leads_without_state()
+        {
             Some(self.overloaded())
         } else {
             match command::validate(proposal.command.clone()) {
@@ -439,6 +442,7 @@ impl<W> Consensus<W> {
         let input = match news {
             SnapshotNews::Progress { id, at } => {
                 self.received = Some(at);
+                self.repair.is_donor_able = true;
                 Input::SnapshotProgress { id, at }
             }
             SnapshotNews::Staged { id, meta, .. } => Input::SnapshotStaged { id, meta },
@@ -500,11 +504,7 @@ impl<W> Consensus<W> {
                 out.log.push(LogJob::Quarantine { seq, quarantine });
             }
             Effect::InstallSnapshot { seq, ballot, meta, .. } => {
-                // The pending entries are either in the snapshot or lost, and will not be applied individually.
-                let unknown = self.outcome_unknown();
-                let passed_over = self.pending.take_all();
-                self.rejected.extend(passed_over.into_iter().map(|w| (w, unknown.clone())));
-                self.received = None;
+                self.pass_over_pending();
                 self.backlog.on_snapshot(meta.pos.index);
                 out.log.push(LogJob::Install { seq, ballot, meta });
             }
@@ -512,8 +512,19 @@ impl<W> Consensus<W> {
                 out.snapshot.push(SnapshotJob::Fetch { id, from, at_least });
             }
             Effect::DiscardSnapshot { id } => out.snapshot.push(SnapshotJob::Discard { id }),
-            Effect::AdoptSnapshot { at } => out.apply.push(ApplyJob::Adopt { at }),
+            Effect::AdoptSnapshot { at } => {
+                self.pass_over_pending();
+                out.apply.push(ApplyJob::Adopt { at });
+            }
         }
+    }
+
+    /// Fails the waiters of the pending entries, which a snapshot may keep from being applied individually.
+    fn pass_over_pending(&mut self) {
+        let unknown = self.outcome_unknown();
+        let passed_over = self.pending.take_all();
+        self.rejected.extend(passed_over.into_iter().map(|waiter| (waiter, unknown.clone())));
+        self.received = None;
     }
 
     /// Returns the highest stamp in the log.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use raft_core::{Raft, RoleKind};
 
 use super::Consensus;
-use crate::consensus::status::ReplicaStatus;
+use crate::{consensus::status::ReplicaStatus, repair::Condition};
 
 impl<W> Consensus<W> {
     /// Returns the replica's status. Allocates, so avoid calling it per request.
@@ -29,11 +29,14 @@ impl<W> Consensus<W> {
             waiting_reads: self.waiting_reads(),
             failure: self.failure.as_ref().map(ToString::to_string),
             quarantine: self.quarantine,
-            is_whole: self.is_whole,
+            is_whole: self.is_whole && self.repair.condition != Condition::Repairing,
             lease_until: raft.lease_until,
             space: self.space,
             is_over_quota: self.quota.exceeded().is_some() || self.imposed_limit.is_some(),
-            damage: self.damage.clone(),
+            damage: match &self.repair.condition {
+                Condition::Unreadable(reason) => Some(reason.clone()),
+                Condition::Intact | Condition::Repairing => None,
+            },
             is_stalled: self.raft.is_apply_stalled()
                 || raft.oldest_write_at.is_some_and(|at| at.after(self.persist_stall) < self.now),
         }

@@ -50,7 +50,7 @@ pub struct ReplicaStatus {
     pub space: Option<Space>,
     /// Whether the data takes more than its quota.
     pub is_over_quota: bool,
-    /// Damage to the engine that was not set aside, because no other node has the data.
+    /// Damage to the engine that no reachable node can repair.
     pub damage: Option<String>,
     /// Whether a log write, or the apply of committed entries, has taken longer than `raft.disk-stall`.
     pub is_stalled: bool,

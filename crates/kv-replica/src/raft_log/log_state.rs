@@ -75,9 +75,15 @@ impl LogState {
 
     /// Returns an empty log based at the committed index `upto`, or `None` if this log has no entry or no membership
     /// there.
-    pub(super) fn emptied_after(mut self, upto: LogIndex) -> Option<Self> {
-        self.base = self.position(upto)?;
-        self.last = self.base;
+    pub(super) fn emptied_after(self, upto: LogIndex) -> Option<Self> {
+        let base = self.position(upto)?;
+        self.restarted_at(base)
+    }
+
+    /// Returns an empty log based at the committed position `base`, or `None` if this log has no membership there.
+    pub(crate) fn restarted_at(mut self, base: LogPos) -> Option<Self> {
+        let upto = base.index;
+        (self.base, self.last) = (base, base);
         self.commit_hint = upto;
         self.terms.clear();
         self.memberships.retain(|(index, _)| *index <= upto);

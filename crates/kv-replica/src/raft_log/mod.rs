@@ -2,8 +2,8 @@
 //!
 //! * [`LogWriter`] appends and syncs, [`LogReader`] loads old entries, and `recovery` opens the log.
 //! * `record` encodes records, `log_state` accumulates their state, and `entry_index` locates entries.
-//! * `segment_heads` finds removable segments, `ballot_file` keeps a second copy of the ballot, and `salvage` reads
-//!   the intact parts of a damaged log.
+//! * `segment_heads` finds removable segments, `ballot_file` and `summary_file` keep second copies of the ballot
+//!   and the membership, and `salvage` reads the intact parts of a damaged log.
 //!
 //! Invariants:
 //! 1. Units are appended in the order the core issued them, and a prefix of them is reported durable after each sync.
@@ -35,6 +35,7 @@ mod segment_heads;
 #[cfg(test)]
 mod space_tests;
 mod spare;
+pub(crate) mod summary_file;
 #[cfg(test)]
 mod tests;
 mod writer;

@@ -25,6 +25,7 @@ use crate::raft_log::{
         encode_write_into,
     },
     segment_heads::SegmentHeads,
+    summary_file::SummaryFile,
 };
 
 /// The writer that appends to the log and syncs it. Owned by one thread.
@@ -51,6 +52,8 @@ pub struct LogWriter {
     payload: Vec<u8>,
     /// The identity, whose feature level selects the journal's file format.
     identity: Option<IdentityFile>,
+    /// The second copy of the membership. A replacement log has none until it is in place.
+    summary: Option<SummaryFile>,
     /// The first write failure. Units that were already in flight fail with the same reason.
     failed: Option<String>,
     /// Keeps the directory locked for as long as the log can be written.
@@ -102,6 +105,7 @@ impl LogWriter {
             obsolete_below: None,
             payload: Vec::new(),
             identity: None,
+            summary: None,
             failed: None,
             _lock: lock,
         }
@@ -148,6 +152,11 @@ impl LogWriter {
     /// Makes later units use the file format of the feature level in `identity`.
     pub(crate) fn follow(&mut self, identity: IdentityFile) {
         self.identity = Some(identity);
+    }
+
+    /// Keeps `summary` up to date from now on.
+    pub(crate) fn summarize_in(&mut self, summary: SummaryFile) -> Result<(), Error> {
+        self.summary.insert(summary).update(&self.state)
     }
 
     /// Returns whether jobs are waiting for disk space.
@@ -351,6 +360,9 @@ impl LogWriter {
 
     fn sync(&mut self) -> Result<(), Error> {
         self.journal.sync_if_room()?;
+        if let Some(summary) = &mut self.summary {
+            summary.update(&self.state)?;
+        }
         for AppendedRecord { address, truncate_from, entries, bytes } in self.unsynced.drain(..) {
             self.index.insert(address, truncate_from, entries, bytes);
         }

@@ -5,4 +5,6 @@ pub(crate) mod in_place;
 pub(crate) mod open;
 pub(crate) mod rebuild;
 pub(crate) mod recover;
+pub(crate) mod salvage;
+pub(crate) mod set_aside;
 pub(crate) mod vacancy;

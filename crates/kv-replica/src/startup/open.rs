@@ -6,6 +6,7 @@
 //! DIR/BOOTSTRAP   how a node with `node.peers` got its ids (`vacancy.rs`)
 //! DIR/PEERS       the peers' pinned storage ids
 //! DIR/BALLOT      a copy of the log's last ballot
+//! DIR/SUMMARY     a copy of the log's memberships and quarantine
 //! DIR/raft-log/   the replicated log; the name `log` is left free for diagnostic logs
 //! DIR/store/      the engine; its `incoming` holds a snapshot that is being received
 //! DIR/snapshot/   a snapshot for peers to fetch; removed at every start
@@ -16,9 +17,9 @@
 //! 2. Open the log and the engine, each bound to the storage id. Check that log base ≤ engine position ≤ last log
 //!    index and commit hint ≤ last log index; each mismatch has its own error. If the log starts after a snapshot
 //!    that the engine has not adopted yet, the engine adopts it first.
-//! 3. Replay (engine position, commit hint] into the state machine.
-//! 4. Start consensus with commit = applied = max(commit hint, engine position).
-//! 5. If any step found damage, set the damaged files aside and restart at step 2 (`rebuild.rs`).
+//! 3. Replay (engine position, commit hint] into the state machine, up to the first entry that needs damaged data.
+//! 4. Start consensus. If the engine is behind the log's base, consensus runs without it until a snapshot arrives.
+//! 5. If any step failed because of damage, set the damaged part aside and restart at step 2 (`rebuild.rs`).
 //!
 //! Startup is idempotent: it writes only missing data, so a crash at any point leads to the same state.
 
@@ -37,6 +38,7 @@ use kv_state::{
 };
 use lsm_store::{
     Executor, IncomingSnapshot, Options,
+    events::EventSink,
     vfs::{Vfs, VfsLock, create_dir_durable},
 };
 use raft_core::{LogIndex, LogPos, Membership, Micros, NodeId, Raft, Recovered, StartError, codec};
@@ -47,13 +49,17 @@ use crate::{
     consensus::{Consensus, ConsensusParts, backlog::Backlog},
     fd_budget::Shares,
     io::ConsensusInput,
-    membership::peer_pins::PeerPins,
-    raft_log::{self, LogOptions, LogReader, LogState, LogWriter, OpenedLog},
+    membership::{is_only_voter, peer_pins::PeerPins},
+    raft_log::{
+        self, LogOptions, LogReader, LogState, LogWriter, OpenedLog, summary_file::SummaryFile,
+    },
+    repair::{PATCH_FILE, RepairSource, Repairer},
     snapshot::{SnapshotReceiver, SnapshotSource},
     startup::{
         etcd_directory::refuse_etcd_directory,
         in_place::RECOVERED_DIR,
-        rebuild::{Damaged, SetAside, check_diverged, clear_diverged, finish_log_swap},
+        rebuild::{Damaged, check_diverged, finish_log_swap},
+        set_aside::SetAside,
         vacancy::BootstrapFile,
     },
 };
@@ -186,7 +192,8 @@ pub enum OpenError {
     },
 }
 
-/// Opens the replica in `data_dir`, formatting an empty directory.
+/// Opens the replica in `data_dir`, formatting an empty directory. An engine with a damaged table is set aside and
+/// replaced as a whole; see [`open_repairable`] for the alternative.
 ///
 /// Blocks on disk I/O: it reads the whole log once and applies the entries that are committed but not flushed.
 /// `seed` determines election timeouts and new storage ids, so draw a fresh one from the operating system at each
@@ -202,12 +209,7 @@ pub fn open<W>(
     seed: u64,
     now: Micros,
 ) -> Result<Parts<W>, OpenError> {
-    open_with(
-        vfs,
-        data_dir,
-        config,
-        OpenOptions { executor, compaction_threads: 1, seed, now, audit: AuditScope::Off },
-    )
+    open_with(vfs, data_dir, config, OpenOptions::plain(executor, seed, now))
 }
 
 /// The arguments of [`open_with`].
@@ -225,6 +227,14 @@ pub struct OpenOptions {
     pub audit: AuditScope,
 }
 
+impl OpenOptions {
+    /// Returns the options with one compaction thread and no auditing.
+    #[must_use]
+    pub const fn plain(executor: Executor, seed: u64, now: Micros) -> Self {
+        Self { executor, compaction_threads: 1, seed, now, audit: AuditScope::Off }
+    }
+}
+
 /// Like [`open`], with auditing.
 ///
 /// # Errors
@@ -234,6 +244,44 @@ pub fn open_with<W>(
     data_dir: &Path,
     config: &ReplicaConfig,
     options: OpenOptions,
+) -> Result<Parts<W>, OpenError> {
+    open_as(vfs, data_dir, config, options, Engine::Intact)
+}
+
+/// Like [`open_with`], but keeps an engine with damaged tables in use. The driver must run the [`Repairer`], and take
+/// its apply jobs through [`Applier::next_job`].
+///
+/// # Errors
+/// As for [`open`].
+pub fn open_repairable<W>(
+    vfs: Arc<dyn Vfs>,
+    data_dir: &Path,
+    config: &ReplicaConfig,
+    options: OpenOptions,
+) -> Result<(Parts<W>, Repairer), OpenError> {
+    let parts = open_as(vfs, data_dir, config, options, Engine::Repairable)?;
+    let (state, log) = (parts.state_reader.clone(), parts.log_reader.clone());
+    let source = RepairSource::new(state, log, parts.set_aside.clone());
+    Ok((parts, Repairer::new(source, data_dir.join(PATCH_FILE))))
+}
+
+/// The engine that a replica is opened with.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Engine<'a> {
+    /// The one in the data directory, unless a table is damaged.
+    Intact,
+    /// The one in the data directory, even with damaged tables.
+    Repairable,
+    /// The one in this directory, which was salvaged from the node's own.
+    Salvaged(&'a Path),
+}
+
+pub(crate) fn open_as<W>(
+    vfs: Arc<dyn Vfs>,
+    data_dir: &Path,
+    config: &ReplicaConfig,
+    options: OpenOptions,
+    engine: Engine<'_>,
 ) -> Result<Parts<W>, OpenError> {
     let (node_id, seed) = (config.node_id, options.seed);
     refuse_etcd_directory(&*vfs, data_dir)?;
@@ -251,15 +299,15 @@ pub fn open_with<W>(
     let identity = IdentityFile::new(Arc::clone(&vfs), data_dir, identity, newest);
     let peer_pins = PeerPins::open(Arc::clone(&vfs), data_dir)?;
     finish_log_swap(&*vfs, data_dir)?;
-    let mut mended = Vec::new();
+    let (mut mended, mut may_retry) = (Vec::new(), engine == Engine::Repairable);
     loop {
-        let context = OpenContext { vfs: &vfs, data_dir, config, lock: &lock, options };
+        let context = OpenContext { vfs: &vfs, data_dir, config, lock: &lock, options, engine };
         let opened = check_diverged(&*vfs, data_dir)
             .and_then(|()| context.open_parts(&identity, peer_pins.clone()));
         let damage = match opened {
             Ok(mut parts) => {
                 bootstrap.spend(&*vfs, data_dir)?;
-                parts.report.mended = mended;
+                parts.report.mended.splice(..0, mended);
                 return Ok(parts);
             }
             Err(error) => error,
@@ -271,8 +319,10 @@ pub fn open_with<W>(
         let (vfs, lock) = (&vfs, &lock);
         let identity = &identity.get();
         let damaged = Damaged { vfs, dir: data_dir, config, identity, lock, seed };
-        mended.push(damaged.repair(damage)?);
-        clear_diverged(&**vfs, data_dir)?;
+        // A replay that runs into damage records it, so the next one stops short of it.
+        if damaged.damaged_part(&damage) != Some(STORE_DIR) || !std::mem::take(&mut may_retry) {
+            mended.push(damaged.repair(damage)?);
+        }
     }
 }
 
@@ -283,6 +333,7 @@ struct OpenContext<'a> {
     config: &'a ReplicaConfig,
     lock: &'a Arc<dyn VfsLock>,
     options: OpenOptions,
+    engine: Engine<'a>,
 }
 
 impl OpenContext<'_> {
@@ -292,7 +343,7 @@ impl OpenContext<'_> {
         identity_file: &IdentityFile,
         peer_pins: PeerPins,
     ) -> Result<Parts<W>, OpenError> {
-        let Self { vfs, data_dir, config, lock, options } = *self;
+        let Self { vfs, data_dir, config, lock, options, engine } = *self;
         let OpenOptions { executor, compaction_threads, seed, now, audit } = options;
         let (node_id, identity) = (config.node_id, &identity_file.get());
         let formatted = identity.state == DirectoryState::Formatting;
@@ -304,13 +355,31 @@ impl OpenContext<'_> {
         let Some(log) = opened else {
             return Err(IdentityError::LogLost { dir: data_dir.to_owned() }.into());
         };
-        let store_options = Options { compaction_threads, ..store_options(config, identity, seed) };
-        let home = StoreHome::new(Arc::clone(vfs), &data_dir.join(STORE_DIR));
-        let store = home.open(store_options, executor, log.state.base)?;
+        let (base, own_dir) = (log.state.base, data_dir.join(STORE_DIR));
+        // A log that starts at index 1 rebuilds the engine without any peer.
+        let refuse_damaged = engine != Engine::Repairable || base.index == LogIndex(0);
+        let store_options =
+            Options { compaction_threads, refuse_damaged, ..store_options(config, identity, seed) };
+        let store_dir = if let Engine::Salvaged(dir) = engine { dir } else { &own_dir };
+        let home = StoreHome::new(Arc::clone(vfs), store_dir);
+        let store = home.open(store_options.clone(), executor, base)?;
         let durable = LogIndex(store.now().durable_position().index);
-        if durable < log.state.base.index {
-            let (dir, base) = (data_dir.to_owned(), log.state.base);
-            return Err(OpenError::SnapshotMissing { dir, base, applied: durable });
+        let membership = match log.state.memberships.last() {
+            Some((_index, membership)) => Arc::clone(membership),
+            None => Arc::new(Membership::unknown()),
+        };
+        let is_state_lost = durable < base.index;
+        let mut mended = Vec::new();
+        if is_state_lost {
+            let missing =
+                OpenError::SnapshotMissing { dir: data_dir.to_owned(), base, applied: durable };
+            if !config.raft.quarantine || is_only_voter(&membership, node_id) {
+                return Err(missing);
+            }
+            // An empty engine is the result of a repair that was already reported.
+            if durable > LogIndex(0) {
+                mended.push(format!("{missing}; the data is recovered from the other nodes"));
+            }
         }
         check_consistent(&log.state, durable)?;
         let source_dir = data_dir.join(SNAPSHOT_DIR);
@@ -320,24 +389,26 @@ impl OpenContext<'_> {
             Applier::open(node_id.get(), store.clone(), &config.limits, identity_file.clone())?;
         applier.set_audit_scope(audit);
         applier.set_event_cache_bytes(config.storage.recent_writes_bytes());
-        let replayed_bytes = replay(&log, &mut applier, config)?;
+        let replayed_bytes = if is_state_lost { 0 } else { replay(&log, &mut applier, config)? };
         if formatted {
             identity_file.set_ready()?;
         }
 
         let OpenedLog { mut writer, reader, state, bytes, torn_tail } = log;
         writer.follow(identity_file.clone());
+        writer.summarize_in(SummaryFile::new(Arc::clone(vfs), data_dir))?;
         let applied = applier.applied();
         let partial = partial_snapshot(&home, applied.index)?;
+        let logged_after = applied.index.max(base.index);
         let (backlog, unapplied_bytes) =
-            read_backlog(&reader, applied.index, state.last.index, config)?;
+            read_backlog(&reader, logged_after, state.last.index, config)?;
         let recovered = Recovered {
             ballot: state.ballot,
             base: state.base,
             terms: state.terms,
             last: state.last,
             commit_hint: state.commit_hint,
-            applied: applied.index,
+            applied: logged_after,
             unapplied_bytes,
             log_bytes: bytes,
             quarantine: state.quarantine,
@@ -346,19 +417,22 @@ impl OpenContext<'_> {
         let raft_seed = boot_seed(seed, node_id, "election timeouts");
         let mut raft = Raft::new(node_id, config.raft.clone(), recovered, raft_seed, now)?;
         raft.transfer_when_apply_stalls();
-        let membership = match state.memberships.last() {
-            Some((_index, membership)) => Arc::clone(membership),
-            None => Arc::new(Membership::unknown()),
-        };
+        if is_state_lost {
+            raft.mark_state_lost();
+        }
         let report = StartReport {
             formatted,
             last: state.last,
             durable,
             replayed: applied.index.0 - durable.0,
             torn_tail,
-            mended: Vec::new(),
+            mended,
         };
-        let set_aside = SetAside::new(Arc::clone(vfs), data_dir);
+        // Further damage in an engine that is set aside is no news.
+        let lenient =
+            Options { refuse_damaged: false, events: EventSink::default(), ..store_options };
+        let set_aside =
+            SetAside::new(Arc::clone(vfs), data_dir, lenient, (identity.store_id(LOG_DIR), base));
         let mut consensus = Consensus::new(
             ConsensusParts {
                 node_id,
@@ -377,7 +451,7 @@ impl OpenContext<'_> {
                 linger_max: config.raft.commit_delay * 2,
                 newest_level: config.newest_level,
                 level: identity.level,
-                is_whole: state.quarantine.is_none() && !set_aside.exists()?,
+                is_whole: state.quarantine.is_none() && !is_state_lost && !set_aside.exists()?,
             },
             now,
         );
@@ -436,8 +510,6 @@ pub(crate) fn store_options(config: &ReplicaConfig, identity: &Identity, seed: u
         scrub_bytes_per_second: config.storage.scrub_bytes_per_second,
         events: config.storage.events.clone(),
         max_open_files: Shares::now().tables,
-        // A replica that cannot read all of its state cannot apply commands to it.
-        refuse_damaged: true,
         ..defaults
     }
 }
@@ -526,8 +598,12 @@ fn replay(
     while next <= end {
         config.progress.set(LogIndex(next.0 - 1 - begin.0), LogIndex(end.0 - begin.0));
         let entries = log.reader.fetch(next, end, config.storage.replay_chunk_bytes)?;
+        let entries = &entries[..applier.readable_prefix(&entries)];
+        if entries.is_empty() {
+            break;
+        }
         bytes += entries.iter().map(|entry| codec::encoded_len(entry) as u64).sum::<u64>();
-        applier.apply::<()>(&entries, &[])?;
+        applier.apply::<()>(entries, &[])?;
         next = applier.applied().index.next();
     }
     Ok(bytes)

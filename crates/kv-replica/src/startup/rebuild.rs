@@ -1,85 +1,58 @@
-//! Repairs damage at startup: the damaged part is set aside, and the node recovers the data from its peers.
+//! Handles the damage that prevents a start: the unusable part is set aside, and everything intact stays in use.
 //!
 //! ```text
-//! damaged       condition                          repair
+//! unusable      condition                          repair
 //! engine        the log starts at index 1          new engine; the whole log is replayed
-//! engine        the log was compacted              new engine and new log
-//! log           the engine is intact, and the log  new log, based at the engine's position
-//!               is readable at its position
+//! engine        the log was compacted              new engine, until a snapshot from any member replaces it
+//! log           the engine is intact, and the      new log with the intact entries after the engine's position
+//!               membership at its position known
 //! log           otherwise                          new engine and new log
 //! log, ballot                                      none: the node's votes are lost, so it refuses to start
 //! ```
 //!
-//! 1. A new log stays in quarantine ([`raft_core::Quarantine`]) until it holds everything that the old one had or, if
-//!    that is unknown, until an entry of a later term is committed.
-//! 2. Nothing is set aside unless the cluster has another voter to recover the data from.
+//! Damaged tables do not prevent a start; see `crate::repair`.
+//!
+//! 1. A new log that lacks entries stays in quarantine ([`raft_core::Quarantine`]) until it holds everything that the
+//!    old one had or, if that is unknown, until an entry of a later term is committed.
+//! 2. Nothing that is still needed is set aside unless the cluster has another voter to recover the data from.
 //! 3. Nothing is set aside if a newer release wrote any of it, because that release can read it.
 //! 4. Damaged files move to a unique name in `damaged/`, and stay there until the node has recovered.
 //! 5. The next start resumes after a crash at any point: the new log is complete before the old one is moved away, and
 //!    is then renamed. Any other intermediate state is repaired like the damage itself.
 
-use std::{
-    io,
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{io, path::Path, sync::Arc};
 
 use kv_state::{
     ApplyError,
     damage::damaged_file,
     identity::{Identity, IdentityError},
-    jobs::FetchError,
+    jobs::{FetchError, LogDone, LogJob},
     small_file::{self, SmallFileError},
 };
 use lsm_store::{
     Error, Executor, Position, Store, formats,
-    vfs::{Vfs, VfsLock, create_dir_durable},
+    vfs::{Vfs, VfsLock},
 };
-use raft_core::{LogIndex, LogPos, Membership, Quarantine, StartError, Term};
+use raft_core::{
+    Entry, LogIndex, LogPos, Membership, PersistSeq, Quarantine, StartError, Term, WriteOp,
+};
 
 use crate::{
     config::ReplicaConfig,
     membership::is_only_voter,
-    raft_log::{self, LogState, ballot_file, salvage::SalvagedLog},
-    startup::open::{LOG_DIR, OpenError, STORE_DIR, log_options, store_options},
+    raft_log::{self, LogState, ballot_file, salvage::SalvagedLog, summary_file},
+    startup::{
+        open::{LOG_DIR, OpenError, STORE_DIR, log_options, store_options},
+        set_aside::{DAMAGED_DIR, move_aside},
+    },
 };
 
 /// The temporary name of a replacement log.
 pub(crate) const NEW_LOG_DIR: &str = "raft-log.new";
-pub(crate) const DAMAGED_DIR: &str = "damaged";
 /// A marker file whose presence makes the engine count as damaged.
 pub(crate) const DIVERGED_MARKER: &str = "CONDEMNED";
-
-/// The damaged files that were set aside in a data directory.
-#[derive(Clone, Debug)]
-pub struct SetAside {
-    vfs: Arc<dyn Vfs>,
-    dir: PathBuf,
-}
-
-impl SetAside {
-    pub(crate) fn new(vfs: Arc<dyn Vfs>, data_dir: &Path) -> Self {
-        Self { vfs, dir: data_dir.join(DAMAGED_DIR) }
-    }
-
-    /// Returns whether any files are set aside.
-    pub(crate) fn exists(&self) -> Result<bool, OpenError> {
-        self.vfs.exists(&self.dir).map_err(failed("look for", &self.dir))
-    }
-
-    /// Removes the files. Call it once the node has recovered. May block for a long time; leftovers are removed after
-    /// the next start.
-    ///
-    /// # Errors
-    /// Returns the underlying I/O error.
-    pub fn remove(&self) -> io::Result<()> {
-        if !self.vfs.exists(&self.dir)? {
-            return Ok(());
-        }
-        remove_tree(&*self.vfs, &self.dir)?;
-        self.dir.parent().map_or(Ok(()), |parent| self.vfs.sync_dir(parent))
-    }
-}
+/// The name under which such an engine is set aside. No peer is ever repaired from it.
+const DIVERGED_DIR: &str = "diverged";
 
 pub(crate) fn remove_tree(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
     for path in vfs.list(dir)? {
@@ -100,21 +73,16 @@ pub fn condemn_store(vfs: &dyn Vfs, data_dir: &Path) -> Result<(), SmallFileErro
 
 /// Returns a corruption error if [`condemn_store`] has marked the engine as diverged.
 pub(crate) fn check_diverged(vfs: &dyn Vfs, data_dir: &Path) -> Result<(), OpenError> {
-    let marker = data_dir.join(DIVERGED_MARKER);
-    if !vfs.exists(&marker).map_err(failed("look for", &marker))? {
+    if !is_diverged(vfs, data_dir)? {
         return Ok(());
     }
     let detail = "the data differ from those of the other nodes";
     Err(Error::corruption(&data_dir.join(STORE_DIR), 0, detail).into())
 }
 
-/// Clears the mark after the engine has been set aside.
-pub(crate) fn clear_diverged(vfs: &dyn Vfs, data_dir: &Path) -> Result<(), OpenError> {
+fn is_diverged(vfs: &dyn Vfs, data_dir: &Path) -> Result<bool, OpenError> {
     let marker = data_dir.join(DIVERGED_MARKER);
-    match vfs.exists(&marker).map_err(failed("look for", &marker))? {
-        true => vfs.unlink(&marker).map_err(failed("remove", &marker)),
-        false => Ok(()),
-    }
+    vfs.exists(&marker).map_err(failed("look for", &marker))
 }
 
 /// A data directory that failed to open because of damage.
@@ -154,7 +122,7 @@ impl Damaged<'_> {
         }
         if part == STORE_DIR {
             match self.open_log() {
-                Ok(Some(log)) => return self.replace_engine(damage, log),
+                Ok(Some(log)) => return self.replace_engine(damage, &log),
                 Err(newer) if newer.is_newer() => return Err(newer.into()),
                 Ok(None) | Err(_) => {}
             }
@@ -163,7 +131,7 @@ impl Damaged<'_> {
     }
 
     /// Returns the damaged directory, if `error` indicates damage.
-    fn damaged_part(&self, error: &OpenError) -> Option<&'static str> {
+    pub(crate) fn damaged_part(&self, error: &OpenError) -> Option<&'static str> {
         match error {
             OpenError::Storage(error) | OpenError::Apply(ApplyError::Engine(error)) => {
                 let file = damaged_file(error)?;
@@ -196,20 +164,14 @@ impl Damaged<'_> {
     }
 
     /// Replaces the engine, given that the log is intact.
-    fn replace_engine(&self, damage: OpenError, log: LogState) -> Result<String, OpenError> {
+    fn replace_engine(&self, damage: OpenError, log: &LogState) -> Result<String, OpenError> {
         if log.base.index == LogIndex(0) {
-            self.set_aside(STORE_DIR)?;
+            self.set_engine_aside()?;
             return Ok(self.describe_repair(&damage, "the state is rebuilt from the log"));
         }
         let membership = log.memberships.last().map(|(_at, membership)| membership);
         let damage = self.require_other_voter(membership.map(|it| &**it), damage)?;
-        let quarantine = quarantine(log.quarantine, Some(log.last.index), log.ballot.term);
-        self.set_aside(STORE_DIR)?;
-        self.swap_log(LogState {
-            ballot: log.ballot,
-            quarantine: Some(quarantine),
-            ..self.initial_state()
-        })?;
+        self.set_engine_aside()?;
         Ok(self.describe_repair(&damage, "the data is recovered from the other nodes"))
     }
 
@@ -221,24 +183,56 @@ impl Damaged<'_> {
             Err(newer) if newer.is_newer() => return Err(newer.into()),
             Ok(None) | Err(_) => return Err(self.ballot_lost(damage)),
         };
-        let held = self.engine_position()?;
-        let salvaged = SalvagedLog::read(&**self.vfs, &dir, log_id, held.unwrap_or_default())?;
-        let damage = self.require_other_voter(salvaged.membership.as_deref(), damage)?;
-        let had = salvaged.last.map(|last| last.max(held.unwrap_or_default().index));
+        let held = self.engine_position()?.unwrap_or_default();
+        let mut salvaged = SalvagedLog::read(&**self.vfs, &dir, log_id, held)?;
+        // A release that does not maintain the summary may have run since it was written.
+        let newest = |state: &LogState| state.memberships.last().map(|(at, _)| *at);
+        let logged = salvaged.membership.as_ref().map(|(at, _)| *at);
+        let summary = summary_file::read(&**self.vfs, self.dir).filter(|it| newest(it) >= logged);
+        salvaged.quarantine = salvaged.quarantine.or(summary.as_ref().and_then(|it| it.quarantine));
+        let members = summary.as_ref().and_then(|it| it.memberships.last());
+        let members = members.or(salvaged.membership.as_ref()).map(|(_at, it)| Arc::clone(it));
+        // An unusable engine is found again by the next attempt, and is then rebuilt from this log.
+        let base = match held.index {
+            LogIndex(0) => {
+                summary.and_then(|it| it.restarted_at(held)).or(Some(self.initial_state()))
+            }
+            LogIndex(_) => salvaged.after.take().or_else(|| summary?.restarted_at(held)),
+        };
+
+        let entries = salvaged.entries_after(held, usize::MAX);
+        let end = entries.last().map_or(held, |entry| entry.pos);
+        let is_complete = salvaged.last >= Some(held.index)
+            && salvaged.end(ballot.term).is_some_and(|had| end >= had);
+        if let Some(base) = base.clone().filter(|_| is_complete) {
+            let commit = salvaged.commit_hint.min(end.index);
+            self.swap_log(LogState { ballot, quarantine: None, ..base }, entries, commit)?;
+            return Ok(self.describe_repair(&damage, "every entry that is still needed was intact"));
+        }
+        let damage = self.require_other_voter(members.as_deref(), damage)?;
+        let had = salvaged.last.map(|last| last.max(held.index));
         let quarantine = Some(quarantine(salvaged.quarantine, had, ballot.term));
-        if let Some(after) = salvaged.after {
-            let base = after.base.index;
-            self.swap_log(LogState { ballot, quarantine, ..after })?;
-            let what = format!("everything after index {base} is recovered from the other nodes");
+        if let Some(base) = base {
+            // The entries before the gap may have been overwritten in it, so none of them counts as committed.
+            self.swap_log(LogState { ballot, quarantine, ..base }, entries, held.index)?;
+            let what =
+                format!("everything after index {} is recovered from the other nodes", end.index);
             return Ok(self.describe_repair(&damage, &what));
         }
-        self.set_aside(STORE_DIR)?;
-        self.swap_log(LogState { ballot, quarantine, ..self.initial_state() })?;
+        self.set_engine_aside()?;
+        self.swap_log(
+            LogState { ballot, quarantine, ..self.initial_state() },
+            Vec::new(),
+            LogIndex(0),
+        )?;
         Ok(self.describe_repair(&damage, "the data is recovered from the other nodes"))
     }
 
-    /// Returns the engine's durable position, or `None` if the engine is damaged too.
+    /// Returns the engine's durable position, or `None` if the engine is unusable too.
     fn engine_position(&self) -> Result<Option<LogPos>, OpenError> {
+        if is_diverged(&**self.vfs, self.dir)? {
+            return Ok(None);
+        }
         let options = store_options(self.config, self.identity, self.seed);
         let dir = self.dir.join(STORE_DIR);
         match Store::open(Arc::clone(self.vfs), &dir, options, Executor::Inline) {
@@ -280,31 +274,38 @@ impl Damaged<'_> {
         OpenError::BallotLost { damage: Box::new(damage), node, addresses }
     }
 
-    /// Replaces the damaged log with a new one.
-    fn swap_log(&self, first: LogState) -> Result<(), OpenError> {
+    /// Replaces the damaged log with one that starts as `first` and holds `entries`.
+    fn swap_log(
+        &self,
+        first: LogState,
+        entries: Vec<Entry>,
+        commit_hint: LogIndex,
+    ) -> Result<(), OpenError> {
         let new = self.dir.join(NEW_LOG_DIR);
         let options = log_options(self.config, self.identity, self.seed, Some(first), false);
-        drop(raft_log::open(Arc::clone(self.vfs), &new, options, Arc::clone(self.lock))?);
-        self.set_aside(LOG_DIR)?;
+        let opened = raft_log::open(Arc::clone(self.vfs), &new, options, Arc::clone(self.lock))?;
+        if let Some(mut log) = opened.filter(|_| !entries.is_empty()) {
+            let (seq, append) = (PersistSeq(1), entries.into());
+            let write = WriteOp { seq, ballot: None, truncate_from: None, append, commit_hint };
+            let written = match log.writer.handle(vec![LogJob::Write(write)]) {
+                LogDone::Persisted { upto } if upto == seq => Ok(()),
+                LogDone::Persisted { .. } => Err(io::ErrorKind::StorageFull.into()),
+                LogDone::Failed { reason } => Err(io::Error::other(reason)),
+            };
+            written.map_err(failed("write to", &new))?;
+            log.writer.close()?;
+        }
+        move_aside(&**self.vfs, self.dir, LOG_DIR, LOG_DIR)?;
         finish_log_swap(&**self.vfs, self.dir)
     }
 
-    fn set_aside(&self, part: &str) -> Result<(), OpenError> {
-        let from = self.dir.join(part);
-        let exists = |path: &Path| self.vfs.exists(path).map_err(failed("look for", path));
-        if !exists(&from)? {
-            return Ok(());
+    fn set_engine_aside(&self) -> Result<(), OpenError> {
+        let (vfs, marker) = (&**self.vfs, self.dir.join(DIVERGED_MARKER));
+        if !is_diverged(vfs, self.dir)? {
+            return move_aside(vfs, self.dir, STORE_DIR, STORE_DIR);
         }
-        let aside = self.dir.join(DAMAGED_DIR);
-        create_dir_durable(&**self.vfs, &aside).map_err(failed("create", &aside))?;
-        let mut number = 1;
-        while exists(&aside.join(format!("{part}-{number}")))? {
-            number += 1;
-        }
-        let to = aside.join(format!("{part}-{number}"));
-        self.vfs.rename(&from, &to).map_err(failed("rename", &from))?;
-        self.vfs.sync_dir(&aside).map_err(failed("sync", &aside))?;
-        self.vfs.sync_dir(self.dir).map_err(failed("sync", self.dir))
+        move_aside(vfs, self.dir, STORE_DIR, DIVERGED_DIR)?;
+        vfs.unlink(&marker).map_err(failed("remove", &marker))
     }
 
     fn describe_repair(&self, damage: &OpenError, what: &str) -> String {
@@ -320,10 +321,14 @@ fn quarantine(before: Option<Quarantine>, had: Option<LogIndex>, term: Term) -> 
     match (before, had) {
         (None, Some(had)) => Quarantine::Until(had),
         (Some(Quarantine::Until(before)), Some(had)) => Quarantine::Until(before.max(had)),
-        (Some(Quarantine::After(_)), _) | (_, None) => Quarantine::After(term),
+        (Some(Quarantine::After(before)), _) => Quarantine::After(before.max(term)),
+        (_, None) => Quarantine::After(term),
     }
 }
 
-fn failed<'a>(operation: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> OpenError + 'a {
+pub(crate) fn failed<'a>(
+    operation: &'static str,
+    path: &'a Path,
+) -> impl FnOnce(io::Error) -> OpenError + 'a {
     move |source| OpenError::Directory { operation, dir: path.to_owned(), source }
 }

@@ -36,7 +36,7 @@ use crate::{
     snapshot::{Received, SnapshotAnswer},
     startup::{
         etcd_directory::{refuse_etcd_directory, refuse_unfinished_import},
-        open::{OpenError, Parts, open},
+        open::{Engine, OpenError, OpenOptions, Parts, open_as},
         rebuild::remove_tree,
     },
 };
@@ -116,13 +116,24 @@ pub enum RecoverError {
 
 /// Creates a single-node cluster in `to`, which must be empty or absent, from the data of the stopped node in `from`.
 ///
-/// Blocks until everything is copied. `seed` has the same meaning as for [`open()`].
+/// Blocks until everything is copied. `seed` has the same meaning as for [`open`](crate::open()).
 ///
 /// # Errors
 /// Returns a [`RecoverError`] on failure. After a crash, `to` holds either a complete node or none.
 pub fn recover(
     vfs: &Arc<dyn Vfs>,
     from: &Path,
+    to: &Path,
+    seed: u64,
+) -> Result<Recovery, RecoverError> {
+    recover_with(vfs, from, Engine::Intact, to, seed)
+}
+
+/// Like [`recover`], with the old node's engine or one that was salvaged from it.
+pub(crate) fn recover_with(
+    vfs: &Arc<dyn Vfs>,
+    from: &Path,
+    engine: Engine<'_>,
     to: &Path,
     seed: u64,
 ) -> Result<Recovery, RecoverError> {
@@ -153,8 +164,14 @@ pub fn recover(
         remove_tree(&**vfs, &staging).map_err(failed("remove", &staging))?;
     }
 
-    let mut old =
-        open_replica(vfs, from, node_id, identity.cluster_id, Membership::unknown(), seed)?;
+    let mut old = open_replica(
+        vfs,
+        (from, engine),
+        node_id,
+        identity.cluster_id,
+        Membership::unknown(),
+        seed,
+    )?;
     let (status, last) = (old.consensus.status(), old.report.last);
     let Some(info) = status.membership.nodes().get(&node_id).cloned() else {
         return Err(RecoverError::Stranger { dir: from.to_owned() });
@@ -162,14 +179,28 @@ pub fn recover(
     let sole_voter =
         sole_voter(node_id, &info, status.membership.highest_id()).map_err(copy_failed)?;
     let cluster_id = next_cluster_id(identity.cluster_id, status.last_index, seed);
-    let mut new = open_replica(vfs, &staging, node_id, cluster_id, sole_voter.clone(), seed)?;
+    let mut new = open_replica(
+        vfs,
+        (&staging, Engine::Intact),
+        node_id,
+        cluster_id,
+        sole_voter.clone(),
+        seed,
+    )?;
 
     let ballot = Some(Ballot { term: status.term, voted_for: None });
     let after = copy_tables(&mut old, &mut new, node_id, ballot, &sole_voter)?;
     copy_log(&old, &mut new, ballot, after, status.last_index)?;
     drop((old, new));
     // Verify the copy by opening it.
-    let new = open_replica(vfs, &staging, node_id, cluster_id, Membership::unknown(), seed)?;
+    let new = open_replica(
+        vfs,
+        (&staging, Engine::Intact),
+        node_id,
+        cluster_id,
+        Membership::unknown(),
+        seed,
+    )?;
     let revision = new.consensus.status().applied.revision;
     drop(new);
     if exists {
@@ -216,7 +247,7 @@ fn move_content(vfs: &dyn Vfs, from: &Path, to: &Path) -> Result<(), RecoverErro
     vfs.sync_dir(to).map_err(failed("sync", to))
 }
 
-fn copy_failed(error: impl ToString) -> RecoverError {
+pub(crate) fn copy_failed(error: impl ToString) -> RecoverError {
     RecoverError::Copy { reason: error.to_string() }
 }
 
@@ -242,7 +273,7 @@ fn next_cluster_id(old: u128, last: LogIndex, seed: u64) -> u128 {
 
 fn open_replica(
     vfs: &Arc<dyn Vfs>,
-    dir: &Path,
+    (dir, engine): (&Path, Engine<'_>),
     node_id: NodeId,
     cluster_id: u128,
     initial_membership: Membership,
@@ -260,7 +291,13 @@ fn open_replica(
         storage: StorageConfig { space_reserve_bytes: 0, ..StorageConfig::default() },
         newest_level: Level::NEWEST,
     };
-    open(Arc::clone(vfs), dir, &config, Executor::Inline, seed, Micros(0))
+    open_as(
+        Arc::clone(vfs),
+        dir,
+        &config,
+        OpenOptions::plain(Executor::Inline, seed, Micros(0)),
+        engine,
+    )
 }
 
 /// Flushes and copies the old node's committed state, and bases the new log on it. Returns its last index.

@@ -28,8 +28,10 @@ use crate::roll_call::MARKS_FILE;
 use crate::startup::{
     etcd_directory::refuse_etcd_directory,
     open::{LOG_DIR, OpenError, SNAPSHOT_DIR, STORE_DIR, lock_directory, refuse_unclaimed_data},
-    rebuild::{DAMAGED_DIR, DIVERGED_MARKER, NEW_LOG_DIR, remove_tree},
+    rebuild::{DIVERGED_MARKER, NEW_LOG_DIR, remove_tree},
+    set_aside::DAMAGED_DIR,
 };
+use crate::{raft_log::summary_file::SUMMARY_FILE, repair::PATCH_FILE};
 
 const FILE: &str = "BOOTSTRAP";
 const NAME: &str = "kv-server bootstrap";
@@ -243,6 +245,8 @@ pub(crate) fn remove_node_files(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
         SNAPSHOT_DIR,
         DAMAGED_DIR,
         DIVERGED_MARKER,
+        PATCH_FILE,
+        SUMMARY_FILE,
         "BALLOT",
         "PEERS",
         MARKS_FILE,

@@ -11,7 +11,7 @@
 //!
 //! A snapshot from another node replaces the engine and all in-memory state between two runs.
 //!
-//! An engine failure or an unknown command stops the state machine permanently. All current and later callers get
+//! Entries wait for the repair of known damage (`schedule.rs`). Any other engine failure, or an unknown command, stops the state machine permanently. All current and later callers get
 //! `Storage`, which means that the outcome is unknown.
 
 use std::sync::Arc;
@@ -231,6 +231,10 @@ impl Applier {
             }
             ApplyJob::Adopt { at } => return (self.run_job(|this| this.adopt(at)), Vec::new()),
         };
+        if entries.is_empty() && self.failed.is_none() {
+            let responses = self.fail_waiters(waiters, "a snapshot replaces its damaged data");
+            return (ApplyDone::Applied(self.applied()), responses);
+        }
         if let Some(failure) = &self.failed {
             let reason = failure.reason().to_owned();
             let responses = self.fail_waiters(waiters, &reason);
@@ -281,11 +285,7 @@ impl Applier {
     fn fail(&mut self, error: &ApplyError) -> ApplyDone {
         let reason = error.to_string();
         let failure = match error {
-            ApplyError::Engine(error) if is_damage(error) => {
-                // Verify and record the damage for the next start. After a transient memory fault, this finds nothing.
-                let _recorded = self.store.damage().is_ok();
-                ApplyDone::Damaged { reason }
-            }
+            ApplyError::Engine(error) if is_damage(error) => ApplyDone::Damaged { reason },
             // The next start detects this too, and repairs it.
             ApplyError::SnapshotMissing { .. } => ApplyDone::Damaged { reason },
             ApplyError::Engine(_)
@@ -392,13 +392,15 @@ impl Applier {
             self.state.pos.index
         );
         let commands = decode(entries, self.identity.newest_level())?;
-        self.changes = self.event_cache.begin_run();
+        // Watch events need the previous values, which may be unreadable. Watchers then fall back to history.
+        self.changes = self.event_cache.begin_run().filter(|_| !self.store.is_damaged());
         let mut run = self.begin_run(Position {
             index: last.pos.index.0,
             term: last.pos.term.0,
             extra: Vec::new(),
         })?;
-        let mut slots = Slots::resolve(&commands, &run, |len| self.keeps_previous(len))?;
+        let slots = Slots::resolve(&commands, &run, |len| self.keeps_previous(len));
+        let mut slots = slots.inspect_err(|error| self.record_damage(error))?;
         let mut pending = Vec::with_capacity(waiters.len());
         let mut waiting = waiters.iter().peekable();
         for (at, logged) in commands.iter().enumerate() {
@@ -409,8 +411,8 @@ impl Applier {
                 at,
                 logged,
                 waiter.map(|w| w.return_previous),
-            )?;
-            pending.extend(response);
+            );
+            pending.extend(response.inspect_err(|error| self.record_damage(error))?);
         }
         assert!(
             pending.len() == waiters.len(),

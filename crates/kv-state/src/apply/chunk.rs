@@ -1,7 +1,6 @@
 //! The preparation of a chunk of committed entries: decoding its commands, and prefetching the rows of their keys.
 
 use bytes::Bytes;
-use kv_types::{Condition, Update};
 use lsm_store::Run;
 use raft_core::{Body, Entry, LogIndex};
 
@@ -13,6 +12,7 @@ use crate::{
         partitions::DATA,
         row::{LazyRow, Row, malformed},
     },
+    read::readable::needs_value,
 };
 
 /// The number of rows per lookup, which bounds the memory for their values.
@@ -90,12 +90,6 @@ impl Slots {
             *slot = row;
         }
     }
-}
-
-/// Returns whether a command uses the current value of its key. A response reads the values that it returns from history.
-const fn needs_value(operation: &Operation) -> bool {
-    matches!(operation, Operation::Update(Update { keep_value: true, .. }))
-        || matches!(operation.on_one_key(), Some((_, Condition::Value(_))))
 }
 
 /// Decodes the commands in `entries`, supporting feature levels up to `newest`.

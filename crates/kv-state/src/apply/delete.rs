@@ -62,7 +62,9 @@ impl Applier {
                     Some(_) => self.replaced_row(run, &key)?,
                     None => Some(Row::unread(lease)),
                 };
-                rows.extend(row.map(|row| (key, row)));
+                // After a salvage, the row may be missing or older than its attachment. Watchers must make no difference.
+                let row = row.filter(|row| row.header.lease == lease);
+                rows.push((key, row.unwrap_or_else(|| Row::unread(lease))));
             }
             self.delete_rows(run, slots, &rows, &mut deleted)?;
         }

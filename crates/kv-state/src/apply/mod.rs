@@ -10,6 +10,7 @@ mod engine;
 mod execute;
 mod import;
 pub(crate) mod response;
+mod schedule;
 mod timeline;
 pub(crate) mod withheld;
 mod writes;

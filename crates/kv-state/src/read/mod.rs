@@ -8,6 +8,7 @@ pub(crate) mod events;
 pub(crate) mod export;
 mod leases;
 mod locks;
+pub(crate) mod readable;
 pub(crate) mod reader;
 pub mod response_size;
 mod timeline;

@@ -12,6 +12,7 @@ use raft_core::LogIndex;
 
 use crate::{
     command::txn_view::RangeOp,
+    damage,
     jobs::{Answer, Applied},
     keys::bounds,
     limits::{Limits, PAGE_ITEMS_MAX},
@@ -359,8 +360,8 @@ impl StateReader {
         Ok(view.iter(DATA, lower, upper).map_err(|error| self.storage(&error))?.lazy())
     }
 
-    pub(crate) fn storage(&self, error: &dyn std::fmt::Display) -> WireError {
-        WireError::Storage { node: self.node, reason: error.to_string() }
+    pub(crate) fn storage(&self, error: &(dyn std::error::Error + 'static)) -> WireError {
+        WireError::Storage { node: self.node, reason: damage::describe(&self.store.now(), error) }
     }
 }
 

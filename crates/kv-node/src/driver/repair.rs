@@ -1,0 +1,162 @@
+//! The repair thread, which drives a [`Repairer`], and the service that answers the other members' repairs.
+
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use crossbeam_channel::RecvTimeoutError;
+use kv_replica::{NoResponse, RepairPeers, RepairSource, Repairer};
+use kv_state::level::Level;
+use raft_core::NodeId;
+use raft_rpc::{
+    ConnectOptions, Connector, Purpose, RepairRequest, RepairResponse, Repairs, RepairsClient,
+    connect_repairs, context_for,
+};
+use tarpc::context::Context;
+use tokio::{runtime::Handle, sync::oneshot, task::spawn_blocking};
+
+use crate::{
+    base::{
+        inbox::{Inbox, Taken},
+        local::LocalNode,
+    },
+    cluster::ClusterHandle,
+    handle::{ConsensusHandle, work::Work},
+};
+
+const LOG_TARGET: &str = "kv_server::repair";
+
+/// The limit on requests in flight per connection. A repair has one at a time.
+pub(crate) const REPAIR_REQUESTS_MAX: usize = 1;
+
+/// The interval between rounds on an intact node. A full disk keeps the engine from reporting damage that it knows of.
+const IDLE: Duration = Duration::from_secs(5);
+
+/// The limit on one request, in which the largest row crosses a link of 1 Mbit/s. A request to a member that has
+/// stopped responding ends much sooner, with its Raft link.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// How often a waiting request checks that both nodes are still running.
+const POLL: Duration = Duration::from_millis(100);
+
+/// The thread that repairs this node.
+pub(crate) struct RepairThread {
+    pub(crate) local: Arc<LocalNode>,
+    pub(crate) consensus: Arc<ConsensusHandle>,
+    pub(crate) cluster: Arc<ClusterHandle>,
+    pub(crate) connector: Arc<dyn Connector>,
+    pub(crate) runtime: Handle,
+    pub(crate) max_frame_bytes: usize,
+}
+
+impl RepairThread {
+    /// Runs until `wakeups` is closed. It receives an item whenever the engine reports damage.
+    pub(crate) fn run(&self, mut repairer: Repairer, wakeups: &Inbox<()>) {
+        let mut taken = Vec::new();
+        loop {
+            let (reply, status) = oneshot::channel();
+            self.consensus.queue.push(Work::RepairStatus(reply));
+            let Ok(status) = status.blocking_recv() else { return };
+            let report =
+                repairer.round(&status, &mut Connections { thread: self, open: BTreeMap::new() });
+            let until = Instant::now() + report.pause().unwrap_or(IDLE);
+            self.consensus.queue.push(Work::Repair(report));
+            if wakeups.take(&mut taken, Some(until)) == Taken::Closed {
+                return;
+            }
+            taken.clear();
+        }
+    }
+
+    /// Checks that a member is connected, and has the repair service.
+    fn check_peer(&self, peer: NodeId) -> Result<(), NoResponse> {
+        match self.cluster.current().programs().get(&peer) {
+            _ if self.local.lifecycle.is_stopping() => Err(NoResponse::Unreachable),
+            None => Err(NoResponse::Unreachable),
+            Some(program) if program.levels.highest < Level::FIVE.get() => {
+                Err(NoResponse::Unsupported)
+            }
+            Some(_) => Ok(()),
+        }
+    }
+}
+
+/// The connections of one round.
+struct Connections<'a> {
+    thread: &'a RepairThread,
+    open: BTreeMap<NodeId, RepairsClient>,
+}
+
+impl RepairPeers for Connections<'_> {
+    fn request(
+        &mut self,
+        to: NodeId,
+        request: RepairRequest,
+    ) -> Result<RepairResponse, NoResponse> {
+        let RepairThread { cluster, connector, runtime, max_frame_bytes, .. } = self.thread;
+        self.thread.check_peer(to)?;
+        let (cluster, connector, open) =
+            (Arc::clone(cluster), Arc::clone(connector), self.open.remove(&to));
+        let options =
+            ConnectOptions { max_frame_bytes: *max_frame_bytes, ..ConnectOptions::default() };
+        let (reply, response) = crossbeam_channel::bounded(1);
+        let task = runtime.spawn(async move {
+            let call = async {
+                let client = match open {
+                    Some(client) => client,
+                    None => connect(&cluster, &*connector, &options, to).await?,
+                };
+                let response = client.repair(context_for(REQUEST_TIMEOUT), request).await;
+                response.map(|response| (response, client)).map_err(|error| error.to_string())
+            };
+            // The thread may have given up.
+            drop(reply.send(call.await));
+        });
+        loop {
+            match response.recv_timeout(POLL) {
+                Ok(Ok((response, client))) => {
+                    self.open.insert(to, client);
+                    return Ok(response);
+                }
+                Ok(Err(error)) => {
+                    tracing::debug!(target: LOG_TARGET, peer = to.get(), error, "a request has failed");
+                    return Err(NoResponse::Unreachable);
+                }
+                Err(RecvTimeoutError::Timeout) => {
+                    self.thread.check_peer(to).inspect_err(|_| task.abort())?
+                }
+                Err(RecvTimeoutError::Disconnected) => return Err(NoResponse::Unreachable),
+            }
+        }
+    }
+}
+
+async fn connect(
+    cluster: &ClusterHandle,
+    connector: &dyn Connector,
+    options: &ConnectOptions,
+    to: NodeId,
+) -> Result<RepairsClient, String> {
+    let ours = &cluster.hello(Purpose::Repair);
+    cluster
+        .dial(
+            to,
+            |address| async move { connect_repairs(connector, &address, ours, to, options).await },
+        )
+        .await
+}
+
+/// The service for another member's repair.
+#[derive(Clone, Debug)]
+pub(crate) struct RepairService(pub(crate) RepairSource);
+
+impl Repairs for RepairService {
+    async fn repair(self, _: Context, request: RepairRequest) -> RepairResponse {
+        let served = spawn_blocking(move || self.0.serve(request)).await;
+        served.unwrap_or_else(|_stopped| RepairResponse::Unavailable {
+            reason: "it is shutting down".to_owned(),
+        })
+    }
+}

@@ -1,0 +1,71 @@
+//! Chooses the applier's next job. Entries wait if they need disk space, or data that is being repaired.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use raft_core::{Body, Entry};
+
+use crate::{
+    apply::applier::Applier, apply_error::ApplyError, command, damage::is_damage, jobs::ApplyJob,
+    read::readable::perform_reads,
+};
+
+impl Applier {
+    /// Takes the next job for [`handle`](Self::handle) from `queue`. Returns `None` if the queue is empty, or if its
+    /// first entry must wait for disk space or for a repair; try again later then.
+    ///
+    /// While the store is damaged, a job is split before the first entry that would read the damaged data. A flush
+    /// overtakes waiting entries, and a snapshot makes them obsolete.
+    pub fn next_job<W>(&self, queue: &mut VecDeque<ApplyJob<W>>) -> Option<ApplyJob<W>> {
+        if queue.is_empty() || self.waits_for_space() {
+            return None;
+        }
+        let Some(ApplyJob::Entries { entries, waiters }) = queue.front_mut() else {
+            return queue.pop_front();
+        };
+        let (ready, later) = entries.split_at(self.readable_prefix(entries));
+        let Some(first_later) = later.first() else { return queue.pop_front() };
+        if !ready.is_empty() {
+            let waiting = waiters.partition_point(|it| it.index < first_later.pos.index);
+            let job = ApplyJob::Entries {
+                entries: ready.into(),
+                waiters: waiters.drain(..waiting).collect(),
+            };
+            *entries = later.into();
+            return Some(job);
+        }
+        let other = queue.iter().position(|job| !matches!(job, ApplyJob::Entries { .. }))?;
+        if matches!(queue[other], ApplyJob::Flush) {
+            return queue.remove(other);
+        }
+        let waiters = queue.drain(..other).flat_map(|job| match job {
+            ApplyJob::Entries { waiters, .. } => waiters,
+            ApplyJob::Flush | ApplyJob::Adopt { .. } => Vec::new(),
+        });
+        Some(ApplyJob::Entries { entries: Arc::new([]), waiters: waiters.collect() })
+    }
+
+    /// Records the damage behind a failed read, while the run is still open: dropping it poisons the engine. The next start
+    /// then stops short of the same entry, and repairs the damage.
+    pub(crate) fn record_damage(&self, error: &ApplyError) {
+        if matches!(error, ApplyError::Engine(error) if is_damage(error)) {
+            // After a transient fault, this finds nothing.
+            let _recorded = self.store.damage().is_ok();
+        }
+    }
+
+    /// Returns how many of `entries`, which follow the applied ones, can be applied without reading known damage.
+    pub fn readable_prefix(&self, entries: &[Entry]) -> usize {
+        if !self.store.is_damaged() {
+            return entries.len();
+        }
+        let view = self.store.view();
+        let is_readable = |entry: &&Entry| {
+            let Body::Command(body) = &entry.body else { return true };
+            // Applying the entry reports every other failure.
+            let Ok((_stamp, command)) = command::decode_stamped(body.clone()) else { return true };
+            let read = perform_reads(&view, &command.operation);
+            !matches!(read, Err(ApplyError::Engine(error)) if is_damage(&error))
+        };
+        entries.iter().take_while(is_readable).count()
+    }
+}

@@ -1,0 +1,112 @@
+//! Determines whether a command can be applied to a damaged store, by performing its reads on a view.
+//!
+//! A read that fails in the middle of a command stops the state machine, because its writes cannot be undone. While the
+//! store is known to be damaged, the applier therefore waits before such a command, and the leader does not propose it.
+//! Both branches of a transaction are read, since earlier commands may change its comparisons.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+use kv_types::{CompareKeys, Condition, KeyRange, Projection, Update, WireError};
+use lsm_store::{FillCache, View};
+
+use crate::{
+    apply_error::ApplyError,
+    command::{
+        self, Operation,
+        txn_view::{Mode, Part, RangeOp, Txn, TxnOp},
+    },
+    model::{
+        lease::{attachment, attachments_end},
+        partitions::META,
+    },
+    read::reader::StateReader,
+    txn::compare::{self, reads_value},
+};
+
+impl StateReader {
+    /// Returns whether the store is known to be damaged. Costs one atomic load if it is not.
+    #[must_use]
+    pub fn is_damaged(&self) -> bool {
+        self.engine().is_damaged()
+    }
+
+    /// Checks that this node could apply an encoded command now. May block on the disk.
+    ///
+    /// # Errors
+    /// `Storage`, which names the unreadable keys.
+    pub fn check_readable(&self, command: &Bytes) -> Result<(), WireError> {
+        // A malformed command is rejected when it is proposed.
+        let Ok(command) = command::decode(command.clone()) else { return Ok(()) };
+        let read = perform_reads(&self.engine().view(), &command.operation);
+        read.map_err(|error| self.storage(&error))
+    }
+}
+
+/// Returns whether a command on one key uses its current value.
+pub(crate) const fn needs_value(operation: &Operation) -> bool {
+    matches!(operation, Operation::Update(Update { keep_value: true, .. }))
+        || matches!(operation.on_one_key(), Some((_, Condition::Value(_))))
+}
+
+/// Reads everything that applying `operation` may read, apart from the previous values for watch events.
+pub(crate) fn perform_reads(view: &View, operation: &Operation) -> Result<(), ApplyError> {
+    if let Some((key, _condition)) = operation.on_one_key() {
+        return look_up(view, key, needs_value(operation));
+    }
+    if let Some(txn) = Txn::of(operation) {
+        return txn.parts().try_for_each(|part| read_part(view, part, txn.mode()));
+    }
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other commands read no keys")]
+    match operation {
+        Operation::DeleteRange { range } => scan(view, range, false),
+        Operation::RevokeLease { lease } => scan_attachments(view, *lease),
+        Operation::EndLeases { leases } => {
+            leases.iter().try_for_each(|lease| scan_attachments(view, *lease))
+        }
+        Operation::Import(import) => {
+            import.changes.iter().try_for_each(|change| look_up(view, &change.key, false))
+        }
+        Operation::RaiseRevision { .. } => {
+            compare::scan(view, &KeyRange { start: Bytes::new(), end: None }, |_first| Ok(false))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn read_part(view: &View, part: Part<'_>, mode: Mode) -> Result<(), ApplyError> {
+    match part {
+        Part::Compare(compare) => match &compare.keys {
+            CompareKeys::One(key) => look_up(view, key, reads_value(&compare.check)),
+            CompareKeys::Range(range) => scan(view, range, reads_value(&compare.check)),
+        },
+        Part::Op(TxnOp::Put(put)) => look_up(view, put.key, put.keep_value),
+        Part::Op(TxnOp::Delete { key, .. } | TxnOp::Get(key)) => look_up(view, key, false),
+        Part::Op(TxnOp::DeleteRange(range)) => scan(view, range, false),
+        Part::Op(TxnOp::Range(RangeOp { range, revision: None, projection, .. }))
+            if mode == Mode::Ordered =>
+        {
+            scan(view, range, projection == Projection::KeyValues)
+        }
+        // These ranges are read only for the response, after the command has been applied.
+        Part::Op(TxnOp::Range(_) | TxnOp::Nested(_)) => Ok(()),
+    }
+}
+
+fn look_up(view: &View, key: &[u8], with_value: bool) -> Result<(), ApplyError> {
+    match compare::lazy_row(view, key)? {
+        Some(row) if with_value => row.load(FillCache::WhileRoom).map(drop),
+        Some(_) | None => Ok(()),
+    }
+}
+
+fn scan(view: &View, range: &KeyRange, with_values: bool) -> Result<(), ApplyError> {
+    compare::scan(view, range, |mut found| found.row(with_values).map(|_row| true))
+}
+
+fn scan_attachments(view: &View, lease: u64) -> Result<(), ApplyError> {
+    let (first, end) = (attachment(lease, b""), attachments_end(lease));
+    let mut attachments = view.iter(META, Bound::Included(&first), Bound::Excluded(&end))?;
+    while attachments.next()? {}
+    Ok(())
+}
