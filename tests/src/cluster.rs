@@ -272,6 +272,11 @@ impl Cluster {
         id
     }
 
+    /// Forgets a node, so that its id is free for a recovered one.
+    pub fn forget(&mut self, id: NodeId) {
+        self.nodes.remove(&id);
+    }
+
     /// Starts every node that is not running.
     pub fn start_all(&mut self) {
         for id in self.ids() {

@@ -175,6 +175,12 @@ counts! {
     quarantines: "quarantines",
     /// Damaged nodes that recovered from their peers.
     repairs: "repairs",
+    /// Running nodes that repaired their tables in place.
+    tables_repaired: "tables repaired in place",
+    /// Runs that ended with damaged tables on most members, and recovered.
+    majorities_repaired: "damaged majorities repaired",
+    /// Runs that ended early, because damage may have destroyed the last copy of something.
+    last_copies_lost: "runs without an intact copy",
     /// Raises of the feature level that were confirmed to the operator.
     levels_raised: "levels raised",
     /// Raises rejected because a member was unreachable or too old.

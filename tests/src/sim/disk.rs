@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use lsm_store::vfs::{CrashPolicy, MemVfs};
 
+use super::node::is_table;
 use super::random::Random;
 
 /// The size of a misdirected write, in bytes.
@@ -50,7 +51,23 @@ pub(super) fn crash(disk: &MemVfs, policy: CrashPolicy, seed: u64) -> Taken {
 
 /// Flips bits in a file. Returns its path, or `None` if no file is eligible.
 pub(super) fn flip_bits(disk: &MemVfs, random: &mut Random) -> Option<PathBuf> {
-    let path = pick_file(disk, random)?;
+    flip(disk, pick_file(disk, random)?, random)
+}
+
+/// Flips bits in a table or blob file of the engine. Returns its path, or `None` if there is none.
+pub(super) fn flip_table(disk: &MemVfs, random: &mut Random) -> Option<PathBuf> {
+    let mut tables = disk.files();
+    tables.retain(|path| is_table(path) && is_complete(disk, path));
+    let path = tables.get(random.index(tables.len().max(1)))?.clone();
+    flip(disk, path, random)
+}
+
+fn is_complete(disk: &MemVfs, path: &Path) -> bool {
+    disk.content(path).is_ok_and(|content| !content.is_empty())
+        && disk.is_durable(path).unwrap_or(false)
+}
+
+fn flip(disk: &MemVfs, path: PathBuf, random: &mut Random) -> Option<PathBuf> {
     let len = disk.content(&path).ok()?.len() as u64;
     for _ in 0..random.between(1, 3) {
         let mask = 1 << random.below(8);
@@ -85,10 +102,9 @@ fn pick_file(disk: &MemVfs, random: &mut Random) -> Option<PathBuf> {
     let newest_segment = files.iter().filter(|path| has(path, "wal")).max().cloned();
     let (mut tables, mut segments, mut others) = (Vec::new(), Vec::new(), Vec::new());
     for path in files {
-        let unfit = disk.content(&path).map_or(true, |content| content.is_empty())
+        let unfit = !is_complete(disk, &path)
             || Some(&path) == newest_segment.as_ref()
-            || path.file_name().is_some_and(|name| name == "LOCK")
-            || !disk.is_durable(&path).unwrap_or(false);
+            || path.file_name().is_some_and(|name| name == "LOCK");
         if unfit {
         } else if has(&path, "sst") {
             tables.push(path);

@@ -323,14 +323,6 @@ impl World {
         }
     }
 
-    /// Passes the engine's damage reports to consensus.
-    pub(super) fn report_damage(&mut self, node: usize) {
-        let Some(machine) = &self.nodes[node].machine else { return };
-        for reason in machine.damage.take() {
-            self.report(node, ConsensusInput::Damaged(reason));
-        }
-    }
-
     /// Handles a halt, which is legitimate only after a disk fault, a removal or an unsupported feature level.
     fn halted(&mut self, node: usize, why: &ReplicaFailure) {
         self.trace.line(self.now, || format!("node {node} halts: {why}"));
@@ -550,11 +542,10 @@ impl World {
 
     fn start_apply(&mut self, node: usize, boot: u64) {
         let Some(machine) = self.machine(node, boot) else { return };
-        if machine.apply_busy.is_some() {
+        if machine.apply_busy || machine.apply_queue.is_empty() {
             return;
         }
-        let Some(job) = machine.apply_queue.pop_front() else { return };
-        machine.apply_busy = Some(job);
+        machine.apply_busy = true;
         let delay = self.disk_time(node, self.plan.apply_latency);
         self.schedule(delay, Event::Applied { node, boot });
     }
@@ -562,11 +553,12 @@ impl World {
     pub(super) fn applied(&mut self, node: usize, boot: u64) {
         let is_stalled = self.now < self.nodes[node].apply_stalled_until;
         let Some(machine) = self.machine(node, boot) else { return };
-        if is_stalled || machine.applier.waits_for_space() {
+        let next = (!is_stalled).then(|| machine.applier.next_job(&mut machine.apply_queue));
+        let Some(job) = next.flatten() else {
             self.schedule(FULL_DISK, Event::Applied { node, boot });
             return;
-        }
-        let Some(job) = machine.apply_busy.take() else { return };
+        };
+        machine.apply_busy = false;
         let identity = self.identity_before(node);
         let reclaims_until = self.now + RECLAIM_TIME;
         let Some(machine) = self.machine(node, boot) else { return };

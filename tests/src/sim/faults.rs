@@ -157,6 +157,7 @@ impl World {
             FaultKind::BitsFlip | FaultKind::MisdirectedWrite | FaultKind::Wipe => {
                 self.destroy(kind, node, &mut random);
             }
+            FaultKind::TablesRot => self.rot_tables(node, &mut random),
             FaultKind::AnswersHeld => self.hold_answers(&mut random),
             FaultKind::LeaderUnheard => self.disconnect_leader(length),
             FaultKind::NonMember => self.send_from_non_member(node, &mut random),
@@ -265,9 +266,13 @@ impl World {
         };
         let Some(path) = place else { return };
         self.trace.line(self.now, || format!("node {node} is damaged: {}", path.display()));
-        let content = disk.content(&path).unwrap_or_default();
-        self.nodes[node].corrupted.push(content);
-        self.nodes[node].lifecycle = Lifecycle::Damaged;
+        if path.extension().is_some_and(|it| it == "sst") {
+            self.nodes[node].record_rot(&path);
+        } else {
+            let content = disk.content(&path).unwrap_or_default();
+            self.nodes[node].corrupted.push(content);
+            self.nodes[node].lifecycle = Lifecycle::Damaged;
+        }
         match kind {
             FaultKind::BitsFlip => self.counts.bit_flips += 1,
             _ => self.counts.misdirected_writes += 1,

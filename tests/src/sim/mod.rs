@@ -25,7 +25,7 @@
 //! members, serves new writes and reads, converges without losing an acknowledged write, expires abandoned leases, and
 //! delivers every change to its watchers. Data loss has a budget: in every membership that may be in force, only a
 //! minority of the voters may lose synced data, which is all that the protocol tolerates. Damaged nodes repair what
-//! they can, and do not vote until they have.
+//! they can, and do not vote until they have. Damaged tables are outside the budget (`repair.rs`).
 //!
 //! The protocol's invariants are checked across all nodes after every step ([`checkers`]), and every response is
 //! compared with a model of the store ([`crate::model`]). At the end, the history is checked for linearizability
@@ -66,6 +66,7 @@ mod quiet;
 pub mod random;
 pub mod reduce;
 mod releases;
+mod repair;
 mod snapshots;
 pub mod storage;
 mod tamper;

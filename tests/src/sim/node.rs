@@ -8,18 +8,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kv_replica::pipeline::HeldWrites;
+use kv_replica::{OpenOptions, Repairer, open_repairable};
 use kv_server::identity;
 use kv_server::level::Level;
 use kv_server::limits::Limits;
 use kv_server::replica::{
-    self, Applier, ApplyJob, Consensus, ConsensusInput, FetchJob, LogJob, LogReader, LogWriter,
-    OpenError, Outputs, Parts, ReplicaConfig, SetAside, SnapshotReceiver, SnapshotSource,
-    SpaceWatch, StateReader, StorageConfig,
+    Applier, ApplyJob, Consensus, ConsensusInput, FetchDone, FetchJob, LogJob, LogReader,
+    LogWriter, OpenError, Outputs, Parts, ReplicaConfig, SetAside, SnapshotReceiver,
+    SnapshotSource, SpaceWatch, StateReader, StorageConfig,
 };
 use lsm_store::Executor;
-use lsm_store::events::{Event as EngineEvent, EventSink, Listener};
 use lsm_store::vfs::MemVfs;
-use parking_lot::Mutex;
 use raft_core::{
     Compaction, Entry, FetchFor, FetchId, LogIndex, Membership, Micros, NodeId, NodeInfo, Term,
 };
@@ -131,7 +130,8 @@ pub(super) struct Machine {
     pub(super) is_recheck_scheduled: bool,
     /// The damaged files, kept until the node has recovered.
     pub(super) set_aside: SetAside,
-    pub(super) damage: DamageReports,
+    pub(super) repairer: Repairer,
+    pub(super) is_repair_scheduled: bool,
     pub(super) outputs: Outputs<Token>,
     pub(super) inbox: VecDeque<ConsensusInput<Token>>,
     /// The time of the next wakeup of consensus.
@@ -143,7 +143,7 @@ pub(super) struct Machine {
     /// Jobs that a sabotaged driver has reported as durable but not written.
     pub(super) log_owed: Vec<LogJob>,
     pub(super) apply_queue: VecDeque<ApplyJob<Token>>,
-    pub(super) apply_busy: Option<ApplyJob<Token>>,
+    pub(super) apply_busy: bool,
     pub(super) snapshot_queue: VecDeque<SnapshotWork>,
     pub(super) snapshot_busy: bool,
     /// The number of snapshot requests sent, and the last one that has completed.
@@ -160,22 +160,10 @@ pub(super) struct Machine {
     pub(super) served: u64,
 }
 
-/// The engine's damage reports that consensus has yet to receive.
-#[derive(Clone, Debug, Default)]
-pub(super) struct DamageReports(Arc<Mutex<Vec<String>>>);
-
-impl DamageReports {
-    pub(super) fn take(&self) -> Vec<String> {
-        std::mem::take(&mut self.0.lock())
-    }
-}
-
-impl Listener for DamageReports {
-    fn on_event(&self, event: &EngineEvent) {
-        if let EngineEvent::Damaged { file, offset, detail } = event {
-            let reason = format!("{} is damaged at byte {offset}: {detail}", file.display());
-            self.0.lock().push(reason);
-        }
+impl Machine {
+    /// Returns the index before the first entry of the log on disk.
+    pub(super) fn log_base(&self) -> LogIndex {
+        first_index(&self.log_reader, self.consensus.status().durable_index).prev()
     }
 }
 
@@ -243,6 +231,8 @@ pub(super) struct Node {
     pub(super) started_at: u64,
     /// The contents of the files that were corrupted.
     pub(super) corrupted: Vec<Vec<u8>>,
+    /// The contents of the tables that were corrupted. They leave its log and its vote intact.
+    pub(super) rotten: Vec<Vec<u8>>,
     /// Whether it has set damaged files aside and may not have recovered yet.
     pub(super) is_mended: bool,
     /// The boot in which it recovered.
@@ -279,6 +269,7 @@ impl Node {
             raised_at: LogIndex(0),
             started_at: 0,
             corrupted: Vec::new(),
+            rotten: Vec::new(),
             is_mended: false,
             healed_in: 0,
             is_old_copy: false,
@@ -302,18 +293,40 @@ impl Node {
 
     /// Returns whether no corrupted file is left under any name, except those set aside.
     pub(super) fn is_healthy(&self) -> bool {
-        let set_aside = Path::new(DATA_DIR).join("damaged");
-        let is_corrupted = |path: &PathBuf| {
-            !path.starts_with(&set_aside)
-                && self.disk.content(path).is_ok_and(|there| self.corrupted.contains(&there))
+        !self.has_file(&self.corrupted, |path| {
+            !path.starts_with(Path::new(DATA_DIR).join("damaged"))
+        })
+    }
+
+    /// Records that the table at `path` was corrupted.
+    pub(super) fn record_rot(&mut self, path: &Path) {
+        self.rotten.extend(self.disk.content(path));
+    }
+
+    /// Returns whether a corrupted table is left anywhere on the disk.
+    pub(super) fn is_rotten(&self) -> bool {
+        self.has_file(&self.rotten, |_path| true)
+    }
+
+    /// Returns whether a corrupted table is left in the engine.
+    pub(super) fn has_rotten_table(&self) -> bool {
+        self.has_file(&self.rotten, is_table)
+    }
+
+    fn has_file(&self, contents: &[Vec<u8>], is_counted: impl Fn(&Path) -> bool) -> bool {
+        let has_one = |path: &PathBuf| {
+            is_counted(path) && self.disk.content(path).is_ok_and(|there| contents.contains(&there))
         };
-        self.corrupted.is_empty() || !self.disk.files().iter().any(is_corrupted)
+        !contents.is_empty() && self.disk.files().iter().any(has_one)
     }
 
     /// Returns whether the node may halt with a storage error: a disk fault was injected since its start, or its disk
     /// is or was damaged. A read of a damaged file may complete after that file was replaced.
     pub(super) fn disk_has_failed(&self) -> bool {
-        self.has_fired() || self.lifecycle != Lifecycle::Intact || self.healed_in == self.boot
+        self.has_fired()
+            || self.lifecycle != Lifecycle::Intact
+            || self.healed_in == self.boot
+            || !self.rotten.is_empty()
     }
 
     /// Returns whether a disk fault was injected since the node started.
@@ -327,17 +340,11 @@ impl Node {
     /// Returns the reason why it cannot start.
     pub(super) fn open(&self, plan: &Plan, seed: u64, now: u64) -> Result<Opened, OpenError> {
         let vfs = Arc::new(self.disk.clone());
-        let damage = DamageReports::default();
-        let events = EventSink::new(Arc::new(damage.clone()));
-        let config = config(self.id, plan, self.program, events);
-        let (dir, inline) = (Path::new(DATA_DIR), Executor::Inline);
-        let parts = replica::open(vfs, dir, &config, inline, seed, self.clock.read(now))?;
+        let config = config(self.id, plan, self.program);
+        let options = OpenOptions::plain(Executor::Inline, seed, self.clock.read(now));
+        let (parts, repairer) = open_repairable(vfs, Path::new(DATA_DIR), &config, options)?;
         let Parts { consensus, log_writer, applier, log_reader, state_reader, .. } = parts;
         let Parts { snapshot_source, snapshot_receiver, space, set_aside, report, .. } = parts;
-        if !report.mended.is_empty() {
-            // These reports concern the files that were set aside.
-            damage.take();
-        }
         let last = consensus.status().last_index;
         let entries = read_log(&log_reader, last);
         let watches = Watches::new(state_reader.applied().revision);
@@ -352,7 +359,8 @@ impl Node {
             space,
             is_recheck_scheduled: false,
             set_aside,
-            damage,
+            repairer,
+            is_repair_scheduled: false,
             outputs: Outputs::new(),
             inbox: VecDeque::new(),
             wake_at: None,
@@ -361,7 +369,7 @@ impl Node {
             log_busy: Vec::new(),
             log_owed: Vec::new(),
             apply_queue: VecDeque::new(),
-            apply_busy: None,
+            apply_busy: false,
             snapshot_queue: VecDeque::new(),
             snapshot_busy: false,
             snapshot_requests: 0,
@@ -375,6 +383,11 @@ impl Node {
         };
         Ok(Opened { machine, entries, mended: report.mended })
     }
+}
+
+/// Returns whether `path` is a table or blob file of a node's engine.
+pub(super) fn is_table(path: &Path) -> bool {
+    path.parent() == Some(&Path::new(DATA_DIR).join("store/sst"))
 }
 
 /// Returns the id of the node at a position.
@@ -393,7 +406,7 @@ pub fn position(id: NodeId) -> usize {
 }
 
 /// Returns a node's configuration. A node that joins later starts without a membership.
-fn config(node_id: NodeId, plan: &Plan, program: Level, events: EventSink) -> ReplicaConfig {
+fn config(node_id: NodeId, plan: &Plan, program: Level) -> ReplicaConfig {
     let bootstrap = bootstrap(plan.nodes);
     ReplicaConfig {
         progress: Arc::default(),
@@ -420,7 +433,6 @@ fn config(node_id: NodeId, plan: &Plan, program: Level, events: EventSink) -> Re
             replay_chunk_bytes: 4 << 10,
             flush_log_bytes: plan.flush_log_bytes,
             space_reserve_bytes: SPACE_RESERVE,
-            events,
             ..StorageConfig::default()
         },
     }
@@ -442,24 +454,30 @@ pub(super) fn bootstrap(nodes: usize) -> Membership {
         .expect("a plan has at least one node")
 }
 
-/// Reads all retained entries from disk, for the checkers.
-fn read_log(reader: &LogReader, last: LogIndex) -> Vec<Entry> {
-    let read = |lo: u64, max_bytes| {
-        let (id, purpose, lo) = (FetchId(0), FetchFor::Apply, LogIndex(lo));
-        reader.handle(FetchJob { id, purpose, lo, hi: last, max_bytes }).result
-    };
-    // The log has no gaps, so bisect for its first entry.
+fn fetch(reader: &LogReader, lo: u64, hi: LogIndex, max_bytes: usize) -> FetchDone {
+    let (id, purpose, lo) = (FetchId(0), FetchFor::Apply, LogIndex(lo));
+    reader.handle(FetchJob { id, purpose, lo, hi, max_bytes })
+}
+
+/// Returns the first index of a log that ends at `last`. The log has no gaps, so it can be bisected.
+fn first_index(reader: &LogReader, last: LogIndex) -> LogIndex {
     let (mut next, mut first_known) = (1, last.0 + 1);
     while next < first_known {
         let middle = next.midpoint(first_known);
-        match read(middle, 0) {
+        match fetch(reader, middle, last, 0).result {
             Ok(_) => first_known = middle,
             Err(_) => next = middle + 1,
         }
     }
+    LogIndex(next)
+}
+
+/// Reads all retained entries from disk, for the checkers.
+fn read_log(reader: &LogReader, last: LogIndex) -> Vec<Entry> {
+    let mut next = first_index(reader, last).0;
     let mut entries: Vec<Entry> = Vec::new();
     while next <= last.0 {
-        match read(next, usize::MAX) {
+        match fetch(reader, next, last, usize::MAX).result {
             Ok(fetched) if !fetched.is_empty() => entries.extend(fetched.iter().cloned()),
             Ok(_) | Err(_) => break,
         }

@@ -62,6 +62,8 @@ pub enum FaultKind {
     MisdirectedWrite,
     /// A disk is lost with everything on it.
     Wipe,
+    /// Bits flip in the tables of one or several nodes.
+    TablesRot,
     /// Responses to the leader are delayed while its own messages are lost.
     AnswersHeld,
     /// The leader's messages are lost, and its connections close.
@@ -105,8 +107,9 @@ impl FaultKind {
         Self::AllClocksJump,
     ];
 
-    /// The faults that destroy synced data, for which a run has a budget.
-    pub const DESTRUCTIVE: [Self; 3] = [Self::BitsFlip, Self::MisdirectedWrite, Self::Wipe];
+    /// The faults that destroy synced data.
+    pub const DESTRUCTIVE: [Self; 4] =
+        [Self::BitsFlip, Self::MisdirectedWrite, Self::Wipe, Self::TablesRot];
 }
 
 /// A scheduled fault.

@@ -1,4 +1,4 @@
-//! The quiet phase: all faults are healed, and the cluster must recover (L1 to L13).
+//! The quiet phase: all faults are healed, and the cluster must recover (L1 to L14).
 //!
 //! Every current member that still has its synced data must recover. Lost members must be replaced successfully, and
 //! removed nodes must learn of their removal.
@@ -18,13 +18,15 @@ const TIMEOUT: u64 = 15_000_000;
 /// The time for which an idle cluster must stay unchanged, in microseconds.
 const QUIET: u64 = 3_000_000;
 
-/// Heals all faults and checks that the cluster recovers (L1 to L13).
+/// Heals all faults and checks that the cluster recovers (L1 to L14).
 pub fn settle(world: &mut World) {
     world.install_newest();
     world.heal();
     world.stop_clients();
     world.guests = None;
-    converge(world);
+    if world.await_repairs() {
+        converge(world);
+    }
 }
 
 /// Checks the liveness conditions of a healed cluster.

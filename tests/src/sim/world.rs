@@ -61,6 +61,8 @@ pub(super) enum Event {
     SnapshotCall { node: usize, snapshot_call: SnapshotCall },
     /// A snapshot request gets its response or times out.
     SnapshotAnswer { node: usize, boot: u64, request_id: u64, answer: Box<SnapshotAnswer> },
+    /// The repair thread runs a round.
+    Repair { node: usize, boot: u64 },
     /// A read is served.
     Serve { node: usize, boot: u64, token: Token },
     /// A client's request arrives.
@@ -118,6 +120,7 @@ impl Event {
             | Self::Applied { node, .. }
             | Self::Fetched { node, .. }
             | Self::Input { node, .. }
+            | Self::Repair { node, .. }
             | Self::Serve { node, .. }
             | Self::Request { node, .. }
             | Self::Forwarded { node, .. }
@@ -179,6 +182,7 @@ impl Event {
             Self::Admin { serial } => [32, *serial],
             Self::Guest { serial } => [33, *serial],
             Self::Audit => [34, 0],
+            Self::Repair { node, .. } => [50, *node as u64],
             Self::AdvanceWatches { node, .. } => [35, *node as u64],
             Self::GatewayTimer { attempt, .. } => [36, *attempt],
         }
@@ -247,6 +251,8 @@ pub struct World {
     /// The first violation.
     pub failure: Option<String>,
     pub(super) faults_on: bool,
+    /// Whether a node has refused to start because of a damaged table.
+    pub(super) has_refused_rot: bool,
     /// The time at which a leader first logged each feature level.
     pub(super) raised_at: BTreeMap<u16, u64>,
     /// The reply to [`World::post`].
@@ -304,6 +310,7 @@ impl World {
             counts: Counts::default(),
             failure: None,
             faults_on: false,
+            has_refused_rot: false,
             raised_at: BTreeMap::new(),
             probe: None,
             probe_attempt: 0,
@@ -445,7 +452,7 @@ impl World {
         }
         self.dispatch(event);
         if let Some(node) = process {
-            self.report_damage(node);
+            self.notice_damage(node);
         }
         true
     }
@@ -476,6 +483,7 @@ impl World {
             Event::Admin { serial } => self.send_admin_change(serial),
             Event::Guest { serial } => self.send_guest_request(serial),
             Event::Audit => self.audit(),
+            Event::Repair { node, boot } => self.repair(node, boot),
             Event::WatchOver { node, boot, token } => self.watch_over(node, boot, token),
             Event::AdvanceWatches { node, boot } => self.advance_watches(node, boot),
             Event::GatewayTimer { node, attempt } => self.gateway_timer(node, attempt),
@@ -565,6 +573,7 @@ impl World {
                     self.is_whole(node);
                 }
                 self.watch_space(node);
+                self.repair_after(node, 0);
                 self.wake_soon(node);
             }
             // Power or the disk failed during startup: retry.
@@ -585,6 +594,11 @@ impl World {
                 self.counts.damage_found += 1;
                 self.nodes[node].lifecycle = Lifecycle::Gone;
                 self.nodes[node].refusal = Some(error.to_string());
+            }
+            // The only voter has lost records without which it cannot run.
+            Err(OpenError::OnlyCopy { .. }) if self.nodes[node].is_rotten() => {
+                self.trace.line(self.now, || format!("node {node} has lost the only copy"));
+                self.has_refused_rot = true;
             }
             Err(error) => self.fail(format!("node {node} does not start: {error}")),
         }

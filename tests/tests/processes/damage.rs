@@ -1,4 +1,4 @@
-//! Bit flips on one node's disk: the node reports them, recovers from its peers, and never returns a wrong value.
+//! Bit flips on disk: a node reports them, recovers from its peers, and never returns a wrong value.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -22,6 +22,11 @@ use tests::{
 
 const KEYS: usize = 600;
 
+const UNFLUSHED: &str = "a value that is only in the log";
+
+/// Keeps the last entries out of the tables, so that damage to them is a loss.
+const NO_IDLE_FLUSH: [&str; 2] = ["--storage-flush-idle", "1h"];
+
 fn key(number: usize) -> String {
     format!("key/{number:04}")
 }
@@ -32,7 +37,7 @@ fn value(number: usize) -> String {
 }
 
 /// Returns the files under `directory` whose names end with `suffix`.
-fn files_ending_with(directory: &Path, suffix: &str) -> Vec<PathBuf> {
+pub(crate) fn files_ending_with(directory: &Path, suffix: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     // Files can be deleted during the scan.
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
@@ -47,7 +52,7 @@ fn files_ending_with(directory: &Path, suffix: &str) -> Vec<PathBuf> {
 }
 
 /// Flips one bit every `step` bytes, starting at `from`.
-fn flip(file: &Path, from: usize, step: usize) {
+pub(crate) fn flip(file: &Path, from: usize, step: usize) {
     use std::os::unix::fs::FileExt as _;
     // The file may have just been replaced.
     let Ok(content) = fs::read(file) else { return };
@@ -58,10 +63,19 @@ fn flip(file: &Path, from: usize, step: usize) {
     }
 }
 
-/// Flips a bit in a logged value, whichever segment holds it.
+/// Writes [`UNFLUSHED`], and then another value, so that damage to the first does not look like a torn write.
+async fn write_last_entries(cluster: &mut Cluster) {
+    let client = cluster.client().await;
+    for value in [UNFLUSHED, "later"] {
+        client.put("last", value).await.unwrap();
+        cluster.wait_for_equal_states().await;
+    }
+}
+
+/// Flips a bit of [`UNFLUSHED`], whichever segment holds it.
 fn damage_log(cluster: &Cluster, id: NodeId) {
     let (segments, value) =
-        (files_ending_with(&cluster.directory(id).join("raft-log"), ".wal"), value(40));
+        (files_ending_with(&cluster.directory(id).join("raft-log"), ".wal"), UNFLUSHED);
     let find = |segment| {
         fs::read(segment).unwrap().windows(value.len()).position(|it| it == value.as_bytes())
     };
@@ -90,7 +104,8 @@ async fn read_until_stopped(client: Client, stop: Arc<AtomicBool>) -> usize {
 async fn filled() -> Cluster {
     let mut cluster = Cluster::new(programs!(), 4).await;
     // A small memtable flushes after a few writes, and without a cache every read goes to disk.
-    cluster.set_extra_arguments(&["--storage-memtable", "64KiB", "--storage-block-cache", "0"]);
+    let small = ["--storage-memtable", "64KiB", "--storage-block-cache", "0"];
+    cluster.set_extra_arguments(&[&small[..], &NO_IDLE_FLUSH].concat());
     cluster.start_all();
     cluster.wait_for_agreement().await;
     let client = cluster.client().await;
@@ -139,7 +154,15 @@ async fn damaged_tables_are_detected_and_rebuilt() {
             }
         }
         let log = cluster.log(id);
-        if log.contains("restarting the node") { Ok(()) } else { Err(log) }
+        if log.contains(".sst is damaged at byte") { Ok(()) } else { Err(log) }
+    })
+    .await
+    .unwrap();
+    // Damaged records of sessions make it rebuild everything from its log.
+    let outcomes = ["the damaged tables have been repaired", "all lost data has been recovered"];
+    wait_until(WAIT_LIMIT, async || {
+        let log = cluster.log(id);
+        if outcomes.iter().any(|it| log.contains(it)) { Ok(()) } else { Err(log) }
     })
     .await
     .unwrap();
@@ -147,12 +170,6 @@ async fn damaged_tables_are_detected_and_rebuilt() {
     stop.store(true, Ordering::Release);
     assert!(cluster_reads.await.unwrap() > 0, "the other nodes kept serving reads");
     node_reads.await.unwrap();
-    let log = cluster.log(id);
-    for part in
-        [".sst is damaged at byte", "it was set aside in", "all lost data has been recovered"]
-    {
-        assert!(log.contains(part), "`{part}` is not in the log:\n{log}");
-    }
     let direct = cluster.client_of(id).await;
     assert!(direct.get(key(7)).await.unwrap().is_some(), "it serves reads again");
 }
@@ -163,7 +180,11 @@ async fn damaged_log_quarantines_the_node_until_recovered() {
     let lead = cluster.wait_for_agreement().await;
     let others = cluster.others(lead.node);
     let id = others[0];
+    // The restart empties its memtable.
     cluster.stop(id);
+    cluster.start(id);
+    write_last_entries(&mut cluster).await;
+    cluster.kill(id);
     damage_log(&cluster, id);
     let stop = Arc::new(AtomicBool::new(false));
     let reads = tokio::spawn(read_until_stopped(cluster.client().await, Arc::clone(&stop)));
@@ -197,12 +218,12 @@ async fn damaged_log_quarantines_the_node_until_recovered() {
 
 #[tokio::test]
 async fn single_node_with_damaged_log_refuses_to_start() {
-    let mut cluster = Cluster::started(programs!(), 1).await;
-    let client = cluster.client().await;
-    for number in 0..200 {
-        client.put(key(number), value(number)).await.unwrap();
-    }
-    cluster.stop(node(1));
+    let mut cluster = Cluster::new(programs!(), 1).await;
+    cluster.set_extra_arguments(&NO_IDLE_FLUSH);
+    cluster.start_all();
+    cluster.wait_for_agreement().await;
+    write_last_entries(&mut cluster).await;
+    cluster.kill(node(1));
     damage_log(&cluster, node(1));
     cluster.start(node(1));
     assert_eq!(cluster.wait_for_exit(node(1)), Some(1));

@@ -34,15 +34,15 @@ const VALUE_BYTES: u64 = 8 << 10;
 const USER: &str = "admin";
 const SECRET: &str = "the key of admin";
 
-struct Secured {
-    cluster: Cluster,
+pub(crate) struct Secured {
+    pub(crate) cluster: Cluster,
     ca: PathBuf,
-    client: Client,
-    expected: BTreeMap<Bytes, Bytes>,
+    pub(crate) client: Client,
+    pub(crate) expected: BTreeMap<Bytes, Bytes>,
 }
 
 impl Secured {
-    async fn start() -> Self {
+    pub(crate) async fn start() -> Self {
         let mut cluster = Cluster::new(programs!(), 3).await;
         cluster.set_extra_arguments(SETTINGS);
         cluster.start_all();
@@ -66,7 +66,7 @@ impl Secured {
         Self { cluster, ca, client, expected: BTreeMap::new() }
     }
 
-    async fn etcd(&self, id: NodeId) -> Channel {
+    pub(crate) async fn etcd(&self, id: NodeId) -> Channel {
         let connector = TlsConnector::to_etcd(&self.ca, None).unwrap();
         let channel = Channel::over(connector.connect(&self.cluster.endpoint(id)).await.unwrap())
             .await
@@ -78,7 +78,7 @@ impl Secured {
     }
 
     /// Overwrites all keys concurrently over one connection of etcd's protocol. Half of each value is random.
-    async fn write(&mut self, seed: u64) {
+    pub(crate) async fn write(&mut self, seed: u64) {
         let (mut random, channel) = (SplitMix64::new(seed), self.etcd(node(1)).await);
         let mut value = || {
             let words = (0..VALUE_BYTES / 4)
@@ -93,7 +93,7 @@ impl Secured {
         stream::iter(self.expected.clone()).for_each_concurrent(16, put).await;
     }
 
-    async fn verify(&self) {
+    pub(crate) async fn verify(&self) {
         let items =
             self.client.range(prefix("pod/")).stream().map_ok(|item| (item.key, item.value));
         assert!(

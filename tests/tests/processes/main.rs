@@ -14,6 +14,7 @@ mod continuous_backup;
 mod continuous_backup_s3;
 mod coordination;
 mod damage;
+mod damage_everywhere;
 mod dev;
 mod diagnosis;
 mod divergence;

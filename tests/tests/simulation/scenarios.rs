@@ -83,11 +83,22 @@ fn with_a_long_log(seed: u64) -> World {
     world
 }
 
-/// Flips a bit in the middle of a node's first segment.
-fn damage_first_segment(world: &mut World, node: usize) {
-    let segment = segments(world.disk(node)).swap_remove(0);
-    let middle = world.disk(node).content(&segment).unwrap().len() as u64 / 2;
-    world.disk(node).flip(&segment, middle, 1).unwrap();
+/// Writes the value `kept` and then another one, so that damage to the first does not look like a torn write.
+fn write_kept(world: &mut World, leader: usize) {
+    for request in [put("key", "kept"), put("other", "later")] {
+        assert!(world.execute(leader, &request, SECOND).is_some(), "no quorum commits");
+    }
+    world.run_for(SECOND / 10);
+}
+
+/// Flips a bit of that value in a node's log.
+fn damage_kept(world: &mut World, node: usize) {
+    let find = |segment: PathBuf| {
+        let content = world.disk(node).content(&segment).unwrap();
+        Some((content.windows(4).position(|bytes| bytes == b"kept")?, segment))
+    };
+    let (at, segment) = segments(world.disk(node)).into_iter().rev().find_map(find).unwrap();
+    world.disk(node).flip(&segment, at as u64, 1).unwrap();
     world.record_damage(node);
 }
 
@@ -115,8 +126,11 @@ fn corrupt_log_is_repaired_from_peers() {
         let mut world = with_a_long_log(seed);
         let leader = world.leader().expect("nothing disturbs it");
         let follower = (leader + 1) % 3;
+        world.stop_clients();
+        world.run_for(SECOND);
+        write_kept(&mut world, leader);
         world.crash(follower, CrashPolicy::LOSE_UNSYNCED);
-        damage_first_segment(&mut world, follower);
+        damage_kept(&mut world, follower);
         world.start(follower);
         let status = world.status(follower).expect("it starts");
         assert!(status.quarantine.is_some(), "seed {seed}: it starts as if nothing were missing");
@@ -137,12 +151,11 @@ fn damaged_and_outdated_nodes_elect_no_leader() {
         world.stop_clients();
         world.run_for(SECOND);
         world.crash(outdated, CrashPolicy::LOSE_UNSYNCED);
-        let written = world.execute(leader, &put("key", "kept"), SECOND);
-        assert!(written.is_some(), "seed {seed}: two of three commit");
+        write_kept(&mut world, leader);
         for node in [leader, damaged] {
             world.crash(node, CrashPolicy::LOSE_UNSYNCED);
         }
-        damage_first_segment(&mut world, damaged);
+        damage_kept(&mut world, damaged);
         world.start(damaged);
         world.start(outdated);
         world.run_for(10 * SECOND);

@@ -182,7 +182,7 @@ impl Checkers {
     pub fn adopt(&mut self, node: usize, at: LogPos) -> Checked {
         let view = &mut self.views[node];
         require!(
-            !self.enabled || at.index.0 > view.applying && at.index.0 <= view.durable.last(),
+            !self.enabled || at.index.0 >= view.applying && at.index.0 <= view.durable.last(),
             "I11: node {node} adopts a snapshot at {at:?} after it applied {}; its disk's log ends at {}",
             view.applying,
             view.durable.last()
