@@ -279,7 +279,7 @@ impl World {
                 machine.watches.waiting.len(),
                 usize::from(machine.held.deadline(self.local(node)).is_some()),
                 machine.log_queue.len(),
-                machine.apply_queue.len(),
+                machine.apply_queue.len() - usize::from(machine.apply_busy),
                 machine.snapshot_queue.len(),
             ];
             if kept.iter().sum::<usize>() > 0 {
