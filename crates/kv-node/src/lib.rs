@@ -43,3 +43,5 @@ pub(crate) mod read;
 pub mod service;
 pub mod start;
 pub mod telemetry;
+
+pub use driver::promotions::Promotions;

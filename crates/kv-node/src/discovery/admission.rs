@@ -32,7 +32,7 @@ pub(super) fn still_running(id: NodeId) -> String {
 ///
 /// # Errors
 /// A predecessor is still running, or a URL is invalid.
-pub(crate) fn changes_for(
+pub fn changes_for(
     membership: &Membership,
     application: &Application,
     is_running: impl Fn(NodeId) -> bool,

@@ -18,13 +18,13 @@ pub(crate) const REPLY_BYTES_MAX: u32 = 1 << 20;
 
 /// A request from a node that has no id.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Query {
+pub struct Query {
     /// A hash of the sender's `node.peers` and cluster token.
     pub(crate) fingerprint: u128,
     /// Whether the sender bootstraps the cluster if all replies are the same as in its previous round.
     pub(crate) is_confirmation: bool,
     /// Asks the leader to add the sender.
-    pub(crate) application: Option<Application>,
+    pub application: Option<Application>,
     /// The id of the cluster that a sender with `--cluster` is about to bootstrap.
     #[serde(default)]
     pub(crate) cluster_id: Option<u128>,
@@ -32,7 +32,7 @@ pub(crate) struct Query {
 
 /// A node's request to become a member.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Application {
+pub struct Application {
     pub(crate) cluster_id: u128,
     pub(crate) token_digest: Vec<u8>,
     pub(crate) name: String,
@@ -42,10 +42,12 @@ pub(crate) struct Application {
 
 /// The response to a [`Query`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Reply {
+pub enum Reply {
     /// The node has no id either.
     Vacant {
+        /// Its name.
         name: String,
+        /// The storage id that it would be formatted with.
         storage_id: u128,
         /// The reason why the sender must not bootstrap a cluster with this node.
         objection: Option<String>,
@@ -58,25 +60,26 @@ pub(crate) enum Reply {
 
 /// A member's view of its cluster.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct View {
-    pub(crate) cluster_id: u128,
+pub struct View {
+    /// The cluster id.
+    pub cluster_id: u128,
     /// The leader that the member knows of.
-    pub(crate) leader: Option<NodeId>,
+    pub leader: Option<NodeId>,
     /// Whether the member is the leader, and no membership change is in progress.
-    pub(crate) is_authoritative: bool,
+    pub is_authoritative: bool,
     /// The last committed membership, which has no members if none is known.
     #[serde(serialize_with = "encode_membership", deserialize_with = "decode_membership")]
-    pub(crate) membership: Membership,
+    pub membership: Membership,
     /// The index of that membership's entry, or 0 for the initial one.
-    pub(crate) membership_at: u64,
+    pub membership_at: u64,
     /// The members that are known to have run.
-    pub(crate) started: Vec<NodeId>,
+    pub started: Vec<NodeId>,
     /// The members that are connected to this one, and itself.
     #[serde(default)]
-    pub(crate) running: Vec<NodeId>,
+    pub running: Vec<NodeId>,
     /// Whether the member has no data, and has never taken part in an election.
     #[serde(default)]
-    pub(crate) is_pristine: bool,
+    pub is_pristine: bool,
 }
 
 /// Returns the form in which a cluster token is sent and compared.

@@ -37,8 +37,11 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use self::{
-    message::{QUERY_BYTES_MAX, Query, REPLY_BYTES_MAX, Reply},
+use self::message::{QUERY_BYTES_MAX, REPLY_BYTES_MAX};
+// The decisions have no I/O, and the simulation runs them too.
+pub use self::{
+    admission::changes_for,
+    message::{Application, Query, Reply, View},
     seeker::{Response, Seeker, Step},
 };
 use crate::{
@@ -286,7 +289,7 @@ impl Search {
                 Ok(Reply::Vacant { .. } | Reply::Admitted(_)) | Err(_) => None,
             })
         };
-        let leader_urls = |view: &message::View| {
+        let leader_urls = |view: &View| {
             let leader = view.leader?;
             let address = &view.membership.nodes().get(&leader)?.peer_addr;
             let derived = format!("{}://{address}", self.scheme());

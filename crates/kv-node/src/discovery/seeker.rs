@@ -37,16 +37,18 @@ const CONTACT_TTL: Duration = Duration::from_secs(10);
 
 /// The result of querying one node.
 #[derive(Clone, Debug)]
-pub(super) struct Response {
+pub struct Response {
     /// The node's name in the list. A leader that is not listed has none.
-    pub(super) name: Option<String>,
-    pub(super) url: String,
-    pub(super) reply: Result<Reply, String>,
+    pub name: Option<String>,
+    /// The URL that was queried.
+    pub url: String,
+    /// The reply, or the reason why there is none.
+    pub reply: Result<Reply, String>,
 }
 
 /// The outcome of a round.
 #[derive(Clone, Debug)]
-pub(super) enum Step {
+pub enum Step {
     /// Format the directory for this seat.
     Take(Seat),
     /// Start the next round at once.
@@ -61,7 +63,7 @@ pub(super) enum Step {
 
 /// The state of a node that is looking for its cluster. Times are measured from its creation.
 #[derive(Debug)]
-pub(super) struct Seeker {
+pub struct Seeker {
     config: MembersConfig,
     storage_id: u128,
     former_cluster: Option<u128>,
@@ -80,11 +82,8 @@ pub(super) struct Seeker {
 
 impl Seeker {
     /// Creates the state of a node whose directory has this storage id, and was removed from `former_cluster`, if any.
-    pub(super) fn new(
-        config: MembersConfig,
-        storage_id: u128,
-        former_cluster: Option<u128>,
-    ) -> Self {
+    #[must_use]
+    pub fn new(config: MembersConfig, storage_id: u128, former_cluster: Option<u128>) -> Self {
         Self {
             config,
             storage_id,
@@ -111,12 +110,12 @@ impl Seeker {
     }
 
     /// Records that the member at `from` has dialled this node.
-    pub(super) fn on_contact(&mut self, now: Duration, from: String) {
+    pub fn on_contact(&mut self, now: Duration, from: String) {
         self.contact = Some((now, from));
     }
 
     /// Replies to the query of another node, unless this one is no longer vacant.
-    pub(super) fn respond(&mut self, now: Duration, query: &Query) -> Option<Reply> {
+    pub fn respond(&mut self, now: Duration, query: &Query) -> Option<Reply> {
         self.is_round_void |= query.is_confirmation;
         let differs = query.fingerprint != founders::fingerprint(&self.config);
         let differs =
@@ -144,7 +143,7 @@ impl Seeker {
     }
 
     /// Starts a round, and returns the query for all other listed nodes.
-    pub(super) fn begin_round(&mut self) -> Query {
+    pub fn begin_round(&mut self) -> Query {
         self.is_round_void = false;
         let fingerprint = founders::fingerprint(&self.config);
         Query {
@@ -156,7 +155,7 @@ impl Seeker {
     }
 
     /// Ends a round. `responses` has an item for every other listed node.
-    pub(super) fn finish_round(&mut self, now: Duration, responses: &[Response]) -> Step {
+    pub fn finish_round(&mut self, now: Duration, responses: &[Response]) -> Step {
         let previous = self.census.take();
         let views = responses.iter().filter_map(|it| match &it.reply {
             Ok(Reply::Member(view)) => Some((it, view)),

@@ -3,7 +3,7 @@
 pub(crate) mod capacity;
 pub(crate) mod consensus;
 mod idle;
-mod promotions;
+pub(crate) mod promotions;
 pub(crate) mod repair;
 pub(crate) mod replica_config;
 pub(crate) mod roles;

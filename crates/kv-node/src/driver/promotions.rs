@@ -8,8 +8,8 @@ use raft_core::{Membership, MembershipChange, Micros, NodeChange, PeerStatus};
 const INTERVAL: Duration = Duration::from_millis(100);
 
 /// The schedule of automatic promotions.
-#[derive(Debug)]
-pub(super) struct Promotions {
+#[derive(Debug, Default)]
+pub struct Promotions {
     next_check: Micros,
 }
 
@@ -19,7 +19,7 @@ impl Promotions {
     }
 
     /// Returns the promotion of one marked learner that has caught up, at most once per [`INTERVAL`].
-    pub(super) fn due(
+    pub fn due(
         &mut self,
         now: Micros,
         membership: &Membership,
