@@ -59,7 +59,16 @@ const ARROWS: [(&str, &[&str]); 13] = [
     ),
     (
         "tests",
-        &["kv-client", "kv-replica", "kv-server", "kv-state", "lsm-store", "raft-core", "raft-rpc"],
+        &[
+            "kv-client",
+            "kv-node",
+            "kv-replica",
+            "kv-server",
+            "kv-state",
+            "lsm-store",
+            "raft-core",
+            "raft-rpc",
+        ],
     ),
 ];
 

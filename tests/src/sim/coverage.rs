@@ -285,6 +285,14 @@ counts! {
     holds_admitted: "… and then admitted",
     /// Periods that ended with the rejection of the remaining writes.
     holds_rejected: "… and then rejected",
+    /// Empty machines of the fleet that joined its cluster under a new id.
+    rejoined: "fleet: members replaced",
+    /// Disks that were rolled back to an image.
+    rollbacks: "fleet: images restored",
+    /// Nodes that learned of a rollback from a peer.
+    rollbacks_detected: "… and revealed by a peer",
+    /// Rounds in which a stray waited for its namesake to return.
+    strays_held: "fleet: strays held back",
     /// Watch requests that entered a wait list.
     watches_waiting: "watches in a wait list",
     /// Requests that a wait list woke.

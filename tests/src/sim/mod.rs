@@ -40,6 +40,8 @@
 //!                                   └── every step ─► checkers, model, trace, coverage
 //! ```
 //!
+//! Each seed then runs a [`fleet`] of machines that start empty, and whose disks are wiped or rolled back to an image.
+//!
 //! A seed determines its run, down to the hash of the trace. A failing seed is minimized ([`reduce`]) by withholding
 //! its [`decisions`], and the smaller run replays too. [`Sabotage`] breaks the driver or the clients on purpose, and
 //! `mutation` puts known bugs into the core; each must be detected. [`coverage`] counts the events that occurred.
@@ -55,6 +57,7 @@ mod disk;
 mod driver;
 mod etcd;
 mod faults;
+pub mod fleet;
 mod guests;
 pub mod mutation;
 pub mod network;
@@ -77,6 +80,7 @@ mod wait_list;
 mod watchers;
 pub mod world;
 
+use std::any::Any;
 use std::fmt;
 use std::panic::{self, AssertUnwindSafe};
 
@@ -250,15 +254,27 @@ fn run_once(seed: u64, options: &Options) -> Result<Report, Box<Failure>> {
         settle(&mut world);
     }));
     if let Err(payload) = driven {
-        let text = payload.downcast_ref::<String>().map(String::as_str);
-        let text = text.or_else(|| payload.downcast_ref::<&str>().copied()).unwrap_or("no text");
-        world.fail(format!("panic: {text}"));
+        world.fail(format!("panic: {}", panic_text(&*payload)));
     }
-    finish(world).map_err(|failure| {
+    let finished = finish(world).and_then(|mut report| {
+        // No sabotage reaches the fleet.
+        if options.sabotage == Sabotage::None {
+            let (counts, hash) = fleet::run(seed, options)?;
+            report.counts = report.counts.plus(&counts);
+            report.trace_hash = trace::mix(report.trace_hash, hash);
+        }
+        Ok(report)
+    });
+    finished.map_err(|failure| {
         let Unfinished { what, tail, trace_hash } = *failure;
         let withheld = options.withheld.clone();
         Box::new(Failure { seed, withheld, what, tail, plan: described, trace_hash })
     })
+}
+
+fn panic_text(payload: &(dyn Any + Send)) -> &str {
+    let text = payload.downcast_ref::<String>().map(String::as_str);
+    text.or_else(|| payload.downcast_ref::<&str>().copied()).unwrap_or("no text")
 }
 
 /// The violation and trace of a failed run.

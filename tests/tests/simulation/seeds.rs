@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
-use tests::sim::coverage::Coverage;
+use tests::sim::coverage::{Counts, Coverage};
 use tests::sim::decisions::Withheld;
 use tests::sim::reduce::reduce;
 use tests::sim::{self, Options, Sabotage};
@@ -47,6 +47,23 @@ fn invariants_hold_with_full_coverage() {
         println!("{coverage}");
         assert_eq!(coverage.gaps(), [""; 0]);
     }
+}
+
+/// A fleet is much cheaper to simulate than the rest of a seed, so it gets more seeds. `FLEET_SEEDS=n` sets their number.
+#[test]
+fn fleet_survives_wiped_and_restored_disks() {
+    let count = std::env::var("FLEET_SEEDS").map_or(100, |it| it.parse().expect("a number"));
+    let mut counts = Counts::default();
+    for seed in SEEDS..SEEDS + count {
+        match sim::fleet::run(seed, &Options { lines: true, ..Options::default() }) {
+            Ok((more, _hash)) => counts = counts.plus(&more),
+            Err(failure) => panic!("seed {seed}: {}\n{}", failure.what, failure.tail.join("\n")),
+        }
+    }
+    let covered =
+        [counts.rejoined, counts.rollbacks, counts.rollbacks_detected, counts.strays_held];
+    println!("replaced, restored, detected, strays held: {covered:?}");
+    assert!(covered.iter().all(|it| *it >= count / 10), "{covered:?}");
 }
 
 /// I25. The trace hash covers every event of a run.
