@@ -21,10 +21,21 @@ pub(crate) const GARBAGE_PERCENT: u64 = 50;
 /// The limit on the live values of one set of victims, in full tables. It bounds the duration of a job.
 const TABLES_MAX: u64 = 8;
 
+/// A collection works in portions of this fraction of the blob files. Files of different ages then coexist, and the
+/// sparsest has about twice the average share of garbage, which halves the copying.
+const PORTION_DIVISOR: u64 = 16;
+/// The values of a portion take at least this many times the size of the tables that are rewritten for them.
+const PORTION_TABLES_FACTOR: u64 = 8;
+
 /// A file is small below this fraction of a full table. Every flush of an almost idle store may leave one.
 const SMALL_DIVISOR: u64 = 16;
 /// Small files are merged once they outnumber the tables by this many.
 const SMALL_FILES_MAX: usize = 32;
+
+/// Returns the size of a portion of `blobs`, which is never that of a small file.
+pub(crate) fn portion_bytes(blobs: &Blobs, table_bytes: u64) -> u64 {
+    (blobs.bytes() / PORTION_DIVISOR).max(table_bytes / SMALL_DIVISOR)
+}
 
 /// The next step of a collection.
 #[derive(Debug)]
@@ -60,10 +71,13 @@ impl Planner<'_> {
         // The tables are rewritten too, which a little garbage does not justify.
         let garbage: u64 = sparse.iter().map(|file| file.garbage_bytes()).sum();
         let all: Blobs = sparse.iter().copied().collect();
-        if garbage == 0 || garbage * 100 < self.users(&all).map(len).sum::<u64>() * percent {
+        let tables: u64 = self.users(&all).map(len).sum();
+        if garbage == 0 || garbage * 100 < tables * percent {
             return Plan::Idle;
         }
-        let chosen = match self.fitting(&sparse) {
+        let portion = portion_bytes(&self.levels.blobs, self.table_bytes)
+            .max(tables.saturating_mul(PORTION_TABLES_FACTOR));
+        let chosen = match self.fitting(&sparse, portion) {
             Ok(chosen) => chosen,
             Err(needed) => return Plan::NoSpace(needed),
         };
@@ -81,7 +95,8 @@ impl Planner<'_> {
             return Plan::Idle;
         }
         small.sort_by_key(|file| (file.live_bytes(), file.table.meta().number));
-        let victims: Blobs = self.fitting(&small).unwrap_or_default().into_iter().collect();
+        let victims: Blobs =
+            self.fitting(&small, u64::MAX).unwrap_or_default().into_iter().collect();
         let mut users: Vec<&Table> = self.users(&victims).collect();
         if victims.files().count() <= SMALL_FILES_MAX + users.len() {
             return Plan::Idle;
@@ -110,12 +125,12 @@ impl Planner<'_> {
         self.levels.tables().map(|table| &**table).filter(|table| files.used_by(table.meta()) > 0)
     }
 
-    /// Returns the first of `files` whose values fit on the disk together with one table, or else the space that the
-    /// smallest needs.
-    fn fitting<'f>(&self, files: &[&'f BlobFile]) -> Result<Vec<&'f BlobFile>, u64> {
+    /// Returns the first of `files` whose values fit in `portion`, and on the disk together with one table, or else the
+    /// space that the smallest needs.
+    fn fitting<'f>(&self, files: &[&'f BlobFile], portion: u64) -> Result<Vec<&'f BlobFile>, u64> {
         let table = self.users(&files.iter().copied().collect()).map(len).max().unwrap_or(0);
         let room = (self.room)().saturating_sub(table);
-        let limit = room.min(self.table_bytes.saturating_mul(TABLES_MAX));
+        let limit = room.min(portion).min(self.table_bytes.saturating_mul(TABLES_MAX));
         let (mut chosen, mut bytes) = (Vec::new(), 0);
         for file in files {
             if bytes + file.live_bytes() <= if chosen.is_empty() { room } else { limit } {

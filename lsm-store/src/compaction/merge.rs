@@ -278,7 +278,10 @@ impl Merge {
                 self.derived.add(1, digest);
             }
         }
-        if let Some(blobs) = self.blobs.as_mut().filter(|b| kind == Kind::Value && b.takes(value)) {
+        let is_relocated = kind != self.input.kind();
+        if let (Kind::Value, Some(blobs)) = (kind, &mut self.blobs)
+            && blobs.takes(value, is_relocated)
+        {
             (kind, value) = (Kind::Blob, blobs.add((key, sequence), value, digest, create)?);
             digest = entry_digest(&mut self.scratch, key, sequence, kind, value);
             self.derived.add(1, digest);

@@ -16,6 +16,7 @@
 pub(crate) mod blob_gc;
 pub(crate) mod claims;
 pub(crate) mod cut;
+mod garbage;
 pub(crate) mod gc;
 pub(crate) mod manual;
 pub(crate) mod merge;

@@ -13,6 +13,7 @@
 //! 2. Tables with enough garbage to justify a rewrite.
 //! 3. Tables dense with tombstones, which slow down scans.
 //! 4. Leftover garbage in bottommost tables.
+//! 5. Adjacent small tables, which a quiet store gains with every flush of keys that no table covers.
 //!
 //! A level 0 job takes one column: the tables that overlap at the deepest key, and all older tables that they overlap.
 //! If that column is blocked by another job or a damaged table, the next one is taken. Runs that accumulate above a
@@ -22,7 +23,8 @@
 //! 1. For each input table, it includes every older overlapping table in or above the output level, so newer versions
 //!    of a key never end up below older ones.
 //! 2. Its inputs are contiguous within each level, so the outputs fit between the remaining tables.
-//! 3. It makes progress by moving entries down, reducing the number of runs or dropping garbage, so picking terminates.
+//! 3. It makes progress by moving entries down, reducing the number of runs or tables, or dropping garbage, so picking
+//!    terminates.
 
 use crate::compaction::claims::{Claim, Claims};
 use crate::compaction::cut::GRANDPARENTS_MAX;
@@ -52,6 +54,11 @@ pub(crate) const LEFTOVER_DIVISOR: u64 = 16;
 const INTRA_GROWTH: u64 = 2;
 /// The size limit of a merge within level 0, in full tables.
 const INTRA_TABLES_MAX: u64 = 8;
+
+/// A table is small below this fraction of a full one.
+const SMALL_DIVISOR: u64 = 16;
+/// The least number of adjacent small tables that are merged.
+const SMALL_TABLES_MIN: usize = 8;
 
 /// The options that affect picking.
 #[derive(Clone, Copy, Debug)]
@@ -184,6 +191,16 @@ pub(crate) fn pick(
         .or_else(|| picker.garbage_job())
         .or_else(|| picker.dense_job(base))
         .or_else(|| picker.leftover_job())
+        .or_else(|| picker.small_job())
+}
+
+/// Returns whether a level with tables of these sizes may have small tables to merge.
+pub(crate) fn has_many_small(sizes: impl Iterator<Item = u64>, options: &PickOptions) -> bool {
+    sizes.filter(|bytes| is_small(*bytes, options)).nth(SMALL_TABLES_MIN - 1).is_some()
+}
+
+const fn is_small(bytes: u64, options: &PickOptions) -> bool {
+    bytes < options.table_bytes / SMALL_DIVISOR
 }
 
 /// Returns whether a level may be due, judging only by level sizes and the depth of level 0. Claims are ignored.
@@ -481,6 +498,36 @@ impl<'s, 'a> Picker<'s, 'a> {
             table.garbage.saturating_mul(LEFTOVER_DIVISOR) >= table.entries
                 && self.is_bottom(level, table)
         })
+    }
+
+    /// Picks adjacent small tables of a level, to be merged in place.
+    fn small_job(&self) -> Option<Pick> {
+        let interrupts = |t: &TableInfo<'a>| !is_small(t.bytes, self.options) || !self.free(t);
+        (1..LEVELS).rev().find_map(|level| {
+            let mut stretches = self.shape.level(level).split(interrupts);
+            stretches.find_map(|tables| self.merge_small(level, tables))
+        })
+    }
+
+    /// Picks some of the adjacent small `tables`, of which none is larger than the others together. A byte is thus
+    /// rewritten only when its table at least doubles.
+    fn merge_small(&self, level: usize, tables: &'s [TableInfo<'a>]) -> Option<Pick> {
+        if tables.len() < SMALL_TABLES_MIN {
+            return None;
+        }
+        let (at, largest) = tables.iter().enumerate().max_by_key(|(_, table)| table.bytes)?;
+        let mut inputs = Inputs::new(largest.smallest, largest.largest);
+        inputs.take(level, tables);
+        let below = self.shape.overlapping(level + 1, inputs.smallest, inputs.largest).len();
+        let (before, after) = if largest.bytes * 2 > inputs.bytes() {
+            (tables.get(..at)?, tables.get(at + 1..)?)
+        } else if inputs.bytes() > self.options.table_bytes || below >= GRANDPARENTS_MAX {
+            // The output would be cut into pieces again.
+            tables.split_at(tables.len() / 2)
+        } else {
+            return self.try_pick(inputs, level, Method::Merge);
+        };
+        self.merge_small(level, before).or_else(|| self.merge_small(level, after))
     }
 }
 

@@ -18,6 +18,8 @@ pub(crate) struct BlobSpec {
     pub(crate) layout: TableLayout,
     /// The size at which a file ends.
     pub(crate) file_bytes: u64,
+    /// If false, only values that come from a blob file are written to one.
+    pub(crate) separates: bool,
 }
 
 /// The writer of a job's blob files.
@@ -37,8 +39,8 @@ impl BlobWriter {
     }
 
     /// Returns whether a value belongs in a blob file.
-    pub(super) const fn takes(&self, value: &[u8]) -> bool {
-        value.len() >= self.spec.separation.min_value_bytes
+    pub(super) const fn takes(&self, value: &[u8], is_relocated: bool) -> bool {
+        (self.spec.separates || is_relocated) && value.len() >= self.spec.separation.min_value_bytes
     }
 
     /// Writes a value, given the digest of its entry, and returns the encoded reference to it.

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
@@ -56,6 +57,21 @@ impl Blobs {
 
     pub(crate) const fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// Returns the bytes that unfinished collections have copied out of these files.
+    pub(crate) fn relocated_bytes(&self) -> u64 {
+        let copied = |file: &BlobFile| file.table.findings.relocated_bytes.load(Ordering::Relaxed);
+        self.files().map(|file| copied(file).min(file.garbage_bytes())).sum()
+    }
+
+    /// Records that a collection has copied all values that `table` refers to out of these files.
+    pub(crate) fn record_relocation(&self, table: &TableMeta) {
+        for (blob, bytes) in table.blob_uses.iter() {
+            if let Some(file) = self.get(blob) {
+                file.table.findings.relocated_bytes.fetch_add(bytes, Ordering::Relaxed);
+            }
+        }
     }
 
     pub(crate) fn files(&self) -> impl Iterator<Item = &BlobFile> {

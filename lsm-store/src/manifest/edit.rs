@@ -29,6 +29,7 @@ const TAG_ADD_TABLE_WITH_BLOBS: u64 = 11;
 const TAG_SEPARATION: u64 = 12;
 const FIRST_SKIPPABLE_TAG: u64 = 128;
 const TAG_KEPT_DELETES: u64 = 129;
+const TAG_CONVERSION_LIMIT: u64 = 130;
 
 /// A table and its position in the tree.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -99,6 +100,8 @@ pub(crate) enum Item {
     },
     /// New tables keep their large values in blob files.
     Separation(Separation),
+    /// The size beyond which converting tables must not grow the store; `u64::MAX` for none. Older builds skip the item.
+    ConversionLimit(u64),
 }
 
 const KEEP_ALL: u64 = 0;
@@ -183,6 +186,10 @@ impl Item {
                 put_varint(b, separation.head_bytes as u64);
                 TAG_SEPARATION
             }
+            Self::ConversionLimit(bytes) => {
+                put_varint(b, *bytes);
+                TAG_CONVERSION_LIMIT
+            }
         };
         put_varint(buf, tag);
         put_length_prefixed(buf, &body);
@@ -206,7 +213,7 @@ pub(crate) fn decode(payload: &[u8]) -> Result<Vec<Item>, Unreadable> {
         let at = reader.position() as u64;
         let tag = reader.varint()?;
         let mut body = Reader::new(reader.length_prefixed()?);
-        if tag >= FIRST_SKIPPABLE_TAG && tag != TAG_KEPT_DELETES {
+        if tag >= FIRST_SKIPPABLE_TAG && !matches!(tag, TAG_KEPT_DELETES | TAG_CONVERSION_LIMIT) {
             continue;
         }
         let item = decode_item(tag, &mut body).and_then(|item| body.finish_known().map(|()| item));
@@ -256,6 +263,7 @@ fn decode_item(tag: u64, b: &mut Reader<'_>) -> Result<Item, Unreadable> {
         TAG_NEXT_FILE => Item::NextFile(FileNumber(b.varint()?)),
         TAG_FLOOR => Item::Floor { partition: read_u8(b)?, sequence: b.varint()? },
         TAG_KEPT_DELETES => Item::KeptDeletes { partition: read_u8(b)?, sequence: b.varint()? },
+        TAG_CONVERSION_LIMIT => Item::ConversionLimit(b.varint()?),
         TAG_PARTITION => {
             let id = read_u8(b)?;
             let Ok(name) = std::str::from_utf8(b.length_prefixed()?) else {

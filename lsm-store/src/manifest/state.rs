@@ -31,6 +31,7 @@ pub(crate) struct ManifestState {
     /// The id of the snapshot that the store originates from, and its `fresh` flag (see [`Item::Adopted`]).
     pub(crate) adopted: Option<(u128, bool)>,
     pub(crate) separation: Option<Separation>,
+    pub(crate) conversion_limit: Option<u64>,
     /// Derived from `tables`, so that an edit need not scan them.
     index: Index,
 }
@@ -75,6 +76,7 @@ impl ManifestState {
             damaged: BTreeMap::new(),
             adopted: None,
             separation: None,
+            conversion_limit: None,
             index: Index::default(),
         }
     }
@@ -109,6 +111,7 @@ impl ManifestState {
             }
         }
         items.extend(self.separation.map(Item::Separation));
+        items.extend(self.conversion_limit.map(Item::ConversionLimit));
         items.extend(self.tables.values().map(|table| Item::AddTable(Box::new(table.clone()))));
         items.extend(self.adopted.map(|(id, fresh)| Item::Adopted { id, fresh }));
         for (&number, ranges) in &self.damaged {
@@ -155,6 +158,7 @@ impl ManifestState {
             damaged: self.damaged.clone(),
             adopted: self.adopted,
             separation: self.separation,
+            conversion_limit: self.conversion_limit,
             index: Index::default(),
         }
     }
@@ -261,6 +265,9 @@ impl ManifestState {
             }
             Item::Adopted { id, fresh } => self.adopted = Some((*id, *fresh)),
             Item::Separation(separation) => self.separation = Some(*separation),
+            Item::ConversionLimit(bytes) => {
+                self.conversion_limit = Some(*bytes).filter(|bytes| *bytes != u64::MAX);
+            }
         }
         Ok(())
     }

@@ -145,6 +145,21 @@ impl IndexPartition {
                 .is_some_and(|before| continues(before) && self.keys.are_equal(before, at))
     }
 
+    /// Returns the nearest block from `at` on, in either direction, that is not [superseded](Self::is_superseded).
+    pub(crate) fn skip_superseded(&self, at: usize, backward: bool) -> usize {
+        if !self.is_superseded(at) {
+            return at;
+        }
+        // A key's versions may fill any number of blocks, so bisect between one of them and an end of the partition.
+        let is_skipped = |other| self.is_superseded(other) && self.keys.are_equal(at, other);
+        let (mut skipped, mut kept) = (at, if backward { 0 } else { self.len() });
+        while skipped.abs_diff(kept) > 1 {
+            let middle = skipped.midpoint(kept);
+            *(if is_skipped(middle) { &mut skipped } else { &mut kept }) = middle;
+        }
+        kept
+    }
+
     /// Returns the first data block whose separator is at or after `(key, sequence)`, or the number of blocks if there
     /// is none. Only that block can hold the newest version of `key` at or below `sequence`.
     pub(crate) fn find(&self, key: &[u8], sequence: u64) -> usize {

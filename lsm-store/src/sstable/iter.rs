@@ -304,19 +304,16 @@ impl TableIter {
         Ok(Some(block))
     }
 
-    /// Returns whether the block at `at` holds only superseded versions that can be skipped. Such a block is never the
-    /// first or last of its partition.
-    fn is_superseded(&self) -> bool {
-        self.blocks == CacheKind::Present
-            && self.index.as_ref().is_some_and(|(_, index)| index.is_superseded(self.at))
+    /// Selects the nearest block from `at` on that holds more than superseded versions, if those can be skipped. The
+    /// first and last blocks of a partition always do.
+    fn go_to_needed(&mut self, at: usize, backward: bool) {
+        let index = self.index.as_ref().filter(|_| self.blocks == CacheKind::Present);
+        self.go_to(index.map_or(at, |(_, index)| index.skip_superseded(at, backward)));
     }
 
     /// Moves to the first entry after the current data block.
     fn next_block(&mut self) -> Result<()> {
-        self.go_to(self.at + 1);
-        while self.is_superseded() {
-            self.go_to(self.at + 1);
-        }
+        self.go_to_needed(self.at + 1, false);
         if !self.at_a_block() {
             let next = self.index.as_ref().map_or(0, |(partition, _)| partition + 1);
             if !self.open_index(self.wanted_from(next))? {
@@ -335,10 +332,7 @@ impl TableIter {
     /// Moves to the last entry before the current data block.
     fn prev_block(&mut self) -> Result<()> {
         if let Some(before) = self.at.checked_sub(1) {
-            self.go_to(before);
-            while self.is_superseded() {
-                self.go_to(self.at - 1);
-            }
+            self.go_to_needed(before, true);
         } else {
             let Some(before) = self.index.as_ref().and_then(|(p, _)| p.checked_sub(1)) else {
                 return Ok(());

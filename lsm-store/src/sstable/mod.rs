@@ -22,6 +22,7 @@ pub(crate) mod builder;
 pub(crate) mod damage;
 pub(crate) mod ends;
 pub(crate) mod filter;
+pub(crate) mod findings;
 pub(crate) mod format;
 pub(crate) mod index;
 pub(crate) mod iter;

@@ -172,6 +172,18 @@ mod tests {
     }
 
     #[test]
+    fn bisection_skips_exactly_the_superseded_blocks() {
+        let table = table(&Arc::new(BlockCache::new(0)));
+        let index = table.index_partition(0, false).expect("reads").expect("is there");
+        assert!((0..index.len()).filter(|at| index.is_superseded(*at)).count() > 2, "some are");
+        for at in 0..index.len() {
+            let is_needed = |at: &usize| !index.is_superseded(*at);
+            assert_eq!(Some(index.skip_superseded(at, false)), (at..).find(is_needed));
+            assert_eq!(Some(index.skip_superseded(at, true)), (0..=at).rfind(is_needed));
+        }
+    }
+
+    #[test]
     fn block_without_superseded_entries_is_not_copied() {
         let whole = block(&[(b"a", 1, Kind::Value, b"1"), (b"b", 1, Kind::Value, b"2")]);
         let raw = without_superseded(whole.clone()).expect("decodes");

@@ -19,7 +19,7 @@
 
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
@@ -174,6 +174,10 @@ pub(crate) struct Inner {
     pub(crate) refusing: AtomicBool,
     /// Set if the catalog records a separation. Its lock is held across I/O, which metrics must not wait for.
     pub(crate) separates: AtomicBool,
+    /// The catalog's conversion limit, or `u64::MAX`; a copy for the same reason.
+    pub(crate) conversion_limit: AtomicU64,
+    /// See [`Size::relocated`](crate::Size::relocated).
+    pub(crate) relocated: AtomicU64,
 }
 
 /// Omits the memtables, which hold user data.
@@ -358,10 +362,12 @@ impl Inner {
         }
     }
 
-    /// Updates the backlog with the level 0 depth and compaction debt of `version`.
+    /// Updates the backlog with the level 0 depth and compaction debt of `version`, and counts its relocated bytes.
     pub(crate) fn measure_tables(&self, version: &Version) {
         let debt = total_debt(version, &self.pick_options());
         self.backlog.set_tables(l0_depth(version), debt);
+        let relocated = version.partitions.iter().map(|levels| levels.blobs.relocated_bytes());
+        self.relocated.store(relocated.sum(), Ordering::Release);
     }
 
     /// Removes the WAL segments whose batches have all been flushed. Does nothing without a WAL.

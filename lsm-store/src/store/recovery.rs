@@ -151,6 +151,7 @@ pub(crate) fn open(
         last_failure: String::new(),
     };
     let separates = AtomicBool::new(state.separation.is_some());
+    let conversion_limit = state.conversion_limit.unwrap_or(u64::MAX).into();
     let counters = Counters::default();
     counters.files_left.add(left);
     let space = Space::new(&options);
@@ -183,6 +184,8 @@ pub(crate) fn open(
         wal_pruner: OnceLock::new(),
         refusing: AtomicBool::new(false),
         separates,
+        conversion_limit,
+        relocated: 0.into(),
     };
     inner.measure_tables(&inner.superversion.load().version);
     inner.emit_manifest_rolled();

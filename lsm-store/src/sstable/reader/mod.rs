@@ -24,6 +24,7 @@ use crate::sstable::TableMeta;
 use crate::sstable::block::{self, Block};
 use crate::sstable::damage::DamageReports;
 use crate::sstable::filter::Filter;
+use crate::sstable::findings::Findings;
 use crate::sstable::format::{
     BlockKind, FOOTER_BYTES, Footer, Handle, Source, TRAILER_BYTES, Tail, read_block,
     without_trailer,
@@ -82,6 +83,7 @@ pub(crate) struct Table {
     reports: Arc<DamageReports>,
     /// The reason why the table could not be opened, if any.
     broken: Option<String>,
+    pub(crate) findings: Findings,
 }
 
 impl Table {
@@ -155,6 +157,7 @@ impl Table {
             obsolete_files,
             reports: Arc::default(),
             broken: None,
+            findings: Findings::default(),
         })
     }
 
@@ -201,6 +204,7 @@ impl Table {
             obsolete_files,
             reports: Arc::default(),
             broken: Some(reason.to_string()),
+            findings: Findings::default(),
         }
     }
 
@@ -222,6 +226,11 @@ impl Table {
         }
         self.reports = reports;
         self
+    }
+
+    /// Returns whether damage has been reported in this file.
+    pub(crate) fn has_damage(&self) -> bool {
+        self.reports.is_damaged(self.meta.number)
     }
 
     /// Reopens the file and checks its length and footer.

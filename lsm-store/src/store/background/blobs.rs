@@ -1,14 +1,13 @@
-//! Value separation: turning it on, converting the tables from before, and collecting blob files.
+//! Value separation: turning it on, and collecting blob files.
 //!
-//! Conversion and collection are both ordinary compactions that rewrite one table in place. Each is installed by one
-//! manifest edit, so a crash or a full disk leaves the old table in use.
+//! A collection consists of ordinary compactions that rewrite one table in place. Each is installed by one manifest
+//! edit, so a crash or a full disk leaves the old table in use.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::compaction::blob_gc::{GARBAGE_PERCENT, Plan, Planner};
 use crate::compaction::claims::Claims;
-use crate::compaction::neighbours::newest_first;
 use crate::error::{Error, Result};
 use crate::formats::Formats;
 use crate::manifest::edit::Item;
@@ -23,7 +22,8 @@ use crate::store::inner::Inner;
 
 impl Store {
     /// Keeps large values in blob files from now on, apart from their keys. Compactions then move only references, and
-    /// [lazy reads](crate::LazyIter) skip the values. Existing tables are converted in the background.
+    /// [lazy reads](crate::LazyIter) skip the values. Existing tables are converted in the background, within
+    /// the [conversion limit](Store::set_conversion_limit).
     ///
     /// The setting is durable, and copies of the store inherit it. It raises the store to format version 2, which release
     /// 0.3.0 and earlier cannot open. Calling this again with the same setting does nothing.
@@ -101,18 +101,6 @@ impl Inner {
         tables
             .into_iter()
             .find_map(|table| self.claim_rewrite(claims, id, levels, table, goal).job())
-    }
-
-    fn begin_conversion(&self, claims: &mut Claims, id: u8, levels: &Levels) -> Option<Compaction> {
-        // Newest first: their values are the most likely to be compacted again.
-        let tables =
-            newest_first(levels).flat_map(|tables| tables.iter()).map(|table| table.meta());
-        let mut due = tables.filter(|t| t.role == Role::Plain && !self.is_quarantined(t.number));
-        let table = due.find(|table| !claims.holds(table.number))?;
-        if !self.has_space_for(table.len) {
-            return None;
-        }
-        self.claim_rewrite(claims, id, levels, table.number, Goal::Convert).job()
     }
 
     /// Collects the blob files of a partition of which at least `percent` is garbage, on this thread. Returns the free

@@ -19,14 +19,14 @@ use std::time::{Duration, Instant};
 
 use parking_lot::MutexGuard;
 
-use crate::compaction::blob_gc::GARBAGE_PERCENT;
+use crate::compaction::blob_gc::{GARBAGE_PERCENT, portion_bytes};
 use crate::compaction::claims::{ClaimId, Claims};
 use crate::compaction::cut::Cutter;
 use crate::compaction::manual::{self, KeyRange, Manual};
 use crate::compaction::merge::{Merge, MergeSpec, Merged, Older, Tally};
 use crate::compaction::neighbours::Neighbours;
 use crate::compaction::picker::{
-    Method, Pick, PickOptions, debt, depth, free_of_charge, may_be_due, pick,
+    Method, Pick, PickOptions, debt, depth, free_of_charge, has_many_small, may_be_due, pick,
 };
 use crate::compaction::shape::{RunInfo, Shape, TableInfo, overlapping};
 use crate::error::{Error, Result};
@@ -60,6 +60,8 @@ pub(crate) struct Compaction {
     partition: u8,
     pick: Pick,
     inputs: Vec<Arc<Table>>,
+    victims: Option<Blobs>,
+    is_conversion: bool,
     /// In key order; empty for a trivial move.
     subcompactions: Vec<Subcompaction>,
     /// The start time; `None` without a clock.
@@ -75,6 +77,8 @@ pub(super) struct Extras<'a> {
     pub(super) neighbours: Option<&'a Neighbours>,
     /// See [`Merge::collecting`].
     pub(super) victims: Option<&'a Blobs>,
+    /// Set if the job only converts its input, and is undone if the result does not fit.
+    pub(super) is_conversion: bool,
 }
 
 impl Compaction {
@@ -173,7 +177,7 @@ impl Inner {
         self.end_compaction(job, result)
     }
 
-    /// Advances a job by at least `budget` bytes of entries. Returns whether it has been installed.
+    /// Advances a job by at least `budget` bytes of entries. Returns whether it is complete.
     ///
     /// # Errors
     /// Any error ends the job; [`end_compaction`](Self::end_compaction) removes its outputs. `Closed` if the store is
@@ -192,6 +196,12 @@ impl Inner {
             all
         }) {
             None => self.install_move(job)?,
+            Some(all)
+                if job.is_conversion
+                    && !job.inputs.iter().all(|it| self.accepts_conversion(it, &all.outputs)) =>
+            {
+                job.subcompactions.iter().for_each(|undone| self.abandon(&undone.created));
+            }
             Some(all) => self.install_merged(job, all)?,
         }
         Ok(true)
@@ -204,7 +214,7 @@ impl Inner {
     pub(crate) fn end_compaction(&self, job: Compaction, result: Result<()>) -> Result<()> {
         // The subcompactions and `inputs` both keep the input files open, which are about to be deleted.
         let created = job.subcompactions.into_iter().flat_map(|s| s.created).collect::<Vec<_>>();
-        drop(job.inputs);
+        drop((job.inputs, job.victims));
         if result.is_err() {
             self.abandon(&created);
         }
@@ -289,6 +299,7 @@ impl Inner {
             "tables of a compaction into level {} found in the version it was picked from",
             pick.output_level
         );
+        let separates = extras.is_conversion || self.merge_may_convert(&inputs);
         let subcompaction = |after: Option<Vec<u8>>, last: Option<Vec<u8>>| {
             let runs = selected.iter().flat_map(|(_, runs)| runs.iter().cloned());
             let sources =
@@ -297,7 +308,12 @@ impl Inner {
             let lower = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
             let upper = last.as_deref().map_or(Bound::Unbounded, Bound::Included);
             input.set_bounds(Bounds::shared(lower, upper));
-            let merge = Merge::new(input, self.compaction_spec(id, levels, &pick));
+            let mut spec = self.compaction_spec(id, levels, &pick, separates);
+            if let Some(blobs) = spec.blobs.as_mut().filter(|_| extras.victims.is_some()) {
+                blobs.file_bytes =
+                    portion_bytes(&levels.blobs, blobs.file_bytes).min(blobs.file_bytes);
+            }
+            let merge = Merge::new(input, spec);
             let merge = merge.beginning_after(after).consulting(extras.neighbours.cloned());
             Subcompaction::new(merge.collecting(extras.victims.cloned()), &inputs)
         };
@@ -316,13 +332,15 @@ impl Inner {
             partition: id,
             pick,
             inputs,
+            victims: extras.victims.cloned(),
+            is_conversion: extras.is_conversion,
             subcompactions,
             since,
             throttled: Duration::ZERO,
         }
     }
 
-    fn compaction_spec(&self, id: u8, levels: &Levels, pick: &Pick) -> MergeSpec {
+    fn compaction_spec(&self, id: u8, levels: &Levels, pick: &Pick, separates: bool) -> MergeSpec {
         let below = |level: usize| levels.levels.get(level).cloned().unwrap_or_default();
         let table_bytes = self.options.table_bytes;
         let (cutter, runs) = match pick.method {
@@ -335,7 +353,7 @@ impl Inner {
         };
         let lower = levels.levels.iter().skip(pick.output_level + 1).cloned();
         let older = Older(runs.into_iter().chain(lower).filter(|t| !t.is_empty()).collect());
-        self.merge_spec(id, pick.output_level, cutter, older)
+        self.merge_spec(id, pick.output_level, cutter, older, separates)
     }
 
     fn deletions(job: &Compaction) -> Vec<Item> {
@@ -388,6 +406,9 @@ impl Inner {
         let mut items = Self::deletions(job);
         let place = |meta| Item::AddTable(Box::new(PlacedTable::output(level, l0_epoch, meta)));
         items.extend(merged.outputs.into_iter().map(place));
+        if let Some(victims) = &job.victims {
+            job.inputs.iter().for_each(|table| victims.record_relocation(table.meta()));
+        }
         self.install(|_| items, &opened, |_| {})?;
         self.counters.shadowed_dropped.add(merged.shadowed);
         self.counters.deletes_dropped.add(merged.spent_deletes);
@@ -582,10 +603,11 @@ fn discount_kept_deletes(shape: &mut Shape<'_>, levels: &Levels, floor: u64) {
 }
 
 /// Returns true if no compaction can be due in a partition at the retention bound `bound`. This is a fast path that
-/// does not visit every table.
+/// allocates nothing and takes no lock.
 fn is_idle(levels: &Levels, bound: u64, options: &PickOptions) -> bool {
     !may_be_due(levels.sizes(), run_depth(levels), options)
         && levels.least(garbage_counts_from).is_none_or(|from| bound < from)
+        && !levels.levels.iter().any(|it| has_many_small(it.iter().map(|t| t.meta().len), options))
 }
 
 /// Returns the lowest retention bound at which a table has enough garbage to justify a job.

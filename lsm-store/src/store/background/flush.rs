@@ -90,7 +90,13 @@ impl Inner {
             }
             let Some(levels) = version.partitions.get(partition) else { continue };
             let cutter = Cutter::pieces(self.options.table_bytes, base(levels));
-            let spec = self.merge_spec(id, 0, cutter, older_than_memtables(levels));
+            let spec = self.merge_spec(
+                id,
+                0,
+                cutter,
+                older_than_memtables(levels),
+                self.flush_may_separate(levels),
+            );
             let merged = self.write_tables(MergeIter::new(sources), spec, created, since)?;
             metas.extend(merged.outputs);
             if merged.read != expected {
@@ -143,13 +149,15 @@ impl Inner {
         retention.bound_now(partition, &self.visible)
     }
 
-    /// Returns the parameters of a merge into `level` at the current retention bound.
+    /// Returns the parameters of a merge into `level` at the current retention bound. Unless it `separates`, large
+    /// values stay in the tables.
     pub(crate) fn merge_spec(
         &self,
         partition: u8,
         level: usize,
         cutter: Cutter,
         older: Older,
+        separates: bool,
     ) -> MergeSpec {
         let bound = self.bound(usize::from(partition));
         // Read after the bound: if the floor rises in between, the deletes at the old one are no longer needed.
@@ -164,8 +172,9 @@ impl Inner {
                 ..self.layout(BLOB_LEVEL)
             },
             file_bytes: self.options.table_bytes,
+            separates,
         });
-        let role = if blobs.is_some() { Role::Separated } else { Role::Plain };
+        let role = if blobs.is_some() && separates { Role::Separated } else { Role::Plain };
         let layout = TableLayout { role, ..self.layout(level) };
         MergeSpec { partition, bound, kept_deletes, layout, blobs, cutter, older }
     }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use crate::compaction::gc::KeyGc;
 use crate::compaction::neighbours::{Neighbours, newest_first};
@@ -33,6 +34,9 @@ pub struct Size {
     pub tables: u64,
     /// Bytes in memtables, not flushed yet.
     pub memtables: u64,
+    /// The part of `tables` that is stored twice for the moment: values that were copied out of a blob file whose
+    /// collection is in progress.
+    pub relocated: u64,
 }
 
 impl Size {
@@ -58,13 +62,7 @@ impl Store {
     /// Returns the size of the data. Takes no lock and does no I/O.
     #[must_use]
     pub fn size(&self) -> Size {
-        let current = self.inner().superversion.load();
-        let memtables = current.frozen.iter().chain([&current.active]);
-        let on_disk = |levels: &Levels| levels.sizes().iter().sum::<u64>() + levels.blobs.bytes();
-        Size {
-            tables: current.version.partitions.iter().map(on_disk).sum(),
-            memtables: memtables.map(|set| set.bytes() as u64).sum(),
-        }
+        self.inner().size()
     }
 
     /// Frees the memory of cached data blocks. The cache keeps its capacity, and tables keep their indexes and filters.
@@ -91,22 +89,23 @@ impl Store {
             .sum()
     }
 
-    /// Rewrites every table and blob file of which about `garbage_percent` (1 to 100) or more is invisible to all views and to all
-    /// reads at or above the floor, and deletes the old files.
+    /// Rewrites every table and blob file of which about `garbage_percent` (up to 100) or more is invisible to all views and to all
+    /// reads at or above the floor, and deletes the old files. A table's garbage includes the large values that it refers
+    /// to. The share is estimated from samples, except that 0 checks every entry and leaves no garbage.
     ///
     /// Unlike [`compact`](Store::compact), this leaves other tables alone and works on a nearly full disk: it needs
     /// space for the live part of one table, and may take that from the reserve. Only flushed writes count, so
     /// [`flush`](Store::flush) first. Runs on the calling thread, concurrently with reads and writes, and returns early
-    /// if `is_cancelled`, which is polled between tables.
+    /// if `is_cancelled`, which is polled between tables. Files that are known to be damaged are skipped.
     ///
     /// # Errors
     /// `NoSpace` if a table had to be skipped for lack of space; `Io`, `Corruption`, `Poisoned`, `Closed`. Completed
     /// rewrites are kept.
     pub fn reclaim(&self, garbage_percent: u8, is_cancelled: impl Fn() -> bool) -> Result<()> {
         let _reclaiming = self.0.reclaiming.lock();
-        let (inner, percent) = (self.inner(), u64::from(garbage_percent.clamp(1, 100)));
+        let (inner, percent) = (self.inner(), u64::from(garbage_percent.min(100)));
         let mut settled = BTreeSet::new();
-        let mut lacking = None;
+        let (mut lacking, mut damage) = (None, None);
         for _ in 0..PASSES_MAX {
             let mut is_complete = true;
             lacking = None;
@@ -117,7 +116,14 @@ impl Store {
                 if settled.contains(&number) {
                     continue;
                 }
-                let visit = inner.reclaim_table(partition, number, percent)?;
+                let visit = match inner.reclaim_table(partition, number, percent) {
+                    // New damage must not keep the other tables from being freed.
+                    Err(error @ Error::Corruption { .. }) => {
+                        damage.get_or_insert(error);
+                        Visit::Done
+                    }
+                    visit => visit?,
+                };
                 if let Visit::NoSpace(bytes) = visit {
                     lacking = Some(bytes);
                 }
@@ -135,11 +141,22 @@ impl Store {
             lacking = inner.collect_blobs(partition, percent, &is_cancelled)?.or(lacking);
         }
         let free = inner.space.free().unwrap_or_default();
-        lacking.map_or(Ok(()), |needed| Err(Error::NoSpace { free, needed }))
+        damage.or(lacking.map(|needed| Error::NoSpace { free, needed })).map_or(Ok(()), Err)
     }
 }
 
 impl Inner {
+    pub(super) fn size(&self) -> Size {
+        let current = self.superversion.load();
+        let memtables = current.frozen.iter().chain([&current.active]);
+        let on_disk = |levels: &Levels| levels.sizes().iter().sum::<u64>() + levels.blobs.bytes();
+        Size {
+            tables: current.version.partitions.iter().map(on_disk).sum(),
+            memtables: memtables.map(|set| set.bytes() as u64).sum(),
+            relocated: self.relocated.load(Ordering::Acquire),
+        }
+    }
+
     fn tables_oldest_first(&self) -> Vec<(u8, FileNumber)> {
         let version = Arc::clone(&self.state.lock().version);
         let lists = version.partitions.iter().flat_map(|levels| newest_first(levels).rev());
@@ -162,15 +179,23 @@ impl Inner {
         let bytes = neighbours.table.meta().len;
         let rule = KeyGc::new(self.bound(slot));
         let rule = rule.keeping_deletes_at(self.retention.lock().kept_deletes(slot));
-        let garbage = neighbours.estimate_garbage(rule, SAMPLES_AT_THRESHOLD * 100 / percent)?;
+        let garbage =
+            neighbours.estimate_garbage(rule, SAMPLES_AT_THRESHOLD * 100 / percent.max(1))?;
+        let discarded = neighbours.estimate_discarded_values(rule)?;
+        neighbours.table.findings.discarded_bytes.store(discarded, Ordering::Relaxed);
+        // The rewrite costs the size of the table, and also releases the values of the references that it drops.
+        let is_worthwhile = match garbage.saturating_add(discarded) {
+            0 => percent == 0 && neighbours.has_garbage(rule)?,
+            freed => freed.saturating_mul(100) >= bytes * percent,
+        };
         // Both would keep the old file on disk.
         drop((version, neighbours));
-        // The rewrite costs the size of the table, and also releases the values of the references that it drops.
-        if garbage.own.saturating_add(garbage.in_blobs).saturating_mul(100) < bytes * percent {
+        if !is_worthwhile {
             return Ok(Visit::Done);
         }
-        if !self.has_space_to_reclaim(bytes - garbage.own) {
-            return Ok(Visit::NoSpace(bytes - garbage.own));
+        let live = bytes.saturating_sub(garbage);
+        if !self.has_space_to_reclaim(live) {
+            return Ok(Visit::NoSpace(live));
         }
         let claimed = self.begin_rewrite(partition, number, Goal::DropGarbage)?;
         let Some(job) = claimed.job() else { return Ok(Visit::Replaced) };

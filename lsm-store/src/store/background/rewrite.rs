@@ -16,7 +16,7 @@ use crate::types::FileNumber;
 pub(super) enum Goal<'a> {
     /// Drop the entries that lookups in other tables prove to be garbage.
     DropGarbage,
-    /// Move large values to blob files, as every merge does.
+    /// Move large values to blob files, unless the result does not fit.
     Convert,
     /// Move values out of these blob files.
     Collect(&'a Blobs),
@@ -91,9 +91,9 @@ impl Inner {
             return Claimed::Busy;
         }
         let extras = match goal {
-            Goal::DropGarbage => Extras { neighbours: Some(&neighbours), victims: None },
-            Goal::Convert => Extras::default(),
-            Goal::Collect(victims) => Extras { neighbours: None, victims: Some(victims) },
+            Goal::DropGarbage => Extras { neighbours: Some(&neighbours), ..Extras::default() },
+            Goal::Convert => Extras { is_conversion: true, ..Extras::default() },
+            Goal::Collect(victims) => Extras { victims: Some(victims), ..Extras::default() },
         };
         let claim = claims.take(pick.claim(partition));
         Claimed::Job(Box::new(self.compaction(claim, partition, levels, pick, 1, extras)))

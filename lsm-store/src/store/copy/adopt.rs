@@ -579,6 +579,7 @@ fn renumbered(
             | Item::KeptDeletes { .. }
             | Item::Partition { .. }
             | Item::Separation(_)
+            | Item::ConversionLimit(_)
             | Item::Damaged { .. }) => other,
         });
     }

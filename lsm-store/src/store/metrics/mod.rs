@@ -176,7 +176,8 @@ pub struct BlobMetrics {
     pub files: usize,
     /// Total size of the files in bytes.
     pub bytes: u64,
-    /// The part of `bytes` that no table refers to any more.
+    /// The part of `bytes` that holds discarded values: those that no table refers to, and those that the last
+    /// [`reclaim`](crate::Store::reclaim) found in tables that were not worth a rewrite.
     pub garbage_bytes: u64,
     /// Bytes written to blob files, which `flush_bytes` and `compaction_bytes_written` include.
     pub bytes_written: u64,
@@ -414,10 +415,12 @@ impl Inner {
     fn blob_metrics(&self, version: &Version) -> BlobMetrics {
         let files = || version.partitions.iter().flat_map(|levels| levels.blobs.files());
         let plain = version.tables().filter(|table| table.meta().role == Role::Plain);
+        let discarded = version.tables().map(|table| &table.findings.discarded_bytes);
+        let discarded: u64 = discarded.map(|bytes| bytes.load(Ordering::Relaxed)).sum();
         BlobMetrics {
             files: files().count(),
             bytes: files().map(|file| file.table.meta().len).sum(),
-            garbage_bytes: files().map(|file| file.garbage_bytes()).sum(),
+            garbage_bytes: files().map(|file| file.garbage_bytes()).sum::<u64>() + discarded,
             bytes_written: self.counters.blob_bytes_written.get(),
             bytes_relocated: self.counters.blob_bytes_relocated.get(),
             tables_to_convert: if self.separates.load(Ordering::Relaxed) {

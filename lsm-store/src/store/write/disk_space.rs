@@ -64,6 +64,11 @@ impl Space {
         (most - free.max(least)) as f64 / (most - least).max(1) as f64
     }
 
+    /// Returns the free bytes, at the last measurement, that can be taken for good without causing pressure.
+    pub(crate) fn surplus(&self) -> u64 {
+        self.free.load(Ordering::Relaxed).saturating_sub(self.reserve.saturating_mul(2))
+    }
+
     const fn half(&self) -> u64 {
         self.reserve / 2
     }

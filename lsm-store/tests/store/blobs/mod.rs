@@ -3,6 +3,8 @@
 //! The crash, fault, corruption, fuzz and metamorphic tests also run with blob files.
 
 mod collection;
+mod conversion;
+mod garbage;
 mod repair;
 
 use std::collections::BTreeMap;
