@@ -4,9 +4,10 @@
 //! a table, so routine compactions of a large store write little.
 
 use std::{
+    cell::Cell,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -21,7 +22,10 @@ use crate::{
     base::{inbox::Inbox, local::LocalNode},
     config::operations::LiveOperations,
     dispatch::dispatcher::Dispatcher,
-    driver::idle::IdleCaches,
+    driver::{
+        idle::IdleCaches,
+        urgency::{Urgency, is_over_quota},
+    },
     handle::pending::Waiter,
     read::gate::ReadGate,
 };
@@ -52,6 +56,8 @@ pub(crate) struct Capacity {
     /// The size of the tombstones at the compaction revision, as of the last pass. They are exempt from the quota: only a
     /// compaction at a later revision frees them, and a store that rejects writes may never reach one.
     kept_deletes: AtomicU64,
+    /// Whether consensus has seen the quota exceeded, and not yet the usage at which writes resume.
+    was_over_quota: AtomicBool,
     /// The number of defragmentations requested since the start.
     requests: AtomicU64,
     defragmented: watch::Sender<Defragmented>,
@@ -79,48 +85,46 @@ enum ReclaimError {
     Engine(lsm_store::Error),
 }
 
-/// The urgency of freeing space.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Urgency {
-    Routine,
-    NearlyFull,
-    Full,
-}
-
-impl Urgency {
-    /// Returns the share of garbage that justifies rewriting a table.
-    const fn garbage_percent(self) -> u8 {
-        match self {
-            Self::Routine => 33,
-            Self::NearlyFull => 10,
-            Self::Full => 1,
-        }
-    }
-}
-
 impl Capacity {
     pub(crate) fn new(state: StateReader, operations: LiveOperations) -> Self {
-        Self {
+        let capacity = Self {
             state,
             operations,
             disk: watch::Sender::default(),
             reclaimed: Mutex::new(Reclaimed { revision: FIRST_REVISION, at: None }),
             kept_deletes: AtomicU64::new(0),
+            was_over_quota: AtomicBool::new(false),
             requests: AtomicU64::new(0),
             defragmented: watch::Sender::default(),
-        }
+        };
+        // Before the apply thread can raise the feature level.
+        capacity.limit_conversion();
+        capacity
+    }
+
+    /// Keeps the conversion to blob files, which may enlarge the data, below the alarm for the quota.
+    fn limit_conversion(&self) {
+        let quota = self.operations.load().quota_bytes;
+        let limit = (quota > 0).then_some(quota / 100 * WARN_PERCENT);
+        // The next poll tries again, and the engine reports any failure other than a full disk.
+        drop(self.state.engine().set_conversion_limit(limit));
     }
 
     /// Measures the data. Takes no lock and does no I/O.
     pub(crate) fn usage(&self) -> Usage {
-        let exempt = self.kept_deletes.load(Ordering::Acquire);
-        let used = self.state.engine().size().total().saturating_sub(exempt);
-        Usage::new(used, self.operations.load().quota_bytes)
+        let size = self.state.engine().size();
+        // Freeing space must not itself fill the quota.
+        let exempt = self.kept_deletes.load(Ordering::Acquire) + size.relocated;
+        Usage::new(size.total().saturating_sub(exempt), self.operations.load().quota_bytes)
     }
 
     /// Measures the data only if there is a quota: consensus calls this in every iteration.
     pub(crate) fn limited_usage(&self) -> Usage {
-        if self.operations.load().quota_bytes == 0 { Usage::default() } else { self.usage() }
+        let usage =
+            if self.operations.load().quota_bytes == 0 { Usage::default() } else { self.usage() };
+        let was_over_quota = self.was_over_quota.load(Ordering::Relaxed);
+        self.was_over_quota.store(is_over_quota(usage, was_over_quota), Ordering::Relaxed);
+        usage
     }
 
     /// Returns whether the compaction at `revision` may still free space.
@@ -138,16 +142,12 @@ impl Capacity {
     }
 
     fn urgency(&self) -> Urgency {
-        let (usage, disk) = (self.usage(), *self.disk.borrow());
-        let is_requested =
-            self.requests.load(Ordering::Acquire) > self.defragmented.borrow().request;
-        if is_requested || usage.exceeds(RESUME_PERCENT) || disk.is_some_and(|disk| disk.is_full) {
-            Urgency::Full
-        } else if usage.exceeds(WARN_PERCENT) || disk.is_some_and(|disk| disk.is_short) {
-            Urgency::NearlyFull
-        } else {
-            Urgency::Routine
+        if self.requests.load(Ordering::Acquire) > self.defragmented.borrow().request {
+            return Urgency::Requested;
         }
+        let usage = self.usage();
+        let is_over_quota = is_over_quota(usage, self.was_over_quota.load(Ordering::Relaxed));
+        Urgency::of(usage, is_over_quota, *self.disk.borrow())
     }
 }
 
@@ -157,7 +157,7 @@ pub(crate) struct Reclaimer<'a> {
     capacity: &'a Capacity,
     gate: &'a ReadGate,
     apply: &'a Inbox<ApplyJob<Waiter>>,
-    /// The urgency of the last pass.
+    /// The lowest urgency since the last pass began. A higher one starts a pass at once.
     urgency: Urgency,
     /// Whether the last pass failed, or a reader still needed compacted history.
     must_retry: bool,
@@ -187,6 +187,7 @@ impl<'a> Reclaimer<'a> {
         };
         let mut caches = IdleCaches::new(idle_timeout);
         while !local.lifecycle.has_ended_within(POLL) {
+            capacity.limit_conversion();
             this.poll();
             caches.poll(&capacity.state, Instant::now());
         }
@@ -202,8 +203,9 @@ impl<'a> Reclaimer<'a> {
             (capacity.urgency(), capacity.usage(), capacity.state.engine());
         let is_bloated = usage.exceeds(WARN_PERCENT)
             && store.size().memtables > MEMTABLE_BYTES_MIN.max(usage.quota / MEMTABLE_DIVISOR);
-        let is_urgent =
-            is_requested || urgency > self.urgency || is_compacted && urgency == Urgency::Full;
+        let is_tight = urgency == Urgency::Full || usage.exceeds(RESUME_PERCENT);
+        let is_urgent = is_requested || urgency > self.urgency || is_compacted && is_tight;
+        self.urgency = self.urgency.min(urgency);
         let is_wanted = is_compacted || self.must_retry;
         if !(is_urgent || is_wanted && Instant::now() >= self.rests_until) {
             if is_bloated {
@@ -218,14 +220,20 @@ impl<'a> Reclaimer<'a> {
             if is_requested || is_wanted || is_bloated { self.flush(&store) } else { Ok(()) };
         let flushed_at = Instant::now();
         let is_pinned = oldest_needed(&store) < revision;
-        let is_cancelled = || self.local.lifecycle.is_stopping() || capacity.urgency() > urgency;
+        // Remembered, because the urgency may fall again before the pass has returned.
+        let was_cancelled = Cell::new(false);
+        let is_cancelled = || {
+            let is_superseded = self.local.lifecycle.is_stopping() || capacity.urgency() > urgency;
+            was_cancelled.set(was_cancelled.get() || is_superseded);
+            was_cancelled.get()
+        };
         // Also after a failed flush, which may have lacked the very space that this frees.
-        let result = store
-            .reclaim(urgency.garbage_percent(), is_cancelled)
+        let result = urgency
+            .reclaim(&store, || capacity.urgency(), is_cancelled)
             .map_err(ReclaimError::Engine)
             .and(flushed);
         if is_cancelled() {
-            self.urgency = urgency;
+            (self.urgency, self.must_retry) = (urgency, true);
             return;
         }
         let measured = store
@@ -233,7 +241,7 @@ impl<'a> Reclaimer<'a> {
             .map(|bytes| capacity.kept_deletes.store(bytes, Ordering::Release));
         let result = result.and(measured.map_err(ReclaimError::Engine));
         self.log(&result, size.saturating_sub(store.size().total()), urgency);
-        (self.urgency, self.has_failed) = (urgency, result.is_err());
+        (self.urgency, self.has_failed) = (urgency.min(Urgency::Full), result.is_err());
         self.must_retry = is_pinned || self.has_failed;
         self.rests_until = Instant::now() + REST_MIN.max(flushed_at.elapsed() * REST_FACTOR);
         if is_compacted {
@@ -267,7 +275,7 @@ impl<'a> Reclaimer<'a> {
     fn log(&self, result: &Result<(), ReclaimError>, bytes: u64, urgency: Urgency) {
         let node = self.local.node();
         match result {
-            Ok(()) if bytes > 0 && urgency == Urgency::Full => {
+            Ok(()) if bytes > 0 && urgency >= Urgency::Full => {
                 tracing::info!(target: LOG_TARGET, node, bytes, "space reclaimed")
             }
             // A snapshot has replaced the engine.

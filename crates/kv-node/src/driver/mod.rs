@@ -13,3 +13,4 @@ pub(crate) mod snapshots;
 pub(crate) mod storage_events;
 pub(crate) mod storage_ids;
 pub(crate) mod storage_threads;
+mod urgency;
