@@ -32,6 +32,9 @@ pub(crate) async fn upgrade(global: &Global, step: Option<UpgradeStep>) -> Resul
     }
 }
 
+/// The feature level from which large values are stored in blob files.
+const BLOB_LEVEL: u16 = 4;
+
 const HEADER: [&str; 4] = ["node", "release", "levels", "problem"];
 
 fn show(mut output: Output, status: &ClusterStatus) -> Result<(), Failure> {
@@ -58,6 +61,9 @@ fn show(mut output: Output, status: &ClusterStatus) -> Result<(), Failure> {
     }
     output.flush()?;
     remind(&output, status);
+    if output.format() != Format::Json {
+        warn_about_quota(status);
+    }
     let is_newest = status.level_possible == status.level;
     if is_newest || status.can_raise_level() { Ok(()) } else { Err(Failure::Problem) }
 }
@@ -125,6 +131,19 @@ fn conclusion(status: &ClusterStatus) -> String {
     }
 }
 
+/// Warns if the upgrade introduces blob files to a store that has no room for converting its tables.
+fn warn_about_quota(status: &ClusterStatus) {
+    let mut reports = status.nodes.iter().filter_map(|node| node.status.as_ref().ok());
+    let is_nearly_full =
+        reports.any(|node| node.alarms.iter().any(|alarm| alarm.contains("`quota.size` permits")));
+    if is_nearly_full && status.level < BLOB_LEVEL && status.level_possible >= BLOB_LEVEL {
+        narrate(
+            "warning: the data takes more than 80 % of `quota.size`. The upgrade moves large values to blob files, which can \
+             take more space, so it leaves them in place until you raise the quota or free space",
+        );
+    }
+}
+
 /// Explains that raising the level rules out a downgrade, and asks for confirmation.
 async fn confirm_level(global: &Global, status: &ClusterStatus) -> Result<(), Failure> {
     let level = status.level_possible;
@@ -138,6 +157,7 @@ async fn confirm_level(global: &Global, status: &ClusterStatus) -> Result<(), Fa
             "`kvctl upgrade` shows all nodes; nothing was changed",
         ));
     }
+    warn_about_quota(status);
     let older = match first_release(level) {
         Some(release) => format!("releases before {release}"),
         None => format!("releases that do not support level {level}"),
