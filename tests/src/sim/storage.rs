@@ -285,3 +285,42 @@ impl World {
         answer
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sim::calls::{Call, Caller, Waiting};
+    use crate::sim::node::node_id;
+    use crate::sim::{Options, get};
+
+    /// A leader leaves the writes that arrive during a transfer to the core, but they linger, and may outlast the transfer.
+    #[test]
+    fn a_failed_transfer_admits_no_write_over_the_quota() {
+        let mut plan = Plan::calm(3);
+        plan.raft.commit_delay = Duration::from_millis(2);
+        let mut world = World::new(plan, Random::new(1), &Options::default());
+        world.start_all();
+        world.run_for(2 * SECOND);
+        let leader = world.leader().unwrap();
+        // Nothing commits, so proposals linger, and no follower can catch up for the transfer.
+        let followers = [1, 2].map(|offset| (leader + offset) % 3);
+        followers.iter().for_each(|node| world.nodes[*node].sync_delay = 2 * SECOND);
+        world.history.invoke(ClientId(u32::MAX), put("key", "in flight"));
+        world.post(leader, &put("key", "in flight"));
+        world.run_for(SECOND / 50);
+        world.nodes[leader].quota = 1;
+        let logged = world.status(leader).unwrap().last_index;
+        let (to, waiter) = (Some(node_id(followers[0])), Token(u64::MAX));
+        let call = Call::new(Caller::Probe, u64::MAX, get("transfer"), 0);
+        world.waiting.insert(waiter, Waiting { node: leader, call, via: None, applying: None });
+        let inbox = &mut world.nodes[leader].machine.as_mut().unwrap().inbox;
+        inbox.push_back(ConsensusInput::TransferLeader { to, waiter });
+        for _ in 0..800 {
+            world.post(leader, &put("key", "too much"));
+            world.run_for(SECOND / 1_000);
+        }
+        assert_eq!(world.leader(), Some(leader));
+        assert!(world.counts.refused_over_quota > 0, "the transfer has ended");
+        assert_eq!((world.status(leader).unwrap().last_index, world.failure), (logged, None));
+    }
+}

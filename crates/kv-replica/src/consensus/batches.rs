@@ -1,10 +1,10 @@
 //! Passes the queued proposals and reads to the core in batches.
 
 use bytes::BytesMut;
-use kv_state::command;
+use kv_state::{adds_data, command};
 use raft_core::{Input, Micros, RoleKind, Status};
 
-use super::Consensus;
+use super::{Admission, Consensus};
 
 /// The approximate size of a proposal batch. The core accepts or rejects a batch as a whole.
 const BATCH_BYTES: usize = 256 << 10;
@@ -19,6 +19,7 @@ impl<W> Consensus<W> {
             return;
         }
         self.lingers_until = None;
+        self.reject_queued_if_full();
         let stamp_ms = self.clock.stamp(now).unwrap_or_else(|| self.logged_time_ms());
         for (command, waiter) in self.take_clock_command(now, stamp_ms).into_iter().chain(internal)
         {
@@ -53,6 +54,17 @@ impl<W> Consensus<W> {
         }
         drop(rest);
         self.queued = queued;
+    }
+
+    /// Rejects the queued proposals that add data, if the store is full.
+    ///
+    /// A node that does not lead, or is transferring leadership, queues them regardless, for the core to redirect. It may
+    /// have become the leader since, or given up the transfer.
+    fn reject_queued_if_full(&mut self) {
+        if let Admission::Full(error) = self.admission() {
+            let rejected = self.queued.extract_if(.., |proposal| adds_data(&proposal.command));
+            self.rejected.extend(rejected.map(|proposal| (proposal.waiter, error.clone())));
+        }
     }
 
     /// Returns whether the queued proposals wait for the entries in flight to commit, as in Nagle's algorithm.
