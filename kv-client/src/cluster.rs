@@ -344,10 +344,11 @@ fn unavailable(client: &Client, reason: &str) -> Error {
 /// Lists the members by id, followed by the endpoints that match none.
 fn node_reports(survey: &Survey) -> Vec<NodeReport> {
     let mut nodes: BTreeMap<u64, NodeReport> = BTreeMap::new();
-    // The node with the highest applied index has the latest list of members.
-    let mut by_progress: Vec<&NodeStatus> = survey.statuses().collect();
-    by_progress.sort_by_key(|status| status.applied_index);
-    for member in by_progress.iter().flat_map(|status| &status.members) {
+    // The nodes with the highest applied index have the latest list of members. The others may list removed ones.
+    let lists = || survey.statuses().filter(|status| !status.members.is_empty());
+    let latest = lists().map(|status| status.applied_index).max();
+    let current = lists().filter(|status| Some(status.applied_index) == latest);
+    for member in current.flat_map(|status| &status.members) {
         let report = NodeReport {
             id: Some(member.id),
             peer_addr: Some(member.peer_addr.clone()),
@@ -497,6 +498,18 @@ pub(crate) mod tests {
         let ids: Vec<Option<u64>> = merged.nodes.iter().map(|node| node.id).collect();
         assert_eq!(ids, [Some(1), Some(2), Some(3), Some(4)]);
         assert_eq!(merged.nodes[0].status, Err("refused".into()));
+    }
+
+    #[test]
+    fn member_that_only_a_lagging_node_lists_is_removed() {
+        let current = |id, role| {
+            let mut status = NodeStatus { applied_index: 9, ..status(id, role, 5, Some(1)) };
+            status.members.pop();
+            reply(status)
+        };
+        let lagging = reply(status(3, Role::Follower, 5, Some(1)));
+        let merged = merge(vec![current(1, Role::Leader), current(2, Role::Follower), lagging]);
+        assert_eq!((merged.nodes.len(), merged.voters_to_spare()), (3, Some(1)));
     }
 
     #[test]
