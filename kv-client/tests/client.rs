@@ -331,6 +331,11 @@ async fn storage_error_fails_over_reads_and_leaves_writes_unknown() -> Result<()
     fake.always(2, Some(storage(2)));
     let error = failure(kv.put("key", "2").await);
     assert_eq!(error.effect(), Effect::Unknown);
+    for node in [1, 2] {
+        fake.script(node, [storage(node)]);
+        fake.always(node, Some(Act::Never));
+    }
+    assert_eq!(failure(kv.get("key").await).kind(), ErrorKind::Storage, "not the last timeout");
     Ok(())
 }
 

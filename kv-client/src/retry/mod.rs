@@ -558,7 +558,10 @@ impl<'a> Call<'a> {
         }
         let name = endpoint.name();
         self.record_unknown(|| format!("no answer from {name}"));
-        self.last = Failure::Waiting { endpoint: name };
+        // Unreadable data is the likelier cause of the failure than one retry that has run out of time.
+        if !matches!(self.last, Failure::Wire(WireError::Storage { .. })) {
+            self.last = Failure::Waiting { endpoint: name };
+        }
     }
 
     fn record_unknown(&mut self, reason: impl FnOnce() -> String) {
