@@ -26,6 +26,8 @@ fn is_start_covered(world: &World<'_>, host: Host) -> bool {
     match model[host].data {
         Data::Intact => true,
         Data::Empty if !model.is_formed() || world.deployment == Deployment::Named => true,
+        // In 0.4.0, an emptied node with `--join` is refused, but keeps running.
+        Data::Empty if model[host].has_old_release => false,
         Data::RolledBack if model.can_detect_rollback(host) => true,
         // Only a node that has seen its later state can tell that it has lost something. A working quorum has one.
         Data::Empty | Data::DamagedLog | Data::RolledBack | Data::Obsolete | Data::Foreign => {

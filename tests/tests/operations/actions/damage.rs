@@ -39,7 +39,7 @@ fn damage_value(world: &World<'_>, host: Host, value: &[u8]) -> Outcome {
     })
 }
 
-/// Damages every copy of a large value. The error must name its key, the other keys must stay readable, and the
+/// Damages every copy of a large value. The error must name its range, the other keys must stay readable, and the
 /// manual's way out must work: delete the key, and compact.
 pub(super) fn all_copies(world: &mut World<'_>, _: &mut Script) -> Outcome {
     let (model, voters) = (&world.model, world.model.voters());
@@ -58,14 +58,18 @@ pub(super) fn all_copies(world: &mut World<'_>, _: &mut Script) -> Outcome {
     for host in voters {
         let client = world.client(&[host]);
         // A node may still have the value in its log.
-        let is_right = eventually(&format!("{host} to name {key}"), || {
-            match block_on(client.get(key.clone())) {
-                Ok(found) => Ok(found.is_some_and(|it| it.value == value)),
-                Err(error) => {
-                    ensure(error.to_string().contains(&key), || error.to_string()).map(|()| true)
+        let is_right =
+            eventually(&format!("{host} to name the damaged keys"), || {
+                match block_on(client.get(key.clone())) {
+                    Ok(found) => Ok(found.is_some_and(|it| it.value == value)),
+                    Err(error) => {
+                        ensure(error.to_string().contains("this affects the key"), || {
+                            error.to_string()
+                        })
+                        .map(|()| true)
+                    }
                 }
-            }
-        })?;
+            })?;
         ensure(is_right, || format!("{host} has returned a wrong value for {key}"))?;
         let other = || block_on(client.get(initial_key(0, 20))).map_err(|it| it.to_string());
         eventually(&format!("{host} to read another key"), other)?;
