@@ -4,11 +4,12 @@ use std::{fs, time::Duration};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, future::join_all, stream};
+use kv_client::{Client, prefix};
 use kv_server::cli::probe::wait_until;
 use raft_core::NodeId;
 use raft_rpc::{
-    Condition, ConnectOptions, Consistency, GetRequest, Request, TcpConnector, TimedRequest,
-    WriteOperation, WriteRequest, connect_client, context_for,
+    Condition, ConnectOptions, Consistency, GetRequest, Request, Response, TcpConnector,
+    TimedRequest, WireError, WriteOperation, WriteRequest, connect_client, context_for,
     etcd::{
         client::{CallError, Channel},
         messages::*,
@@ -151,8 +152,41 @@ async fn burst_of_large_responses_is_served_or_rejected_without_effect() {
             }
         }
     }
+
+    // The native client sends these in batches, and repeats the writes whose responses do not fit.
+    let put = async |key: &Bytes| drop(kv.put(key.clone(), value.clone()).await.unwrap());
+    stream::iter(&keys[..100]).for_each_concurrent(4, put).await;
+    let patient = Client::builder().endpoints([cluster.endpoint(follower)]).timeout(4 * WAIT_LIMIT);
+    let patient = patient.connect().await.unwrap();
+    let read_and_delete = async |key: &Bytes| {
+        assert!(patient.get(key.clone()).await.unwrap().unwrap().value == value);
+        let deleted = patient.delete(key.clone()).previous().await.unwrap();
+        assert!(deleted.previous.unwrap().value == value);
+    };
+    join_all(keys[..100].iter().map(read_and_delete)).await;
+    check_peak(&cluster, "native batches");
     for id in [leader, follower] {
         wait_for_reserved(&cluster, id, |bytes| bytes == 0).await;
+    }
+}
+
+fn put_if_absent(key: &'static str) -> Request {
+    let (key, value, condition) = (key.into(), Bytes::new(), Condition::Absent);
+    let operation = WriteOperation::Put { key, value, condition, return_previous: false };
+    Request::Write(WriteRequest { tag: None, operation })
+}
+
+/// Sends one native batch, without retries. Returns `None` if the connection ends.
+async fn execute(
+    address: &str,
+    requests: impl IntoIterator<Item = Request>,
+) -> Option<Vec<Result<Response, WireError>>> {
+    let options = ConnectOptions { connect_timeout: WAIT_LIMIT, ..ConnectOptions::default() };
+    let connection = connect_client(&TcpConnector, address, None, &options).await.unwrap();
+    let batch = requests.into_iter().map(|request| TimedRequest { timeout_ms: 100_000, request });
+    tokio::select! {
+        responses = connection.client.execute(context_for(10 * WAIT_LIMIT), batch.collect()) => responses.ok(),
+        _ended = connection.dispatch => None,
     }
 }
 
@@ -187,14 +221,6 @@ impl Stalled {
 
     async fn request(self, address: &str) {
         let key = Bytes::from("k");
-        let native = async |request| {
-            let options =
-                ConnectOptions { connect_timeout: WAIT_LIMIT, ..ConnectOptions::default() };
-            let connection = connect_client(&TcpConnector, address, None, &options).await.unwrap();
-            let batch = vec![TimedRequest { timeout_ms: 60_000, request }];
-            let call = connection.client.execute(context_for(10 * WAIT_LIMIT), batch);
-            drop(tokio::join!(connection.dispatch, call));
-        };
         match self {
             Self::Grpc => {
                 drop(Load::FailedSwap.send(&Channel::connect(address).await.unwrap(), &key).await)
@@ -219,14 +245,10 @@ impl Stalled {
             }
             Self::NativeGet => {
                 let consistency = Consistency::Linearizable;
-                native(Request::Get(GetRequest { key, revision: None, consistency })).await;
+                let get = Request::Get(GetRequest { key, revision: None, consistency });
+                drop(execute(address, [get]).await);
             }
-            Self::NativeSwap => {
-                let (value, condition) = (Bytes::new(), Condition::Absent);
-                let operation =
-                    WriteOperation::Put { key, value, condition, return_previous: false };
-                native(Request::Write(WriteRequest { tag: None, operation })).await;
-            }
+            Self::NativeSwap => drop(execute(address, [put_if_absent("k")]).await),
         }
     }
 }
@@ -272,24 +294,33 @@ async fn clients_that_do_not_read_hold_up_only_large_responses() {
 async fn clients_that_do_not_read_lose_their_memory_to_others() {
     let cluster = start_with_large_value().await;
     let endpoint = cluster.endpoint(node(1));
+    let kv = cluster.client().await;
+    kv.put("large", vec![b'l'; 8 * MIB]).await.unwrap();
+    kv.put("medium", vec![b'm'; 10_000]).await.unwrap();
     let stalled = [Stalled::Grpc, Stalled::NativeGet].into_iter().cycle().take(6);
     let _clients = JoinSet::from_iter(stalled.map(|it| it.run(endpoint.clone())));
     wait_for_reserved(&cluster, node(1), |bytes| bytes > 48 * MIB).await;
 
     // The delete is applied before its response turns out not to fit. It outlasts the usual timeout, and a compaction.
-    let (etcd, kv) = (Channel::connect(&endpoint).await.unwrap(), cluster.client().await);
+    let etcd = Channel::connect(&endpoint).await.unwrap();
     let compact = async {
-        let is_deleted = async || match kv.count(kv_client::prefix("k")).await.unwrap().count {
+        let is_deleted = async || match kv.count(prefix("k")).await.unwrap().count {
             0 => Ok(()),
             _ => Err("the key exists".to_owned()),
         };
         wait_until(WAIT_LIMIT, is_deleted).await.unwrap();
-        let request = CompactionRequest { revision: 3, physical: false };
+        let request = CompactionRequest { revision: 5, physical: false };
         etcd.ask::<HeaderResponse>("etcdserverpb.KV/Compact", &request).await.unwrap();
+        execute(&endpoint, ["medium", "large"].map(put_if_absent)).await.unwrap()
     };
     let key = Bytes::from("k");
     let delete = tokio::time::timeout(Duration::from_secs(100), Load::Delete.send(&etcd, &key));
-    let (deleted, ()) = tokio::join!(delete, compact);
+    let (deleted, refused) = tokio::join!(delete, compact);
     assert_eq!(deleted.unwrap().unwrap()[0].value.len(), 8 * MIB);
+    let size = |response| match response {
+        Ok(Response::Refused { current: Some(current), .. }) => Ok(current.value.len()),
+        other => Err(other),
+    };
+    assert_eq!(Vec::from_iter(refused.into_iter().map(size)), [Ok(10_000), Ok(8 * MIB)]);
     wait_for_reserved(&cluster, node(1), |bytes| bytes < 48 * MIB).await;
 }
