@@ -129,6 +129,16 @@ pub enum Message {
     },
 }
 
+impl Message {
+    /// Returns whether this is an append that would be rejected if it overtook earlier ones, or that carries entries. A
+    /// transport should keep those in order, and let all other messages pass them on a slow link.
+    #[must_use]
+    pub fn is_ordered(&self) -> bool {
+        matches!(self, Self::Append { entries, probe, .. }
+            if !entries.is_empty() || !probe.prev_was_acknowledged())
+    }
+}
+
 /// The kind of a vote request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum VoteKind {

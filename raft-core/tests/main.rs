@@ -15,6 +15,7 @@ mod reads;
 mod rejections;
 mod repair;
 mod rollback;
+mod slow_links;
 mod snapshots;
 mod transcripts;
 mod transfer;

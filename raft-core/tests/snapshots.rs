@@ -166,6 +166,27 @@ fn leader_retains_entries_up_to_lag_limit() {
 }
 
 #[test]
+fn leader_retains_the_log_for_a_peer_that_is_being_restored() {
+    for (allowance, is_retained) in [(0, false), (100, false), (10_000, true)] {
+        let mut cluster = fetching();
+        cluster.nodes[slot(n(1))].raft.as_mut().unwrap().set_restore_allowance(allowance);
+        while let Some(envelope) = cluster.network.pop_front() {
+            cluster.deliver(envelope);
+        }
+        let snapshot = cluster.status(n(1)).commit;
+        isolate(&mut cluster, n(3));
+        write(&mut cluster, n(1), 40);
+        compact_fully(&mut cluster, n(1));
+        assert_eq!(cluster.status(n(1)).base.index <= snapshot, is_retained, "with {allowance}");
+        run(&mut cluster, 61_000);
+        assert!(
+            cluster.status(n(1)).base.index > snapshot,
+            "the peer has been silent for too long"
+        );
+    }
+}
+
+#[test]
 fn no_compaction_or_snapshot_when_disabled() {
     let mut cluster = with_leader(&Config::default());
     write(&mut cluster, n(1), 20);

@@ -24,7 +24,9 @@ use tokio::{
 use crate::{
     CLIENT_FRAME_BYTES, ClusterId, ForwardClient, FrameError, HandshakeError, Hello, KvClient,
     NoCommonVersion, OLDEST_VERSION, PeerClient, Purpose, Refusal, RepairsClient, SnapshotsClient,
-    client_transport, handshake,
+    client_transport,
+    codec::pacing::{PACING_SINCE, Paced},
+    handshake,
 };
 
 /// A bidirectional byte stream.
@@ -442,8 +444,24 @@ fn config(options: &ConnectOptions) -> tarpc::client::Config {
     config
 }
 
-/// Connects to the first IP address of `address` that completes the handshake.
+/// Like [`connect_unpaced`], but paces a connection between nodes if its version allows.
 async fn connect(
+    connector: &dyn Connector,
+    address: &str,
+    ours: &Hello,
+    expected: Option<NodeId>,
+    options: &ConnectOptions,
+) -> Result<(Io, Hello, u16), ConnectError> {
+    let (mut io, server, version) =
+        connect_unpaced(connector, address, ours, expected, options).await?;
+    if ours.purpose != Purpose::Client && version >= PACING_SINCE {
+        io = Box::new(Paced::dialler(io, version, options.max_frame_bytes));
+    }
+    Ok((io, server, version))
+}
+
+/// Connects to the first IP address of `address` that completes the handshake.
+pub(crate) async fn connect_unpaced(
     connector: &dyn Connector,
     address: &str,
     ours: &Hello,

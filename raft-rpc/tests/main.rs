@@ -4,4 +4,5 @@ mod connections;
 mod golden;
 mod messages;
 mod mutation;
+mod slow_links;
 mod versions;

@@ -57,6 +57,7 @@ mod secrets;
 mod secured;
 mod secured_scenario;
 mod service;
+mod slow_link;
 mod snapshot;
 mod terminal;
 mod tls;

@@ -71,6 +71,14 @@ impl LinkOwner for Owner {
         self.cluster.consensus.queue.push(Work::Input(ConsensusInput::PeerUnreachable(peer)));
     }
 
+    fn congested(&self, peer: NodeId) {
+        self.cluster.consensus.queue.push(Work::Input(ConsensusInput::LinkCongested(peer)));
+    }
+
+    fn is_past(&self, term: Term) -> bool {
+        term < self.cluster.consensus.role().term
+    }
+
     /// Treats a refusal because this node was removed like a `Removed` message.
     ///
     /// A storage mismatch means that this node's disk was wiped. It stops the node unless the membership records a

@@ -11,17 +11,22 @@
 //! ```
 //!
 //! Invariants:
-//! 1. Batches reach the peer's queue in the order they were sent, with no gaps within one connection.
+//! 1. Messages reach the peer's queue in the order they were sent, except that all others may overtake the
+//!    [ordered](Message::is_ordered) ones. Within one connection, only redundant or stale appends are lost.
 //! 2. A batch queued for one connection is never sent on a later one.
 //! 3. A message that is too new for the peer's protocol version is dropped, as if the network had lost it. Essential
 //!    messages are gated by a feature level instead, which every member supports.
 //! 4. Each state change is counted and logged once with its reason. A repeated refusal is logged only once.
+//! 5. A connection on which data still moves is never closed for being slow.
 //!
-//! A link's dispatch, calls and queue all run in one task, so a batch costs a single wakeup.
+//! A link's queue, calls and socket are all served by one task, so a batch costs a single wakeup.
+
+mod backlog;
+mod session;
 
 use std::{
-    collections::VecDeque,
     fmt,
+    future::poll_fn,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -29,13 +34,14 @@ use std::{
     time::Duration,
 };
 
-use futures::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
-use raft_core::{Envelope, Message, NodeId};
+use futures::future::BoxFuture;
+use raft_core::{Envelope, Message, NodeId, Term};
 use tokio::sync::{Notify, mpsc, watch};
 
+use self::session::Session;
 use crate::{
-    ConnectError, ConnectOptions, Connection, Connector, Hello, Levels, NEWEST_VERSION, PeerClient,
-    Refusal, Refused, Since, UNNAMED_RELEASE, connect_raft, context_for,
+    ConnectError, ConnectOptions, Connector, Hello, Io, Levels, Purpose, Refusal, Refused,
+    UNNAMED_RELEASE, codec::pacing::Paced, transport::connect_unpaced,
 };
 
 /// Options for a [`Link`]. The defaults suit a local network.
@@ -47,7 +53,7 @@ pub struct LinkOptions {
     pub in_flight_max: usize,
     /// A call carries at most this many bytes of messages, but at least one message.
     pub batch_bytes_max: usize,
-    /// The response timeout, after which the connection counts as broken. The peer only has to enqueue a batch.
+    /// The time for which the peer may be silent while a call is in flight, before the connection counts as broken.
     pub answer_timeout: Duration,
     /// The initial delay between dials.
     pub backoff_min: Duration,
@@ -91,6 +97,17 @@ pub trait LinkOwner: Send + Sync + 'static {
 
     /// Called when the connection breaks. Messages in flight may be lost.
     fn broken(&self, peer: NodeId);
+
+    /// Called periodically while messages to the peer are late, although the data ahead of them is moving.
+    fn congested(&self, peer: NodeId) {
+        let _unused = peer;
+    }
+
+    /// Returns whether this node has seen a term after `term`, so that its entries need not be sent any further.
+    fn is_past(&self, term: Term) -> bool {
+        let _unused = term;
+        false
+    }
 
     /// Called when the peer refuses this node. The link keeps dialling.
     fn refused(&self, peer: NodeId, refusal: Refusal);
@@ -305,22 +322,21 @@ impl LinkTask {
         }
     }
 
-    async fn dial(&self, hello: &Hello) -> Result<Connection<PeerClient>, ConnectError> {
-        let connection =
-            connect_raft(&*self.connector, &self.address, hello, self.peer, &self.options.connect)
-                .await?;
-        self.owner.admit(&connection.server).await.map_err(|refused| ConnectError::Handshake {
+    async fn dial(&self, hello: &Hello) -> Result<(Io, Hello, u16), ConnectError> {
+        let ours = Hello { purpose: Purpose::Raft, ..hello.clone() };
+        let (connector, options) = (&*self.connector, &self.options.connect);
+        let (io, server, version) =
+            connect_unpaced(connector, &self.address, &ours, Some(self.peer), options).await?;
+        self.owner.admit(&server).await.map_err(|refused| ConnectError::Handshake {
             address: self.address.clone(),
             source: refused.into(),
         })?;
-        Ok(connection)
+        Ok((io, server, version))
     }
 
     /// Serves one connection, which was opened with the `Hello` in `sent_hello`.
-    async fn session(&mut self, connection: Connection<PeerClient>, sent_hello: &Hello) -> End {
-        let owner = Arc::clone(&self.owner);
-        let mut outdated = owner.outdated(sent_hello);
-        let Connection { client, server, version, mut dispatch } = connection;
+    async fn session(&mut self, connection: (Io, Hello, u16), sent_hello: &Hello) -> End {
+        let (io, server, version) = connection;
         self.shared.status.send_modify(|status| {
             status.release = server.release;
             status.levels = server.levels.unwrap_or(Levels::UNNAMED);
@@ -330,42 +346,14 @@ impl LinkTask {
         self.change(true, None);
         tracing::info!(peer = self.peer.get(), address = %self.address, changes = self.shared.status.borrow().changes, "connected to peer");
 
-        let mut calls = FuturesUnordered::new();
-        let mut batches = Vec::with_capacity(self.options.queue_batches);
-        let mut messages = VecDeque::new();
-        let mut released = false;
-        loop {
-            if released && calls.is_empty() {
-                return End::Released;
-            }
-            // Calls first, then the dispatch that sends them: one poll of this task does both.
-            tokio::select! {
-                biased;
-                Some(result) = calls.next(), if !calls.is_empty() => {
-                    if let Err(error) = result {
-                        return End::Broken(reason_of(&error, self.options.answer_timeout));
-                    }
-                }
-                ended = &mut dispatch => return End::Broken(match ended {
-                    Ok(()) => "closed by the peer".to_owned(),
-                    Err(error) => error_chain(&error),
-                }),
-                () = &mut outdated => return End::Outdated,
-                count = self.queue.recv_many(&mut batches, self.options.queue_batches),
-                    if !released && calls.len() < self.options.in_flight_max =>
-                {
-                    // All handles are gone, but the last messages must still arrive: they may notify the peer of its
-                    // removal.
-                    released = count == 0;
-                    let known = |message: &Envelope| is_supported(message, version);
-                    messages.extend(batches.drain(..).flatten().filter(known));
-                    while let Some(batch) = next_batch(&mut messages, self.options.batch_bytes_max) {
-                        let client = client.clone();
-                        let context = context_for(self.options.answer_timeout);
-                        calls.push(async move { client.deliver(context, batch).await });
-                    }
-                }
-            }
+        let (owner, peer) = (Arc::clone(&self.owner), self.peer);
+        let stream = Paced::dialler(io, version, self.options.connect.max_frame_bytes)
+            .on_congestion(move || owner.congested(peer));
+        let mut session = Session::new(stream, version, &self.options, &*self.owner);
+        tokio::select! {
+            biased;
+            end = poll_fn(|cx| session.poll(&mut self.queue, cx)) => end,
+            () = self.owner.outdated(sent_hello) => End::Outdated,
         }
     }
 
@@ -390,25 +378,6 @@ enum End {
     Broken(String),
 }
 
-/// Returns whether protocol `version` supports the message.
-fn is_supported(message: &Envelope, version: u16) -> bool {
-    version >= NEWEST_VERSION || message.msg.since() <= version
-}
-
-/// Removes as many leading messages as fit in `bytes_max`, but at least one.
-fn next_batch(messages: &mut VecDeque<Envelope>, bytes_max: usize) -> Option<Vec<Envelope>> {
-    let mut bytes = 0_usize;
-    let mut count = 0_usize;
-    for message in messages.iter() {
-        bytes = bytes.saturating_add(wire_bytes(message));
-        if count > 0 && bytes > bytes_max {
-            break;
-        }
-        count += 1;
-    }
-    (count > 0).then(|| messages.drain(..count).collect())
-}
-
 /// Returns an upper bound on a message's encoded size, ignoring memberships, which are small.
 #[must_use]
 pub fn wire_bytes(envelope: &Envelope) -> usize {
@@ -430,26 +399,6 @@ pub fn wire_bytes(envelope: &Envelope) -> usize {
         | Message::SnapshotOffer { .. }
         | Message::SnapshotUnderWay { .. } => FIXED_BYTES,
     }
-}
-
-fn reason_of(error: &tarpc::client::RpcError, waited: Duration) -> String {
-    if matches!(error, tarpc::client::RpcError::DeadlineExceeded) {
-        format!("no answer within {} ms", waited.as_millis())
-    } else {
-        error_chain(error)
-    }
-}
-
-/// Formats an error with its sources, because tarpc's own messages only name the failed step.
-fn error_chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text.push_str(": ");
-        text.push_str(&error.to_string());
-        cause = error.source();
-    }
-    text
 }
 
 /// A small random number generator for backoff. It only has to differ between nodes.

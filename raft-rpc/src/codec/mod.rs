@@ -21,6 +21,8 @@
 //!
 //! Message semantics, timeouts and reconnection are handled elsewhere.
 
+pub(crate) mod pacing;
+
 use std::{
     fmt, io,
     marker::PhantomData,
@@ -33,9 +35,10 @@ use serde::{Serialize, de::DeserializeOwned};
 use tarpc::{ClientMessage, Request as RpcRequest, Response as RpcResponse, ServerError};
 use tokio_util::codec::{Decoder, Encoder, Framed};
 
+use self::pacing::{PACING_SINCE, Paced};
 use crate::{
-    Io, KvRequest, KvResponse, NEWEST_VERSION, RequestMemory, Reservation, Since, buffers::rewind,
-    request_memory::Room,
+    Io, KvRequest, KvResponse, NEWEST_VERSION, PeerRequest, PeerResponse, RequestMemory,
+    Reservation, Since, buffers::rewind, request_memory::Room,
 };
 
 /// The largest frame on a peer port unless a single entry needs more, in bytes.
@@ -51,6 +54,7 @@ const KIND_REQUEST: u8 = 1;
 const KIND_CANCEL: u8 = 2;
 const KIND_RESPONSE: u8 = 3;
 const KIND_FAILURE: u8 = 4;
+// Kinds 5 to 7 belong to `pacing`.
 
 /// The initial capacity of the read and write buffers, enough for a few hundred small requests.
 const BUFFER_BYTES: usize = 64 * 1024;
@@ -147,7 +151,8 @@ where
     framed(io, ClientCodec::new(version, max_frame_bytes))
 }
 
-/// Wraps `io` in a server transport for protocol `version`. `max_frame_bytes` applies in both directions.
+/// Wraps `io` in a server transport for protocol `version`. `max_frame_bytes` applies in both directions. Large frames
+/// are paced if the dialler paces its own, as nodes do.
 #[must_use]
 pub fn server_transport<Req, Resp>(
     io: Io,
@@ -158,7 +163,22 @@ where
     Req: DeserializeOwned,
     Resp: Serialize + Since,
 {
+    let is_paced = version >= PACING_SINCE;
+    let io = if is_paced { Box::new(Paced::listener(io, max_frame_bytes)) } else { io };
     framed(io, ServerCodec::new(version, max_frame_bytes))
+}
+
+/// Like [`server_transport`], for consensus messages. Calls `on_congestion` periodically while messages are late,
+/// although the data ahead of them is arriving.
+#[must_use]
+pub fn raft_server_transport(
+    io: Io,
+    version: u16,
+    max_frame_bytes: usize,
+    on_congestion: impl Fn() + Send + 'static,
+) -> ServerTransport<PeerRequest, PeerResponse> {
+    let io = Paced::listener(io, max_frame_bytes).on_congestion(on_congestion);
+    framed(Box::new(io), ServerCodec::new(version, max_frame_bytes))
 }
 
 /// Like [`server_transport`], for the client port: a batch of more than 16,384 requests closes the connection.

@@ -1,0 +1,336 @@
+//! [`Paced`]: a stream between nodes on which bulk data delays nothing else for long, however slow the link is.
+//!
+//! It sits below the codec. Large frames are cut into fragments, which are sent only as fast as the remote end
+//! acknowledges them ([`window`]). Small frames pass between the fragments. The queues of the kernel and the network thus
+//! stay short, for this connection and for all others on the same path.
+//!
+//! ```text
+//! fragment  length u32 | kind 5 | bytes still to follow u64 | a piece of a frame; if empty, discards the others
+//! ping      length u32 | kind 6 | 0 u64
+//! ack       length u32 | kind 7 | bytes of frames received u64
+//! ```
+//!
+//! Invariants:
+//! 1. Bulk frames arrive in order, and so do urgent ones.
+//! 2. A listener sends none of these frames until it has received a ping.
+//! 3. No memory is allocated based on a length prefix, and all queues are bounded.
+//!
+//! Every operation drives both directions, so one task must own the whole stream.
+
+mod incoming;
+mod outgoing;
+mod window;
+
+use std::{
+    io,
+    pin::{Pin, pin},
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use bytes::{Buf as _, Bytes, BytesMut};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf},
+    time::{Instant, Sleep, sleep_until},
+};
+
+use self::{
+    incoming::{Arrival, Incoming},
+    outgoing::Outgoing,
+};
+use crate::{
+    Io,
+    codec::{HEADER_BYTES, LENGTH_BYTES},
+};
+
+/// The protocol version that introduced pacing.
+pub(crate) const PACING_SINCE: u16 = 10;
+
+const KIND_FRAGMENT: u8 = 5;
+const KIND_PING: u8 = 6;
+const KIND_ACK: u8 = 7;
+
+/// The largest written frame that counts as urgent.
+const URGENT_BYTES_MAX: usize = 1 << 10;
+const READ_BYTES: usize = 64 << 10;
+/// Without a ping, data is acknowledged after this time and amount, so that the sender sees progress even if its window
+/// is far too large.
+const ACK_INTERVAL: Duration = Duration::from_millis(50);
+const ACK_BYTES_MIN: u64 = 1 << 10;
+/// Congestion is reported while frames are delayed by this much, at most once per [`ACK_INTERVAL`].
+const CONGESTED_DELAY: Duration = Duration::from_millis(100);
+/// The time after which a silent sender's fragments are dropped, with its connection.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A paced stream of frames.
+pub(crate) struct Paced {
+    io: Io,
+    outgoing: Outgoing,
+    incoming: Incoming,
+    /// The start of a frame that is being written.
+    unframed: BytesMut,
+    is_flushed: bool,
+    /// How reading has ended. It is reported after the bytes before it.
+    read_end: Option<io::Result<()>>,
+    /// The time of the last byte received, and of the last complete frame.
+    read_at: Instant,
+    frame_at: Instant,
+    /// The last acknowledgement sent, and its time.
+    acked: (u64, Instant),
+    stall: Option<Pin<Box<Sleep>>>,
+    on_congestion: Box<dyn Fn() + Send>,
+    reported_at: Instant,
+}
+
+impl Paced {
+    /// Wraps the listener's side of a connection.
+    pub(crate) fn listener(io: Io, max_frame_bytes: usize) -> Self {
+        let now = Instant::now();
+        Self {
+            io,
+            outgoing: Outgoing::default(),
+            incoming: Incoming::new(max_frame_bytes),
+            unframed: BytesMut::new(),
+            is_flushed: true,
+            read_end: None,
+            read_at: now,
+            frame_at: now,
+            acked: (0, now),
+            stall: None,
+            on_congestion: Box::new(|| {}),
+            reported_at: now,
+        }
+    }
+
+    /// Wraps the dialler's side of a connection. If `version` is too old for pacing, frames are sent whole.
+    pub(crate) fn dialler(io: Io, version: u16, max_frame_bytes: usize) -> Self {
+        let mut this = Self::listener(io, max_frame_bytes);
+        if version >= PACING_SINCE {
+            this.outgoing.start_pacing(this.read_at);
+        }
+        this
+    }
+
+    /// Calls `report` periodically while data moves, but urgent frames are late all the same. That happens when a link
+    /// slows down with a large window in flight.
+    pub(crate) fn on_congestion(self, report: impl Fn() + Send + 'static) -> Self {
+        Self { on_congestion: Box::new(report), ..self }
+    }
+
+    /// Returns whether the remote end acknowledges the parts of a frame.
+    pub(crate) const fn is_paced(&self) -> bool {
+        self.outgoing.is_paced()
+    }
+
+    /// Returns the time of the last byte received.
+    pub(crate) const fn read_at(&self) -> Instant {
+        self.read_at
+    }
+
+    /// Returns whether a bulk frame is waiting for the window or the socket.
+    pub(crate) fn has_bulk(&self) -> bool {
+        self.outgoing.has_bulk()
+    }
+
+    /// Queues a frame ahead of the waiting bulk data. The caller bounds their number.
+    pub(crate) fn push_urgent(&mut self, frame: &[u8]) {
+        self.outgoing.push_urgent(frame);
+    }
+
+    /// Queues a frame behind all others. The caller bounds their number.
+    pub(crate) fn push_bulk(&mut self, frame: Bytes) {
+        self.outgoing.push_bulk(frame);
+        self.commit();
+    }
+
+    /// Drops the bulk frames that are still waiting, in whole or in part.
+    pub(crate) fn discard_bulk(&mut self) {
+        self.outgoing.discard_bulk();
+    }
+
+    fn commit(&mut self) {
+        // Acknowledgements may be stuck behind data that the codec does not read until it can write.
+        let expects_acks = self.read_end.is_none() && !self.incoming.is_full();
+        self.outgoing.commit(expects_acks);
+    }
+
+    /// Reads all that is available.
+    fn receive(&mut self, cx: &mut Context<'_>) {
+        let (mut has_read, mut is_pinged) = (false, false);
+        while self.read_end.is_none() && !self.incoming.is_full() {
+            let unparsed = &mut self.incoming.unparsed;
+            if unparsed.capacity() - unparsed.len() < READ_BYTES / 2 {
+                unparsed.reserve(READ_BYTES);
+            }
+            let polled = pin!(self.io.read_buf(unparsed)).poll(cx);
+            let parsed = match polled {
+                Poll::Pending => {
+                    self.read_end = self.poll_stall(cx).map(Err);
+                    break;
+                }
+                Poll::Ready(Ok(0)) => Err(Ok(())),
+                Poll::Ready(Ok(_)) => self.parse().map_err(Err),
+                Poll::Ready(Err(error)) => Err(Err(error)),
+            };
+            match parsed {
+                Ok(has_ping) => (has_read, is_pinged) = (true, is_pinged || has_ping),
+                Err(end) => self.read_end = Some(end),
+            }
+        }
+        if !has_read {
+            return;
+        }
+        let (now, received) = (self.read_at, self.incoming.received);
+        let (acked, acked_at) = self.acked;
+        let is_due = received - acked >= ACK_BYTES_MIN && now - acked_at >= ACK_INTERVAL;
+        if self.is_paced() && (is_pinged || is_due) {
+            self.outgoing.acknowledge(received);
+            self.acked = (received, now);
+        }
+        if self.incoming.is_within_frame() {
+            self.report_delay(now - self.frame_at);
+        }
+    }
+
+    /// Handles the bytes that were just read. Returns whether a ping was among them.
+    fn parse(&mut self) -> io::Result<bool> {
+        let now = Instant::now();
+        self.read_at = now;
+        let mut is_pinged = false;
+        while let Some(arrival) = self.incoming.parse()? {
+            match arrival {
+                Arrival::Frame => self.frame_at = now,
+                Arrival::Ping => {
+                    self.outgoing.start_pacing(now);
+                    is_pinged = true;
+                }
+                Arrival::Ack(offset) => {
+                    let delay = self.outgoing.on_ack(now, offset);
+                    self.report_delay(delay.unwrap_or_default());
+                }
+            }
+        }
+        Ok(is_pinged)
+    }
+
+    fn report_delay(&mut self, delay: Duration) {
+        if delay >= CONGESTED_DELAY && self.read_at - self.reported_at >= ACK_INTERVAL {
+            self.reported_at = self.read_at;
+            (self.on_congestion)();
+        }
+    }
+
+    /// Returns an error if the sender has stopped in the middle of a fragmented frame.
+    fn poll_stall(&mut self, cx: &mut Context<'_>) -> Option<io::Error> {
+        if !self.incoming.is_reassembling() {
+            return None;
+        }
+        let due = self.read_at + STALL_TIMEOUT;
+        let timer = self.stall.get_or_insert_with(|| Box::pin(sleep_until(due)));
+        while timer.as_mut().poll(cx).is_ready() {
+            if timer.deadline() >= due {
+                let text = "a fragmented frame was begun and not continued";
+                return Some(io::Error::new(io::ErrorKind::TimedOut, text));
+            }
+            timer.as_mut().reset(due);
+        }
+        None
+    }
+
+    /// Writes and flushes all that the window admits.
+    fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        loop {
+            self.commit();
+            if self.outgoing.committed.is_empty() {
+                break;
+            }
+            let written = ready!(Pin::new(&mut self.io).poll_write(cx, &self.outgoing.committed))?;
+            if written == 0 {
+                return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
+            }
+            self.outgoing.committed.advance(written);
+            self.is_flushed = false;
+        }
+        if !self.is_flushed {
+            ready!(Pin::new(&mut self.io).poll_flush(cx))?;
+            self.is_flushed = true;
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Sends on behalf of the writer, reading acknowledgements if bulk data has to wait for them.
+    fn poll_drain(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.has_bulk() {
+            let before = (self.incoming.ready_bytes(), self.read_end.is_some());
+            self.receive(cx);
+            if before != (self.incoming.ready_bytes(), self.read_end.is_some()) {
+                // The reader may be waiting for the socket, which is empty now.
+                cx.waker().wake_by_ref();
+            }
+        }
+        ready!(self.poll_send(cx))?;
+        if self.has_bulk() { Poll::Pending } else { Poll::Ready(Ok(())) }
+    }
+}
+
+impl AsyncRead for Paced {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.incoming.ready_bytes() == 0 {
+            self.receive(cx);
+            // A failed write must not lose what has arrived before it.
+            if let Poll::Ready(Err(error)) = self.poll_send(cx) {
+                self.read_end.get_or_insert(Err(error));
+            }
+        }
+        if self.incoming.ready_bytes() > 0 {
+            self.incoming.read(buffer);
+            return Poll::Ready(Ok(()));
+        }
+        match &mut self.read_end {
+            Some(end) => Poll::Ready(std::mem::replace(end, Ok(()))),
+            None => Poll::Pending,
+        }
+    }
+}
+
+impl AsyncWrite for Paced {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        if self.outgoing.is_full() && self.poll_drain(cx)?.is_pending() && self.outgoing.is_full() {
+            return Poll::Pending;
+        }
+        self.unframed.extend_from_slice(bytes);
+        while let Some(length) = self.unframed.first_chunk()
+            && let len = LENGTH_BYTES + u32::from_le_bytes(*length) as usize
+            && len <= self.unframed.len()
+        {
+            let frame = self.unframed.split_to(len);
+            if len <= URGENT_BYTES_MAX {
+                self.push_urgent(&frame);
+            } else {
+                self.push_bulk(frame.freeze());
+            }
+        }
+        if self.unframed.is_empty() && bytes.len() > READ_BYTES {
+            // One large frame must not pin its memory for the lifetime of the connection.
+            self.unframed = BytesMut::new();
+        }
+        Poll::Ready(Ok(bytes.len()))
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll_drain(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_drain(cx))?;
+        Pin::new(&mut self.io).poll_shutdown(cx)
+    }
+}

@@ -1,0 +1,206 @@
+//! [`Session`]: sends the messages of one connection, and notices when the peer stops responding.
+
+use std::{
+    collections::VecDeque,
+    pin::Pin,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use bytes::BytesMut;
+use futures::StreamExt as _;
+use raft_core::Envelope;
+use tarpc::{ClientMessage, Request};
+use tokio::{
+    sync::mpsc,
+    time::{Instant, Sleep, sleep_until},
+};
+use tokio_util::codec::{Encoder as _, FramedRead};
+
+use super::{
+    End, LinkOptions, LinkOwner,
+    backlog::{Backlog, next_batch},
+};
+use crate::{
+    ClientCodec, NEWEST_VERSION, PeerRequest, PeerResponse, Since as _, codec::pacing::Paced,
+    context_for,
+};
+
+/// The limit on a batch of several messages. The peer sees none of them until all have arrived.
+const BATCH_BYTES_MAX: usize = 256 << 10;
+
+/// The slowest rate at which a call may travel to a release that does not acknowledge parts of it: 1 Mbit/s.
+const UNPACED_BYTES_PER_SECOND: u32 = 125_000;
+
+/// The state of one connection of a link.
+pub(super) struct Session<'a> {
+    options: &'a LinkOptions,
+    owner: &'a dyn LinkOwner,
+    version: u16,
+    transport: FramedRead<Paced, ClientCodec<PeerRequest, PeerResponse>>,
+    encoded: BytesMut,
+    urgent: VecDeque<Envelope>,
+    backlog: Backlog,
+    /// The id and size of each call without a response.
+    calls: VecDeque<(u64, usize)>,
+    last_call: u64,
+    /// The last call that carries a part of the backlog.
+    bulk_call: u64,
+    /// The last time that `calls` ceased to be empty.
+    waiting_since: Instant,
+    timer: Pin<Box<Sleep>>,
+    /// Whether all handles are gone. The last messages must still arrive: they may notify the peer of its removal.
+    is_released: bool,
+}
+
+impl<'a> Session<'a> {
+    pub(super) fn new(
+        stream: Paced,
+        version: u16,
+        options: &'a LinkOptions,
+        owner: &'a dyn LinkOwner,
+    ) -> Self {
+        let codec = ClientCodec::new(version, options.connect.max_frame_bytes);
+        let now = Instant::now();
+        Self {
+            options,
+            owner,
+            version,
+            transport: FramedRead::new(stream, codec),
+            encoded: BytesMut::new(),
+            urgent: VecDeque::new(),
+            backlog: Backlog::default(),
+            calls: VecDeque::new(),
+            last_call: 0,
+            bulk_call: 0,
+            waiting_since: now,
+            timer: Box::pin(sleep_until(now)),
+            is_released: false,
+        }
+    }
+
+    /// Sends the batches of `queue` until the connection ends.
+    pub(super) fn poll(
+        &mut self,
+        queue: &mut mpsc::Receiver<Vec<Envelope>>,
+        cx: &mut Context<'_>,
+    ) -> Poll<End> {
+        loop {
+            let was_open = self.accepts_batches();
+            self.take_batches(queue, cx);
+            self.abandon_stale_call();
+            // Reading the responses also writes the calls.
+            if let Err(reason) = self.call_all().and_then(|()| self.take_responses(cx)) {
+                return Poll::Ready(End::Broken(reason));
+            }
+            let can_call = !self.backlog.is_empty() && !self.transport.get_ref().has_bulk();
+            if !can_call && (was_open || !self.accepts_batches()) {
+                break;
+            }
+        }
+        if self.calls.is_empty() {
+            return if self.is_released { Poll::Ready(End::Released) } else { Poll::Pending };
+        }
+        self.poll_timeout(cx)
+    }
+
+    fn accepts_batches(&self) -> bool {
+        !self.is_released
+            && self.calls.len() < self.options.in_flight_max
+            && !self.backlog.is_full()
+    }
+
+    fn take_batches(&mut self, queue: &mut mpsc::Receiver<Vec<Envelope>>, cx: &mut Context<'_>) {
+        while self.accepts_batches()
+            && let Poll::Ready(batch) = queue.poll_recv(cx)
+        {
+            self.is_released = batch.is_none();
+            for message in batch.into_iter().flatten() {
+                if self.version < NEWEST_VERSION && message.msg.since() > self.version {
+                    continue;
+                }
+                if message.msg.is_ordered() {
+                    self.backlog.push(message);
+                } else {
+                    self.urgent.push_back(message);
+                }
+            }
+        }
+    }
+
+    /// Stops sending the entries of a past term. The peer would reject them, and they compete with the new leader's.
+    fn abandon_stale_call(&mut self) {
+        let stream = self.transport.get_mut();
+        if stream.has_bulk() && self.backlog.sending_term().is_some_and(|it| self.owner.is_past(it))
+        {
+            stream.discard_bulk();
+            self.calls.retain(|(id, _)| *id != self.bulk_call);
+        }
+    }
+
+    /// Starts the calls for as much of the backlog as the link takes, and for all urgent messages. On a fast link,
+    /// heartbeats thus stay behind the entries that preceded them.
+    fn call_all(&mut self) -> Result<(), String> {
+        let bytes_max = self.options.batch_bytes_max.min(BATCH_BYTES_MAX);
+        while !self.transport.get_ref().has_bulk()
+            && let Some(batch) = self.backlog.next_batch(bytes_max)
+        {
+            let frame = self.call(batch)?;
+            self.bulk_call = self.last_call;
+            self.transport.get_mut().push_bulk(frame.freeze());
+        }
+        while let Some(batch) = next_batch(&mut self.urgent, bytes_max) {
+            let frame = self.call(batch)?;
+            self.transport.get_mut().push_urgent(&frame);
+        }
+        Ok(())
+    }
+
+    /// Records a call, and returns its frame.
+    fn call(&mut self, batch: Vec<Envelope>) -> Result<BytesMut, String> {
+        self.last_call += 1;
+        let (id, context) = (self.last_call, context_for(self.options.answer_timeout));
+        let request = Request { context, id, message: PeerRequest::Deliver { batch } };
+        let codec = self.transport.decoder_mut();
+        let encoded = codec.encode(ClientMessage::Request(request), &mut self.encoded);
+        encoded.map_err(|error| error.to_string())?;
+        if self.calls.is_empty() {
+            self.waiting_since = Instant::now();
+        }
+        self.calls.push_back((id, self.encoded.len()));
+        let is_large = self.encoded.len() > BATCH_BYTES_MAX;
+        Ok(if is_large { std::mem::take(&mut self.encoded) } else { self.encoded.split() })
+    }
+
+    fn take_responses(&mut self, cx: &mut Context<'_>) -> Result<(), String> {
+        while let Poll::Ready(response) = self.transport.poll_next_unpin(cx) {
+            let response = response.ok_or("closed by the peer")?;
+            let response = response.map_err(|error| error.to_string())?;
+            response.message.map_err(|error| error.to_string())?;
+            if let Some(at) = self.calls.iter().position(|(id, _)| *id == response.request_id) {
+                self.calls.remove(at);
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the connection if calls are outstanding, and nothing at all has arrived for too long.
+    fn poll_timeout(&mut self, cx: &mut Context<'_>) -> Poll<End> {
+        let stream = self.transport.get_ref();
+        while self.timer.as_mut().poll(cx).is_ready() {
+            let mut timeout = self.options.answer_timeout;
+            if !stream.is_paced() {
+                let largest = self.calls.iter().map(|(_, bytes)| *bytes).max().unwrap_or(0);
+                timeout += Duration::from_secs(largest as u64) / UNPACED_BYTES_PER_SECOND;
+            }
+            let (now, due) = (Instant::now(), self.waiting_since.max(stream.read_at()) + timeout);
+            if due <= now {
+                let reason = format!("no answer within {} ms", timeout.as_millis());
+                return Poll::Ready(End::Broken(reason));
+            }
+            // The timeout shrinks when a large call completes.
+            self.timer.as_mut().reset(due.min(now + self.options.answer_timeout));
+        }
+        Poll::Pending
+    }
+}
