@@ -267,6 +267,8 @@ counts! {
     stalled_apply_drills: "drills: stalled apply",
     /// Drills with an exceeded quota.
     quota_drills: "drills: quota",
+    /// Members that caught up over a slow link.
+    slow_link_drills: "drills: slow link",
     /// Tags that nodes took from their session pools.
     pooled_writes: "writes tagged from a session pool",
     /// Attempts that a node retried for an etcd client after a pause.

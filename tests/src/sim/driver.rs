@@ -374,7 +374,9 @@ impl World {
         if is_cut && self.random.chance(20) {
             self.break_connection(from, to);
         }
+        let (bytes, is_bulk) = (raft_rpc::wire_bytes(&envelope), envelope.msg.is_ordered());
         for delay in delays {
+            let delay = delay + self.network.transmit(self.now, from, to, bytes, is_bulk);
             let envelope = envelope.clone();
             self.schedule(delay, Event::Message { node: to, envelope });
         }

@@ -4,7 +4,7 @@
 //! ([`kv_replica::pipeline`]) are the server's own code. A run has two phases. In the first, faults are injected while
 //! clients read and write:
 //! * each link has its own delay distribution, loses, duplicates, delays and reorders messages, and is cut in one or
-//!   both directions, or clogged;
+//!   both directions, clogged, or limited in bandwidth (`slow_links.rs`);
 //! * each disk is slow, stalls, fills up, fails a sync or a write, and loses or tears unsynced data in a crash; bits
 //!   flip, writes are misdirected, and whole disks are lost;
 //! * apply stalls, all disks are slow at once, the quota is exceeded (`storage.rs`);
@@ -70,6 +70,7 @@ pub mod random;
 pub mod reduce;
 mod releases;
 mod repair;
+mod slow_links;
 mod snapshots;
 pub mod storage;
 mod tamper;

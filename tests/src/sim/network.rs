@@ -3,7 +3,7 @@
 //! Every ordered pair of nodes has its own link with its own quality, so cuts can be one-way and one path can be slower
 //! than the others. A message may be lost, duplicated, late, or held by a clogged link. On an unordered link every
 //! message draws its own delay, so messages overtake each other. A cut drops the messages sent while it lasts; those in
-//! flight still arrive, possibly much later.
+//! flight still arrive, possibly much later. A link may also have a limited bandwidth (`slow_links.rs`).
 
 use super::random::Random;
 
@@ -79,7 +79,14 @@ struct Link {
     clogged_until: u64,
     /// The arrival time of the last message sent in order.
     last_arrival: u64,
+    /// In bytes per second, if it is limited.
+    bandwidth: Option<u64>,
+    /// The time at which all bulk data so far will have been transmitted.
+    busy_until: u64,
 }
+
+/// The queueing delay that the server's pacing allows for messages that overtake bulk data, in microseconds.
+const PACED_DELAY: u64 = 60_000;
 
 /// The links between all nodes.
 #[derive(Clone, Debug)]
@@ -103,7 +110,15 @@ impl Network {
     /// Creates a network of identical, uncut links.
     #[must_use]
     pub fn new(nodes: usize, quality: LinkQuality) -> Self {
-        let link = Link { usual: quality, quality, cut: false, clogged_until: 0, last_arrival: 0 };
+        let link = Link {
+            usual: quality,
+            quality,
+            cut: false,
+            clogged_until: 0,
+            last_arrival: 0,
+            bandwidth: None,
+            busy_until: 0,
+        };
         let links = vec![link; nodes * nodes];
         Self { nodes, links, clients: quality, sent: 0, lost: 0, doubled: 0, overtakings: 0 }
     }
@@ -138,6 +153,42 @@ impl Network {
     pub fn clog(&mut self, from: usize, to: usize, until: u64) {
         let link = &mut self.links[from * self.nodes + to];
         link.clogged_until = link.clogged_until.max(until);
+    }
+
+    /// Limits all links from and to `node` to `bandwidth` bytes per second each, or lifts the limit.
+    pub fn set_bandwidth(&mut self, node: usize, bandwidth: Option<u64>) {
+        for other in 0..self.nodes {
+            for at in [node * self.nodes + other, other * self.nodes + node] {
+                (self.links[at].bandwidth, self.links[at].busy_until) = (bandwidth, 0);
+            }
+        }
+    }
+
+    /// Returns the bandwidth of a link in bytes per second, if it is limited.
+    #[must_use]
+    pub fn bandwidth(&self, from: usize, to: usize) -> Option<u64> {
+        self.links[from * self.nodes + to].bandwidth
+    }
+
+    /// Returns the delay that a link's bandwidth adds to a message of `bytes`. Bulk data waits for all that precedes it;
+    /// other messages overtake most of it.
+    pub fn transmit(
+        &mut self,
+        now: u64,
+        from: usize,
+        to: usize,
+        bytes: usize,
+        is_bulk: bool,
+    ) -> u64 {
+        let link = &mut self.links[from * self.nodes + to];
+        let Some(bandwidth) = link.bandwidth else { return 0 };
+        let queued = link.busy_until.saturating_sub(now);
+        if !is_bulk {
+            return queued.min(PACED_DELAY);
+        }
+        let delay = queued + bytes as u64 * 1_000_000 / bandwidth;
+        link.busy_until = now + delay;
+        delay
     }
 
     /// Cuts every link between `group` and the others, both ways.
@@ -276,6 +327,16 @@ mod tests {
         }
         assert!(network.carry(0, 1, 0, &mut random)[0] <= 400, "the way back is free");
         assert!(network.carry(6_000, 0, 1, &mut random)[0] <= 400, "free again");
+    }
+
+    #[test]
+    fn bulk_data_queues_on_a_limited_link() {
+        let mut network = Network::new(3, LinkQuality::CALM);
+        network.set_bandwidth(1, Some(1_000));
+        assert_eq!(network.transmit(0, 0, 1, 500, true), 500_000);
+        assert_eq!(network.transmit(100_000, 0, 1, 500, true), 900_000, "after the first");
+        assert_eq!(network.transmit(100_000, 0, 1, 50, false), PACED_DELAY, "it overtakes both");
+        assert_eq!(network.transmit(0, 0, 2, 500, true), 0, "other links are not limited");
     }
 
     #[test]

@@ -279,6 +279,8 @@ pub struct Plan {
     pub network: LinkQuality,
     /// Links with their own quality: sender, receiver, quality.
     pub odd_links: Vec<(usize, usize, LinkQuality)>,
+    /// A node whose links are limited, and their bandwidth in bytes per second.
+    pub slow_link: Option<(usize, u64)>,
     /// The quality of a link during [`FaultKind::BadNetwork`].
     pub bad_network: LinkQuality,
     /// One append and sync of the log.
@@ -388,6 +390,7 @@ impl Plan {
             has_audits: false,
             has_etcd_clients: false,
             drill: None,
+            slow_link: None,
             breaks_noticed: 0,
             raft: raft_core::Config::default(),
             history: HistoryConfig::default(),
@@ -407,6 +410,7 @@ impl Plan {
         plan.add_newer_commands(seed, withheld);
         plan.add_storage_faults(seed, withheld);
         plan.add_etcd_clients(seed, withheld);
+        plan.add_slow_link(seed, withheld);
         plan
     }
 
@@ -496,6 +500,7 @@ impl Plan {
             has_audits: false,
             has_etcd_clients: false,
             drill: None,
+            slow_link: None,
             breaks_noticed: *random.pick(&[0, 500, 1_000]),
             raft: raft_core::Config { compaction, leases, ..Self::draw_raft(random) },
             history: *random.pick(&HISTORIES),

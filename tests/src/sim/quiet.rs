@@ -31,6 +31,7 @@ pub fn settle(world: &mut World) {
 
 /// Checks the liveness conditions of a healed cluster.
 pub(super) fn converge(world: &mut World) {
+    world.lift_slow_link();
     if !world.run_until(TIMEOUT, is_led) {
         world.fail("L1: after healing, there is no leader".to_owned());
     }
@@ -71,6 +72,7 @@ pub(super) fn converge(world: &mut World) {
     check_watchers(world);
     check_equal(world);
     check_steady(world);
+    world.check_slow_link();
     world.run_drill();
     check_equal(world);
     world.check_no_pending_requests();

@@ -107,6 +107,10 @@ impl World {
         let SnapshotQuestion { id, to, mut ask } = request;
         if let SnapshotAsk::Read { max_bytes, .. } = &mut ask {
             *max_bytes = (*max_bytes).min(self.plan.snapshot_piece);
+            // The server, too, keeps a chunk to a fraction of its timeout.
+            let fitting = self.network.bandwidth(position(to), node).map(|rate| rate / 20);
+            *max_bytes =
+                fitting.and_then(|it| it.try_into().ok()).unwrap_or(u32::MAX).min(*max_bytes);
         }
         let boot = self.nodes[node].boot;
         let timeout = TIMEOUT.draw(&mut self.random);
@@ -188,6 +192,9 @@ impl World {
         let SnapshotCall { from, boot, request_id, id, .. } = snapshot_call;
         let delays = self.carry(node, from);
         if let Some(&delay) = delays.first() {
+            let bytes =
+                if let Ok(SnapshotPart::Chunk(chunk)) = &result { chunk.bytes.len() } else { 0 };
+            let delay = delay + self.network.transmit(self.now, node, from, bytes, true);
             let answer = Box::new(SnapshotAnswer { id, result });
             self.schedule(delay, Event::SnapshotAnswer { node: from, boot, request_id, answer });
         }

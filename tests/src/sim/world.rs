@@ -281,6 +281,9 @@ impl World {
         for &(from, to, quality) in &plan.odd_links {
             network.set_usual(from, to, quality);
         }
+        if let Some((node, bandwidth)) = plan.slow_link {
+            network.set_bandwidth(node, Some(bandwidth));
+        }
         let unapplied_max = plan.raft.max_unapplied_bytes;
         let checkers = Checkers::new(bootstrap(plan.nodes), all, options.invariants, unapplied_max);
         let trace = Trace::new(options.lines, options.print);
