@@ -12,6 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use raft_core::{
     Body, Entry, Envelope, LogIndex, LogPos, Message, Micros, NodeId, ProbeId, ReadSeq, Term,
 };
@@ -40,22 +41,27 @@ fn hello(id: u64, version: u16) -> Hello {
     Hello { versions: Versions { highest: version, ..Versions::OURS }, ..hello }
 }
 
+/// The time at which a queue will be empty.
+type Queue = Arc<Mutex<Instant>>;
+
 /// Copies one direction of a connection with the given bandwidth and delay.
 async fn carry(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
     bandwidth: Arc<AtomicU64>,
     delay: Duration,
+    queue: Queue,
 ) {
     let (sender, mut buffer) = mpsc::channel(1 << 20);
     let send = async move {
-        let (mut packet, mut free_at) = ([0; 1_500], Instant::now());
+        let mut packet = [0; 1_500];
         while let Ok(len @ 1..) = from.read(&mut packet).await {
             let nanos = len as u64 * 1_000_000_000;
             let Some(nanos) = nanos.checked_div(bandwidth.load(Ordering::Relaxed)) else {
                 continue;
             };
-            free_at = free_at.max(Instant::now()) + Duration::from_nanos(nanos);
+            let free_at = queue.lock().max(Instant::now()) + Duration::from_nanos(nanos);
+            *queue.lock() = free_at;
             sender.send((free_at + delay, packet[..len].to_vec())).await.unwrap();
         }
     };
@@ -76,6 +82,8 @@ struct Remote {
     version: u16,
     bandwidth: Arc<AtomicU64>,
     delay: Duration,
+    /// One queue for all connections and both directions.
+    shared: Option<Queue>,
     /// The dialler's term.
     term: Arc<AtomicU64>,
     delivered: mpsc::Sender<Envelope>,
@@ -87,8 +95,9 @@ impl Connector for Remote {
     fn connect(&self, _address: &str) -> BoxFuture<'static, io::Result<Io>> {
         let ((ours, near), (far, theirs)) = (tokio::io::duplex(MIB), tokio::io::duplex(MIB));
         let (near, far) = (tokio::io::split(near), tokio::io::split(far));
-        tokio::spawn(carry(near.0, far.1, Arc::clone(&self.bandwidth), self.delay));
-        tokio::spawn(carry(far.0, near.1, Arc::clone(&self.bandwidth), self.delay));
+        let queue = || self.shared.clone().unwrap_or_else(|| Arc::new(Instant::now().into()));
+        tokio::spawn(carry(near.0, far.1, Arc::clone(&self.bandwidth), self.delay, queue()));
+        tokio::spawn(carry(far.0, near.1, Arc::clone(&self.bandwidth), self.delay, queue()));
         tokio::spawn(self.clone().accept(Box::new(theirs)));
         Box::pin(async { Ok(Box::new(ours) as Io) })
     }
@@ -104,6 +113,7 @@ impl Remote {
                 bandwidth,
                 delay,
                 delivered,
+                shared: None,
                 term: Arc::default(),
                 congestion: Arc::default(),
             },
@@ -252,11 +262,27 @@ async fn slow_link_is_filled_without_delaying_heartbeats() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn acknowledgements_that_queue_behind_data_do_not_inflate_the_window() {
+    let shared = Some(Arc::new(Mutex::new(Instant::now())));
+    let mut links = Vec::new();
+    for _ in 0..2 {
+        let (remote, delivered) = Remote::new(NEWEST_VERSION, SLOW, 1);
+        links.push((Remote { shared: shared.clone(), ..remote }.link().await, delivered));
+    }
+    let transfers =
+        links.iter_mut().map(|(link, delivered)| replicate(link, delivered, &[4 * MIB]));
+    for (took, longest) in futures::future::join_all(transfers).await {
+        assert!(took < ideal(8 * MIB, SLOW) * 12 / 10, "it takes {took:?}");
+        assert!(longest < Duration::from_millis(300), "a heartbeat took {longest:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn long_fast_link_is_not_held_back() {
     let (remote, mut delivered) = Remote::new(NEWEST_VERSION, FAST, 40);
     let link = remote.link().await;
     let (cold, _) = replicate(&link, &mut delivered, &[MIB; 16]).await;
-    assert!(cold < Duration::from_millis(80) * 12, "slow start takes {cold:?}");
+    assert!(cold < Duration::from_millis(80) * 14, "slow start takes {cold:?}");
     sleep(Duration::from_secs(5)).await;
     let (warm, _) = replicate(&link, &mut delivered, &[MIB; 4]).await;
     assert!(warm < ideal(4 * MIB, FAST) + Duration::from_millis(45), "after a pause: {warm:?}");

@@ -59,7 +59,7 @@ const ACK_INTERVAL: Duration = Duration::from_millis(50);
 const ACK_BYTES_MIN: u64 = 1 << 10;
 /// Congestion is reported while frames are delayed by this much, at most once per [`ACK_INTERVAL`].
 const CONGESTED_DELAY: Duration = Duration::from_millis(100);
-/// The time after which a silent sender's fragments are dropped, with its connection.
+/// The time after which a connection is closed if its remote end is silent in the middle of a frame.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A paced stream of frames.
@@ -220,12 +220,11 @@ impl Paced {
         }
     }
 
-    /// Returns an error if the sender has stopped in the middle of a fragmented frame.
+    /// Returns an error if the remote end has fallen silent in the middle of a frame, in either direction.
     fn poll_stall(&mut self, cx: &mut Context<'_>) -> Option<io::Error> {
-        if !self.incoming.is_reassembling() {
-            return None;
-        }
-        let due = self.read_at + STALL_TIMEOUT;
+        let receiving_since = self.incoming.is_reassembling().then_some(self.read_at);
+        let since = receiving_since.or_else(|| self.outgoing.blocked_since())?;
+        let due = since.max(self.read_at) + STALL_TIMEOUT;
         let timer = self.stall.get_or_insert_with(|| Box::pin(sleep_until(due)));
         while timer.as_mut().poll(cx).is_ready() {
             if timer.deadline() >= due {

@@ -47,6 +47,11 @@ impl Outgoing {
         !self.bulk.is_empty()
     }
 
+    /// Returns since when bulk data has been waiting for an acknowledgement.
+    pub(super) fn blocked_since(&self) -> Option<Instant> {
+        self.window.unanswered_since().filter(|_| self.has_bulk())
+    }
+
     /// Returns whether the writer has to wait.
     pub(super) fn is_full(&self) -> bool {
         let waiting = self.bulk_bytes - self.bulk.front().map_or(0, Bytes::len);
@@ -105,7 +110,7 @@ impl Outgoing {
             let is_blocked = self.is_paced && expects_acks && self.window.in_flight() >= size;
             if is_blocked {
                 // The window may have shrunk since the last ping.
-                if self.window.unpinged() > 0 && !self.window.awaits_ack() {
+                if self.window.unpinged() > 0 && self.window.unanswered_since().is_none() {
                     self.ping(now);
                 }
                 return;

@@ -4,10 +4,12 @@
 //! acknowledged within the last *horizon*: one and a half round trips, plus [`QUEUE_TIME`]. On a saturated link, that
 //! holds the delay near the horizon, whatever the bandwidth. On any other, the window grows with every round trip.
 //!
+//! Late acknowledgements count for proportionally less, because they arrive all at once if they share a queue with data.
+//!
 //! Two corrections keep fast links fast:
 //! * The window is remembered across short pauses, so that slow start takes a negligible share of the time.
-//! * If late acknowledgements arrive in a burst, the delay comes from a busy process or a longer route, not from the
-//!   bandwidth. A smaller window would not shorten it.
+//! * If late acknowledgements arrive in a burst, the cause may be a busy process, and a smaller window would not help.
+//!   Then a somewhat longer delay is accepted.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -24,9 +26,9 @@ const CONGESTION_MEMORY: Duration = Duration::from_secs(60);
 const IDLE_ROUND_TRIPS: u32 = 200;
 /// The acknowledgements within this time form a burst.
 const BURST_TIME: Duration = Duration::from_millis(5);
-/// The window after a late burst, as a multiple of it.
-const BURST_GAIN: u64 = 3;
-/// The number of acknowledgements to request per window. More than [`BURST_GAIN`], so that one alone is no burst.
+/// The delay beyond the horizon that is accepted while acknowledgements arrive in bursts.
+const BURST_DELAY: Duration = Duration::from_millis(80);
+/// The number of acknowledgements to request per window.
 const ACKS_PER_WINDOW: u64 = 8;
 const STEP_BYTES_MIN: u64 = 1 << 10;
 
@@ -50,6 +52,10 @@ pub(super) struct Window {
 impl Window {
     /// Returns the size of the window in bytes.
     pub(super) fn size(&self, now: Instant) -> u64 {
+        if self.round_trip_min.is_none() {
+            // Data would delay the first acknowledgement, which measures the empty link.
+            return 0;
+        }
         let is_congested = self.congested_at.is_some_and(|at| now - at < CONGESTION_MEMORY);
         let least = if is_congested { CONGESTED_BYTES_MIN } else { BYTES_MIN };
         least + self.acked_within(now, self.horizon()).max(self.remembered(now))
@@ -69,8 +75,9 @@ impl Window {
         self.sent - self.pinged.max(self.acked)
     }
 
-    pub(super) fn awaits_ack(&self) -> bool {
-        !self.pings.is_empty()
+    /// Returns the send time of the oldest unanswered ping.
+    pub(super) fn unanswered_since(&self) -> Option<Instant> {
+        self.pings.front().map(|(_, sent_at)| *sent_at)
     }
 
     pub(super) const fn on_sent(&mut self, bytes: usize) {
@@ -86,7 +93,7 @@ impl Window {
     /// queued, if known.
     pub(super) fn on_ack(&mut self, now: Instant, offset: u64) -> Option<Duration> {
         let offset = offset.clamp(self.acked, self.sent);
-        let waited = self.pings.front().map(|(_, sent_at)| now - *sent_at);
+        let waited = self.unanswered_since().map(|sent_at| now - sent_at);
         while let Some((_, sent_at)) = self.pings.pop_front_if(|(at, _)| *at <= offset) {
             let round_trip = now - sent_at;
             self.round_trip_min = self.round_trip_min.into_iter().chain([round_trip]).min();
@@ -94,17 +101,19 @@ impl Window {
         let (horizon, round_trip) = (self.horizon(), self.round_trip_min.unwrap_or_default());
         while self.acks.pop_front_if(|(at, _)| now - *at > horizon).is_some() {}
         let bytes = offset - std::mem::replace(&mut self.acked, offset);
+        let late = waited.filter(|waited| *waited > horizon);
+        let bytes = late.map_or(bytes, |waited| scale(bytes, horizon, waited));
         match self.acks.back_mut() {
             // Merging bounds the length of the queue.
             Some((at, merged)) if now - *at < horizon / 32 => *merged += bytes,
             Some(_) | None => self.acks.push_back((now, bytes)),
         }
-        if let Some(waited) = waited.filter(|waited| *waited > horizon) {
+        if let Some(waited) = late {
             self.congested_at = Some(now);
             let burst = self.acked_within(now, BURST_TIME).max(bytes);
+            let window = scale(burst, horizon + BURST_DELAY, horizon);
             // If most data is still in flight, it is queued on the link after all.
-            self.remembered =
-                (burst >= self.in_flight()).then(|| (burst * BURST_GAIN, now + waited));
+            self.remembered = (burst >= self.in_flight()).then_some((window, now + waited));
         } else {
             let (recent, remembered) = (self.acked_within(now, horizon), self.remembered(now));
             // A trickle does not show that the link is still fast.
@@ -128,4 +137,10 @@ impl Window {
     fn remembered(&self, now: Instant) -> u64 {
         self.remembered.filter(|(_, until)| now <= *until).map_or(0, |(bytes, _)| bytes)
     }
+}
+
+/// Returns `bytes * times / per`.
+fn scale(bytes: u64, times: Duration, per: Duration) -> u64 {
+    let scaled = u128::from(bytes) * times.as_micros() / per.as_micros().max(1);
+    u64::try_from(scaled).unwrap_or(u64::MAX)
 }
