@@ -225,7 +225,10 @@ impl PeerPort {
                 () = self.processes.predecessor_resumed(from, predecessor) => {}
             }
         };
-        let transport = server_transport(io, version, self.frames.peer);
+        let queue = Arc::clone(&monitor.consensus.queue);
+        let input = move || Work::Input(kv_replica::ConsensusInput::LinkCongested(from));
+        let congested = move || queue.push(input());
+        let transport = raft_rpc::raft_server_transport(io, version, self.frames.peer, congested);
         let service = PeerService::new(Arc::clone(monitor), from, process).serve();
         let served = serve_with_delay(
             transport,
