@@ -1,4 +1,4 @@
-//! The quiet phase: all faults are healed, and the cluster must recover (L1 to L14).
+//! The quiet phase: all faults are healed, and the cluster must recover (L1 to L15).
 //!
 //! Every current member that still has its synced data must recover. Lost members must be replaced successfully, and
 //! removed nodes must learn of their removal.
@@ -18,7 +18,7 @@ const TIMEOUT: u64 = 15_000_000;
 /// The time for which an idle cluster must stay unchanged, in microseconds.
 const QUIET: u64 = 3_000_000;
 
-/// Heals all faults and checks that the cluster recovers (L1 to L14).
+/// Heals all faults and checks that the cluster recovers (L1 to L15).
 pub fn settle(world: &mut World) {
     world.install_newest();
     world.heal();

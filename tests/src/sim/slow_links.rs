@@ -2,7 +2,7 @@
 //!
 //! In a quarter of the runs, one node is behind such links while faults are injected. Heartbeats then overtake appends by
 //! seconds, and snapshots take long enough for the log to be compacted meanwhile. These runs also check:
-//! * L20: a member behind a slow link catches up while writes continue, with at most one snapshot and no election.
+//! * L15: a member behind a slow link catches up while writes continue, with at most one snapshot and no election.
 
 use raft_core::Voters;
 
@@ -41,7 +41,7 @@ impl World {
         }
     }
 
-    /// Checks L20 in a cluster that has recovered from all faults.
+    /// Checks L15 in a cluster that has recovered from all faults.
     pub(super) fn check_slow_link(&mut self) {
         let (Some((_, bandwidth)), Some(leader)) = (self.plan.slow_link, self.leader()) else {
             return;
@@ -67,7 +67,7 @@ impl World {
         if !has_caught_up || elections > 0 || snapshots > 1 {
             let outcome = if has_caught_up { "catches up" } else { "does not catch up" };
             self.fail(format!(
-                "L20: at {bandwidth} bytes a second, node {member} {outcome}, with {elections} elections and \
+                "L15: at {bandwidth} bytes a second, node {member} {outcome}, with {elections} elections and \
                  {snapshots} snapshots"
             ));
         }
@@ -94,7 +94,7 @@ impl World {
         let words = (0..VALUE_BYTES / 16).map(|_| format!("{:016x}", self.random.any()));
         let request = put(&format!("slow-{}", number % MISSED_WRITES), &words.collect::<String>());
         if self.execute(leader, &request, 15 * SECOND).is_none() {
-            self.fail(format!("L20: node {leader} takes no write while a member is behind"));
+            self.fail(format!("L15: node {leader} takes no write while a member is behind"));
         }
     }
 }
