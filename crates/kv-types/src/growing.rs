@@ -41,14 +41,21 @@ impl<T: Serialize> Serialize for Growing<T> {
 impl<'de, T: DeserializeOwned> Deserialize<'de> for Growing<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let bytes = Bytes::deserialize(deserializer)?;
-        let mut reader = postcard::Deserializer::from_flavor(ZeroPadded { left: &bytes });
+        let padded = ZeroPadded { left: &bytes, padding: PADDING_MAX };
+        let mut reader = postcard::Deserializer::from_flavor(padded);
         T::deserialize(&mut reader).map(Self).map_err(D::Error::custom)
     }
 }
 
-/// Yields the input, followed by endless zeros.
+/// The limit on the zeros that stand for missing fields, which take one each. Without it, a damaged length would make a list
+/// grow until the memory is exhausted.
+const PADDING_MAX: u8 = 128;
+
+/// Yields the input, followed by zeros.
 struct ZeroPadded<'a> {
     left: &'a [u8],
+    /// The number of zeros that may still be read.
+    padding: u8,
 }
 
 impl<'de> postcard::de_flavors::Flavor<'de> for ZeroPadded<'de> {
@@ -56,7 +63,11 @@ impl<'de> postcard::de_flavors::Flavor<'de> for ZeroPadded<'de> {
     type Source = ();
 
     fn pop(&mut self) -> postcard::Result<u8> {
-        let Some((first, rest)) = self.left.split_first() else { return Ok(0) };
+        let Some((first, rest)) = self.left.split_first() else {
+            let padding = self.padding.checked_sub(1);
+            self.padding = padding.ok_or(postcard::Error::DeserializeUnexpectedEnd)?;
+            return Ok(0);
+        };
         self.left = rest;
         Ok(*first)
     }
@@ -122,6 +133,12 @@ mod tests {
         let read = postcard::from_bytes::<(Growing<New>, u8)>(&from_old).unwrap();
         assert_eq!(read, (Growing(expected), 7));
         assert_eq!(postcard::from_bytes::<(Growing<New>, u8)>(&from_new).unwrap(), (new, 7));
+    }
+
+    #[test]
+    fn list_cannot_be_made_of_padding() {
+        let length_only = postcard::to_allocvec(&Growing(1_000_000_u64)).unwrap();
+        assert!(postcard::from_bytes::<Growing<Vec<u64>>>(&length_only).is_err());
     }
 
     #[test]
