@@ -7,6 +7,7 @@
 #[macro_use]
 mod api_0_1;
 mod api_0_3;
+mod api_0_4;
 mod documents;
 mod layers;
 mod portability;
