@@ -1,7 +1,7 @@
-//! Checks that this build applies a log of release 0.1.0 exactly as that release did. The data comes from a killed
-//! node; `data/0.1.0/README.md` describes how it was created.
+//! Checks that this build applies the logs of releases 0.1.0 and 0.4.0 exactly as they did. The data comes from killed
+//! nodes; `data/VERSION/README.md` describes how it was created.
 
-use std::{path::Path, sync::Arc};
+use std::{collections::BTreeSet, fs, path::Path, sync::Arc};
 
 use kv_server::{
     level::Level,
@@ -23,20 +23,20 @@ const fn state(applied: &Applied) -> State {
     (applied.index.0, applied.state_hash, applied.revision)
 }
 
-/// Returns the state of release 0.1.0 after each entry.
-fn states() -> Vec<State> {
+/// Parses the states that a release recorded.
+fn states(text: &str) -> Vec<State> {
     let read = |line: &str| {
         let mut words = line.split(' ');
         let mut next = |radix| u64::from_str_radix(words.next().unwrap(), radix).unwrap();
         (next(10), next(16), next(10))
     };
-    STATES.lines().map(read).collect()
+    text.lines().map(read).collect()
 }
 
 /// Unpacks the data directory. A tar header is 512 bytes, with the name at offset 0, the octal size at 124 and the
 /// type at 156. The content follows, padded to a multiple of 512.
-fn directory() -> MemVfs {
-    let archive = zstd::decode_all(NODE).unwrap();
+fn directory(packed: &[u8]) -> MemVfs {
+    let archive = zstd::decode_all(packed).unwrap();
     let vfs = MemVfs::new(1);
     let mut rest = &archive[..];
     while rest[0] != 0 {
@@ -80,8 +80,8 @@ fn entries(parts: &Parts<u64>) -> Vec<Entry> {
 
 #[test]
 fn log_of_0_1_0_applies_identically() {
-    let log = entries(&open(&directory()));
-    let states = states();
+    let log = entries(&open(&directory(NODE)));
+    let states = states(STATES);
     assert_eq!(log.len(), states.len(), "the whole log is there");
     let kind = |entry: &Entry| match &entry.body {
         // The kind follows the timestamp and the version.
@@ -105,6 +105,49 @@ fn log_of_0_1_0_applies_identically() {
     }
 }
 
+/// Returns the kinds of a command and of its wrappers, from the outside in.
+fn kinds(command: &[u8]) -> Vec<u8> {
+    let inner = match command[1] {
+        // A user and an epoch.
+        16 | 32 => &command[2 + 4 + 8..],
+        // A node, and two texts.
+        26 => (0..2).fold(&command[2 + 8..], |rest, _| &rest[1 + usize::from(rest[0])..]),
+        kind => return vec![kind],
+    };
+    [vec![command[1]], kinds(inner)].concat()
+}
+
+#[test]
+fn log_of_0_4_0_applies_identically() {
+    let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/0.4.0");
+    let log = entries(&open(&directory(&fs::read(data.join("node.tar.zst")).unwrap())));
+    let found = log.iter().flat_map(|entry| match &entry.body {
+        Body::Command(bytes) => kinds(&bytes[8..]),
+        Body::Noop | Body::Config(_) => Vec::new(),
+    });
+    let all = (1..=20).chain([23, 24, 26, 27, 28, 29, 32]);
+    assert_eq!(found.collect::<BTreeSet<u8>>(), all.collect(), "every kind of command is there");
+    let states = states(&fs::read_to_string(data.join("states.txt")).unwrap());
+    for length in [1, 7, log.len()] {
+        let mut applier = open(&MemVfs::new(2)).applier;
+        let mut applied = Vec::new();
+        for run in log.chunks(length) {
+            let job = ApplyJob::<u64>::Entries { entries: run.into(), waiters: Vec::new() };
+            let (ApplyDone::Applied(after), _) = applier.handle(job) else {
+                panic!("entries up to {:?} in runs of {length} stop the node", run.last())
+            };
+            applied.push(state(&after));
+        }
+        // The hash covers all earlier entries, including those after which the node was not sampled.
+        assert_eq!(applied.last(), states.last(), "in runs of {length}");
+        for expected in &states {
+            let found = applied.iter().find(|found| found.0 == expected.0);
+            assert!(found.is_none_or(|found| found == expected), "{found:?}, not {expected:?}");
+        }
+        assert_eq!(applier.applied().level, Level::FOUR);
+    }
+}
+
 #[test]
 fn directory_of_0_1_0_opens_and_replicates() {
     let mut cluster = Cluster::with(1, 1, |config| {
@@ -113,13 +156,13 @@ fn directory_of_0_1_0_opens_and_replicates() {
         config.raft.compaction = Some(nothing);
     });
     cluster.crash(1, CrashPolicy::LOSE_UNSYNCED);
-    cluster.node(1).vfs = directory();
+    cluster.node(1).vfs = directory(NODE);
     cluster.start(1).unwrap();
     let report = cluster.parts(1).report.clone();
     assert!(report.durable.0 > 0 && report.replayed > 0, "from tables and log: {report:?}");
     assert_eq!(report.mended, [""; 0], "nothing was taken for damage");
     let applied = cluster.status(1).applied;
-    assert_eq!(state(&applied), states()[usize::try_from(applied.index.0).unwrap() - 1]);
+    assert_eq!(state(&applied), states(STATES)[usize::try_from(applied.index.0).unwrap() - 1]);
 
     cluster.await_leader();
     let export: String = cluster

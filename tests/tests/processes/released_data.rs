@@ -68,10 +68,20 @@ async fn directory_and_snapshot_of_0_1_0_open_completely() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn directory_of_0_3_0_opens_before_and_after_upgrade() {
-    let transcript = fs::read_to_string(data("0.3.0/transcript.txt")).unwrap();
+    replay_transcript("0.3.0").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn directory_of_0_4_0_opens_before_and_after_upgrade() {
+    replay_transcript("0.4.0").await;
+}
+
+/// Repeats the commands that a release ran on its data directory, and logs in as one of its users.
+async fn replay_transcript(release: &str) {
+    let transcript = fs::read_to_string(data(release).join("transcript.txt")).unwrap();
     for finish_upgrade in [false, true] {
         let scratch = TempDir::new().unwrap();
-        let node = start_on("0.3.0/node.tar.zst", scratch.path()).await;
+        let node = start_on(&format!("{release}/node.tar.zst"), scratch.path()).await;
         let socket = format!("unix:{}/node/admin.sock", scratch.path().display());
         if finish_upgrade {
             kvctl(&socket, &["upgrade", "finish", "--yes"]);
@@ -93,13 +103,45 @@ async fn directory_of_0_3_0_opens_before_and_after_upgrade() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_of_0_3_0_restores_keys_and_leases() {
+    let snapshot = data("0.3.0/snapshot.zst");
+    let (_fresh, kv) = restore("0.3.0", &["snapshot", "restore", snapshot.to_str().unwrap()]).await;
+    assert_eq!(kv.leases().await.unwrap().len(), 3);
+}
+
+/// Restores a backup of a release into a new cluster, and compares the keys with that release's export.
+async fn restore(release: &str, command: &[&str]) -> (TestCluster, Client) {
     let fresh = TestCluster::start(1).await.unwrap();
     let endpoint = &fresh.endpoints()[0];
-    kvctl(endpoint, &["snapshot", "restore", data("0.3.0/snapshot.zst").to_str().unwrap()]);
+    kvctl(endpoint, command);
     let restored = kvctl(endpoint, &["export"]);
-    let expected = fs::read_to_string(data("0.3.0/export.jsonl")).unwrap();
+    let expected = fs::read_to_string(data(release).join("export.jsonl")).unwrap();
     // Restored leases may get new ids.
     let lease = Regex::new("\"lease\":[0-9]+").unwrap();
     assert_eq!(lease.replace_all(&restored, "leased"), lease.replace_all(&expected, "leased"));
-    assert_eq!(Client::connect([endpoint]).await.unwrap().leases().await.unwrap().len(), 3);
+    let kv = Client::connect([endpoint]).await.unwrap();
+    (fresh, kv)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backups_of_0_4_0_restore_keys_and_leases() {
+    for (kind, name) in [("snapshot", "0.4.0/snapshot.zst"), ("backup", "0.4.0/backup")] {
+        let path = data(name).display().to_string();
+        let (fresh, kv) = restore("0.4.0", &[kind, "restore", &path, "--skip-users"]).await;
+        assert_eq!(kv.leases().await.unwrap().len(), 4, "{kind}");
+        kvctl(&fresh.endpoints()[0], &[kind, "verify", &path]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backups_of_0_4_0_restore_users() {
+    for (kind, name) in [("snapshot", "0.4.0/snapshot.zst"), ("backup", "0.4.0/backup")] {
+        let fresh = TestCluster::start(1).await.unwrap();
+        let endpoint = &fresh.endpoints()[0];
+        kvctl(endpoint, &[kind, "restore", data(name).to_str().unwrap()]);
+        let ci = Client::builder().endpoints([endpoint]).timeout(WAIT_LIMIT);
+        let ci =
+            ci.credentials(Credentials::password("ci", "ci-password")).connect().await.unwrap();
+        assert_eq!(ci.get("build/log").await.unwrap().unwrap().value, "1", "{kind}");
+        assert_eq!(ci.get("config/mode").await.unwrap_err().kind(), ErrorKind::Denied, "{kind}");
+    }
 }
