@@ -59,6 +59,7 @@ mod secured_scenario;
 mod service;
 mod slow_link;
 mod snapshot;
+mod stuck_members;
 mod terminal;
 mod tls;
 mod tls_commands;
