@@ -21,7 +21,7 @@ use std::{
 
 use futures::StreamExt as _;
 use kv_client::{Client, Connector as _, Credentials, Secret, prefix, tls::TlsConnector};
-use kv_server::cli::probe::wait_until;
+use kv_server::{cli::probe::wait_until, level::Level};
 use raft_core::NodeId;
 use raft_rpc::etcd::{
     client::{CallError, Channel},
@@ -36,7 +36,7 @@ use tests::{
     cluster::{Cluster, WAIT_LIMIT, node},
     process::{Process, Programs, run, signal_process},
     programs,
-    releases::{V0_1_0, V0_3_0},
+    releases::{Release, V0_1_0, V0_3_0, V0_4_0},
 };
 
 use crate::tls;
@@ -322,12 +322,22 @@ async fn started(programs: Programs) -> Cluster {
 async fn upgrade_and_rollback_from_0_1_0() {
     let cluster = started(V0_1_0.programs(&programs!())).await;
     let client = cluster.client().await;
-    upgrade_and_roll_back(cluster, client, &[], None).await;
+    upgrade_and_roll_back(cluster, Level::ONE, client, &[], None).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn upgrade_and_rollback_from_0_3_0_with_tls_users_and_etcd() {
-    let mut cluster = started(V0_3_0.programs(&programs!())).await;
+    upgrade_and_roll_back_secured(V0_3_0, Level::THREE).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn upgrade_and_rollback_from_0_4_0_with_tls_users_and_etcd() {
+    upgrade_and_roll_back_secured(V0_4_0, Level::FOUR).await;
+}
+
+/// Runs [`upgrade_and_roll_back`] with TLS, users, a quota and an etcd client. `level` is the newest of the release.
+async fn upgrade_and_roll_back_secured(release: Release, level: Level) {
+    let mut cluster = started(release.programs(&programs!())).await;
     let ca =
         tls::enable_at_once(&mut cluster, &[SETTINGS, &["--quota-size", "256MiB"]].concat()).await;
     let secret = cluster.root().join("secret");
@@ -337,7 +347,7 @@ async fn upgrade_and_rollback_from_0_3_0_with_tls_users_and_etcd() {
     let raised = wait_until(WAIT_LIMIT, async || {
         anonymous.cluster().finish_upgrade().await.map_err(|error| error.to_string())
     });
-    assert_eq!(raised.await, Ok(3));
+    assert_eq!(raised.await, Ok(level.get()), "the binaries are those of {}", release.number);
     anonymous.access().add_user(USER, Secret::Key(SECRET.to_owned())).await.unwrap();
     anonymous.access().grant(USER, "root").await.unwrap();
     let admin = builder().credentials(Credentials::password(USER, SECRET));
@@ -350,12 +360,13 @@ async fn upgrade_and_rollback_from_0_3_0_with_tls_users_and_etcd() {
     fs::write(&secret, SECRET).unwrap();
     let [ca, secret] = [&ca, &secret].map(|path| path.to_str().unwrap());
     let login = ["--tls-ca", ca, "--user", USER, "--password-file", secret];
-    upgrade_and_roll_back(cluster, admin, &login, Some(etcd)).await;
+    upgrade_and_roll_back(cluster, level, admin, &login, Some(etcd)).await;
 }
 
 /// Upgrades, rolls back, upgrades again and finishes the upgrade. `login` holds options for `kvctl`.
 async fn upgrade_and_roll_back(
     cluster: Cluster,
+    old_level: Level,
     client: Client,
     login: &[&str],
     etcd: Option<Writer>,
@@ -371,18 +382,23 @@ async fn upgrade_and_roll_back(
     let lease = client.lease(Duration::from_secs(10)).keep_alive().await.unwrap();
     client.put("leased", "1").lease(&lease).await.unwrap();
 
-    // The old release flushes these into plain tables, which the new one converts once the upgrade is finished.
+    // Below level 4 these are flushed into plain tables, which are converted once the upgrade is finished.
     let large = |number: u8| (format!("large/{number}"), vec![number; 32 << 10]);
     for (key, value) in (0..40).map(large) {
         client.put(key, value).await.unwrap();
     }
-    assert_eq!(revert_and_back_up(&cluster, login), "-", "the old release records no times");
+    let has_times = old_level >= Level::FOUR;
+    assert_eq!(revert_and_back_up(&cluster, login) != "-", has_times);
     let releases = cluster.ids().into_iter().map(|id| (id, "old")).collect();
     let mut mixed = MixedCluster { cluster, client, releases };
     {
         use Shutdown::{Graceful, Killed};
         mixed.roll(("new", &new), [Graceful, Killed, Graceful], true).await;
-        assert_eq!(revert_and_back_up(&mixed.cluster, login), "-", "nor does its feature level");
+        assert_eq!(
+            revert_and_back_up(&mixed.cluster, login) != "-",
+            has_times,
+            "as the level says"
+        );
         mixed.roll(("old", &old), [Killed, Graceful, Killed], true).await;
         mixed.roll(("new", &new), [Killed, Graceful, Killed], false).await;
     }
@@ -413,11 +429,15 @@ async fn upgrade_and_roll_back(
     }
     cluster.wait_for_equal_states().await;
 
+    let level = async || client.cluster().status().await.unwrap().level;
+    assert_eq!(level().await, old_level.get(), "only the operator finishes an upgrade");
+
     // Finishing the upgrade rules out a rollback, and a failed attempt leaves the data intact.
     let finished =
         cluster.kvctl(&cluster.ids(), &[login, &["upgrade", "finish", "--yes"]].concat());
     assert!(finished.status.success(), "{}", String::from_utf8_lossy(&finished.stderr));
     cluster.wait_for_equal_states().await;
+    assert_eq!(level().await, Level::NEWEST.get());
     assert!(revert_and_back_up(&cluster, login).starts_with("20"), "now there are times");
     let id = node(1);
     assert_eq!(cluster.stop(id), Some(0));
