@@ -32,6 +32,7 @@ use std::{
     env, fs,
     io::{self, Write as _},
     ops::Range,
+    path::Path,
     thread,
 };
 
@@ -42,8 +43,8 @@ use crate::{
     script::Script,
 };
 
-/// The seeds that run by default.
-const DEFAULT_SEEDS: Range<u64> = 20..21;
+/// The seeds that run by default, along with the scripts of earlier bugs in `scripts/`.
+const DEFAULT_SEEDS: [u64; 1] = [20];
 /// The number of seeds from which every action must have run.
 const COVERED_FROM: usize = 100;
 
@@ -68,17 +69,25 @@ fn cluster_survives_random_operations() {
 
 /// Returns the scripts that the variables select, with their names.
 fn scripts() -> Vec<(String, Script)> {
-    if let Ok(path) = env::var("OPERATIONS_SCRIPT") {
-        let text = fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path}: {error}"));
-        return vec![("replay".to_owned(), Script::parse(&text))];
+    let random = |seed| (format!("seed-{seed}"), Script::random(seed));
+    if let Some(path) = env::var_os("OPERATIONS_SCRIPT") {
+        return vec![read_script(path.as_ref())];
     }
-    let seeds = env::var("OPERATIONS_SEEDS").map_or(DEFAULT_SEEDS, |text| {
-        let (first, end) = text.split_once("..").unwrap_or(("0", &text));
-        let number = |it: &str| it.parse().expect("OPERATIONS_SEEDS is COUNT or FIRST..END");
-        number(first)..number(end)
-    });
+    let Ok(text) = env::var("OPERATIONS_SEEDS") else {
+        let saved = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/operations/scripts");
+        let saved = fs::read_dir(saved).unwrap().map(|entry| read_script(&entry.unwrap().path()));
+        return DEFAULT_SEEDS.into_iter().map(random).chain(saved).collect();
+    };
+    let (first, end) = text.split_once("..").unwrap_or(("0", &text));
+    let number = |it: &str| it.parse().expect("OPERATIONS_SEEDS is COUNT or FIRST..END");
+    let seeds: Range<u64> = number(first)..number(end);
     assert!(!seeds.is_empty(), "OPERATIONS_SEEDS selects no seed");
-    seeds.map(|seed| (format!("seed-{seed}"), Script::random(seed))).collect()
+    seeds.map(random).collect()
+}
+
+fn read_script(path: &Path) -> (String, Script) {
+    let text = fs::read_to_string(path).unwrap_or_else(|it| panic!("{}: {it}", path.display()));
+    (path.file_name().unwrap().to_string_lossy().into_owned(), Script::parse(&text))
 }
 
 fn run_all(environment: &Environment, scripts: Vec<(String, Script)>) -> Vec<Report> {

@@ -101,8 +101,9 @@ impl LinkOwner for Owner {
             );
             self.cluster.local.lifecycle.fail(ReplicaFailure::Apply { reason }.into());
         }
+        // A node that was started with `--join` knows no members until the leader has accepted it.
         if let Refusal::Storage { .. } = refusal
-            && is_member
+            && (is_member || cluster.membership().nodes().is_empty())
             && cluster.storage_id(self.cluster.local.id).is_none()
         {
             let reason = format!(
