@@ -7,7 +7,7 @@
 //! Late acknowledgements count for proportionally less, because they arrive all at once if they share a queue with data.
 //!
 //! Two corrections keep fast links fast:
-//! * The window is remembered across short pauses, so that slow start takes a negligible share of the time.
+//! * On a long link, the window outlasts short pauses, so that slow start takes a negligible share of the time.
 //! * If late acknowledgements arrive in a burst, the cause may be a busy process, and a smaller window would not help.
 //!   Then a somewhat longer delay is accepted.
 
@@ -24,6 +24,8 @@ const CONGESTED_BYTES_MIN: u64 = 4 << 10;
 const CONGESTION_MEMORY: Duration = Duration::from_secs(60);
 /// The number of round trips for which an unused window is remembered.
 const IDLE_ROUND_TRIPS: u32 = 200;
+/// On a shorter round trip, slow start costs less than the risk that the link has slowed down during the pause.
+const REMEMBERED_ROUND_TRIP_MIN: Duration = Duration::from_millis(5);
 /// The acknowledgements within this time form a burst.
 const BURST_TIME: Duration = Duration::from_millis(5);
 /// The delay beyond the horizon that is accepted while acknowledgements arrive in bursts.
@@ -117,7 +119,7 @@ impl Window {
         } else {
             let (recent, remembered) = (self.acked_within(now, horizon), self.remembered(now));
             // A trickle does not show that the link is still fast.
-            if recent >= remembered / 2 {
+            if recent >= remembered / 2 && round_trip >= REMEMBERED_ROUND_TRIP_MIN {
                 let until = now + round_trip * IDLE_ROUND_TRIPS;
                 self.remembered = Some((recent.max(remembered), until));
             }
