@@ -44,7 +44,7 @@ use crate::{
 };
 
 /// The seeds that run by default, along with the scripts of earlier bugs in `scripts/`.
-const DEFAULT_SEEDS: [u64; 1] = [20];
+const DEFAULT_SEEDS: [u64; 4] = [0, 4, 8, 14];
 /// The number of seeds from which every action must have run.
 const COVERED_FROM: usize = 100;
 
