@@ -347,7 +347,7 @@ impl Error {
                 (ErrorKind::Unavailable, "ask another node, or wait until this one is back", None)
             }
             WireError::Storage { .. } => {
-                (ErrorKind::Storage, "see the node's log; other nodes still have the data", None)
+                (ErrorKind::Storage, "see the node's log and the alarms in kvctl status", None)
             }
             WireError::ChangeRefused { .. } => (
                 ErrorKind::Refused,

@@ -257,3 +257,24 @@ async fn denied_serializable_transaction_is_audited() {
     });
     audited.await.unwrap();
 }
+
+#[tokio::test]
+async fn node_that_knows_no_users_yet_does_not_reject_a_password() {
+    let mut cluster = Cluster::started(programs!(), 1).await;
+    cluster.wait_for_agreement().await;
+    cluster.client().await.cluster().finish_upgrade().await.unwrap();
+    with_users(&cluster).await;
+    let port = tests::cluster::free_ports(1);
+    let addresses = format!("127.0.0.1:{}/127.0.0.1:{port}", port + 1000);
+    let added = administer(&cluster, &["-o", "json", "members", "add", &addresses]);
+    let added: serde_json::Value = serde_json::from_str(&added).unwrap();
+    cluster.stop(node(1));
+    let id = cluster.join(&serde_json::from_value::<Vec<_>>(added["command"].clone()).unwrap());
+    cluster.wait_for_status(id, "is up", |_| true).await;
+
+    let credentials = Credentials::password("alice", "alice's");
+    let builder = Client::builder().endpoints([cluster.endpoint(id)]).credentials(credentials);
+    let read = async { builder.connect().await?.get("key").await };
+    let error = read.await.unwrap_err();
+    assert!(error.is_retryable() && !error.to_string().contains("password"), "{error}");
+}

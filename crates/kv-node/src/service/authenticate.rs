@@ -109,6 +109,11 @@ impl Service {
             return Err(WireError::LoginRefused { node, reason, retry_after_ms: 0 });
         }
         if login.token.is_empty() {
+            // A node that is joining or being rebuilt knows no users yet. It would reject the right password, and then
+            // throttle its owner.
+            if self.auth.live.now().epoch() == 0 {
+                Box::pin(self.barrier(CATCH_UP_TIMEOUT)).await?;
+            }
             return self.auth.verify_secret(login, &ctx.conn.address, self.rules(ctx)).await;
         }
         if let Ok(principal) = self.auth.verify_token(&login.token) {
