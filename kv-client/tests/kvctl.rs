@@ -419,7 +419,7 @@ async fn status_reports_members_and_health() {
             "id": 2, "client_addr": at[1], "peer_addr": "peer-2:4330", "reachable": true, "voter": true,
             "role": "follower", "term": 5, "last_index": 9, "commit_index": 9, "applied_index": 9, "revision": 1,
             "state_hash": "0123456789abcdef", "version": env!("CARGO_PKG_VERSION"),
-            "levels": [1, 2], "storage": "ok", "alarms": [],
+            "levels": [1, 2], "storage": "ok", "healthy": true, "alarms": [],
             "elections": 1, "role_changes": 2, "connection_changes": 3, "forwarded": 4, "peers": [],
         })
     );

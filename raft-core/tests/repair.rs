@@ -23,12 +23,12 @@ fn filled() -> Cluster {
     cluster.timeout(n(1));
     run(&mut cluster, 100);
     write(&mut cluster, 5);
-    assert_eq!(cluster.node(n(3)).state.len(), 6);
+    assert_eq!(cluster.node(n(3)).state.len(), 6, "all nodes have applied them");
     cluster
 }
 
 fn call<T>(cluster: &mut Cluster, id: NodeId, function: impl FnOnce(&mut Raft) -> T) -> T {
-    let result = function(cluster.nodes[slot(id)].raft.as_mut().unwrap());
+    let result = function(cluster.nodes[slot(id)].raft.as_mut().expect("the node is up"));
     cluster.flush(id);
     result
 }

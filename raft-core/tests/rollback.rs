@@ -1,5 +1,7 @@
 //! A node whose storage was rolled back: what it may do before and after its loss is bounded.
 
+#![expect(clippy::unwrap_used, reason = "helpers of tests fail by panicking")]
+
 use std::time::Duration;
 
 use bytes::Bytes;

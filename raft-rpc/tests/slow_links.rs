@@ -1,6 +1,8 @@
 //! Links and calls over a simulated path with limited bandwidth and an unlimited buffer. The clock is paused, so all
 //! times are exact.
 
+#![expect(clippy::unwrap_used, reason = "helpers of tests fail by panicking")]
+
 use std::{
     io,
     sync::{
@@ -234,12 +236,13 @@ async fn replicate(
     while missing.len() > 0 {
         tokio::select! {
             _ = heartbeats.tick() => drop(link.send(vec![append(1, 0, began.elapsed())])),
-            Some(message) = delivered.recv() => match &message.msg {
-                Message::Append { entries, sent_at, .. } if entries.is_empty() => {
+            Some(message) = delivered.recv() => {
+                if let Message::Append { entries, sent_at, .. } = &message.msg && entries.is_empty() {
                     longest = longest.max(Micros(0).after(began.elapsed()).since(*sent_at));
+                } else {
+                    assert!(Some(&message) == missing.next(), "out of order, or changed");
                 }
-                _ => assert!(Some(&message) == missing.next(), "out of order, or changed"),
-            },
+            }
         }
         assert_eq!(link.status().changes, 1, "{:?}", link.status().last_error);
     }

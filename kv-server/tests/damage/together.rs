@@ -127,7 +127,11 @@ fn assert_recovers(cluster: &mut Cluster, keys: u64) {
                 "node {id}"
             );
         }
-        assert_eq!(cluster.status(id).applied.state_hash, cluster.status(1).applied.state_hash);
+        assert_eq!(
+            cluster.status(id).applied.state_hash,
+            cluster.status(1).applied.state_hash,
+            "node {id}"
+        );
     }
 }
 

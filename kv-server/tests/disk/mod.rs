@@ -76,6 +76,8 @@ fn node_survives_completely_full_disk() {
                 Err(other) => panic!("seed {seed}: {other}"),
             }
         }
+        let has_space = cluster.run_until(3_000, |cluster| cluster.status(1).space.is_none());
+        assert!(has_space, "seed {seed}: the free space is noticed");
         cluster.await_leader();
         written(cluster.write(1, &put("last", "one")));
         let before = cluster.content(1);

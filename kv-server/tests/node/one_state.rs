@@ -91,7 +91,7 @@ fn range(revision: i64) -> RangeRequest {
 /// and compacts to `floor`.
 fn overtake<T>(floor: i64, begin: impl FnOnce(&Etcd) -> JoinHandle<T>) -> T {
     let (mut cluster, disk) = start(1);
-    assert_eq!(["a", "b"].map(|key| Etcd::of(&cluster, 1).put(key)), [2, 3]);
+    assert_eq!(["a", "b"].map(|key| Etcd::of(&cluster, 1).put(key)), [2, 3], "revisions");
     // This empties the memtable and the caches.
     cluster.stop(1);
     cluster.restart(1);
@@ -100,7 +100,7 @@ fn overtake<T>(floor: i64, begin: impl FnOnce(&Etcd) -> JoinHandle<T>) -> T {
     let stall = disk.stall_reads();
     let call = begin(&etcd);
     until("the request reads the disk", || stall.has_blocked());
-    assert_eq!([etcd.put("b"), etcd.put("b")], [4, 5]);
+    assert_eq!([etcd.put("b"), etcd.put("b")], [4, 5], "revisions");
     etcd.finish(etcd.compact(floor)).unwrap();
     drop(stall);
     etcd.finish(call)

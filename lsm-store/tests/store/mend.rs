@@ -1,6 +1,8 @@
 //! Repairs from other copies: a repaired store reads exactly as one that was never damaged, whatever garbage each copy
 //! has dropped, and a store without a donor loses nothing more.
 
+#![expect(clippy::unwrap_used, reason = "helpers of tests fail by panicking")]
+
 use std::collections::BTreeMap;
 use std::ops::Bound::Unbounded;
 use std::path::{Path, PathBuf};
@@ -115,9 +117,10 @@ fn value(sequence: u64, len: usize) -> Vec<u8> {
 }
 
 type Rows = BTreeMap<Vec<u8>, (u64, Vec<u8>)>;
+type Change = (Vec<u8>, u64, Option<Bytes>);
 
 /// Returns the state at each readable sequence number, from scans and from lookups, and the changes since the floor.
-fn history(store: &Store) -> (Vec<Rows>, Vec<(Vec<u8>, u64, Option<Bytes>)>) {
+fn history(store: &Store) -> (Vec<Rows>, Vec<Change>) {
     let (floor, last) = (store.floor(DATA), store.last_sequence(DATA));
     let state = |sequence| {
         let view = store.view_at(DATA, SequenceNumber(sequence)).unwrap();

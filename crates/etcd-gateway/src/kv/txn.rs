@@ -57,7 +57,8 @@ impl Caller {
             while begun.elapsed() < self.timeout {
                 let result = Box::pin(self.execute_txn(&counting)).await?;
                 let counted = self.txn_response(&counting, result)?;
-                if let Some(response) = Box::pin(self.read_deferred(&request, counted)).await? {
+                let response = Box::pin(self.read_deferred(&request, counted)).await?;
+                if let Some(response) = response {
                     return Ok(response);
                 }
             }

@@ -86,7 +86,8 @@ impl Caller {
         &self,
         request: DeleteRangeRequest,
     ) -> GrpcResult<Charged<DeleteRangeResponse>> {
-        let operation = match Keys::new(&request.key, &request.range_end)? {
+        let keys = Keys::new(&request.key, &request.range_end)?;
+        let operation = match keys {
             Keys::One(key) => WriteOperation::Delete {
                 key,
                 condition: Condition::Always,

@@ -72,12 +72,11 @@ impl RepairThread {
 
     /// Checks that a member is connected, and has the repair service.
     fn check_peer(&self, peer: NodeId) -> Result<(), NoResponse> {
-        match self.cluster.current().programs().get(&peer) {
+        let highest = self.cluster.current().programs().get(&peer).map(|it| it.levels.highest);
+        match highest {
             _ if self.local.lifecycle.is_stopping() => Err(NoResponse::Unreachable),
             None => Err(NoResponse::Unreachable),
-            Some(program) if program.levels.highest < Level::FIVE.get() => {
-                Err(NoResponse::Unsupported)
-            }
+            Some(highest) if highest < Level::FIVE.get() => Err(NoResponse::Unsupported),
             Some(_) => Ok(()),
         }
     }

@@ -44,6 +44,7 @@ pub(super) struct Settled {
 
 /// The means to build a response again.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "it is always boxed")]
 enum Source {
     /// A read, which has not been recorded yet, and the size of its response.
     Read(Pending, usize),

@@ -138,7 +138,8 @@ impl Service {
                     let batch = self.dispatcher.dispatch_to(batch, jobs, deadline, None);
                     let result = batch.wait_until(deadline).await.pop().flatten();
                     let bill = batch.take_bills().pop().ok_or(WireError::Timeout { node })?;
-                    Break(match (bill.unpaid, result.ok_or(WireError::Timeout { node })?) {
+                    let result = result.ok_or(WireError::Timeout { node })?;
+                    Break(match (bill.unpaid, result) {
                         (Some(bytes), _) => Err(bytes),
                         (None, Ok(Response::Changes { revision, changes }))
                             if changes.is_empty() =>

@@ -26,13 +26,15 @@ pub(crate) const SUMMARY_FILE: &str = "SUMMARY";
 const VERSION: u32 = 1;
 const FIELD: &str = "head";
 
+type LoggedMembership = (LogIndex, Arc<Membership>);
+
 /// The writer of the file.
 #[derive(Debug)]
 pub(crate) struct SummaryFile {
     vfs: Arc<dyn Vfs>,
     data_dir: PathBuf,
     /// The newest membership and the quarantine of the last update.
-    written: Option<(Option<(LogIndex, Arc<Membership>)>, Option<Quarantine>)>,
+    written: Option<(Option<LoggedMembership>, Option<Quarantine>)>,
 }
 
 impl SummaryFile {

@@ -39,7 +39,11 @@ fn filled(vfs: &MemVfs) -> Store {
 fn check(store: &Store) {
     store.verify().expect("verifies");
     for n in 0..RECORDS {
-        assert_eq!(store.get(DATA, &key(n)).expect("reads").expect("there").value, record(n));
+        assert_eq!(
+            store.get(DATA, &key(n)).expect("reads").expect("there").value,
+            record(n),
+            "key {n}"
+        );
     }
 }
 
