@@ -188,9 +188,10 @@ impl Progress {
     pub(crate) fn measure_round(&mut self, last: LogIndex, now: Micros, span: Duration) {
         let CatchUp { upto, began, short_rounds } = self.catch_up;
         if self.matched >= upto {
-            let is_short = began.after(span) >= now;
+            let is_short = began.after(span) >= now && !matches!(self.flow, Flow::Snapshot(_));
             let short_rounds = if is_short { short_rounds.saturating_add(1) } else { 0 };
-            self.is_restoring &= !is_short || matches!(self.flow, Flow::Snapshot(_));
+            // One short round proves nothing: it may end with the snapshot, before any later entry has arrived.
+            self.is_restoring &= short_rounds < CAUGHT_UP_ROUNDS;
             self.catch_up = CatchUp { upto: last, began: now, short_rounds };
         }
     }

@@ -187,6 +187,22 @@ fn leader_retains_the_log_for_a_peer_that_is_being_restored() {
 }
 
 #[test]
+fn allowance_outlasts_the_snapshot_until_the_peer_has_caught_up() {
+    let mut cluster = fetching();
+    cluster.nodes[slot(n(1))].raft.as_mut().unwrap().set_restore_allowance(10_000);
+    let snapshot = cluster.status(n(1)).commit;
+    // The peer installs the snapshot at once, but the entries after it are slow.
+    cluster.drop_if = |it| {
+        it.to == n(3) && matches!(&it.msg, Message::Append { entries, .. } if !entries.is_empty())
+    };
+    write(&mut cluster, n(1), 40);
+    run(&mut cluster, 100);
+    assert_eq!(cluster.status(n(3)).last.index, snapshot);
+    compact_fully(&mut cluster, n(1));
+    assert!(cluster.status(n(1)).base.index <= snapshot);
+}
+
+#[test]
 fn no_compaction_or_snapshot_when_disabled() {
     let mut cluster = with_leader(&Config::default());
     write(&mut cluster, n(1), 20);

@@ -252,6 +252,25 @@ fn damaged_copies_repair_each_other() {
 }
 
 #[test]
+fn value_comes_from_a_donor_that_has_lost_its_reference() {
+    let [mut no_table, no_value] = equal_copies(150);
+    no_value.flip(&value(30, 150)[10..]);
+    no_table.store.close().unwrap();
+    for file in no_table.tables() {
+        // Only blob files hold whole values.
+        let content = no_table.vfs.content(&file).unwrap();
+        if !(1..=KEYS).any(|n| content.windows(150).any(|it| it == value(n, 150))) {
+            no_table.vfs.unlink(&file).unwrap();
+        }
+    }
+    no_table.store = open(&no_table.vfs).unwrap();
+    assert!(no_table.get(&key(29)).is_err());
+    assert_eq!(no_value.repair(&[&no_table]), []);
+    assert_eq!(no_table.repair(&[&no_value]), []);
+    assert!(history(&no_table.store) == history(&equal_copies::<1>(150)[0].store));
+}
+
+#[test]
 fn lost_table_is_pieced_together_from_damaged_donors() {
     let [mut lost, one, two] = equal_copies(20);
     one.flip(&value(10, 20)[10..]);

@@ -84,7 +84,9 @@ async fn nodes_repair_each_other_and_name_a_value_that_all_have_lost() {
     let error = it.read_at(node(1), "pod/20").await.unwrap_err();
     assert_eq!(error, "etcdserver: corrupt cluster");
     it.wait_for_storage(StorageState::Damaged).await;
-    let alarms = it.cluster.status_of(node(2)).await.alarms.join("\n");
+    assert!(it.cluster.status_of(node(2)).await.alarms.is_empty(), "only users see key names");
+    let status = it.client.cluster().status().await.unwrap();
+    let alarms = status.nodes[1].status.as_ref().unwrap().alarms.join("\n");
     assert!(alarms.contains("the key \"pod/20\" cannot be read"), "{alarms}");
     // No node could apply this, nor any write after it.
     let swap = it.client.put("pod/20", "new").if_value("old").timeout(WAIT_LIMIT / 10);

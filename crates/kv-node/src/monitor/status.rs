@@ -192,7 +192,7 @@ fn storage_alarms(replica: &ReplicaStatus) -> Vec<String> {
     let mut alarms = Vec::new();
     if let Some(damage) = &replica.damage {
         alarms.push(format!(
-            "{damage}, and no reachable member has an intact copy: start the members that are down, restore a backup, or give up these keys with `kv-server recover --accept-loss`"
+            "{damage}, and no reachable member has an intact copy: start the members that are down. Otherwise, overwrite or delete a single lost key and run `kvctl compact`; for a range of keys, or if writes have stopped, restore a backup or run `kv-server recover --accept-loss`"
         ));
     }
     if !replica.is_whole {

@@ -196,18 +196,19 @@ fn fill(
     Ok(())
 }
 
-/// Searches every source for exactly this version, so that damage in a newer table does not hide it.
+/// Searches every source for exactly this version, so that damage in a newer table does not hide it. Blob files come
+/// last: they still have a value whose reference is lost.
 fn value_of(superversion: &SuperVersion, slot: usize, key: &[u8], sequence: u64) -> Option<Bytes> {
     let levels = superversion.version.partitions.get(slot)?;
     let in_tables = newest_first(levels)
         .filter_map(|tables| covering(tables, key))
+        .chain(levels.blobs.tables())
         .filter(|table| table.meta().max_sequence >= sequence)
         .filter_map(|table| table.get(key, key_hash(key), sequence).ok().flatten());
-    let mut found = superversion.get_in_memtables(slot, key, sequence).into_iter().chain(in_tables);
-    let entry = found.find(|entry| entry.sequence == sequence)?;
-    match entry.kind {
+    let found = superversion.get_in_memtables(slot, key, sequence).into_iter().chain(in_tables);
+    found.filter(|entry| entry.sequence == sequence).find_map(|entry| match entry.kind {
         Kind::Delete => None,
         Kind::Value => Some(entry.value),
         Kind::Blob => levels.blobs.load(&entry.value, sequence, false).ok(),
-    }
+    })
 }
