@@ -22,6 +22,7 @@
 mod capacity;
 mod config;
 mod consensus;
+mod directories;
 pub mod fd_budget;
 pub mod io;
 mod membership;
@@ -41,6 +42,7 @@ pub use capacity::{
 };
 pub use config::*;
 pub use consensus::{Admission, Consensus, status::ReplicaStatus};
+pub use directories::LOG_DIR;
 pub use io::*;
 pub use kv_state::{Applier, StateReader, jobs::*};
 pub use lsm_store::Executor;
@@ -54,17 +56,19 @@ pub use membership::{
 };
 pub use progress::Progress;
 pub use raft_log::{LogReader, LogWriter};
-pub use repair::{NoResponse, RepairPeers, RepairReport, RepairSource, RepairStatus, Repairer};
+pub use repair::{
+    NoResponse, RepairPeers, RepairReport, RepairSource, RepairStatus, Repairer,
+    set_aside::SetAside,
+};
 pub use snapshot::{SnapshotReceiver, SnapshotSource};
 pub use startup::{
     etcd_directory::{
         IMPORTED_FILE, IMPORTING_FILE, refuse_etcd_directory, refuse_unfinished_import,
     },
     in_place::{finish_recovery_in_place, recover_in_place},
-    open::{LOG_DIR, OpenError, OpenOptions, Parts, StartReport, open, open_repairable, open_with},
+    open::{OpenError, OpenOptions, Parts, StartReport, open, open_repairable, open_with},
     rebuild::condemn_store,
     recover::{RecoverError, Recovery, recover},
     salvage::recover_readable,
-    set_aside::SetAside,
     vacancy::{Directory, Seat, Vacancy},
 };

@@ -17,6 +17,7 @@
 //! 2. A damaged node is a source for the others, so nodes that are damaged in different places repair each other.
 
 mod donors;
+pub(crate) mod set_aside;
 mod source;
 
 use std::{path::PathBuf, time::Duration};

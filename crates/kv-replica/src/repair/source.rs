@@ -16,7 +16,7 @@ use crate::{
         LogReader,
         salvage::{SalvagedLog, implies_link},
     },
-    startup::set_aside::SetAside,
+    repair::set_aside::SetAside,
 };
 
 /// The size of a response, which takes about a second on the slowest supported link.

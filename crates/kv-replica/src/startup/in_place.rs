@@ -12,9 +12,9 @@ use std::{io, path::Path, sync::Arc};
 use kv_state::{identity::IDENTITY_FILE, small_file};
 use lsm_store::vfs::{Vfs, create_dir_durable};
 
+use crate::directories::remove_tree;
 use crate::startup::{
     open::{LOCK_FILE, lock_directory},
-    rebuild::remove_tree,
     recover::{RecoverError, Recovery, recover},
     vacancy::remove_node_files,
 };

@@ -6,5 +6,4 @@ pub(crate) mod open;
 pub(crate) mod rebuild;
 pub(crate) mod recover;
 pub(crate) mod salvage;
-pub(crate) mod set_aside;
 pub(crate) mod vacancy;

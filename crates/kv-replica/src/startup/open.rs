@@ -47,28 +47,24 @@ use crate::{
     capacity::space::SpaceWatch,
     config::ReplicaConfig,
     consensus::{Consensus, ConsensusParts, backlog::Backlog},
+    directories::{LOG_DIR, SNAPSHOT_DIR, STORE_DIR},
     fd_budget::Shares,
     io::ConsensusInput,
     membership::{is_only_voter, peer_pins::PeerPins},
     raft_log::{
         self, LogOptions, LogReader, LogState, LogWriter, OpenedLog, summary_file::SummaryFile,
     },
-    repair::{PATCH_FILE, RepairSource, Repairer},
+    repair::{PATCH_FILE, RepairSource, Repairer, set_aside::SetAside},
     snapshot::{SnapshotReceiver, SnapshotSource},
     startup::{
         etcd_directory::refuse_etcd_directory,
         in_place::RECOVERED_DIR,
         rebuild::{Damaged, check_diverged, finish_log_swap},
-        set_aside::SetAside,
         vacancy::BootstrapFile,
     },
 };
 
 pub(crate) const LOCK_FILE: &str = "LOCK";
-/// The name of the replicated log's directory within the data directory.
-pub const LOG_DIR: &str = "raft-log";
-pub(crate) const STORE_DIR: &str = "store";
-pub(crate) const SNAPSHOT_DIR: &str = "snapshot";
 
 /// The limit on repairs per start. After the second repair, both the log and the engine are new.
 const REPAIRS_MAX: usize = 3;
@@ -451,7 +447,7 @@ impl OpenContext<'_> {
                 linger_max: config.raft.commit_delay * 2,
                 newest_level: config.newest_level,
                 level: identity.level,
-                is_whole: state.quarantine.is_none() && !is_state_lost && !set_aside.exists()?,
+                is_whole: state.quarantine.is_none() && !is_state_lost && !set_aside.exists(),
             },
             now,
         );

@@ -31,7 +31,7 @@ use kv_state::{
 };
 use lsm_store::{
     Error, Executor, Position, Store, formats,
-    vfs::{Vfs, VfsLock},
+    vfs::{Vfs, VfsLock, create_dir_durable},
 };
 use raft_core::{
     Entry, LogIndex, LogPos, Membership, PersistSeq, Quarantine, StartError, Term, WriteOp,
@@ -39,12 +39,11 @@ use raft_core::{
 
 use crate::{
     config::ReplicaConfig,
+    directories::{DAMAGED_DIR, LOG_DIR, STORE_DIR, remove_tree},
     membership::is_only_voter,
     raft_log::{self, LogState, ballot_file, salvage::SalvagedLog, summary_file},
-    startup::{
-        open::{LOG_DIR, OpenError, STORE_DIR, log_options, store_options},
-        set_aside::{DAMAGED_DIR, move_aside},
-    },
+    repair::set_aside::names,
+    startup::open::{OpenError, log_options, store_options},
 };
 
 /// The temporary name of a replacement log.
@@ -54,13 +53,22 @@ pub(crate) const DIVERGED_MARKER: &str = "CONDEMNED";
 /// The name under which such an engine is set aside. No peer is ever repaired from it.
 const DIVERGED_DIR: &str = "diverged";
 
-pub(crate) fn remove_tree(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
-    for path in vfs.list(dir)? {
-        if vfs.unlink(&path).is_err() {
-            remove_tree(vfs, &path)?;
+/// Moves the directory `part` of a data directory aside, if it exists, under the next free variant of `name`.
+fn move_aside(vfs: &dyn Vfs, data_dir: &Path, part: &str, name: &str) -> Result<(), OpenError> {
+    let (from, aside) = (data_dir.join(part), data_dir.join(DAMAGED_DIR));
+    let exists = |path: &Path| vfs.exists(path).map_err(failed("look for", path));
+    if !exists(&from)? {
+        return Ok(());
+    }
+    create_dir_durable(vfs, &aside).map_err(failed("create", &aside))?;
+    for to in names(data_dir, name) {
+        if !exists(&to)? {
+            vfs.rename(&from, &to).map_err(failed("rename", &from))?;
+            break;
         }
     }
-    vfs.remove_dir(dir)
+    vfs.sync_dir(&aside).map_err(failed("sync", &aside))?;
+    vfs.sync_dir(data_dir).map_err(failed("sync", data_dir))
 }
 
 /// Marks the engine as diverged: its files are intact but hold wrong data. The next start treats it as damaged.

@@ -33,11 +33,11 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{
     config::{HistoryConfig, ReplicaConfig, StorageConfig},
+    directories::remove_tree,
     snapshot::{Received, SnapshotAnswer},
     startup::{
         etcd_directory::{refuse_etcd_directory, refuse_unfinished_import},
         open::{Engine, OpenError, OpenOptions, Parts, open_as},
-        rebuild::remove_tree,
     },
 };
 

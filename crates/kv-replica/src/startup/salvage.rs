@@ -5,9 +5,10 @@ use std::{path::Path, sync::Arc};
 use kv_state::{DATA, identity::Identity, level::Level};
 use lsm_store::{Damage, Options, Store, vfs::Vfs};
 
+use crate::directories::{STORE_DIR, remove_tree};
 use crate::startup::{
-    open::{Engine, OpenError, STORE_DIR, lock_directory},
-    rebuild::{failed, remove_tree},
+    open::{Engine, OpenError, lock_directory},
+    rebuild::failed,
     recover::{RecoverError, Recovery, copy_failed, recover_with},
 };
 

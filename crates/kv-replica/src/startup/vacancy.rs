@@ -24,12 +24,12 @@ use kv_state::{
 use lsm_store::vfs::{Vfs, VfsLock};
 use raft_core::{Membership, NodeId, codec};
 
+use crate::directories::{DAMAGED_DIR, LOG_DIR, SNAPSHOT_DIR, STORE_DIR, remove_tree};
 use crate::roll_call::MARKS_FILE;
 use crate::startup::{
     etcd_directory::refuse_etcd_directory,
-    open::{LOG_DIR, OpenError, SNAPSHOT_DIR, STORE_DIR, lock_directory, refuse_unclaimed_data},
-    rebuild::{DIVERGED_MARKER, NEW_LOG_DIR, remove_tree},
-    set_aside::DAMAGED_DIR,
+    open::{OpenError, lock_directory, refuse_unclaimed_data},
+    rebuild::{DIVERGED_MARKER, NEW_LOG_DIR},
 };
 use crate::{raft_log::summary_file::SUMMARY_FILE, repair::PATCH_FILE};
 

@@ -8,22 +8,14 @@ use std::{
     sync::Arc,
 };
 
-use lsm_store::{
-    Executor, Options, Store,
-    vfs::{Vfs, create_dir_durable},
-};
+use lsm_store::{Executor, Options, Store, vfs::Vfs};
 use parking_lot::Mutex;
 use raft_core::LogPos;
 
 use crate::{
+    directories::{DAMAGED_DIR, LOG_DIR, STORE_DIR, remove_tree},
     raft_log::salvage::SalvagedLog,
-    startup::{
-        open::{LOG_DIR, OpenError, STORE_DIR},
-        rebuild::{failed, remove_tree},
-    },
 };
-
-pub(crate) const DAMAGED_DIR: &str = "damaged";
 
 /// The damaged files that were set aside in a data directory.
 #[derive(Clone, Debug)]
@@ -56,10 +48,9 @@ impl SetAside {
         Self { vfs, data_dir: data_dir.to_owned(), contents: Arc::new(Mutex::new(contents)) }
     }
 
-    /// Returns whether any files are set aside.
-    pub(crate) fn exists(&self) -> Result<bool, OpenError> {
-        let dir = self.data_dir.join(DAMAGED_DIR);
-        self.vfs.exists(&dir).map_err(failed("look for", &dir))
+    /// Returns whether any files may be set aside.
+    pub(crate) fn exists(&self) -> bool {
+        self.vfs.exists(&self.data_dir.join(DAMAGED_DIR)).unwrap_or(true)
     }
 
     /// Returns the newest engine that was set aside, if it can be opened.
@@ -103,29 +94,6 @@ impl SetAside {
 }
 
 /// Returns the paths that parts called `name` get, in order.
-fn names(data_dir: &Path, name: &str) -> impl Iterator<Item = PathBuf> {
+pub(crate) fn names(data_dir: &Path, name: &str) -> impl Iterator<Item = PathBuf> {
     (1_u64..).map(move |number| data_dir.join(DAMAGED_DIR).join(format!("{name}-{number}")))
-}
-
-/// Moves the directory `part` of a data directory aside, if it exists, under the next free variant of `name`.
-pub(crate) fn move_aside(
-    vfs: &dyn Vfs,
-    data_dir: &Path,
-    part: &str,
-    name: &str,
-) -> Result<(), OpenError> {
-    let (from, aside) = (data_dir.join(part), data_dir.join(DAMAGED_DIR));
-    let exists = |path: &Path| vfs.exists(path).map_err(failed("look for", path));
-    if !exists(&from)? {
-        return Ok(());
-    }
-    create_dir_durable(vfs, &aside).map_err(failed("create", &aside))?;
-    for to in names(data_dir, name) {
-        if !exists(&to)? {
-            vfs.rename(&from, &to).map_err(failed("rename", &from))?;
-            break;
-        }
-    }
-    vfs.sync_dir(&aside).map_err(failed("sync", &aside))?;
-    vfs.sync_dir(data_dir).map_err(failed("sync", data_dir))
 }
