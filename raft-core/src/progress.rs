@@ -183,6 +183,12 @@ impl Progress {
             && self.is_heard(now, span)
     }
 
+    /// Records that the peer is fetching a snapshot. Its earlier rounds say nothing about its progress now.
+    pub(crate) const fn begin_restore(&mut self) {
+        self.is_restoring = true;
+        self.catch_up.short_rounds = 0;
+    }
+
     /// Ends the catch-up round if the match index has reached its target, and starts the next with target `last`. A
     /// round counts as short if it took at most `span`.
     pub(crate) fn measure_round(&mut self, last: LogIndex, now: Micros, span: Duration) {

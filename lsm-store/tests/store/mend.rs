@@ -255,8 +255,9 @@ fn damaged_copies_repair_each_other() {
 fn value_comes_from_a_donor_that_has_lost_its_reference() {
     let [mut no_table, no_value] = equal_copies(150);
     no_value.flip(&value(30, 150)[10..]);
+    let files = no_table.tables();
     no_table.store.close().unwrap();
-    for file in no_table.tables() {
+    for file in files {
         // Only blob files hold whole values.
         let content = no_table.vfs.content(&file).unwrap();
         if !(1..=KEYS).any(|n| content.windows(150).any(|it| it == value(n, 150))) {

@@ -225,7 +225,7 @@ impl Leader {
             && let Flow::Snapshot(offer) = &mut peer.flow
         {
             offer.fetching_index = at;
-            peer.is_restoring = true;
+            peer.begin_restore();
         }
     }
 

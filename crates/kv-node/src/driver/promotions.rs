@@ -18,7 +18,7 @@ impl Promotions {
         Self { next_check: Micros(0) }
     }
 
-    /// Returns the promotion of one marked learner that has caught up, at most once per [`INTERVAL`].
+    /// Returns the promotion of one marked learner that has caught up, at most once per `INTERVAL`.
     pub fn due(
         &mut self,
         now: Micros,

@@ -7,7 +7,7 @@
 //!
 //! # Invariants
 //! 1. A node ignores the messages of a peer until that peer has responded. It takes no part in elections until all members
-//!    have responded or proved unreachable, or for [`HOLD_MAX`].
+//!    have responded or proved unreachable, or for `HOLD_MAX`.
 //! 2. A mark only holds what is durable at its node, so a crash never looks like a rollback.
 //! 3. A mark never falls until its node allows it, which it does only when it has lost nothing or has recovered. The
 //!    evidence thus survives any number of restarts of either node.
