@@ -326,7 +326,7 @@ mod tests {
             io
         });
         let is_stalled = async || timeout(3 * STALL_TIME, account.stalled()).await.is_ok();
-        assert!(!is_stalled().await, "nobody needs its memory");
+        assert!(!is_stalled().await, "no response needs its memory");
 
         let waiting = tokio::spawn(async move { other.charge(MIB).await });
         assert!(is_stalled().await);
