@@ -4,7 +4,7 @@
 //! `cargo run --profile simulate -p tests --bin simulate -- --seeds 10000`.
 
 use std::ops::Range;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
 use tests::sim::coverage::{Counts, Coverage};
@@ -15,21 +15,23 @@ use tests::sim::{self, Options, Sabotage};
 /// The number of seeds in the sample.
 const SEEDS: u64 = 120;
 
+/// Further seeds, for rare events that the sample lacks: a replaced session, a quarantine, and the loss of the last copy.
+const RARE: [u64; 3] = [126, 148, 258];
+
 /// The number of seeds that run in parallel.
 const THREADS: usize = 4;
 
 #[test]
 fn invariants_hold_with_full_coverage() {
     let one = std::env::var("SEED").ok().map(|seed| seed.parse().expect("SEED is a number"));
-    let seeds = one.map_or(0..SEEDS, |seed: u64| seed..seed + 1);
-    let next = AtomicU64::new(seeds.start);
+    let seeds = one.map_or_else(|| (0..SEEDS).chain(RARE).collect(), |seed: u64| vec![seed]);
+    let next = AtomicUsize::new(0);
     let work = || {
         let mut reports = Vec::new();
         loop {
-            let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seed >= seeds.end {
+            let Some(&seed) = seeds.get(next.fetch_add(1, Ordering::Relaxed)) else {
                 return Ok(reports);
-            }
+            };
             reports.push(sim::run(seed, &Options::default())?);
         }
     };
