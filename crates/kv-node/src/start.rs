@@ -41,6 +41,7 @@ use crate::{
         sizing::Sizing,
     },
     control::Control,
+    discovery::{Search, Surroundings},
     dispatch::{bootstrap::Bootstrap, dispatcher::Dispatcher, preflight::Preflight},
     driver::{
         capacity::{Capacity, Reclaimer, report_disk},
@@ -63,7 +64,7 @@ use crate::{
     },
     monitor::{
         Monitor, addresses::AddressMonitor, divergence::StateChecker, publish::publish,
-        sampler::Sampler,
+        removal::check_removal, sampler::Sampler,
     },
     peer::PeerPort,
     platform::memory_limit,
@@ -105,6 +106,20 @@ pub struct Environment {
     pub client_addr: SocketAddr,
     /// The address of the peer port.
     pub peer_addr: SocketAddr,
+}
+
+impl Environment {
+    /// Returns the resources for querying the nodes in `node.peers`.
+    #[must_use]
+    pub fn surroundings(&self) -> Surroundings {
+        Surroundings {
+            vfs: Arc::clone(&self.vfs),
+            connector: Arc::clone(&self.connector),
+            tls: self.tls.clone(),
+            progress: Arc::clone(&self.progress),
+            peer_port: self.peer_addr.port(),
+        }
+    }
 }
 
 /// The reason why a node does not start.
@@ -415,6 +430,11 @@ fn spawn_tasks(
     );
     drop(runtime.spawn(maintain_token_key(Arc::clone(service))));
     drop(runtime.spawn(extend_tokens(Arc::clone(service))));
+    let Monitor { local, cluster, .. } = &**monitor;
+    if !local.members.peers.is_empty() {
+        let search = Search::of_member(local.members.clone(), &local.data_dir, env.surroundings());
+        drop(runtime.spawn(check_removal(Arc::clone(local), Arc::clone(cluster), search)));
+    }
     if let Some(tls) = env.tls.clone() {
         let lifecycle = Arc::clone(&monitor.local.lifecycle);
         drop(runtime.spawn(tls.watch_files(Arc::clone(&monitor.cluster), lifecycle)));

@@ -1,7 +1,11 @@
 //! Nodes whose directories were wiped or rolled back to an image, and strays beside a member.
 
-use std::{fs, path::Path};
+use std::{fs, path::Path, sync::Arc};
 
+use kv_replica::{Directory, Seat};
+use kv_state::{identity::Identity, level::Level};
+use lsm_store::vfs::RealVfs;
+use raft_core::NodeId;
 use tests::{
     process::{run, wait_for},
     programs,
@@ -115,6 +119,24 @@ fn image_without_a_seat_joins_under_a_new_id() {
     fleet.lose_acknowledgement(Mode::Named);
     fleet.wait_for_log(2, "waiting for the leader of the existing cluster");
     fleet.assert_write_survives(Mode::Named);
+    assert_eq!(fleet.wait_for_voters(0, &[0, 1, 2]), [1, 2, 4]);
+}
+
+/// The image has an id but no log, so it knows no member, and no member dials it under that id.
+#[test]
+fn image_without_a_log_learns_of_its_removal() {
+    let mut fleet = Fleet::of_three();
+    fleet.wipe(2);
+    assert!(fleet.kvctl(0, "members remove kv-2").status.success());
+    let identity = Identity::read(&RealVfs, &fleet.dir(0), Level::NEWEST).unwrap().unwrap();
+    let Ok(Directory::Vacant(vacancy)) =
+        Directory::examine(Arc::new(RealVfs), &fleet.dir(2), 7, false)
+    else {
+        panic!("the directory is not empty");
+    };
+    let (cluster_id, node_id) = (identity.cluster_id, NodeId::new(3).unwrap());
+    vacancy.take(&Seat { cluster_id, node_id, founders: None }).unwrap();
+    fleet.start(2, "");
     assert_eq!(fleet.wait_for_voters(0, &[0, 1, 2]), [1, 2, 4]);
 }
 

@@ -3,7 +3,7 @@
 use std::io;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use raft_core::{Membership, NodeId, codec};
+use raft_core::{LogIndex, Membership, NodeId, codec};
 use raft_rpc::Io;
 use ring::digest::{SHA256, digest};
 use serde::{
@@ -16,8 +16,8 @@ pub(crate) const QUERY_BYTES_MAX: u32 = 16 << 10;
 /// The maximum size of a reply in bytes.
 pub(crate) const REPLY_BYTES_MAX: u32 = 1 << 20;
 
-/// A request from a node that has no id.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+/// A request from a node that has no id or knows no member. The default only asks a member for its view.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Query {
     /// A hash of the sender's `node.peers` and cluster token.
     pub(crate) fingerprint: u128,
@@ -80,6 +80,16 @@ pub struct View {
     /// Whether the member has no data, and has never taken part in an election.
     #[serde(default)]
     pub is_pristine: bool,
+}
+
+impl Reply {
+    /// Returns an index by which the removal of `node` from the cluster `cluster_id` was committed, if this reply proves it.
+    #[must_use]
+    pub fn removal_of(&self, cluster_id: u128, node: NodeId) -> Option<LogIndex> {
+        let Self::Member(view) = self else { return None };
+        let is_removed = view.cluster_id == cluster_id && view.membership.is_removed(node);
+        is_removed.then_some(LogIndex(view.membership_at))
+    }
 }
 
 /// Returns the form in which a cluster token is sent and compared.

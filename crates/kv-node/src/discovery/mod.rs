@@ -28,7 +28,7 @@ use kv_replica::{
 use kv_state::identity::IDENTITY_FILE;
 use lsm_store::vfs::Vfs;
 use parking_lot::Mutex;
-use raft_core::{Membership, NodeId, NodeInfo};
+use raft_core::{LogIndex, Membership, NodeId, NodeInfo};
 use raft_rpc::{
     Connector, HandshakeError, Hello, Io, Port, Purpose, Refusal, Refused, first_success, handshake,
 };
@@ -57,6 +57,7 @@ pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout of an application, which waits for a membership change.
 pub(crate) const APPLICATION_TIMEOUT: Duration = Duration::from_secs(5);
 const ROUND_PAUSE: Duration = Duration::from_millis(200);
+const REMOVAL_POLL: Duration = Duration::from_secs(1);
 const CANCEL_POLL: Duration = Duration::from_millis(50);
 /// The interval at which an unchanged reason for waiting is logged again.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
@@ -150,7 +151,12 @@ impl Search {
         let (name, peers) = (id.to_string(), founders.nodes().iter().map(peer).collect());
         let config =
             MembersConfig { name, peers, state: ClusterState::New, ..MembersConfig::default() };
-        Some(Self::new(config.clone(), dir, around, Seeker::new(config, 0, None)))
+        Some(Self::of_member(config, dir, around))
+    }
+
+    /// Prepares [`Search::removal`] for a node that has an id.
+    pub(crate) fn of_member(config: MembersConfig, dir: &Path, around: Surroundings) -> Arc<Self> {
+        Self::new(config.clone(), dir, around, Seeker::new(config, 0, None))
     }
 
     fn new(config: MembersConfig, dir: &Path, around: Surroundings, seeker: Seeker) -> Arc<Self> {
@@ -176,6 +182,18 @@ impl Search {
             }
         };
         self.unless_cancelled(checks).await
+    }
+
+    /// Completes when a peer reports that `node` was removed from the cluster `cluster_id`.
+    pub(crate) async fn removal(&self, cluster_id: u128, node: NodeId) -> LogIndex {
+        loop {
+            sleep(REMOVAL_POLL).await;
+            let responses = self.query_all(&Query::default()).await;
+            let mut replies = responses.iter().filter_map(|it| it.reply.as_ref().ok());
+            if let Some(at) = replies.find_map(|it| it.removal_of(cluster_id, node)) {
+                return at;
+            }
+        }
     }
 
     async fn unless_cancelled<T>(

@@ -8,6 +8,7 @@ pub(crate) mod exposition;
 pub(crate) mod health;
 pub(crate) mod inspection;
 pub(crate) mod publish;
+pub(crate) mod removal;
 pub(crate) mod sampler;
 pub(crate) mod status;
 pub(crate) mod summary;

@@ -5,7 +5,7 @@ use std::{future::pending, io, sync::Arc};
 use kv_node::{
     cluster::tls::NodeTls,
     config::listen::Scheme,
-    discovery::{Search, Start, Surroundings, cancelled},
+    discovery::{Search, Start, cancelled},
     service::Transport,
     start::Environment,
 };
@@ -45,20 +45,20 @@ pub(crate) fn resolve_ids(
         );
     }
     let members = members.with_ports(env.client_addr.port(), env.peer_addr.port());
-    let (cluster_id, node_id) = match Search::prepare(members, &config.data_dir, surroundings(env))?
-    {
-        Start::Known(cluster_id, node_id) => (cluster_id, node_id),
-        Start::Unknown(search, vacancy) => {
-            serve_during(&search, env, sockets, search.run(vacancy))?
-        }
-        Start::Removed => {
-            tracing::warn!("{STANDING_BY}");
-            env.progress.set_awaited(Some(STANDING_BY));
-            env.runtime.block_on(cancelled(&env.progress));
-            let (dir, source) = (config.data_dir.clone(), io::Error::other(STANDING_BY));
-            return Err(OpenError::Directory { operation: "use", dir, source }.into());
-        }
-    };
+    let (cluster_id, node_id) =
+        match Search::prepare(members, &config.data_dir, env.surroundings())? {
+            Start::Known(cluster_id, node_id) => (cluster_id, node_id),
+            Start::Unknown(search, vacancy) => {
+                serve_during(&search, env, sockets, search.run(vacancy))?
+            }
+            Start::Removed => {
+                tracing::warn!("{STANDING_BY}");
+                env.progress.set_awaited(Some(STANDING_BY));
+                env.runtime.block_on(cancelled(&env.progress));
+                let (dir, source) = (config.data_dir.clone(), io::Error::other(STANDING_BY));
+                return Err(OpenError::Directory { operation: "use", dir, source }.into());
+            }
+        };
     Ok(ServerConfig { node_id, join: Some(cluster_id), ..config.clone() })
 }
 
@@ -72,19 +72,10 @@ pub(crate) fn check_founding(
         return Ok(());
     }
     let founders = Membership::of_voters(config.initial_cluster.clone())?;
-    let search = Search::of_founder(config.node_id, &founders, &config.data_dir, surroundings(env));
+    let search =
+        Search::of_founder(config.node_id, &founders, &config.data_dir, env.surroundings());
     let Some(search) = search else { return Ok(()) };
     serve_during(&search, env, sockets, search.check_founding(cluster_id(&founders)))
-}
-
-fn surroundings(env: &Environment) -> Surroundings {
-    Surroundings {
-        vfs: Arc::clone(&env.vfs),
-        connector: Arc::clone(&env.connector),
-        tls: env.tls.clone(),
-        progress: Arc::clone(&env.progress),
-        peer_port: env.peer_addr.port(),
-    }
 }
 
 /// Lets `search` serve the peer port until `work` has completed.

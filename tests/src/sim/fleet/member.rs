@@ -179,14 +179,28 @@ impl Fleet {
             parts.consensus.handle(now, ConsensusInput::Fetched(parts.log_reader.handle(job)));
         }
         match out.fatal {
-            Some(ReplicaFailure::Removed { .. }) => {
-                self.log(|| format!("machine {at} learns that node {id} was removed"));
-                self.stop(at);
-                self.deliver(self.pid(at), Event::Start { is_removed: true });
-            }
+            Some(ReplicaFailure::Removed { .. }) => self.restart_removed(at),
             Some(failure) => self.fail(format!("F4: machine {at} halts: {failure}")),
             None if has_jobs => self.drive(at),
             None => {}
+        }
+    }
+
+    fn restart_removed(&mut self, at: usize) {
+        self.log(|| format!("machine {at} learns that its node was removed"));
+        self.stop(at);
+        self.deliver(self.pid(at), Event::Start { is_removed: true });
+    }
+
+    /// Lets the member on `at` ask a listed machine whether it was removed, if it knows no members.
+    pub(super) fn check_removal(&mut self, at: usize) {
+        let member = self.member(at).filter(|it| it.status().membership.nodes().is_empty());
+        let Some((cluster, id)) = member.map(|it| (it.cluster(), it.id())) else { return };
+        let to = (self.now / super::TICK) as usize % self.listed;
+        let is_reached = !self.is_cut(at, to) && !self.is_cut(to, at);
+        let reply = self.describe_or_admit(to, &Query::default()).filter(|_| is_reached);
+        if reply.is_some_and(|it| it.removal_of(cluster, id).is_some()) {
+            self.restart_removed(at);
         }
     }
 

@@ -215,7 +215,10 @@ impl Fleet {
 
     /// Runs the events of one [`TICK`].
     fn tick(&mut self) {
-        (0..self.machines.len()).for_each(|at| self.dial(at));
+        for at in 0..self.machines.len() {
+            self.check_removal(at);
+            self.dial(at);
+        }
         self.update_budget();
         let end = self.now + TICK;
         while let Some(next) = self.queue.first_entry().filter(|it| it.key().0 <= end)
