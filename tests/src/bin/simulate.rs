@@ -28,9 +28,6 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 /// The number of seeds from which full coverage is required.
 const COVERED_FROM: u64 = 1_000;
 
-/// The number of failures that are minimized; further ones are only counted.
-const REDUCED_MAX: u64 = 3;
-
 /// Runs the seeded simulation of the whole cluster.
 #[derive(Debug, Parser)]
 struct Arguments {
@@ -49,7 +46,7 @@ struct Arguments {
     /// Print every event
     #[arg(long, requires = "seed")]
     trace: bool,
-    /// Continue after a failing seed
+    /// List every failing seed, instead of minimizing the first
     #[arg(long)]
     keep_going: bool,
     /// Inject each known bug into the consensus core, and report the seed that detects it
@@ -190,7 +187,7 @@ fn collect(
             Err(failure) => {
                 violations += 1;
                 running = begin.elapsed();
-                print_failure(out, &failure, options, violations)?;
+                print_failure(out, &failure, options, !arguments.keep_going && !arguments.trace)?;
                 if !arguments.keep_going {
                     break;
                 }
@@ -218,12 +215,12 @@ fn print_failure(
     out: &mut impl Write,
     failure: &Failure,
     options: &Options,
-    number: u64,
+    minimizes: bool,
 ) -> io::Result<()> {
-    if number > REDUCED_MAX || options.print {
+    if !minimizes {
         return writeln!(out, "seed {} fails: {}\n", failure.seed, failure.what);
     }
-    writeln!(out, "seed {} fails: {}; it is made small", failure.seed, failure.what)?;
+    writeln!(out, "seed {} fails: {}; minimizing it", failure.seed, failure.what)?;
     let reduced = reduce(failure, options);
     let [faults, operations, features] = reduced.left;
     writeln!(
