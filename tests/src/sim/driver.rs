@@ -193,7 +193,8 @@ impl World {
                         self.checkers.decided(*pos, applied, self.now, clock);
                     }
                     Operation::RaiseLevel { level, .. } => {
-                        self.raised_at.entry(level).or_insert(self.now);
+                        let first = self.raised_at.entry(level).or_insert((self.now, u64::MAX));
+                        first.1 = first.1.min(pos.index.0);
                     }
                     _ => {}
                 }

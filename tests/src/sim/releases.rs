@@ -5,7 +5,8 @@
 //! handshake of real nodes, two nodes are connected only if each supports the other's level.
 //!
 //! * I29: a node's level never decreases along its log, and its state is never above the level in `IDENTITY`.
-//! * I30: a node halts for an unsupported level only if it changed its release after the leader had checked support.
+//! * I30: a node halts for an unsupported level only if it was added, or changed its release, after the leader had
+//!   checked support.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -93,8 +94,10 @@ impl World {
     /// Checks I30 for a node that halts because of an unsupported level.
     pub(super) fn check_stopped_for_level(&mut self, node: usize) {
         let unknown = self.nodes[node].program.next();
-        let raised_at = self.raised_at.get(&unknown.get()).copied().unwrap_or(u64::MAX);
-        if self.nodes[node].started_at < raised_at && self.checkers.enabled() {
+        let (time, index) =
+            self.raised_at.get(&unknown.get()).copied().unwrap_or((u64::MAX, u64::MAX));
+        let was_member = self.checkers.committed_membership_at(index).contains(node_id(node));
+        if was_member && self.nodes[node].started_at < time && self.checkers.enabled() {
             self.fail(format!(
                 "I30: node {node} stops for level {unknown}, and ran already when that was raised"
             ));

@@ -4,7 +4,7 @@
 //! seconds, and snapshots take long enough for the log to be compacted meanwhile. These runs also check:
 //! * L15: a member behind a slow link catches up while writes continue, with at most one snapshot and no election.
 
-use raft_core::Voters;
+use raft_core::{Compaction, Voters};
 
 use super::decisions::{Feature, Withheld};
 use super::plan::Plan;
@@ -64,7 +64,10 @@ impl World {
         self.network.set_bandwidth(member, None);
         let elections = self.checkers.terms_led() - terms;
         let snapshots = self.counts.snapshots_received - snapshots;
-        if !has_caught_up || elections > 0 || snapshots > 1 {
+        // With such a limit, a single write in flight entitles the leader to drop the log of a member that has caught up.
+        let retains_writes = |it: Compaction| it.lag_bytes_max > 2 * VALUE_BYTES as u64;
+        let is_repeated = snapshots > 1 && self.plan.raft.compaction.is_none_or(retains_writes);
+        if !has_caught_up || elections > 0 || is_repeated {
             let outcome = if has_caught_up { "catches up" } else { "does not catch up" };
             self.fail(format!(
                 "L15: at {bandwidth} bytes a second, node {member} {outcome}, with {elections} elections and \

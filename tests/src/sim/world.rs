@@ -253,8 +253,8 @@ pub struct World {
     pub(super) faults_on: bool,
     /// Whether a node has refused to start because of a damaged table.
     pub(super) has_refused_rot: bool,
-    /// The time at which a leader first logged each feature level.
-    pub(super) raised_at: BTreeMap<u16, u64>,
+    /// The earliest time and the lowest index at which a leader has logged each feature level.
+    pub(super) raised_at: BTreeMap<u16, (u64, u64)>,
     /// The reply to [`World::post`].
     pub(super) probe: Option<Reply>,
     pub(super) probe_attempt: u64,

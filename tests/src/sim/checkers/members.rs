@@ -78,8 +78,13 @@ impl Checkers {
     /// Returns the committed membership and its index.
     #[must_use]
     pub fn membership(&self) -> (u64, &Arc<Membership>) {
-        let index = self.committed.last();
-        (self.committed.tip().config, self.membership_in(&self.committed, index))
+        (self.committed.tip().config, self.committed_membership_at(self.committed.last()))
+    }
+
+    /// Returns the membership in force after the committed entries up to `index`.
+    #[must_use]
+    pub fn committed_membership_at(&self, index: u64) -> &Arc<Membership> {
+        self.membership_in(&self.committed, index)
     }
 
     /// Returns every membership that is or may come into force: the committed one, and all later ones in any log.
