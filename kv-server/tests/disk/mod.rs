@@ -27,6 +27,21 @@ fn set_free_space(cluster: &mut Cluster, id: u64, free: u64) {
     vfs.set_capacity(Some(used(&vfs) + free));
 }
 
+fn report_full_disk(cluster: &mut Cluster, full: u64, leader: u64) {
+    let command = DiskReport::new(node_id(full), cluster.status(full).space.unwrap()).encode();
+    let proposal = Proposal { command, return_previous: false, waiter: cluster.token() };
+    cluster.input(leader, ConsensusInput::Propose(vec![proposal]));
+}
+
+/// Runs three nodes with full disks for `seconds`, in which they report to their leader as a server does.
+fn run_full(cluster: &mut Cluster, seconds: u64) {
+    for _ in 0..2 * seconds {
+        cluster.run(500);
+        let leader = cluster.await_leader();
+        (1..=3).for_each(|id| report_full_disk(cluster, id, leader));
+    }
+}
+
 #[test]
 fn full_disk_rejects_writes_and_serves_reads() {
     let mut cluster = Cluster::with(1, 1, tune);
@@ -126,8 +141,8 @@ fn cluster_with_full_disks_elects_and_serves_reads() {
     for id in 1..=3 {
         set_free_space(&mut cluster, id, RESERVE / 3);
     }
-    // Each node tries once to transfer leadership.
-    cluster.run(2_000);
+    // Each node transfers leadership when its disk fills up.
+    run_full(&mut cluster, 2);
     let first = cluster.await_leader();
     cluster.crash(first, CrashPolicy::LOSE_UNSYNCED);
     let second = cluster.await_leader();
@@ -135,6 +150,25 @@ fn cluster_with_full_disks_elects_and_serves_reads() {
     let refused = cluster.write(second, &put("a", "2"));
     assert!(matches!(refused, Err(WireError::NoSpace { .. })), "{refused:?}");
     assert!(cluster.read(second, "a").unwrap().is_some(), "the first entry of its term is taken");
+}
+
+/// The first attempt fails, because no other node has space at that time.
+#[test]
+fn leader_with_full_disk_steps_aside_once_a_quorum_has_space() {
+    let mut cluster = Cluster::with(3, 4, tune);
+    let first = cluster.await_leader();
+    written(cluster.write(first, &put("a", "1")));
+    (1..=3).for_each(|id| set_free_space(&mut cluster, id, RESERVE / 3));
+    cluster.run(1_000);
+    let full = cluster.await_leader();
+    let (others, term) = ([full % 3 + 1, (full + 1) % 3 + 1], cluster.status(full).term);
+    run_full(&mut cluster, 10);
+    assert_eq!(cluster.status(full).term, term, "no other leader could write either");
+
+    others.into_iter().for_each(|id| set_free_space(&mut cluster, id, 10 * RESERVE));
+    assert!(cluster.run_until(10_000, |it| it.leader().is_some_and(|id| id != full)));
+    let next = cluster.await_leader();
+    written(cluster.write(next, &put("a", "2")));
 }
 
 #[test]
@@ -146,7 +180,7 @@ fn full_disk_accepts_deletes() {
         for id in 1..=3 {
             set_free_space(&mut cluster, id, free);
         }
-        cluster.run(2_000);
+        run_full(&mut cluster, 2);
         let leader = cluster.await_leader();
         cluster.write(leader, &register()).expect("a new session");
         let range = KeyRange { start: "a".into(), end: None };
@@ -166,9 +200,7 @@ fn leader_rejects_writes_while_quorum_is_full() {
     let (full, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     set_free_space(&mut cluster, full, RESERVE * 3 / 4);
     cluster.run(200);
-    let command = DiskReport::new(node_id(full), cluster.status(full).space.unwrap()).encode();
-    let report = Proposal { command, return_previous: false, waiter: cluster.token() };
-    cluster.input(leader, ConsensusInput::Propose(vec![report]));
+    report_full_disk(&mut cluster, full, leader);
     written(cluster.write(leader, &put("a", "1")));
 
     cluster.crash(other, CrashPolicy::LOSE_UNSYNCED);

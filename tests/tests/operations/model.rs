@@ -138,7 +138,9 @@ impl Model {
     }
 
     pub(crate) fn quorum(&self) -> Quorum {
-        if self.count(State::is_healthy) >= self.majority() {
+        // A leader of 0.4.0 with a full disk may stay in office.
+        let may_block = |it: &State| it.is_serving() && it.is_full && it.has_old_release;
+        if self.count(State::is_healthy) >= self.majority() && self.count(may_block) == 0 {
             Quorum::Available
         } else if self.count(State::is_serving) >= self.majority() {
             Quorum::Full

@@ -1,9 +1,11 @@
 //! The handling of disk conditions: a full node accepts no new data, and a damaged engine is replaced.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use kv_state::{adds_data, command::STAMP_BYTES};
 use kv_types::WireError;
-use raft_core::{Body, Entry, Envelope, Input, LogIndex, Message, Micros, RoleKind, codec};
+use raft_core::{Body, Entry, Envelope, Input, LogIndex, Message, Micros, NodeId, RoleKind, codec};
 
 use super::Consensus;
 use crate::{
@@ -19,6 +21,9 @@ use crate::{
 /// The size up to which an append is still accepted on a nearly full disk.
 const SMALL_BYTES: usize = 4 << 10;
 
+/// The time between the attempts of a leader with a full disk to transfer leadership. Full followers report within it.
+const TRANSFER_INTERVAL: Duration = DiskReport::INTERVAL.saturating_mul(4);
+
 /// A leader's admission decision for writes that add data.
 #[derive(Debug)]
 pub enum Admission {
@@ -31,7 +36,7 @@ pub enum Admission {
 }
 
 impl<W> Consensus<W> {
-    /// Records a measurement. A leader whose disk fills up tries once to transfer leadership to a node with space.
+    /// Records a measurement. A leader whose disk fills up transfers leadership at once.
     pub(super) fn on_space(&mut self, now: Micros, space: Space) {
         self.is_short = space.is_short;
         let was_full = self.space.is_some();
@@ -40,6 +45,39 @@ impl<W> Consensus<W> {
             let ticket = self.ticket();
             self.step(now, Input::TransferLeader { ticket, to: None });
         }
+    }
+
+    /// Transfers leadership from a full disk to a voter with space. The first attempt may have failed, and a node may be
+    /// elected while it is full.
+    pub(super) fn retry_transfer(&mut self, now: Micros) {
+        if self.space.is_none() || self.role.role != RoleKind::Leader {
+            self.transfer_at = None;
+            return;
+        }
+        if now < *self.transfer_at.get_or_insert(now.after(TRANSFER_INTERVAL)) {
+            return;
+        }
+        self.transfer_at = None;
+        if let Some(to) = self.successor_with_space() {
+            let ticket = self.ticket();
+            self.step(now, Input::TransferLeader { ticket, to: Some(to) });
+        }
+    }
+
+    /// Returns the most up-to-date voter with space, if such voters form a quorum. Otherwise no leader could write.
+    fn successor_with_space(&self) -> Option<NodeId> {
+        let mut able = self.raft.status().peers;
+        able.retain(|peer| {
+            peer.is_heard && self.membership.is_voter(peer.id) && self.report_of(peer.id).is_none()
+        });
+        let has_quorum = self.membership.quorum_value(|id| Some(able.iter().any(|it| it.id == id)));
+        able.iter().max_by_key(|peer| peer.matched).map(|peer| peer.id).filter(|_| has_quorum)
+    }
+
+    /// Returns the report of a voter whose disk is full.
+    fn report_of(&self, id: NodeId) -> Option<DiskReport> {
+        let (expires_at, report) = self.full_peers.get(&id)?;
+        (self.now < *expires_at && self.membership.is_voter(id)).then_some(*report)
     }
 
     /// Sets the size of the data and its quota. The size must include everything that was reported as applied.
@@ -67,10 +105,7 @@ impl<W> Consensus<W> {
 
     /// Returns a voter with a full disk, if the reachable voters with space do not form a quorum.
     fn full_peer_in_quorum(&self) -> Option<DiskReport> {
-        let report = |id| {
-            let (expires_at, report) = self.full_peers.get(&id)?;
-            (self.now < *expires_at && self.membership.is_voter(id)).then_some(*report)
-        };
+        let report = |id| self.report_of(id);
         let full = self.full_peers.keys().copied().find_map(report)?;
         let peers = self.raft.status().peers;
         let is_up =

@@ -123,6 +123,8 @@ pub struct Consensus<W> {
     persist_stall: Duration,
     /// Set while the disk is too full for new entries.
     space: Option<Space>,
+    /// The time at which a leader with a full disk next tries to transfer leadership.
+    transfer_at: Option<Micros>,
     /// The last [`ConsensusInput::Quota`].
     imposed_limit: Option<Space>,
     quota: Quota,
@@ -219,6 +221,7 @@ impl<W> Consensus<W> {
             now,
             persist_stall: parts.persist_stall,
             space: None,
+            transfer_at: None,
             imposed_limit: None,
             quota: Quota::default(),
             full_peers: BTreeMap::new(),
@@ -334,6 +337,7 @@ impl<W> Consensus<W> {
             self.propose_queued(now);
             self.read_queued(now);
             self.raft.set_restore_allowance(if self.is_short { 0 } else { self.restore_allowance });
+            self.retry_transfer(now);
             self.continue_repair(now, out);
             self.raft.flush(now, &mut self.effects);
             let mut effects = std::mem::take(&mut self.effects);
