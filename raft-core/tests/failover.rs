@@ -220,6 +220,25 @@ fn election_succeeds_soon_after_disks_resume() {
     }
 }
 
+/// A machine that is suspended during its writes takes that for the speed of its disk.
+#[test]
+fn candidate_retries_soon_after_a_long_suspension() {
+    let mut cluster = Cluster::new(voters(2), &Config::default(), 0);
+    for _ in 0..2 {
+        cluster.timeout(n(1));
+        while cluster.status(n(1)).role != RoleKind::Candidate {
+            let envelope = cluster.network.pop_front().expect("a pre-vote");
+            cluster.deliver(envelope);
+        }
+        cluster.now = cluster.now.after(Duration::from_secs(3_600));
+        cluster.persist(n(1), usize::MAX);
+        cluster.network.clear();
+    }
+    cluster.crash(n(2), 0);
+    run(&mut cluster, 11_000);
+    assert_eq!(cluster.status(n(1)).role, RoleKind::PreCandidate);
+}
+
 /// hashicorp/raft#503: the leader's process runs but its disk stalls. The `leader_disk_stall` transcript shows that it
 /// stops sending; this test checks that it is replaced, steps down, and writes resume.
 #[test]

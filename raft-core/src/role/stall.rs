@@ -45,15 +45,15 @@ impl Common {
         self.ballot_is_durable() && self.writer.oldest_issued_at().is_none_or(is_recent)
     }
 
-    /// Returns how long a peer may need to persist a ballot if its disk is as slow as this node's.
+    /// Returns how long a peer may need to persist a ballot if its disk is as slow as this node's. It is capped, because
+    /// the measured time includes any suspension of the machine.
     pub(super) fn ballot_time(&self) -> Duration {
-        self.writer.sync_time() * SYNCS_PER_BALLOT
+        (self.writer.sync_time() * SYNCS_PER_BALLOT).min(self.config.persist_stall * ALLOWANCE_MAX)
     }
 
     /// Returns how long a leadership transfer may block proposals.
     pub(super) fn transfer_timeout(&self) -> Duration {
-        let allowance = self.ballot_time().min(self.config.persist_stall * ALLOWANCE_MAX);
-        allowance.max(self.config.election_min)
+        self.ballot_time().max(self.config.election_min)
     }
 }
 
