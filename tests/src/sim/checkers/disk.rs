@@ -279,7 +279,8 @@ impl Checkers {
         }
         // A snapshot would include the membership.
         view.joined = base == 0 && !self.bootstrap.contains(node_id(node));
-        view.installed = 0;
+        // A node that has lost its state needs a snapshot for the entries before its log.
+        view.installed = base;
         if view.durable_ballot.term.0 < term {
             let mut later = view.writes.iter().filter_map(|write| write.ballot);
             view.durable_ballot =

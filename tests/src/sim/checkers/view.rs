@@ -125,7 +125,7 @@ pub(super) struct View {
     pub(super) kept: u64,
     /// Whether it joined later, and so has no membership until its log contains one.
     pub(super) joined: bool,
-    /// The index of the last snapshot that it installed.
+    /// The index of the last snapshot that it installed, or the base of its log when it started.
     pub(super) installed: u64,
     /// The last membership that it reported, with the mark that it was checked against.
     pub(super) compared: Option<(Mark, Arc<Membership>)>,
