@@ -1,6 +1,6 @@
 //! Management of users, roles and authentication.
 
-use raft_rpc::{
+use kv_types::{
     AccessChange, AccessReport, AdminRequest, AdminResponse, Permission, Redacted, Response,
     Secret, WriteOperation,
 };
@@ -244,7 +244,7 @@ impl Access {
 
     /// Returns the users, roles and auth state, with password hashes.
     #[cfg(feature = "cli")]
-    pub(crate) async fn backup(&self) -> Result<raft_rpc::AccessBackup> {
+    pub(crate) async fn backup(&self) -> Result<kv_types::AccessBackup> {
         match self.client.cluster().administer(AdminRequest::AccessBackup).await {
             Ok(AdminResponse::AccessBackup(backup)) => Ok(backup),
             Ok(other) => Err(unexpected_admin_response(other)),

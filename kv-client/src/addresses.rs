@@ -1,6 +1,6 @@
 //! Turns the endpoints that a program gave into the addresses that its client dials.
 
-use raft_rpc::{Connector, UNIX_ADDRESS};
+use kv_net::{Connector, UNIX_ADDRESS};
 
 use crate::error::{Error, Result};
 
@@ -60,7 +60,7 @@ mod tests {
     use std::io;
 
     use futures::future::BoxFuture;
-    use raft_rpc::{Io, TcpConnector};
+    use kv_net::{Io, TcpConnector};
 
     use super::*;
 

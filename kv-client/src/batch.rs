@@ -3,7 +3,7 @@
 //! `connection` forms the batches. A node builds the response to a batch in memory and sends it in one frame, so both
 //! directions are kept well below the frame limit.
 
-use raft_rpc::{Request, Response};
+use kv_types::{Request, Response};
 
 use crate::job::{Job, WireResult};
 
@@ -47,33 +47,33 @@ fn estimate_size(request: &Request) -> (usize, usize) {
     match request {
         Request::Write(write) => {
             let bytes = match &write.operation {
-                raft_rpc::WriteOperation::RegisterSession => 0,
-                raft_rpc::WriteOperation::Put { key, value, condition, .. } => {
+                kv_types::WriteOperation::RegisterSession => 0,
+                kv_types::WriteOperation::Put { key, value, condition, .. } => {
                     key.len() + value.len() + condition_bytes(condition)
                 }
-                raft_rpc::WriteOperation::Delete { key, condition, .. } => {
+                kv_types::WriteOperation::Delete { key, condition, .. } => {
                     key.len() + condition_bytes(condition)
                 }
-                raft_rpc::WriteOperation::Update(update) => {
+                kv_types::WriteOperation::Update(update) => {
                     update.key.len() + update.value.len() + condition_bytes(&update.condition)
                 }
-                raft_rpc::WriteOperation::DeleteRange { range } => range_bytes(range),
+                kv_types::WriteOperation::DeleteRange { range } => range_bytes(range),
                 // A transaction may be large, so keep its batch small.
-                raft_rpc::WriteOperation::Transaction(transaction) => {
+                kv_types::WriteOperation::Transaction(transaction) => {
                     TRANSACTION_BYTES * (1 + transaction.then.len() + transaction.otherwise.len())
                 }
-                raft_rpc::WriteOperation::Ordered(transaction) => {
+                kv_types::WriteOperation::Ordered(transaction) => {
                     TRANSACTION_BYTES * (1 + transaction.operations().count())
                 }
-                raft_rpc::WriteOperation::Import(import) => {
+                kv_types::WriteOperation::Import(import) => {
                     TRANSACTION_BYTES * (1 + import.changes.len())
                 }
-                raft_rpc::WriteOperation::GrantLease { .. }
-                | raft_rpc::WriteOperation::GrantLeaseAs { .. }
-                | raft_rpc::WriteOperation::RevokeLease { .. }
-                | raft_rpc::WriteOperation::Compact { .. }
-                | raft_rpc::WriteOperation::RaiseRevision { .. }
-                | raft_rpc::WriteOperation::Access(_) => 0,
+                kv_types::WriteOperation::GrantLease { .. }
+                | kv_types::WriteOperation::GrantLeaseAs { .. }
+                | kv_types::WriteOperation::RevokeLease { .. }
+                | kv_types::WriteOperation::Compact { .. }
+                | kv_types::WriteOperation::RaiseRevision { .. }
+                | kv_types::WriteOperation::Access(_) => 0,
             };
             (bytes, 0)
         }
@@ -85,7 +85,7 @@ fn estimate_size(request: &Request) -> (usize, usize) {
 
 /// Returns the size of the keys and values in a response.
 pub(crate) fn response_bytes(response: &WireResult) -> usize {
-    let item_bytes = |item: &raft_rpc::KeyValue| item.key.len() + item.value.len();
+    let item_bytes = |item: &kv_types::KeyValue| item.key.len() + item.value.len();
     match response {
         Ok(Response::Value { found, .. }) => found.as_ref().map_or(0, item_bytes),
         Ok(Response::Page { items, .. }) => items.iter().map(item_bytes).sum(),
@@ -105,15 +105,15 @@ pub(crate) fn response_bytes(response: &WireResult) -> usize {
     }
 }
 
-fn condition_bytes(condition: &raft_rpc::Condition) -> usize {
+fn condition_bytes(condition: &kv_types::Condition) -> usize {
     match condition {
-        raft_rpc::Condition::Value(value) => value.len(),
-        raft_rpc::Condition::Always
-        | raft_rpc::Condition::Absent
-        | raft_rpc::Condition::Revision(_) => 0,
+        kv_types::Condition::Value(value) => value.len(),
+        kv_types::Condition::Always
+        | kv_types::Condition::Absent
+        | kv_types::Condition::Revision(_) => 0,
     }
 }
 
-fn range_bytes(range: &raft_rpc::KeyRange) -> usize {
+fn range_bytes(range: &kv_types::KeyRange) -> usize {
     range.start.len() + range.end.as_ref().map_or(0, bytes::Bytes::len)
 }

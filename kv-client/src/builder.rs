@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_rpc::Connector;
+use kv_net::Connector;
 
 use crate::addresses::addresses;
 use crate::client::{Client, Settings};

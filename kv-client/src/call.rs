@@ -4,7 +4,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures::TryFutureExt as _;
 use futures::future::try_join;
-use raft_rpc::{KvClient, NodeDescription, TimedRequest, context_for};
+use kv_types::{NodeDescription, TimedRequest};
+use raft_rpc::{KvClient, context_for};
 use tarpc::client::RpcError;
 use tokio::sync::oneshot;
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_rpc::{AdminRequest, KeyRange, Request, Response, WatchRequest, WriteOperation};
+use kv_types::{AdminRequest, KeyRange, Request, Response, WatchRequest, WriteOperation};
 
 use crate::builder::ClientBuilder;
 use crate::cluster::Cluster;
@@ -472,7 +472,7 @@ impl Client {
     }
 
     /// Converts a read's consistency, or the default, to its wire form.
-    pub(crate) fn resolve(&self, consistency: Option<Consistency>) -> raft_rpc::Consistency {
+    pub(crate) fn resolve(&self, consistency: Option<Consistency>) -> kv_types::Consistency {
         let inner = &*self.inner;
         let consistency = consistency.unwrap_or(inner.settings.consistency);
         inner.seen.resolve(consistency, inner.directory.cluster_number())

@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use raft_rpc::{Inspection, NodeDescription, NodeStatus, OLDEST_VERSION};
+use kv_types::{Inspection, NodeDescription, NodeStatus, OLDEST_VERSION};
 use tokio::time::{Instant, sleep};
 
 use crate::backoff::Backoff;
@@ -427,7 +427,7 @@ fn merge(survey: &Survey) -> ClusterStatus {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use raft_rpc::{Levels, MemberStatus, PeerStatus, Role, StorageState};
+    use kv_types::{Levels, MemberStatus, PeerStatus, Role, StorageState};
 
     use super::*;
     use crate::health::Health;

@@ -28,11 +28,9 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::stream::{FuturesUnordered, StreamExt};
+use kv_types::{NEWEST_VERSION, Since as _, TimedRequest};
 use parking_lot::Mutex;
-use raft_rpc::{
-    ClusterId, ConnectOptions, Connection, KvClient, KvRequest, NEWEST_VERSION, Since as _,
-    TimedRequest, connect_client,
-};
+use raft_rpc::{ClusterId, ConnectOptions, Connection, KvClient, KvRequest, connect_client};
 use tarpc::client::RpcError;
 use tokio::sync::mpsc;
 use tokio::task::unconstrained;

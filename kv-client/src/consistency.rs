@@ -66,15 +66,15 @@ impl SeenRevision {
     }
 
     /// Converts `consistency` to its wire form.
-    pub(crate) fn resolve(&self, consistency: Consistency, cluster: u64) -> raft_rpc::Consistency {
+    pub(crate) fn resolve(&self, consistency: Consistency, cluster: u64) -> kv_types::Consistency {
         self.forget_others(cluster);
         match consistency {
-            Consistency::Linearizable => raft_rpc::Consistency::Linearizable,
+            Consistency::Linearizable => kv_types::Consistency::Linearizable,
             Consistency::Session => {
-                raft_rpc::Consistency::AtLeast(self.revision.load(Ordering::Relaxed))
+                kv_types::Consistency::AtLeast(self.revision.load(Ordering::Relaxed))
             }
-            Consistency::AtLeast(revision) => raft_rpc::Consistency::AtLeast(revision),
-            Consistency::Stale { max_age } => raft_rpc::Consistency::Stale {
+            Consistency::AtLeast(revision) => kv_types::Consistency::AtLeast(revision),
+            Consistency::Stale { max_age } => kv_types::Consistency::Stale {
                 max_age_ms: max_age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
             },
         }

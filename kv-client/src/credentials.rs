@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use kv_types::{Growing, LoggedIn, Login, Redacted, WireError};
 use parking_lot::Mutex;
-use raft_rpc::{Connection, Growing, KvClient, LoggedIn, Login, Redacted, WireError, context_for};
+use raft_rpc::{Connection, KvClient, context_for};
 use tokio::task::unconstrained;
 use tokio::time::Instant;
 

@@ -18,8 +18,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use kv_types::{NodeStatus, first_release};
 use parking_lot::{Mutex, RwLock};
-use raft_rpc::{ClusterId, Hello, NodeStatus, StorageId, first_release};
+use raft_rpc::{ClusterId, Hello, StorageId};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{env, fs, io};
 
-use raft_rpc::{Connector, UNIX_ADDRESS};
+use kv_net::{Connector, UNIX_ADDRESS};
 
 use crate::builder::ClientBuilder;
 use crate::client::Client;
@@ -233,7 +233,7 @@ impl TlsFiles<'_> {
 
 #[cfg(feature = "tls")]
 fn load(ca: &Path, identity: Option<(&Path, &Path)>, warn: fn(&str)) -> Result<Arc<dyn Connector>> {
-    use raft_rpc::tls::{Identity, TlsConnector, TlsError};
+    use kv_net::tls::{Identity, TlsConnector, TlsError};
 
     let unusable = |error: TlsError| Error::bad_input(error.to_string(), "see `kvctl tls --help`");
     let identity = identity.map(|(cert, key)| Identity::read_any_mode(cert, key));

@@ -10,7 +10,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use raft_rpc::WireError;
+use kv_types::WireError;
 
 /// The result of a call.
 ///

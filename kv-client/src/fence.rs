@@ -2,7 +2,7 @@
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "only transactions are fenced")]
 
-use raft_rpc::{
+use kv_types::{
     Compare, Nested, OrderedOperation, OrderedTransaction, Response, Transaction,
     TransactionOperation, WriteOperation,
 };

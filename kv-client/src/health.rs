@@ -1,7 +1,7 @@
-//! Applies the [shared rules](raft_rpc::health) to the reports that this client has collected.
+//! Applies the [shared rules](kv_types::health) to the reports that this client has collected.
 
-use raft_rpc::health::{Cluster, Member};
-pub(crate) use raft_rpc::health::{Health, is_redacted};
+use kv_types::health::{Cluster, Member};
+pub(crate) use kv_types::health::{Health, is_redacted};
 
 use crate::cluster::{ClusterStatus, NodeReport};
 

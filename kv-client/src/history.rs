@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use raft_rpc::{
+use kv_types::{
     AdminRequest, AdminResponse, Change, Response, STAMPS_MAX, WireStamp, from_unix_ms, unix_ms,
 };
 

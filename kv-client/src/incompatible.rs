@@ -5,7 +5,8 @@
 //! recover` creates one with a new id, which the handshake refuses. A cluster recreated with empty directories and the same
 //! members has the same id, but its nodes have new storage ids, which never change within a cluster.
 
-use raft_rpc::{ClusterId, ConnectError, NoCommonVersion, Refusal, WireError};
+use kv_types::WireError;
+use raft_rpc::{ClusterId, ConnectError, NoCommonVersion, Refusal};
 
 use crate::error::{Effect, Error, ErrorKind};
 use crate::transport::secret_withheld;
@@ -91,7 +92,7 @@ mod tests {
     use std::time::Duration;
 
     use futures::{FutureExt as _, StreamExt as _};
-    use raft_rpc::Request;
+    use kv_types::Request;
     use tokio::time::{Instant, sleep, timeout};
 
     use super::*;
@@ -130,7 +131,7 @@ mod tests {
         let Some(Request::Get(last)) = seen.last().map(|seen| &seen.request.request) else {
             panic!("a read came last")
         };
-        assert_eq!(last.consistency, raft_rpc::Consistency::AtLeast(2));
+        assert_eq!(last.consistency, kv_types::Consistency::AtLeast(2));
         Ok(())
     }
 

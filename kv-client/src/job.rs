@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
-use raft_rpc::{Levels, NodeDescription, NodeStatus, Request, Response, WireError};
+use kv_types::{Levels, NodeDescription, NodeStatus, Request, Response, WireError};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -38,8 +38,8 @@ impl Lane {
             Request::Range(range) => range.consistency,
         };
         match consistency {
-            raft_rpc::Consistency::Linearizable | raft_rpc::Consistency::AtLeast(_) => Self::Read,
-            raft_rpc::Consistency::Stale { .. } => Self::Stale,
+            kv_types::Consistency::Linearizable | kv_types::Consistency::AtLeast(_) => Self::Read,
+            kv_types::Consistency::Stale { .. } => Self::Stale,
         }
     }
 

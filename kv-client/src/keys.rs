@@ -4,7 +4,7 @@
 //! checked here, before anything is sent.
 
 use bytes::Bytes;
-use raft_rpc::KeyRange;
+use kv_types::KeyRange;
 
 use crate::error::{Effect, Error, ErrorKind, Result, bytes_text};
 

@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use kv_types::{AdminRequest, AdminResponse, LeaseStatus, Response, WriteOperation};
 use parking_lot::Mutex;
-use raft_rpc::{AdminRequest, AdminResponse, LeaseStatus, Response, WriteOperation};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
 

@@ -388,7 +388,7 @@ pub use watch::{Watch, WatchEvent, WatchStream};
 /// ```
 ///
 #[doc(inline)]
-pub use raft_rpc::KeyRange;
+pub use kv_types::KeyRange;
 
 /// A key with its value, as found by a read.
 ///
@@ -410,35 +410,35 @@ pub use raft_rpc::KeyRange;
 /// ```
 ///
 #[doc(inline)]
-pub use raft_rpc::{KeyValue, ValueError};
+pub use kv_types::{KeyValue, ValueError};
 
 /// A change to a key, as delivered by a watch.
 ///
 /// [Example](Watch)
 ///
 #[doc(inline)]
-pub use raft_rpc::Change;
+pub use kv_types::Change;
 
 /// A condition of a transaction.
 ///
 /// [Example](transaction::Subject)
 ///
 #[doc(inline)]
-pub use raft_rpc::{Compare, Relation};
+pub use kv_types::{Compare, Relation};
 
 /// A lease, as listed by [`Client::leases`].
 ///
 /// [Example](Client::keep_alive)
 ///
 #[doc(inline)]
-pub use raft_rpc::LeaseStatus;
+pub use kv_types::LeaseStatus;
 
 /// Users, roles and permissions, as listed by [`Access::report`].
 ///
 /// [Example](Credentials)
 ///
 #[doc(inline)]
-pub use raft_rpc::{AccessReport, Permission, RoleReport, Secret, UserReport};
+pub use kv_types::{AccessReport, Permission, RoleReport, Secret, UserReport};
 
 /// The status of a node, as it reports it; part of [`ClusterStatus`].
 ///
@@ -455,7 +455,7 @@ pub use raft_rpc::{AccessReport, Permission, RoleReport, Secret, UserReport};
 /// ```
 ///
 #[doc(inline)]
-pub use raft_rpc::{MemberStatus, NodeStatus, PeerStatus, Role, StorageState};
+pub use kv_types::{MemberStatus, NodeStatus, PeerStatus, Role, StorageState};
 
 /// Connections to a cluster with TLS, given to [`ClientBuilder::connector`].
 ///
@@ -469,10 +469,10 @@ pub use raft_rpc::{MemberStatus, NodeStatus, PeerStatus, Role, StorageState};
 /// # Ok(()) }
 /// ```
 #[cfg(feature = "tls")]
-pub use raft_rpc::tls;
+pub use kv_net::tls;
 /// Opens the connections of a client.
 ///
 /// [Example](ClientBuilder::connector)
 ///
 #[doc(inline)]
-pub use raft_rpc::{Connector, Io, TcpConnector};
+pub use kv_net::{Connector, Io, TcpConnector};

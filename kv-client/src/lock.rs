@@ -18,7 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
-use raft_rpc::{Compare, KeyValue, Relation};
+use kv_types::{Compare, KeyValue, Relation};
 use tokio::runtime::Handle;
 
 use crate::client::Client;

@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_rpc::{AdminRequest, AdminResponse, KeyValue, NATIVE_LOCKS, Response};
+use kv_types::{AdminRequest, AdminResponse, KeyValue, NATIVE_LOCKS, Response};
 
 use crate::client::Client;
 use crate::error::{Effect, Result};
@@ -122,7 +122,7 @@ pub(crate) async fn queues(client: &Client, kind: Kind) -> Result<Vec<(Bytes, Ve
             (Kind::Native, name) => name,
             (Kind::Etcd, Some(_native)) => None,
             (Kind::Etcd, None) => {
-                raft_rpc::lock_queue(&entry.key, entry.lease).map(Bytes::copy_from_slice)
+                kv_types::lock_queue(&entry.key, entry.lease).map(Bytes::copy_from_slice)
             }
         };
         if let Some(name) = name {

@@ -3,7 +3,7 @@
 use std::str;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use raft_rpc::{KeyValue, ValueError};
+use kv_types::{KeyValue, ValueError};
 
 use crate::client::Client;
 use crate::consistency::Consistency;

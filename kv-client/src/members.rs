@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use raft_rpc::{AdminRequest, AdminResponse, MemberChange, MemberStatus, Response};
+use kv_types::{AdminRequest, AdminResponse, MemberChange, MemberStatus, Response};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::Cluster;

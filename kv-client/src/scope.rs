@@ -7,7 +7,7 @@
 //! Invariant: a scope behaves like a store of its own. Keys are never empty, so the key that equals the prefix is outside.
 
 use bytes::Bytes;
-use raft_rpc::{
+use kv_types::{
     AdminRequest, AdminResponse, Change, Compare, CompareKeys, GetRequest, Growing, KeyRange,
     KeyValue, Nested, OrderedOperation, OrderedRead, OrderedTransaction, RangeRequest, Request,
     Response, Transaction, TransactionOperation, TransactionResult, Update, WatchRequest,

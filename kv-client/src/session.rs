@@ -20,8 +20,8 @@ use std::future::Future;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::sync::Arc;
 
+use kv_types::SessionTag;
 use parking_lot::Mutex;
-use raft_rpc::SessionTag;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use crate::error::Result;

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use raft_rpc::{
+use kv_types::{
     Check, Compare, CompareKeys, KeyRange, KeyValue, Relation, Response, Transaction,
     TransactionOperation, WriteOperation,
 };

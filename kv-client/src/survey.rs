@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use raft_rpc::{
+use kv_types::{
     AdminRequest, AdminResponse, Inspection, NodeStatus, Request, Response, Since as _,
 };
 use tokio::sync::oneshot;

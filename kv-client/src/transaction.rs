@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use raft_rpc::{
+use kv_types::{
     Check, Compare, CompareKeys, KeyRange, KeyValue, Nested, Projection, Relation, Response,
     Transaction, TransactionOperation, TransactionResult, WriteOperation,
 };

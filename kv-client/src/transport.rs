@@ -9,10 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::future::BoxFuture;
-use raft_rpc::{
-    AccessChange, Connector, Io, Request, Secret, TcpConnector, UNIX_ADDRESS, WriteOperation,
-    WriteRequest, first_success,
-};
+use kv_net::{Connector, Io, TcpConnector, UNIX_ADDRESS, first_success};
+use kv_types::{AccessChange, Request, Secret, WriteOperation, WriteRequest};
 use tokio::net::lookup_host;
 
 use crate::error::{Effect, Error, ErrorKind};

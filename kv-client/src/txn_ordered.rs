@@ -2,7 +2,7 @@
 
 use std::vec;
 
-use raft_rpc::{
+use kv_types::{
     Nested, OrderedOperation, OrderedRead, OrderedTransaction, Projection, Response, Transaction,
     TransactionOperation, TransactionResult, Update, only,
 };

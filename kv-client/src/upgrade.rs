@@ -5,7 +5,7 @@
 
 use std::ops::RangeInclusive;
 
-use raft_rpc::{AdminRequest, AdminResponse, NodeStatus};
+use kv_types::{AdminRequest, AdminResponse, NodeStatus};
 
 use crate::cluster::{Cluster, ClusterStatus, NodeReport};
 use crate::error::{Effect, Error, ErrorKind, Result};
@@ -178,7 +178,7 @@ fn blocked_by(
 
 #[cfg(test)]
 mod tests {
-    use raft_rpc::PeerStatus;
+    use kv_types::PeerStatus;
 
     use super::*;
     use crate::cluster::tests::status;
@@ -188,7 +188,7 @@ mod tests {
         NodeReport {
             id: Some(id),
             voter: Some(true),
-            status: Ok(status(id, raft_rpc::Role::Follower, 5, Some(1))),
+            status: Ok(status(id, kv_types::Role::Follower, 5, Some(1))),
             release: Some(release.to_owned()),
             levels: Some(1..=newest),
             ..NodeReport::unreachable(&format!("h:333{id}"), "")
@@ -267,7 +267,7 @@ mod tests {
     fn disconnected_member_blocks_a_level() {
         let peer = |id, connected| PeerStatus { id, connected, changes: 1 };
         let peers = vec![peer(2, true), peer(3, false)];
-        let leader = NodeStatus { peers, ..status(1, raft_rpc::Role::Leader, 5, Some(1)) };
+        let leader = NodeStatus { peers, ..status(1, kv_types::Role::Leader, 5, Some(1)) };
         let nodes = [node(1, "0.2.0", 2), node(2, "0.2.0", 2), node(3, "0.2.0", 2)];
         let (_, blocked) = next_level(1, &nodes, Some(&leader));
         let reason = "not connected to the leader, node 1".to_owned();

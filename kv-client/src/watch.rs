@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use futures::Stream;
 use futures::future::BoxFuture;
-use raft_rpc::{Change, KeyRange, KeyValue, Response, WatchRequest, WireError};
+use kv_types::{Change, KeyRange, KeyValue, Response, WatchRequest, WireError};
 
 use crate::client::Client;
 use crate::error::{Effect, Error, ErrorKind, Result};

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared, WeakShared};
+use kv_types::{Response, WatchRequest};
 use parking_lot::Mutex;
-use raft_rpc::{Response, WatchRequest};
 
 use crate::error::Result;
 

@@ -23,10 +23,10 @@
 use std::{collections::BTreeMap, fmt, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use kv_client::Client;
+use kv_net::{Connector, TcpConnector};
 use kv_state::level::Level;
 use lsm_store::vfs::{RealVfs, Vfs};
 use raft_core::{NodeId, NodeInfo};
-use raft_rpc::{Connector, TcpConnector};
 use tokio::sync::watch;
 
 use crate::{

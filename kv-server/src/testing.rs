@@ -38,9 +38,9 @@ use futures::{
     future::{BoxFuture, join_all, try_join_all},
 };
 use kv_client::Client;
+use kv_net::{Connector, Io, TcpConnector};
 use kv_state::level::Level;
 use parking_lot::Mutex;
-use raft_rpc::{Connector, Io, TcpConnector};
 use tempfile::TempDir;
 use tokio::{io::copy_bidirectional, runtime::Builder, sync::watch, time::timeout};
 

@@ -16,8 +16,9 @@
 //! encoded exactly as in that release.
 
 use bytes::{Buf as _, BufMut as _};
+use kv_types::{Levels, UNNAMED_RELEASE, Versions};
 
-use crate::{HandshakeError, Levels, UNNAMED_RELEASE, Versions};
+use crate::HandshakeError;
 
 const VERSIONS: u16 = 1;
 const RELEASE: u16 = 2;

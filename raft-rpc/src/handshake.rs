@@ -19,6 +19,9 @@
 use std::{fmt, io, time::Duration};
 
 use bytes::{Buf, BufMut as _};
+use kv_net::Io;
+pub use kv_net::Port;
+use kv_types::{Levels, Versions};
 use raft_core::NodeId;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -26,7 +29,7 @@ use tokio::{
 };
 
 use crate::{
-    Io, Levels, NoCommonVersion, Program, Refusal, Refused, Versions,
+    NoCommonVersion, Program, Refusal, Refused,
     extension::{EXTENSION_BYTES_MAX, Extension},
 };
 
@@ -119,24 +122,6 @@ impl fmt::Display for Purpose {
             Self::Client => "client",
             Self::Discovery => "discovery",
             Self::Repair => "repair",
-        })
-    }
-}
-
-/// The two listeners of a node.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Port {
-    /// For other nodes.
-    Peer,
-    /// For clients.
-    Client,
-}
-
-impl fmt::Display for Port {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Peer => "peer port",
-            Self::Client => "client port",
         })
     }
 }

@@ -4,10 +4,9 @@
 //! * [`ClientCodec`] and [`ServerCodec`]: framing and serialization.
 //! * [`handshake`]: the exchange of `Hello` messages that opens every connection and negotiates its protocol version.
 //! * [`Since`]: the protocol version that introduced each message. Unsupported messages are never sent.
-//! * [`Connector`]: the client side of a connection.
+//! * [`connect_client`] and its siblings: the client side of a connection, over any [`Connector`].
 //! * [`serve()`]: the request loop of the server side.
 //! * [`Link`]: a reconnecting connection to one peer.
-//! * [`gather`]: write coalescing for HTTP/2 connections.
 //!
 //! This crate's `PROTOCOL.md` specifies the wire format. The crate does not interpret requests.
 //!
@@ -51,7 +50,6 @@
 
 #![deny(clippy::indexing_slicing)]
 
-mod buffers;
 mod codec;
 #[cfg(feature = "etcd")]
 pub mod etcd;
@@ -61,21 +59,21 @@ mod kv;
 mod link;
 mod peer;
 mod refusal;
-mod request_memory;
 mod serve;
 mod since;
-#[cfg(feature = "tls")]
-pub mod tls;
 mod transport;
-mod write_coalescing;
 
 pub use codec::*;
 pub use handshake::{
     ClusterId, HELLO_BYTES_MAX, HELLO_TIMEOUT, HandshakeError, Hello, Port, Purpose, StorageId,
 };
 pub use kv::*;
-#[doc(hidden)]
-pub use kv_types::health;
+#[cfg(feature = "tls")]
+pub use kv_net::tls;
+pub use kv_net::{
+    ByteStream, Connector, Gathered, InProcessConnector, InProcessListener, Io, RequestMemory,
+    Reservation, TcpConnector, Turns, UNIX_ADDRESS, first_success, gather, tcp_io, widen_backlog,
+};
 pub use kv_types::{
     ANONYMOUS, AccessBackup, AccessChange, AccessReport, AdminRequest, AdminResponse,
     BCRYPT_COST_MAX, CLIENT_FRAME_BYTES, Change, ChangeLog, Check, Compare, CompareKeys, Condition,
@@ -100,7 +98,5 @@ pub use link::*;
 pub use peer::*;
 pub use raft_core::NodeId;
 pub use refusal::*;
-pub use request_memory::{RequestMemory, Reservation};
 pub use serve::{AnswerDelay, DELIVER_ANSWER_DELAY, serve, serve_with_delay};
 pub use transport::*;
-pub use write_coalescing::{Gathered, Turns, gather};

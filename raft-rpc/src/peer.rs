@@ -1,13 +1,12 @@
 //! The services between nodes: consensus messages, forwarded writes, and snapshots.
 
 use bytes::Bytes;
-use raft_core::Envelope;
-use serde::{Deserialize, Serialize};
-
-use crate::{
+use kv_types::{
     AdminRequest, RepairRequest, RepairResponse, Response, SnapshotAsk, SnapshotPart,
     SnapshotRefusal, WireError,
 };
+use raft_core::Envelope;
+use serde::{Deserialize, Serialize};
 
 /// Consensus messages (handshake purpose `Raft`).
 #[tarpc::service]

@@ -2,7 +2,10 @@
 
 use std::fmt;
 
-use crate::{ClusterId, Port, Purpose, StorageId, Versions};
+use kv_net::Port;
+use kv_types::Versions;
+
+use crate::{ClusterId, Purpose, StorageId};
 
 /// The reason for refusing a connection. The codes on the wire never change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]

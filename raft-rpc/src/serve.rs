@@ -29,10 +29,11 @@ use std::{
 
 use bytes::BytesMut;
 use futures::{Sink as _, Stream as _, StreamExt as _, stream::FuturesUnordered};
+use kv_types::Since;
 use serde::{Serialize, de::DeserializeOwned};
 use tarpc::{ClientMessage, RequestName, Response as RpcResponse, ServerError, server::Serve};
 
-use crate::{FrameError, ServerTransport, Since};
+use crate::{FrameError, ServerTransport};
 
 /// The limits on delaying responses. The client's window must be larger than `count`, and its
 /// timeout longer than `time`.

@@ -1,11 +1,12 @@
 //! The protocol version of each service call. See [`Since`].
 
-use kv_types::since::newest;
+use kv_types::{
+    Response, Since, SnapshotAsk, SnapshotPart, SnapshotRefusal, WireError, since::newest,
+};
 
 use crate::{
     ForwardRequest, ForwardResponse, KvRequest, KvResponse, PeerRequest, PeerResponse,
-    RepairsRequest, RepairsResponse, Response, Since, SnapshotAsk, SnapshotPart, SnapshotRefusal,
-    SnapshotsRequest, SnapshotsResponse, WireError,
+    RepairsRequest, RepairsResponse, SnapshotsRequest, SnapshotsResponse,
 };
 
 impl Since for KvRequest {
@@ -129,11 +130,12 @@ fn translate(responses: &mut [Result<Response, WireError>], version: u16) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::{
+    use kv_types::{
         Growing, Nested, Request, TimedRequest, Transaction, TransactionOperation, Update,
         WriteOperation, WriteRequest,
     };
+
+    use super::*;
 
     #[test]
     fn a_batch_needs_the_version_of_its_newest_request() {

@@ -29,29 +29,45 @@ const LONG_FILES: [(&str, usize); 1] = [
 ];
 
 /// The workspace's crates from the bottom up, each with those that it may depend on. Dev-dependencies are exempt.
-const ARROWS: [(&str, &[&str]); 13] = [
+const ARROWS: [(&str, &[&str]); 14] = [
     ("raft-core", &[]),
     ("lsm-store", &[]),
     ("crates/kv-units", &[]),
     ("crates/kv-types", &["raft-core"]),
-    ("crates/etcd-wire", &["kv-types"]),
-    ("raft-rpc", &["etcd-wire", "kv-types", "raft-core"]),
-    ("kv-client", &["kv-units", "raft-rpc"]),
+    ("crates/kv-net", &["raft-core"]),
+    ("crates/etcd-wire", &["kv-net", "kv-types"]),
+    ("raft-rpc", &["etcd-wire", "kv-net", "kv-types", "raft-core"]),
+    ("kv-client", &["etcd-wire", "kv-net", "kv-types", "kv-units", "raft-core", "raft-rpc"]),
     ("crates/kv-state", &["kv-types", "lsm-store", "raft-core"]),
     ("crates/kv-replica", &["kv-state", "kv-types", "lsm-store", "raft-core"]),
     (
         "crates/kv-node",
-        &["kv-replica", "kv-state", "kv-units", "lsm-store", "raft-core", "raft-rpc"],
+        &[
+            "kv-net",
+            "kv-replica",
+            "kv-state",
+            "kv-types",
+            "kv-units",
+            "lsm-store",
+            "raft-core",
+            "raft-rpc",
+        ],
     ),
-    ("crates/etcd-gateway", &["etcd-wire", "kv-node", "kv-state", "raft-core", "raft-rpc"]),
+    (
+        "crates/etcd-gateway",
+        &["etcd-wire", "kv-net", "kv-node", "kv-state", "kv-types", "raft-core"],
+    ),
     (
         "kv-server",
         &[
             "etcd-gateway",
+            "etcd-wire",
             "kv-client",
+            "kv-net",
             "kv-node",
             "kv-replica",
             "kv-state",
+            "kv-types",
             "kv-units",
             "lsm-store",
             "raft-core",

@@ -15,7 +15,7 @@ use kv_state::{
     access::Need,
     jobs::{Answer, Applied},
 };
-use raft_rpc::{
+use kv_types::{
     Consistency, GetRequest, Request, Response, TransactionResult, WireError, WriteOperation,
     WriteRequest,
 };

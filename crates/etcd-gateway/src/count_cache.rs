@@ -6,8 +6,8 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use kv_types::{KeyRange, KeyValue};
 use parking_lot::Mutex;
-use raft_rpc::{KeyRange, KeyValue};
 
 /// The maximum number of concurrent listings whose counts are cached.
 const COUNTS_MAX: usize = 1_000;

@@ -8,7 +8,7 @@ use std::{
 
 use kv_node::service::refusal;
 use kv_state::{is_response_lost, response_size::RESPONSE};
-use raft_rpc::{Response, WireError};
+use kv_types::{Response, WireError};
 use tonic::{Code, Status};
 
 /// The setting for the memory budget.

@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 use hyper::{Request, Response, body::Incoming, header::CONTENT_TYPE};
 use kv_node::service::{Protocol, RpcMetrics, Service};
-use raft_rpc::Login;
+use kv_types::Login;
 use tonic::{Code, Status};
 
 use self::{

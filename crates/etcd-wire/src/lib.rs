@@ -4,12 +4,15 @@
 //! * [`bolt`] reads and writes the files of `etcdctl snapshot`, and [`records`] the rows in them.
 //! * [`backend`] reads the history, leases and users of such a file, and [`member`] a data directory.
 //! * [`auth`] converts users and roles to and from etcd's.
+//! * `client` calls a running etcd.
 
 #![deny(clippy::indexing_slicing)]
 
 pub mod auth;
 pub mod backend;
 pub mod bolt;
+#[cfg(feature = "client")]
+pub mod client;
 mod frame;
 mod json;
 pub mod member;

@@ -8,12 +8,14 @@ use std::{
 };
 
 use crossbeam_channel::Receiver;
+use kv_net::Connector;
 use kv_replica::{OpenError, Parts, Progress, Repairer, StartReport, roll_call::RollCall};
 use kv_state::level::Level;
+use kv_types::AdminRequest;
 use lsm_store::{Executor, vfs::Vfs};
 use parking_lot::Mutex;
 use raft_core::MembershipError;
-use raft_rpc::{AdminRequest, ClusterId, Connector, Hello, Purpose, StorageId};
+use raft_rpc::{ClusterId, Hello, Purpose, StorageId};
 use tokio::{
     runtime::Handle,
     sync::{mpsc, watch},

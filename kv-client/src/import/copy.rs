@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use kv_types::{Change, Import, LEASE_HOLD, Response, WriteOperation};
 use parking_lot::Mutex;
-use raft_rpc::{Change, Import, LEASE_HOLD, Response, WriteOperation};
 use tokio::task::AbortHandle;
 
 use super::ImportError;

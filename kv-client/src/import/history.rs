@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use futures::StreamExt as _;
 use futures::future::try_join_all;
-use raft_rpc::{Change, ChangeLog, KeyValue};
+use kv_types::{Change, ChangeLog, KeyValue};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 

@@ -11,7 +11,7 @@ mod history;
 use std::io;
 use std::sync::Arc;
 
-use raft_rpc::{AccessBackup, AccessChange, ChangeLog, RestoreMode, WriteOperation};
+use kv_types::{AccessBackup, AccessChange, ChangeLog, RestoreMode, WriteOperation};
 
 pub(crate) use self::copy::Copy;
 #[cfg(feature = "cli")]

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use raft_rpc::{AdminRequest, AdminResponse, LeaseStatus, Response};
+use kv_types::{AdminRequest, AdminResponse, LeaseStatus, Response};
 
 use crate::operation::mismatch;
 use crate::{Client, Effect, ErrorKind, Result};

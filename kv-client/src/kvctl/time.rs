@@ -120,7 +120,7 @@ fn date_and_time(text: &str, today: NaiveDate) -> Option<NaiveDateTime> {
 }
 
 fn utc(time: SystemTime) -> DateTime<Utc> {
-    let unix_ms = i64::try_from(raft_rpc::unix_ms(time)).ok();
+    let unix_ms = i64::try_from(kv_types::unix_ms(time)).ok();
     unix_ms.and_then(DateTime::from_timestamp_millis).unwrap_or_default()
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use raft_rpc::{Condition, KeyRange, KeyValue, Response, TransactionOperation, WriteOperation};
+use kv_types::{Condition, KeyRange, KeyValue, Response, TransactionOperation, WriteOperation};
 
 use super::single::SingleWrite;
 use super::{Conditional, mismatch};
@@ -349,7 +349,7 @@ impl DeleteRange {
             .items
             .last()
             .filter(|_| page.next.is_some())
-            .and_then(|it| raft_rpc::only(&it.key).end);
+            .and_then(|it| kv_types::only(&it.key).end);
         let mut batch = self.clone();
         batch.range.end = next.clone().or(batch.range.end);
         Ok((batch.await?, next))

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use raft_rpc::{GetRequest, KeyValue, Request, Response};
+use kv_types::{GetRequest, KeyValue, Request, Response};
 
 use super::mismatch;
 use crate::client::Client;

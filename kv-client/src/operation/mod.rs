@@ -14,7 +14,7 @@ pub use get::{Get, GetWithRevision, ReadAt};
 pub use put::{ConditionalPut, Put, Written};
 pub use range::{Count, Counted, Cursor, Page, Range, RangeStream};
 
-use raft_rpc::{KeyValue, Response};
+use kv_types::{KeyValue, Response};
 
 use crate::error::{Effect, Error, ErrorKind, Result};
 

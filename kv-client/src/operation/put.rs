@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use raft_rpc::{
+use kv_types::{
     Condition, Growing, KeyValue, Response, TransactionOperation, Update, WriteOperation,
 };
 

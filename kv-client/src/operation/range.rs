@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::Stream;
 use futures::future::BoxFuture;
-use raft_rpc::{KeyRange, KeyValue, Projection, RangeRequest, Request, Response};
+use kv_types::{KeyRange, KeyValue, Projection, RangeRequest, Request, Response};
 
 use super::mismatch;
 use crate::client::Client;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_rpc::{
+use kv_types::{
     Check, Compare, CompareKeys, Condition, Relation, Response, Transaction, TransactionOperation,
     WriteOperation,
 };

@@ -31,7 +31,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_rpc::{
+use kv_types::{
     AdminRequest, Consistency, OLDEST_VERSION, Request, Response, Since as _, WireError,
     WriteOperation, WriteRequest,
 };
@@ -608,7 +608,7 @@ pub(crate) mod fake;
 
 #[cfg(test)]
 mod tests {
-    use raft_rpc::AdminResponse;
+    use kv_types::AdminResponse;
 
     use super::fake::Fake;
     use super::*;

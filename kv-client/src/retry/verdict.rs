@@ -1,6 +1,6 @@
 //! The error of a failed call: its kind, whether it may have taken effect, and what to do.
 
-use raft_rpc::WireError;
+use kv_types::WireError;
 
 use super::Call;
 use crate::error::{Effect, Error, ErrorKind, UNKNOWN_HINT};

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_types::{KeyValue, Response, WatchRequest};
 use parking_lot::Mutex;
-use raft_rpc::{KeyValue, Response, WatchRequest};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Notify, watch};

@@ -5,9 +5,9 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use raft_rpc::{
-    ConnectOptions, Connector, KvClient, NodeStatus, TcpConnector, connect_client, context_for,
-};
+use kv_net::{Connector, TcpConnector};
+use kv_types::NodeStatus;
+use raft_rpc::{ConnectOptions, KvClient, connect_client, context_for};
 use tokio::task::JoinHandle;
 
 /// The interval at which [`wait_until`] checks its condition. A status request costs a node about 50 µs.

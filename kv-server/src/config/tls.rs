@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
+use kv_net::Port;
 use kv_node::config::tls::PeerVerify;
-use raft_rpc::Port;
 
 use super::{ListenAddress, Scheme, TlsConfig, setting::Draft};
 

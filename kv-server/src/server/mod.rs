@@ -17,11 +17,11 @@ mod start;
 
 use std::{fmt, net::SocketAddr, sync::Arc, time::Duration};
 
+use kv_net::{Connector, InProcessConnector, TcpConnector};
 use kv_node::{base::lifecycle::Lifecycle, start::Node};
 use kv_replica::{Progress, StartReport};
 use kv_state::level::Level;
 use lsm_store::vfs::{RealVfs, Vfs};
-use raft_rpc::{Connector, InProcessConnector, TcpConnector};
 use tokio::{runtime::Runtime, sync::watch, task::JoinHandle};
 
 use self::listen::sockets::Sockets;

@@ -7,10 +7,8 @@ use kv_node::service::{
     ConnInfo, Format, Operation, Protocol, RequestContext, Service, overloaded,
 };
 use kv_state::{jobs::Answer, response_size::fit_frame};
-use raft_rpc::{
-    Growing, Kv, KvRequest, KvResponse, LoggedIn, Login, NodeDescription, NodeStatus, TimedRequest,
-    WireError,
-};
+use kv_types::{Growing, LoggedIn, Login, NodeDescription, NodeStatus, TimedRequest, WireError};
+use raft_rpc::{Kv, KvRequest, KvResponse};
 use tarpc::context::Context;
 
 /// One native connection. tarpc clones it for each request.

@@ -14,6 +14,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
+use kv_net::{Connector, InProcessConnector};
 use kv_node::{
     cluster::tls::NodeTls,
     config::server::FrameLimits,
@@ -25,7 +26,6 @@ use kv_replica::{
 };
 use lsm_store::vfs::{RealVfs, Vfs, create_dir_durable};
 use raft_core::NodeId;
-use raft_rpc::{Connector, InProcessConnector};
 use tokio::runtime::{self, Runtime};
 
 use crate::{

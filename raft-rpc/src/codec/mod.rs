@@ -30,16 +30,14 @@ use std::{
 };
 
 use bytes::{Buf as _, BufMut as _, BytesMut};
-use kv_types::{CLIENT_FRAME_BYTES, decode_budget};
+use kv_net::{Io, RequestMemory, Reservation, Room, buffers::rewind};
+use kv_types::{CLIENT_FRAME_BYTES, NEWEST_VERSION, Since, decode_budget};
 use serde::{Serialize, de::DeserializeOwned};
 use tarpc::{ClientMessage, Request as RpcRequest, Response as RpcResponse, ServerError};
 use tokio_util::codec::{Decoder, Encoder, Framed};
 
 use self::pacing::{PACING_SINCE, Paced};
-use crate::{
-    Io, KvRequest, KvResponse, NEWEST_VERSION, PeerRequest, PeerResponse, RequestMemory,
-    Reservation, Since, buffers::rewind, request_memory::Room,
-};
+use crate::{KvRequest, KvResponse, PeerRequest, PeerResponse};
 
 /// The largest frame on a peer port unless a single entry needs more, in bytes.
 pub const PEER_FRAME_BYTES: usize = 4 * 1024 * 1024;
@@ -540,7 +538,7 @@ impl postcard::ser_flavors::Flavor for BufferFlavor<'_> {
 
 #[cfg(test)]
 mod tests {
-    use crate::{AdminRequest, Request, TimedRequest};
+    use kv_types::{AdminRequest, Request, TimedRequest};
 
     use super::*;
 

@@ -35,13 +35,15 @@ use std::{
 };
 
 use futures::future::BoxFuture;
+use kv_net::{Connector, Io};
+use kv_types::{Levels, UNNAMED_RELEASE};
 use raft_core::{Envelope, Message, NodeId, Term};
 use tokio::sync::{Notify, mpsc, watch};
 
 use self::session::Session;
 use crate::{
-    ConnectError, ConnectOptions, Connector, Hello, Io, Levels, Purpose, Refusal, Refused,
-    UNNAMED_RELEASE, codec::pacing::Paced, transport::connect_unpaced,
+    ConnectError, ConnectOptions, Hello, Purpose, Refusal, Refused, codec::pacing::Paced,
+    transport::connect_unpaced,
 };
 
 /// Options for a [`Link`]. The defaults suit a local network.

@@ -9,6 +9,7 @@ use std::{
 
 use bytes::BytesMut;
 use futures::StreamExt as _;
+use kv_types::{NEWEST_VERSION, Since as _};
 use raft_core::Envelope;
 use tarpc::{ClientMessage, Request};
 use tokio::{
@@ -21,10 +22,7 @@ use super::{
     End, LinkOptions, LinkOwner,
     backlog::{Backlog, next_batch},
 };
-use crate::{
-    ClientCodec, NEWEST_VERSION, PeerRequest, PeerResponse, Since as _, codec::pacing::Paced,
-    context_for,
-};
+use crate::{ClientCodec, PeerRequest, PeerResponse, codec::pacing::Paced, context_for};
 
 /// The limit on a batch of several messages. The peer sees none of them until all have arrived.
 const BATCH_BYTES_MAX: usize = 256 << 10;

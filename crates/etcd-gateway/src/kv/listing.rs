@@ -3,9 +3,10 @@
 //! Listings that waited for memory while holding some could deadlock, so a listing first tries without waiting. If that
 //! fails, it releases its reservation and restarts as the only listing that may wait.
 
+use kv_net::Reservation;
 use kv_node::service::{Charge, MemoryBudget, MemoryUse, Op, overloaded};
 use kv_state::response_size::RESPONSE;
-use raft_rpc::{Request, Reservation, Response, WireError};
+use kv_types::{Request, Response, WireError};
 use tokio::time::timeout;
 
 use crate::{

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use etcd_wire::messages::{self, SortOrder, SortTarget};
 use kv_node::service::Charge;
 use kv_state::successor;
-use raft_rpc::{
+use kv_types::{
     Consistency, GetRequest, KeyRange, KeyValue, Projection, RangeRequest, Request, Response,
 };
 

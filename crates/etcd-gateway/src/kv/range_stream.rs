@@ -6,7 +6,7 @@
 use etcd_wire::messages::{self, RangeResponse, RangeStreamResponse, SortTarget};
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use kv_state::successor;
-use raft_rpc::{Consistency, Projection, RangeRequest, Request, Response};
+use kv_types::{Consistency, Projection, RangeRequest, Request, Response};
 use tonic::Status;
 
 use crate::{

@@ -10,7 +10,7 @@
 use etcd_wire::messages::{
     CompareResult, CompareTarget, Operand, Operation, PutRequest, RequestOp, TxnRequest,
 };
-use raft_rpc::{Condition, Nested, Response, TransactionResult};
+use kv_types::{Condition, Nested, Response, TransactionResult};
 
 /// Returns the put and its condition, if that is all that a transaction does.
 pub(crate) fn as_conditional_put(request: &TxnRequest) -> Option<(&PutRequest, Condition)> {

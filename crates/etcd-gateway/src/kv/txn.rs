@@ -9,7 +9,7 @@ use etcd_wire::messages::{
 };
 use kv_node::service::{Charge, Op};
 use kv_state::matches;
-use raft_rpc::{
+use kv_types::{
     Check, Compare, CompareKeys, KeyRange, Nested, OrderedOperation, OrderedRead,
     OrderedTransaction, Projection, Relation, Request, Response, TransactionResult, WireError,
     WriteOperation, WriteRequest,

@@ -6,7 +6,7 @@ use etcd_wire::messages::{
 };
 use kv_node::service::Charge;
 use kv_state::access::Need;
-use raft_rpc::{
+use kv_types::{
     Condition, Growing, KeyValue, Request, Response, Update, WriteOperation, WriteRequest,
 };
 use tonic::Status;

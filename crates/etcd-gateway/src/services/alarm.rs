@@ -5,7 +5,7 @@
 
 use etcd_wire::messages::{AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
 use kv_state::access::Need;
-use raft_rpc::{AccessChange, AlarmKind, ClusterAlarm, WriteOperation};
+use kv_types::{AccessChange, AlarmKind, ClusterAlarm, WriteOperation};
 
 use crate::{
     caller::Caller,

@@ -18,7 +18,7 @@ use kv_state::{
     access::{Need, Rules},
     level::Level,
 };
-use raft_rpc::{
+use kv_types::{
     AccessChange, AccessReport, AdminRequest, KeyRange, LOCKED_HASH, Login, OPERATOR, Permission,
     READER, ROOT, Request, RoleReport, Secret, UserReport, WireError, WriteOperation, bcrypt_cost,
 };

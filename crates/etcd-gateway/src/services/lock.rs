@@ -11,7 +11,7 @@ use etcd_wire::messages::{
 };
 use futures::{Stream, TryStreamExt as _, stream};
 use kv_node::service::Charge;
-use raft_rpc::{
+use kv_types::{
     Change, Check, Compare, CompareKeys, Condition, KeyRange, KeyValue, Relation, Response,
     Transaction, TransactionOperation, WatchRequest, WireError, WriteOperation, only,
 };

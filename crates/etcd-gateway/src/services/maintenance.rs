@@ -11,7 +11,7 @@ use kv_state::{
     access::{Need, Rules},
     successor,
 };
-use raft_rpc::{AdminRequest, AdminResponse, KeyRange, Projection, Request, Response, WireError};
+use kv_types::{AdminRequest, AdminResponse, KeyRange, Projection, Request, Response, WireError};
 use tonic::Code;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -138,13 +138,13 @@ impl Caller {
     async fn hash_at(&self, revision: u64) -> GrpcResult<u32> {
         let mut hash = Xxh3::new();
         let range = KeyRange { start: bytes::Bytes::new(), end: None };
-        let mut range_request = raft_rpc::RangeRequest {
+        let mut range_request = kv_types::RangeRequest {
             range,
             limit: None,
             reverse: false,
             projection: Projection::KeyValues,
             revision: Some(revision),
-            consistency: raft_rpc::Consistency::AtLeast(revision),
+            consistency: kv_types::Consistency::AtLeast(revision),
         };
         loop {
             let response = self.call(Request::Range(range_request.clone())).await?;

@@ -15,8 +15,8 @@ use etcd_wire::{
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use kv_node::service::ETCD_VERSION;
 use kv_state::Export;
+use kv_types::{AccessBackup, AdminRequest, Request, unix_ms};
 use prost::Message;
-use raft_rpc::{AccessBackup, AdminRequest, Request, unix_ms};
 use tokio::sync::mpsc;
 use tonic::Status;
 

@@ -20,9 +20,9 @@ use hyper::{
     body::{Frame, Incoming},
     header::{CONTENT_TYPE, HeaderName, HeaderValue},
 };
+use kv_net::Reservation;
 use kv_node::service::Operation;
 use prost::Message;
-use raft_rpc::Reservation;
 use tokio::time::Instant;
 use tonic::{Code, Status, body::Body};
 

@@ -10,7 +10,7 @@ use hyper::{
     body::{Frame, Incoming},
     header::{CONTENT_TYPE, HeaderValue, ORIGIN},
 };
-use raft_rpc::Reservation;
+use kv_net::Reservation;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Deserializer, json};
 use tonic::{Code, Status, body::Body};

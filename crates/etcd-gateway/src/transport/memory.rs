@@ -6,8 +6,8 @@ use std::sync::{
 };
 
 use futures::{Stream, StreamExt as _, stream};
+use kv_net::Reservation;
 use kv_node::service::{Account, Charge, ConnInfo, MemoryBudget, MemoryUse, RpcCall};
-use raft_rpc::Reservation;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, watch},
     time::timeout,

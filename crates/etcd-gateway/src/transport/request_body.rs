@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
+use kv_net::Reservation;
 use kv_node::service::MemoryUse;
-use raft_rpc::Reservation;
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 

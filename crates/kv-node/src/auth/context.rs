@@ -7,7 +7,7 @@ use kv_state::{
     access::{self, Access, Author, Keys, LiveAccess, NOBODY, Need, Rules, SUPERUSER, UserId},
     command,
 };
-use raft_rpc::{AdminRequest, KeyRange, Permission, Redacted, TokenId, WireError};
+use kv_types::{AdminRequest, KeyRange, Permission, Redacted, TokenId, WireError};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::refusal;
@@ -91,16 +91,16 @@ impl Principal {
 
     pub(crate) fn name(&self) -> &str {
         match self {
-            Self::Anonymous => raft_rpc::ANONYMOUS,
+            Self::Anonymous => kv_types::ANONYMOUS,
             Self::User { name, .. } | Self::Unregistered(name) => name,
-            Self::Superuser => raft_rpc::ROOT,
+            Self::Superuser => kv_types::ROOT,
         }
     }
 }
 
 impl fmt::Display for Principal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&raft_rpc::show_name(self.name()))
+        f.write_str(&kv_types::show_name(self.name()))
     }
 }
 

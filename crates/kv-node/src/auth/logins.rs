@@ -11,10 +11,10 @@ use kv_state::{
     access::{Access, Need, Rules, SUPERUSER},
     level::Level,
 };
-use parking_lot::Mutex;
-use raft_rpc::{
+use kv_types::{
     AccessChange, BCRYPT_COST_MAX, LoggedIn, Login, Secret, TokenId, WireError, bcrypt_cost,
 };
+use parking_lot::Mutex;
 use tokio::{sync::Semaphore, time::timeout};
 
 use super::{

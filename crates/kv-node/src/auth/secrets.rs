@@ -10,7 +10,7 @@
 
 use argon2::{Algorithm, Argon2, Params, Version};
 use base64::{Engine as _, prelude::BASE64_STANDARD_NO_PAD as BASE64};
-use raft_rpc::{BCRYPT_COST_MAX, Redacted, bcrypt_cost};
+use kv_types::{BCRYPT_COST_MAX, Redacted, bcrypt_cost};
 use ring::{digest, hmac, rand::SecureRandom as _};
 
 const PASSWORD: &str = "$argon2id$v=19$m=19456,t=2,p=1$";

@@ -6,8 +6,8 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use kv_state::access::EXTENSIONS_MAX;
+use kv_types::TokenId;
 use parking_lot::Mutex;
-use raft_rpc::TokenId;
 use tokio::sync::Notify;
 
 use super::tokens::SKEW;

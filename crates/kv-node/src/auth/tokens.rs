@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
 use kv_state::access::UserId;
-use raft_rpc::TokenId;
+use kv_types::TokenId;
 use ring::hmac;
 
 /// The tolerated clock skew between nodes.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kv_state::{StateReader, command};
-use raft_rpc::{GetRequest, WireError, WriteRequest};
+use kv_types::{GetRequest, WireError, WriteRequest};
 
 use super::{AuthContext, Principal};
 use crate::base::read_request::ReadRequest;

@@ -17,8 +17,8 @@ use std::{
 };
 
 use bytes::Bytes;
+use kv_net::{Io, RequestMemory, Reservation};
 use parking_lot::Mutex;
-use raft_rpc::{Io, RequestMemory, Reservation};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     sync::Notify,

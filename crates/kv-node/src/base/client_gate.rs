@@ -1,7 +1,7 @@
 //! [`ClientGate`]: keeps clients off a node whose cluster may still have to import etcd's data.
 
+use kv_types::EtcdImport;
 use parking_lot::Mutex;
-use raft_rpc::EtcdImport;
 use tokio::sync::watch;
 
 use crate::config::operations::OperationsConfig;

@@ -5,7 +5,8 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use raft_rpc::{RequestMemory, Reservation, WireError};
+use kv_net::{RequestMemory, Reservation};
+use kv_types::WireError;
 use tokio::sync::{Mutex, MutexGuard};
 
 /// The budget is at most this fraction of the memory that the process may use; the engine and the log need the rest.

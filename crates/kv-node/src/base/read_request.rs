@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_state::HistoryPin;
-use raft_rpc::{Consistency, GetRequest, OrderedTransaction, RangeRequest, WatchRequest};
+use kv_types::{Consistency, GetRequest, OrderedTransaction, RangeRequest, WatchRequest};
 
 /// A read of the applied state.
 #[derive(Clone, Debug)]

@@ -2,8 +2,9 @@
 
 use kv_replica::{PeerPins, PeerRefused};
 use kv_state::level::Level;
+use kv_types::Levels;
 use raft_core::NodeId;
-use raft_rpc::{Hello, Levels, Refusal, Refused};
+use raft_rpc::{Hello, Refusal, Refused};
 
 use super::ClusterHandle;
 
@@ -68,7 +69,8 @@ fn check_level(node: NodeId, theirs: &Hello, in_force: Level) -> Result<(), Refu
 #[cfg(test)]
 mod tests {
     use kv_state::level;
-    use raft_rpc::{ClusterId, Purpose, StorageId, Versions};
+    use kv_types::Versions;
+    use raft_rpc::{ClusterId, Purpose, StorageId};
 
     use super::*;
 

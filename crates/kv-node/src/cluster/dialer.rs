@@ -2,11 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
+use kv_net::Connector;
+use kv_types::{AdminRequest, Response, Since as _};
 use raft_core::NodeId;
-use raft_rpc::{
-    AdminRequest, ConnectOptions, Connection, Connector, Hello, Response, Since as _,
-    connect_forward, context_for,
-};
+use raft_rpc::{ConnectOptions, Connection, Hello, connect_forward, context_for};
 use tokio::{sync::Semaphore, time::timeout};
 
 const TIMEOUT_MS: u32 = 1_200;

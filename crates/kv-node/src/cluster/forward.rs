@@ -17,12 +17,14 @@ use std::{
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream::FuturesUnordered};
+use kv_net::Connector;
 use kv_replica::Answer;
 use kv_state::Footprint;
+use kv_types::{AdminRequest, CLIENT_FRAME_BYTES, WireError, first_release};
 use raft_core::NodeId;
 use raft_rpc::{
-    AdminRequest, CLIENT_FRAME_BYTES, ConnectOptions, Connection, Connector, ForwardClient,
-    ForwardedCommand, FrameError, Purpose, WireError, connect_forward, context_for, first_release,
+    ConnectOptions, Connection, ForwardClient, ForwardedCommand, FrameError, Purpose,
+    connect_forward, context_for,
 };
 use tarpc::client::RpcError;
 use tokio::sync::mpsc;

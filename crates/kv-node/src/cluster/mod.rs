@@ -11,9 +11,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use kv_replica::{main_address, peer_addresses, url_address};
 use kv_state::level;
+use kv_types::{AdminRequest, Levels, Response};
 use parking_lot::Mutex;
 use raft_core::{Membership, NodeId};
-use raft_rpc::{AdminRequest, ConnectError, Connection, Hello, Levels, Purpose, Response};
+use raft_rpc::{ConnectError, Connection, Hello, Purpose};
 use tokio::sync::watch;
 
 use self::{

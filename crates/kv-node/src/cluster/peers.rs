@@ -13,9 +13,10 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use kv_net::Connector;
 use kv_replica::{InForce, PeerProgram};
 use raft_core::{LogIndex, Membership, NodeId};
-use raft_rpc::{Connector, Link, LinkOptions, LinkOwner, LinkStatus, LinkTask, Refusal};
+use raft_rpc::{Link, LinkOptions, LinkOwner, LinkStatus, LinkTask, Refusal};
 use tokio::runtime::Handle;
 
 use crate::{

@@ -28,7 +28,7 @@ pub struct OperationsConfig {
     pub holds_clients: bool,
     /// The etcd database that `kv-server etcd` has found in the data directory.
     #[doc(hidden)]
-    pub etcd_import: Option<raft_rpc::EtcdImport>,
+    pub etcd_import: Option<kv_types::EtcdImport>,
     /// Whether the etcd API is also served as JSON over HTTP.
     pub etcd_json: bool,
     /// The origins of the web pages that may use the JSON API, or `*` for all.

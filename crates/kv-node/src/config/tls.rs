@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use raft_rpc::{
+use kv_net::{
     Port,
     tls::{Protocols, Version},
 };
@@ -76,7 +76,7 @@ impl Default for TlsConfig {
             ca: PathBuf::new(),
             required: false,
             client_cert: false,
-            grace: raft_rpc::tls::GRACE,
+            grace: kv_net::tls::GRACE,
             crl: PathBuf::new(),
             allowed_cn: Vec::new(),
             allowed_hosts: Vec::new(),

@@ -1,8 +1,8 @@
 //! The leader's decision on a node that asks to be added.
 
 use kv_replica::{peer_addresses, url_address};
+use kv_types::{Growing, MemberChange, NewMember};
 use raft_core::{Membership, NodeId};
-use raft_rpc::{Growing, MemberChange, NewMember};
 
 use super::message::Application;
 

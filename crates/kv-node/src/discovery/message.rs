@@ -3,8 +3,8 @@
 use std::io;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use kv_net::Io;
 use raft_core::{LogIndex, Membership, NodeId, codec};
-use raft_rpc::Io;
 use ring::digest::{SHA256, digest};
 use serde::{
     Deserialize, Deserializer, Serialize, Serializer, de::DeserializeOwned, de::Error as _,

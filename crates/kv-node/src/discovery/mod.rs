@@ -22,6 +22,7 @@ use std::{
 };
 
 use futures::future::join_all;
+use kv_net::{Connector, Io, Port, first_success};
 use kv_replica::{
     Directory, IMPORTING_FILE, LOG_DIR, OpenError, Progress, Seat, Vacancy, check_name, url_address,
 };
@@ -29,9 +30,7 @@ use kv_state::identity::IDENTITY_FILE;
 use lsm_store::vfs::Vfs;
 use parking_lot::Mutex;
 use raft_core::{LogIndex, Membership, NodeId, NodeInfo};
-use raft_rpc::{
-    Connector, HandshakeError, Hello, Io, Port, Purpose, Refusal, Refused, first_success, handshake,
-};
+use raft_rpc::{HandshakeError, Hello, Purpose, Refusal, Refused, handshake};
 use tokio::{
     net::lookup_host,
     time::{sleep, timeout},

@@ -21,8 +21,8 @@ use kv_state::{
     jobs::Answer,
     level::{self, Level},
 };
+use kv_types::{AdminRequest, Consistency, WireError};
 use raft_core::{LogIndex, NodeId};
-use raft_rpc::{AdminRequest, Consistency, WireError};
 use tokio::time::timeout;
 
 use super::{bootstrap, preflight::Preflight};

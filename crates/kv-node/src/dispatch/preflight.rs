@@ -14,7 +14,7 @@ use std::{
 use bytes::Bytes;
 use kv_replica::Proposal;
 use kv_state::{Budget, Footprint, StateReader};
-use raft_rpc::WireError;
+use kv_types::WireError;
 use tokio::{
     sync::Semaphore,
     time::{sleep, timeout_at},

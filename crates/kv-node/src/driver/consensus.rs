@@ -28,10 +28,10 @@ use kv_replica::{
     pipeline::HeldWrites,
 };
 use kv_state::level::{self, Level};
+use kv_types::{AdminRequest, AdminResponse, MemberChange, Response, WireError};
 use raft_core::{
     Envelope, LogIndex, MembershipChange, Message, Micros, NodeId, RoleKind, SnapshotMeta,
 };
-use raft_rpc::{AdminRequest, AdminResponse, MemberChange, Response, WireError};
 use tokio::sync::oneshot;
 
 use crate::{

@@ -7,13 +7,12 @@ use std::{
 };
 
 use crossbeam_channel::RecvTimeoutError;
+use kv_net::Connector;
 use kv_replica::{NoResponse, RepairPeers, RepairSource, Repairer};
 use kv_state::level::Level;
+use kv_types::{RepairRequest, RepairResponse};
 use raft_core::NodeId;
-use raft_rpc::{
-    ConnectOptions, Connector, Purpose, RepairRequest, RepairResponse, Repairs, RepairsClient,
-    connect_repairs, context_for,
-};
+use raft_rpc::{ConnectOptions, Purpose, Repairs, RepairsClient, connect_repairs, context_for};
 use tarpc::context::Context;
 use tokio::{runtime::Handle, sync::oneshot, task::spawn_blocking};
 

@@ -5,13 +5,14 @@
 use std::{collections::BTreeMap, convert::Infallible, io, sync::Arc, time::Duration};
 
 use crossbeam_channel::{Receiver, Sender};
+use kv_net::{Connector, Io, first_success};
 use kv_replica::{
     Consensus, PeerPins,
     roll_call::{CallOutcome, Marks, RollCall},
 };
 use kv_state::level::Level;
 use raft_core::{Envelope, Micros, NodeId};
-use raft_rpc::{Connector, Hello, Io, LinkStatus, Purpose, first_success, handshake};
+use raft_rpc::{Hello, LinkStatus, Purpose, handshake};
 use tokio::{
     runtime::Handle,
     sync::watch,

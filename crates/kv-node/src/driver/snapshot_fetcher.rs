@@ -5,12 +5,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use kv_net::Connector;
 use kv_replica::snapshot::{SnapshotAnswer, SnapshotQuestion};
+use kv_types::{SnapshotAsk, SnapshotPart};
 use raft_core::NodeId;
-use raft_rpc::{
-    ConnectOptions, Connector, Purpose, SnapshotAsk, SnapshotPart, SnapshotsClient,
-    connect_snapshots, context_for,
-};
+use raft_rpc::{ConnectOptions, Purpose, SnapshotsClient, connect_snapshots, context_for};
 use tokio::sync::mpsc;
 
 use crate::{base::inbox::Inbox, cluster::ClusterHandle, driver::snapshots::SnapshotWork};

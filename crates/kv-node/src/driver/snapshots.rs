@@ -21,9 +21,10 @@ use kv_replica::{
     ApplyJob, ConsensusInput, SnapshotJob, SnapshotNews,
     snapshot::{Received, SnapshotAnswer, SnapshotQuestion, SnapshotReceiver, SnapshotSource},
 };
+use kv_types::{SnapshotAsk, SnapshotPart, SnapshotRefusal};
 use parking_lot::Mutex;
 use raft_core::{FetchId, NodeId};
-use raft_rpc::{SnapshotAsk, SnapshotPart, SnapshotRefusal, Snapshots};
+use raft_rpc::Snapshots;
 use tarpc::context::Context;
 use tokio::sync::{mpsc, oneshot};
 

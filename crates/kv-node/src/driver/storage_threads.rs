@@ -16,7 +16,7 @@ use kv_replica::{
     LogWriter, SpaceWatch,
 };
 use kv_state::HistoryPin;
-use raft_rpc::ROOT;
+use kv_types::ROOT;
 
 use crate::{
     auth::Auth,

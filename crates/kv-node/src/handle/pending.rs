@@ -20,8 +20,8 @@ use std::{
 
 use kv_replica::Answer;
 use kv_state::{Withheld, response_size::memory_bytes};
+use kv_types::WireError;
 use parking_lot::Mutex;
-use raft_rpc::WireError;
 
 use crate::{
     auth::AuthContext,
@@ -324,7 +324,7 @@ impl Waiter {
 
 #[cfg(test)]
 mod tests {
-    use raft_rpc::Response;
+    use kv_types::Response;
 
     use super::*;
 

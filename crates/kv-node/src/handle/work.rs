@@ -6,8 +6,8 @@ use kv_replica::{
     ConsensusInput, Proposal, RepairReport, RepairStatus, ReplicaStatus,
     roll_call::{Call, CallOutcome, CallResponse},
 };
+use kv_types::{AdminRequest, WireError};
 use raft_core::{Envelope, LogIndex, NodeId, SnapshotMeta};
-use raft_rpc::{AdminRequest, WireError};
 use tokio::sync::oneshot;
 
 use super::pending::{ReadJob, Slot, Waiter};

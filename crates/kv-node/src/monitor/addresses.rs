@@ -11,8 +11,8 @@ use std::{
 };
 
 use futures::future::join_all;
+use kv_types::AdminRequest;
 use raft_core::NodeInfo;
-use raft_rpc::AdminRequest;
 use tokio::{net::UdpSocket, time::sleep};
 
 use crate::{cluster::peers::Peer, monitor::Monitor};

@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use kv_state::level::RELEASE;
-use raft_rpc::{
+use kv_types::{
     Consistency, GetRequest, Growing, Inspection, NodeDescription, NodeStatus, RESTORE_MARKER,
     Response, SelfReport, WireError,
 };
@@ -30,8 +30,8 @@ pub(crate) async fn describe(monitor: &Monitor) -> NodeDescription {
         leads_for_ms: monitor.consensus.leads_for_ms(),
         advice: monitor.telemetry.advice.load().to_vec(),
         settings: monitor.local.comparable.clone(),
-        unix_ms: raft_rpc::unix_ms(SystemTime::now()),
-        has_certificate: monitor.tls.as_ref().is_some_and(|tls| tls.serves(raft_rpc::Port::Client)),
+        unix_ms: kv_types::unix_ms(SystemTime::now()),
+        has_certificate: monitor.tls.as_ref().is_some_and(|tls| tls.serves(kv_net::Port::Client)),
         plain_peers,
         plain_clients,
         has_disk_space: monitor.has_disk_space(),

@@ -10,8 +10,8 @@ use kv_state::{
     command::{self, StateCheck},
     level::Level,
 };
+use kv_types::AdminRequest;
 use raft_core::Membership;
-use raft_rpc::AdminRequest;
 use tokio::{task::spawn_blocking, time::sleep};
 
 use crate::{

@@ -275,7 +275,7 @@ impl Exposition {
             "Oldest revision that can be read.",
             status.applied.oldest_revision,
         );
-        if let Some(backup) = raft_rpc::from_unix_ms(status.applied.backup_unix_ms) {
+        if let Some(backup) = kv_types::from_unix_ms(status.applied.backup_unix_ms) {
             let help = "Age of the state in the latest backup; absent before the first one.";
             families.gauge(
                 "kv_backup_age_seconds",

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use raft_rpc::WireError;
+use kv_types::WireError;
 use tokio::sync::Mutex;
 
 use crate::{

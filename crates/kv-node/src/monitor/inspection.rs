@@ -3,8 +3,8 @@
 //! Behind a load balancer or NAT, the client address of a member may be unreachable for clients and for other nodes alike.
 //! Its peer address is reachable whenever the member is of any use to the cluster.
 
+use kv_types::{AdminRequest, AdminResponse, Growing, Inspection, Request, Response, SelfReport};
 use raft_core::NodeId;
-use raft_rpc::{AdminRequest, AdminResponse, Growing, Inspection, Request, Response, SelfReport};
 
 use crate::monitor::{Monitor, description::describe, summary::NodeSummary};
 

@@ -6,8 +6,8 @@ use std::{
 };
 
 use kv_state::level::Level;
+use kv_types::{AdminRequest, Growing, MemberChange, MemberUpdate, WireError};
 use raft_core::{Membership, NodeId};
-use raft_rpc::{AdminRequest, Growing, MemberChange, MemberUpdate, WireError};
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -102,8 +102,7 @@ fn desired(
         let peer =
             kv_replica::main_address(&peer_urls).unwrap_or_else(|_none| info.peer_addr.clone());
         let host = peer.rsplit_once(':').map(|(host, _port)| host);
-        let host =
-            host.filter(|_| !peer.starts_with(raft_rpc::UNIX_ADDRESS)).unwrap_or("localhost");
+        let host = host.filter(|_| !peer.starts_with(kv_net::UNIX_ADDRESS)).unwrap_or("localhost");
         client_urls.push(format!("{scheme}://{host}:{client_port}"));
     }
     let name = if members.name.is_empty() { format!("node-{id}") } else { members.name.clone() };

@@ -3,8 +3,9 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use kv_replica::{ReplicaStatus, WARN_PERCENT};
+use kv_types::{AlarmKind, ClusterAlarm, NodeStatus, PeerStatus, Role, StorageState};
 use raft_core::{NodeId, Quarantine, RoleKind};
-use raft_rpc::{AlarmKind, ClusterAlarm, LinkStatus, NodeStatus, PeerStatus, Role, StorageState};
+use raft_rpc::LinkStatus;
 use tokio::sync::oneshot;
 
 use crate::{

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kv_state::level::RELEASE;
-use raft_rpc::{NodeDescription, NodeStatus, Role, StorageState, health::Member};
+use kv_types::{NodeDescription, NodeStatus, Role, StorageState, health::Member};
 use serde::{Deserialize, Serialize};
 
 use crate::{

@@ -2,8 +2,10 @@
 
 use std::{io, time::Instant};
 
+use kv_net::Io;
+use kv_types::AdminRequest;
 use raft_core::{NodeId, Term};
-use raft_rpc::{AdminRequest, Io, Refusal};
+use raft_rpc::Refusal;
 use tokio::time::timeout;
 
 use super::PeerPort;

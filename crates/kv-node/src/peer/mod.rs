@@ -7,12 +7,12 @@ mod services;
 
 use std::sync::Arc;
 
+use kv_net::{Io, Port, tls::Certificate};
 use kv_replica::{PeerPins, PeerRefused};
 use raft_core::NodeId;
 use raft_rpc::{
-    DELIVER_ANSWER_DELAY, Forward as _, FrameError, Hello, Io, Peer as _, Port, Purpose, Refusal,
-    Refused, Repairs as _, Snapshots as _, serve, serve_with_delay, server_transport,
-    tls::Certificate,
+    DELIVER_ANSWER_DELAY, Forward as _, FrameError, Hello, Peer as _, Purpose, Refusal, Refused,
+    Repairs as _, Snapshots as _, serve, serve_with_delay, server_transport,
 };
 
 use self::{

@@ -2,8 +2,8 @@
 
 use std::{io, time::Duration};
 
+use kv_net::Io;
 use raft_core::NodeId;
-use raft_rpc::Io;
 use tokio::time::timeout;
 
 use super::PeerPort;

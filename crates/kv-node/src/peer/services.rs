@@ -11,10 +11,11 @@ use std::{
 
 use kv_replica::Answer;
 use kv_state::{Withheld, limits::TRANSACTION_BYTES_MAX, response_size::total_bytes};
+use kv_types::{AdminRequest, WireError};
 use raft_core::{Envelope, NodeId};
 use raft_rpc::{
-    AdminRequest, Forward, ForwardRequest, ForwardResponse, ForwardedCommand, Peer, PeerRequest,
-    PeerResponse, WireError, wire_bytes,
+    Forward, ForwardRequest, ForwardResponse, ForwardedCommand, Peer, PeerRequest, PeerResponse,
+    wire_bytes,
 };
 use tarpc::context::Context;
 

@@ -23,9 +23,9 @@ use std::{
 use crossbeam_channel::{Receiver, Sender, TrySendError};
 use kv_replica::{Applied, StateReader};
 use kv_state::access::Access;
+use kv_types::WireError;
 use parking_lot::{Mutex, RwLock};
 use raft_core::LogIndex;
-use raft_rpc::WireError;
 
 use crate::{
     base::{memory::overloaded, read_request::ReadRequest},
@@ -235,7 +235,7 @@ pub(crate) fn check_age(
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use raft_rpc::{Consistency, GetRequest};
+    use kv_types::{Consistency, GetRequest};
 
     use super::*;
     use crate::{

@@ -7,7 +7,7 @@ use std::{
 
 use crossbeam_channel::{Receiver, Sender, TrySendError};
 use kv_state::{StateReader, answer_bytes, jobs::Answer};
-use raft_rpc::{AdminResponse, Growing, Response, WireError};
+use kv_types::{AdminResponse, Growing, Response, WireError};
 
 use crate::{
     base::{memory::overloaded, read_request::ReadRequest},

@@ -15,8 +15,8 @@ use std::sync::{
 
 use kv_replica::pipeline::{WaitList, WatchId, Woken, is_compacted};
 use kv_state::{HistoryPin, StateReader, jobs::Applied};
+use kv_types::{Change, WatchRequest};
 use parking_lot::Mutex;
-use raft_rpc::{Change, WatchRequest};
 use tokio::sync::{Notify, oneshot};
 
 /// All waiting watch requests of a node.

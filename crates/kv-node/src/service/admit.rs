@@ -14,7 +14,7 @@ use kv_state::{
     level::{self, Level},
     limits::{Limits, OPERATIONS_MAX, VALUE_BYTES_MAX},
 };
-use raft_rpc::{
+use kv_types::{
     AccessChange, AdminRequest, Condition, Consistency, MemberChange, Permission, Request,
     WireError, WriteOperation, WriteRequest,
 };

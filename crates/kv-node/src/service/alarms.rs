@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
 use kv_state::adds_data;
-use raft_rpc::{
+use kv_types::{
     AccessChange, AlarmKind, ClusterAlarm, Request, WireError, WriteOperation, WriteRequest,
 };
 

@@ -2,11 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
+use kv_net::tls::{Certificate, Holder};
 use kv_state::{access::Rules, level::Level};
-use raft_rpc::{
-    LoggedIn, Login, NAME_BYTES_MAX, WireError,
-    tls::{Certificate, Holder},
-};
+use kv_types::{LoggedIn, Login, NAME_BYTES_MAX, WireError};
 
 use super::{ConnInfo, Protocol, RequestContext, Service, Transport};
 use crate::{

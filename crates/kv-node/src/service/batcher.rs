@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
+use kv_types::{Consistency, OrderedOperation, Request, WireError, WriteOperation, WriteRequest};
 use parking_lot::Mutex;
-use raft_rpc::{Consistency, OrderedOperation, Request, WireError, WriteOperation, WriteRequest};
 use tokio::{sync::oneshot, task::yield_now};
 
 use super::{Op, Service, admit::Pending, call::Call, responses::Settled};

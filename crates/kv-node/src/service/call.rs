@@ -14,8 +14,8 @@ use kv_state::{
     jobs::Answer,
     level::Level,
 };
+use kv_types::{AdminResponse, Response, WireError};
 use raft_core::{NodeId, RoleChange};
-use raft_rpc::{AdminResponse, Response, WireError};
 use tokio::time::timeout_at;
 
 use super::{

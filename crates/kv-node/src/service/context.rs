@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use raft_rpc::tls::Certificate;
+use kv_net::tls::Certificate;
 
 use super::Service;
 use crate::{

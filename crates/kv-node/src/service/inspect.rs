@@ -12,8 +12,8 @@ use kv_state::{
     jobs::Applied,
     level::Level,
 };
+use kv_types::{AccessBackup, Inspection, NodeDescription, NodeStatus, WireError};
 use raft_core::{NodeId, RoleKind};
-use raft_rpc::{AccessBackup, Inspection, NodeDescription, NodeStatus, WireError};
 use rustix::process::{Resource, getrlimit};
 use tokio::time::sleep;
 

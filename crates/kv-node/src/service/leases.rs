@@ -7,7 +7,7 @@ use kv_state::{
     StateReader,
     access::{Keys, Need, Rules},
 };
-use raft_rpc::{AdminRequest, AdminResponse, LeaseStatus, Request, Response, WireError};
+use kv_types::{AdminRequest, AdminResponse, LeaseStatus, Request, Response, WireError};
 use tokio::{task::spawn_blocking, time::sleep};
 
 use super::{Op, Operation, RequestContext, Service, renewal_check::Renewer};

@@ -8,7 +8,7 @@ use std::{
 };
 
 use kv_state::StateReader;
-use raft_rpc::{
+use kv_types::{
     Condition, NATIVE_LOCKS, OrderedOperation, Request, TransactionOperation, WriteOperation,
     WriteRequest, lock_queue, other_lock_queue,
 };

@@ -29,7 +29,7 @@ mod watch;
 use std::{sync::Arc, time::Duration};
 
 use kv_state::jobs::Answer;
-use raft_rpc::{AdminRequest, AdminResponse, Request, Response, TimedRequest, WireError};
+use kv_types::{AdminRequest, AdminResponse, Request, Response, TimedRequest, WireError};
 use tokio::sync::Semaphore;
 
 use self::{

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use raft_rpc::WireError;
+use kv_types::WireError;
 
 use super::{Operation, RequestContext, RpcMetrics, Service, admit::Pending};
 use crate::{

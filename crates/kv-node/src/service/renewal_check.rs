@@ -16,8 +16,8 @@ use kv_state::{
     access::{Keys, UserId},
     successor,
 };
+use kv_types::{KeyRange, WireError};
 use parking_lot::Mutex;
-use raft_rpc::{KeyRange, WireError};
 use tokio::{task::spawn_blocking, time::timeout};
 
 /// The time after which a read counts as slow: half of the shortest TTL.

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use kv_state::{
     HistoryPin, Withheld, jobs::Answer, limits::TRANSACTION_BYTES_MAX, response_size::total_bytes,
 };
-use raft_rpc::{Consistency, GetRequest, WireError};
+use kv_types::{Consistency, GetRequest, WireError};
 use tokio::{task::spawn_blocking, time::timeout_at};
 
 use super::{

@@ -6,8 +6,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use kv_replica::pipeline::SessionPool;
 use kv_state::{NOBODY, UserId, command, jobs::Answer};
+use kv_types::{Request, Response, SessionTag, WireError, WriteOperation, WriteRequest};
 use parking_lot::Mutex;
-use raft_rpc::{Request, Response, SessionTag, WireError, WriteOperation, WriteRequest};
 use tokio::time::timeout_at;
 
 use super::{

@@ -6,7 +6,7 @@ use std::{
 };
 
 use kv_state::{command, level::Level};
-use raft_rpc::{AccessChange, Redacted, Request, WriteOperation, WriteRequest};
+use kv_types::{AccessChange, Redacted, Request, WriteOperation, WriteRequest};
 
 use super::{Op, Service};
 use crate::dispatch::dispatcher::Job;

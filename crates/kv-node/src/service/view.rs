@@ -75,7 +75,7 @@ impl NodeView {
 
     /// Returns the members in the form that clients receive.
     #[must_use]
-    pub fn members(&self) -> Vec<raft_rpc::MemberStatus> {
+    pub fn members(&self) -> Vec<kv_types::MemberStatus> {
         kv_replica::members(&self.membership())
     }
 

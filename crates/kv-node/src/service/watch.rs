@@ -9,8 +9,9 @@ use std::{
 };
 
 use futures::future::{FusedFuture as _, FutureExt as _};
+use kv_net::Reservation;
 use kv_state::{limits::Limits, response_size::memory_bytes};
-use raft_rpc::{Reservation, Response, WatchRequest, WireError};
+use kv_types::{Response, WatchRequest, WireError};
 use tokio::time::timeout_at;
 
 use super::{Charge, MemoryUse, Operation, RequestContext, Service, overloaded};

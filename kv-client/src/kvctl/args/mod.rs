@@ -22,7 +22,7 @@ use clap::error::ErrorKind as UsageKind;
 use clap::parser::ValueSource;
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
-use raft_rpc::Connector;
+use kv_net::Connector;
 
 use crate::Credentials;
 pub(crate) use crate::environment::DEFAULT_ENDPOINTS;

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use raft_rpc::NodeId;
-use raft_rpc::tls::host_of;
+use kv_net::tls::host_of;
+use raft_core::NodeId;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Tls {

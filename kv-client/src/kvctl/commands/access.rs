@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStringExt as _;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
-use raft_rpc::{OPERATOR, READER, ROOT, show_name};
+use kv_types::{OPERATOR, READER, ROOT, show_name};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
 use super::{builder, client, connect};
@@ -336,7 +336,7 @@ pub(crate) async fn auth(global: &Global, args: Auth) -> Result<(), Failure> {
 
 /// Enables authentication. The caller must be able to log in as root, or the command would lock it out.
 async fn enable(global: &Global, mut access: Access) -> Result<(), Failure> {
-    let is_local = global.endpoints.iter().all(|it| it.starts_with(raft_rpc::UNIX_ADDRESS));
+    let is_local = global.endpoints.iter().all(|it| it.starts_with(kv_net::UNIX_ADDRESS));
     let report = access.report().await.map_err(Failure::Read)?;
     let roots = || report.users.iter().filter(|user| user.roles.iter().any(|it| it == ROOT));
     let own = global.credentials.as_ref().and_then(Credentials::user);

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use raft_rpc::NodeDescription;
+use kv_types::NodeDescription;
 
 use super::status::await_catch_up;
 use super::{builder, overview};
@@ -532,7 +532,7 @@ mod tests {
 
         let mut stuck = status.clone();
         stuck.nodes[3].details.stuck_members = vec![4];
-        assert_eq!(reported(&stuck), [format!("!node 4: {}", raft_rpc::health::STUCK)]);
+        assert_eq!(reported(&stuck), [format!("!node 4: {}", kv_types::health::STUCK)]);
 
         change(&mut status, 4, |it| (it.last_index, it.storage) = (500, StorageState::Quarantined));
         assert_eq!(

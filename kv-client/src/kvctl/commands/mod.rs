@@ -34,7 +34,7 @@ use std::sync::Arc;
 use crate::{Client, ClientBuilder, Consistency, Error, KeyRange};
 use bytes::Bytes;
 use clap::CommandFactory as _;
-use raft_rpc::Connector;
+use kv_net::Connector;
 
 use crate::environment::TlsFiles;
 use crate::kvctl::args::{At, Bounds, Cli, Command, Global, Snapshot, Stale};

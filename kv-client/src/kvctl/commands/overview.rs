@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use raft_rpc::health::STUCK;
+use kv_types::health::STUCK;
 
 use super::status::{connected_peers, role, storage};
 use super::upgrade::{levels, release};

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use raft_rpc::health::Restart;
+use kv_types::health::Restart;
 use tokio::time::sleep;
 
 use super::overview::{DIVERGED, is_misaddressed};

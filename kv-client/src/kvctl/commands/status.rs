@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use raft_rpc::health::CATCH_UP_TIME;
+use kv_types::health::CATCH_UP_TIME;
 
 use crate::{ClusterStatus, NodeReport, NodeStatus, Role, StorageState};
 

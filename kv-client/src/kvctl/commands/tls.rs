@@ -1,10 +1,11 @@
-//! `tls`: creates a CA and certificates, and makes TLS required. `raft_rpc::tls` describes the files.
+//! `tls`: creates a CA and certificates, and makes TLS required. `kv_net::tls` describes the files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use raft_rpc::tls::{Authority, Holder, TlsError, host_of};
-use raft_rpc::{NAME_BYTES_MAX, NodeId, is_valid_name};
+use kv_net::tls::{Authority, Holder, TlsError, host_of};
+use kv_types::{NAME_BYTES_MAX, is_valid_name};
+use raft_core::NodeId;
 
 use super::overview::NEEDS_OPERATE;
 use super::{builder, client};
@@ -140,8 +141,7 @@ fn sign_node(
 /// Returns the host names and IP addresses of a node.
 fn hosts(node: &NodeReport) -> Vec<String> {
     let addresses = [Some(&node.client_addr), node.peer_addr.as_ref()].into_iter().flatten();
-    let addresses =
-        addresses.filter(|it| !it.is_empty() && !it.starts_with(raft_rpc::UNIX_ADDRESS));
+    let addresses = addresses.filter(|it| !it.is_empty() && !it.starts_with(kv_net::UNIX_ADDRESS));
     addresses.map(|address| host_of(address).to_owned()).collect()
 }
 

@@ -5,7 +5,7 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use raft_rpc::{Connector, first_success};
+use kv_net::{Connector, first_success};
 use serde::Deserialize;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{sleep, timeout};

@@ -7,8 +7,8 @@ use std::{
     sync::Arc,
 };
 
+use kv_net::tls::{Authority, Holder, TlsConnector, TlsError};
 use raft_core::{NodeId, NodeInfo};
-use raft_rpc::tls::{Authority, Holder, TlsConnector, TlsError};
 
 use crate::{cli::probe::Probe, config::cluster};
 

@@ -32,9 +32,9 @@ use std::{
 
 use clap::{ArgMatches, parser::ValueSource};
 use kv_replica::refuse_etcd_directory;
+use kv_types::NodeStatus;
 use lsm_store::vfs::RealVfs;
 use raft_core::NodeId;
-use raft_rpc::NodeStatus;
 use tokio::{
     runtime,
     sync::{mpsc, watch as signal},

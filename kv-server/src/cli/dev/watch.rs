@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use kv_types::{NodeStatus, Role};
 use raft_core::NodeId;
-use raft_rpc::{NodeStatus, Role};
 
 /// The state of the cluster, tracked from status responses.
 #[derive(Debug)]
@@ -146,7 +146,7 @@ impl Watch {
 
 #[cfg(test)]
 mod tests {
-    use raft_rpc::StorageState;
+    use kv_types::StorageState;
 
     use super::*;
 

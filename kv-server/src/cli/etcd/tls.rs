@@ -6,8 +6,8 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
+use kv_net::tls::{Identity, host_of, self_sign};
 use lsm_store::vfs::{RealVfs, create_dir_durable};
-use raft_rpc::tls::{Identity, host_of, self_sign};
 
 use super::translation::Translation;
 
@@ -176,8 +176,8 @@ fn trust_system(to: &mut Translation, setting: &str, flag: &'static str, missing
 
 #[cfg(test)]
 mod tests {
+    use kv_net::Port;
     use kv_node::config::tls::PeerVerify;
-    use raft_rpc::Port;
 
     use crate::cli::etcd::tests::{assert_refused, configs};
 

@@ -26,8 +26,8 @@ mod steps;
 
 use std::{collections::BTreeMap, fmt, future::Future, sync::Arc, time::Duration};
 
+use kv_net::{Connector, TcpConnector};
 use raft_core::NodeId;
-use raft_rpc::{Connector, TcpConnector};
 
 /// A step of the scenario. Scripts rely on the step names.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

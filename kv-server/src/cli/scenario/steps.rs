@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, future::Future, time::Duration};
 
 use kv_client::{Client, Consistency, Effect, Error, KeyValue, Written};
+use kv_types::{NodeStatus, Role};
 use raft_core::NodeId;
-use raft_rpc::{NodeStatus, Role};
 use tokio::{task::JoinHandle, time::Instant};
 
 use super::{Event, Limits, Nodes, Step};

@@ -397,7 +397,7 @@ pub static SETTINGS: &[Setting] = &[
         show: |draft| Some(draft.operations.auth.bcrypt_cost.to_string()),
         check: |draft| match draft.operations.auth.bcrypt_cost {
             0 => None,
-            cost => outside(cost, &(4..=raft_rpc::BCRYPT_COST_MAX as usize), |cost| cost.to_string()),
+            cost => outside(cost, &(4..=kv_types::BCRYPT_COST_MAX as usize), |cost| cost.to_string()),
         } },
     switch!("auth.allow-plaintext", "auth-allow-plaintext", "KV_AUTH_ALLOW_PLAINTEXT", operations.auth.allow_plaintext,
         "Accept passwords and tokens from other machines without TLS"),

@@ -10,7 +10,7 @@ use hyper::{
     header::{AUTHORIZATION, CONTENT_TYPE, COOKIE, HeaderValue, SET_COOKIE},
 };
 use kv_node::service::{ConnInfo, Protocol, RequestContext, Service};
-use raft_rpc::{Login, WireError};
+use kv_types::{Login, WireError};
 use serde::Deserialize;
 
 use crate::server::http::{HttpResponse, JSON, TEXT, reply};

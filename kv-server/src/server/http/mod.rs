@@ -17,12 +17,12 @@ use hyper::{
     body::Incoming,
     header::{ACCEPT, ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS},
 };
+use kv_net::Io;
 use kv_node::{
     service::{ConnInfo, ETCD_CLUSTER_VERSION, ETCD_VERSION, Format, Service},
     start::Node,
     telemetry::plaintext::{Plain, PlainText, Who},
 };
-use raft_rpc::Io;
 use tokio::sync::Notify;
 
 use crate::server::{

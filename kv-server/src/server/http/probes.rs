@@ -5,7 +5,7 @@
 use hyper::StatusCode;
 use kv_node::service::{Service, Verdict};
 use kv_state::level::RELEASE;
-use raft_rpc::AlarmKind;
+use kv_types::AlarmKind;
 
 use super::{HttpResponse, JSON, TEXT, reply};
 

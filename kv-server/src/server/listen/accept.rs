@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::StreamExt as _;
+use kv_net::{Io, Port};
 use kv_node::{
     cluster::tls::NodeTls,
     peer::PeerPort,
@@ -10,8 +11,8 @@ use kv_node::{
     telemetry::{Telemetry, plaintext::Who},
 };
 use raft_rpc::{
-    FrameError, HandshakeError, Hello, Io, Kv as _, Port, Purpose, Refusal, handshake,
-    kv_transport_within, serve,
+    FrameError, HandshakeError, Hello, Kv as _, Purpose, Refusal, handshake, kv_transport_within,
+    serve,
 };
 use tokio::{task::JoinSet, time::sleep};
 

@@ -2,7 +2,8 @@
 
 use std::{future::pending, ops::ControlFlow, pin::Pin, sync::Arc, time::Duration};
 
-use raft_rpc::{HandshakeError, Io, Refusal};
+use kv_net::Io;
+use raft_rpc::{HandshakeError, Refusal};
 use tokio::time::sleep;
 
 use crate::server::{

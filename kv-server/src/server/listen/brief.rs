@@ -3,7 +3,7 @@
 use std::pin::pin;
 
 use futures::StreamExt as _;
-use raft_rpc::Io;
+use kv_net::Io;
 use tokio::{task::JoinSet, time::sleep};
 
 use crate::server::{

@@ -2,8 +2,8 @@
 
 use std::ops::ControlFlow;
 
+use kv_net::Io;
 use kv_node::service::ClientGate;
-use raft_rpc::Io;
 
 use crate::server::{
     listen::{accept::Acceptor, socket::Remote, starting},

@@ -2,6 +2,7 @@
 
 use std::{future::pending, io, sync::Arc};
 
+use kv_net::{Io, Port};
 use kv_node::{
     cluster::tls::NodeTls,
     config::listen::Scheme,
@@ -12,7 +13,7 @@ use kv_node::{
 use kv_replica::{OpenError, url_address};
 use kv_state::identity::cluster_id;
 use raft_core::Membership;
-use raft_rpc::{Hello, Io, Port, Refusal, Refused, handshake};
+use raft_rpc::{Hello, Refusal, Refused, handshake};
 
 use crate::{
     config::ServerConfig,

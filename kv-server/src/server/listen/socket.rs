@@ -17,12 +17,13 @@ use futures::{
     StreamExt as _,
     stream::{self, BoxStream},
 };
+use kv_net::{Io, Port, tcp_io, widen_backlog};
 use kv_node::{
     cluster::tls::NodeTls,
     config::listen::{ListenAddress, ListenSocket, Scheme},
     service::Transport,
 };
-use raft_rpc::{Io, Port, handshake, tcp_io, widen_backlog};
+use raft_rpc::handshake;
 use socket2::{Domain, Type};
 
 use crate::server::{

@@ -10,7 +10,7 @@ use std::{
 };
 
 use futures::{StreamExt as _, stream};
-use raft_rpc::{Io, Port};
+use kv_net::{Io, Port};
 
 use crate::{
     config::{ListenAddress, OperationsConfig, ServerConfig},

@@ -6,9 +6,10 @@
 use std::sync::Arc;
 
 use hyper::{Method, StatusCode};
+use kv_net::{Io, Port};
 use kv_node::cluster::tls::NodeTls;
 use kv_replica::Progress;
-use raft_rpc::{Hello, Io, Port, Refusal, Refused, handshake};
+use raft_rpc::{Hello, Refusal, Refused, handshake};
 use tokio::{
     runtime::{Handle, Runtime},
     sync::{Notify, watch},

@@ -2,8 +2,9 @@
 
 use std::future::pending;
 
+use kv_net::{Port, tls::Holder};
 use kv_node::{config::listen::Scheme, service::Transport};
-use raft_rpc::{Hello, Port, Refusal, Refused, tls::Holder};
+use raft_rpc::{Hello, Refusal, Refused};
 
 use crate::server::{
     http::Trust,

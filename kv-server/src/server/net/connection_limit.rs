@@ -13,8 +13,8 @@ use std::{
     time::Duration,
 };
 
+use kv_net::Io;
 use parking_lot::Mutex;
-use raft_rpc::Io;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     sync::{Notify, OwnedSemaphorePermit, Semaphore},

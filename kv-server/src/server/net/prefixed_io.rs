@@ -6,7 +6,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use raft_rpc::Io;
+use kv_net::Io;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Returns a stream that yields `first` and then continues with `io`.

@@ -29,6 +29,7 @@ use std::{
 };
 
 use bytes::{Buf as _, Bytes, BytesMut};
+use kv_net::Io;
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf},
     time::{Instant, Sleep, sleep_until},
@@ -38,10 +39,7 @@ use self::{
     incoming::{Arrival, Incoming},
     outgoing::Outgoing,
 };
-use crate::{
-    Io,
-    codec::{HEADER_BYTES, LENGTH_BYTES},
-};
+use crate::codec::{HEADER_BYTES, LENGTH_BYTES};
 
 /// The protocol version that introduced pacing.
 pub(crate) const PACING_SINCE: u16 = 10;

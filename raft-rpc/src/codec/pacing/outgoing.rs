@@ -3,10 +3,10 @@
 use std::{collections::VecDeque, time::Duration};
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use kv_net::buffers::rewind;
 use tokio::time::Instant;
 
 use super::{HEADER_BYTES, KIND_ACK, KIND_FRAGMENT, KIND_PING, window::Window};
-use crate::buffers::rewind;
 
 /// The largest fragment.
 const FRAGMENT_BYTES_MAX: u64 = 64 << 10;

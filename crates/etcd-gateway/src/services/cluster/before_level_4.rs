@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use etcd_wire::messages::Member;
+use kv_types::MemberChange;
 use raft_core::NodeId;
-use raft_rpc::MemberChange;
 use tokio::time::sleep;
 
 use super::invalid_urls;

@@ -15,11 +15,11 @@ use kv_node::service::{
     PEER_URL_IN_USE, TOO_MANY_LEARNERS, main_address, peer_addresses, url_address,
 };
 use kv_state::{access::Need, level::Level};
-use raft_core::{Membership, NodeId};
-use raft_rpc::{
+use kv_types::{
     AdminRequest, AdminResponse, Growing, MemberChange, MemberStatus, MemberUpdate, NewMember,
     Request, Response, WireError,
 };
+use raft_core::{Membership, NodeId};
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 

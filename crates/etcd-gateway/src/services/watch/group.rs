@@ -9,10 +9,11 @@ use std::{
 use etcd_wire::messages::{
     Event, EventType, FilterType, KeyValue, ResponseHeader, WatchCreateRequest, WatchResponse,
 };
+use kv_net::Reservation;
 use kv_node::service::Charge;
+use kv_types::{Change, KeyRange, Response, WireError};
 use parking_lot::Mutex;
 use prost::Message as _;
-use raft_rpc::{Change, KeyRange, Reservation, Response, WireError};
 use tokio::sync::watch;
 
 use crate::{
@@ -203,7 +204,7 @@ impl Group {
                 wanted if wanted <= view.applied().revision => Duration::ZERO,
                 _ => CATCH_UP_TIMEOUT,
             };
-            let request = raft_rpc::WatchRequest {
+            let request = kv_types::WatchRequest {
                 ranges: vec![self.key.range.clone()],
                 after,
                 previous: self.key.previous,

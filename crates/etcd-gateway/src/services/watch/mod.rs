@@ -16,9 +16,10 @@ use etcd_wire::messages::{
     ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse, Watching,
 };
 use futures::{FutureExt as _, Stream, StreamExt as _, stream};
+use kv_net::Reservation;
 use kv_node::service::{MemoryUse, Operation};
+use kv_types::{KeyRange, WireError};
 use prost::Message as _;
-use raft_rpc::{KeyRange, Reservation, WireError};
 use tokio::{
     sync::mpsc,
     task::{AbortHandle, JoinSet},
@@ -188,7 +189,7 @@ impl Watches {
             Ok(accepted) => accepted,
             Err(reason) => return self.reject(reason).await,
         };
-        let native = raft_rpc::WatchRequest {
+        let native = kv_types::WatchRequest {
             ranges: vec![range.clone()],
             after: 0,
             previous: request.prev_kv,

@@ -11,10 +11,10 @@ use std::{
 };
 
 use futures::future::BoxFuture;
+use kv_net::{Connector, Io};
 use kv_state::access::LiveAccess;
 use parking_lot::Mutex;
 use raft_core::NodeId;
-use raft_rpc::{Connector, Io};
 
 use super::NodeTls;
 use crate::{

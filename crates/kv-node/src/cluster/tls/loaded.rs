@@ -2,11 +2,11 @@
 
 use std::{path::PathBuf, sync::Arc};
 
-use raft_core::NodeId;
-use raft_rpc::{
+use kv_net::{
     Port,
     tls::{Holder, Identity, Revocations, TlsAcceptor, TlsConnector, TlsError, Validity, Verifier},
 };
+use raft_core::NodeId;
 
 use super::peers::needs_host;
 use crate::config::tls::{PortConfig, TlsConfig};

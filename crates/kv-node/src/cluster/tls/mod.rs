@@ -12,12 +12,12 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use parking_lot::Mutex;
-use raft_core::NodeId;
-use raft_rpc::{
+use kv_net::{
     Connector, Io, Port,
     tls::{Certificate, Revocations},
 };
+use parking_lot::Mutex;
+use raft_core::NodeId;
 use tokio::time::timeout;
 
 pub(crate) use self::{connector::PeerConnector, loaded::Expected, peers::Known};

@@ -5,8 +5,8 @@
 use std::{net::IpAddr, time::Duration};
 
 use futures::{StreamExt as _, stream};
+use kv_net::tls::{Certificate, Holder, host_of};
 use raft_core::NodeId;
-use raft_rpc::tls::{Certificate, Holder, host_of};
 use tokio::{net::lookup_host, time::timeout};
 
 use super::NodeTls;

@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use kv_state::audit::{Action, AppliedCommand, AuditOutcome, WriteSummary};
-use raft_rpc::{
+use kv_types::{
     AccessChange, AdminRequest, KeyRange, MemberChange, Permission, Request, WriteOperation,
 };
 use serde_json::{Map, Value, json};

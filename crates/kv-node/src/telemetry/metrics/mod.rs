@@ -14,9 +14,9 @@ use std::{
     time::Duration,
 };
 
+use kv_types::{Projection, RangeRequest, Request, WireError, WriteOperation, WriteRequest};
 use parking_lot::Mutex;
 use raft_core::NodeId;
-use raft_rpc::{Projection, RangeRequest, Request, WireError, WriteOperation, WriteRequest};
 
 pub(crate) use histogram::{Counts, Histogram};
 pub(crate) use traffic::{MeteredConnector, Traffic};

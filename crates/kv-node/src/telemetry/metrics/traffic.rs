@@ -8,8 +8,8 @@ use std::{
 };
 
 use futures::{FutureExt as _, future::BoxFuture};
+use kv_net::{Connector, Io};
 use raft_core::NodeId;
-use raft_rpc::{Connector, Io};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::telemetry::metrics::Counter;

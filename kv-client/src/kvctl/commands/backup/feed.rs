@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::TryStreamExt as _;
-use raft_rpc::{Response, WatchRequest};
+use kv_types::{Response, WatchRequest};
 use tokio::time::timeout;
 
 use super::segment::{Changes, Entry, Fingerprint};

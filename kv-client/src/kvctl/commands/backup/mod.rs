@@ -29,7 +29,7 @@ mod verify;
 
 use std::time::{Duration, SystemTime};
 
-use raft_rpc::unix_ms;
+use kv_types::unix_ms;
 
 use crate::history::system_time;
 use crate::kvctl::args::{Backup, Global};

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use raft_rpc::KeyValue;
+use kv_types::KeyValue;
 
 use super::source::Source;
 use crate::kvctl::failure::Failure;

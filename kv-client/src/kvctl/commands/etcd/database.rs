@@ -4,9 +4,8 @@ use std::fs::File;
 use std::io;
 use std::sync::Arc;
 
-use raft_rpc::ChangeLog;
-use raft_rpc::etcd::backend::Backend;
-use raft_rpc::etcd::bolt::Database;
+use etcd_wire::{backend::Backend, bolt::Database};
+use kv_types::ChangeLog;
 
 use super::marker::Marker;
 use crate::import::{Copy, FIRST_REVISION, ImportError};

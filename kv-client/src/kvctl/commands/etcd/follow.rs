@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_rpc::Change;
-use raft_rpc::etcd::messages::Event;
+use etcd_wire::messages::Event;
+use kv_types::Change;
 use tokio::time::timeout;
 
 use super::source::Source;
@@ -72,7 +72,7 @@ async fn take(source: &mut Source, copy: &mut Copy, events: Vec<Event>) -> Resul
     const DELETE: i32 = 1;
     let mut revisions = BTreeMap::<u64, BTreeMap<Bytes, Change>>::new();
     for Event { kind, kv, .. } in events {
-        let Some(item) = kv.map(raft_rpc::KeyValue::from) else { continue };
+        let Some(item) = kv.map(kv_types::KeyValue::from) else { continue };
         let (revision, key) = (item.mod_revision, item.key.clone());
         if item.lease > 0 {
             take_lease(source, copy, item.lease).await?;

@@ -2,7 +2,7 @@
 //!
 //! The marker is an empty role. Unlike the key that marks a restore, it takes up no revision and leaves no trace in the history.
 
-use raft_rpc::{IMPORT_MARKER, RestoreMode};
+use kv_types::{IMPORT_MARKER, RestoreMode};
 
 use crate::{
     Client, ErrorKind,

@@ -15,8 +15,8 @@ mod source;
 
 use std::time::Duration;
 
-use raft_rpc::LEASE_HOLD;
-use raft_rpc::etcd::auth::Converted;
+use etcd_wire::auth::Converted;
+use kv_types::LEASE_HOLD;
 
 use self::marker::Marker;
 use self::source::Source;

@@ -8,15 +8,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures::{StreamExt as _, stream};
-use raft_rpc::KeyValue;
-use raft_rpc::etcd::client::{Answers, CallError, Channel};
-use raft_rpc::etcd::messages::{
-    AuthenticateRequest, AuthenticateResponse, LeaseLeasesResponse, LeaseTimeToLiveRequest,
-    LeaseTimeToLiveResponse, Nothing, RangeRequest, RangeResponse, SnapshotResponse,
-    WatchCreateRequest, WatchRequest, WatchResponse, Watching,
+use etcd_wire::{
+    client::{Answers, CallError, Channel},
+    messages::{
+        AuthenticateRequest, AuthenticateResponse, LeaseLeasesResponse, LeaseTimeToLiveRequest,
+        LeaseTimeToLiveResponse, Nothing, RangeRequest, RangeResponse, SnapshotResponse,
+        WatchCreateRequest, WatchRequest, WatchResponse, Watching,
+    },
 };
-use raft_rpc::tls::{Identity, TlsConnector, TlsError};
+use futures::{StreamExt as _, stream};
+use kv_net::tls::{Identity, TlsConnector, TlsError};
+use kv_types::KeyValue;
 
 use crate::kvctl::args::FromEtcd;
 use crate::kvctl::failure::Failure;

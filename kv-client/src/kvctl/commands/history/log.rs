@@ -1,6 +1,6 @@
 //! `log`: the changes to keys, with their time and author.
 
-use raft_rpc::STAMPS_MAX;
+use kv_types::STAMPS_MAX;
 
 use super::{replay, selected, suggest_prefix};
 use crate::kvctl::args::{Format, Global, Log};

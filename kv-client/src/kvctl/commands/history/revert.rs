@@ -1,7 +1,7 @@
 //! `revert`: returns keys to an earlier state, as a new revision.
 
 use bytes::Bytes;
-use raft_rpc::{Compare, Relation, lock_queue};
+use kv_types::{Compare, Relation, lock_queue};
 
 use super::{diff::net_changes, selected, suggest_prefix};
 use crate::kvctl::args::{Format, Global, Revert};

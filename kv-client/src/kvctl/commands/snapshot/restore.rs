@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt as _, TryStreamExt as _};
-use raft_rpc::{RESTORE_MARKER as MARKER, RestoreMode};
+use kv_types::{RESTORE_MARKER as MARKER, RestoreMode};
 use tokio::task::JoinSet;
 
 use super::batches::{BATCH_KEYS, Batches};

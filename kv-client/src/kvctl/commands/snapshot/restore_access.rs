@@ -3,7 +3,7 @@
 //! They are checked before the first key is written and applied after the last: enabling authentication earlier would lock
 //! the restore, and any rerun of it, out of a new cluster.
 
-use raft_rpc::{AccessBackup, AccessChange, Response, RestoreMode, WriteOperation};
+use kv_types::{AccessBackup, AccessChange, Response, RestoreMode, WriteOperation};
 
 use super::saved_access::{SavedAccess, counts};
 use crate::error::LOGIN_HINT;
@@ -97,7 +97,7 @@ impl AccessRestore {
 
     fn warn_of_conflicts(&self, existing: &AccessBackup) {
         let warn = |what, name| {
-            let name = raft_rpc::show_name(name);
+            let name = kv_types::show_name(name);
             narrate(&format!(
                 "warning: keeping the existing {what} {name}, which differs from the saved one"
             ))

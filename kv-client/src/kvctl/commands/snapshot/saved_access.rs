@@ -7,7 +7,7 @@
 //! "auth":{"enabled":true,"omitted":true}
 //! ```
 
-use raft_rpc::{AccessBackup, Redacted, UserBackup};
+use kv_types::{AccessBackup, Redacted, UserBackup};
 
 use crate::kvctl::failure::Failure;
 use crate::kvctl::fields::Fields;
@@ -120,7 +120,7 @@ impl SavedAccess {
 
 /// Returns the number of roles without `root`, which is built in even if an etcd client has added it.
 fn role_count(backup: &AccessBackup) -> usize {
-    backup.roles.iter().filter(|role| role.name != raft_rpc::ROOT).count()
+    backup.roles.iter().filter(|role| role.name != kv_types::ROOT).count()
 }
 
 pub(crate) fn counts(backup: &AccessBackup) -> String {

@@ -8,7 +8,7 @@ use std::future::ready;
 use std::time::SystemTime;
 
 use futures::{Stream, StreamExt as _, stream};
-use raft_rpc::{IMPORT_MARKER, RESTORE_MARKER};
+use kv_types::{IMPORT_MARKER, RESTORE_MARKER};
 
 use super::{Head, Record, SavedAccess};
 use crate::health::Health;

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use futures::future::join_all;
 use kv_node::service::Service;
 use kv_state::FIRST_REVISION;
-use raft_rpc::{EtcdImport, ImportStage, Inspection};
+use kv_types::{EtcdImport, ImportStage, Inspection};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MEMBERSHIP_POLL_INTERVAL: Duration = Duration::from_millis(5);

@@ -10,10 +10,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use etcd_wire::member::MemberDirectory;
 use kv_client::{Client, import_once};
 use kv_node::service::Service;
 use kv_state::level::Level;
-use raft_rpc::{ImportStage, etcd::member::MemberDirectory};
+use kv_types::ImportStage;
 use tokio::{
     task::spawn_blocking,
     time::{sleep, timeout},

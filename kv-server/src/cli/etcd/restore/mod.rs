@@ -19,15 +19,13 @@ use std::{
     time::Duration,
 };
 
+use etcd_wire::member::{DATABASE_PATH, Member, MemberDirectory};
 use kv_client::Client;
 use kv_node::config::members::{ClusterState, MembersConfig};
 use kv_replica::{IMPORTED_FILE, IMPORTING_FILE, finish_recovery_in_place};
 use kv_state::identity::IDENTITY_FILE;
+use kv_types::{EtcdImport, ImportStage};
 use lsm_store::vfs::RealVfs;
-use raft_rpc::{
-    EtcdImport, ImportStage,
-    etcd::member::{DATABASE_PATH, Member, MemberDirectory},
-};
 
 use self::{
     importer::Importer,

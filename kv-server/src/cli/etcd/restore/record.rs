@@ -4,10 +4,11 @@
 
 use std::{fs, io, os::unix::fs::MetadataExt as _, path::Path};
 
+use etcd_wire::member::DATABASE_PATH;
 use kv_replica::{IMPORTED_FILE, IMPORTING_FILE};
 use kv_state::small_file;
+use kv_types::{EtcdImport, ImportStage};
 use lsm_store::vfs::RealVfs;
-use raft_rpc::{EtcdImport, ImportStage, etcd::member::DATABASE_PATH};
 
 const NAME: &str = "kv-server import";
 const VERSION: u32 = 1;

@@ -2,7 +2,7 @@
 
 use hyper::StatusCode;
 use kv_node::service::{Charge, RequestContext, Service, overloaded};
-use raft_rpc::WireError;
+use kv_types::WireError;
 use serde::Serialize;
 
 use crate::server::http::{HttpResponse, JSON, TEXT, reply};

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use kv_node::service::{Op, RequestContext, Service};
-use raft_rpc::{
+use kv_types::{
     Consistency, KeyRange, KeyValue, Projection, RangeRequest, Request, Response, WatchRequest,
     WireError,
 };
@@ -48,7 +48,7 @@ pub(crate) async fn history(
     service.catch_up().await;
     let oldest = service.view().applied().oldest_revision;
     let request = Request::Watch(WatchRequest {
-        ranges: vec![raft_rpc::only(&Bytes::copy_from_slice(key))],
+        ranges: vec![kv_types::only(&Bytes::copy_from_slice(key))],
         after: oldest,
         previous: false,
         wait_ms: 0,

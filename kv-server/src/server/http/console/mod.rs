@@ -14,9 +14,10 @@ mod query;
 use std::sync::Arc;
 
 use hyper::{Request, StatusCode, body::Incoming};
+use kv_net::Connector;
 use kv_node::service::{Charge, ConnInfo, Operation, RequestContext, Service};
 use kv_state::access::Need;
-use raft_rpc::{Connector, WireError};
+use kv_types::WireError;
 use serde::Serialize;
 
 use self::{overview::Overview, query::Query};

@@ -1,7 +1,7 @@
 //! [`Overview`]: the state of all nodes, and whether each is safe to restart.
 //!
 //! Each member is queried over its peer port, at most once a second however many browsers are open, and again while it
-//! catches up. The verdicts are those of [`raft_rpc::health`].
+//! catches up. The verdicts are those of [`kv_types::health`].
 
 use std::{
     io,
@@ -19,12 +19,13 @@ use hyper::{
     header::{AUTHORIZATION, HOST},
 };
 use hyper_util::rt::TokioIo;
+use kv_net::Connector;
 use kv_node::service::{NodeSummary, Service};
-use raft_core::{Membership, NodeId};
-use raft_rpc::{
-    Connector, Inspection, NodeDescription, NodeStatus, Role, SelfReport, StorageState,
+use kv_types::{
+    Inspection, NodeDescription, NodeStatus, Role, SelfReport, StorageState,
     health::{self, CATCH_UP_TIME, Health, STUCK},
 };
+use raft_core::{Membership, NodeId};
 use serde::Serialize;
 use tokio::{
     sync::Mutex,

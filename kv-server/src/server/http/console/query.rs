@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use hyper::Uri;
-use raft_rpc::WireError;
+use kv_types::WireError;
 
 /// The query of a URL. A `+` stands for itself.
 #[derive(Clone, Copy, Debug)]

@@ -11,14 +11,13 @@ use hyper::{
     Method, Request, StatusCode,
     body::{Body as _, Incoming},
 };
+use kv_net::Reservation;
 use kv_node::service::{MemoryBudget, MemoryUse, Operation, Service};
 use kv_state::{
     access::{Keys, Need},
     limits::VALUE_BYTES_MAX,
 };
-use raft_rpc::{
-    Condition, Growing, Reservation, Response, Update, WireError, WriteOperation, WriteRequest,
-};
+use kv_types::{Condition, Growing, Response, Update, WireError, WriteOperation, WriteRequest};
 use serde_json::json;
 use tokio::time::timeout;
 
@@ -74,7 +73,7 @@ pub(super) async fn handle(
         WriteOperation::Update(Growing(update))
     };
     let response =
-        store.call(raft_rpc::Request::Write(WriteRequest { tag: None, operation })).await?;
+        store.call(kv_types::Request::Write(WriteRequest { tag: None, operation })).await?;
     if let Response::Written { revision, .. } | Response::Deleted { revision, .. } = response {
         Ok(reply(StatusCode::OK, JSON, json!({ "revision": revision }).to_string()))
     } else if let Response::Refused { .. } = response {

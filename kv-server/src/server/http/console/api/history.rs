@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_rpc::{AdminRequest, AdminResponse, Change, KeyRange, KeyValue, WireError};
+use kv_types::{AdminRequest, AdminResponse, Change, KeyRange, KeyValue, WireError};
 use serde_json::{Value, json};
 
 use super::{
@@ -25,7 +25,7 @@ const SPAN_MAX: u64 = 10_000;
 /// Returns the versions and deletions of `key`.
 pub(super) async fn of_key(store: &mut Store<'_>, query: Query<'_>) -> Result<Value, WireError> {
     let key = query.bytes("key")?;
-    let ranges = vec![raft_rpc::only(&key)];
+    let ranges = vec![kv_types::only(&key)];
     let mut walk = Walk::new(store, ranges, query.number("from")?, SPAN_MAX).await?;
     let mut revisions = Vec::new();
     while revisions.len() < REVISIONS_MAX && walk.may_continue() {

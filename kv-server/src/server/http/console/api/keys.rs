@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use kv_node::service::Charge;
 use kv_state::access::{Keys, Need};
-use raft_rpc::{KeyRange, Projection, WireError};
+use kv_types::{KeyRange, Projection, WireError};
 use serde_json::{Value, json};
 
 use super::{

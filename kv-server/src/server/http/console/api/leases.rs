@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kv_state::level::Level;
-use raft_rpc::{
+use kv_types::{
     AdminRequest, AdminResponse, KeyValue, LeaseStatus, NATIVE_LOCKS, WireError, lock_queue,
 };
 use serde_json::{Value, json};

@@ -3,7 +3,7 @@
 use std::future::pending;
 
 use bytes::Bytes;
-use raft_rpc::{Response, WatchRequest, WireError};
+use kv_types::{Response, WatchRequest, WireError};
 use serde_json::{Value, json};
 
 use super::{

@@ -17,7 +17,7 @@ use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
 use hyper::{Method, Request, StatusCode, body::Incoming};
 use kv_node::service::{Charge, RequestContext, Service};
 use kv_state::access::Need;
-use raft_rpc::{Change, KeyValue, Permission, WireError};
+use kv_types::{Change, KeyValue, Permission, WireError};
 use serde_json::{Value, json};
 
 use self::store::Store;

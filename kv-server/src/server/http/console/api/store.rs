@@ -8,7 +8,7 @@ use kv_state::{
     access::{Keys, Need},
     jobs::Applied,
 };
-use raft_rpc::{
+use kv_types::{
     AdminRequest, AdminResponse, Change, Consistency, GetRequest, KeyRange, KeyValue, Permission,
     Projection, RangeRequest, Request, Response, WatchRequest, WireError,
 };

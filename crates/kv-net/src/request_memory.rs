@@ -116,7 +116,8 @@ impl RequestMemory {
     }
 
     /// Wraps a connection so that it is read only while its decoder does not wait for memory.
-    pub(crate) fn connect(&self, io: Io) -> (Io, Room) {
+    #[doc(hidden)]
+    pub fn connect(&self, io: Io) -> (Io, Room) {
         let room = Room(Arc::default());
         let reader = Reader { io, memory: self.clone(), room: room.clone(), reserving: None };
         (Box::new(reader), room)
@@ -125,7 +126,7 @@ impl RequestMemory {
 
 /// The memory that the decoder of a connection has requested or been granted.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Room(Arc<Mutex<State>>);
+pub struct Room(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -136,7 +137,7 @@ struct State {
 
 impl Room {
     /// Requests memory for a request that has begun to arrive.
-    pub(crate) fn ask(&self, length: usize) {
+    pub fn ask(&self, length: usize) {
         if length > SMALL {
             let mut state = self.0.lock();
             if state.held.is_none() {
@@ -146,12 +147,12 @@ impl Room {
     }
 
     /// Returns whether the connection waits for memory.
-    pub(crate) fn is_wanted(&self) -> bool {
+    pub fn is_wanted(&self) -> bool {
         self.0.lock().wanted > 0
     }
 
     /// Takes the reservation of the request that has just arrived.
-    pub(crate) fn take(&self) -> Option<Reservation> {
+    pub fn take(&self) -> Option<Reservation> {
         let mut state = self.0.lock();
         state.wanted = 0;
         state.held.take()

@@ -19,14 +19,14 @@ use http::{
     HeaderMap, Method, Request, Uri,
     header::{CONTENT_TYPE, HeaderValue, TE},
 };
+use kv_net::{Connector as _, TcpConnector, gather};
 use prost::Message;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     task::JoinSet,
 };
 
-use super::{PREFIX_BYTES, framed};
-use crate::{Connector as _, TcpConnector, gather};
+use crate::frame::{PREFIX_BYTES, framed};
 
 /// The size limit for incoming messages, large enough for all changes of one revision.
 const MESSAGE_BYTES_MAX: usize = 512 << 20;
@@ -126,7 +126,7 @@ impl Channel {
             });
             // Callers only see that the connection has closed, so log the cause here.
             if let Err(error) = ended.await {
-                tracing::debug!(%error, "connection to etcd closed");
+                tracing::debug!(target: "raft_rpc::etcd::client", %error, "connection to etcd closed");
             }
         }));
         let metadata = HeaderMap::from_iter([
@@ -292,8 +292,7 @@ impl<A: Message + Default> Answers<A> {
 
     /// Removes a complete message from the read buffer, if there is one.
     fn take(&mut self) -> Result<Option<Bytes>, CallError> {
-        let Some(etcd_wire::Prefix { is_compressed, length }) =
-            etcd_wire::Prefix::decode(&self.read)
+        let Some(crate::Prefix { is_compressed, length }) = crate::Prefix::decode(&self.read)
         else {
             return Ok(None);
         };
@@ -314,7 +313,7 @@ mod tests {
     use tokio::io::duplex;
 
     use super::*;
-    use crate::etcd::messages::LeaseRequest;
+    use crate::messages::LeaseRequest;
 
     /// etcd behaves this way for lease keep-alive streams.
     #[tokio::test]

@@ -19,8 +19,8 @@ use crate::{Connector, Io, TcpConnector, buffers::read_ahead};
 /// It accepts a `kv://node` certificate at any address, and any other only if it is valid for the host that was dialled.
 ///
 /// ```no_run
-/// # fn run() -> Result<(), raft_rpc::tls::TlsError> {
-/// let connector = raft_rpc::tls::TlsConnector::new("ca.pem".as_ref(), None)?;
+/// # fn run() -> Result<(), kv_net::tls::TlsError> {
+/// let connector = kv_net::tls::TlsConnector::new("ca.pem".as_ref(), None)?;
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Debug)]
