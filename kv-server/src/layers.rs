@@ -22,20 +22,24 @@ pub mod limits {
 
 /// The replicated log on disk.
 pub mod raft_log {
-    pub use kv_replica::raft_log::{LogReader, LogWriter, RECORD_FORMAT};
+    pub use raft_log::{LogReader, LogWriter, RECORD_FORMAT};
 }
 
 /// A node without threads, sockets or clocks. See [`kv_replica`].
 pub mod replica {
     pub use kv_replica::{
-        Answer, Applied, Applier, ApplyDone, ApplyJob, ApplyWaiter, Consensus, ConsensusInput,
-        DiskReport, Executor, FetchDone, FetchError, FetchJob, HistoryConfig, InForce, LogDone,
-        LogJob, LogReader, LogWriter, OpenError, Outputs, Parts, PeerPins, PeerProgram,
-        PeerRefused, Progress, Proposal, ReadsReady, RecoverError, Recovery, ReplicaConfig,
-        ReplicaFailure, ReplicaStatus, SetAside, SnapshotJob, SnapshotNews, SnapshotReceiver,
-        SnapshotSource, Space, SpaceWatch, StartReport, StateReader, StorageConfig, Usage, open,
-        recover,
+        Consensus, ConsensusInput, DiskReport, HistoryConfig, InForce, OpenError, Outputs, Parts,
+        PeerPins, PeerProgram, PeerRefused, Progress, Proposal, ReadsReady, RecoverError, Recovery,
+        ReplicaConfig, ReplicaFailure, ReplicaStatus, SetAside, SnapshotJob, SnapshotNews,
+        SnapshotReceiver, SnapshotSource, Space, SpaceWatch, StartReport, StorageConfig, Usage,
+        open, recover,
     };
+    pub use kv_state::{
+        Applier, StateReader,
+        jobs::{Answer, Applied, ApplyDone, ApplyJob, ApplyWaiter},
+    };
+    pub use lsm_store::Executor;
+    pub use raft_log::{FetchDone, FetchError, FetchJob, LogDone, LogJob, LogReader, LogWriter};
 
     /// The inputs and outputs of [`Consensus`].
     pub mod io {

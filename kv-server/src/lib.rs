@@ -19,6 +19,7 @@ pub mod testing;
 
 #[cfg(feature = "embed")]
 pub use embed::{BuildError, Node, NodeBuilder};
-pub use kv_state::small_file::SmallFileError;
 pub use layers::{identity, level, limits, raft_log, replica, snapshot, state_machine};
+#[doc(inline)]
+pub use lsm_store::small_file::SmallFileError;
 pub use server::{Listeners, Server, ServerFailure, StartError, StopHandle};

@@ -16,6 +16,8 @@ pub mod journal;
 pub mod lsmctl;
 pub mod perf;
 pub mod rng;
+#[doc(hidden)]
+pub mod small_file;
 pub mod vfs;
 
 #[doc = include_str!("../PITFALLS.md")]

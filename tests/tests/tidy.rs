@@ -29,9 +29,10 @@ const LONG_FILES: [(&str, usize); 1] = [
 ];
 
 /// The workspace's crates from the bottom up, each with those that it may depend on. Dev-dependencies are exempt.
-const ARROWS: [(&str, &[&str]); 14] = [
+const ARROWS: [(&str, &[&str]); 15] = [
     ("raft-core", &[]),
     ("lsm-store", &[]),
+    ("crates/raft-log", &["lsm-store", "raft-core"]),
     ("crates/kv-units", &[]),
     ("crates/kv-types", &["raft-core"]),
     ("crates/kv-net", &["raft-core"]),
@@ -39,7 +40,7 @@ const ARROWS: [(&str, &[&str]); 14] = [
     ("raft-rpc", &["etcd-wire", "kv-net", "kv-types", "raft-core"]),
     ("kv-client", &["etcd-wire", "kv-net", "kv-types", "kv-units", "raft-core", "raft-rpc"]),
     ("crates/kv-state", &["kv-types", "lsm-store", "raft-core"]),
-    ("crates/kv-replica", &["kv-state", "kv-types", "lsm-store", "raft-core"]),
+    ("crates/kv-replica", &["kv-state", "kv-types", "lsm-store", "raft-core", "raft-log"]),
     (
         "crates/kv-node",
         &[
@@ -50,6 +51,7 @@ const ARROWS: [(&str, &[&str]); 14] = [
             "kv-units",
             "lsm-store",
             "raft-core",
+            "raft-log",
             "raft-rpc",
         ],
     ),
@@ -71,6 +73,7 @@ const ARROWS: [(&str, &[&str]); 14] = [
             "kv-units",
             "lsm-store",
             "raft-core",
+            "raft-log",
             "raft-rpc",
         ],
     ),
@@ -84,6 +87,7 @@ const ARROWS: [(&str, &[&str]); 14] = [
             "kv-state",
             "lsm-store",
             "raft-core",
+            "raft-log",
             "raft-rpc",
         ],
     ),

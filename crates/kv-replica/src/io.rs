@@ -14,17 +14,15 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use kv_state::{
     LeaseNews,
-    jobs::{
-        Answer, ApplyDone, ApplyJob, FetchDone, FetchJob, LogDone, LogJob, SnapshotJob,
-        SnapshotNews,
-    },
+    jobs::{Answer, ApplyDone, ApplyJob},
 };
 use raft_core::{Envelope, FatalError, LogIndex, MembershipChange, NodeId, RoleChange};
+use raft_log::{FetchDone, FetchJob, LogDone, LogJob};
 
 use crate::{
     capacity::space::Space,
     membership::{changes::InForce, levels::PeerProgram},
-    snapshot::MadeSnapshot,
+    snapshot::{MadeSnapshot, SnapshotJob, SnapshotNews},
 };
 
 /// A write to be appended to the log.
@@ -58,11 +56,11 @@ pub enum ConsensusInput<W> {
     },
     /// The deadline has passed. Drain the other inputs first: after a pause, a heartbeat may be among them.
     Timer,
-    /// A result from [`LogWriter`](crate::raft_log::LogWriter).
+    /// A result from [`LogWriter`](raft_log::LogWriter).
     LogDone(LogDone),
     /// A result from [`Applier`](kv_state::Applier).
     ApplyDone(ApplyDone),
-    /// A result from [`LogReader`](crate::raft_log::LogReader).
+    /// A result from [`LogReader`](raft_log::LogReader).
     Fetched(FetchDone),
     /// An event from [`SnapshotReceiver`](crate::snapshot::SnapshotReceiver).
     Snapshot(SnapshotNews),
@@ -180,7 +178,7 @@ impl<W> Default for Outputs<W> {
 /// Reads that may be served by [`StateReader`](kv_state::StateReader) as soon as `index` is applied here.
 #[derive(Debug)]
 pub struct ReadsReady<W> {
-    /// The read index; compare with [`Applied::index`](crate::Applied::index).
+    /// The read index; compare with [`Applied::index`](kv_state::jobs::Applied::index).
     pub index: LogIndex,
     /// The waiting callers.
     pub waiters: Vec<W>,

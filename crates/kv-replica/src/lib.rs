@@ -1,7 +1,7 @@
 //! A replica without threads, sockets or clocks: consensus, log and state machine as synchronous components.
 //!
-//! [`open()`] returns the [`Parts`]: [`Consensus`] (raft-core and the waiting callers), [`LogWriter`] (append and
-//! sync), [`Applier`] (the state machine), [`LogReader`] (old entries), [`StateReader`] (reads), and
+//! [`open()`] returns the [`Parts`]: [`Consensus`] (raft-core and the waiting callers), [`LogWriter`](raft_log::LogWriter) (append and
+//! sync), [`Applier`](kv_state::Applier) (the state machine), [`LogReader`](raft_log::LogReader) (old entries), [`StateReader`](kv_state::StateReader) (reads), and
 //! [`SnapshotSource`] and [`SnapshotReceiver`] (snapshots). They exchange owned values ([`io`]) and share no mutable
 //! data except the published state. The server runs each on its own thread; the simulation runs those of many nodes
 //! on a single thread.
@@ -28,7 +28,6 @@ pub mod io;
 mod membership;
 pub mod pipeline;
 mod progress;
-pub mod raft_log;
 mod repair;
 pub mod roll_call;
 pub mod snapshot;
@@ -44,8 +43,6 @@ pub use config::*;
 pub use consensus::{Admission, Consensus, status::ReplicaStatus};
 pub use directories::LOG_DIR;
 pub use io::*;
-pub use kv_state::{Applier, StateReader, jobs::*};
-pub use lsm_store::Executor;
 pub use membership::{
     address::{MEMBERS_MAX, check_address},
     changes::{InForce, members, plan, plan_with_attributes},
@@ -55,12 +52,11 @@ pub use membership::{
     urls::{check_name, main_address, peer_addresses, url_address},
 };
 pub use progress::Progress;
-pub use raft_log::{LogReader, LogWriter};
 pub use repair::{
     NoResponse, RepairPeers, RepairReport, RepairSource, RepairStatus, Repairer,
     set_aside::SetAside,
 };
-pub use snapshot::{SnapshotReceiver, SnapshotSource};
+pub use snapshot::{SnapshotJob, SnapshotNews, SnapshotReceiver, SnapshotSource};
 pub use startup::{
     etcd_directory::{
         IMPORTED_FILE, IMPORTING_FILE, refuse_etcd_directory, refuse_unfinished_import,

@@ -1,9 +1,9 @@
 //! [`ApplyError`]: fatal errors of the state machine.
 
-use lsm_store::{Error, coding::DecodeError};
+use lsm_store::{Error, coding::DecodeError, small_file::SmallFileError};
 use raft_core::{LogIndex, LogPos};
 
-use crate::{command::CommandError, datadir::small_file::SmallFileError, level::UnknownLevel};
+use crate::{command::CommandError, level::UnknownLevel};
 
 /// An error that stops the state machine, or prevents it from starting.
 #[derive(Debug, thiserror::Error)]

@@ -1,27 +1,8 @@
-//! Recognizes the storage errors that indicate a damaged file, and names the keys that it affects.
+//! Names the keys that a damaged file affects.
 
-use std::{io, path::Path};
-
-use lsm_store::{Damage, Error, Store};
+use lsm_store::{Damage, Error, Store, error::damaged_file};
 
 use crate::{apply_error::ApplyError, model::partitions::DATA};
-
-/// Returns whether an error indicates a damaged file. A file from a newer release ([`Error::is_newer`]) is not damaged.
-pub fn is_damage(error: &Error) -> bool {
-    damaged_file(error).is_some()
-}
-
-/// Returns the file that is corrupt, truncated, unreadable or missing according to `error`.
-pub fn damaged_file(error: &Error) -> Option<&Path> {
-    /// The errno of a failed read from the medium.
-    const EIO: i32 = 5;
-    if let Error::Corruption { file, .. } = error {
-        return Some(file);
-    }
-    let Error::Io { op: "open" | "read", path, source } = error else { return None };
-    let is_gone = matches!(source.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof);
-    (is_gone || source.raw_os_error() == Some(EIO)).then_some(path)
-}
 
 /// Names the unreadable keys, as in `the keys "a" to "c" and the key "x"`.
 pub fn name_keys(damage: &[Damage]) -> String {

@@ -24,7 +24,7 @@ pub mod audit;
 pub mod command;
 mod compressed;
 pub mod damage;
-mod datadir;
+pub mod identity;
 pub mod jobs;
 mod keys;
 pub mod level;
@@ -40,7 +40,6 @@ mod validation;
 pub use apply::{applier::Applier, response::is_response_lost, withheld::Withheld};
 pub use apply_error::ApplyError;
 pub use command::{first_key::first_key, growth::adds_data, transaction_codec::written_twice};
-pub use datadir::{identity, small_file};
 pub use keys::{matches, successor};
 pub use limits::{LONG_TTL_MS_MAX, OPERATIONS_MAX, TTL_MS_MAX, TTL_MS_MIN};
 pub use model::{

@@ -5,9 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use kv_replica::Answer;
 use kv_replica::pipeline::{Attempt, Decision, RequestKind, Retries, SessionPool};
-use kv_state::command;
+use kv_state::{command, jobs::Answer};
 use raft_core::NodeId;
 use raft_rpc::{Request, Response, SessionTag, WireError, WriteOperation, WriteRequest};
 

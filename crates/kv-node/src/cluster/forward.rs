@@ -18,8 +18,7 @@ use std::{
 use bytes::Bytes;
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use kv_net::Connector;
-use kv_replica::Answer;
-use kv_state::Footprint;
+use kv_state::{Footprint, jobs::Answer};
 use kv_types::{AdminRequest, CLIENT_FRAME_BYTES, WireError, first_release};
 use raft_core::NodeId;
 use raft_rpc::{

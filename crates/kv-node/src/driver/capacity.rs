@@ -12,8 +12,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kv_replica::{ApplyJob, DiskReport, RESUME_PERCENT, Space, StateReader, Usage, WARN_PERCENT};
-use kv_state::{DATA, FIRST_REVISION};
+use kv_replica::{DiskReport, RESUME_PERCENT, Space, Usage, WARN_PERCENT};
+use kv_state::{DATA, FIRST_REVISION, StateReader, jobs::ApplyJob};
 use lsm_store::Store;
 use parking_lot::Mutex;
 use tokio::sync::watch;

@@ -23,15 +23,16 @@ use std::{
     time::{Instant, UNIX_EPOCH},
 };
 
-use kv_replica::{
-    Answer, ApplyJob, Consensus, ConsensusInput, FetchJob, LogJob, Outputs, Plan, SetAside,
-    pipeline::HeldWrites,
+use kv_replica::{Consensus, ConsensusInput, Outputs, Plan, SetAside, pipeline::HeldWrites};
+use kv_state::{
+    jobs::{Answer, ApplyJob},
+    level::{self, Level},
 };
-use kv_state::level::{self, Level};
 use kv_types::{AdminRequest, AdminResponse, MemberChange, Response, WireError};
 use raft_core::{
     Envelope, LogIndex, MembershipChange, Message, Micros, NodeId, RoleKind, SnapshotMeta,
 };
+use raft_log::{FetchJob, LogJob};
 use tokio::sync::oneshot;
 
 use crate::{

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kv_replica::StateReader;
+use kv_state::StateReader;
 
 /// The polling interval for the engine's counters.
 const INTERVAL: Duration = Duration::from_secs(1);

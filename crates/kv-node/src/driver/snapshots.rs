@@ -18,9 +18,10 @@ use std::{
 };
 
 use kv_replica::{
-    ApplyJob, ConsensusInput, SnapshotJob, SnapshotNews,
+    ConsensusInput, SnapshotJob, SnapshotNews,
     snapshot::{Received, SnapshotAnswer, SnapshotQuestion, SnapshotReceiver, SnapshotSource},
 };
+use kv_state::jobs::ApplyJob;
 use kv_types::{SnapshotAsk, SnapshotPart, SnapshotRefusal};
 use parking_lot::Mutex;
 use raft_core::{FetchId, NodeId};

@@ -11,12 +11,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kv_replica::{
-    Applied, Applier, ApplyDone, ApplyJob, ConsensusInput, FetchJob, LogDone, LogJob, LogReader,
-    LogWriter, SpaceWatch,
+use kv_replica::{ConsensusInput, SpaceWatch};
+use kv_state::{
+    Applier, HistoryPin,
+    jobs::{Applied, ApplyDone, ApplyJob},
 };
-use kv_state::HistoryPin;
 use kv_types::ROOT;
+use raft_log::{FetchJob, LogDone, LogJob, LogReader, LogWriter};
 
 use crate::{
     auth::Auth,

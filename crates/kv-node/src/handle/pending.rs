@@ -18,8 +18,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kv_replica::Answer;
-use kv_state::{Withheld, response_size::memory_bytes};
+use kv_state::{Withheld, jobs::Answer, response_size::memory_bytes};
 use kv_types::WireError;
 use parking_lot::Mutex;
 
@@ -282,7 +281,7 @@ impl Drop for ReadJob {
     }
 }
 
-/// A caller that waits for the replica. [`Consensus`](kv_replica::Consensus) and [`Applier`](kv_replica::Applier) carry
+/// A caller that waits for the replica. [`Consensus`](kv_replica::Consensus) and [`Applier`](kv_state::Applier) carry
 /// it along with its request.
 #[derive(Debug)]
 pub(crate) enum Waiter {

@@ -9,8 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kv_replica::Answer;
-use kv_state::{Withheld, limits::TRANSACTION_BYTES_MAX, response_size::total_bytes};
+use kv_state::{Withheld, jobs::Answer, limits::TRANSACTION_BYTES_MAX, response_size::total_bytes};
 use kv_types::{AdminRequest, WireError};
 use raft_core::{Envelope, NodeId};
 use raft_rpc::{

@@ -21,8 +21,7 @@ use std::{
 };
 
 use crossbeam_channel::{Receiver, Sender, TrySendError};
-use kv_replica::{Applied, StateReader};
-use kv_state::access::Access;
+use kv_state::{StateReader, access::Access, jobs::Applied};
 use kv_types::WireError;
 use parking_lot::{Mutex, RwLock};
 use raft_core::LogIndex;

@@ -35,10 +35,7 @@ use std::{
 
 use kv_state::{
     command,
-    jobs::{
-        Applied, ApplyDone, ApplyJob, FetchDone, FetchError, FetchJob, LogDone, LogJob,
-        SnapshotJob, SnapshotNews,
-    },
+    jobs::{Applied, ApplyDone, ApplyJob},
     level::{self, Level},
 };
 use kv_types::{AdminResponse, Response, WireError};
@@ -46,6 +43,7 @@ use raft_core::{
     Body, Effect, Effects, Entry, FetchFailed, Input, LogIndex, LogPos, Membership, Micros, NodeId,
     Outcome, Quarantine, Raft, RoleChange, RoleKind, SnapshotMeta, Ticket, codec,
 };
+use raft_log::{FetchDone, FetchError, FetchJob, LogDone, LogJob};
 
 use self::{
     backlog::Backlog, cluster_clock::ClusterClock, flush_policy::FlushPolicy,
@@ -63,6 +61,7 @@ use crate::{
         changes::{self, Changes, InForce},
         named::Plan,
     },
+    snapshot::{SnapshotJob, SnapshotNews},
 };
 
 pub use disk::Admission;

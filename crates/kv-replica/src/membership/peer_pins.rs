@@ -11,8 +11,10 @@ use std::{
     sync::Arc,
 };
 
-use kv_state::small_file::{self, SmallFileError};
-use lsm_store::vfs::Vfs;
+use lsm_store::{
+    small_file::{self, SmallFileError},
+    vfs::Vfs,
+};
 use parking_lot::Mutex;
 use raft_core::NodeId;
 

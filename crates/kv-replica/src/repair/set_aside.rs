@@ -11,11 +11,9 @@ use std::{
 use lsm_store::{Executor, Options, Store, vfs::Vfs};
 use parking_lot::Mutex;
 use raft_core::LogPos;
+use raft_log::internals::SalvagedLog;
 
-use crate::{
-    directories::{DAMAGED_DIR, LOG_DIR, STORE_DIR, remove_tree},
-    raft_log::salvage::SalvagedLog,
-};
+use crate::directories::{DAMAGED_DIR, LOG_DIR, STORE_DIR, remove_tree};
 
 /// The damaged files that were set aside in a data directory.
 #[derive(Clone, Debug)]

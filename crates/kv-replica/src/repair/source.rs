@@ -10,14 +10,12 @@ use lsm_store::{
     repair::{Page, Region, VersionId},
 };
 use raft_core::{Entry, LogIndex, LogPos, codec};
-
-use crate::{
-    raft_log::{
-        LogReader,
-        salvage::{SalvagedLog, implies_link},
-    },
-    repair::set_aside::SetAside,
+use raft_log::{
+    LogReader,
+    internals::{SalvagedLog, implies_link},
 };
+
+use crate::repair::set_aside::SetAside;
 
 /// The size of a response, which takes about a second on the slowest supported link.
 const PAGE_BYTES: usize = 256 << 10;

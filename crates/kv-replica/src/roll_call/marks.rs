@@ -7,8 +7,10 @@ use std::{
     path::Path,
 };
 
-use kv_state::small_file::{self, SmallFileError};
-use lsm_store::vfs::Vfs;
+use lsm_store::{
+    small_file::{self, SmallFileError},
+    vfs::Vfs,
+};
 use raft_core::{LogIndex, NodeId, Term};
 use serde::{Deserialize, Serialize};
 

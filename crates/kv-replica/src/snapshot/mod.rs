@@ -21,12 +21,14 @@
 //! 3. The table list is verified first, every chunk on arrival, and every table on completion. The sender reports
 //!    damaged data instead of sending it.
 
+mod jobs;
 mod receiver;
 mod retired;
 mod source;
 #[cfg(test)]
 mod tests;
 
+pub use jobs::{SnapshotJob, SnapshotNews};
 pub use receiver::{Received, SnapshotAnswer, SnapshotQuestion, SnapshotReceiver};
 pub use source::{MadeSnapshot, SnapshotSource};
 use xxhash_rust::xxh3::xxh3_64_with_seed;

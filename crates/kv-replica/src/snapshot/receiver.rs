@@ -7,19 +7,12 @@
 //! One request is in flight at a time. An error ends the fetch but keeps the received data. The next fetch starts with
 //! `Describe` again, and keeps every table that is also part of the snapshot that it then gets.
 
-use kv_state::{
-    LiveStore,
-    identity::IdentityFile,
-    jobs::{SnapshotJob, SnapshotNews},
-    level::Level,
-    level_of,
-    small_file::SmallFileError,
-};
+use kv_state::{LiveStore, identity::IdentityFile, level::Level, level_of};
 use kv_types::{DESCRIPTION_TABLE, SnapshotAsk, SnapshotChunk, SnapshotDescription, SnapshotPart};
-use lsm_store::{Error, IncomingSnapshot, coding::DecodeError};
+use lsm_store::{Error, IncomingSnapshot, coding::DecodeError, small_file::SmallFileError};
 use raft_core::{FetchId, LogIndex, NodeId, SnapshotMeta, codec};
 
-use crate::snapshot::chunk_digest;
+use crate::snapshot::{SnapshotJob, SnapshotNews, chunk_digest};
 
 /// The number of bytes requested at a time.
 const CHUNK_BYTES: u32 = 1 << 20;

@@ -2,11 +2,7 @@
 
 use std::{path::Path, sync::Arc, time::Duration};
 
-use kv_state::{
-    DATA, LiveStore, StoreHome,
-    jobs::{SnapshotJob, SnapshotNews},
-    partitions,
-};
+use kv_state::{DATA, LiveStore, StoreHome, partitions};
 use kv_types::{SnapshotAsk, SnapshotPart, SnapshotRefusal};
 use lsm_store::{
     Executor, IncomingSnapshot, Op, Options, Position, SequenceNumber,
@@ -17,6 +13,7 @@ use raft_core::{
 };
 
 use super::{Received, SnapshotAnswer, SnapshotQuestion, SnapshotReceiver, SnapshotSource};
+use crate::snapshot::{SnapshotJob, SnapshotNews};
 
 const NOW: Micros = Micros(1_000_000);
 const SENDER: &str = "/sender";

@@ -9,8 +9,11 @@
 
 use std::{io, path::Path, sync::Arc};
 
-use kv_state::{identity::IDENTITY_FILE, small_file};
-use lsm_store::vfs::{Vfs, create_dir_durable};
+use kv_state::identity::IDENTITY_FILE;
+use lsm_store::{
+    small_file,
+    vfs::{Vfs, create_dir_durable},
+};
 
 use crate::directories::remove_tree;
 use crate::startup::{

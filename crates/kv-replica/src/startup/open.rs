@@ -33,15 +33,18 @@ use kv_state::{
     Applier, ApplyError, StateReader, StoreHome,
     audit::AuditScope,
     identity::{DirectoryState, Identity, IdentityError, IdentityFile, boot_seed},
-    jobs::FetchError,
-    small_file::SmallFileError,
 };
 use lsm_store::{
     Executor, IncomingSnapshot, Options,
     events::EventSink,
+    small_file::SmallFileError,
     vfs::{Vfs, VfsLock, create_dir_durable},
 };
 use raft_core::{LogIndex, LogPos, Membership, Micros, NodeId, Raft, Recovered, StartError, codec};
+use raft_log::{
+    FetchError, LogReader, LogWriter,
+    internals::{LogOptions, LogState, OpenedLog, SummaryFile},
+};
 
 use crate::{
     capacity::space::SpaceWatch,
@@ -51,9 +54,6 @@ use crate::{
     fd_budget::Shares,
     io::ConsensusInput,
     membership::{is_only_voter, peer_pins::PeerPins},
-    raft_log::{
-        self, LogOptions, LogReader, LogState, LogWriter, OpenedLog, summary_file::SummaryFile,
-    },
     repair::{PATCH_FILE, RepairSource, Repairer, set_aside::SetAside},
     snapshot::{SnapshotReceiver, SnapshotSource},
     startup::{
@@ -332,6 +332,16 @@ struct OpenContext<'a> {
     engine: Engine<'a>,
 }
 
+/// Selects the log's file format by the feature level in `IDENTITY`.
+#[derive(Debug)]
+struct LevelFormats(IdentityFile);
+
+impl raft_log::internals::FormatSource for LevelFormats {
+    fn formats(&self) -> lsm_store::formats::Formats {
+        self.0.get().level.formats()
+    }
+}
+
 impl OpenContext<'_> {
     /// Performs steps 2 to 4 of the module documentation.
     fn open_parts<W>(
@@ -347,7 +357,8 @@ impl OpenContext<'_> {
         let helper = executor == Executor::Threads;
         let log_options = log_options(config, identity, seed, first, helper);
         let log_dir = data_dir.join(LOG_DIR);
-        let opened = raft_log::open(Arc::clone(vfs), &log_dir, log_options, Arc::clone(lock))?;
+        let opened =
+            raft_log::internals::open(Arc::clone(vfs), &log_dir, log_options, Arc::clone(lock))?;
         let Some(log) = opened else {
             return Err(IdentityError::LogLost { dir: data_dir.to_owned() }.into());
         };
@@ -391,7 +402,7 @@ impl OpenContext<'_> {
         }
 
         let OpenedLog { mut writer, reader, state, bytes, torn_tail } = log;
-        writer.follow(identity_file.clone());
+        writer.follow(Arc::new(LevelFormats(identity_file.clone())));
         writer.summarize_in(SummaryFile::new(Arc::clone(vfs), data_dir))?;
         let applied = applier.applied();
         let partial = partial_snapshot(&home, applied.index)?;

@@ -24,24 +24,27 @@ use std::{io, path::Path, sync::Arc};
 
 use kv_state::{
     ApplyError,
-    damage::damaged_file,
     identity::{Identity, IdentityError},
-    jobs::{FetchError, LogDone, LogJob},
-    small_file::{self, SmallFileError},
 };
 use lsm_store::{
-    Error, Executor, Position, Store, formats,
+    Error, Executor, Position, Store,
+    error::damaged_file,
+    formats,
+    small_file::{self, SmallFileError},
     vfs::{Vfs, VfsLock, create_dir_durable},
 };
 use raft_core::{
     Entry, LogIndex, LogPos, Membership, PersistSeq, Quarantine, StartError, Term, WriteOp,
+};
+use raft_log::{
+    FetchError, LogDone, LogJob,
+    internals::{LogState, SalvagedLog, read_ballot, read_summary},
 };
 
 use crate::{
     config::ReplicaConfig,
     directories::{DAMAGED_DIR, LOG_DIR, STORE_DIR, remove_tree},
     membership::is_only_voter,
-    raft_log::{self, LogState, ballot_file, salvage::SalvagedLog, summary_file},
     repair::set_aside::names,
     startup::open::{OpenError, log_options, store_options},
 };
@@ -167,7 +170,8 @@ impl Damaged<'_> {
     fn open_log(&self) -> Result<Option<LogState>, Error> {
         let options = log_options(self.config, self.identity, self.seed, None, false);
         let dir = self.dir.join(LOG_DIR);
-        let opened = raft_log::open(Arc::clone(self.vfs), &dir, options, Arc::clone(self.lock))?;
+        let opened =
+            raft_log::internals::open(Arc::clone(self.vfs), &dir, options, Arc::clone(self.lock))?;
         Ok(opened.map(|log| log.state))
     }
 
@@ -186,7 +190,7 @@ impl Damaged<'_> {
     fn replace_log(&self, damage: OpenError) -> Result<String, OpenError> {
         let dir = self.dir.join(LOG_DIR);
         let log_id = self.identity.store_id(LOG_DIR);
-        let ballot = match ballot_file::read(&**self.vfs, &dir, log_id) {
+        let ballot = match read_ballot(&**self.vfs, &dir, log_id) {
             Ok(Some(found)) => found.ballot,
             Err(newer) if newer.is_newer() => return Err(newer.into()),
             Ok(None) | Err(_) => return Err(self.ballot_lost(damage)),
@@ -196,7 +200,7 @@ impl Damaged<'_> {
         // A release that does not maintain the summary may have run since it was written.
         let newest = |state: &LogState| state.memberships.last().map(|(at, _)| *at);
         let logged = salvaged.membership.as_ref().map(|(at, _)| *at);
-        let summary = summary_file::read(&**self.vfs, self.dir).filter(|it| newest(it) >= logged);
+        let summary = read_summary(&**self.vfs, self.dir).filter(|it| newest(it) >= logged);
         salvaged.quarantine = salvaged.quarantine.or(summary.as_ref().and_then(|it| it.quarantine));
         let members = summary.as_ref().and_then(|it| it.memberships.last());
         let members = members.or(salvaged.membership.as_ref()).map(|(_at, it)| Arc::clone(it));
@@ -291,7 +295,8 @@ impl Damaged<'_> {
     ) -> Result<(), OpenError> {
         let new = self.dir.join(NEW_LOG_DIR);
         let options = log_options(self.config, self.identity, self.seed, Some(first), false);
-        let opened = raft_log::open(Arc::clone(self.vfs), &new, options, Arc::clone(self.lock))?;
+        let opened =
+            raft_log::internals::open(Arc::clone(self.vfs), &new, options, Arc::clone(self.lock))?;
         if let Some(mut log) = opened.filter(|_| !entries.is_empty()) {
             let (seq, append) = (PersistSeq(1), entries.into());
             let write = WriteOp { seq, ballot: None, truncate_from: None, append, commit_hint };

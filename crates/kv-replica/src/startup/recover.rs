@@ -20,7 +20,7 @@ use std::{
 
 use kv_state::{
     identity::{IDENTITY_FILE, Identity, IdentityError},
-    jobs::{ApplyDone, ApplyJob, FetchError, LogDone, LogJob, SnapshotJob, SnapshotNews},
+    jobs::{ApplyDone, ApplyJob},
     level::Level,
     limits::Limits,
 };
@@ -29,12 +29,13 @@ use raft_core::{
     Ballot, Body, Entry, FetchId, LogIndex, LogPos, Membership, MembershipError, Micros, NodeId,
     NodeInfo, PersistSeq, SnapshotMeta, WriteOp,
 };
+use raft_log::{FetchError, LogDone, LogJob};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{
     config::{HistoryConfig, ReplicaConfig, StorageConfig},
     directories::remove_tree,
-    snapshot::{Received, SnapshotAnswer},
+    snapshot::{Received, SnapshotAnswer, SnapshotJob, SnapshotNews},
     startup::{
         etcd_directory::{refuse_etcd_directory, refuse_unfinished_import},
         open::{Engine, OpenError, OpenOptions, Parts, open_as},

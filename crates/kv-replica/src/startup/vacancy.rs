@@ -19,19 +19,22 @@ use std::{
 use kv_state::{
     identity::{IDENTITY_FILE, Identity},
     level::Level,
-    small_file::{self, SmallFileError},
 };
-use lsm_store::vfs::{Vfs, VfsLock};
+use lsm_store::{
+    small_file::{self, SmallFileError},
+    vfs::{Vfs, VfsLock},
+};
 use raft_core::{Membership, NodeId, codec};
+use raft_log::internals::SUMMARY_FILE;
 
 use crate::directories::{DAMAGED_DIR, LOG_DIR, SNAPSHOT_DIR, STORE_DIR, remove_tree};
+use crate::repair::PATCH_FILE;
 use crate::roll_call::MARKS_FILE;
 use crate::startup::{
     etcd_directory::refuse_etcd_directory,
     open::{OpenError, lock_directory, refuse_unclaimed_data},
     rebuild::{DIVERGED_MARKER, NEW_LOG_DIR},
 };
-use crate::{raft_log::summary_file::SUMMARY_FILE, repair::PATCH_FILE};
 
 const FILE: &str = "BOOTSTRAP";
 const NAME: &str = "kv-server bootstrap";

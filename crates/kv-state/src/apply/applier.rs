@@ -17,7 +17,7 @@
 use std::sync::Arc;
 
 use kv_types::WireError;
-use lsm_store::{Error, Position, Run, Store, formats::Formats};
+use lsm_store::{Error, Position, Run, Store, error::is_damage, formats::Formats};
 use raft_core::{Entry, LogIndex, LogPos};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -32,8 +32,7 @@ use crate::{
     apply_error::ApplyError,
     audit::{AppliedCommand, AuditScope},
     command::{Command, Operation, txn_view::Txn},
-    damage::is_damage,
-    datadir::identity::IdentityFile,
+    identity::IdentityFile,
     jobs::{Answer, Applied, ApplyDone, ApplyJob, ApplyWaiter},
     level::Level,
     limits::Limits,

@@ -2,10 +2,11 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
+use lsm_store::error::is_damage;
 use raft_core::{Body, Entry};
 
 use crate::{
-    apply::applier::Applier, apply_error::ApplyError, command, damage::is_damage, jobs::ApplyJob,
+    apply::applier::Applier, apply_error::ApplyError, command, jobs::ApplyJob,
     read::readable::perform_reads,
 };
 

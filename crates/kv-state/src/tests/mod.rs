@@ -38,7 +38,7 @@ use super::{
 };
 use crate::{
     compressed,
-    datadir::identity::IdentityFile,
+    identity::IdentityFile,
     jobs::{Answer, ApplyDone, ApplyJob, ApplyWaiter},
     limits::Limits,
 };

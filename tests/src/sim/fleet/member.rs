@@ -8,13 +8,16 @@ use kv_node::Promotions;
 use kv_node::discovery::{Query, Reply, View, changes_for};
 use kv_replica::roll_call::{Call, CallOutcome, Marks, RollCall};
 use kv_replica::{
-    ApplyJob, ConsensusInput, Executor, HistoryConfig, InForce, LogJob, Outputs, Parts, Proposal,
-    ReplicaConfig, ReplicaFailure, ReplicaStatus, StorageConfig, plan_with_attributes,
+    ConsensusInput, HistoryConfig, InForce, Outputs, Parts, Proposal, ReplicaConfig,
+    ReplicaFailure, ReplicaStatus, StorageConfig, plan_with_attributes,
 };
 use kv_server::{level::Level, limits::Limits, state_machine::command};
+use kv_state::jobs::ApplyJob;
+use lsm_store::Executor;
 use raft_core::{
     Envelope, LogIndex, Membership, Message, Micros, NodeId, Quarantine, RoleKind, Term,
 };
+use raft_log::LogJob;
 use raft_rpc::{Request, Response};
 
 use super::{DATA_DIR, Event, Fleet, Pid, Process, url};

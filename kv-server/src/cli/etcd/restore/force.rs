@@ -11,8 +11,10 @@ use std::{
 };
 
 use kv_replica::recover_in_place;
-use kv_state::small_file;
-use lsm_store::vfs::{RealVfs, Vfs, create_dir_durable};
+use lsm_store::{
+    small_file,
+    vfs::{RealVfs, Vfs, create_dir_durable},
+};
 
 use super::record::remove;
 use crate::cli::recover::describe;

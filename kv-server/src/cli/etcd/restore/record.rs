@@ -6,9 +6,8 @@ use std::{fs, io, os::unix::fs::MetadataExt as _, path::Path};
 
 use etcd_wire::member::DATABASE_PATH;
 use kv_replica::{IMPORTED_FILE, IMPORTING_FILE};
-use kv_state::small_file;
 use kv_types::{EtcdImport, ImportStage};
-use lsm_store::vfs::RealVfs;
+use lsm_store::{small_file, vfs::RealVfs};
 
 const NAME: &str = "kv-server import";
 const VERSION: u32 = 1;

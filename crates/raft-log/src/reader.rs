@@ -1,18 +1,16 @@
 //! [`LogReader`]: loads old entries for lagging peers and for the applier, off the log thread.
 
-use kv_state::{
-    damage::is_damage,
-    jobs::{FetchDone, FetchError, FetchJob},
-};
 use lsm_store::{
     Error,
+    error::is_damage,
     journal::{JournalReader, RecordAddress, record::record_bytes},
 };
 use raft_core::{Body, Entry, LogIndex};
 
-use crate::raft_log::{
+use crate::{
     KIND_WRITES,
     entry_index::EntryIndex,
+    jobs::{FetchDone, FetchError, FetchJob},
     record::{Unit, decode_unit},
 };
 
@@ -40,7 +38,7 @@ impl LogReader {
     /// # Errors
     /// Returns [`FetchError::Unavailable`] if `lo` is not in the log. [`FetchError::Damaged`] and
     /// [`FetchError::Storage`] name the file and offset that cannot be read.
-    pub(crate) fn fetch(
+    pub fn fetch(
         &self,
         lo: LogIndex,
         hi: LogIndex,

@@ -10,15 +10,15 @@ use std::{
     sync::Arc,
 };
 
-use lsm_store::vfs::Vfs;
+use lsm_store::{
+    small_file::{self, SmallFileError},
+    vfs::Vfs,
+};
 use parking_lot::Mutex;
 use raft_core::{Membership, NodeId};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-use crate::{
-    datadir::small_file::{self, SmallFileError},
-    level::{Level, UnknownLevel},
-};
+use crate::level::{Level, UnknownLevel};
 
 /// The newest file version that this release reads. Version 1 has no level, and is written at level 1.
 pub const IDENTITY_VERSION: u32 = 2;

@@ -28,8 +28,10 @@ mod tests {
     use raft_core::{Ballot, LogIndex, PersistSeq, Term, WriteOp};
 
     use super::*;
-    use crate::raft_log::tests::{DIR, entry, reopen, try_open};
-    use kv_state::jobs::LogJob;
+    use crate::{
+        jobs::LogJob,
+        tests::{DIR, entry, reopen, try_open},
+    };
 
     #[test]
     fn spare_file_allows_recovery_on_full_disk() {

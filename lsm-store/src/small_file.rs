@@ -1,4 +1,4 @@
-//! Small checksummed text files. `IDENTITY` and `PEERS` are replaced atomically; the ballot file shares only the format.
+//! Small checksummed text files, for the metadata that a program keeps beside a store or a journal.
 //!
 //! ```text
 //! NAME version 1
@@ -17,8 +17,9 @@ use std::{
     sync::Arc,
 };
 
-use lsm_store::vfs::Vfs;
 use xxhash_rust::xxh3::xxh3_64;
+
+use crate::vfs::Vfs;
 
 /// The maximum file size, which is far more than 1,000 pinned peers need.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -209,7 +210,8 @@ pub struct Fields {
 }
 
 impl Fields {
-    pub(crate) const fn version(&self) -> u32 {
+    /// Returns the version in the header.
+    pub const fn version(&self) -> u32 {
         self.version
     }
 

@@ -20,9 +20,9 @@ use std::{
     sync::Arc,
 };
 
-use kv_state::small_file::{self, Fields, SmallFileError};
 use lsm_store::{
     Error,
+    small_file::{self, Fields, SmallFileError},
     vfs::{Vfs, VfsFile},
 };
 use raft_core::{Ballot, NodeId, Term};
@@ -46,9 +46,9 @@ pub(crate) struct BallotFile {
 
 /// The contents of the ballot file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct StoredBallot {
+pub struct StoredBallot {
     /// The last ballot.
-    pub(crate) ballot: Ballot,
+    pub ballot: Ballot,
     /// Whether both copies hold this ballot.
     is_in_both_copies: bool,
 }
@@ -103,11 +103,7 @@ impl BallotFile {
 /// # Errors
 /// Returns `UnknownVersion` or `UnknownFeature` if a newer release wrote either copy, `Corruption` if neither is
 /// readable or they belong to another log, or `Io`.
-pub(crate) fn read(
-    vfs: &dyn Vfs,
-    log_dir: &Path,
-    log_id: u128,
-) -> Result<Option<StoredBallot>, Error> {
+pub fn read(vfs: &dyn Vfs, log_dir: &Path, log_id: u128) -> Result<Option<StoredBallot>, Error> {
     let path = log_dir.with_file_name(FILE);
     let Some(bytes) = small_file::read_bytes(vfs, &path).map_err(to_log_error)? else {
         return Ok(None);

@@ -12,27 +12,27 @@ use raft_core::{
 
 /// The state of a log after some record.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct LogState {
+pub struct LogState {
     /// The last ballot.
-    pub(crate) ballot: Ballot,
+    pub ballot: Ballot,
     /// The position before the first entry.
-    pub(crate) base: LogPos,
+    pub base: LogPos,
     /// The first position of each term in the log, in ascending order.
-    pub(crate) terms: Vec<LogPos>,
+    pub terms: Vec<LogPos>,
     /// The last position; `base` if the log is empty.
-    pub(crate) last: LogPos,
+    pub last: LogPos,
     /// The highest commit hint.
-    pub(crate) commit_hint: LogIndex,
+    pub commit_hint: LogIndex,
     /// The memberships, each with the index of its entry. The first is the one in effect at `base` or, on a node that
     /// joined, the first one it received.
-    pub(crate) memberships: Vec<(LogIndex, Arc<Membership>)>,
+    pub memberships: Vec<(LogIndex, Arc<Membership>)>,
     /// Set while the node has lost part of its log and not yet recovered it.
-    pub(crate) quarantine: Option<Quarantine>,
+    pub quarantine: Option<Quarantine>,
 }
 
 impl LogState {
     /// Returns the empty log of a new cluster or, if `membership` is unknown, of a joining node.
-    pub(crate) fn bootstrap(membership: Membership) -> Self {
+    pub fn bootstrap(membership: Membership) -> Self {
         let is_known = !membership.nodes().is_empty();
         Self {
             ballot: Ballot::default(),
@@ -46,7 +46,7 @@ impl LogState {
     }
 
     /// Returns the position of the entry or the base at `index`.
-    pub(crate) fn position(&self, index: LogIndex) -> Option<LogPos> {
+    pub fn position(&self, index: LogIndex) -> Option<LogPos> {
         if index == self.base.index {
             return Some(self.base);
         }
@@ -81,7 +81,7 @@ impl LogState {
     }
 
     /// Returns an empty log based at the committed position `base`, or `None` if this log has no membership there.
-    pub(crate) fn restarted_at(mut self, base: LogPos) -> Option<Self> {
+    pub fn restarted_at(mut self, base: LogPos) -> Option<Self> {
         let upto = base.index;
         (self.base, self.last) = (base, base);
         self.commit_hint = upto;

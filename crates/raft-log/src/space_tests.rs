@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use kv_state::jobs::{LogDone, LogJob};
 use lsm_store::vfs::{CrashPolicy, Fault, FaultKind, FaultWhen, MemVfs, OpSet};
 use raft_core::{Ballot, LogIndex, PersistSeq, Term, WriteOp};
 
-use super::{
-    OpenedLog,
-    tests::{entry, reopen},
+use super::tests::{entry, reopen};
+use crate::{
+    jobs::{LogDone, LogJob},
+    recovery::OpenedLog,
 };
 
 /// Returns a unit with one entry in a new term.

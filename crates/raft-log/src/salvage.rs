@@ -12,24 +12,25 @@ use lsm_store::{
 };
 use raft_core::{Body, Entry, LogIndex, LogPos, Membership, Quarantine, Term, codec};
 
-use crate::raft_log::{
-    KIND_WRITES, LogState,
+use crate::{
+    KIND_WRITES,
+    log_state::LogState,
     record::{RecordError, Unit, Write, decode_head, decode_unit},
 };
 
 /// The information recovered from a damaged log.
 #[derive(Debug, Default)]
-pub(crate) struct SalvagedLog {
+pub struct SalvagedLog {
     /// An upper bound on the log's last index, or `None` if it is unknown.
-    pub(crate) last: Option<LogIndex>,
+    pub last: Option<LogIndex>,
     /// The newest membership that can be read, with the index of its entry.
-    pub(crate) membership: Option<(LogIndex, Arc<Membership>)>,
+    pub membership: Option<(LogIndex, Arc<Membership>)>,
     /// The last readable quarantine, if the node was still recovering from an earlier loss.
-    pub(crate) quarantine: Option<Quarantine>,
+    pub quarantine: Option<Quarantine>,
     /// The highest commit hint.
-    pub(crate) commit_hint: LogIndex,
+    pub commit_hint: LogIndex,
     /// An empty log based at the requested position, if an unbroken sequence of records leads up to it.
-    pub(crate) after: Option<LogState>,
+    pub after: Option<LogState>,
     /// The entries from the requested position on, each with its predecessor if that is known.
     entries: BTreeMap<LogIndex, (Entry, Option<LogPos>)>,
     /// The state after the records so far, unless there was a gap since the last head record.
@@ -41,7 +42,7 @@ pub(crate) struct SalvagedLog {
 }
 
 /// Returns whether an entry at `next` must follow `prev` in every log that has it: one leader wrote both.
-pub(crate) fn implies_link(prev: LogPos, next: LogPos) -> bool {
+pub fn implies_link(prev: LogPos, next: LogPos) -> bool {
     next.index == prev.index.next() && (next.term == prev.term || prev.index == LogIndex(0))
 }
 
@@ -50,12 +51,7 @@ impl SalvagedLog {
     ///
     /// # Errors
     /// Returns `UnknownVersion` or `UnknownFeature` if a newer release wrote a readable record. Damage is no error.
-    pub(crate) fn read(
-        vfs: &dyn Vfs,
-        dir: &Path,
-        store_id: u128,
-        at: LogPos,
-    ) -> Result<Self, Error> {
+    pub fn read(vfs: &dyn Vfs, dir: &Path, store_id: u128, at: LogPos) -> Result<Self, Error> {
         let remains = Remains::find(vfs, dir, store_id);
         let mut log = Self { last: remains.last_sequence().map(LogIndex), ..Self::default() };
         let mut newer = None;
@@ -75,13 +71,13 @@ impl SalvagedLog {
 
     /// Returns an upper bound on the last position that the log had, given a bound on its terms. Returns `None` if the
     /// end is unknown, or if the log had not recovered from an earlier loss.
-    pub(crate) fn end(&self, term_max: Term) -> Option<LogPos> {
+    pub fn end(&self, term_max: Term) -> Option<LogPos> {
         let index = self.last.filter(|_| self.quarantine.is_none())?;
         Some(self.end.filter(|end| end.index == index).unwrap_or(LogPos { term: term_max, index }))
     }
 
     /// Returns the entries that are known to follow `after`, until their size exceeds `max_bytes`.
-    pub(crate) fn entries_after(&self, after: LogPos, max_bytes: usize) -> Vec<Entry> {
+    pub fn entries_after(&self, after: LogPos, max_bytes: usize) -> Vec<Entry> {
         let (mut chain, mut last, mut bytes) = (Vec::new(), after, 0);
         while bytes <= max_bytes
             && let Some((entry, prev)) = self.entries.get(&last.index.next())

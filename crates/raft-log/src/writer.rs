@@ -3,23 +3,22 @@
 //! If the disk has no space for a unit, none of it is written, and it stays queued with all later units. Any other
 //! failure is fatal.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{collections::VecDeque, fmt, sync::Arc};
 
-use kv_state::{
-    identity::IdentityFile,
-    jobs::{LogDone, LogJob},
-};
 use lsm_store::{
     Error,
+    formats::Formats,
     journal::{Journal, RecordAddress, record::record_bytes},
     vfs::VfsLock,
 };
 use raft_core::{Ballot, Entry, LogIndex, PersistSeq, SnapshotMeta, WriteOp, codec};
 
-use crate::raft_log::{
-    KIND_WRITES, LogState,
+use crate::{
+    KIND_WRITES,
     ballot_file::BallotFile,
     entry_index::EntryIndex,
+    jobs::{LogDone, LogJob},
+    log_state::LogState,
     record::{
         RECORD_BYTES_MAX, encode_head_into, encode_install_into, encode_quarantine_into,
         encode_write_into,
@@ -27,6 +26,12 @@ use crate::raft_log::{
     segment_heads::SegmentHeads,
     summary_file::SummaryFile,
 };
+
+/// Selects the file format of the journal, which may rise while the log is open.
+pub trait FormatSource: fmt::Debug + Send + Sync {
+    /// Returns the formats for the next write.
+    fn formats(&self) -> Formats;
+}
 
 /// The writer that appends to the log and syncs it. Owned by one thread.
 #[derive(Debug)]
@@ -50,8 +55,7 @@ pub struct LogWriter {
     obsolete_below: Option<u64>,
     /// The payload being encoded; kept for its capacity.
     payload: Vec<u8>,
-    /// The identity, whose feature level selects the journal's file format.
-    identity: Option<IdentityFile>,
+    formats: Option<Arc<dyn FormatSource>>,
     /// The second copy of the membership. A replacement log has none until it is in place.
     summary: Option<SummaryFile>,
     /// The first write failure. Units that were already in flight fail with the same reason.
@@ -104,7 +108,7 @@ impl LogWriter {
             unsynced: Vec::new(),
             obsolete_below: None,
             payload: Vec::new(),
-            identity: None,
+            formats: None,
             summary: None,
             failed: None,
             _lock: lock,
@@ -136,8 +140,8 @@ impl LogWriter {
             }
             self.waiting.push_back(job);
         }
-        if let Some(identity) = &self.identity {
-            self.journal.set_formats(identity.get().level.formats());
+        if let Some(source) = &self.formats {
+            self.journal.set_formats(source.formats());
         }
         match self.write() {
             Ok(()) => LogDone::Persisted { upto: self.persisted },
@@ -149,13 +153,15 @@ impl LogWriter {
         }
     }
 
-    /// Makes later units use the file format of the feature level in `identity`.
-    pub(crate) fn follow(&mut self, identity: IdentityFile) {
-        self.identity = Some(identity);
+    /// Makes later units use the file format that `source` selects.
+    #[doc(hidden)]
+    pub fn follow(&mut self, source: Arc<dyn FormatSource>) {
+        self.formats = Some(source);
     }
 
     /// Keeps `summary` up to date from now on.
-    pub(crate) fn summarize_in(&mut self, summary: SummaryFile) -> Result<(), Error> {
+    #[doc(hidden)]
+    pub fn summarize_in(&mut self, summary: SummaryFile) -> Result<(), Error> {
         self.summary.insert(summary).update(&self.state)
     }
 

@@ -12,17 +12,16 @@ use std::{
     sync::Arc,
 };
 
-use kv_state::small_file;
-use lsm_store::{Error, vfs::Vfs};
+use lsm_store::{Error, small_file, vfs::Vfs};
 use raft_core::{LogIndex, Membership, Quarantine};
 
-use crate::raft_log::{
-    LogState,
+use crate::{
+    log_state::LogState,
     record::{decode_head, encode_head_into},
 };
 
 /// The name of the file in the data directory.
-pub(crate) const SUMMARY_FILE: &str = "SUMMARY";
+pub const SUMMARY_FILE: &str = "SUMMARY";
 const VERSION: u32 = 1;
 const FIELD: &str = "head";
 
@@ -30,7 +29,7 @@ type LoggedMembership = (LogIndex, Arc<Membership>);
 
 /// The writer of the file.
 #[derive(Debug)]
-pub(crate) struct SummaryFile {
+pub struct SummaryFile {
     vfs: Arc<dyn Vfs>,
     data_dir: PathBuf,
     /// The newest membership and the quarantine of the last update.
@@ -38,7 +37,8 @@ pub(crate) struct SummaryFile {
 }
 
 impl SummaryFile {
-    pub(crate) fn new(vfs: Arc<dyn Vfs>, data_dir: &Path) -> Self {
+    /// Reads the current file in `data_dir`, if there is one.
+    pub fn new(vfs: Arc<dyn Vfs>, data_dir: &Path) -> Self {
         let written =
             read(&*vfs, data_dir).map(|it| (it.memberships.last().cloned(), it.quarantine));
         Self { vfs, data_dir: data_dir.to_owned(), written }
@@ -70,7 +70,7 @@ impl SummaryFile {
         match small_file::write(vfs, &path, SUMMARY_FILE, VERSION, &[(FIELD, hex)]) {
             Ok(()) => Ok(()),
             Err(error) => {
-                tracing::warn!(%error, "cannot keep a second copy of the membership");
+                tracing::warn!(target: "kv_replica::raft_log::summary_file", %error, "cannot keep a second copy of the membership");
                 let removed = vfs.exists(&path).and_then(|exists| match exists {
                     true => vfs.unlink(&path).and_then(|()| vfs.sync_dir(&self.data_dir)),
                     false => Ok(()),
@@ -82,7 +82,7 @@ impl SummaryFile {
 }
 
 /// Reads the file. A missing, damaged or newer one is as good as none, because the log has the same information.
-pub(crate) fn read(vfs: &dyn Vfs, data_dir: &Path) -> Option<LogState> {
+pub fn read(vfs: &dyn Vfs, data_dir: &Path) -> Option<LogState> {
     let mut fields =
         small_file::read(vfs, &data_dir.join(SUMMARY_FILE), SUMMARY_FILE, VERSION).ok()??;
     let bytes = |hex: &str| {

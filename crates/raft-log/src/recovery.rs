@@ -24,41 +24,46 @@ use lsm_store::{
 };
 use raft_core::LogIndex;
 
-use crate::raft_log::{
-    KIND_WRITES, LogReader, LogState, LogWriter,
+use crate::{
+    KIND_WRITES,
     ballot_file::{self, BallotFile},
     entry_index::EntryIndex,
+    log_state::LogState,
+    reader::LogReader,
     record::{RecordError, Unit, decode_head, decode_unit},
     segment_heads::SegmentHeads,
     spare,
+    writer::LogWriter,
 };
 
 /// Options for opening the log.
 #[derive(Debug)]
-pub(crate) struct LogOptions {
+pub struct LogOptions {
     /// The id that the log is bound to.
-    pub(crate) store_id: u128,
+    pub store_id: u128,
     /// The size of a segment.
-    pub(crate) segment_bytes: u64,
+    pub segment_bytes: u64,
     /// The seed for segment epochs.
-    pub(crate) epoch_seed: u64,
+    pub epoch_seed: u64,
     /// The initial state of a new log, or `None` if the log must already exist.
-    pub(crate) bootstrap: Option<LogState>,
+    pub bootstrap: Option<LogState>,
     /// Whether a background thread prepares new segments and removes old ones, so that writes do not wait for that.
-    pub(crate) helper: bool,
+    pub helper: bool,
 }
 
 /// An open log.
 #[derive(Debug)]
-pub(crate) struct OpenedLog {
-    pub(crate) writer: LogWriter,
-    pub(crate) reader: LogReader,
+pub struct OpenedLog {
+    /// The only writer.
+    pub writer: LogWriter,
+    /// A reader of what the writer has synced.
+    pub reader: LogReader,
     /// The state after all records.
-    pub(crate) state: LogState,
+    pub state: LogState,
     /// The approximate size of the entries.
-    pub(crate) bytes: u64,
+    pub bytes: u64,
     /// A description of the torn tail that was truncated, if any.
-    pub(crate) torn_tail: Option<String>,
+    pub torn_tail: Option<String>,
 }
 
 /// Opens the log in `dir`. Returns `None` if it does not exist and must not be created.
@@ -66,7 +71,7 @@ pub(crate) struct OpenedLog {
 /// # Errors
 /// Returns the journal's errors, `Corruption` with the file and offset of an inconsistent record, or `UnknownVersion`
 /// or `UnknownFeature` for data from a newer release.
-pub(crate) fn open(
+pub fn open(
     vfs: Arc<dyn Vfs>,
     dir: &Path,
     options: LogOptions,

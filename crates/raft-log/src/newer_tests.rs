@@ -2,20 +2,21 @@
 
 use std::{path::Path, sync::Arc};
 
-use kv_state::level::Level;
 use lsm_store::{
     Error,
     formats::Formats,
     journal::{Journal, JournalOptions},
     vfs::{MemVfs, Vfs},
 };
+use parking_lot::Mutex;
 use raft_core::{LogIndex, LogPos};
 
 use super::{
-    KIND_WRITES, OpenedLog, record,
+    KIND_WRITES, record,
     salvage::SalvagedLog,
     tests::{DIR, STORE, fetch, reopen, try_open, write_committed},
 };
+use crate::recovery::OpenedLog;
 
 #[test]
 fn salvage_rejects_newer_records() {
@@ -53,16 +54,22 @@ fn salvage_rejects_newer_records() {
     }
 }
 
+impl crate::writer::FormatSource for Mutex<Formats> {
+    fn formats(&self) -> Formats {
+        *self.lock()
+    }
+}
+
 #[test]
 fn log_switches_format_after_level_raise() {
     let vfs = MemVfs::new(1);
     let OpenedLog { mut writer, .. } = reopen(&vfs);
     let mut seq = 0;
     write_committed(&mut writer, 1..=3, &mut seq);
-    let identity = crate::testing::identity_file(Arc::new(vfs.clone()), Path::new("/node"));
-    writer.follow(identity.clone());
+    let formats = Arc::new(Mutex::new(Formats::OLDEST));
+    writer.follow(formats.clone());
     write_committed(&mut writer, 4..=4, &mut seq);
-    identity.raise_level(Level::NEWEST.next()).unwrap();
+    *formats.lock() = Formats::PRETENDED;
     write_committed(&mut writer, 5..=6, &mut seq);
     drop(writer);
     vfs.kill();

@@ -22,29 +22,42 @@
 //!    forgets its vote could vote twice in a term. After a crash the ballot may exist without the rest of its unit,
 //!    which is safe.
 
-pub(crate) mod ballot_file;
+mod ballot_file;
 mod entry_index;
+mod jobs;
 mod log_state;
 #[cfg(test)]
 mod newer_tests;
 mod reader;
 mod record;
 mod recovery;
-pub(crate) mod salvage;
+mod salvage;
 mod segment_heads;
 #[cfg(test)]
 mod space_tests;
 mod spare;
-pub(crate) mod summary_file;
+mod summary_file;
 #[cfg(test)]
 mod tests;
 mod writer;
 
-pub(crate) use log_state::LogState;
+pub use jobs::{FetchDone, FetchError, FetchJob, LogDone, LogJob};
 pub use reader::LogReader;
 pub use record::RECORD_FORMAT;
-pub(crate) use recovery::{LogOptions, OpenedLog, open};
 pub use writer::LogWriter;
+
+/// What the key-value replica needs to repair and rebuild a log. These items may change in any release.
+#[doc(hidden)]
+pub mod internals {
+    pub use crate::{
+        ballot_file::{StoredBallot, read as read_ballot},
+        log_state::LogState,
+        recovery::{LogOptions, OpenedLog, open},
+        salvage::{SalvagedLog, implies_link},
+        summary_file::{SUMMARY_FILE, SummaryFile, read as read_summary},
+        writer::FormatSource,
+    };
+}
 
 /// The kind of journal record that holds one durable unit.
 const KIND_WRITES: u8 = lsm_store::journal::record::kind::APPLICATION;

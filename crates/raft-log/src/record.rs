@@ -33,7 +33,7 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 use lsm_store::Error;
 use raft_core::{Ballot, Entry, LogIndex, LogPos, NodeId, Quarantine, SnapshotMeta, Term, codec};
 
-use crate::raft_log::LogState;
+use crate::log_state::LogState;
 
 /// The newest record format that this release supports.
 pub const RECORD_FORMAT: u8 = 2;

@@ -7,14 +7,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use kv_state::{
-    jobs::{FetchError, FetchJob, LogDone, LogJob},
-    small_file,
-};
 use lsm_store::{
     Error,
     journal::{Journal, JournalOptions},
     rng::SplitMix64,
+    small_file,
     vfs::{CrashPolicy, Fault, FaultKind, FaultWhen, MemVfs, OpSet, Vfs},
 };
 use raft_core::{
@@ -22,7 +19,12 @@ use raft_core::{
     PersistSeq, Quarantine, SnapshotMeta, Term, WriteOp,
 };
 
-use super::{KIND_WRITES, LogOptions, LogReader, LogState, LogWriter, OpenedLog, open, record};
+use super::{KIND_WRITES, LogReader, LogWriter, record};
+use crate::{
+    jobs::{FetchError, FetchJob, LogDone, LogJob},
+    log_state::LogState,
+    recovery::{LogOptions, OpenedLog, open},
+};
 
 pub(super) const STORE: u128 = 77;
 pub(super) const DIR: &str = "/node/log";
