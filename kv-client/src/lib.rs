@@ -295,184 +295,33 @@
 //! });
 //! ```
 
-// Suggested reading order: `client` with `scope`, `operation`, `retry` (the attempts of a call), `endpoints` (routing), `connection`
-// with `job`, `batch` and `transport` (the wire), `incompatible` (other clusters and releases), `session` (exactly-once
-// writes), `cluster` (status), `members`, `upgrade`; then `transaction`, `stm`, `watch`, `lease` and `lock`, which
-// build on those.
-
 #[cfg(all(doctest, feature = "typed"))]
 #[doc = include_str!("../README.md")]
 mod readme {}
 
-mod access;
-mod addresses;
-mod backoff;
-mod batch;
-mod blocking;
-mod builder;
-mod call;
-mod client;
-mod cluster;
-mod connection;
-mod consistency;
-mod credentials;
-mod endpoints;
-mod environment;
-mod error;
-mod fence;
-mod health;
-mod history;
-mod import;
-mod incompatible;
-mod job;
-mod join;
-mod keys;
+/// `kvctl`, the command-line client, as a function.
 #[cfg(feature = "cli")]
-pub mod kvctl;
-mod lease;
-mod lock;
-mod lock_kind;
-mod many;
-mod members;
-pub mod operation;
-mod ordered;
-mod platform;
-mod retry;
-mod scope;
-mod session;
-mod stm;
-mod survey;
-pub mod transaction;
-mod transport;
-mod txn_ordered;
-#[cfg(feature = "typed")]
-pub mod typed;
-mod upgrade;
-mod watch;
-mod watch_dedup;
+pub mod kvctl {
+    #[doc(inline)]
+    pub use kv_cli::main;
+}
 
-pub use access::Access;
-pub use blocking::BlockingClient;
-pub use builder::{ClientBuilder, DEFAULT_TIMEOUT};
-pub use client::Client;
-pub use cluster::{Cluster, ClusterStatus, NodeReport};
-pub use consistency::Consistency;
-pub use credentials::Credentials;
-pub use error::{Effect, Error, ErrorKind, Result};
-pub use history::Stamp;
-#[doc(hidden)]
-pub use import::import_once;
-pub use join::join_command;
-pub use keys::{
-    IntoBytes, KEY_BYTES_MAX, VALUE_BYTES_MAX, all, between, only, prefix, starting_at,
-};
-pub use lease::{Grant, Lease};
-pub use lock::{Holder, Lock, LockGuard};
-pub use members::{Members, NewMember};
-pub use operation::{Conditional, Counted, Cursor, Deleted, Page, ReadAt, Written};
-pub use ordered::{Ordered, ordered};
-#[doc(hidden)]
-pub use platform::ignores_hangup;
-pub use stm::Attempt;
-pub use upgrade::LevelBlocker;
-pub use watch::{Watch, WatchEvent, WatchStream};
-
-// Wire types that are part of the API. Rustdoc appends each type's own documentation to the text here.
-
-/// A range of keys, as made by [`prefix`] and similar functions.
-///
-/// ```
-/// let range = kv_client::prefix("job/");
-/// assert_eq!(range.start, "job/");
-/// assert_eq!(range.end, Some("job0".into()));
-/// ```
-///
-#[doc(inline)]
-pub use kv_types::KeyRange;
-
-/// A key with its value, as found by a read.
-///
-/// ```
-/// # kv_server::testing::run(async |kv| {
-/// let created = kv.put("mode", "on").await?;
-/// let changed = kv.put("mode", "off").await?;
-/// let found = kv.get("mode").await?.ok_or("it was written just now")?;
-/// assert_eq!((&*found.key, &*found.value), (&b"mode"[..], &b"off"[..]));
-/// assert_eq!(found.create_revision, created.revision);
-/// assert_eq!(found.mod_revision, changed.revision);
-/// assert_eq!((found.version, found.lease), (2, 0));
-///
-/// // As text, or parsed from text.
-/// kv.put("retries", "3").await?;
-/// let retries = kv.get("retries").await?.ok_or("it was written just now")?;
-/// assert_eq!((retries.text()?, retries.parse::<u32>()?), ("3", 3));
-/// # Ok(()) });
-/// ```
-///
-#[doc(inline)]
-pub use kv_types::{KeyValue, ValueError};
-
-/// A change to a key, as delivered by a watch.
-///
-/// [Example](Watch)
-///
-#[doc(inline)]
-pub use kv_types::Change;
-
-/// A condition of a transaction.
-///
-/// [Example](transaction::Subject)
-///
-#[doc(inline)]
-pub use kv_types::{Compare, Relation};
-
-/// A lease, as listed by [`Client::leases`].
-///
-/// [Example](Client::keep_alive)
-///
-#[doc(inline)]
-pub use kv_types::LeaseStatus;
-
-/// Users, roles and permissions, as listed by [`Access::report`].
-///
-/// [Example](Credentials)
-///
-#[doc(inline)]
-pub use kv_types::{AccessReport, Permission, RoleReport, Secret, UserReport};
-
-/// The status of a node, as it reports it; part of [`ClusterStatus`].
-///
-/// ```
-/// # kv_server::testing::run(async |kv| {
-/// use kv_client::{Role, StorageState};
-///
-/// let status = kv.cluster().status().await?;
-/// let node = status.nodes[0].status.as_ref().map_err(String::as_str)?;
-/// assert_eq!((node.id, node.role, node.storage), (1, Role::Leader, StorageState::Ok));
-/// assert!(node.members[0].voter);
-/// assert!(node.peers.is_empty(), "there is no other node");
-/// # Ok(()) });
-/// ```
-///
-#[doc(inline)]
-pub use kv_types::{MemberStatus, NodeStatus, PeerStatus, Role, StorageState};
-
-/// Connections to a cluster with TLS, given to [`ClientBuilder::connector`].
-///
-/// ```no_run
-/// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
-/// use std::sync::Arc;
-/// use kv_client::{Client, tls::TlsConnector};
-///
-/// let connector = TlsConnector::new("ca.pem".as_ref(), None)?;
-/// let kv = Client::builder().endpoints(["10.0.0.1:3331"]).connector(Arc::new(connector)).connect().await?;
-/// # Ok(()) }
-/// ```
 #[cfg(feature = "tls")]
-pub use kv_net::tls;
-/// Opens the connections of a client.
-///
-/// [Example](ClientBuilder::connector)
-///
 #[doc(inline)]
-pub use kv_net::{Connector, Io, TcpConnector};
+pub use kv_client_core::tls;
+#[cfg(feature = "typed")]
+#[doc(inline)]
+pub use kv_client_core::typed;
+#[doc(inline)]
+pub use kv_client_core::{
+    Access, AccessReport, Attempt, BlockingClient, Change, Client, ClientBuilder, Cluster,
+    ClusterStatus, Compare, Conditional, Connector, Consistency, Counted, Credentials, Cursor,
+    DEFAULT_TIMEOUT, Deleted, Effect, Error, ErrorKind, Grant, Holder, IntoBytes, Io,
+    KEY_BYTES_MAX, KeyRange, KeyValue, Lease, LeaseStatus, LevelBlocker, Lock, LockGuard,
+    MemberStatus, Members, NewMember, NodeReport, NodeStatus, Ordered, Page, PeerStatus,
+    Permission, ReadAt, Relation, Result, Role, RoleReport, Secret, Stamp, StorageState,
+    TcpConnector, UserReport, VALUE_BYTES_MAX, ValueError, Watch, WatchEvent, WatchStream, Written,
+    all, between, join_command, only, operation, ordered, prefix, starting_at, transaction,
+};
+#[doc(hidden)]
+pub use kv_client_core::{ignores_hangup, import_once};

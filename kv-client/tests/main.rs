@@ -5,6 +5,7 @@ mod cache;
 mod client;
 mod coordination;
 mod environment;
+#[path = "../../crates/kv-client-core/tests/fake/mod.rs"]
 mod fake;
 mod fencing;
 #[cfg(feature = "cli")]

@@ -29,7 +29,7 @@ const LONG_FILES: [(&str, usize); 1] = [
 ];
 
 /// The workspace's crates from the bottom up, each with those that it may depend on. Dev-dependencies are exempt.
-const ARROWS: [(&str, &[&str]); 15] = [
+const ARROWS: [(&str, &[&str]); 17] = [
     ("raft-core", &[]),
     ("lsm-store", &[]),
     ("crates/raft-log", &["lsm-store", "raft-core"]),
@@ -38,7 +38,12 @@ const ARROWS: [(&str, &[&str]); 15] = [
     ("crates/kv-net", &["raft-core"]),
     ("crates/etcd-wire", &["kv-net", "kv-types"]),
     ("raft-rpc", &["etcd-wire", "kv-net", "kv-types", "raft-core"]),
-    ("kv-client", &["etcd-wire", "kv-net", "kv-types", "kv-units", "raft-core", "raft-rpc"]),
+    ("crates/kv-client-core", &["kv-net", "kv-types", "kv-units", "raft-core", "raft-rpc"]),
+    (
+        "crates/kv-cli",
+        &["etcd-wire", "kv-client-core", "kv-net", "kv-types", "kv-units", "raft-core", "raft-rpc"],
+    ),
+    ("kv-client", &["kv-cli", "kv-client-core"]),
     ("crates/kv-state", &["kv-types", "lsm-store", "raft-core"]),
     ("crates/kv-replica", &["kv-state", "kv-types", "lsm-store", "raft-core", "raft-log"]),
     (
@@ -64,7 +69,7 @@ const ARROWS: [(&str, &[&str]); 15] = [
         &[
             "etcd-gateway",
             "etcd-wire",
-            "kv-client",
+            "kv-client-core",
             "kv-net",
             "kv-node",
             "kv-replica",

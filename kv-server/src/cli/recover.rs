@@ -7,7 +7,7 @@ use std::{
 };
 
 use clap::ArgMatches;
-use kv_client::join_command;
+use kv_client_core::join_command;
 use kv_replica::{OpenError, RecoverError, Recovery, recover, recover_readable};
 use kv_state::damage::name_keys;
 use lsm_store::vfs::{RealVfs, Vfs};

@@ -11,7 +11,7 @@ use std::{
 };
 
 use etcd_wire::member::MemberDirectory;
-use kv_client::{Client, import_once};
+use kv_client_core::{Client, import_once};
 use kv_node::service::Service;
 use kv_state::level::Level;
 use kv_types::ImportStage;

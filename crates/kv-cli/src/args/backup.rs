@@ -1,0 +1,74 @@
+//! The arguments of `backup`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use kv_client_core::internals::Point;
+
+use super::{RestoreOptions, duration};
+use crate::time::nonzero_point;
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum Backup {
+    /// Write a snapshot and then every change, until stopped.
+    ///
+    /// An existing backup is continued. Temporary failures of the cluster or the destination are retried. If several processes
+    /// share a destination, one writes and the others stand by. SIGINT and SIGTERM save the latest changes before the exit.
+    ///
+    /// The backup holds password hashes. Without the permission `admin`, users and roles are left out, with a warning.
+    ///
+    /// S3 is configured by `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_REGION` and `AWS_ENDPOINT_URL`.
+    Run(BackupRun),
+    /// Check every file of a backup, and list the revisions and times that it covers; exit code 6 if a file is missing or
+    /// damaged.
+    Verify {
+        /// Directory, or `s3://BUCKET/PREFIX`.
+        #[arg(value_name = "DEST")]
+        destination: PathBuf,
+    },
+    /// Restore a revision or a point in time into an empty cluster, or some of its keys into any cluster.
+    ///
+    /// The state is first rebuilt in TMPDIR, so a missing or damaged file is reported before anything is written. It is then
+    /// restored as by `kvctl snapshot restore`, with users and roles. An interrupted restore can be run again.
+    Restore(BackupRestore),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct BackupRun {
+    /// Directory, or `s3://BUCKET/PREFIX`.
+    #[arg(value_name = "DEST")]
+    pub(crate) destination: PathBuf,
+    /// How far back restores must remain possible; files that are not needed for that are deleted.
+    ///
+    /// The destination stores this period for later runs. For a new backup, the default is 7d.
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    pub(crate) retain: Option<Duration>,
+    /// Maximum time between snapshots.
+    #[arg(long, value_name = "TIME", default_value = "1d", value_parser = duration)]
+    pub(crate) snapshot_every: Duration,
+    /// How often new changes are written.
+    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = duration)]
+    pub(crate) interval: Duration,
+    /// Bring the backup up to date, and exit.
+    #[arg(long, conflicts_with = "interval")]
+    pub(crate) once: bool,
+    /// How long to retry a request before reporting a failure.
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = duration)]
+    pub(crate) patience: Duration,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct BackupRestore {
+    /// Directory, or `s3://BUCKET/PREFIX`.
+    #[arg(value_name = "DEST")]
+    pub(crate) destination: PathBuf,
+    /// Revision or time to restore, such as 812, 09:10, '2026-12-26 09:10:30' or 2h [default: the latest].
+    #[arg(long, value_name = "REVISION|TIME", value_parser = nonzero_point)]
+    pub(crate) to: Option<Point>,
+    /// Write a snapshot file instead of restoring into a cluster.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["selection", "skip_users", "margin"])]
+    pub(crate) save: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) options: RestoreOptions,
+}

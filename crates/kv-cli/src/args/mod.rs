@@ -1,0 +1,630 @@
+//! The command-line arguments.
+//!
+//! This module only parses. Rules that involve several arguments are declared as conflicts and groups, so that they
+//! appear in `--help` and in error messages.
+
+mod access;
+mod backup;
+mod cluster;
+mod coordination;
+mod files;
+mod history;
+mod ignored;
+mod other_tools;
+mod tls;
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(crate) use kv_client_core::internals::DEFAULT_ENDPOINTS;
+
+use clap::error::ErrorKind as UsageKind;
+use clap::parser::ValueSource;
+use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEnum};
+use clap_complete::Shell;
+use kv_client_core::{Credentials, internals::Point};
+use kv_net::Connector;
+
+use crate::time::{nonzero_point, point};
+
+pub(crate) use self::access::{
+    Auth, NewSecret, PermissionArgs, PermissionKind, Role, RolePermission, User,
+};
+pub(crate) use self::backup::{Backup, BackupRestore, BackupRun};
+pub(crate) use self::cluster::{Addresses, Bench, Member, Members, Status, UpgradeStep, Workload};
+pub(crate) use self::coordination::{Lease, Lock, Locks, Watch};
+pub(crate) use self::files::{
+    CsvOptions, Export, FileFormat, FromEtcd, Import, Reading, RestoreOptions, Snapshot,
+};
+pub(crate) use self::history::{At, Diff, Log, Revert};
+pub(crate) use self::tls::{NodeName, Tls};
+
+const PIPE_HELP: &str = r#"Process JSON requests from standard input, one per line; for programs.
+
+{"id":1,"op":"put|get|delete|cas|range","key":…,"value":…,"expect":…|null,"timeout_ms":5000,
+"consistency":"linearizable|session|stale"}
+
+range takes "prefix" or "from" and "to", and "limit". get and range take "revision", a number or a
+time as a string, to read an older state.
+
+Each response is one line, printed as soon as it is ready: {"id":1,"result":…,"revision":…}, or
+{"id":1,"error":…,"kind":…,"effect":"none|unknown"}. Responses may be out of order; if one request
+depends on another, wait for the response first. At most 1,024 requests are in flight.
+
+A range that does not fit into one response has "more":true, and "next" with the fields of the request
+that continues it: "from", "to" and "revision"."#;
+
+const TXN_HELP: &str = r#"Run a transaction: check conditions, then apply one of two lists of operations, atomically. Exit
+code 1 if a condition fails.
+
+One statement per line:
+  if KEY absent | exists | = VALUE | revision N | version N
+  then put KEY VALUE | del KEY | get KEY | range PREFIX | count PREFIX
+  else …
+  in order
+
+Quote a KEY or PREFIX that contains spaces, as in a shell. VALUE is the rest of the line, verbatim.
+
+Or as JSON: {"when":[{"key":K,"absent":true}|{"key":K,"value":V}|{"key":K,"mod_revision":R}…],
+"then":[{"op":"put|get|delete|range|count|txn",…}],"otherwise":[…],"in_order":true}
+
+Conditions and reads see the state before the transaction, and no key may be written twice. With `in
+order`, reads see the effects of earlier operations, and the last write to a key wins."#;
+
+/// Command-line client for a kv-server cluster.
+///
+/// Exit codes: 0 success; 1 key not found, or a condition failed; 2 bad usage or input; 3 no
+/// leader, no response or overloaded, and nothing was written, or a read failed; 4 refused (too
+/// large, compacted, no space, not permitted); 5 a write may or may not have been applied; 6 a
+/// check found a problem; 7 local input or output failed; 130 interrupted.
+#[derive(Parser, Debug)]
+#[command(name = "kvctl", version, max_term_width = 100)]
+pub(crate) struct Cli {
+    #[command(flatten)]
+    pub(crate) global: Global,
+    #[command(subcommand)]
+    pub(crate) command: Command,
+    #[arg(skip)]
+    pub(crate) warnings: Vec<String>,
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(next_help_heading = "Global options")]
+pub(crate) struct Global {
+    /// Client addresses of the nodes, separated by commas: HOST, HOST:PORT or a URL. The default port is 3331, and
+    /// https:// needs --tls-ca. With only one, every request goes to that node. The admin socket of a node on this machine,
+    /// as unix:PATH, needs no login.
+    #[arg(
+        long,
+        global = true,
+        env = "KVCTL_ENDPOINTS",
+        value_name = "A,B,…",
+        value_delimiter = ',',
+        default_value = DEFAULT_ENDPOINTS,
+        hide_env_values = true
+    )]
+    pub(crate) endpoints: Vec<String>,
+    /// Timeout for a request, including retries, such as 5s or 500ms.
+    #[arg(long, global = true, value_name = "TIME", default_value = "5s", value_parser = duration)]
+    pub(crate) timeout: Duration,
+    /// True if `--timeout` was not given.
+    #[arg(skip)]
+    pub(crate) has_default_timeout: bool,
+    /// CA certificate of a cluster with TLS, in PEM format.
+    #[arg(long, global = true, env = "KVCTL_TLS_CA", value_name = "FILE", hide_env_values = true)]
+    pub(crate) tls_ca: Option<PathBuf>,
+    /// Client certificate, if the nodes require one.
+    #[arg(
+        long,
+        global = true,
+        env = "KVCTL_TLS_CERT",
+        value_name = "FILE",
+        hide_env_values = true
+    )]
+    pub(crate) tls_cert: Option<PathBuf>,
+    /// Private key of that certificate.
+    #[arg(long, global = true, env = "KVCTL_TLS_KEY", value_name = "FILE", hide_env_values = true)]
+    pub(crate) tls_key: Option<PathBuf>,
+    /// User to log in as; prompts for the password unless --password-file is given. By default, the user of the last
+    /// `kvctl login`.
+    #[arg(long, global = true, env = "KVCTL_USER", value_name = "NAME", hide_env_values = true)]
+    pub(crate) user: Option<String>,
+    /// File with the password of that user.
+    #[arg(
+        long,
+        global = true,
+        env = "KVCTL_PASSWORD_FILE",
+        value_name = "FILE",
+        hide_env_values = true
+    )]
+    pub(crate) password_file: Option<PathBuf>,
+    /// Send passwords, keys and tokens to other machines without TLS; only for trusted networks.
+    #[arg(
+        long,
+        global = true,
+        env = "KVCTL_ALLOW_PLAINTEXT_SECRETS",
+        value_parser = clap::builder::BoolishValueParser::new(),
+        hide_env_values = true
+    )]
+    pub(crate) allow_plaintext_secrets: bool,
+    /// The credentials from the options, the environment or the stored login.
+    #[arg(skip)]
+    pub(crate) credentials: Option<Credentials>,
+    /// The TLS connector, if `--tls-ca` was given.
+    #[arg(skip)]
+    pub(crate) connector: Option<Arc<dyn Connector>>,
+    /// Output format. By default, `get` prints the value, and other commands print a table on a
+    /// terminal and plain text otherwise.
+    #[arg(short, long, global = true, value_name = "FORMAT")]
+    pub(crate) output: Option<Format>,
+    /// Skip confirmation prompts.
+    #[arg(long, global = true)]
+    pub(crate) yes: bool,
+    /// Also use members found through the endpoints; for long-running commands while membership
+    /// changes.
+    #[arg(long, global = true)]
+    pub(crate) discover: bool,
+}
+
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Format {
+    /// Human-readable.
+    Table,
+    /// For line-oriented tools: fields separated by tabs; tabs, newlines, backslashes and invalid
+    /// UTF-8 are escaped.
+    Plain,
+    /// One document, or one object per line. Invalid UTF-8 appears as `…_base64`.
+    Json,
+    /// The exact bytes of the value; only for `get`.
+    Raw,
+}
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum Command {
+    /// Store a value.
+    #[command(visible_alias = "set")]
+    Put(Put),
+    /// Print the value of a key, or list several keys; exit code 1 if a key does not exist.
+    Get(Get),
+    /// Delete a key, or all keys with a prefix.
+    #[command(visible_aliases = ["rm", "delete"])]
+    Del(Del),
+    /// List keys and values in key order, as of one revision.
+    #[command(visible_alias = "ls")]
+    Range(Range),
+    /// Show which prefixes take up the most space.
+    ///
+    /// Sizes are those of keys and values, without history and compression. Every value is read, so this takes a while on a
+    /// large store.
+    Du(Du),
+    /// Run a transaction; exit code 1 if a condition fails.
+    #[command(long_about = TXN_HELP)]
+    Txn {
+        /// File with the transaction [default: standard input].
+        file: Option<PathBuf>,
+    },
+    /// Print changes to a key, or to all keys with a prefix, as they happen.
+    Watch(Watch),
+    /// Manage leases; keys attached to a lease are deleted when it expires.
+    #[command(subcommand)]
+    Lease(Lease),
+    /// Run a command while holding a lock, and exit with its status.
+    ///
+    /// The command gets the lock's name in `KV_LOCK` and the fencing token in `KV_FENCE`. SIGINT, SIGTERM, SIGHUP and SIGQUIT
+    /// are forwarded to it and its child processes. If the lock is lost, they get SIGTERM, then SIGKILL before anyone else can
+    /// acquire the lock, or after 5 s if the lock was broken; the exit code is then 4. As in a shell, it is 127 if the command
+    /// was not found, and 126 if it could not be run.
+    ///
+    /// Without a command, the token is printed and the lock is held until Ctrl-C.
+    ///
+    /// `kvctl locks` lists locks, and breaks them.
+    Lock(Lock),
+    /// List locks with their holders and waiters, or break a lock.
+    ///
+    /// A lock whose holder is gone becomes free when its lease expires.
+    Locks {
+        #[command(subcommand)]
+        step: Option<Locks>,
+    },
+    /// Show when keys changed and who changed them, oldest change first; exit code 1 if there is no change.
+    Log(Log),
+    /// Show what changed between two revisions or times; exit code 1 if anything did.
+    Diff(Diff),
+    /// Return a key, or all keys with a prefix, to an earlier state.
+    ///
+    /// Shows the changes, asks for confirmation, and applies them in one transaction. If the keys have changed in the meantime,
+    /// nothing is written and the exit code is 1. Locks, and keys whose lease has ended, are skipped.
+    #[command(alias = "undo")]
+    Revert(Revert),
+    /// Edit a value in $EDITOR; exit code 1 if the key changed in the meantime.
+    Edit {
+        /// Key; created if it does not exist.
+        key: OsString,
+    },
+    /// Discard history older than a revision or a time.
+    Compact {
+        /// Oldest revision to keep, or a time such as 09:10 or 2h (ago).
+        #[arg(value_parser = nonzero_point)]
+        revision: Point,
+    },
+    /// Import keys from a file, or all data from etcd.
+    ///
+    /// The file may be JSON lines, a JSON array, CSV, or the output of `consul kv export` or `etcdctl get -w json`. Fields and
+    /// columns that are not imported cause a warning.
+    ///
+    /// If a key occurs more than once, the last line wins. Leader changes do not interrupt the import; --timeout limits a
+    /// single request to a single node. If a line cannot be stored within --patience, the import stops with exit code 3; it is
+    /// safe to run it again.
+    ///
+    /// Lines of keys that had a lease are skipped and counted, unless --permanent is given; entries of locks are always
+    /// skipped. Keys that have a lease in this cluster keep it.
+    ///
+    /// An import from etcd preserves revisions, versions, lease ids and history. The cluster must be new, and must have
+    /// no other writers. An interrupted import resumes when it is run again. Exit code 6 if the stores
+    /// differ at the end.
+    Import(Import),
+    /// Export keys as {"key":…,"value":…} lines, in key order, as of one revision.
+    ///
+    /// Lines of keys that have a lease also have a "lease" field. To back up leases as well, use `kvctl snapshot`.
+    Export(Export),
+    /// Back up the whole store to a file, verify such a file, or restore it.
+    #[command(subcommand)]
+    Snapshot(Snapshot),
+    /// Back up continuously to a directory or an S3 bucket, and restore any point in time.
+    #[command(subcommand)]
+    Backup(Backup),
+    /// Process JSON requests from standard input, one per line; for programs.
+    #[command(long_about = PIPE_HELP)]
+    Pipe,
+    /// Show the state of the cluster: exit code 0 if it is available and consistent, 6 if not, 3 if no
+    /// node responds.
+    Status(Status),
+    /// Show each node's request rates, latency and alarms, refreshed every second.
+    Top {
+        /// Print once, and exit.
+        #[arg(long)]
+        once: bool,
+    },
+    /// Create a CA and certificates, or require TLS.
+    #[command(subcommand)]
+    Tls(Tls),
+    /// Log in to a cluster with authentication. The login expires when it has been idle for an hour.
+    Login {
+        /// User name.
+        name: Option<String>,
+    },
+    /// Discard the stored login.
+    Logout,
+    /// Manage users.
+    #[command(subcommand)]
+    User(User),
+    /// Manage roles and their permissions.
+    ///
+    /// The roles root (everything), operator (the cluster, but no keys) and reader (all keys) are built in.
+    #[command(subcommand)]
+    Role(Role),
+    /// Manage authentication, or explain a user's permissions.
+    #[command(subcommand)]
+    Auth(Auth),
+    /// Diagnose the cluster and suggest fixes: exit code 0 if nothing is wrong, 6 if something is or a check was not
+    /// permitted, 3 if no node responds.
+    Doctor,
+    /// List, add, remove or change members of the cluster.
+    #[command(subcommand)]
+    Members(Members),
+    /// Show the progress of an upgrade, or finish it: exit code 0 if it can be finished, or already is, 6 if a node blocks it.
+    ///
+    /// Nodes are upgraded one at a time while the cluster stays up, and can be downgraded in the same way. New features become
+    /// available when the level of the cluster is raised: `kvctl upgrade finish` does that once all nodes run the new release.
+    Upgrade {
+        #[command(subcommand)]
+        step: Option<UpgradeStep>,
+    },
+    /// Transfer leadership to NODE, or to the most up-to-date node, and print the new leader.
+    TransferLeader {
+        /// Id of the new leader.
+        #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+        node: Option<u64>,
+    },
+    /// Benchmark the cluster, using temporary keys.
+    Bench(Bench),
+    /// Print a shell completion script.
+    Completions {
+        /// Shell to print it for.
+        shell: Shell,
+        /// Also write the manual pages to this directory.
+        #[arg(long, hide = true, value_name = "DIR")]
+        man_pages: Option<PathBuf>,
+    },
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Put {
+    /// Key, 1 to 4096 bytes.
+    pub(crate) key: OsString,
+    /// Value; '-' reads it from standard input, including any trailing newline.
+    #[arg(allow_hyphen_values = true, required_unless_present_any = ["file", "from_revision"], conflicts_with = "file")]
+    pub(crate) value: Option<OsString>,
+    /// Read the value from a file.
+    #[arg(long, value_name = "F")]
+    pub(crate) file: Option<PathBuf>,
+    /// Roll back: store the value that the key had at a revision or a time; exit code 1 if it had none. The key keeps its current lease.
+    #[arg(long, value_name = "WHEN", conflicts_with_all = ["value", "file"], value_parser = point)]
+    pub(crate) from_revision: Option<Point>,
+    /// Write only if the key does not exist; otherwise exit code 1.
+    #[arg(long, group = "condition")]
+    pub(crate) if_absent: bool,
+    /// Write only if the key was last changed at revision R; otherwise exit code 1.
+    #[arg(long, value_name = "R", group = "condition")]
+    pub(crate) if_revision: Option<u64>,
+    /// Write only if the current value is V; otherwise exit code 1.
+    #[arg(long, value_name = "V", group = "condition", allow_hyphen_values = true)]
+    pub(crate) if_value: Option<OsString>,
+    /// Expire the key after this time, at least 500ms, unless it is written again.
+    #[arg(long, value_name = "TIME", value_parser = duration, conflicts_with = "lease")]
+    pub(crate) ttl: Option<Duration>,
+    /// Attach the key to a lease: it is deleted when the lease expires.
+    #[arg(long, value_name = "ID")]
+    pub(crate) lease: Option<u64>,
+    /// Keep the lease that the key is attached to, if any.
+    #[arg(long, conflicts_with_all = ["ttl", "lease"])]
+    pub(crate) keep_lease: bool,
+    /// Also print the previous value.
+    #[arg(long)]
+    pub(crate) prev: bool,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Get {
+    /// Keys. The value of a single key is printed alone; several are listed as by `kvctl range`, all as of one revision.
+    #[arg(value_name = "KEY", required = true)]
+    pub(crate) keys: Vec<OsString>,
+    #[command(flatten)]
+    pub(crate) at: At,
+    #[command(flatten)]
+    pub(crate) stale: Stale,
+}
+
+#[derive(Args, Debug)]
+#[group(required = true, multiple = false)]
+pub(crate) struct Del {
+    /// Key.
+    pub(crate) key: Option<OsString>,
+    /// Delete all keys that start with P, in one revision; asks for confirmation. May take five
+    /// minutes, unless --timeout is given.
+    #[arg(long, value_name = "P")]
+    pub(crate) prefix: Option<OsString>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Range {
+    #[command(flatten)]
+    pub(crate) bounds: Bounds,
+    /// Print at most N keys.
+    #[arg(long, value_name = "N")]
+    pub(crate) limit: Option<u64>,
+    /// Omit values.
+    #[arg(long)]
+    pub(crate) keys_only: bool,
+    /// Print only the number of keys.
+    #[arg(long, conflicts_with_all = ["limit", "keys_only", "reverse"])]
+    pub(crate) count: bool,
+    /// List in reverse order.
+    #[arg(long)]
+    pub(crate) reverse: bool,
+    #[command(flatten)]
+    pub(crate) at: At,
+    #[command(flatten)]
+    pub(crate) stale: Stale,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Bounds {
+    /// The same as --prefix.
+    #[arg(value_name = "PREFIX", conflicts_with_all = ["prefix", "from", "to"])]
+    pub(crate) starting_with: Option<OsString>,
+    /// Only keys that start with P.
+    #[arg(long, value_name = "P", conflicts_with_all = ["from", "to"])]
+    pub(crate) prefix: Option<OsString>,
+    /// Start at key K (inclusive).
+    #[arg(long, value_name = "K")]
+    pub(crate) from: Option<OsString>,
+    /// Stop before key K (exclusive).
+    #[arg(long, value_name = "K")]
+    pub(crate) to: Option<OsString>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Du {
+    /// Only keys that start with PREFIX.
+    pub(crate) prefix: Option<OsString>,
+    /// Number of levels to list below PREFIX, where `/` separates the levels of a key.
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) depth: u32,
+    #[command(flatten)]
+    pub(crate) stale: Stale,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Stale {
+    /// Read a node's own copy, which may be out of date; with AGE, fail if the node lost contact with
+    /// the leader longer ago than that.
+    #[arg(
+        long,
+        value_name = "AGE",
+        num_args = 0..=1,
+        require_equals = true,
+        value_parser = duration
+    )]
+    #[expect(clippy::option_option, reason = "absent, present without a value, present with one")]
+    pub(crate) stale: Option<Option<Duration>>,
+}
+
+/// Builds the parser. Subcommands hide the global options, which would otherwise dominate their help.
+fn command() -> clap::Command {
+    fn refer(command: clap::Command) -> clap::Command {
+        command
+            .after_help("Global options, such as --endpoints: see kvctl --help")
+            .mut_subcommands(refer)
+    }
+    let command = Cli::command();
+    let global = command.get_arguments().filter(|argument| argument.is_global_set());
+    let hidden: Vec<clap::Arg> = global.map(|argument| argument.clone().hide(true)).collect();
+    command.mut_subcommands(|command| refer(command).args(&hidden))
+}
+
+fn try_parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
+    let mut matches = command().try_get_matches_from(arguments).map_err(other_tools::with_tip)?;
+    let has_default_timeout = matches.value_source("timeout") == Some(ValueSource::DefaultValue);
+    let warnings = ignored::warnings(&matches);
+    let mut cli =
+        Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command()))?;
+    cli.global.has_default_timeout = has_default_timeout;
+    cli.warnings = warnings;
+    Ok(cli)
+}
+
+/// Parses a command line. In the position of a `put` value, `-h` and `--help` are values, not requests for help.
+///
+/// # Errors
+/// The same as [`Parser::try_parse_from`].
+pub(crate) fn parse(mut arguments: Vec<OsString>) -> Result<Cli, clap::Error> {
+    const PLACEHOLDER: &str = "a value\u{1}";
+    let parsed = try_parse(&arguments);
+    if !parsed.as_ref().is_err_and(|error| error.kind() == UsageKind::DisplayHelp) {
+        return parsed;
+    }
+    for at in 0..arguments.len() {
+        let word = arguments[at].clone();
+        if word != "--help" && !word.as_encoded_bytes().starts_with(b"-h") {
+            continue;
+        }
+        arguments[at] = PLACEHOLDER.into();
+        if let Ok(mut cli) = try_parse(&arguments)
+            && let Command::Put(put) = &mut cli.command
+            && put.value.as_ref().is_some_and(|value| value == PLACEHOLDER)
+        {
+            put.value = Some(word);
+            return Ok(cli);
+        }
+        arguments[at] = word;
+    }
+    parsed
+}
+
+/// Parses a duration that is not zero.
+fn duration(text: &str) -> Result<Duration, String> {
+    let duration = kv_units::duration(text)?;
+    if duration.is_zero() { Err("must be greater than zero".to_owned()) } else { Ok(duration) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(line: &[&str]) -> Result<Cli, clap::Error> {
+        super::parse(std::iter::once(&"kvctl").chain(line).map(OsString::from).collect())
+    }
+
+    fn put(line: &[&str]) -> Put {
+        let Ok(Cli { command: Command::Put(put), .. }) = parse(line) else {
+            panic!("{line:?} is a put")
+        };
+        put
+    }
+
+    #[test]
+    fn definitions_are_consistent() {
+        command().debug_assert();
+    }
+
+    #[test]
+    fn durations_need_a_unit() {
+        assert_eq!(duration("5s"), Ok(Duration::from_secs(5)));
+        assert_eq!(duration("500ms"), Ok(Duration::from_millis(500)));
+        for bad in ["5", "0", "0s", "", "s", "-5s", "5M", "5 bananas"] {
+            assert!(duration(bad).is_err(), "{bad:?} is invalid");
+        }
+        assert!(parse(&["--timeout", "5", "status"]).is_err(), "no unit");
+        let chosen = |line: &[&str]| !parse(line).unwrap().global.has_default_timeout;
+        assert!(chosen(&["status", "--timeout", "5s"]), "globals may follow the command");
+        assert!(chosen(&["--timeout=5s", "status"]) && !chosen(&["status"]));
+    }
+
+    #[test]
+    fn values_may_start_with_a_hyphen() {
+        assert_eq!(put(&["put", "k", "-5"]).value, Some("-5".into()));
+        assert_eq!(put(&["put", "k", "-"]).value, Some("-".into()));
+        assert_eq!(put(&["put", "k", "--weird"]).value, Some("--weird".into()));
+        for value in ["-h", "--help", "-ho"] {
+            assert_eq!(put(&["put", "k", value]).value, Some(value.into()), "{value}");
+            assert!(put(&["put", "--if-absent", "k", value]).if_absent, "{value}");
+            for help in [&["put", value][..], &["get", "k", value], &["put", "k", "v", value]] {
+                let kind = parse(help).map(|_cli| ()).map_err(|error| error.kind());
+                assert_eq!(kind, Err(UsageKind::DisplayHelp), "{help:?}");
+            }
+        }
+        let conditional = put(&["put", "k", "v", "--if-absent"]);
+        assert!(conditional.if_absent, "the option is not a value");
+        let first = put(&["put", "--if-absent", "k", "v"]);
+        assert!(first.if_absent, "options may come first");
+        assert_eq!(put(&["put", "k", "v", "--if-value", "-1"]).if_value, Some("-1".into()));
+    }
+
+    #[test]
+    fn rejects_conflicting_arguments() {
+        for line in [
+            &["put", "k"][..],
+            &["put", "k", "v", "--file", "f"],
+            &["put", "k", "v", "--if-absent", "--if-revision", "3"],
+            &["put", "k", "v", "--keep-lease", "--ttl", "30s"],
+            &["del"],
+            &["del", "k", "--prefix", "p"],
+            &["watch"],
+            &["watch", "k", "--prefix", "p"],
+            &["get"],
+            &["range", "p", "--prefix", "p"],
+            &["range", "p", "--from", "a"],
+            &["lock"],
+            &["lock", "nightly", "--list"],
+            &["lock", "--list", "--", "true"],
+            &["lock", "--break", "nightly", "--", "true"],
+            &["lock", "--list", "--break", "nightly"],
+            &["range", "--prefix", "p", "--from", "a"],
+            &["range", "--count", "--limit", "3"],
+            &["import"],
+            &["bench", "fly"],
+            &["import", "f", "--concurrency", "0"],
+            &["snapshot", "restore", "f", "--key", "k", "--margin", "5"],
+            &["snapshot", "restore", "f", "--permanent"],
+            &["members"],
+            &["members", "add", "a:1"],
+            &["members", "add", "a:1/a"],
+            &["members", "remove", "0"],
+            &["transfer-leader", "x"],
+        ] {
+            assert!(parse(line).is_err(), "{line:?} is rejected");
+        }
+    }
+
+    #[test]
+    fn accepts_aliases() {
+        assert_eq!(put(&["set", "k", "v"]).value, Some("v".into()));
+        for line in [&["ls", "p"][..], &["rm", "k"], &["delete", "k"], &["get", "k1", "k2"]] {
+            assert!(parse(line).is_ok(), "{line:?}");
+        }
+    }
+
+    #[test]
+    fn stale_age_requires_equals_sign() {
+        let stale = |line: &[&str]| match parse(line) {
+            Ok(Cli { command: Command::Get(get), .. }) => get.stale.stale,
+            other => panic!("{line:?} is a get: {other:?}"),
+        };
+        assert_eq!(stale(&["get", "k"]), None);
+        assert_eq!(stale(&["get", "--stale", "k"]), Some(None));
+        assert_eq!(stale(&["get", "--stale=10s", "k"]), Some(Some(Duration::from_secs(10))));
+    }
+}

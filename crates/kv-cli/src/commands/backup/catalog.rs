@@ -1,0 +1,120 @@
+//! [`Catalog`]: what a backup consists of, according to its [`Index`] and to a listing.
+//!
+//! The index is the only file that is ever replaced. It is written after the files that it names, so it may lag behind the
+//! listing, and a backup can be restored without it.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::destination::Destination;
+use super::sealed::{Unsealed, seal};
+use super::segment::{self, Segment};
+use super::snapshots::{self, SnapshotId};
+use crate::failure::Failure;
+
+const INDEX: &str = "index.zst";
+
+/// The files that must exist.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Index {
+    /// The newest segment.
+    pub(super) segment: u64,
+    pub(super) revision: u64,
+    /// There was no later change until this time. It advances while the store is idle, without a new segment.
+    pub(super) until_ms: u64,
+    /// The snapshots, oldest first. Older files have expired, and may be partly deleted.
+    pub(super) snapshots: Vec<SnapshotId>,
+    /// The retention period, unless it was lost with an earlier index.
+    pub(super) retain_ms: Option<u64>,
+}
+
+impl Index {
+    pub(super) async fn read(from: &Destination) -> Result<Self, Failure> {
+        Ok(Unsealed::open(from.name_of(INDEX), &from.get(INDEX).await?)?.0)
+    }
+
+    pub(super) async fn write(&self, to: &Destination) -> Result<(), Failure> {
+        to.replace(INDEX, seal(self, &[])?.0).await
+    }
+}
+
+/// The result of reading a file that may be missing or damaged. The error is a message that names the file.
+pub(super) type Checked<T> = Result<T, String>;
+
+/// Separates a missing or damaged file from a failure to access it.
+pub(super) fn checked<T>(result: Result<T, Failure>) -> Result<Checked<T>, Failure> {
+    match result {
+        Ok(value) => Ok(Ok(value)),
+        Err(Failure::BadFile { message }) => Ok(Err(message)),
+        Err(failure) => Err(failure),
+    }
+}
+
+/// The files of a backup, at one moment.
+#[derive(Debug)]
+pub(super) struct Catalog {
+    pub(super) index: Checked<Index>,
+    /// The snapshots that have not expired, with the sizes of those that exist.
+    pub(super) snapshots: BTreeMap<SnapshotId, Option<u64>>,
+    /// The numbers and sizes of the segments from the newest snapshot on.
+    pub(super) recent: Vec<(u64, u64)>,
+    /// The number of the newest segment, whether or not it still exists; 0 if there never was one.
+    pub(super) last: u64,
+}
+
+impl Catalog {
+    pub(super) async fn read(from: &Destination) -> Result<Self, Failure> {
+        // In this order, a concurrent writer cannot make a new file appear to be missing.
+        let index = checked(Index::read(from).await)?;
+        let expected = index.as_ref().map_or(&[][..], |index| &index.snapshots);
+        let mut snapshots: BTreeMap<_, _> = expected.iter().map(|id| (*id, None)).collect();
+        for (id, bytes) in snapshots::list(from).await? {
+            if expected.first().is_none_or(|oldest| id >= *oldest) {
+                snapshots.insert(id, Some(bytes));
+            }
+        }
+        let base = snapshots.last_key_value().map_or(0, |(id, _)| id.segment);
+        let recent = segment::list(from, base).await?;
+        let listed = recent.last().map_or(base, |(number, _)| *number);
+        let last = listed.max(index.as_ref().map_or(0, |index| index.segment));
+        Ok(Self { index, snapshots, recent, last })
+    }
+
+    /// Like [`read`](Self::read), but fails if there is nothing to restore.
+    pub(super) async fn read_existing(from: &Destination) -> Result<Self, Failure> {
+        let catalog = Self::read(from).await?;
+        if !catalog.snapshots.is_empty() {
+            return Ok(catalog);
+        }
+        let what = if catalog.last == 0 { "holds no backup" } else { "holds no complete snapshot" };
+        Err(Failure::refused(
+            format!("{} {what}", from.name()),
+            "check the destination, and the messages of `kvctl backup run`",
+        ))
+    }
+
+    /// Returns the time until which nothing changed after `segment`, if that is the newest one in the index.
+    pub(super) fn idle_until(&self, segment: u64) -> Option<u64> {
+        self.index.as_ref().ok().filter(|it| it.segment == segment).map(|it| it.until_ms)
+    }
+
+    /// Returns the newest segment that is intact.
+    pub(super) async fn newest_intact(
+        &self,
+        from: &Destination,
+    ) -> Result<Option<Segment>, Failure> {
+        let newest_of = async |segments: &[(u64, u64)]| {
+            for (number, _) in segments.iter().rev() {
+                if let Ok(segment) = checked(Segment::read(from, *number).await)? {
+                    return Ok(Some(segment));
+                }
+            }
+            Ok(None)
+        };
+        match newest_of(&self.recent).await {
+            Ok(None) => newest_of(&segment::list(from, 0).await?).await,
+            found => found,
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! [`Feed`]: reads the changes of a cluster with their times, users and leases.
+//!
+//! It fetches one page at a time, on demand. While the destination is slow, the backlog therefore stays in the cluster's history.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::TryStreamExt as _;
+use kv_client_core::{Client, Effect, Error, ErrorKind, all, internals::mismatch};
+use kv_types::{Change, KeyRange, Response, WatchRequest};
+use tokio::time::timeout;
+
+use super::segment::{Changes, Entry, Fingerprint};
+use super::unix_ms;
+use crate::failure::Failure;
+use crate::lease_ttls::lease_ttls;
+
+/// A segment ends with the page that takes it to this size, before compression.
+const SEGMENT_BYTES: usize = 8 << 20;
+/// The size of the keys in each part of a revision that does not fit one response.
+const PART_BYTES: usize = 2 << 20;
+/// How long a node may wait for a revision that it has not applied yet.
+const WAIT_MS: u32 = 100;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Feed<'a> {
+    pub(super) kv: &'a Client,
+    pub(super) patience: Duration,
+}
+
+impl Feed<'_> {
+    /// Reads the revisions after `after`, up to `target` or until a segment is full. Returns `None` if the first of them was
+    /// compacted.
+    pub(super) async fn read(self, after: u64, target: u64) -> Result<Option<Changes>, Failure> {
+        let mut changes = Changes::after(after)?;
+        while changes.revision < target && changes.bytes < SEGMENT_BYTES {
+            match self.page(all(), changes.revision, target).await {
+                Ok((entries, revision)) => {
+                    entries.iter().try_for_each(|entry| changes.push(entry))?;
+                    changes.revision = revision;
+                }
+                // Save what was read. The next call meets the error again.
+                Err(_) if changes.revision > after => break,
+                Err(error) if may_be_too_large(&error) => {
+                    return unless_compacted(self.read_in_parts(after + 1).await);
+                }
+                Err(error) => return unless_compacted(Err(Failure::Read(error))),
+            }
+        }
+        Ok(Some(changes))
+    }
+
+    /// Reads one revision that is too large for a response. Only deletes can make it so large, so the keys of the previous
+    /// revision show how to divide it.
+    async fn read_in_parts(self, revision: u64) -> Result<Changes, Failure> {
+        let mut changes = Changes::after(revision - 1)?;
+        let mut keys = self.kv.range(all()).keys_only().at(revision - 1).stream();
+        let mut start = Some(all().start);
+        while let Some(first) = start {
+            let mut bytes = 0;
+            let end = loop {
+                match keys.try_next().await.map_err(Failure::Read)? {
+                    Some(found) if bytes < PART_BYTES => {
+                        bytes += found.key.len() + size_of::<Entry>()
+                    }
+                    found => break found.map(|found| found.key),
+                }
+            };
+            let part = KeyRange { start: first, end: end.clone() };
+            let page = self.page(part, revision - 1, revision).await;
+            let (entries, _) = page.map_err(Failure::Read)?;
+            entries.iter().try_for_each(|entry| changes.push(entry))?;
+            start = end;
+        }
+        changes.revision = revision;
+        Ok(changes)
+    }
+
+    /// Returns the fingerprint of a revision, if it has changes and is still in the history.
+    pub(super) async fn fingerprint(self, revision: u64) -> Result<Option<Fingerprint>, Failure> {
+        if revision <= 1 {
+            return Ok(None);
+        }
+        Ok(self.read(revision - 1, revision).await?.and_then(|changes| changes.fingerprint))
+    }
+
+    /// Returns whether the cluster's history is known to lack the `expected` revision.
+    pub(super) async fn contradicts(self, expected: &Fingerprint) -> Result<bool, Failure> {
+        if self.fingerprint(expected.revision).await?.is_some_and(|it| it.matches(expected)) {
+            return Ok(false);
+        }
+        // A difference proves nothing at or below the compaction revision.
+        let before = self.kv.range(all()).keys_only().limit(1).at(expected.revision - 1).await;
+        Ok(unless_compacted(before.map_err(Failure::Read))?.is_some())
+    }
+
+    /// Returns the next changes to `range`, and the revision up to which they are complete, which is later than `after`.
+    async fn page(
+        self,
+        range: KeyRange,
+        after: u64,
+        target: u64,
+    ) -> Result<(Vec<Entry>, u64), Error> {
+        let page = timeout(self.patience, self.poll(range, after)).await;
+        let (mut changes, revision) = page.map_err(|_elapsed| {
+            let message = format!("the changes after revision {after} could not be read in time");
+            Error::new(ErrorKind::Timeout, Effect::None, message, "check `kvctl status`")
+        })??;
+        changes.retain(|change| change.revision <= target);
+        Ok((self.annotate(changes).await?, revision.min(target)))
+    }
+
+    async fn poll(self, range: KeyRange, after: u64) -> Result<(Vec<Change>, u64), Error> {
+        let request =
+            WatchRequest { ranges: vec![range], after, previous: false, wait_ms: WAIT_MS };
+        loop {
+            let wait = Duration::from_millis(WAIT_MS.into());
+            let response = self.kv.changes(request.clone(), wait).await?;
+            let Response::Changes { revision, changes } = response else {
+                return Err(mismatch("a watch", &response, Effect::None));
+            };
+            if revision > after {
+                return Ok((changes, revision));
+            }
+            // The node lags. If it has lost its quorum, a linearizable read makes the client leave it.
+            self.kv.revision().await?;
+        }
+    }
+
+    async fn annotate(self, changes: Vec<Change>) -> Result<Vec<Entry>, Error> {
+        let lease_of = |change: &Change| change.now.as_ref().map_or(0, |now| now.lease);
+        let leases = changes.iter().map(lease_of).filter(|lease| *lease > 0).collect();
+        let revisions: BTreeSet<u64> = changes.iter().map(|change| change.revision).collect();
+        let (stamps, ttls) = futures::try_join!(
+            self.kv.stamps_of(revisions.iter().copied()),
+            lease_ttls(self.kv, leases)
+        )?;
+        let stamps: BTreeMap<u64, _> = revisions.into_iter().zip(stamps).collect();
+        let entries = changes.into_iter().map(|change| {
+            let stamp = stamps.get(&change.revision);
+            Entry {
+                ttl_ms: ttls.get(&lease_of(&change)).copied(),
+                time_ms: stamp.and_then(|stamp| stamp.time).map(unix_ms),
+                user: stamp.and_then(|stamp| stamp.user.clone()),
+                key: change.key,
+                revision: change.revision,
+                now: change.now,
+            }
+        });
+        Ok(entries.collect())
+    }
+}
+
+/// Returns whether a revision's size can have caused the error. Just below the limit of a watch, the response may still exceed a
+/// frame or the node's memory budget.
+fn may_be_too_large(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::TooLarge | ErrorKind::Protocol | ErrorKind::Timeout)
+}
+
+fn unless_compacted<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> {
+    match result {
+        Err(Failure::Read(error)) if error.kind() == ErrorKind::Compacted => Ok(None),
+        result => result.map(Some),
+    }
+}

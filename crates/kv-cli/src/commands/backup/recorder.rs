@@ -1,0 +1,542 @@
+//! [`Recorder`]: appends to a backup, from where its files end until something fails.
+//!
+//! Each round observes the cluster's revision and users, and writes segments up to that revision. A snapshot starts from such an
+//! observation, and is uploaded in the background while the rounds continue.
+//!
+//! The destination is the only state. A segment is created only if its number is free, so competing processes cannot fork the
+//! chain: the loser stops with [`Stop::Superseded`].
+
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+
+use kv_client_core::{Client, ErrorKind, all, internals::bytes_text};
+use kv_types::AccessReport;
+use tokio::task::{JoinError, JoinSet};
+use tokio::time::{Instant, timeout};
+
+use super::catalog::{Catalog, Index, checked};
+use super::destination::Destination;
+use super::feed::Feed;
+use super::segment::{self, Changes, Header};
+use super::snapshots::SnapshotId;
+use super::{millis, now_ms, reason, retention, system_time, time_text};
+use crate::args::BackupRun;
+use crate::commands::snapshot::{SavedAccess, Source, check_not_restoring};
+use crate::failure::Failure;
+use crate::output::narrate;
+
+/// How often the index is rewritten while the store is idle, and the destination is checked for outside changes.
+pub(super) const HEARTBEAT: Duration = Duration::from_secs(5);
+/// How often the backup is reported to the cluster, which costs a log entry.
+const REPORT_EVERY: Duration = Duration::from_secs(10);
+/// How often users are exported although their listing is unchanged. Only that finds a new password, but each export is audited.
+const EXPORT_EVERY: Duration = Duration::from_secs(60);
+/// The delay after a snapshot or a deletion has failed.
+const RETRY_AFTER: Duration = Duration::from_secs(30);
+/// A snapshot is taken early once the later segments exceed this size and twice its own, which bounds the time of a restore.
+const REPLAY_BYTES: u64 = 256 << 20;
+
+/// The reason why a recorder cannot continue.
+#[derive(Debug)]
+pub(super) enum Stop {
+    /// Another process is writing to the destination.
+    Superseded,
+    /// The destination must not be written to.
+    Refused(Failure),
+    Failed(Failure),
+}
+
+impl From<Failure> for Stop {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure)
+    }
+}
+
+/// The state of the cluster at the start of a round.
+struct Observation {
+    revision: u64,
+    /// The users and roles, or `Unknown` if they have not changed.
+    access: SavedAccess,
+    /// The time before the requests, and the time after them.
+    until_ms: u64,
+    seen_ms: u64,
+}
+
+/// The result of a background step of retention.
+enum Expiry {
+    /// The snapshot is intact, so the files before it can be deleted.
+    Verified(SnapshotId),
+    Damaged(SnapshotId, String),
+    Deleted,
+}
+
+/// A point in time after which something is due; initially, it is.
+#[derive(Clone, Copy, Default, Debug)]
+struct Timer(Option<Instant>);
+
+impl Timer {
+    fn after(delay: Duration) -> Self {
+        Self(Some(Instant::now() + delay))
+    }
+
+    fn is_due(self) -> bool {
+        self.0.is_none_or(|due| Instant::now() >= due)
+    }
+}
+
+pub(super) struct Recorder<'a> {
+    kv: &'a Client,
+    destination: &'a Destination,
+    args: &'a BackupRun,
+    /// Changes if the cluster is recreated.
+    cluster_number: u64,
+    /// The newest segment, except that `until_ms` advances while the store is idle.
+    tail: Header,
+    checksum: u64,
+    /// Whether the next segment can continue `tail`.
+    is_linked: bool,
+    /// The users and roles that were last written, and their listing at that time.
+    access: SavedAccess,
+    listing: Option<AccessReport>,
+    /// The snapshots that have not expired, with the sizes of those that exist.
+    snapshots: BTreeMap<SnapshotId, Option<u64>>,
+    /// The size of the segments after the newest snapshot.
+    replay_bytes: u64,
+    /// The retention period. While it is unknown, nothing is deleted.
+    retain_ms: Option<u64>,
+    /// The latest snapshot that retention has found intact.
+    verified: Option<SnapshotId>,
+    /// The files before this snapshot are deleted, or being deleted.
+    deleted_before: Option<SnapshotId>,
+    uploading: JoinSet<Result<(SnapshotId, u64), Failure>>,
+    expiring: JoinSet<Result<Expiry, Failure>>,
+    next_check: Timer,
+    next_index: Timer,
+    next_export: Timer,
+    next_report: Timer,
+    next_upload: Timer,
+    next_deletion: Timer,
+}
+
+impl<'a> Recorder<'a> {
+    /// Finds the end of the backup, and checks that the cluster's history continues it.
+    pub(super) async fn resume(
+        kv: &'a Client,
+        destination: &'a Destination,
+        args: &'a BackupRun,
+    ) -> Result<Self, Stop> {
+        let (catalog, newest) = async {
+            let catalog = Catalog::read(destination).await?;
+            let newest = catalog.newest_intact(destination).await?;
+            Ok((catalog, newest))
+        }
+        .await
+        .map_err(|failure| {
+            let is_too_new = matches!(failure, Failure::Write(_));
+            if is_too_new { Stop::Refused(failure) } else { Stop::Failed(failure) }
+        })?;
+        if newest.is_none() && catalog.last > 0 {
+            return Err(refusal(destination, "has no intact segment, so it cannot be continued"));
+        }
+        check_not_restoring(kv).await?;
+        let cluster_id = kv.directory().cluster_id().map(|id| id.to_string()).unwrap_or_default();
+        let (mut tail, checksum) = match newest {
+            Some(segment) => (segment.header.clone(), segment.checksum()),
+            None => (Header { cluster_id: cluster_id.clone(), ..Header::default() }, 0),
+        };
+        if tail.cluster_id != cluster_id {
+            let theirs = &tail.cluster_id;
+            let what = format!("is a backup of cluster {theirs}, but this is cluster {cluster_id}");
+            return Err(refusal(destination, &what));
+        }
+        let is_intact = tail.number == catalog.last;
+        tail.until_ms = catalog.idle_until(tail.number).unwrap_or_default().max(tail.until_ms);
+        let has_hole = catalog.recent.windows(2).any(|pair| pair[0].0 + 1 != pair[1].0);
+        let replay_bytes = catalog.recent.iter().map(|(_, bytes)| bytes).sum();
+        let recorder = Self {
+            kv,
+            destination,
+            args,
+            cluster_number: kv.directory().cluster_number(),
+            is_linked: is_intact && tail.number > 0,
+            tail: Header { number: catalog.last, ..tail },
+            checksum,
+            access: SavedAccess::Unknown,
+            listing: None,
+            retain_ms: retention::period_ms(args.retain, &catalog),
+            verified: None,
+            snapshots: catalog.snapshots,
+            // Changes after a missing segment cannot be replayed at any cost.
+            replay_bytes: if has_hole { u64::MAX } else { replay_bytes },
+            deleted_before: None,
+            uploading: JoinSet::new(),
+            expiring: JoinSet::new(),
+            next_check: Timer::after(HEARTBEAT),
+            next_index: Timer::default(),
+            next_export: Timer::default(),
+            next_report: Timer::default(),
+            next_upload: Timer::default(),
+            next_deletion: Timer::default(),
+        };
+        recorder.check_history().await?;
+        if !is_intact {
+            let file = destination.name_of(&segment::path(catalog.last));
+            narrate(&format!("warning: {file} is missing or damaged; taking a new snapshot"));
+        }
+        if has_hole {
+            narrate("warning: a recent segment is missing; taking a new snapshot");
+        }
+        if recorder.retain_ms.is_none() {
+            narrate(
+                "warning: the retention period is unknown; nothing is deleted until --retain is given",
+            );
+        }
+        Ok(recorder)
+    }
+
+    async fn check_history(&self) -> Result<(), Stop> {
+        let first = self.kv.range(all()).keys_only().limit(1).await.map_err(Failure::Read)?;
+        let (current, saved) = (first.revision, self.tail.revision);
+        let what = if current < saved {
+            format!("has revision {saved}, but the cluster is only at revision {current}")
+        } else if let Some(expected) = &self.tail.fingerprint
+            && self.feed().contradicts(expected).await?
+        {
+            format!("has another history: revision {} differs", expected.revision)
+        } else {
+            return Ok(());
+        };
+        if first.items.is_empty() {
+            // The backup continues once the cluster is restored, so this is worth retrying.
+            return Err(Stop::Failed(Failure::refused(
+                format!("the cluster is empty, and {} {what}", self.destination.name()),
+                "restore the cluster from it, or back up this cluster to a new destination",
+            )));
+        }
+        Err(refusal(self.destination, &what))
+    }
+
+    const fn feed(&self) -> Feed<'a> {
+        Feed { kv: self.kv, patience: self.args.patience }
+    }
+
+    /// Returns the newest revision in the backup, and the time until which it is current.
+    pub(super) const fn position(&self) -> (u64, u64) {
+        (self.tail.revision, self.tail.until_ms)
+    }
+
+    /// Returns the snapshot from which the newest segment can be restored, and its size.
+    fn base(&self) -> Option<(SnapshotId, u64)> {
+        let (id, bytes) = self.snapshots.last_key_value()?;
+        (self.is_linked && id.segment >= self.tail.since).then_some((*id, (*bytes)?))
+    }
+
+    fn needs_snapshot(&self) -> bool {
+        let is_due = self.base().is_none_or(|(id, bytes)| {
+            now_ms().saturating_sub(id.time_ms) >= millis(self.args.snapshot_every)
+                || self.replay_bytes > REPLAY_BYTES.max(2 * bytes)
+        });
+        is_due && self.uploading.is_empty() && self.next_upload.is_due()
+    }
+
+    /// Saves the changes up to now, and starts whatever else is due.
+    pub(super) async fn round(&mut self) -> Result<(), Stop> {
+        self.collect_background_work();
+        if self.needs_snapshot() {
+            self.start_snapshot().await?;
+        } else {
+            self.catch_up().await?;
+        }
+        self.publish().await
+    }
+
+    /// Saves the changes up to now before the process exits.
+    pub(super) async fn last_round(&mut self) -> Result<(), Stop> {
+        self.collect_background_work();
+        self.next_export = Timer::default();
+        self.catch_up().await?;
+        self.write_index().await?;
+        self.report().await;
+        Ok(())
+    }
+
+    /// Saves the changes up to now, with a snapshot if one is needed, and waits for all background work.
+    pub(super) async fn complete(&mut self) -> Result<(), Stop> {
+        loop {
+            self.round().await?;
+            if let Some(uploaded) = self.uploading.join_next().await {
+                self.add_snapshot(flatten(uploaded)?);
+            }
+            if self.base().is_some() {
+                break;
+            }
+        }
+        loop {
+            self.publish().await?;
+            let Some(step) = self.expiring.join_next().await else { return Ok(()) };
+            self.record_expiry(flatten(step)?);
+        }
+    }
+
+    /// Returns the current time, but no later than by the cluster's clock. Otherwise the backup would claim to cover times at which
+    /// the cluster has yet to write.
+    async fn until_ms(&self) -> u64 {
+        self.kv.cluster().unix_ms().await.unwrap_or(u64::MAX).min(now_ms())
+    }
+
+    async fn start_snapshot(&mut self) -> Result<(), Stop> {
+        let until_ms = self.until_ms().await;
+        let source = Source::open(self.kv).await?;
+        let (revision, access) = (source.head.revision, source.head.access.clone());
+        self.save(Observation { revision, access, until_ms, seen_ms: now_ms() }).await?;
+        // The leader's clock may be ahead of ours.
+        let written_ms = self.tail.fingerprint.and_then(|it| it.time_ms).unwrap_or_default();
+        let time_ms = self.tail.seen_ms.max(written_ms);
+        let id = SnapshotId { segment: self.tail.number, revision, time_ms };
+        let to = self.destination.clone();
+        self.uploading.spawn(async move { Ok((id, id.upload(source, &to).await?)) });
+        self.replay_bytes = 0;
+        Ok(())
+    }
+
+    fn add_snapshot(&mut self, (id, bytes): (SnapshotId, u64)) {
+        narrate(&format!("saved a snapshot at revision {}, {}", id.revision, bytes_text(bytes)));
+        self.snapshots.insert(id, Some(bytes));
+        (self.next_index, self.next_report) = Default::default();
+    }
+
+    fn collect_background_work(&mut self) {
+        match self.uploading.try_join_next().map(flatten) {
+            Some(Ok(uploaded)) => self.add_snapshot(uploaded),
+            Some(Err(failure)) => {
+                narrate(&format!("warning: a snapshot failed, retrying: {}", reason(&failure)));
+                self.next_upload = Timer::after(RETRY_AFTER);
+            }
+            None => {}
+        }
+        match self.expiring.try_join_next().map(flatten) {
+            Some(Ok(step)) => self.record_expiry(step),
+            Some(Err(failure)) => {
+                narrate(&format!("warning: cannot delete expired files: {}", reason(&failure)));
+                (self.deleted_before, self.next_deletion) = (None, Timer::after(RETRY_AFTER));
+            }
+            None => {}
+        }
+    }
+
+    fn record_expiry(&mut self, step: Expiry) {
+        match step {
+            Expiry::Verified(id) => self.verified = Some(id),
+            Expiry::Damaged(id, problem) => {
+                narrate(&format!("warning: {problem}; keeping the snapshot before it"));
+                self.snapshots.insert(id, None);
+            }
+            Expiry::Deleted => {}
+        }
+    }
+
+    async fn catch_up(&mut self) -> Result<(), Stop> {
+        let until_ms = self.until_ms().await;
+        let access = self.changed_access().await?;
+        let revision = self.kv.revision().await.map_err(Failure::Read)?;
+        self.save(Observation { revision, access, until_ms, seen_ms: now_ms() }).await
+    }
+
+    /// Returns the users and roles if they have changed, which they do without a revision.
+    async fn changed_access(&mut self) -> Result<SavedAccess, Failure> {
+        // Each denied request would be audited. The next snapshot tries again.
+        if let SavedAccess::Omitted { .. } = self.access {
+            return Ok(SavedAccess::Unknown);
+        }
+        let listing = match self.kv.access().report().await {
+            Ok(listing) => Some(listing),
+            Err(error) if matches!(error.kind(), ErrorKind::Denied | ErrorKind::Unsupported) => {
+                None
+            }
+            Err(error) => return Err(Failure::Read(error)),
+        };
+        if listing == self.listing && !self.next_export.is_due() {
+            return Ok(SavedAccess::Unknown);
+        }
+        let access = SavedAccess::fetch(self.kv).await?;
+        (self.listing, self.next_export) = (listing, Timer::after(EXPORT_EVERY));
+        Ok(if access == self.access { SavedAccess::Unknown } else { access })
+    }
+
+    /// Writes the segments that take the backup to `seen`. There are none if nothing has changed.
+    async fn save(&mut self, seen: Observation) -> Result<(), Stop> {
+        self.check_cluster(&seen)?;
+        if self.next_check.is_due() {
+            self.check_destination().await?;
+        }
+        if seen.revision == self.tail.revision && seen.access == SavedAccess::Unknown {
+            self.tail.until_ms = self.tail.until_ms.max(seen.until_ms);
+            return Ok(());
+        }
+        loop {
+            let changes = match self.is_linked {
+                true => self.feed().read(self.tail.revision, seen.revision).await?,
+                false => None,
+            };
+            match changes {
+                Some(changes) => self.append(changes, &seen).await?,
+                None => self.skip_to(&seen).await?,
+            }
+            if self.tail.revision == seen.revision {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Starts a new chain at `seen`, because the changes before it are not available.
+    async fn skip_to(&mut self, seen: &Observation) -> Result<(), Stop> {
+        // A restore into the cluster looks like a compaction.
+        check_not_restoring(self.kv).await?;
+        if self.is_linked {
+            narrate(&format!(
+                "warning: the changes after revision {} were compacted before they were saved; the backup has a gap from {} until \
+                 the next snapshot",
+                self.tail.revision,
+                time_text(self.tail.until_ms)
+            ));
+        }
+        self.is_linked = false;
+        self.tail.since = self.tail.number + 1;
+        self.tail.revision = seen.revision;
+        self.tail.fingerprint = self.feed().fingerprint(seen.revision).await?;
+        self.append(Changes::after(seen.revision)?, seen).await
+    }
+
+    async fn append(&mut self, changes: Changes, seen: &Observation) -> Result<(), Stop> {
+        self.check_cluster(seen)?;
+        let (until_ms, access) = if changes.revision == seen.revision {
+            (seen.until_ms, &seen.access)
+        } else {
+            // The next revision may have the same time.
+            let written_ms = changes.fingerprint.and_then(|it| it.time_ms).unwrap_or_default();
+            (written_ms.saturating_sub(1), &SavedAccess::Unknown)
+        };
+        let header = Header {
+            cluster_id: self.tail.cluster_id.clone(),
+            number: self.tail.number + 1,
+            since: self.tail.since,
+            previous: self.checksum,
+            after: self.tail.revision,
+            revision: changes.revision,
+            from_ms: self.tail.until_ms,
+            until_ms: self.tail.until_ms.max(until_ms),
+            seen_ms: seen.seen_ms,
+            fingerprint: changes.fingerprint.or(self.tail.fingerprint),
+        };
+        let (file, checksum) = changes.seal(&header, access)?;
+        self.replay_bytes = self.replay_bytes.saturating_add(file.len() as u64);
+        if !self.destination.create(&segment::path(header.number), file).await? {
+            return Err(Stop::Superseded);
+        }
+        if *access != SavedAccess::Unknown {
+            self.access = access.clone();
+        }
+        (self.tail, self.checksum, self.is_linked) = (header, checksum, true);
+        Ok(self.write_index().await?)
+    }
+
+    /// Fails if the cluster may have been replaced. Resuming then compares its history with the backup.
+    fn check_cluster(&self, seen: &Observation) -> Result<(), Failure> {
+        let is_same = self.kv.directory().cluster_number() == self.cluster_number;
+        if is_same && seen.revision >= self.tail.revision {
+            return Ok(());
+        }
+        Err(Failure::refused("the cluster may have been recreated", "run the command again"))
+    }
+
+    /// Notices what the creation of a segment does not: another writer while the store is idle or after this process was
+    /// suspended, and the loss of the newest snapshot.
+    async fn check_destination(&mut self) -> Result<(), Stop> {
+        let index = checked(Index::read(self.destination).await)?;
+        if index.is_ok_and(|index| index.segment > self.tail.number) {
+            return Err(Stop::Superseded);
+        }
+        if let Some((id, _)) = self.base()
+            && let Err(problem) = checked(self.destination.size(&id.path()).await)?
+        {
+            narrate(&format!("warning: {problem}; taking a new snapshot"));
+            self.snapshots.insert(id, None);
+        }
+        self.next_check = Timer::after(HEARTBEAT);
+        Ok(())
+    }
+
+    async fn write_index(&mut self) -> Result<(), Failure> {
+        let Header { number: segment, revision, until_ms, .. } = self.tail;
+        let snapshots = self.snapshots.keys().copied().collect();
+        let index = Index { segment, revision, until_ms, snapshots, retain_ms: self.retain_ms };
+        index.write(self.destination).await?;
+        self.next_index = Timer::after(HEARTBEAT);
+        Ok(())
+    }
+
+    /// Starts the next step of retention, if there is one.
+    async fn expire(&mut self) -> Result<(), Failure> {
+        let existing = self.snapshots.iter().filter_map(|(id, bytes)| bytes.map(|_| *id));
+        let cutoff_ms = self.retain_ms.map(|retain_ms| now_ms().saturating_sub(retain_ms));
+        let oldest = cutoff_ms.and_then(|cutoff_ms| retention::oldest_needed(existing, cutoff_ms));
+        let Some(oldest) = oldest.filter(|id| self.deleted_before != Some(*id)) else {
+            return Ok(());
+        };
+        let from = self.destination.clone();
+        // An older snapshot can stand in for a damaged one, so it must not be deleted on trust.
+        if self.snapshots.range(..oldest).next().is_some() && self.verified != Some(oldest) {
+            self.expiring.spawn(async move {
+                Ok(match checked(oldest.verify(&from).await)? {
+                    Ok(_head) => Expiry::Verified(oldest),
+                    Err(problem) => Expiry::Damaged(oldest, problem),
+                })
+            });
+            return Ok(());
+        }
+        self.snapshots.retain(|id, _| *id >= oldest);
+        self.write_index().await?;
+        self.expiring.spawn(async move {
+            retention::delete_before(&from, oldest).await.map(|()| Expiry::Deleted)
+        });
+        self.deleted_before = Some(oldest);
+        Ok(())
+    }
+
+    /// Applies the retention period, and updates the index and the cluster's record of the backup, as far as they are due.
+    async fn publish(&mut self) -> Result<(), Stop> {
+        if self.expiring.is_empty() && self.next_deletion.is_due() {
+            self.expire().await?;
+        }
+        // The cluster is never told more than the destination records.
+        if self.next_index.is_due() || self.next_report.is_due() && self.base().is_some() {
+            self.write_index().await?;
+        }
+        if self.next_report.is_due() {
+            self.report().await;
+        }
+        Ok(())
+    }
+
+    /// Reports the backup to the cluster, if it can be restored.
+    async fn report(&mut self) {
+        if self.base().is_some() {
+            // A failure shows as the age of the backup, and must not delay the next round.
+            let recorded = self.kv.record_backup(system_time(self.tail.until_ms));
+            drop(timeout(HEARTBEAT, recorded).await);
+            self.next_report = Timer::after(REPORT_EVERY);
+        }
+    }
+}
+
+fn refusal(destination: &Destination, what: &str) -> Stop {
+    Stop::Refused(Failure::refused(
+        format!("{} {what}; nothing was written", destination.name()),
+        "restore from it if the cluster was lost; back up this cluster to a new destination",
+    ))
+}
+
+fn flatten<T>(joined: Result<Result<T, Failure>, JoinError>) -> Result<T, Failure> {
+    joined.map_err(|died| Failure::io("a background task", io::Error::other(died)))?
+}

@@ -1,0 +1,155 @@
+//! The container of segments and of the index: JSON lines compressed with zstd, followed by a checksum.
+//!
+//! ```text
+//! zstd frame        {"format":"kv-backup","version":1,…}
+//! zstd frames       further lines, if any
+//! skippable frame   the XXH3-64 of all preceding bytes, little-endian
+//! ```
+//!
+//! `zstdcat` prints the lines. Since the checksum covers the compressed bytes, damage is found before anything is parsed.
+
+use std::io::{self, Cursor};
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::commands::snapshot::COMPRESSION;
+use crate::failure::Failure;
+use crate::lines::{Found, Lines};
+
+const FORMAT: &str = "kv-backup";
+const VERSION: u64 = 1;
+/// The magic number of a skippable frame, and the length of its content.
+const CHECKSUM_FRAME: [u8; 8] = [0x50, 0x2a, 0x4d, 0x18, 8, 0, 0, 0];
+
+#[derive(Serialize, Deserialize)]
+struct FirstLine<T> {
+    format: String,
+    version: u64,
+    #[serde(flatten)]
+    head: T,
+}
+
+/// Returns a file and its checksum. `frames` are the compressed lines after the first.
+pub(super) fn seal(head: &impl Serialize, frames: &[&[u8]]) -> Result<(Bytes, u64), Failure> {
+    let first = FirstLine { format: FORMAT.to_owned(), version: VERSION, head };
+    let mut file = compress(&serde_json::to_string(&first).map_err(encoding_failed)?)?;
+    frames.iter().for_each(|frame| file.extend_from_slice(frame));
+    let checksum = xxh3_64(&file);
+    file.extend(CHECKSUM_FRAME.into_iter().chain(checksum.to_le_bytes()));
+    Ok((file.into(), checksum))
+}
+
+/// Returns a frame that holds one line.
+pub(super) fn compress(line: &str) -> Result<Vec<u8>, Failure> {
+    zstd::bulk::compress(format!("{line}\n").as_bytes(), COMPRESSION).map_err(encoding_failed)
+}
+
+pub(super) fn encoding_failed(error: impl Into<io::Error>) -> Failure {
+    Failure::io("encoding the backup", error.into())
+}
+
+/// A file with a valid checksum, positioned after its first line.
+pub(super) struct Unsealed {
+    name: String,
+    pub(super) checksum: u64,
+    lines: Lines,
+    buffer: Vec<u8>,
+}
+
+impl Unsealed {
+    /// Verifies the file called `name`, and parses its first line.
+    pub(super) fn open<T: DeserializeOwned>(
+        name: String,
+        file: &Bytes,
+    ) -> Result<(T, Self), Failure> {
+        let parts = file.split_last_chunk().and_then(|(rest, checksum)| {
+            Some((rest.strip_suffix(&CHECKSUM_FRAME)?, u64::from_le_bytes(*checksum)))
+        });
+        let (content, checksum) = parts.ok_or_else(|| damaged(&name, "it is truncated"))?;
+        if xxh3_64(content) != checksum {
+            return Err(damaged(&name, "checksum mismatch"));
+        }
+        let lines = Lines::new(Box::new(Cursor::new(file.slice_ref(content))), None);
+        let lines = lines.map_err(|error| damaged(&name, &error.to_string()))?;
+        let mut this = Self { name, checksum, lines, buffer: Vec::new() };
+        let first = this.next(|line| {
+            serde_json::from_slice::<FirstLine<serde_json::Value>>(line)
+                .map_err(|it| it.to_string())
+        })?;
+        let first = first.filter(|first| first.format == FORMAT);
+        let first = first.ok_or_else(|| this.damaged("it is not part of a backup"))?;
+        if first.version > VERSION {
+            let message = format!("{} has format version {}", this.name, first.version);
+            return Err(Failure::refused(message, "use a newer kvctl"));
+        }
+        let head = T::deserialize(first.head).map_err(|error| this.damaged(&error.to_string()))?;
+        Ok((head, this))
+    }
+
+    /// Parses the next line, if there is one.
+    pub(super) fn next<T>(
+        &mut self,
+        parse: impl FnOnce(&[u8]) -> Result<T, String>,
+    ) -> Result<Option<T>, Failure> {
+        let parsed = match self.lines.next(&mut self.buffer) {
+            Ok(Found::End) => return Ok(None),
+            Ok(Found::Line) => parse(&self.buffer),
+            Ok(Found::TooLong) => Err("too long".to_owned()),
+            Err(error) => Err(error.to_string()),
+        };
+        let number = self.lines.number();
+        parsed.map(Some).map_err(|reason| self.damaged(&format!("line {number}: {reason}")))
+    }
+
+    pub(super) fn damaged(&self, reason: &str) -> Failure {
+        damaged(&self.name, reason)
+    }
+}
+
+fn damaged(name: &str, reason: &str) -> Failure {
+    Failure::BadFile { message: format!("{name} is damaged: {reason}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn open(file: Vec<u8>) -> Result<Value, u8> {
+        let opened = Unsealed::open("FILE".to_owned(), &file.into());
+        opened.map(|(head, _rest)| head).map_err(|failure| failure.exit_code())
+    }
+
+    #[test]
+    fn is_a_plain_zstd_file() {
+        let (file, _) = seal(&json!({"a": 1}), &[&compress("second").unwrap()]).unwrap();
+        let plain = zstd::decode_all(&*file).unwrap();
+        assert_eq!(plain, b"{\"format\":\"kv-backup\",\"version\":1,\"a\":1}\nsecond\n");
+        assert_eq!(open(file.to_vec()), Ok(json!({"a": 1})));
+    }
+
+    #[test]
+    fn detects_every_truncation_and_flipped_bit() {
+        let (file, _) = seal(&json!({"a": 1}), &[&compress("second").unwrap()]).unwrap();
+        for byte in 0..file.len() {
+            assert_eq!(open(file[..byte].to_vec()), Err(6), "cut at {byte}");
+            for bit in 0..8 {
+                let mut flipped = file.to_vec();
+                flipped[byte] ^= 1 << bit;
+                assert_eq!(open(flipped), Err(6), "bit {bit} of byte {byte}");
+            }
+        }
+    }
+
+    #[test]
+    fn newer_version_is_not_mistaken_for_damage() {
+        let mut file = compress(r#"{"format":"kv-backup","version":2}"#).unwrap();
+        let checksum = xxh3_64(&file).to_le_bytes();
+        file.extend(CHECKSUM_FRAME.into_iter().chain(checksum));
+        assert_eq!(open(file), Err(4));
+    }
+}

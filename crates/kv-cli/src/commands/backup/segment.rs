@@ -1,0 +1,261 @@
+//! Segments: the changes of consecutive, whole revisions, in a [`sealed`](super::sealed) file.
+//!
+//! ```text
+//! {"format":"kv-backup","version":1,"cluster_id":"…","number":7,"after":811,"revision":813,…}
+//! {}
+//! {"key":"a","value":"1","create_revision":2,"mod_revision":812,"version":3,"lease":57,"ttl_ms":10000,"time_ms":…,"user":"ci"}
+//! {"key":"b","mod_revision":813,"deleted":true,"time_ms":…}
+//! ```
+//!
+//! The first line is the [`Header`]. If users or roles have changed, the second has them in `auth`, as a snapshot does.
+
+use std::io::{BufWriter, IntoInnerError, Write as _};
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt as _, stream};
+use kv_types::KeyValue;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::destination::Destination;
+use super::sealed::{Unsealed, compress, encoding_failed, seal};
+use crate::commands::snapshot::{COMPRESSION, SavedAccess};
+use crate::failure::Failure;
+use crate::fields::Fields;
+use crate::json::{Object, item};
+
+pub(super) const FOLDER: &str = "changes";
+/// The number of segments to download concurrently.
+const READ_AHEAD: usize = 16;
+
+pub(super) fn path(number: u64) -> String {
+    format!("{FOLDER}/{number:012}.zst")
+}
+
+/// Lists the numbers and sizes of the segments from `first` on, in order.
+pub(super) async fn list(from: &Destination, first: u64) -> Result<Vec<(u64, u64)>, Failure> {
+    let parse = |file: &str| {
+        let number = file.rsplit_once('/')?.1.strip_suffix(".zst")?.parse().ok()?;
+        (path(number) == file).then_some(number)
+    };
+    let after = first.checked_sub(1).map(path);
+    let mut found = from.list(FOLDER, after.as_deref(), parse).await?;
+    found.sort_unstable();
+    Ok(found)
+}
+
+/// The place of a segment in the backup.
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+pub(super) struct Header {
+    pub(super) cluster_id: String,
+    /// Segments are numbered consecutively, from 1.
+    pub(super) number: u64,
+    /// The first segment after the latest gap. Only a snapshot from there on can be the base for this segment.
+    pub(super) since: u64,
+    /// The checksum of the previous segment.
+    pub(super) previous: u64,
+    /// The segment has all changes after this revision, up to and including `revision`.
+    pub(super) after: u64,
+    pub(super) revision: u64,
+    /// The earlier segments have all changes until this time.
+    pub(super) from_ms: u64,
+    /// Together with this segment, they have all changes until this time.
+    pub(super) until_ms: u64,
+    /// Everything in the segment had happened by this time.
+    pub(super) seen_ms: u64,
+    /// The latest revision with changes, which may be in an earlier segment.
+    pub(super) fingerprint: Option<Fingerprint>,
+}
+
+impl Header {
+    /// Returns whether changes before this segment are missing.
+    pub(super) const fn follows_gap(&self) -> bool {
+        self.since == self.number
+    }
+}
+
+/// Distinguishes a revision from the one with the same number in another history. The cluster id does not: it is derived from
+/// the initial members, so a cluster that is recreated on the same machines gets it again.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Fingerprint {
+    pub(super) revision: u64,
+    pub(super) time_ms: Option<u64>,
+    /// The sum of the hashes of its changes, which is independent of their order.
+    digest: u64,
+}
+
+impl Fingerprint {
+    pub(super) fn matches(&self, other: &Self) -> bool {
+        // Older nodes report no time.
+        let is_same_time = self.time_ms.zip(other.time_ms).is_none_or(|(a, b)| a == b);
+        (self.revision, self.digest) == (other.revision, other.digest) && is_same_time
+    }
+}
+
+/// A change to one key.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Entry {
+    pub(super) key: Bytes,
+    pub(super) revision: u64,
+    /// The new state of the key, or `None` if it was deleted.
+    pub(super) now: Option<KeyValue>,
+    /// The TTL of its lease, unless that had already ended when the change was read.
+    pub(super) ttl_ms: Option<u64>,
+    pub(super) time_ms: Option<u64>,
+    pub(super) user: Option<String>,
+}
+
+impl Entry {
+    pub(super) fn value(&self) -> &[u8] {
+        self.now.as_ref().map_or(&[], |now| &now.value)
+    }
+
+    /// Returns the line, including the newline.
+    pub(super) fn to_line(&self) -> String {
+        let mut line = match &self.now {
+            Some(now) => item(now, false),
+            None => Object::new()
+                .with_bytes("key", &self.key)
+                .with("mod_revision", self.revision)
+                .with("deleted", true),
+        };
+        if let Some(ttl_ms) = self.ttl_ms {
+            line = line.with("ttl_ms", ttl_ms);
+        }
+        if let Some(time_ms) = self.time_ms {
+            line = line.with("time_ms", time_ms);
+        }
+        if let Some(user) = &self.user {
+            line = line.with("user", user.as_str());
+        }
+        line.to_line() + "\n"
+    }
+
+    pub(super) fn parse(line: &[u8]) -> Result<Self, String> {
+        let mut line = Fields::parse(line)?;
+        let key = line.required("key", Fields::bytes)?;
+        let revision = line.required("mod_revision", Fields::number)?;
+        let now = if line.flag("deleted")? {
+            None
+        } else {
+            Some(KeyValue {
+                key: key.clone(),
+                value: line.required("value", Fields::bytes)?,
+                create_revision: line.required("create_revision", Fields::number)?,
+                mod_revision: revision,
+                version: line.required("version", Fields::number)?,
+                lease: line.required("lease", Fields::number)?,
+            })
+        };
+        let (ttl_ms, time_ms) = (line.number("ttl_ms")?, line.number("time_ms")?);
+        Ok(Self { key, revision, now, ttl_ms, time_ms, user: line.text("user")? })
+    }
+}
+
+/// The changes of a segment that is being built. They are compressed as they are added.
+pub(super) struct Changes {
+    out: BufWriter<zstd::Encoder<'static, Vec<u8>>>,
+    /// The size of the lines before compression.
+    pub(super) bytes: usize,
+    /// All changes up to this revision were added.
+    pub(super) revision: u64,
+    pub(super) fingerprint: Option<Fingerprint>,
+}
+
+impl Changes {
+    pub(super) fn after(revision: u64) -> Result<Self, Failure> {
+        let encoder = zstd::Encoder::new(Vec::new(), COMPRESSION).map_err(encoding_failed)?;
+        Ok(Self { out: BufWriter::new(encoder), bytes: 0, revision, fingerprint: None })
+    }
+
+    pub(super) fn push(&mut self, entry: &Entry) -> Result<(), Failure> {
+        let Entry { revision, time_ms, .. } = *entry;
+        let earlier =
+            self.fingerprint.filter(|it| it.revision == revision).map_or(0, |it| it.digest);
+        let digest = earlier.wrapping_add(xxh3_64_with_seed(entry.value(), xxh3_64(&entry.key)));
+        self.fingerprint = Some(Fingerprint { revision, time_ms, digest });
+        let line = entry.to_line();
+        self.bytes += line.len();
+        self.out.write_all(line.as_bytes()).map_err(encoding_failed)
+    }
+
+    /// Returns the file and its checksum. `access` is [`SavedAccess::Unknown`] if it has not changed.
+    pub(super) fn seal(
+        self,
+        header: &Header,
+        access: &SavedAccess,
+    ) -> Result<(Bytes, u64), Failure> {
+        let encoder = self.out.into_inner().map_err(IntoInnerError::into_error);
+        let changes = encoder.and_then(zstd::Encoder::finish).map_err(encoding_failed)?;
+        seal(header, &[&compress(&access.write(Object::new()).to_line())?, &changes])
+    }
+}
+
+/// A segment with a valid checksum.
+pub(super) struct Segment {
+    pub(super) header: Header,
+    /// The users and roles at `seen_ms`, if they have changed.
+    pub(super) access: Option<SavedAccess>,
+    file: Unsealed,
+}
+
+/// What the next segment must continue.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Link {
+    pub(super) revision: u64,
+    /// The checksum of the previous segment; `None` after a snapshot.
+    pub(super) checksum: Option<u64>,
+}
+
+impl Segment {
+    /// Reads a segment. Fails with [`Failure::BadFile`] if it is missing or damaged.
+    pub(super) async fn read(from: &Destination, number: u64) -> Result<Self, Failure> {
+        Self::open(from, number, &from.get(&path(number)).await?)
+    }
+
+    /// Reads segments in the order of `numbers`.
+    pub(super) fn read_each(
+        from: &Destination,
+        numbers: impl Iterator<Item = u64>,
+    ) -> impl Stream<Item = (u64, Result<Self, Failure>)> {
+        stream::iter(numbers)
+            .map(async |number| (number, from.get(&path(number)).await))
+            .buffered(READ_AHEAD)
+            .map(|(number, file)| (number, file.and_then(|file| Self::open(from, number, &file))))
+    }
+
+    fn open(from: &Destination, number: u64, file: &Bytes) -> Result<Self, Failure> {
+        let (header, mut file) = Unsealed::open::<Header>(from.name_of(&path(number)), file)?;
+        if header.number != number {
+            return Err(file.damaged(&format!("it is a copy of segment {}", header.number)));
+        }
+        let access = file.next(|line| SavedAccess::read(&mut Fields::parse(line)?))?;
+        Ok(Self { header, access: access.filter(|it| *it != SavedAccess::Unknown), file })
+    }
+
+    pub(super) const fn checksum(&self) -> u64 {
+        self.file.checksum
+    }
+
+    pub(super) const fn link(&self) -> Link {
+        Link { revision: self.header.revision, checksum: Some(self.checksum()) }
+    }
+
+    /// Fails unless this segment continues the history of `cluster_id` at `link`, or declares a gap.
+    pub(super) fn check_follows(&self, cluster_id: &str, link: Link) -> Result<(), Failure> {
+        let header = &self.header;
+        let is_linked = link.checksum.is_none_or(|checksum| checksum == header.previous)
+            && link.revision == header.after;
+        if header.cluster_id == cluster_id && (is_linked || header.follows_gap()) {
+            return Ok(());
+        }
+        Err(self
+            .file
+            .damaged("it does not continue the file before it; one is from another backup"))
+    }
+
+    /// Returns the next change.
+    pub(super) fn next(&mut self) -> Result<Option<Entry>, Failure> {
+        self.file.next(Entry::parse)
+    }
+}

@@ -1,0 +1,564 @@
+//! `doctor`: lists the cluster's problems, the most severe first, each with a fix.
+//!
+//! It uses only the nodes' own status reports, so it works with every release and needs no leader.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use kv_client_core::{ClusterStatus, NodeReport, internals::Contact};
+use kv_types::{NodeDescription, Role, health::Health};
+
+use super::status::await_catch_up;
+use super::{builder, overview};
+use crate::args::{DEFAULT_ENDPOINTS, Format, Global};
+use crate::failure::Failure;
+use crate::json::Object;
+use crate::output::{Emphasis, Output, escape};
+
+/// A node that lacks more entries than this is lagging.
+const LAG_MAX: u64 = 10_000;
+/// The time in which nodes usually notice a failure and elect a leader.
+const SETTLE_TIME: Duration = Duration::from_secs(1);
+
+/// A continuous backup reports several times within this time, so an older backup is worth a mention.
+const BACKUP_FRESH: Duration = Duration::from_secs(60);
+/// A store with fewer revisions is probably an experiment, which needs no backup.
+const REVISIONS_WORTH_A_BACKUP: u64 = 1_000;
+
+/// A problem or a piece of advice.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Finding {
+    /// False for advice.
+    is_problem: bool,
+    what: String,
+    /// A command or an instruction.
+    fix: String,
+}
+
+impl Finding {
+    fn problem(what: impl Into<String>, fix: impl Into<String>) -> Self {
+        Self { is_problem: true, what: what.into(), fix: fix.into() }
+    }
+
+    fn advice(what: impl Into<String>, fix: impl Into<String>) -> Self {
+        Self { is_problem: false, ..Self::problem(what, fix) }
+    }
+}
+
+/// Prints all findings; exit code 6 if anything is wrong.
+pub(crate) async fn doctor(global: &Global) -> Result<(), Failure> {
+    let mut output = Output::new(global.output)?;
+    let kv = builder(global).discover(true).connect_lazily().map_err(Failure::Read)?;
+    let mut status = super::status::report(&kv).await?;
+    if status.anyone_answered() && matches!(status.health(), Health::Unknown | Health::NoLeader) {
+        tokio::time::sleep(SETTLE_TIME).await;
+        status = kv.cluster().report().await;
+    }
+    let index = status.rules().commit_index();
+    let is_final = |it: &ClusterStatus| {
+        let rules = it.rules();
+        let mut learners =
+            it.nodes.iter().filter(|it| it.voter == Some(false)).filter_map(|it| it.id);
+        learners.all(|id| rules.keeps_up(id, index) || !rules.is_healthy(id))
+    };
+    let mut status = await_catch_up(&kv, status, is_final).await;
+    // Default endpoints without a node are not a problem.
+    if status.anyone_answered() && global.endpoints.join(",") == DEFAULT_ENDPOINTS {
+        status.nodes.retain(|node| node.id.is_some());
+    }
+    let findings = examine(&status, index);
+    for Finding { is_problem, what, fix } in &findings {
+        let kind = if *is_problem { "problem" } else { "advice" };
+        match output.format() {
+            Format::Json => {
+                let line = Object::new().with("kind", kind).with("what", what.as_str());
+                output.line(&line.with("fix", fix.as_str()).to_line())?;
+            }
+            Format::Plain | Format::Raw => {
+                output.line(&format!(
+                    "{kind}\t{}\t{}",
+                    escape(what.as_bytes()),
+                    escape(fix.as_bytes())
+                ))?;
+            }
+            Format::Table => {
+                let emphasis = if *is_problem { Emphasis::Alarm } else { Emphasis::None };
+                output.fact(kind, emphasis, what)?;
+                output.fact("", Emphasis::None, fix)?;
+            }
+        }
+    }
+    let has_problems = findings.iter().any(|finding| finding.is_problem);
+    if !has_problems && output.format() != Format::Json {
+        let nodes = status.nodes.len();
+        output.line(&format!(
+            "nothing is wrong with {nodes} {}",
+            if nodes == 1 { "node" } else { "nodes" }
+        ))?;
+    }
+    output.flush()?;
+    match (status.anyone_answered(), has_problems) {
+        (false, _) => Err(Failure::NoResponse),
+        (true, true) => Err(Failure::Problem),
+        (true, false) => Ok(()),
+    }
+}
+
+/// Returns all findings, problems first. Members have had time to reach the commit index `index`.
+fn examine(status: &ClusterStatus, index: u64) -> Vec<Finding> {
+    let mut found = Vec::from_iter(examine_health(status));
+    found.extend(examine_data(status));
+    found.extend(report_skipped_checks(status));
+    for node in &status.nodes {
+        found.extend(examine_node(status, node));
+        found.extend(examine_progress(status, node, index));
+    }
+    found.extend(examine_client_addresses(status));
+    found.extend(examine_voters(status));
+    found.extend(compare_settings(status));
+    found.extend(compare_clocks(status));
+    found.extend(examine_certificates(status));
+    found.extend(examine_backup(status));
+    found.extend(collect_advice(status));
+    for blocker in &status.level_blocked {
+        let (what, fix) = split_fix(&blocker.reason, "kvctl upgrade");
+        found.push(Finding::advice(format!("node {}: {what}", blocker.id), fix));
+    }
+    if status.can_raise_level() {
+        let what = "all nodes have a newer release than the cluster makes use of";
+        found.push(Finding::advice(what, "kvctl upgrade finish"));
+    }
+    found.sort_by_key(|finding| !finding.is_problem);
+    found
+}
+
+fn examine_health(status: &ClusterStatus) -> Option<Finding> {
+    let quorum = overview::quorum(status);
+    let outage = |fix| Some(Finding::problem(format!("nothing can be written: {quorum}"), fix));
+    let impaired = |fix| Some(Finding::problem(overview::impairment(status)?, fix));
+    let running = status.voters().filter(|node| node.can_vote() || overview::is_misaddressed(node));
+    let is_any_moved = status.voters().any(|node| node.details.is_misaddressed);
+    match status.health() {
+        Health::Ok | Health::Diverged => None,
+        Health::Unknown => status.anyone_answered().then(|| {
+            let what = "too few nodes report to tell whether the cluster has a quorum";
+            Finding::problem(what, "give the addresses of more nodes with --endpoints")
+        }),
+        // If one node has moved, the silent ones may have moved with it.
+        Health::NoQuorum if is_any_moved || running.count() >= status.rules().quorum_size() => {
+            outage(
+                "start a majority of the voters at their registered addresses, then move them one at a time",
+            )
+        }
+        Health::NoQuorum => outage(
+            "start the nodes that are down, and check the network between them; only if a majority is lost for good: \
+             kv-server recover --help",
+        ),
+        Health::NoLeader => outage("check the disks of the voters, and the network between them"),
+        Health::Stalled => {
+            impaired("check the disks and connections of the stalled nodes, or restart those nodes")
+        }
+        Health::Damaged => impaired(
+            "keep all nodes running, so that they can repair each other; their alarms say what is left to do",
+        ),
+        Health::Restoring => {
+            impaired("wait for it, or run `kvctl snapshot restore` or `kvctl import` again")
+        }
+        Health::Full => impaired(
+            "free space with `kvctl del` and `kvctl compact REVISION`, or enlarge the quota or the disk",
+        ),
+    }
+}
+
+fn examine_data(status: &ClusterStatus) -> Option<Finding> {
+    let what = match overview::differing(status) {
+        Some(groups) => format!("the data of nodes {groups} differ"),
+        None if status.rules().is_diverged() => "the nodes have diverged".to_owned(),
+        None => return None,
+    };
+    let fix = "from level 3 on, a node that differs from a majority repairs itself; otherwise replace it: \
+               kvctl members add, kvctl members replace OLD NEW";
+    Some(Finding::problem(what, fix))
+}
+
+/// Reports the checks that could not run, because nodes withheld their details from this client.
+fn report_skipped_checks(status: &ClusterStatus) -> Option<Finding> {
+    let redacted = status.nodes.iter().filter(|node| node.is_redacted());
+    let ids: Vec<u64> = redacted.filter_map(|node| node.id).collect();
+    (!ids.is_empty()).then(|| {
+        let what = format!(
+            "{}: not permitted to check alarms, certificates, peer connections, state hashes, settings and clocks",
+            nodes(&ids)
+        );
+        Finding::problem(what, overview::NEEDS_OPERATE)
+    })
+}
+
+/// Reports the nodes that are up, but did not respond at their registered client address.
+fn examine_client_addresses(status: &ClusterStatus) -> Vec<Finding> {
+    let (mut found, mut hidden) = (Vec::new(), Vec::new());
+    for node in status.nodes.iter().filter(|node| node.client_addr_failed && node.can_vote()) {
+        let Some(id) = node.id else { continue };
+        if let Some(hint) = &node.details.client_addr_hint {
+            let hint = escape(hint.as_bytes());
+            let (what, fix) = split_fix(&hint, "kvctl members move --help");
+            found.push(Finding::advice(format!("node {id}: {what}"), fix));
+        } else {
+            hidden.push(id);
+        }
+    }
+    if !hidden.is_empty() {
+        found.push(Finding::advice(
+            format!("{}: up, but the client address is unreachable from here", nodes(&hidden)),
+            "this is normal behind a load balancer or NAT; otherwise check the firewall, or see `kvctl members move --help`",
+        ));
+    }
+    found
+}
+
+/// Splits a message of the form `problem: fix`. Without a colon, the fix is `otherwise`.
+fn split_fix<'a>(sentence: &'a str, otherwise: &'a str) -> (&'a str, &'a str) {
+    sentence.split_once(": ").unwrap_or((sentence, otherwise))
+}
+
+fn examine_node(status: &ClusterStatus, report: &NodeReport) -> Vec<Finding> {
+    let problems = overview::root_problems(status, report);
+    let address = escape(report.client_addr.as_bytes());
+    let Some(id) = report.id else {
+        let fix = "check the addresses: --endpoints, KVCTL_ENDPOINTS";
+        let what = |problem: String| format!("{address}: {problem}");
+        return problems.into_iter().map(|problem| Finding::problem(what(problem), fix)).collect();
+    };
+    let name = report
+        .name
+        .as_ref()
+        .map(|name| format!(" ({})", escape(name.as_bytes())))
+        .unwrap_or_default();
+    if report.contact == Contact::None && address.is_empty() {
+        let peer = escape(report.peer_addr.as_deref().unwrap_or_default().as_bytes());
+        let what = format!("node {id}{name} with the peer address {peer} has not started yet");
+        return vec![Finding::problem(
+            what,
+            format!("start it, or remove it: kvctl members remove {id}"),
+        )];
+    }
+    if report.contact == Contact::None {
+        let reason = problems.join("; ");
+        let what = format!("node {id}{name} at {address} does not answer: {reason}");
+        let fix =
+            format!("start it, or replace it: kvctl members add, kvctl members replace {id} NEW");
+        return vec![Finding::problem(what, fix)];
+    }
+    // These messages include their own fix.
+    let reported = problems.into_iter().map(|problem| {
+        let (what, fix) = split_fix(&problem, "see kvctl status -v for details");
+        Finding::problem(format!("node {id}: {what}"), fix)
+    });
+    reported.collect()
+}
+
+/// Reports a node that lags, and a learner that could be promoted. A stuck node is among the problems already.
+fn examine_progress(status: &ClusterStatus, report: &NodeReport, index: u64) -> Option<Finding> {
+    let rules = status.rules();
+    let node = report.status.as_ref().ok().filter(|node| !rules.is_stuck(node.id))?;
+    let (id, lacks) = (node.id, index.saturating_sub(node.last_index));
+    if lacks > LAG_MAX {
+        let fix =
+            "compare its disk and its network with those of the others; it catches up by itself";
+        Some(Finding::problem(format!("node {id} lacks {lacks} entries"), fix))
+    } else if node.role != Role::Learner || !rules.is_healthy(id) {
+        None
+    } else if rules.keeps_up(id, index) {
+        let what = format!("node {id} has no vote, though it keeps up");
+        Some(Finding::advice(what, format!("kvctl members promote {id} --wait 60s")))
+    } else {
+        let what = format!("node {id} has no vote, and has not caught up with a leader");
+        Some(Finding::advice(what, "wait, and watch its progress with kvctl status"))
+    }
+}
+
+/// Reports the age of the last backup. That is only advice, since the store cannot know of backups by other means.
+fn examine_backup(status: &ClusterStatus) -> Option<Finding> {
+    let records_backups =
+        |node: &&NodeReport| !node.is_redacted() && node.details.levels.in_force >= 4;
+    let node =
+        status.nodes.iter().filter(records_backups).max_by_key(|it| it.details.backup_unix_ms)?;
+    let NodeDescription { unix_ms, backup_unix_ms, .. } = node.details;
+    if backup_unix_ms == 0 {
+        let is_used = node.status.as_ref().is_ok_and(|it| it.revision >= REVISIONS_WORTH_A_BACKUP);
+        let fix = "start a continuous backup with `kvctl backup run DEST`, or schedule `kvctl snapshot save`";
+        return is_used.then(|| Finding::advice("no backup has been recorded", fix));
+    }
+    let age = Duration::from_secs(unix_ms.saturating_sub(backup_unix_ms) / 1000);
+    (age > BACKUP_FRESH).then(|| {
+        let what = format!("the last backup is {} old", kv_units::show_duration(age));
+        Finding::advice(
+            what,
+            "if that is longer than planned, check `kvctl backup run` or the snapshot schedule",
+        )
+    })
+}
+
+/// Checks the number of voters.
+fn examine_voters(status: &ClusterStatus) -> Option<Finding> {
+    let voters = status.voters().count();
+    match voters {
+        2 => {
+            let what = "there are two voters, and both are needed: one failure stops all writes";
+            Some(Finding::problem(what, "add a third: kvctl members add"))
+        }
+        4.. if voters.is_multiple_of(2) => {
+            let survive = voters.div_ceil(2) - 1;
+            let what =
+                format!("{voters} voters survive the failure of {survive}, as {} do", voters - 1);
+            Some(Finding::advice(
+                what,
+                "add or remove one: kvctl members add, kvctl members remove",
+            ))
+        }
+        _ => None,
+    }
+}
+
+/// Groups the nodes by value. Returns `None` if they all agree.
+fn group_if_different<T: Ord>(
+    reported: impl Iterator<Item = (u64, T)>,
+) -> Option<BTreeMap<T, Vec<u64>>> {
+    let mut all: BTreeMap<T, Vec<u64>> = BTreeMap::new();
+    for (id, value) in reported {
+        all.entry(value).or_default().push(id);
+    }
+    (all.len() > 1).then_some(all)
+}
+
+/// Formats ids as `node 1` or `nodes 1, 2 and 4`.
+fn nodes(ids: &[u64]) -> String {
+    let texts: Vec<String> = ids.iter().map(ToString::to_string).collect();
+    match texts.split_last() {
+        Some((last, [])) => format!("node {last}"),
+        Some((last, others)) => format!("nodes {} and {last}", others.join(", ")),
+        None => "no node".to_owned(),
+    }
+}
+
+fn compare_settings(status: &ClusterStatus) -> Vec<Finding> {
+    let reported =
+        || status.nodes.iter().filter_map(|node| Some((node.id?, &node.details.settings)));
+    let names: BTreeSet<&String> =
+        reported().flat_map(|(_, settings)| settings).map(|(name, _)| name).collect();
+    let differing = names.into_iter().filter_map(|name| {
+        let value = |(id, settings): (u64, &Vec<(String, String)>)| {
+            let found = settings.iter().find(|(known, _)| known == name);
+            found.map(|(_, value)| (id, value.clone()))
+        };
+        Some((name, group_if_different(reported().filter_map(value))?))
+    });
+    differing
+        .map(|(name, values)| {
+            let name = escape(name.as_bytes());
+            let values = values
+                .iter()
+                .map(|(value, ids)| format!("{} on {}", escape(value.as_bytes()), nodes(ids)));
+            let values: Vec<String> = values.collect();
+            let what = format!("{name} is {}", values.join(", and "));
+            Finding::advice(what, format!("use the same value of {name} on all nodes"))
+        })
+        .collect()
+}
+
+/// Reports clock skew, which affects times in logs, the age of locks and the expiry of tokens, but not consistency.
+fn compare_clocks(status: &ClusterStatus) -> Option<Finding> {
+    const SKEW_MAX_MS: i64 = 1_000;
+    let ahead = status.nodes.iter().filter_map(|node| Some((node.clock_ahead_ms?, node.id?)));
+    let (first, last) = (ahead.clone().min()?, ahead.max()?);
+    let apart = last.0 - first.0;
+    (apart > SKEW_MAX_MS).then(|| {
+        let what = format!(
+            "the clock of node {} is {} s ahead of that of node {}",
+            last.1,
+            apart / 1_000,
+            first.1
+        );
+        Finding::advice(what, "see that the clocks of both machines are synchronised")
+    })
+}
+
+fn examine_certificates(status: &ClusterStatus) -> Option<Finding> {
+    let reported = status.nodes.iter().filter(|node| node.details.unix_ms > 0);
+    let reported = reported.filter_map(|node| Some((node.id?, node.details.has_certificate)));
+    let differ = group_if_different(reported)?;
+    let without = differ.get(&false)?;
+    let what = format!("{} takes no TLS, unlike the others", nodes(without));
+    Some(Finding::advice(what, "give it a certificate: kvctl tls node"))
+}
+
+/// Reports the nodes' own advice, merging duplicates.
+fn collect_advice(status: &ClusterStatus) -> Vec<Finding> {
+    let mut all: Vec<(&String, Vec<u64>)> = Vec::new();
+    for node in &status.nodes {
+        for advice in &node.advice {
+            match all.iter_mut().find(|(known, _)| *known == advice) {
+                Some((_, ids)) => ids.extend(node.id),
+                None => all.push((advice, node.id.into_iter().collect())),
+            }
+        }
+    }
+    all.into_iter()
+        .map(|(advice, ids)| {
+            let advice = escape(advice.as_bytes());
+            let (what, fix) = split_fix(&advice, "see kvctl status -v for details");
+            Finding::advice(format!("{}: {what}", nodes(&ids)), fix)
+        })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_client_core::internals::from_statuses;
+    use kv_types::{NodeStatus, StorageState};
+
+    use super::*;
+    use crate::fake_status::status;
+
+    /// Returns four voters led by node 1; those that are not `up` do not respond.
+    fn cluster(up: [bool; 4]) -> ClusterStatus {
+        from_statuses((1..).zip(up).map(|(id, up)| {
+            let role = if id == 1 { Role::Leader } else { Role::Follower };
+            (id, up.then(|| status(id, role, 5, Some(1))))
+        }))
+    }
+
+    fn change(status: &mut ClusterStatus, id: usize, change: impl FnOnce(&mut NodeStatus)) {
+        change(status.nodes[id - 1].status.as_mut().unwrap());
+    }
+
+    const EVEN: &str = "4 voters survive the failure of 1, as 3 do: add or remove one: kvctl members add, kvctl members remove";
+
+    /// Formats the findings, marking problems with `!` and omitting the advice about an even number of voters.
+    fn reported(status: &ClusterStatus) -> Vec<String> {
+        let line = |it: Finding| {
+            format!("{}{}: {}", if it.is_problem { "!" } else { "" }, it.what, it.fix)
+        };
+        examine(status, status.rules().commit_index())
+            .into_iter()
+            .map(line)
+            .filter(|line| line != EVEN)
+            .collect()
+    }
+
+    #[test]
+    fn healthy_cluster_has_no_findings() {
+        assert_eq!(reported(&cluster([true; 4])), Vec::<String>::new());
+    }
+
+    #[test]
+    fn reports_each_fault_with_a_fix() {
+        let down = reported(&cluster([true, true, true, false]));
+        let expected = "!node 4 at h:3334 does not answer: refused: start it, or replace it: kvctl members add, kvctl members replace 4 NEW";
+        assert_eq!(down, [expected]);
+        let candidate = |id| (id, (id <= 2).then(|| status(id, Role::PreCandidate, 5, None)));
+        let lost = reported(&from_statuses((1..=4).map(candidate)));
+        assert!(lost[0].starts_with("!nothing can be written: 2 of 4 up"), "{lost:?}");
+        assert!(lost[0].contains("kv-server recover") && lost.len() == 3, "{lost:?}");
+
+        let mut differ = cluster([true; 4]);
+        change(&mut differ, 3, |node| node.state_hash = "ff".to_owned());
+        let differ = reported(&differ);
+        assert!(differ[0].starts_with("!the data of nodes (1, 2, 4) and (3) differ"), "{differ:?}");
+
+        let mut full = cluster([true; 4]);
+        change(&mut full, 2, |node| {
+            node.storage = StorageState::Full;
+            node.alarms = vec!["the disk is full: delete files".to_owned()];
+        });
+        let full = reported(&full);
+        assert!(full.contains(&"!node 2: the disk is full: delete files".to_owned()), "{full:?}");
+
+        let mut behind = cluster([true; 4]);
+        for (id, last) in [(1, 50_000), (2, 50_000), (3, 100), (4, 50_000)] {
+            change(&mut behind, id, |node| (node.commit_index, node.last_index) = (last, last));
+        }
+        let behind = reported(&behind);
+        assert!(behind[0].starts_with("!node 3 lacks 49900 entries"), "{behind:?}");
+    }
+
+    #[test]
+    fn suggests_recovery_only_after_quorum_loss() {
+        let with_storage = |storage| {
+            let mut status = cluster([true; 4]);
+            (1..=4).for_each(|id| change(&mut status, id, |node| node.storage = storage));
+            status
+        };
+        let electing =
+            from_statuses((1..=4).map(|id| (id, Some(status(id, Role::Candidate, 5, None)))));
+        let mut moved = electing.clone();
+        moved.nodes.iter_mut().for_each(|node| node.details.is_misaddressed = true);
+        for (status, expected) in [
+            (with_storage(StorageState::Full), "the store is full"),
+            (with_storage(StorageState::Stalled), "the cluster is stalled"),
+            (cluster([false, true, false, false]), "too few nodes report"),
+            (electing, "4 of 4 up, but no leader"),
+            (moved, "at their registered addresses"),
+        ] {
+            let reported = reported(&status);
+            assert!(
+                reported[0].contains(expected) && !reported.concat().contains("recover"),
+                "{reported:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn advice_is_not_a_problem() {
+        let even = examine(&cluster([true; 4]), 0);
+        assert_eq!((even.len(), even[0].is_problem), (1, false), "{even:?}");
+        let mut two = cluster([true; 4]);
+        two.nodes.truncate(2);
+        assert!(reported(&two)[0].starts_with("!there are two voters"), "two voters are a problem");
+        let mut learner = cluster([true; 4]);
+        change(&mut learner, 4, |node| node.role = Role::Learner);
+        learner.nodes[3].voter = Some(false);
+        let expected = "node 4 has no vote, though it keeps up: kvctl members promote 4 --wait 60s";
+        assert_eq!(reported(&learner), [expected]);
+    }
+
+    #[test]
+    fn learner_that_is_behind_stuck_or_damaged_is_not_to_be_promoted() {
+        let mut status = cluster([true; 4]);
+        status.nodes[3].voter = Some(false);
+        change(&mut status, 4, |node| node.role = Role::Learner);
+        change(&mut status, 1, |node| (node.commit_index, node.last_index) = (500, 500));
+        let behind = "node 4 has no vote, and has not caught up with a leader: wait, and watch its progress with kvctl status";
+        assert_eq!(reported(&status), [behind]);
+
+        let mut stuck = status.clone();
+        stuck.nodes[3].details.stuck_members = vec![4];
+        assert_eq!(reported(&stuck), [format!("!node 4: {}", kv_types::health::STUCK)]);
+
+        change(&mut status, 4, |it| (it.last_index, it.storage) = (500, StorageState::Quarantined));
+        assert_eq!(
+            reported(&status),
+            ["!node 4: storage quarantined: see kvctl status -v for details"]
+        );
+    }
+
+    #[test]
+    fn reports_differences_between_nodes() {
+        let mut status = cluster([true; 4]);
+        for node in &mut status.nodes {
+            let election = if node.id == Some(3) { "1s" } else { "300ms" };
+            node.details.settings = vec![("raft.election".to_owned(), election.to_owned())];
+            node.details.unix_ms = 1;
+            node.details.has_certificate = node.id != Some(2);
+            node.clock_ahead_ms = Some(if node.id == Some(4) { 7_200 } else { -20 });
+            node.advice = vec!["the disk is small: buy a larger one".to_owned()];
+        }
+        let expected = [
+            "raft.election is 1s on node 3, and 300ms on nodes 1, 2 and 4: use the same value of raft.election on all nodes",
+            "the clock of node 4 is 7 s ahead of that of node 1: see that the clocks of both machines are synchronised",
+            "node 2 takes no TLS, unlike the others: give it a certificate: kvctl tls node",
+            "nodes 1, 2, 3 and 4: the disk is small: buy a larger one",
+        ];
+        assert_eq!(reported(&status), expected);
+    }
+}

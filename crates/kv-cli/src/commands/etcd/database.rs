@@ -1,0 +1,78 @@
+//! Verifies and copies etcd's database file.
+
+use std::fs::File;
+use std::io;
+use std::sync::Arc;
+
+use etcd_wire::{backend::Backend, bolt::Database};
+use kv_client_core::internals::{Copy, FIRST_REVISION, ImportError};
+use kv_types::ChangeLog;
+
+use super::marker::Marker;
+use crate::failure::Failure;
+use crate::output::narrate;
+use crate::progress::{Progress, SHOWN_EVERY};
+
+impl From<ImportError> for Failure {
+    fn from(error: ImportError) -> Self {
+        failure("etcd's database", error)
+    }
+}
+
+/// Converts an error of the import of the file `name`.
+fn failure(name: &str, error: ImportError) -> Failure {
+    match error {
+        ImportError::Read(error) => Failure::Read(error),
+        ImportError::Write(error) => Failure::Write(error),
+        ImportError::Change { place, error } => Failure::Line { place, error },
+        ImportError::Source(error) => unreadable(name, error),
+    }
+}
+
+fn unreadable(name: &str, error: io::Error) -> Failure {
+    if [io::ErrorKind::InvalidData, io::ErrorKind::UnexpectedEof].contains(&error.kind()) {
+        return Failure::BadFile { message: format!("{name}: {error}") };
+    }
+    Failure::io(name, error)
+}
+
+/// A database whose checksum is correct.
+pub(super) struct Verified {
+    name: String,
+    pub(super) backend: Backend,
+}
+
+/// Reads the whole database once.
+pub(super) async fn verify(file: File, name: &str) -> Result<Verified, Failure> {
+    let owned_name = name.to_owned();
+    let verified = tokio::task::spawn_blocking(move || {
+        let database = Database::open(file)?;
+        if !database.is_whole()? {
+            let reason = "its checksum is missing or wrong: save it with `etcdctl snapshot save`";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+        }
+        Ok(Verified { name: owned_name, backend: Backend::read(database)? })
+    });
+    verified.await.map_err(io::Error::other).flatten().map_err(|error| unreadable(name, error))
+}
+
+/// Sets the marker, and copies the leases and the changes that the cluster does not have yet.
+pub(super) async fn copy(
+    Verified { name, backend }: Verified,
+    copy: &mut Copy,
+    marker: &mut Marker,
+) -> Result<(), Failure> {
+    let log: Arc<dyn ChangeLog> = Arc::new(backend);
+    copy.check_log(&log, &name).await.map_err(|error| failure(&name, error))?;
+    if copy.revision() != FIRST_REVISION {
+        narrate(&format!("resuming an interrupted import after revision {}", copy.revision()));
+    }
+    marker.set().await?;
+    let progress = Progress::new(None);
+    let show = |done: u64| {
+        if done.is_multiple_of(SHOWN_EVERY) {
+            progress.show(done, done, "changes");
+        }
+    };
+    copy.copy_log(&log, show).await.map_err(|error| failure(&name, error))
+}

@@ -1,0 +1,333 @@
+//! `import`: writes every entry of a file. `formats` parses it; here, an entry of any format is called a line.
+//!
+//! ```text
+//! file thread: read, unzip, parse ──bounded──► this task: at most N puts in flight, lines of one
+//!                                              key one after another, in file order
+//! ```
+//!
+//! Invariants
+//! 1. Lines with the same key are written one after another, in file order.
+//! 2. If it stops at an invalid line, all lines before it are stored, and none after it. If the cluster refuses a line, up to N
+//!    lines after it may be stored as well.
+//! 3. Only acknowledged writes are counted.
+//! 4. No key loses its lease silently: lines of keys that had a lease are skipped and counted, unless `--permanent` is given, and
+//!    a key that has a lease in this cluster keeps it.
+//!
+//! Each write is retried until `--patience` has elapsed, across elections and restarts, but takes effect only once. An import
+//! is idempotent, so it is safe to run it again after a failure.
+
+use std::collections::{HashMap, VecDeque};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures::StreamExt as _;
+use futures::executor::block_on;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use kv_client_core::{Client, Effect, Error, ErrorKind, internals::native_lock_of};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+
+use super::{builder, connect, seconds_text};
+use crate::args::{Format, Global, Import, Reading};
+use crate::failure::Failure;
+use crate::formats::{self, Entry, Item, Place, Stop};
+use crate::json::Object;
+use crate::lines::{self, Lines};
+use crate::output::{Output, narrate};
+use crate::progress::Progress;
+
+/// The number of lines to read ahead of the puts.
+const LINES_AHEAD: usize = 1024;
+/// The total size of the values that have been read and not yet written. A larger value is written on its own.
+const BYTES_AHEAD: u32 = 64 << 20;
+
+/// A parsed line to be written.
+#[derive(Debug)]
+struct Line {
+    place: Place,
+    key: Bytes,
+    value: Bytes,
+    /// Its share of [`BYTES_AHEAD`].
+    _permit: OwnedSemaphorePermit,
+}
+
+/// A message from the file thread.
+#[derive(Debug)]
+enum Message {
+    Line(Line),
+    /// A line that is skipped because its key had a lease.
+    Leased,
+    Invalid {
+        place: Place,
+        reason: String,
+        fix: &'static str,
+    },
+    Warning(Place, String),
+    /// The rest of the file cannot be read.
+    Failed(Failure),
+}
+
+/// The running totals of an import.
+#[derive(Clone, Copy, Debug, Default)]
+struct Counts {
+    written: u64,
+    skipped: u64,
+    leased: u64,
+}
+
+pub(crate) async fn import(global: &Global, args: Import) -> Result<(), Failure> {
+    let Import { file, etcd, reading, permanent, .. } = args;
+    let Some(file) = file else { return super::etcd::import(global, etcd, args.patience).await };
+    let mut output = Output::new(global.output)?;
+    let name = lines::name(&file);
+    let settings = builder(global).timeout(args.patience).attempt_timeout(global.timeout);
+    let kv = connect(settings).map_err(Failure::Write)?;
+    let source = Lines::open(&file).map_err(|error| Failure::io(name.clone(), error))?;
+    let progress = Progress::new(source.bytes());
+    let bytes_read = source.bytes_read();
+    let (sender, lines) = mpsc::channel(LINES_AHEAD);
+    let skip_bad = reading.skip_bad;
+    drop(tokio::task::spawn_blocking(move || read(source, &file, &reading, permanent, &sender)));
+
+    let start = Instant::now();
+    let mut run = Run {
+        kv,
+        name,
+        skip_bad,
+        concurrency: args.concurrency as usize,
+        counts: Counts::default(),
+        waiting: HashMap::new(),
+        queued: 0,
+    };
+    let ended = run.work(lines, &progress, &bytes_read).await;
+    drop(progress);
+    summarise(&mut output, run.counts, start.elapsed())?;
+    ended
+}
+
+/// Prints the totals, even if the import failed.
+fn summarise(output: &mut Output, counts: Counts, elapsed: Duration) -> Result<(), Failure> {
+    let Counts { written, skipped, leased } = counts;
+    let seconds = elapsed.as_secs_f64();
+    #[expect(
+        clippy::cast_possible_truncation,
+        clippy::cast_sign_loss,
+        clippy::cast_precision_loss,
+        reason = "the rate is only displayed"
+    )]
+    let rate = (written as f64 / seconds.max(0.001)) as u64;
+    narrate(&format!(
+        "{written} rows written, {skipped} skipped, in {} ({rate} rows/s)",
+        seconds_text(elapsed)
+    ));
+    if leased > 0 {
+        narrate(&format!(
+            "{leased} rows left out because their keys had a lease: --permanent imports them without one, \
+             `kvctl snapshot` keeps leases"
+        ));
+    }
+    match output.format() {
+        Format::Json => {
+            let milliseconds = (seconds * 1000.0).round() / 1000.0;
+            let object = Object::new()
+                .with("written", written)
+                .with("skipped", skipped)
+                .with("seconds", milliseconds)
+                .with("leased", leased);
+            output.line(&object.to_line())?;
+        }
+        Format::Plain | Format::Raw => output.line(&written.to_string())?,
+        // The summary on standard error is enough.
+        Format::Table => {}
+    }
+    output.flush()
+}
+
+/// An import in progress.
+struct Run {
+    kv: Client,
+    name: String,
+    skip_bad: bool,
+    concurrency: usize,
+    counts: Counts,
+    /// The keys with a put in flight, each with its queued lines.
+    waiting: HashMap<Bytes, VecDeque<Line>>,
+    /// The total number of queued lines.
+    queued: usize,
+}
+
+/// A completed put.
+type Completed = (Line, Result<(), Error>);
+
+fn store(kv: Client, line: Line) -> BoxFuture<'static, Completed> {
+    Box::pin(async move {
+        let result = put(&kv, &line).await;
+        (line, result)
+    })
+}
+
+async fn put(kv: &Client, line: &Line) -> Result<(), Error> {
+    let written = kv.put(&line.key, &line.value).previous().await?;
+    let Some(lease) = written.previous.map(|before| before.lease).filter(|lease| *lease > 0) else {
+        return Ok(());
+    };
+    // The key has a lease in this cluster, and keeps it.
+    let again = kv.put(&line.key, &line.value).lease_id(lease).if_revision(written.revision).await;
+    match again {
+        Err(error) if error.kind() == ErrorKind::LeaseNotFound => {
+            kv.delete(&line.key).if_revision(written.revision).await.map(drop)
+        }
+        again => again.map(drop),
+    }
+}
+
+impl Run {
+    async fn work(
+        &mut self,
+        mut lines: mpsc::Receiver<Message>,
+        progress: &Progress,
+        bytes_read: &AtomicU64,
+    ) -> Result<(), Failure> {
+        let mut puts: FuturesUnordered<BoxFuture<'static, Completed>> = FuturesUnordered::new();
+        let mut stop: Option<Failure> = None;
+        // After a failed put, nothing more is sent, not even queued lines.
+        let mut refused = false;
+        let mut reading = true;
+        loop {
+            // Queued lines count too, so that memory stays bounded.
+            let has_capacity = puts.len() + self.queued < self.concurrency;
+            tokio::select! {
+                biased;
+                Some(ended) = puts.next(), if !puts.is_empty() => {
+                    let key = ended.0.key.clone();
+                    if let Err(failure) = self.record_result(ended) {
+                        stop.get_or_insert(failure);
+                        refused = true;
+                    }
+                    if let Some(next) = self.next_of(&key).filter(|_| !refused) {
+                        puts.push(store(self.kv.clone(), next));
+                    }
+                    progress.show(bytes_read.load(Ordering::Relaxed), self.counts.written, "rows");
+                }
+                read = lines.recv(), if reading && has_capacity && stop.is_none() => match read {
+                    None => reading = false,
+                    Some(Message::Line(line)) => {
+                        if let Some(queue) = self.waiting.get_mut(&line.key) {
+                            queue.push_back(line);
+                            self.queued += 1;
+                        } else {
+                            self.waiting.insert(line.key.clone(), VecDeque::new());
+                            puts.push(store(self.kv.clone(), line));
+                        }
+                    }
+                    Some(Message::Leased) => self.counts.leased += 1,
+                    Some(Message::Invalid { place, reason, fix }) => {
+                        if !self.skips(place, &reason) {
+                            let hint = format!("{fix}, or pass --skip-bad to skip invalid lines");
+                            stop = Some(Failure::usage(format!("{} {place}: {reason}", self.name), hint));
+                        }
+                    }
+                    Some(Message::Warning(place, text)) => {
+                        narrate(&format!("warning: {} {place}: {text}", self.name));
+                    }
+                    Some(Message::Failed(failure)) => stop = Some(failure),
+                },
+                else => break,
+            }
+            if puts.is_empty() && (stop.is_some() || !reading) {
+                break;
+            }
+        }
+        stop.map_or(Ok(()), Err)
+    }
+
+    /// Dequeues the next line for a key whose put has completed.
+    fn next_of(&mut self, key: &Bytes) -> Option<Line> {
+        let next = self.waiting.get_mut(key)?.pop_front();
+        match next {
+            Some(_) => self.queued -= 1,
+            None => drop(self.waiting.remove(key)),
+        }
+        next
+    }
+
+    fn record_result(&mut self, (line, result): Completed) -> Result<(), Failure> {
+        match result {
+            Ok(()) => {
+                self.counts.written += 1;
+                Ok(())
+            }
+            Err(error) => {
+                let is_the_lines_fault =
+                    matches!(error.kind(), ErrorKind::TooLarge | ErrorKind::BadInput)
+                        && error.effect() == Effect::None;
+                if is_the_lines_fault && self.skips(line.place, &error.to_string()) {
+                    Ok(())
+                } else if is_the_lines_fault {
+                    Err(Failure::Line { place: format!("{} {}", self.name, line.place), error })
+                } else if error.kind() == ErrorKind::NoSpace {
+                    Err(Failure::Write(error))
+                } else {
+                    Err(Failure::Import(error))
+                }
+            }
+        }
+    }
+
+    /// Counts and reports an invalid or refused line if `--skip-bad` was given, and returns whether it was.
+    fn skips(&mut self, place: Place, reason: &str) -> bool {
+        if self.skip_bad {
+            self.counts.skipped += 1;
+            narrate(&format!("skipped {} {place}: {reason}", self.name));
+        }
+        self.skip_bad
+    }
+}
+
+/// The file thread: parses and sends lines until the file ends or the receiver is dropped.
+fn read(
+    source: Lines,
+    path: &Path,
+    options: &Reading,
+    permanent: bool,
+    sender: &mpsc::Sender<Message>,
+) {
+    let budget = Arc::new(Semaphore::new(BYTES_AHEAD as usize));
+    let ended = formats::read(source.into_reader(), path, options, &mut |item| {
+        let message = match item {
+            Item::Entry(_, entry) if is_skipped(&entry.key, entry.leased, permanent) => {
+                Message::Leased
+            }
+            Item::Entry(place, Entry { key, value, .. }) => {
+                let bytes =
+                    u32::try_from(key.len() + value.len()).unwrap_or(u32::MAX).min(BYTES_AHEAD);
+                let permit = block_on(Arc::clone(&budget).acquire_many_owned(bytes));
+                let _permit = permit.map_err(|_closed| Stop::Cancelled)?;
+                Message::Line(Line { place, key, value, _permit })
+            }
+            Item::Invalid { place, reason, fix } => Message::Invalid { place, reason, fix },
+            Item::Warning(place, text) => Message::Warning(place, text),
+        };
+        sender.blocking_send(message).map_err(|_closed| Stop::Cancelled)
+    });
+    let name = lines::name(path);
+    let failure = match ended {
+        Ok(()) | Err(Stop::Cancelled) => return,
+        Err(Stop::Io(error)) => Failure::io(name, error),
+        Err(Stop::Unreadable { place, reason, hint }) => {
+            let place = place.map_or_else(String::new, |place| format!(" {place}"));
+            Failure::usage(format!("{name}{place}: {reason}"), hint)
+        }
+    };
+    // The receiver is gone if the import has already failed.
+    drop(sender.blocking_send(Message::Failed(failure)));
+}
+
+/// Returns whether to skip a key because, without its lease, it would never expire.
+pub(super) fn is_skipped(key: &Bytes, had_lease: bool, permanent: bool) -> bool {
+    // Without a lease, an entry in the queue of a lock would block that lock for ever.
+    had_lease && !permanent || native_lock_of(key).is_some()
+}

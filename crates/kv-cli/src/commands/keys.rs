@@ -1,0 +1,320 @@
+//! `put`, `get`, `del` and `compact`: the basic operations on keys.
+
+use std::ffi::OsString;
+use std::io::{self, IsTerminal as _, Read as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kv_client_core::{
+    Client, Conditional, Deleted, ErrorKind, VALUE_BYTES_MAX, Written,
+    internals::{Point, bytes_text, read_together, value_too_large},
+};
+use kv_types::KeyValue;
+
+use super::{
+    builder, bytes, client, connect, consistency, prefix_range, range, revision_at, revision_of,
+};
+use crate::args::{Del, Format, Get, Global, Put};
+use crate::ask;
+use crate::failure::Failure;
+use crate::json::{Object, item};
+use crate::output::{Output, cell, counted, escape, narrate, sanitize_bytes};
+use crate::progress::waiting;
+
+/// The default timeout for counting and deleting a prefix, which may have millions of keys.
+const PREFIX_TIMEOUT: Duration = Duration::from_secs(300);
+
+pub(crate) async fn put(global: &Global, put: Put) -> Result<(), Failure> {
+    let mut output = Output::new(global.output)?;
+    let key = bytes(put.key);
+    let mut keep_lease = put.keep_lease;
+    let value = match (put.value, put.file) {
+        (Some(value), _) if value == "-" => {
+            let value = read_value("standard input", io::stdin().lock())?;
+            if value.is_empty() {
+                // The command before it in a pipeline may have failed.
+                narrate("warning: standard input is empty, so the value is empty");
+            }
+            value
+        }
+        (Some(value), _) => bytes(value),
+        (None, Some(path)) => {
+            let name = path.display().to_string();
+            let file = std::fs::File::open(&path);
+            read_value(&name, file.map_err(|error| Failure::io(name.clone(), error))?)?
+        }
+        (None, None) => match put.from_revision {
+            Some(point) => {
+                let old = item_at(global, &key, point).await?;
+                if put.ttl.is_none() && put.lease.is_none() {
+                    keep_lease = has_lease_to_keep(global, &old).await?;
+                }
+                old.value
+            }
+            None => return Err(Failure::usage("no value was given", "kvctl put --help")),
+        },
+    };
+    let kv = client(global)?;
+    let operation = kv.put(key, value);
+    let operation = match (put.ttl, put.lease) {
+        _ if keep_lease => operation.keep_lease(),
+        (Some(ttl), _) => operation.ttl(ttl),
+        (None, Some(lease)) => operation.lease_id(lease),
+        (None, None) => operation,
+    };
+    let operation = if put.prev { operation.previous() } else { operation };
+    let conditional = match (put.if_absent, put.if_revision, put.if_value) {
+        (true, _, _) => operation.if_absent(),
+        (false, Some(revision), _) => operation.if_revision(revision),
+        (false, None, Some(expected)) => operation.if_value(bytes(expected)),
+        (false, None, None) => {
+            let written = operation.await.map_err(Failure::Write)?;
+            return print_written(&mut output, &written, put.prev);
+        }
+    };
+    print_conditional(&mut output, conditional.await.map_err(Failure::Write)?, put.prev)
+}
+
+/// Returns a key as it was at a point in the history.
+async fn item_at(global: &Global, key: &Bytes, point: Point) -> Result<KeyValue, Failure> {
+    let kv = client(global)?;
+    let revision = revision_of(&kv, point).await?;
+    let Some(found) = kv.get(key).at(revision).await.map_err(Failure::Read)? else {
+        narrate(&format!("the key did not exist at revision {revision}; nothing was changed"));
+        return Err(Failure::No);
+    };
+    Ok(found)
+}
+
+/// Returns whether the key has a lease now, and warns if only its `old` version had one.
+async fn has_lease_to_keep(global: &Global, old: &KeyValue) -> Result<bool, Failure> {
+    let current = client(global)?.get(&old.key).await.map_err(Failure::Read)?;
+    let has_lease = current.is_some_and(|current| current.lease != 0);
+    if !has_lease && old.lease != 0 {
+        narrate(
+            "warning: the key had a lease then but has none now, so it will not expire; --ttl or --lease sets one",
+        );
+    }
+    Ok(has_lease)
+}
+
+/// Reads a value to its end. If it is larger than any node can accept, only its size is determined, up to a limit, as the input
+/// may be endless.
+fn read_value(name: &str, mut reader: impl io::Read) -> Result<Bytes, Failure> {
+    const COUNTED_MAX: u64 = 1 << 30;
+    let failed = |error| Failure::io(name, error);
+    let (mut value, limit) = (Vec::new(), VALUE_BYTES_MAX as u64);
+    reader.by_ref().take(limit).read_to_end(&mut value).map_err(failed)?;
+    let beyond = io::copy(&mut reader.take(COUNTED_MAX), &mut io::sink()).map_err(failed)?;
+    if beyond == 0 {
+        return Ok(Bytes::from(value));
+    }
+    let size = bytes_text(limit + beyond);
+    let size = if beyond < COUNTED_MAX { size } else { format!("more than {size}") };
+    Err(Failure::Write(value_too_large(&size)))
+}
+
+pub(super) fn print_conditional(
+    output: &mut Output,
+    done: Conditional<Written>,
+    previous: bool,
+) -> Result<(), Failure> {
+    match done {
+        Conditional::Applied(written) => print_written(output, &written, previous),
+        Conditional::Refused { current, .. } => {
+            print_refused(output, current.as_ref())?;
+            Err(Failure::No)
+        }
+    }
+}
+
+fn print_written(output: &mut Output, written: &Written, previous: bool) -> Result<(), Failure> {
+    match output.format() {
+        Format::Json => {
+            let object = Object::new().with("revision", written.revision);
+            let object = if previous {
+                object.with_object("previous", written.previous.as_ref().map(|it| item(it, false)))
+            } else {
+                object
+            };
+            output.line(&object.to_line())?;
+        }
+        Format::Plain | Format::Raw => match &written.previous {
+            Some(old) if previous => {
+                output.line(&format!("{}\t{}", written.revision, escape(&old.value)))?;
+            }
+            Some(_) | None => output.line(&written.revision.to_string())?,
+        },
+        Format::Table => {
+            output.line(&format!("stored at revision {}", written.revision))?;
+            if previous {
+                match &written.previous {
+                    Some(old) => output.line(&format!("previous value: {}", cell(&old.value)))?,
+                    None => output.line("the key did not exist")?,
+                }
+            }
+        }
+    }
+    output.flush()
+}
+
+fn print_refused(output: &mut Output, current: Option<&KeyValue>) -> Result<(), Failure> {
+    if output.format() == Format::Json {
+        let object = Object::new()
+            .with("applied", false)
+            .with_object("current", current.map(|it| item(it, false)));
+        output.line(&object.to_line())?;
+        return output.flush();
+    }
+    narrate(&match current {
+        Some(current) => format!(
+            "condition did not hold: the key holds {} (changed at revision {})",
+            cell(&current.value),
+            current.mod_revision
+        ),
+        None => "condition did not hold: no such key".to_owned(),
+    });
+    Ok(())
+}
+
+pub(crate) async fn get(global: &Global, mut get: Get) -> Result<(), Failure> {
+    let kv = client(global)?;
+    let consistency = consistency(&get.stale);
+    let revision = revision_at(&kv, &get.at).await?;
+    let read = |key: OsString| kv.get(bytes(key)).consistency(consistency);
+    if get.keys.len() > 1 {
+        if global.output == Some(Format::Raw) {
+            return Err(Failure::usage("-o raw is for a single key", "use plain or json"));
+        }
+        let mut output = Output::new(global.output)?;
+        let reads = get.keys.into_iter().map(read).collect();
+        let all = read_together(reads, revision).await.map_err(Failure::Read)?;
+        return print_several(&mut output, all);
+    }
+    let Some(key) = get.keys.pop() else {
+        return Err(Failure::usage("no key was given", "kvctl get --help"));
+    };
+    let mut read = read(key);
+    if let Some(revision) = revision {
+        read = read.at(revision);
+    }
+    let read = read.with_revision().await.map_err(Failure::Read)?;
+    let Some(found) = read.found else {
+        report_missing("no such key");
+        return Err(Failure::No);
+    };
+    let mut output = Output::with_format(global.output.unwrap_or(Format::Plain));
+    match output.format() {
+        Format::Plain if io::stdout().is_terminal() => {
+            output.line(&sanitize_bytes(&found.value))?
+        }
+        Format::Plain => {
+            output.bytes(&found.value)?;
+            output.bytes(b"\n")?;
+        }
+        Format::Raw => output.bytes(&found.value)?,
+        Format::Json => {
+            output.line(&item(&found, false).with("revision", read.revision).to_line())?;
+        }
+        Format::Table => output.table(&range::HEADER, vec![range::row(&found)])?,
+    }
+    output.flush()
+}
+
+/// Prints several keys like a range, in the requested order.
+fn print_several(output: &mut Output, all: Vec<Option<KeyValue>>) -> Result<(), Failure> {
+    let missing = all.iter().filter(|found| found.is_none()).count();
+    let found = all.iter().flatten();
+    match output.format() {
+        Format::Json => {
+            found.map(|it| item(it, false).to_line()).try_for_each(|it| output.line(&it))?
+        }
+        Format::Plain | Format::Raw => {
+            found.map(range::plain).try_for_each(|it| output.line(&it))?
+        }
+        Format::Table => output.table(&range::HEADER, found.map(range::row).collect())?,
+    }
+    output.flush()?;
+    if missing > 0 {
+        report_missing(&format!("{missing} of {} keys do not exist", all.len()));
+        return Err(Failure::No);
+    }
+    Ok(())
+}
+
+/// Reports a missing key on a terminal. Scripts rely on the exit code.
+fn report_missing(text: &str) {
+    if io::stderr().is_terminal() {
+        narrate(text);
+    }
+}
+
+pub(crate) async fn del(global: &Global, del: Del) -> Result<(), Failure> {
+    let mut output = Output::new(global.output)?;
+    let mut kv = client(global)?;
+    if del.prefix.is_some() && global.has_default_timeout {
+        // Use the short timeout first, so that an outage is reported promptly.
+        kv.revision().await.map_err(Failure::Write)?;
+        kv = connect(builder(global).timeout(PREFIX_TIMEOUT)).map_err(Failure::Write)?;
+    }
+    let deleted = match (del.key, del.prefix) {
+        (Some(key), _) => kv.delete(bytes(key)).await.map_err(Failure::Write)?,
+        (None, Some(prefix)) => {
+            if !global.yes {
+                confirm(&kv, &prefix).await?;
+            }
+            let delete = kv.delete(prefix_range(Some(&prefix)));
+            let deleted = match waiting("deleting", delete.clone().into_future()).await {
+                // A prefix is never malformed, so the range is over the limit.
+                Err(error) if error.kind() == ErrorKind::BadInput => {
+                    narrate("too many keys for one revision: deleting them in batches");
+                    waiting("deleting", delete.in_batches()).await
+                }
+                deleted => deleted,
+            };
+            deleted.map_err(Failure::Write)?
+        }
+        (None, None) => return Err(Failure::usage("no key was given", "kvctl del --help")),
+    };
+    print_deleted(&mut output, &deleted)
+}
+
+/// Asks for confirmation, with the number of keys.
+async fn confirm(kv: &Client, prefix: &std::ffi::OsStr) -> Result<(), Failure> {
+    let shown = escape(prefix.as_bytes());
+    ask::ensure_interactive(&format!("delete all keys with prefix \"{shown}\""))?;
+    let counting = kv.count(prefix_range(Some(prefix))).into_future();
+    let found = waiting("counting keys", counting).await.map_err(Failure::Read)?;
+    let question = format!("delete {} with prefix \"{shown}\"?", counted(found.count, "key"));
+    ask::confirm(&question, "nothing was deleted").await
+}
+
+pub(crate) async fn compact(global: &Global, point: Point) -> Result<(), Failure> {
+    let mut output = Output::new(global.output)?;
+    let kv = client(global)?;
+    let revision = revision_of(&kv, point).await?;
+    let oldest = waiting("compacting", kv.compact(revision)).await.map_err(Failure::Write)?;
+    output.line(&match output.format() {
+        Format::Json => Object::new().with("oldest", oldest).to_line(),
+        Format::Plain | Format::Raw | Format::Table => oldest.to_string(),
+    })?;
+    output.flush()
+}
+
+fn print_deleted(output: &mut Output, deleted: &Deleted) -> Result<(), Failure> {
+    match output.format() {
+        Format::Json => {
+            let object =
+                Object::new().with("revision", deleted.revision).with("deleted", deleted.count);
+            output.line(&object.to_line())?;
+        }
+        Format::Plain | Format::Raw => output.line(&deleted.count.to_string())?,
+        Format::Table => output.line(&match deleted.count {
+            0 => "nothing to delete".to_owned(),
+            1 => format!("deleted 1 key at revision {}", deleted.revision),
+            count => format!("deleted {count} keys at revision {}", deleted.revision),
+        })?,
+    }
+    output.flush()
+}

@@ -1,0 +1,275 @@
+//! `lock`: runs a command while holding a lock, and stops it before the next holder can start.
+//!
+//! ```text
+//!  last renewal sent                          SIGTERM              SIGKILL  lease may expire
+//!  ├──────────────────── lease TTL ───────────┼────────────────────┼────────┤
+//! ```
+//!
+//! Both deadlines use the local clock, so an unresponsive node cannot delay them. A broken lock is noticed immediately,
+//! and the command then has [`GRACE`] to exit.
+
+use std::ffi::OsStr;
+use std::os::unix::process::ExitStatusExt as _;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use kv_client_core::{LockGuard, ignores_hangup};
+use kv_types::KeyValue;
+use rustix::process::Signal;
+use serde_json::Value;
+use tokio::process::Command;
+use tokio::signal::unix::{self, SignalKind};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{client, locks};
+use crate::args::{Format, Global, Lock, Locks};
+use crate::failure::Failure;
+use crate::json::Object;
+use crate::output::{Output, escape, narrate};
+use crate::process_group::{Change, ProcessGroup};
+
+/// The maximum time between SIGTERM and SIGKILL.
+const GRACE: Duration = Duration::from_secs(5);
+
+pub(crate) async fn lock(global: &Global, args: Lock) -> Result<(), Failure> {
+    if args.list {
+        return locks::locks(global, None).await;
+    }
+    if let Some(name) = args.broken.clone() {
+        return locks::locks(global, Some(Locks::Break { name, etcd: args.etcd })).await;
+    }
+    let Some(name) = args.name.clone() else {
+        return Err(Failure::usage("no lock was named", "kvctl lock --help"));
+    };
+    let mut output = Output::new(global.output)?;
+    let mut stop = StopSignals::listen()?;
+    let guard = acquire(global, &args, &name, &mut stop).await?;
+    let Some((program, arguments)) = args.command.split_first() else {
+        output.line(&match output.format() {
+            Format::Json => Object::new().with("fence", guard.fence()).to_line(),
+            Format::Plain | Format::Raw | Format::Table => guard.fence().to_string(),
+        })?;
+        output.flush()?;
+        narrate("locked until this ends (Ctrl-C)");
+        let signal = tokio::select! {
+            () = guard.lost() => return Err(Failure::Write(guard.lost_error())),
+            signal = stop.next() => signal,
+        };
+        guard.release().await.map_err(Failure::Write)?;
+        return Err(Failure::stopped_by(signal.as_raw()));
+    };
+    let mut command = Command::new(program);
+    command.args(arguments).env("KV_LOCK", &name).env("KV_FENCE", guard.fence().to_string());
+    let ended = match ProcessGroup::start(&mut command) {
+        Ok(group) => run(group, &guard, &mut stop).await,
+        Err(error) => Err(Failure::NotRun { command: program.display().to_string(), error }),
+    };
+    let ttl = args.ttl;
+    // Return the command's exit code even if the cluster is unavailable.
+    if let Err(error) = guard.release().await {
+        narrate(&format!(
+            "the lock could not be released, and expires within {}: {error}",
+            humantime::format_duration(ttl)
+        ));
+    }
+    ended
+}
+
+/// Acquires the lock, reporting the current holder while waiting.
+async fn acquire(
+    global: &Global,
+    args: &Lock,
+    name: &OsStr,
+    stop: &mut StopSignals,
+) -> Result<LockGuard, Failure> {
+    let name = super::bytes(name.to_owned());
+    let shown = escape(&name);
+    let kv = client(global)?;
+    let lock = if args.etcd { kv.etcd_lock(name) } else { kv.lock(name) };
+    let mut lock = lock.ttl(args.ttl).value(identify(args));
+    lock.warn = |warning| narrate(&format!("warning: {warning}"));
+    let waits = Notify::new();
+    let mut reported = None;
+    let on_wait = |before: &[KeyValue]| {
+        waits.notify_one();
+        if let [holder, others @ ..] = before
+            && reported.replace(holder.create_revision) != Some(holder.create_revision)
+        {
+            let others = match others.len() {
+                0 => String::new(),
+                count => format!(", {count} more waiting ahead"),
+            };
+            narrate(&format!(
+                "waiting for lock {shown}, held by {}{others}",
+                describe_client(&holder.value)
+            ));
+        }
+    };
+    let cancelled = async {
+        let too_long = async {
+            waits.notified().await;
+            match args.wait {
+                Some(wait) => sleep(wait).await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            signal = stop.next() => Failure::stopped_by(signal.as_raw()),
+            () = too_long => Failure::No,
+        }
+    };
+    let acquired = lock.acquire_unless(cancelled, on_wait).await.map_err(Failure::Write)?;
+    acquired.inspect_err(|failure| {
+        if let (Failure::No, Some(wait)) = (failure, args.wait) {
+            let waited = humantime::format_duration(wait);
+            narrate(&format!(
+                "lock {shown} was still held after {waited}; `kvctl locks` shows by whom"
+            ));
+        }
+    })
+}
+
+/// Supervises the command until it exits, and terminates it if the lock is lost. Forwards stop signals.
+async fn run(
+    mut group: ProcessGroup,
+    guard: &LockGuard,
+    stop: &mut StopSignals,
+) -> Result<(), Failure> {
+    let notice = GRACE.min(guard.ttl() / 4);
+    let io = |error| Failure::io("the command", error);
+    let mut stopped = false;
+    let ended = loop {
+        tokio::select! {
+            biased;
+            change = group.next() => match change.map_err(io)? {
+                Change::Ended(ended) => break ended,
+                // This process was suspended too, so the lock may have been lost.
+                Change::Suspended => if timeout(Duration::ZERO, guard.lost_within(notice)).await.is_err() {
+                    group.resume();
+                }
+            },
+            () = guard.lost_within(notice) => {
+                // Leave a margin for SIGKILL to take effect, and for clock drift.
+                let until = guard.until().map(|until| until - notice / 5);
+                group.end(until.unwrap_or_else(|| Instant::now() + GRACE)).await.map_err(io)?;
+                return Err(Failure::Write(guard.lost_error()));
+            }
+            signal = stop.next() => {
+                stopped = true;
+                group.signal(signal);
+            }
+        }
+    };
+    // After a signal, also terminate the command's remaining children.
+    if stopped || ended.signal().is_some() {
+        let until = guard.until().map_or_else(Instant::now, |until| until - notice / 5);
+        group.end(until.min(Instant::now() + GRACE)).await.map_err(io)?;
+    }
+    match ended.code() {
+        Some(0) => Ok(()),
+        Some(code) => Err(Failure::Command(u8::try_from(code).unwrap_or(1))),
+        None => Err(Failure::stopped_by(ended.signal().unwrap_or_default())),
+    }
+}
+
+/// Returns the lock value that identifies this process to other clients.
+fn identify(args: &Lock) -> String {
+    let host = rustix::system::uname();
+    let object = Object::new()
+        .with("host", &*host.nodename().to_string_lossy())
+        .with("process", std::process::id())
+        .with("since", humantime::format_rfc3339_seconds(SystemTime::now()).to_string());
+    match args.command.first() {
+        Some(program) => object.with("command", &*program.to_string_lossy()).to_line(),
+        None => object.to_line(),
+    }
+}
+
+/// Describes a holder or waiter, given a value from [`identify`] or one that another program chose.
+pub(super) fn describe_client(value: &Bytes) -> String {
+    match client_and_time(value) {
+        (client, Some(since)) => format!("{client}, requested at {since}"),
+        (client, None) => client,
+    }
+}
+
+/// Parses a lock value into a description of the client and, if present, the time of its request.
+pub(super) fn client_and_time(value: &Bytes) -> (String, Option<String>) {
+    let json = serde_json::from_slice::<Value>(value).unwrap_or_default();
+    let text = |name: &str| json.get(name).and_then(Value::as_str).map(|it| escape(it.as_bytes()));
+    let process = json.get("process").and_then(Value::as_u64);
+    match (text("host"), process, text("since")) {
+        (Some(host), Some(process), since @ Some(_)) => {
+            let command = text("command").map_or_else(String::new, |it| format!(" ({it})"));
+            (format!("process {process}{command} on {host}"), since)
+        }
+        _ if value.is_empty() => ("an unnamed client".to_owned(), None),
+        _ => (escape(value), None),
+    }
+}
+
+/// The signals that request termination.
+struct StopSignals {
+    interrupt: unix::Signal,
+    terminate: unix::Signal,
+    quit: unix::Signal,
+    /// `None` if SIGHUP is ignored, as under `nohup`.
+    hangup: Option<unix::Signal>,
+}
+
+impl StopSignals {
+    fn listen() -> Result<Self, Failure> {
+        let listen = |kind| {
+            unix::signal(kind).map_err(|error| Failure::io("cannot wait for signals", error))
+        };
+        Ok(Self {
+            interrupt: listen(SignalKind::interrupt())?,
+            terminate: listen(SignalKind::terminate())?,
+            quit: listen(SignalKind::quit())?,
+            hangup: if ignores_hangup() { None } else { Some(listen(SignalKind::hangup())?) },
+        })
+    }
+
+    async fn next(&mut self) -> Signal {
+        let hangup = async {
+            match &mut self.hangup {
+                Some(hangup) => drop(hangup.recv().await),
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            _ = self.interrupt.recv() => Signal::INT,
+            _ = self.terminate.recv() => Signal::TERM,
+            _ = self.quit.recv() => Signal::QUIT,
+            () = hangup => Signal::HUP,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn describes_any_lock_holder() {
+        let args = Lock {
+            name: Some("nightly".into()),
+            list: false,
+            broken: None,
+            etcd: false,
+            ttl: GRACE,
+            wait: None,
+            command: vec!["./backup.sh".into(), "--password=x".into()],
+        };
+        let reported = describe_client(&identify(&args).into());
+        let begins = format!("process {} (./backup.sh) on ", std::process::id());
+        assert!(
+            reported.starts_with(&begins) && reported.contains(", requested at 20"),
+            "{reported}"
+        );
+        assert_eq!(describe_client(&"10.0.0.7:80".into()), "10.0.0.7:80");
+        assert_eq!(describe_client(&"\u{1b}[2J".into()), "\\x1b[2J", "controls are escaped");
+        assert_eq!(describe_client(&Bytes::new()), "an unnamed client");
+    }
+}

@@ -1,0 +1,147 @@
+//! `locks`: lists holders and waiters, and breaks locks.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::time::Duration;
+
+use kv_client_core::{
+    Client, ErrorKind,
+    internals::{Kind, conflict, queues},
+};
+
+use super::client;
+use super::lock::{client_and_time, describe_client};
+use crate::args::{Format, Global, Locks};
+use crate::ask;
+use crate::failure::Failure;
+use crate::json::Object;
+use crate::output::{Output, cell, escape, narrate};
+
+pub(crate) async fn locks(global: &Global, step: Option<Locks>) -> Result<(), Failure> {
+    let kv = client(global)?;
+    match step {
+        None => list(global, &kv).await,
+        Some(Locks::Break { name, etcd }) => {
+            break_lock(global, &kv, if etcd { Kind::Etcd } else { Kind::Native }, name).await
+        }
+    }
+}
+
+async fn list(global: &Global, kv: &Client) -> Result<(), Failure> {
+    let mut output = Output::new(global.output)?;
+    let native = queues(kv, Kind::Native).await.map_err(Failure::Read)?;
+    let etcd = queues(kv, Kind::Etcd).await.unwrap_or_else(|error| {
+        narrate(&format!("warning: cannot list etcd locks: {error}"));
+        Vec::new()
+    });
+    for (name, _line) in &native {
+        if etcd.binary_search_by(|(other, _line)| other.cmp(name)).is_ok() {
+            narrate(&format!(
+                "warning: {} is in use as a native lock and as an etcd lock, which do not exclude each other",
+                escape(name)
+            ));
+        }
+    }
+    let queues = native.iter().map(|it| ("native", it)).chain(etcd.iter().map(|it| ("etcd", it)));
+    let leases = kv.leases().await.map_err(Failure::Read)?;
+    let left: BTreeMap<u64, u64> = leases.iter().map(|it| (it.lease, it.left_ms)).collect();
+    let mut rows = Vec::new();
+    for (kind, (name, line)) in queues {
+        for (ahead, entry) in line.iter().enumerate() {
+            let state = if ahead == 0 { "held" } else { "waiting" };
+            // An entry without a lease stays until the lock is broken.
+            let left_ms = left.get(&entry.lease).copied();
+            match output.format() {
+                Format::Json => output.line(
+                    &Object::new()
+                        .with_bytes("lock", name)
+                        .with("state", state)
+                        .with("fence", entry.create_revision)
+                        .with("lease", entry.lease)
+                        .with("left_ms", left_ms)
+                        .with_bytes("value", &entry.value)
+                        .with("kind", kind)
+                        .to_line(),
+                )?,
+                Format::Plain | Format::Raw => output.line(&format!(
+                    "{}\t{state}\t{}\t{}{}",
+                    escape(name),
+                    entry.create_revision,
+                    escape(&entry.value),
+                    // Scripts read the value of a native lock as the rest of the line.
+                    if kind == "etcd" { "\tetcd" } else { "" }
+                ))?,
+                Format::Table => {
+                    let left = left_ms.map_or_else(
+                        || "never".to_owned(),
+                        |ms| humantime::format_duration(ceil_seconds(ms)).to_string(),
+                    );
+                    let (client, since) = client_and_time(&entry.value);
+                    let since = since.unwrap_or_else(|| "-".to_owned());
+                    rows.push(vec![
+                        cell(name),
+                        kind.to_owned(),
+                        state.to_owned(),
+                        client,
+                        since,
+                        left,
+                    ]);
+                }
+            }
+        }
+    }
+    if output.format() == Format::Table {
+        output.table(&["lock", "kind", "state", "client", "requested at", "expires in"], rows)?;
+    }
+    output.flush()
+}
+
+/// Rounds up to whole seconds.
+fn ceil_seconds(milliseconds: u64) -> Duration {
+    Duration::from_secs(milliseconds.div_ceil(1000))
+}
+
+/// Breaks a lock, and prints the revision at which it was released.
+async fn break_lock(
+    global: &Global,
+    kv: &Client,
+    kind: Kind,
+    name: OsString,
+) -> Result<(), Failure> {
+    let mut output = Output::new(global.output)?;
+    let name = super::bytes(name);
+    let shown = escape(&name);
+    let queues = queues(kv, kind).await.map_err(Failure::Read)?;
+    let line = queues.into_iter().find(|(lock, _line)| *lock == name);
+    let Some(holder) = line.and_then(|(_lock, line)| line.into_iter().next()) else {
+        narrate(&format!("lock {shown} is not held"));
+        if kind == Kind::Native && conflict(kv, kind, &name).await.is_some() {
+            narrate("an etcd lock has this name: pass --etcd to break that");
+        }
+        return Err(Failure::No);
+    };
+    if !global.yes {
+        ask::ensure_interactive(&format!("break lock {shown}"))?;
+        let question = format!("break lock {shown}, held by {}?", describe_client(&holder.value));
+        ask::confirm(&question, "the lock was not broken").await?;
+    }
+    // Revoke the lease, so that even a holder that does not watch its key notices.
+    let revoked = match holder.lease {
+        0 => None,
+        lease => match kv.revoke_lease(lease).await {
+            Ok(deleted) => Some(deleted.revision),
+            Err(error) if error.kind() == ErrorKind::LeaseNotFound => None,
+            Err(error) => return Err(Failure::Write(error)),
+        },
+    };
+    let revision = match revoked {
+        Some(revision) => revision,
+        None => kv.delete(&holder.key).await.map_err(Failure::Write)?.revision,
+    };
+    output.line(&match output.format() {
+        Format::Json => Object::new().with("revision", revision).to_line(),
+        Format::Plain | Format::Raw => revision.to_string(),
+        Format::Table => format!("lock {shown} was broken at revision {revision}"),
+    })?;
+    output.flush()
+}

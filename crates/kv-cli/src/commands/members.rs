@@ -1,0 +1,204 @@
+//! `members` and `transfer-leader`: changes of membership and leadership.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use kv_client_core::{Client, Effect, Error, ErrorKind, NewMember, join_command};
+use kv_types::MemberStatus;
+
+use super::client;
+use crate::args::{Addresses, Format, Global, Member, Members};
+use crate::failure::Failure;
+use crate::json::Object;
+use crate::output::{Output, escape, narrate};
+use crate::progress::{Progress, waiting};
+
+/// The retry interval while a learner catches up.
+const POLL: Duration = Duration::from_millis(100);
+
+pub(crate) async fn members(global: &Global, args: Members) -> Result<(), Failure> {
+    let output = Output::new(global.output)?;
+    let kv = client(global)?;
+    let cluster = kv.cluster();
+    // Before the change, which may remove the only node that this client knows.
+    let names = match args {
+        Members::List | Members::Add { .. } => BTreeMap::new(),
+        Members::Promote { .. }
+        | Members::Replace { .. }
+        | Members::Demote { .. }
+        | Members::Remove { .. }
+        | Members::Move { .. } => cluster.member_names().await,
+    };
+    let done = match args {
+        Members::List => {
+            let found = cluster.members().await.map_err(Failure::Read)?;
+            return list(output, &found, &cluster.member_names().await);
+        }
+        Members::Add { addresses } => {
+            return match cluster.add_learner(&addresses.peer, &addresses.client).await {
+                Ok(added) => added_node(output, &added, &addresses),
+                Err(error) => Err(not_added(&kv, error, &addresses).await),
+            };
+        }
+        Members::Promote { id, wait } => {
+            let id = find(&kv, id, &names).await?;
+            retry_while_refused(wait, async || cluster.promote(id).await).await
+        }
+        Members::Replace { id, by, wait } => {
+            retry_while_refused(wait, async || cluster.replace(id, by).await).await
+        }
+        Members::Demote { id } => cluster.demote(find(&kv, id, &names).await?).await,
+        Members::Remove { id } => cluster.remove(find(&kv, id, &names).await?).await,
+        Members::Move { id, addresses } => {
+            cluster.relocate(id, addresses.peer, addresses.client).await
+        }
+    };
+    // Print the resulting membership.
+    list(output, &done.map_err(Failure::Write)?, &names)
+}
+
+/// Returns the id of `member`. A name must belong to exactly one current member.
+async fn find(kv: &Client, member: Member, names: &BTreeMap<u64, String>) -> Result<u64, Failure> {
+    let name = match member {
+        Member::Id(id) => return Ok(id),
+        Member::Name(name) => name,
+    };
+    let members = kv.cluster().members().await.map_err(Failure::Read)?.members;
+    let ids: Vec<u64> =
+        members.iter().map(|it| it.id).filter(|id| names.get(id) == Some(&name)).collect();
+    let problem = match *ids {
+        [id] => return Ok(id),
+        [] => "no member has",
+        [..] => "several members have",
+    };
+    Err(Failure::usage(
+        format!("{problem} the name {}", escape(name.as_bytes())),
+        "kvctl members list",
+    ))
+}
+
+/// Retries `change` for up to `wait` while it is refused or its outcome is unknown.
+async fn retry_while_refused(
+    wait: Option<Duration>,
+    change: impl AsyncFn() -> kv_client_core::Result<kv_client_core::Members>,
+) -> kv_client_core::Result<kv_client_core::Members> {
+    let until = wait.map(|wait| Instant::now() + wait);
+    let progress = Progress::new(None);
+    loop {
+        match change().await {
+            Err(error)
+                if (error.kind() == ErrorKind::Refused || error.effect() == Effect::Unknown)
+                    && until.is_some_and(|until| Instant::now() + POLL < until) =>
+            {
+                progress.wait(&error.to_string());
+                tokio::time::sleep(POLL).await;
+            }
+            done => return done,
+        }
+    }
+}
+
+/// The last column only appears if any member has a name.
+const HEADER: [&str; 5] = ["node", "peer address", "client address", "voter", "name"];
+
+fn list(
+    mut output: Output,
+    found: &kv_client_core::Members,
+    names: &BTreeMap<u64, String>,
+) -> Result<(), Failure> {
+    let header = &HEADER[..HEADER.len() - usize::from(names.is_empty())];
+    let cell = |text: &str| if text.is_empty() { "-".to_owned() } else { escape(text.as_bytes()) };
+    let row = |member: &MemberStatus| {
+        let voter = if member.voter { "voter" } else { "learner" };
+        let name = names.get(&member.id).map_or("", String::as_str);
+        let id = member.id.to_string();
+        let cells: [&str; 5] = [&id, &member.peer_addr, &member.client_addr, voter, name];
+        cells.into_iter().take(header.len()).map(cell).collect::<Vec<_>>()
+    };
+    match output.format() {
+        Format::Json => {
+            let members = found.members.iter().map(|member| {
+                let object = Object::new()
+                    .with("id", member.id)
+                    .with("peer_addr", member.peer_addr.as_str())
+                    .with("client_addr", member.client_addr.as_str())
+                    .with("voter", member.voter);
+                names
+                    .get(&member.id)
+                    .into_iter()
+                    .fold(object, |object, name| object.with("name", name.as_str()))
+            });
+            let document = Object::new()
+                .with("revision", found.revision)
+                .with_list("members", members.collect());
+            output.line(&document.to_line())?;
+        }
+        Format::Plain | Format::Raw => {
+            for member in &found.members {
+                output.line(&row(member).join("\t"))?;
+            }
+        }
+        Format::Table => output.table(header, found.members.iter().map(row).collect())?,
+    }
+    output.flush()
+}
+
+/// Adds a hint if the address belongs to a member: the new machine may be meant to replace a dead one.
+async fn not_added(kv: &Client, error: Error, at: &Addresses) -> Failure {
+    if error.kind() != ErrorKind::Refused || error.effect() != Effect::None {
+        return Failure::Write(error);
+    }
+    let members = kv.cluster().members().await.map(|found| found.members).unwrap_or_default();
+    let has_address = |member: &&MemberStatus| {
+        [&member.peer_addr, &member.client_addr]
+            .iter()
+            .any(|it| [&at.peer, &at.client].contains(it))
+    };
+    match members.iter().find(has_address) {
+        Some(MemberStatus { id, .. }) => Failure::refused(
+            error.to_string(),
+            format!("if node {id} is gone for good, remove it first: kvctl members remove {id}"),
+        ),
+        None => Failure::Write(error),
+    }
+}
+
+/// Prints the command that starts the new node.
+fn added_node(mut output: Output, added: &NewMember, at: &Addresses) -> Result<(), Failure> {
+    let data_dir = format!("node-{:02}", added.id);
+    let command = join_command(added.id, &data_dir, &at.client, &at.peer, &added.cluster_id);
+    match output.format() {
+        Format::Json => {
+            let document = Object::new()
+                .with("id", added.id)
+                .with("cluster_id", added.cluster_id.as_str())
+                .with("command", command);
+            output.line(&document.to_line())?;
+        }
+        Format::Plain | Format::Raw => {
+            output.line(&format!("{}\t{}\t{}", added.id, added.cluster_id, command.join(" ")))?;
+        }
+        Format::Table => {
+            output.line(&format!("node {} of cluster {}", added.id, added.cluster_id))?;
+            output.line(&command.join(" "))?;
+        }
+    }
+    output.flush()?;
+    narrate(&format!(
+        "start it with that command; when it has caught up: kvctl members promote {}",
+        added.id
+    ));
+    Ok(())
+}
+
+pub(crate) async fn transfer_leader(global: &Global, to: Option<u64>) -> Result<(), Failure> {
+    let mut output = Output::new(global.output)?;
+    let cluster = client(global)?.cluster();
+    let transfer = cluster.transfer_leadership(to);
+    let leader = waiting("transferring leadership", transfer).await.map_err(Failure::Write)?;
+    match output.format() {
+        Format::Json => output.line(&Object::new().with("leader", leader).to_line())?,
+        Format::Plain | Format::Raw | Format::Table => output.line(&leader.to_string())?,
+    }
+    output.flush()
+}

@@ -1,0 +1,225 @@
+//! The commands, one per file, and shared helpers that build the client and convert arguments.
+
+mod access;
+mod backup;
+mod bench;
+mod doctor;
+mod du;
+mod edit;
+mod etcd;
+mod export;
+mod history;
+mod import;
+mod keys;
+mod lease;
+mod lock;
+mod locks;
+mod members;
+mod overview;
+mod pipe;
+mod range;
+mod restart;
+mod snapshot;
+mod status;
+mod tls;
+mod top;
+mod txn;
+mod upgrade;
+mod watch;
+
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use clap::CommandFactory as _;
+use kv_client_core::{
+    Client, ClientBuilder, Consistency, Error,
+    internals::{Point, TlsFiles},
+};
+use kv_net::Connector;
+use kv_types::KeyRange;
+
+use crate::args::{At, Bounds, Cli, Command, Global, Snapshot, Stale};
+use crate::endpoints;
+use crate::failure::Failure;
+use crate::login::{credentials, renew};
+use crate::output::escape;
+use crate::silence::report_outages;
+
+/// Runs the parsed command.
+pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
+    let mut global = cli.global;
+    match endpoints::normalize(&mut global) {
+        _ if can_run_offline(&cli.command) => {}
+        parsed => endpoints::check_names(&global, &parsed?).await?,
+    }
+    global.connector = connector(&global)?;
+    if !matches!(cli.command, Command::Login { .. } | Command::Logout) {
+        global.credentials = credentials(&global)?;
+    }
+    let ended = perform(&global, cli.command).await;
+    if let Some(credentials) = &global.credentials {
+        renew(&global, credentials);
+    }
+    ended
+}
+
+/// Returns whether a command can work without a cluster. Invalid endpoints are then reported only if it creates a client.
+fn can_run_offline(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Completions { .. }
+            | Command::Logout
+            | Command::Snapshot(Snapshot::Verify { .. })
+            | Command::Tls(_)
+    )
+}
+
+async fn perform(global: &Global, command: Command) -> Result<(), Failure> {
+    match command {
+        Command::Put(put) => keys::put(global, put).await,
+        Command::Get(get) => keys::get(global, get).await,
+        Command::Del(del) => keys::del(global, del).await,
+        Command::Range(range) => range::range(global, range).await,
+        Command::Du(args) => du::du(global, args).await,
+        Command::Txn { file } => txn::txn(global, file).await,
+        Command::Watch(args) => watch::watch(global, args).await,
+        Command::Lease(args) => lease::lease(global, args).await,
+        Command::Lock(args) => lock::lock(global, args).await,
+        Command::Locks { step } => locks::locks(global, step).await,
+        Command::Log(args) => history::log(global, args).await,
+        Command::Diff(args) => history::diff(global, args).await,
+        Command::Revert(args) => history::revert(global, args).await,
+        Command::Edit { key } => edit::edit(global, key).await,
+        Command::Compact { revision } => keys::compact(global, revision).await,
+        Command::Import(import) => import::import(global, import).await,
+        Command::Export(export) => export::export(global, export).await,
+        Command::Snapshot(args) => snapshot::snapshot(global, args).await,
+        Command::Backup(args) => backup::backup(global, args).await,
+        Command::Pipe => pipe::pipe(global).await,
+        Command::Status(status) => status::status(global, status).await,
+        Command::Top { once } => top::top(global, once).await,
+        Command::Tls(args) => tls::tls(global, args).await,
+        Command::Login { name } => access::log_in(global, name).await,
+        Command::Logout => access::log_out(global),
+        Command::User(args) => access::user(global, args).await,
+        Command::Role(args) => access::role(global, args).await,
+        Command::Auth(args) => access::auth(global, args).await,
+        Command::Doctor => doctor::doctor(global).await,
+        Command::Members(args) => members::members(global, args).await,
+        Command::Upgrade { step } => upgrade::upgrade(global, step).await,
+        Command::TransferLeader { node } => members::transfer_leader(global, node).await,
+        Command::Bench(bench) => bench::bench(global, bench).await,
+        Command::Completions { shell, man_pages } => {
+            if let Some(dir) = man_pages {
+                clap_mangen::generate_to(Cli::command(), &dir)
+                    .map_err(|error| Failure::io(dir.display().to_string(), error))?;
+            }
+            completions(shell)
+        }
+    }
+}
+
+fn completions(shell: clap_complete::Shell) -> Result<(), Failure> {
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut Cli::command(), "kvctl", &mut script);
+    let mut output = crate::output::Output::with_format(crate::args::Format::Plain);
+    output.bytes(&script)?;
+    output.flush()
+}
+
+/// Returns a TLS connector if a CA was given, unless all endpoints are Unix sockets.
+fn connector(global: &Global) -> Result<Option<Arc<dyn Connector>>, Failure> {
+    let files = TlsFiles {
+        ca: ("--tls-ca", global.tls_ca.as_deref()),
+        cert: ("--tls-cert", global.tls_cert.as_deref()),
+        key: ("--tls-key", global.tls_key.as_deref()),
+    };
+    let warn = |warning: &str| crate::output::narrate(&format!("warning: {warning}"));
+    let connector = files.connector(&global.endpoints, warn);
+    connector.map_err(|error| Failure::usage(error.to_string(), error.hint()))
+}
+
+/// Returns a builder with transport and credentials, but no endpoints.
+fn bare_builder(global: &Global) -> ClientBuilder {
+    let builder = match &global.connector {
+        Some(connector) => Client::builder().connector(Arc::clone(connector)),
+        None => Client::builder().allow_plaintext_secrets(global.allow_plaintext_secrets),
+    };
+    match &global.credentials {
+        Some(credentials) => builder.credentials(credentials.clone()),
+        None => builder,
+    }
+}
+
+fn builder(global: &Global) -> ClientBuilder {
+    bare_builder(global)
+        .for_kvctl()
+        .endpoints(&global.endpoints)
+        .timeout(global.timeout)
+        .discover(global.discover)
+}
+
+/// Creates a client that connects on first use, so that every error comes from the request itself.
+fn client(global: &Global) -> Result<Client, Failure> {
+    connect(builder(global)).map_err(Failure::Read)
+}
+
+/// Creates a lazy client that reports an outage while its requests are still being retried.
+fn connect(builder: ClientBuilder) -> Result<Client, Error> {
+    let kv = builder.connect_lazily()?;
+    drop(tokio::spawn(report_outages(kv.clone())));
+    Ok(kv)
+}
+
+fn bytes(argument: OsString) -> Bytes {
+    Bytes::from(argument.into_vec())
+}
+
+async fn revision_of(kv: &Client, point: Point) -> Result<u64, Failure> {
+    match point {
+        Point::Revision(revision) => Ok(revision),
+        Point::Time(time) => kv.revision_at(time).await.map_err(Failure::Read),
+    }
+}
+
+/// Returns the revision that `--at` selects, if it was given.
+async fn revision_at(kv: &Client, at: &At) -> Result<Option<u64>, Failure> {
+    kv.revision_of(at.point).await.map_err(Failure::Read)
+}
+
+fn consistency(stale: &Stale) -> Consistency {
+    match stale.stale {
+        None => Consistency::Linearizable,
+        Some(max_age) => Consistency::Stale { max_age },
+    }
+}
+
+fn prefix_range(prefix: Option<&OsStr>) -> KeyRange {
+    match prefix {
+        Some(prefix) => kv_client_core::prefix(prefix.as_bytes()),
+        None => kv_client_core::all(),
+    }
+}
+
+fn bounds_range(bounds: Bounds) -> Result<KeyRange, Failure> {
+    let Bounds { starting_with, prefix, from, to } = bounds;
+    let prefix = prefix.or(starting_with);
+    if prefix.is_some() {
+        return Ok(prefix_range(prefix.as_deref()));
+    }
+    let range = KeyRange { start: from.map_or_else(Bytes::new, bytes), end: to.map(bytes) };
+    match &range.end {
+        Some(end) if *end < range.start => Err(Failure::usage(
+            format!("--from {} is above --to {}", escape(&range.start), escape(end)),
+            "--from is the lower end, also with --reverse",
+        )),
+        Some(_) | None => Ok(range),
+    }
+}
+
+/// Formats a duration in seconds, with one decimal.
+fn seconds_text(duration: std::time::Duration) -> String {
+    format!("{:.1} s", duration.as_secs_f64())
+}

@@ -1,0 +1,79 @@
+//! [`Input`]: a snapshot that can be read repeatedly, even if it comes from a pipe.
+
+use std::fs::File;
+use std::io::{self, IsTerminal as _, Read, Seek as _};
+use std::os::unix::fs::FileTypeExt as _;
+use std::path::{Path, PathBuf};
+
+use super::blocking;
+use crate::failure::Failure;
+use crate::lines::{self, is_standard};
+
+/// An open snapshot. A restore verifies all of it before the first write, so a stream is first copied to an unnamed temporary
+/// file, which disappears even if the process is killed.
+#[derive(Debug)]
+pub(crate) struct Input {
+    /// The name to use in messages.
+    pub(crate) name: String,
+    file: File,
+}
+
+impl Input {
+    /// Opens a file, a pipe or, for `-`, standard input.
+    pub(crate) async fn open(path: PathBuf) -> Result<Self, Failure> {
+        blocking(move || Self::open_blocking(&path)).await
+    }
+
+    fn open_blocking(path: &Path) -> Result<Self, Failure> {
+        let name = lines::name(path);
+        if is_standard(path) {
+            if io::stdin().is_terminal() {
+                return Err(Failure::usage(
+                    "refusing to read a snapshot from the terminal",
+                    "name a file, or redirect standard input",
+                ));
+            }
+            return Self::spool(name, io::stdin().lock());
+        }
+        let failed = |error| Failure::io(name.clone(), error);
+        let file = File::open(path).map_err(failed)?;
+        if file.metadata().map_err(failed)?.file_type().is_fifo() {
+            return Self::spool(name, file);
+        }
+        Ok(Self { name, file })
+    }
+
+    fn spool(name: String, mut stream: impl Read) -> Result<Self, Failure> {
+        let mut input = Self::temporary(name)?;
+        io::copy(&mut stream, &mut input.file).map_err(|error| input.write_failed(error))?;
+        Ok(input)
+    }
+
+    /// Creates an empty temporary file, to be written through [`rewound`](Self::rewound).
+    pub(crate) fn temporary(name: String) -> Result<Self, Failure> {
+        match tempfile::tempfile() {
+            Ok(file) => Ok(Self { name, file }),
+            Err(error) => Err(copy_failed(&name, error)),
+        }
+    }
+
+    /// Describes an error from writing the temporary file.
+    pub(crate) fn write_failed(&self, error: io::Error) -> Failure {
+        copy_failed(&self.name, error)
+    }
+
+    /// Returns a handle at the start of the file. All handles share one position, so use one at a time.
+    pub(crate) fn rewound(&self) -> io::Result<File> {
+        let mut file = self.file.try_clone()?;
+        file.rewind()?;
+        Ok(file)
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.file.metadata().map_or(0, |file| file.len())
+    }
+}
+
+fn copy_failed(name: &str, error: io::Error) -> Failure {
+    Failure::io(format!("copying {name} to {} (TMPDIR)", std::env::temp_dir().display()), error)
+}

@@ -1,0 +1,251 @@
+//! `snapshot restore`: restores a whole file into an empty cluster.
+//!
+//! ```text
+//! check the file ─► raise the revision ─► claim the store ─► leases ─► keys, in batches ─► users; release the claim
+//! ```
+//!
+//! The claim is a key that holds the file's checksum. Each batch is a transaction conditional on it, so nothing is
+//! written after a restore has finished, and restores of different files cannot mix. If the store already has this
+//! file's claim, an earlier restore was interrupted: its keys are deleted, and the restore starts over.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use futures::{StreamExt as _, TryStreamExt as _};
+use kv_client_core::{
+    Client, Error, ErrorKind, Lease, all, between, starting_at,
+    transaction::{Operation, delete, delete_range, each_of, key, put},
+};
+use kv_types::{KeyRange, KeyValue, RESTORE_MARKER as MARKER, RestoreMode};
+use tokio::task::JoinSet;
+
+use super::batches::{BATCH_KEYS, Batches};
+use super::format::{Checksum, Reader, Record, Totals};
+use super::{AccessRestore, Done, Input, Verified, blocking, read_all, warn_if_exposed};
+use crate::args::{Global, RestoreOptions};
+use crate::commands::{builder, connect};
+use crate::failure::Failure;
+use crate::json::Object;
+use crate::output::{Output, escape, narrate};
+use crate::progress::Progress;
+
+/// The maximum number of batches in flight: enough that the next one is ready while the cluster syncs.
+const BATCHES_IN_FLIGHT: usize = 8;
+/// The maximum number of lease grants in flight.
+const LEASES_IN_FLIGHT: usize = 256;
+
+pub(super) async fn restore(
+    global: &Global,
+    mut output: Output,
+    input: Input,
+    reached: u64,
+    options: RestoreOptions,
+) -> Result<(), Failure> {
+    let RestoreOptions { margin, patience, skip_users, .. } = options;
+    let started = Instant::now();
+    let reader = Reader::rewind(&input)?;
+    let Verified { head, totals, bytes } = blocking(move || read_all(reader)).await?;
+    let settings = builder(global).timeout(patience).attempt_timeout(global.timeout);
+    let kv = connect(settings).map_err(Failure::Write)?;
+    let access = if skip_users {
+        warn_if_exposed(&kv, &head.access).await?;
+        None
+    } else {
+        AccessRestore::plan(global, &kv, &head.access).await?
+    };
+    let store = RestoreJob { kv, claim: totals.checksum.to_string(), access: access.map(Arc::new) };
+    store.claim(head.revision.max(reached).saturating_add(margin)).await?;
+    let restored = store.fill(&input, totals.checksum).await;
+    let revision = restored.inspect_err(|_failure| {
+        narrate("the restore is incomplete: run the same command again");
+        if store.access.is_some() {
+            narrate("users and roles are restored last, so they do not protect the keys yet");
+        }
+    })?;
+    let done = Done { revision, totals, bytes, elapsed: started.elapsed() };
+    done.print(&mut output, "restored", Object::new())
+}
+
+/// A restore in progress.
+#[derive(Clone, Debug)]
+struct RestoreJob {
+    kv: Client,
+    /// The value of [`MARKER`].
+    claim: String,
+    access: Option<Arc<AccessRestore>>,
+}
+
+impl RestoreJob {
+    /// Raises the store to at least `revision`, and claims it.
+    async fn claim(&self, revision: u64) -> Result<(), Failure> {
+        let kv = &self.kv;
+        if let Some(found) = kv.get(MARKER).await.map_err(Failure::Read)? {
+            if found.value != self.claim {
+                return Err(Failure::refused(
+                    "an incomplete restore of another file was found in this cluster",
+                    "complete that restore, or delete everything: kvctl --yes del --prefix ''",
+                ));
+            }
+            narrate("starting an interrupted restore again");
+            return self.clear().await;
+        }
+        let first = kv.range(all()).limit(1).keys_only().await.map_err(Failure::Read)?;
+        if let Some(found) = first.items.first() {
+            return Err(in_use(&escape(&found.key)));
+        }
+        let above = revision.max(first.revision + 1);
+        kv.raise_revision(above).await.map_err(Failure::Write)?;
+        let claimed = kv
+            .txn()
+            .when([each_of(all()).absent()])
+            .then([put(MARKER, self.claim.as_str())])
+            .commit()
+            .await
+            .map_err(Failure::Write)?;
+        if claimed.succeeded { Ok(()) } else { Err(in_use("one written just now")) }
+    }
+
+    /// Deletes the keys of an interrupted restore, in batches so that each delete is fast.
+    async fn clear(&self) -> Result<(), Failure> {
+        for mut left in [between("", MARKER), starting_at(format!("{MARKER}\0"))] {
+            loop {
+                let page = self.kv.range(left.clone()).keys_only();
+                let page = page.limit(BATCH_KEYS as u64).await.map_err(Failure::Read)?;
+                let Some(last) = page.items.last() else { break };
+                let after = [&*last.key, &[0]].concat();
+                let part = KeyRange { start: left.start, end: Some(after.clone().into()) };
+                self.write([delete_range(part)]).await?;
+                left.start = after.into();
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies `operations` if the claim still holds. Returns the revision.
+    async fn write(&self, operations: impl IntoIterator<Item = Operation>) -> Result<u64, Failure> {
+        let written = self
+            .kv
+            .txn()
+            .when([key(MARKER).value(self.claim.as_str())])
+            .then(operations)
+            .commit()
+            .await
+            .map_err(failed)?;
+        if written.succeeded {
+            return Ok(written.revision);
+        }
+        Err(Failure::refused(
+            "this restore was taken over by another one",
+            "check what the cluster holds: kvctl range --limit 10",
+        ))
+    }
+
+    /// Writes the last keys and the users, and releases the claim atomically with the final write. Returns the revision.
+    async fn finish(&self, mut last: Vec<Operation>) -> Result<u64, Failure> {
+        let Some(access) = &self.access else {
+            last.push(delete(MARKER));
+            return self.write(last).await;
+        };
+        self.write(last).await?;
+        access.apply(RestoreMode::Finish { claim: self.claim.clone() }).await.map_err(failed)
+    }
+
+    /// Restores leases, keys and users. Returns the final revision.
+    async fn fill(&self, input: &Input, expected: Checksum) -> Result<u64, Failure> {
+        let mut reader = Reader::rewind(input)?;
+        let (bytes, bytes_read) = reader.progress();
+        let progress = Progress::new(bytes);
+        let (leases, first) = read_leases(&mut reader)?;
+        let leases: BTreeMap<u64, Lease> = futures::stream::iter(leases)
+            .map(|(id, ttl)| {
+                let granted = self.kv.lease(ttl).keep_alive().into_future();
+                async move { granted.await.map(|lease| (id, lease)) }
+            })
+            .buffer_unordered(LEASES_IN_FLIGHT)
+            .try_collect()
+            .await
+            .map_err(failed)?;
+        let batches = Batches::read(reader, first, |_all| true);
+        self.store(batches, expected, &leases, &progress, &bytes_read).await
+    }
+
+    async fn store(
+        &self,
+        mut batches: Batches,
+        expected: Checksum,
+        leases: &BTreeMap<u64, Lease>,
+        progress: &Progress,
+        bytes_read: &Arc<AtomicU64>,
+    ) -> Result<u64, Failure> {
+        let puts = |keys: Vec<KeyValue>| -> Vec<Operation> {
+            let put_again = |it: KeyValue| match leases.get(&it.lease) {
+                Some(lease) => put(it.key, it.value).lease(lease),
+                None => put(it.key, it.value),
+            };
+            keys.into_iter().map(put_again).collect()
+        };
+        let mut in_flight = JoinSet::new();
+        let mut stored = 0;
+        loop {
+            let batch = batches.next().await?;
+            if let Some(totals) = batch.end {
+                unchanged(totals, expected)?;
+            }
+            let others_max = if batch.end.is_some() { 0 } else { BATCHES_IN_FLIGHT - 1 };
+            while in_flight.len() > others_max
+                && let Some(ended) = in_flight.join_next().await
+            {
+                ended.map_err(|died| Failure::io("storing keys", io::Error::other(died)))??;
+            }
+            stored += batch.keys.len() as u64;
+            progress.show(bytes_read.load(Ordering::Relaxed), stored, "keys");
+            let operations = puts(batch.keys);
+            if batch.end.is_some() {
+                return self.finish(operations).await;
+            }
+            let this = self.clone();
+            in_flight.spawn(async move { this.write(operations).await });
+        }
+    }
+}
+
+fn in_use(first: &str) -> Failure {
+    Failure::refused(
+        format!("the cluster is not empty, its first key is {first}; nothing was changed"),
+        "restore into a new cluster, or only some keys into this one: --key K, --prefix P",
+    )
+}
+
+/// Fails if the file changed between verification and the second pass.
+pub(super) fn unchanged(found: Totals, expected: Checksum) -> Result<(), Failure> {
+    if found.checksum == expected {
+        return Ok(());
+    }
+    Err(Failure::BadFile { message: "the file changed during the restore".to_owned() })
+}
+
+/// Classifies an error. An interrupted restore can be repeated, so all transient errors get exit code 3.
+pub(super) fn failed(error: Error) -> Failure {
+    let refused = matches!(
+        error.kind(),
+        ErrorKind::TooLarge | ErrorKind::BadInput | ErrorKind::NoSpace | ErrorKind::Refused
+    );
+    if refused { Failure::Write(error) } else { Failure::Import(error) }
+}
+
+/// The leases of a snapshot with their TTLs, and the first key after them.
+type Leases = (Vec<(u64, Duration)>, Option<KeyValue>);
+
+fn read_leases(reader: &mut Reader) -> Result<Leases, Failure> {
+    let mut leases = Vec::new();
+    loop {
+        match reader.next()? {
+            Some(Record::Lease { id, ttl_ms }) => leases.push((id, Duration::from_millis(ttl_ms))),
+            Some(Record::Key(first)) => return Ok((leases, Some(first))),
+            None => return Ok((leases, None)),
+        }
+    }
+}

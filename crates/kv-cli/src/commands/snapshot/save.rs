@@ -1,0 +1,182 @@
+//! `snapshot save`: writes a snapshot to a pipe, or atomically to a file.
+
+use std::{
+    fs::{File, Metadata},
+    io::{self, IsTerminal as _, Write},
+    os::{
+        fd::AsFd as _,
+        unix::fs::{FileTypeExt as _, MetadataExt as _},
+    },
+    path::{Path, PathBuf},
+    pin::pin,
+    time::{Duration, Instant, SystemTime},
+};
+
+use futures::TryStreamExt as _;
+use kv_client_core::Client;
+use tempfile::NamedTempFile;
+use tokio::time::timeout;
+
+use super::{
+    Done, Source, blocking,
+    format::{Head, Record, Totals, Writer},
+};
+use crate::{
+    args::Global,
+    ask,
+    commands::{builder, connect},
+    failure::Failure,
+    lines::is_standard,
+    output::{Output, narrate},
+    progress::{Progress, SHOWN_EVERY},
+};
+
+pub(super) async fn save(
+    global: &Global,
+    file: PathBuf,
+    force: bool,
+    patience: Duration,
+) -> Result<(), Failure> {
+    if !force && !global.yes && !is_standard(&file) {
+        may_replace(&file).await?;
+    }
+    let (started, covers) = (Instant::now(), SystemTime::now());
+    let settings = builder(global).timeout(patience).attempt_timeout(global.timeout);
+    let kv = connect(settings).map_err(Failure::Read)?;
+    let done = |saved: &Saved| {
+        narrate(&saved.head.access.describe());
+        Done {
+            revision: saved.head.revision,
+            totals: saved.totals,
+            bytes: saved.bytes,
+            elapsed: started.elapsed(),
+        }
+    };
+    let path = file.clone();
+    if let Some(stream) = blocking(move || open_stream(&path)).await? {
+        // Unlike for a listing, a closed pipe is an error: the backup is incomplete.
+        let failed = |error| Failure::io("cannot write the snapshot", error);
+        let (saved, _stream) = copy(&kv, stream, failed).await?;
+        record(global, &kv, covers).await;
+        done(&saved).narrate("saved");
+        return Ok(());
+    }
+    let mut output = Output::new(global.output)?;
+    let folder = directory(&file);
+    std::fs::metadata(folder).map_err(|error| Failure::io(folder.display().to_string(), error))?;
+    let failed = |error| Failure::io(file.display().to_string(), error);
+    let (saved, written) = copy(&kv, temp_file_beside(&file).map_err(failed)?, failed).await?;
+    keep(written, &file).map_err(failed)?;
+    record(global, &kv, covers).await;
+    done(&saved).print(&mut output, "saved", saved.head.access.summary())
+}
+
+/// A snapshot that was written completely.
+struct Saved {
+    head: Head,
+    totals: Totals,
+    bytes: u64,
+}
+
+/// Opens `path` if it is a pipe or standard output, under any name. Blocks until a pipe has a reader.
+fn open_stream(path: &Path) -> Result<Option<File>, Failure> {
+    let stdout = File::from(io::stdout().as_fd().try_clone_to_owned().map_err(Failure::output)?);
+    let target = std::fs::metadata(path).ok();
+    let id = |file: &Metadata| (file.dev(), file.ino());
+    let stdout_id = id(&stdout.metadata().map_err(Failure::output)?);
+    if is_standard(path) || path.is_symlink() && target.as_ref().map(id) == Some(stdout_id) {
+        if stdout.is_terminal() {
+            return Err(Failure::usage(
+                "refusing to write a snapshot to the terminal",
+                "name a file, or redirect standard output",
+            ));
+        }
+        return Ok(Some(stdout));
+    }
+    let pipe = target
+        .filter(|it| it.file_type().is_fifo())
+        .map(|_pipe| File::options().write(true).open(path));
+    pipe.transpose().map_err(|error| Failure::io(path.display().to_string(), error))
+}
+
+/// Prompts on a terminal before a file is overwritten. Scripts are not prompted, for compatibility.
+pub(crate) async fn may_replace(file: &Path) -> Result<(), Failure> {
+    let is_interactive = io::stdin().is_terminal() && io::stdout().is_terminal();
+    if !is_interactive || !file.is_file() {
+        return Ok(());
+    }
+    ask::confirm(&format!("overwrite {}?", file.display()), "nothing was saved").await
+}
+
+/// Writes the snapshot to `out`.
+async fn copy<W: Write>(
+    kv: &Client,
+    out: W,
+    failed: impl Fn(io::Error) -> Failure,
+) -> Result<(Saved, W), Failure> {
+    let source = Source::open(kv).await?;
+    let head = source.head.clone();
+    let mut writer = Writer::begin(Counting { out, bytes: 0 }, &head).map_err(&failed)?;
+    let mut records = pin!(source.records());
+    let progress = Progress::new(None);
+    let mut keys = 0_u64;
+    while let Some(record) = records.try_next().await? {
+        writer.write(&record).map_err(&failed)?;
+        if let Record::Key(_) = record {
+            keys += 1;
+            if keys.is_multiple_of(SHOWN_EVERY) {
+                progress.show(0, keys, "keys");
+            }
+        }
+    }
+    let (counting, totals) = writer.finish().map_err(&failed)?;
+    Ok((Saved { head, totals, bytes: counting.bytes }, counting.out))
+}
+
+/// Reports the backup to the cluster, for its metrics. The snapshot is good even if that fails.
+async fn record(global: &Global, kv: &Client, covers: SystemTime) {
+    drop(timeout(global.timeout, kv.record_backup(covers)).await);
+}
+
+/// Creates a temporary file next to `target`, with mode 0600: a snapshot holds password hashes.
+pub(crate) fn temp_file_beside(target: &Path) -> io::Result<NamedTempFile> {
+    if std::fs::metadata(target).is_ok_and(|existing| !existing.is_file()) {
+        return Err(io::Error::new(
+            io::ErrorKind::AlreadyExists,
+            "exists and is not a regular file",
+        ));
+    }
+    tempfile::Builder::new().prefix(".kvctl-").tempfile_in(directory(target))
+}
+
+/// Makes a temporary file durable under the name `target`.
+pub(crate) fn keep(file: NamedTempFile, target: &Path) -> io::Result<()> {
+    file.as_file().sync_all()?;
+    file.persist(target)?;
+    File::open(directory(target))?.sync_all()
+}
+
+/// Returns the directory that contains `file`.
+pub(crate) fn directory(file: &Path) -> &Path {
+    match file.parent() {
+        Some(parent) if parent != Path::new("") => parent,
+        Some(_) | None => Path::new("."),
+    }
+}
+
+struct Counting<W> {
+    out: W,
+    bytes: u64,
+}
+
+impl<W: Write> Write for Counting<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = self.out.write(bytes)?;
+        self.bytes += written as u64;
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
+}

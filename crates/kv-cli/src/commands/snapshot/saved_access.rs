@@ -1,0 +1,188 @@
+//! [`SavedAccess`]: the users, roles and auth state in the first line of a snapshot.
+//!
+//! ```text
+//! "auth":{"enabled":true,"requires_tls":false,
+//!         "users":[{"user":"ci","hash":"$argon2id$…","roles":["builds"]}],
+//!         "roles":[{"role":"builds","permissions":[{"permission":"read","from":"build/","to":"build0"}]}]}
+//! "auth":{"enabled":true,"omitted":true}
+//! ```
+
+use kv_client_core::{Client, ErrorKind};
+use kv_types::{AccessBackup, Permission, Redacted, RoleReport, UserBackup};
+
+use crate::failure::Failure;
+use crate::fields::Fields;
+use crate::json::Object;
+use crate::output::{counted, narrate};
+
+/// A snapshot's record of users, roles and the auth state.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) enum SavedAccess {
+    /// No record: a release before 0.4.0 wrote the snapshot.
+    #[default]
+    Unknown,
+    /// The users and roles could not be read.
+    Omitted {
+        enabled: bool,
+    },
+    Complete(AccessBackup),
+}
+
+impl SavedAccess {
+    /// Fetches users and roles. Warns instead of failing if that is not allowed or supported: the keys still need a
+    /// backup.
+    pub(crate) async fn fetch(kv: &Client) -> Result<Self, Failure> {
+        let omitted = |enabled, reason: &str| {
+            narrate(&format!("warning: the snapshot will not include users and roles: {reason}"));
+            Ok(Self::Omitted { enabled })
+        };
+        let report = match kv.access().backup().await {
+            Ok(backup) => return Ok(Self::Complete(backup)),
+            Err(error) if error.kind() == ErrorKind::Unsupported => kv.access().report().await,
+            Err(error) => Err(error),
+        };
+        match report {
+            Ok(report) if report.users.len() > 1 || !report.roles.is_empty() => {
+                omitted(report.enabled, "that needs a node with release 0.4.0 or newer")
+            }
+            Ok(report) => Ok(Self::Complete(AccessBackup {
+                requires_tls: report.requires_tls,
+                ..AccessBackup::default()
+            })),
+            Err(error) if error.kind() == ErrorKind::Denied => {
+                omitted(true, "that needs the permission `admin`, or a node's admin socket")
+            }
+            // Releases before 0.3.0 have no users.
+            Err(error) if error.kind() == ErrorKind::Unsupported => {
+                Ok(Self::Complete(AccessBackup::default()))
+            }
+            Err(error) => Err(Failure::Read(error)),
+        }
+    }
+
+    /// Returns whether the saved cluster is known to have required authentication.
+    pub(crate) const fn was_enabled(&self) -> bool {
+        matches!(
+            self,
+            Self::Omitted { enabled: true } | Self::Complete(AccessBackup { enabled: true, .. })
+        )
+    }
+
+    /// Returns a one-line description.
+    pub(crate) fn describe(&self) -> String {
+        match self {
+            Self::Unknown | Self::Omitted { .. } => "users and roles are not included".to_owned(),
+            Self::Complete(backup) => {
+                let state = if backup.enabled { "enabled" } else { "disabled" };
+                format!("includes {}; authentication is {state}", counts(backup))
+            }
+        }
+    }
+
+    /// Returns the fields for a command's JSON output, which are null where unknown.
+    pub(crate) fn summary(&self) -> Object {
+        let backup = if let Self::Complete(backup) = self { Some(backup) } else { None };
+        Object::new()
+            .with("users", backup.map(|it| it.users.len()))
+            .with("roles", backup.map(role_count))
+            .with("auth_enabled", (*self != Self::Unknown).then(|| self.was_enabled()))
+    }
+
+    /// Adds the field `auth` to the first line of a snapshot.
+    pub(crate) fn write(&self, head: Object) -> Object {
+        let auth = Object::new().with("enabled", self.was_enabled());
+        let auth = match self {
+            Self::Unknown => return head,
+            Self::Omitted { .. } => auth.with("omitted", true),
+            Self::Complete(backup) => auth
+                .with("requires_tls", backup.requires_tls)
+                .with_list("users", backup.users.iter().map(write_user).collect())
+                .with_list("roles", backup.roles.iter().map(write_role).collect()),
+        };
+        head.with_object("auth", Some(auth))
+    }
+
+    /// Parses the field `auth` of the first line of a snapshot.
+    pub(crate) fn read(head: &mut Fields) -> Result<Self, String> {
+        let Some(mut auth) = head.object("auth")? else { return Ok(Self::Unknown) };
+        let enabled = auth.flag("enabled")?;
+        if auth.flag("omitted")? {
+            return Ok(Self::Omitted { enabled });
+        }
+        Ok(Self::Complete(AccessBackup {
+            enabled,
+            requires_tls: auth.flag("requires_tls")?,
+            users: read_list(&mut auth, "users", read_user)?,
+            roles: read_list(&mut auth, "roles", read_role)?,
+        }))
+    }
+}
+
+/// Returns the number of roles without `root`, which is built in even if an etcd client has added it.
+fn role_count(backup: &AccessBackup) -> usize {
+    backup.roles.iter().filter(|role| role.name != kv_types::ROOT).count()
+}
+
+pub(crate) fn counts(backup: &AccessBackup) -> String {
+    let (users, roles) = (backup.users.len() as u64, role_count(backup) as u64);
+    format!("{} and {}", counted(users, "user"), counted(roles, "role"))
+}
+
+fn write_user(user: &UserBackup) -> Object {
+    Object::new()
+        .with("user", user.name.as_str())
+        .with("hash", user.hash.expose().as_str())
+        .with("roles", user.roles.clone())
+}
+
+fn write_role(role: &RoleReport) -> Object {
+    let permissions = role.permissions.iter().map(write_permission).collect();
+    Object::new().with("role", role.name.as_str()).with_list("permissions", permissions)
+}
+
+fn write_permission(permission: &Permission) -> Object {
+    let named = |name| Object::new().with("permission", name);
+    let (object, keys) = match permission {
+        Permission::Read(keys) => (named("read"), keys),
+        Permission::Write(keys) => (named("write"), keys),
+        Permission::Operate => return named("operate"),
+        Permission::Admin => return named("admin"),
+    };
+    let object = object.with_bytes("from", &keys.start);
+    match &keys.end {
+        Some(end) => object.with_bytes("to", end),
+        None => object,
+    }
+}
+
+fn read_list<T>(
+    fields: &mut Fields,
+    name: &str,
+    read: fn(Fields) -> Result<T, String>,
+) -> Result<Vec<T>, String> {
+    fields.objects(name)?.into_iter().map(|object| read(object?)).collect()
+}
+
+fn read_user(mut user: Fields) -> Result<UserBackup, String> {
+    let roles = serde_json::from_value(user.value("roles").unwrap_or_default());
+    Ok(UserBackup {
+        name: user.required("user", Fields::text)?,
+        hash: Redacted::new(user.required("hash", Fields::text)?),
+        roles: roles.map_err(|error| format!("\"roles\" of a user: {error}"))?,
+    })
+}
+
+fn read_role(mut role: Fields) -> Result<RoleReport, String> {
+    let name = role.required("role", Fields::text)?;
+    Ok(RoleReport { name, permissions: read_list(&mut role, "permissions", read_permission)? })
+}
+
+fn read_permission(mut fields: Fields) -> Result<Permission, String> {
+    match (&*fields.required("permission", Fields::text)?, fields.range()?) {
+        ("read", Some(keys)) => Ok(Permission::Read(keys)),
+        ("write", Some(keys)) => Ok(Permission::Write(keys)),
+        ("operate", None) => Ok(Permission::Operate),
+        ("admin", None) => Ok(Permission::Admin),
+        (other, _) => Err(format!("malformed permission {other:?}")),
+    }
+}

@@ -1,0 +1,153 @@
+//! `tls`: creates a CA and certificates, and makes TLS required. `kv_net::tls` describes the files.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use kv_client_core::NodeReport;
+use kv_net::tls::{Authority, Holder, TlsError, host_of};
+use kv_types::{NAME_BYTES_MAX, is_valid_name};
+use raft_core::NodeId;
+
+use super::overview::NEEDS_OPERATE;
+use super::{builder, client};
+use crate::args::{Global, NodeName, Tls};
+use crate::ask;
+use crate::failure::Failure;
+use crate::output::{Output, escape};
+
+pub(crate) async fn tls(global: &Global, args: Tls) -> Result<(), Failure> {
+    match args {
+        Tls::Init { .. } | Tls::Node { .. } | Tls::User { .. } => make(global, args).await,
+        Tls::Require => require(global).await,
+        Tls::Optional => client(global)?.access().require_tls(false).await.map_err(Failure::Write),
+    }
+}
+
+/// Checks that mandatory TLS would cut off no node. Returns the clients that have recently connected without TLS.
+pub(super) async fn check_nodes_use_tls(global: &Global) -> Result<BTreeSet<String>, Failure> {
+    let kv = builder(global).discover(true).connect_lazily().map_err(Failure::Read)?;
+    let status = kv.cluster().status().await.map_err(Failure::Read)?;
+    let mut clients = BTreeSet::new();
+    for node in status.nodes.iter().filter(|node| node.peer_addr.is_some()) {
+        let id = node.id.unwrap_or_default();
+        let details = &node.details;
+        let (reason, hint) = if let Err(reason) = &node.status {
+            let hint = "start it, or remove it from the cluster";
+            (format!("node {id} does not answer: {reason}"), hint)
+        } else if node.is_redacted() {
+            (format!("node {id} does not disclose whether it uses TLS"), NEEDS_OPERATE)
+        } else if !details.has_certificate {
+            (format!("node {id} has no certificate"), "kvctl tls node --help")
+        } else if let [peer, ..] = *details.plain_peers {
+            let hint = "restart one of the two: they agree on TLS when they connect again";
+            (format!("node {peer} is connected to node {id} without TLS"), hint)
+        } else {
+            clients.extend(details.plain_clients.iter().map(|from| escape(from.as_bytes())));
+            continue;
+        };
+        return Err(Failure::refused(reason, hint));
+    }
+    Ok(clients)
+}
+
+/// Makes TLS mandatory, unless that would cut off a node.
+async fn require(global: &Global) -> Result<(), Failure> {
+    let clients = check_nodes_use_tls(global).await?;
+    if !clients.is_empty() && !global.yes {
+        let clients = Vec::from_iter(clients).join(", ");
+        let what = format!(
+            "disconnect clients that connected without TLS within the last hour ({clients})"
+        );
+        ask::ensure_interactive(&what)?;
+        let question = format!("Without TLS within the last hour: {clients}. Refuse them?");
+        ask::confirm(&question, "nothing was changed").await?;
+    }
+    client(global)?.access().require_tls(true).await.map_err(Failure::Write)
+}
+
+/// Creates a CA or certificates, and prints their paths.
+async fn make(global: &Global, args: Tls) -> Result<(), Failure> {
+    let mut output = Output::new(global.output)?;
+    let made = match args {
+        Tls::Init { mut cluster, hosts: shared, directory } => {
+            if !shared.is_empty() {
+                cluster.push((NodeName::Name("shared".to_owned()), shared));
+            }
+            if cluster.is_empty() {
+                let status = client(global)?.cluster().status().await.map_err(Failure::Read)?;
+                // A named node gets a new id when it replaces its disk, so its certificate must not name one.
+                let member = |it: &NodeReport| {
+                    let name = it.name.clone().map(NodeName::Name);
+                    Some((name.or_else(|| NodeId::new(it.id?).map(NodeName::Id))?, hosts(it)))
+                };
+                cluster.extend(status.nodes.iter().filter_map(member));
+            }
+            let mut nodes: BTreeMap<NodeName, Vec<String>> = BTreeMap::new();
+            for (node, hosts) in cluster {
+                nodes.entry(node).or_default().extend(hosts);
+            }
+            let authority = Authority::create(&directory.path).map_err(unusable)?;
+            let mut made = vec![directory.path.join(Authority::CERTIFICATE)];
+            for (node, hosts) in nodes {
+                made.extend(sign_node(&authority, &node, hosts)?);
+            }
+            made
+        }
+        Tls::Node { id, mut addresses, replace, directory } => {
+            let authority = Authority::open(&directory.path).map_err(unusable)?;
+            if !replace {
+                let existing = match &id {
+                    NodeName::Id(id) => authority.hosts_of(&id.to_string()),
+                    NodeName::Name(name) => authority.hosts_of(name),
+                };
+                let hint = "--replace ignores the existing certificate";
+                addresses.extend(existing.map_err(|it| Failure::usage(it.to_string(), hint))?);
+            }
+            sign_node(&authority, &id, addresses)?.into()
+        }
+        Tls::User { name, directory } => {
+            if !is_valid_name(&name) {
+                let hint = format!("1 to {NAME_BYTES_MAX} bytes");
+                return Err(Failure::usage(format!("invalid user name {name:?}"), hint));
+            }
+            let authority = Authority::open(&directory.path).map_err(unusable)?;
+            authority.sign(&Holder::User(name), &[]).map_err(unusable)?.into()
+        }
+        Tls::Require | Tls::Optional => Vec::new(),
+    };
+    for file in made {
+        output.line(&file.display().to_string())?;
+    }
+    output.flush()
+}
+
+fn sign_node(
+    authority: &Authority,
+    node: &NodeName,
+    mut hosts: Vec<String>,
+) -> Result<[PathBuf; 2], Failure> {
+    hosts.sort();
+    hosts.dedup();
+    match node {
+        NodeName::Id(id) => authority.sign(&Holder::Node(*id), &hosts).map_err(unusable),
+        NodeName::Name(name) if hosts.is_empty() => Err(Failure::usage(
+            format!("{name:?} is not a node id, so it needs an address"),
+            "--address HOST",
+        )),
+        NodeName::Name(name) => authority.sign_hosts(name, &hosts).map_err(unusable),
+    }
+}
+
+/// Returns the host names and IP addresses of a node.
+fn hosts(node: &NodeReport) -> Vec<String> {
+    let addresses = [Some(&node.client_addr), node.peer_addr.as_ref()].into_iter().flatten();
+    let addresses = addresses.filter(|it| !it.is_empty() && !it.starts_with(kv_net::UNIX_ADDRESS));
+    addresses.map(|address| host_of(address).to_owned()).collect()
+}
+
+fn unusable(error: TlsError) -> Failure {
+    if let TlsError::File { file, source } = error {
+        return Failure::Io { what: file.display().to_string(), error: source };
+    }
+    Failure::usage(error.to_string(), "another --dir, or `kvctl tls node` to renew")
+}

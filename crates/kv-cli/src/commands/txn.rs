@@ -1,0 +1,422 @@
+//! `txn`: a transaction from a file or standard input, as JSON or as lines.
+
+use std::io::{self, Read as _};
+use std::path::PathBuf;
+
+use kv_client_core::{
+    prefix,
+    transaction::{
+        Committed, Operation, OperationResult, Subject, count, delete, delete_range, each_of,
+        either, get, key, put, range,
+    },
+};
+use kv_types::Compare;
+
+use super::client;
+use crate::args::{Format, Global};
+use crate::failure::Failure;
+use crate::fields::Fields;
+use crate::json::{Object, continuation, item};
+use crate::lines::strip_bom;
+use crate::output::{Output, cell, escape};
+
+/// The maximum input size: the largest transaction in its most verbose encoding.
+const TEXT_BYTES_MAX: u64 = 100 << 20;
+
+const HELP: &str = "see kvctl txn --help";
+
+/// A parsed transaction.
+#[derive(Debug, Default)]
+struct Parsed {
+    when: Vec<Compare>,
+    then: Vec<Operation>,
+    otherwise: Vec<Operation>,
+    in_order: bool,
+}
+
+pub(crate) async fn txn(global: &Global, file: Option<PathBuf>) -> Result<(), Failure> {
+    let mut output = Output::new(global.output)?;
+    let text = read(file)?;
+    let text = strip_bom(&text);
+    let parsed = match text.trim_ascii_start().first() {
+        Some(b'{') => Fields::parse(text).and_then(from_json),
+        _ => from_lines(text),
+    };
+    let Parsed { when, then, otherwise, in_order } =
+        parsed.map_err(|error| Failure::usage(format!("transaction: {error}"), HELP))?;
+    let transaction = client(global)?.txn().when(when).then(then).otherwise(otherwise);
+    let transaction = if in_order { transaction.in_order() } else { transaction };
+    let done = transaction.commit().await.map_err(Failure::Write)?;
+    match output.format() {
+        Format::Json => output.line(&committed(&done).to_line())?,
+        // Only the table format truncates values.
+        Format::Plain | Format::Raw => print(&mut output, &done, escape)?,
+        Format::Table => print(&mut output, &done, cell)?,
+    }
+    output.flush()?;
+    if done.succeeded { Ok(()) } else { Err(Failure::No) }
+}
+
+fn read(file: Option<PathBuf>) -> Result<Vec<u8>, Failure> {
+    let mut text = Vec::new();
+    let read = match &file {
+        Some(path) if path.as_os_str() != "-" => std::fs::File::open(path)
+            .and_then(|file| file.take(TEXT_BYTES_MAX).read_to_end(&mut text)),
+        _ => io::stdin().lock().take(TEXT_BYTES_MAX).read_to_end(&mut text),
+    };
+    let name = file.map_or("standard input".to_owned(), |path| path.display().to_string());
+    read.map(|_bytes| text).map_err(|error| Failure::io(name, error))
+}
+
+fn committed(done: &Committed) -> Object {
+    let results = done.results.iter().map(|result| match result {
+        OperationResult::Written(written) => Object::new()
+            .with("revision", written.revision)
+            .with_object("previous", written.previous.as_ref().map(|it| item(it, false))),
+        OperationResult::Deleted(deleted) => {
+            Object::new().with("revision", deleted.revision).with("deleted", deleted.count)
+        }
+        OperationResult::Found(found) => {
+            Object::new().with_object("found", found.as_ref().map(|it| item(it, false)))
+        }
+        OperationResult::Page(page) => {
+            let items = page.items.iter().map(|it| item(it, false)).collect();
+            let object = Object::new().with_list("items", items);
+            match &page.next {
+                Some(next) => object.with_object("next", Some(continuation(next))),
+                None => object,
+            }
+        }
+        OperationResult::Count(count) => Object::new().with("count", *count),
+        OperationResult::Transaction(nested) => committed(nested),
+    });
+    Object::new()
+        .with("succeeded", done.succeeded)
+        .with("revision", done.revision)
+        .with_list("results", results.collect())
+}
+
+fn print(output: &mut Output, done: &Committed, value: fn(&[u8]) -> String) -> Result<(), Failure> {
+    let happened = if done.succeeded { "then" } else { "else" };
+    output.line(&format!("{happened}\t{}", done.revision))?;
+    for result in &done.results {
+        match result {
+            OperationResult::Written(written) => {
+                output.line(&format!("put\t{}", written.revision))?
+            }
+            OperationResult::Deleted(deleted) => output.line(&format!("del\t{}", deleted.count))?,
+            OperationResult::Found(None) => output.line("get")?,
+            OperationResult::Found(Some(found)) => {
+                output.line(&format!("get\t{}\t{}", escape(&found.key), value(&found.value)))?;
+            }
+            OperationResult::Page(page) => {
+                for item in &page.items {
+                    output.line(&format!(
+                        "range\t{}\t{}",
+                        escape(&item.key),
+                        value(&item.value)
+                    ))?;
+                }
+            }
+            OperationResult::Count(count) => output.line(&format!("count\t{count}"))?,
+            OperationResult::Transaction(nested) => print(output, nested, value)?,
+        }
+    }
+    Ok(())
+}
+
+/// Parses one statement per line: `if KEY absent`, `if KEY = VALUE`, `then put KEY VALUE`, `else get KEY`.
+fn from_lines(text: &[u8]) -> Result<Parsed, String> {
+    let text =
+        std::str::from_utf8(text).map_err(|_error| "invalid UTF-8: use the JSON form instead")?;
+    let mut parsed = Parsed::default();
+    for (number, line) in (1..).zip(text.lines()) {
+        let line = line.trim();
+        if line.is_empty() || line.starts_with('#') {
+            continue;
+        }
+        let taken = match word(line) {
+            ("if", rest) => comparison_line(rest).map(|compare| parsed.when.push(compare)),
+            ("then", rest) => operation_line(rest).map(|it| parsed.then.push(it)),
+            ("else", rest) => operation_line(rest).map(|it| parsed.otherwise.push(it)),
+            ("in", "order") => {
+                parsed.in_order = true;
+                Ok(())
+            }
+            (other, _rest) => Err(format!("expected `if`, `then` or `else`, not {other:?}")),
+        };
+        taken.map_err(|error| format!("line {number}: {error}"))?;
+    }
+    if parsed.when.is_empty() && parsed.then.is_empty() && parsed.otherwise.is_empty() {
+        // The program that feeds the input has probably failed.
+        return Err("empty input".into());
+    }
+    Ok(parsed)
+}
+
+/// Splits off the first word.
+fn word(text: &str) -> (&str, &str) {
+    match text.split_once(char::is_whitespace) {
+        Some((word, rest)) => (word, rest.trim_start()),
+        None => (text, ""),
+    }
+}
+
+/// Splits off a key, which may be quoted as in a shell.
+fn key_word(text: &str) -> Result<(String, &str), String> {
+    let Some(quote) = text.chars().next().filter(|first| ['"', '\''].contains(first)) else {
+        let (word, rest) = word(text);
+        return Ok((word.to_owned(), rest));
+    };
+    let mut is_escaped = false;
+    let closing = text.char_indices().skip(1).find(|(_, character)| {
+        let closes = *character == quote && !is_escaped;
+        // A backslash is literal between single quotes.
+        is_escaped = *character == '\\' && quote == '"' && !is_escaped;
+        closes
+    });
+    let (end, _) = closing.ok_or_else(|| format!("missing closing {quote}"))?;
+    let (quoted, rest) = text.split_at(end + 1);
+    if !rest.is_empty() && !rest.starts_with(char::is_whitespace) {
+        return Err(format!("missing space after {quoted}"));
+    }
+    let words = shlex::split(quoted).unwrap_or_default();
+    Ok((words.concat(), rest.trim_start()))
+}
+
+/// Rejects trailing words, which usually indicate an unquoted key with spaces.
+fn expect_end(rest: &str) -> Result<(), String> {
+    if rest.is_empty() {
+        return Ok(());
+    }
+    Err(format!("unexpected {rest:?}: quote keys that contain spaces, as in \"report 2025\""))
+}
+
+fn number(text: &str) -> Result<u64, String> {
+    text.parse().map_err(|_error| format!("invalid number {text:?}"))
+}
+
+fn comparison_line(line: &str) -> Result<Compare, String> {
+    let (name, rest) = key_word(line)?;
+    let subject = key(name);
+    match word(rest) {
+        ("absent", rest) => expect_end(rest).map(|()| subject.absent()),
+        ("exists", rest) => expect_end(rest).map(|()| subject.exists()),
+        ("=", value) => Ok(subject.value(value)),
+        ("revision", revision) => Ok(subject.revision(number(revision)?)),
+        ("version", version) => Ok(subject.version_is(kv_types::Relation::Equal, number(version)?)),
+        _ => {
+            Err("expected `if KEY absent`, `exists`, `= VALUE`, `revision N` or `version N`".into())
+        }
+    }
+}
+
+fn operation_line(line: &str) -> Result<Operation, String> {
+    let (operation, rest) = word(line);
+    if !["put", "del", "get", "range", "count"].contains(&operation) && !rest.is_empty() {
+        return Err(format!(
+            "unknown operation {operation:?}: expected put, del, get, range or count"
+        ));
+    }
+    let (name, value) = key_word(rest)?;
+    if rest.is_empty() {
+        return Err("missing key".into());
+    }
+    if operation == "put" {
+        // The value is taken verbatim, because it may contain quotes.
+        return Ok(put(name, value));
+    }
+    expect_end(value)?;
+    Ok(match operation {
+        "del" => delete(name),
+        "get" => get(name),
+        "range" => range(prefix(name)),
+        _ => count(prefix(name)),
+    })
+}
+
+fn from_json(mut fields: Fields) -> Result<Parsed, String> {
+    let mut parsed = Parsed::default();
+    for (position, comparison) in (1..).zip(fields.objects("when")?) {
+        let compare = comparison.and_then(json_comparison);
+        parsed.when.push(compare.map_err(|error| format!("comparison {position}: {error}"))?);
+    }
+    parsed.then = json_operations(&mut fields, "then")?;
+    parsed.otherwise = json_operations(&mut fields, "otherwise")?;
+    parsed.in_order = fields.flag("in_order")?;
+    fields.end()?;
+    Ok(parsed)
+}
+
+/// Takes a flag that selects a comparison, and may only be true.
+fn is_named(fields: &mut Fields, name: &str, opposite: &str) -> Result<bool, String> {
+    let is_there = fields.has(name);
+    if is_there && !fields.flag(name)? {
+        return Err(format!("\"{name}\" can only be true; use \"{opposite}\" for the opposite"));
+    }
+    Ok(is_there)
+}
+
+fn json_comparison(mut fields: Fields) -> Result<Compare, String> {
+    let subject: Subject = match fields.range()? {
+        Some(range) => each_of(range),
+        None => key(fields.required("key", Fields::bytes)?),
+    };
+    let compare = if let Some(value) = fields.bytes("value")? {
+        subject.value(value)
+    } else if let Some(revision) = fields.number("mod_revision")? {
+        subject.revision(revision)
+    } else if let Some(revision) = fields.number("create_revision")? {
+        subject.created_is(kv_types::Relation::Equal, revision)
+    } else if let Some(version) = fields.number("version")? {
+        subject.version_is(kv_types::Relation::Equal, version)
+    } else if let Some(lease) = fields.number("lease")? {
+        subject.lease(lease)
+    } else if is_named(&mut fields, "absent", "exists")? {
+        subject.absent()
+    } else if is_named(&mut fields, "exists", "absent")? {
+        subject.exists()
+    } else {
+        return Err(
+            "expected one of absent, exists, value, mod_revision, create_revision, version, lease"
+                .into(),
+        );
+    };
+    fields.end()?;
+    Ok(compare)
+}
+
+fn json_operations(fields: &mut Fields, name: &str) -> Result<Vec<Operation>, String> {
+    let mut operations = Vec::new();
+    for (position, operation) in (1..).zip(fields.objects(name)?) {
+        let operation = operation.and_then(json_operation);
+        operations.push(operation.map_err(|error| format!("\"{name}\" {position}: {error}"))?);
+    }
+    Ok(operations)
+}
+
+fn json_operation(mut fields: Fields) -> Result<Operation, String> {
+    let name = fields
+        .text("op")?
+        .ok_or("missing \"op\": expected put, get, delete, range, count or txn")?;
+    let operation = match &*name {
+        "put" => {
+            let key = fields.required("key", Fields::bytes)?;
+            let value = fields.required("value", Fields::bytes)?;
+            let lease = fields.number("lease")?.unwrap_or(0);
+            let operation = put(key, value).lease_id(lease);
+            if fields.flag("prev")? { operation.previous() } else { operation }
+        }
+        "get" => get(fields.required("key", Fields::bytes)?),
+        "delete" => match fields.range()? {
+            Some(range) => delete_range(range),
+            None => delete(fields.required("key", Fields::bytes)?),
+        },
+        "range" => {
+            let operation = range(fields.range()?.unwrap_or_else(kv_client_core::all));
+            match fields.number("limit")? {
+                Some(limit) => operation.limit(limit),
+                None => operation,
+            }
+        }
+        "count" => count(fields.range()?.unwrap_or_else(kv_client_core::all)),
+        "txn" => {
+            let Parsed { when, then, otherwise, in_order } = from_json(fields)?;
+            if in_order {
+                return Err("\"in_order\" belongs to the outermost transaction".into());
+            }
+            return Ok(either(when, then, otherwise));
+        }
+        other => {
+            return Err(format!(
+                "unknown \"op\" {other:?}: expected put, get, delete, range, count or txn"
+            ));
+        }
+    };
+    fields.end()?;
+    Ok(operation)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn lines(text: &str) -> Result<Parsed, String> {
+        from_lines(text.as_bytes())
+    }
+
+    fn json(text: &str) -> Result<Parsed, String> {
+        Fields::parse(text.as_bytes()).and_then(from_json)
+    }
+
+    #[test]
+    fn lines_and_json_are_equivalent() {
+        let text = "# take the job\nin order\nif jobs/1 absent\nif mode = on and on\nif x revision 7\n\
+                    then put jobs/1 mine, all mine\nthen del old\nelse get jobs/1\n";
+        let (lines, json) = (
+            lines(text).unwrap(),
+            json(
+                r#"{"when":[{"key":"jobs/1","absent":true},{"key":"mode","value":"on and on"},
+                {"key":"x","mod_revision":7}],"then":[{"op":"put","key":"jobs/1","value":"mine, all mine"},
+                {"op":"delete","key":"old"}],"otherwise":[{"op":"get","key":"jobs/1"}],"in_order":true}"#,
+            )
+            .unwrap(),
+        );
+        assert_eq!(lines.when, json.when);
+        assert!(lines.in_order && json.in_order);
+        assert_eq!((lines.then, lines.otherwise), (json.then, json.otherwise));
+    }
+
+    #[test]
+    fn keys_are_unquoted_and_values_verbatim() {
+        let text = r#"if 'report 2025' exists
+            then put "my \"key\"" "a JSON string",  and more
+            then put it's "x
+            then del 'report 2025'
+            then range "report ""#;
+        let expected = [
+            put("my \"key\"", "\"a JSON string\",  and more"),
+            put("it's", "\"x"),
+            delete("report 2025"),
+            range(prefix("report ")),
+        ];
+        let parsed = lines(text).unwrap();
+        assert_eq!(parsed.then, expected);
+        assert_eq!(parsed.when, [key("report 2025").exists()]);
+    }
+
+    #[test]
+    fn errors_include_the_position() {
+        for (text, expected) in [
+            ("then del report 2025", "line 1: unexpected \"2025\""),
+            ("else get a b", "line 1: unexpected \"b\""),
+            ("then count a b", "line 1: unexpected \"b\""),
+            ("if a absent now", "line 1: unexpected \"now\""),
+            ("then del \"report 2025", "line 1: missing closing \""),
+            ("then del 'report'2025", "line 1: missing space after 'report'"),
+            ("if k absent\nthen fly k", "line 2: unknown operation \"fly\""),
+            ("when k absent", "line 1: expected `if`"),
+            ("then put", "line 1: missing key"),
+            ("if k revision x", "line 1: invalid number \"x\""),
+        ] {
+            let error = lines(text).unwrap_err();
+            assert!(error.starts_with(expected), "{error}");
+        }
+        for (text, expected) in [
+            (r#"{"when":[{"key":"k"}]}"#, "comparison 1: expected one of"),
+            (
+                r#"{"then":[{"op":"get","key":"k"},{"op":"put","key":"k"}]}"#,
+                "\"then\" 2: missing \"value\"",
+            ),
+            (
+                r#"{"then":[{"op":"get","key":"k","value":"v"}]}"#,
+                "\"then\" 1: unexpected field \"value\"",
+            ),
+            (r#"{"otherwise":7}"#, "\"otherwise\" must be a list, not a number"),
+            (r#"{"than":[]}"#, "unexpected field \"than\""),
+        ] {
+            let error = json(text).unwrap_err();
+            assert!(error.starts_with(expected), "{error}");
+        }
+    }
+}

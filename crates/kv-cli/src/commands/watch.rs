@@ -1,0 +1,177 @@
+//! `watch`: prints changes as they happen, one per line, or runs a command for each.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt as _;
+use std::pin::pin;
+use std::process::Stdio;
+
+use futures::StreamExt as _;
+use kv_client_core::{WatchEvent, internals::Point, only};
+use kv_types::{Change, KeyValue};
+use tokio::io::AsyncWriteExt as _;
+use tokio::process::Command;
+
+use super::{bytes, client, prefix_range};
+use crate::args::{Format, Global, Watch};
+use crate::failure::Failure;
+use crate::json::{Object, item};
+use crate::output::{Output, escape, narrate, output_closed};
+
+pub(crate) async fn watch(global: &Global, args: Watch) -> Result<(), Failure> {
+    let mut output = Output::new(global.output)?;
+    let range = match args.key {
+        Some(key) => only(bytes(key)),
+        None => prefix_range(args.prefix.as_deref()),
+    };
+    let kv = client(global)?;
+    let mut watch = kv.watch(range);
+    let first = match args.since {
+        None => None,
+        Some(Point::Revision(revision)) => Some(revision),
+        Some(Point::Time(time)) => Some(kv.revision_since(time).await.map_err(Failure::Read)?),
+    };
+    if let Some(revision) = first {
+        watch = watch.from_revision(revision);
+    }
+    if args.initial {
+        watch = watch.with_initial_state();
+    }
+    if args.prev {
+        watch = watch.previous();
+    }
+    let mut events = watch.open();
+    // The first event gives the starting revision. Later progress events are printed only in JSON.
+    let mut started = first.is_some();
+    if let Some(revision) = first {
+        progress(&mut output, revision - 1, false)?;
+        output.flush()?;
+    }
+    let mut closed = pin!(output_closed());
+    loop {
+        let event = tokio::select! {
+            event = events.next() => event,
+            () = &mut closed => return Err(Failure::OutputClosed),
+        };
+        let Some(event) = event else { return Ok(()) };
+        match event.map_err(Failure::Read)? {
+            WatchEvent::State { revision, items } => {
+                for found in items {
+                    emit_change(&mut output, args.exec.as_ref(), &as_change(found), args.prev)
+                        .await?;
+                }
+                progress(&mut output, revision, !started)?;
+            }
+            WatchEvent::Changes { changes, .. } => {
+                for change in changes {
+                    emit_change(&mut output, args.exec.as_ref(), &change, args.prev).await?;
+                }
+            }
+            WatchEvent::Progress { revision } => progress(&mut output, revision, !started)?,
+        }
+        started = true;
+        output.flush()?;
+    }
+}
+
+pub(super) fn as_change(found: KeyValue) -> Change {
+    let (revision, key) = (found.mod_revision, found.key.clone());
+    Change { revision, key, now: Some(found), previous: None }
+}
+
+fn progress(output: &mut Output, revision: u64, is_first: bool) -> Result<(), Failure> {
+    if output.format() == Format::Json {
+        return output
+            .line(&Object::new().with("type", "progress").with("revision", revision).to_line());
+    }
+    if is_first {
+        narrate(&format!("watching for changes after revision {revision}"));
+    }
+    Ok(())
+}
+
+/// Prints a change, or passes it to the `exec` command.
+async fn emit_change(
+    output: &mut Output,
+    exec: Option<&OsString>,
+    change: &Change,
+    previous: bool,
+) -> Result<(), Failure> {
+    if let Some(command) = exec {
+        output.flush()?;
+        return run(command, change).await;
+    }
+    print_change(output, change, previous)
+}
+
+pub(super) fn print_change(
+    output: &mut Output,
+    change: &Change,
+    previous: bool,
+) -> Result<(), Failure> {
+    output.line(&match output.format() {
+        Format::Json => change_object(change, previous).to_line(),
+        Format::Plain | Format::Raw | Format::Table => change_line(change, previous),
+    })
+}
+
+pub(super) const fn kind_of(change: &Change) -> &'static str {
+    if change.now.is_some() { "put" } else { "delete" }
+}
+
+pub(super) fn change_object(change: &Change, previous: bool) -> Object {
+    let object = Object::new().with("type", kind_of(change));
+    let object = match &change.now {
+        Some(now) => object.and(item(now, false)),
+        None => object.with_bytes("key", &change.key).with("mod_revision", change.revision),
+    };
+    let object = object.with("revision", change.revision);
+    if !previous {
+        return object;
+    }
+    object.with_object("previous", change.previous.as_ref().map(|before| item(before, false)))
+}
+
+pub(super) fn change_line(change: &Change, previous: bool) -> String {
+    let before = change.previous.as_ref().filter(|_| previous);
+    let mut line = format!("{}\t{}\t{}", kind_of(change), change.revision, escape(&change.key));
+    // The previous value has a fixed column, even after a delete.
+    if change.now.is_some() || before.is_some() {
+        line.push('\t');
+        line.push_str(&change.now.as_ref().map_or_else(String::new, |now| escape(&now.value)));
+    }
+    if let Some(before) = before {
+        line.push('\t');
+        line.push_str(&escape(&before.value));
+    }
+    line
+}
+
+/// Runs a command with the change in its environment and the value on standard input, and waits for it.
+async fn run(command: &OsString, change: &Change) -> Result<(), Failure> {
+    if change.key.contains(&0) {
+        let (key, revision) = (escape(&change.key), change.revision);
+        narrate(&format!(
+            "--exec skipped for {key} at revision {revision}: environment variables cannot contain zero bytes"
+        ));
+        return Ok(());
+    }
+    let io = |error| Failure::io("--exec", error);
+    let mut child = Command::new("sh")
+        .arg("-c")
+        .arg(command)
+        .env("KV_EVENT", kind_of(change))
+        .env("KV_KEY", OsString::from_vec(change.key.to_vec()))
+        .env("KV_REVISION", change.revision.to_string())
+        .stdin(Stdio::piped())
+        .spawn()
+        .map_err(io)?;
+    if let (Some(mut stdin), Some(now)) = (child.stdin.take(), &change.now) {
+        // The command need not read its input.
+        drop(stdin.write_all(&now.value).await);
+    }
+    let status = child.wait().await.map_err(io)?;
+    if !status.success() {
+        narrate(&format!("--exec ended with {status} at revision {}", change.revision));
+    }
+    Ok(())
+}

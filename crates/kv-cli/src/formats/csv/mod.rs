@@ -1,0 +1,113 @@
+//! Delimited text, as spreadsheets save it.
+//!
+//! The header is the first row that names a key column and a value column, and the delimiter is the one that makes it do so.
+//! A file without a header is rejected unless `--no-header` is given, since its first row could be either data or names.
+
+mod columns;
+mod rows;
+
+use self::columns::Columns;
+use self::rows::{Row, Rows};
+use super::input::Input;
+use super::sink::{Place, Sink, Stop, excerpt};
+use crate::args::CsvOptions;
+
+/// The delimiters that are detected.
+pub(super) const DELIMITERS: [u8; 4] = *b",;\t|";
+
+pub(super) fn read(
+    mut input: Input,
+    options: &CsvOptions,
+    sink: &mut Sink<'_>,
+) -> Result<(), Stop> {
+    let head = input.head()?;
+    let declared = declared_delimiter(head);
+    let candidates = options.delimiter.or(declared).map_or(DELIMITERS.to_vec(), |it| vec![it]);
+    let delimiter = if head.is_empty() {
+        return Ok(());
+    } else if options.no_header {
+        delimiter_of_pairs(head, &candidates)?
+    } else {
+        delimiter_of_header(head, &candidates, options).ok_or_else(|| no_header(head, options))?
+    };
+    let mut columns = options.no_header.then_some(Columns::WITHOUT_HEADER);
+    let mut rows = Rows::new(input.into_reader(), delimiter);
+    while let Some(row) = rows.next()? {
+        if declared.is_some() && row.line == 1 {
+            continue;
+        }
+        if let Some(columns) = &columns {
+            columns.emit(&row, sink)?;
+            continue;
+        }
+        columns = Columns::from_header(&row, options)?;
+        if columns.is_none() {
+            let text = format!("skipped {:?}, which precedes the header", row.excerpt(delimiter));
+            sink.warn(Place::line(row.line), &text)?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether `head` has a header with the default column names.
+pub(super) fn has_header(head: &[u8]) -> bool {
+    declared_delimiter(head).is_some()
+        || delimiter_of_header(head, &DELIMITERS, &CsvOptions::default()).is_some()
+}
+
+/// Returns the delimiter from a first line such as `sep=;`, which Excel understands.
+fn declared_delimiter(head: &[u8]) -> Option<u8> {
+    let line = head.split(|byte| matches!(byte, b'\r' | b'\n')).next()?;
+    let line = line.strip_prefix(b"\"").and_then(|it| it.strip_suffix(b"\"")).unwrap_or(line);
+    let (delimiter, name) = line.split_last()?;
+    name.eq_ignore_ascii_case(b"sep=").then_some(*delimiter)
+}
+
+/// Returns the rows in `head`, of which the last may be cut off.
+fn sample(head: &[u8], delimiter: u8) -> impl Iterator<Item = Row> {
+    let mut rows = Rows::new(head, delimiter);
+    std::iter::from_fn(move || rows.next().ok()?)
+}
+
+/// Returns the delimiter that gives the earliest header.
+fn delimiter_of_header(head: &[u8], candidates: &[u8], options: &CsvOptions) -> Option<u8> {
+    let is_header = |row: &Row| !matches!(Columns::from_header(row, options), Ok(None));
+    let headers = candidates
+        .iter()
+        .filter_map(|delimiter| Some((sample(head, *delimiter).find(is_header)?.line, *delimiter)));
+    headers.min().map(|(_, delimiter)| delimiter)
+}
+
+/// Returns the delimiter that splits the most rows into two cells, not counting empty ones at the end.
+fn delimiter_of_pairs(head: &[u8], candidates: &[u8]) -> Result<u8, Stop> {
+    let is_pair = |row: &Row| {
+        let extra = row.cells.iter().skip(2).any(|cell| !cell.trim_ascii().is_empty());
+        row.cells.len() >= 2 && !extra && row.quoted.is_some()
+    };
+    let mut scores: Vec<(usize, u8)> =
+        candidates.iter().map(|it| (sample(head, *it).filter(is_pair).count(), *it)).collect();
+    scores.sort_unstable();
+    match scores[..] {
+        [(_, only)] => Ok(only),
+        [.., (second, _), (most, delimiter)] if most > second => Ok(delimiter),
+        _ => Err(Stop::file(
+            "cannot tell which delimiter separates the key from the value",
+            "pass --delimiter; without a header, each row must have two cells",
+        )),
+    }
+}
+
+fn no_header(head: &[u8], options: &CsvOptions) -> Stop {
+    let key = options.key_column.as_deref().unwrap_or("key");
+    let value = options.value_column.as_deref().unwrap_or("value");
+    let text = String::from_utf8_lossy(head);
+    let mut lines = text.trim_start().split(['\r', '\n']).filter(|line| !line.is_empty());
+    let first = lines.nth(usize::from(declared_delimiter(head).is_some())).unwrap_or_default();
+    Stop::file(
+        format!(
+            "found no CSV header with the columns {key:?} and {value:?}; the first row is {:?}",
+            excerpt(first)
+        ),
+        "name the columns with --key-column and --value-column, or pass --no-header if the first row is data",
+    )
+}

@@ -1,0 +1,139 @@
+//! Detects a file's format from its first bytes, and failing that from its name.
+
+use std::path::Path;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+
+use super::csv;
+use super::input::{Input, shell_name};
+use super::scanner::Scanner;
+use super::sink::Stop;
+use crate::args::{FileFormat, Reading};
+use crate::fields::Fields;
+
+pub(super) fn format(
+    input: &mut Input,
+    path: &Path,
+    options: &Reading,
+) -> Result<FileFormat, Stop> {
+    if options.csv.is_given() {
+        return Ok(FileFormat::Csv);
+    }
+    let first = input.peek_line()?.to_vec();
+    if is_snapshot(&first) {
+        let name = shell_name(path);
+        let hint = format!(
+            "restore some of its keys: kvctl snapshot restore {name} --prefix P; or all of them, into an empty cluster: \
+             kvctl snapshot restore {name}"
+        );
+        return Err(Stop::file("this is a snapshot", hint));
+    }
+    if first.is_empty() || is_json_entry(&first) {
+        return Ok(FileFormat::Jsonl);
+    }
+    let head = input.head()?.trim_ascii_start();
+    let extension = extension(path);
+    let is_named_csv = ["csv", "tsv"].contains(&extension.as_str());
+    let opens_array = |rest: &[u8]| matches!(rest.trim_ascii_start(), [b'{' | b']', ..]);
+    if head.strip_prefix(b"[").is_some_and(opens_array) {
+        array(head)
+    } else if is_range_response(head) {
+        range_response(head)
+    } else if head.split(|byte| *byte == b'\n').any(is_json_entry) {
+        // `--skip-bad` skips whatever precedes it.
+        Ok(FileFormat::Jsonl)
+    } else if first.starts_with(b"{") {
+        Ok(if first == b"{" { FileFormat::Json } else { FileFormat::Jsonl })
+    } else if csv::has_header(head) || is_named_csv {
+        Ok(FileFormat::Csv)
+    } else if ["env", "yaml", "yml", "toml", "ini", "properties"].contains(&extension.as_str()) {
+        let hint = format!(
+            "convert it to CSV or JSON; or store the whole file as one value: kvctl put KEY --file {}",
+            shell_name(path)
+        );
+        Err(Stop::file(format!(".{extension} files are not supported"), hint))
+    } else if first.iter().any(|byte| csv::DELIMITERS.contains(byte)) && !options.skip_bad {
+        Ok(FileFormat::Csv)
+    } else {
+        Ok(FileFormat::Jsonl)
+    }
+}
+
+/// Returns what follows the last dot in a file's name, in lower case, and ignoring `.zst`.
+fn extension(path: &Path) -> String {
+    let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
+    let name = name.strip_suffix(".zst").unwrap_or(&name);
+    name.rsplit_once('.').map_or("", |(_, extension)| extension).to_owned()
+}
+
+fn is_snapshot(line: &[u8]) -> bool {
+    let format = Fields::parse(line).and_then(|mut fields| fields.text("format"));
+    format.is_ok_and(|format| format.as_deref() == Some("kv-snapshot"))
+}
+
+fn is_json_entry(line: &[u8]) -> bool {
+    Fields::parse(line).is_ok_and(|fields| fields.has("key") || fields.has("key_base64"))
+}
+
+/// Returns whether `head` starts like etcd's response to a range request.
+fn is_range_response(head: &[u8]) -> bool {
+    let mut is_response = false;
+    let mut is_entry = false;
+    // The head may end anywhere, so errors are expected.
+    drop(Scanner::new(head).object(|scanner, name| {
+        match (name, scanner.peek()?) {
+            ("header", Some(b'{')) | ("kvs", Some(b'[')) => is_response = true,
+            ("key" | "key_base64", _) => is_entry = true,
+            _ => {}
+        }
+        scanner.value().map(drop)
+    }));
+    is_response && !is_entry
+}
+
+/// etcd omits empty values, so a listing of keys looks like a dump, and would erase the values in this cluster.
+fn range_response(head: &[u8]) -> Result<FileFormat, Stop> {
+    let head = String::from_utf8_lossy(head);
+    if head.contains("\"key\"") && !head.contains("\"value\"") {
+        return Err(Stop::file(
+            "the first keys have no values, as in the output of `etcdctl get --keys-only`",
+            "export them again without --keys-only; or, if the values are empty, pass --format etcd",
+        ));
+    }
+    Ok(FileFormat::Etcd)
+}
+
+/// Distinguishes Consul's export, whose values are base64, from an array of entries with plain values.
+fn array(head: &[u8]) -> Result<FileFormat, Stop> {
+    let (mut has_flags, mut has_plain, mut has_base64) = (false, false, false);
+    // The head may end anywhere, so errors are expected.
+    drop(Scanner::new(head).array(|scanner| {
+        scanner.object(|scanner, name| {
+            has_flags |= name.eq_ignore_ascii_case("flags");
+            has_plain |= name.ends_with("_base64");
+            let value = scanner.value();
+            if name == "value" {
+                let text = value.as_ref().map(|it| serde_json::from_slice::<String>(it));
+                match text {
+                    Ok(Ok(text)) if text.is_empty() => {}
+                    Ok(Err(_)) if value.as_ref().is_ok_and(|it| it.trim_ascii() == b"null") => {}
+                    Ok(Ok(text)) if STANDARD.decode(&text).is_ok() => has_base64 = true,
+                    Ok(_) => has_plain = true,
+                    Err(_cut_off) => has_base64 = true,
+                }
+            }
+            value.map(drop)
+        })
+    }));
+    if has_flags && !has_plain {
+        Ok(FileFormat::Consul)
+    } else if has_base64 && (has_flags || !has_plain) {
+        Err(Stop::file(
+            "cannot tell whether the values in this JSON array are base64",
+            "pass --format consul to decode them, or --format json to store them as they are",
+        ))
+    } else {
+        Ok(FileFormat::Json)
+    }
+}

@@ -1,0 +1,210 @@
+//! The JSON formats: our own, Consul's and etcd's.
+//!
+//! `consul kv export` prints an array of `{"key":…,"flags":0,"value":BASE64}`, with a namespace and a partition in Consul
+//! Enterprise. Its HTTP API capitalizes the names, adds indexes and sessions, and has null for an empty value.
+//!
+//! `etcdctl get -w json` prints `{"header":…,"kvs":[{"key":BASE64,"value":BASE64,"lease":1,…}],"more":true,"count":2}`, and omits
+//! fields that are empty or zero. etcd's JSON gateway does the same, with numbers as strings.
+
+use std::io::BufRead;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use serde_json::Value;
+
+use super::scanner::Scanner;
+use super::sink::{Entry, Invalid, Place, Sink, Stop};
+use crate::fields::Fields;
+use crate::lines::{Found, LINE_BYTES_MAX, read_line, strip_bom};
+
+/// The fields that the store assigns itself, as `range -o json` and etcd name them.
+pub(super) const REVISION_FIELDS: [&str; 3] = ["create_revision", "mod_revision", "version"];
+/// Their counterparts in Consul.
+const INDEX_FIELDS: [&str; 3] = ["CreateIndex", "ModifyIndex", "LockIndex"];
+
+/// The meaning of an entry's fields.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Dialect {
+    /// As `export` prints them. With `json_values`, a value that is not a string is stored as its JSON text.
+    Own {
+        json_values: bool,
+    },
+    Consul,
+    Etcd,
+}
+
+/// Reads one entry per line.
+pub(super) fn lines(
+    mut reader: impl BufRead,
+    dialect: Dialect,
+    sink: &mut Sink<'_>,
+) -> Result<(), Stop> {
+    let mut line = Vec::new();
+    for place in (1..).map(Place::line) {
+        match read_line(&mut reader, &mut line)? {
+            Found::End => break,
+            Found::TooLong => {
+                sink.entry(place, Err(format!("longer than {LINE_BYTES_MAX} bytes").into()))?;
+            }
+            Found::Line if strip_bom(&line).trim_ascii().is_empty() => {}
+            Found::Line => entry(strip_bom(&line), place, dialect, sink)?,
+        }
+    }
+    Ok(())
+}
+
+/// Reads a sequence of entries and arrays of entries, in any layout.
+pub(super) fn documents(
+    reader: impl BufRead,
+    dialect: Dialect,
+    sink: &mut Sink<'_>,
+) -> Result<(), Stop> {
+    let mut scanner = Scanner::new(reader);
+    while let Some(next) = scanner.peek()? {
+        if next == b'[' {
+            array(&mut scanner, dialect, sink)?;
+        } else {
+            let place = Place::line(scanner.line());
+            entry(&scanner.value()?, place, dialect, sink)?;
+        }
+    }
+    Ok(())
+}
+
+/// Reads a sequence of etcd's range responses.
+pub(super) fn range_responses(reader: impl BufRead, sink: &mut Sink<'_>) -> Result<(), Stop> {
+    const PARTIAL: &str =
+        "etcd had more keys than this response holds; omit --limit to export all of them";
+    let mut scanner = Scanner::new(reader);
+    while scanner.peek()?.is_some() {
+        scanner.object(|scanner, name| {
+            if name == "kvs" {
+                return array(scanner, Dialect::Etcd, sink);
+            }
+            let place = Place::line(scanner.line());
+            match (name, &scanner.value()?[..]) {
+                ("more", b"true") => sink.warn(place, PARTIAL),
+                ("header" | "count" | "more", _) => Ok(()),
+                _ => sink.dropped(place, "field", name),
+            }
+        })?;
+    }
+    Ok(())
+}
+
+fn array(
+    scanner: &mut Scanner<impl BufRead>,
+    dialect: Dialect,
+    sink: &mut Sink<'_>,
+) -> Result<(), Stop> {
+    let mut index = 0;
+    scanner.array(|scanner| {
+        index += 1;
+        scanner.peek()?;
+        let place = Place { line: scanner.line(), entry: Some(index) };
+        entry(&scanner.value()?, place, dialect, sink)
+    })
+}
+
+/// Emits the entry in `text`, after warnings about its other fields.
+fn entry(text: &[u8], place: Place, dialect: Dialect, sink: &mut Sink<'_>) -> Result<(), Stop> {
+    let mut fields = match Fields::parse(text) {
+        Ok(fields) => fields,
+        Err(_) if str::from_utf8(text).is_err() => {
+            return sink.entry(place, Err(Invalid::new("not UTF-8", "save the file as UTF-8")));
+        }
+        Err(reason) if place == Place::line(1) && !text.starts_with(b"{") => {
+            let fix = "convert the file to one of the formats in `kvctl import --help`";
+            return sink.entry(place, Err(Invalid::new(reason, fix)));
+        }
+        Err(reason) => return sink.entry(place, Err(reason.into())),
+    };
+    let entry = match dialect {
+        Dialect::Own { json_values } => own(&mut fields, text, json_values),
+        Dialect::Consul => consul(&mut fields),
+        Dialect::Etcd => etcd(&mut fields),
+    };
+    if entry.is_ok() {
+        for (name, value) in fields.rest() {
+            match (dialect, name) {
+                _ if value.is_null() || REVISION_FIELDS.contains(&name) => {}
+                (Dialect::Consul, _) if INDEX_FIELDS.contains(&name) => {}
+                (Dialect::Consul, "flags" | "Flags") if *value == 0 => {}
+                (Dialect::Consul, "namespace" | "Namespace" | "partition" | "Partition")
+                    if *value == "default" => {}
+                (Dialect::Own { .. }, "flags") if !sink.ignores(name) => sink.warn(
+                    place,
+                    "the field \"flags\" is not imported; if the values are Consul's base64, pass --format consul to \
+                     decode them, or else pass --ignore flags",
+                )?,
+                _ => sink.dropped(place, "field", name)?,
+            }
+        }
+    }
+    sink.entry(place, entry)
+}
+
+fn own(fields: &mut Fields, text: &[u8], json_values: bool) -> Result<Entry, Invalid> {
+    let key = fields.required("key", Fields::bytes)?;
+    let is_json =
+        fields.get("value").is_some_and(|it| !it.is_string()) && !fields.has("value_base64");
+    let value = if is_json && json_values {
+        fields.value("value");
+        value_text(text).into()
+    } else {
+        fields.required("value", Fields::bytes).map_err(|reason| {
+            if is_json {
+                Invalid::new(reason, "pass --json-values to store such values as JSON text")
+            } else {
+                reason.into()
+            }
+        })?
+    };
+    // A lease of another type is left for the warning, since earlier releases imported such lines.
+    let leased =
+        fields.get("lease").is_some_and(Value::is_u64) && fields.number("lease")? > Some(0);
+    Ok(Entry { key, value, leased })
+}
+
+/// Returns the field "value" of a valid object as it is written, with the digits of numbers and the order of fields.
+fn value_text(object: &[u8]) -> Vec<u8> {
+    let mut text = Vec::new();
+    // This cannot fail, since the object has been parsed.
+    drop(Scanner::new(object).object(|scanner, name| {
+        let value = scanner.value()?;
+        if name == "value" {
+            text = value;
+        }
+        Ok(())
+    }));
+    text
+}
+
+fn consul(fields: &mut Fields) -> Result<Entry, Invalid> {
+    let [key, value] = if fields.has("Key") { ["Key", "Value"] } else { ["key", "value"] };
+    let key = fields.required(key, Fields::text)?.into();
+    let value = if fields.null(value) {
+        Bytes::new()
+    } else {
+        decode(value, &fields.required(value, Fields::text)?)?
+    };
+    let leased = fields.text("Session")?.is_some_and(|session| !session.is_empty());
+    Ok(Entry { key, value, leased })
+}
+
+fn etcd(fields: &mut Fields) -> Result<Entry, Invalid> {
+    let key = decode("key", &fields.required("key", Fields::text)?)?;
+    let value = decode("value", &fields.text("value")?.unwrap_or_default())?;
+    let leased = fields.value("lease").is_some_and(|id| !id.is_null() && id != 0 && id != "0");
+    Ok(Entry { key, value, leased })
+}
+
+fn decode(name: &str, text: &str) -> Result<Bytes, Invalid> {
+    STANDARD.decode(text).map(Bytes::from).map_err(|error| {
+        Invalid::new(
+            format!("\"{name}\" is not base64: {error}"),
+            "correct the entry, pass --format json if the file has plain text",
+        )
+    })
+}

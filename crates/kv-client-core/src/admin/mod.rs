@@ -1,0 +1,9 @@
+//! Status, membership, upgrades and access control.
+
+pub(crate) mod access;
+pub(crate) mod cluster;
+pub(crate) mod health;
+pub(crate) mod join;
+pub(crate) mod members;
+pub(crate) mod survey;
+pub(crate) mod upgrade;

@@ -1,0 +1,139 @@
+//! Collects the status of every member: directly if possible, and otherwise through the nodes that respond.
+//!
+//! A member that this client cannot reach need not be down: there may be a load balancer, NAT or a firewall in between.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use kv_types::{
+    AdminRequest, AdminResponse, Inspection, NodeStatus, Request, Response, Since as _,
+    health::is_redacted,
+};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use crate::net::endpoints::{Directory, Endpoint};
+use crate::net::job::{Job, Lane, NodeInfo, StatusJob};
+
+pub(crate) const TIMED_OUT: &str = "no answer in time";
+/// The head start of direct requests. It is short, so that all reports describe about the same moment.
+const RELAY_DELAY: Duration = Duration::from_millis(100);
+
+/// The responses of the nodes.
+#[derive(Debug, Default)]
+pub(crate) struct Survey {
+    /// The address and the response of each endpoint, in order.
+    pub(crate) direct: Vec<(String, Result<NodeInfo, String>)>,
+    pub(crate) relayed: Vec<Relayed>,
+}
+
+/// The findings of node `via` about `node`.
+#[derive(Debug)]
+pub(crate) struct Relayed {
+    pub(crate) node: u64,
+    pub(crate) via: u64,
+    /// `None` if `via` has a connection to `node`, but is too old to inspect it.
+    pub(crate) inspection: Option<Inspection>,
+}
+
+impl Survey {
+    /// Queries all endpoints, including those that are discovered on the way.
+    pub(crate) async fn run(directory: &Directory, deadline: Instant) -> Self {
+        let mut survey = Self::default();
+        let (mut direct, mut relays) = (FuturesUnordered::new(), FuturesUnordered::new());
+        let mut requested = BTreeSet::new();
+        let relay_at = Instant::now() + RELAY_DELAY;
+        loop {
+            let endpoints = directory.endpoints();
+            for (at, endpoint) in endpoints.iter().cloned().enumerate().skip(survey.direct.len()) {
+                survey.direct.push((endpoint.address.clone(), Err(TIMED_OUT.to_owned())));
+                direct.push(async move { (at, fetch_status(&endpoint, deadline).await) });
+            }
+            let missing = survey.missing();
+            let is_relaying = direct.is_empty() || Instant::now() >= relay_at;
+            for (endpoint, (_address, response)) in endpoints.iter().zip(&survey.direct) {
+                let Ok(NodeInfo { status, .. }) = response else { continue };
+                for &node in &missing {
+                    if is_relaying && requested.insert((status.id, node)) {
+                        relays.push(relay(Arc::clone(endpoint), status.clone(), node, deadline));
+                    }
+                }
+            }
+            if direct.is_empty() && (relays.is_empty() || missing.is_empty()) {
+                return survey;
+            }
+            tokio::select! {
+                Some((at, response)) = direct.next() => survey.direct[at].1 = response,
+                Some(relayed) = relays.next() => survey.relayed.extend(relayed),
+                () = sleep_until(relay_at), if !is_relaying => {}
+            }
+        }
+    }
+
+    /// Returns all statuses, direct or relayed.
+    pub(crate) fn statuses(&self) -> impl Iterator<Item = &NodeStatus> {
+        let direct = self.direct.iter().filter_map(|(_, info)| Some(&info.as_ref().ok()?.status));
+        direct.chain(self.relayed.iter().filter_map(|relayed| match &relayed.inspection {
+            Some(Inspection::Report(report)) => Some(&report.status),
+            Some(_) | None => None,
+        }))
+    }
+
+    /// Returns whether any node has failed to reach `node`. An idle connection to a frozen node looks intact.
+    pub(crate) fn is_connection_disputed(&self, node: u64) -> bool {
+        let mut peers = self.statuses().flat_map(|status| &status.peers);
+        let mut relayed = self.relayed.iter().filter(|relayed| relayed.node == node);
+        peers.any(|peer| peer.id == node && !peer.connected)
+            || relayed.any(|it| matches!(it.inspection, Some(Inspection::Unreachable(_))))
+    }
+
+    /// Returns the members without a status. A redacted one does not count if a node can relay the full status: over an
+    /// admin socket, this client is privileged at that node only.
+    fn missing(&self) -> BTreeSet<u64> {
+        let members = self.statuses().flat_map(|status| &status.members).map(|member| member.id);
+        let mut direct = self.direct.iter().flat_map(|(_, response)| response);
+        let is_privileged = direct.any(|info| !is_redacted(&info.status));
+        let known = || self.statuses().filter(|status| !is_privileged || !is_redacted(status));
+        members.filter(|id| known().all(|status| status.id != *id)).collect()
+    }
+}
+
+/// Requests the status of the node at `endpoint`.
+pub(crate) async fn fetch_status(
+    endpoint: &Endpoint,
+    deadline: Instant,
+) -> Result<NodeInfo, String> {
+    let (reply, response) = oneshot::channel();
+    let link = endpoint.link();
+    if !link.request_status(StatusJob { reply: Some(reply) }) {
+        return Err("too many status requests are waiting".to_owned());
+    }
+    match timeout_at(deadline, response).await {
+        Ok(Ok(info)) => Ok(info),
+        Ok(Err(_dropped)) => Err(link.failure()),
+        Err(_elapsed) => Err(TIMED_OUT.to_owned()),
+    }
+}
+
+/// Inspects `node` through `endpoint`, whose own status is `via`.
+async fn relay(
+    endpoint: Arc<Endpoint>,
+    via: NodeStatus,
+    node: u64,
+    deadline: Instant,
+) -> Option<Relayed> {
+    let (link, request) = (endpoint.link(), Request::Admin(AdminRequest::Inspect { node }));
+    if link.is_older_than(request.since()) {
+        let is_connected = via.peers.iter().any(|peer| peer.id == node && peer.connected);
+        return is_connected.then_some(Relayed { node, via: via.id, inspection: None });
+    }
+    let (reply, response) = oneshot::channel();
+    let job = Job { request, deadline, attempt: None, alone: true, ticket: Arc::default(), reply };
+    // In this lane it does not queue behind writes, which may be stalled.
+    timeout_at(deadline, link.submit(Lane::Watch, job)).await.ok()?;
+    let response = timeout_at(deadline, response).await.ok()?.ok()?;
+    let Ok(Response::Admin(AdminResponse::Inspected(inspection))) = response else { return None };
+    Some(Relayed { node, via: via.id, inspection: Some(inspection) })
+}

@@ -1,0 +1,502 @@
+//! The client: the entry point to everything else.
+//!
+//! It has no task of its own: each connection has one (`connection`), and a call runs in the future of its caller (`retry`).
+//! Connections are closed when the last clone is dropped. Every request passes through `write_fenced`, `read`, `changes` or
+//! `administer`, which apply the client's `scope`.
+
+#![expect(clippy::wildcard_enum_match_arm, reason = "any other response is a bug in the node")]
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kv_types::{AdminRequest, KeyRange, Request, Response, WatchRequest, WriteOperation};
+
+use crate::admin::cluster::Cluster;
+use crate::builder::ClientBuilder;
+use crate::coordination::fence::Fence;
+use crate::coordination::lease::LeaseKeeper;
+use crate::error::{Effect, Error, ErrorKind, Result};
+use crate::kv::consistency::{Consistency, SeenRevision};
+use crate::kv::keys::{IntoBytes, between};
+use crate::kv::operation::{ConditionalPut, Count, DeleteTarget, Get, Put, Range, mismatch};
+use crate::kv::scope::Scope;
+use crate::kv::transaction::Txn;
+use crate::kv::watch::{is_transient, retry_transient};
+use crate::kv::watch_dedup::WatchDedup;
+use crate::net::endpoints::Directory;
+use crate::net::retry::{self, Deadline};
+use crate::net::session::Sessions;
+
+/// A client of the store. Clones are cheap, and share its connections; every method takes `&self`.
+///
+/// Concurrent calls, from any number of tasks, are sent in batches. A write is applied exactly once, even if requests
+/// or responses are lost: the client retries it with the same tag until the store confirms the outcome, or the deadline
+/// passes.
+///
+/// ```
+/// # kv_server::testing::run(async |kv| {
+/// let same = kv.clone(); // The same connections, the same session.
+/// kv.put("key-01", "content 01").await?;
+/// assert!(same.get("key-01").await?.is_some_and(|found| found.value == "content 01"));
+///
+/// // Concurrent calls are sent in batches.
+/// let writes = (0..100).map(|number| kv.put(format!("item/{number}"), "new").into_future());
+/// futures::future::try_join_all(writes).await?;
+/// # Ok(()) });
+/// ```
+#[derive(Clone, Debug)]
+pub struct Client {
+    inner: Arc<Inner>,
+    scope: Scope,
+}
+
+#[derive(Debug)]
+struct Inner {
+    directory: Arc<Directory>,
+    sessions: Arc<Sessions>,
+    seen: SeenRevision,
+    leases: Arc<LeaseKeeper>,
+    watch_dedup: Arc<WatchDedup>,
+    settings: Settings,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Settings {
+    pub(crate) timeout: Duration,
+    pub(crate) attempt_timeout: Option<Duration>,
+    pub(crate) consistency: Consistency,
+}
+
+impl Inner {
+    fn deadline(&self, timeout: Option<Duration>) -> Deadline {
+        Deadline::after(timeout.unwrap_or(self.settings.timeout), self.settings.attempt_timeout)
+    }
+}
+
+impl Client {
+    /// Creates a client with default settings, and waits until one of the endpoints responds. Endpoints are client
+    /// addresses of nodes, `host:port`; a string may contain several, separated by commas.
+    ///
+    /// ```
+    /// # kv_server::testing::run_on(3, async |cluster| {
+    /// # use kv_client::Client;
+    /// # let endpoints = cluster.endpoints();
+    /// // Such as ["10.0.0.1:3331", "10.0.0.2:3331", "10.0.0.3:3331"].
+    /// let kv = Client::connect(endpoints).await?;
+    /// kv.put("key-01", "content 01").await?;
+    /// # Ok(()) });
+    /// ```
+    ///
+    /// # Errors
+    /// The same as [`ClientBuilder::connect`].
+    pub async fn connect<I>(endpoints: I) -> Result<Self>
+    where
+        I: IntoIterator,
+        I::Item: Into<String>,
+    {
+        Self::builder().endpoints(endpoints).connect().await
+    }
+
+    /// Returns a builder to configure a client. [Example](ClientBuilder)
+    pub fn builder() -> ClientBuilder {
+        ClientBuilder::new()
+    }
+
+    pub(crate) fn new(directory: Arc<Directory>, settings: Settings) -> Self {
+        let sessions = Sessions::new();
+        Self {
+            inner: Arc::new(Inner {
+                directory,
+                sessions,
+                seen: SeenRevision::default(),
+                leases: Arc::default(),
+                watch_dedup: Arc::default(),
+                settings,
+            }),
+            scope: Scope::default(),
+        }
+    }
+
+    /// Returns a client that is confined to the keys under `prefix`. It adds the prefix to every key that it sends, and removes
+    /// it from every key that it returns. It shares this client's connections and credentials, and can be scoped further.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// use kv_client::all;
+    ///
+    /// kv.put("blog/mode", "draft").await?;
+    /// let shop = kv.scoped("shop/");
+    /// shop.put("mode", "open").await?;
+    /// assert!(kv.exists("shop/mode").await?);
+    /// assert_eq!(shop.range(all()).await?.items[0].key, "mode");
+    /// assert_eq!(shop.delete(all()).await?.count, 1, "the blog is not affected");
+    /// assert_eq!(shop.scoped("eu/").scope(), "shop/eu/");
+    /// # Ok(()) });
+    /// ```
+    ///
+    /// * End the prefix with a separator: the scope `shop` also contains the keys of `shop2/`.
+    /// * Locks and elections are per scope. Their keys are under the prefix, so permissions on the prefix suffice.
+    /// * Revisions, lease ids and [`cluster`](Self::cluster) are shared by all scopes. Error messages show full keys, and the
+    ///   limit on the length of a key includes the prefix.
+    /// * Calls that could affect other keys fail with [`BadInput`](ErrorKind::BadInput): [`compact`](Self::compact),
+    ///   [`raise_revision`](Self::raise_revision), [`record_backup`](Self::record_backup), changes to
+    ///   [users and roles](Self::access), and [`revoke_lease`](Self::revoke_lease).
+    ///   [`Lease::revoke`](crate::Lease::revoke) works.
+    ///
+    /// The client enforces the scope. To have the cluster enforce it too, restrict the user's [permissions](crate::Access).
+    #[must_use]
+    #[doc(alias("namespace", "with_prefix"))]
+    pub fn scoped(&self, prefix: impl IntoBytes) -> Self {
+        Self { inner: Arc::clone(&self.inner), scope: self.scope.nested(&prefix.into_bytes()) }
+    }
+
+    /// Returns the full prefix that this client is confined to; empty if it is not scoped. [Example](Self::scoped)
+    #[must_use]
+    pub const fn scope(&self) -> &Bytes {
+        self.scope.prefix()
+    }
+
+    pub(crate) fn unscoped(&self) -> Self {
+        Self { inner: Arc::clone(&self.inner), scope: Scope::default() }
+    }
+
+    /// Returns a key with the prefix of the scope.
+    pub(crate) fn full_key(&self, key: &[u8]) -> Bytes {
+        self.scope.full_key(key)
+    }
+
+    /// Stores `value` under `key`. Keys are 1 to 4,096 bytes long; values are limited by the nodes, by default to 1 MiB.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// let written = kv.put("city/NL/Delft", "103163").await?;
+    /// println!("written at revision {}", written.revision);
+    /// # Ok(()) });
+    /// ```
+    #[doc(alias = "set")]
+    pub fn put(&self, key: impl IntoBytes, value: impl IntoBytes) -> Put {
+        Put::new(self.clone(), key.into_bytes(), value.into_bytes())
+    }
+
+    /// Attaches a key to a lease by its id, without changing the value; 0 detaches the key. This is a write with its own
+    /// revision, and is refused if the key does not exist. It requires [level](crate::ClusterStatus::level) 2.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// # kv.cluster().finish_upgrade().await?;
+    /// use std::time::Duration;
+    ///
+    /// kv.put("session/7", "signed in").await?;
+    /// let hour = kv.lease(Duration::from_secs(3600)).await?;
+    /// assert!(kv.attach("session/7", hour.id()).await?.is_applied());
+    /// let session = kv.get("session/7").await?.ok_or("it exists")?;
+    /// assert_eq!((session.lease, &*session.value), (hour.id(), &b"signed in"[..]));
+    ///
+    /// assert!(!kv.attach("session/8", hour.id()).await?.is_applied(), "there is no such key");
+    /// # Ok(()) });
+    /// ```
+    pub fn attach(&self, key: impl IntoBytes, lease: u64) -> ConditionalPut {
+        Put::attach(self.clone(), key.into_bytes(), lease)
+    }
+
+    /// Reads a key.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// kv.put("city/NL/Delft", "103163").await?;
+    /// match kv.get("city/NL/Delft").await? {
+    ///     Some(found) => assert_eq!(found.value, "103163"),
+    ///     None => println!("there is no such key"),
+    /// }
+    /// # Ok(()) });
+    /// ```
+    pub fn get(&self, key: impl IntoBytes) -> Get {
+        Get::new(self.clone(), key.into_bytes())
+    }
+
+    /// Deletes a key, or all keys of a range such as [`prefix("tmp/")`](crate::prefix).
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// use kv_client::prefix;
+    ///
+    /// kv.put("tmp/1", "").await?;
+    /// kv.put("tmp/2", "").await?;
+    /// kv.put("tmp/3", "").await?;
+    /// assert_eq!(kv.delete("tmp/1").await?.count, 1);
+    /// assert_eq!(kv.delete(prefix("tmp/")).await?.count, 2);
+    /// # Ok(()) });
+    /// ```
+    #[doc(alias("del", "remove"))]
+    pub fn delete<T: DeleteTarget>(&self, target: T) -> T::Operation {
+        target.delete_with(self.clone())
+    }
+
+    /// Reads a range of keys with their values, sorted by the bytes of the keys.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// use kv_client::prefix;
+    ///
+    /// kv.put("city/NL/Delft", "103163").await?;
+    /// kv.put("city/NL/Gouda", "74099").await?;
+    /// let page = kv.range(prefix("city/NL/")).await?;
+    /// assert_eq!(page.items[1].key, "city/NL/Gouda");
+    /// # Ok(()) });
+    /// ```
+    #[doc(alias("scan", "list"))]
+    pub fn range(&self, range: KeyRange) -> Range {
+        Range::new(self.clone(), range)
+    }
+
+    /// Counts the keys of a range.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// use kv_client::prefix;
+    ///
+    /// kv.put("job/1", "new").await?;
+    /// assert_eq!(kv.count(prefix("job/")).await?.count, 1);
+    /// # Ok(()) });
+    /// ```
+    pub fn count(&self, range: KeyRange) -> Count {
+        Count::new(self.clone(), range)
+    }
+
+    /// Returns the current revision of the store, which includes every write acknowledged before this call.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// let before = kv.revision().await?;
+    /// let written = kv.put("key-01", "content 01").await?;
+    /// assert_eq!(written.revision, before + 1);
+    /// # Ok(()) });
+    /// ```
+    ///
+    /// # Errors
+    /// Any read error.
+    #[doc(alias = "ping")]
+    pub async fn revision(&self) -> Result<u64> {
+        // This range is always empty.
+        Ok(self.count(between("", "\0")).consistency(Consistency::Linearizable).await?.revision)
+    }
+
+    /// Starts a transaction: conditions, and two lists of operations. See [`transaction`](crate::kv::transaction).
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// use kv_client::transaction::{key, put};
+    ///
+    /// let done = kv.txn().when([key("job/1").absent()]).then([put("job/1", "mine")]).commit().await?;
+    /// assert!(done.succeeded);
+    /// # Ok(()) });
+    /// ```
+    #[doc(alias("multi", "atomic"))]
+    pub fn txn(&self) -> Txn {
+        Txn::new(self.clone())
+    }
+
+    /// Discards history older than a revision. Returns the oldest revision that can still be read.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// use kv_client::ErrorKind;
+    ///
+    /// let old = kv.put("mode", "on").await?;
+    /// let new = kv.put("mode", "off").await?;
+    /// assert_eq!(kv.compact(new.revision).await?, new.revision);
+    /// let error = kv.get("mode").at(old.revision).await.expect_err("it was compacted");
+    /// assert_eq!(error.kind(), ErrorKind::Compacted);
+    /// assert_eq!(error.oldest_revision(), Some(new.revision));
+    /// # Ok(()) });
+    /// ```
+    ///
+    /// # Errors
+    /// [`FutureRevision`](crate::ErrorKind::FutureRevision); or any write error.
+    pub async fn compact(&self, revision: u64) -> Result<u64> {
+        match self.write(WriteOperation::Compact { revision }, None).await? {
+            Response::Compacted { oldest } => Ok(oldest),
+            other => Err(mismatch("a compaction", &other, Effect::Unknown)),
+        }
+    }
+
+    /// Raises the revision of an empty store and discards its history, so that the data of another store can be
+    /// restored into it: revisions of the other store are then reported as compacted. Returns the revision.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// use kv_client::ErrorKind;
+    ///
+    /// let last = 812; // The highest revision that the other store may have used.
+    /// kv.raise_revision(last + 1).await?;
+    /// kv.put("mode", "on").await?;
+    /// let error = kv.get("mode").at(last).await.expect_err("it was another store's");
+    /// assert_eq!(error.kind(), ErrorKind::Compacted);
+    /// # Ok(()) });
+    /// ```
+    ///
+    /// # Errors
+    /// [`Refused`](crate::ErrorKind::Refused) if the store has keys, or is already at this revision or a later one;
+    /// [`BadInput`](crate::ErrorKind::BadInput) if the revision is too high; or any write error.
+    pub async fn raise_revision(&self, revision: u64) -> Result<u64> {
+        match self.write(WriteOperation::RaiseRevision { revision }, None).await? {
+            Response::Written { revision, .. } => Ok(revision),
+            Response::Refused { revision: current, .. } => Err(Error::new(
+                ErrorKind::Refused,
+                Effect::None,
+                format!(
+                    "cannot raise the revision to {revision}: the store has keys, or is already at revision {current}"
+                ),
+                "restore into an empty store",
+            )),
+            other => Err(mismatch("a higher revision", &other, Effect::Unknown)),
+        }
+    }
+
+    /// Returns a handle to the cluster's members, leader and status.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// let status = kv.cluster().status().await?;
+    /// println!("node {:?} leads in term {}", status.leader, status.term);
+    /// # Ok(()) });
+    /// ```
+    #[must_use]
+    pub fn cluster(&self) -> Cluster {
+        Cluster::new(self.clone())
+    }
+
+    #[doc(hidden)]
+    pub async fn write(
+        &self,
+        operation: WriteOperation,
+        timeout: Option<Duration>,
+    ) -> Result<Response> {
+        self.write_fenced(operation, None, timeout).await
+    }
+
+    /// Makes a write. With a fence, it must be a transaction.
+    pub(crate) async fn write_fenced(
+        &self,
+        operation: WriteOperation,
+        fence: Option<&Fence>,
+        timeout: Option<Duration>,
+    ) -> Result<Response> {
+        let inner = &*self.inner;
+        let deadline = inner.deadline(timeout);
+        let operation = match fence {
+            Some(fence) => fence.wrap(self.scope.apply(operation)?)?,
+            None => self.scope.apply(operation)?,
+        };
+        let response = retry::write(&inner.directory, &inner.sessions, operation, deadline).await?;
+        inner.seen.observe(revision_of(&response), inner.directory.cluster_number());
+        let response = self.scope.strip(response, Effect::Unknown)?;
+        match fence {
+            Some(fence) => fence.inner_response(response),
+            None => Ok(response),
+        }
+    }
+
+    pub(crate) async fn read(
+        &self,
+        request: Request,
+        timeout: Option<Duration>,
+    ) -> Result<Response> {
+        let inner = &*self.inner;
+        let deadline = inner.deadline(timeout);
+        let request = self.scope.apply(request)?;
+        let response = retry::read(&inner.directory, request, deadline).await?;
+        inner.seen.observe(revision_of(&response), inner.directory.cluster_number());
+        self.scope.strip(response, Effect::None)
+    }
+
+    /// Long-polls: a node waits up to `quiet` for changes before it responds. The request is retried, on any node,
+    /// until there is a response or a permanent error.
+    async fn wait_for(&self, request: Request, quiet: Duration) -> Result<Response> {
+        let attempt_timeout = quiet + self.inner.settings.timeout;
+        loop {
+            let deadline = Deadline::after(2 * attempt_timeout, Some(attempt_timeout));
+            match retry::read(&self.inner.directory, request.clone(), deadline).await {
+                Err(error) if is_transient(&error) => {}
+                result => return result,
+            }
+        }
+    }
+
+    /// Long-polls for changes, as [`wait_for`](Self::wait_for) does. Identical concurrent requests share one response.
+    #[doc(hidden)]
+    pub async fn changes(&self, watch: WatchRequest, quiet: Duration) -> Result<Response> {
+        let watch = self.scope.apply(watch)?;
+        let result = self.inner.watch_dedup.get_or_send(watch.clone(), || {
+            let client = self.clone();
+            Box::pin(async move { client.wait_for(Request::Watch(watch), quiet).await })
+        });
+        self.scope.strip(result.await?, Effect::None)
+    }
+
+    /// Returns the revision of the store, retrying until there is a leader.
+    pub(crate) async fn revision_with_retry(&self) -> Result<u64> {
+        retry_transient(|| self.revision()).await
+    }
+
+    pub(crate) fn lease_keeper(&self) -> Arc<LeaseKeeper> {
+        Arc::clone(&self.inner.leases)
+    }
+
+    /// Sends an admin request.
+    #[doc(hidden)]
+    pub async fn administer(&self, request: AdminRequest) -> Result<Response> {
+        let inner = &*self.inner;
+        let request = self.scope.apply(request)?;
+        let response = retry::administer(&inner.directory, request, inner.deadline(None)).await?;
+        self.scope.strip(response, Effect::None)
+    }
+
+    /// Waits until an endpoint responds, or fails after the timeout.
+    pub(crate) async fn wait_for_any_endpoint(&self) -> Result<()> {
+        self.cluster().wait_for_any(self.inner.settings.timeout).await
+    }
+
+    #[doc(hidden)]
+    pub fn directory(&self) -> &Directory {
+        &self.inner.directory
+    }
+
+    pub(crate) fn has_one_endpoint(&self) -> bool {
+        self.inner.directory.len() == 1
+    }
+
+    pub(crate) fn default_timeout(&self) -> Duration {
+        self.inner.settings.timeout
+    }
+
+    pub(crate) fn default_consistency(&self) -> Consistency {
+        self.inner.settings.consistency
+    }
+
+    /// Converts a read's consistency, or the default, to its wire form.
+    pub(crate) fn resolve(&self, consistency: Option<Consistency>) -> kv_types::Consistency {
+        let inner = &*self.inner;
+        let consistency = consistency.unwrap_or(inner.settings.consistency);
+        inner.seen.resolve(consistency, inner.directory.cluster_number())
+    }
+}
+
+/// Returns the revision in a response, or 0 if it has none.
+fn revision_of(response: &Response) -> u64 {
+    match response {
+        Response::Session { .. }
+        | Response::Admin(_)
+        | Response::Lease { .. }
+        | Response::Compacted { .. } => 0,
+        Response::Written { revision, .. }
+        | Response::Deleted { revision, .. }
+        | Response::Refused { revision, .. }
+        | Response::Value { revision, .. }
+        | Response::Page { revision, .. }
+        | Response::Count { revision, .. }
+        | Response::Transaction { revision, .. }
+        | Response::Changes { revision, .. } => *revision,
+    }
+}

@@ -1,0 +1,511 @@
+//! Locks with fencing tokens.
+//!
+//! Every client that wants a lock joins its queue with a key of its own, attached to a lease. The client with the oldest key
+//! holds the lock, and the create revision of that key is the fencing token. Each waits only for its predecessor, so that a
+//! release wakes a single client. A holder whose lease expires loses the lock, and all writes [fenced](crate::Put::fenced_by)
+//! by it are refused from then on, however late they arrive.
+//!
+//! Invariant: a client that stops waiting leaves the queue at once. Otherwise its successors would have to wait for its
+//! lease to expire.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::future::{pending, ready};
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join;
+use futures::{Stream, StreamExt as _, TryStreamExt as _};
+use kv_types::{Compare, KeyValue, Relation};
+use tokio::runtime::Handle;
+
+use crate::client::Client;
+use crate::coordination::fence::Fence;
+use crate::coordination::lease::Lease;
+use crate::coordination::lock_kind::{Kind, Queue, conflict};
+use crate::error::{Effect, Error, ErrorKind, Result};
+use crate::kv::keys::{IntoBytes, check_key, prefix};
+use crate::kv::transaction::{OperationResult, get, key, put};
+use crate::kv::watch::{WatchEvent, retry_transient};
+
+/// The default time that a lock stays held after its holder disappears.
+const TTL: Duration = Duration::from_secs(10);
+
+/// A lock that may be acquired. Created by [`Client::lock`].
+///
+/// ```
+/// # kv_server::testing::run(async |kv| {
+/// use std::time::Duration;
+///
+/// let guard = kv.lock("nightly").ttl(Duration::from_secs(3)).acquire().await?;
+/// println!("holding {:?} with fencing token {}", guard.name(), guard.fence());
+/// assert!(kv.lock("nightly").try_acquire().await?.is_none());
+///
+/// // The store applies this write only if the lock is still held.
+/// kv.put("report", "done").fenced_by(&guard).await?;
+/// guard.release().await?;
+/// # Ok(()) });
+/// ```
+#[must_use = "nothing is locked until it is acquired"]
+#[derive(Clone, Debug)]
+pub struct Lock {
+    client: Client,
+    name: Bytes,
+    kind: Kind,
+    ttl: Duration,
+    value: Bytes,
+    /// Reports that the name is in use by the other kind of lock.
+    #[doc(hidden)]
+    pub warn: fn(&str),
+}
+
+/// The holder of a lock. Created by [`Lock::holder`]. [Example](Lock::value)
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Holder {
+    /// The value that the holder set with [`Lock::value`].
+    pub value: Bytes,
+    /// The holder's fencing token.
+    pub fence: u64,
+}
+
+impl Client {
+    /// Returns a handle to the lock with this name. It does not exclude etcd's clients, which take the
+    /// [`etcd_lock`](Self::etcd_lock). Acquiring either kind logs a warning if the name is in use by the other. [Example](Lock)
+    pub fn lock(&self, name: impl IntoBytes) -> Lock {
+        Lock {
+            client: self.clone(),
+            name: name.into_bytes(),
+            kind: Kind::Native,
+            ttl: TTL,
+            value: Bytes::new(),
+            warn: |warning| tracing::warn!(target: "kv_client::lock", "{warning}"),
+        }
+    }
+
+    /// Returns a handle to the lock that `etcdctl lock` and etcd's client libraries take under this name. With a
+    /// [`value`](Lock::value), it takes part in their election of that name.
+    ///
+    /// As in etcd, every key that starts with the name and a slash counts as a holder or waiter, so store nothing else there.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// let guard = kv.etcd_lock("nightly").acquire().await?;
+    /// // `etcdctl lock nightly` waits now.
+    /// kv.put("report", "done").fenced_by(&guard).await?;
+    /// guard.release().await?;
+    /// # Ok(()) });
+    /// ```
+    pub fn etcd_lock(&self, name: impl IntoBytes) -> Lock {
+        Lock { kind: Kind::Etcd, ..self.lock(name) }
+    }
+}
+
+impl Lock {
+    /// Sets how long the lock stays held after its holder disappears; 10 s by default. A shorter TTL speeds up
+    /// failover, but a briefly suspended holder loses the lock more easily. [Example](Self)
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.ttl = ttl;
+        self
+    }
+
+    /// Sets a value that identifies the holder to other clients, such as its address. This turns the lock into a leader
+    /// election: [`holder`](Self::holder) returns the leader.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// use futures::StreamExt as _;
+    ///
+    /// let leader = kv.lock("leader").value("10.0.0.7:80").acquire().await?;
+    ///
+    /// // In another process:
+    /// let holder = kv.lock("leader").holder().await?.ok_or("no leader")?;
+    /// assert_eq!((&*holder.value, holder.fence), (&b"10.0.0.7:80"[..], leader.fence()));
+    ///
+    /// let mut leaders = kv.lock("leader").watch_holder();
+    /// assert_eq!(leaders.next().await.transpose()?, Some(Some(holder)));
+    /// leader.release().await?;
+    /// assert_eq!(leaders.next().await.transpose()?, Some(None));
+    /// # Ok(()) });
+    /// ```
+    pub fn value(mut self, value: impl IntoBytes) -> Self {
+        self.value = value.into_bytes();
+        self
+    }
+
+    /// Returns the current holder of the lock. [Example](Self::value)
+    ///
+    /// # Errors
+    /// Any read error.
+    pub async fn holder(&self) -> Result<Option<Holder>> {
+        Ok(entries(&self.client, &self.queue()).await?.first().map(holder))
+    }
+
+    /// Streams the current holder of the lock, then every new one. Ends after the first error. [Example](Self::value)
+    pub fn watch_holder(&self) -> impl Stream<Item = Result<Option<Holder>>> + Send + use<> {
+        let queue = self.queue();
+        let events = self.client.watch(prefix(&queue.prefix)).with_initial_state().resync().open();
+        let mut observed = QueueView { queue, entries: BTreeMap::new(), reported: None };
+        events.filter_map(move |event| ready(event.map(|event| observed.learn(event)).transpose()))
+    }
+
+    fn queue(&self) -> Queue {
+        Queue::new(self.kind, &self.name)
+    }
+
+    /// Warns if the name is in use by the other kind of lock. Of two clients that call this after joining, one notices.
+    async fn warn_of_conflict(&self) {
+        if let Some(warning) = conflict(&self.client, self.kind, &self.name).await {
+            (self.warn)(&warning);
+        }
+    }
+
+    /// Acquires the lock, waiting until it is free. Clients acquire it in order of arrival. Dropping the future leaves the
+    /// queue, so a timeout can simply be wrapped around it.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// use std::time::Duration;
+    ///
+    /// let holder = kv.lock("nightly").acquire().await?;
+    /// let second = tokio::time::timeout(Duration::from_millis(100), kv.lock("nightly").acquire());
+    /// assert!(second.await.is_err(), "it is still held");
+    /// holder.release().await?;
+    /// kv.lock("nightly").acquire().await?;
+    /// # Ok(()) });
+    /// ```
+    ///
+    /// # Errors
+    /// Any write error.
+    pub async fn acquire(self) -> Result<LockGuard> {
+        match self.acquire_unless(pending::<Infallible>(), |_before| ()).await? {
+            Ok(guard) => Ok(guard),
+            Err(never) => match never {},
+        }
+    }
+
+    /// Acquires the lock, unless `stop` completes first, in which case it leaves the queue before returning. While
+    /// waiting, it calls `on_wait` with the entries ahead, the holder first, whenever the queue advances.
+    #[doc(hidden)]
+    pub async fn acquire_unless<T>(
+        self,
+        stop: impl Future<Output = T>,
+        on_wait: impl FnMut(&[KeyValue]),
+    ) -> Result<Result<LockGuard, T>> {
+        let mut stop = pin!(stop);
+        // A lease without a key blocks no other client.
+        let mut guard = tokio::select! {
+            guard = self.begin() => guard?,
+            stopped = &mut stop => return Ok(Err(stopped)),
+        };
+        let stopped = tokio::select! {
+            taken = guard.wait(&self, on_wait) => return match taken {
+                Ok(()) => Ok(Ok(guard.taken())),
+                Err(error) => Err(guard.abandon(error).await),
+            },
+            stopped = &mut stop => stopped,
+        };
+        guard.release().await?;
+        Ok(Err(stopped))
+    }
+
+    /// Acquires the lock if it is free. [Example](Self)
+    ///
+    /// # Errors
+    /// Any write error.
+    pub async fn try_acquire(self) -> Result<Option<LockGuard>> {
+        let mut guard = self.begin().await?;
+        let before = async {
+            guard.enqueue(&self.value).await?;
+            let queue = self.queue();
+            tokio::join!(guard.before(&queue), self.warn_of_conflict()).0
+        };
+        match before.await {
+            Ok(before) if before.is_empty() => Ok(Some(guard.taken())),
+            Ok(_before) => guard.release().await.map(|()| None),
+            Err(error) => Err(guard.abandon(error).await),
+        }
+    }
+
+    /// Prepares a queue entry: grants a lease, and derives the key from it.
+    async fn begin(&self) -> Result<LockGuard> {
+        let lease = self.client.lease(self.ttl).keep_alive().await?;
+        let entry = self.queue().entry(lease.id());
+        Ok(LockGuard {
+            client: self.client.clone(),
+            name: self.name.clone(),
+            entry,
+            fence: 0,
+            lease,
+            removed: AtomicBool::new(false),
+            waiting: Some(Handle::current()),
+        })
+    }
+}
+
+/// A lock that is held. When this is dropped, the lock becomes free once its lease expires; [`release`](Self::release) frees it
+/// at once.
+///
+/// [Example](Lock)
+#[derive(Debug)]
+pub struct LockGuard {
+    client: Client,
+    name: Bytes,
+    entry: Bytes,
+    fence: u64,
+    lease: Lease,
+    /// True once the queue entry is known to be deleted.
+    removed: AtomicBool,
+    /// While waiting for the lock: the runtime on which to leave the queue if this is dropped.
+    waiting: Option<Handle>,
+}
+
+impl Drop for LockGuard {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.waiting.take() {
+            let (client, lease) = (self.client.clone(), self.lease.id());
+            drop(runtime.spawn(async move {
+                if let Err(error) = client.revoke_own_lease(lease).await {
+                    tracing::debug!(target: "kv_client::lock", %error, lease, "could not leave the queue of a lock: the lease will expire");
+                }
+            }));
+        }
+    }
+}
+
+impl LockGuard {
+    /// Returns the fencing token, which exceeds that of every earlier holder. Pass it to resources that the lock
+    /// protects.
+    /// [Example](Lock)
+    #[must_use]
+    pub const fn fence(&self) -> u64 {
+        self.fence
+    }
+
+    /// Returns the name of the lock. [Example](Lock)
+    #[must_use]
+    pub const fn name(&self) -> &Bytes {
+        &self.name
+    }
+
+    /// Returns whether the lock may have been lost. [Example](Self::lost)
+    #[must_use]
+    pub fn is_lost(&self) -> bool {
+        self.lease.is_lost() || self.removed.load(Ordering::Relaxed)
+    }
+
+    /// Completes when the lock may have been lost, so that another client may hold it. Unlike [`is_lost`](Self::is_lost), this
+    /// also notices at once if the lock is broken, that is, if its key is deleted or its lease revoked.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// let guard = kv.lock("nightly").acquire().await?;
+    /// # for lease in kv.leases().await? { kv.revoke_lease(lease.lease).await?; }
+    /// tokio::select! {
+    ///     () = guard.lost() => assert!(guard.is_lost()),
+    ///     () = std::future::pending() => println!("the work is done"),
+    /// }
+    /// # Ok(()) });
+    /// ```
+    pub async fn lost(&self) {
+        self.lost_within(Duration::ZERO).await;
+    }
+
+    /// Completes when another client may acquire the lock within this time.
+    #[doc(hidden)]
+    pub async fn lost_within(&self, time: Duration) {
+        tokio::select! {
+            () = self.lease.expires_within(time) => {}
+            () = self.removed() => {}
+        }
+    }
+
+    /// Completes when the key in the queue is deleted.
+    async fn removed(&self) {
+        match self.client.wait_for_deletion(&self.entry, self.fence).await {
+            Ok(()) => self.removed.store(true, Ordering::Relaxed),
+            Err(error) if error.kind() == ErrorKind::AnotherCluster => {
+                self.removed.store(true, Ordering::Relaxed);
+            }
+            // The key cannot be watched, but its lease still can.
+            Err(_error) => pending().await,
+        }
+    }
+
+    /// Returns how long the lock stays held after its holder disappears.
+    #[doc(hidden)]
+    pub const fn ttl(&self) -> Duration {
+        self.lease.ttl()
+    }
+
+    /// Returns the earliest time at which another client may acquire the lock; `None` if it is lost.
+    #[doc(hidden)]
+    pub fn until(&self) -> Option<tokio::time::Instant> {
+        self.lease.until().filter(|_| !self.is_lost())
+    }
+
+    /// Releases the lock. [Example](Lock)
+    ///
+    /// # Errors
+    /// Any write error. It is not an error if the lock was lost before.
+    pub async fn release(mut self) -> Result<()> {
+        let revoked = self.client.revoke_own_lease(self.lease.id()).await;
+        self.waiting = None;
+        match revoked {
+            Ok(_removed) => Ok(()),
+            Err(error) if error.kind() == ErrorKind::LeaseNotFound => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the condition that the lock is still held. Its key is relative to the [scope](Client::scoped) of the lock, so
+    /// it never holds in another scope; [`Txn::fenced_by`](crate::kv::transaction::Txn::fenced_by) works in all.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// use kv_client::transaction::{delete, put};
+    ///
+    /// kv.put("job/1", "new").await?;
+    /// let guard = kv.lock("jobs").acquire().await?;
+    /// let done = [delete("job/1"), put("done/1", "by us")];
+    /// assert!(kv.txn().when([guard.held()]).then(done).commit().await?.succeeded);
+    /// # Ok(()) });
+    /// ```
+    #[must_use]
+    pub fn held(&self) -> Compare {
+        key(&self.entry).created_is(Relation::Equal, self.fence)
+    }
+
+    pub(crate) fn to_fence(&self) -> Fence {
+        let held = key(self.client.full_key(&self.entry)).created_is(Relation::Equal, self.fence);
+        Fence { held, lost: self.lost_error() }
+    }
+
+    #[doc(hidden)]
+    pub fn lost_error(&self) -> Error {
+        let name = self.client.full_key(&self.name);
+        Error::new(
+            ErrorKind::LockLost,
+            Effect::None,
+            format!("lock {} is no longer held (fence {})", name.escape_ascii(), self.fence),
+            "stop the protected work, and acquire the lock again",
+        )
+    }
+
+    /// Marks the lock as held: dropping it does not revoke the lease any more.
+    fn taken(mut self) -> Self {
+        self.waiting = None;
+        self
+    }
+
+    /// Leaves the queue after `error`, and returns that. A program may exit on it, before a revocation in the background is sent.
+    async fn abandon(self, error: Error) -> Error {
+        if error.is_rejection() {
+            // If this fails too, the lease expires.
+            drop(self.release().await);
+        }
+        error
+    }
+
+    /// Joins the queue.
+    async fn enqueue(&mut self, value: &Bytes) -> Result<()> {
+        check_key(&self.entry)?;
+        let created = self
+            .client
+            .txn()
+            .when([key(&self.entry).absent()])
+            .then([put(&self.entry, value).lease(&self.lease)])
+            .otherwise([get(&self.entry)])
+            .commit()
+            .await?;
+        self.fence = match created.results.first() {
+            Some(OperationResult::Written(written)) => written.revision,
+            Some(OperationResult::Found(Some(found))) => found.create_revision,
+            _ => {
+                let what = "unexpected answer when joining the queue of a lock";
+                let hint = "the client and the node are incompatible; check their versions";
+                return Err(Error::new(ErrorKind::Protocol, Effect::Unknown, what, hint));
+            }
+        };
+        Ok(())
+    }
+
+    /// Waits in the queue until this client is the first. Outages are tolerated until the lease is lost.
+    async fn wait(&mut self, lock: &Lock, mut on_wait: impl FnMut(&[KeyValue])) -> Result<()> {
+        self.enqueue(&lock.value).await?;
+        let (this, queue) = (&*self, lock.queue());
+        let turn = async {
+            loop {
+                let before = retry_transient(|| this.before(&queue)).await?;
+                let Some(last) = before.last() else { return Ok(()) };
+                on_wait(&before);
+                // Watch only the predecessor, so that a release wakes a single waiter.
+                this.client.wait_for_deletion(&last.key, last.create_revision).await?;
+            }
+        };
+        tokio::select! {
+            (turn, ()) = join(turn, lock.warn_of_conflict()) => turn,
+            () = this.lease.lost() => Err(this.lost_error()),
+        }
+    }
+
+    /// Returns the entries ahead of this one, the holder first.
+    async fn before(&self, queue: &Queue) -> Result<Vec<KeyValue>> {
+        let mut entries = entries(&self.client, queue).await?;
+        if !entries.iter().any(|entry| entry.key == self.entry) {
+            return Err(self.lost_error());
+        }
+        entries.retain(|entry| entry.create_revision < self.fence);
+        Ok(entries)
+    }
+}
+
+/// Returns the entries of a queue, in order of arrival.
+async fn entries(client: &Client, queue: &Queue) -> Result<Vec<KeyValue>> {
+    let mut entries: Vec<KeyValue> =
+        client.range(prefix(&queue.prefix)).stream().try_collect().await?;
+    entries.retain(|entry| queue.contains(&entry.key));
+    entries.sort_by_key(|entry| entry.create_revision);
+    Ok(entries)
+}
+
+fn holder(first: &KeyValue) -> Holder {
+    Holder { value: first.value.clone(), fence: first.create_revision }
+}
+
+/// A watcher's copy of a lock's queue.
+struct QueueView {
+    queue: Queue,
+    /// The entries, by create revision.
+    entries: BTreeMap<u64, KeyValue>,
+    reported: Option<Option<Holder>>,
+}
+
+impl QueueView {
+    /// Applies an event, and returns the holder if it has changed.
+    fn learn(&mut self, event: WatchEvent) -> Option<Option<Holder>> {
+        let changes = match event {
+            WatchEvent::State { items, .. } => {
+                self.entries.clear();
+                items.into_iter().map(|entry| (entry.key.clone(), Some(entry))).collect()
+            }
+            WatchEvent::Changes { changes, .. } => {
+                changes.into_iter().map(|change| (change.key, change.now)).collect()
+            }
+            WatchEvent::Progress { .. } => Vec::new(),
+        };
+        for (key, now) in changes {
+            self.entries.retain(|_, entry| entry.key != key);
+            if let Some(entry) = now.filter(|_| self.queue.contains(&key)) {
+                self.entries.insert(entry.create_revision, entry);
+            }
+        }
+        let first = self.entries.values().next().map(holder);
+        let has_changed = self.reported.as_ref() != Some(&first);
+        has_changed.then(|| {
+            self.reported = Some(first.clone());
+            first
+        })
+    }
+}

@@ -1,0 +1,155 @@
+//! The two kinds of lock, which differ only in the keys of their queues.
+//!
+//! | kind | key | the queue consists of |
+//! |---|---|---|
+//! | native | `__lock/NAME/` and the lease id in 16 hexadecimal digits | the keys of exactly that form |
+//! | etcd | `NAME/` and the lease id in hexadecimal | all keys that start with `NAME/`, as for etcd's clients |
+//!
+//! A scoped client puts its prefix before either.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use kv_types::{AdminRequest, AdminResponse, KeyValue, NATIVE_LOCKS, Response};
+
+use crate::client::Client;
+use crate::error::{Effect, Result};
+use crate::kv::operation::mismatch;
+
+/// The length of the suffix of a native queue entry.
+const LEASE_ID_DIGITS: usize = 16;
+
+/// The longest that the search for a lock of the other kind delays an acquisition.
+const CONFLICT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The layout of a lock's keys.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Kind {
+    /// That of this library.
+    Native,
+    /// That of etcd's lock service and clients.
+    Etcd,
+}
+
+/// The keys of the clients that hold or await one lock.
+#[derive(Clone, Debug)]
+pub(crate) struct Queue {
+    kind: Kind,
+    /// The common prefix of the keys.
+    pub(crate) prefix: Bytes,
+}
+
+impl Queue {
+    pub(crate) fn new(kind: Kind, name: &[u8]) -> Self {
+        let namespace = match kind {
+            Kind::Native => NATIVE_LOCKS,
+            Kind::Etcd => "",
+        };
+        Self { kind, prefix: [namespace.as_bytes(), name, b"/"].concat().into() }
+    }
+
+    /// Returns the key of the client with this lease.
+    pub(crate) fn entry(&self, lease: u64) -> Bytes {
+        let digits = match self.kind {
+            Kind::Native => format!("{lease:0LEASE_ID_DIGITS$x}"),
+            Kind::Etcd => format!("{lease:x}"),
+        };
+        [&*self.prefix, digits.as_bytes()].concat().into()
+    }
+
+    /// Returns whether a key belongs to this queue. A native one excludes the locks whose names have its own as a prefix.
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        key.starts_with(&self.prefix)
+            && (self.kind == Kind::Etcd || key.len() == self.prefix.len() + LEASE_ID_DIGITS)
+    }
+}
+
+/// Returns the keys of all locks, or one key of `queue`.
+async fn lock_keys(client: &Client, queue: Option<Bytes>) -> Result<Vec<KeyValue>> {
+    let response = client.administer(AdminRequest::LockKeys { queue }).await?;
+    let Response::Admin(AdminResponse::LockKeys(keys)) = response else {
+        return Err(mismatch("a list of locks", &response, Effect::None));
+    };
+    Ok(keys)
+}
+
+/// Returns a warning if `name` is in use by the other kind of lock. This is best effort: older nodes cannot tell.
+pub async fn conflict(client: &Client, kind: Kind, name: &[u8]) -> Option<String> {
+    let (other, description) = match kind {
+        Kind::Native => (Kind::Etcd, "an etcd lock"),
+        Kind::Etcd => (Kind::Native, "a native lock"),
+    };
+    let prefix = Queue::new(other, name).prefix;
+    let search = lock_keys(client, Some(prefix.slice(..prefix.len() - 1)));
+    let found = tokio::time::timeout(CONFLICT_TIMEOUT, search).await.ok()?.ok()?;
+    (!found.is_empty()).then(|| {
+        format!(
+            "{} is also in use as {description}, and the two kinds do not exclude each other: let all clients take the etcd \
+             lock, with `kvctl lock --etcd` or `Client::etcd_lock`",
+            name.escape_ascii()
+        )
+    })
+}
+
+/// Returns the name of the native lock that a key belongs to, if it is a queue entry. The name of a lock in a scope is
+/// its whole queue, such as `shop/__lock/job`, since `shop/job` is another lock.
+pub fn native_lock_of(key: &Bytes) -> Option<Bytes> {
+    let end = key.len().checked_sub(LEASE_ID_DIGITS)?;
+    let (queue, digits) = (key.slice(..end), key.slice(end..));
+    let (path, namespace) = (queue.strip_suffix(b"/")?, NATIVE_LOCKS.as_bytes());
+    let is_scoped = || path.windows(namespace.len()).any(|part| part == namespace);
+    let name = path.strip_prefix(namespace).or_else(|| is_scoped().then_some(path))?;
+    digits.iter().all(u8::is_ascii_hexdigit).then(|| queue.slice_ref(name))
+}
+
+/// Returns the names and queues of all locks of one kind, each in order of arrival.
+///
+/// # Errors
+/// A read failed.
+pub async fn queues(client: &Client, kind: Kind) -> Result<Vec<(Bytes, Vec<KeyValue>)>> {
+    use futures::TryStreamExt as _;
+
+    let keys: Vec<KeyValue> = match kind {
+        Kind::Native => {
+            let range = client.range(crate::prefix(NATIVE_LOCKS));
+            let unscoped: Vec<KeyValue> = range.stream().try_collect().await?;
+            // Locks in scopes have no common prefix. Finding them is best effort: older nodes cannot.
+            let mut others = lock_keys(client, None).await.unwrap_or_default();
+            others.retain(|entry| !entry.key.starts_with(NATIVE_LOCKS.as_bytes()));
+            [unscoped, others].concat()
+        }
+        Kind::Etcd => lock_keys(client, None).await?,
+    };
+    let mut queues = std::collections::BTreeMap::<Bytes, Vec<KeyValue>>::new();
+    for entry in keys {
+        let name = match (kind, native_lock_of(&entry.key)) {
+            (Kind::Native, name) => name,
+            (Kind::Etcd, Some(_native)) => None,
+            (Kind::Etcd, None) => {
+                kv_types::lock_queue(&entry.key, entry.lease).map(Bytes::copy_from_slice)
+            }
+        };
+        if let Some(name) = name {
+            queues.entry(name).or_default().push(entry);
+        }
+    }
+    queues.values_mut().for_each(|queue| queue.sort_by_key(|entry| entry.create_revision));
+    Ok(queues.into_iter().collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_lock_name_from_entry() {
+        let name = |key: &'static str| native_lock_of(&Bytes::from_static(key.as_bytes()));
+        assert_eq!(name("__lock/nightly/00000000000000af"), Some("nightly".into()));
+        assert_eq!(name("__lock/a/b/00000000000000af"), Some("a/b".into()));
+        assert_eq!(name("__lock//00000000000000af"), Some("".into()), "a name may be empty");
+        assert_eq!(name("shop/__lock/job/00000000000000af"), Some("shop/__lock/job".into()));
+        for other in ["__lock/nightly", "__lock/nightly/gone", "lock/a/00000000000000af", "a"] {
+            assert_eq!(name(other), None, "{other}");
+        }
+    }
+}

@@ -1,0 +1,503 @@
+//! The errors of a call, and their consequences for the caller.
+//!
+//! An [`Error`] has a kind ([`Error::kind`]), states whether the call may have taken effect ([`Error::effect`]) and
+//! whether a retry is safe ([`Error::is_retryable`], [`Error::retry_after`]), and suggests a fix ([`Error::hint`]).
+//!
+//! Invariants
+//! 1. [`Effect::None`] is reported only if no attempt of the call can have changed the store.
+//! 2. The names of [`ErrorKind`] are those that `kvctl` prints and never change.
+
+use std::fmt;
+use std::time::Duration;
+
+use kv_types::WireError;
+
+/// The result of a call.
+///
+/// ```
+/// # kv_server::testing::run(async |kv| {
+/// use kv_client::{Client, Result};
+///
+/// async fn greet(kv: &Client) -> Result<u64> {
+///     Ok(kv.put("greeting", "hello").await?.revision)
+/// }
+/// println!("greeted at revision {}", greet(&kv).await?);
+/// # Ok(()) });
+/// ```
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// The error of a failed call.
+///
+/// Programs use [`kind`](Self::kind) and [`effect`](Self::effect), people read the message and the
+/// [`hint`](Self::hint), and retry loops check [`is_retryable`](Self::is_retryable).
+///
+/// ```
+/// # kv_server::testing::run(async |kv| {
+/// use kv_client::{Effect, ErrorKind};
+///
+/// let error = kv.get("key-01").at(1_000_000).await.expect_err("that revision does not exist yet");
+/// assert_eq!(error.kind(), ErrorKind::FutureRevision);
+/// assert_eq!(error.effect(), Effect::None);
+/// assert!(error.is_retryable(), "it may exist later");
+/// println!("{error}; {}", error.hint());
+/// if let Some(pause) = error.retry_after() {
+///     tokio::time::sleep(pause).await;
+/// }
+/// # Ok(()) });
+/// ```
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq)]
+pub struct Error {
+    inner: Box<Inner>,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+struct Inner {
+    kind: ErrorKind,
+    effect: Effect,
+    message: String,
+    hint: String,
+    retry_after: Option<Duration>,
+    oldest_revision: Option<u64>,
+}
+
+/// The kinds of failure.
+///
+/// ```
+/// # kv_server::testing::run(async |kv| {
+/// use kv_client::ErrorKind;
+///
+/// match kv.put("", "content").await {
+///     Ok(written) => println!("written at revision {}", written.revision),
+///     Err(error) if error.kind() == ErrorKind::OutcomeUnknown => println!("may have been written"),
+///     Err(error) => assert_eq!(error.kind().as_str(), "bad_input"),
+/// }
+/// # Ok(()) });
+/// ```
+#[non_exhaustive]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum ErrorKind {
+    /// No leader was found before the deadline.
+    NoLeader,
+    /// No endpoint could be reached before the deadline.
+    Unavailable,
+    /// There was no response before the deadline, and the call changed nothing.
+    Timeout,
+    /// The nodes were overloaded until the deadline.
+    Overloaded,
+    /// The write was sent, but whether it took effect could not be determined before the deadline.
+    OutcomeUnknown,
+    /// A key, a value or a request exceeds a limit.
+    TooLarge,
+    /// The request is invalid.
+    BadInput,
+    /// The requested revision was compacted.
+    Compacted,
+    /// The requested revision does not exist yet.
+    FutureRevision,
+    /// A condition failed that the caller required to hold
+    /// ([`Conditional::applied`](crate::Conditional::applied)).
+    ConditionFailed,
+    /// A stale read was refused: the node lost contact with the leader longer ago than allowed.
+    TooStale,
+    /// The storage of a node failed.
+    Storage,
+    /// The cluster's state does not allow this change of members, leadership, users or roles.
+    Refused,
+    /// The leader's disk is nearly full, so writes are refused; reads still work.
+    NoSpace,
+    /// The lease does not exist, or has expired.
+    LeaseNotFound,
+    /// The lock that fences a write is no longer held.
+    LockLost,
+    /// A node sent an unexpected response, or no node has a protocol version in common with this client.
+    Protocol,
+    /// The cluster does not support this yet: a node's release is too old, or an upgrade is not finished.
+    Unsupported,
+    /// A different cluster responded than before: it was recreated or recovered, or an address is wrong.
+    AnotherCluster,
+    /// The client is not authenticated or not authorized, or it refused to send a secret unencrypted: see
+    /// [`Credentials`](crate::Credentials).
+    Denied,
+}
+
+impl ErrorKind {
+    /// Returns the name that `kvctl` prints. [Example](Self)
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::NoLeader => "no_leader",
+            Self::Unavailable => "unavailable",
+            Self::Timeout => "timeout",
+            Self::Overloaded => "overloaded",
+            Self::OutcomeUnknown => "outcome_unknown",
+            Self::TooLarge => "too_large",
+            Self::BadInput => "bad_input",
+            Self::Compacted => "compacted",
+            Self::FutureRevision => "future_revision",
+            Self::ConditionFailed => "condition_failed",
+            Self::TooStale => "too_stale",
+            Self::Storage => "storage",
+            Self::Refused => "refused",
+            Self::NoSpace => "no_space",
+            Self::LeaseNotFound => "lease_not_found",
+            Self::LockLost => "lock_lost",
+            Self::Protocol => "protocol",
+            Self::Unsupported => "unsupported",
+            Self::AnotherCluster => "another_cluster",
+            Self::Denied => "denied",
+        }
+    }
+}
+
+impl fmt::Display for ErrorKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+/// The effect of a failed call on the store.
+///
+/// ```
+/// # kv_server::testing::run_on(1, async |cluster| {
+/// # let kv = cluster.client();
+/// use std::time::Duration;
+/// use kv_client::Effect;
+///
+/// # cluster.kill(1).await;
+/// let error = kv.put("job/1", "mine").timeout(Duration::from_millis(100)).await.expect_err("no node");
+/// match error.effect() {
+///     Effect::None => println!("not written"),
+///     Effect::Unknown => println!("read the key to find out"),
+/// }
+/// assert_eq!(error.effect().as_str(), "none");
+/// # Ok(()) });
+/// ```
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Effect {
+    /// The call has changed nothing, and never will.
+    None,
+    /// The call may have taken effect, or may still do so, but only once.
+    Unknown,
+}
+
+impl Effect {
+    /// Returns the name that `kvctl` prints. [Example](Self)
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::None => "none",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
+impl fmt::Display for Effect {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+impl Error {
+    /// Returns whether a reachable cluster, or the client itself, has rejected the request without any effect.
+    pub(crate) fn is_rejection(&self) -> bool {
+        use ErrorKind::{BadInput, Denied, LockLost, NoSpace, TooLarge, Unsupported};
+        self.effect() == Effect::None
+            && matches!(
+                self.kind(),
+                BadInput | Denied | LockLost | NoSpace | TooLarge | Unsupported
+            )
+    }
+
+    /// Returns the kind of failure. [Example](Self)
+    #[must_use]
+    pub fn kind(&self) -> ErrorKind {
+        self.inner.kind
+    }
+
+    /// Returns whether the call may have changed the store. [Example](Self)
+    #[must_use]
+    pub fn effect(&self) -> Effect {
+        self.inner.effect
+    }
+
+    /// Returns whether a retry may succeed, without the risk of being applied twice. [Example](Self)
+    #[must_use]
+    pub fn is_retryable(&self) -> bool {
+        if self.inner.effect == Effect::Unknown {
+            return false;
+        }
+        match self.inner.kind {
+            ErrorKind::NoLeader
+            | ErrorKind::Unavailable
+            | ErrorKind::Timeout
+            | ErrorKind::Overloaded
+            | ErrorKind::TooStale
+            | ErrorKind::FutureRevision
+            | ErrorKind::Storage => true,
+            ErrorKind::OutcomeUnknown
+            | ErrorKind::TooLarge
+            | ErrorKind::BadInput
+            | ErrorKind::Compacted
+            | ErrorKind::ConditionFailed
+            | ErrorKind::Refused
+            | ErrorKind::NoSpace
+            | ErrorKind::LeaseNotFound
+            | ErrorKind::LockLost
+            | ErrorKind::Protocol
+            | ErrorKind::Unsupported
+            | ErrorKind::AnotherCluster
+            | ErrorKind::Denied => false,
+        }
+    }
+
+    /// Returns the retry delay that the cluster suggested, if any. [Example](Self)
+    #[must_use]
+    pub fn retry_after(&self) -> Option<Duration> {
+        self.inner.retry_after
+    }
+
+    /// Returns the oldest revision that can still be read, if the requested one was [compacted](ErrorKind::Compacted).
+    /// [Example](crate::Client::compact)
+    #[must_use]
+    pub fn oldest_revision(&self) -> Option<u64> {
+        self.inner.oldest_revision
+    }
+
+    /// Returns a human-readable suggestion for a fix. [Example](Self)
+    #[must_use]
+    pub fn hint(&self) -> &str {
+        &self.inner.hint
+    }
+
+    #[doc(hidden)]
+    pub fn new(
+        kind: ErrorKind,
+        effect: Effect,
+        message: impl Into<String>,
+        hint: impl Into<String>,
+    ) -> Self {
+        Self {
+            inner: Box::new(Inner {
+                kind,
+                effect,
+                message: message.into(),
+                hint: hint.into(),
+                retry_after: None,
+                oldest_revision: None,
+            }),
+        }
+    }
+
+    /// Replaces the hint with one that fits the caller.
+    #[doc(hidden)]
+    pub fn with_hint(mut self, hint: impl Into<String>) -> Self {
+        self.inner.hint = hint.into();
+        self
+    }
+
+    pub(crate) fn bad_input(message: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self::new(ErrorKind::BadInput, Effect::None, message, hint)
+    }
+
+    /// Converts a node's final error. `effect` is that of the earlier attempts of the same call.
+    pub(crate) fn from_wire(error: &WireError, effect: Effect) -> Self {
+        let (kind, hint, retry_after) = match error {
+            WireError::Unsupported { advice, .. } => {
+                (ErrorKind::Unsupported, advice.as_str(), None)
+            }
+            WireError::Denied { advice, .. } => (ErrorKind::Denied, advice.as_str(), None),
+            WireError::LoginRefused { retry_after_ms, .. } => {
+                let wait = Duration::from_millis((*retry_after_ms).into());
+                (ErrorKind::Denied, LOGIN_HINT, Some(wait).filter(|wait| !wait.is_zero()))
+            }
+            WireError::NotLeader { .. } | WireError::NoLeader { .. } => (
+                ErrorKind::NoLeader,
+                "`kvctl status` shows which nodes are down; stale reads still work",
+                None,
+            ),
+            WireError::Overloaded { retry_after_ms, .. } => (
+                ErrorKind::Overloaded,
+                "retry later, or send fewer requests at once",
+                Some(Duration::from_millis(u64::from(*retry_after_ms))),
+            ),
+            WireError::Timeout { .. } => {
+                (ErrorKind::Timeout, "raise the timeout, or reduce the load", None)
+            }
+            WireError::OutcomeUnknown { .. } => (ErrorKind::OutcomeUnknown, UNKNOWN_HINT, None),
+            WireError::TooLarge { .. } => {
+                (ErrorKind::TooLarge, "split it, or raise the limit on every node", None)
+            }
+            WireError::BadInput { .. } => (ErrorKind::BadInput, "correct the request", None),
+            WireError::Compacted { .. } => {
+                (ErrorKind::Compacted, "use that revision or a newer one", None)
+            }
+            WireError::FutureRevision { .. } => (
+                ErrorKind::FutureRevision,
+                "check the number; a node that lags behind may not have that revision yet",
+                None,
+            ),
+            WireError::SessionExpired { .. } => (ErrorKind::OutcomeUnknown, UNKNOWN_HINT, None),
+            WireError::BadSequence { .. } => {
+                (ErrorKind::Protocol, "create a new client, and report this as a bug", None)
+            }
+            WireError::TooStale { .. } => {
+                (ErrorKind::TooStale, "allow older data, or ask another node", None)
+            }
+            WireError::ShuttingDown { .. } => {
+                (ErrorKind::Unavailable, "ask another node, or wait until this one is back", None)
+            }
+            WireError::Storage { .. } => {
+                (ErrorKind::Storage, "see the node's log and the alarms in kvctl status", None)
+            }
+            WireError::ChangeRefused { .. } => (
+                ErrorKind::Refused,
+                "`kvctl members list` shows the members, `kvctl status` which of them are up",
+                None,
+            ),
+            // No disk space is needed if the limit is the quota.
+            WireError::NoSpace { needed: 0, .. } => (
+                ErrorKind::NoSpace,
+                "delete keys and compact their history (`kvctl del`, `kvctl compact`), or raise `quota.size`",
+                None,
+            ),
+            WireError::NoSpace { .. } => (
+                ErrorKind::NoSpace,
+                "free some disk space; writes then resume by themselves, reads still work",
+                None,
+            ),
+            WireError::LeaseNotFound { .. } => {
+                (ErrorKind::LeaseNotFound, "create a new lease, and write its keys again", None)
+            }
+        };
+        let message = match error {
+            WireError::TooLarge { node, what, size, limit, setting } => {
+                format!(
+                    "{what} is {}, limit is {} ({setting} on node {node})",
+                    bytes_text(*size),
+                    bytes_text(*limit)
+                )
+            }
+            WireError::NoSpace { node, free, needed: needed @ 1.. } => {
+                format!(
+                    "the disk of node {node} is full: {} free, {} needed",
+                    bytes_text(*free),
+                    bytes_text(*needed)
+                )
+            }
+            WireError::NoSpace { needed: 0, .. }
+            | WireError::NotLeader { .. }
+            | WireError::NoLeader { .. }
+            | WireError::Overloaded { .. }
+            | WireError::Timeout { .. }
+            | WireError::OutcomeUnknown { .. }
+            | WireError::BadInput { .. }
+            | WireError::Compacted { .. }
+            | WireError::FutureRevision { .. }
+            | WireError::SessionExpired { .. }
+            | WireError::BadSequence { .. }
+            | WireError::TooStale { .. }
+            | WireError::ShuttingDown { .. }
+            | WireError::Storage { .. }
+            | WireError::LeaseNotFound { .. }
+            | WireError::Unsupported { .. }
+            | WireError::Denied { .. }
+            | WireError::LoginRefused { .. }
+            | WireError::ChangeRefused { .. } => error.to_string(),
+        };
+        let mut made = Self::new(kind, effect, message, hint);
+        made.inner.retry_after = retry_after;
+        if let WireError::Compacted { oldest, .. } = error {
+            made.inner.oldest_revision = Some(*oldest);
+        }
+        made
+    }
+}
+
+/// The hint for a refused login.
+pub const LOGIN_HINT: &str = "log in again: kvctl login";
+
+/// The hint for a write with an unknown outcome.
+pub(crate) const UNKNOWN_HINT: &str = "read the key to find out whether the write took effect; \
+     a write with a condition can then be repeated safely";
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.inner.message)
+    }
+}
+
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Error")
+            .field("kind", &self.inner.kind)
+            .field("effect", &self.inner.effect)
+            .field("message", &self.inner.message)
+            .field("hint", &self.inner.hint)
+            .field("retry_after", &self.inner.retry_after)
+            .finish()
+    }
+}
+
+impl std::error::Error for Error {}
+
+/// Formats a size for people: exact below 1 KiB, and otherwise with at most one decimal.
+pub fn bytes_text(bytes: u64) -> String {
+    const UNITS: [(&str, u64); 3] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
+    for (name, unit) in UNITS {
+        if bytes >= unit {
+            let tenths = bytes / (unit / 10).max(1);
+            // Whole units without a decimal. A size slightly above a unit must not look equal to it, or a
+            // refused value would get "value is 1 MiB, limit is 1 MiB".
+            if bytes.is_multiple_of(unit) {
+                return format!("{} {name}", bytes / unit);
+            }
+            if tenths.is_multiple_of(10) {
+                return format!("{bytes} bytes");
+            }
+            return format!("{}.{} {name}", tenths / 10, tenths % 10);
+        }
+    }
+    format!("{bytes} bytes")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn formats_sizes() {
+        assert_eq!(bytes_text(0), "0 bytes");
+        assert_eq!(bytes_text(4097), "4097 bytes");
+        assert_eq!(bytes_text(1 << 20), "1 MiB");
+        assert_eq!(bytes_text((1 << 20) + 1), "1048577 bytes");
+        assert_eq!(bytes_text(5 * (1 << 20) + 220_000), "5.2 MiB");
+    }
+
+    #[test]
+    fn limit_error_names_node_and_setting() {
+        let wire = WireError::TooLarge {
+            node: 2,
+            what: "value".into(),
+            size: 5_452_595,
+            limit: 1 << 20,
+            setting: "limits.value".into(),
+        };
+        let error = Error::from_wire(&wire, Effect::None);
+        assert_eq!(error.to_string(), "value is 5.2 MiB, limit is 1 MiB (limits.value on node 2)");
+        assert_eq!(error.kind().as_str(), "too_large");
+        assert_eq!(error.effect(), Effect::None);
+        assert!(!error.is_retryable(), "the same value stays too large");
+    }
+
+    #[test]
+    fn unknown_outcome_is_not_retryable() {
+        let wire = WireError::Overloaded { node: 1, retry_after_ms: 20 };
+        assert!(Error::from_wire(&wire, Effect::None).is_retryable());
+        assert!(!Error::from_wire(&wire, Effect::Unknown).is_retryable());
+        assert_eq!(
+            Error::from_wire(&wire, Effect::None).retry_after(),
+            Some(Duration::from_millis(20))
+        );
+    }
+}

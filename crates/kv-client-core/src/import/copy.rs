@@ -1,0 +1,207 @@
+//! [`Copy`]: writes etcd's changes and leases to this cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use kv_types::{Change, Import, LEASE_HOLD, Response, WriteOperation};
+use parking_lot::Mutex;
+use tokio::task::AbortHandle;
+
+use super::ImportError;
+use crate::{Client, ErrorKind, KEY_BYTES_MAX};
+
+/// The approximate size of one import command.
+const BATCH_BYTES: usize = 1 << 20;
+/// The overhead of a change, in addition to its key and value.
+const CHANGE_BYTES: usize = 64;
+/// Keys in messages are truncated to this length.
+const KEY_BYTES_SHOWN: usize = 200;
+/// How often to check whether renewals are due. A lease with a short TTL may be added at any time.
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+/// The maximum interval between renewals, so that each lease has nearly its full TTL when the import ends.
+const RENEWAL_INTERVAL_MAX: Duration = Duration::from_secs(10);
+
+/// How long leases are kept after an import, unless a client writes earlier.
+pub const HOLD_TTL: Duration = Duration::from_secs(60 * 60);
+
+/// The copied leases and their TTLs. Their owners are still connected to etcd, so the import keeps them alive: with the
+/// [`LEASE_HOLD`], which is among them, and with renewals, because a leader of release 0.3.0 ignores that.
+type Leases = Arc<Mutex<BTreeMap<u64, Duration>>>;
+
+/// An import in progress.
+#[derive(Debug)]
+pub struct Copy {
+    kv: Client,
+    /// The cluster's current revision.
+    stored: u64,
+    waiting: Vec<Change>,
+    bytes: usize,
+    /// etcd's compaction revision.
+    oldest: u64,
+    leases: Leases,
+    renewing: AbortHandle,
+}
+
+impl Drop for Copy {
+    fn drop(&mut self) {
+        self.renewing.abort();
+    }
+}
+
+async fn renew(kv: Client, leases: Leases) {
+    let mut renewed = Instant::now();
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let pause =
+            leases.lock().values().fold(RENEWAL_INTERVAL_MAX, |pause, ttl| pause.min(*ttl / 4));
+        if renewed.elapsed() < pause {
+            continue;
+        }
+        renewed = Instant::now();
+        let ids: Vec<u64> = leases.lock().keys().copied().collect();
+        for ids in ids.chunks(10_000) {
+            // A failed renewal is retried in the next round.
+            drop(kv.keep_alive(ids).await);
+        }
+    }
+}
+
+/// Returns the size of a change's key and value.
+pub(crate) fn bytes(change: &Change) -> usize {
+    change.key.len() + change.now.as_ref().map_or(0, |now| now.value.len())
+}
+
+impl Copy {
+    /// Starts a copy into a cluster that is at revision `stored`.
+    pub fn new(kv: Client, stored: u64) -> Self {
+        let leases = Leases::default();
+        let renewing = tokio::spawn(renew(kv.clone(), Arc::clone(&leases))).abort_handle();
+        Self { kv, stored, waiting: Vec::new(), bytes: 0, oldest: 1, leases, renewing }
+    }
+
+    /// Returns the last revision stored.
+    pub const fn revision(&self) -> u64 {
+        self.stored
+    }
+
+    pub(crate) const fn client(&self) -> &Client {
+        &self.kv
+    }
+
+    pub(crate) const fn set_oldest(&mut self, oldest: u64) {
+        self.oldest = oldest;
+    }
+
+    pub fn has_lease(&self, id: u64) -> bool {
+        self.leases.lock().contains_key(&id)
+    }
+
+    /// Takes over the leases that an interrupted import created.
+    pub async fn adopt_leases(&self) -> Result<(), ImportError> {
+        let found = self.kv.leases().await.map_err(ImportError::Read)?;
+        let found = found.into_iter().map(|it| (it.lease, Duration::from_millis(it.ttl_ms)));
+        self.leases.lock().extend(found);
+        if self.leases.lock().is_empty() { Ok(()) } else { self.hold_leases().await }
+    }
+
+    /// Suspends the expiry of leases for the full [`HOLD_TTL`].
+    pub(crate) async fn hold_leases(&self) -> Result<(), ImportError> {
+        self.grant(LEASE_HOLD, HOLD_TTL).await?;
+        self.kv.keep_alive(&[LEASE_HOLD]).await.map(drop).map_err(ImportError::Write)
+    }
+
+    pub async fn add_lease(&self, id: u64, ttl: Duration) -> Result<(), ImportError> {
+        if !self.has_lease(LEASE_HOLD) {
+            self.hold_leases().await?;
+        }
+        self.grant(id, ttl).await
+    }
+
+    async fn grant(&self, id: u64, ttl: Duration) -> Result<(), ImportError> {
+        match self.kv.lease(ttl).id(id).await {
+            Ok(_lease) => {}
+            // An earlier attempt succeeded, but its response was lost.
+            Err(error) if error.kind() == ErrorKind::Refused => {}
+            Err(error) => return Err(ImportError::Write(error)),
+        }
+        self.leases.lock().insert(id, ttl);
+        Ok(())
+    }
+
+    /// Revokes the leases that no longer exist in etcd. They have no keys.
+    pub async fn drop_leases(&self, left: &BTreeSet<u64>) -> Result<(), ImportError> {
+        let gone: Vec<u64> = self
+            .leases
+            .lock()
+            .keys()
+            .filter(|id| **id != LEASE_HOLD && !left.contains(id))
+            .copied()
+            .collect();
+        for id in gone {
+            self.leases.lock().remove(&id);
+            match self.kv.revoke_lease(id).await {
+                Err(error) if error.kind() != ErrorKind::LeaseNotFound => {
+                    return Err(ImportError::Write(error));
+                }
+                Ok(_) | Err(_) => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Buffers the changes of one revision, which are sorted by key.
+    pub async fn add(&mut self, changes: Vec<Change>) -> Result<(), ImportError> {
+        let more: usize = changes.iter().map(|change| bytes(change) + CHANGE_BYTES).sum();
+        if self.bytes + more > BATCH_BYTES {
+            self.store(0).await?;
+        }
+        self.bytes += more;
+        self.waiting.extend(changes);
+        Ok(())
+    }
+
+    /// Writes the buffered changes, and advances the store to `revision` if that is later.
+    pub async fn store(&mut self, revision: u64) -> Result<(), ImportError> {
+        let changes = std::mem::take(&mut self.waiting);
+        self.bytes = 0;
+        let last = changes.last().map_or(self.stored, |it| it.revision).max(revision);
+        if last == self.stored {
+            return Ok(());
+        }
+        let oldest = self.oldest.min(last);
+        let response =
+            self.send(Import { after: self.stored, changes, revision: last, oldest }).await?;
+        if let Response::Written { .. } = response {
+            self.stored = last;
+            return Ok(());
+        }
+        let revision = if let Response::Refused { revision, .. } = response { revision } else { 0 };
+        Err(ImportError::refused(
+            format!("somebody wrote to this cluster at revision {revision}"),
+            "import into a new cluster again, and keep programs away from it until the end",
+        ))
+    }
+
+    /// Fails if the changes of a revision are beyond the cluster's limits. Stores nothing, as no store is at revision 0.
+    pub(crate) async fn check(&self, changes: Vec<Change>) -> Result<(), ImportError> {
+        let Some(revision) = changes.last().map(|it| it.revision) else { return Ok(()) };
+        self.send(Import { after: 0, changes, revision, oldest: 1 }).await.map(drop)
+    }
+
+    async fn send(&self, import: Import) -> Result<Response, ImportError> {
+        let largest =
+            import.changes.iter().max_by_key(|it| (it.key.len() > KEY_BYTES_MAX, bytes(it)));
+        let largest = largest.map(|it| (it.revision, it.key.clone()));
+        let response = self.kv.write(WriteOperation::Import(import), None).await;
+        response.map_err(|error| match largest {
+            Some((revision, mut key)) if error.kind() == ErrorKind::TooLarge => {
+                let cut = if key.len() > KEY_BYTES_SHOWN { "…" } else { "" };
+                key.truncate(KEY_BYTES_SHOWN);
+                let place = format!("revision {revision}, key {}{cut}", key.escape_ascii());
+                ImportError::Change { place, error }
+            }
+            Some(_) | None => ImportError::Write(error),
+        })
+    }
+}

@@ -1,0 +1,143 @@
+//! Copies a [`ChangeLog`], after checking that the cluster can take it.
+
+use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hash, Hasher as _};
+use std::io;
+use std::sync::Arc;
+
+use futures::StreamExt as _;
+use futures::future::try_join_all;
+use kv_types::{Change, ChangeLog, KeyValue};
+use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
+
+use super::copy::{Copy, bytes};
+use super::{FIRST_REVISION, ImportError};
+use crate::all;
+
+/// The number of revisions to read ahead.
+const READ_AHEAD: usize = 256;
+/// Concurrent grants share a write to the log.
+const GRANTS_IN_FLIGHT: usize = 64;
+
+/// Runs `read` on a thread that may block.
+async fn read<T: Send + 'static>(
+    log: &Arc<dyn ChangeLog>,
+    read: impl FnOnce(&dyn ChangeLog) -> io::Result<T> + Send + 'static,
+) -> Result<T, ImportError> {
+    let log = Arc::clone(log);
+    let result = spawn_blocking(move || read(&*log)).await;
+    result.map_err(io::Error::other).flatten().map_err(ImportError::Source)
+}
+
+/// Returns the revision with the longest key and the one with the most bytes. A cluster that accepts these accepts all.
+fn extremes(log: &dyn ChangeLog) -> io::Result<[Vec<Change>; 2]> {
+    let mut extremes = [(0, Vec::new()), (0, Vec::new())];
+    log.for_each_revision(&mut |changes| {
+        let longest_key = changes.iter().map(|it| it.key.len()).max().unwrap_or_default();
+        let sizes = [longest_key, changes.iter().map(bytes).sum()];
+        for (extreme, size) in extremes.iter_mut().zip(sizes) {
+            if size > extreme.0 {
+                *extreme = (size, changes.clone());
+            }
+        }
+        Ok(())
+    })?;
+    Ok(extremes.map(|(_size, changes)| changes))
+}
+
+fn hash(value: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
+
+fn item_hash(it: &KeyValue) -> u64 {
+    hash((&it.value, it.create_revision, it.mod_revision, it.version, it.lease))
+}
+
+/// Returns the hashes of the keys and items that a copy holds at `revision`. The items themselves may not fit in memory.
+fn hashes_at(log: &dyn ChangeLog, revision: u64) -> io::Result<HashMap<u64, u64>> {
+    let mut items = HashMap::new();
+    log.for_each_revision(&mut |changes| {
+        for Change { key, now, .. } in changes.iter().filter(|it| it.revision <= revision) {
+            match now {
+                Some(now) => items.insert(hash(key), item_hash(now)),
+                None => items.remove(&hash(key)),
+            };
+        }
+        Ok(())
+    })?;
+    Ok(items)
+}
+
+impl Copy {
+    /// Checks that the cluster holds exactly what an import of `log` has written up to the cluster's revision.
+    async fn check_resumable(
+        &self,
+        log: &Arc<dyn ChangeLog>,
+        name: &str,
+    ) -> Result<(), ImportError> {
+        let revision = self.revision();
+        let mut expected = read(log, move |log| hashes_at(log, revision)).await?;
+        let mut items = self.client().range(all()).at(revision).stream();
+        let mut is_equal = true;
+        while is_equal && let Some(item) = items.next().await {
+            let item = item.map_err(ImportError::Read)?;
+            is_equal = expected.remove(&hash(&item.key)) == Some(item_hash(&item));
+        }
+        if is_equal && expected.is_empty() {
+            return Ok(());
+        }
+        Err(ImportError::refused(
+            format!(
+                "cannot resume the import: this cluster differs from {name} at revision {revision}"
+            ),
+            "use the same source as before; if a client has written or a lease has expired since, import into a new cluster",
+        ))
+    }
+
+    /// Checks that `log` continues the cluster's history, and is within its limits. Stores nothing.
+    pub async fn check_log(&self, log: &Arc<dyn ChangeLog>, name: &str) -> Result<(), ImportError> {
+        if self.revision() != FIRST_REVISION {
+            self.check_resumable(log, name).await?;
+        }
+        for changes in read(log, extremes).await? {
+            self.check(changes).await?;
+        }
+        Ok(())
+    }
+
+    /// Copies the leases, and the changes that the cluster does not have yet. Calls `progress` with the number of changes.
+    pub async fn copy_log(
+        &mut self,
+        log: &Arc<dyn ChangeLog>,
+        mut progress: impl FnMut(u64),
+    ) -> Result<(), ImportError> {
+        if !log.leases().is_empty() {
+            self.hold_leases().await?;
+        }
+        for leases in log.leases().chunks(GRANTS_IN_FLIGHT) {
+            try_join_all(leases.iter().map(|(id, ttl)| self.add_lease(*id, *ttl))).await?;
+        }
+        self.set_oldest(log.oldest());
+        let (stored, source) = (self.revision(), Arc::clone(log));
+        let (sender, mut revisions) = mpsc::channel(READ_AHEAD);
+        let reading = spawn_blocking(move || {
+            source.for_each_revision(&mut |changes| {
+                if changes.first().is_some_and(|it| it.revision <= stored) {
+                    return Ok(());
+                }
+                sender.blocking_send(changes).map_err(|_gone| io::ErrorKind::BrokenPipe.into())
+            })
+        });
+        let mut done = 0_u64;
+        while let Some(changes) = revisions.recv().await {
+            done += changes.len() as u64;
+            self.add(changes).await?;
+            progress(done);
+        }
+        reading.await.map_err(io::Error::other).flatten().map_err(ImportError::Source)?;
+        self.store(log.oldest()).await
+    }
+}

@@ -1,0 +1,121 @@
+//! The operations: each is configured first, and runs when it is awaited.
+//!
+//! An operation holds a clone of its client, so its future is `'static` and `Send`, and can be spawned. It can override the
+//! timeout and the consistency of the client.
+
+mod delete;
+mod get;
+mod put;
+mod range;
+mod single;
+
+pub use delete::{ConditionalDelete, Delete, DeleteRange, DeleteTarget, Deleted};
+pub use get::{Get, GetWithRevision, ReadAt};
+pub use put::{ConditionalPut, Put, Written};
+pub use range::{Count, Counted, Cursor, Page, Range, RangeStream};
+
+use kv_types::{KeyValue, Response};
+
+use crate::error::{Effect, Error, ErrorKind, Result};
+
+/// The result of a conditional write. If the condition fails, that is a result, not an error.
+///
+/// ```
+/// # kv_server::testing::run(async |kv| {
+/// use kv_client::Conditional;
+///
+/// kv.put("job/1", "hers").await?;
+/// match kv.put("job/1", "mine").if_absent().await? {
+///     Conditional::Applied(written) => println!("taken at revision {}", written.revision),
+///     Conditional::Refused { current, .. } => {
+///         assert!(current.is_some_and(|current| current.value == "hers"));
+///     }
+/// }
+/// # Ok(()) });
+/// ```
+#[must_use = "the condition may have failed, and then nothing was written"]
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Conditional<T = Written> {
+    /// The condition held, and the write was applied.
+    Applied(T),
+    /// The condition failed, and nothing was written.
+    Refused {
+        /// The revision of the store when the condition was checked.
+        revision: u64,
+        /// The current key and value; `None` if the key does not exist.
+        current: Option<KeyValue>,
+    },
+}
+
+impl<T> Conditional<T> {
+    /// Returns whether the condition held, so that the write was applied.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// assert!(kv.put("job/1", "mine").if_absent().await?.is_applied());
+    /// assert!(!kv.put("job/1", "mine").if_absent().await?.is_applied());
+    /// # Ok(()) });
+    /// ```
+    #[must_use]
+    pub fn is_applied(&self) -> bool {
+        matches!(self, Self::Applied(_))
+    }
+
+    /// Turns a failed condition into an error.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// use kv_client::ErrorKind;
+    ///
+    /// let written = kv.put("job/1", "mine").if_absent().await?.applied()?;
+    /// let error = kv.delete("job/1").if_revision(written.revision - 1).await?.applied();
+    /// assert_eq!(error.expect_err("it was changed since").kind(), ErrorKind::ConditionFailed);
+    /// # Ok(()) });
+    /// ```
+    ///
+    /// # Errors
+    /// [`ErrorKind::ConditionFailed`] if the condition failed; nothing was written.
+    pub fn applied(self) -> Result<T> {
+        match self {
+            Self::Applied(done) => Ok(done),
+            Self::Refused { revision, current } => {
+                let found = match current {
+                    Some(current) => {
+                        format!("the key was last changed at {}", current.mod_revision)
+                    }
+                    None => "the key does not exist".to_owned(),
+                };
+                Err(Error::new(
+                    ErrorKind::ConditionFailed,
+                    Effect::None,
+                    format!("condition failed at revision {revision}: {found}"),
+                    "read the key again, then decide",
+                ))
+            }
+        }
+    }
+}
+
+/// Returns the error for an unexpected response. If the request was a write, it may have taken effect.
+pub fn mismatch(request: &str, response: &Response, effect: Effect) -> Error {
+    let got = match response {
+        Response::Session { .. } => "a session",
+        Response::Written { .. } => "the answer of a put",
+        Response::Deleted { .. } => "the answer of a delete",
+        Response::Refused { .. } => "a refused condition",
+        Response::Value { .. } => "a value",
+        Response::Page { .. } => "a page",
+        Response::Count { .. } => "a count",
+        Response::Admin(_) => "something about the cluster",
+        Response::Transaction { .. } => "the answer of a transaction",
+        Response::Lease { .. } => "a lease",
+        Response::Compacted { .. } => "a compaction",
+        Response::Changes { .. } => "changes",
+    };
+    Error::new(
+        ErrorKind::Protocol,
+        effect,
+        format!("unexpected answer to {request}: {got}"),
+        "the client and the node are incompatible; check their versions",
+    )
+}

@@ -1,0 +1,96 @@
+//! The RPCs of a connection, as a single type, so that they fit into one set of futures.
+
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use futures::TryFutureExt as _;
+use futures::future::try_join;
+use kv_types::{NodeDescription, TimedRequest};
+use raft_rpc::{KvClient, context_for};
+use tarpc::client::RpcError;
+use tokio::sync::oneshot;
+
+use crate::net::job::{Lane, NodeInfo, WireResult};
+
+/// The timeout for a ping or a request for the status.
+const CONTROL_TIMEOUT: Duration = Duration::from_millis(2500);
+
+/// A slower response is too imprecise to estimate clock skew.
+const CLOCK_PRECISION: Duration = Duration::from_millis(250);
+
+/// Returns how far a node's clock is ahead, if the response was fast enough to tell.
+fn clock_ahead_ms(info: &NodeDescription, took: Duration) -> Option<i64> {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).ok()?.as_millis();
+    let precise = info.unix_ms > 0 && took <= CLOCK_PRECISION;
+    precise.then_some(i64::try_from(info.unix_ms).ok()? - i64::try_from(now).ok()?)
+}
+
+/// The result of a call.
+pub(crate) enum Done {
+    Batch {
+        lane: Lane,
+        replies: Vec<oneshot::Sender<WireResult>>,
+        result: Result<Vec<WireResult>, RpcError>,
+    },
+    Status {
+        reply: Option<oneshot::Sender<NodeInfo>>,
+        result: Result<Box<NodeInfo>, RpcError>,
+    },
+    Ping(Result<(), RpcError>),
+}
+
+impl Done {
+    /// Returns whether the node responded.
+    pub(crate) const fn has_response(&self) -> bool {
+        match self {
+            Self::Batch { result, .. } => result.is_ok(),
+            Self::Status { result, .. } => result.is_ok(),
+            Self::Ping(result) => result.is_ok(),
+        }
+    }
+}
+
+/// An RPC to a node.
+pub(crate) enum Call {
+    Batch {
+        lane: Lane,
+        timeout: Duration,
+        requests: Vec<TimedRequest>,
+        replies: Vec<oneshot::Sender<WireResult>>,
+    },
+    Status {
+        reply: Option<oneshot::Sender<NodeInfo>>,
+        /// True if the node supports `describe`.
+        describes: bool,
+    },
+    Ping,
+}
+
+/// Makes a call.
+pub(crate) async fn perform(client: KvClient, call: Call) -> Done {
+    match call {
+        Call::Batch { lane, timeout, requests, replies } => {
+            let result = client.execute(context_for(timeout), requests).await;
+            Done::Batch { lane, replies, result }
+        }
+        Call::Status { reply, describes } => {
+            let status = client.status(context_for(CONTROL_TIMEOUT));
+            let result = if describes && reply.is_some() {
+                let sent_at = Instant::now();
+                let description = client
+                    .describe(context_for(CONTROL_TIMEOUT))
+                    .map_ok(|info| (clock_ahead_ms(&info, sent_at.elapsed()), info.into_inner()));
+                try_join(status, description).await.map(
+                    |(status, (clock_ahead_ms, description))| NodeInfo {
+                        status,
+                        description,
+                        clock_ahead_ms,
+                    },
+                )
+            } else {
+                status.await.map(NodeInfo::without_description)
+            };
+            Done::Status { reply, result: result.map(Box::new) }
+        }
+        Call::Ping => Done::Ping(client.ping(context_for(CONTROL_TIMEOUT)).await),
+    }
+}

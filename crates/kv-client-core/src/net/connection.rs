@@ -1,0 +1,681 @@
+//! A connection to a node, owned by one task, which sends queued requests in batches and reconnects.
+//!
+//! ```text
+//! callers ──job──► lane of writes ─┐   at most BATCHES_IN_FLIGHT per lane    ┌──► responses, each to its
+//! callers ──job──► lane of reads ──┼──► batch ──► execute() ──► node ────────┘    own caller
+//! callers ──job──► lane of stale ──┤
+//! callers ──job──► lane of leases ─┤
+//! callers ──job──► lane of watches ┘   each alone
+//! ```
+//!
+//! `retry` decides where a job goes and what its failure means. A batch is whatever is waiting in a lane: a single request,
+//! without delay, at low load; otherwise, everything that arrived while earlier batches were in flight.
+//!
+//! Invariants
+//! 1. A job is marked as sent before any of its bytes are, so "not sent" is reliable.
+//! 2. A job is completed or dropped; a dropped job was [`Stage::Queued`](crate::net::job::Stage) (never sent) or
+//!    [`Stage::Sent`](crate::net::job::Stage) (the connection or the node failed it; [`Link::failure`] says how).
+//! 3. Reads, stale reads and writes never share a batch, as its response has to wait for the slowest request.
+//! 4. Lanes are bounded. A full lane makes callers wait, within their deadlines.
+//! 5. A request introduced by a later protocol version than that of the connection is dropped, and never sent.
+//! 6. So is a request with a secret if the connection is exposed (see `transport`), and no login is attempted.
+//!
+//! Retries, the choice of a node and sessions are handled elsewhere.
+
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::stream::{FuturesUnordered, StreamExt};
+use kv_types::{NEWEST_VERSION, Since as _, TimedRequest};
+use parking_lot::Mutex;
+use raft_rpc::{ClusterId, ConnectOptions, Connection, KvClient, KvRequest, connect_client};
+use tarpc::client::RpcError;
+use tokio::sync::mpsc;
+use tokio::task::unconstrained;
+use tokio::time::{Instant, MissedTickBehavior, sleep_until};
+
+use crate::net::backoff::Backoff;
+use crate::net::batch::{
+    BATCH_REQUESTS_MAX, READ_BATCH_FIRST, READ_RESPONSE_BYTES, batch_length, response_bytes,
+};
+use crate::net::call::{Call, Done, perform};
+use crate::net::credentials::{Credentials, Refused};
+use crate::net::endpoints::Directory;
+use crate::net::incompatible::Incompatible;
+use crate::net::job::{Job, LANES, Lane, StatusJob, WireResult};
+use crate::net::transport::{Transport, has_secret};
+
+/// The maximum number of jobs waiting in a lane: as many as a session can have outstanding writes.
+const LANE_JOBS_MAX: usize = 1024;
+/// The maximum number of batches in flight per lane: enough to keep both the network and the node busy. With more, the
+/// batches would only become smaller.
+const BATCHES_IN_FLIGHT: usize = 4;
+/// The maximum number of concurrent watches. Each is a pending call; by default, a node accepts 1,024 of them per connection.
+const WATCHES_IN_FLIGHT: usize = 900;
+/// The maximum number of concurrent calls: those of all lanes, and a few for the status of the node. With fewer, watches could
+/// block everything else.
+const CALLS_IN_FLIGHT: usize = WATCHES_IN_FLIGHT + 4 * BATCHES_IN_FLIGHT + 8;
+/// The maximum number of watches taken from their lane at once. They are sent one by one, and each shifts the rest.
+const WATCHES_TAKEN: usize = 32;
+/// A call is abandoned this long after the last deadline in its batch, so that the node can report a timeout first.
+const CALL_GRACE: Duration = Duration::from_secs(1);
+/// How often to check whether the node is silent. Silence is measured in checks, not in time, so that a process that was
+/// suspended does not blame the node.
+const SILENCE_CHECK: Duration = Duration::from_millis(250);
+/// After this many silent checks during a call, the node is pinged.
+const SILENT_BEFORE_PING: u32 = 2;
+/// After this many silent checks, in spite of the ping, the connection is closed: the node hangs or is unreachable.
+const SILENT_MAX: u32 = 6;
+/// The protocol version that introduced logins.
+const LOGIN_VERSION: u16 = 8;
+/// How long to wait before retrying an incompatible node.
+const INCOMPATIBLE_RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// The callers' side of a connection.
+#[derive(Debug)]
+pub(crate) struct Link {
+    lanes: [mpsc::Sender<Job>; LANES.len()],
+    control: mpsc::Sender<StatusJob>,
+    shared: Arc<LinkShared>,
+}
+
+/// The state that the task publishes.
+#[derive(Debug, Default)]
+struct LinkShared {
+    state: AtomicU8,
+    /// The node that completed the last handshake, 0 for none yet.
+    node: AtomicU64,
+    /// The release of that node.
+    release: Mutex<String>,
+    /// The protocol version of the connection, 0 if there is none.
+    version: AtomicU16,
+    /// True if the last connection was unfit for secrets.
+    is_exposed: AtomicBool,
+    failure: Mutex<Option<String>>,
+    /// The reason for the state [`INCOMPATIBLE`].
+    incompatible: Mutex<Option<Incompatible>>,
+    /// The number of batches completed, over all connections of this link.
+    batches_completed: AtomicU64,
+}
+
+const IDLE: u8 = 0;
+const CONNECTED: u8 = 1;
+const BROKEN: u8 = 2;
+/// The node responds, but is incompatible.
+const INCOMPATIBLE: u8 = 3;
+
+impl Link {
+    /// Starts the task. It connects once there is something to send, and ends when the last link is dropped.
+    pub(crate) fn spawn(
+        address: String,
+        transport: Transport,
+        cluster: Arc<OnceLock<ClusterId>>,
+        directory: Weak<Directory>,
+        credentials: Option<Credentials>,
+    ) -> Self {
+        let (writes, write_jobs) = mpsc::channel(LANE_JOBS_MAX);
+        let (reads, read_jobs) = mpsc::channel(LANE_JOBS_MAX);
+        let (stale, stale_jobs) = mpsc::channel(LANE_JOBS_MAX);
+        let (watches, watch_jobs) = mpsc::channel(LANE_JOBS_MAX);
+        let (renewals, renewal_jobs) = mpsc::channel(LANE_JOBS_MAX);
+        let (control, control_jobs) = mpsc::channel(64);
+        let shared = Arc::new(LinkShared::default());
+        let task = Task {
+            address,
+            transport,
+            cluster,
+            directory,
+            credentials,
+            queues: [write_jobs, read_jobs, stale_jobs, watch_jobs, renewal_jobs],
+            held: [const { Vec::new() }; LANES.len()],
+            last_batch: [0; LANES.len()],
+            read_batch_max: READ_BATCH_FIRST,
+            control: control_jobs,
+            held_control: None,
+            shared: Arc::clone(&shared),
+        };
+        drop(tokio::spawn(task.run()));
+        Self { lanes: [writes, reads, stale, watches, renewals], control, shared }
+    }
+
+    /// Queues a job; waits while the lane is full. Dropping the future cancels this.
+    pub(crate) async fn submit(&self, lane: Lane, job: Job) {
+        let sender = &self.lanes[lane.number()];
+        // The task lives as long as this link. If it did not, the job would be dropped here, which its caller would see as a
+        // failure before anything was sent.
+        match sender.try_send(job) {
+            Ok(()) | Err(mpsc::error::TrySendError::Closed(_)) => {}
+            Err(mpsc::error::TrySendError::Full(job)) => {
+                if let Err(closed) = sender.send(job).await {
+                    drop(closed);
+                }
+            }
+        }
+    }
+
+    /// Requests the status of the node; false if too many such requests are waiting.
+    pub(crate) fn request_status(&self, job: StatusJob) -> bool {
+        self.control.try_send(job).is_ok()
+    }
+
+    pub(crate) fn is_connected(&self) -> bool {
+        self.shared.state.load(Ordering::Acquire) == CONNECTED
+    }
+
+    pub(crate) fn is_exposed(&self) -> bool {
+        self.shared.is_exposed.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn is_broken(&self) -> bool {
+        matches!(self.shared.state.load(Ordering::Acquire), BROKEN | INCOMPATIBLE)
+    }
+
+    /// Returns whether the node responds, but is incompatible.
+    pub(crate) fn is_incompatible(&self) -> bool {
+        self.shared.state.load(Ordering::Acquire) == INCOMPATIBLE
+    }
+
+    /// Returns the reason why the node is incompatible, if it is.
+    pub(crate) fn incompatible(&self) -> Option<Incompatible> {
+        if self.is_incompatible() { self.shared.incompatible.lock().clone() } else { None }
+    }
+
+    /// Returns whether there is a connection with an older protocol version than `needed`.
+    pub(crate) fn is_older_than(&self, needed: u16) -> bool {
+        (1..needed).contains(&self.shared.version.load(Ordering::Acquire))
+    }
+
+    /// Returns the release of the node that completed the last handshake.
+    pub(crate) fn release(&self) -> String {
+        self.shared.release.lock().clone()
+    }
+
+    /// Returns the node that completed the last handshake.
+    pub(crate) fn node(&self) -> Option<u64> {
+        match self.shared.node.load(Ordering::Acquire) {
+            0 => None,
+            node => Some(node),
+        }
+    }
+
+    /// Returns the number of batches completed so far, which shows whether the node makes progress.
+    pub(crate) fn batches_completed(&self) -> u64 {
+        self.shared.batches_completed.load(Ordering::Relaxed)
+    }
+
+    /// Returns the last failure.
+    pub(crate) fn failure(&self) -> String {
+        self.shared.failure.lock().clone().unwrap_or_else(|| "the connection ended".to_owned())
+    }
+}
+
+/// The owner of one connection.
+struct Task {
+    address: String,
+    transport: Transport,
+    /// The cluster of the first node that responded; sessions must not be used in another one.
+    cluster: Arc<OnceLock<ClusterId>>,
+    directory: Weak<Directory>,
+    credentials: Option<Credentials>,
+    queues: [mpsc::Receiver<Job>; LANES.len()],
+    /// Taken from a queue, not yet in a batch: at most [`BATCH_REQUESTS_MAX`] per lane.
+    held: [Vec<Job>; LANES.len()],
+    last_batch: [usize; LANES.len()],
+    /// The current maximum number of reads in a batch.
+    read_batch_max: usize,
+    control: mpsc::Receiver<StatusJob>,
+    held_control: Option<StatusJob>,
+    shared: Arc<LinkShared>,
+}
+
+/// The reason why [`Task::serve`] returned.
+enum ServeEnd {
+    /// There are no more callers.
+    Closed,
+    /// The connection failed. `responded` is true if it delivered any response.
+    Broken { responded: bool },
+}
+
+impl Task {
+    async fn run(mut self) {
+        let mut backoff = Backoff::for_connections();
+        let options = ConnectOptions {
+            in_flight_max: CALLS_IN_FLIGHT,
+            waiting_max: CALLS_IN_FLIGHT,
+            ..ConnectOptions::default()
+        };
+        while self.wait_for_work().await {
+            let expected = self.cluster.get().copied();
+            let dialer = self.transport.dialer();
+            let connected =
+                connect_client(&*dialer.connector, &self.address, expected, &options).await;
+            match connected {
+                Ok(mut connection) => {
+                    if let Some(theirs) = connection.server.cluster {
+                        let ours = *self.cluster.get_or_init(|| theirs);
+                        if ours != theirs {
+                            self.avoid_node(Incompatible::Cluster { theirs, ours }).await;
+                            continue;
+                        }
+                    }
+                    if self
+                        .directory
+                        .upgrade()
+                        .is_some_and(|it| it.record_handshake(&connection.server))
+                    {
+                        // Requests that refer to the old cluster must not reach this one.
+                        self.drop_waiting();
+                    }
+                    self.shared.is_exposed.store(dialer.is_exposed(), Ordering::Release);
+                    // A node that is too old for logins has no users.
+                    let credentials =
+                        self.credentials.as_ref().filter(|_| connection.version >= LOGIN_VERSION);
+                    if credentials.is_some() && dialer.is_exposed() {
+                        self.avoid_node(Incompatible::Plaintext).await;
+                        continue;
+                    }
+                    if let Some(credentials) = credentials
+                        && let Err(refused) = credentials.log_in(&mut connection).await
+                    {
+                        match refused {
+                            Refused::ByNode(error) => {
+                                self.avoid_node(Incompatible::Login(error)).await;
+                            }
+                            Refused::Lost(failure) => {
+                                self.fail(BROKEN, failure);
+                                self.pause(backoff.next_delay()).await;
+                            }
+                        }
+                        continue;
+                    }
+                    let node = connection.server.node.map_or(0, |node| node.get());
+                    self.shared.node.store(node, Ordering::Release);
+                    self.shared.release.lock().clone_from(&connection.server.release);
+                    self.shared.version.store(connection.version, Ordering::Release);
+                    self.shared.state.store(CONNECTED, Ordering::Release);
+                    tracing::debug!(target: "kv_client::connection", address = %self.address, node, "connected");
+                    match self.serve(connection).await {
+                        ServeEnd::Closed => return,
+                        ServeEnd::Broken { responded: true } => backoff.reset(),
+                        // Do not reconnect in a tight loop to a node that accepts connections and then closes them.
+                        ServeEnd::Broken { responded: false } => {
+                            self.pause(backoff.next_delay()).await;
+                        }
+                    }
+                }
+                Err(error) => {
+                    if let Some(incompatible) =
+                        Incompatible::of(&error, self.cluster.get().copied())
+                    {
+                        self.avoid_node(incompatible).await;
+                    } else {
+                        self.fail(BROKEN, error.to_string());
+                        self.pause(backoff.next_delay()).await;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Avoids an incompatible node for a while.
+    async fn avoid_node(&mut self, incompatible: Incompatible) {
+        let failure = incompatible.failure(&self.address);
+        *self.shared.incompatible.lock() = Some(incompatible);
+        self.fail(INCOMPATIBLE, failure);
+        self.pause(INCOMPATIBLE_RETRY_DELAY).await;
+    }
+
+    /// Waits for a job, and takes only that one; false if there are no more callers.
+    async fn wait_for_work(&mut self) -> bool {
+        loop {
+            if self.held_control.is_some() || self.held.iter().any(|held| !held.is_empty()) {
+                return true;
+            }
+            let [writes, reads, stale, watches, renewals] = &mut self.queues;
+            tokio::select! {
+                job = writes.recv() => match job {
+                    Some(job) => self.held[0].push(job),
+                    None => return false,
+                },
+                job = reads.recv() => match job {
+                    Some(job) => self.held[1].push(job),
+                    None => return false,
+                },
+                job = stale.recv() => match job {
+                    Some(job) => self.held[2].push(job),
+                    None => return false,
+                },
+                job = watches.recv() => match job {
+                    Some(job) => self.held[3].push(job),
+                    None => return false,
+                },
+                job = renewals.recv() => match job {
+                    Some(job) => self.held[4].push(job),
+                    None => return false,
+                },
+                job = self.control.recv() => match job {
+                    Some(job) => self.held_control = Some(job),
+                    None => return false,
+                },
+            }
+        }
+    }
+
+    /// Records why there is no connection, and drops all jobs that wait for one.
+    fn fail(&mut self, state: u8, failure: String) {
+        tracing::debug!(target: "kv_client::connection", address = %self.address, failure, "no connection");
+        *self.shared.failure.lock() = Some(failure);
+        self.shared.state.store(state, Ordering::Release);
+        self.drop_waiting();
+    }
+
+    fn drop_waiting(&mut self) {
+        for lane in LANES {
+            self.held[lane.number()].clear();
+            while let Ok(job) = self.queues[lane.number()].try_recv() {
+                drop(job);
+            }
+        }
+        self.held_control = None;
+        while let Ok(job) = self.control.try_recv() {
+            drop(job);
+        }
+    }
+
+    /// Waits for the backoff. Jobs that arrive in the meantime fail at once, so that their callers can try another node.
+    async fn pause(&mut self, delay: Duration) {
+        self.wait_refusing(Instant::now() + delay).await;
+        // The next job triggers another attempt.
+        self.shared.state.store(IDLE, Ordering::Release);
+    }
+
+    async fn wait_refusing(&mut self, until: Instant) {
+        loop {
+            self.drop_waiting();
+            let [writes, reads, stale, watches, renewals] = &mut self.queues;
+            // A closed queue ends the pause; `wait_for_work` then ends the task.
+            let job = tokio::select! {
+                () = sleep_until(until) => return,
+                job = writes.recv() => job.is_some(),
+                job = reads.recv() => job.is_some(),
+                job = stale.recv() => job.is_some(),
+                job = watches.recv() => job.is_some(),
+                job = renewals.recv() => job.is_some(),
+                job = self.control.recv() => job.is_some(),
+            };
+            if !job {
+                return;
+            }
+        }
+    }
+
+    /// Serves an established connection until it ends.
+    async fn serve(&mut self, connection: Connection<KvClient>) -> ServeEnd {
+        let Connection { client, server: _, version, mut dispatch } = connection;
+        let describes = version >= KvRequest::Describe {}.since();
+        let mut calls = FuturesUnordered::new();
+        let mut in_flight = [0_usize; LANES.len()];
+        let mut closed = false;
+        let mut responded = false;
+        let mut pinging = false;
+        let mut silent = 0;
+        let mut silence = tokio::time::interval(SILENCE_CHECK);
+        silence.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
+        let failure = loop {
+            if calls.is_empty() {
+                if closed {
+                    return ServeEnd::Closed;
+                }
+                silent = 0;
+            }
+            if let Some(StatusJob { reply }) = self.held_control.take() {
+                calls.push(perform(client.clone(), Call::Status { reply, describes }));
+            }
+            for lane in LANES {
+                while in_flight[lane.number()] < in_flight_max(lane) {
+                    let Some(call) = self.next_batch(lane, version) else { break };
+                    in_flight[lane.number()] += 1;
+                    calls.push(perform(client.clone(), call));
+                }
+            }
+            // Only take jobs that can be sent at once, so that the limit of the queue holds.
+            let take = LANES.map(|lane| {
+                let (number, most) = (lane.number(), in_flight_max(lane));
+                !closed && self.held[number].is_empty() && in_flight[number] < most
+            });
+            let [writes, reads, stale, watches, renewals] = &mut self.queues;
+            let [held_writes, held_reads, held_stale, held_watches, held_renewals] = &mut self.held;
+            let received = tokio::select! {
+                biased;
+                Some(done) = calls.next(), if !calls.is_empty() => {
+                    // Calls to a frozen node complete too, by timing out.
+                    if done.has_response() {
+                        silent = 0;
+                    }
+                    match self.finish(done, &mut in_flight, &mut pinging) {
+                        Ok(()) => { responded = true; None }
+                        Err(failure) => break failure,
+                    }
+                }
+                ended = &mut dispatch => break match ended {
+                    Ok(()) => "the node closed the connection".to_owned(),
+                    Err(error) => causes(&error),
+                },
+                count = renewals.recv_many(held_renewals, 1), if take[4] => {
+                    Some((Lane::Renewal, count))
+                }
+                count = writes.recv_many(held_writes, BATCH_REQUESTS_MAX), if take[0] => {
+                    Some((Lane::Write, count))
+                }
+                count = reads.recv_many(held_reads, BATCH_REQUESTS_MAX), if take[1] => {
+                    Some((Lane::Read, count))
+                }
+                count = stale.recv_many(held_stale, BATCH_REQUESTS_MAX), if take[2] => {
+                    Some((Lane::Stale, count))
+                }
+                count = watches.recv_many(held_watches, WATCHES_TAKEN), if take[3] => {
+                    Some((Lane::Watch, count))
+                }
+                job = self.control.recv(), if !closed => {
+                    match job {
+                        Some(job) => self.held_control = Some(job),
+                        None => closed = true,
+                    }
+                    None
+                }
+                _ = silence.tick(), if !calls.is_empty() => {
+                    silent += 1;
+                    if silent >= SILENT_MAX {
+                        break format!("no sign of life for {:?}", SILENCE_CHECK * silent);
+                    }
+                    if silent >= SILENT_BEFORE_PING && !pinging {
+                        pinging = true;
+                        calls.push(perform(client.clone(), Call::Ping));
+                    }
+                    None
+                }
+            };
+            if let Some((lane, count)) = received {
+                if count == 0 {
+                    closed = true;
+                } else {
+                    self.coalesce(lane, count).await;
+                }
+            }
+        };
+        *self.shared.failure.lock() = Some(failure.clone());
+        // The last responses may have arrived just before the close, and callers must not treat them as lost.
+        let mut incomplete = Vec::new();
+        while let Some(Some(done)) = unconstrained(calls.next()).now_or_never() {
+            if done.has_response() {
+                responded |= self.finish(done, &mut in_flight, &mut pinging).is_ok();
+            } else {
+                incomplete.push(done);
+            }
+        }
+        self.shared.version.store(0, Ordering::Release);
+        self.shared.state.store(if responded { IDLE } else { BROKEN }, Ordering::Release);
+        tracing::info!(target: "kv_client::connection", address = %self.address, failure, "connection lost");
+        // These own the reply channels, so dropping them notifies their callers.
+        drop((incomplete, calls));
+        ServeEnd::Broken { responded }
+    }
+
+    /// Yields if there are fewer jobs than in the last batch: its callers may be about to send their next requests from this
+    /// thread. That makes one batch instead of two, and costs a single caller nothing.
+    async fn coalesce(&mut self, lane: Lane, count: usize) {
+        if lane == Lane::Watch {
+            return;
+        }
+        let lane = lane.number();
+        if count < self.last_batch[lane] {
+            tokio::task::yield_now().await;
+            while self.held[lane].len() < BATCH_REQUESTS_MAX {
+                let Ok(job) = self.queues[lane].try_recv() else { break };
+                self.held[lane].push(job);
+            }
+        }
+        self.last_batch[lane] = self.held[lane].len();
+    }
+
+    /// Takes the next batch from the waiting jobs of a lane. Drops jobs that are cancelled, that protocol version
+    /// `version` does not support, or whose secret the connection would expose.
+    fn next_batch(&mut self, lane: Lane, version: u16) -> Option<Call> {
+        let longest = match lane {
+            Lane::Write => BATCH_REQUESTS_MAX,
+            Lane::Read | Lane::Stale => self.read_batch_max,
+            Lane::Watch | Lane::Renewal => 1,
+        };
+        let held = &mut self.held[lane.number()];
+        let now = Instant::now();
+        let is_exposed = self.shared.is_exposed.load(Ordering::Acquire);
+        while !held.is_empty() {
+            let length = batch_length(held, longest);
+            let mut requests = Vec::with_capacity(length);
+            let mut replies = Vec::with_capacity(length);
+            let mut timeout = Duration::ZERO;
+            for job in held.drain(..length) {
+                let is_known = version >= NEWEST_VERSION || job.request.since() <= version;
+                let is_withheld = is_exposed && has_secret(&job.request);
+                if job.reply.is_closed() || !is_known || is_withheld || !job.ticket.take() {
+                    continue;
+                }
+                let left = job.deadline.saturating_duration_since(now);
+                let left = job.attempt.map_or(left, |attempt| attempt.min(left));
+                timeout = timeout.max(left);
+                let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
+                requests.push(TimedRequest { timeout_ms, request: job.request });
+                replies.push(job.reply);
+            }
+            if !requests.is_empty() {
+                return Some(Call::Batch {
+                    lane,
+                    timeout: timeout + CALL_GRACE,
+                    requests,
+                    replies,
+                });
+            }
+        }
+        None
+    }
+
+    /// Adapts the size of read batches to the size of the responses: it shrinks at once, and grows gradually.
+    fn learn_sizes(&mut self, responses: &[WireResult]) {
+        let bytes: usize = responses.iter().map(response_bytes).sum();
+        let mean = bytes / responses.len().max(1);
+        let fitting = (READ_RESPONSE_BYTES / mean.max(1)).clamp(1, BATCH_REQUESTS_MAX);
+        self.read_batch_max = fitting.min(self.read_batch_max * 2);
+    }
+
+    /// Passes the results of a call on to its callers.
+    ///
+    /// # Errors
+    /// The reason why the connection cannot be used any longer.
+    fn finish(
+        &mut self,
+        done: Done,
+        in_flight: &mut [usize; LANES.len()],
+        pinging: &mut bool,
+    ) -> Result<(), String> {
+        let error = match done {
+            Done::Batch { lane, replies, result } => {
+                in_flight[lane.number()] -= 1;
+                match result {
+                    Ok(responses) if responses.len() == replies.len() => {
+                        self.shared.batches_completed.fetch_add(1, Ordering::Relaxed);
+                        if matches!(lane, Lane::Read | Lane::Stale) {
+                            self.learn_sizes(&responses);
+                        }
+                        for (reply, response) in replies.into_iter().zip(responses) {
+                            // The caller may have been dropped.
+                            drop(reply.send(response));
+                        }
+                        return Ok(());
+                    }
+                    Ok(responses) => {
+                        let (got, sent) = (responses.len(), replies.len());
+                        return Err(format!("the node gave {got} answers to {sent} requests"));
+                    }
+                    Err(error) => {
+                        // Set this before the callers wake up and read it.
+                        *self.shared.failure.lock() = Some(causes(&error));
+                        drop(replies);
+                        error
+                    }
+                }
+            }
+            Done::Status { reply, result: Ok(info) } => {
+                if let Some(directory) = self.directory.upgrade() {
+                    directory.learn(&info.status);
+                }
+                if let Some(reply) = reply {
+                    drop(reply.send(*info));
+                }
+                return Ok(());
+            }
+            Done::Ping(Ok(())) => {
+                *pinging = false;
+                return Ok(());
+            }
+            Done::Status { reply, result: Err(error) } => {
+                *self.shared.failure.lock() = Some(causes(&error));
+                drop(reply);
+                error
+            }
+            Done::Ping(Err(error)) => {
+                *pinging = false;
+                error
+            }
+        };
+        match error {
+            // Only this call failed; the connection is still good.
+            RpcError::Server(_) | RpcError::DeadlineExceeded | RpcError::Send(_) => Ok(()),
+            RpcError::Shutdown | RpcError::Channel(_) => Err(causes(&error)),
+        }
+    }
+}
+
+/// Returns the maximum number of batches in flight for a lane.
+const fn in_flight_max(lane: Lane) -> usize {
+    match lane {
+        Lane::Write | Lane::Read | Lane::Stale | Lane::Renewal => BATCHES_IN_FLIGHT,
+        Lane::Watch => WATCHES_IN_FLIGHT,
+    }
+}
+
+/// Formats an error with its causes, since the outer layers of an RPC error are uninformative.
+fn causes(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    let mut source = error.source();
+    while let Some(cause) = source {
+        let cause_text = cause.to_string();
+        if !text.ends_with(&cause_text) {
+            text = format!("{text}: {cause_text}");
+        }
+        source = cause.source();
+    }
+    text
+}

@@ -1,0 +1,645 @@
+//! A single call: its attempts before one deadline, and whether it took effect.
+//!
+//! Every operation of a [`Client`](crate::Client) goes through here. `endpoints` chooses a node, whose connection sends
+//! the request; the outcome decides whether to return, give up or retry, and where and when.
+//!
+//! Invariants
+//! 1. A write has the same tag in all attempts, so that it takes effect once.
+//! 2. Once the outcome of an attempt is unknown, only a response from the store can settle it: every later error has
+//!    the effect `Unknown`.
+//! 3. No attempt starts after the deadline, and no pause extends beyond it.
+//!
+//! | outcome                         | effect                      | next step                              |
+//! |---------------------------------|-----------------------------|----------------------------------------|
+//! | a response                      | as reported                 | done                                   |
+//! | not sent                        | none                        | the next node at once, then with pauses|
+//! | connection lost after sending   | write: unknown              | the next node, same tag                |
+//! | no response, another node leads | write: unknown              | that node, same tag                    |
+//! | not the leader, with a hint     | none                        | the node named in the hint, at once    |
+//! | no leader                       | none                        | pause, then the next node              |
+//! | overloaded                      | none                        | pause for the delay the node suggests  |
+//! | outcome unknown, storage error  | write: unknown              | the next node, same tag                |
+//! | session expired                 | none, or unknown if a retry | a new session, or give up              |
+//! | too large, bad input, …         | none                        | give up                                |
+//! | node too old for the request    | none                        | a newer node at once, or give up       |
+//! | no common protocol version      | none                        | another node at once, or give up       |
+//! | another cluster                 | none                        | another node at once, or give up       |
+
+mod verdict;
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kv_types::{
+    AdminRequest, Consistency, OLDEST_VERSION, Request, Response, Since as _, WireError,
+    WriteOperation, WriteRequest,
+};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use self::verdict::Failure;
+use crate::error::{Effect, Error, ErrorKind, Result};
+use crate::net::backoff::{Backoff, jittered};
+use crate::net::connection::Link;
+use crate::net::endpoints::{Directory, Endpoint};
+use crate::net::incompatible::recreated;
+use crate::net::job::{Job, Lane, Stage, Ticket, WireResult};
+use crate::net::session::{Sessions, Tag};
+use crate::net::transport::{has_secret, secret_withheld};
+
+/// Redirections followed without a pause. Two nodes that redirect to each other must not cause a tight loop.
+const IMMEDIATE_REDIRECTS_MAX: u32 = 3;
+
+/// An attempt has at most this fraction of the call's time before another node is tried: the first one may be waiting for a
+/// leader that hangs, while the others have elected a new one.
+const ATTEMPTS_PER_CALL: u32 = 3;
+/// The minimum timeout of an attempt. A healthy node is never slower.
+const ATTEMPT_MIN: Duration = Duration::from_secs(1);
+/// How often a write replaces a session that has expired. If new sessions are unknown every time, something else is wrong.
+const SESSIONS_REPLACED_MAX: u32 = 3;
+
+/// The deadline of a call, and the timeouts that it was derived from.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Deadline {
+    at: Instant,
+    timeout: Duration,
+    /// The timeout of a single attempt, if the caller has set one.
+    attempt: Option<Duration>,
+}
+
+impl Deadline {
+    pub(crate) fn after(timeout: Duration, attempt: Option<Duration>) -> Self {
+        let now = Instant::now();
+        // Cap the timeout at a day, since a longer one could overflow the clock.
+        let at = now + timeout.min(Duration::from_secs(24 * 60 * 60));
+        Self { at, timeout, attempt }
+    }
+}
+
+/// Makes a write that takes effect exactly once, and registers a session for it if necessary.
+pub(crate) async fn write(
+    directory: &Directory,
+    sessions: &Arc<Sessions>,
+    operation: WriteOperation,
+    deadline: Deadline,
+) -> Result<Response> {
+    for _ in 0..=SESSIONS_REPLACED_MAX {
+        let register = || register(directory, deadline);
+        let tag = match timeout_at(deadline.at, sessions.tag(register)).await {
+            Ok(Ok(tag)) => tag,
+            // There was not enough time left to register a session.
+            Ok(Err(error)) if error.kind() == ErrorKind::Timeout => {
+                return Err(not_started_error(directory, sessions, deadline));
+            }
+            Ok(Err(error)) => return Err(error),
+            Err(_elapsed) => return Err(not_started_error(directory, sessions, deadline)),
+        };
+        let mut call = Call::new(directory, Lane::Write, deadline);
+        let ended = call.run(|| {
+            let operation = operation.clone();
+            Request::Write(WriteRequest { tag: Some(tag.wire()), operation })
+        });
+        match ended.await {
+            // The session had expired before the write was first sent: it had no effect, and can be repeated in
+            // a new session.
+            Err(CallError::SessionExpired) => forget(sessions, &tag),
+            Err(CallError::Failed(error)) => return Err(error),
+            Ok(response) => return Ok(response),
+        }
+    }
+    Err(Error::new(
+        ErrorKind::Protocol,
+        Effect::None,
+        "every new session was unknown to the cluster right after its registration",
+        "check that all endpoints belong to one cluster",
+    ))
+}
+
+/// Returns the error for a write that got no session, or no sequence number, before its deadline.
+fn not_started_error(directory: &Directory, sessions: &Sessions, deadline: Deadline) -> Error {
+    if sessions.is_registered() {
+        return Error::new(
+            ErrorKind::Timeout,
+            Effect::None,
+            format!(
+                "the write could not be sent within {:?}: {} other writes are in progress",
+                deadline.timeout,
+                crate::net::session::WINDOW
+            ),
+            "raise the timeout, or reduce the number of concurrent writes",
+        );
+    }
+    // Another call has tried to register the session all this time, and fails for the same reason.
+    let mut call = Call::new(directory, Lane::Write, deadline);
+    if directory.reach().connected == 0 {
+        let (_, endpoint) = directory.route(Lane::Write, None, OLDEST_VERSION);
+        call.last = Failure::Connection(endpoint.link().failure());
+        return call.final_error();
+    }
+    call.no_leader_error()
+}
+
+fn forget(sessions: &Sessions, tag: &Tag) {
+    tracing::debug!(target: "kv_client::retry", session = tag.session(), "session expired, registering another");
+    sessions.forget(tag.session());
+}
+
+async fn register(directory: &Directory, deadline: Deadline) -> Result<u64> {
+    let mut call = Call::new(directory, Lane::Write, deadline);
+    // If the response is lost, an unused session may remain, which the store expires later. So it does not matter
+    // whether the registration took effect.
+    call.is_write = false;
+    let registered = call.run(|| {
+        Request::Write(WriteRequest { tag: None, operation: WriteOperation::RegisterSession })
+    });
+    match registered.await {
+        Ok(Response::Session { id }) => Ok(id),
+        Ok(_other) => Err(Error::new(
+            ErrorKind::Protocol,
+            Effect::None,
+            "unexpected answer to the registration of a session",
+            "the client and the node are incompatible; check their versions",
+        )),
+        Err(CallError::Failed(error)) => Err(error),
+        Err(CallError::SessionExpired) => Err(Error::new(
+            ErrorKind::Protocol,
+            Effect::None,
+            "unexpected answer to the registration of a session: it has expired",
+            "the client and the node are incompatible; check their versions",
+        )),
+    }
+}
+
+/// Sends an admin request. These are idempotent, so they can be retried without a session.
+pub(crate) async fn administer(
+    directory: &Directory,
+    request: AdminRequest,
+    deadline: Deadline,
+) -> Result<Response> {
+    let lane = if matches!(request, AdminRequest::KeepAlive { .. }) {
+        Lane::Renewal
+    } else if matches!(
+        request,
+        AdminRequest::Members
+            | AdminRequest::AccessBackup
+            | AdminRequest::LockKeys { .. }
+            | AdminRequest::Stamps { .. }
+            | AdminRequest::RevisionAt { .. }
+    ) {
+        Lane::Read
+    } else {
+        Lane::Write
+    };
+    let mut call = Call::new(directory, lane, deadline);
+    // A batch completes as a whole, and other requests should not have to wait for a membership change.
+    call.alone = true;
+    call.is_idempotent = true;
+    match call.run(|| Request::Admin(request.clone())).await {
+        Ok(response) => Ok(response),
+        Err(CallError::Failed(error)) if error.effect() == Effect::Unknown => {
+            let hint = "`kvctl members list` shows whether it took effect; it is safe to retry";
+            Err(Error::new(error.kind(), error.effect(), error.to_string(), hint))
+        }
+        Err(CallError::Failed(error)) => Err(error),
+        Err(CallError::SessionExpired) => Err(Error::new(
+            ErrorKind::Protocol,
+            Effect::None,
+            "unexpected answer to a request about the cluster: the session has expired",
+            "the client and the node are incompatible; check their versions",
+        )),
+    }
+}
+
+/// Makes a read.
+pub(crate) async fn read(
+    directory: &Directory,
+    request: Request,
+    deadline: Deadline,
+) -> Result<Response> {
+    let mut call = Call::new(directory, Lane::of(&request), deadline);
+    match call.run(|| request.clone()).await {
+        Ok(response) => Ok(response),
+        Err(CallError::Failed(error)) => Err(error),
+        Err(CallError::SessionExpired) => Err(Error::new(
+            ErrorKind::Protocol,
+            Effect::None,
+            "unexpected answer to a read: the session has expired",
+            "the client and the node are incompatible; check their versions",
+        )),
+    }
+}
+
+enum CallError {
+    /// No attempt can have taken effect.
+    SessionExpired,
+    Failed(Error),
+}
+
+/// The state of a call, kept across its attempts.
+struct Call<'a> {
+    directory: &'a Directory,
+    lane: Lane,
+    deadline: Deadline,
+    is_write: bool,
+    /// The protocol version that introduced the request.
+    needed: u16,
+    backoff: Backoff,
+    /// Number of endpoints tried since the last pause.
+    tried: usize,
+    redirections: u32,
+    /// The endpoint that failed last.
+    avoid: Option<usize>,
+    /// The timeout of one attempt; unlimited by default if there is only one endpoint.
+    attempt_limit: Option<Duration>,
+    /// True if further attempts get a batch of their own.
+    alone: bool,
+    /// True if a refusal reflects the current state, regardless of the outcome of earlier attempts.
+    is_idempotent: bool,
+    /// The first reason why the outcome of an attempt is unknown.
+    unknown: Option<String>,
+    /// The failure of the last attempt.
+    last: Failure,
+    /// The [`Directory::cluster_number`] that the request is meant for.
+    cluster: u64,
+}
+
+/// The timing of the next attempt.
+enum Next {
+    /// At once.
+    Now,
+    /// After the next backoff delay.
+    Pause,
+    /// After this time.
+    After(Duration),
+}
+
+impl<'a> Call<'a> {
+    fn new(directory: &'a Directory, lane: Lane, deadline: Deadline) -> Self {
+        let share = (deadline.timeout / ATTEMPTS_PER_CALL).max(ATTEMPT_MIN);
+        let by_default = (directory.len() > 1).then_some(share);
+        Self {
+            attempt_limit: deadline.attempt.or(by_default),
+            directory,
+            lane,
+            deadline,
+            is_write: matches!(lane, Lane::Write | Lane::Renewal),
+            needed: OLDEST_VERSION,
+            backoff: Backoff::for_attempts(),
+            tried: 0,
+            redirections: 0,
+            avoid: None,
+            alone: false,
+            is_idempotent: false,
+            unknown: None,
+            last: Failure::NoneYet,
+            cluster: directory.cluster_number(),
+        }
+    }
+
+    async fn run(&mut self, request: impl Fn() -> Request) -> Result<Response, CallError> {
+        loop {
+            let request = request();
+            if self.cluster != self.directory.cluster_number() && names_revision(&request) {
+                return Err(CallError::Failed(recreated()));
+            }
+            self.needed = request.since();
+            let (position, endpoint) = self.directory.route(self.lane, self.avoid, self.needed);
+            if self.directory.has_alternatives() {
+                self.directory.check_leader(&endpoint);
+            }
+            let (link, has_secret) = (endpoint.link(), has_secret(&request));
+            let next = match self.attempt(position, link, request).await {
+                Attempt::Response(Ok(response)) => {
+                    self.directory.record_response();
+                    return Ok(response);
+                }
+                Attempt::Response(Err(error)) => self.handle_error(position, error)?,
+                Attempt::Failed { sent: false } if has_secret && link.is_exposed() => {
+                    return Err(CallError::Failed(
+                        self.settled(secret_withheld(&endpoint.address)),
+                    ));
+                }
+                Attempt::Failed { sent } => {
+                    self.connection_failed(position, &endpoint, link, sent)?
+                }
+                Attempt::TimedOut { sent } => {
+                    self.record_timeout(&endpoint, sent);
+                    self.fail_over(position)
+                }
+                Attempt::Overtaken { sent } => {
+                    self.record_timeout(&endpoint, sent);
+                    self.avoid = Some(position);
+                    Next::Now
+                }
+                Attempt::DeadlineExceeded { sent } => {
+                    self.record_timeout(&endpoint, sent);
+                    return Err(CallError::Failed(self.final_error()));
+                }
+            };
+            let pause = match next {
+                Next::Now => continue,
+                Next::Pause => self.backoff.next_delay(),
+                Next::After(duration) => duration + jittered(duration / 2),
+            };
+            let until = Instant::now() + pause;
+            if until >= self.deadline.at {
+                return Err(CallError::Failed(self.final_error()));
+            }
+            self.tried = 0;
+            if let Some(reason) = self.last.outage() {
+                self.directory.record_outage(reason);
+            }
+            sleep_until(until).await;
+        }
+    }
+
+    async fn attempt(&self, position: usize, link: &Link, request: Request) -> Attempt {
+        let may_be_overtaken = self.directory.may_be_overtaken(position);
+        // Another node would only forward the write to the same leader, where it would wait for a slow disk all over again.
+        let stays = may_be_overtaken && self.lane == Lane::Write;
+        let attempt_limit = if stays { self.deadline.attempt } else { self.attempt_limit };
+        let ticket = Arc::new(Ticket::default());
+        let (reply, received) = oneshot::channel();
+        let job = Job {
+            request,
+            deadline: self.deadline.at,
+            attempt: attempt_limit,
+            alone: self.alone,
+            ticket: Arc::clone(&ticket),
+            reply,
+        };
+        let mut completion = pin!(async {
+            link.submit(self.lane, job).await;
+            received.await
+        });
+        let mut was_queued = false;
+        // The time for this attempt starts here.
+        let mut since = Instant::now();
+        let mut batches_completed = link.batches_completed();
+        if may_be_overtaken {
+            // Nearly every attempt ends here, at the cost of a single timer.
+            let limit = attempt_limit.map_or(self.deadline.at, |limit| since + limit);
+            let until = Directory::slow_at().min(limit).min(self.deadline.at);
+            match timeout_at(until, &mut completion).await {
+                Ok(Ok(received)) => return Attempt::Response(received),
+                Ok(Err(_dropped)) => {
+                    return Attempt::Failed { sent: ticket.cancel() == Stage::Sent };
+                }
+                Err(_elapsed) => {}
+            }
+        }
+        let mut overtaken = pin!(self.directory.overtaken(position));
+        loop {
+            let limit = attempt_limit.map(|limit| since + limit);
+            let until = limit.map_or(self.deadline.at, |limit| limit.min(self.deadline.at));
+            let waited = tokio::select! {
+                biased;
+                waited = timeout_at(until, &mut completion) => waited,
+                () = &mut overtaken, if may_be_overtaken => {
+                    return Attempt::Overtaken { sent: ticket.cancel() == Stage::Sent };
+                }
+            };
+            match waited {
+                Ok(Ok(received)) => return Attempt::Response(received),
+                Ok(Err(_dropped)) => {
+                    return Attempt::Failed { sent: ticket.cancel() == Stage::Sent };
+                }
+                Err(_elapsed) if until < self.deadline.at => {
+                    let completed_now = link.batches_completed();
+                    match ticket.stage() {
+                        // The node is working through the backlog of this client; another one would not be
+                        // faster.
+                        Stage::Queued if completed_now != batches_completed => was_queued = true,
+                        // The request was sent in the meantime, so the attempt's timeout starts now.
+                        Stage::Sent if was_queued => was_queued = false,
+                        Stage::Queued | Stage::Sent => {
+                            return Attempt::TimedOut { sent: ticket.cancel() == Stage::Sent };
+                        }
+                    }
+                    batches_completed = completed_now;
+                    since = Instant::now();
+                }
+                Err(_elapsed) => {
+                    return Attempt::DeadlineExceeded { sent: ticket.cancel() == Stage::Sent };
+                }
+            }
+        }
+    }
+
+    /// Handles a connection that failed, could not be established, or is too old for this request.
+    fn connection_failed(
+        &mut self,
+        position: usize,
+        endpoint: &Endpoint,
+        link: &Link,
+        sent: bool,
+    ) -> Result<Next, CallError> {
+        let failure = link.failure();
+        if sent {
+            let name = endpoint.name();
+            self.record_unknown(|| format!("connection to {name} lost after sending: {failure}"));
+            // The response to the whole batch may have been too large for a frame. In a batch of its own, the request
+            // does not depend on others.
+            self.alone = true;
+        }
+        if let Some(error) = self.directory.unsupported_error(self.needed) {
+            return Err(CallError::Failed(self.settled(error)));
+        }
+        if !sent && link.is_older_than(self.needed) {
+            // The node is healthy, and remains in use for other requests.
+            return Ok(self.skip_endpoint(position));
+        }
+        self.last = Failure::Connection(failure);
+        Ok(self.fail_over(position))
+    }
+
+    /// Moves on to another endpoint: at once while some are untried, then after a pause.
+    fn fail_over(&mut self, position: usize) -> Next {
+        self.directory.failed(position);
+        self.skip_endpoint(position)
+    }
+
+    /// Like [`Self::fail_over`], but the endpoint remains in use for other calls.
+    fn skip_endpoint(&mut self, position: usize) -> Next {
+        self.avoid = Some(position);
+        self.tried += 1;
+        if self.tried < self.directory.len() { Next::Now } else { Next::Pause }
+    }
+
+    /// Decides what to do about an error returned by a node.
+    fn handle_error(&mut self, position: usize, error: WireError) -> Result<Next, CallError> {
+        let next = match &error {
+            WireError::NotLeader { hint, hint_addr, .. } => {
+                let elsewhere = self.directory.redirected(position, *hint, hint_addr.as_deref());
+                self.avoid = None;
+                self.redirections += 1;
+                if elsewhere && self.redirections <= IMMEDIATE_REDIRECTS_MAX {
+                    Next::Now
+                } else {
+                    // The hint is missing or outdated: this node may know more soon, or another one may know more
+                    // now.
+                    self.avoid = (!elsewhere).then_some(position);
+                    Next::Pause
+                }
+            }
+            WireError::NoLeader { .. } => {
+                self.directory.no_leader(position);
+                self.avoid = Some(position);
+                Next::Pause
+            }
+            WireError::Overloaded { retry_after_ms, .. } => {
+                self.avoid = None;
+                Next::After(Duration::from_millis(u64::from((*retry_after_ms).max(1))))
+            }
+            WireError::ChangeRefused { retry_after_ms: after @ 1.., .. } => {
+                Next::After(Duration::from_millis(u64::from(*after)))
+            }
+            WireError::ShuttingDown { .. } => self.fail_over(position),
+            // The node closes the connection, and the next one logs in again.
+            WireError::LoginRefused { .. } => Next::Pause,
+            WireError::Timeout { .. } => Next::Pause,
+            WireError::OutcomeUnknown { reason, node } => {
+                let text = format!("{reason} (node {node})");
+                self.record_unknown(|| text);
+                self.fail_over(position)
+            }
+            WireError::Storage { .. } => {
+                let text = error.to_string();
+                self.record_unknown(|| text);
+                self.fail_over(position)
+            }
+            WireError::TooStale { .. } => {
+                self.tried += 1;
+                if self.tried >= self.directory.len() {
+                    return Err(CallError::Failed(self.wire_error(&error)));
+                }
+                self.avoid = Some(position);
+                Next::Now
+            }
+            // In another cluster, the session's id may belong to another client.
+            WireError::SessionExpired { .. } | WireError::BadSequence { .. } => {
+                return Err(match self.unknown {
+                    None if self.is_write => CallError::SessionExpired,
+                    None => CallError::Failed(self.wire_error(&error)),
+                    Some(_) => {
+                        self.record_unknown(String::new);
+                        self.last = Failure::Wire(error);
+                        CallError::Failed(self.final_error())
+                    }
+                });
+            }
+            WireError::ChangeRefused { .. } if self.is_idempotent => {
+                let effect = self.unknown.as_ref().map_or(Effect::None, |_reason| Effect::Unknown);
+                let refused = Error::from_wire(&error, Effect::None);
+                let (text, hint) = (refused.to_string(), refused.hint());
+                return Err(CallError::Failed(Error::new(refused.kind(), effect, text, hint)));
+            }
+            WireError::TooLarge { .. }
+            | WireError::BadInput { .. }
+            | WireError::Compacted { .. }
+            | WireError::FutureRevision { .. }
+            | WireError::ChangeRefused { .. }
+            | WireError::NoSpace { .. }
+            | WireError::LeaseNotFound { .. }
+            | WireError::Denied { .. }
+            | WireError::Unsupported { .. } => {
+                return Err(CallError::Failed(self.wire_error(&error)));
+            }
+        };
+        self.last = Failure::Wire(error);
+        Ok(next)
+    }
+
+    /// Records that an attempt got no response in time, if the request was sent at all.
+    fn record_timeout(&mut self, endpoint: &Endpoint, sent: bool) {
+        if !sent {
+            return;
+        }
+        let name = endpoint.name();
+        self.record_unknown(|| format!("no answer from {name}"));
+        // Unreadable data is the likelier cause of the failure than one retry that has run out of time.
+        if !matches!(self.last, Failure::Wire(WireError::Storage { .. })) {
+            self.last = Failure::Waiting { endpoint: name };
+        }
+    }
+
+    fn record_unknown(&mut self, reason: impl FnOnce() -> String) {
+        if self.is_write {
+            self.unknown.get_or_insert_with(reason);
+        }
+    }
+}
+
+/// Returns whether a read refers to a revision that the client got from the cluster earlier.
+fn names_revision(request: &Request) -> bool {
+    let is_known = |consistency| matches!(consistency, Consistency::AtLeast(1..));
+    match request {
+        Request::Watch(_) => true,
+        Request::Get(get) => get.revision.is_some() || is_known(get.consistency),
+        Request::Range(range) => range.revision.is_some() || is_known(range.consistency),
+        Request::Write(_) | Request::Admin(_) => false,
+    }
+}
+
+/// The outcome of an attempt.
+enum Attempt {
+    Response(WireResult),
+    /// The connection failed or could not be established.
+    Failed {
+        sent: bool,
+    },
+    /// Another node became the leader before there was a response.
+    Overtaken {
+        sent: bool,
+    },
+    /// The attempt timed out.
+    TimedOut {
+        sent: bool,
+    },
+    DeadlineExceeded {
+        sent: bool,
+    },
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_types::AdminResponse;
+
+    use super::*;
+    use crate::{Client, fake::Fake};
+
+    /// Sends a request that was introduced by protocol version 7 to nodes 1 to `count`.
+    async fn raise_level(fake: &Fake, count: u64) -> Result<Response> {
+        let kv = Client::builder()
+            .connector(fake.connector().await)
+            .endpoints((1..=count).map(|id| fake.address(id)))
+            .connect_lazily()?;
+        let deadline = Deadline::after(Duration::from_secs(5), None);
+        administer(kv.directory(), AdminRequest::RaiseLevel { to: 2 }, deadline).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn newer_request_skips_old_nodes() {
+        let fake = Fake::new(3);
+        fake.install(1, "0.1.0", (6, 6));
+        fake.install(2, "0.1.0", (6, 6));
+        let start = Instant::now();
+        let raised = Response::Admin(AdminResponse::LevelRaised { level: 2 });
+        assert_eq!(raise_level(&fake, 3).await, Ok(raised));
+        assert_eq!(fake.contacted(), [3], "although node 1 is the leader");
+
+        let error = raise_level(&fake, 2).await.expect_err("no node supports it");
+        assert_eq!((error.kind(), error.effect()), (ErrorKind::Unsupported, Effect::None));
+        let text = "node 1 (node-1:3330) runs release 0.1.0, which cannot do this";
+        assert_eq!(error.to_string(), text);
+        assert_eq!(error.hint(), "install release 0.2.0 or newer on it");
+        assert_eq!(start.elapsed(), Duration::ZERO, "no backoff");
+
+        // Node 3 supports it, and could come back.
+        fake.kill(3);
+        let error = raise_level(&fake, 3).await.expect_err("it does not come back");
+        assert_eq!((error.kind(), error.to_string()), (ErrorKind::Unsupported, text.to_owned()));
+        assert!(start.elapsed() > Duration::from_secs(4), "retries until the deadline");
+    }
+}
