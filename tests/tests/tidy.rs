@@ -29,7 +29,7 @@ const LONG_FILES: [(&str, usize); 1] = [
 ];
 
 /// The workspace's crates from the bottom up, each with those that it may depend on. Dev-dependencies are exempt.
-const ARROWS: [(&str, &[&str]); 17] = [
+const ARROWS: [(&str, &[&str]); 19] = [
     ("raft-core", &[]),
     ("lsm-store", &[]),
     ("crates/raft-log", &["lsm-store", "raft-core"]),
@@ -39,9 +39,21 @@ const ARROWS: [(&str, &[&str]); 17] = [
     ("crates/etcd-wire", &["kv-net", "kv-types"]),
     ("raft-rpc", &["etcd-wire", "kv-net", "kv-types", "raft-core"]),
     ("crates/kv-client-core", &["kv-net", "kv-types", "kv-units", "raft-core", "raft-rpc"]),
+    ("crates/kv-jsonl", &["kv-types"]),
+    ("crates/kv-backup", &["kv-client-core", "kv-jsonl", "kv-types", "kv-units"]),
     (
         "crates/kv-cli",
-        &["etcd-wire", "kv-client-core", "kv-net", "kv-types", "kv-units", "raft-core", "raft-rpc"],
+        &[
+            "etcd-wire",
+            "kv-backup",
+            "kv-client-core",
+            "kv-jsonl",
+            "kv-net",
+            "kv-types",
+            "kv-units",
+            "raft-core",
+            "raft-rpc",
+        ],
     ),
     ("kv-client", &["kv-cli", "kv-client-core"]),
     ("crates/kv-state", &["kv-types", "lsm-store", "raft-core"]),

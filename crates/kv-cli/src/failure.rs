@@ -2,6 +2,7 @@
 
 use std::io;
 
+use kv_backup::BackupError;
 use kv_client_core::{Effect, Error, ErrorKind};
 
 /// The reason why a command did not succeed.
@@ -125,6 +126,19 @@ impl Failure {
                 let hint = "check that it is in PATH, or give its path, and that it is executable";
                 Some(local(format!("{command}: {error}"), "local_io", hint))
             }
+        }
+    }
+}
+
+impl From<BackupError> for Failure {
+    fn from(error: BackupError) -> Self {
+        match error {
+            BackupError::Usage { message, hint } => Self::Usage { message, hint },
+            BackupError::Write(error) => Self::Write(error),
+            BackupError::Read(error) => Self::Read(error),
+            BackupError::BadFile { message } => Self::BadFile { message },
+            BackupError::Io { what, error } => Self::Io { what, error },
+            BackupError::Bucket { message } => Self::Bucket { message },
         }
     }
 }

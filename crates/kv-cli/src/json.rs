@@ -1,105 +1,10 @@
-//! JSON output: objects with their fields in the documented order, and bytes that may not be UTF-8. `fields` parses it.
-//!
-//! Invariant: a key or value that is UTF-8 appears as itself, any other as the same field with
-//! `_base64` appended (standard alphabet, padded), each field by itself; both are read back.
+//! The JSON forms of a cursor and of a point in the history.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use kv_client_core::Cursor;
-use kv_types::KeyValue;
-use serde::ser::{Serialize, SerializeMap, Serializer};
+use kv_client_core::{Cursor, internals::Point};
+use kv_jsonl::{Fields, Object};
 use serde_json::Value;
 
-/// An object whose fields keep the order they were added in.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Object(Vec<(String, Field)>);
-
-/// The value of a field.
-#[derive(Clone, Debug)]
-pub(crate) enum Field {
-    Plain(Value),
-    Object(Object),
-    List(Vec<Object>),
-}
-
-impl Serialize for Field {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self {
-            Self::Plain(value) => value.serialize(serializer),
-            Self::Object(object) => object.serialize(serializer),
-            Self::List(list) => list.serialize(serializer),
-        }
-    }
-}
-
-impl Serialize for Object {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut map = serializer.serialize_map(Some(self.0.len()))?;
-        for (name, value) in &self.0 {
-            map.serialize_entry(name, value)?;
-        }
-        map.end()
-    }
-}
-
-impl Object {
-    pub(crate) fn new() -> Self {
-        Self::default()
-    }
-
-    pub(crate) fn with(mut self, name: &str, value: impl Into<Value>) -> Self {
-        self.0.push((name.to_owned(), Field::Plain(value.into())));
-        self
-    }
-
-    pub(crate) fn with_object(mut self, name: &str, value: Option<Self>) -> Self {
-        let field = value.map_or(Field::Plain(Value::Null), Field::Object);
-        self.0.push((name.to_owned(), field));
-        self
-    }
-
-    /// Appends the fields of `other`.
-    pub(crate) fn and(mut self, other: Self) -> Self {
-        self.0.extend(other.0);
-        self
-    }
-
-    pub(crate) fn with_list(mut self, name: &str, list: Vec<Self>) -> Self {
-        self.0.push((name.to_owned(), Field::List(list)));
-        self
-    }
-
-    /// Adds a field of bytes. If they are not UTF-8, they are encoded, and `_base64` is appended to the name.
-    pub(crate) fn with_bytes(self, name: &str, bytes: &[u8]) -> Self {
-        match std::str::from_utf8(bytes) {
-            Ok(text) => self.with(name, text),
-            Err(_not_utf8) => self.with(&format!("{name}_base64"), STANDARD.encode(bytes)),
-        }
-    }
-
-    /// Serializes the object as one line, without the newline.
-    pub(crate) fn to_line(&self) -> String {
-        // Serializing string keys and JSON values cannot fail.
-        serde_json::to_string(self).unwrap_or_default()
-    }
-}
-
-/// Converts an item of `range`, or the previous value of `put --prev`.
-pub(crate) fn item(item: &KeyValue, keys_only: bool) -> Object {
-    let object = Object::new().with_bytes("key", &item.key);
-    let object = if keys_only { object } else { object.with_bytes("value", &item.value) };
-    object
-        .with("create_revision", item.create_revision)
-        .with("mod_revision", item.mod_revision)
-        .with("version", item.version)
-        .with("lease", item.lease)
-}
-
-/// Converts an item of `export`: the key, the value, and the lease if there is one.
-pub(crate) fn exported(item: &KeyValue) -> Object {
-    let pair = Object::new().with_bytes("key", &item.key).with_bytes("value", &item.value);
-    if item.lease == 0 { pair } else { pair.with("lease", item.lease) }
-}
+use crate::time;
 
 /// Returns the request fields that continue a range after a partial response.
 pub(crate) fn continuation(next: &Cursor) -> Object {
@@ -112,49 +17,11 @@ pub(crate) fn continuation(next: &Cursor) -> Object {
     bounds.with("revision", next.revision())
 }
 
-#[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-
-    use super::*;
-    use crate::fields::Fields;
-
-    fn key_value(key: &[u8], value: &[u8]) -> KeyValue {
-        KeyValue {
-            key: Bytes::copy_from_slice(key),
-            value: Bytes::copy_from_slice(value),
-            create_revision: 2,
-            mod_revision: 3,
-            version: 2,
-            lease: 0,
-        }
+/// Takes a revision, or a string with a time.
+pub(crate) fn take_point(fields: &mut Fields, name: &str) -> Result<Option<Point>, String> {
+    if !fields.get(name).is_some_and(Value::is_string) {
+        return Ok(fields.number(name)?.map(Point::Revision));
     }
-
-    #[test]
-    fn fields_keep_the_documented_order() {
-        assert_eq!(
-            item(&key_value(b"k", b"v"), false).to_line(),
-            r#"{"key":"k","value":"v","create_revision":2,"mod_revision":3,"version":2,"lease":0}"#
-        );
-    }
-
-    #[test]
-    fn invalid_utf8_is_base64_per_field() {
-        let line = exported(&key_value(b"k\xff", "wärme\n".as_bytes())).to_line();
-        assert_eq!(line, r#"{"key_base64":"a/8=","value":"wärme\n"}"#);
-        let mut parsed = Fields::parse(line.as_bytes()).unwrap();
-        assert_eq!(parsed.bytes("key"), Ok(Some(Bytes::from_static(b"k\xff"))));
-        assert_eq!(parsed.bytes("value"), Ok(Some(Bytes::from("wärme\n"))));
-        assert_eq!(parsed.end(), Ok(()), "taken");
-    }
-
-    #[test]
-    fn all_bytes_round_trip() {
-        for byte in 0..=u8::MAX {
-            let value = [b'x', byte];
-            let line = exported(&key_value(b"k", &value)).to_line();
-            let mut parsed = Fields::parse(line.as_bytes()).unwrap();
-            assert_eq!(parsed.bytes("value"), Ok(Some(Bytes::copy_from_slice(&value))));
-        }
-    }
+    let point = fields.text(name)?.map(|text| time::point(&text));
+    point.transpose().map_err(|reason| format!("\"{name}\": {reason}"))
 }

@@ -1,7 +1,7 @@
 //! `kvctl`: the command-line client.
 //!
-//! `args` parses the command line, `commands` runs it through the `kv-client` library, `output` and `json` print
-//! results, `fields` parses JSON input, and `failure` defines the exit codes. This module sets up the runtime and
+//! `args` parses the command line, `commands` runs it through the `kv-client` library, `output` prints
+//! results, and `failure` defines the exit codes. This module sets up the runtime and
 //! handles signals.
 //!
 //! The runtime is single-threaded: a connection's task runs only after all callers have queued their requests, so
@@ -18,11 +18,8 @@ mod failure;
 #[cfg(test)]
 #[path = "../../kv-client-core/tests/fake/status.rs"]
 mod fake_status;
-mod fields;
 mod formats;
 mod json;
-mod lease_ttls;
-mod lines;
 mod login;
 mod output;
 mod platform;

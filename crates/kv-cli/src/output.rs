@@ -179,12 +179,6 @@ fn narrate_styled(text: &str) {
     progress::aside(|| drop(writeln!(io::stderr().lock(), "{text}")));
 }
 
-/// Formats a count as `1 key` or `2 keys`.
-pub(crate) fn counted(count: u64, thing: &str) -> String {
-    let ending = if count == 1 { "" } else { "s" };
-    format!("{count} {thing}{ending}")
-}
-
 /// Prints an error, as JSON if results are JSON.
 pub(crate) fn print_error(report: &Report, json: bool) {
     if json && let Ok(line) = serde_json::to_string(report) {

@@ -4,14 +4,15 @@
 
 use std::io::{self, IsTerminal as _};
 use std::pin::pin;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
+use kv_backup::Observer;
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
-use crate::output::{moves_cursor, sanitize};
+use crate::output::{moves_cursor, narrate, sanitize};
 
 /// The number of keys between progress updates.
 pub(crate) const SHOWN_EVERY: u64 = 4096;
@@ -94,6 +95,30 @@ impl Drop for Progress {
             *SHOWN.lock() = None;
             bar.finish_and_clear();
         }
+    }
+}
+
+impl kv_backup::Progress for Progress {
+    fn show(&self, steps: u64, done: u64, things: &str) {
+        Self::show(self, steps, done, things);
+    }
+}
+
+/// Shows the work of the backup engine on standard error.
+#[derive(Debug)]
+pub(crate) struct Terminal;
+
+pub(crate) fn terminal() -> Arc<dyn Observer> {
+    Arc::new(Terminal)
+}
+
+impl Observer for Terminal {
+    fn note(&self, message: &str) {
+        narrate(message);
+    }
+
+    fn progress(&self, total: Option<u64>) -> Box<dyn kv_backup::Progress> {
+        Box::new(Progress::new(total))
     }
 }
 

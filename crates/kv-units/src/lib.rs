@@ -11,6 +11,7 @@
 //!
 //! Ambiguous input is rejected. An error is a message for the user that quotes the input and shows a valid form.
 
+mod count;
 mod duration;
 mod endpoint;
 mod number;
@@ -18,6 +19,7 @@ mod number;
 mod properties;
 mod size;
 
+pub use self::count::counted;
 pub use self::duration::{duration, go_duration, show_duration};
 pub use self::endpoint::{CLIENT_PORT, Endpoint, endpoints, endpoints_with_default_port};
 pub use self::size::{show_size, size};

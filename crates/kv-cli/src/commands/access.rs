@@ -7,6 +7,7 @@ use std::os::unix::ffi::OsStringExt as _;
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
 use kv_client_core::{Access, Credentials, all, only, prefix};
+use kv_jsonl::Object;
 use kv_types::{
     AccessReport, KeyRange, OPERATOR, Permission, READER, ROOT, Secret, UserReport, show_name,
 };
@@ -18,7 +19,6 @@ use crate::args::{
 };
 use crate::ask;
 use crate::failure::Failure;
-use crate::json::Object;
 use crate::login;
 use crate::output::{Output, narrate};
 

@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kv_client_core::{ClusterStatus, NodeReport, internals::Contact};
+use kv_jsonl::Object;
 use kv_types::{NodeDescription, Role, health::Health};
 
 use super::status::await_catch_up;
 use super::{builder, overview};
 use crate::args::{DEFAULT_ENDPOINTS, Format, Global};
 use crate::failure::Failure;
-use crate::json::Object;
 use crate::output::{Emphasis, Output, escape};
 
 /// A node that lacks more entries than this is lagging.

@@ -8,11 +8,11 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 
 use futures::StreamExt as _;
+use kv_jsonl::Object;
 
 use super::{client, consistency, prefix_range};
 use crate::args::{Du, Format, Global};
 use crate::failure::Failure;
-use crate::json::Object;
 use crate::output::{Output, cell, escape};
 use crate::progress::{Progress, SHOWN_EVERY};
 

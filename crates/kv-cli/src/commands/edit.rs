@@ -49,7 +49,7 @@ pub(crate) async fn edit(global: &Global, key: OsString) -> Result<(), Failure> 
         Conditional::Applied(written) => {
             output.line(&match output.format() {
                 Format::Json => {
-                    crate::json::Object::new().with("revision", written.revision).to_line()
+                    kv_jsonl::Object::new().with("revision", written.revision).to_line()
                 }
                 Format::Plain | Format::Raw | Format::Table => written.revision.to_string(),
             })?;

@@ -4,11 +4,11 @@
 use std::io::IsTerminal as _;
 
 use futures::StreamExt as _;
+use kv_jsonl::exported;
 
 use super::{client, consistency, prefix_range, revision_at};
 use crate::args::{Export, Format, Global};
 use crate::failure::Failure;
-use crate::json::exported;
 use crate::output::{Output, narrate};
 use crate::progress::{Progress, SHOWN_EVERY};
 

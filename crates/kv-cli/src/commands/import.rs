@@ -28,14 +28,16 @@ use futures::executor::block_on;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use kv_client_core::{Client, Effect, Error, ErrorKind, internals::native_lock_of};
+use kv_jsonl::{
+    Object,
+    lines::{self, Lines},
+};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::{builder, connect, seconds_text};
 use crate::args::{Format, Global, Import, Reading};
 use crate::failure::Failure;
 use crate::formats::{self, Entry, Item, Place, Stop};
-use crate::json::Object;
-use crate::lines::{self, Lines};
 use crate::output::{Output, narrate};
 use crate::progress::Progress;
 

@@ -10,7 +10,9 @@ use kv_client_core::{
     Client, Conditional, Deleted, ErrorKind, VALUE_BYTES_MAX, Written,
     internals::{Point, bytes_text, read_together, value_too_large},
 };
+use kv_jsonl::{Object, item};
 use kv_types::KeyValue;
+use kv_units::counted;
 
 use super::{
     builder, bytes, client, connect, consistency, prefix_range, range, revision_at, revision_of,
@@ -18,8 +20,7 @@ use super::{
 use crate::args::{Del, Format, Get, Global, Put};
 use crate::ask;
 use crate::failure::Failure;
-use crate::json::{Object, item};
-use crate::output::{Output, cell, counted, escape, narrate, sanitize_bytes};
+use crate::output::{Output, cell, escape, narrate, sanitize_bytes};
 use crate::progress::waiting;
 
 /// The default timeout for counting and deleting a prefix, which may have millions of keys.

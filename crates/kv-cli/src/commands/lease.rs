@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use kv_jsonl::Object;
 use kv_types::LeaseStatus;
 
 use super::client;
 use super::keys::print_conditional;
 use crate::args::{Format, Global, Lease};
 use crate::failure::Failure;
-use crate::json::Object;
 use crate::output::Output;
 
 pub(crate) async fn lease(global: &Global, args: Lease) -> Result<(), Failure> {

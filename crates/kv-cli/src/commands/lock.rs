@@ -14,6 +14,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use kv_client_core::{LockGuard, ignores_hangup};
+use kv_jsonl::Object;
 use kv_types::KeyValue;
 use rustix::process::Signal;
 use serde_json::Value;
@@ -25,7 +26,6 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{client, locks};
 use crate::args::{Format, Global, Lock, Locks};
 use crate::failure::Failure;
-use crate::json::Object;
 use crate::output::{Output, escape, narrate};
 use crate::process_group::{Change, ProcessGroup};
 

@@ -8,13 +8,13 @@ use kv_client_core::{
     Client, ErrorKind,
     internals::{Kind, conflict, queues},
 };
+use kv_jsonl::Object;
 
 use super::client;
 use super::lock::{client_and_time, describe_client};
 use crate::args::{Format, Global, Locks};
 use crate::ask;
 use crate::failure::Failure;
-use crate::json::Object;
 use crate::output::{Output, cell, escape, narrate};
 
 pub(crate) async fn locks(global: &Global, step: Option<Locks>) -> Result<(), Failure> {

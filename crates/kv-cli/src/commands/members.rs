@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use kv_client_core::{Client, Effect, Error, ErrorKind, NewMember, join_command};
+use kv_jsonl::Object;
 use kv_types::MemberStatus;
 
 use super::client;
 use crate::args::{Addresses, Format, Global, Member, Members};
 use crate::failure::Failure;
-use crate::json::Object;
 use crate::output::{Output, escape, narrate};
 use crate::progress::{Progress, waiting};
 

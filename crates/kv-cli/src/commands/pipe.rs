@@ -16,6 +16,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use kv_client_core::{Client, Conditional, Consistency, Error, internals::Point};
+use kv_jsonl::{Fields, Object, item};
 use kv_types::KeyRange;
 use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
@@ -23,8 +24,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use super::{builder, connect};
 use crate::args::{Format, Global};
 use crate::failure::Failure;
-use crate::fields::Fields;
-use crate::json::{Object, continuation, item};
+use crate::json::continuation;
+use crate::json::take_point;
 use crate::output::sanitize_json;
 
 /// The maximum number of requests in flight.
@@ -278,7 +279,9 @@ fn parse_request(mut fields: Fields) -> Result<Request, String> {
     let mut bytes = |name| fields.required(name, Fields::bytes);
     let operation = match op.as_str() {
         "put" => Operation::Put { key: bytes("key")?, value: bytes("value")? },
-        "get" => Operation::Get { key: bytes("key")?, revision: fields.point("revision")? },
+        "get" => {
+            Operation::Get { key: bytes("key")?, revision: take_point(&mut fields, "revision")? }
+        }
         "delete" => Operation::Delete { key: bytes("key")? },
         "cas" => {
             let (key, value) = (bytes("key")?, bytes("value")?);
@@ -290,7 +293,7 @@ fn parse_request(mut fields: Fields) -> Result<Request, String> {
                 return Err("\"limit\" must be greater than zero".to_owned());
             }
             let range = fields.range()?.unwrap_or_else(kv_client_core::all);
-            Operation::Range { range, limit, revision: fields.point("revision")? }
+            Operation::Range { range, limit, revision: take_point(&mut fields, "revision")? }
         }
         other => {
             return Err(format!("unknown op {other:?}: expected put, get, delete, cas or range"));

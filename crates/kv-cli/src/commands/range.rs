@@ -1,12 +1,12 @@
 //! `range`: lists keys and values in key order, or counts them.
 
 use futures::StreamExt as _;
+use kv_jsonl::{Object, item};
 use kv_types::KeyValue;
 
 use super::{bounds_range, client, consistency, revision_at};
 use crate::args::{Format, Global, Range};
 use crate::failure::Failure;
-use crate::json::{Object, item};
 use crate::output::{Output, cell, escape};
 use crate::progress::{Progress, SHOWN_EVERY};
 

@@ -6,6 +6,7 @@
 use std::time::{Duration, Instant};
 
 use kv_client_core::{Client, ClusterStatus};
+use kv_jsonl::Object;
 use kv_types::health::Restart;
 use tokio::time::sleep;
 
@@ -13,7 +14,6 @@ use super::overview::{DIVERGED, is_misaddressed};
 use super::status::{POLL, await_catch_up};
 use crate::args::Format;
 use crate::failure::Failure;
-use crate::json::Object;
 use crate::output::{Output, escape};
 use crate::progress::Progress;
 

@@ -5,6 +5,7 @@
 use std::time::{Duration, Instant};
 
 use kv_client_core::{ClusterStatus, NodeReport, internals::Contact};
+use kv_jsonl::Object;
 use kv_types::{
     NodeStatus, Role, StorageState,
     health::{CATCH_UP_TIME, Health, is_redacted},
@@ -14,7 +15,6 @@ use super::restart::restart;
 use super::{builder, overview, upgrade};
 use crate::args::{Format, Global, Status};
 use crate::failure::Failure;
-use crate::json::Object;
 use crate::output::{Output, escape, narrate};
 use crate::progress::Progress;
 

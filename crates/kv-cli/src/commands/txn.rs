@@ -10,14 +10,13 @@ use kv_client_core::{
         either, get, key, put, range,
     },
 };
+use kv_jsonl::{Fields, Object, item, lines::strip_bom};
 use kv_types::Compare;
 
 use super::client;
 use crate::args::{Format, Global};
 use crate::failure::Failure;
-use crate::fields::Fields;
-use crate::json::{Object, continuation, item};
-use crate::lines::strip_bom;
+use crate::json::continuation;
 use crate::output::{Output, cell, escape};
 
 /// The maximum input size: the largest transaction in its most verbose encoding.

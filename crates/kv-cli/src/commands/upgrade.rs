@@ -1,13 +1,13 @@
 //! `upgrade`: shows the nodes' releases, and raises the feature level to finish an upgrade.
 
 use kv_client_core::{ClusterStatus, NodeReport, internals::first_release};
+use kv_jsonl::Object;
 use serde_json::Value;
 
 use super::builder;
 use crate::args::{Format, Global, UpgradeStep};
 use crate::ask;
 use crate::failure::Failure;
-use crate::json::Object;
 use crate::output::{Output, escape, narrate};
 
 pub(crate) async fn upgrade(global: &Global, step: Option<UpgradeStep>) -> Result<(), Failure> {

@@ -7,6 +7,7 @@ use std::process::Stdio;
 
 use futures::StreamExt as _;
 use kv_client_core::{WatchEvent, internals::Point, only};
+use kv_jsonl::{Object, item};
 use kv_types::{Change, KeyValue};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
@@ -14,7 +15,6 @@ use tokio::process::Command;
 use super::{bytes, client, prefix_range};
 use crate::args::{Format, Global, Watch};
 use crate::failure::Failure;
-use crate::json::{Object, item};
 use crate::output::{Output, escape, narrate, output_closed};
 
 pub(crate) async fn watch(global: &Global, args: Watch) -> Result<(), Failure> {

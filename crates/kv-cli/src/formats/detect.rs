@@ -4,13 +4,13 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use kv_jsonl::Fields;
 
 use super::csv;
 use super::input::{Input, shell_name};
 use super::scanner::Scanner;
 use super::sink::Stop;
 use crate::args::{FileFormat, Reading};
-use crate::fields::Fields;
 
 pub(super) fn format(
     input: &mut Input,

@@ -3,8 +3,9 @@
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 use std::path::Path;
 
+use kv_jsonl::lines::{is_standard, strip_bom};
+
 use super::sink::Stop;
-use crate::lines::{is_standard, strip_bom};
 
 /// The number of bytes that are inspected to detect the format.
 const HEAD_BYTES: u64 = 64 << 10;

@@ -11,12 +11,14 @@ use std::io::BufRead;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use kv_jsonl::{
+    Fields,
+    lines::{Found, LINE_BYTES_MAX, read_line, strip_bom},
+};
 use serde_json::Value;
 
 use super::scanner::Scanner;
 use super::sink::{Entry, Invalid, Place, Sink, Stop};
-use crate::fields::Fields;
-use crate::lines::{Found, LINE_BYTES_MAX, read_line, strip_bom};
 
 /// The fields that the store assigns itself, as `range -o json` and etcd name them.
 pub(super) const REVISION_FIELDS: [&str; 3] = ["create_revision", "mod_revision", "version"];

@@ -5,8 +5,9 @@
 
 use std::io::BufRead;
 
+use kv_jsonl::lines::LINE_BYTES_MAX;
+
 use super::sink::Stop;
-use crate::lines::LINE_BYTES_MAX;
 
 pub(super) struct Scanner<R> {
     reader: R,

@@ -125,15 +125,7 @@ impl<const N: usize> IntoBytes for [u8; N] {
 /// ```
 #[must_use]
 pub fn prefix(prefix: impl IntoBytes) -> KeyRange {
-    let start = prefix.into_bytes();
-    // The end is the prefix with trailing 0xff bytes removed and the last byte incremented. If no byte remains, the
-    // range is unbounded.
-    let end = start.iter().rposition(|byte| *byte != u8::MAX).map(|position| {
-        let mut end = start[..=position].to_vec();
-        end[position] += 1;
-        Bytes::from(end)
-    });
-    KeyRange { start, end }
+    KeyRange::prefix(prefix.into_bytes())
 }
 
 /// Returns the range of a single key, for calls that require ranges, such as [`watch`](crate::Client::watch).

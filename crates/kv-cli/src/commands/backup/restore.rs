@@ -3,20 +3,22 @@
 use std::io;
 use std::path::Path;
 
-use super::catalog::Catalog;
-use super::destination::Destination;
-use super::replay::{Rebuilt, Target, rebuild};
-use super::time_text;
+use kv_backup::{
+    continuous::{Catalog, Destination, Rebuilt, Target, rebuild, time_text},
+    snapshot::Totals,
+};
+use kv_jsonl::{Object, lines::is_standard};
+use kv_units::counted;
+
 use crate::args::{BackupRestore, Format, Global};
-use crate::commands::snapshot::{self, Totals, blocking, keep, may_replace, temp_file_beside};
+use crate::commands::snapshot::{self, blocking, keep, may_replace, temp_file_beside};
 use crate::failure::Failure;
-use crate::json::Object;
-use crate::lines::is_standard;
-use crate::output::{Output, counted, narrate};
+use crate::output::{Output, narrate};
+use crate::progress::terminal;
 
 pub(super) async fn restore(global: &Global, args: BackupRestore) -> Result<(), Failure> {
     let output = Output::new(global.output)?;
-    let from = Destination::open(&args.destination)?;
+    let from = Destination::open(&args.destination, terminal())?;
     if let Some(file) = &args.save {
         if is_standard(file) {
             return Err(Failure::usage("--save cannot write to standard output", "name a file"));
@@ -39,8 +41,7 @@ pub(super) async fn restore(global: &Global, args: BackupRestore) -> Result<(), 
         narrate(&format!("if interrupted, run this again with --to {}", time_text(time_ms)));
     }
     // Clients may have seen any revision of the old cluster, not only those up to the restored one.
-    let newest = catalog.newest_intact(&from).await?.map_or(0, |segment| segment.header.revision);
-    let reached = newest.max(catalog.index.map_or(0, |index| index.revision));
+    let reached = catalog.revision_reached(&from).await?;
     snapshot::restore(global, output, rebuilt.snapshot, reached, args.options).await
 }
 

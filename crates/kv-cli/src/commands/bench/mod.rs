@@ -17,13 +17,13 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use hdrhistogram::Histogram;
 use kv_client_core::{Client, prefix};
+use kv_jsonl::Object;
 
 use self::watchers::{Seen, Watchers};
 use self::worker::{Keys, Tally, Worker};
 use super::{bare_builder, builder};
 use crate::args::{Bench, Format, Global, Workload};
 use crate::failure::Failure;
-use crate::json::Object;
 use crate::output::{Output, narrate};
 use crate::platform::server_cpu::Servers;
 

@@ -16,20 +16,22 @@ mod source;
 use std::time::Duration;
 
 use etcd_wire::auth::Converted;
+use kv_backup::snapshot::{Input, SavedAccess};
 use kv_client_core::{
     Client, ErrorKind,
     internals::{Copy, FIRST_REVISION, HOLD_TTL},
 };
+use kv_jsonl::Object;
 use kv_types::LEASE_HOLD;
+use kv_units::counted;
 
 use self::marker::Marker;
 use self::source::Source;
-use super::snapshot::{AccessRestore, Input, SavedAccess, warn_if_exposed};
+use super::snapshot::{AccessRestore, warn_if_exposed};
 use super::{builder, connect};
 use crate::args::{Format, FromEtcd, Global};
 use crate::failure::Failure;
-use crate::json::Object;
-use crate::output::{Output, counted, narrate};
+use crate::output::{Output, narrate};
 
 pub(crate) async fn import(
     global: &Global,

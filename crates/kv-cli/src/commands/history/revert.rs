@@ -1,21 +1,22 @@
 //! `revert`: returns keys to an earlier state, as a new revision.
 
 use bytes::Bytes;
+use kv_backup::lease_ttls;
 use kv_client_core::{
     Client, Error, ErrorKind,
     internals::Point,
     transaction::{self as txn, Operation},
 };
+use kv_jsonl::{Object, item};
 use kv_types::{Change, Compare, KeyRange, KeyValue, Relation, lock_queue};
+use kv_units::counted;
 
 use super::{diff::net_changes, selected, suggest_prefix};
 use crate::args::{Format, Global, Revert};
 use crate::ask;
 use crate::commands::{client, revision_of};
 use crate::failure::Failure;
-use crate::json::{Object, item};
-use crate::lease_ttls::lease_ttls;
-use crate::output::{Output, cell, counted, escape, narrate};
+use crate::output::{Output, cell, escape, narrate};
 use crate::time::format_time;
 
 /// The number of keys in the first transaction of `--in-batches`. It is halved while the nodes reject it as too large.

@@ -1,34 +1,27 @@
 //! `snapshot`: saves the whole store to a file, and restores it.
 //!
-//! `format` defines the file and `batches` reads its keys. `source` reads a cluster for `save`; `restore` and `selected` write
-//! to one. `saved_access` and `restore_access` handle users and roles, and `input` handles pipes.
+//! [`kv_backup::snapshot`] defines the file. `save` writes one; `restore` and `selected` write to a cluster, and
+//! `restore_access` adds users and roles.
 
-mod batches;
-mod format;
-mod input;
 mod restore;
 mod restore_access;
 mod save;
-mod saved_access;
 mod selected;
-mod source;
 
 use std::path::PathBuf;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-pub(super) use self::format::{COMPRESSION, Head, Reader, Record, Totals, Writer};
-pub(super) use self::input::Input;
+use kv_backup::snapshot::{Input, Reader, Totals, Verified, read_all};
+use kv_jsonl::Object;
+use kv_units::counted;
+
 pub(super) use self::restore_access::{AccessRestore, warn_if_exposed};
-pub(super) use self::save::{directory, keep, may_replace, temp_file_beside};
-pub(super) use self::saved_access::SavedAccess;
-pub(super) use self::source::{Source, check_not_restoring};
+pub(super) use self::save::{keep, may_replace, temp_file_beside};
 use super::seconds_text;
 use crate::args::{Format, Global, RestoreOptions, Snapshot};
 use crate::failure::Failure;
-use crate::json::Object;
-use crate::output::{Output, counted, narrate};
-use crate::progress::{Progress, SHOWN_EVERY};
+use crate::output::{Output, narrate};
+use crate::progress::Terminal;
 
 pub(crate) async fn snapshot(global: &Global, args: Snapshot) -> Result<(), Failure> {
     match args {
@@ -60,7 +53,8 @@ pub(super) async fn restore(
 async fn verify(global: &Global, file: PathBuf) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let started = Instant::now();
-    let Verified { head, totals, bytes } = blocking(move || read_all(Reader::open(&file)?)).await?;
+    let Verified { head, totals, bytes } =
+        kv_backup::blocking(move || read_all(Reader::open(&file)?, &Terminal)).await?;
     narrate(&format!("saved {} from cluster {}", head.created, head.cluster_id));
     narrate(&head.access.describe());
     let origin = Object::new().with("cluster_id", head.cluster_id).with("created", head.created);
@@ -68,36 +62,11 @@ async fn verify(global: &Global, file: PathBuf) -> Result<(), Failure> {
     done.print(&mut output, "valid", origin.and(head.access.summary()))
 }
 
-/// The summary of a valid file.
-#[derive(Debug)]
-pub(super) struct Verified {
-    pub(super) head: Head,
-    totals: Totals,
-    bytes: u64,
-}
-
-/// Reads a file to its end. Blocks.
-pub(super) fn read_all(mut reader: Reader) -> Result<Verified, Failure> {
-    let (bytes, bytes_read) = reader.progress();
-    let progress = Progress::new(bytes);
-    let mut records = 0_u64;
-    while reader.next()?.is_some() {
-        records += 1;
-        if records.is_multiple_of(SHOWN_EVERY) {
-            progress.show(bytes_read.load(Ordering::Relaxed), records, "lines");
-        }
-    }
-    let totals = reader.totals().unwrap_or_default();
-    let bytes = bytes_read.load(Ordering::Relaxed);
-    Ok(Verified { head: reader.head().clone(), totals, bytes })
-}
-
-/// Runs file I/O on a thread of its own, so that Ctrl-C still works while it blocks.
+/// [`kv_backup::blocking`] for work that can fail in any way that a command can.
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|died| Failure::io("the snapshot", std::io::Error::other(died)))?
+    kv_backup::blocking(move || Ok(work())).await?
 }
 
 /// The result of a snapshot command.

@@ -15,22 +15,23 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt as _, TryStreamExt as _};
+use kv_backup::snapshot::{
+    BATCH_KEYS, Batches, Checksum, Input, Reader, Record, Totals, Verified, read_all,
+};
 use kv_client_core::{
     Client, Error, ErrorKind, Lease, all, between, starting_at,
     transaction::{Operation, delete, delete_range, each_of, key, put},
 };
+use kv_jsonl::Object;
 use kv_types::{KeyRange, KeyValue, RESTORE_MARKER as MARKER, RestoreMode};
 use tokio::task::JoinSet;
 
-use super::batches::{BATCH_KEYS, Batches};
-use super::format::{Checksum, Reader, Record, Totals};
-use super::{AccessRestore, Done, Input, Verified, blocking, read_all, warn_if_exposed};
+use super::{AccessRestore, Done, warn_if_exposed};
 use crate::args::{Global, RestoreOptions};
 use crate::commands::{builder, connect};
 use crate::failure::Failure;
-use crate::json::Object;
 use crate::output::{Output, escape, narrate};
-use crate::progress::Progress;
+use crate::progress::{Progress, Terminal};
 
 /// The maximum number of batches in flight: enough that the next one is ready while the cluster syncs.
 const BATCHES_IN_FLIGHT: usize = 8;
@@ -47,7 +48,8 @@ pub(super) async fn restore(
     let RestoreOptions { margin, patience, skip_users, .. } = options;
     let started = Instant::now();
     let reader = Reader::rewind(&input)?;
-    let Verified { head, totals, bytes } = blocking(move || read_all(reader)).await?;
+    let Verified { head, totals, bytes } =
+        kv_backup::blocking(move || read_all(reader, &Terminal)).await?;
     let settings = builder(global).timeout(patience).attempt_timeout(global.timeout);
     let kv = connect(settings).map_err(Failure::Write)?;
     let access = if skip_users {

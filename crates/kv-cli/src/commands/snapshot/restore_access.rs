@@ -3,13 +3,13 @@
 //! They are checked before the first key is written and applied after the last: enabling authentication earlier would lock
 //! the restore, and any rerun of it, out of a new cluster.
 
+use kv_backup::snapshot::{SavedAccess, counts};
 use kv_client_core::{
     Client, Effect, Error, ErrorKind,
     internals::{LOGIN_HINT, mismatch},
 };
 use kv_types::{AccessBackup, AccessChange, Response, RestoreMode, WriteOperation};
 
-use super::saved_access::{SavedAccess, counts};
 use crate::args::Global;
 use crate::commands::access::OPEN_PEER_PORT_WARNING;
 use crate::commands::tls::check_nodes_use_tls;

@@ -14,21 +14,23 @@ use std::{
 
 use futures::TryStreamExt as _;
 use kv_client_core::Client;
+use kv_jsonl::lines::is_standard;
 use tempfile::NamedTempFile;
 use tokio::time::timeout;
 
-use super::{
-    Done, Source, blocking,
-    format::{Head, Record, Totals, Writer},
+use super::{Done, blocking};
+use kv_backup::{
+    directory,
+    snapshot::{Head, Record, Source, Totals, Writer},
 };
+
 use crate::{
     args::Global,
     ask,
     commands::{builder, connect},
     failure::Failure,
-    lines::is_standard,
     output::{Output, narrate},
-    progress::{Progress, SHOWN_EVERY},
+    progress::{Progress, SHOWN_EVERY, terminal},
 };
 
 pub(super) async fn save(
@@ -114,7 +116,7 @@ async fn copy<W: Write>(
     out: W,
     failed: impl Fn(io::Error) -> Failure,
 ) -> Result<(Saved, W), Failure> {
-    let source = Source::open(kv).await?;
+    let source = Source::open(kv, &terminal()).await?;
     let head = source.head.clone();
     let mut writer = Writer::begin(Counting { out, bytes: 0 }, &head).map_err(&failed)?;
     let mut records = pin!(source.records());
@@ -154,14 +156,6 @@ pub(crate) fn keep(file: NamedTempFile, target: &Path) -> io::Result<()> {
     file.as_file().sync_all()?;
     file.persist(target)?;
     File::open(directory(target))?.sync_all()
-}
-
-/// Returns the directory that contains `file`.
-pub(crate) fn directory(file: &Path) -> &Path {
-    match file.parent() {
-        Some(parent) if parent != Path::new("") => parent,
-        Some(_) | None => Path::new("."),
-    }
 }
 
 struct Counting<W> {

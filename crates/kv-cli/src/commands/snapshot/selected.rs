@@ -10,23 +10,23 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use bytes::Bytes;
+use kv_backup::snapshot::{Batch, Batches, Head, Input, Reader, Totals};
 use kv_client_core::{
     Client, only, prefix,
     transaction::{key, put},
 };
+use kv_jsonl::Object;
 use kv_types::{KeyRange, KeyValue};
+use kv_units::counted;
 
-use super::batches::{Batch, Batches};
-use super::format::{Head, Reader, Totals};
 use super::restore::{failed, unchanged};
-use super::{Done, Input, warn_if_exposed};
+use super::{Done, warn_if_exposed};
 use crate::args::{Global, RestoreOptions};
 use crate::ask;
 use crate::commands::import::is_skipped;
 use crate::commands::{builder, bytes, connect};
 use crate::failure::Failure;
-use crate::json::Object;
-use crate::output::{Output, counted, escape, narrate};
+use crate::output::{Output, escape, narrate};
 use crate::progress::Progress;
 
 pub(super) async fn restore(

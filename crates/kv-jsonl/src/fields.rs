@@ -3,7 +3,6 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use kv_client_core::internals::Point;
 use kv_types::KeyRange;
 use serde_json::{Map, Value};
 
@@ -11,11 +10,11 @@ use crate::lines::strip_bom;
 
 /// The fields of an object. Each is taken once, so that any remaining field can be reported as unexpected.
 #[derive(Debug)]
-pub(crate) struct Fields(Map<String, Value>);
+pub struct Fields(Map<String, Value>);
 
 impl Fields {
     /// Parses a JSON object. Fails for any other input.
-    pub(crate) fn parse(text: &[u8]) -> Result<Self, String> {
+    pub fn parse(text: &[u8]) -> Result<Self, String> {
         let parsed: Value = serde_json::from_slice(strip_bom(text)).map_err(|error| {
             format!("not JSON: {}", error.to_string().replace("line 1 column", "column"))
         })?;
@@ -25,27 +24,28 @@ impl Fields {
         Ok(Self(fields))
     }
 
-    pub(crate) fn has(&self, name: &str) -> bool {
+    /// Returns whether a field is present, and not yet taken.
+    pub fn has(&self, name: &str) -> bool {
         self.0.contains_key(name)
     }
 
     /// Returns a field without taking it.
-    pub(crate) fn get(&self, name: &str) -> Option<&Value> {
+    pub fn get(&self, name: &str) -> Option<&Value> {
         self.0.get(name)
     }
 
     /// Returns the fields that were not taken.
-    pub(crate) fn rest(&self) -> impl Iterator<Item = (&str, &Value)> {
+    pub fn rest(&self) -> impl Iterator<Item = (&str, &Value)> {
         self.0.iter().map(|(name, value)| (name.as_str(), value))
     }
 
     /// Takes a field of any type.
-    pub(crate) fn value(&mut self, name: &str) -> Option<Value> {
+    pub fn value(&mut self, name: &str) -> Option<Value> {
         self.0.remove(name)
     }
 
     /// Takes a field if it is null.
-    pub(crate) fn null(&mut self, name: &str) -> bool {
+    pub fn null(&mut self, name: &str) -> bool {
         let is_null = self.0.get(name) == Some(&Value::Null);
         if is_null {
             self.0.remove(name);
@@ -57,7 +57,7 @@ impl Fields {
     ///
     /// # Errors
     /// Both are present, or the field has the wrong type. The methods below check types in the same way.
-    pub(crate) fn bytes(&mut self, name: &str) -> Result<Option<Bytes>, String> {
+    pub fn bytes(&mut self, name: &str) -> Result<Option<Bytes>, String> {
         let base64_name = format!("{name}_base64");
         let (text, base64) = (self.value(name), self.value(&base64_name));
         match (text, base64) {
@@ -73,7 +73,8 @@ impl Fields {
         }
     }
 
-    pub(crate) fn text(&mut self, name: &str) -> Result<Option<String>, String> {
+    /// Takes a string.
+    pub fn text(&mut self, name: &str) -> Result<Option<String>, String> {
         match self.value(name) {
             None => Ok(None),
             Some(Value::String(text)) => Ok(Some(text)),
@@ -82,7 +83,7 @@ impl Fields {
     }
 
     /// Takes a non-negative integer. Null counts as absent.
-    pub(crate) fn number(&mut self, name: &str) -> Result<Option<u64>, String> {
+    pub fn number(&mut self, name: &str) -> Result<Option<u64>, String> {
         match self.value(name) {
             None | Some(Value::Null) => Ok(None),
             Some(Value::Number(number)) => match number.as_u64() {
@@ -93,17 +94,8 @@ impl Fields {
         }
     }
 
-    /// Takes a revision, or a string with a time.
-    pub(crate) fn point(&mut self, name: &str) -> Result<Option<Point>, String> {
-        if !self.0.get(name).is_some_and(Value::is_string) {
-            return Ok(self.number(name)?.map(Point::Revision));
-        }
-        let point = self.text(name)?.map(|text| crate::time::point(&text));
-        point.transpose().map_err(|reason| format!("\"{name}\": {reason}"))
-    }
-
     /// Takes a boolean, which defaults to false.
-    pub(crate) fn flag(&mut self, name: &str) -> Result<bool, String> {
+    pub fn flag(&mut self, name: &str) -> Result<bool, String> {
         match self.value(name) {
             None => Ok(false),
             Some(Value::Bool(flag)) => Ok(flag),
@@ -112,7 +104,7 @@ impl Fields {
     }
 
     /// Takes a nested object.
-    pub(crate) fn object(&mut self, name: &str) -> Result<Option<Self>, String> {
+    pub fn object(&mut self, name: &str) -> Result<Option<Self>, String> {
         match self.value(name) {
             None => Ok(None),
             Some(Value::Object(fields)) => Ok(Some(Self(fields))),
@@ -121,7 +113,7 @@ impl Fields {
     }
 
     /// Takes a list of objects, which defaults to empty. The inner errors refer to single elements.
-    pub(crate) fn objects(&mut self, name: &str) -> Result<Vec<Result<Self, String>>, String> {
+    pub fn objects(&mut self, name: &str) -> Result<Vec<Result<Self, String>>, String> {
         let list = match self.value(name) {
             None => return Ok(Vec::new()),
             Some(Value::Array(list)) => list,
@@ -137,20 +129,20 @@ impl Fields {
     }
 
     /// Takes a range, given as "prefix" or as "from" and "to". Returns `None` if all three are absent.
-    pub(crate) fn range(&mut self) -> Result<Option<KeyRange>, String> {
+    pub fn range(&mut self) -> Result<Option<KeyRange>, String> {
         let (start, end) = (self.bytes("from")?, self.bytes("to")?);
         match self.bytes("prefix")? {
             Some(_) if start.is_some() || end.is_some() => {
                 Err("\"prefix\" cannot be combined with \"from\" or \"to\"".to_owned())
             }
-            Some(prefix) => Ok(Some(kv_client_core::prefix(prefix))),
+            Some(prefix) => Ok(Some(KeyRange::prefix(prefix))),
             None if start.is_none() && end.is_none() => Ok(None),
             None => Ok(Some(KeyRange { start: start.unwrap_or_default(), end })),
         }
     }
 
     /// Takes a required field, as in `required("key", Fields::bytes)`.
-    pub(crate) fn required<T>(
+    pub fn required<T>(
         &mut self,
         name: &str,
         take: impl FnOnce(&mut Self, &str) -> Result<Option<T>, String>,
@@ -159,7 +151,7 @@ impl Fields {
     }
 
     /// Fails if a field was not taken, since it would be silently ignored.
-    pub(crate) fn end(&self) -> Result<(), String> {
+    pub fn end(&self) -> Result<(), String> {
         match self.0.keys().next() {
             Some(name) => Err(format!("unexpected field \"{name}\"")),
             None => Ok(()),
@@ -222,9 +214,12 @@ mod tests {
     fn range_is_a_prefix_or_bounds() {
         let range = |text| fields(text).range();
         assert_eq!(range("{}"), Ok(None));
-        assert_eq!(range(r#"{"prefix":"a"}"#), Ok(Some(kv_client_core::prefix("a"))));
-        assert_eq!(range(r#"{"from":"a","to":"c"}"#), Ok(Some(kv_client_core::between("a", "c"))));
-        assert_eq!(range(r#"{"from":"a"}"#), Ok(Some(kv_client_core::starting_at("a"))));
+        assert_eq!(range(r#"{"prefix":"a"}"#), Ok(Some(KeyRange::prefix("a"))));
+        assert_eq!(
+            range(r#"{"from":"a","to":"c"}"#),
+            Ok(Some(KeyRange { start: "a".into(), end: Some("c".into()) }))
+        );
+        assert_eq!(range(r#"{"from":"a"}"#), Ok(Some(KeyRange { start: "a".into(), end: None })));
         assert!(range(r#"{"prefix":"a","to":"c"}"#).is_err());
     }
 }

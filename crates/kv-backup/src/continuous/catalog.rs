@@ -11,7 +11,7 @@ use super::destination::Destination;
 use super::sealed::{Unsealed, seal};
 use super::segment::{self, Segment};
 use super::snapshots::{self, SnapshotId};
-use crate::failure::Failure;
+use crate::error::BackupError;
 
 const INDEX: &str = "index.zst";
 
@@ -30,11 +30,11 @@ pub(super) struct Index {
 }
 
 impl Index {
-    pub(super) async fn read(from: &Destination) -> Result<Self, Failure> {
+    pub(super) async fn read(from: &Destination) -> Result<Self, BackupError> {
         Ok(Unsealed::open(from.name_of(INDEX), &from.get(INDEX).await?)?.0)
     }
 
-    pub(super) async fn write(&self, to: &Destination) -> Result<(), Failure> {
+    pub(super) async fn write(&self, to: &Destination) -> Result<(), BackupError> {
         to.replace(INDEX, seal(self, &[])?.0).await
     }
 }
@@ -43,17 +43,17 @@ impl Index {
 pub(super) type Checked<T> = Result<T, String>;
 
 /// Separates a missing or damaged file from a failure to access it.
-pub(super) fn checked<T>(result: Result<T, Failure>) -> Result<Checked<T>, Failure> {
+pub(super) fn checked<T>(result: Result<T, BackupError>) -> Result<Checked<T>, BackupError> {
     match result {
         Ok(value) => Ok(Ok(value)),
-        Err(Failure::BadFile { message }) => Ok(Err(message)),
+        Err(BackupError::BadFile { message }) => Ok(Err(message)),
         Err(failure) => Err(failure),
     }
 }
 
 /// The files of a backup, at one moment.
 #[derive(Debug)]
-pub(super) struct Catalog {
+pub struct Catalog {
     pub(super) index: Checked<Index>,
     /// The snapshots that have not expired, with the sizes of those that exist.
     pub(super) snapshots: BTreeMap<SnapshotId, Option<u64>>,
@@ -64,7 +64,13 @@ pub(super) struct Catalog {
 }
 
 impl Catalog {
-    pub(super) async fn read(from: &Destination) -> Result<Self, Failure> {
+    /// Returns the highest revision that the backed-up cluster is known to have reached.
+    pub async fn revision_reached(&self, from: &Destination) -> Result<u64, BackupError> {
+        let newest = self.newest_intact(from).await?.map_or(0, |segment| segment.header.revision);
+        Ok(newest.max(self.index.as_ref().map_or(0, |index| index.revision)))
+    }
+
+    pub(super) async fn read(from: &Destination) -> Result<Self, BackupError> {
         // In this order, a concurrent writer cannot make a new file appear to be missing.
         let index = checked(Index::read(from).await)?;
         let expected = index.as_ref().map_or(&[][..], |index| &index.snapshots);
@@ -82,13 +88,13 @@ impl Catalog {
     }
 
     /// Like [`read`](Self::read), but fails if there is nothing to restore.
-    pub(super) async fn read_existing(from: &Destination) -> Result<Self, Failure> {
+    pub async fn read_existing(from: &Destination) -> Result<Self, BackupError> {
         let catalog = Self::read(from).await?;
         if !catalog.snapshots.is_empty() {
             return Ok(catalog);
         }
         let what = if catalog.last == 0 { "holds no backup" } else { "holds no complete snapshot" };
-        Err(Failure::refused(
+        Err(BackupError::refused(
             format!("{} {what}", from.name()),
             "check the destination, and the messages of `kvctl backup run`",
         ))
@@ -103,7 +109,7 @@ impl Catalog {
     pub(super) async fn newest_intact(
         &self,
         from: &Destination,
-    ) -> Result<Option<Segment>, Failure> {
+    ) -> Result<Option<Segment>, BackupError> {
         let newest_of = async |segments: &[(u64, u64)]| {
             for (number, _) in segments.iter().rev() {
                 if let Ok(segment) = checked(Segment::read(from, *number).await)? {

@@ -8,8 +8,11 @@ use serde::{Deserialize, Serialize};
 
 use super::destination::Destination;
 use super::sealed::encoding_failed;
-use crate::commands::snapshot::{Head, Input, Reader, Source, Writer, blocking, read_all};
-use crate::failure::Failure;
+use crate::error::BackupError;
+use crate::{
+    files::blocking,
+    snapshot::{Head, Input, Reader, Source, Writer, read_all},
+};
 
 pub(super) const FOLDER: &str = "snapshots";
 /// The maximum number of parts in flight.
@@ -38,7 +41,7 @@ impl SnapshotId {
     }
 
     /// Downloads the snapshot, and reads its first line.
-    pub(super) async fn download(self, from: &Destination) -> Result<(Input, Head), Failure> {
+    pub(super) async fn download(self, from: &Destination) -> Result<(Input, Head), BackupError> {
         let input = from.download(&self.path()).await?;
         let head = Reader::rewind(&input)?.head().clone();
         if head.revision != self.revision {
@@ -48,14 +51,15 @@ impl SnapshotId {
         Ok((input, head))
     }
 
-    /// Reads the whole snapshot. Fails with [`Failure::BadFile`] if it is missing or damaged.
-    pub(super) async fn verify(self, from: &Destination) -> Result<Head, Failure> {
+    /// Reads the whole snapshot. Fails with [`BackupError::BadFile`] if it is missing or damaged.
+    pub(super) async fn verify(self, from: &Destination) -> Result<Head, BackupError> {
         let (input, _head) = self.download(from).await?;
-        blocking(move || Ok(read_all(Reader::rewind(&input)?)?.head)).await
+        let observer = std::sync::Arc::clone(from.observer());
+        blocking(move || Ok(read_all(Reader::rewind(&input)?, &*observer)?.head)).await
     }
 
     /// Streams a snapshot to the destination, and returns its size.
-    pub(super) async fn upload(self, source: Source, to: &Destination) -> Result<u64, Failure> {
+    pub(super) async fn upload(self, source: Source, to: &Destination) -> Result<u64, BackupError> {
         let mut parts = to.upload(&self.path()).await?;
         match self.write(source, &mut parts, to).await {
             Ok(bytes) => {
@@ -75,7 +79,7 @@ impl SnapshotId {
         source: Source,
         parts: &mut WriteMultipart,
         to: &Destination,
-    ) -> Result<u64, Failure> {
+    ) -> Result<u64, BackupError> {
         let mut writer = Writer::begin(Vec::new(), &source.head).map_err(encoding_failed)?;
         let mut records = pin!(source.records());
         let mut bytes = 0;
@@ -97,6 +101,6 @@ impl SnapshotId {
 }
 
 /// Lists the snapshots and their sizes, in any order.
-pub(super) async fn list(from: &Destination) -> Result<Vec<(SnapshotId, u64)>, Failure> {
+pub(super) async fn list(from: &Destination) -> Result<Vec<(SnapshotId, u64)>, BackupError> {
     from.list(FOLDER, None, SnapshotId::parse).await
 }

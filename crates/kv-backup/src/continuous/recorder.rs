@@ -20,11 +20,9 @@ use super::destination::Destination;
 use super::feed::Feed;
 use super::segment::{self, Changes, Header};
 use super::snapshots::SnapshotId;
-use super::{millis, now_ms, reason, retention, system_time, time_text};
-use crate::args::BackupRun;
-use crate::commands::snapshot::{SavedAccess, Source, check_not_restoring};
-use crate::failure::Failure;
-use crate::output::narrate;
+use super::{millis, now_ms, retention, system_time, time_text};
+use crate::error::BackupError;
+use crate::snapshot::{SavedAccess, Source, check_not_restoring};
 
 /// How often the index is rewritten while the store is idle, and the destination is checked for outside changes.
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(5);
@@ -37,18 +35,31 @@ const RETRY_AFTER: Duration = Duration::from_secs(30);
 /// A snapshot is taken early once the later segments exceed this size and twice its own, which bounds the time of a restore.
 const REPLAY_BYTES: u64 = 256 << 20;
 
+/// The settings of a backup's writer.
+#[derive(Clone, Copy, Debug)]
+pub struct RecordOptions {
+    /// How far back restores must remain possible. `None` keeps the period that the destination has on record.
+    pub retain: Option<Duration>,
+    /// The longest time between snapshots.
+    pub snapshot_every: Duration,
+    /// How often new changes are written.
+    pub interval: Duration,
+    /// How long a request is retried.
+    pub timeout: Duration,
+}
+
 /// The reason why a recorder cannot continue.
 #[derive(Debug)]
 pub(super) enum Stop {
     /// Another process is writing to the destination.
     Superseded,
     /// The destination must not be written to.
-    Refused(Failure),
-    Failed(Failure),
+    Refused(BackupError),
+    Failed(BackupError),
 }
 
-impl From<Failure> for Stop {
-    fn from(failure: Failure) -> Self {
+impl From<BackupError> for Stop {
+    fn from(failure: BackupError) -> Self {
         Self::Failed(failure)
     }
 }
@@ -88,7 +99,7 @@ impl Timer {
 pub(super) struct Recorder<'a> {
     kv: &'a Client,
     destination: &'a Destination,
-    args: &'a BackupRun,
+    options: &'a RecordOptions,
     /// Changes if the cluster is recreated.
     cluster_number: u64,
     /// The newest segment, except that `until_ms` advances while the store is idle.
@@ -109,8 +120,8 @@ pub(super) struct Recorder<'a> {
     verified: Option<SnapshotId>,
     /// The files before this snapshot are deleted, or being deleted.
     deleted_before: Option<SnapshotId>,
-    uploading: JoinSet<Result<(SnapshotId, u64), Failure>>,
-    expiring: JoinSet<Result<Expiry, Failure>>,
+    uploading: JoinSet<Result<(SnapshotId, u64), BackupError>>,
+    expiring: JoinSet<Result<Expiry, BackupError>>,
     next_check: Timer,
     next_index: Timer,
     next_export: Timer,
@@ -124,7 +135,7 @@ impl<'a> Recorder<'a> {
     pub(super) async fn resume(
         kv: &'a Client,
         destination: &'a Destination,
-        args: &'a BackupRun,
+        options: &'a RecordOptions,
     ) -> Result<Self, Stop> {
         let (catalog, newest) = async {
             let catalog = Catalog::read(destination).await?;
@@ -133,7 +144,7 @@ impl<'a> Recorder<'a> {
         }
         .await
         .map_err(|failure| {
-            let is_too_new = matches!(failure, Failure::Write(_));
+            let is_too_new = matches!(failure, BackupError::Write(_));
             if is_too_new { Stop::Refused(failure) } else { Stop::Failed(failure) }
         })?;
         if newest.is_none() && catalog.last > 0 {
@@ -157,14 +168,14 @@ impl<'a> Recorder<'a> {
         let recorder = Self {
             kv,
             destination,
-            args,
+            options,
             cluster_number: kv.directory().cluster_number(),
             is_linked: is_intact && tail.number > 0,
             tail: Header { number: catalog.last, ..tail },
             checksum,
             access: SavedAccess::Unknown,
             listing: None,
-            retain_ms: retention::period_ms(args.retain, &catalog),
+            retain_ms: retention::period_ms(options.retain, &catalog),
             verified: None,
             snapshots: catalog.snapshots,
             // Changes after a missing segment cannot be replayed at any cost.
@@ -182,13 +193,14 @@ impl<'a> Recorder<'a> {
         recorder.check_history().await?;
         if !is_intact {
             let file = destination.name_of(&segment::path(catalog.last));
-            narrate(&format!("warning: {file} is missing or damaged; taking a new snapshot"));
+            destination
+                .note(&format!("warning: {file} is missing or damaged; taking a new snapshot"));
         }
         if has_hole {
-            narrate("warning: a recent segment is missing; taking a new snapshot");
+            destination.note("warning: a recent segment is missing; taking a new snapshot");
         }
         if recorder.retain_ms.is_none() {
-            narrate(
+            destination.note(
                 "warning: the retention period is unknown; nothing is deleted until --retain is given",
             );
         }
@@ -196,7 +208,7 @@ impl<'a> Recorder<'a> {
     }
 
     async fn check_history(&self) -> Result<(), Stop> {
-        let first = self.kv.range(all()).keys_only().limit(1).await.map_err(Failure::Read)?;
+        let first = self.kv.range(all()).keys_only().limit(1).await.map_err(BackupError::Read)?;
         let (current, saved) = (first.revision, self.tail.revision);
         let what = if current < saved {
             format!("has revision {saved}, but the cluster is only at revision {current}")
@@ -209,7 +221,7 @@ impl<'a> Recorder<'a> {
         };
         if first.items.is_empty() {
             // The backup continues once the cluster is restored, so this is worth retrying.
-            return Err(Stop::Failed(Failure::refused(
+            return Err(Stop::Failed(BackupError::refused(
                 format!("the cluster is empty, and {} {what}", self.destination.name()),
                 "restore the cluster from it, or back up this cluster to a new destination",
             )));
@@ -218,7 +230,7 @@ impl<'a> Recorder<'a> {
     }
 
     const fn feed(&self) -> Feed<'a> {
-        Feed { kv: self.kv, patience: self.args.patience }
+        Feed { kv: self.kv, patience: self.options.timeout }
     }
 
     /// Returns the newest revision in the backup, and the time until which it is current.
@@ -234,7 +246,7 @@ impl<'a> Recorder<'a> {
 
     fn needs_snapshot(&self) -> bool {
         let is_due = self.base().is_none_or(|(id, bytes)| {
-            now_ms().saturating_sub(id.time_ms) >= millis(self.args.snapshot_every)
+            now_ms().saturating_sub(id.time_ms) >= millis(self.options.snapshot_every)
                 || self.replay_bytes > REPLAY_BYTES.max(2 * bytes)
         });
         is_due && self.uploading.is_empty() && self.next_upload.is_due()
@@ -287,7 +299,7 @@ impl<'a> Recorder<'a> {
 
     async fn start_snapshot(&mut self) -> Result<(), Stop> {
         let until_ms = self.until_ms().await;
-        let source = Source::open(self.kv).await?;
+        let source = Source::open(self.kv, self.destination.observer()).await?;
         let (revision, access) = (source.head.revision, source.head.access.clone());
         self.save(Observation { revision, access, until_ms, seen_ms: now_ms() }).await?;
         // The leader's clock may be ahead of ours.
@@ -301,7 +313,11 @@ impl<'a> Recorder<'a> {
     }
 
     fn add_snapshot(&mut self, (id, bytes): (SnapshotId, u64)) {
-        narrate(&format!("saved a snapshot at revision {}, {}", id.revision, bytes_text(bytes)));
+        self.destination.note(&format!(
+            "saved a snapshot at revision {}, {}",
+            id.revision,
+            bytes_text(bytes)
+        ));
         self.snapshots.insert(id, Some(bytes));
         (self.next_index, self.next_report) = Default::default();
     }
@@ -310,7 +326,7 @@ impl<'a> Recorder<'a> {
         match self.uploading.try_join_next().map(flatten) {
             Some(Ok(uploaded)) => self.add_snapshot(uploaded),
             Some(Err(failure)) => {
-                narrate(&format!("warning: a snapshot failed, retrying: {}", reason(&failure)));
+                self.destination.note(&format!("warning: a snapshot failed, retrying: {failure}"));
                 self.next_upload = Timer::after(RETRY_AFTER);
             }
             None => {}
@@ -318,7 +334,7 @@ impl<'a> Recorder<'a> {
         match self.expiring.try_join_next().map(flatten) {
             Some(Ok(step)) => self.record_expiry(step),
             Some(Err(failure)) => {
-                narrate(&format!("warning: cannot delete expired files: {}", reason(&failure)));
+                self.destination.note(&format!("warning: cannot delete expired files: {failure}"));
                 (self.deleted_before, self.next_deletion) = (None, Timer::after(RETRY_AFTER));
             }
             None => {}
@@ -329,7 +345,8 @@ impl<'a> Recorder<'a> {
         match step {
             Expiry::Verified(id) => self.verified = Some(id),
             Expiry::Damaged(id, problem) => {
-                narrate(&format!("warning: {problem}; keeping the snapshot before it"));
+                self.destination
+                    .note(&format!("warning: {problem}; keeping the snapshot before it"));
                 self.snapshots.insert(id, None);
             }
             Expiry::Deleted => {}
@@ -339,12 +356,12 @@ impl<'a> Recorder<'a> {
     async fn catch_up(&mut self) -> Result<(), Stop> {
         let until_ms = self.until_ms().await;
         let access = self.changed_access().await?;
-        let revision = self.kv.revision().await.map_err(Failure::Read)?;
+        let revision = self.kv.revision().await.map_err(BackupError::Read)?;
         self.save(Observation { revision, access, until_ms, seen_ms: now_ms() }).await
     }
 
     /// Returns the users and roles if they have changed, which they do without a revision.
-    async fn changed_access(&mut self) -> Result<SavedAccess, Failure> {
+    async fn changed_access(&mut self) -> Result<SavedAccess, BackupError> {
         // Each denied request would be audited. The next snapshot tries again.
         if let SavedAccess::Omitted { .. } = self.access {
             return Ok(SavedAccess::Unknown);
@@ -354,12 +371,12 @@ impl<'a> Recorder<'a> {
             Err(error) if matches!(error.kind(), ErrorKind::Denied | ErrorKind::Unsupported) => {
                 None
             }
-            Err(error) => return Err(Failure::Read(error)),
+            Err(error) => return Err(BackupError::Read(error)),
         };
         if listing == self.listing && !self.next_export.is_due() {
             return Ok(SavedAccess::Unknown);
         }
-        let access = SavedAccess::fetch(self.kv).await?;
+        let access = SavedAccess::fetch(self.kv, self.destination.observer()).await?;
         (self.listing, self.next_export) = (listing, Timer::after(EXPORT_EVERY));
         Ok(if access == self.access { SavedAccess::Unknown } else { access })
     }
@@ -394,7 +411,7 @@ impl<'a> Recorder<'a> {
         // A restore into the cluster looks like a compaction.
         check_not_restoring(self.kv).await?;
         if self.is_linked {
-            narrate(&format!(
+            self.destination.note(&format!(
                 "warning: the changes after revision {} were compacted before they were saved; the backup has a gap from {} until \
                  the next snapshot",
                 self.tail.revision,
@@ -442,12 +459,12 @@ impl<'a> Recorder<'a> {
     }
 
     /// Fails if the cluster may have been replaced. Resuming then compares its history with the backup.
-    fn check_cluster(&self, seen: &Observation) -> Result<(), Failure> {
+    fn check_cluster(&self, seen: &Observation) -> Result<(), BackupError> {
         let is_same = self.kv.directory().cluster_number() == self.cluster_number;
         if is_same && seen.revision >= self.tail.revision {
             return Ok(());
         }
-        Err(Failure::refused("the cluster may have been recreated", "run the command again"))
+        Err(BackupError::refused("the cluster may have been recreated", "run the command again"))
     }
 
     /// Notices what the creation of a segment does not: another writer while the store is idle or after this process was
@@ -460,14 +477,14 @@ impl<'a> Recorder<'a> {
         if let Some((id, _)) = self.base()
             && let Err(problem) = checked(self.destination.size(&id.path()).await)?
         {
-            narrate(&format!("warning: {problem}; taking a new snapshot"));
+            self.destination.note(&format!("warning: {problem}; taking a new snapshot"));
             self.snapshots.insert(id, None);
         }
         self.next_check = Timer::after(HEARTBEAT);
         Ok(())
     }
 
-    async fn write_index(&mut self) -> Result<(), Failure> {
+    async fn write_index(&mut self) -> Result<(), BackupError> {
         let Header { number: segment, revision, until_ms, .. } = self.tail;
         let snapshots = self.snapshots.keys().copied().collect();
         let index = Index { segment, revision, until_ms, snapshots, retain_ms: self.retain_ms };
@@ -477,7 +494,7 @@ impl<'a> Recorder<'a> {
     }
 
     /// Starts the next step of retention, if there is one.
-    async fn expire(&mut self) -> Result<(), Failure> {
+    async fn expire(&mut self) -> Result<(), BackupError> {
         let existing = self.snapshots.iter().filter_map(|(id, bytes)| bytes.map(|_| *id));
         let cutoff_ms = self.retain_ms.map(|retain_ms| now_ms().saturating_sub(retain_ms));
         let oldest = cutoff_ms.and_then(|cutoff_ms| retention::oldest_needed(existing, cutoff_ms));
@@ -531,12 +548,12 @@ impl<'a> Recorder<'a> {
 }
 
 fn refusal(destination: &Destination, what: &str) -> Stop {
-    Stop::Refused(Failure::refused(
+    Stop::Refused(BackupError::refused(
         format!("{} {what}; nothing was written", destination.name()),
         "restore from it if the cluster was lost; back up this cluster to a new destination",
     ))
 }
 
-fn flatten<T>(joined: Result<Result<T, Failure>, JoinError>) -> Result<T, Failure> {
-    joined.map_err(|died| Failure::io("a background task", io::Error::other(died)))?
+fn flatten<T>(joined: Result<Result<T, BackupError>, JoinError>) -> Result<T, BackupError> {
+    joined.map_err(|died| BackupError::io("a background task", io::Error::other(died)))?
 }

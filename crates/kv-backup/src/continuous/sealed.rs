@@ -11,13 +11,13 @@
 use std::io::{self, Cursor};
 
 use bytes::Bytes;
+use kv_jsonl::lines::{Found, Lines};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::commands::snapshot::COMPRESSION;
-use crate::failure::Failure;
-use crate::lines::{Found, Lines};
+use crate::error::BackupError;
+use crate::snapshot::COMPRESSION;
 
 const FORMAT: &str = "kv-backup";
 const VERSION: u64 = 1;
@@ -33,7 +33,7 @@ struct FirstLine<T> {
 }
 
 /// Returns a file and its checksum. `frames` are the compressed lines after the first.
-pub(super) fn seal(head: &impl Serialize, frames: &[&[u8]]) -> Result<(Bytes, u64), Failure> {
+pub(super) fn seal(head: &impl Serialize, frames: &[&[u8]]) -> Result<(Bytes, u64), BackupError> {
     let first = FirstLine { format: FORMAT.to_owned(), version: VERSION, head };
     let mut file = compress(&serde_json::to_string(&first).map_err(encoding_failed)?)?;
     frames.iter().for_each(|frame| file.extend_from_slice(frame));
@@ -43,12 +43,12 @@ pub(super) fn seal(head: &impl Serialize, frames: &[&[u8]]) -> Result<(Bytes, u6
 }
 
 /// Returns a frame that holds one line.
-pub(super) fn compress(line: &str) -> Result<Vec<u8>, Failure> {
+pub(super) fn compress(line: &str) -> Result<Vec<u8>, BackupError> {
     zstd::bulk::compress(format!("{line}\n").as_bytes(), COMPRESSION).map_err(encoding_failed)
 }
 
-pub(super) fn encoding_failed(error: impl Into<io::Error>) -> Failure {
-    Failure::io("encoding the backup", error.into())
+pub(super) fn encoding_failed(error: impl Into<io::Error>) -> BackupError {
+    BackupError::io("encoding the backup", error.into())
 }
 
 /// A file with a valid checksum, positioned after its first line.
@@ -64,7 +64,7 @@ impl Unsealed {
     pub(super) fn open<T: DeserializeOwned>(
         name: String,
         file: &Bytes,
-    ) -> Result<(T, Self), Failure> {
+    ) -> Result<(T, Self), BackupError> {
         let parts = file.split_last_chunk().and_then(|(rest, checksum)| {
             Some((rest.strip_suffix(&CHECKSUM_FRAME)?, u64::from_le_bytes(*checksum)))
         });
@@ -83,7 +83,7 @@ impl Unsealed {
         let first = first.ok_or_else(|| this.damaged("it is not part of a backup"))?;
         if first.version > VERSION {
             let message = format!("{} has format version {}", this.name, first.version);
-            return Err(Failure::refused(message, "use a newer kvctl"));
+            return Err(BackupError::refused(message, "use a newer kvctl"));
         }
         let head = T::deserialize(first.head).map_err(|error| this.damaged(&error.to_string()))?;
         Ok((head, this))
@@ -93,7 +93,7 @@ impl Unsealed {
     pub(super) fn next<T>(
         &mut self,
         parse: impl FnOnce(&[u8]) -> Result<T, String>,
-    ) -> Result<Option<T>, Failure> {
+    ) -> Result<Option<T>, BackupError> {
         let parsed = match self.lines.next(&mut self.buffer) {
             Ok(Found::End) => return Ok(None),
             Ok(Found::Line) => parse(&self.buffer),
@@ -104,13 +104,13 @@ impl Unsealed {
         parsed.map(Some).map_err(|reason| self.damaged(&format!("line {number}: {reason}")))
     }
 
-    pub(super) fn damaged(&self, reason: &str) -> Failure {
+    pub(super) fn damaged(&self, reason: &str) -> BackupError {
         damaged(&self.name, reason)
     }
 }
 
-fn damaged(name: &str, reason: &str) -> Failure {
-    Failure::BadFile { message: format!("{name} is damaged: {reason}") }
+fn damaged(name: &str, reason: &str) -> BackupError {
+    BackupError::BadFile { message: format!("{name} is damaged: {reason}") }
 }
 
 #[cfg(test)]
@@ -119,9 +119,16 @@ mod tests {
 
     use super::*;
 
-    fn open(file: Vec<u8>) -> Result<Value, u8> {
+    fn open(file: Vec<u8>) -> Result<Value, &'static str> {
         let opened = Unsealed::open("FILE".to_owned(), &file.into());
-        opened.map(|(head, _rest)| head).map_err(|failure| failure.exit_code())
+        opened.map(|(head, _rest)| head).map_err(|error| match error {
+            BackupError::BadFile { .. } => "damaged",
+            BackupError::Write(_) => "refused",
+            other @ (BackupError::Usage { .. }
+            | BackupError::Read(_)
+            | BackupError::Io { .. }
+            | BackupError::Bucket { .. }) => panic!("{other}"),
+        })
     }
 
     #[test]
@@ -136,11 +143,11 @@ mod tests {
     fn detects_every_truncation_and_flipped_bit() {
         let (file, _) = seal(&json!({"a": 1}), &[&compress("second").unwrap()]).unwrap();
         for byte in 0..file.len() {
-            assert_eq!(open(file[..byte].to_vec()), Err(6), "cut at {byte}");
+            assert_eq!(open(file[..byte].to_vec()), Err("damaged"), "cut at {byte}");
             for bit in 0..8 {
                 let mut flipped = file.to_vec();
                 flipped[byte] ^= 1 << bit;
-                assert_eq!(open(flipped), Err(6), "bit {bit} of byte {byte}");
+                assert_eq!(open(flipped), Err("damaged"), "bit {bit} of byte {byte}");
             }
         }
     }
@@ -150,6 +157,6 @@ mod tests {
         let mut file = compress(r#"{"format":"kv-backup","version":2}"#).unwrap();
         let checksum = xxh3_64(&file).to_le_bytes();
         file.extend(CHECKSUM_FRAME.into_iter().chain(checksum));
-        assert_eq!(open(file), Err(4));
+        assert_eq!(open(file), Err("refused"));
     }
 }

@@ -13,16 +13,15 @@ use std::io::{BufWriter, IntoInnerError, Write as _};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream};
+use kv_jsonl::{Fields, Object, item};
 use kv_types::KeyValue;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::destination::Destination;
 use super::sealed::{Unsealed, compress, encoding_failed, seal};
-use crate::commands::snapshot::{COMPRESSION, SavedAccess};
-use crate::failure::Failure;
-use crate::fields::Fields;
-use crate::json::{Object, item};
+use crate::error::BackupError;
+use crate::snapshot::{COMPRESSION, SavedAccess};
 
 pub(super) const FOLDER: &str = "changes";
 /// The number of segments to download concurrently.
@@ -33,7 +32,7 @@ pub(super) fn path(number: u64) -> String {
 }
 
 /// Lists the numbers and sizes of the segments from `first` on, in order.
-pub(super) async fn list(from: &Destination, first: u64) -> Result<Vec<(u64, u64)>, Failure> {
+pub(super) async fn list(from: &Destination, first: u64) -> Result<Vec<(u64, u64)>, BackupError> {
     let parse = |file: &str| {
         let number = file.rsplit_once('/')?.1.strip_suffix(".zst")?.parse().ok()?;
         (path(number) == file).then_some(number)
@@ -163,12 +162,12 @@ pub(super) struct Changes {
 }
 
 impl Changes {
-    pub(super) fn after(revision: u64) -> Result<Self, Failure> {
+    pub(super) fn after(revision: u64) -> Result<Self, BackupError> {
         let encoder = zstd::Encoder::new(Vec::new(), COMPRESSION).map_err(encoding_failed)?;
         Ok(Self { out: BufWriter::new(encoder), bytes: 0, revision, fingerprint: None })
     }
 
-    pub(super) fn push(&mut self, entry: &Entry) -> Result<(), Failure> {
+    pub(super) fn push(&mut self, entry: &Entry) -> Result<(), BackupError> {
         let Entry { revision, time_ms, .. } = *entry;
         let earlier =
             self.fingerprint.filter(|it| it.revision == revision).map_or(0, |it| it.digest);
@@ -184,7 +183,7 @@ impl Changes {
         self,
         header: &Header,
         access: &SavedAccess,
-    ) -> Result<(Bytes, u64), Failure> {
+    ) -> Result<(Bytes, u64), BackupError> {
         let encoder = self.out.into_inner().map_err(IntoInnerError::into_error);
         let changes = encoder.and_then(zstd::Encoder::finish).map_err(encoding_failed)?;
         seal(header, &[&compress(&access.write(Object::new()).to_line())?, &changes])
@@ -208,8 +207,8 @@ pub(super) struct Link {
 }
 
 impl Segment {
-    /// Reads a segment. Fails with [`Failure::BadFile`] if it is missing or damaged.
-    pub(super) async fn read(from: &Destination, number: u64) -> Result<Self, Failure> {
+    /// Reads a segment. Fails with [`BackupError::BadFile`] if it is missing or damaged.
+    pub(super) async fn read(from: &Destination, number: u64) -> Result<Self, BackupError> {
         Self::open(from, number, &from.get(&path(number)).await?)
     }
 
@@ -217,14 +216,14 @@ impl Segment {
     pub(super) fn read_each(
         from: &Destination,
         numbers: impl Iterator<Item = u64>,
-    ) -> impl Stream<Item = (u64, Result<Self, Failure>)> {
+    ) -> impl Stream<Item = (u64, Result<Self, BackupError>)> {
         stream::iter(numbers)
             .map(async |number| (number, from.get(&path(number)).await))
             .buffered(READ_AHEAD)
             .map(|(number, file)| (number, file.and_then(|file| Self::open(from, number, &file))))
     }
 
-    fn open(from: &Destination, number: u64, file: &Bytes) -> Result<Self, Failure> {
+    fn open(from: &Destination, number: u64, file: &Bytes) -> Result<Self, BackupError> {
         let (header, mut file) = Unsealed::open::<Header>(from.name_of(&path(number)), file)?;
         if header.number != number {
             return Err(file.damaged(&format!("it is a copy of segment {}", header.number)));
@@ -242,7 +241,7 @@ impl Segment {
     }
 
     /// Fails unless this segment continues the history of `cluster_id` at `link`, or declares a gap.
-    pub(super) fn check_follows(&self, cluster_id: &str, link: Link) -> Result<(), Failure> {
+    pub(super) fn check_follows(&self, cluster_id: &str, link: Link) -> Result<(), BackupError> {
         let header = &self.header;
         let is_linked = link.checksum.is_none_or(|checksum| checksum == header.previous)
             && link.revision == header.after;
@@ -255,7 +254,7 @@ impl Segment {
     }
 
     /// Returns the next change.
-    pub(super) fn next(&mut self) -> Result<Option<Entry>, Failure> {
+    pub(super) fn next(&mut self) -> Result<Option<Entry>, BackupError> {
         self.file.next(Entry::parse)
     }
 }

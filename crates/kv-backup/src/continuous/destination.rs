@@ -13,8 +13,12 @@ use object_store::path::Path as Location;
 use object_store::{Error, ObjectStore, ObjectStoreExt as _, PutMode, WriteMultipart};
 use rustix::fs::Mode;
 
-use crate::commands::snapshot::{Input, blocking, directory};
-use crate::failure::Failure;
+use crate::error::BackupError;
+use crate::observer::Observer;
+use crate::{
+    files::{blocking, directory},
+    snapshot::Input,
+};
 
 /// Large files are transferred in parts of this size. S3 allows 10,000 parts.
 const PART_BYTES: usize = 8 << 20;
@@ -23,43 +27,53 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(60 * 60);
 
 /// The storage of a backup. A write is durable once it has returned, and a file is either complete or absent.
 #[derive(Clone, Debug)]
-pub(super) struct Destination {
+pub struct Destination {
     store: Arc<dyn ObjectStore>,
     /// The path or URL, as the user wrote it.
     name: PathBuf,
     is_directory: bool,
+    observer: Arc<dyn Observer>,
 }
 
 impl Destination {
-    /// Opens an existing directory, or a bucket. Makes no request.
-    pub(super) fn open(name: &Path) -> Result<Self, Failure> {
+    /// Opens an existing directory, or a bucket. Makes no request. `observer` follows all work on the backup.
+    pub fn open(name: &Path, observer: Arc<dyn Observer>) -> Result<Self, BackupError> {
         let url = as_url(name);
         let store = match url {
             Some(("s3", location)) => s3(location)?,
             Some((scheme, _)) => {
-                return Err(Failure::usage(
+                return Err(BackupError::usage(
                     format!("{scheme}:// is not supported as a destination"),
                     "name a directory, or s3://BUCKET/PREFIX",
                 ));
             }
             None => {
-                let failed = |error| Failure::io(name.display().to_string(), error);
+                let failed = |error| BackupError::io(name.display().to_string(), error);
                 fs::read_dir(name).map_err(failed)?;
                 let store = LocalFileSystem::new_with_prefix(name);
                 Arc::new(store.map_err(|error| failed(error.into()))?.with_fsync(true))
             }
         };
-        Ok(Self { store, name: name.to_owned(), is_directory: url.is_none() })
+        Ok(Self { store, name: name.to_owned(), is_directory: url.is_none(), observer })
     }
 
     /// Like [`open`](Self::open), but creates a missing directory.
-    pub(super) fn open_or_create(name: &Path) -> Result<Self, Failure> {
+    pub fn open_or_create(name: &Path, observer: Arc<dyn Observer>) -> Result<Self, BackupError> {
         if as_url(name).is_none() {
             // A backup holds password hashes, and `object_store` has no option for the mode of its files.
             rustix::process::umask(Mode::RWXG | Mode::RWXO);
-            create_durably(name).map_err(|error| Failure::io(name.display().to_string(), error))?;
+            create_durably(name)
+                .map_err(|error| BackupError::io(name.display().to_string(), error))?;
         }
-        Self::open(name)
+        Self::open(name, observer)
+    }
+
+    pub(super) const fn observer(&self) -> &Arc<dyn Observer> {
+        &self.observer
+    }
+
+    pub(super) fn note(&self, message: &str) {
+        self.observer.note(message);
     }
 
     pub(super) fn name(&self) -> String {
@@ -72,23 +86,23 @@ impl Destination {
     }
 
     /// Returns the failure for a file that is missing or damaged. `what` completes the sentence that starts with its name.
-    pub(super) fn bad(&self, file: &str, what: &str) -> Failure {
-        Failure::BadFile { message: format!("{} {what}", self.name_of(file)) }
+    pub(super) fn bad(&self, file: &str, what: &str) -> BackupError {
+        BackupError::BadFile { message: format!("{} {what}", self.name_of(file)) }
     }
 
-    pub(super) fn missing(&self, file: &str) -> Failure {
+    pub(super) fn missing(&self, file: &str) -> BackupError {
         self.bad(file, "is missing")
     }
 
-    pub(super) fn failed(&self, file: &str, error: Error) -> Failure {
+    pub(super) fn failed(&self, file: &str, error: Error) -> BackupError {
         if self.is_directory {
-            Failure::io(self.name_of(file), error.into())
+            BackupError::io(self.name_of(file), error.into())
         } else {
-            Failure::Bucket { message: format!("{}: {error}", self.name_of(file)) }
+            BackupError::Bucket { message: format!("{}: {error}", self.name_of(file)) }
         }
     }
 
-    fn read_failed(&self, file: &str, error: Error) -> Failure {
+    fn read_failed(&self, file: &str, error: Error) -> BackupError {
         if let Error::NotFound { .. } = error {
             self.missing(file)
         } else {
@@ -96,19 +110,19 @@ impl Destination {
         }
     }
 
-    /// Reads a small file. Fails with [`Failure::BadFile`] if it is missing, as do the other reads.
-    pub(super) async fn get(&self, file: &str) -> Result<Bytes, Failure> {
+    /// Reads a small file. Fails with [`BackupError::BadFile`] if it is missing, as do the other reads.
+    pub(super) async fn get(&self, file: &str) -> Result<Bytes, BackupError> {
         let read = async { self.store.get(&Location::from(file)).await?.bytes().await };
         read.await.map_err(|error| self.read_failed(file, error))
     }
 
-    pub(super) async fn size(&self, file: &str) -> Result<u64, Failure> {
+    pub(super) async fn size(&self, file: &str) -> Result<u64, BackupError> {
         let found = self.store.head(&Location::from(file)).await;
         found.map(|it| it.size).map_err(|error| self.read_failed(file, error))
     }
 
     /// Copies a file of any size to a temporary file, in parts, since the timeout of a request includes its body.
-    pub(super) async fn download(&self, file: &str) -> Result<Input, Failure> {
+    pub(super) async fn download(&self, file: &str) -> Result<Input, BackupError> {
         let (location, size) = (Location::from(file), self.size(file).await?);
         let copy = Input::temporary(self.name_of(file))?;
         let mut out = copy.rewound().map_err(|error| copy.write_failed(error))?;
@@ -127,7 +141,7 @@ impl Destination {
         folder: &str,
         after: Option<&str>,
         parse: impl Fn(&str) -> Option<T>,
-    ) -> Result<Vec<(T, u64)>, Failure> {
+    ) -> Result<Vec<(T, u64)>, BackupError> {
         let mut files = match after {
             Some(after) => self.store.list_with_offset(Some(&folder.into()), &after.into()),
             None => self.store.list(Some(&folder.into())),
@@ -139,13 +153,13 @@ impl Destination {
         Ok(found)
     }
 
-    pub(super) async fn replace(&self, file: &str, content: Bytes) -> Result<(), Failure> {
+    pub(super) async fn replace(&self, file: &str, content: Bytes) -> Result<(), BackupError> {
         let written = self.store.put(&file.into(), content.into()).await;
         written.map(drop).map_err(|error| self.failed(file, error))
     }
 
     /// Creates a file. Returns false if another process has created it first.
-    pub(super) async fn create(&self, file: &str, content: Bytes) -> Result<bool, Failure> {
+    pub(super) async fn create(&self, file: &str, content: Bytes) -> Result<bool, BackupError> {
         let mode = PutMode::Create.into();
         match self.store.put_opts(&file.into(), content.clone().into(), mode).await {
             Ok(_created) => Ok(true),
@@ -153,7 +167,7 @@ impl Destination {
             Err(Error::AlreadyExists { .. }) => match self.get(file).await {
                 Ok(existing) => Ok(existing == content),
                 // S3 also reports a conflict with a request that is still in flight.
-                Err(Failure::BadFile { .. }) => Ok(false),
+                Err(BackupError::BadFile { .. }) => Ok(false),
                 Err(failure) => Err(failure),
             },
             Err(error) => Err(self.failed(file, error)),
@@ -161,7 +175,7 @@ impl Destination {
     }
 
     /// Starts writing a file of any size.
-    pub(super) async fn upload(&self, file: &str) -> Result<WriteMultipart, Failure> {
+    pub(super) async fn upload(&self, file: &str) -> Result<WriteMultipart, BackupError> {
         let upload = self.store.put_multipart(&file.into()).await;
         let upload = upload.map_err(|error| self.failed(file, error))?;
         Ok(WriteMultipart::new_with_chunk_size(upload, PART_BYTES))
@@ -172,7 +186,7 @@ impl Destination {
         &self,
         folder: &str,
         files: impl Iterator<Item = String> + Send + 'static,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), BackupError> {
         let locations = stream::iter(files).map(|file| Ok(file.into())).boxed();
         let mut results = self.store.delete_stream(locations);
         while let Some(result) = results.next().await {
@@ -186,7 +200,7 @@ impl Destination {
 
     /// Deletes the partial files that killed processes have left in a folder of a directory. `object_store` calls them
     /// `NAME#N`, and does not list them.
-    pub(super) async fn delete_abandoned(&self, folder: &str) -> Result<(), Failure> {
+    pub(super) async fn delete_abandoned(&self, folder: &str) -> Result<(), BackupError> {
         if !self.is_directory {
             return Ok(());
         }
@@ -203,7 +217,9 @@ impl Destination {
             io::Result::Ok(())
         };
         blocking(move || match delete() {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Failure::io(name, error)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                Err(BackupError::io(name, error))
+            }
             Ok(()) | Err(_) => Ok(()),
         })
         .await
@@ -229,14 +245,14 @@ fn create_durably(path: &Path) -> io::Result<()> {
 }
 
 #[cfg(feature = "s3")]
-fn s3(location: &str) -> Result<Arc<dyn ObjectStore>, Failure> {
+fn s3(location: &str) -> Result<Arc<dyn ObjectStore>, BackupError> {
     use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
     use object_store::prefix::PrefixStore;
     use object_store::{ClientConfigKey, RetryConfig};
 
     let invalid = |reason: String| {
         let hint = "name s3://BUCKET/PREFIX, and check the AWS_* variables";
-        Failure::usage(format!("s3://{}: {reason}", redacted(location)), hint)
+        BackupError::usage(format!("s3://{}: {reason}", redacted(location)), hint)
     };
     let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
@@ -250,7 +266,7 @@ fn s3(location: &str) -> Result<Arc<dyn ObjectStore>, Failure> {
     if let Some(endpoint) = setting(Key::S3Endpoint).or_else(|| setting(Key::Endpoint)) {
         // The error of each request would show them.
         if endpoint.contains('@') {
-            return Err(Failure::usage(
+            return Err(BackupError::usage(
                 "the URL of the S3 endpoint must not contain credentials",
                 "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY instead",
             ));
@@ -259,7 +275,7 @@ fn s3(location: &str) -> Result<Arc<dyn ObjectStore>, Failure> {
         let allows_http = setting(Key::Client(ClientConfigKey::AllowHttp));
         match url.as_ref().map(reqwest::Url::scheme) {
             Some("http") if allows_http.is_none_or(|it| it == "false") => {
-                return Err(Failure::usage(
+                return Err(BackupError::usage(
                     format!("the S3 endpoint {endpoint} is not encrypted"),
                     "use https://, or set AWS_ALLOW_HTTP=true on a trusted network",
                 ));
@@ -286,8 +302,8 @@ fn redacted(location: &str) -> String {
 }
 
 #[cfg(not(feature = "s3"))]
-fn s3(_location: &str) -> Result<Arc<dyn ObjectStore>, Failure> {
-    Err(Failure::usage(
+fn s3(_location: &str) -> Result<Arc<dyn ObjectStore>, BackupError> {
+    Err(BackupError::usage(
         "this kvctl was built without S3 support",
         "install kv-client with its default features, or with the feature `s3`",
     ))

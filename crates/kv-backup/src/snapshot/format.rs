@@ -22,14 +22,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use kv_jsonl::{
+    Fields, Object, item,
+    lines::{self, Found, LINE_BYTES_MAX, Lines},
+};
 use kv_types::KeyValue;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{Input, SavedAccess};
-use crate::failure::Failure;
-use crate::fields::Fields;
-use crate::json::{Object, item};
-use crate::lines::{self, Found, LINE_BYTES_MAX, Lines};
+use crate::error::BackupError;
 
 const FORMAT: &str = "kv-snapshot";
 /// The newest version that this program reads.
@@ -39,14 +40,15 @@ pub(crate) const COMPRESSION: i32 = 3;
 
 /// The first line of a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Head {
+pub struct Head {
     /// The id of the source cluster.
-    pub(crate) cluster_id: String,
+    pub cluster_id: String,
     /// The revision at which the keys were read.
-    pub(crate) revision: u64,
+    pub revision: u64,
     /// The start time, in RFC 3339 format.
-    pub(crate) created: String,
-    pub(crate) access: SavedAccess,
+    pub created: String,
+    /// The users, roles and auth state.
+    pub access: SavedAccess,
 }
 
 impl Head {
@@ -62,15 +64,18 @@ impl Head {
 
 /// The last line of a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(crate) struct Totals {
-    pub(crate) keys: u64,
-    pub(crate) leases: u64,
-    pub(crate) checksum: Checksum,
+pub struct Totals {
+    /// The number of keys.
+    pub keys: u64,
+    /// The number of leases.
+    pub leases: u64,
+    /// The checksum of the other lines.
+    pub checksum: Checksum,
 }
 
 /// The checksum of all lines but the last, which also identifies the snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(crate) struct Checksum(u64);
+pub struct Checksum(u64);
 
 impl fmt::Display for Checksum {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -80,13 +85,21 @@ impl fmt::Display for Checksum {
 
 /// A line between the first and the last.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Record {
-    Lease { id: u64, ttl_ms: u64 },
+pub enum Record {
+    /// A lease.
+    Lease {
+        /// Its id.
+        id: u64,
+        /// Its full TTL.
+        ttl_ms: u64,
+    },
+    /// A key.
     Key(KeyValue),
 }
 
 /// A snapshot writer.
-pub(crate) struct Writer<W: Write> {
+#[expect(missing_debug_implementations, reason = "the encoder and the hasher have none")]
+pub struct Writer<W: Write> {
     out: BufWriter<zstd::Encoder<'static, W>>,
     hash: Xxh3,
     keys: u64,
@@ -94,7 +107,8 @@ pub(crate) struct Writer<W: Write> {
 }
 
 impl<W: Write> Writer<W> {
-    pub(crate) fn begin(out: W, head: &Head) -> io::Result<Self> {
+    /// Writes the first line.
+    pub fn begin(out: W, head: &Head) -> io::Result<Self> {
         let out = BufWriter::new(zstd::Encoder::new(out, COMPRESSION)?);
         let mut writer = Self { out, hash: Xxh3::new(), keys: 0, leases: 0 };
         let first = Object::new()
@@ -113,7 +127,8 @@ impl<W: Write> Writer<W> {
         self.out.write_all(line.as_bytes())
     }
 
-    pub(crate) fn write(&mut self, record: &Record) -> io::Result<()> {
+    /// Writes a line. Leases come first, and keys in ascending order.
+    pub fn write(&mut self, record: &Record) -> io::Result<()> {
         match record {
             Record::Lease { id, ttl_ms } => {
                 self.leases += 1;
@@ -132,7 +147,7 @@ impl<W: Write> Writer<W> {
     }
 
     /// Writes the last line. Nothing is synced.
-    pub(crate) fn finish(mut self) -> io::Result<(W, Totals)> {
+    pub fn finish(mut self) -> io::Result<(W, Totals)> {
         let Self { keys, leases, .. } = self;
         let checksum = Checksum(self.hash.digest());
         let last = Object::new()
@@ -146,7 +161,8 @@ impl<W: Write> Writer<W> {
 }
 
 /// A blocking snapshot reader that validates all input.
-pub(crate) struct Reader {
+#[expect(missing_debug_implementations, reason = "the hasher has none")]
+pub struct Reader {
     name: String,
     lines: Lines,
     buffer: Vec<u8>,
@@ -162,18 +178,18 @@ impl Reader {
     /// Opens a file and reads its first line.
     ///
     /// # Errors
-    /// [`Failure::Io`] if it cannot be read; [`Failure::BadFile`] if it is not a snapshot, or has a newer version.
-    pub(crate) fn open(path: &Path) -> Result<Self, Failure> {
+    /// [`BackupError::Io`] if it cannot be read; [`BackupError::BadFile`] if it is not a snapshot, or has a newer version.
+    pub fn open(path: &Path) -> Result<Self, BackupError> {
         Self::new(lines::name(path), Lines::open(path))
     }
 
     /// Starts another pass over `input`. Fails like [`open`](Self::open).
-    pub(crate) fn rewind(input: &Input) -> Result<Self, Failure> {
+    pub fn rewind(input: &Input) -> Result<Self, BackupError> {
         Self::new(input.name.clone(), input.rewound().and_then(Lines::from_file))
     }
 
-    fn new(name: String, lines: io::Result<Lines>) -> Result<Self, Failure> {
-        let lines = lines.map_err(|error| Failure::io(name.clone(), error))?;
+    fn new(name: String, lines: io::Result<Lines>) -> Result<Self, BackupError> {
+        let lines = lines.map_err(|error| BackupError::io(name.clone(), error))?;
         let mut reader = Self {
             name,
             lines,
@@ -191,12 +207,13 @@ impl Reader {
         Ok(reader)
     }
 
-    pub(crate) fn head(&self) -> &Head {
+    /// Returns the first line.
+    pub fn head(&self) -> &Head {
         &self.head
     }
 
     /// Returns the file size and a counter of the bytes read, for progress reporting.
-    pub(crate) fn progress(&self) -> (Option<u64>, Arc<AtomicU64>) {
+    pub fn progress(&self) -> (Option<u64>, Arc<AtomicU64>) {
         (self.lines.bytes(), self.lines.bytes_read())
     }
 
@@ -208,8 +225,9 @@ impl Reader {
     /// Returns the next lease or key, or `None` at the end, once the counts and the checksum are verified.
     ///
     /// # Errors
-    /// [`Failure::Io`]; [`Failure::BadFile`] with the line and what is wrong with it.
-    pub(crate) fn next(&mut self) -> Result<Option<Record>, Failure> {
+    /// [`BackupError::Io`]; [`BackupError::BadFile`] with the line and what is wrong with it.
+    #[expect(clippy::should_implement_trait, reason = "an error ends the file, unlike an item")]
+    pub fn next(&mut self) -> Result<Option<Record>, BackupError> {
         if self.totals.is_some() {
             return Ok(None);
         }
@@ -224,7 +242,7 @@ impl Reader {
     }
 
     /// Reads a line. The inner error describes invalid content.
-    fn line(&mut self) -> Result<Result<Fields, String>, Failure> {
+    fn line(&mut self) -> Result<Result<Fields, String>, BackupError> {
         Ok(match self.lines.next(&mut self.buffer) {
             Ok(Found::Line) => Fields::parse(&self.buffer),
             Ok(Found::TooLong) => Err(format!("longer than {LINE_BYTES_MAX} bytes")),
@@ -234,9 +252,9 @@ impl Reader {
     }
 
     /// Describes a read error that indicates a damaged file. An OS error is returned as `Err`.
-    fn unreadable(&self, error: io::Error) -> Result<String, Failure> {
+    fn unreadable(&self, error: io::Error) -> Result<String, BackupError> {
         if error.raw_os_error().is_some() {
-            return Err(Failure::io(self.name.clone(), error));
+            return Err(BackupError::io(self.name.clone(), error));
         }
         if error.kind() == io::ErrorKind::UnexpectedEof {
             return Ok("the file is truncated: the compressed data ends here or later".to_owned());
@@ -244,8 +262,8 @@ impl Reader {
         Ok(format!("the compressed data is damaged here or later: {error}"))
     }
 
-    fn bad(&self, reason: &str) -> Failure {
-        Failure::BadFile {
+    fn bad(&self, reason: &str) -> BackupError {
+        BackupError::BadFile {
             message: format!("{} line {}: {reason}", self.name, self.lines.number()),
         }
     }
@@ -303,7 +321,7 @@ impl Reader {
     }
 
     /// Checks that nothing follows the last line.
-    fn expect_end(&mut self) -> Result<(), Failure> {
+    fn expect_end(&mut self) -> Result<(), BackupError> {
         let reason = match self.lines.next(&mut self.buffer) {
             Ok(Found::End) => return Ok(()),
             Ok(Found::Line | Found::TooLong) => "unexpected data after the last line".to_owned(),
@@ -378,9 +396,9 @@ mod tests {
     fn read(bytes: &[u8]) -> Result<(Head, Vec<Record>, Totals), String> {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), bytes).unwrap();
-        let stated = |failure: Failure| {
-            assert_eq!(failure.exit_code(), 6, "{failure:?}");
-            failure.report().unwrap().error.replace(&lines::name(file.path()), "FILE")
+        let stated = |failure: BackupError| {
+            assert!(matches!(failure, BackupError::BadFile { .. }), "{failure:?}");
+            failure.to_string().replace(&lines::name(file.path()), "FILE")
         };
         let mut reader = Reader::open(file.path()).map_err(stated)?;
         let mut found = Vec::new();

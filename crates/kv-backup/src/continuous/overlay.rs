@@ -8,11 +8,11 @@ use std::io::{self, BufWriter, Write};
 use std::iter;
 
 use bytes::Bytes;
+use kv_jsonl::lines::{Found, Lines};
 
 use super::segment::Entry;
-use crate::commands::snapshot::{Head, Input, Reader, Record, Totals, Writer};
-use crate::failure::Failure;
-use crate::lines::{Found, Lines};
+use crate::error::BackupError;
+use crate::snapshot::{Head, Input, Reader, Record, Totals, Writer};
 
 /// The approximate limit on the changes in memory.
 const MEMORY_BYTES: usize = 64 << 20;
@@ -20,7 +20,7 @@ const MEMORY_BYTES: usize = 64 << 20;
 const UNKNOWN_TTL_MS: u64 = 60_000;
 
 /// Entries with distinct keys, in order.
-type Sorted<'a> = Box<dyn Iterator<Item = Result<Entry, Failure>> + 'a>;
+type Sorted<'a> = Box<dyn Iterator<Item = Result<Entry, BackupError>> + 'a>;
 
 #[derive(Debug)]
 pub(super) struct Overlay {
@@ -39,7 +39,7 @@ impl Default for Overlay {
 
 impl Overlay {
     /// Adds a change that is newer than all others.
-    pub(super) fn insert(&mut self, entry: Entry) -> Result<(), Failure> {
+    pub(super) fn insert(&mut self, entry: Entry) -> Result<(), BackupError> {
         let size = |it: &Entry| it.key.len() + it.value().len() + 2 * size_of::<Entry>();
         self.bytes += size(&entry);
         self.bytes -= self.recent.insert(entry.key.clone(), entry).as_ref().map_or(0, size);
@@ -61,14 +61,19 @@ impl Overlay {
     }
 
     /// Returns the latest change to each key.
-    fn changes(&self) -> Result<Merge<'_>, Failure> {
+    fn changes(&self) -> Result<Merge<'_>, BackupError> {
         let mut layers = self.runs.iter().map(read_run).collect::<Result<Vec<_>, _>>()?;
         layers.push(Box::new(self.recent.values().cloned().map(Ok)));
         Merge::new(layers)
     }
 
     /// Writes the snapshot that results from applying the changes to `base`, which is verified on the way. Blocks.
-    pub(super) fn apply(&self, base: &Input, head: &Head, out: &Input) -> Result<Totals, Failure> {
+    pub(super) fn apply(
+        &self,
+        base: &Input,
+        head: &Head,
+        out: &Input,
+    ) -> Result<Totals, BackupError> {
         let failed = |error| out.write_failed(error);
         let mut base = Reader::rewind(base)?;
         let mut leases = BTreeMap::new();
@@ -107,8 +112,8 @@ fn as_entry(record: Record) -> Option<Entry> {
     Some(Entry { key, revision, now: Some(now), ttl_ms: None, time_ms: None, user: None })
 }
 
-fn read_run(run: &Input) -> Result<Sorted<'static>, Failure> {
-    let failed = |error| Failure::io("reading a temporary file", error);
+fn read_run(run: &Input) -> Result<Sorted<'static>, BackupError> {
+    let failed = |error| BackupError::io("reading a temporary file", error);
     let mut lines = run.rewound().and_then(Lines::from_file).map_err(failed)?;
     let mut line = Vec::new();
     let mut next = move || match lines.next(&mut line)? {
@@ -127,7 +132,7 @@ struct Merge<'a> {
 }
 
 impl<'a> Merge<'a> {
-    fn new(layers: Vec<Sorted<'a>>) -> Result<Self, Failure> {
+    fn new(layers: Vec<Sorted<'a>>) -> Result<Self, BackupError> {
         let layers = layers.into_iter().map(|layer| (layer, None)).collect();
         let mut merge = Self { layers, heap: BinaryHeap::new() };
         for layer in 0..merge.layers.len() {
@@ -137,14 +142,14 @@ impl<'a> Merge<'a> {
     }
 
     /// Takes the next entry of a layer.
-    fn advance(&mut self, layer: usize) -> Result<Option<Entry>, Failure> {
+    fn advance(&mut self, layer: usize) -> Result<Option<Entry>, BackupError> {
         let (entries, slot) = &mut self.layers[layer];
         let next = entries.next().transpose()?;
         self.heap.extend(next.as_ref().map(|next| (Reverse(next.key.clone()), layer)));
         Ok(std::mem::replace(slot, next))
     }
 
-    fn try_next(&mut self) -> Result<Option<Entry>, Failure> {
+    fn try_next(&mut self) -> Result<Option<Entry>, BackupError> {
         let Some((key, winner)) = self.heap.pop() else { return Ok(None) };
         while self.heap.peek().is_some_and(|(other, _)| *other == key)
             && let Some((_, shadowed)) = self.heap.pop()
@@ -156,7 +161,7 @@ impl<'a> Merge<'a> {
 }
 
 impl Iterator for Merge<'_> {
-    type Item = Result<Entry, Failure>;
+    type Item = Result<Entry, BackupError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         self.try_next().transpose()

@@ -7,33 +7,41 @@
 //! "auth":{"enabled":true,"omitted":true}
 //! ```
 
-use kv_client_core::{Client, ErrorKind};
-use kv_types::{AccessBackup, Permission, Redacted, RoleReport, UserBackup};
+use std::sync::Arc;
 
-use crate::failure::Failure;
-use crate::fields::Fields;
-use crate::json::Object;
-use crate::output::{counted, narrate};
+use kv_client_core::{Client, ErrorKind};
+use kv_jsonl::{Fields, Object};
+use kv_types::{AccessBackup, Permission, Redacted, RoleReport, UserBackup};
+use kv_units::counted;
+
+use crate::error::BackupError;
+use crate::observer::Observer;
 
 /// A snapshot's record of users, roles and the auth state.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) enum SavedAccess {
+pub enum SavedAccess {
     /// No record: a release before 0.4.0 wrote the snapshot.
     #[default]
     Unknown,
     /// The users and roles could not be read.
     Omitted {
+        /// Whether authentication was enabled.
         enabled: bool,
     },
+    /// All users and roles, with password hashes.
     Complete(AccessBackup),
 }
 
 impl SavedAccess {
     /// Fetches users and roles. Warns instead of failing if that is not allowed or supported: the keys still need a
     /// backup.
-    pub(crate) async fn fetch(kv: &Client) -> Result<Self, Failure> {
+    pub(crate) async fn fetch(
+        kv: &Client,
+        observer: &Arc<dyn Observer>,
+    ) -> Result<Self, BackupError> {
         let omitted = |enabled, reason: &str| {
-            narrate(&format!("warning: the snapshot will not include users and roles: {reason}"));
+            observer
+                .note(&format!("warning: the snapshot will not include users and roles: {reason}"));
             Ok(Self::Omitted { enabled })
         };
         let report = match kv.access().backup().await {
@@ -56,12 +64,12 @@ impl SavedAccess {
             Err(error) if error.kind() == ErrorKind::Unsupported => {
                 Ok(Self::Complete(AccessBackup::default()))
             }
-            Err(error) => Err(Failure::Read(error)),
+            Err(error) => Err(BackupError::Read(error)),
         }
     }
 
     /// Returns whether the saved cluster is known to have required authentication.
-    pub(crate) const fn was_enabled(&self) -> bool {
+    pub const fn was_enabled(&self) -> bool {
         matches!(
             self,
             Self::Omitted { enabled: true } | Self::Complete(AccessBackup { enabled: true, .. })
@@ -69,7 +77,7 @@ impl SavedAccess {
     }
 
     /// Returns a one-line description.
-    pub(crate) fn describe(&self) -> String {
+    pub fn describe(&self) -> String {
         match self {
             Self::Unknown | Self::Omitted { .. } => "users and roles are not included".to_owned(),
             Self::Complete(backup) => {
@@ -80,7 +88,7 @@ impl SavedAccess {
     }
 
     /// Returns the fields for a command's JSON output, which are null where unknown.
-    pub(crate) fn summary(&self) -> Object {
+    pub fn summary(&self) -> Object {
         let backup = if let Self::Complete(backup) = self { Some(backup) } else { None };
         Object::new()
             .with("users", backup.map(|it| it.users.len()))
@@ -123,7 +131,8 @@ fn role_count(backup: &AccessBackup) -> usize {
     backup.roles.iter().filter(|role| role.name != kv_types::ROOT).count()
 }
 
-pub(crate) fn counts(backup: &AccessBackup) -> String {
+/// Counts the users and roles, for a message.
+pub fn counts(backup: &AccessBackup) -> String {
     let (users, roles) = (backup.users.len() as u64, role_count(backup) as u64);
     format!("{} and {}", counted(users, "user"), counted(roles, "role"))
 }

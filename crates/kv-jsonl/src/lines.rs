@@ -9,46 +9,54 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The longest line in bytes: the largest value in its longest JSON form, six characters a byte.
-pub(crate) const LINE_BYTES_MAX: usize = 100 << 20;
+pub const LINE_BYTES_MAX: usize = 100 << 20;
 /// The first bytes of a file compressed with zstd.
 const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 const BUFFER_BYTES: usize = 256 * 1024;
 
 /// Returns whether a path stands for standard input or output.
-pub(crate) fn is_standard(path: &Path) -> bool {
+pub fn is_standard(path: &Path) -> bool {
     path == Path::new("-")
 }
 
 /// Returns a file's name for messages.
-pub(crate) fn name(path: &Path) -> String {
+pub fn name(path: &Path) -> String {
     if is_standard(path) { "standard input".to_owned() } else { path.display().to_string() }
 }
 
 /// Strips a leading byte order mark, which some editors write.
-pub(crate) fn strip_bom(text: &[u8]) -> &[u8] {
+pub fn strip_bom(text: &[u8]) -> &[u8] {
     text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text)
 }
 
 /// The result of reading a line.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Found {
+pub enum Found {
+    /// A line, which is in the buffer.
     Line,
     /// A line longer than [`LINE_BYTES_MAX`], which was skipped.
     TooLong,
+    /// The end of the input.
     End,
 }
 
 /// The lines of a file, or of standard input.
-pub(crate) struct Lines {
+pub struct Lines {
     reader: Box<dyn BufRead + Send>,
     bytes: Option<u64>,
     bytes_read: Arc<AtomicU64>,
     number: u64,
 }
 
+impl std::fmt::Debug for Lines {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Lines").field("number", &self.number).finish_non_exhaustive()
+    }
+}
+
 impl Lines {
     /// Opens a file; `-` is standard input.
-    pub(crate) fn open(path: &Path) -> io::Result<Self> {
+    pub fn open(path: &Path) -> io::Result<Self> {
         if is_standard(path) {
             Self::new(Box::new(io::stdin()), None)
         } else {
@@ -57,7 +65,7 @@ impl Lines {
     }
 
     /// Reads an open file from its current position.
-    pub(crate) fn from_file(file: File) -> io::Result<Self> {
+    pub fn from_file(file: File) -> io::Result<Self> {
         let metadata = file.metadata()?;
         if metadata.is_dir() {
             return Err(io::Error::new(io::ErrorKind::IsADirectory, "is a directory"));
@@ -66,7 +74,7 @@ impl Lines {
     }
 
     /// Reads from any source, whose size is `bytes` if it is known.
-    pub(crate) fn new(raw: Box<dyn Read + Send>, bytes: Option<u64>) -> io::Result<Self> {
+    pub fn new(raw: Box<dyn Read + Send>, bytes: Option<u64>) -> io::Result<Self> {
         let bytes_read = Arc::new(AtomicU64::new(0));
         let mut counted = Counting { inner: raw, bytes_read: Arc::clone(&bytes_read) };
         // A pipe may deliver the first bytes in several reads.
@@ -83,34 +91,34 @@ impl Lines {
     }
 
     /// Returns the size of the input, if it is a regular file.
-    pub(crate) fn bytes(&self) -> Option<u64> {
+    pub fn bytes(&self) -> Option<u64> {
         self.bytes
     }
 
     /// Returns a counter of the bytes read, for progress reporting.
-    pub(crate) fn bytes_read(&self) -> Arc<AtomicU64> {
+    pub fn bytes_read(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.bytes_read)
     }
 
     /// Returns the number of the last line read, starting at 1.
-    pub(crate) fn number(&self) -> u64 {
+    pub fn number(&self) -> u64 {
         self.number
     }
 
     /// Reads the next line into `buffer`, including its newline.
-    pub(crate) fn next(&mut self, buffer: &mut Vec<u8>) -> io::Result<Found> {
+    pub fn next(&mut self, buffer: &mut Vec<u8>) -> io::Result<Found> {
         self.number += 1;
         read_line(&mut self.reader, buffer)
     }
 
     /// Returns the decompressed bytes that have not been read.
-    pub(crate) fn into_reader(self) -> Box<dyn BufRead + Send> {
+    pub fn into_reader(self) -> Box<dyn BufRead + Send> {
         self.reader
     }
 }
 
 /// Reads the next line into `buffer`, including its newline.
-pub(crate) fn read_line(reader: &mut impl BufRead, buffer: &mut Vec<u8>) -> io::Result<Found> {
+pub fn read_line(reader: &mut impl BufRead, buffer: &mut Vec<u8>) -> io::Result<Found> {
     buffer.clear();
     if reader.take(LINE_BYTES_MAX as u64 + 1).read_until(b'\n', buffer)? == 0 {
         return Ok(Found::End);

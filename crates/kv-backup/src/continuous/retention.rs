@@ -9,7 +9,7 @@ use super::catalog::Catalog;
 use super::destination::Destination;
 use super::snapshots::{self, SnapshotId};
 use super::{millis, segment};
-use crate::failure::Failure;
+use crate::error::BackupError;
 
 /// The retention period of a new backup.
 const DEFAULT_PERIOD: Duration = Duration::from_secs(7 * 24 * 60 * 60);
@@ -30,7 +30,10 @@ pub(super) fn oldest_needed(
 }
 
 /// Deletes all files that precede `oldest`.
-pub(super) async fn delete_before(from: &Destination, oldest: SnapshotId) -> Result<(), Failure> {
+pub(super) async fn delete_before(
+    from: &Destination,
+    oldest: SnapshotId,
+) -> Result<(), BackupError> {
     let expired = snapshots::list(from).await?.into_iter().filter(move |(id, _)| *id < oldest);
     from.delete(snapshots::FOLDER, expired.map(|(id, _)| id.path())).await?;
     // The snapshot's own segment stays: it may be the newest, from which a writer resumes.

@@ -6,27 +6,30 @@ use kv_types::KeyValue;
 use tokio::sync::mpsc;
 
 use super::format::{Reader, Record, Totals};
-use crate::failure::Failure;
+use crate::error::BackupError;
 
 /// The maximum number of keys and bytes in a batch. A single key may exceed the byte limit.
-pub(super) const BATCH_KEYS: usize = 1000;
+pub const BATCH_KEYS: usize = 1000;
 const BATCH_BYTES: usize = 1 << 20;
 /// The number of batches to read ahead.
 const BATCHES_AHEAD: usize = 4;
 
 /// Keys that are written in one transaction.
-pub(super) struct Batch {
-    pub(super) keys: Vec<KeyValue>,
+#[derive(Debug)]
+pub struct Batch {
+    /// The keys, in order.
+    pub keys: Vec<KeyValue>,
     /// The file's totals, set in the last batch once the file is verified to be complete.
-    pub(super) end: Option<Totals>,
+    pub end: Option<Totals>,
 }
 
 /// The batches of a file, in order. The last one may be empty.
-pub(super) struct Batches(mpsc::Receiver<Result<Batch, Failure>>);
+#[derive(Debug)]
+pub struct Batches(mpsc::Receiver<Result<Batch, BackupError>>);
 
 impl Batches {
     /// Starts reading the keys that are `wanted`. `first` is a key that the caller has already read.
-    pub(super) fn read(
+    pub fn read(
         mut reader: Reader,
         first: Option<KeyValue>,
         wanted: impl Fn(&KeyValue) -> bool + Send + 'static,
@@ -43,8 +46,8 @@ impl Batches {
     }
 
     /// Returns the next batch. Must not be called after the last one.
-    pub(super) async fn next(&mut self) -> Result<Batch, Failure> {
-        let died = || Failure::io("reading the snapshot", io::Error::other("its thread died"));
+    pub async fn next(&mut self) -> Result<Batch, BackupError> {
+        let died = || BackupError::io("reading the snapshot", io::Error::other("its thread died"));
         self.0.recv().await.ok_or_else(died)?
     }
 }
@@ -53,8 +56,8 @@ fn send(
     reader: &mut Reader,
     first: Option<KeyValue>,
     wanted: impl Fn(&KeyValue) -> bool,
-    sender: &mpsc::Sender<Result<Batch, Failure>>,
-) -> Result<(), Failure> {
+    sender: &mpsc::Sender<Result<Batch, BackupError>>,
+) -> Result<(), BackupError> {
     let (mut keys, mut bytes) = (Vec::new(), 0);
     let mut next = first.map(Record::Key);
     if next.is_none() {

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::future::ready;
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use futures::{Stream, StreamExt as _, stream};
@@ -12,23 +13,26 @@ use kv_client_core::{Client, all};
 use kv_types::{IMPORT_MARKER, RESTORE_MARKER, health::Health};
 
 use super::{Head, Record, SavedAccess};
-use crate::failure::Failure;
+use crate::error::BackupError;
+use crate::observer::Observer;
 
 /// A snapshot whose revision is chosen, but whose keys are not read yet.
 #[derive(Debug)]
-pub(crate) struct Source {
+pub struct Source {
     kv: Client,
-    pub(crate) head: Head,
+    /// The first line of the snapshot.
+    pub head: Head,
     /// The TTL of each lease, in milliseconds.
     leases: BTreeMap<u64, u64>,
 }
 
 impl Source {
-    pub(crate) async fn open(kv: &Client) -> Result<Self, Failure> {
-        let before = kv.leases().await.map_err(Failure::Read)?;
-        let access = SavedAccess::fetch(kv).await?;
-        let revision = kv.revision().await.map_err(Failure::Read)?;
-        let after = kv.leases().await.map_err(Failure::Read)?;
+    /// Chooses the revision, and reads the leases and users.
+    pub async fn open(kv: &Client, observer: &Arc<dyn Observer>) -> Result<Self, BackupError> {
+        let before = kv.leases().await.map_err(BackupError::Read)?;
+        let access = SavedAccess::fetch(kv, observer).await?;
+        let revision = kv.revision().await.map_err(BackupError::Read)?;
+        let after = kv.leases().await.map_err(BackupError::Read)?;
         check_not_importing(kv, &access).await?;
         let cluster_id = kv.directory().cluster_id().map(|id| id.to_string()).unwrap_or_default();
         let created = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
@@ -40,12 +44,12 @@ impl Source {
     }
 
     /// Returns the leases, followed by the keys in order.
-    pub(crate) fn records(self) -> impl Stream<Item = Result<Record, Failure>> + Send {
+    pub fn records(self) -> impl Stream<Item = Result<Record, BackupError>> + Send {
         let Self { kv, head, leases } = self;
         let first = leases.clone().into_iter().map(|(id, ttl_ms)| Ok(Record::Lease { id, ttl_ms }));
         let keys = kv.range(all()).at(head.revision).stream().filter_map(move |found| {
             ready(match found {
-                Err(error) => Some(Err(Failure::Read(error))),
+                Err(error) => Some(Err(BackupError::Read(error))),
                 Ok(found) if found.key == RESTORE_MARKER => Some(Err(restoring())),
                 Ok(found) if found.lease > 0 && !leases.contains_key(&found.lease) => None,
                 Ok(found) => Some(Ok(Record::Key(found))),
@@ -56,22 +60,22 @@ impl Source {
 }
 
 /// Fails while a snapshot is being restored into the cluster.
-pub(crate) async fn check_not_restoring(kv: &Client) -> Result<(), Failure> {
-    match kv.get(RESTORE_MARKER).await.map_err(Failure::Read)? {
+pub(crate) async fn check_not_restoring(kv: &Client) -> Result<(), BackupError> {
+    match kv.get(RESTORE_MARKER).await.map_err(BackupError::Read)? {
         Some(_claim) => Err(restoring()),
         None => Ok(()),
     }
 }
 
-fn restoring() -> Failure {
-    Failure::refused(
+fn restoring() -> BackupError {
+    BackupError::refused(
         "a snapshot is being restored into this cluster, so its data is incomplete",
         "wait until `kvctl snapshot restore` is done, or run it again if it was interrupted",
     )
 }
 
 /// Refuses to save the partial data of an import from etcd.
-async fn check_not_importing(kv: &Client, access: &SavedAccess) -> Result<(), Failure> {
+async fn check_not_importing(kv: &Client, access: &SavedAccess) -> Result<(), BackupError> {
     let is_incomplete = if let SavedAccess::Complete(backup) = access {
         backup.roles.iter().any(|role| role.name == IMPORT_MARKER)
     } else {
@@ -79,7 +83,7 @@ async fn check_not_importing(kv: &Client, access: &SavedAccess) -> Result<(), Fa
         kv.cluster().report().await.health() == Health::Restoring
     };
     if is_incomplete {
-        return Err(Failure::refused(
+        return Err(BackupError::refused(
             "data is being imported or restored into this cluster, so it is incomplete",
             "wait until `kvctl import` or `kvctl snapshot restore` is done, or run it again if it was interrupted",
         ));

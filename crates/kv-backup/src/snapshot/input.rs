@@ -5,37 +5,37 @@ use std::io::{self, IsTerminal as _, Read, Seek as _};
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
-use super::blocking;
-use crate::failure::Failure;
-use crate::lines::{self, is_standard};
+use kv_jsonl::lines::{self, is_standard};
+
+use crate::{error::BackupError, files::blocking};
 
 /// An open snapshot. A restore verifies all of it before the first write, so a stream is first copied to an unnamed temporary
 /// file, which disappears even if the process is killed.
 #[derive(Debug)]
-pub(crate) struct Input {
+pub struct Input {
     /// The name to use in messages.
-    pub(crate) name: String,
+    pub name: String,
     file: File,
 }
 
 impl Input {
     /// Opens a file, a pipe or, for `-`, standard input.
-    pub(crate) async fn open(path: PathBuf) -> Result<Self, Failure> {
+    pub async fn open(path: PathBuf) -> Result<Self, BackupError> {
         blocking(move || Self::open_blocking(&path)).await
     }
 
-    fn open_blocking(path: &Path) -> Result<Self, Failure> {
+    fn open_blocking(path: &Path) -> Result<Self, BackupError> {
         let name = lines::name(path);
         if is_standard(path) {
             if io::stdin().is_terminal() {
-                return Err(Failure::usage(
+                return Err(BackupError::usage(
                     "refusing to read a snapshot from the terminal",
                     "name a file, or redirect standard input",
                 ));
             }
             return Self::spool(name, io::stdin().lock());
         }
-        let failed = |error| Failure::io(name.clone(), error);
+        let failed = |error| BackupError::io(name.clone(), error);
         let file = File::open(path).map_err(failed)?;
         if file.metadata().map_err(failed)?.file_type().is_fifo() {
             return Self::spool(name, file);
@@ -43,14 +43,14 @@ impl Input {
         Ok(Self { name, file })
     }
 
-    fn spool(name: String, mut stream: impl Read) -> Result<Self, Failure> {
+    fn spool(name: String, mut stream: impl Read) -> Result<Self, BackupError> {
         let mut input = Self::temporary(name)?;
         io::copy(&mut stream, &mut input.file).map_err(|error| input.write_failed(error))?;
         Ok(input)
     }
 
     /// Creates an empty temporary file, to be written through [`rewound`](Self::rewound).
-    pub(crate) fn temporary(name: String) -> Result<Self, Failure> {
+    pub(crate) fn temporary(name: String) -> Result<Self, BackupError> {
         match tempfile::tempfile() {
             Ok(file) => Ok(Self { name, file }),
             Err(error) => Err(copy_failed(&name, error)),
@@ -58,22 +58,23 @@ impl Input {
     }
 
     /// Describes an error from writing the temporary file.
-    pub(crate) fn write_failed(&self, error: io::Error) -> Failure {
+    pub(crate) fn write_failed(&self, error: io::Error) -> BackupError {
         copy_failed(&self.name, error)
     }
 
     /// Returns a handle at the start of the file. All handles share one position, so use one at a time.
-    pub(crate) fn rewound(&self) -> io::Result<File> {
+    pub fn rewound(&self) -> io::Result<File> {
         let mut file = self.file.try_clone()?;
         file.rewind()?;
         Ok(file)
     }
 
-    pub(super) fn bytes(&self) -> u64 {
+    /// Returns the size of the file.
+    pub fn bytes(&self) -> u64 {
         self.file.metadata().map_or(0, |file| file.len())
     }
 }
 
-fn copy_failed(name: &str, error: io::Error) -> Failure {
-    Failure::io(format!("copying {name} to {} (TMPDIR)", std::env::temp_dir().display()), error)
+fn copy_failed(name: &str, error: io::Error) -> BackupError {
+    BackupError::io(format!("copying {name} to {} (TMPDIR)", std::env::temp_dir().display()), error)
 }

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::segment::{Changes, Entry, Fingerprint};
 use super::unix_ms;
-use crate::failure::Failure;
+use crate::error::BackupError;
 use crate::lease_ttls::lease_ttls;
 
 /// A segment ends with the page that takes it to this size, before compression.
@@ -31,7 +31,11 @@ pub(super) struct Feed<'a> {
 impl Feed<'_> {
     /// Reads the revisions after `after`, up to `target` or until a segment is full. Returns `None` if the first of them was
     /// compacted.
-    pub(super) async fn read(self, after: u64, target: u64) -> Result<Option<Changes>, Failure> {
+    pub(super) async fn read(
+        self,
+        after: u64,
+        target: u64,
+    ) -> Result<Option<Changes>, BackupError> {
         let mut changes = Changes::after(after)?;
         while changes.revision < target && changes.bytes < SEGMENT_BYTES {
             match self.page(all(), changes.revision, target).await {
@@ -44,7 +48,7 @@ impl Feed<'_> {
                 Err(error) if may_be_too_large(&error) => {
                     return unless_compacted(self.read_in_parts(after + 1).await);
                 }
-                Err(error) => return unless_compacted(Err(Failure::Read(error))),
+                Err(error) => return unless_compacted(Err(BackupError::Read(error))),
             }
         }
         Ok(Some(changes))
@@ -52,14 +56,14 @@ impl Feed<'_> {
 
     /// Reads one revision that is too large for a response. Only deletes can make it so large, so the keys of the previous
     /// revision show how to divide it.
-    async fn read_in_parts(self, revision: u64) -> Result<Changes, Failure> {
+    async fn read_in_parts(self, revision: u64) -> Result<Changes, BackupError> {
         let mut changes = Changes::after(revision - 1)?;
         let mut keys = self.kv.range(all()).keys_only().at(revision - 1).stream();
         let mut start = Some(all().start);
         while let Some(first) = start {
             let mut bytes = 0;
             let end = loop {
-                match keys.try_next().await.map_err(Failure::Read)? {
+                match keys.try_next().await.map_err(BackupError::Read)? {
                     Some(found) if bytes < PART_BYTES => {
                         bytes += found.key.len() + size_of::<Entry>()
                     }
@@ -68,7 +72,7 @@ impl Feed<'_> {
             };
             let part = KeyRange { start: first, end: end.clone() };
             let page = self.page(part, revision - 1, revision).await;
-            let (entries, _) = page.map_err(Failure::Read)?;
+            let (entries, _) = page.map_err(BackupError::Read)?;
             entries.iter().try_for_each(|entry| changes.push(entry))?;
             start = end;
         }
@@ -77,7 +81,10 @@ impl Feed<'_> {
     }
 
     /// Returns the fingerprint of a revision, if it has changes and is still in the history.
-    pub(super) async fn fingerprint(self, revision: u64) -> Result<Option<Fingerprint>, Failure> {
+    pub(super) async fn fingerprint(
+        self,
+        revision: u64,
+    ) -> Result<Option<Fingerprint>, BackupError> {
         if revision <= 1 {
             return Ok(None);
         }
@@ -85,13 +92,13 @@ impl Feed<'_> {
     }
 
     /// Returns whether the cluster's history is known to lack the `expected` revision.
-    pub(super) async fn contradicts(self, expected: &Fingerprint) -> Result<bool, Failure> {
+    pub(super) async fn contradicts(self, expected: &Fingerprint) -> Result<bool, BackupError> {
         if self.fingerprint(expected.revision).await?.is_some_and(|it| it.matches(expected)) {
             return Ok(false);
         }
         // A difference proves nothing at or below the compaction revision.
         let before = self.kv.range(all()).keys_only().limit(1).at(expected.revision - 1).await;
-        Ok(unless_compacted(before.map_err(Failure::Read))?.is_some())
+        Ok(unless_compacted(before.map_err(BackupError::Read))?.is_some())
     }
 
     /// Returns the next changes to `range`, and the revision up to which they are complete, which is later than `after`.
@@ -157,9 +164,9 @@ fn may_be_too_large(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::TooLarge | ErrorKind::Protocol | ErrorKind::Timeout)
 }
 
-fn unless_compacted<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> {
+fn unless_compacted<T>(result: Result<T, BackupError>) -> Result<Option<T>, BackupError> {
     match result {
-        Err(Failure::Read(error)) if error.kind() == ErrorKind::Compacted => Ok(None),
+        Err(BackupError::Read(error)) if error.kind() == ErrorKind::Compacted => Ok(None),
         result => result.map(Some),
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! The result depends only on the files, never on the clock, so an interrupted restore finds its claim again.
 
-use std::pin::pin;
+use std::{pin::pin, sync::Arc};
 
 use futures::StreamExt as _;
 use kv_client_core::internals::Point;
@@ -13,16 +13,21 @@ use super::overlay::Overlay;
 use super::segment::{Link, Segment};
 use super::snapshots::SnapshotId;
 use super::{system_time, time_text, unix_ms};
-use crate::commands::snapshot::{Head, Input, SavedAccess, Totals, blocking};
-use crate::failure::Failure;
-use crate::output::narrate;
-use crate::progress::Progress;
+use crate::error::BackupError;
+use crate::observer::Observer;
+use crate::{
+    files::blocking,
+    snapshot::{Head, Input, SavedAccess, Totals},
+};
 
 /// The point to restore.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Target {
+pub enum Target {
+    /// The newest revision.
     Latest,
+    /// A revision.
     Revision(u64),
+    /// The last revision at or before a time.
     Time(u64),
 }
 
@@ -46,13 +51,13 @@ impl Target {
         }
     }
 
-    fn not_covered(self, reason: &str) -> Failure {
+    fn not_covered(self, reason: &str) -> BackupError {
         let target = match self {
             Self::Latest => "its latest revision".to_owned(),
             Self::Revision(revision) => format!("revision {revision}"),
             Self::Time(time_ms) => time_text(time_ms),
         };
-        Failure::refused(
+        BackupError::refused(
             format!("the backup does not cover {target}: {reason}; nothing was changed"),
             "`kvctl backup verify` lists the revisions and times that it covers",
         )
@@ -61,27 +66,30 @@ impl Target {
 
 /// The state at a target.
 #[derive(Debug)]
-pub(super) struct Rebuilt {
-    pub(super) snapshot: Input,
-    pub(super) head: Head,
-    pub(super) totals: Totals,
+pub struct Rebuilt {
+    /// The snapshot file.
+    pub snapshot: Input,
+    /// Its first line.
+    pub head: Head,
+    /// Its last line.
+    pub totals: Totals,
     /// The time of the last change, or of the snapshot that it is in.
-    pub(super) time_ms: u64,
+    pub time_ms: u64,
 }
 
 /// Rebuilds the state from the newest snapshot before `target`, or from an older one if that is missing or damaged.
-pub(super) async fn rebuild(
+pub async fn rebuild(
     from: &Destination,
     catalog: &Catalog,
     target: Target,
-) -> Result<Rebuilt, Failure> {
+) -> Result<Rebuilt, BackupError> {
     let bases =
         catalog.snapshots.keys().rev().filter(|id| target.includes(id.revision, id.time_ms));
     let mut unusable: Option<String> = None;
     for id in bases {
         let problem = match checked(id.download(from).await)? {
             Ok((base, head)) => {
-                let mut replay = Replay::new(*id, head, target);
+                let mut replay = Replay::new(*id, head, target, Arc::clone(from.observer()));
                 replay.run(from, catalog).await?;
                 match checked(blocking(move || replay.finish(&base)).await)? {
                     Ok(rebuilt) => return Ok(rebuilt),
@@ -90,11 +98,11 @@ pub(super) async fn rebuild(
             }
             Err(problem) => problem,
         };
-        narrate(&format!("warning: {problem}; looking for an older snapshot"));
+        from.note(&format!("warning: {problem}; looking for an older snapshot"));
         unusable.get_or_insert(problem);
     }
     Err(match (unusable, catalog.snapshots.first_key_value()) {
-        (Some(message), _) => Failure::BadFile { message },
+        (Some(message), _) => BackupError::BadFile { message },
         (None, Some((id, _))) => {
             let time = time_text(id.time_ms);
             target.not_covered(&format!("it starts at revision {}, {time}", id.revision))
@@ -107,7 +115,7 @@ pub(super) async fn rebuild(
 async fn first_access(
     from: &Destination,
     snapshot: SnapshotId,
-) -> Result<Option<SavedAccess>, Failure> {
+) -> Result<Option<SavedAccess>, BackupError> {
     let mut earliest = None;
     let mut segments = pin!(Segment::read_each(from, (1..=snapshot.segment).rev()));
     while let Some((_, segment)) = segments.next().await
@@ -134,12 +142,21 @@ struct Replay {
     time_ms: u64,
     /// All changes until this time have been seen.
     until_ms: u64,
+    observer: Arc<dyn Observer>,
 }
 
 impl Replay {
-    fn new(base: SnapshotId, head: Head, target: Target) -> Self {
+    fn new(base: SnapshotId, head: Head, target: Target, observer: Arc<dyn Observer>) -> Self {
         let time_ms = base.time_ms;
-        Self { target, base, overlay: Overlay::default(), head, time_ms, until_ms: time_ms }
+        Self {
+            target,
+            base,
+            overlay: Overlay::default(),
+            head,
+            time_ms,
+            until_ms: time_ms,
+            observer,
+        }
     }
 
     const fn has_reached_target(&self) -> bool {
@@ -155,7 +172,7 @@ impl Replay {
         format!("revision {}, {}", self.head.revision, time_text(self.until_ms))
     }
 
-    async fn run(&mut self, from: &Destination, catalog: &Catalog) -> Result<(), Failure> {
+    async fn run(&mut self, from: &Destination, catalog: &Catalog) -> Result<(), BackupError> {
         if matches!(self.target, Target::Revision(revision) if revision == self.base.revision) {
             if let Some(access) = first_access(from, self.base).await? {
                 self.head.access = access;
@@ -163,7 +180,7 @@ impl Replay {
             return Ok(());
         }
         let mut link = Link { revision: self.base.revision, checksum: None };
-        let progress = Progress::new(Some(catalog.last - self.base.segment));
+        let progress = self.observer.progress(Some(catalog.last - self.base.segment));
         self.cover(catalog.idle_until(self.base.segment));
         let numbers = self.base.segment.saturating_add(1)..=catalog.last;
         let mut segments = pin!(Segment::read_each(from, numbers));
@@ -198,7 +215,7 @@ impl Replay {
     }
 
     /// Applies a segment as far as it belongs to the target. Returns whether later segments may belong to it too.
-    fn apply(&mut self, mut segment: Segment) -> Result<bool, Failure> {
+    fn apply(&mut self, mut segment: Segment) -> Result<bool, BackupError> {
         let header = segment.header.clone();
         while let Some(entry) = segment.next()? {
             let time_ms = entry.time_ms.unwrap_or(header.seen_ms);
@@ -207,7 +224,7 @@ impl Replay {
                     // An imported history may skip revisions.
                     Target::Revision(revision) => self.head.revision = revision,
                     Target::Time(_) if entry.time_ms.is_none() && !self.has_reached_target() => {
-                        narrate(&format!(
+                        self.observer.note(&format!(
                             "warning: the next revisions have no recorded times; using the last one known to be \
                              earlier: {}",
                             self.position()
@@ -237,23 +254,24 @@ impl Replay {
         })
     }
 
-    fn stop_at_damage(&self, problem: String) -> Result<(), Failure> {
+    fn stop_at_damage(&self, problem: String) -> Result<(), BackupError> {
         if self.has_reached_target() {
-            narrate(&format!("warning: {problem}, but it follows the point to restore"));
+            self.observer.note(&format!("warning: {problem}, but it follows the point to restore"));
             return Ok(());
         }
         let (position, revision) = (self.position(), self.head.revision);
-        narrate(&format!("the backup is intact up to {position}: --to {revision} restores that"));
-        Err(Failure::BadFile { message: format!("{problem}; nothing was changed") })
+        self.observer
+            .note(&format!("the backup is intact up to {position}: --to {revision} restores that"));
+        Err(BackupError::BadFile { message: format!("{problem}; nothing was changed") })
     }
 
-    fn stop_at_gap(&self, catalog: &Catalog) -> Result<(), Failure> {
+    fn stop_at_gap(&self, catalog: &Catalog) -> Result<(), BackupError> {
         let is_newest_base = catalog.snapshots.keys().next_back() == Some(&self.base);
         let gap = format!("there is a gap after {}", self.position());
         match self.target {
             _ if self.has_reached_target() => Ok(()),
             Target::Latest if is_newest_base => {
-                narrate(&format!("warning: {gap}, and no snapshot follows it"));
+                self.observer.note(&format!("warning: {gap}, and no snapshot follows it"));
                 Ok(())
             }
             Target::Latest | Target::Revision(_) | Target::Time(_) => {
@@ -263,7 +281,7 @@ impl Replay {
     }
 
     /// Merges the changes with their base. Blocks.
-    fn finish(self, base: &Input) -> Result<Rebuilt, Failure> {
+    fn finish(self, base: &Input) -> Result<Rebuilt, BackupError> {
         let Self { overlay, mut head, time_ms, .. } = self;
         head.created = humantime::format_rfc3339_seconds(system_time(time_ms)).to_string();
         let snapshot = Input::temporary(format!("the state at revision {}", head.revision))?;

@@ -1,0 +1,57 @@
+//! Continuous backup to a directory or an S3 bucket, and the state at any point in it.
+//!
+//! ```text
+//! changes/     1 ── 2 ── 3 ── 4 ── 5  (gap)  6 ── 7     immutable segments; each has the checksum of its predecessor
+//! snapshots/   1              4              6          the state at the end of the segment with that number
+//! index.zst                                       7     what must exist, so that the loss of the newest files is noticed
+//! ```
+//!
+//! * Storage: `destination` holds the files, in the formats of `sealed`, `segment` and `snapshots`. `catalog` lists them.
+//! * Writing: `run` retries and stands by, `recorder` appends what `feed` reads, and `retention` deletes.
+//! * Reading: [`verify()`] checks all files. [`rebuild`] collects changes in an `overlay`, which turns them into an ordinary
+//!   snapshot.
+//!
+//! Times are in milliseconds since the Unix epoch.
+
+mod catalog;
+mod destination;
+mod feed;
+mod overlay;
+mod recorder;
+mod replay;
+mod retention;
+mod run;
+mod sealed;
+mod segment;
+mod snapshots;
+mod verify;
+
+use std::time::{Duration, SystemTime};
+
+use chrono::{DateTime, Local, SecondsFormat};
+use kv_client_core::internals::system_time;
+use kv_types::unix_ms;
+
+pub use self::{
+    catalog::Catalog,
+    destination::Destination,
+    recorder::RecordOptions,
+    replay::{Rebuilt, Target, rebuild},
+    run::{record, record_once},
+    verify::{Period, Report, verify},
+};
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn now_ms() -> u64 {
+    unix_ms(SystemTime::now())
+}
+
+/// Formats a time for messages, in the local time zone.
+#[must_use]
+pub fn time_text(unix_ms: u64) -> String {
+    let time = DateTime::from_timestamp_millis(i64::try_from(unix_ms).unwrap_or(i64::MAX));
+    time.unwrap_or_default().with_timezone(&Local).to_rfc3339_opts(SecondsFormat::Millis, true)
+}

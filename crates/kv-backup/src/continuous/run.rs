@@ -1,0 +1,144 @@
+//! Keeps a [`Recorder`] running through failures, and stands by for another process.
+
+use std::time::Duration;
+
+use kv_client_core::{Client, ErrorKind, internals::Backoff};
+use tokio::sync::watch;
+use tokio::time::{MissedTickBehavior, interval, sleep};
+
+use super::catalog::Index;
+use super::destination::Destination;
+use super::recorder::{HEARTBEAT, RecordOptions, Recorder, Stop};
+use crate::error::BackupError;
+
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(200);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
+/// The number of heartbeats that a writer must miss before another process takes over.
+const MISSED_HEARTBEATS: u32 = 3;
+
+/// Backs up every change until `stopping` becomes true, and then saves the latest ones.
+///
+/// # Errors
+/// Returns the first error that a retry cannot overcome.
+pub async fn record(
+    kv: Client,
+    destination: Destination,
+    options: RecordOptions,
+    stopping: watch::Receiver<bool>,
+) -> Result<(), BackupError> {
+    let backoff = Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
+    Runner { kv, destination, options, stopping, backoff, has_written: false }.run().await
+}
+
+/// Brings the backup up to date. Returns its newest revision, and the time until which that is current.
+///
+/// # Errors
+/// A request failed, or another process is writing to the destination.
+pub async fn record_once(
+    kv: &Client,
+    destination: &Destination,
+    options: &RecordOptions,
+) -> Result<(u64, u64), BackupError> {
+    let completed = async {
+        let mut recorder = Recorder::resume(kv, destination, options).await?;
+        recorder.complete().await.map(|()| recorder.position())
+    };
+    completed.await.map_err(|stop| match stop {
+        Stop::Refused(failure) | Stop::Failed(failure) => failure,
+        Stop::Superseded => BackupError::refused(
+            format!("another process is writing to {}", destination.name()),
+            "`kvctl backup verify` shows how far it has come",
+        ),
+    })
+}
+
+struct Runner {
+    kv: Client,
+    destination: Destination,
+    options: RecordOptions,
+    stopping: watch::Receiver<bool>,
+    backoff: Backoff,
+    has_written: bool,
+}
+
+impl Runner {
+    async fn run(mut self) -> Result<(), BackupError> {
+        loop {
+            let delay = match self.record().await {
+                Ok(()) => return Ok(()),
+                Err(Stop::Superseded) => None,
+                Err(Stop::Failed(failure)) if self.is_transient(&failure) => {
+                    self.destination
+                        .note(&format!("warning: the backup is stalled, retrying: {failure}"));
+                    Some(self.backoff.next_delay())
+                }
+                Err(Stop::Failed(failure) | Stop::Refused(failure)) => return Err(failure),
+            };
+            let pause = async {
+                match delay {
+                    Some(delay) => sleep(delay).await,
+                    None => self.stand_by().await,
+                }
+            };
+            tokio::select! {
+                () = pause => {}
+                () = self.stopped() => return Ok(()),
+            }
+        }
+    }
+
+    async fn stopped(&self) {
+        // The sender outlives the runner.
+        drop(self.stopping.clone().wait_for(|is_stopping| *is_stopping).await);
+    }
+
+    /// Returns whether waiting may help. A destination that has never worked is probably misconfigured.
+    fn is_transient(&self, failure: &BackupError) -> bool {
+        let (BackupError::Read(error) | BackupError::Write(error)) = failure else {
+            return self.has_written;
+        };
+        !matches!(error.kind(), ErrorKind::Denied | ErrorKind::AnotherCluster | ErrorKind::BadInput)
+    }
+
+    /// Records until a signal arrives.
+    async fn record(&mut self) -> Result<(), Stop> {
+        let mut recorder = Recorder::resume(&self.kv, &self.destination, &self.options).await?;
+        let mut rounds = interval(self.options.interval);
+        rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        rounds.tick().await;
+        recorder.round().await?;
+        self.has_written = true;
+        self.backoff.reset();
+        let (name, (revision, _)) = (self.destination.name(), recorder.position());
+        self.destination.note(&format!("backing up to {name}, at revision {revision}"));
+        loop {
+            tokio::select! {
+                biased;
+                () = self.stopped() => break,
+                _ = rounds.tick() => recorder.round().await?,
+            }
+        }
+        recorder.last_round().await?;
+        self.destination.note(&format!("stopped at revision {}", recorder.position().0));
+        Ok(())
+    }
+
+    /// Waits until the index stops advancing.
+    async fn stand_by(&self) {
+        self.destination.note(&format!(
+            "another process is writing to {}; standing by",
+            self.destination.name()
+        ));
+        let position = async || {
+            let index = Index::read(&self.destination).await.ok();
+            index.map(|index| (index.segment, index.until_ms))
+        };
+        let (mut previous, mut missed) = (position().await, 0);
+        while missed < MISSED_HEARTBEATS {
+            sleep(HEARTBEAT.max(self.options.interval)).await;
+            let current = position().await;
+            missed = if current == previous { missed + 1 } else { 0 };
+            previous = current;
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! Reads every file of a backup, and finds what can be restored.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+
+use futures::StreamExt as _;
+
+use super::catalog::{Catalog, Checked, Index, checked};
+use super::destination::Destination;
+use super::segment::{self, Link, Segment};
+use super::snapshots::SnapshotId;
+use crate::error::BackupError;
+use crate::snapshot::{Head, SavedAccess};
+
+/// A period in which every revision and every time can be restored.
+#[derive(Clone, Copy, Debug)]
+pub struct Period {
+    /// The first revision.
+    pub first: u64,
+    /// The last revision.
+    pub last: u64,
+    /// The earliest time.
+    pub from_ms: u64,
+    /// The latest time.
+    pub until_ms: u64,
+}
+
+/// The result of a walk through the files, in the order of their segment numbers.
+#[derive(Default, Debug)]
+pub struct Report {
+    /// The cluster that was backed up.
+    pub cluster_id: String,
+    /// What can be restored, in ascending order.
+    pub periods: Vec<Period>,
+    /// The end of the last period, while the next segment can still extend it.
+    link: Option<Link>,
+    /// The newest users and roles.
+    pub access: SavedAccess,
+    /// Each missing or damaged file, with its segment number.
+    pub problems: Vec<(u64, String)>,
+    /// The number of intact snapshots.
+    pub snapshots: u64,
+    /// The number of intact segments.
+    pub segments: u64,
+    /// The size of all files.
+    pub bytes: u64,
+}
+
+/// Checks every file of a backup.
+///
+/// # Errors
+/// The destination is unreachable, or holds no backup. Damage is not an error, but part of the report.
+pub async fn verify(from: &Destination) -> Result<Report, BackupError> {
+    let catalog = Catalog::read_existing(from).await?;
+    let mut report = Report::default();
+    report.walk(from, &catalog).await?;
+    // A running writer may have deleted expired files in the meantime.
+    if let Ok(index) = checked(Index::read(from).await)?
+        && let Some(oldest) = index.snapshots.first()
+    {
+        report.problems.retain(|(segment, _)| *segment >= oldest.segment);
+    }
+    report.problems.extend(catalog.index.err().map(|problem| (catalog.last, problem)));
+    Ok(report)
+}
+
+impl Report {
+    /// Returns whether the newest changes belong to a period, instead of following a gap.
+    #[must_use]
+    pub const fn covers_newest(&self) -> bool {
+        self.link.is_some()
+    }
+
+    async fn walk(&mut self, from: &Destination, catalog: &Catalog) -> Result<(), BackupError> {
+        // First, because downloads of segments would time out while they wait for a large snapshot.
+        let mut snapshots = BTreeMap::new();
+        for (id, bytes) in &catalog.snapshots {
+            snapshots.insert(*id, checked(id.verify(from).await)?);
+            self.bytes += bytes.unwrap_or_default();
+        }
+        let first = catalog.snapshots.keys().next().map_or(0, |id| id.segment);
+        let mut listed = segment::list(from, first).await?;
+        listed.retain(|(number, _)| *number <= catalog.last);
+        self.bytes += listed.iter().map(|(_, bytes)| bytes).sum::<u64>();
+
+        let progress = from.observer().progress(Some(listed.len() as u64));
+        let mut segments = pin!(Segment::read_each(from, listed.iter().map(|(number, _)| *number)));
+        let mut expected = first;
+        loop {
+            let next = segments.next().await;
+            let number =
+                next.as_ref().map_or(catalog.last.saturating_add(1), |(number, _)| *number);
+            // Each snapshot follows its own segment, which may be missing.
+            while let Some(snapshot) =
+                snapshots.first_entry().filter(|it| it.key().segment < number)
+            {
+                let (id, head) = snapshot.remove_entry();
+                self.add_missing(from, expected, id.segment + 1);
+                expected = expected.max(id.segment + 1);
+                self.add_snapshot(id, head);
+                self.cover(catalog.idle_until(id.segment));
+            }
+            self.add_missing(from, expected, number);
+            let Some((_, segment)) = next else { return Ok(()) };
+            if let Err(problem) = checked(segment.and_then(|segment| self.add_segment(segment)))? {
+                self.add_problem(number, problem);
+            }
+            self.cover(catalog.idle_until(number));
+            expected = number.saturating_add(1);
+            progress.show(self.segments, self.segments, "segments");
+        }
+    }
+
+    /// Records that the segments from `first` up to, but excluding, `end` are missing.
+    fn add_missing(&mut self, from: &Destination, first: u64, end: u64) {
+        let name = from.name_of(&segment::path(first));
+        let problem = match end.saturating_sub(first) {
+            0 => return,
+            1 => format!("{name} is missing"),
+            _ => format!("{name} to {} are missing", segment::path(end - 1)),
+        };
+        self.add_problem(end - 1, problem);
+    }
+
+    fn add_problem(&mut self, segment: u64, problem: String) {
+        self.problems.push((segment, problem));
+        self.link = None;
+    }
+
+    fn add_snapshot(&mut self, id: SnapshotId, head: Checked<Head>) {
+        let head = match head {
+            Ok(head) => head,
+            // The segments may still cover its period.
+            Err(problem) => return self.problems.push((id.segment, problem)),
+        };
+        self.snapshots += 1;
+        if self.link.is_none() {
+            let SnapshotId { revision, time_ms, .. } = id;
+            let period =
+                Period { first: revision, last: revision, from_ms: time_ms, until_ms: time_ms };
+            self.periods.push(period);
+            self.link = Some(Link { revision, checksum: None });
+            (self.cluster_id, self.access) = (head.cluster_id, head.access);
+        }
+    }
+
+    fn add_segment(&mut self, mut segment: Segment) -> Result<(), BackupError> {
+        if let Some(link) = self.link {
+            segment.check_follows(&self.cluster_id, link)?;
+        }
+        while segment.next()?.is_some() {}
+        self.segments += 1;
+        self.cover(Some(segment.header.from_ms));
+        self.link = self.link.filter(|_| !segment.header.follows_gap()).map(|_| segment.link());
+        self.cover(Some(segment.header.until_ms));
+        if let (Some(_), Some(access)) = (self.link, segment.access) {
+            self.access = access;
+        }
+        Ok(())
+    }
+
+    /// Extends the last period, unless it has ended.
+    fn cover(&mut self, until_ms: Option<u64>) {
+        if let (Some(link), Some(period)) = (self.link, self.periods.last_mut()) {
+            period.last = link.revision;
+            period.until_ms = period.until_ms.max(until_ms.unwrap_or_default());
+        }
+    }
+}

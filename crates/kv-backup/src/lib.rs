@@ -1,0 +1,23 @@
+//! The backup engine: [snapshot files](snapshot), and [continuous backups](continuous) that consist of them and of the
+//! changes in between.
+//!
+//! It reads a cluster through an ordinary client, prints nothing, and reports to an [`Observer`].
+//!
+//! This crate is internal, and its API may change in any release. Its file formats are stable.
+
+#![expect(
+    clippy::missing_errors_doc,
+    reason = "the variants of `BackupError` apply alike to all functions"
+)]
+
+pub mod continuous;
+mod error;
+mod files;
+mod lease_ttls;
+mod observer;
+pub mod snapshot;
+
+pub use error::BackupError;
+pub use files::{blocking, directory};
+pub use lease_ttls::lease_ttls;
+pub use observer::{Observer, Progress};

@@ -1,0 +1,17 @@
+//! JSON lines, the format of exports, snapshots, backup segments and `kvctl pipe`.
+//!
+//! [`Object`] writes a line, [`Fields`] parses one, and [`lines`] reads them from a plain or compressed file.
+//!
+//! This crate is internal, and its API may change in any release.
+
+#![expect(
+    clippy::missing_errors_doc,
+    reason = "an error is an I/O error, or a message that names the field"
+)]
+
+mod fields;
+pub mod lines;
+mod object;
+
+pub use fields::Fields;
+pub use object::{Object, exported, item};
