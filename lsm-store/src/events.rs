@@ -8,8 +8,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::store::Replaced;
 use crate::types::PartitionId;
+use crate::types::Replaced;
 
 /// A receiver of store events.
 ///

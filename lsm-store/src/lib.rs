@@ -7,7 +7,9 @@ pub mod coding;
 pub mod error;
 pub mod events;
 #[doc(hidden)]
-pub mod formats;
+pub mod formats {
+    pub use crate::{format_version::Formats, store::newest_in};
+}
 #[cfg(feature = "internals")]
 #[doc(hidden)]
 pub mod internals;
@@ -30,6 +32,7 @@ pub mod repair {
 
 mod cache;
 mod compaction;
+mod format_version;
 mod histogram;
 mod internal_key;
 mod iter;
@@ -55,12 +58,12 @@ pub use options::{
 pub use read_metrics::ReadMetrics;
 pub use store::{
     BlobMetrics, Checkpoint, Damage, IncomingSnapshot, Iter, IterOptions, LazyIter, LazyValue,
-    LevelMetrics, Metrics, PartitionMetrics, Pressure, RangeDigest, Replaced, Run, Salvaged,
-    ScrubProgress, Size, SnapshotTable, StagedSnapshot, Store, VerifyReport, Versions, View,
-    WaitMetrics, Wanted, Work,
+    LevelMetrics, Metrics, PartitionMetrics, Pressure, RangeDigest, Run, Salvaged, ScrubProgress,
+    Size, SnapshotTable, StagedSnapshot, Store, VerifyReport, Versions, View, WaitMetrics, Wanted,
+    Work,
 };
 pub use types::{
     FileNumber, Found, KeyRange, MAX_EXTRA_BYTES, MAX_KEY_BYTES, MAX_PARTITIONS, MAX_VALUE_BYTES,
-    Op, PartitionId, Position, SequenceNumber,
+    Op, PartitionId, Position, Replaced, SequenceNumber,
 };
 pub use wal::{Durability, MAX_BATCH_BYTES, SequenceNumbers, WalMetrics, WriteBatch};

@@ -156,6 +156,18 @@ impl KeyRange {
     }
 }
 
+/// The result of [`Store::excise_and_ingest`](crate::Store::excise_and_ingest).
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct Replaced {
+    /// Tables removed, including those that were partly kept.
+    pub tables_removed: usize,
+    /// New tables written for the parts that were kept.
+    pub pieces: usize,
+    /// Tables ingested from the export.
+    pub tables_added: usize,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -15,7 +15,7 @@ use super::merge::{MergeIter, Source};
 use super::reading::{FillCache, Reading};
 use crate::cache::BlockCache;
 use crate::error::Error;
-use crate::formats::Formats;
+use crate::format_version::Formats;
 use crate::internal_key::{Kind, compare};
 use crate::memtable::MemSet;
 use crate::sstable::builder::{TableBuilder, TableLayout};

@@ -31,7 +31,7 @@ use super::segment::{SEGMENT_HEADER_BYTES, Seal, SegmentHeader, file_name, parse
 use super::writer::draw_epoch;
 use super::{JournalOptions, Record, RecordAddress};
 use crate::error::{Error, IoContext, Result};
-use crate::formats::{Formats, newest_in};
+use crate::format_version::{Formats, newest_among};
 use crate::rng::SplitMix64;
 use crate::vfs::{Vfs, VfsFile, create_dir_durable};
 
@@ -198,7 +198,7 @@ pub(super) fn recover(
     options: &JournalOptions,
     epochs: &mut SplitMix64,
 ) -> Result<Recovered> {
-    let formats = newest_in(&**vfs, dir)?;
+    let formats = newest_among(&**vfs, &[dir.to_path_buf()], super::segment::version_of)?;
     let tmp_dir = dir.join(TMP_DIR);
     // A segment is published only after both directories are durable, so they need no second sync.
     let known = has_segments(&**vfs, dir)? && vfs.exists(&tmp_dir).context("look for", &tmp_dir)?;

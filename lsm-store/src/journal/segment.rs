@@ -26,7 +26,8 @@ use std::path::Path;
 use crate::checksum::{bound_hash, fold64};
 use crate::coding::{DecodeError, Reader};
 use crate::error::{Error, Result};
-use crate::formats::Formats;
+use crate::format_version::{Formats, first_bytes};
+use crate::vfs::Vfs;
 
 /// The size of one copy of the header.
 pub const COPY_BYTES: usize = 128;
@@ -247,6 +248,14 @@ pub(crate) fn parse_file_name(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".wal")?;
     let number = u64::from_str_radix(digits, 16).ok()?;
     (file_name(number) == name).then_some(number)
+}
+
+/// Returns the format version of the file at `path`, or `None` if it is not a segment.
+pub(crate) fn version_of(vfs: &dyn Vfs, path: &Path) -> Result<Option<Formats>> {
+    if path.file_name().and_then(|name| parse_file_name(name.to_str()?)).is_none() {
+        return Ok(None);
+    }
+    Ok(Some(SegmentHeader::read(path, &first_bytes(vfs, path, SEGMENT_HEADER_BYTES)?)?.0))
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ use super::recovery;
 use super::segment::{SEGMENT_HEADER_BYTES, Seal, SegmentHeader};
 use super::syncer::{Syncer, check_alive};
 use crate::error::{Error, IoContext, Result};
-use crate::formats::Formats;
+use crate::format_version::Formats;
 use crate::vfs::Vfs;
 
 /// The task queue shared by the writer and the helper thread.

@@ -12,9 +12,6 @@ use crate::journal::scan::{Found, Scanner, Step, settle_tail};
 use crate::journal::segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::manifest::current::{Listing, manifest_path, parse_manifest, parse_table};
 use crate::manifest::edit::{self, Item};
-use crate::manifest::file::{
-    FIRST_RECORD, Header, KIND_EDIT, KIND_SNAPSHOT_END, KIND_SNAPSHOT_PART, first_bytes,
-};
 use crate::sstable::TableMeta;
 use crate::sstable::blob::{Reference, Role};
 use crate::sstable::block_iter::BlockIter;
@@ -23,6 +20,10 @@ use crate::sstable::reader::{Table, read_meta};
 use crate::types::{FileNumber, Op};
 use crate::vfs::Vfs;
 use crate::wal::batch;
+use crate::{
+    format_version::first_bytes,
+    manifest::file::{FIRST_RECORD, Header, KIND_EDIT, KIND_SNAPSHOT_END, KIND_SNAPSHOT_PART},
+};
 
 pub(super) fn run(vfs: &dyn Vfs, path: &Path, show: Show, limit: u64) -> Result<Outcome> {
     if parse_manifest(path).is_some() {

@@ -10,11 +10,14 @@ use crate::error::{Error, IoContext, Result};
 use crate::journal::scan::{Scanner, Step};
 use crate::manifest::current::{Listing, manifest_path};
 use crate::manifest::edit::{self, Item};
-use crate::manifest::file::{FIRST_RECORD, Header, first_bytes};
 use crate::options::{Keep, Mode, Options, PartitionOptions};
 use crate::store::Store;
 use crate::vfs::Vfs;
 use crate::wal;
+use crate::{
+    format_version::first_bytes,
+    manifest::file::{FIRST_RECORD, Header},
+};
 
 pub(super) fn run(
     vfs: Arc<dyn Vfs>,

@@ -8,11 +8,11 @@ use serde_json::json;
 
 use super::{ClosedStore, Format, Outcome, names};
 use crate::error::{Error, IoContext, Result};
+use crate::format_version::first_bytes;
 use crate::journal::end::joint_seal;
 use crate::journal::scan::{Scanner, Step, settle_tail};
 use crate::journal::segment::{SEGMENT_HEADER_BYTES, Seal, SegmentHeader, parse_file_name};
 use crate::manifest::current::{parse_table, table_dir, table_path};
-use crate::manifest::file::first_bytes;
 use crate::manifest::version::Version;
 use crate::sstable::blob::Role;
 use crate::sstable::reader::Table;

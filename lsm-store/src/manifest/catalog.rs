@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use crate::checksum::{Digester, fold64};
 use crate::error::{Error, Result};
-use crate::formats::Formats;
+use crate::format_version::Formats;
 use crate::manifest::current::{Listing, manifest_path, refuse_lost_marker, switch};
 use crate::manifest::edit::{self, Item};
 use crate::manifest::file::{self, Contents, Header, ManifestFile};

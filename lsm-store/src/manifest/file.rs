@@ -15,7 +15,7 @@ use std::sync::Arc;
 use crate::checksum::{Digester, bound_hash, fold64};
 use crate::coding::{DecodeError, Reader};
 use crate::error::{Error, IoContext, Result};
-use crate::formats::Formats;
+use crate::format_version::{Formats, first_bytes};
 use crate::journal::record::{self, Meta, Place};
 use crate::journal::scan::{Scanner, Step, settle_tail};
 use crate::manifest::edit::{self, Item};
@@ -321,15 +321,6 @@ pub(crate) fn read_any(
 ) -> Result<(Header, ManifestState)> {
     let header = Header::read(&first_bytes(vfs, path, FIRST_RECORD)?, path)?;
     Ok((header, read(vfs, path, header.store_id, number)?))
-}
-
-/// Reads up to `bytes` bytes from the start of a file.
-pub(crate) fn first_bytes(vfs: &dyn Vfs, path: &Path, bytes: u64) -> Result<Vec<u8>> {
-    let file = vfs.open_read(path).context("open", path)?;
-    let len = file.len().context("measure", path)?;
-    let mut head = vec![0; usize::try_from(len.min(bytes)).unwrap_or(0)];
-    file.read_exact_at(&mut head, 0).context("read", path)?;
-    Ok(head)
 }
 
 /// Reads a manifest.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use crate::checksum::Digester;
 use crate::error::{Error, IoContext, Result};
-use crate::formats::Formats;
+use crate::format_version::Formats;
 use crate::internal_key::{InternalKey, Kind, SEQUENCE_BELOW_ALL, shortest_separator};
 use crate::perf::{self, Count};
 use crate::sstable::blob::{BlobUses, Reference, Role};

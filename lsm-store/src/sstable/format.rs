@@ -9,7 +9,7 @@ use std::sync::Arc;
 use crate::checksum::{bind, bound_hash, fold64, hash_pair};
 use crate::coding::{DecodeError, Reader, put_varint};
 use crate::error::{Error, IoContext, Result, is_bad_sector};
-use crate::formats::Formats;
+use crate::format_version::Formats;
 use crate::perf::{self, Count};
 use crate::vfs::VfsFile;
 

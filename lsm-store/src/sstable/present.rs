@@ -48,7 +48,7 @@ mod tests {
 
     use super::*;
     use crate::cache::BlockCache;
-    use crate::formats::Formats;
+    use crate::format_version::Formats;
     use crate::internal_key::Kind;
     use crate::iter::reading::{FillCache, Reading};
     use crate::sstable::block;

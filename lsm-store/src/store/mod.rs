@@ -23,6 +23,7 @@ mod metrics;
 mod read;
 pub(crate) mod recovery;
 mod repair;
+mod versions;
 mod write;
 
 use std::path::Path;
@@ -33,7 +34,7 @@ use std::time::Instant;
 use parking_lot::{Mutex, ReentrantMutex};
 
 use crate::error::{Error, Result};
-use crate::formats::Formats;
+use crate::format_version::Formats;
 use crate::manifest::edit::Item;
 use crate::options::{Executor, Keep, Mode, Options};
 use crate::store::inner::{Inner, State};
@@ -50,7 +51,6 @@ pub(crate) use copy::description::Description;
 pub use copy::description::SnapshotTable;
 pub use copy::export::RangeDigest;
 pub(crate) use copy::files::read_whole;
-pub use copy::ingest::Replaced;
 pub use metrics::{BlobMetrics, LevelMetrics, Metrics, PartitionMetrics, WaitMetrics, Work};
 pub use read::iter::{Iter, IterOptions};
 pub use read::lazy::{LazyIter, LazyValue};
@@ -64,6 +64,7 @@ pub use repair::scrub::ScrubProgress;
 pub use repair::verify::VerifyReport;
 #[cfg(feature = "lsmctl")]
 pub(crate) use repair::verify::check_references;
+pub use versions::newest_in;
 use write::group_commit::Wal;
 pub use write::run::Run;
 pub use write::stall::Pressure;

@@ -22,7 +22,7 @@ use super::syncer::{Handover, PendingSync, Syncer, check_alive};
 use super::upkeep::{Plan, Prepared, Upkeep};
 use super::{JournalOptions, RecordAddress};
 use crate::error::{Error, IoContext, Result};
-use crate::formats::Formats;
+use crate::format_version::Formats;
 use crate::rng::SplitMix64;
 use crate::vfs::Vfs;
 

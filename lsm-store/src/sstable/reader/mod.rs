@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use crate::cache::{BlockCache, BlockId, CacheKind, Cached};
 use crate::checksum::fold64;
 use crate::error::{Error, IoContext, Result};
-use crate::formats::Formats;
+use crate::format_version::Formats;
 use crate::internal_key::Kind;
 use crate::perf::{self, Count};
 use crate::read_metrics::ReadCount;

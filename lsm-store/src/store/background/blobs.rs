@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use crate::compaction::blob_gc::{GARBAGE_PERCENT, Plan, Planner};
 use crate::compaction::claims::Claims;
 use crate::error::{Error, Result};
-use crate::formats::Formats;
+use crate::format_version::Formats;
 use crate::manifest::edit::Item;
 use crate::manifest::version::{Levels, Version};
 use crate::options::Separation;

@@ -10,7 +10,7 @@ use crate::compaction::merge::{Merge, MergeSpec, Merged, Older, OutputFile, Tall
 use crate::compaction::separate::BlobSpec;
 use crate::error::{Error, IoContext, Result};
 use crate::events::Event;
-use crate::formats::Formats;
+use crate::format_version::Formats;
 use crate::iter::mem::MemIter;
 use crate::iter::merge::{MergeIter, Source};
 use crate::manifest::current::table_path;

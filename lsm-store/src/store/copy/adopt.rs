@@ -25,7 +25,6 @@ use std::sync::Arc;
 use crate::checksum::Digester;
 use crate::error::{Error, IoContext, Result};
 use crate::events::Event;
-use crate::formats::newest_in;
 use crate::manifest::catalog::Catalog;
 use crate::manifest::current::{Listing, manifest_path, parse_table, table_dir, table_path};
 use crate::manifest::edit::{Item, PlacedTable};
@@ -40,6 +39,7 @@ use crate::store::copy::description::Description;
 use crate::store::copy::files::{
     check_digest, link_or_copy, read_and_digest, read_whole, remove_dir, write_file, wrong_digest,
 };
+use crate::store::newest_in;
 use crate::store::recovery::lock;
 use crate::types::{FileNumber, KeyRange, Position, SequenceNumber};
 use crate::vfs::{Vfs, VfsFile, create_dir_durable};

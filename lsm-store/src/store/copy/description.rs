@@ -14,7 +14,7 @@ use std::path::Path;
 use crate::checksum;
 use crate::coding::{DecodeError, Reader, Unreadable, put_length_prefixed, put_varint};
 use crate::error::{Error, Result};
-use crate::formats::Formats;
+use crate::format_version::Formats;
 use crate::manifest::edit;
 use crate::manifest::state::ManifestState;
 use crate::types::{KeyRange, PartitionId, SequenceNumber};

@@ -33,19 +33,8 @@ use crate::store::copy::description::ExportedRange;
 use crate::store::copy::files::link_or_copy;
 use crate::store::inner::Inner;
 use crate::store::read::deleted::DeletedRanges;
+use crate::types::Replaced;
 use crate::types::{FileNumber, KeyRange};
-
-/// The result of [`Store::excise_and_ingest`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
-pub struct Replaced {
-    /// Tables removed, including those that were partly kept.
-    pub tables_removed: usize,
-    /// New tables written for the parts that were kept.
-    pub pieces: usize,
-    /// Tables ingested from the export.
-    pub tables_added: usize,
-}
 
 /// A guard that lets writers and background jobs resume when it is dropped.
 struct ExclusionGuard<'a>(&'a Inner);

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use crate::checksum;
 use crate::error::{Error, IoContext, Result};
-use crate::formats::Formats;
+use crate::format_version::Formats;
 use crate::iter::InternalIter;
 use crate::iter::level::{LevelIter, Tables};
 use crate::iter::merge::{MergeIter, Source};

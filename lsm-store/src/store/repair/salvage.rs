@@ -15,7 +15,6 @@ use std::sync::Arc;
 use crate::cache::BlockCache;
 use crate::checksum;
 use crate::error::{Error, IoContext, Result};
-use crate::formats::{Formats, newest_in};
 use crate::internal_key::Kind;
 use crate::manifest::blobs::Blobs;
 use crate::manifest::catalog::Catalog;
@@ -42,6 +41,7 @@ use crate::store::repair::rebuild::rebuild;
 use crate::types::PartitionId;
 use crate::vfs::{FilePool, Vfs, create_dir_durable};
 use crate::wal;
+use crate::{format_version::Formats, store::newest_in};
 
 /// The result of [`Store::salvage`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

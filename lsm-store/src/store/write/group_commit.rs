@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use crate::coding::Unreadable;
 use crate::error::{Error, Result};
 use crate::events::Event;
-use crate::formats::Formats;
+use crate::format_version::Formats;
 use crate::histogram::Recorder;
 use crate::journal::record::{kind, record_bytes};
 use crate::journal::{Journal, JournalOptions};

@@ -16,16 +16,10 @@
 //! to version 2.
 
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::error::{Error, IoContext, Result};
-use crate::journal::segment::{self, SEGMENT_HEADER_BYTES, SegmentHeader};
-use crate::manifest::current::{parse_manifest, parse_table, table_dir};
-use crate::manifest::file::{FIRST_RECORD, Header, first_bytes};
-use crate::sstable::format::Footer;
-use crate::store::{Description, read_whole};
 use crate::vfs::Vfs;
-use crate::wal;
 
 /// An on-disk format version.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -65,17 +59,18 @@ impl Formats {
     }
 }
 
-/// Returns the newest version among the files of the store, snapshot or log in `dir`, ignoring damaged files. Call this
-/// before discarding or replacing damaged files, because a newer build may have written them.
-///
-/// # Errors
-/// `UnknownVersion` if a newer build wrote any of the files; `Io` if a directory cannot be listed.
-pub fn newest_in(vfs: &dyn Vfs, dir: &Path) -> Result<Formats> {
+/// Returns the newest version among the files in `dirs`, ignoring damaged files. `version_of` returns `None` for a file
+/// without a version.
+pub(crate) fn newest_among(
+    vfs: &dyn Vfs,
+    dirs: &[PathBuf],
+    version_of: fn(&dyn Vfs, &Path) -> Result<Option<Formats>>,
+) -> Result<Formats> {
     let mut newest = Formats::OLDEST;
-    for dir in [dir.to_path_buf(), table_dir(dir), wal::directory(dir)] {
-        let paths = match vfs.list(&dir) {
+    for dir in dirs {
+        let paths = match vfs.list(dir) {
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
-            listed => listed.context("list", &dir)?,
+            listed => listed.context("list", dir)?,
         };
         for path in paths {
             match version_of(vfs, &path) {
@@ -88,21 +83,11 @@ pub fn newest_in(vfs: &dyn Vfs, dir: &Path) -> Result<Formats> {
     Ok(newest)
 }
 
-/// Returns the version of a file, or `None` if it is not a versioned file of this crate.
-fn version_of(vfs: &dyn Vfs, path: &Path) -> Result<Option<Formats>> {
-    let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-    Ok(if parse_manifest(path).is_some() {
-        Some(Header::read(&first_bytes(vfs, path, FIRST_RECORD)?, path)?.formats)
-    } else if parse_table(path).is_some() {
-        let file = vfs.open_read(path).context("open", path)?;
-        let len = file.len().context("measure", path)?;
-        Some(Footer::read(&*file, path, len)?.formats)
-    } else if segment::parse_file_name(name).is_some() {
-        let head = first_bytes(vfs, path, SEGMENT_HEADER_BYTES)?;
-        Some(SegmentHeader::read(path, &head)?.0)
-    } else if path == path.with_file_name("SNAPSHOT") {
-        Some(Description::decode(&read_whole(vfs, path)?, path)?.formats)
-    } else {
-        None
-    })
+/// Reads up to `bytes` bytes from the start of a file.
+pub(crate) fn first_bytes(vfs: &dyn Vfs, path: &Path, bytes: u64) -> Result<Vec<u8>> {
+    let file = vfs.open_read(path).context("open", path)?;
+    let len = file.len().context("measure", path)?;
+    let mut head = vec![0; usize::try_from(len.min(bytes)).unwrap_or(0)];
+    file.read_exact_at(&mut head, 0).context("read", path)?;
+    Ok(head)
 }
