@@ -1,21 +1,16 @@
-//! The handling of disk conditions: a full node accepts no new data, and a damaged engine is replaced.
+//! The handling of disk conditions: a full node accepts no new data.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use kv_state::{adds_data, command::STAMP_BYTES};
 use kv_types::WireError;
-use raft_core::{Body, Entry, Envelope, Input, LogIndex, Message, Micros, NodeId, RoleKind, codec};
+use raft_core::{Body, Entry, Envelope, Input, Message, Micros, NodeId, RoleKind, codec};
 
 use super::Consensus;
-use crate::{
-    capacity::{
-        quota::Usage,
-        space::{DiskReport, Space},
-    },
-    io::{Outputs, ReplicaFailure},
-    membership::is_only_voter,
-    repair::Condition,
+use crate::capacity::{
+    quota::{Quota, Usage},
+    space::{DiskReport, Space},
 };
 
 /// The size up to which an append is still accepted on a nearly full disk.
@@ -35,12 +30,44 @@ pub enum Admission {
     Full(WireError),
 }
 
+/// What consensus knows about its own disk, and those of its followers.
+#[derive(Debug)]
+pub(super) struct Disk {
+    /// Set while the disk is too full for new entries.
+    pub(super) space: Option<Space>,
+    /// Whether space is low, in which case history is compacted early.
+    pub(super) is_short: bool,
+    /// The last [`ConsensusInput::Quota`](crate::io::ConsensusInput::Quota).
+    pub(super) imposed_limit: Option<Space>,
+    pub(super) quota: Quota,
+    /// The duration after which a log write counts as stalled.
+    pub(super) persist_stall: Duration,
+    /// Followers with full disks, and when their reports expire.
+    full_peers: BTreeMap<NodeId, (Micros, DiskReport)>,
+    /// The time at which a leader with a full disk next tries to transfer leadership.
+    transfer_at: Option<Micros>,
+}
+
+impl Disk {
+    pub(super) fn new(persist_stall: Duration) -> Self {
+        Self {
+            space: None,
+            is_short: false,
+            imposed_limit: None,
+            quota: Quota::default(),
+            persist_stall,
+            full_peers: BTreeMap::new(),
+            transfer_at: None,
+        }
+    }
+}
+
 impl<W> Consensus<W> {
     /// Records a measurement. A leader whose disk fills up transfers leadership at once.
     pub(super) fn on_space(&mut self, now: Micros, space: Space) {
-        self.is_short = space.is_short;
-        let was_full = self.space.is_some();
-        self.space = space.is_full.then_some(space);
+        self.disk.is_short = space.is_short;
+        let was_full = self.disk.space.is_some();
+        self.disk.space = space.is_full.then_some(space);
         if space.is_full && !was_full && self.role.role == RoleKind::Leader {
             let ticket = self.ticket();
             self.step(now, Input::TransferLeader { ticket, to: None });
@@ -50,14 +77,14 @@ impl<W> Consensus<W> {
     /// Transfers leadership from a full disk to a voter with space. The first attempt may have failed, and a node may be
     /// elected while it is full.
     pub(super) fn retry_transfer(&mut self, now: Micros) {
-        if self.space.is_none() || self.role.role != RoleKind::Leader {
-            self.transfer_at = None;
+        if self.disk.space.is_none() || self.role.role != RoleKind::Leader {
+            self.disk.transfer_at = None;
             return;
         }
-        if now < *self.transfer_at.get_or_insert(now.after(TRANSFER_INTERVAL)) {
+        if now < *self.disk.transfer_at.get_or_insert(now.after(TRANSFER_INTERVAL)) {
             return;
         }
-        self.transfer_at = None;
+        self.disk.transfer_at = None;
         if let Some(to) = self.successor_with_space() {
             let ticket = self.ticket();
             self.step(now, Input::TransferLeader { ticket, to: Some(to) });
@@ -76,19 +103,19 @@ impl<W> Consensus<W> {
 
     /// Returns the report of a voter whose disk is full.
     fn report_of(&self, id: NodeId) -> Option<DiskReport> {
-        let (expires_at, report) = self.full_peers.get(&id)?;
+        let (expires_at, report) = self.disk.full_peers.get(&id)?;
         (self.now < *expires_at && self.membership.is_voter(id)).then_some(*report)
     }
 
     /// Sets the size of the data and its quota. The size must include everything that was reported as applied.
     pub const fn set_usage(&mut self, usage: Usage) {
-        self.quota.measured(usage);
+        self.disk.quota.measured(usage);
     }
 
     /// Stops counting applied writes as in flight. Call it after the queued proposals have been logged.
     pub(super) fn settle_quota(&mut self) {
-        if self.quota.has_in_flight() {
-            self.quota.advance(self.applied.index, self.raft.status().last.index);
+        if self.disk.quota.has_in_flight() {
+            self.disk.quota.advance(self.applied.index, self.raft.status().last.index);
         }
     }
 
@@ -96,9 +123,9 @@ impl<W> Consensus<W> {
     pub(super) fn on_disk_report(&mut self, report: DiskReport) -> WireError {
         let DiskReport { node, free, needed } = report;
         if free < needed && node != self.node_id && self.membership.contains(node) {
-            self.full_peers.insert(node, (self.now.after(DiskReport::LIFETIME), report));
+            self.disk.full_peers.insert(node, (self.now.after(DiskReport::LIFETIME), report));
         } else {
-            self.full_peers.remove(&node);
+            self.disk.full_peers.remove(&node);
         }
         WireError::NoSpace { node: node.get(), free, needed }
     }
@@ -106,7 +133,7 @@ impl<W> Consensus<W> {
     /// Returns a voter with a full disk, if the reachable voters with space do not form a quorum.
     fn full_peer_in_quorum(&self) -> Option<DiskReport> {
         let report = |id| self.report_of(id);
-        let full = self.full_peers.keys().copied().find_map(report)?;
+        let full = self.disk.full_peers.keys().copied().find_map(report)?;
         let peers = self.raft.status().peers;
         let is_up =
             |id| id == self.node_id || peers.iter().any(|peer| peer.id == id && peer.is_heard);
@@ -120,9 +147,12 @@ impl<W> Consensus<W> {
         if self.role.role != RoleKind::Leader && self.raft.status().role != RoleKind::Leader {
             return Admission::Open;
         }
-        let own =
-            self.space.or(self.imposed_limit).map(|space| DiskReport::new(self.node_id, space));
-        let error = match (own.or_else(|| self.full_peer_in_quorum()), self.quota.exceeded()) {
+        let own = self
+            .disk
+            .space
+            .or(self.disk.imposed_limit)
+            .map(|space| DiskReport::new(self.node_id, space));
+        let error = match (own.or_else(|| self.full_peer_in_quorum()), self.disk.quota.exceeded()) {
             (Some(DiskReport { node, free, needed }), _) => {
                 WireError::NoSpace { node: node.get(), free, needed }
             }
@@ -131,7 +161,7 @@ impl<W> Consensus<W> {
             (None, Some(_usage)) => {
                 WireError::NoSpace { node: self.node_id.get(), free: 0, needed: 0 }
             }
-            (None, None) if self.quota.may_be_exhausted() => return Admission::BookedUp,
+            (None, None) if self.disk.quota.may_be_exhausted() => return Admission::BookedUp,
             (None, None) => return Admission::Open,
         };
         // The next leader may have space.
@@ -149,14 +179,14 @@ impl<W> Consensus<W> {
             Admission::BookedUp => self.overloaded(),
             Admission::Full(error) => error,
         };
-        let is_exhausted = self.space.is_some_and(|space| !space.has_minimum());
+        let is_exhausted = self.disk.space.is_some_and(|space| !space.has_minimum());
         (is_exhausted || adds_data(command)).then_some(error)
     }
 
     /// Returns whether to accept a message. A nearly full node drops messages that would bring in much new data, as if
     /// the network had lost them; the leader retries with its heartbeats.
     pub(super) fn has_space_for(&self, envelope: &Envelope) -> bool {
-        let Some(space) = self.space.filter(|space| !space.has_half()) else { return true };
+        let Some(space) = self.disk.space.filter(|space| !space.has_half()) else { return true };
         match &envelope.msg {
             Message::Append { prev, entries, .. } => {
                 let bytes: usize = entries.iter().map(codec::encoded_len).sum();
@@ -176,30 +206,6 @@ impl<W> Consensus<W> {
             | Message::Removed { .. }
             | Message::Regressed { .. }
             | Message::SnapshotUnderWay { .. } => true,
-        }
-    }
-
-    /// Stops the node so that the next start replaces the engine. A node with the only copy keeps serving instead.
-    pub(super) fn on_damage(&mut self, reason: String) {
-        let status = self.raft.status();
-        let is_only_copy =
-            is_only_voter(status.membership, self.node_id) && status.base.index > LogIndex(0);
-        if is_only_copy {
-            self.repair.condition = Condition::Unreadable(reason);
-        } else {
-            self.fail(ReplicaFailure::Damaged { reason });
-        }
-    }
-
-    /// Reports changes in whether the node has recovered all data that it lost.
-    pub(super) fn report_whole(&mut self, out: &mut Outputs<W>) {
-        self.is_whole = match self.quarantine {
-            Some(_) => false,
-            None => self.is_whole || self.applied.index >= self.raft.status().commit,
-        };
-        if self.whole_reported != self.is_whole {
-            self.whole_reported = self.is_whole;
-            out.is_whole = Some(self.is_whole);
         }
     }
 }

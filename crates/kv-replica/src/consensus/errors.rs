@@ -48,7 +48,9 @@ impl<W> Consensus<W> {
 
     /// After a loss of leadership, fails the callers whose entries are not known to be committed.
     pub(super) fn fail_lost_proposals(&mut self, out: &mut Outputs<W>) {
-        if self.pending.len() == 0 || self.role.role == RoleKind::Leader && out.events.is_empty() {
+        if self.proposals.pending.len() == 0
+            || self.role.role == RoleKind::Leader && out.events.is_empty()
+        {
             return;
         }
         let status = self.raft.status();
@@ -60,7 +62,7 @@ impl<W> Consensus<W> {
             | RoleKind::Halted => Term(u64::MAX),
         };
         let error = self.outcome_unknown();
-        for waiter in self.pending.take_lost(current, status.commit) {
+        for waiter in self.proposals.pending.take_lost(current, status.commit) {
             self.rejected.push((waiter, error.clone()));
         }
     }
@@ -72,7 +74,7 @@ impl<W> Consensus<W> {
         out.log.clear();
         out.fetch.clear();
         out.snapshot.clear();
-        out.reads_ready.drain(..).for_each(|ready| self.queued_reads.extend(ready.waiters));
+        out.reads_ready.drain(..).for_each(|ready| self.reads.queued.extend(ready.waiters));
         for job in out.apply.drain(..) {
             if let ApplyJob::Entries { waiters, .. } = job {
                 let unknown = self.outcome_unknown();
@@ -80,22 +82,11 @@ impl<W> Consensus<W> {
             }
         }
         let unknown = WireError::Storage { node: self.node_id.get(), reason: failure.to_string() };
-        let mut waiting = self.pending.take_all();
-        waiting.extend(self.queued.drain(..).map(|proposal| proposal.waiter));
-        waiting.extend(self.level_raises.drain(..).filter_map(|(_level, waiter)| waiter));
-        for (_ticket, waiters) in self.proposed.drain(..) {
-            waiting.extend(waiters.into_iter().map(|(_previous, waiter)| waiter));
-        }
-        waiting.append(&mut self.queued_reads);
+        let mut waiting = self.proposals.take_all();
+        waiting.extend(self.levels.raises.drain(..).filter_map(|(_level, waiter)| waiter));
+        waiting.extend(self.reads.take_all());
         waiting.extend(self.changes.take_all());
-        let confirmed = self.confirmed_lease_requests.drain(..).map(|(_index, request)| request);
-        let requested = std::mem::take(&mut self.lease_requests).into_values().flatten();
-        let requests = self.queued_lease_requests.drain(..).chain(requested).chain(confirmed);
-        waiting.extend(requests.map(|request| request.waiter));
-        for (_ticket, waiters) in std::mem::take(&mut self.reads) {
-            waiting.extend(waiters);
-        }
-        self.waiting_reads = 0;
+        waiting.extend(self.lease_requests.take_all());
         self.rejected.extend(waiting.into_iter().map(|waiter| (waiter, unknown.clone())));
         if !self.failure_reported {
             self.failure_reported = true;

@@ -20,7 +20,7 @@ impl<W> Consensus<W> {
         now: Micros,
         stamp_ms: u64,
     ) -> Option<(Bytes, Option<W>)> {
-        let level = self.applied.level.max(self.level_at_start);
+        let level = self.applied.level.max(self.levels.at_start);
         if self.role.role != RoleKind::Leader || level < Level::FOUR {
             return None;
         }
@@ -43,9 +43,9 @@ impl<W> Consensus<W> {
         }
         let [expiry, extension] = self.take_lease_commands();
         let leads = self.role.role == RoleKind::Leader;
-        let oldest = if leads { self.history.take_due(self.is_short) } else { None };
+        let oldest = if leads { self.history.take_due(self.disk.is_short) } else { None };
         let commands = [ticks.then(command::tick), expiry, extension, oldest.map(command::compact)];
-        let level_raises = std::mem::take(&mut self.level_raises).into_iter();
+        let level_raises = std::mem::take(&mut self.levels.raises).into_iter();
         let level_raises =
             level_raises.map(|(level, waiter)| (command::raise_level(level), waiter));
         commands.into_iter().flatten().map(|command| (command, None)).chain(level_raises).collect()

@@ -1,11 +1,11 @@
 //! Lease requests and lease commands, which only the leader handles.
 
-use std::ops::RangeInclusive;
+use std::{collections::BTreeMap, ops::RangeInclusive};
 
 use bytes::Bytes;
 use kv_state::command;
 use kv_types::{AdminResponse, Response};
-use raft_core::Micros;
+use raft_core::{LogIndex, Micros, Ticket};
 
 use super::Consensus;
 use crate::{
@@ -21,6 +21,50 @@ pub(super) struct LeaseRequest<W> {
     pub(super) listed: RangeInclusive<u64>,
     pub(super) arrived_at: Micros,
     pub(super) waiter: W,
+}
+
+/// The lease requests from their arrival until their response, by stage.
+#[derive(Debug)]
+pub(super) struct LeaseRequests<W> {
+    /// Received since the last flush.
+    pub(super) queued: Vec<LeaseRequest<W>>,
+    /// Waiting for a quorum to confirm leadership.
+    submitted: BTreeMap<Ticket, Vec<LeaseRequest<W>>>,
+    /// Confirmed, each with its read index.
+    confirmed: Vec<(LogIndex, LeaseRequest<W>)>,
+}
+
+impl<W> LeaseRequests<W> {
+    pub(super) const fn new() -> Self {
+        Self { queued: Vec::new(), submitted: BTreeMap::new(), confirmed: Vec::new() }
+    }
+
+    pub(super) fn submit(&mut self, ticket: Ticket) {
+        if !self.queued.is_empty() {
+            self.submitted.insert(ticket, std::mem::take(&mut self.queued));
+        }
+    }
+
+    pub(super) fn take_submitted(&mut self, ticket: Ticket) -> Vec<LeaseRequest<W>> {
+        self.submitted.remove(&ticket).unwrap_or_default()
+    }
+
+    pub(super) fn confirm(&mut self, ticket: Ticket, index: LogIndex) {
+        let requests = self.take_submitted(ticket);
+        self.confirmed.extend(requests.into_iter().map(|it| (index, it)));
+    }
+
+    pub(super) fn take_all(&mut self) -> impl Iterator<Item = W> {
+        let confirmed = self.confirmed.drain(..).map(|(_index, request)| request);
+        let submitted = std::mem::take(&mut self.submitted).into_values().flatten();
+        self.queued.drain(..).chain(submitted).chain(confirmed).map(|request| request.waiter)
+    }
+
+    fn renewals_in_flight(&self) -> Vec<u64> {
+        let confirmed = self.confirmed.iter().map(|(_index, request)| request);
+        let requests = self.submitted.values().flatten().chain(confirmed);
+        requests.flat_map(|request| request.leases.iter().flatten().copied()).collect()
+    }
 }
 
 impl<W> Consensus<W> {
@@ -57,11 +101,11 @@ impl<W> Consensus<W> {
         }
         // Listings pile up while apply is stalled, and must leave capacity for renewals.
         let limit = match request.leases {
-            Some(_) => self.waiting_reads_max,
-            None => self.waiting_reads_max.div_ceil(2),
+            Some(_) => self.reads.len_max,
+            None => self.reads.len_max.div_ceil(2),
         };
-        if self.confirmed_lease_requests.len() < limit {
-            self.queued_lease_requests.push(request);
+        if self.lease_requests.confirmed.len() < limit {
+            self.lease_requests.queued.push(request);
         } else {
             self.rejected.push((request.waiter, self.overloaded()));
         }
@@ -73,7 +117,7 @@ impl<W> Consensus<W> {
         if self.leases.deadline(applied).is_none_or(|at| self.now < at) {
             return [None, None];
         }
-        let in_flight = self.renewals_in_flight();
+        let in_flight = self.lease_requests.renewals_in_flight();
         let Some((leases, view)) = self.leader_leases() else { return [None, None] };
         // A client may send no further renewal until it has a response.
         leases.renew(&view, &in_flight);
@@ -85,19 +129,13 @@ impl<W> Consensus<W> {
         ]
     }
 
-    fn renewals_in_flight(&self) -> Vec<u64> {
-        let confirmed = self.confirmed_lease_requests.iter().map(|(_index, request)| request);
-        let requests = self.lease_requests.values().flatten().chain(confirmed);
-        requests.flat_map(|request| request.leases.iter().flatten().copied()).collect()
-    }
-
     /// Responds to the requests for which leadership is confirmed. Only a listing waits for its read index to be applied.
     pub(super) fn respond_to_lease_requests(&mut self, out: &mut Outputs<W>) {
-        if self.confirmed_lease_requests.is_empty() {
+        if self.lease_requests.confirmed.is_empty() {
             return;
         }
         let applied = self.applied.index;
-        let confirmed = std::mem::take(&mut self.confirmed_lease_requests);
+        let confirmed = std::mem::take(&mut self.lease_requests.confirmed);
         let Some((leases, view)) = self.leader_leases() else {
             let error = self.not_leader(self.role.leader);
             self.rejected.extend(confirmed.into_iter().map(|(_, it)| (it.waiter, error.clone())));
@@ -122,6 +160,6 @@ impl<W> Consensus<W> {
                 None => waiting.push((index, request)),
             }
         }
-        self.confirmed_lease_requests = waiting;
+        self.lease_requests.confirmed = waiting;
     }
 }

@@ -1,11 +1,12 @@
 //! The part of a repair that needs consensus: replacing the state with a snapshot, and restoring log entries.
 
 use kv_state::jobs::ApplyJob;
-use raft_core::{Input, Micros, NodeId, RoleKind};
+use raft_core::{Input, LogIndex, Micros, NodeId, Quarantine, RoleKind};
 
 use super::Consensus;
 use crate::{
     io::{Outputs, ReplicaFailure},
+    membership::is_only_voter,
     repair::{Condition, Remedy, RepairReport, RepairStatus},
 };
 
@@ -18,6 +19,17 @@ pub(super) struct Repair {
     donor: Option<NodeId>,
     /// Whether that member had a snapshot. It is then asked again, so that the transfer resumes.
     pub(super) is_donor_able: bool,
+    pub(super) quarantine: Option<Quarantine>,
+    /// Whether all data that was set aside has been recovered.
+    pub(super) is_recovered: bool,
+    /// The last value of `is_recovered` that was reported.
+    reported_recovered: bool,
+}
+
+impl Repair {
+    pub(super) fn new(quarantine: Option<Quarantine>, is_recovered: bool) -> Self {
+        Self { quarantine, is_recovered, reported_recovered: is_recovered, ..Self::default() }
+    }
 }
 
 impl<W> Consensus<W> {
@@ -85,5 +97,29 @@ impl<W> Consensus<W> {
 
     fn other_members(&self) -> impl Iterator<Item = NodeId> {
         self.membership.nodes().keys().copied().filter(|id| *id != self.node_id)
+    }
+
+    /// Stops the node so that the next start replaces the engine. A node with the only copy keeps serving instead.
+    pub(super) fn on_damage(&mut self, reason: String) {
+        let status = self.raft.status();
+        let is_only_copy =
+            is_only_voter(status.membership, self.node_id) && status.base.index > LogIndex(0);
+        if is_only_copy {
+            self.repair.condition = Condition::Unreadable(reason);
+        } else {
+            self.fail(ReplicaFailure::Damaged { reason });
+        }
+    }
+
+    /// Reports changes in whether the node has recovered all data that it lost.
+    pub(super) fn report_recovered(&mut self, out: &mut Outputs<W>) {
+        self.repair.is_recovered = match self.repair.quarantine {
+            Some(_) => false,
+            None => self.repair.is_recovered || self.applied.index >= self.raft.status().commit,
+        };
+        if self.repair.reported_recovered != self.repair.is_recovered {
+            self.repair.reported_recovered = self.repair.is_recovered;
+            out.is_whole = Some(self.repair.is_recovered);
+        }
     }
 }

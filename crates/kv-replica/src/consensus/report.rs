@@ -25,20 +25,23 @@ impl<W> Consensus<W> {
             membership: Arc::clone(&self.membership),
             elections: raft.counters.elections,
             role_changes: self.role_changes,
-            waiting_proposals: self.waiting_proposals(),
-            waiting_reads: self.waiting_reads(),
+            waiting_proposals: self.proposals.len(),
+            waiting_reads: self.reads.len(),
             failure: self.failure.as_ref().map(ToString::to_string),
-            quarantine: self.quarantine,
-            is_whole: self.is_whole && self.repair.condition != Condition::Repairing,
+            quarantine: self.repair.quarantine,
+            is_whole: self.repair.is_recovered && self.repair.condition != Condition::Repairing,
             lease_until: raft.lease_until,
-            space: self.space,
-            is_over_quota: self.quota.exceeded().is_some() || self.imposed_limit.is_some(),
+            space: self.disk.space,
+            is_over_quota: self.disk.quota.exceeded().is_some()
+                || self.disk.imposed_limit.is_some(),
             damage: match &self.repair.condition {
                 Condition::Unreadable(reason) => Some(reason.clone()),
                 Condition::Intact | Condition::Repairing => None,
             },
             is_stalled: self.raft.is_apply_stalled()
-                || raft.oldest_write_at.is_some_and(|at| at.after(self.persist_stall) < self.now),
+                || raft
+                    .oldest_write_at
+                    .is_some_and(|at| at.after(self.disk.persist_stall) < self.now),
         }
     }
 

@@ -1,24 +1,71 @@
-//! Passes the queued proposals and reads to the core in batches.
+//! [`Proposals`]: the writes that wait for consensus, and their batches.
+
+use std::{collections::VecDeque, time::Duration};
 
 use bytes::BytesMut;
 use kv_state::{adds_data, command};
-use raft_core::{Input, Micros, RoleKind, Status};
+use raft_core::{Input, Micros, RoleKind, Status, Ticket};
 
-use super::{Admission, Consensus};
+use super::{Admission, Consensus, pending::Pending};
+use crate::io::Proposal;
 
 /// The approximate size of a proposal batch. The core accepts or rejects a batch as a whole.
 const BATCH_BYTES: usize = 256 << 10;
 /// A batch of this many proposals has amortized its fixed cost.
 const LINGERING_MAX: usize = 64;
 
+/// The writes from their arrival until they are handed to the applier, by stage.
+#[derive(Debug)]
+pub(super) struct Proposals<W> {
+    /// Not yet passed to the core.
+    pub(super) queued: Vec<Proposal<W>>,
+    /// Batches passed to the core, whose outcome arrives with the next flush. The flag is `return_previous`.
+    submitted: VecDeque<(Ticket, Vec<(bool, W)>)>,
+    /// In the log.
+    pub(super) pending: Pending<W>,
+    /// The time at which the queued ones stop waiting for a larger batch.
+    pub(super) lingers_until: Option<Micros>,
+    linger_max: Duration,
+    len_max: usize,
+}
+
+impl<W> Proposals<W> {
+    pub(super) fn new(len_max: usize, linger_max: Duration) -> Self {
+        let (queued, submitted, pending) = (Vec::new(), VecDeque::new(), Pending::new());
+        Self { queued, submitted, pending, lingers_until: None, linger_max, len_max }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        let submitted: usize = self.submitted.iter().map(|(_ticket, waiters)| waiters.len()).sum();
+        self.queued.len() + submitted + self.pending.len()
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.len() >= self.len_max
+    }
+
+    pub(super) fn take_submitted(&mut self, ticket: Ticket) -> Option<Vec<(bool, W)>> {
+        let at = self.submitted.iter().position(|(submitted, _waiters)| *submitted == ticket)?;
+        self.submitted.remove(at).map(|(_ticket, waiters)| waiters)
+    }
+
+    pub(super) fn take_all(&mut self) -> Vec<W> {
+        let mut waiters = self.pending.take_all();
+        waiters.extend(self.queued.drain(..).map(|proposal| proposal.waiter));
+        let submitted = self.submitted.drain(..).flat_map(|(_ticket, waiters)| waiters);
+        waiters.extend(submitted.map(|(_previous, waiter)| waiter));
+        waiters
+    }
+}
+
 impl<W> Consensus<W> {
     /// Stamps the queued proposals and passes them to the core in batches.
     pub(super) fn propose_queued(&mut self, now: Micros) {
         let internal = self.take_internal_commands(now);
-        if internal.is_empty() && (self.lingers(now) || self.queued.is_empty()) {
+        if internal.is_empty() && (self.lingers(now) || self.proposals.queued.is_empty()) {
             return;
         }
-        self.lingers_until = None;
+        self.proposals.lingers_until = None;
         self.reject_queued_if_full();
         let stamp_ms = self.clock.stamp(now).unwrap_or_else(|| self.logged_time_ms());
         for (command, waiter) in self.take_clock_command(now, stamp_ms).into_iter().chain(internal)
@@ -27,10 +74,10 @@ impl<W> Consensus<W> {
             command::stamp_into(stamp_ms, &command, &mut body);
             let ticket = self.ticket();
             let waiter = waiter.map(|waiter| (false, waiter)).into_iter().collect();
-            self.proposed.push_back((ticket, waiter));
+            self.proposals.submitted.push_back((ticket, waiter));
             self.raft.step(now, Input::Propose { ticket, commands: vec![body.freeze()] });
         }
-        let mut queued = std::mem::take(&mut self.queued);
+        let mut queued = std::mem::take(&mut self.proposals.queued);
         let mut rest = queued.drain(..);
         while !rest.as_slice().is_empty() {
             // The log's cache keeps the block and counts only its length, so it must have no spare capacity.
@@ -49,11 +96,11 @@ impl<W> Consensus<W> {
             let mut block = block.freeze();
             let commands = sizes.into_iter().map(|size| block.split_to(size)).collect();
             let ticket = self.ticket();
-            self.proposed.push_back((ticket, waiters));
+            self.proposals.submitted.push_back((ticket, waiters));
             self.raft.step(now, Input::Propose { ticket, commands });
         }
         drop(rest);
-        self.queued = queued;
+        self.proposals.queued = queued;
     }
 
     /// Rejects the queued proposals that add data, if the store is full.
@@ -62,7 +109,8 @@ impl<W> Consensus<W> {
     /// have become the leader since, or given up the transfer.
     fn reject_queued_if_full(&mut self) {
         if let Admission::Full(error) = self.admission() {
-            let rejected = self.queued.extract_if(.., |proposal| adds_data(&proposal.command));
+            let rejected =
+                self.proposals.queued.extract_if(.., |proposal| adds_data(&proposal.command));
             self.rejected.extend(rejected.map(|proposal| (proposal.waiter, error.clone())));
         }
     }
@@ -71,29 +119,19 @@ impl<W> Consensus<W> {
     ///
     /// Each batch costs every node a sync, messages and wake-ups. A lone writer finds nothing in flight, and never waits.
     fn lingers(&mut self, now: Micros) -> bool {
-        let until = self.lingers_until.take().unwrap_or_else(|| now.after(self.linger_max));
-        if !(1..LINGERING_MAX).contains(&self.queued.len()) || now >= until {
+        let until = self
+            .proposals
+            .lingers_until
+            .take()
+            .unwrap_or_else(|| now.after(self.proposals.linger_max));
+        if !(1..LINGERING_MAX).contains(&self.proposals.queued.len()) || now >= until {
             return false;
         }
-        let bytes: usize = self.queued.iter().map(|proposal| proposal.command.len()).sum();
+        let bytes: usize =
+            self.proposals.queued.iter().map(|proposal| proposal.command.len()).sum();
         let Status { role, commit, last, .. } = self.raft.status();
         let lingers = role == RoleKind::Leader && commit < last.index && bytes < BATCH_BYTES;
-        self.lingers_until = lingers.then_some(until);
+        self.proposals.lingers_until = lingers.then_some(until);
         lingers
-    }
-
-    /// Requests a single read index for all queued reads.
-    pub(super) fn read_queued(&mut self, now: Micros) {
-        if self.queued_reads.is_empty() && self.queued_lease_requests.is_empty() {
-            return;
-        }
-        let waiters = std::mem::take(&mut self.queued_reads);
-        let ticket = self.ticket();
-        self.waiting_reads += waiters.len();
-        self.reads.insert(ticket, waiters);
-        if !self.queued_lease_requests.is_empty() {
-            self.lease_requests.insert(ticket, std::mem::take(&mut self.queued_lease_requests));
-        }
-        self.raft.step(now, Input::Read { ticket });
     }
 }
