@@ -25,35 +25,32 @@ use crate::{
     apply::{
         auditor::Auditor,
         checks::RecentChecks,
-        chunk::{LoggedCommand, Slots, decode},
-        response::{PendingResponse, matches_operation},
+        chunk::{Slots, decode},
         timeline::Timeline,
     },
     apply_error::ApplyError,
     audit::{AppliedCommand, AuditScope},
-    command::{Command, Operation, txn_view::Txn},
     identity::IdentityFile,
     jobs::{Answer, Applied, ApplyDone, ApplyJob, ApplyWaiter},
     level::Level,
     limits::Limits,
     model::{
-        access::{Access, Keys, LiveAccess, Need, Rules, leases_used},
+        access::{Access, LiveAccess},
         lease::{LeaseNews, LeaseTable},
         live_store::LiveStore,
         loaded::LoadedState,
         partitions::{DATA, write_rows},
         row::Row,
-        session::{DedupResult, Reply, SessionTable},
+        session::{Reply, SessionTable},
         state::{State, StateChange},
     },
     read::{
         delete_prefetch::Listings,
-        digest::Checked,
         event_cache::{EventCache, RunEvents},
         reader::StateReader,
     },
     txn::compare::TxnTrace,
-    user::{Author, NOBODY, UserId},
+    user::{NOBODY, UserId},
 };
 
 /// The number of retries while the engine is stalled. Each attempt blocks for a while.
@@ -94,7 +91,7 @@ pub struct Applier {
     live: LiveStore,
     pub(crate) reader: StateReader,
     pub(crate) state: State,
-    sessions: SessionTable,
+    pub(crate) sessions: SessionTable,
     pub(crate) leases: LeaseTable,
     /// Lease events that have not been taken yet.
     pub(crate) lease_events: Vec<LeaseNews>,
@@ -452,189 +449,14 @@ impl Applier {
         }
     }
 
-    /// Applies one command. `wants_previous` is `Some` if the command has a waiter, and only then is a response returned.
-    fn apply_command(
-        &mut self,
-        run: &mut Run,
-        slots: &mut Slots,
-        at: usize,
-        logged: &LoggedCommand,
-        wants_previous: Option<bool>,
-    ) -> Result<Option<PendingResponse>, ApplyError> {
-        let now_ms = self.state.cluster_time_ms.max(logged.stamp_ms);
-        self.state.cluster_time_ms = now_ms;
-        let Command { author, tag, operation } = &logged.command;
-        self.user = author.map_or(NOBODY, |author| author.user);
-        let unauthorized = self.authorize(*author, operation, logged);
-        let wants_previous =
-            wants_previous.map(|it| it && self.may_read_previous(*author, operation));
-        let state = &mut self.state;
-        if let Some(tag) = *tag {
-            let (outcome, reply, refusal) = match self.sessions.check(tag, self.user, now_ms) {
-                DedupResult::New => (0, None, None),
-                DedupResult::Repeat(reply) => (outcome::REPEATED, Some(reply), None),
-                DedupResult::Unknown => {
-                    let refusal = WireError::SessionExpired { session: tag.session };
-                    (outcome::SESSION_UNKNOWN, None, Some(refusal))
-                }
-                DedupResult::OutOfOrder(reason) => {
-                    let refusal = WireError::BadSequence {
-                        session: tag.session,
-                        sequence: tag.sequence,
-                        reason: reason.to_owned(),
-                    };
-                    (outcome::OUT_OF_ORDER, None, Some(refusal))
-                }
-            };
-            if outcome != 0 {
-                state.fold(
-                    logged.index,
-                    &logged.body,
-                    &StateChange { outcome, ..StateChange::default() },
-                );
-                return Ok(wants_previous.map(|return_previous| match (reply, refusal) {
-                    (Some(_), _) if unauthorized.is_some() => {
-                        let reason = "it was applied, but its answer is not permitted any more";
-                        let reason = reason.to_owned();
-                        PendingResponse::Now(Err(WireError::OutcomeUnknown {
-                            node: self.node,
-                            reason,
-                        }))
-                    }
-                    (Some(reply), _) if matches_operation(reply, operation) => {
-                        PendingResponse::FromHistory {
-                            reply,
-                            operation: operation.clone(),
-                            return_previous,
-                            trace: TxnTrace::default(),
-                        }
-                    }
-                    (_, Some(refusal)) => PendingResponse::Now(Err(refusal)),
-                    (_, None) => PendingResponse::Now(Err(WireError::BadSequence {
-                        session: tag.session,
-                        sequence: tag.sequence,
-                        reason: "it was another operation before".to_owned(),
-                    })),
-                }));
-            }
-        }
-        // After deduplication: keys that were attached since do not concern a retry.
-        let unauthorized = match unauthorized {
-            None => self.authorize_lease_keys(run, operation)?,
-            denied => denied,
-        };
-        if let Some(denied) = unauthorized {
-            let change = StateChange { outcome: outcome::DENIED, ..StateChange::default() };
-            self.state.fold(logged.index, &logged.body, &change);
-            return Ok(wants_previous.map(|_| PendingResponse::Now(Err(denied))));
-        }
-        let (previous_revision, previous_floor) = (self.state.revision, self.state.floor());
-        self.auditor.begin(logged, &self.access);
-        let effect = match operation {
-            Operation::RegisterSession => {
-                let evicted = self.sessions.register(logged.index.0, self.user, now_ms);
-                Effect::of_ids(outcome::REGISTERED, &evicted)
-            }
-            Operation::Tick => {
-                let expired = self.sessions.expire(now_ms);
-                Effect::of_ids(outcome::TICKED, &expired)
-            }
-            Operation::Put { value, condition, .. } => {
-                self.put(run, slots, slots.slot(at), value, condition)?
-            }
-            Operation::Delete { condition, .. } => {
-                self.delete(run, slots, slots.slot(at), condition)?
-            }
-            Operation::DeleteRange { range } => self.delete_range(run, slots, range)?,
-            Operation::Transaction(transaction) => {
-                self.transact(run, slots, Txn::Snapshot(transaction))?
-            }
-            Operation::Ordered(transaction) => {
-                self.transact(run, slots, Txn::Ordered(transaction))?
-            }
-            Operation::GrantLease { ttl_ms } => {
-                let lease = self.leases.free_id(logged.index.0);
-                self.grant(run, lease, *ttl_ms)?
-            }
-            Operation::GrantLeaseAs { lease, ttl_ms } => self.grant(run, *lease, *ttl_ms)?,
-            Operation::Import(import) => self.import(run, slots, import)?,
-            Operation::RevokeLease { lease } => self.revoke(run, slots, *lease)?,
-            Operation::EndLeases { leases } => self.end_leases(run, slots, leases)?,
-            Operation::ExtendLeases { leases } => self.extend_leases(run, leases)?,
-            Operation::Compact { revision } => self.compact(*revision),
-            Operation::RaiseRevision { revision } => self.raise(run, *revision)?,
-            Operation::RaiseLevel { level, .. } => self.raise_level(run, logged.index.0, *level)?,
-            Operation::Update(update) => {
-                self.update(run, slots, slots.slot(at), update, logged.compressed.as_deref())?
-            }
-            Operation::Access(change) => self.change_access(run, slots, logged, change)?,
-            Operation::SetClock { unix_ms } => self.set_clock(logged.stamp_ms, *unix_ms),
-            Operation::RecordBackup { unix_ms } => self.record_backup(logged.stamp_ms, *unix_ms),
-            Operation::Check(_) | Operation::ScanRows(_) => Effect::of(
-                StateChange { outcome: outcome::CHECKED, ..StateChange::default() },
-                None,
-            ),
-        };
-        if self.state.revision != previous_revision {
-            if !matches!(operation, Operation::Import(_)) {
-                self.end_lease_hold(run, slots)?;
-            }
-            self.stamp_revisions(previous_revision, logged.stamp_ms, operation);
-        }
-        self.finish_audit(operation, &effect, previous_revision);
-        if let (Some(tag), Some(reply)) = (*tag, effect.reply) {
-            self.sessions.remember(tag, reply);
-        }
-        self.state.fold(logged.index, &logged.body, &effect.change);
-        if let Operation::Check(check) = *operation {
-            let (index, hash) = (logged.index.0, self.state.hash);
-            self.checks.push(Checked::Report { index, hash, check });
-        }
-        Ok(wants_previous.map(|return_previous| {
-            self.first_response(logged, effect, return_previous, previous_floor)
-        }))
-    }
-
-    /// Returns the error if the operation is denied. The receiving node has checked the permissions already, so they are
-    /// checked again only if the epoch has changed since.
-    fn authorize(
-        &self,
-        author: Option<Author>,
-        operation: &Operation,
-        logged: &LoggedCommand,
-    ) -> Option<WireError> {
-        if !self.access.is_enabled() {
-            return None;
-        }
-        let rules = logged.rules();
-        let is_checked = match author {
-            Some(author) => author.epoch == self.access.epoch(),
-            // The leader compacts without an author.
-            None => matches!(operation, Operation::Compact { .. }),
-        };
-        if !is_checked && let Some(need) = self.access.missing(self.user, operation, rules) {
-            return Some(self.access.denied(self.node, self.user, need));
-        }
-        let is_foreign = |lease: &u64| ![NOBODY, self.user].contains(&self.leases.owner(*lease));
-        let foreign = leases_used(operation).into_iter().find(is_foreign)?;
-        if rules == Rules::Etcd || self.access.permits(self.user, Need::Operate) {
-            return None;
-        }
-        Some(self.access.denied(self.node, self.user, Need::Lease(foreign)))
-    }
-
-    /// Returns whether the author is still authorized to read the previous value.
-    fn may_read_previous(&self, author: Option<Author>, operation: &Operation) -> bool {
-        let is_checked = author.is_some_and(|author| author.epoch == self.access.epoch());
-        is_checked
-            || operation.on_one_key().is_none_or(|(key, _condition)| {
-                self.access.permits(self.user, Need::Read(Keys::One(key)))
-            })
-    }
-
     /// Raises the feature level by one, from the next entry on. Any other `level` is ignored, since two leaders may log
     /// the same raise.
-    fn raise_level(&mut self, run: &mut Run, index: u64, level: u16) -> Result<Effect, ApplyError> {
+    pub(crate) fn raise_level(
+        &mut self,
+        run: &mut Run,
+        index: u64,
+        level: u16,
+    ) -> Result<Effect, ApplyError> {
         let next = self.state.level.next();
         if level == next.get() {
             self.identity.raise_level(next)?;

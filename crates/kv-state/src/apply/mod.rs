@@ -3,8 +3,10 @@
 mod access;
 pub(crate) mod applier;
 mod auditor;
+mod authorize;
 mod checks;
 mod chunk;
+mod command;
 mod delete;
 mod engine;
 mod execute;
