@@ -21,6 +21,7 @@
 //! | `read` | the read gate, the reader threads and waiting watches |
 //! | `dispatch` | the routing of authorized requests to consensus, the leader or the readers |
 //! | `driver` | the threads that drive the replica: consensus, log, apply, snapshots and space reclamation |
+//! | `parts` | the components above, for the constructors of those below |
 //! | `monitor` | status reports, health checks and periodic self-checks |
 //! | [`peer`] | the services for other nodes |
 //! | [`service`] | the request pipeline that all front ends share |
@@ -37,6 +38,7 @@ pub(crate) mod dispatch;
 pub(crate) mod driver;
 pub(crate) mod handle;
 pub(crate) mod monitor;
+pub(crate) mod parts;
 pub mod peer;
 pub(crate) mod platform;
 pub(crate) mod read;

@@ -13,7 +13,6 @@ use kv_replica::{OpenError, Parts, Progress, Repairer, StartReport, roll_call::R
 use kv_state::level::Level;
 use kv_types::AdminRequest;
 use lsm_store::{Executor, vfs::Vfs};
-use parking_lot::Mutex;
 use raft_core::MembershipError;
 use raft_rpc::{ClusterId, Hello, Purpose, StorageId};
 use tokio::{
@@ -62,12 +61,13 @@ use crate::{
     handle::{
         ConsensusHandle,
         pending::{Batch, ReadJob, Waiter},
-        work::{Replica, Work},
+        work::Work,
     },
     monitor::{
         Monitor, addresses::AddressMonitor, divergence::StateChecker, publish::publish,
         removal::check_removal, sampler::Sampler,
     },
+    parts::NodeParts,
     peer::PeerPort,
     platform::memory_limit,
     read::{
@@ -161,7 +161,7 @@ pub struct Node {
 /// Stops the threads of a node when it is dropped, even if only some have started.
 #[derive(Debug)]
 struct Threads {
-    monitor: Arc<Monitor>,
+    parts: Arc<NodeParts>,
     is_joined: bool,
 }
 
@@ -200,10 +200,11 @@ impl Node {
         audit.record_applied(replica.applier.take_audit(), replica.report.last.index.0);
 
         let local = local_node(config, env, &replica, replica_config.newest_level, clock);
-        let (monitor, read_jobs) = assemble(config, env, local, audit, &replica);
-        let threads = Threads { monitor: Arc::clone(&monitor), is_joined: false };
+        let (parts, read_jobs) = assemble(config, env, local, audit, &replica);
+        let monitor = Arc::new(Monitor::new(&parts, replica.consensus.status()));
+        let threads = Threads { parts: Arc::clone(&parts), is_joined: false };
         let repairs = RepairService(repairer.source());
-        let connector = secure(env, &monitor);
+        let connector = secure(env, &parts);
         let is_joining = replica.consensus.status().membership.nodes().is_empty();
         let (report, pins, frames) =
             (replica.report.clone(), replica.peer_pins.clone(), FrameLimits::of(config));
@@ -213,54 +214,55 @@ impl Node {
             .map_err(NodeError::Threads)?;
 
         let rate_limiter = Arc::new(RateLimiter::new(config.storage.snapshot_bytes_a_second));
-        let metrics = Arc::clone(&monitor.telemetry.metrics);
+        let metrics = Arc::clone(&parts.telemetry.metrics);
         let snapshots = SnapshotServer {
             node: config.node_id.get(),
             metrics,
             inbox,
             rate_limiter: Arc::clone(&rate_limiter),
         };
-        let peers = Arc::new(PeerPort::new(Arc::clone(&monitor), pins, snapshots, repairs, frames));
-        let service = Arc::new(Service::new(Arc::clone(&monitor)));
-        spawn_tasks(config, env, &monitor, &service);
+        let peers =
+            Arc::new(PeerPort::new(&parts, Arc::clone(&monitor), pins, snapshots, repairs, frames));
+        let service = Arc::new(Service::new(&parts, Arc::clone(&monitor)));
+        spawn_tasks(config, env, &parts, &monitor, &service);
         Ok(Self { service, peers, connector, report, is_joining, rate_limiter, threads })
     }
 
     /// Returns the lifecycle, through which the node is asked to stop and reports failures.
     #[must_use]
     pub fn lifecycle(&self) -> &Arc<Lifecycle> {
-        &self.threads.monitor.local.lifecycle
+        &self.threads.parts.local.lifecycle
     }
 
     /// Returns the telemetry, in which listeners record their connections.
     #[must_use]
     pub fn telemetry(&self) -> &Arc<Telemetry> {
-        &self.threads.monitor.telemetry
+        &self.threads.parts.telemetry
     }
 
     /// Subscribes to the feature level of the cluster.
     #[must_use]
     pub fn level(&self) -> watch::Receiver<Level> {
-        self.threads.monitor.consensus.level.subscribe()
+        self.threads.parts.consensus.level.subscribe()
     }
 
     /// Returns a handle for the process around the node.
     #[must_use]
     pub fn control(&self) -> Control {
-        let Monitor { local, consensus, telemetry, auth, .. } = &*self.threads.monitor;
+        let NodeParts { local, consensus, telemetry, auth, .. } = &*self.threads.parts;
         Control {
             local: Arc::clone(local),
             consensus: Arc::clone(consensus),
             telemetry: Arc::clone(telemetry),
             auth: Arc::clone(auth),
             rate_limiter: Arc::clone(&self.rate_limiter),
-            published: self.threads.monitor.cluster.published.subscribe(),
+            published: self.threads.parts.cluster.published.subscribe(),
         }
     }
 
     /// Transfers leadership if that takes no longer than an election would, and tells connections to finish their requests.
     pub async fn wind_down(&self) {
-        let Monitor { local, consensus, watchers, .. } = &*self.threads.monitor;
+        let NodeParts { local, consensus, watchers, .. } = &*self.threads.parts;
         if local.lifecycle.failure().is_none() && consensus.is_leader() {
             let deadline = Instant::now() + local.election_timeout;
             let (batch, request) = (
@@ -322,14 +324,14 @@ fn local_node(
     }
 }
 
-/// Builds the layers from the bottom up. Returns the top one, and the queue of the reader threads.
+/// Builds the layers from the bottom up. Returns them, and the queue of the reader threads.
 fn assemble(
     config: &ServerConfig,
     env: &Environment,
     local: LocalNode,
     audit: Audit,
     replica: &Parts<Waiter>,
-) -> (Arc<Monitor>, Receiver<ReadJob>) {
+) -> (Arc<NodeParts>, Receiver<ReadJob>) {
     let (local, state, status) =
         (Arc::new(local), &replica.state_reader, replica.consensus.status());
     let (node, applied) = (local.node(), state.applied());
@@ -368,7 +370,7 @@ fn assemble(
             state.clone(),
         )),
     };
-    let monitor = Monitor {
+    let parts = NodeParts {
         local,
         consensus,
         cluster,
@@ -381,18 +383,17 @@ fn assemble(
         dispatcher: Arc::new(dispatcher),
         state: state.clone(),
         tls: env.tls.clone(),
-        last_status: Mutex::new(Replica { status, peers: Vec::new(), leases: 0 }),
     };
-    (Arc::new(monitor), read_jobs)
+    (Arc::new(parts), read_jobs)
 }
 
 /// Adds TLS to the connector, where the node's certificate or a peer's URL calls for it.
-fn secure(env: &Environment, monitor: &Monitor) -> Arc<dyn Connector> {
+fn secure(env: &Environment, parts: &NodeParts) -> Arc<dyn Connector> {
     Arc::new(PeerConnector {
         tls: env.tls.clone(),
-        cluster: Arc::downgrade(&monitor.cluster),
+        cluster: Arc::downgrade(&parts.cluster),
         connector: Arc::clone(&env.connector),
-        access: Some(monitor.auth.live.clone()),
+        access: Some(parts.auth.live.clone()),
         secured: Arc::default(),
     })
 }
@@ -400,17 +401,18 @@ fn secure(env: &Environment, monitor: &Monitor) -> Arc<dyn Connector> {
 fn spawn_tasks(
     config: &ServerConfig,
     env: &Environment,
+    parts: &NodeParts,
     monitor: &Arc<Monitor>,
     service: &Arc<Service>,
 ) {
     let Environment { runtime, client_addr, peer_addr, .. } = env;
     let checker = StateChecker {
-        local: Arc::clone(&monitor.local),
-        consensus: Arc::clone(&monitor.consensus),
-        cluster: Arc::clone(&monitor.cluster),
-        telemetry: Arc::clone(&monitor.telemetry),
-        gate: Arc::clone(&monitor.gate),
-        dispatcher: Arc::clone(&monitor.dispatcher),
+        local: Arc::clone(&parts.local),
+        consensus: Arc::clone(&parts.consensus),
+        cluster: Arc::clone(&parts.cluster),
+        telemetry: Arc::clone(&parts.telemetry),
+        gate: Arc::clone(&parts.gate),
+        dispatcher: Arc::clone(&parts.dispatcher),
     };
     let addresses = AddressMonitor {
         monitor: Arc::clone(monitor),
@@ -422,31 +424,29 @@ fn spawn_tasks(
         reserve: config.storage.reserve_bytes,
         ports: [*client_addr, *peer_addr],
     };
-    drop(runtime.spawn(Arc::clone(&monitor.watchers).run()));
+    drop(runtime.spawn(Arc::clone(&parts.watchers).run()));
     drop(runtime.spawn(checker.run()));
     drop(runtime.spawn(publish(Arc::clone(monitor), client_addr.port())));
     drop(runtime.spawn(addresses.run()));
     drop(runtime.spawn(sampler.run()));
-    drop(
-        runtime.spawn(report_disk(Arc::clone(&monitor.capacity), Arc::clone(&monitor.dispatcher))),
-    );
+    drop(runtime.spawn(report_disk(Arc::clone(&parts.capacity), Arc::clone(&parts.dispatcher))));
     drop(runtime.spawn(maintain_token_key(Arc::clone(service))));
     drop(runtime.spawn(extend_tokens(Arc::clone(service))));
-    let Monitor { local, cluster, .. } = &**monitor;
+    let NodeParts { local, cluster, .. } = parts;
     if !local.members.peers.is_empty() {
         let search = Search::of_member(local.members.clone(), &local.data_dir, env.surroundings());
         drop(runtime.spawn(check_removal(Arc::clone(local), Arc::clone(cluster), search)));
     }
     if let Some(tls) = env.tls.clone() {
-        let lifecycle = Arc::clone(&monitor.local.lifecycle);
-        drop(runtime.spawn(tls.watch_files(Arc::clone(&monitor.cluster), lifecycle)));
+        let lifecycle = Arc::clone(&parts.local.lifecycle);
+        drop(runtime.spawn(tls.watch_files(Arc::clone(&parts.cluster), lifecycle)));
     }
 }
 
 impl Threads {
     /// Starts the pool that serves reads, and the thread for long reads.
     fn start_readers(&self, config: &ServerConfig, jobs: &Receiver<ReadJob>) -> io::Result<()> {
-        let Monitor { local, cluster, telemetry, state, .. } = &*self.monitor;
+        let NodeParts { local, cluster, telemetry, state, .. } = &*self.parts;
         let (long, long_jobs) = crossbeam_channel::bounded(LONG_READ_QUEUE);
         let reader = Reader {
             node: local.node(),
@@ -475,9 +475,9 @@ impl Threads {
         connector: &Arc<dyn Connector>,
     ) -> io::Result<Arc<Inbox<SnapshotWork>>> {
         let (frames, idle_timeout) = (FrameLimits::of(config), config.storage.flush_idle);
-        let Monitor {
+        let NodeParts {
             local, consensus, cluster, telemetry, auth, gate, watchers, capacity, ..
-        } = &*self.monitor;
+        } = &*self.parts;
         let Parts { log_writer, applier, log_reader, space, peer_pins, .. } = replica;
         let traffic = Arc::clone(&telemetry.metrics.connections.peer_traffic);
         let connector: Arc<dyn Connector> =
@@ -571,7 +571,7 @@ impl Threads {
         if std::mem::replace(&mut self.is_joined, true) {
             return;
         }
-        let Monitor { local, consensus, gate, .. } = &*self.monitor;
+        let NodeParts { local, consensus, gate, .. } = &*self.parts;
         local.lifecycle.stop();
         consensus.queue.push(Work::Stop);
         gate.close();

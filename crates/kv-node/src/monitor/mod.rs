@@ -15,8 +15,10 @@ pub(crate) mod summary;
 
 use std::sync::Arc;
 
+use kv_replica::ReplicaStatus;
 use kv_state::StateReader;
 use parking_lot::Mutex;
+use raft_core::Term;
 
 use crate::{
     auth::Auth,
@@ -25,25 +27,51 @@ use crate::{
     dispatch::dispatcher::Dispatcher,
     driver::capacity::Capacity,
     handle::{ConsensusHandle, work::Replica},
+    parts::NodeParts,
     read::{gate::ReadGate, watchers::Watchers},
     telemetry::Telemetry,
 };
 
-/// Read access to every layer below the service, for reports about the node as a whole.
+/// Reports about the node as a whole. Only this folder can reach the other layers through it.
 #[derive(Debug)]
 pub(crate) struct Monitor {
-    pub(crate) local: Arc<LocalNode>,
-    pub(crate) consensus: Arc<ConsensusHandle>,
-    pub(crate) cluster: Arc<ClusterHandle>,
-    pub(crate) telemetry: Arc<Telemetry>,
-    pub(crate) auth: Arc<Auth>,
-    pub(crate) gate: Arc<ReadGate>,
-    pub(crate) watchers: Arc<Watchers>,
-    pub(crate) capacity: Arc<Capacity>,
-    pub(crate) memory: Arc<MemoryBudget>,
-    pub(crate) dispatcher: Arc<Dispatcher>,
-    pub(crate) state: StateReader,
-    pub(crate) tls: Option<Arc<NodeTls>>,
+    local: Arc<LocalNode>,
+    consensus: Arc<ConsensusHandle>,
+    cluster: Arc<ClusterHandle>,
+    telemetry: Arc<Telemetry>,
+    auth: Arc<Auth>,
+    gate: Arc<ReadGate>,
+    watchers: Arc<Watchers>,
+    capacity: Arc<Capacity>,
+    memory: Arc<MemoryBudget>,
+    dispatcher: Arc<Dispatcher>,
+    state: StateReader,
+    tls: Option<Arc<NodeTls>>,
     /// The last status that consensus reported.
-    pub(crate) last_status: Mutex<Replica>,
+    last_status: Mutex<Replica>,
+}
+
+impl Monitor {
+    pub(crate) fn new(parts: &NodeParts, status: ReplicaStatus) -> Self {
+        Self {
+            local: Arc::clone(&parts.local),
+            consensus: Arc::clone(&parts.consensus),
+            cluster: Arc::clone(&parts.cluster),
+            telemetry: Arc::clone(&parts.telemetry),
+            auth: Arc::clone(&parts.auth),
+            gate: Arc::clone(&parts.gate),
+            watchers: Arc::clone(&parts.watchers),
+            capacity: Arc::clone(&parts.capacity),
+            memory: Arc::clone(&parts.memory),
+            dispatcher: Arc::clone(&parts.dispatcher),
+            state: parts.state.clone(),
+            tls: parts.tls.clone(),
+            last_status: Mutex::new(Replica { status, peers: Vec::new(), leases: 0 }),
+        }
+    }
+
+    /// Returns the term in the last status.
+    pub(crate) fn last_term(&self) -> Term {
+        self.last_status.lock().status.term
+    }
 }

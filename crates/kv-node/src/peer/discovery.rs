@@ -39,7 +39,7 @@ impl PeerPort {
             None => {
                 let view = self.view();
                 if let Some(found) = query.cluster_id.filter(|it| *it != view.cluster_id)
-                    && self.monitor.telemetry.refusals.is_new(from, "cluster id")
+                    && self.telemetry.refusals.is_new(from, "cluster id")
                 {
                     let reason = Refusal::Cluster { found, expected: view.cluster_id };
                     tracing::warn!(target: LOG_TARGET, from, %reason, "an empty node lists this one as its peer");
@@ -56,29 +56,29 @@ impl PeerPort {
     }
 
     fn view(&self) -> View {
-        let (monitor, cluster) = (&self.monitor, self.monitor.cluster.current());
+        let cluster = self.cluster.current();
         let (membership, at) = cluster.committed();
         let has_run = |id: &NodeId| {
-            *id == monitor.local.id
+            *id == self.local.id
                 || cluster.storage_id(*id).is_some()
                 || self.pins.known(*id).is_some()
         };
         // The role is only published when it changes, so it lacks the term that the node started in.
-        let term = monitor.consensus.role().term.max(monitor.last_status.lock().status.term);
+        let term = self.consensus.role().term.max(self.monitor.last_term());
         View {
-            cluster_id: monitor.local.hello.cluster.map_or(0, |it| it.0),
-            leader: monitor.consensus.role().leader,
-            is_authoritative: monitor.consensus.is_leader() && cluster.is_settled(),
+            cluster_id: self.local.hello.cluster.map_or(0, |it| it.0),
+            leader: self.consensus.role().leader,
+            is_authoritative: self.consensus.is_leader() && cluster.is_settled(),
             membership: (**membership).clone(),
             membership_at: at.0,
             started: membership.nodes().keys().copied().filter(has_run).collect(),
             running: membership.nodes().keys().copied().filter(|id| self.is_running(*id)).collect(),
-            is_pristine: term == Term(0) && monitor.local.settings.load().etcd_import.is_none(),
+            is_pristine: term == Term(0) && self.local.settings.load().etcd_import.is_none(),
         }
     }
 
     fn is_running(&self, id: NodeId) -> bool {
-        id == self.monitor.local.id || self.monitor.cluster.connected_since(id).is_some()
+        id == self.local.id || self.cluster.connected_since(id).is_some()
     }
 
     /// Adds the applicant, and returns the request that did so. Never forwarded, so the leader's own settings decide.
@@ -87,7 +87,7 @@ impl PeerPort {
         application: &Application,
         may_claim: impl Fn(&str) -> bool,
     ) -> Result<AdminRequest, String> {
-        let (local, cluster) = (&self.monitor.local, &self.monitor.cluster);
+        let (local, cluster) = (&self.local, &self.cluster);
         if !local.members.is_auto() {
             return Err("nodes may only add themselves if the leader has `node.peers` and the cluster state `auto`; otherwise add \
                         the member first, and start it with the cluster state `existing`".to_owned());
@@ -110,7 +110,7 @@ impl PeerPort {
         let changes = changes_for(cluster.current().membership(), application, is_running)?;
         let (request, deadline) =
             (AdminRequest::ChangeMembers { changes }, Instant::now() + APPLICATION_TIMEOUT / 2);
-        let batch = self.monitor.dispatcher.dispatch(
+        let batch = self.dispatcher.dispatch(
             [Job::Admin(request.clone())].into_iter(),
             deadline,
             Some(local.id),
@@ -129,7 +129,7 @@ impl PeerPort {
         from: &str,
         outcome: &Result<AdminRequest, String>,
     ) {
-        let (telemetry, name) = (&self.monitor.telemetry, application.name.as_str());
+        let (telemetry, name) = (&self.telemetry, application.name.as_str());
         let (record, outcome) = match outcome {
             Ok(request) => {
                 tracing::info!(target: LOG_TARGET, name, from, "added a node at its own request");

@@ -20,12 +20,20 @@ use self::{
     services::{ForwardService, PeerService, overloaded_forward, overloaded_peer},
 };
 use crate::{
-    cluster::{admission::check_peer, tls::Known},
+    base::{local::LocalNode, memory::MemoryBudget},
+    cluster::{
+        ClusterHandle,
+        admission::check_peer,
+        tls::{Known, NodeTls},
+    },
     config::server::FrameLimits,
+    dispatch::dispatcher::Dispatcher,
     driver::repair::{REPAIR_REQUESTS_MAX, RepairService},
     driver::snapshots::{SNAPSHOT_REQUESTS_MAX, SnapshotServer},
-    handle::work::Work,
+    handle::{ConsensusHandle, work::Work},
     monitor::Monitor,
+    parts::NodeParts,
+    telemetry::Telemetry,
 };
 
 /// The limit on batches in flight from one peer. It is never reached, because delivery does not wait.
@@ -34,6 +42,13 @@ const DELIVERIES_MAX: usize = 1_024;
 /// Admits and serves the connections of other nodes.
 #[derive(Debug)]
 pub struct PeerPort {
+    local: Arc<LocalNode>,
+    consensus: Arc<ConsensusHandle>,
+    cluster: Arc<ClusterHandle>,
+    telemetry: Arc<Telemetry>,
+    dispatcher: Arc<Dispatcher>,
+    memory: Arc<MemoryBudget>,
+    tls: Option<Arc<NodeTls>>,
     monitor: Arc<Monitor>,
     pins: PeerPins,
     snapshots: SnapshotServer,
@@ -44,19 +59,34 @@ pub struct PeerPort {
 
 impl PeerPort {
     pub(crate) fn new(
+        parts: &NodeParts,
         monitor: Arc<Monitor>,
         pins: PeerPins,
         snapshots: SnapshotServer,
         repairs: RepairService,
         frames: FrameLimits,
     ) -> Self {
-        Self { monitor, pins, snapshots, repairs, frames, processes: PeerProcesses::default() }
+        Self {
+            local: Arc::clone(&parts.local),
+            consensus: Arc::clone(&parts.consensus),
+            cluster: Arc::clone(&parts.cluster),
+            telemetry: Arc::clone(&parts.telemetry),
+            dispatcher: Arc::clone(&parts.dispatcher),
+            memory: Arc::clone(&parts.memory),
+            tls: parts.tls.clone(),
+            monitor,
+            pins,
+            snapshots,
+            repairs,
+            frames,
+            processes: PeerProcesses::default(),
+        }
     }
 
     /// Returns this node's handshake, which is the same on both ports.
     #[must_use]
     pub fn hello(&self, purpose: Purpose) -> Hello {
-        self.monitor.cluster.hello(purpose)
+        self.cluster.hello(purpose)
     }
 
     /// Checks that `certificate`, which was presented from the IP address `from`, belongs to the node in the handshake.
@@ -69,17 +99,15 @@ impl PeerPort {
         theirs: &Hello,
         from: &str,
     ) -> Result<(), String> {
-        let Some(tls) = &self.monitor.tls else { return Ok(()) };
-        let cluster = self.monitor.cluster.current();
+        let Some(tls) = &self.tls else { return Ok(()) };
+        let cluster = self.cluster.current();
         if let Some(node) = theirs.node {
             let (mut registered, advertised) = (cluster.addresses(node), theirs.address.clone());
-            registered.extend(self.monitor.cluster.addresses_in(cluster.membership(), node));
+            registered.extend(self.cluster.addresses_in(cluster.membership(), node));
             registered.dedup();
             let known = if !registered.is_empty() {
                 Known::Member(registered)
-            } else if cluster.membership().nodes().is_empty()
-                && self.monitor.local.members.is_auto()
-            {
+            } else if cluster.membership().nodes().is_empty() && self.local.members.is_auto() {
                 // The leader may have added itself, and be missing from `node.peers`.
                 Known::Stranger { advertised, has_leader: false }
             } else if cluster.membership().nodes().is_empty() {
@@ -88,7 +116,7 @@ impl PeerPort {
                 // `admit` refuses it, and tells it that it was removed.
                 return Ok(());
             } else {
-                let has_leader = self.monitor.consensus.role().leader.is_some();
+                let has_leader = self.consensus.role().leader.is_some();
                 Known::Stranger { advertised, has_leader }
             };
             tls.check_peer(certificate, node, known)?;
@@ -120,7 +148,7 @@ impl PeerPort {
                 Refusal::UnknownNode { node: theirs.node.map_or(0, NodeId::get) }.into()
             ));
         };
-        let checked = check_peer(&self.monitor.cluster, &self.pins, node, theirs).await?;
+        let checked = check_peer(&self.cluster, &self.pins, node, theirs).await?;
         if checked.is_ok()
             && let Some(start) = theirs.start
             && self.processes.is_duplicate(node, start).await
@@ -133,8 +161,8 @@ impl PeerPort {
     /// Returns whether `node` is certainly not a member. Only the leader can know: a follower may have missed its
     /// addition.
     fn is_non_member(&self, node: NodeId) -> bool {
-        let cluster = self.monitor.cluster.current();
-        self.monitor.consensus.is_leader()
+        let cluster = self.cluster.current();
+        self.consensus.is_leader()
             && cluster.peer(node).is_none()
             && cluster.check_removed(node).is_ok()
     }
@@ -144,22 +172,22 @@ impl PeerPort {
     /// # Errors
     /// The connection broke.
     pub async fn serve(&self, io: Io, theirs: &Hello, version: u16) -> Result<(), FrameError> {
-        let (monitor, Some(from)) = (&self.monitor, theirs.node) else { return Ok(()) };
+        let Some(from) = theirs.node else { return Ok(()) };
         let stop = async {
             tokio::select! {
-                () = monitor.local.lifecycle.winding_down() => {}
+                () = self.local.lifecycle.winding_down() => {}
                 // It reconnects, and the handshake then tells it that it was removed.
-                () = monitor.cluster.removed(from) => {}
+                () = self.cluster.removed(from) => {}
             }
         };
         match theirs.purpose {
             Purpose::Raft => self.serve_raft(io, from, theirs, version, stop).await,
             Purpose::Forward => {
-                let service = ForwardService::new(Arc::clone(monitor), from, version);
+                let service = ForwardService::new(self, from, version);
                 let account = Arc::clone(&service.account);
                 let transport = server_transport(account.meter(io), version, self.frames.client);
-                let overloaded = |request: &_| overloaded_forward(monitor.local.node(), request);
-                let limit = monitor.local.limits.requests_per_connection;
+                let overloaded = |request: &_| overloaded_forward(self.local.node(), request);
+                let limit = self.local.limits.requests_per_connection;
                 tokio::select! {
                     served = serve(transport, service.serve(), limit, overloaded, stop) => served,
                     () = account.stalled() => Ok(()),
@@ -207,13 +235,9 @@ impl PeerPort {
         version: u16,
         stop: impl Future<Output = ()>,
     ) -> Result<(), FrameError> {
-        let monitor = &self.monitor;
-        monitor
-            .consensus
-            .queue
-            .push(Work::Connected { peer: from, address: theirs.address.clone() });
+        self.consensus.queue.push(Work::Connected { peer: from, address: theirs.address.clone() });
         // The peer is alive, so our link to it need not wait out its backoff.
-        if let Some(peer) = monitor.cluster.current().peer(from) {
+        if let Some(peer) = self.cluster.current().peer(from) {
             peer.link.nudge();
         }
         let (process, predecessor) =
@@ -225,11 +249,11 @@ impl PeerPort {
                 () = self.processes.predecessor_resumed(from, predecessor) => {}
             }
         };
-        let queue = Arc::clone(&monitor.consensus.queue);
+        let queue = Arc::clone(&self.consensus.queue);
         let input = move || Work::Input(kv_replica::ConsensusInput::LinkCongested(from));
         let congested = move || queue.push(input());
         let transport = raft_rpc::raft_server_transport(io, version, self.frames.peer, congested);
-        let service = PeerService::new(Arc::clone(monitor), from, process).serve();
+        let service = PeerService::new(self, from, process).serve();
         let served = serve_with_delay(
             transport,
             service,
@@ -240,8 +264,8 @@ impl PeerPort {
         )
         .await;
         // A stopping node closes its connections itself, which says nothing about the peer.
-        if !monitor.local.lifecycle.is_winding_down() {
-            monitor.consensus.queue.push(Work::Disconnected(from));
+        if !self.local.lifecycle.is_winding_down() {
+            self.consensus.queue.push(Work::Disconnected(from));
         }
         served
     }

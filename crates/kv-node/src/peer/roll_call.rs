@@ -24,7 +24,7 @@ impl PeerPort {
     async fn respond(&self, io: &mut Io, from: NodeId) -> io::Result<()> {
         let call = message::receive(io, QUERY_BYTES_MAX).await?;
         let work = |reply| RollCallWork::Respond(call, reply);
-        let response = self.monitor.consensus.roll_call(from, work).await;
+        let response = self.consensus.roll_call(from, work).await;
         message::send(io, &response.ok_or(io::ErrorKind::Interrupted)?).await
     }
 }

@@ -18,16 +18,19 @@ use raft_rpc::{
 };
 use tarpc::context::Context;
 
+use super::PeerPort;
 use crate::{
     base::{
         account::{Account, Payer},
         inbox::{Class, Load},
+        local::LocalNode,
         memory::overloaded,
     },
-    dispatch::dispatcher::Job,
-    handle::{pending::Batch, work::Work},
+    dispatch::dispatcher::{Dispatcher, Job},
+    handle::{ConsensusHandle, pending::Batch, work::Work},
     monitor::{Monitor, inspection},
     peer::incarnations::ProcessConnection,
+    telemetry::Telemetry,
 };
 
 const LOG_TARGET: &str = "kv_server::server::peer_service";
@@ -40,19 +43,23 @@ const FORWARDED_BYTES_MAX: usize = 2 << 20;
 /// The service that receives the messages of one peer.
 #[derive(Clone)]
 pub(crate) struct PeerService {
-    monitor: Arc<Monitor>,
+    local: Arc<LocalNode>,
+    consensus: Arc<ConsensusHandle>,
+    telemetry: Arc<Telemetry>,
     from: NodeId,
     process: Option<ProcessConnection>,
 }
 
 impl PeerService {
     /// Creates the service for a connection from the peer `from`.
-    pub(crate) const fn new(
-        monitor: Arc<Monitor>,
-        from: NodeId,
-        process: Option<ProcessConnection>,
-    ) -> Self {
-        Self { monitor, from, process }
+    pub(crate) fn new(port: &PeerPort, from: NodeId, process: Option<ProcessConnection>) -> Self {
+        Self {
+            local: Arc::clone(&port.local),
+            consensus: Arc::clone(&port.consensus),
+            telemetry: Arc::clone(&port.telemetry),
+            from,
+            process,
+        }
     }
 }
 
@@ -62,13 +69,9 @@ impl Peer for PeerService {
             process.on_message();
         }
         let sent = batch.len();
-        batch.retain(|message| message.from == self.from && message.to == self.monitor.local.id);
+        batch.retain(|message| message.from == self.from && message.to == self.local.id);
         if batch.len() < sent
-            && self
-                .monitor
-                .telemetry
-                .refusals
-                .is_new(&self.from.to_string(), "wrong sender or receiver")
+            && self.telemetry.refusals.is_new(&self.from.to_string(), "wrong sender or receiver")
         {
             tracing::error!(target: LOG_TARGET, peer = self.from.get(),
                 dropped = sent - batch.len(),
@@ -76,8 +79,8 @@ impl Peer for PeerService {
             );
         }
         let load = Load { items: batch.len(), bytes: batch.iter().map(wire_bytes).sum() };
-        if self.monitor.consensus.queue.offer(Class::Peer, load, Work::Messages(batch)).is_err() {
-            self.monitor.telemetry.metrics.dropped_batches.add(1);
+        if self.consensus.queue.offer(Class::Peer, load, Work::Messages(batch)).is_err() {
+            self.telemetry.metrics.dropped_batches.add(1);
         }
     }
 }
@@ -92,6 +95,8 @@ pub(crate) const fn overloaded_peer(_request: &PeerRequest) -> Option<PeerRespon
 /// authorizes and records them. They are never forwarded again, and never wait for memory.
 #[derive(Clone)]
 pub(crate) struct ForwardService {
+    local: Arc<LocalNode>,
+    dispatcher: Arc<Dispatcher>,
     monitor: Arc<Monitor>,
     from: NodeId,
     pub(crate) account: Arc<Account>,
@@ -101,11 +106,18 @@ pub(crate) struct ForwardService {
 
 impl ForwardService {
     /// Creates the service for a connection from the peer `from`, with protocol `version`.
-    pub(crate) fn new(monitor: Arc<Monitor>, from: NodeId, version: u16) -> Self {
-        let account = Account::new(Arc::clone(&monitor.memory));
+    pub(crate) fn new(port: &PeerPort, from: NodeId, version: u16) -> Self {
+        let account = Account::new(Arc::clone(&port.memory));
         let bytes_max =
             if version >= REBUILDS_SINCE { FORWARDED_BYTES_MAX } else { TRANSACTION_BYTES_MAX };
-        Self { monitor, from, account, bytes_max }
+        Self {
+            local: Arc::clone(&port.local),
+            dispatcher: Arc::clone(&port.dispatcher),
+            monitor: Arc::clone(&port.monitor),
+            from,
+            account,
+            bytes_max,
+        }
     }
 
     async fn dispatch(
@@ -114,11 +126,11 @@ impl ForwardService {
         timeout_ms: u32,
     ) -> Vec<Answer> {
         let (id, deadline) =
-            (self.monitor.local.id, Instant::now() + Duration::from_millis(timeout_ms.into()));
+            (self.local.id, Instant::now() + Duration::from_millis(timeout_ms.into()));
         let account = Arc::clone(&self.account);
         let payer = Payer { account, percent: 100, shares_frame: true, prepaid: 0 };
         let batch = Batch::charged(id.get(), iter::repeat_n(payer, jobs.len()));
-        let batch = self.monitor.dispatcher.dispatch_to(batch, jobs, deadline, Some(id));
+        let batch = self.dispatcher.dispatch_to(batch, jobs, deadline, Some(id));
         let (results, mut total) = (batch.wait_until(deadline).await, 0);
         let responses = results.into_iter().zip(batch.take_bills()).map(|(result, bill)| {
             let response = result.unwrap_or_else(|| self.unknown())?;
@@ -138,7 +150,7 @@ impl ForwardService {
 
     fn unknown(&self) -> Answer {
         let reason = "no answer within the deadline".to_owned();
-        Err(WireError::OutcomeUnknown { node: self.monitor.local.node(), reason })
+        Err(WireError::OutcomeUnknown { node: self.local.node(), reason })
     }
 }
 

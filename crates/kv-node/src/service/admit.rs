@@ -238,7 +238,7 @@ impl Service {
             Box::pin(self.wait_for_turn(command.clone(), *return_previous, timeout)).await?;
         }
         if let Some(queue) = lock {
-            self.lock_conflicts.check(&self.monitor.state, queue, self.view.settings().log_keys);
+            self.lock_conflicts.check(&self.state, queue, self.view.settings().log_keys);
         }
         Ok((action, auth))
     }
@@ -280,7 +280,7 @@ impl Service {
             && changes
                 .iter()
                 .any(|it| matches!(it, MemberChange::Add { .. } | MemberChange::Move { .. }))
-            && self.monitor.tls.is_some()
+            && self.tls.is_some()
             && !self.view.requires_tls()
         {
             auth.check(Need::Read(Keys::ALL))?;

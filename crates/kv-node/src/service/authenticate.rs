@@ -31,8 +31,7 @@ impl Service {
 
     /// Returns the principal that a client's certificate names.
     fn principal_of(&self, certificate: &Certificate, protocol: Protocol) -> Principal {
-        let takes_common_name =
-            || self.monitor.tls.as_ref().is_some_and(|tls| tls.wants_client_cert());
+        let takes_common_name = || self.tls.as_ref().is_some_and(|tls| tls.wants_client_cert());
         match (&certificate.holder, &certificate.common_name) {
             (Some(Holder::Node(id)), _) if self.view.is_member(*id) => Principal::Superuser,
             (Some(Holder::User(name)), _) => Principal::named(name, &self.auth.live.now()),

@@ -150,7 +150,7 @@ impl<'a> Call<'a> {
             if let (Action::Write { returns_data: true, .. }, None) =
                 (&pending.action, &pending.pin)
             {
-                let pin = pin.get_or_insert_with(|| self.service.monitor.state.pin_history());
+                let pin = pin.get_or_insert_with(|| self.service.state.pin_history());
                 pending.pin = Some(pin.clone());
             }
         }

@@ -144,7 +144,7 @@ impl Service {
     #[must_use]
     pub fn connect(&self, address: Arc<str>, transport: Transport) -> Arc<ConnInfo> {
         let requests = self.telemetry.metrics.clients.of(&address);
-        let account = Account::new(Arc::clone(&self.monitor.memory));
+        let account = Account::new(Arc::clone(&self.memory));
         Arc::new(ConnInfo { address, transport, requests, account })
     }
 
@@ -155,7 +155,7 @@ impl Service {
             address: "this node".into(),
             transport: Transport::Local,
             requests: Arc::default(),
-            account: Account::new(Arc::clone(&self.monitor.memory)),
+            account: Account::new(Arc::clone(&self.memory)),
         };
         RequestContext {
             conn: Arc::new(conn),

@@ -192,7 +192,7 @@ impl Service {
             let (node, reason) = (self.local.node(), INCOMPLETE.to_owned());
             return Err(WireError::ChangeRefused { node, reason, retry_after_ms: 0 });
         }
-        Ok((self.monitor.state.clone(), self.auth.live.now().backup()))
+        Ok((self.state.clone(), self.auth.live.now().backup()))
     }
 
     /// Frees the space of all compacted history on this node. Reads and writes continue meanwhile.
@@ -206,7 +206,7 @@ impl Service {
             drop(self.barrier(self.view.leaderless_max()).await);
             tokio::select! {
                 () = self.view.stopping() => Err(WireError::ShuttingDown { node }),
-                result = self.monitor.capacity.defragment() => result.map_err(|reason| WireError::Storage { node, reason }),
+                result = self.capacity.defragment() => result.map_err(|reason| WireError::Storage { node, reason }),
             }
         })
         .await

@@ -66,7 +66,7 @@ impl Service {
         if auth.permits(Need::Write(Keys::ALL)) {
             return Ok(());
         }
-        let renewer = (self.monitor.state.clone(), auth.clone());
+        let renewer = (self.state.clone(), auth.clone());
         self.renewal_check.check(self.local.node(), auth.user(), renewer, leases).await
     }
 
@@ -81,7 +81,7 @@ impl Service {
             return Ok(());
         }
         let (state, viewer, mut all) =
-            (self.monitor.state.clone(), Arc::clone(auth), std::mem::take(leases));
+            (self.state.clone(), Arc::clone(auth), std::mem::take(leases));
         let count = all.len();
         let visible = spawn_blocking(move || {
             let auth = viewer;
@@ -136,7 +136,7 @@ impl Service {
         read: impl FnOnce(&StateReader) -> Result<T, WireError> + Send + 'static,
     ) -> Result<T, WireError> {
         self.barrier(timeout).await?;
-        let state = self.monitor.state.clone();
+        let state = self.state.clone();
         let result = spawn_blocking(move || read(&state)).await;
         result.map_err(|_cancelled| WireError::ShuttingDown { node: self.local.node() })?
     }
@@ -151,7 +151,7 @@ impl Service {
         leases: Vec<u64>,
         limit: usize,
     ) -> Result<Vec<Vec<Bytes>>, WireError> {
-        let (state, auth) = (self.monitor.state.clone(), self.auth_of(ctx));
+        let (state, auth) = (self.state.clone(), self.auth_of(ctx));
         let sample = move |lease| {
             let mut keys = state.first_keys_of_lease(lease, limit)?;
             keys.retain(|key| auth.permits(Need::Read(Keys::One(key))));

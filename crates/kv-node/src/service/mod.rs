@@ -28,7 +28,7 @@ mod watch;
 
 use std::{sync::Arc, time::Duration};
 
-use kv_state::jobs::Answer;
+use kv_state::{StateReader, jobs::Answer};
 use kv_types::{AdminRequest, AdminResponse, Request, Response, TimedRequest, WireError};
 use tokio::sync::Semaphore;
 
@@ -37,7 +37,8 @@ use self::{
     sessions::Sessions,
 };
 use crate::{
-    auth::Auth, base::local::LocalNode, dispatch::dispatcher::Dispatcher, monitor::Monitor,
+    auth::Auth, base::local::LocalNode, cluster::tls::NodeTls, dispatch::dispatcher::Dispatcher,
+    driver::capacity::Capacity, monitor::Monitor, parts::NodeParts, read::watchers::Watchers,
     telemetry::Telemetry,
 };
 
@@ -110,6 +111,11 @@ pub struct Service {
     auth: Arc<Auth>,
     telemetry: Arc<Telemetry>,
     dispatcher: Arc<Dispatcher>,
+    state: StateReader,
+    tls: Option<Arc<NodeTls>>,
+    memory: Arc<MemoryBudget>,
+    watchers: Arc<Watchers>,
+    capacity: Arc<Capacity>,
     monitor: Arc<Monitor>,
     view: NodeView,
     health: Health,
@@ -123,13 +129,18 @@ pub struct Service {
 }
 
 impl Service {
-    pub(crate) fn new(monitor: Arc<Monitor>) -> Self {
+    pub(crate) fn new(parts: &NodeParts, monitor: Arc<Monitor>) -> Self {
         Self {
-            local: Arc::clone(&monitor.local),
-            auth: Arc::clone(&monitor.auth),
-            telemetry: Arc::clone(&monitor.telemetry),
-            dispatcher: Arc::clone(&monitor.dispatcher),
-            view: NodeView::new(Arc::clone(&monitor)),
+            local: Arc::clone(&parts.local),
+            auth: Arc::clone(&parts.auth),
+            telemetry: Arc::clone(&parts.telemetry),
+            dispatcher: Arc::clone(&parts.dispatcher),
+            state: parts.state.clone(),
+            tls: parts.tls.clone(),
+            memory: Arc::clone(&parts.memory),
+            watchers: Arc::clone(&parts.watchers),
+            capacity: Arc::clone(&parts.capacity),
+            view: NodeView::new(parts),
             health: Health::new(Arc::clone(&monitor)),
             batcher: Batcher::default(),
             sessions: Sessions::default(),
@@ -235,6 +246,6 @@ impl Service {
     /// Returns the memory budget, for the buffers that only a front end knows about.
     #[must_use]
     pub fn memory(&self) -> &MemoryBudget {
-        &self.monitor.memory
+        &self.memory
     }
 }

@@ -192,7 +192,7 @@ impl Service {
         let cost = payer.cost(writes.iter().map(|it| it.0.bytes).sum());
         let charge = timeout_at(deadline.into(), payer.account.charge(cost)).await;
         let charge = charge.map_err(|_elapsed| overloaded(self.local.node()))?;
-        let state = self.monitor.state.clone();
+        let state = self.state.clone();
         self.run_blocking(move || {
             let answers = writes.into_iter().map(|(it, to)| it.rebuild(to.command, &state, to.pin));
             (answers.collect(), charge)
@@ -247,7 +247,7 @@ impl Service {
         return_previous: bool,
         timeout: Duration,
     ) -> Result<(), WireError> {
-        let (state, limit) = (self.monitor.state.clone(), MemoryBudget::SMALL);
+        let (state, limit) = (self.state.clone(), MemoryBudget::SMALL);
         let turn = async {
             if self
                 .run_blocking(move || state.may_return_more(command, return_previous, limit))

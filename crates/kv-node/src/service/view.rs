@@ -9,8 +9,16 @@ use raft_rpc::ClusterId;
 use tokio::sync::watch;
 
 use crate::{
+    auth::Auth,
+    base::local::LocalNode,
+    cluster::{ClusterHandle, tls::NodeTls},
     config::operations::OperationsConfig,
-    monitor::{Monitor, etcd_metrics::db_size},
+    driver::capacity::Capacity,
+    handle::ConsensusHandle,
+    monitor::etcd_metrics::db_size,
+    parts::NodeParts,
+    read::gate::ReadGate,
+    telemetry::Telemetry,
 };
 
 /// An election normally takes fewer timeouts than this.
@@ -18,47 +26,65 @@ const LEADERLESS_ELECTIONS: u32 = 3;
 
 /// The state of a node as its front ends see it. It gives no access to keys or users.
 #[derive(Debug)]
-pub struct NodeView(Arc<Monitor>);
+pub struct NodeView {
+    local: Arc<LocalNode>,
+    consensus: Arc<ConsensusHandle>,
+    cluster: Arc<ClusterHandle>,
+    telemetry: Arc<Telemetry>,
+    auth: Arc<Auth>,
+    gate: Arc<ReadGate>,
+    capacity: Arc<Capacity>,
+    tls: Option<Arc<NodeTls>>,
+}
 
 impl NodeView {
-    pub(super) const fn new(monitor: Arc<Monitor>) -> Self {
-        Self(monitor)
+    pub(super) fn new(parts: &NodeParts) -> Self {
+        Self {
+            local: Arc::clone(&parts.local),
+            consensus: Arc::clone(&parts.consensus),
+            cluster: Arc::clone(&parts.cluster),
+            telemetry: Arc::clone(&parts.telemetry),
+            auth: Arc::clone(&parts.auth),
+            gate: Arc::clone(&parts.gate),
+            capacity: Arc::clone(&parts.capacity),
+            tls: parts.tls.clone(),
+        }
     }
 
     /// Returns the id of this node.
     #[must_use]
     pub fn id(&self) -> NodeId {
-        self.0.local.id
+        self.local.id
     }
 
     /// Returns the id of the cluster.
     #[must_use]
     pub fn cluster_id(&self) -> Option<ClusterId> {
-        self.0.local.hello.cluster
+        self.local.hello.cluster
     }
 
     /// Returns the current settings.
     #[must_use]
     pub fn settings(&self) -> arc_swap::Guard<Arc<OperationsConfig>> {
-        self.0.local.settings.load()
+        self.local.settings.load()
     }
 
     /// Returns the gate that listeners consult before they serve a client.
     #[must_use]
     pub fn client_gate(&self) -> &super::ClientGate {
-        &self.0.local.client_gate
+        &self.local.client_gate
     }
 
     /// Returns the position of the applied state.
     #[must_use]
     pub fn applied(&self) -> Applied {
-        self.0.gate.applied()
+        self.gate.applied()
     }
 
     /// Returns the size of the data, and its quota.
     #[must_use]
     pub fn usage(&self) -> Usage {
-        self.0.capacity.usage()
+        self.capacity.usage()
     }
 
     /// Returns the size of the data for etcd's tools, which is never 0.
@@ -70,7 +96,7 @@ impl NodeView {
     /// Returns the members as far as this node knows them.
     #[must_use]
     pub fn membership(&self) -> Arc<Membership> {
-        Arc::clone(self.0.cluster.current().membership())
+        Arc::clone(self.cluster.current().membership())
     }
 
     /// Returns the members in the form that clients receive.
@@ -82,66 +108,66 @@ impl NodeView {
     /// Returns for how long the link to `peer` has been up, or `None` if it is down.
     #[must_use]
     pub fn connected_for(&self, peer: NodeId) -> Option<Duration> {
-        self.0.cluster.connected_since(peer).map(|since| since.elapsed())
+        self.cluster.connected_since(peer).map(|since| since.elapsed())
     }
 
     /// Completes once the leader has accepted or refused this node's name and URLs.
     pub async fn published(&self) {
         // `self` holds the sender, so this cannot fail.
-        drop(self.0.cluster.published.subscribe().wait_for(|is_published| *is_published).await);
+        drop(self.cluster.published.subscribe().wait_for(|is_published| *is_published).await);
     }
 
     /// Returns this node's role, and the leader that it knows of.
     #[must_use]
     pub fn role(&self) -> RoleChange {
-        self.0.consensus.role()
+        self.consensus.role()
     }
 
     /// Subscribes to changes of the [`role`](Self::role).
     #[must_use]
     pub fn roles(&self) -> watch::Receiver<RoleChange> {
-        self.0.consensus.leadership.subscribe()
+        self.consensus.leadership.subscribe()
     }
 
     /// Returns the time without a leader that an election can explain.
     #[must_use]
     pub fn leaderless_max(&self) -> Duration {
-        self.0.local.election_timeout * LEADERLESS_ELECTIONS
+        self.local.election_timeout * LEADERLESS_ELECTIONS
     }
 
     /// Returns whether the audit log records every write.
     #[must_use]
     pub fn audits_writes(&self) -> bool {
-        self.0.telemetry.audit.scope() == AuditScope::Writes
+        self.telemetry.audit.scope() == AuditScope::Writes
     }
 
     /// Returns whether clients must authenticate.
     #[must_use]
     pub fn is_auth_enabled(&self) -> bool {
-        self.0.auth.live.now().is_enabled()
+        self.auth.live.now().is_enabled()
     }
 
     /// Returns the applied revision, and the users and roles of the same state. Authorize a client before disclosing them.
     #[must_use]
     pub fn access(&self) -> (u64, Arc<Access>) {
-        self.0.gate.access()
+        self.gate.access()
     }
 
     /// Subscribes to changes of users, roles and security settings. The value is the log index of the last change.
     #[must_use]
     pub fn access_changes(&self) -> watch::Receiver<u64> {
-        self.0.auth.epoch.subscribe()
+        self.auth.epoch.subscribe()
     }
 
     /// Returns whether `node` is in the current membership.
     #[must_use]
     pub fn is_member(&self, node: NodeId) -> bool {
-        self.0.cluster.current().membership().nodes().contains_key(&node)
+        self.cluster.current().membership().nodes().contains_key(&node)
     }
 
     /// Completes when `node` has been a member, and no longer is.
     pub async fn left(&self, node: NodeId) {
-        let mut cluster = self.0.cluster.subscribe();
+        let mut cluster = self.cluster.subscribe();
         for is_member in [true, false] {
             // The sender lives as long as the view.
             drop(
@@ -155,20 +181,19 @@ impl NodeView {
     /// Returns whether this node refuses connections without TLS.
     #[must_use]
     pub fn requires_tls(&self) -> bool {
-        self.0
-            .tls
+        self.tls
             .as_ref()
-            .is_some_and(|tls| tls.is_required() || self.0.auth.live.now().requires_tls())
+            .is_some_and(|tls| tls.is_required() || self.auth.live.now().requires_tls())
     }
 
     /// Returns whether the node is shutting down.
     #[must_use]
     pub fn is_stopping(&self) -> bool {
-        self.0.local.lifecycle.is_winding_down()
+        self.local.lifecycle.is_winding_down()
     }
 
     /// Completes when the node begins to shut down.
     pub async fn stopping(&self) {
-        self.0.local.lifecycle.winding_down().await;
+        self.local.lifecycle.winding_down().await;
     }
 }

@@ -102,7 +102,7 @@ impl Service {
         interrupt: impl Future<Output = ()>,
     ) -> Result<(Response, Charge), WireError> {
         let auth = Arc::new(Arc::unwrap_or_clone(self.auth_of(ctx)).for_open_watch());
-        let (watchers, node) = (&self.monitor.watchers, self.local.node());
+        let (watchers, node) = (&self.watchers, self.local.node());
         let permission = ReadRequest::Changes(request.clone(), None);
         auth.check_read(&permission)?;
         let wait = Duration::from_millis(request.wait_ms.into());
@@ -161,7 +161,7 @@ impl Service {
                 Break(Err(bytes)) => {
                     drop(std::mem::take(&mut prepaid));
                     // The delay is not the client's fault, so a compaction must not cancel the watch meanwhile.
-                    pin = pin.or_else(|| self.monitor.state.pin_history_after(request.after));
+                    pin = pin.or_else(|| self.state.pin_history_after(request.after));
                     payer.prepaid = payer.cost(bytes);
                     let deadline = Instant::now().max(wait_until) + READ_TIMEOUT;
                     let charge = timeout_at(deadline.into(), payer.account.charge(payer.prepaid));
