@@ -181,7 +181,7 @@ fn serve(
                     Some(if was_member { AfterRemoval::StandBy } else { AfterRemoval::Rejoin });
                 continue;
             }
-            if operations.etcd_strict {
+            if operations.policies().satisfies_etcd_scripts {
                 // Startup scripts look for this text, and etcd's exit code is 0.
                 tracing::warn!(
                     error = "the member has been permanently removed from the cluster",

@@ -34,7 +34,8 @@ fn is_set(file: &Path) -> bool {
 
 /// Reports settings that would have no effect without others, so that no restriction is silently ignored.
 pub(super) fn check(draft: &Draft, found: &mut Vec<(&'static str, String)>) {
-    let (tls, is_strict) = (&draft.tls, draft.operations.etcd_strict);
+    let (tls, policy) = (&draft.tls, draft.operations.policies().tls);
+    let inherits = !policy.configures_ports_apart;
     let listen = &draft.operations.listen;
     let has_tls = |list: &[ListenAddress]| {
         list.iter().any(|it| matches!(it.scheme, Scheme::Tls | Scheme::Both))
@@ -45,19 +46,18 @@ pub(super) fn check(draft: &Draft, found: &mut Vec<(&'static str, String)>) {
     let own_key = ("tls.peer-key", is_set(&tls.peer_key));
     let dial_cert = ("tls.peer-client-cert", is_set(&tls.peer_client_cert));
     let dial_key = ("tls.peer-client-key", is_set(&tls.peer_client_key));
-    let peer_cert = (own_cert.0, own_cert.1 || !is_strict && cert.1);
+    let peer_cert = (own_cert.0, own_cert.1 || inherits && cert.1);
     let is_verified = tls.peer_verify != PeerVerify::None;
-    let peer_ca = ("tls.peer-ca", is_set(&tls.peer_ca) || !is_strict && ca.1);
+    let peer_ca = ("tls.peer-ca", is_set(&tls.peer_ca) || inherits && ca.1);
     let peer_ca_if_verified = (peer_ca.0, peer_ca.1 || !is_verified);
     let verified = ("tls.peer-verify other than none", is_verified);
-    // Under `etcd.strict`, a CA alone makes client certificates mandatory.
-    let mandatory = (client_cert.0, client_cert.1 || is_strict);
+    let mandatory = (client_cert.0, client_cert.1 || policy.ca_requires_certificate);
     let has_peers = draft.join || draft.cluster.as_ref().is_some_and(|members| members.len() > 1);
-    let required_ca = (ca.0, !has_peers || tls.serves(Port::Peer, is_strict) || ca.1);
+    let required_ca = (ca.0, !has_peers || tls.speaks_tls(Port::Peer, policy) || ca.1);
     let rules: [(Condition, &[Condition]); 20] = [
         (cert, &[key]),
         (key, &[cert]),
-        ((ca.0, ca.1 && (is_strict || !own_cert.1)), &[cert, key]),
+        ((ca.0, ca.1 && (!inherits || !own_cert.1)), &[cert, key]),
         (("tls.required", tls.required), &[cert, key, required_ca]),
         (client_cert, &[cert, key, ca]),
         (("tls.crl", is_set(&tls.crl)), &[ca]),

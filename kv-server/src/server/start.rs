@@ -116,7 +116,7 @@ pub(crate) fn start(
     let tls = tls.map_err(|source| StartError::Listen { what, address, source, hint: "" })?;
     let runtime = network_runtime(config)?;
     // Clients of etcd expect to wait in the backlog, and do not retry a write that a starting node has refused.
-    let waits = operations.etcd_strict && !operations.members.is_auto();
+    let waits = operations.policies().queues_early_clients && !operations.members.is_auto();
     let for_clients = (operations.http && !waits).then_some(&sockets.client);
     let responders = for_clients
         .into_iter()
@@ -175,7 +175,7 @@ pub(crate) fn start(
         server.accept_admin(&acceptor, &config.data_dir.join(socket));
     }
     server.log_start(config);
-    if operations.etcd_strict {
+    if operations.policies().satisfies_etcd_scripts {
         server.log_when_ready();
     }
     Ok(server)

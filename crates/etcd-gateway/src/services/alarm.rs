@@ -26,8 +26,8 @@ impl Caller {
             AlarmType::Corrupt => Some(AlarmKind::Corrupt),
         };
         let named = kind.map(|kind| ClusterAlarm { member: request.member_id, kind });
-        let is_strict = self.view().settings().etcd_strict;
-        if is_strict {
+        let is_latched = self.view().settings().policies().latches_alarms;
+        if is_latched {
             if action != AlarmAction::Get {
                 self.authorize(Need::Admin)?;
             }
@@ -38,7 +38,7 @@ impl Caller {
             (AlarmAction::Deactivate, Some(alarm)) if self.service().is_raised(alarm) => {
                 vec![self.set_alarm(alarm, false).await?]
             }
-            _ if !is_strict => self.service().alarms().await.into_iter().collect(),
+            _ if !is_latched => self.service().alarms().await.into_iter().collect(),
             (AlarmAction::Activate, Some(alarm)) => vec![self.set_alarm(alarm, true).await?],
             (AlarmAction::Get, _) => {
                 let all = self.service().alarms().await.into_iter();

@@ -40,14 +40,14 @@ struct Directory {
     /// The store's revision in the same state.
     revision: u64,
     /// True if the state machine applies etcd's rules to this client's changes.
-    is_strict: bool,
+    has_etcd_rules: bool,
 }
 
 impl Directory {
     /// The anonymous user stays visible in strict mode if it has a role, because that opens keys.
     fn users(&self) -> impl Iterator<Item = &UserReport> {
         let is_hidden =
-            |it: &UserReport| self.is_strict && it.is_anonymous() && it.roles.is_empty();
+            |it: &UserReport| self.has_etcd_rules && it.is_anonymous() && it.roles.is_empty();
         self.report.users.iter().filter(move |it| !is_hidden(it))
     }
 
@@ -63,7 +63,7 @@ impl Directory {
 
     /// Returns whether a role exists without having been added.
     fn is_built_in(&self, role: &str) -> bool {
-        !self.is_strict
+        !self.has_etcd_rules
             && (role == ROOT || [READER, OPERATOR].contains(&role) && self.role(role).is_err())
     }
 
@@ -120,10 +120,10 @@ impl Caller {
 
     /// Returns the users and roles that this node has applied.
     async fn local_directory(&self) -> Directory {
-        let is_strict =
+        let has_etcd_rules =
             self.service().rules(&self.ctx) == Rules::Etcd && self.is_level_four().await;
         let (revision, access) = self.view().access();
-        Directory { report: access.report(), revision, is_strict }
+        Directory { report: access.report(), revision, has_etcd_rules }
     }
 
     /// Returns the users and roles to an administrator.
@@ -378,7 +378,7 @@ impl Caller {
             let not_given = || errors::bad_input("permission not given");
             let perm = request.perm.as_ref().ok_or_else(not_given)?;
             let range = keys(&perm.key, &perm.range_end);
-            if range.is_empty() || directory.is_strict && perm.key.is_empty() {
+            if range.is_empty() || directory.has_etcd_rules && perm.key.is_empty() {
                 return Err(invalid_management());
             }
             let wanted = match perm.perm_type {

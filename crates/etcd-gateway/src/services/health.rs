@@ -29,7 +29,7 @@ pub(crate) fn watch(
 impl Caller {
     /// etcd knows only the service with the empty name, and is serving even without a leader.
     fn serving_status(&self, service: &str) -> ServingStatus {
-        match self.view().settings().etcd_strict {
+        match self.view().settings().policies().has_etcd_probes {
             true if !service.is_empty() => ServingStatus::ServiceUnknown,
             false if self.view().role().leader.is_none() => ServingStatus::NotServing,
             true | false => ServingStatus::Serving,

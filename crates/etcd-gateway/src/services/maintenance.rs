@@ -30,7 +30,7 @@ impl Caller {
         let mut errors = Vec::from_iter(
             status.leader.is_none().then(|| errors::no_leader().message().to_owned()),
         );
-        if self.view().settings().etcd_strict {
+        if self.view().settings().policies().omits_warnings {
             let alarms = self.service().alarms().await.into_iter();
             errors.extend(
                 alarms.map(|it| format!("memberID:{} alarm:{}", it.member, it.kind.name())),
@@ -172,7 +172,8 @@ impl Caller {
     ) -> GrpcResult<HeaderResponse> {
         let bad_target = || error(Code::FailedPrecondition, "bad leader transferee");
         self.authorize(Need::Operate)?;
-        if self.view().settings().etcd_strict && self.view().role().leader != Some(self.view().id())
+        if self.view().settings().policies().transfers_only_at_leader
+            && self.view().role().leader != Some(self.view().id())
         {
             return Err(errors::rejected(error(Code::FailedPrecondition, "not leader")));
         }

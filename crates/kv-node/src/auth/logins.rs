@@ -252,7 +252,7 @@ impl Auth {
     fn bcrypt_cost(&self) -> Option<u32> {
         let settings = self.settings.load();
         let configured = u32::try_from(settings.auth.bcrypt_cost).ok().filter(|cost| *cost > 0);
-        configured.or(settings.etcd_strict.then_some(ETCD_BCRYPT_COST))
+        configured.or(settings.policies().auth.hashes_with_bcrypt.then_some(ETCD_BCRYPT_COST))
     }
 
     async fn hash_password(&self, password: String, level: Level) -> Result<String, WireError> {
@@ -281,8 +281,9 @@ impl Auth {
     ) -> Result<(), WireError> {
         let (secret, need) = match change {
             AccessChange::AddUser { secret, .. } => (secret, Need::Admin),
-            // In etcd, users cannot change their own passwords. No other protocol may get around that.
-            AccessChange::SetSecret { secret, .. } if self.settings.load().etcd_strict => {
+            AccessChange::SetSecret { secret, .. }
+                if self.settings.load().policies().auth.only_admins_set_passwords =>
+            {
                 (secret, Need::Admin)
             }
             AccessChange::SetSecret { user, secret } => (secret, Need::Identity(user)),

@@ -28,7 +28,7 @@ impl Owner {
         established.insert(peer, Instant::now());
         drop(established);
         // Startup scripts for etcd wait for this line.
-        if self.cluster.local.settings.load().etcd_strict {
+        if self.cluster.local.settings.load().policies().satisfies_etcd_scripts {
             tracing::info!(target: LOG_TARGET, peer = peer.get(), "established TCP streaming connection with remote peer");
         }
     }
@@ -89,7 +89,7 @@ impl LinkOwner for Owner {
         let is_member = cluster.membership().nodes().contains_key(&peer);
         // Startup scripts for etcd look for this field.
         if matches!(refusal, Refusal::Cluster { .. })
-            && self.cluster.local.settings.load().etcd_strict
+            && self.cluster.local.settings.load().policies().satisfies_etcd_scripts
             && self.cluster.telemetry.refusals.is_new(&peer.to_string(), "cluster id")
         {
             tracing::warn!(target: LOG_TARGET, peer = peer.get(), error = "cluster ID mismatch", "ignored streaming request; ID mismatch");

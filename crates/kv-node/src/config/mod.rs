@@ -5,6 +5,7 @@ mod jwt;
 pub mod listen;
 pub mod members;
 pub mod operations;
+pub mod policies;
 pub mod server;
 pub mod sizing;
 pub mod tls;

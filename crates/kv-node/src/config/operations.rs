@@ -7,7 +7,7 @@ use kv_state::level::Level;
 
 pub use super::tls::TlsConfig;
 
-use super::{listen::ListenConfig, members::MembersConfig};
+use super::{listen::ListenConfig, members::MembersConfig, policies::Policies};
 
 /// The settings of a running node, some of which can be reloaded.
 pub type LiveOperations = Arc<ArcSwap<OperationsConfig>>;
@@ -73,6 +73,15 @@ pub struct OperationsConfig {
     pub quota_bytes: u64,
     /// The node's name and URLs, and how it finds its cluster.
     pub members: MembersConfig,
+}
+
+impl OperationsConfig {
+    /// Returns the behaviours that `etcd_strict` selects.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn policies(&self) -> Policies {
+        Policies::new(self.etcd_strict)
+    }
 }
 
 impl Default for OperationsConfig {

@@ -10,6 +10,8 @@ use kv_net::{
     tls::{Protocols, Version},
 };
 
+use super::policies::{Policies, TlsPolicy};
+
 /// TLS settings. The files are in PEM format, and are reloaded when they change. An empty path means no file.
 ///
 /// The peer port uses the files of the client port unless it has its own, or the node follows etcd.
@@ -113,11 +115,18 @@ impl TlsConfig {
     /// Returns whether `port` speaks TLS. `is_strict` is the setting `etcd.strict`.
     #[must_use]
     pub fn serves(&self, port: Port, is_strict: bool) -> bool {
-        self.port(port, is_strict).is_some()
+        self.speaks_tls(port, Policies::new(is_strict).tls)
+    }
+
+    /// Like [`serves`](Self::serves), with the resolved policy.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn speaks_tls(&self, port: Port, policy: TlsPolicy) -> bool {
+        self.port(port, policy).is_some()
     }
 
     /// Returns the settings of `port`, or `None` if it does not speak TLS.
-    pub(crate) fn port(&self, port: Port, is_strict: bool) -> Option<PortConfig<'_>> {
+    pub(crate) fn port(&self, port: Port, policy: TlsPolicy) -> Option<PortConfig<'_>> {
         let mut protocols = self.protocols.clone();
         let identity = given(&self.cert).zip(given(&self.key));
         if port == Port::Client {
@@ -132,18 +141,19 @@ impl TlsConfig {
                 protocols,
             });
         }
-        let shares_ca = !is_strict && given(&self.peer_ca).is_none();
+        let inherits = !policy.configures_ports_apart;
+        let shares_ca = inherits && given(&self.peer_ca).is_none();
         let ca = match self.peer_verify {
             PeerVerify::None => None,
             PeerVerify::Host | PeerVerify::Ca if shares_ca => Some(given(&self.ca)?),
             PeerVerify::Host | PeerVerify::Ca => Some(given(&self.peer_ca)?),
         };
-        if !is_strict && protocols.max == Version::Tls13 {
+        if inherits && protocols.max == Version::Tls13 {
             protocols = Protocols { min: Version::Tls13, ..Protocols::default() };
         }
         let own = given(&self.peer_cert).zip(given(&self.peer_key));
         Some(PortConfig {
-            identity: own.or(identity.filter(|_| !is_strict))?,
+            identity: own.or(identity.filter(|_| inherits))?,
             dialling: given(&self.peer_client_cert).zip(given(&self.peer_client_key)),
             ca,
             crl: given(&self.peer_crl).or(given(&self.crl).filter(|_| shares_ca)),

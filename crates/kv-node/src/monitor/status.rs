@@ -67,7 +67,8 @@ impl Monitor {
         let own = match self.status().await.storage {
             // As in etcd, the quota's alarm is raised by a rejected write, and disarming it must clear it.
             StorageState::Full
-                if self.local.settings.load().etcd_strict && self.has_disk_space() =>
+                if self.local.settings.load().policies().latches_alarms
+                    && self.has_disk_space() =>
             {
                 None
             }

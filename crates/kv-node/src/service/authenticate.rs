@@ -125,7 +125,9 @@ impl Service {
     #[must_use]
     pub fn accepts_secrets(&self, ctx: &RequestContext) -> bool {
         let settings = self.view.settings();
-        ctx.conn.is_secure() || settings.auth.allow_plaintext || settings.etcd_strict
+        ctx.conn.is_secure()
+            || settings.auth.allow_plaintext
+            || settings.policies().auth.accepts_plaintext
     }
 
     /// Waits briefly until this node has applied all acknowledged writes. Without a quorum, the local state has to do.
@@ -148,7 +150,7 @@ impl Service {
     }
 
     fn rules_of(&self, protocol: Protocol) -> Rules {
-        if protocol.is_etcd() && self.view.settings().etcd_strict {
+        if protocol.is_etcd() && self.view.settings().policies().auth.has_etcd_rules {
             Rules::Etcd
         } else {
             Rules::Native

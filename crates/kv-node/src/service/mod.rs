@@ -224,7 +224,7 @@ impl Service {
         let Settled { answer: response, charge, .. } = settled;
         // Only a full disk needs a number of bytes. Its error ends by itself, in this mode too.
         if let Err(WireError::NoSpace { node, needed: 0, .. }) = response
-            && self.local.settings.load().etcd_strict
+            && self.local.settings.load().policies().latches_alarms
         {
             Box::pin(self.raise_quota_alarm(node)).await;
         }

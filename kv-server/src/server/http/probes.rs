@@ -78,7 +78,7 @@ fn values<'a>(query: &'a str, name: &'a str) -> impl Iterator<Item = &'a str> {
 /// Handles `/livez`, `/readyz` and their checks. Returns `None` for any other path.
 pub(super) async fn probe(service: &Service, path: &str, query: &str) -> Option<HttpResponse> {
     let (mut checks, is_single) = checks(path)?;
-    let is_native = !is_single && !service.view().settings().etcd_strict;
+    let is_native = !is_single && !service.view().settings().policies().has_etcd_probes;
     let is_excluded =
         |check: Check| !is_single && values(query, "exclude").any(|name| name == check.name());
     if is_native && checks == READYZ {
@@ -111,7 +111,7 @@ pub(super) async fn probe(service: &Service, path: &str, query: &str) -> Option<
 /// Handles `/health`.
 pub(super) async fn health(service: &Service, query: &str) -> HttpResponse {
     let is_serializable = values(query, "serializable").next() == Some("true");
-    let is_strict = service.view().settings().etcd_strict;
+    let is_etcd = service.view().settings().policies().has_etcd_probes;
     let mut alarms = service.alarms().await.into_iter().filter(|alarm| {
         // A liveness probe must not restart a node that is repairing itself.
         let counts = alarm.kind == AlarmKind::NoSpace || service.is_raised(*alarm);
@@ -119,7 +119,7 @@ pub(super) async fn health(service: &Service, query: &str) -> HttpResponse {
     });
     let alarm = alarms.next().map_or(Ok(()), |alarm| Err(format!("ALARM {}", alarm.kind.name())));
     let read = if is_serializable { Check::Live } else { Check::LinearizableRead };
-    let verdict = match is_strict {
+    let verdict = match is_etcd {
         false => read.run(service).await.and(alarm),
         true if alarm.is_err() => alarm,
         true if !is_serializable && service.view().role().leader.is_none() => {

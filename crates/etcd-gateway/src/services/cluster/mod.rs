@@ -115,7 +115,8 @@ impl Caller {
     }
 
     fn describe_member(&self, status: &MemberStatus, membership: &Membership) -> Member {
-        let (id, is_strict) = (NodeId::new(status.id), self.view().settings().etcd_strict);
+        let (id, as_requested) =
+            (NodeId::new(status.id), self.view().settings().policies().lists_members_as_requested);
         let attributes = id.and_then(|id| membership.attributes().get(&id));
         let has_tls = self.ctx.conn().is_encrypted() || self.view().requires_tls();
         let scheme = if has_tls { "https" } else { "http" };
@@ -129,7 +130,7 @@ impl Caller {
         let peer_urls = or_derived(attributes.map(|it| &it.peer_urls), &status.peer_addr);
         let mut client_urls = or_derived(attributes.map(|it| &it.client_urls), &status.client_addr);
         // A TLS client must not be directed to a plaintext URL. With etcd's flags, such a URL is a listener without TLS.
-        if has_tls && !is_strict {
+        if has_tls && !as_requested {
             if client_urls.iter().any(|url| url.starts_with("https:")) {
                 client_urls.retain(|url| !url.starts_with("http:"));
             }
@@ -148,7 +149,7 @@ impl Caller {
             None => format!("node-{}", status.id),
         };
         let counts_as_voter =
-            status.voter || is_strict && attributes.is_some_and(|it| it.promote_when_ready);
+            status.voter || as_requested && attributes.is_some_and(|it| it.promote_when_ready);
         Member { id: status.id, name, peer_urls, client_urls, is_learner: !counts_as_voter }
     }
 
@@ -222,7 +223,8 @@ impl Caller {
         let MembersResponse { header, mut members } = self.list(after);
         // A follower may not have received the addition yet.
         let member = members.iter_mut().find(|it| NodeId::new(it.id) == id).map(|member| {
-            let is_learner = is_learner || !self.view().settings().etcd_strict;
+            let is_learner =
+                is_learner || !self.view().settings().policies().lists_members_as_requested;
             *member = Member { id: member.id, peer_urls, is_learner, ..Member::default() };
             member.clone()
         });

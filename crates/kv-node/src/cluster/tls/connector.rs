@@ -51,7 +51,9 @@ impl Connector for PeerConnector {
                 tls.is_required()
                     || self.access.as_ref().is_some_and(|access| access.now().requires_tls())
             });
-        let skips_tls = |tls: &NodeTls| tls.is_strict && by_scheme == Some(false) && !is_required;
+        let skips_tls = |tls: &NodeTls| {
+            tls.policy.follows_url_scheme && by_scheme == Some(false) && !is_required
+        };
         let tls = self.tls.as_deref().filter(|tls| !skips_tls(tls));
         let Some(dialler) = tls.and_then(|tls| tls.now.load().dialler.clone()) else {
             let reason = "TLS is required, but this node has no certificate and CA for peers";
@@ -62,7 +64,7 @@ impl Connector for PeerConnector {
         };
         let dialler = dialler.over(Arc::clone(&self.connector));
         let (connector, secured) = (Arc::clone(&self.connector), Arc::clone(&self.secured));
-        let is_required = is_required || tls.is_some_and(|tls| tls.is_strict);
+        let is_required = is_required || tls.is_some_and(|tls| tls.policy.follows_url_scheme);
         let address = address.to_owned();
         Box::pin(async move {
             let error = match dialler.connect_to(&address, expected).await {
@@ -111,6 +113,6 @@ impl ClusterHandle {
         // A leader that this node does not know yet most likely listens as it does.
         let settings = self.local.settings.load();
         let own = settings.listen.peer.iter().map(|it| it.scheme != Scheme::Plaintext).max();
-        found.or(own.filter(|has_tls| settings.etcd_strict && !has_tls))
+        found.or(own.filter(|has_tls| settings.policies().tls.follows_url_scheme && !has_tls))
     }
 }

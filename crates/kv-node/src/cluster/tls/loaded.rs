@@ -9,7 +9,10 @@ use kv_net::{
 use raft_core::NodeId;
 
 use super::peers::needs_host;
-use crate::config::tls::{PortConfig, TlsConfig};
+use crate::config::{
+    policies::TlsPolicy,
+    tls::{PortConfig, TlsConfig},
+};
 
 #[derive(Debug, Default)]
 pub(super) struct Loaded {
@@ -73,18 +76,22 @@ impl Loaded {
     /// Reads the files. `revocations` are those of the client port and of the peer port.
     pub(super) fn read(
         config: &TlsConfig,
-        is_strict: bool,
+        policy: TlsPolicy,
         [for_clients, for_peers]: [Option<Arc<Revocations>>; 2],
     ) -> Result<Self, TlsError> {
         let mut this = Self::default();
-        if let Some(port) = config.port(Port::Client, is_strict) {
+        if let Some(port) = config.port(Port::Client, policy) {
             let verifier = this.verifier(&port, for_clients)?;
             let own = this.identity(Usage::AcceptingClients, &port, verifier.as_ref())?;
-            // etcd demands a certificate whenever it has a CA. Otherwise that is decided per request, to exempt probes.
-            let acceptor = TlsAcceptor::new(&own, verifier.as_ref(), is_strict, &port.protocols)?;
+            let acceptor = TlsAcceptor::new(
+                &own,
+                verifier.as_ref(),
+                policy.ca_requires_certificate,
+                &port.protocols,
+            )?;
             this.clients = Some(acceptor);
         }
-        if let Some(port) = config.port(Port::Peer, is_strict) {
+        if let Some(port) = config.port(Port::Peer, policy) {
             let verifier = this.verifier(&port, for_peers)?;
             let own = this.identity(Usage::AcceptingPeers, &port, verifier.as_ref())?;
             this.peers = Some(TlsAcceptor::new(&own, verifier.as_ref(), true, &port.protocols)?);

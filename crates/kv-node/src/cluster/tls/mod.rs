@@ -25,7 +25,7 @@ use self::{
     loaded::{Flaw, FlawKind, Loaded, Usage},
     reload::Watched,
 };
-use crate::config::{operations::LiveOperations, tls::TlsConfig};
+use crate::config::{operations::LiveOperations, policies::TlsPolicy, tls::TlsConfig};
 
 const LOG_TARGET: &str = "kv_server::server::tls";
 
@@ -36,7 +36,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub struct NodeTls {
     config: TlsConfig,
-    is_strict: bool,
+    policy: TlsPolicy,
     /// The source of the TLS requirements, which can be reloaded.
     operations: LiveOperations,
     now: ArcSwap<Loaded>,
@@ -73,18 +73,18 @@ impl NodeTls {
         operations: LiveOperations,
         node: Option<NodeId>,
     ) -> io::Result<Self> {
-        let is_strict = operations.load().etcd_strict;
-        let lists = [Port::Client, Port::Peer].map(|port| config.port(port, is_strict)?.crl);
+        let policy = operations.load().policies().tls;
+        let lists = [Port::Client, Port::Peer].map(|port| config.port(port, policy)?.crl);
         let watched =
             [Watched::new(lists[0]), Watched::new(lists[1]), Watched::new(config.files())];
         let [for_clients, for_peers] =
             lists.map(|file| file.map(Revocations::read).transpose().map_err(io::Error::other));
         let revocations = [for_clients?, for_peers?];
         let loaded =
-            Loaded::read(&config, is_strict, revocations.clone()).map_err(io::Error::other)?;
+            Loaded::read(&config, policy, revocations.clone()).map_err(io::Error::other)?;
         let this = Self {
             config,
-            is_strict,
+            policy,
             operations,
             now: ArcSwap::from_pointee(loaded),
             revocations,
@@ -120,8 +120,7 @@ impl NodeTls {
     fn is_fatal(&self, flaw: &Flaw) -> bool {
         match flaw.kind {
             FlawKind::Holder => true,
-            // etcd starts with any certificate that matches its key.
-            _ if self.is_strict => false,
+            _ if self.policy.starts_with_any_certificate => false,
             FlawKind::Issuer => flaw.usage != Usage::AcceptingClients,
             // A single node may have a certificate that was only meant for serving clients.
             FlawKind::KeyUsage => {
@@ -162,7 +161,7 @@ impl NodeTls {
     /// Returns whether `port` speaks TLS.
     #[must_use]
     pub fn serves(&self, port: Port) -> bool {
-        self.config.serves(port, self.is_strict)
+        self.config.speaks_tls(port, self.policy)
     }
 
     /// Returns the earliest expiry among the certificates and their CAs, in seconds since the Unix epoch.

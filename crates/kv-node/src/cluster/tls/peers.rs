@@ -104,7 +104,7 @@ impl NodeTls {
         mut addresses: Vec<String>,
         from: &str,
     ) -> Result<(), String> {
-        let applies = self.is_strict && self.config.peer_verify == PeerVerify::Host;
+        let applies = self.policy.checks_peer_source && self.config.peer_verify == PeerVerify::Host;
         // A Unix socket has no source address.
         let Some(from) = from.parse::<IpAddr>().ok().filter(|_| applies) else { return Ok(()) };
         if certificate.hosts.is_empty() || certificate.fits(&from.to_string()) {

@@ -66,7 +66,7 @@ impl NodeTls {
             Watched::new(self.config.files()),
             "certificate",
             || {
-                let loaded = Loaded::read(&self.config, self.is_strict, self.revocations.clone());
+                let loaded = Loaded::read(&self.config, self.policy, self.revocations.clone());
                 let (loaded, now) = (loaded.map_err(|error| error.to_string())?, unix_now());
                 let before = self.now.load().flaws(&self.config, expected, now);
                 let mut flaws = loaded.flaws(&self.config, expected, now).into_iter();
