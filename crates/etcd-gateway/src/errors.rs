@@ -6,9 +6,8 @@ use std::{
     sync::Arc,
 };
 
-use kv_node::service::refusal;
-use kv_state::{is_response_lost, response_size::RESPONSE};
-use kv_types::{Response, WireError};
+use kv_state::response_size::RESPONSE;
+use kv_types::{Response, WireError, cause::Cause};
 use tonic::{Code, Status};
 
 /// The setting for the memory budget.
@@ -82,11 +81,18 @@ pub(crate) fn key_not_found() -> Status {
 }
 
 pub(crate) fn compacted() -> Status {
-    error(Code::OutOfRange, "mvcc: required revision has been compacted")
+    let mut status = error(Code::OutOfRange, "mvcc: required revision has been compacted");
+    status.set_source(Arc::new(Compacted));
+    status
 }
 
+/// The source of [`compacted`], by which callers recognize it.
+#[derive(Debug, thiserror::Error)]
+#[error("the revision is compacted")]
+struct Compacted;
+
 pub(crate) fn is_compacted(status: &Status) -> bool {
-    status.code() == Code::OutOfRange && status.message() == compacted().message()
+    status.source().is_some_and(<dyn Error>::is::<Compacted>)
 }
 
 pub(crate) fn future_revision() -> Status {
@@ -129,7 +135,9 @@ pub(crate) fn status_of(native: &WireError) -> Status {
     match native {
         WireError::NotLeader { .. } | WireError::NoLeader { .. } => no_leader(),
         WireError::Overloaded { .. } => error(Code::ResourceExhausted, "too many requests"),
-        WireError::OutcomeUnknown { reason, .. } if is_response_lost(native) => {
+        WireError::OutcomeUnknown { reason, .. }
+            if Cause::of(native) == Some(Cause::ResponseLost) =>
+        {
             response_lost(reason)
         }
         WireError::Timeout { .. }
@@ -160,7 +168,7 @@ pub(crate) fn status_of(native: &WireError) -> Status {
         }
         WireError::LeaseNotFound { .. } => error(Code::NotFound, "requested lease not found"),
         WireError::Denied { .. } => error(Code::PermissionDenied, "permission denied"),
-        WireError::LoginRefused { reason, .. } if reason == refusal::STALE => {
+        WireError::LoginRefused { .. } if Cause::of(native) == Some(Cause::StaleToken) => {
             bad_input("revision of auth store is old")
         }
         WireError::LoginRefused { .. } => error(Code::Unauthenticated, "invalid auth token"),

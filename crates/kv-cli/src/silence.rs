@@ -1,9 +1,11 @@
 //! Reports an outage long before a request times out, and reports the recovery.
 
+use futures::future::join_all;
+use kv_net::{Connector as _, TcpConnector};
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
-use kv_client_core::Client;
+use kv_client_core::{Client, NodeReport};
 use tokio::time::timeout;
 
 use crate::output::narrate;
@@ -40,8 +42,13 @@ pub(crate) async fn report_outages(kv: Client) {
 /// Returns the addresses of all nodes, if each one refuses the connection.
 async fn all_refused(kv: &Client) -> Option<String> {
     let report = kv.cluster().report().await;
-    let is_refused = |reason: &String| reason.contains("Connection refused");
-    let all_refuse = report.nodes.iter().all(|node| node.status.as_ref().is_err_and(is_refused));
     let addresses: Vec<&str> = report.nodes.iter().map(|node| node.client_addr.as_str()).collect();
+    // A report has only the text of each failure.
+    let is_refused = async |address: &&str| {
+        let connected = timeout(REPORT_DELAY, TcpConnector.connect(address)).await;
+        matches!(connected, Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused)
+    };
+    let all_refuse = !report.nodes.iter().any(NodeReport::is_reachable)
+        && join_all(addresses.iter().map(is_refused)).await.into_iter().all(|it| it);
     all_refuse.then(|| addresses.join(", "))
 }

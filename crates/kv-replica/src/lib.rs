@@ -47,7 +47,7 @@ pub use membership::{
     address::{MEMBERS_MAX, check_address},
     changes::{InForce, members, plan, plan_with_attributes},
     levels::PeerProgram,
-    named::{PEER_URL_IN_USE, Plan, TOO_MANY_LEARNERS},
+    named::Plan,
     peer_pins::{PeerPins, PeerRefused},
     urls::{check_name, main_address, peer_addresses, url_address},
 };

@@ -37,7 +37,7 @@ mod txn;
 mod user;
 mod validation;
 
-pub use apply::{applier::Applier, response::is_response_lost, withheld::Withheld};
+pub use apply::{applier::Applier, withheld::Withheld};
 pub use apply_error::ApplyError;
 pub use command::{first_key::first_key, growth::adds_data, transaction_codec::written_twice};
 pub use keys::{matches, successor};

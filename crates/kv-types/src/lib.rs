@@ -8,6 +8,7 @@
 mod access;
 mod admin;
 mod alarm;
+pub mod cause;
 mod change_log;
 pub mod decode_budget;
 mod error;

@@ -13,7 +13,6 @@ use etcd_wire::{
         UserRequest, UserResponse, UserRevokeRequest, UsersResponse,
     },
 };
-use kv_node::service::refusal;
 use kv_state::{
     access::{Need, Rules},
     level::Level,
@@ -21,6 +20,7 @@ use kv_state::{
 use kv_types::{
     AccessChange, AccessReport, AdminRequest, KeyRange, LOCKED_HASH, Login, OPERATOR, Permission,
     READER, ROOT, Request, RoleReport, Secret, UserReport, WireError, WriteOperation, bcrypt_cost,
+    cause::Cause,
 };
 use tonic::{Code, Status};
 
@@ -82,15 +82,15 @@ fn login_status(error: &WireError) -> Status {
     let WireError::LoginRefused { reason, retry_after_ms, .. } = error else {
         return status_of(error);
     };
-    match reason.as_str() {
+    match Cause::of(error) {
         _ if *retry_after_ms > 0 => Status::resource_exhausted(reason),
-        refusal::PLAINTEXT => {
+        Some(Cause::Plaintext) => {
             Status::failed_precondition("passwords are not taken over a connection without TLS")
         }
-        refusal::NO_PASSWORD => {
+        Some(Cause::NoPassword) => {
             Status::unknown("auth: authentication failed, password was given for no password user")
         }
-        refusal::VERIFY_ONLY => {
+        Some(Cause::VerifyOnly) => {
             Status::unknown("auth: token signing attempted with verify-only key")
         }
         _ => errors::bad_input("authentication failed, invalid user ID or password"),

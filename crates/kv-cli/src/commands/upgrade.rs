@@ -2,6 +2,7 @@
 
 use kv_client_core::{ClusterStatus, NodeReport, internals::first_release};
 use kv_jsonl::Object;
+use kv_types::cause::nears_quota;
 use serde_json::Value;
 
 use super::builder;
@@ -132,8 +133,7 @@ fn conclusion(status: &ClusterStatus) -> String {
 /// Warns if the upgrade introduces blob files to a store that has no room for converting its tables.
 fn warn_about_quota(status: &ClusterStatus) {
     let mut reports = status.nodes.iter().filter_map(|node| node.status.as_ref().ok());
-    let is_nearly_full =
-        reports.any(|node| node.alarms.iter().any(|alarm| alarm.contains("`quota.size` permits")));
+    let is_nearly_full = reports.any(nears_quota);
     if is_nearly_full && status.level < BLOB_LEVEL && status.level_possible >= BLOB_LEVEL {
         narrate(
             "warning: the data takes more than 80 % of `quota.size`. The upgrade moves large values to blob files, which can \

@@ -8,11 +8,14 @@ use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kv_types::{Inspection, NodeDescription, NodeStatus, OLDEST_VERSION, health::is_redacted};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::admin::health::{Contact, rules};
 use crate::admin::survey::{Relayed, Survey, TIMED_OUT, fetch_status};
 use crate::admin::upgrade::{LevelBlocker, NOT_CONTACTED, next_level};
+use crate::admin::{
+    health::{Contact, rules},
+    survey::request_status,
+};
 use crate::client::Client;
 use crate::error::{Effect, Error, ErrorKind, Result};
 use crate::net::backoff::Backoff;
@@ -123,6 +126,8 @@ pub struct NodeReport {
     /// True if this client tried `client_addr` and got no response.
     #[doc(hidden)]
     pub client_addr_failed: bool,
+    /// True while neither this client nor another node has reported on an attempt to reach it.
+    pub(crate) is_untried: bool,
 }
 
 impl NodeReport {
@@ -148,6 +153,7 @@ impl NodeReport {
             clock_ahead_ms: None,
             contact: Contact::None,
             client_addr_failed: false,
+            is_untried: false,
         }
     }
 
@@ -178,10 +184,11 @@ impl NodeReport {
                 self.levels = Some(levels.lowest..=levels.highest);
             }
             Some(Inspection::Misaddressed(problem)) => {
-                self.contact = Contact::Misaddressed;
+                (self.contact, self.is_untried) = (Contact::Misaddressed, false);
                 failure.clone_from(problem);
             }
-            Some(Inspection::Unreachable(reason)) if failure == NOT_CONTACTED => {
+            Some(Inspection::Unreachable(reason)) if self.is_untried => {
+                self.is_untried = false;
                 *failure = format!("node {via} cannot reach it: {reason}");
             }
             Some(Inspection::Unreachable(_)) => {}
@@ -313,14 +320,16 @@ impl Cluster {
         let mut backoff = Backoff::for_attempts();
         let mut reason = TIMED_OUT.to_owned();
         loop {
-            let mut requests: FuturesUnordered<_> =
-                endpoints.iter().map(|endpoint| fetch_status(endpoint, deadline)).collect();
+            let mut requests: FuturesUnordered<_> = endpoints
+                .iter()
+                .map(|endpoint| timeout_at(deadline, request_status(endpoint)))
+                .collect();
             while let Some(reply) = requests.next().await {
                 match reply {
-                    Ok(_info) => return Ok(()),
+                    Ok(Ok(_info)) => return Ok(()),
                     // An earlier error is more informative than the timeout.
-                    Err(failure) if failure == TIMED_OUT => {}
-                    Err(failure) => reason = failure,
+                    Err(_elapsed) => {}
+                    Ok(Err(failure)) => reason = failure,
                 }
             }
             if let Some(error) = self.client.directory().unsupported_error(OLDEST_VERSION) {
@@ -356,6 +365,7 @@ fn node_reports(survey: &Survey) -> Vec<NodeReport> {
             id: Some(member.id),
             peer_addr: Some(member.peer_addr.clone()),
             voter: Some(member.voter),
+            is_untried: true,
             ..NodeReport::unreachable(&member.client_addr, NOT_CONTACTED)
         };
         nodes.insert(member.id, report);
@@ -375,7 +385,7 @@ fn node_reports(survey: &Survey) -> Vec<NodeReport> {
             }
             Err(failure) => match nodes.values_mut().find(|node| node.client_addr == *address) {
                 Some(known) => {
-                    known.client_addr_failed = true;
+                    (known.client_addr_failed, known.is_untried) = (true, false);
                     // It may have responded at another address.
                     if known.status.is_err() {
                         known.status = Err(failure.clone());

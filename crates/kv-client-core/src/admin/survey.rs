@@ -105,16 +105,19 @@ pub(crate) async fn fetch_status(
     endpoint: &Endpoint,
     deadline: Instant,
 ) -> Result<NodeInfo, String> {
+    timeout_at(deadline, request_status(endpoint))
+        .await
+        .unwrap_or_else(|_elapsed| Err(TIMED_OUT.to_owned()))
+}
+
+/// Like [`fetch_status`], without a deadline.
+pub(crate) async fn request_status(endpoint: &Endpoint) -> Result<NodeInfo, String> {
     let (reply, response) = oneshot::channel();
     let link = endpoint.link();
     if !link.request_status(StatusJob { reply: Some(reply) }) {
         return Err("too many status requests are waiting".to_owned());
     }
-    match timeout_at(deadline, response).await {
-        Ok(Ok(info)) => Ok(info),
-        Ok(Err(_dropped)) => Err(link.failure()),
-        Err(_elapsed) => Err(TIMED_OUT.to_owned()),
-    }
+    response.await.map_err(|_dropped| link.failure())
 }
 
 /// Inspects `node` through `endpoint`, whose own status is `via`.

@@ -155,7 +155,7 @@ fn blocked_by(
     {
         return Some(if node.is_up() {
             "it is up, but its release is unknown: add its address to the endpoints".to_owned()
-        } else if failure == NOT_CONTACTED || node.contact == Contact::Misaddressed {
+        } else if node.is_untried || node.contact == Contact::Misaddressed {
             failure.clone()
         } else {
             format!(
@@ -230,7 +230,7 @@ mod tests {
             second,
             node(3, "0.1.0", 1),
             unreachable(4, "refused"),
-            unreachable(5, NOT_CONTACTED),
+            NodeReport { is_untried: true, ..unreachable(5, NOT_CONTACTED) },
         ];
         let (possible, blocked) = next(1, &mixed);
         assert_eq!(possible, 2);

@@ -42,16 +42,13 @@ use crate::{
     telemetry::Telemetry,
 };
 
-pub use kv_replica::{
-    PEER_URL_IN_USE, TOO_MANY_LEARNERS, main_address, peer_addresses, url_address,
-};
+pub use kv_replica::{main_address, peer_addresses, url_address};
 
 pub use self::{
     context::{ConnInfo, Protocol, RequestContext, Transport},
     view::NodeView,
 };
 pub use crate::{
-    auth::refusal,
     base::{
         account::{Account, Charge},
         client_gate::ClientGate,
@@ -63,12 +60,14 @@ pub use crate::{
         health::{Health, Verdict},
         summary::{AlarmView, NodeSummary},
     },
-    telemetry::metrics::{
-        Operation,
-        families::Format,
-        rpc::{RpcCall, RpcMetrics},
+    telemetry::{
+        metrics::{
+            Operation,
+            families::Format,
+            rpc::{RpcCall, RpcMetrics},
+        },
+        slow_requests::SlowRequest,
     },
-    telemetry::slow_requests::SlowRequest,
 };
 
 /// A request and its execution options.

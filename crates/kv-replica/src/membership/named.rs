@@ -1,6 +1,6 @@
 //! Plans the membership changes that involve names and URLs.
 
-use kv_types::{MemberUpdate, NewMember};
+use kv_types::{MemberUpdate, NewMember, cause::Cause};
 use raft_core::{
     Attributes, ChangeError, Membership, MembershipChange, NodeChange, NodeId, NodeInfo,
 };
@@ -10,10 +10,8 @@ use crate::membership::{
     urls::{check_name, main_address, peer_addresses, url_address},
 };
 
-/// The start of the reason for refusing a peer URL that another member has.
-pub const PEER_URL_IN_USE: &str = "the peer URL is in use";
-/// The start of the reason for refusing a learner beyond the limit.
-pub const TOO_MANY_LEARNERS: &str = "too many learners";
+const PEER_URL_IN_USE: &str = Cause::PeerUrlInUse.tag();
+const TOO_MANY_LEARNERS: &str = Cause::TooManyLearners.tag();
 
 /// A membership change, and the attributes that are replaced with it.
 #[derive(Clone, PartialEq, Eq, Debug)]

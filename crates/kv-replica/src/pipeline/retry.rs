@@ -9,8 +9,8 @@
 //! | anything else, or no time left | respond |
 
 use bytes::Bytes;
-use kv_state::{command, is_response_lost, jobs::Answer, level::Level};
-use kv_types::{AdminRequest, WireError};
+use kv_state::{command, jobs::Answer, level::Level};
+use kv_types::{AdminRequest, WireError, cause::Cause};
 use raft_core::NodeId;
 
 /// The properties of a request that matter for a retry.
@@ -103,7 +103,7 @@ impl Retries {
             }
             (WireError::OutcomeUnknown { .. } | WireError::Storage { .. }, kind) => {
                 self.is_indeterminate = true;
-                !is_response_lost(error) && is_idempotent(kind)
+                Cause::of(error) != Some(Cause::ResponseLost) && is_idempotent(kind)
             }
             _ => false,
         };

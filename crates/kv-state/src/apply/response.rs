@@ -1,7 +1,9 @@
 //! Builds the responses to commands: immediately, or from history after the run is published.
 
 use bytes::Bytes;
-use kv_types::{AdminResponse, KeyValue, Nested, Response, TransactionResult, WireError};
+use kv_types::{
+    AdminResponse, KeyValue, Nested, Response, TransactionResult, WireError, cause::Cause,
+};
 
 use crate::{
     apply::{
@@ -28,13 +30,8 @@ pub(crate) enum PendingResponse {
     },
 }
 
-/// The start of the reason of an `OutcomeUnknown` that no retry can resolve. The wire protocol has no other way to mark it.
-pub(crate) const APPLIED: &str = "applied at revision";
-
-/// Returns whether a write took effect although its response cannot be built.
-pub fn is_response_lost(error: &WireError) -> bool {
-    matches!(error, WireError::OutcomeUnknown { reason, .. } if reason.starts_with(APPLIED))
-}
+/// The start of the reason of an `OutcomeUnknown` that no retry can resolve.
+pub(crate) const APPLIED: &str = Cause::ResponseLost.tag();
 
 impl Applier {
     /// Lets a waiter request the revision of a compaction or a lease grant, by setting `return_previous`.

@@ -5,6 +5,7 @@ use crate::{
     level::Level,
     read::cost::{Budget, Footprint},
 };
+use kv_types::cause::Cause;
 
 const BUDGET: Budget = Budget {
     read_entries: 100,
@@ -176,7 +177,7 @@ fn below_level_4_a_logged_transaction_is_applied_whatever_its_response() {
     node.fill(17, 1 << 20, 0);
     let drain = [read(all(), Projection::KeyValues, None), OrderedOperation::Delete(all())];
     let error = node.write(ordered(drain)).map(drop).unwrap_err();
-    assert!(crate::is_response_lost(&error), "{error}");
+    assert!(Cause::of(&error) == Some(Cause::ResponseLost), "{error}");
     assert_eq!(node.0.state.revision, 3);
 }
 

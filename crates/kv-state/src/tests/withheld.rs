@@ -1,7 +1,8 @@
 //! A response that is withheld can be built later, by any node.
 
 use super::*;
-use crate::{Withheld, is_response_lost};
+use crate::Withheld;
+use kv_types::cause::Cause;
 
 fn write(operation: WriteOperation) -> Logged {
     Logged { stamp_ms: 0, request: Some(WriteRequest { tag: None, operation }) }
@@ -23,7 +24,7 @@ fn follower_rebuilds_every_response_after_a_compaction() {
         for ((index, response), logged) in responses.into_iter().zip(&log) {
             let Some(withheld) = response.as_ref().ok().and_then(Withheld::of) else { continue };
             let error = withheld.into_error(NODE);
-            assert!(!is_response_lost(&error), "an older follower must retry");
+            assert!(Cause::of(&error) != Some(Cause::ResponseLost), "an older follower must retry");
             assert_eq!(Withheld::from_error(&error), Some(withheld));
             let command = command::encode(logged.request.as_ref().unwrap());
             let found = withheld.rebuild(command, &reader, pin.clone());
@@ -51,5 +52,5 @@ fn missing_history_is_reported_as_an_applied_write() {
     let withheld = Withheld::of(responses[1].1.as_ref().unwrap()).unwrap();
     let (reader, command) = (applier.reader(), command::encode(log[1].request.as_ref().unwrap()));
     let error = withheld.rebuild(command, &reader, reader.pin_history()).unwrap_err();
-    assert!(is_response_lost(&error), "{error}");
+    assert!(Cause::of(&error) == Some(Cause::ResponseLost), "{error}");
 }

@@ -11,13 +11,11 @@ use std::time::{Duration, Instant};
 use etcd_wire::messages::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberRequest, MembersResponse,
 };
-use kv_node::service::{
-    PEER_URL_IN_USE, TOO_MANY_LEARNERS, main_address, peer_addresses, url_address,
-};
+use kv_node::service::{main_address, peer_addresses, url_address};
 use kv_state::{access::Need, level::Level};
 use kv_types::{
     AdminRequest, AdminResponse, Growing, MemberChange, MemberStatus, MemberUpdate, NewMember,
-    Request, Response, WireError,
+    Request, Response, WireError, cause::Cause,
 };
 use raft_core::{Membership, NodeId};
 use tokio::time::{sleep, timeout};
@@ -87,14 +85,10 @@ impl Caller {
                 {
                     sleep(Duration::from_millis(pause_ms.into())).await;
                 }
-                Err(WireError::ChangeRefused { reason, .. })
-                    if reason.starts_with(PEER_URL_IN_USE) =>
-                {
+                Err(refused) if Cause::of(&refused) == Some(Cause::PeerUrlInUse) => {
                     return Err(peer_url_exists());
                 }
-                Err(WireError::ChangeRefused { reason, .. })
-                    if reason.starts_with(TOO_MANY_LEARNERS) =>
-                {
+                Err(refused) if Cause::of(&refused) == Some(Cause::TooManyLearners) => {
                     return Err(error(
                         Code::FailedPrecondition,
                         "too many learner members in cluster",
