@@ -145,7 +145,7 @@ pub fn read_bytes(vfs: &dyn Vfs, path: &Path) -> Result<Option<Vec<u8>>, SmallFi
 }
 
 /// Returns whether a text of any version ends with a valid checksum.
-pub fn is_whole(text: &[u8]) -> bool {
+pub fn has_valid_checksum(text: &[u8]) -> bool {
     let body_end = text.strip_suffix(b"\n").and_then(|text| text.iter().rposition(|b| *b == b'\n'));
     let (body, last) = text.split_at(body_end.map_or(0, |at| at + 1));
     last == checksum_line(body).as_bytes()

@@ -117,7 +117,7 @@ where
                 match transport.as_mut().poll_next(cx) {
                     Poll::Ready(Some(Ok(ClientMessage::Request(request)))) => {
                         (progressed, unfinished) = (true, Unfinished::default());
-                        let room = transport.codec().take_room();
+                        let room = transport.codec().take_grant();
                         if running.len() >= in_flight_max {
                             let message = overloaded(&request.message).ok_or_else(|| {
                                 let detail = format!("{in_flight_max} requests are under way on this connection, the limit");

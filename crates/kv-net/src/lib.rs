@@ -23,5 +23,5 @@ pub use connector::{
 };
 pub use in_process::{InProcessConnector, InProcessListener};
 pub use port::Port;
-pub use request_memory::{RequestMemory, Reservation, Room};
+pub use request_memory::{MemoryGrant, RequestMemory, Reservation};
 pub use write_coalescing::{Gathered, Turns, gather};

@@ -117,16 +117,16 @@ impl RequestMemory {
 
     /// Wraps a connection so that it is read only while its decoder does not wait for memory.
     #[doc(hidden)]
-    pub fn connect(&self, io: Io) -> (Io, Room) {
-        let room = Room(Arc::default());
-        let reader = Reader { io, memory: self.clone(), room: room.clone(), reserving: None };
-        (Box::new(reader), room)
+    pub fn connect(&self, io: Io) -> (Io, MemoryGrant) {
+        let grant = MemoryGrant(Arc::default());
+        let reader = Reader { io, memory: self.clone(), grant: grant.clone(), reserving: None };
+        (Box::new(reader), grant)
     }
 }
 
 /// The memory that the decoder of a connection has requested or been granted.
 #[derive(Clone, Debug, Default)]
-pub struct Room(Arc<Mutex<State>>);
+pub struct MemoryGrant(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -135,7 +135,7 @@ struct State {
     held: Option<Reservation>,
 }
 
-impl Room {
+impl MemoryGrant {
     /// Requests memory for a request that has begun to arrive.
     pub fn ask(&self, length: usize) {
         if length > SMALL {
@@ -162,7 +162,7 @@ impl Room {
 struct Reader {
     io: Io,
     memory: RequestMemory,
-    room: Room,
+    grant: MemoryGrant,
     reserving: Option<BoxFuture<'static, Reservation>>,
 }
 
@@ -178,7 +178,7 @@ impl AsyncRead for Reader {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let wanted = self.room.0.lock().wanted;
+        let wanted = self.grant.0.lock().wanted;
         if wanted > 0 {
             let this = &mut *self;
             let reserving = this.reserving.get_or_insert_with(|| {
@@ -187,7 +187,7 @@ impl AsyncRead for Reader {
             });
             let held = Some(ready!(reserving.as_mut().poll(cx)));
             this.reserving = None;
-            *this.room.0.lock() = State { wanted: 0, held };
+            *this.grant.0.lock() = State { wanted: 0, held };
         }
         self.io().poll_read(cx, buf)
     }
@@ -225,8 +225,8 @@ mod tests {
         let memory = RequestMemory::new(200 * KIB);
         let connect = || {
             let (client, node) = tokio::io::duplex(1);
-            let (io, room) = memory.connect(Box::new(node));
-            (client, io, room)
+            let (io, grant) = memory.connect(Box::new(node));
+            (client, io, grant)
         };
         let (mut first, mut first_io, first_room) = connect();
         let (mut second, mut second_io, second_room) = connect();
@@ -249,12 +249,12 @@ mod tests {
     async fn small_requests_never_wait_and_one_beyond_everything_does_not_for_ever() {
         let memory = RequestMemory::new(100 * KIB);
         let (mut client, node) = tokio::io::duplex(2);
-        let (mut io, room) = memory.connect(Box::new(node));
+        let (mut io, grant) = memory.connect(Box::new(node));
         client.write_all(b"ab").await.unwrap();
-        room.ask(SMALL);
-        assert!(!room.is_wanted());
+        grant.ask(SMALL);
+        assert!(!grant.is_wanted());
         assert_eq!(io.read_u8().await.unwrap(), b'a');
-        room.ask(1 << 30);
+        grant.ask(1 << 30);
         assert_eq!(io.read_u8().await.unwrap(), b'b');
         assert_eq!(memory.used(), 100 * KIB as u64);
     }

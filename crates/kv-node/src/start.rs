@@ -42,7 +42,7 @@ use crate::{
         sizing::Sizing,
     },
     control::Control,
-    discovery::{Search, Surroundings},
+    discovery::{DiscoveryEnv, Search},
     dispatch::{bootstrap::Bootstrap, dispatcher::Dispatcher, preflight::Preflight},
     driver::{
         capacity::{Capacity, Reclaimer, report_disk},
@@ -113,8 +113,8 @@ pub struct Environment {
 impl Environment {
     /// Returns the resources for querying the nodes in `node.peers`.
     #[must_use]
-    pub fn surroundings(&self) -> Surroundings {
-        Surroundings {
+    pub fn discovery_env(&self) -> DiscoveryEnv {
+        DiscoveryEnv {
             vfs: Arc::clone(&self.vfs),
             connector: Arc::clone(&self.connector),
             tls: self.tls.clone(),
@@ -434,7 +434,7 @@ fn spawn_tasks(
     drop(runtime.spawn(extend_tokens(Arc::clone(service))));
     let NodeParts { local, cluster, .. } = parts;
     if !local.members.peers.is_empty() {
-        let search = Search::of_member(local.members.clone(), &local.data_dir, env.surroundings());
+        let search = Search::of_member(local.members.clone(), &local.data_dir, env.discovery_env());
         drop(runtime.spawn(check_removal(Arc::clone(local), Arc::clone(cluster), search)));
     }
     if let Some(tls) = env.tls.clone() {

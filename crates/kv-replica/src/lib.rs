@@ -66,5 +66,5 @@ pub use startup::{
     rebuild::condemn_store,
     recover::{RecoverError, Recovery, recover},
     salvage::recover_readable,
-    vacancy::{Directory, Seat, Vacancy},
+    unassigned::{Assignment, Directory, UnassignedDir},
 };

@@ -147,7 +147,7 @@ fn decode(path: &Path, copy: &[u8], log_id: u128) -> Result<Ballot, Error> {
     let text = copy.split(|byte| *byte == 0).next().unwrap_or_default();
     let fields = match small_file::decode(path, text, NAME, VERSION) {
         // The version number itself may be corrupt.
-        Err(SmallFileError::UnknownVersion { .. }) if !small_file::is_whole(text) => {
+        Err(SmallFileError::UnknownVersion { .. }) if !small_file::has_valid_checksum(text) => {
             return Err(Error::corruption(path, 0, "the checksum does not match"));
         }
         fields => fields.map_err(to_log_error)?,

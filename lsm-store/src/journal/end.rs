@@ -3,12 +3,12 @@
 //! A prepared segment is written before its predecessor is synced, so after a power loss both of the newest segments
 //! may be torn at any point. Two facts help:
 //!
-//! 1. A record with a non-zero durable-to promise proves that all older segments are complete.
+//! 1. A record with a non-zero synced offset proves that all older segments are complete.
 //! 2. A segment that was not prepared was published only after its predecessor was complete.
 //!
 //! The *base* is the newest segment to which either applies, or else the oldest segment. Older segments must be
 //! complete; otherwise synced data was lost. From the base on, the log continues as long as each segment reaches the
-//! end offset and last checksum in its successor's joint. The log ends at the first mismatch, and later records were
+//! end offset and last checksum in its successor's link record. The log ends at the first mismatch, and later records were
 //! never acknowledged.
 
 #![deny(clippy::indexing_slicing)]
@@ -19,7 +19,7 @@ use super::record::kind;
 use super::recovery::{OnDisk, TornTail};
 use super::scan::{Scanner, Step, Tail, settle_tail};
 use super::segment::{SEGMENT_HEADER_BYTES, Seal, SegmentHeader, file_name};
-use super::writer::JOINT_BYTES;
+use super::writer::LINK_BYTES;
 use crate::coding::Reader;
 use crate::error::{Error, Result};
 
@@ -30,9 +30,9 @@ pub(super) struct LogEnd<'a> {
     /// The seal of the last retained segment or, if none is retained, of the removed segment that preceded them.
     pub(super) seal: Seal,
     pub(super) torn: Option<TornTail>,
-    /// The ranges that were read but are not covered by a durable-to promise, in order.
-    pub(super) unpromised: Vec<SegmentRange<'a>>,
-    /// The number of the caller's records in `unpromised`.
+    /// The ranges that were read but are not covered by a synced offset, in order.
+    pub(super) unconfirmed: Vec<SegmentRange<'a>>,
+    /// The number of the caller's records in `unconfirmed`.
     pub(super) copied: u64,
 }
 
@@ -50,14 +50,14 @@ impl<'a> LogEnd<'a> {
             seals: Vec::new(),
             seal: Seal::default(),
             torn: None,
-            unpromised: Vec::new(),
+            unconfirmed: Vec::new(),
             copied: 0,
         };
-        let joints = found.iter().map(joint).collect::<Result<Vec<_>>>()?;
+        let links = found.iter().map(link_record).collect::<Result<Vec<_>>>()?;
         let predecessor_seal = |index: usize| -> Option<Seal> {
             let header = &found.get(index)?.header;
             if header.prepared {
-                joints.get(index).copied().flatten()
+                links.get(index).copied().flatten()
             } else {
                 Some(header.predecessor)
             }
@@ -65,11 +65,11 @@ impl<'a> LogEnd<'a> {
         let mut base = found.len().saturating_sub(1);
         while base > 0 {
             let Some(segment) = found.get(base) else { break };
-            if !segment.header.prepared || promises(segment)? {
+            if !segment.header.prepared || confirms_older(segment)? {
                 if predecessor_seal(base).is_some() {
                     break;
                 }
-                // The joint is unreadable. Fail here if the segment is corrupt rather than torn.
+                // The link record is unreadable. Fail here if the segment is corrupt rather than torn.
                 find_tail(segment, None, None)?;
             }
             base -= 1;
@@ -80,7 +80,7 @@ impl<'a> LogEnd<'a> {
             if index < base {
                 let Some(seal) = next else {
                     let newer = found.get(index + 1).map_or(&segment.path, |next| &next.path);
-                    let detail = "the joint record is damaged, although newer records were synced";
+                    let detail = "the link record is damaged, although newer records were synced";
                     return Err(Error::corruption(newer, SEGMENT_HEADER_BYTES, detail));
                 };
                 if segment.len < seal.end {
@@ -111,22 +111,23 @@ impl<'a> LogEnd<'a> {
 
     /// Adds a segment that was being written.
     fn take(&mut self, segment: &'a OnDisk, tail: &Tail, is_base: bool, before: Option<Seal>) {
-        let nothing_promised = segment.header.prepared && tail.promised == SEGMENT_HEADER_BYTES;
+        let nothing_confirmed =
+            segment.header.prepared && tail.synced_offset == SEGMENT_HEADER_BYTES;
         match before {
-            // The segment's joint may not be durable, so its predecessor is the last segment retained.
-            Some(before) if is_base && nothing_promised => self.seal = before,
+            // The segment's link record may not be durable, so its predecessor is the last segment retained.
+            Some(before) if is_base && nothing_confirmed => self.seal = before,
             _ if is_base => {
                 self.seal = Seal {
                     segment: segment.header.number,
-                    end: tail.promised,
-                    last_checksum: tail.promised_checksum,
+                    end: tail.synced_offset,
+                    last_checksum: tail.synced_checksum,
                 };
                 self.seals.push(self.seal);
             }
             _ => {}
         }
-        self.copied += tail.unpromised_records;
-        self.unpromised.push(SegmentRange { segment, from: tail.promised, to: tail.end });
+        self.copied += tail.unconfirmed_records;
+        self.unconfirmed.push(SegmentRange { segment, from: tail.synced_offset, to: tail.end });
     }
 }
 
@@ -145,7 +146,7 @@ fn check_length(segment: &OnDisk) -> Result<()> {
 }
 
 /// Returns the tail of a segment that was being written, and whether the log continues after it. `next` is the seal in
-/// its successor's joint, if any.
+/// its successor's link record, if any.
 fn find_tail(
     segment: &OnDisk,
     next: Option<Seal>,
@@ -184,16 +185,16 @@ fn reaches(segment: &OnDisk, seal: Seal) -> Result<bool> {
 }
 
 /// Returns whether any record of a segment, even one after corruption, promises that all older segments were synced.
-fn promises(segment: &OnDisk) -> Result<bool> {
+fn confirms_older(segment: &OnDisk) -> Result<bool> {
     let mut scanner = scanner(segment, segment.len);
     while let Step::Record(found) = scanner.step()? {
         if found.header.durable_to > 0 {
             return Ok(true);
         }
     }
-    let mut promises = false;
-    scanner.scan_remainder(|_, header| promises |= header.durable_to > 0)?;
-    Ok(promises)
+    let mut confirms = false;
+    scanner.scan_remainder(|_, header| confirms |= header.durable_to > 0)?;
+    Ok(confirms)
 }
 
 pub(super) fn scanner(segment: &OnDisk, limit: u64) -> Scanner {
@@ -201,19 +202,19 @@ pub(super) fn scanner(segment: &OnDisk, limit: u64) -> Scanner {
     Scanner::new(file, &segment.path, segment.header.epoch, SEGMENT_HEADER_BYTES, limit)
 }
 
-/// Returns the predecessor's seal from a prepared segment's joint, or `None` if the joint is missing or unreadable.
-fn joint(segment: &OnDisk) -> Result<Option<Seal>> {
+/// Returns the predecessor's seal from a prepared segment's link record, or `None` if the link record is missing or unreadable.
+fn link_record(segment: &OnDisk) -> Result<Option<Seal>> {
     if !segment.header.prepared {
         return Ok(None);
     }
     let mut scanner = scanner(segment, segment.len);
     let Step::Record(found) = scanner.step()? else { return Ok(None) };
-    Ok(joint_seal(&segment.header, found.header.kind, found.payload))
+    Ok(link_seal(&segment.header, found.header.kind, found.payload))
 }
 
-/// Decodes the predecessor's seal from a segment's first record, if that record is a joint.
-pub(crate) fn joint_seal(header: &SegmentHeader, kind: u8, payload: &[u8]) -> Option<Seal> {
-    if kind != kind::JOINT || payload.len() as u64 != JOINT_BYTES {
+/// Decodes the predecessor's seal from a segment's first record, if that record is a link record.
+pub(crate) fn link_seal(header: &SegmentHeader, kind: u8, payload: &[u8]) -> Option<Seal> {
+    if kind != kind::JOINT || payload.len() as u64 != LINK_BYTES {
         return None;
     }
     let mut reader = Reader::new(payload);

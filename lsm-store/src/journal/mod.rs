@@ -11,9 +11,9 @@
 //! 1. A segment is published only once its header is durable: it is written in `tmp/`, synced and renamed. Both
 //!    directories are synced before any of its records is reported as durable.
 //! 2. A segment seals its predecessor by recording its number, end offset and last checksum. The seal is in the header
-//!    or, if the segment was prepared before its predecessor ended, in its first record, the *joint*.
-//! 3. Every record carries a durable-to *promise*: the offset up to which its segment, and all older ones, had been
-//!    synced when it was encoded. Damage below a promise is an error that names the file and offset; damage above all
+//!    or, if the segment was prepared before its predecessor ended, in its first record, the *link record*.
+//! 3. Every record carries a *synced offset*: the offset up to which its segment, and all older ones, had been
+//!    synced when it was encoded. Damage below a synced offset is an error that names the file and offset; damage above all
 //!    promises is a torn tail.
 //! 4. A recovered segment is never appended to, and nothing on disk is modified in place.
 //! 5. The first failed append or sync poisons the writer, because the state on disk is unknown until the journal is
@@ -21,11 +21,12 @@
 //! 6. An I/O error during a read is reported as an error, never treated as the end of the log.
 //!
 //! `recovery.rs` opens a journal, `end.rs` and `scan.rs` distinguish a torn tail from corruption, `remains.rs` salvages
-//! a damaged journal, and `upkeep.rs` does the background work.
+//! a damaged journal, and `maintenance.rs` does the background work.
 
 mod counters;
 mod draft;
 pub(crate) mod end;
+mod maintenance;
 mod reader;
 pub mod record;
 mod recovery;
@@ -40,7 +41,6 @@ mod space_tests;
 mod syncer;
 #[cfg(test)]
 mod tests;
-mod upkeep;
 mod writer;
 
 use bytes::Bytes;

@@ -40,7 +40,7 @@ pub mod kind {
     /// Written after the end of a segment once its successor is durable, as proof that the successor existed. No
     /// payload.
     pub const SEAL: u8 = 3;
-    /// Only a durable-to promise; no payload.
+    /// Only a synced offset; no payload.
     pub const SYNC_NOTE: u8 = 4;
     /// The first record of a segment: the state that the caller needs once all older segments are gone.
     pub const HEAD: u8 = 6;

@@ -6,9 +6,9 @@
 //!    chain skips has been copied, and is removed.
 //! 3. The end of the log is located (see `end.rs`). Older segments are complete; the newest one or two were being
 //!    written and may have a torn tail or corruption.
-//! 4. Records above the last durable-to promise are readable but may not be durable: after an exit without a sync, or
+//! 4. Records above the last synced offset are readable but may not be durable: after an exit without a sync, or
 //!    after a failed sync, they can exist only in the page cache. They are copied into a new segment that seals the log
-//!    at the promise. That segment is published once it is durable, so a crash at any point leaves either the old or
+//!    at the synced offset. That segment is published once it is durable, so a crash at any point leaves either the old or
 //!    the new state. The old segments are then removed or trimmed.
 //! 5. The caller reads all records from [`Recovery`], which verifies each sealed segment up to its seal.
 //!
@@ -92,7 +92,7 @@ impl Recovery {
         self.segments
     }
 
-    /// Returns the number of records above the last durable-to promise that were copied to make them durable.
+    /// Returns the number of records above the last synced offset that were copied to make them durable.
     pub fn copied_records(&self) -> u64 {
         self.copied
     }
@@ -217,7 +217,7 @@ pub(super) fn recover(
         *epochs = SplitMix64::new(options.epoch_seed ^ opening);
     }
     let mut newest_number = found.last().map_or(0, |newest| newest.header.number);
-    let LogEnd { seals, seal, torn, unpromised, copied } = LogEnd::find(&found)?;
+    let LogEnd { seals, seal, torn, unconfirmed, copied } = LogEnd::find(&found)?;
     let mut sealed_segments = VecDeque::new();
     let mut segments = BTreeMap::new();
     let kept = found.iter().zip(&seals);
@@ -247,7 +247,7 @@ pub(super) fn recover(
             // The space of the removed files is only certain to be free after a sync.
             vfs.sync_dir(&tmp_dir).context("sync", &tmp_dir)?;
         }
-        let (segment, copy_seal) = copy_records(vfs, dir, formats, header, &unpromised)?;
+        let (segment, copy_seal) = copy_records(vfs, dir, formats, header, &unconfirmed)?;
         if let Some(last) = found.get(seals.len().wrapping_sub(1)) {
             trim(&**vfs, &last.path, seal.end)?;
         }
@@ -352,7 +352,7 @@ pub(super) fn open_segment(
     Ok(OnDisk { path, file, header, len })
 }
 
-/// Step 4: copies the records above the promise into a new segment, which is synced before it is published. The segment
+/// Step 4: copies the records above the synced offset into a new segment, which is synced before it is published. The segment
 /// has a head if the first record is one; later heads are redundant and dropped. The fields of `header` that depend on
 /// the records are filled in here.
 fn copy_records(
@@ -360,13 +360,13 @@ fn copy_records(
     dir: &Path,
     formats: Formats,
     mut header: SegmentHeader,
-    unpromised: &[SegmentRange<'_>],
+    unconfirmed: &[SegmentRange<'_>],
 ) -> Result<(Segment, Seal)> {
     let SegmentHeader { number, epoch, .. } = header;
     // Compute the total size first, because every copied record promises the whole segment.
     let mut end = SEGMENT_HEADER_BYTES;
     let mut first = true;
-    each_unpromised(unpromised, |found| {
+    each_unconfirmed(unconfirmed, |found| {
         if first {
             header.copies = found.header.kind != kind::HEAD;
             header.first_sequence = found.header.sequence;
@@ -384,7 +384,7 @@ fn copy_records(
     let mut written = 0_u64;
     let mut last_checksum = 0;
     let mut first = true;
-    each_unpromised(unpromised, |found| {
+    each_unconfirmed(unconfirmed, |found| {
         if first || found.header.kind != kind::HEAD {
             let place = Place { epoch, offset: written + buffer.len() as u64 };
             let meta =
@@ -408,7 +408,7 @@ fn copy_records(
 }
 
 /// Calls `each` for each of the caller's records in the given ranges.
-fn each_unpromised(
+fn each_unconfirmed(
     ranges: &[SegmentRange<'_>],
     mut each: impl FnMut(&Found<'_>) -> Result<()>,
 ) -> Result<()> {

@@ -36,7 +36,7 @@ struct Ending {
     end: u64,
     /// The last sequence number in the segment, if any.
     sequence: Option<u64>,
-    /// Set if garbage follows the last intact record, or a promise extends beyond it.
+    /// Set if garbage follows the last intact record, or a synced offset extends beyond it.
     is_uncertain: bool,
     has_seal: bool,
 }
@@ -148,10 +148,10 @@ impl Ending {
             is_uncertain: false,
             has_seal: false,
         };
-        let mut promised = segment.header.published_end;
+        let mut synced_offset = segment.header.published_end;
         let mut visit = |offset: u64, header: &RecordHeader| {
             ending.end = offset + header.record_bytes();
-            promised = promised.max(header.durable_to);
+            synced_offset = synced_offset.max(header.durable_to);
             match header.kind {
                 kind::SEAL => ending.has_seal = true,
                 kind::JOINT => {}
@@ -163,7 +163,7 @@ impl Ending {
             visit(offset, &header);
         }
         let used_to = scanner.scan_remainder(&mut visit).ok()?;
-        ending.is_uncertain = promised > ending.end || used_to > ending.end;
+        ending.is_uncertain = synced_offset > ending.end || used_to > ending.end;
         Some(ending)
     }
 }

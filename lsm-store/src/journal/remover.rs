@@ -2,16 +2,16 @@
 
 use std::sync::{Arc, OnceLock};
 
+use super::maintenance::{Maintenance, Removal};
 use super::reader::Shared;
 use super::syncer::check_alive;
-use super::upkeep::{Removal, Upkeep};
 use crate::error::Result;
 
 /// Removes segments of a journal. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct SegmentRemover {
     pub(super) shared: Arc<Shared>,
-    pub(super) upkeep: Arc<Upkeep>,
+    pub(super) maintenance: Arc<Maintenance>,
     pub(super) poison: Arc<OnceLock<String>>,
 }
 
@@ -22,7 +22,7 @@ impl SegmentRemover {
         let (oldest_kept, after) = self.shared.kept_from(segment);
         let mut removed = 0;
         while let Some(path) = self.shared.forget_oldest_below(oldest_kept) {
-            self.upkeep.remove(Removal { path, after: after.clone() })?;
+            self.maintenance.remove(Removal { path, after: after.clone() })?;
             removed += 1;
         }
         Ok(removed)

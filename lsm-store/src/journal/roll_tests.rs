@@ -72,7 +72,7 @@ fn corruption_is_detected_once_successor_promises() {
         append(&mut journal, last).expect("appended");
     }
     journal.sync().expect("synced");
-    append(&mut journal, last + 1).expect("appended with a promise");
+    append(&mut journal, last + 1).expect("appended with a synced offset");
     journal.write_out().expect("written");
     drop(journal);
     let whole = vfs.content(&segment(1)).expect("there");
@@ -95,9 +95,9 @@ fn corruption_is_detected_once_successor_promises() {
 }
 
 #[test]
-fn joint_rejects_different_predecessor() {
+fn link_record_rejects_different_predecessor() {
     // Two histories with a common start, whose first segments have the same epoch and length. The first records of the
-    // second segment promise nothing, so only the joint's checksum distinguishes them.
+    // second segment promise nothing, so only the link record's checksum distinguishes them.
     let [one, other] = [b'a', b'b'].map(|byte| {
         let vfs = MemVfs::new(1);
         let (mut journal, _) = open(&vfs, options(4096)).expect("a new journal");
@@ -130,7 +130,7 @@ fn prepared_segment_matches_golden_bytes() {
     assert_eq!(second[56..80], [0; 24], "which had not ended");
     assert_eq!(second[80..88], 256_u64.to_le_bytes(), "only the header was synced");
     assert_eq!(second[96..100], [2, 0, 0, 0], "prepared");
-    assert_eq!(second[256..262], [16, 0, 0, 0, kind::JOINT, 0], "a joint of 16 bytes");
+    assert_eq!(second[256..262], [16, 0, 0, 0, kind::JOINT, 0], "a link record of 16 bytes");
     assert_eq!(second[272..280], [0; 8], "it promises nothing");
     let end = u64::from_le_bytes(second[288..296].try_into().expect("8 bytes"));
     let end = usize::try_from(end).expect("small");

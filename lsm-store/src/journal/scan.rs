@@ -1,6 +1,6 @@
 //! Reads records sequentially, and decides whether a file that was being written ends in a torn tail or in corruption.
 //!
-//! Let `X` be the first offset without a valid record, and `P` the largest durable-to promise of any valid record,
+//! Let `X` be the first offset without a valid record, and `P` the largest synced offset of any valid record,
 //! before or after `X`. Bytes below `P` were synced, so `X < P` proves corruption and the file is rejected. Otherwise
 //! nothing after `X` was ever promised, and it is a torn tail. The mere presence of valid records after `X` proves
 //! nothing, because a device may write unsynced sectors in any order.
@@ -233,16 +233,16 @@ impl Scanner {
 pub(crate) struct Tail {
     /// The first offset without a valid record.
     pub(crate) end: u64,
-    /// The highest durable-to promise. Always a record boundary.
-    pub(crate) promised: u64,
-    /// The checksum of the last record that ends at `promised`; 0 if none does.
-    pub(crate) promised_checksum: u64,
+    /// The highest synced offset. Always a record boundary.
+    pub(crate) synced_offset: u64,
+    /// The checksum of the last record that ends at `synced_offset`; 0 if none does.
+    pub(crate) synced_checksum: u64,
     /// The end of any data written after `end`; equal to `end` if there is no torn tail.
     pub(crate) torn_to: u64,
-    /// The number of the caller's records between `promised` and `end`.
-    pub(crate) unpromised_records: u64,
+    /// The number of the caller's records between `synced_offset` and `end`.
+    pub(crate) unconfirmed_records: u64,
     /// The size of those records on disk.
-    pub(crate) unpromised_bytes: u64,
+    pub(crate) unconfirmed_bytes: u64,
     /// Set if the file has a seal record, which proves that it had a successor.
     pub(crate) has_seal: bool,
 }
@@ -261,46 +261,47 @@ pub(crate) fn settle_tail(
     len: u64,
 ) -> Result<Tail> {
     let mut scanner = Scanner::new(Arc::clone(file), path, epoch, first, len);
-    let mut promised = published.max(first);
+    let mut synced_offset = published.max(first);
     let reason = loop {
         match scanner.step()? {
-            Step::Record(found) => promised = promised.max(found.header.durable_to),
+            Step::Record(found) => synced_offset = synced_offset.max(found.header.durable_to),
             Step::Invalid(reason) => break reason,
             Step::End => break "the file ends here",
         }
     };
     let end = scanner.offset();
-    let torn_to = scanner.scan_remainder(|_, header| promised = promised.max(header.durable_to))?;
-    if end < promised {
+    let torn_to =
+        scanner.scan_remainder(|_, header| synced_offset = synced_offset.max(header.durable_to))?;
+    if end < synced_offset {
         let detail = format!(
-            "{reason}, but the bytes up to {promised} were synced: this is damage, not a torn tail"
+            "{reason}, but the bytes up to {synced_offset} were synced: this is damage, not a torn tail"
         );
         return Err(Error::corruption(path, end, detail));
     }
-    // A second pass splits the records at the promise: the journal seals there and copies the rest.
+    // A second pass splits the records at the synced offset: the journal seals there and copies the rest.
     let mut scanner = Scanner::new(Arc::clone(file), path, epoch, first, end).trust(end);
     let mut tail = Tail {
         end,
-        promised,
-        promised_checksum: 0,
+        synced_offset,
+        synced_checksum: 0,
         torn_to,
-        unpromised_records: 0,
-        unpromised_bytes: 0,
+        unconfirmed_records: 0,
+        unconfirmed_bytes: 0,
         has_seal: false,
     };
     let mut boundary = first;
     while let Step::Record(found) = scanner.step()? {
         tail.has_seal |= found.header.kind == kind::SEAL;
-        if found.end <= promised {
+        if found.end <= synced_offset {
             boundary = found.end;
-            tail.promised_checksum = found.header.checksum;
+            tail.synced_checksum = found.header.checksum;
         } else if !kind::is_own(found.header.kind) {
-            tail.unpromised_records += 1;
-            tail.unpromised_bytes += found.end - found.offset;
+            tail.unconfirmed_records += 1;
+            tail.unconfirmed_bytes += found.end - found.offset;
         }
     }
-    if boundary != promised {
-        let detail = format!("bytes up to {promised} were synced, but no record ends there");
+    if boundary != synced_offset {
+        let detail = format!("bytes up to {synced_offset} were synced, but no record ends there");
         return Err(Error::corruption(path, boundary, detail));
     }
     Ok(tail)

@@ -75,7 +75,7 @@ pub struct SegmentHeader {
     pub published_len: u64,
     /// Set if the segment holds records copied by recovery and has no head record.
     pub copies: bool,
-    /// Set if the segment was created before its predecessor ended. It then starts with a joint
+    /// Set if the segment was created before its predecessor ended. It then starts with a link record
     /// ([`kind::JOINT`](super::record::kind::JOINT)).
     pub prepared: bool,
 }

@@ -51,7 +51,7 @@ fn concurrent_sync_promises_its_range_and_poisons_on_failure() {
     append(&mut journal, 2).expect("appended during the sync");
     journal.write_out().expect("written");
     pending.run().expect("synced");
-    append(&mut journal, 3).expect("appended with a promise for record 1");
+    append(&mut journal, 3).expect("appended with a synced offset for record 1");
     journal.write_out().expect("written");
     vfs.kill();
     let (_, recovery) = open(&vfs, options(1 << 20)).expect("intact");

@@ -298,7 +298,7 @@ fn unreachable_error(context: &str, error: &Error) -> ! {
     panic!("{context}: {error}")
 }
 
-/// Creates a journal with a sealed segment, and a last one with promised and unpromised records.
+/// Creates a journal with a sealed segment, and a last one with promised and unconfirmed records.
 fn damaged_sample() -> (MemVfs, u64) {
     let vfs = MemVfs::new(1);
     let (mut journal, _) = open(&vfs, options(8192)).expect("a new journal");
@@ -318,8 +318,8 @@ fn damaged_sample() -> (MemVfs, u64) {
     (vfs, last)
 }
 
-/// Returns the highest durable-to promise in the newest segment.
-fn last_promised(vfs: &MemVfs) -> u64 {
+/// Returns the highest synced offset in the newest segment.
+fn last_synced_offset(vfs: &MemVfs) -> u64 {
     let newest = vfs.files().last().cloned().expect("a segment");
     let bytes = vfs.content(&newest).expect("there");
     let header =
@@ -330,7 +330,7 @@ fn last_promised(vfs: &MemVfs) -> u64 {
     let tail =
         super::scan::settle_tail(&file, &newest, header.epoch, 256, header.published_end, len)
             .expect("intact");
-    tail.promised
+    tail.synced_offset
 }
 
 fn newest_number(path: &Path) -> u64 {
@@ -342,7 +342,7 @@ fn newest_number(path: &Path) -> u64 {
 #[test]
 fn bit_flip_is_corruption_below_promise_and_torn_tail_above() {
     let (vfs, last) = damaged_sample();
-    let promised = last_promised(&vfs);
+    let promised = last_synced_offset(&vfs);
     let newest = vfs.files().last().cloned().expect("a segment");
     let end = vfs.content(&newest).expect("there").iter().rposition(|b| *b != 0).expect("written")
         as u64

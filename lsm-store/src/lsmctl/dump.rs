@@ -196,7 +196,7 @@ fn segment(vfs: &dyn Vfs, path: &Path, show: Show, limit: u64) -> Result<()> {
         }
         record(&found, show);
     }
-    println!("ends at {}; synced for certain up to {}", tail.end, tail.promised);
+    println!("ends at {}; synced for certain up to {}", tail.end, tail.synced_offset);
     if tail.torn_to > tail.end {
         println!("{} bytes after the end were never acknowledged", tail.torn_to - tail.end);
     }

@@ -9,7 +9,7 @@ use serde_json::json;
 use super::{ClosedStore, Format, Outcome, names};
 use crate::error::{Error, IoContext, Result};
 use crate::format_version::first_bytes;
-use crate::journal::end::joint_seal;
+use crate::journal::end::link_seal;
 use crate::journal::scan::{Scanner, Step, settle_tail};
 use crate::journal::segment::{SEGMENT_HEADER_BYTES, Seal, SegmentHeader, parse_file_name};
 use crate::manifest::current::{parse_table, table_dir, table_path};
@@ -155,7 +155,7 @@ fn seal_of_predecessor(vfs: &dyn Vfs, path: &Path, header: &SegmentHeader) -> Re
     let len = file.len().context("measure", path)?;
     let mut scanner = Scanner::new(file, path, header.epoch, SEGMENT_HEADER_BYTES, len);
     Ok(match scanner.step()? {
-        Step::Record(found) => joint_seal(header, found.header.kind, found.payload),
+        Step::Record(found) => link_seal(header, found.header.kind, found.payload),
         Step::Invalid(_) | Step::End => None,
     })
 }

@@ -363,7 +363,7 @@ pub(crate) fn read_contents(
         ));
     }
     // Sync notes need not be durable.
-    let is_settled = tail.unpromised_records == 0 && tail.torn_to == tail.end;
+    let is_settled = tail.unconfirmed_records == 0 && tail.torn_to == tail.end;
     let (state, formats, is_edited) = (replay.state, header.formats, replay.is_edited);
     Ok(Contents { state, formats, is_settled, is_edited })
 }

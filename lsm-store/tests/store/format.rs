@@ -253,7 +253,7 @@ fn v1_wal_fixture_opens() {
 }
 
 /// Covers a segment that was prepared before its predecessor ended. Both header copies flag this, and the first record,
-/// the joint, holds the predecessor's end offset and last checksum.
+/// the link record, holds the predecessor's end offset and last checksum.
 #[test]
 fn prepared_segment_matches_golden_file() {
     let vfs: Arc<dyn Vfs> = Arc::new(MemVfs::new(1));

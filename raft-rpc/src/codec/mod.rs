@@ -30,7 +30,7 @@ use std::{
 };
 
 use bytes::{Buf as _, BufMut as _, BytesMut};
-use kv_net::{Io, RequestMemory, Reservation, Room, buffers::rewind};
+use kv_net::{Io, MemoryGrant, RequestMemory, Reservation, buffers::rewind};
 use kv_types::{CLIENT_FRAME_BYTES, NEWEST_VERSION, Since, decode_budget};
 use serde::{Serialize, de::DeserializeOwned};
 use tarpc::{ClientMessage, Request as RpcRequest, Response as RpcResponse, ServerError};
@@ -198,9 +198,9 @@ pub fn kv_transport_within(
     max_frame_bytes: usize,
     memory: &RequestMemory,
 ) -> ServerTransport<KvRequest, KvResponse> {
-    let (io, room) = memory.connect(io);
+    let (io, grant) = memory.connect(io);
     let codec = ServerCodec::new(version, max_frame_bytes);
-    framed(io, ServerCodec { is_kv: true, room: Some(room), ..codec })
+    framed(io, ServerCodec { is_kv: true, grant: Some(grant), ..codec })
 }
 
 fn framed<C>(io: Io, codec: C) -> Framed<Io, C>
@@ -228,7 +228,7 @@ pub struct ServerCodec<Req, Resp> {
     /// Whether the requests are [`KvRequest`]s, whose batch size is limited.
     is_kv: bool,
     /// The memory budget that a large request must acquire.
-    room: Option<Room>,
+    grant: Option<MemoryGrant>,
     types: PhantomData<fn(Req) -> Resp>,
 }
 
@@ -244,19 +244,19 @@ impl<Req, Resp> ServerCodec<Req, Resp> {
     /// Creates a codec for protocol `version`, with frames of at most `max_frame_bytes`.
     #[must_use]
     pub const fn new(version: u16, max_frame_bytes: usize) -> Self {
-        Self { version, max_frame_bytes, is_kv: false, room: None, types: PhantomData }
+        Self { version, max_frame_bytes, is_kv: false, grant: None, types: PhantomData }
     }
 }
 
 impl<Req, Resp> ServerCodec<Req, Resp> {
     /// Returns whether reading is paused until memory is available for the current request.
     pub(crate) fn waits_for_room(&self) -> bool {
-        self.room.as_ref().is_some_and(Room::is_wanted)
+        self.grant.as_ref().is_some_and(MemoryGrant::is_wanted)
     }
 
     /// Takes the memory reservation of the last request, to be held until its response is sent.
-    pub(crate) fn take_room(&self) -> Option<Reservation> {
-        self.room.as_ref()?.take()
+    pub(crate) fn take_grant(&self) -> Option<Reservation> {
+        self.grant.as_ref()?.take()
     }
 }
 
@@ -372,8 +372,8 @@ impl<Req: DeserializeOwned, Resp> Decoder for ServerCodec<Req, Resp> {
 
     fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Self::Item>, FrameError> {
         let Some(frame) = take_frame(buffer, self.max_frame_bytes)? else {
-            if let Some((room, length)) = self.room.as_ref().zip(buffer.first_chunk()) {
-                room.ask(u32::from_le_bytes(*length) as usize);
+            if let Some((grant, length)) = self.grant.as_ref().zip(buffer.first_chunk()) {
+                grant.ask(u32::from_le_bytes(*length) as usize);
             }
             return Ok(None);
         };

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, sync::Arc};
 
-use kv_replica::{Directory, Seat};
+use kv_replica::{Assignment, Directory};
 use kv_state::{identity::Identity, level::Level};
 use lsm_store::vfs::RealVfs;
 use raft_core::NodeId;
@@ -129,13 +129,13 @@ fn image_without_a_log_learns_of_its_removal() {
     fleet.wipe(2);
     assert!(fleet.kvctl(0, "members remove kv-2").status.success());
     let identity = Identity::read(&RealVfs, &fleet.dir(0), Level::NEWEST).unwrap().unwrap();
-    let Ok(Directory::Vacant(vacancy)) =
+    let Ok(Directory::Unassigned(unassigned)) =
         Directory::examine(Arc::new(RealVfs), &fleet.dir(2), 7, false)
     else {
         panic!("the directory is not empty");
     };
     let (cluster_id, node_id) = (identity.cluster_id, NodeId::new(3).unwrap());
-    vacancy.take(&Seat { cluster_id, node_id, founders: None }).unwrap();
+    unassigned.take(&Assignment { cluster_id, node_id, founders: None }).unwrap();
     fleet.start(2, "");
     assert_eq!(fleet.wait_for_voters(0, &[0, 1, 2]), [1, 2, 4]);
 }

@@ -25,7 +25,7 @@ const WAIT_MS: u32 = 100;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Feed<'a> {
     pub(super) kv: &'a Client,
-    pub(super) patience: Duration,
+    pub(super) timeout: Duration,
 }
 
 impl Feed<'_> {
@@ -108,7 +108,7 @@ impl Feed<'_> {
         after: u64,
         target: u64,
     ) -> Result<(Vec<Entry>, u64), Error> {
-        let page = timeout(self.patience, self.poll(range, after)).await;
+        let page = timeout(self.timeout, self.poll(range, after)).await;
         let (mut changes, revision) = page.map_err(|_elapsed| {
             let message = format!("the changes after revision {after} could not be read in time");
             Error::new(ErrorKind::Timeout, Effect::None, message, "check `kvctl status`")

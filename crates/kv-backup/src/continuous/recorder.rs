@@ -230,7 +230,7 @@ impl<'a> Recorder<'a> {
     }
 
     const fn feed(&self) -> Feed<'a> {
-        Feed { kv: self.kv, patience: self.options.timeout }
+        Feed { kv: self.kv, timeout: self.options.timeout }
     }
 
     /// Returns the newest revision in the backup, and the time until which it is current.

@@ -63,7 +63,8 @@ struct View {
     role: String,
     connections: u64,
     alarms: Vec<Alarm>,
-    figures: Rates,
+    #[serde(rename = "figures")]
+    rates: Rates,
 }
 
 #[derive(Deserialize)]
@@ -157,7 +158,7 @@ fn row(node: &Node) -> (Emphasis, Vec<String>) {
         row.push(restart);
         return (if node.is_up { Emphasis::None } else { Emphasis::Alarm }, row);
     };
-    let Rates { writes, reads, p50_ms, p99_ms, log_write_p99_ms } = view.figures;
+    let Rates { writes, reads, p50_ms, p99_ms, log_write_p99_ms } = view.rates;
     let emphasis = if view.role == "leader" { Emphasis::Strong } else { Emphasis::None };
     let millis = [p50_ms, p99_ms, log_write_p99_ms].map(|time| format!("{time:.1}"));
     let mut row = vec![id, escape(view.role.as_bytes()), writes.to_string(), reads.to_string()];

@@ -5,7 +5,7 @@
 //! sleeps, and processes everything that is queued as one batch.
 //!
 //! # Invariants
-//! 1. Only the awake consensus thread or its [`Substitute`] accesses the driver. Locking it therefore waits at most for
+//! 1. Only the awake consensus thread or its [`InlineConsumer`] accesses the driver. Locking it therefore waits at most for
 //!    an unlock that is already in progress.
 //! 2. A substitute strands no work: it continues until the queue is empty, or wakes the consensus thread.
 //! 3. A panic in any thread ends consensus permanently, and stops the node.
@@ -13,7 +13,7 @@
 use std::fmt;
 
 use super::{
-    inbox::{Class, Inbox, Load, Substitute, Taken},
+    inbox::{Class, Inbox, InlineConsumer, Load, Taken},
     sync::{Instant, Mutex},
 };
 
@@ -130,7 +130,7 @@ impl<D: Driver> ConsensusQueue<D> {
     }
 
     /// Runs consensus on the calling thread.
-    fn run_inline(&self, substitute: Substitute<'_, D::Work>) {
+    fn run_inline(&self, substitute: InlineConsumer<'_, D::Work>) {
         // Declared before the lock guard, so that the consensus thread is woken after the unlock.
         let mut active = Some(substitute);
         let mut slot = self.slot.lock();

@@ -11,7 +11,7 @@
 //!   number of such items is bounded by the work that consensus issues (windows, unapplied bytes, one completion per
 //!   job).
 //!
-//! A producer that finds the consumer asleep may do the work itself ([`Substitute`]), which is faster under light load.
+//! A producer that finds the consumer asleep may do the work itself ([`InlineConsumer`]), which is faster under light load.
 //!
 //! The lock is never held across a blocking call. This file is model-checked (`kv-server/tests/models/`), so it must
 //! take all blocking primitives from `sync`.
@@ -88,7 +88,7 @@ enum Consumer {
     /// Running, or already notified.
     Awake,
     Asleep,
-    /// Asleep while a [`Substitute`] does the work.
+    /// Asleep while a [`InlineConsumer`] does the work.
     Replaced,
 }
 
@@ -118,7 +118,7 @@ impl<T> Inbox<T> {
         }
     }
 
-    /// Enqueues an item if there is capacity. Returns a [`Substitute`] if the consumer is asleep.
+    /// Enqueues an item if there is capacity. Returns a [`InlineConsumer`] if the consumer is asleep.
     ///
     /// # Errors
     /// Returns the item if its class is full or the inbox is closed.
@@ -127,7 +127,7 @@ impl<T> Inbox<T> {
         class: Class,
         load: Load,
         item: T,
-    ) -> Result<Option<Substitute<'_, T>>, T> {
+    ) -> Result<Option<InlineConsumer<'_, T>>, T> {
         let mut state = self.state.lock();
         let (waiting, limit) = match class {
             Class::Client => (&mut state.clients, self.clients_max),
@@ -148,8 +148,8 @@ impl<T> Inbox<T> {
         Ok(self.replace(&mut state))
     }
 
-    /// Like [`Inbox::push`], but returns a [`Substitute`] instead of waking the consumer.
-    pub(crate) fn push_inline(&self, item: T) -> Option<Substitute<'_, T>> {
+    /// Like [`Inbox::push`], but returns a [`InlineConsumer`] instead of waking the consumer.
+    pub(crate) fn push_inline(&self, item: T) -> Option<InlineConsumer<'_, T>> {
         let mut state = self.state.lock();
         if state.closed {
             return None;
@@ -158,12 +158,12 @@ impl<T> Inbox<T> {
         self.replace(&mut state)
     }
 
-    fn replace(&self, state: &mut State<T>) -> Option<Substitute<'_, T>> {
+    fn replace(&self, state: &mut State<T>) -> Option<InlineConsumer<'_, T>> {
         if state.consumer != Consumer::Asleep {
             return None;
         }
         state.consumer = Consumer::Replaced;
-        Some(Substitute { inbox: self, is_released: false })
+        Some(InlineConsumer { inbox: self, is_released: false })
     }
 
     /// Enqueues an internal item regardless of the limits. After [`Inbox::close`] the item is dropped.
@@ -207,7 +207,7 @@ impl<T> Inbox<T> {
     }
 
     /// Moves all queued items into `into`, which must be empty. If there are none, blocks until an item arrives or
-    /// `until` passes. A [`Substitute`] may change that deadline.
+    /// `until` passes. A [`InlineConsumer`] may change that deadline.
     pub(crate) fn take(&self, into: &mut Vec<T>, until: Option<Instant>) -> Taken {
         let mut state = self.state.lock();
         if state.items.is_empty() && !state.closed {
@@ -248,12 +248,12 @@ impl<T> Inbox<T> {
 
 /// The right to drain an inbox while its consumer is asleep. Dropping it wakes the consumer.
 #[derive(Debug)]
-pub(crate) struct Substitute<'a, T> {
+pub(crate) struct InlineConsumer<'a, T> {
     inbox: &'a Inbox<T>,
     is_released: bool,
 }
 
-impl<T> Substitute<'_, T> {
+impl<T> InlineConsumer<'_, T> {
     /// Moves all queued items into `into`, which must be empty.
     pub(crate) fn take(&self, into: &mut Vec<T>) {
         self.inbox.state.lock().take(into);
@@ -280,7 +280,7 @@ impl<T> Substitute<'_, T> {
     }
 }
 
-impl<T> Drop for Substitute<'_, T> {
+impl<T> Drop for InlineConsumer<'_, T> {
     fn drop(&mut self) {
         if !self.is_released {
             self.inbox.state.lock().consumer = Consumer::Awake;

@@ -1,14 +1,14 @@
 //! How a node with `node.peers` obtains its node id and cluster id, before it opens its data directory.
 //!
-//! A directory that has an identity keeps it. Otherwise the node queries its peers until `seeker` has decided. Members reply
+//! A directory that has an identity keeps it. Otherwise the node queries its peers until `rounds` has decided. Members reply
 //! through [`PeerPort`](crate::peer::PeerPort), and other nodes without an id through [`Search::serve`].
 
 pub(crate) mod admission;
-mod founders;
+mod initial_members;
 pub(crate) mod message;
 #[cfg(test)]
 mod model;
-mod seeker;
+mod rounds;
 mod succession;
 
 use std::{
@@ -24,7 +24,8 @@ use std::{
 use futures::future::join_all;
 use kv_net::{Connector, Io, Port, first_success};
 use kv_replica::{
-    Directory, IMPORTING_FILE, LOG_DIR, OpenError, Progress, Seat, Vacancy, check_name, url_address,
+    Assignment, Directory, IMPORTING_FILE, LOG_DIR, OpenError, Progress, UnassignedDir, check_name,
+    url_address,
 };
 use kv_state::identity::IDENTITY_FILE;
 use lsm_store::vfs::Vfs;
@@ -41,7 +42,7 @@ use self::message::{QUERY_BYTES_MAX, REPLY_BYTES_MAX};
 pub use self::{
     admission::changes_for,
     message::{Application, Query, Reply, View},
-    seeker::{Response, Seeker, Step},
+    rounds::{Discovery, Response, Step},
 };
 use crate::{
     base::clock::entropy,
@@ -63,7 +64,7 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The resources of a search.
 #[derive(Debug)]
-pub struct Surroundings {
+pub struct DiscoveryEnv {
     /// The file system of the data directory.
     pub vfs: Arc<dyn Vfs>,
     /// The transport to other nodes, below TLS.
@@ -82,7 +83,7 @@ pub enum Start {
     /// The directory has a cluster id and a node id.
     Known(u128, NodeId),
     /// The node has to [search](Search::run) for them.
-    Unknown(Arc<Search>, Vacancy),
+    Unknown(Arc<Search>, UnassignedDir),
     /// The node was removed, and does nothing until it is stopped.
     Removed,
 }
@@ -91,10 +92,10 @@ pub enum Start {
 #[derive(Debug)]
 pub struct Search {
     config: MembersConfig,
-    around: Surroundings,
+    env: DiscoveryEnv,
     dir: PathBuf,
     started: Instant,
-    seeker: Mutex<Seeker>,
+    discovery: Mutex<Discovery>,
     /// The address of the last member that has dialled this node.
     dialler: Mutex<Option<String>>,
 }
@@ -107,30 +108,30 @@ impl Search {
     pub fn prepare(
         mut config: MembersConfig,
         dir: &Path,
-        around: Surroundings,
+        env: DiscoveryEnv,
     ) -> Result<Start, OpenError> {
         if config.after_removal == Some(AfterRemoval::StandBy) {
             return Ok(Start::Removed);
         }
         let fresh_id = u128::from(entropy()) << 64 | u128::from(entropy());
-        let vacancy = match Directory::examine(
-            Arc::clone(&around.vfs),
+        let unassigned = match Directory::examine(
+            Arc::clone(&env.vfs),
             dir,
             fresh_id,
             config.after_removal.is_some(),
         )? {
             Directory::Taken(cluster, node) => return Ok(Start::Known(cluster, node)),
-            Directory::Vacant(vacancy) => vacancy,
+            Directory::Unassigned(unassigned) => unassigned,
         };
         if config.peer_urls().is_empty() {
-            config.advertise_peer = vec![derive_peer_url(&config, around.peer_port)];
+            config.advertise_peer = vec![derive_peer_url(&config, env.peer_port)];
         }
-        let mut seeker =
-            Seeker::new(config.clone(), vacancy.storage_id(), vacancy.former_cluster());
-        if around.vfs.exists(&dir.join(IMPORTING_FILE)).unwrap_or(false) {
-            seeker.set_restored();
+        let mut discovery =
+            Discovery::new(config.clone(), unassigned.storage_id(), unassigned.former_cluster());
+        if env.vfs.exists(&dir.join(IMPORTING_FILE)).unwrap_or(false) {
+            discovery.set_restored();
         }
-        Ok(Start::Unknown(Self::new(config, dir, around, seeker), vacancy))
+        Ok(Start::Unknown(Self::new(config, dir, env, discovery), unassigned))
     }
 
     /// Prepares [`Search::check_founding`] for a node with `--id` and `--cluster`. Returns `None` if `dir` is not empty.
@@ -139,10 +140,10 @@ impl Search {
         id: NodeId,
         founders: &Membership,
         dir: &Path,
-        around: Surroundings,
+        env: DiscoveryEnv,
     ) -> Option<Arc<Self>> {
         // Opening the directory reports errors, and data without an identity.
-        let is_absent = |name: &&str| around.vfs.exists(&dir.join(name)).is_ok_and(|it| !it);
+        let is_absent = |name: &&str| env.vfs.exists(&dir.join(name)).is_ok_and(|it| !it);
         [IDENTITY_FILE, LOG_DIR].iter().all(is_absent).then_some(())?;
         let peer = |(id, info): (&NodeId, &NodeInfo)| {
             (id.to_string(), vec![format!("http://{}", info.peer_addr)])
@@ -150,17 +151,22 @@ impl Search {
         let (name, peers) = (id.to_string(), founders.nodes().iter().map(peer).collect());
         let config =
             MembersConfig { name, peers, state: ClusterState::New, ..MembersConfig::default() };
-        Some(Self::of_member(config, dir, around))
+        Some(Self::of_member(config, dir, env))
     }
 
     /// Prepares [`Search::removal`] for a node that has an id.
-    pub(crate) fn of_member(config: MembersConfig, dir: &Path, around: Surroundings) -> Arc<Self> {
-        Self::new(config.clone(), dir, around, Seeker::new(config, 0, None))
+    pub(crate) fn of_member(config: MembersConfig, dir: &Path, env: DiscoveryEnv) -> Arc<Self> {
+        Self::new(config.clone(), dir, env, Discovery::new(config, 0, None))
     }
 
-    fn new(config: MembersConfig, dir: &Path, around: Surroundings, seeker: Seeker) -> Arc<Self> {
-        let (dir, started, seeker) = (dir.to_owned(), Instant::now(), Mutex::new(seeker));
-        Arc::new(Self { config, around, dir, started, seeker, dialler: Mutex::default() })
+    fn new(
+        config: MembersConfig,
+        dir: &Path,
+        env: DiscoveryEnv,
+        discovery: Discovery,
+    ) -> Arc<Self> {
+        let (dir, started, discovery) = (dir.to_owned(), Instant::now(), Mutex::new(discovery));
+        Arc::new(Self { config, env, dir, started, discovery, dialler: Mutex::default() })
     }
 
     /// Waits until no peer with data stands in the way of bootstrapping the cluster `cluster_id`.
@@ -172,10 +178,10 @@ impl Search {
             let mut logged = Instant::now();
             loop {
                 let query =
-                    Query { cluster_id: Some(cluster_id), ..self.seeker.lock().begin_round() };
+                    Query { cluster_id: Some(cluster_id), ..self.discovery.lock().begin_round() };
                 let responses = self.query_all(&query).await;
                 let now = self.started.elapsed();
-                let checked = self.seeker.lock().check_founding(now, cluster_id, &responses);
+                let checked = self.discovery.lock().check_founding(now, cluster_id, &responses);
                 let Err(awaited) = checked else { return Ok(()) };
                 self.pause(&awaited, &mut logged).await;
             }
@@ -201,9 +207,9 @@ impl Search {
     ) -> Result<T, OpenError> {
         let found = tokio::select! {
             found = search => found,
-            () = cancelled(&self.around.progress) => Err("the node was stopped".to_owned()),
+            () = cancelled(&self.env.progress) => Err("the node was stopped".to_owned()),
         };
-        self.around.progress.set_awaited(None);
+        self.env.progress.set_awaited(None);
         found.map_err(|reason| OpenError::Directory {
             operation: "initialize",
             dir: self.dir.clone(),
@@ -213,24 +219,26 @@ impl Search {
 
     /// Reports the reason for waiting, and waits for the next round.
     async fn pause(&self, awaited: &str, logged: &mut Instant) {
-        if self.around.progress.set_awaited(Some(awaited)) || logged.elapsed() >= REMINDER_INTERVAL
-        {
+        if self.env.progress.set_awaited(Some(awaited)) || logged.elapsed() >= REMINDER_INTERVAL {
             tracing::info!(target: LOG_TARGET, name = self.config.name, "{awaited}");
             *logged = Instant::now();
         }
         sleep(ROUND_PAUSE).await;
     }
 
-    /// Queries the peers until the node has a seat, and records it in the directory. Returns the cluster id and the node id.
+    /// Queries the peers until the node has an assignment, and records it in the directory. Returns the cluster id and the node id.
     ///
     /// # Errors
-    /// The settings or the cluster rule out a seat, the search was cancelled, or the directory cannot be written.
-    pub async fn run(&self, vacancy: Vacancy) -> Result<(u128, NodeId), OpenError> {
-        let seat = self.unless_cancelled(self.find_seat()).await?;
-        vacancy.take(&seat)?;
-        let (name, node, cluster) =
-            (&self.config.name, seat.node_id.get(), format!("{:032x}", seat.cluster_id));
-        match seat.founders {
+    /// The settings or the cluster rule out an assignment, the search was cancelled, or the directory cannot be written.
+    pub async fn run(&self, unassigned: UnassignedDir) -> Result<(u128, NodeId), OpenError> {
+        let assignment = self.unless_cancelled(self.find_assignment()).await?;
+        unassigned.take(&assignment)?;
+        let (name, node, cluster) = (
+            &self.config.name,
+            assignment.node_id.get(),
+            format!("{:032x}", assignment.cluster_id),
+        );
+        match assignment.founders {
             Some(_) => {
                 tracing::info!(target: LOG_TARGET, name, node, cluster, "bootstrapping a new cluster")
             }
@@ -238,18 +246,18 @@ impl Search {
                 tracing::info!(target: LOG_TARGET, name, node, cluster, "joining an existing cluster")
             }
         }
-        Ok((seat.cluster_id, seat.node_id))
+        Ok((assignment.cluster_id, assignment.node_id))
     }
 
-    async fn find_seat(&self) -> Result<Seat, String> {
+    async fn find_assignment(&self) -> Result<Assignment, String> {
         self.check_settings().await?;
         let mut logged = Instant::now();
         loop {
-            let query = self.seeker.lock().begin_round();
+            let query = self.discovery.lock().begin_round();
             let responses = self.query_all(&query).await;
-            let step = self.seeker.lock().finish_round(self.started.elapsed(), &responses);
+            let step = self.discovery.lock().finish_round(self.started.elapsed(), &responses);
             let awaited = match step {
-                Step::Take(seat) => return Ok(seat),
+                Step::Take(assignment) => return Ok(assignment),
                 Step::Refuse(reason) => return Err(reason),
                 Step::Repeat => continue,
                 Step::Wait(awaited) => awaited,
@@ -276,7 +284,8 @@ impl Search {
         if config.state == ClusterState::Auto {
             return kv_replica::main_address(config.peer_urls()).map(drop);
         }
-        let listed = config.peers.get(&config.name).ok_or_else(|| founders::not_listed(config))?;
+        let listed =
+            config.peers.get(&config.name).ok_or_else(|| initial_members::not_listed(config))?;
         let advertised = config.peer_urls();
         if advertised.iter().any(|url| listed.contains(url)) {
             return Ok(());
@@ -356,11 +365,10 @@ impl Search {
 
     /// Connects with TLS if this node has a certificate for peers, and otherwise only if the URL and the settings allow it.
     async fn connect(&self, url: &str) -> io::Result<Io> {
-        let (address, plain) =
-            (url_address(url).map_err(io::Error::other)?, &self.around.connector);
+        let (address, plain) = (url_address(url).map_err(io::Error::other)?, &self.env.connector);
         let needs_tls =
             url.starts_with("https:") || url.starts_with("unixs:") || self.requires_tls();
-        match self.around.tls.as_ref().filter(|tls| tls.serves(Port::Peer)) {
+        match self.env.tls.as_ref().filter(|tls| tls.serves(Port::Peer)) {
             Some(tls) => match tls.over(Arc::clone(plain)).connect(&address).await {
                 // A listener without TLS closes the connection without responding.
                 Err(error)
@@ -378,7 +386,7 @@ impl Search {
     /// Returns whether the node refuses peers without TLS.
     #[must_use]
     pub fn requires_tls(&self) -> bool {
-        self.around.tls.as_ref().is_some_and(|tls| tls.is_required())
+        self.env.tls.as_ref().is_some_and(|tls| tls.is_required())
     }
 
     /// Serves a connection to the peer port, whose `first` bytes have been read.
@@ -397,7 +405,7 @@ impl Search {
         let response = Hello { purpose: theirs.purpose, ..ours };
         if theirs.purpose != Purpose::Discovery || theirs.node.is_some() {
             if theirs.node.is_some() {
-                self.seeker.lock().on_contact(self.started.elapsed(), from.to_owned());
+                self.discovery.lock().on_contact(self.started.elapsed(), from.to_owned());
                 let mut dialler = self.dialler.lock();
                 *dialler = theirs.address.clone().or(dialler.take());
             }
@@ -415,7 +423,7 @@ impl Search {
         handshake::answer(&mut io, &response).await?;
         let exchange = async {
             let query = message::receive(&mut io, QUERY_BYTES_MAX).await?;
-            let reply = self.seeker.lock().respond(self.started.elapsed(), &query);
+            let reply = self.discovery.lock().respond(self.started.elapsed(), &query);
             match reply {
                 Some(reply) => message::send(&mut io, &reply).await,
                 None => Ok(()),

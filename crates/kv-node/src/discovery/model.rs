@@ -3,13 +3,13 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use kv_replica::{Plan, Seat, plan_with_attributes};
+use kv_replica::{Assignment, Plan, plan_with_attributes};
 use raft_core::{Membership, NodeChange, NodeId};
 
 use super::{
     admission::changes_for,
     message::{Application, Query, Reply, View},
-    seeker::{Response, Seeker, Step},
+    rounds::{Discovery, Response, Step},
 };
 use crate::config::members::{ClusterState, MembersConfig};
 
@@ -18,11 +18,11 @@ const NODES: usize = 5;
 #[derive(Default)]
 struct Node {
     storage_id: u128,
-    seat: Option<Seat>,
+    assignment: Option<Assignment>,
     is_up: bool,
     /// The length of `node.peers` when the process started.
     listed: usize,
-    seeker: Option<Seeker>,
+    discovery: Option<Discovery>,
     round: Option<(Query, Vec<Response>)>,
 }
 
@@ -69,15 +69,16 @@ impl World {
         let peers = (0..self.listed).map(|at| (name(at), vec![url(at)])).collect();
         let config = MembersConfig { name: name(at), peers, ..MembersConfig::default() };
         let node = &mut self.nodes[at];
-        node.seeker = node.seat.is_none().then(|| Seeker::new(config, node.storage_id, None));
+        node.discovery =
+            node.assignment.is_none().then(|| Discovery::new(config, node.storage_id, None));
         (node.is_up, node.listed, node.round) = (true, self.listed, None);
     }
 
     fn is_running(&self, cluster: u128, id: NodeId) -> bool {
-        let has_seat = |node: &Node| {
-            node.seat.as_ref().is_some_and(|it| (it.cluster_id, it.node_id) == (cluster, id))
+        let has_assignment = |node: &Node| {
+            node.assignment.as_ref().is_some_and(|it| (it.cluster_id, it.node_id) == (cluster, id))
         };
-        self.nodes.iter().any(|node| node.is_up && has_seat(node))
+        self.nodes.iter().any(|node| node.is_up && has_assignment(node))
     }
 
     fn has_quorum(&self, cluster: u128, membership: &Membership) -> bool {
@@ -86,9 +87,11 @@ impl World {
 
     fn reply(&mut self, at: usize, query: &Query) -> Result<Reply, String> {
         let node = &mut self.nodes[at];
-        match (node.is_up, &node.seat, &mut node.seeker) {
-            (true, None, Some(seeker)) => seeker.respond(self.now, query).ok_or_else(String::new),
-            (true, Some(Seat { cluster_id, node_id, .. }), _) => {
+        match (node.is_up, &node.assignment, &mut node.discovery) {
+            (true, None, Some(discovery)) => {
+                discovery.respond(self.now, query).ok_or_else(String::new)
+            }
+            (true, Some(Assignment { cluster_id, node_id, .. }), _) => {
                 let (cluster_id, node_id) = (*cluster_id, *node_id);
                 let (membership, membership_at) = self.clusters[&cluster_id].clone();
                 let is_authoritative =
@@ -127,23 +130,27 @@ impl World {
         }
     }
 
-    fn take(&mut self, at: usize, seat: Seat) {
+    fn take(&mut self, at: usize, assignment: Assignment) {
         let (seed, storage_id) = (self.seed, self.nodes[at].storage_id);
-        let holder = *self.holders.entry((seat.cluster_id, seat.node_id)).or_insert(storage_id);
+        let holder =
+            *self.holders.entry((assignment.cluster_id, assignment.node_id)).or_insert(storage_id);
         assert_eq!(holder, storage_id, "seed {seed}: an empty node has taken an old id");
-        let mut others = self.nodes.iter().filter_map(|node| node.seat.as_ref());
+        let mut others = self.nodes.iter().filter_map(|node| node.assignment.as_ref());
         assert!(
-            others.all(|it| it.cluster_id == seat.cluster_id),
+            others.all(|it| it.cluster_id == assignment.cluster_id),
             "seed {seed}: two clusters exist at once"
         );
-        self.clusters.entry(seat.cluster_id).or_insert_with(|| (seat.founders.clone().unwrap(), 0));
-        self.nodes[at].seat = Some(seat);
+        self.clusters
+            .entry(assignment.cluster_id)
+            .or_insert_with(|| (assignment.founders.clone().unwrap(), 0));
+        self.nodes[at].assignment = Some(assignment);
     }
 
     /// Lets a node take its smallest step: starting a round, one query, or the decision.
     fn advance(&mut self, at: usize, is_reply_lost: bool) {
         let dials = |node: &Node| {
-            let members = node.seat.as_ref().map(|seat| &self.clusters[&seat.cluster_id].0);
+            let members =
+                node.assignment.as_ref().map(|assignment| &self.clusters[&assignment.cluster_id].0);
             node.is_up
                 && members.is_some_and(|it| it.attributes().values().any(|it| it.name == name(at)))
         };
@@ -152,15 +159,15 @@ impl World {
         if !node.is_up {
             return;
         }
-        if let Some(Seat { cluster_id, node_id, .. }) = node.seat {
+        if let Some(Assignment { cluster_id, node_id, .. }) = node.assignment {
             return self.commit(
                 cluster_id,
                 Plan { change: NodeChange::Promote(node_id).into(), attributes: Vec::new() },
             );
         }
-        let seeker = node.seeker.as_mut().unwrap();
+        let discovery = node.discovery.as_mut().unwrap();
         let Some((query, mut responses)) = node.round.take() else {
-            node.round = Some((seeker.begin_round(), Vec::new()));
+            node.round = Some((discovery.begin_round(), Vec::new()));
             return;
         };
         if let Some(peer) = (0..node.listed).filter(|peer| *peer != at).nth(responses.len()) {
@@ -172,13 +179,13 @@ impl World {
             return;
         }
         if is_dialled {
-            seeker.on_contact(self.now, String::new());
+            discovery.on_contact(self.now, String::new());
         }
-        let step = seeker.finish_round(self.now, &responses);
+        let step = discovery.finish_round(self.now, &responses);
         // The connections of a lost cluster have ended by the time that a new one is bootstrapped.
         self.now += Duration::from_secs(if is_dialled { 11 } else { 0 });
         match step {
-            Step::Take(seat) => self.take(at, seat),
+            Step::Take(assignment) => self.take(at, assignment),
             Step::Apply(_leader, query) => self.admit(&query.application.unwrap()),
             Step::Repeat | Step::Wait(_) => {}
             Step::Refuse(reason) => panic!("seed {}: {reason}", self.seed),
@@ -209,16 +216,18 @@ impl World {
     fn heal(&mut self) -> bool {
         (0..self.listed).for_each(|at| self.restart(at));
         (0..60 * self.listed).for_each(|step| self.advance(step % self.listed, false));
-        let is_voter = |seat: &Seat| self.clusters[&seat.cluster_id].0.is_voter(seat.node_id);
-        self.nodes[..self.listed].iter().all(|node| node.seat.as_ref().is_some_and(is_voter))
+        let is_voter = |assignment: &Assignment| {
+            self.clusters[&assignment.cluster_id].0.is_voter(assignment.node_id)
+        };
+        self.nodes[..self.listed].iter().all(|node| node.assignment.as_ref().is_some_and(is_voter))
     }
 
     /// Returns whether a cluster survives, but has lost the disks of a majority.
     fn has_lost_majority(&self) -> bool {
-        let Some(seat) = self.nodes.iter().find_map(|node| node.seat.as_ref()) else {
+        let Some(assignment) = self.nodes.iter().find_map(|node| node.assignment.as_ref()) else {
             return false;
         };
-        let (membership, _) = &self.clusters[&seat.cluster_id];
+        let (membership, _) = &self.clusters[&assignment.cluster_id];
         let survives = |id| {
             self.nodes
                 .iter()
@@ -258,13 +267,13 @@ fn just_bootstrapped() -> World {
 #[test]
 fn delayed_reply_does_not_revive_a_lost_cluster() {
     let mut world = just_bootstrapped();
-    // The second node has read its seat, but has not taken it yet.
+    // The second node has read its assignment, but has not taken it yet.
     (0..3).for_each(|_| world.advance(1, false));
     world.wipe(0);
     world.restart(0);
     (0..8).for_each(|_| world.advance(0, false));
     world.advance(1, false);
-    assert_eq!((world.clusters.len(), &world.nodes[1].seat), (2, &None));
+    assert_eq!((world.clusters.len(), &world.nodes[1].assignment), (2, &None));
 }
 
 #[test]
@@ -273,20 +282,20 @@ fn nodes_that_were_never_vacant_together_do_not_bootstrap() {
     (0..4).for_each(|_| world.advance(2, false));
     world.wipe(0);
     world.restart(0);
-    // The first node sees the second one vacant, which then takes its seat from the third, which then loses its disk.
+    // The first node sees the second one vacant, which then takes its assignment from the third, which then loses its disk.
     (0..2).for_each(|_| world.advance(0, false));
     (0..4).for_each(|_| world.advance(1, false));
     world.wipe(2);
     world.restart(2);
     (0..20).for_each(|_| world.advance(0, false));
-    assert_eq!((world.nodes[1].seat.is_some(), &world.nodes[0].seat), (true, &None));
+    assert_eq!((world.nodes[1].assignment.is_some(), &world.nodes[0].assignment), (true, &None));
 }
 
 #[test]
 fn unlisted_member_prevents_bootstrapping_while_it_dials() {
     let mut world = World::new(0);
     (0..3).for_each(|at| world.restart(at));
-    world.nodes[2].seeker.as_mut().unwrap().on_contact(world.now, "10.0.0.5".to_owned());
+    world.nodes[2].discovery.as_mut().unwrap().on_contact(world.now, "10.0.0.5".to_owned());
     (0..20).for_each(|_| world.advance(0, false));
     assert!(world.clusters.is_empty());
     world.now += Duration::from_secs(11);
@@ -299,7 +308,7 @@ fn removed_node_never_starts_another_cluster() {
     for state in [ClusterState::Auto, ClusterState::New] {
         let peers = BTreeMap::from([(name(0), vec![url(0)])]);
         let config = MembersConfig { name: name(0), peers, state, ..MembersConfig::default() };
-        let step = Seeker::new(config, 1, Some(9)).finish_round(Duration::from_secs(60), &[]);
+        let step = Discovery::new(config, 1, Some(9)).finish_round(Duration::from_secs(60), &[]);
         assert!(
             matches!(&step, Step::Wait(it) | Step::Refuse(it) if it.contains("member of cluster")),
             "{step:?}"

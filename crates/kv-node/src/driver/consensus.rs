@@ -431,9 +431,9 @@ impl ConsensusDriver {
                 }
             }
         }
-        if let Some(is_whole) = out.is_whole.take() {
-            self.handle.set_recovered(is_whole);
-            storage_events::report_recovery(&self.local, is_whole, &self.downstream.set_aside);
+        if let Some(is_recovered) = out.is_whole.take() {
+            self.handle.set_recovered(is_recovered);
+            storage_events::report_recovery(&self.local, is_recovered, &self.downstream.set_aside);
         }
         if let Some(failure) = out.fatal.take() {
             self.local.lifecycle.fail(ServerFailure::Replica(failure));

@@ -80,9 +80,9 @@ pub(crate) fn check_space(
 }
 
 /// Logs that the node has lost data, or that it has recovered everything; then removes the damaged files.
-pub(crate) fn report_recovery(local: &LocalNode, is_whole: bool, set_aside: &SetAside) {
+pub(crate) fn report_recovery(local: &LocalNode, is_recovered: bool, set_aside: &SetAside) {
     let node = local.node();
-    if !is_whole {
+    if !is_recovered {
         let what =
             "this node has lost data: it does not vote until it has recovered it from the others";
         tracing::warn!(target: LOG_TARGET, node, "{what}");

@@ -34,7 +34,8 @@ pub struct NodeSummary {
     /// The index of the last applied entry.
     pub applied_index: u64,
     /// Whether the node is a healthy member that can replicate.
-    pub is_sound: bool,
+    #[serde(rename = "is_sound")]
+    pub is_healthy: bool,
     /// Whether writes are refused because of the disk or the quota.
     pub is_full: bool,
     /// Whether writing or applying the log has stalled.
@@ -52,7 +53,8 @@ pub struct NodeSummary {
     /// The free disk space in bytes, if known.
     pub disk_free: Option<u64>,
     /// The load of the last second.
-    pub figures: Rates,
+    #[serde(rename = "figures")]
+    pub rates: Rates,
     /// The size of the keys, values and history in bytes. Unknown before release 0.4.0.
     pub data_bytes: Option<u64>,
     /// `quota.size` in bytes, or 0 for no limit.
@@ -98,7 +100,7 @@ impl NodeSummary {
             revision: status.revision,
             last_index: status.last_index,
             applied_index: status.applied_index,
-            is_sound: member.reports_no_fault() && !is_candidate,
+            is_healthy: member.reports_no_fault() && !is_candidate,
             is_full: status.storage == StorageState::Full,
             is_stalled: status.storage == StorageState::Stalled,
             is_diverged: description.is_diverged,
@@ -107,7 +109,7 @@ impl NodeSummary {
             alarms,
             connections: monitor.telemetry.metrics.connections.clients.get(),
             disk_free: monitor.disk_free(),
-            figures: Rates::clone(&monitor.telemetry.rates.load()),
+            rates: Rates::clone(&monitor.telemetry.rates.load()),
             data_bytes: Some(usage.used),
             quota_bytes: usage.quota,
             slow_requests: monitor.telemetry.slow_requests.recent(),

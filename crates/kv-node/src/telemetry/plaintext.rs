@@ -16,7 +16,7 @@ const REMEMBERED_MAX: usize = 1_000;
 
 /// The remote end of a connection.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Who {
+pub enum RemoteEnd {
     /// A client, identified by its address.
     Client(Arc<str>),
     /// Another node.
@@ -25,7 +25,7 @@ pub enum Who {
 
 /// The clients and peers that have recently connected without TLS.
 #[derive(Debug, Default)]
-pub struct PlainText(Mutex<BTreeMap<Who, Seen>>);
+pub struct PlainText(Mutex<BTreeMap<RemoteEnd, Seen>>);
 
 #[derive(Debug)]
 struct Seen {
@@ -37,12 +37,12 @@ struct Seen {
 #[derive(Debug)]
 pub struct Plain {
     all: Arc<PlainText>,
-    who: Who,
+    who: RemoteEnd,
 }
 
 impl PlainText {
     /// Records a new plaintext connection.
-    pub fn connected(self: &Arc<Self>, who: Who) -> Plain {
+    pub fn connected(self: &Arc<Self>, who: RemoteEnd) -> Plain {
         let mut all = self.0.lock();
         let now = Instant::now();
         all.retain(|_who, seen| seen.connections > 0 || now - seen.last < REMEMBERED);
@@ -63,11 +63,13 @@ impl PlainText {
         let (mut peers, mut clients) = (Vec::new(), Vec::new());
         for (who, seen) in &*self.0.lock() {
             match who {
-                Who::Peer(node) if seen.connections > 0 => peers.push(node.get()),
-                Who::Client(from) if seen.connections > 0 || seen.last.elapsed() < REMEMBERED => {
+                RemoteEnd::Peer(node) if seen.connections > 0 => peers.push(node.get()),
+                RemoteEnd::Client(from)
+                    if seen.connections > 0 || seen.last.elapsed() < REMEMBERED =>
+                {
                     clients.push(from.to_string());
                 }
-                Who::Peer(_) | Who::Client(_) => {}
+                RemoteEnd::Peer(_) | RemoteEnd::Client(_) => {}
             }
         }
         (peers, clients)
@@ -90,14 +92,14 @@ mod tests {
     #[test]
     fn only_clients_are_remembered_after_disconnect() {
         let all = Arc::new(PlainText::default());
-        let (node, client) = (NodeId::new(3).unwrap(), Who::Client("10.0.0.9".into()));
-        let open = [all.connected(Who::Peer(node)), all.connected(client.clone())];
+        let (node, client) = (NodeId::new(3).unwrap(), RemoteEnd::Client("10.0.0.9".into()));
+        let open = [all.connected(RemoteEnd::Peer(node)), all.connected(client.clone())];
         let clients = vec!["10.0.0.9".to_owned()];
         assert_eq!(all.all(), (vec![3], clients.clone()));
         drop(open);
         assert_eq!(all.all(), (Vec::new(), clients));
         for number in 0..2 * REMEMBERED_MAX {
-            drop(all.connected(Who::Client(number.to_string().into())));
+            drop(all.connected(RemoteEnd::Client(number.to_string().into())));
         }
         assert!(all.0.lock().len() <= REMEMBERED_MAX);
     }

@@ -135,7 +135,7 @@ pub(crate) struct ConsensusParts {
     /// The feature level that `IDENTITY` records.
     pub(crate) level: Level,
     /// Whether all data that was set aside has been recovered.
-    pub(crate) is_whole: bool,
+    pub(crate) is_recovered: bool,
 }
 
 impl<W> Consensus<W> {
@@ -177,7 +177,7 @@ impl<W> Consensus<W> {
                 raises: Vec::new(),
             },
             disk: Disk::new(parts.persist_stall),
-            repair: Repair::new(quarantine, parts.is_whole),
+            repair: Repair::new(quarantine, parts.is_recovered),
             now,
             rejected: Vec::new(),
             received: parts.received,

@@ -151,9 +151,9 @@ impl RollCall {
         let (term, status) = (consensus.core().durable_term(), consensus.core().status());
         let index = status.commit.min(status.durable);
         let mark = Mark { start: self.marks.start(), term: term.unwrap_or_default(), index };
-        let is_whole = status.quarantine.is_none() && term.is_some();
+        let is_recovered = status.quarantine.is_none() && term.is_some();
         let outdated = self.callees.get(&peer).and_then(|it| it.outdated);
-        Call { mark, replaces: outdated.filter(|_| is_whole) }
+        Call { mark, replaces: outdated.filter(|_| is_recovered) }
     }
 
     /// Handles the call of `peer`.

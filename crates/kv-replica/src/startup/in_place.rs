@@ -19,7 +19,7 @@ use crate::directories::remove_tree;
 use crate::startup::{
     open::{LOCK_FILE, lock_directory},
     recover::{RecoverError, Recovery, recover},
-    vacancy::remove_node_files,
+    unassigned::remove_node_files,
 };
 
 pub(crate) const RECOVERED_DIR: &str = "in-place";

@@ -6,4 +6,4 @@ pub(crate) mod open;
 pub(crate) mod rebuild;
 pub(crate) mod recover;
 pub(crate) mod salvage;
-pub(crate) mod vacancy;
+pub(crate) mod unassigned;

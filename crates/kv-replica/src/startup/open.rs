@@ -3,7 +3,7 @@
 //! ```text
 //! DIR/LOCK        held for the lifetime of the process
 //! DIR/IDENTITY    the directory's owner; fsynced before anything else is written
-//! DIR/BOOTSTRAP   how a node with `node.peers` got its ids (`vacancy.rs`)
+//! DIR/BOOTSTRAP   how a node with `node.peers` got its ids (`unassigned.rs`)
 //! DIR/PEERS       the peers' pinned storage ids
 //! DIR/BALLOT      a copy of the log's last ballot
 //! DIR/SUMMARY     a copy of the log's memberships and quarantine
@@ -60,7 +60,7 @@ use crate::{
         etcd_directory::refuse_etcd_directory,
         in_place::RECOVERED_DIR,
         rebuild::{Damaged, check_diverged, finish_log_swap},
-        vacancy::BootstrapFile,
+        unassigned::BootstrapFile,
     },
 };
 
@@ -289,7 +289,7 @@ pub(crate) fn open_as<W>(
         Some(id) => Identity::claim_as(&*vfs, data_dir, cluster_id, node_id, id, newest)?,
         None => Identity::claim(&*vfs, data_dir, cluster_id, node_id, seed, newest)?,
     };
-    let founders = bootstrap.seat.as_ref().and_then(|seat| seat.founders.clone());
+    let founders = bootstrap.assignment.as_ref().and_then(|assignment| assignment.founders.clone());
     let founded = founders.map(|it| ReplicaConfig { initial_membership: it, ..config.clone() });
     let config = founded.as_ref().unwrap_or(config);
     let identity = IdentityFile::new(Arc::clone(&vfs), data_dir, identity, newest);
@@ -458,7 +458,7 @@ impl OpenContext<'_> {
                 linger_max: config.raft.commit_delay * 2,
                 newest_level: config.newest_level,
                 level: identity.level,
-                is_whole: state.quarantine.is_none() && !is_state_lost && !set_aside.exists(),
+                is_recovered: state.quarantine.is_none() && !is_state_lost && !set_aside.exists(),
             },
             now,
         );

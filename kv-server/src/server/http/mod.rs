@@ -21,7 +21,7 @@ use kv_net::Io;
 use kv_node::{
     service::{ConnInfo, ETCD_CLUSTER_VERSION, ETCD_VERSION, Format, Service},
     start::Node,
-    telemetry::plaintext::{Plain, PlainText, Who},
+    telemetry::plaintext::{Plain, PlainText, RemoteEnd},
 };
 use tokio::sync::Notify;
 
@@ -209,7 +209,7 @@ impl HttpService {
         if let Some(from) = client.plaintext_from.as_ref().filter(|_| !is_probe(&request)) {
             client
                 .plaintext
-                .get_or_init(|| self.plaintext.connected(Who::Client(Arc::clone(from))));
+                .get_or_init(|| self.plaintext.connected(RemoteEnd::Client(Arc::clone(from))));
         }
         #[cfg(feature = "etcd")]
         if let Some(gateway) = self.etcd.as_ref().filter(|_| Gateway::handles(&request)) {

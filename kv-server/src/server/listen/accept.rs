@@ -8,7 +8,7 @@ use kv_node::{
     cluster::tls::NodeTls,
     peer::PeerPort,
     service::{MemoryUse, Service},
-    telemetry::{Telemetry, plaintext::Who},
+    telemetry::{Telemetry, plaintext::RemoteEnd},
 };
 use raft_rpc::{
     FrameError, HandshakeError, Hello, Kv as _, Purpose, Refusal, handshake, kv_transport_within,
@@ -169,8 +169,11 @@ impl Acceptor {
             let may_claim = |address: &str| may_claim(self.tls.as_deref(), &remote, address);
             return Ok(self.peers.serve_discovery(io, &remote.address, may_claim).await?);
         }
-        let who =
-            || theirs.node.map_or_else(|| Who::Client(Arc::clone(&remote.address)), Who::Peer);
+        let who = || {
+            theirs
+                .node
+                .map_or_else(|| RemoteEnd::Client(Arc::clone(&remote.address)), RemoteEnd::Peer)
+        };
         let _plaintext = remote.lacks_tls().then(|| self.telemetry.plaintext.connected(who()));
         Ok(match port {
             Port::Client => self.serve_native(io, remote, limit, version).await,

@@ -47,10 +47,10 @@ pub(crate) fn resolve_ids(
     }
     let members = members.with_ports(env.client_addr.port(), env.peer_addr.port());
     let (cluster_id, node_id) =
-        match Search::prepare(members, &config.data_dir, env.surroundings())? {
+        match Search::prepare(members, &config.data_dir, env.discovery_env())? {
             Start::Known(cluster_id, node_id) => (cluster_id, node_id),
-            Start::Unknown(search, vacancy) => {
-                serve_during(&search, env, sockets, search.run(vacancy))?
+            Start::Unknown(search, unassigned) => {
+                serve_during(&search, env, sockets, search.run(unassigned))?
             }
             Start::Removed => {
                 tracing::warn!("{STANDING_BY}");
@@ -74,7 +74,7 @@ pub(crate) fn check_founding(
     }
     let founders = Membership::of_voters(config.initial_cluster.clone())?;
     let search =
-        Search::of_founder(config.node_id, &founders, &config.data_dir, env.surroundings());
+        Search::of_founder(config.node_id, &founders, &config.data_dir, env.discovery_env());
     let Some(search) = search else { return Ok(()) };
     serve_during(&search, env, sockets, search.check_founding(cluster_id(&founders)))
 }

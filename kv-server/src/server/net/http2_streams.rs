@@ -120,7 +120,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(30);
+    const TIMEOUT: Duration = Duration::from_secs(30);
 
     #[tokio::test(start_paused = true)]
     async fn requests_start_in_order_in_even_batches() {
@@ -136,7 +136,7 @@ mod tests {
             counts.push(started.lock().len());
             if counts.last() == Some(&COUNT) { Poll::Ready(()) } else { Poll::Pending }
         });
-        timeout(PATIENCE, all).await.expect("each batch schedules the next");
+        timeout(TIMEOUT, all).await.expect("each batch schedules the next");
         assert_eq!(counts, [86, 172, COUNT]);
         assert!(started.lock().is_sorted());
     }
@@ -151,13 +151,13 @@ mod tests {
         streams.queued.execute(async move { meet.send(()).unwrap() });
         streams.start_batch(&mut Context::from_waker(Waker::noop()));
         streams.queued.execute(async move {
-            done.send(met.recv_timeout(PATIENCE).is_ok()).unwrap();
+            done.send(met.recv_timeout(TIMEOUT).is_ok()).unwrap();
             let _alive = alive;
             std::future::pending::<()>().await;
         });
         streams.start_batch(&mut Context::from_waker(Waker::noop()));
         assert_eq!(has_met.await, Ok(true));
         drop(streams);
-        assert!(timeout(PATIENCE, ended).await.expect("the request is cancelled").is_err());
+        assert!(timeout(TIMEOUT, ended).await.expect("the request is cancelled").is_err());
     }
 }

@@ -15,7 +15,7 @@ impl Journal {
     pub fn close(mut self) -> Result<()> {
         self.sync()?;
         if let Some(Tail { end, last_sequence, .. }) =
-            self.tail.as_ref().filter(|tail| tail.unpromised)
+            self.tail.as_ref().filter(|tail| tail.unconfirmed)
         {
             let (sequence, after) = (*last_sequence, end.saturating_add(record_bytes(0)));
             let padding = after.next_multiple_of(PAGE_BYTES) - after;
@@ -40,15 +40,15 @@ impl Journal {
     /// Stops the helper, discards any prepared segment and runs the remaining tasks.
     fn end_upkeep(&mut self) -> Result<()> {
         self.stop_helper();
-        let unprepared = self.upkeep.claim().map_or(Ok(()), |prepared| {
+        let unprepared = self.maintenance.claim().map_or(Ok(()), |prepared| {
             self.vfs.unlink(&prepared.draft.tmp).context("remove", &prepared.draft.tmp)
         });
-        let done = unprepared.and_then(|()| self.upkeep.run_pending());
+        let done = unprepared.and_then(|()| self.maintenance.run_pending());
         self.poison_on_error(done)
     }
 
     pub(super) fn stop_helper(&mut self) {
-        self.upkeep.end();
+        self.maintenance.end();
         if let Some(helper) = self.helper.take() {
             // A panic in the helper has already poisoned the journal.
             let _poisoned = helper.join().is_err();

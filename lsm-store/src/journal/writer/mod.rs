@@ -1,6 +1,6 @@
 //! The journal writer: buffers appends, writes and syncs them together, and rolls over to new segments.
 //!
-//! * A sync ([`PendingSync`]) and the tasks in `upkeep.rs` may run concurrently with the writer.
+//! * A sync ([`PendingSync`]) and the tasks in `maintenance.rs` may run concurrently with the writer.
 //! * A failure to create a segment or preallocate space is reported before the log is modified. A failure to write,
 //!   sync or publish a segment poisons the journal.
 //! * At most two segments are unsynced: the newest and its predecessor.
@@ -13,13 +13,13 @@ use std::thread::JoinHandle;
 
 use super::counters::{Counters, JournalMetrics};
 use super::draft::no_space;
+use super::maintenance::{Maintenance, Plan, Prepared};
 use super::reader::{JournalReader, Shared};
 use super::record::{self, MAX_PAYLOAD_BYTES, Meta, Place, kind, record_bytes};
 use super::recovery::{self, Recovery};
 use super::remover::SegmentRemover;
 use super::segment::{SEGMENT_HEADER_BYTES, Seal, SegmentHeader, file_name};
 use super::syncer::{Handover, PendingSync, Syncer, check_alive};
-use super::upkeep::{Plan, Prepared, Upkeep};
 use super::{JournalOptions, RecordAddress};
 use crate::error::{Error, IoContext, Result};
 use crate::format_version::Formats;
@@ -44,8 +44,8 @@ const RESERVE_BYTES: u64 = 4 << 20;
 /// The next segment is prepared when the current one reaches `1 / PREPARE_AT` of its size.
 const PREPARE_AT: u64 = 4;
 
-/// The size of a joint's payload: end offset and checksum.
-pub(super) const JOINT_BYTES: u64 = 16;
+/// The size of a link record's payload: end offset and checksum.
+pub(super) const LINK_BYTES: u64 = 16;
 
 /// A smaller segment would hold little but its header.
 const MIN_SEGMENT_BYTES: u64 = 4096;
@@ -73,7 +73,7 @@ pub struct Journal {
     buffer: Vec<u8>,
     /// The first failure, shared with syncs in flight.
     poison: Arc<OnceLock<String>>,
-    upkeep: Arc<Upkeep>,
+    maintenance: Arc<Maintenance>,
     helper: Option<JoinHandle<()>>,
     counters: Counters,
 }
@@ -98,8 +98,8 @@ struct Tail {
     len_requested: u64,
     /// Set once preparation of the next segment has been scheduled.
     next_requested: bool,
-    /// Set if some records are not yet covered by a later record's promise.
-    unpromised: bool,
+    /// Set if some records are not yet covered by a later record's synced offset.
+    unconfirmed: bool,
     last_checksum: u64,
     last_sequence: u64,
     /// The end of the head record.
@@ -142,8 +142,9 @@ impl Journal {
         let recovered = recovery::recover(&vfs, dir, &options, &mut epochs)?;
         let shared = Arc::new(Shared::new(Arc::clone(&vfs), recovered.segments));
         let poison = Arc::default();
-        let upkeep = Upkeep::new(Arc::clone(&vfs), dir, Arc::clone(&poison), options.helper);
-        let helper = if options.helper { Some(upkeep.start_helper()?) } else { None };
+        let maintenance =
+            Maintenance::new(Arc::clone(&vfs), dir, Arc::clone(&poison), options.helper);
+        let helper = if options.helper { Some(maintenance.start_helper()?) } else { None };
         let journal = Self {
             vfs,
             dir: dir.to_path_buf(),
@@ -158,7 +159,7 @@ impl Journal {
             end_segment: false,
             buffer: Vec::new(),
             poison,
-            upkeep,
+            maintenance,
             helper,
             counters: Counters::default(),
         };
@@ -249,7 +250,7 @@ impl Journal {
         let (end, step) = (tail.end.saturating_add(bytes), RESERVE_BYTES);
         if self.options.preallocate {
             if tail.len < tail.len_requested
-                && let Some(grown) = self.upkeep.grown(&tail.syncer.path)
+                && let Some(grown) = self.maintenance.grown(&tail.syncer.path)
             {
                 tail.len = tail.len.max(grown);
             }
@@ -262,20 +263,20 @@ impl Journal {
                     .map_err(|error| no_space(error, &*self.vfs, &self.dir, len - tail.len))?;
                 self.counters.reserved_late();
                 (tail.len, tail.len_requested) = (len, len);
-            } else if self.upkeep.has_helper()
+            } else if self.maintenance.has_helper()
                 && tail.len_requested < self.options.segment_bytes
                 && end.saturating_add(step / 2) > tail.len_requested
             {
                 tail.len_requested = self.options.segment_bytes.min(tail.len_requested + step);
-                self.upkeep.schedule_growth(&tail.syncer, tail.len_requested);
+                self.maintenance.schedule_growth(&tail.syncer, tail.len_requested);
             }
         }
         let due = end >= self.options.segment_bytes / PREPARE_AT;
-        if due && !tail.next_requested && self.upkeep.has_helper() {
+        if due && !tail.next_requested && self.maintenance.has_helper() {
             tail.next_requested = true;
             let number = tail.number;
             let plan = self.plan(number, 0);
-            self.upkeep.schedule_prepare(plan);
+            self.maintenance.schedule_prepare(plan);
         }
         Ok(())
     }
@@ -347,7 +348,9 @@ impl Journal {
     pub fn note_durable(&mut self) -> Result<()> {
         self.check_alive()?;
         let sequence = match &self.tail {
-            Some(tail) if tail.unpromised && tail.end == tail.syncer.synced() => tail.last_sequence,
+            Some(tail) if tail.unconfirmed && tail.end == tail.syncer.synced() => {
+                tail.last_sequence
+            }
             Some(_) | None => return Ok(()),
         };
         self.encode(kind::SYNC_NOTE, sequence, &[])?;
@@ -398,7 +401,7 @@ impl Journal {
     pub(crate) fn remover(&self) -> SegmentRemover {
         SegmentRemover {
             shared: Arc::clone(&self.shared),
-            upkeep: Arc::clone(&self.upkeep),
+            maintenance: Arc::clone(&self.maintenance),
             poison: Arc::clone(&self.poison),
         }
     }
@@ -433,7 +436,7 @@ impl Journal {
         let meta = Meta { kind, sequence, durable_to: tail.syncer.synced() };
         tail.last_checksum = record::encode(&mut self.buffer, place, meta, parts);
         tail.end += (self.buffer.len() - before) as u64;
-        tail.unpromised = kind != kind::SYNC_NOTE;
+        tail.unconfirmed = kind != kind::SYNC_NOTE;
         tail.last_sequence = sequence;
         Ok(address)
     }
@@ -450,7 +453,7 @@ impl Journal {
         self.buffer.clear();
         self.buffer.shrink_to(2 * BUFFER_BYTES);
         self.shared.set_limit(tail.number, tail.written);
-        if self.upkeep.has_helper() { Ok(()) } else { self.upkeep.run_pending() }
+        if self.maintenance.has_helper() { Ok(()) } else { self.maintenance.run_pending() }
     }
 
     fn write_and_sync(&mut self) -> Result<()> {
@@ -509,7 +512,7 @@ impl Journal {
         let len = self.options.preallocate.then_some(published_len);
         let formats = self.formats;
         let plan = Plan { formats, number, header: content, epoch, len, needed: published_len };
-        let draft = self.upkeep.prepare(plan)?.draft;
+        let draft = self.maintenance.prepare(plan)?.draft;
         let file = Arc::clone(&draft.file);
         let published = draft.publish();
         let path = self.poison_on_error(published)?;
@@ -528,7 +531,7 @@ impl Journal {
             published_len,
             len_requested: published_len,
             next_requested: false,
-            unpromised: false,
+            unconfirmed: false,
             last_checksum,
             last_sequence: sequence,
             head_end,
@@ -561,26 +564,26 @@ impl Journal {
         let written = self.write();
         self.poison_on_error(written)?;
         let Some(old) = &self.tail else { return Ok(()) };
-        let late =
-            !old.syncer.is_settled() || (self.upkeep.has_helper() && !self.upkeep.is_ready());
+        let late = !old.syncer.is_settled()
+            || (self.maintenance.has_helper() && !self.maintenance.is_ready());
         old.syncer.finish_handover()?;
-        let joint_end = SEGMENT_HEADER_BYTES + record_bytes(JOINT_BYTES);
-        let head_end = joint_end + record_bytes(head.len() as u64);
+        let link_end = SEGMENT_HEADER_BYTES + record_bytes(LINK_BYTES);
+        let head_end = link_end + record_bytes(head.len() as u64);
         let needed = head_end.saturating_add(first_record_bytes);
         let number = old.number;
         // A segment prepared in an older format version is replaced.
-        let prepared = match self.upkeep.claim().filter(|it| it.plan.formats == self.formats) {
+        let prepared = match self.maintenance.claim().filter(|it| it.plan.formats == self.formats) {
             Some(prepared) => prepared,
             None => {
                 let plan = self.plan(number, needed);
-                self.upkeep.prepare(plan)?
+                self.maintenance.prepare(plan)?
             }
         };
         let Some(old) = self.tail.take() else { return Ok(()) };
         let begun = self.hand_over(&old, prepared, sequence, head);
         match self.poison_on_error(begun) {
             Ok(begun) => {
-                self.upkeep.schedule_handover(&begun.syncer);
+                self.maintenance.schedule_handover(&begun.syncer);
                 self.activate(begun, late);
                 Ok(())
             }
@@ -591,7 +594,7 @@ impl Journal {
         }
     }
 
-    /// Publishes a prepared file and writes its joint and head records.
+    /// Publishes a prepared file and writes its link and head records.
     fn hand_over(
         &self,
         old: &Tail,
@@ -639,7 +642,7 @@ impl Journal {
             published_len: len,
             len_requested: len,
             next_requested: false,
-            unpromised: true,
+            unconfirmed: true,
             last_checksum,
             last_sequence: sequence,
             head_end,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use kv_replica::Seat;
+use kv_replica::Assignment;
 use raft_core::{Body, Entry, Membership, NodeId, Term};
 
 /// The facts that no machine may contradict.
@@ -30,15 +30,15 @@ impl Ledger {
             && self.membership.as_ref().is_none_or(|it| it.is_voter(id) && !it.is_joint())
     }
 
-    /// Checks that an empty directory may take `seat`.
-    pub(super) fn seated(&self, at: usize, seat: &Seat) -> Result<(), String> {
-        if self.cluster.is_some_and(|it| it != seat.cluster_id) {
+    /// Checks that an empty directory may take `assignment`.
+    pub(super) fn assigned(&self, at: usize, assignment: &Assignment) -> Result<(), String> {
+        if self.cluster.is_some_and(|it| it != assignment.cluster_id) {
             return Err(format!("F1: machine {at} enters a second cluster"));
         }
-        if self.used.contains(&seat.node_id) {
+        if self.used.contains(&assignment.node_id) {
             return Err(format!(
                 "F2: machine {at} is empty, and takes the used id {}",
-                seat.node_id
+                assignment.node_id
             ));
         }
         Ok(())

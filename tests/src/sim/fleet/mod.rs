@@ -7,12 +7,12 @@
 //!
 //! | invariant | where |
 //! |---|---|
-//! | F1 once a cluster has committed an entry, no machine enters another | `Ledger::seated` |
-//! | F2 an empty directory never takes an id that has been used | `Ledger::seated` |
+//! | F1 once a cluster has committed an entry, no machine enters another | `Ledger::assigned` |
+//! | F2 an empty directory never takes an id that has been used | `Ledger::assigned` |
 //! | F3 one leader per term, and one entry per committed index | `Ledger::leads`, `Ledger::applied` |
 //! | F4 no node halts, except for its removal | `member.rs` |
 //! | F5 only a machine that was rolled back finds that it was | `member.rs` |
-//! | F6 a stray never gets a seat | `seeking.rs` |
+//! | F6 a stray never gets an assignment | `seeking.rs` |
 //! | F7 after healing, every machine is a voter and has every acknowledged write | `Fleet::settle` |
 
 mod faults;

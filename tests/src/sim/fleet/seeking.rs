@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_node::config::members::MembersConfig;
-use kv_node::discovery::{Query, Reply, Response, Seeker, Step};
-use kv_replica::{Directory, Seat, Vacancy};
+use kv_node::discovery::{Discovery, Query, Reply, Response, Step};
+use kv_replica::{Assignment, Directory, UnassignedDir};
 
 use super::{DATA_DIR, Event, Fleet, Pid, Process, name, url};
 
@@ -16,8 +16,8 @@ const ROUND_PAUSE: u64 = 200_000;
 /// A process without an id.
 #[derive(Debug)]
 pub(super) struct Seeking {
-    seeker: Seeker,
-    vacancy: Vacancy,
+    discovery: Discovery,
+    unassigned: UnassignedDir,
     started_at: u64,
     /// The responses of the round in progress, or `None` between rounds.
     responses: Option<Vec<Response>>,
@@ -32,11 +32,11 @@ impl Seeking {
 
     /// Returns whether the directory has no data, not even that of a removed member.
     pub(super) const fn is_empty(&self) -> bool {
-        self.vacancy.former_cluster().is_none()
+        self.unassigned.former_cluster().is_none()
     }
 
     pub(super) fn on_contact(&mut self, now: u64, from: usize) {
-        self.seeker.on_contact(self.uptime(now), name(from));
+        self.discovery.on_contact(self.uptime(now), name(from));
     }
 }
 
@@ -47,15 +47,17 @@ impl Fleet {
         let (vfs, fresh_id) = (Arc::new(self.machines[at].disk.clone()), self.random.any().into());
         match Directory::examine(vfs, Path::new(DATA_DIR), fresh_id, is_removed) {
             Ok(Directory::Taken(cluster, id)) => self.open(at, cluster, id),
-            Ok(Directory::Vacant(vacancy)) => {
+            Ok(Directory::Unassigned(unassigned)) => {
                 self.log(|| format!("machine {at} starts without an id"));
                 let mut config = MembersConfig::default();
                 config.name = name(self.machines[at].named_after);
                 config.peers = (0..self.listed).map(|at| (name(at), vec![url(at)])).collect();
                 config.advertise_peer = vec![url(at)];
-                let seeker = Seeker::new(config, vacancy.storage_id(), vacancy.former_cluster());
+                let discovery =
+                    Discovery::new(config, unassigned.storage_id(), unassigned.former_cluster());
                 let (started_at, awaited) = (self.now, String::new());
-                let seeking = Seeking { seeker, vacancy, started_at, responses: None, awaited };
+                let seeking =
+                    Seeking { discovery, unassigned, started_at, responses: None, awaited };
                 self.machines[at].process = Process::Seeking(Box::new(seeking));
                 self.begin_round(at);
             }
@@ -66,7 +68,7 @@ impl Fleet {
     pub(super) fn begin_round(&mut self, at: usize) {
         let Process::Seeking(seeking) = &mut self.machines[at].process else { return };
         seeking.responses = Some(Vec::new());
-        let (query, own) = (seeking.seeker.begin_round(), self.machines[at].named_after);
+        let (query, own) = (seeking.discovery.begin_round(), self.machines[at].named_after);
         for to in (0..self.listed).filter(|to| *to != own) {
             self.deliver(self.pid(to), Event::Query { from: self.pid(at), query: query.clone() });
         }
@@ -75,7 +77,9 @@ impl Fleet {
     pub(super) fn on_query(&mut self, to: Pid, from: Pid, query: &Query) {
         let (now, is_reached) = (self.now, self.pid(to.at) == to && !self.is_cut(from.at, to.at));
         let reply = match (&mut self.machines[to.at].process, is_reached) {
-            (Process::Seeking(seeking), true) => seeking.seeker.respond(seeking.uptime(now), query),
+            (Process::Seeking(seeking), true) => {
+                seeking.discovery.respond(seeking.uptime(now), query)
+            }
             (Process::Member(_), true) => self.describe_or_admit(to.at, query),
             (Process::Down, _) | (_, false) => None,
         };
@@ -96,8 +100,8 @@ impl Fleet {
             seeking.responses = Some(responses);
             return;
         }
-        match seeking.seeker.finish_round(seeking.uptime(self.now), &responses) {
-            Step::Take(seat) => self.take(at, &seat),
+        match seeking.discovery.finish_round(seeking.uptime(self.now), &responses) {
+            Step::Take(assignment) => self.take(at, &assignment),
             Step::Repeat => self.begin_round(at),
             Step::Apply(leader, query) => {
                 let to = (0..self.listed).find(|to| url(*to) == leader).expect("it has responded");
@@ -113,13 +117,13 @@ impl Fleet {
         }
     }
 
-    fn take(&mut self, at: usize, seat: &Seat) {
-        self.log(|| format!("machine {at} takes the id {}", seat.node_id));
-        self.check(self.ledger.seated(at, seat));
+    fn take(&mut self, at: usize, assignment: &Assignment) {
+        self.log(|| format!("machine {at} takes the id {}", assignment.node_id));
+        self.check(self.ledger.assigned(at, assignment));
         if at == self.listed {
-            self.fail(format!("F6: the stray gets the id {}", seat.node_id));
+            self.fail(format!("F6: the stray gets the id {}", assignment.node_id));
         }
-        self.counts.rejoined += u64::from(seat.founders.is_none());
+        self.counts.rejoined += u64::from(assignment.founders.is_none());
         let machine = &mut self.machines[at];
         let Process::Seeking(seeking) = std::mem::replace(&mut machine.process, Process::Down)
         else {
@@ -127,9 +131,9 @@ impl Fleet {
         };
         machine.sightings.clear();
         machine.was_rolled_back = false;
-        match seeking.vacancy.take(seat) {
+        match seeking.unassigned.take(assignment) {
             Ok(()) => self.start(at, false),
-            Err(error) => self.fail(format!("machine {at} cannot take its seat: {error}")),
+            Err(error) => self.fail(format!("machine {at} cannot take its assignment: {error}")),
         }
     }
 }

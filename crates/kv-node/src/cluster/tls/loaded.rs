@@ -46,14 +46,14 @@ pub(super) enum Usage {
 
 /// A reason why others may refuse a certificate of this node.
 #[derive(Debug)]
-pub(super) struct Flaw {
+pub(super) struct TlsProblem {
     pub(super) usage: Usage,
-    pub(super) kind: FlawKind,
+    pub(super) kind: TlsProblemKind,
     pub(super) text: String,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum FlawKind {
+pub(super) enum TlsProblemKind {
     Holder,
     Issuer,
     KeyUsage,
@@ -172,48 +172,62 @@ impl Loaded {
         self.own.iter().any(|it| it.usage == Usage::DiallingPeers && it.identity.holder.is_some())
     }
 
-    pub(super) fn flaws(&self, config: &TlsConfig, expected: &Expected, now: u64) -> Vec<Flaw> {
-        self.own.iter().flat_map(|own| own.flaws(config, expected, now)).collect()
+    pub(super) fn problems(
+        &self,
+        config: &TlsConfig,
+        expected: &Expected,
+        now: u64,
+    ) -> Vec<TlsProblem> {
+        self.own.iter().flat_map(|own| own.problems(config, expected, now)).collect()
     }
 }
 
 impl Own {
-    fn flaws(&self, config: &TlsConfig, expected: &Expected, now: u64) -> Vec<Flaw> {
+    fn problems(&self, config: &TlsConfig, expected: &Expected, now: u64) -> Vec<TlsProblem> {
         let (usage, certificate) = (self.usage, self.identity.certificate());
-        let mut flaws = Vec::new();
+        let mut problems = Vec::new();
         let mut add = |kind, text: &str| {
             let text = format!("{} {text}", self.identity.file().display());
-            flaws.push(Flaw { usage, kind, text });
+            problems.push(TlsProblem { usage, kind, text });
         };
         match (&certificate.holder, expected.node.map(Holder::Node)) {
             (Some(found), Some(own)) if *found != own => {
-                add(FlawKind::Holder, &format!("is the certificate of {found}, but this is {own}"));
+                add(
+                    TlsProblemKind::Holder,
+                    &format!("is the certificate of {found}, but this is {own}"),
+                );
             }
             (Some(found @ Holder::User(_)), None) => {
-                add(FlawKind::Holder, &format!("is the certificate of {found}, not of a node"));
+                add(
+                    TlsProblemKind::Holder,
+                    &format!("is the certificate of {found}, not of a node"),
+                );
             }
             (Some(_) | None, _) => {}
         }
         if usage != Usage::DiallingPeers && !certificate.is_for_servers {
-            add(FlawKind::KeyUsage, "lacks the extended key usage serverAuth");
+            add(TlsProblemKind::KeyUsage, "lacks the extended key usage serverAuth");
         }
         if usage == Usage::DiallingPeers && self.verifier.is_some() && !certificate.is_for_clients {
-            add(FlawKind::KeyUsage, "lacks the extended key usage clientAuth, which peers need");
+            add(
+                TlsProblemKind::KeyUsage,
+                "lacks the extended key usage clientAuth, which peers need",
+            );
         }
         if let Some(reason) = &self.unsigned {
-            add(FlawKind::Issuer, reason);
+            add(TlsProblemKind::Issuer, reason);
         }
         if self.validities.iter().any(|it| it.not_after < now) {
-            add(FlawKind::Time, "has expired, or a CA in its chain has");
+            add(TlsProblemKind::Time, "has expired, or a CA in its chain has");
         } else if self.validities.iter().any(|it| it.not_before > now) {
-            add(FlawKind::Time, "is not valid yet");
+            add(TlsProblemKind::Time, "is not valid yet");
         }
         let for_peers = self.verifier.as_ref().filter(|_| usage != Usage::AcceptingClients);
         if for_peers.is_some_and(|it| it.is_revoked(certificate)) {
-            add(FlawKind::Revoked, "is revoked");
+            add(TlsProblemKind::Revoked, "is revoked");
         }
         if for_peers.is_some_and(|it| !it.allows(certificate)) {
-            add(FlawKind::NotAllowed, "has none of the names that are allowed for peers");
+            add(TlsProblemKind::NotAllowed, "has none of the names that are allowed for peers");
         }
         let address = match usage {
             _ if certificate.holder.is_some() => None,
@@ -226,8 +240,8 @@ impl Own {
         if let Some(address) = address.filter(|address| !certificate.fits(address)) {
             let text =
                 format!("is the certificate of {certificate}, but this node is at {address}");
-            add(FlawKind::Host, &text);
+            add(TlsProblemKind::Host, &text);
         }
-        flaws
+        problems
     }
 }

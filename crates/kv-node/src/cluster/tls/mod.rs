@@ -22,7 +22,7 @@ use tokio::time::timeout;
 
 pub(crate) use self::{connector::PeerConnector, loaded::Expected, peers::Known};
 use self::{
-    loaded::{Flaw, FlawKind, Loaded, Usage},
+    loaded::{Loaded, TlsProblem, TlsProblemKind, Usage},
     reload::Watched,
 };
 use crate::config::{operations::LiveOperations, policies::TlsPolicy, tls::TlsConfig};
@@ -91,9 +91,9 @@ impl NodeTls {
             watched: watched.map(Mutex::new),
             configured_peers: Mutex::default(),
         };
-        let flaws = this.flaws(&Expected { node, ..Expected::default() });
-        match flaws.into_iter().find(|flaw| this.is_fatal(flaw)) {
-            Some(flaw) => Err(io::Error::other(flaw.text)),
+        let problems = this.problems(&Expected { node, ..Expected::default() });
+        match problems.into_iter().find(|problem| this.is_fatal(problem)) {
+            Some(problem) => Err(io::Error::other(problem.text)),
             None => Ok(this),
         }
     }
@@ -102,33 +102,37 @@ impl NodeTls {
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = self.now.load().exposed.clone();
-        for flaw in self.flaws(&Expected::default()) {
+        for problem in self.problems(&Expected::default()) {
             // The CA of clients need not be the one that signed the server's certificate.
-            let is_normal = (flaw.usage, flaw.kind) == (Usage::AcceptingClients, FlawKind::Issuer);
-            if !is_normal && !warnings.contains(&flaw.text) {
-                warnings.push(flaw.text);
+            let is_normal =
+                (problem.usage, problem.kind) == (Usage::AcceptingClients, TlsProblemKind::Issuer);
+            if !is_normal && !warnings.contains(&problem.text) {
+                warnings.push(problem.text);
             }
         }
         warnings
     }
 
-    fn flaws(&self, expected: &Expected) -> Vec<Flaw> {
-        self.now.load().flaws(&self.config, expected, unix_now())
+    fn problems(&self, expected: &Expected) -> Vec<TlsProblem> {
+        self.now.load().problems(&self.config, expected, unix_now())
     }
 
-    /// Returns whether a flaw prevents a start. An expired certificate does not, because of the grace period.
-    fn is_fatal(&self, flaw: &Flaw) -> bool {
-        match flaw.kind {
-            FlawKind::Holder => true,
+    /// Returns whether a problem prevents a start. An expired certificate does not, because of the grace period.
+    fn is_fatal(&self, problem: &TlsProblem) -> bool {
+        match problem.kind {
+            TlsProblemKind::Holder => true,
             _ if self.policy.starts_with_any_certificate => false,
-            FlawKind::Issuer => flaw.usage != Usage::AcceptingClients,
+            TlsProblemKind::Issuer => problem.usage != Usage::AcceptingClients,
             // A single node may have a certificate that was only meant for serving clients.
-            FlawKind::KeyUsage => {
-                flaw.usage != Usage::DiallingPeers
+            TlsProblemKind::KeyUsage => {
+                problem.usage != Usage::DiallingPeers
                     || self.now.load().names_node()
                     || !self.config.peer_cert.as_os_str().is_empty()
             }
-            FlawKind::Time | FlawKind::Revoked | FlawKind::NotAllowed | FlawKind::Host => false,
+            TlsProblemKind::Time
+            | TlsProblemKind::Revoked
+            | TlsProblemKind::NotAllowed
+            | TlsProblemKind::Host => false,
         }
     }
 
@@ -138,11 +142,11 @@ impl NodeTls {
         let rejected =
             || Some(format!("{}: correct the files before the next restart", rejected()?));
         let for_peers = || {
-            let mut flaws = self.flaws(expected).into_iter().filter(|_| expected.has_peers);
-            let flaw = flaws.find(|it| it.usage != Usage::AcceptingClients)?;
+            let mut problems = self.problems(expected).into_iter().filter(|_| expected.has_peers);
+            let problem = problems.find(|it| it.usage != Usage::AcceptingClients)?;
             Some(format!(
                 "peers may refuse this node, because {}: replace the certificate",
-                flaw.text
+                problem.text
             ))
         };
         self.now.load().overdue(unix_now()).or_else(rejected).or_else(for_peers)

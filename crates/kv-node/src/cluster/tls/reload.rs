@@ -68,12 +68,12 @@ impl NodeTls {
             || {
                 let loaded = Loaded::read(&self.config, self.policy, self.revocations.clone());
                 let (loaded, now) = (loaded.map_err(|error| error.to_string())?, unix_now());
-                let before = self.now.load().flaws(&self.config, expected, now);
-                let mut flaws = loaded.flaws(&self.config, expected, now).into_iter();
-                if let Some(flaw) = flaws.find(|new| {
+                let before = self.now.load().problems(&self.config, expected, now);
+                let mut problems = loaded.problems(&self.config, expected, now).into_iter();
+                if let Some(problem) = problems.find(|new| {
                     before.iter().all(|old| (old.usage, old.kind) != (new.usage, new.kind))
                 }) {
-                    return Err(flaw.text);
+                    return Err(problem.text);
                 }
                 self.now.store(Arc::new(loaded));
                 tracing::info!(target: LOG_TARGET, "new connections use the new certificate");

@@ -227,7 +227,7 @@ fn report_of_old_node(view: &NodeSummary) -> (NodeStatus, NodeDescription) {
         applied_index: view.applied_index,
         state_hash: view.state_hash.clone(),
         // Such a summary does not say why a node is not sound. A full disk is the usual reason.
-        storage: if view.is_sound || view.role == "candidate" {
+        storage: if view.is_healthy || view.role == "candidate" {
             StorageState::Ok
         } else {
             StorageState::Full
@@ -341,7 +341,7 @@ mod tests {
             let view = end.map(|last_index| NodeSummary {
                 id,
                 last_index,
-                is_sound: true,
+                is_healthy: true,
                 leader: Some(1),
                 role: if id == 1 { "leader" } else { "follower" }.to_owned(),
                 ..NodeSummary::default()

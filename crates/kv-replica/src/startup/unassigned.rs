@@ -1,13 +1,13 @@
-//! [`Vacancy`]: a data directory whose node has no id yet, and its `BOOTSTRAP` file.
+//! [`UnassignedDir`]: a data directory whose node has no id yet, and its `BOOTSTRAP` file.
 //!
 //! The node draws a storage id before it contacts any peer, so that a cluster can reserve a node id for exactly this storage.
-//! It draws another at each start until it has a seat: the directory may be an image, whose original has used the id since.
+//! It draws another at each start until it has an assignment: the directory may be an image, whose original has used the id since.
 //! The file goes through these states, each written durably:
 //!
-//! | state | `storage_id` | seat | meaning |
+//! | state | `storage_id` | assignment | meaning |
 //! |---|---|---|---|
 //! | vacant | yes | no | the node is looking for its cluster |
-//! | seated | yes | yes | the directory is being formatted |
+//! | assigned | yes | yes | the directory is being formatted |
 //! | spent | no | yes | the node may have voted, so the storage id must never be offered again |
 
 use std::{
@@ -43,7 +43,7 @@ const ABSENT: &str = "none";
 
 /// A node's place in a cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Seat {
+pub struct Assignment {
     /// The cluster id.
     pub cluster_id: u128,
     /// The node id.
@@ -58,7 +58,7 @@ pub(crate) struct BootstrapFile {
     pub(crate) storage_id: Option<u128>,
     /// The cluster that removed the directory's previous node.
     former_cluster: Option<u128>,
-    pub(crate) seat: Option<Seat>,
+    pub(crate) assignment: Option<Assignment>,
 }
 
 impl BootstrapFile {
@@ -74,15 +74,15 @@ impl BootstrapFile {
             fields.take("node_id", |text| optional(text, |it| NodeId::new(it.parse().ok()?)))?;
         let founders = fields.take("founders", |text| optional(text, parse_membership))?;
         fields.finish()?;
-        let seat = cluster_id.zip(node_id).map(|(cluster_id, node_id)| Seat {
+        let assignment = cluster_id.zip(node_id).map(|(cluster_id, node_id)| Assignment {
             cluster_id,
             node_id,
             founders,
         });
-        Ok(Self { storage_id, former_cluster, seat })
+        Ok(Self { storage_id, former_cluster, assignment })
     }
 
-    /// Reads the file if it has a seat with these ids.
+    /// Reads the file if it has an assignment with these ids.
     pub(crate) fn of(
         vfs: &dyn Vfs,
         dir: &Path,
@@ -91,7 +91,7 @@ impl BootstrapFile {
     ) -> Result<Self, SmallFileError> {
         let file = Self::read(vfs, dir)?;
         let fits = file
-            .seat
+            .assignment
             .as_ref()
             .is_some_and(|it| (it.cluster_id, it.node_id) == (cluster_id, node_id));
         Ok(if fits { file } else { Self::default() })
@@ -100,19 +100,21 @@ impl BootstrapFile {
     /// Withdraws the storage id. Call this before the node communicates.
     pub(crate) fn spend(&self, vfs: &dyn Vfs, dir: &Path) -> Result<(), SmallFileError> {
         match self.storage_id {
-            Some(_) => Self { seat: self.seat.clone(), ..Self::default() }.write(vfs, dir),
+            Some(_) => {
+                Self { assignment: self.assignment.clone(), ..Self::default() }.write(vfs, dir)
+            }
             None => Ok(()),
         }
     }
 
     fn write(&self, vfs: &dyn Vfs, dir: &Path) -> Result<(), SmallFileError> {
-        let (seat, id) = (self.seat.as_ref(), |id: u128| format!("{id:032x}"));
+        let (assignment, id) = (self.assignment.as_ref(), |id: u128| format!("{id:032x}"));
         let fields = [
             ("storage_id", self.storage_id.map(id)),
             ("former_cluster_id", self.former_cluster.map(id)),
-            ("cluster_id", seat.map(|it| id(it.cluster_id))),
-            ("node_id", seat.map(|it| it.node_id.to_string())),
-            ("founders", seat.and_then(|it| it.founders.as_ref()).map(show_membership)),
+            ("cluster_id", assignment.map(|it| id(it.cluster_id))),
+            ("node_id", assignment.map(|it| it.node_id.to_string())),
+            ("founders", assignment.and_then(|it| it.founders.as_ref()).map(show_membership)),
         ];
         let fields = fields.map(|(name, value)| (name, value.unwrap_or_else(|| ABSENT.to_owned())));
         small_file::write(vfs, &dir.join(FILE), NAME, VERSION, &fields)
@@ -141,12 +143,12 @@ pub enum Directory {
     /// The directory has a cluster id and a node id.
     Taken(u128, NodeId),
     /// The node has to find its cluster first.
-    Vacant(Vacancy),
+    Unassigned(UnassignedDir),
 }
 
-/// A locked data directory that is waiting for a [`Seat`].
+/// A locked data directory that is waiting for an [`Assignment`].
 #[derive(Debug)]
-pub struct Vacancy {
+pub struct UnassignedDir {
     vfs: Arc<dyn Vfs>,
     dir: PathBuf,
     storage_id: u128,
@@ -158,7 +160,7 @@ impl Directory {
     /// Examines `dir`, and creates it if necessary. If it is vacant, its storage id becomes `fresh_id`.
     ///
     /// `is_removed` states that the directory's node was removed from its cluster, which makes the directory vacant. Its data
-    /// is kept until it has a new seat.
+    /// is kept until it has a new assignment.
     ///
     /// # Errors
     /// The directory is in use, has lost its identity, or cannot be read or written.
@@ -187,20 +189,20 @@ impl Directory {
             }
             Some(_) | None => {}
         }
-        let BootstrapFile { storage_id, former_cluster, seat } = file;
-        let (dir, seat) = (dir.to_owned(), storage_id.and(seat));
-        let storage_id = storage_id.filter(|_| seat.is_some()).unwrap_or(fresh_id);
-        let vacancy = Vacancy { vfs, dir, storage_id, former_cluster, _lock };
-        if let Some(seat) = seat {
-            vacancy.take(&seat)?;
-            return Ok(Self::Taken(seat.cluster_id, seat.node_id));
+        let BootstrapFile { storage_id, former_cluster, assignment } = file;
+        let (dir, assignment) = (dir.to_owned(), storage_id.and(assignment));
+        let storage_id = storage_id.filter(|_| assignment.is_some()).unwrap_or(fresh_id);
+        let unassigned = UnassignedDir { vfs, dir, storage_id, former_cluster, _lock };
+        if let Some(assignment) = assignment {
+            unassigned.take(&assignment)?;
+            return Ok(Self::Taken(assignment.cluster_id, assignment.node_id));
         }
-        vacancy.record(None)?;
-        Ok(Self::Vacant(vacancy))
+        unassigned.record(None)?;
+        Ok(Self::Unassigned(unassigned))
     }
 }
 
-impl Vacancy {
+impl UnassignedDir {
     /// Returns the storage id that the directory will be formatted with.
     #[must_use]
     pub const fn storage_id(&self) -> u128 {
@@ -213,12 +215,12 @@ impl Vacancy {
         self.former_cluster
     }
 
-    /// Records `seat`, deletes the data of a removed node, and unlocks the directory so that it can be opened.
+    /// Records `assignment`, deletes the data of a removed node, and unlocks the directory so that it can be opened.
     ///
     /// # Errors
     /// The directory cannot be written.
-    pub fn take(self, seat: &Seat) -> Result<(), OpenError> {
-        self.record(Some(seat.clone()))?;
+    pub fn take(self, assignment: &Assignment) -> Result<(), OpenError> {
+        self.record(Some(assignment.clone()))?;
         if self.former_cluster.is_none() {
             return Ok(());
         }
@@ -227,13 +229,15 @@ impl Vacancy {
         remove_node_files(&*self.vfs, &self.dir).map_err(failed)
     }
 
-    fn record(&self, seat: Option<Seat>) -> Result<(), SmallFileError> {
+    fn record(&self, assignment: Option<Assignment>) -> Result<(), SmallFileError> {
         // A founder of a cluster that was never used takes over the id that an earlier start has reserved.
-        let reserved = |seat: &Seat| seat.founders.as_ref()?.nodes().get(&seat.node_id)?.storage_id;
+        let reserved = |assignment: &Assignment| {
+            assignment.founders.as_ref()?.nodes().get(&assignment.node_id)?.storage_id
+        };
         let file = BootstrapFile {
-            storage_id: seat.as_ref().and_then(reserved).or(Some(self.storage_id)),
+            storage_id: assignment.as_ref().and_then(reserved).or(Some(self.storage_id)),
             former_cluster: self.former_cluster,
-            seat,
+            assignment,
         };
         file.write(&*self.vfs, &self.dir)
     }
@@ -274,35 +278,35 @@ mod tests {
 
     const DIR: &str = "/node";
 
-    /// Crashes, then returns the node id of a taken directory, or the vacancy.
-    fn examine(vfs: &MemVfs, fresh_id: u128, is_removed: bool) -> Result<u64, Vacancy> {
+    /// Crashes, then returns the node id of a taken directory, or the directory.
+    fn examine(vfs: &MemVfs, fresh_id: u128, is_removed: bool) -> Result<u64, UnassignedDir> {
         vfs.crash(CrashPolicy::LOSE_UNSYNCED, 1);
         match Directory::examine(Arc::new(vfs.clone()), Path::new(DIR), fresh_id, is_removed)
             .unwrap()
         {
             Directory::Taken(_cluster, node) => Ok(node.get()),
-            Directory::Vacant(vacancy) => Err(vacancy),
+            Directory::Unassigned(unassigned) => Err(unassigned),
         }
     }
 
-    fn seat(node: u64) -> Seat {
-        Seat { cluster_id: 9, node_id: NodeId::new(node).unwrap(), founders: None }
+    fn assignment(node: u64) -> Assignment {
+        Assignment { cluster_id: 9, node_id: NodeId::new(node).unwrap(), founders: None }
     }
 
     /// Does what opening the directory does with its two files.
     fn open(vfs: &MemVfs, node: u64) {
-        let (dir, node) = (Path::new(DIR), seat(node).node_id);
+        let (dir, node) = (Path::new(DIR), assignment(node).node_id);
         let file = BootstrapFile::of(vfs, dir, 9, node).unwrap();
         Identity::claim_as(vfs, dir, 9, node, file.storage_id.unwrap(), Level::NEWEST).unwrap();
         file.spend(vfs, dir).unwrap();
     }
 
     #[test]
-    fn storage_id_is_kept_only_with_a_seat() {
+    fn storage_id_is_kept_only_with_an_assignment() {
         let vfs = MemVfs::new(1);
         assert_eq!(examine(&vfs, 1, false).unwrap_err().storage_id(), 1);
         assert_eq!(examine(&vfs, 2, false).unwrap_err().storage_id(), 2, "it may be an image");
-        examine(&vfs, 2, false).unwrap_err().take(&seat(4)).unwrap();
+        examine(&vfs, 2, false).unwrap_err().take(&assignment(4)).unwrap();
         assert_eq!(examine(&vfs, 2, false).unwrap(), 4);
         open(&vfs, 4);
         assert_eq!(examine(&vfs, 2, false).unwrap(), 4);
@@ -312,18 +316,18 @@ mod tests {
     }
 
     #[test]
-    fn removed_node_keeps_its_data_until_it_has_a_seat() {
+    fn removed_node_keeps_its_data_until_it_has_an_assignment() {
         let vfs = MemVfs::new(1);
-        examine(&vfs, 1, false).unwrap_err().take(&seat(4)).unwrap();
+        examine(&vfs, 1, false).unwrap_err().take(&assignment(4)).unwrap();
         open(&vfs, 4);
         let has_identity = || vfs.exists(&Path::new(DIR).join(IDENTITY_FILE)).unwrap();
         drop(examine(&vfs, 2, true).unwrap_err());
-        let vacancy = examine(&vfs, 3, false).unwrap_err();
+        let unassigned = examine(&vfs, 3, false).unwrap_err();
         assert_eq!(
-            (vacancy.storage_id(), vacancy.former_cluster(), has_identity()),
+            (unassigned.storage_id(), unassigned.former_cluster(), has_identity()),
             (3, Some(9), true)
         );
-        vacancy.take(&seat(5)).unwrap();
+        unassigned.take(&assignment(5)).unwrap();
         assert_eq!((examine(&vfs, 3, false).unwrap(), has_identity()), (5, false));
         open(&vfs, 5);
         assert_eq!(examine(&vfs, 3, false).unwrap(), 5);

@@ -1,4 +1,4 @@
-//! [`Seeker`]: decides, without I/O, whether a node with an empty directory bootstraps, joins or waits.
+//! [`Discovery`]: decides, without I/O, whether a node with an empty directory bootstraps, joins or waits.
 //!
 //! The node queries all listed peers in rounds. With `node.cluster-state = auto`, these rules apply:
 //!
@@ -13,16 +13,16 @@
 //!    covers members that the list omits, as long as they are reachable.
 //!
 //! With `new`, or with `--id` and `--cluster`, a node does not wait for its peers, but still bootstraps no cluster beside
-//! one that it can reach ([`Seeker::check_founding`]).
+//! one that it can reach ([`Discovery::check_founding`]).
 
 use std::{collections::BTreeMap, time::Duration};
 
-use kv_replica::{Seat, peer_addresses, url_address};
+use kv_replica::{Assignment, peer_addresses, url_address};
 use raft_core::{Attributes, NodeId};
 
 use super::{
     admission::predecessors,
-    founders,
+    initial_members,
     message::{Application, Query, Reply, View, token_digest},
     succession::Succession,
 };
@@ -49,8 +49,8 @@ pub struct Response {
 /// The outcome of a round.
 #[derive(Clone, Debug)]
 pub enum Step {
-    /// Format the directory for this seat.
-    Take(Seat),
+    /// Format the directory for this assignment.
+    Take(Assignment),
     /// Start the next round at once.
     Repeat,
     /// Send this query to the leader at this URL.
@@ -63,7 +63,7 @@ pub enum Step {
 
 /// The state of a node that is looking for its cluster. Times are measured from its creation.
 #[derive(Debug)]
-pub struct Seeker {
+pub struct Discovery {
     config: MembersConfig,
     storage_id: u128,
     former_cluster: Option<u128>,
@@ -72,7 +72,7 @@ pub struct Seeker {
     /// The storage ids of the previous round, if all listed nodes were vacant.
     census: Option<BTreeMap<String, u128>>,
     is_round_void: bool,
-    is_seated: bool,
+    is_assigned: bool,
     succession: Succession,
     /// Whether the directory holds a database to import, which makes a second cluster the operator's intent.
     is_restored: bool,
@@ -80,7 +80,7 @@ pub struct Seeker {
     occupied: BTreeMap<String, String>,
 }
 
-impl Seeker {
+impl Discovery {
     /// Creates the state of a node whose directory has this storage id, and was removed from `former_cluster`, if any.
     #[must_use]
     pub fn new(config: MembersConfig, storage_id: u128, former_cluster: Option<u128>) -> Self {
@@ -91,7 +91,7 @@ impl Seeker {
             contact: None,
             census: None,
             is_round_void: false,
-            is_seated: false,
+            is_assigned: false,
             succession: Succession::default(),
             is_restored: false,
             occupied: BTreeMap::new(),
@@ -117,11 +117,15 @@ impl Seeker {
     /// Replies to the query of another node, unless this one is no longer vacant.
     pub fn respond(&mut self, now: Duration, query: &Query) -> Option<Reply> {
         self.is_round_void |= query.is_confirmation;
-        let differs = query.fingerprint != founders::fingerprint(&self.config);
+        let differs = query.fingerprint != initial_members::fingerprint(&self.config);
         let differs =
             differs.then(|| "it has a different `node.peers` or `node.cluster-token`".to_owned());
         let (name, objection) = (self.config.name.clone(), differs.or_else(|| self.objection(now)));
-        (!self.is_seated).then_some(Reply::Vacant { name, storage_id: self.storage_id, objection })
+        (!self.is_assigned).then_some(Reply::Vacant {
+            name,
+            storage_id: self.storage_id,
+            objection,
+        })
     }
 
     fn objection(&self, now: Duration) -> Option<String> {
@@ -145,7 +149,7 @@ impl Seeker {
     /// Starts a round, and returns the query for all other listed nodes.
     pub fn begin_round(&mut self) -> Query {
         self.is_round_void = false;
-        let fingerprint = founders::fingerprint(&self.config);
+        let fingerprint = initial_members::fingerprint(&self.config);
         Query {
             fingerprint,
             is_confirmation: self.census.is_some(),
@@ -174,41 +178,41 @@ impl Seeker {
             }
             ClusterState::Auto => self.join(now, &views, responses),
         };
-        if let (Step::Take(seat), Some(former)) = (&step, self.former_cluster)
-            && seat.cluster_id != former
+        if let (Step::Take(assignment), Some(former)) = (&step, self.former_cluster)
+            && assignment.cluster_id != former
         {
-            // Taking the seat would delete what may be the last copy of that data.
+            // Taking the assignment would delete what may be the last copy of that data.
             return Step::Refuse(format!(
                 "it holds the data of a removed member of cluster {former:032x}: use an empty directory"
             ));
         }
-        self.is_seated = matches!(step, Step::Take(_));
+        self.is_assigned = matches!(step, Step::Take(_));
         step
     }
 
-    /// `new`: takes the listed seat, unless a peer knows that it was taken before, or belongs to another cluster.
+    /// `new`: takes the listed assignment, unless a peer knows that it was taken before, or belongs to another cluster.
     fn bootstrap_alone(
         &mut self,
         now: Duration,
         views: &[(&Response, &View)],
         responses: &[Response],
     ) -> Step {
-        let seat = match founders::seat(&self.config, &BTreeMap::new()) {
-            Ok(seat) => seat,
+        let assignment = match initial_members::assignment(&self.config, &BTreeMap::new()) {
+            Ok(assignment) => assignment,
             Err(reason) => return Step::Refuse(reason),
         };
         let was_taken = |view: &View| {
-            view.cluster_id == seat.cluster_id
-                && (view.started.contains(&seat.node_id)
-                    || view.membership.is_removed(seat.node_id))
+            view.cluster_id == assignment.cluster_id
+                && (view.started.contains(&assignment.node_id)
+                    || view.membership.is_removed(assignment.node_id))
         };
         if views.iter().any(|(_, view)| was_taken(view)) {
-            return Step::Refuse(already_bootstrapped(seat.node_id));
+            return Step::Refuse(already_bootstrapped(assignment.node_id));
         }
-        match self.check_founding(now, seat.cluster_id, responses) {
+        match self.check_founding(now, assignment.cluster_id, responses) {
             Err(reason) if !self.is_restored && self.occupied.is_empty() => Step::Wait(reason),
             Err(reason) if !self.is_restored => Step::Refuse(reason),
-            Ok(()) | Err(_) => Step::Take(seat),
+            Ok(()) | Err(_) => Step::Take(assignment),
         }
     }
 
@@ -246,7 +250,7 @@ impl Seeker {
         }
     }
 
-    /// `existing`: takes the seat of the unstarted member that has this node's peer URL.
+    /// `existing`: takes the assignment of the unstarted member that has this node's peer URL.
     fn find_addition(&self, views: &[(&Response, &View)], responses: &[Response]) -> Step {
         let newest =
             views.iter().max_by_key(|(_, view)| (view.membership_at, view.is_authoritative));
@@ -278,7 +282,7 @@ impl Seeker {
         }
     }
 
-    /// `auto`, if a cluster exists: takes the seat that is reserved for this storage, or applies for one.
+    /// `auto`, if a cluster exists: takes the assignment that is reserved for this storage, or applies for one.
     fn join(
         &mut self,
         now: Duration,
@@ -290,8 +294,8 @@ impl Seeker {
             let (id, _) = nodes.find(|(_, info)| info.storage_id == Some(self.storage_id))?;
             Some(seat_in(view, *id))
         });
-        if let Some(seat) = reserved.or_else(|| self.unused_seat(now, responses)) {
-            return Step::Take(seat);
+        if let Some(assignment) = reserved.or_else(|| self.unused_assignment(now, responses)) {
+            return Step::Take(assignment);
         }
         let expected = self.former_cluster.or(views.first().map(|(_, view)| view.cluster_id));
         if let Some((response, view)) =
@@ -324,14 +328,15 @@ impl Seeker {
         if let Err(reason) = checked {
             return Step::Wait(format!("waiting to join the cluster: {reason}"));
         }
-        let (fingerprint, application) = (founders::fingerprint(&self.config), Some(application));
+        let (fingerprint, application) =
+            (initial_members::fingerprint(&self.config), Some(application));
         let query = Query { fingerprint, is_confirmation: false, application, cluster_id: None };
         Step::Apply(leader.url.clone(), query)
     }
 
-    /// Returns the seat that the bootstrap has reserved for an earlier start of this node, if the cluster has never been used.
-    /// Without it, a majority that restarts between the census and its seats could never form the cluster.
-    fn unused_seat(&self, now: Duration, responses: &[Response]) -> Option<Seat> {
+    /// Returns the assignment that the bootstrap has reserved for an earlier start of this node, if the cluster has never been used.
+    /// Without it, a majority that restarts between the census and its assignments could never form the cluster.
+    fn unused_assignment(&self, now: Duration, responses: &[Response]) -> Option<Assignment> {
         // Being dialled shows that this node is the one at the founder's address.
         self.contact(now).filter(|_| self.former_cluster.is_none())?;
         let mut found: Option<&View> = None;
@@ -349,7 +354,9 @@ impl Seeker {
             Some((attributes.name.clone(), membership.nodes().get(id)?.storage_id?))
         };
         let census = membership.attributes().iter().map(storage_id).collect::<Option<_>>()?;
-        founders::seat(&self.config, &census).ok().filter(|seat| seat.cluster_id == *cluster_id)
+        initial_members::assignment(&self.config, &census)
+            .ok()
+            .filter(|assignment| assignment.cluster_id == *cluster_id)
     }
 
     /// `auto`, if no member responds: bootstraps if that is provably safe.
@@ -378,8 +385,9 @@ impl Seeker {
                 "this node does not bootstrap a cluster, because {objection}"
             ));
         }
-        if let Some((first, _)) =
-            founders::in_order(&self.config).first().filter(|(it, _)| **it != self.config.name)
+        if let Some((first, _)) = initial_members::in_order(&self.config)
+            .first()
+            .filter(|(it, _)| **it != self.config.name)
         {
             return Step::Wait(format!("waiting for {first} to bootstrap the cluster"));
         }
@@ -387,13 +395,13 @@ impl Seeker {
             self.census = Some(census);
             return Step::Repeat;
         }
-        founders::seat(&self.config, &census).map_or_else(Step::Refuse, Step::Take)
+        initial_members::assignment(&self.config, &census).map_or_else(Step::Refuse, Step::Take)
     }
 }
 
-fn seat_in(view: &View, node_id: NodeId) -> Seat {
+fn seat_in(view: &View, node_id: NodeId) -> Assignment {
     let founders = (view.membership_at == 0).then(|| view.membership.clone());
-    Seat { cluster_id: view.cluster_id, node_id, founders }
+    Assignment { cluster_id: view.cluster_id, node_id, founders }
 }
 
 fn already_bootstrapped(id: NodeId) -> String {

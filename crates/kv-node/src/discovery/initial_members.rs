@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kv_replica::{Seat, main_address};
+use kv_replica::{Assignment, main_address};
 use raft_core::{Attributes, Membership, NodeId, NodeInfo};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -27,14 +27,14 @@ pub(super) fn fingerprint(config: &MembersConfig) -> u128 {
     xxh3_128(text.as_bytes())
 }
 
-/// Returns this node's seat among the listed nodes.
+/// Returns this node's assignment among the listed nodes.
 ///
 /// `storage_ids` binds each id to one disk, by name. They are part of the cluster id, so a cluster that is bootstrapped
 /// again after losing its disks is a different one.
-pub(super) fn seat(
+pub(super) fn assignment(
     config: &MembersConfig,
     storage_ids: &BTreeMap<String, u128>,
-) -> Result<Seat, String> {
+) -> Result<Assignment, String> {
     let (mut nodes, mut attributes, mut own) = (BTreeMap::new(), Vec::new(), None);
     for (id, (name, urls)) in (1..).filter_map(NodeId::new).zip(in_order(config)) {
         let (peer_addr, storage_id) = (main_address(urls)?, storage_ids.get(name).copied());
@@ -49,7 +49,7 @@ pub(super) fn seat(
     let founders = Membership::of_voters(nodes).map_err(|error| error.to_string())?;
     let parts = std::iter::once(fingerprint(config)).chain(storage_ids.values().copied());
     let cluster_id = xxh3_128(&parts.flat_map(u128::to_le_bytes).collect::<Vec<u8>>());
-    Ok(Seat { cluster_id, node_id, founders: Some(founders.with_attributes(attributes)) })
+    Ok(Assignment { cluster_id, node_id, founders: Some(founders.with_attributes(attributes)) })
 }
 
 pub(super) fn not_listed(config: &MembersConfig) -> String {

@@ -31,7 +31,7 @@ use crate::vfs::Vfs;
 
 /// The task queue shared by the writer and the helper thread.
 #[derive(Debug)]
-pub(super) struct Upkeep {
+pub(super) struct Maintenance {
     vfs: Arc<dyn Vfs>,
     dir: PathBuf,
     poison: Arc<OnceLock<String>>,
@@ -126,7 +126,7 @@ enum Task {
     Remove(Removal),
 }
 
-impl Upkeep {
+impl Maintenance {
     pub(super) fn new(
         vfs: Arc<dyn Vfs>,
         dir: &Path,
@@ -144,11 +144,11 @@ impl Upkeep {
 
     /// Starts the helper thread.
     pub(super) fn start_helper(self: &Arc<Self>) -> Result<JoinHandle<()>> {
-        let upkeep = Arc::clone(self);
+        let maintenance = Arc::clone(self);
         let thread = std::thread::Builder::new().name("lsm-log".to_owned());
         let thread = thread.spawn(move || {
-            let guard = PoisonOnPanic(&upkeep);
-            upkeep.run();
+            let guard = PoisonOnPanic(&maintenance);
+            maintenance.run();
             drop(guard);
         });
         thread.map_err(|source| Error::io("start a thread for", &self.dir, source))
@@ -289,7 +289,7 @@ impl Tasks {
 }
 
 /// Poisons the journal and wakes any waiters if the helper panics, since a panic means a broken invariant.
-struct PoisonOnPanic<'a>(&'a Upkeep);
+struct PoisonOnPanic<'a>(&'a Maintenance);
 
 impl Drop for PoisonOnPanic<'_> {
     fn drop(&mut self) {
