@@ -2,238 +2,104 @@
 
 use std::fmt;
 
-use bytes::Bytes;
-use serde::{Deserialize, Serialize};
-
 use super::ResponseHeader;
-use crate::json;
 
-#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-#[prost(skip_debug)]
-#[serde(default)]
-pub struct AuthenticateRequest {
-    #[prost(string, tag = "1")]
-    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
-    pub name: String,
-    #[prost(string, tag = "2")]
-    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
-    pub password: String,
-}
+messages! {
+    #[prost(skip_debug)]
+    AuthenticateRequest {
+        1: string name;
+        2: string password;
+    }
 
-#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-#[prost(skip_debug)]
-#[serde(default)]
-pub struct AuthenticateResponse {
-    #[prost(message, tag = "1")]
-    #[serde(skip_serializing_if = "json::is_default")]
-    pub header: Option<ResponseHeader>,
-    #[prost(string, tag = "2")]
-    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
-    pub token: String,
-}
+    #[prost(skip_debug)]
+    AuthenticateResponse {
+        1: ResponseHeader header;
+        2: string token;
+    }
 
-#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-#[serde(default)]
-pub struct AuthStatusResponse {
-    #[prost(message, tag = "1")]
-    #[serde(skip_serializing_if = "json::is_default")]
-    pub header: Option<ResponseHeader>,
-    #[prost(bool, tag = "2")]
-    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
-    pub enabled: bool,
-    #[prost(uint64, tag = "3")]
-    #[serde(
-        rename = "authRevision",
-        with = "json::number",
-        skip_serializing_if = "json::is_default"
-    )]
-    pub auth_revision: u64,
-}
+    AuthStatusResponse {
+        1: ResponseHeader header;
+        2: bool enabled;
+        3: uint64 auth_revision (rename = "authRevision");
+    }
 
-#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-#[serde(default)]
-pub struct UserAddOptions {
-    #[prost(bool, tag = "1")]
-    #[serde(
-        alias = "noPassword",
-        deserialize_with = "json::nullable",
-        skip_serializing_if = "json::is_default"
-    )]
-    pub no_password: bool,
-}
+    UserAddOptions {
+        1: bool no_password (alias = "noPassword");
+    }
 
-#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-#[prost(skip_debug)]
-#[serde(default)]
-pub struct UserAddRequest {
-    #[prost(string, tag = "1")]
-    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
-    pub name: String,
-    #[prost(string, tag = "2")]
-    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
-    pub password: String,
-    #[prost(message, tag = "3")]
-    #[serde(skip_serializing_if = "json::is_default")]
-    pub options: Option<UserAddOptions>,
-    #[prost(string, tag = "4")]
-    #[serde(
-        rename = "hashedPassword",
-        deserialize_with = "json::nullable",
-        skip_serializing_if = "json::is_default"
-    )]
-    pub hashed_password: String,
-}
+    #[prost(skip_debug)]
+    UserAddRequest {
+        1: string name;
+        2: string password;
+        3: UserAddOptions options;
+        4: string hashed_password (rename = "hashedPassword");
+    }
 
-#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-#[serde(default)]
-pub struct UserRequest {
-    #[prost(string, tag = "1")]
-    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
-    pub name: String,
-}
+    UserRequest {
+        1: string name;
+    }
 
-#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-#[prost(skip_debug)]
-#[serde(default)]
-pub struct UserPasswordRequest {
-    #[prost(string, tag = "1")]
-    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
-    pub name: String,
-    #[prost(string, tag = "2")]
-    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
-    pub password: String,
-    #[prost(string, tag = "3")]
-    #[serde(
-        rename = "hashedPassword",
-        deserialize_with = "json::nullable",
-        skip_serializing_if = "json::is_default"
-    )]
-    pub hashed_password: String,
-}
+    #[prost(skip_debug)]
+    UserPasswordRequest {
+        1: string name;
+        2: string password;
+        3: string hashed_password (rename = "hashedPassword");
+    }
 
-#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-#[serde(default)]
-pub struct UserGrantRequest {
-    #[prost(string, tag = "1")]
-    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
-    pub user: String,
-    #[prost(string, tag = "2")]
-    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
-    pub role: String,
-}
+    UserGrantRequest {
+        1: string user;
+        2: string role;
+    }
 
-#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-#[serde(default)]
-pub struct UserRevokeRequest {
-    #[prost(string, tag = "1")]
-    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
-    pub name: String,
-    #[prost(string, tag = "2")]
-    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
-    pub role: String,
-}
+    UserRevokeRequest {
+        1: string name;
+        2: string role;
+    }
 
-#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-#[serde(default)]
-pub struct UserResponse {
-    #[prost(message, tag = "1")]
-    #[serde(skip_serializing_if = "json::is_default")]
-    pub header: Option<ResponseHeader>,
-    #[prost(string, repeated, tag = "2")]
-    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
-    pub roles: Vec<String>,
-}
+    UserResponse {
+        1: ResponseHeader header;
+        2: [string] roles;
+    }
 
-#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-#[serde(default)]
-pub struct UsersResponse {
-    #[prost(message, tag = "1")]
-    #[serde(skip_serializing_if = "json::is_default")]
-    pub header: Option<ResponseHeader>,
-    #[prost(string, repeated, tag = "2")]
-    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
-    pub users: Vec<String>,
-}
+    UsersResponse {
+        1: ResponseHeader header;
+        2: [string] users;
+    }
 
-#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-#[serde(default)]
-pub struct RoleAddRequest {
-    #[prost(string, tag = "1")]
-    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
-    pub name: String,
-}
+    RoleAddRequest {
+        1: string name;
+    }
 
-#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-#[serde(default)]
-pub struct RoleRequest {
-    #[prost(string, tag = "1")]
-    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
-    pub role: String,
-}
+    RoleRequest {
+        1: string role;
+    }
 
-#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Permission {
-    #[prost(int32, tag = "1")]
-    #[serde(
-        rename = "permType",
-        with = "json::permission",
-        skip_serializing_if = "json::is_default"
-    )]
-    pub perm_type: i32,
-    #[prost(bytes = "bytes", tag = "2")]
-    #[serde(with = "json::base64", skip_serializing_if = "json::is_default")]
-    pub key: Bytes,
-    #[prost(bytes = "bytes", tag = "3")]
-    #[serde(alias = "rangeEnd", with = "json::base64", skip_serializing_if = "json::is_default")]
-    pub range_end: Bytes,
-}
+    Permission {
+        1: enum("crate::json::permission") perm_type (rename = "permType");
+        2: bytes key;
+        3: bytes range_end (alias = "rangeEnd");
+    }
 
-#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-#[serde(default)]
-pub struct RoleResponse {
-    #[prost(message, tag = "1")]
-    #[serde(skip_serializing_if = "json::is_default")]
-    pub header: Option<ResponseHeader>,
-    #[prost(message, repeated, tag = "2")]
-    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
-    pub perm: Vec<Permission>,
-}
+    RoleResponse {
+        1: ResponseHeader header;
+        2: [Permission] perm;
+    }
 
-#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-#[serde(default)]
-pub struct RolesResponse {
-    #[prost(message, tag = "1")]
-    #[serde(skip_serializing_if = "json::is_default")]
-    pub header: Option<ResponseHeader>,
-    #[prost(string, repeated, tag = "2")]
-    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
-    pub roles: Vec<String>,
-}
+    RolesResponse {
+        1: ResponseHeader header;
+        2: [string] roles;
+    }
 
-#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-#[serde(default)]
-pub struct RoleGrantRequest {
-    #[prost(string, tag = "1")]
-    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
-    pub name: String,
-    #[prost(message, tag = "2")]
-    #[serde(skip_serializing_if = "json::is_default")]
-    pub perm: Option<Permission>,
-}
+    RoleGrantRequest {
+        1: string name;
+        2: Permission perm;
+    }
 
-#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-#[serde(default)]
-pub struct RoleRevokeRequest {
-    #[prost(string, tag = "1")]
-    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
-    pub role: String,
-    #[prost(bytes = "bytes", tag = "2")]
-    #[serde(with = "json::base64", skip_serializing_if = "json::is_default")]
-    pub key: Bytes,
-    #[prost(bytes = "bytes", tag = "3")]
-    #[serde(alias = "rangeEnd", with = "json::base64", skip_serializing_if = "json::is_default")]
-    pub range_end: Bytes,
+    RoleRevokeRequest {
+        1: string role;
+        2: bytes key;
+        3: bytes range_end (alias = "rangeEnd");
+    }
 }
 
 /// Implements `Debug` with only the listed fields, for messages that carry a secret.

@@ -5,239 +5,83 @@ use serde::{Deserialize, Serialize};
 
 use crate::json;
 
-#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-#[serde(default)]
-pub struct ResponseHeader {
-    #[prost(uint64, tag = "1")]
-    #[serde(alias = "clusterId", with = "json::number", skip_serializing_if = "json::is_default")]
-    pub cluster_id: u64,
-    #[prost(uint64, tag = "2")]
-    #[serde(alias = "memberId", with = "json::number", skip_serializing_if = "json::is_default")]
-    pub member_id: u64,
-    #[prost(int64, tag = "3")]
-    #[serde(with = "json::number", skip_serializing_if = "json::is_default")]
-    pub revision: i64,
-    #[prost(uint64, tag = "4")]
-    #[serde(alias = "raftTerm", with = "json::number", skip_serializing_if = "json::is_default")]
-    pub raft_term: u64,
-}
+messages! {
+    ResponseHeader {
+        1: uint64 cluster_id (alias = "clusterId");
+        2: uint64 member_id (alias = "memberId");
+        3: int64 revision;
+        4: uint64 raft_term (alias = "raftTerm");
+    }
 
-#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-#[serde(default)]
-pub struct KeyValue {
-    #[prost(bytes = "bytes", tag = "1")]
-    #[serde(with = "json::base64", skip_serializing_if = "json::is_default")]
-    pub key: Bytes,
-    #[prost(int64, tag = "2")]
-    #[serde(
-        alias = "createRevision",
-        with = "json::number",
-        skip_serializing_if = "json::is_default"
-    )]
-    pub create_revision: i64,
-    #[prost(int64, tag = "3")]
-    #[serde(
-        alias = "modRevision",
-        with = "json::number",
-        skip_serializing_if = "json::is_default"
-    )]
-    pub mod_revision: i64,
-    #[prost(int64, tag = "4")]
-    #[serde(with = "json::number", skip_serializing_if = "json::is_default")]
-    pub version: i64,
-    #[prost(bytes = "bytes", tag = "5")]
-    #[serde(with = "json::base64", skip_serializing_if = "json::is_default")]
-    pub value: Bytes,
-    #[prost(int64, tag = "6")]
-    #[serde(with = "json::number", skip_serializing_if = "json::is_default")]
-    pub lease: i64,
-}
+    KeyValue {
+        1: bytes key;
+        2: int64 create_revision (alias = "createRevision");
+        3: int64 mod_revision (alias = "modRevision");
+        4: int64 version;
+        5: bytes value;
+        6: int64 lease;
+    }
 
-#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-#[serde(default)]
-pub struct RangeRequest {
-    #[prost(bytes = "bytes", tag = "1")]
-    #[serde(with = "json::base64", skip_serializing_if = "json::is_default")]
-    pub key: Bytes,
-    #[prost(bytes = "bytes", tag = "2")]
-    #[serde(alias = "rangeEnd", with = "json::base64", skip_serializing_if = "json::is_default")]
-    pub range_end: Bytes,
-    #[prost(int64, tag = "3")]
-    #[serde(with = "json::number", skip_serializing_if = "json::is_default")]
-    pub limit: i64,
-    #[prost(int64, tag = "4")]
-    #[serde(with = "json::number", skip_serializing_if = "json::is_default")]
-    pub revision: i64,
-    #[prost(int32, tag = "5")]
-    #[serde(alias = "sortOrder", with = "json::order", skip_serializing_if = "json::is_default")]
-    pub sort_order: i32,
-    #[prost(int32, tag = "6")]
-    #[serde(
-        alias = "sortTarget",
-        with = "json::sort_target",
-        skip_serializing_if = "json::is_default"
-    )]
-    pub sort_target: i32,
-    #[prost(bool, tag = "7")]
-    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
-    pub serializable: bool,
-    #[prost(bool, tag = "8")]
-    #[serde(
-        alias = "keysOnly",
-        deserialize_with = "json::nullable",
-        skip_serializing_if = "json::is_default"
-    )]
-    pub keys_only: bool,
-    #[prost(bool, tag = "9")]
-    #[serde(
-        alias = "countOnly",
-        deserialize_with = "json::nullable",
-        skip_serializing_if = "json::is_default"
-    )]
-    pub count_only: bool,
-    #[prost(int64, tag = "10")]
-    #[serde(
-        alias = "minModRevision",
-        with = "json::number",
-        skip_serializing_if = "json::is_default"
-    )]
-    pub min_mod_revision: i64,
-    #[prost(int64, tag = "11")]
-    #[serde(
-        alias = "maxModRevision",
-        with = "json::number",
-        skip_serializing_if = "json::is_default"
-    )]
-    pub max_mod_revision: i64,
-    #[prost(int64, tag = "12")]
-    #[serde(
-        alias = "minCreateRevision",
-        with = "json::number",
-        skip_serializing_if = "json::is_default"
-    )]
-    pub min_create_revision: i64,
-    #[prost(int64, tag = "13")]
-    #[serde(
-        alias = "maxCreateRevision",
-        with = "json::number",
-        skip_serializing_if = "json::is_default"
-    )]
-    pub max_create_revision: i64,
-}
+    RangeRequest {
+        1: bytes key;
+        2: bytes range_end (alias = "rangeEnd");
+        3: int64 limit;
+        4: int64 revision;
+        5: enum("crate::json::order") sort_order (alias = "sortOrder");
+        6: enum("crate::json::sort_target") sort_target (alias = "sortTarget");
+        7: bool serializable;
+        8: bool keys_only (alias = "keysOnly");
+        9: bool count_only (alias = "countOnly");
+        10: int64 min_mod_revision (alias = "minModRevision");
+        11: int64 max_mod_revision (alias = "maxModRevision");
+        12: int64 min_create_revision (alias = "minCreateRevision");
+        13: int64 max_create_revision (alias = "maxCreateRevision");
+    }
 
-#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-#[serde(default)]
-pub struct RangeResponse {
-    #[prost(message, tag = "1")]
-    #[serde(skip_serializing_if = "json::is_default")]
-    pub header: Option<ResponseHeader>,
-    #[prost(message, repeated, tag = "2")]
-    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
-    pub kvs: Vec<KeyValue>,
-    #[prost(bool, tag = "3")]
-    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
-    pub more: bool,
-    #[prost(int64, tag = "4")]
-    #[serde(with = "json::number", skip_serializing_if = "json::is_default")]
-    pub count: i64,
-}
+    RangeResponse {
+        1: ResponseHeader header;
+        2: [KeyValue] kvs;
+        3: bool more;
+        4: int64 count;
+    }
 
-#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-#[serde(default)]
-pub struct RangeStreamResponse {
-    #[prost(message, tag = "1")]
-    #[serde(alias = "rangeResponse", skip_serializing_if = "json::is_default")]
-    pub range_response: Option<RangeResponse>,
-}
+    RangeStreamResponse {
+        1: RangeResponse range_response (alias = "rangeResponse");
+    }
 
-#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-#[serde(default)]
-pub struct PutRequest {
-    #[prost(bytes = "bytes", tag = "1")]
-    #[serde(with = "json::base64", skip_serializing_if = "json::is_default")]
-    pub key: Bytes,
-    #[prost(bytes = "bytes", tag = "2")]
-    #[serde(with = "json::base64", skip_serializing_if = "json::is_default")]
-    pub value: Bytes,
-    #[prost(int64, tag = "3")]
-    #[serde(with = "json::number", skip_serializing_if = "json::is_default")]
-    pub lease: i64,
-    #[prost(bool, tag = "4")]
-    #[serde(
-        alias = "prevKv",
-        deserialize_with = "json::nullable",
-        skip_serializing_if = "json::is_default"
-    )]
-    pub prev_kv: bool,
-    #[prost(bool, tag = "5")]
-    #[serde(
-        alias = "ignoreValue",
-        deserialize_with = "json::nullable",
-        skip_serializing_if = "json::is_default"
-    )]
-    pub ignore_value: bool,
-    #[prost(bool, tag = "6")]
-    #[serde(
-        alias = "ignoreLease",
-        deserialize_with = "json::nullable",
-        skip_serializing_if = "json::is_default"
-    )]
-    pub ignore_lease: bool,
-}
+    PutRequest {
+        1: bytes key;
+        2: bytes value;
+        3: int64 lease;
+        4: bool prev_kv (alias = "prevKv");
+        5: bool ignore_value (alias = "ignoreValue");
+        6: bool ignore_lease (alias = "ignoreLease");
+    }
 
-#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-#[serde(default)]
-pub struct PutResponse {
-    #[prost(message, tag = "1")]
-    #[serde(skip_serializing_if = "json::is_default")]
-    pub header: Option<ResponseHeader>,
-    #[prost(message, tag = "2")]
-    #[serde(alias = "prevKv", skip_serializing_if = "json::is_default")]
-    pub prev_kv: Option<KeyValue>,
-}
+    PutResponse {
+        1: ResponseHeader header;
+        2: KeyValue prev_kv (alias = "prevKv");
+    }
 
-#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-#[serde(default)]
-pub struct DeleteRangeRequest {
-    #[prost(bytes = "bytes", tag = "1")]
-    #[serde(with = "json::base64", skip_serializing_if = "json::is_default")]
-    pub key: Bytes,
-    #[prost(bytes = "bytes", tag = "2")]
-    #[serde(alias = "rangeEnd", with = "json::base64", skip_serializing_if = "json::is_default")]
-    pub range_end: Bytes,
-    #[prost(bool, tag = "3")]
-    #[serde(
-        alias = "prevKv",
-        deserialize_with = "json::nullable",
-        skip_serializing_if = "json::is_default"
-    )]
-    pub prev_kv: bool,
-}
+    DeleteRangeRequest {
+        1: bytes key;
+        2: bytes range_end (alias = "rangeEnd");
+        3: bool prev_kv (alias = "prevKv");
+    }
 
-#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-#[serde(default)]
-pub struct DeleteRangeResponse {
-    #[prost(message, tag = "1")]
-    #[serde(skip_serializing_if = "json::is_default")]
-    pub header: Option<ResponseHeader>,
-    #[prost(int64, tag = "2")]
-    #[serde(with = "json::number", skip_serializing_if = "json::is_default")]
-    pub deleted: i64,
-    #[prost(message, repeated, tag = "3")]
-    #[serde(
-        alias = "prevKvs",
-        deserialize_with = "json::nullable",
-        skip_serializing_if = "json::is_default"
-    )]
-    pub prev_kvs: Vec<KeyValue>,
-}
+    DeleteRangeResponse {
+        1: ResponseHeader header;
+        2: int64 deleted;
+        3: [KeyValue] prev_kvs (alias = "prevKvs");
+    }
 
-#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-#[serde(default)]
-pub struct RequestOp {
-    #[prost(oneof = "Operation", tags = "1, 2, 3, 4")]
-    #[serde(flatten, deserialize_with = "json::one_of", skip_serializing_if = "Option::is_none")]
-    pub request: Option<Operation>,
+    RequestOp {
+        {
+            #[prost(oneof = "Operation", tags = "1, 2, 3, 4")]
+            #[serde(flatten, deserialize_with = "crate::json::one_of", skip_serializing_if = "Option::is_none")]
+            pub request: Option<Operation>,
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, prost::Oneof, Serialize, Deserialize)]
@@ -256,12 +100,14 @@ pub enum Operation {
     Txn(TxnRequest),
 }
 
-#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-#[serde(default)]
-pub struct ResponseOp {
-    #[prost(oneof = "Outcome", tags = "1, 2, 3, 4")]
-    #[serde(flatten, deserialize_with = "json::one_of", skip_serializing_if = "Option::is_none")]
-    pub response: Option<Outcome>,
+messages! {
+    ResponseOp {
+        {
+            #[prost(oneof = "Outcome", tags = "1, 2, 3, 4")]
+            #[serde(flatten, deserialize_with = "crate::json::one_of", skip_serializing_if = "Option::is_none")]
+            pub response: Option<Outcome>,
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, prost::Oneof, Serialize, Deserialize)]
@@ -280,24 +126,18 @@ pub enum Outcome {
     Txn(TxnResponse),
 }
 
-#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Compare {
-    #[prost(int32, tag = "1")]
-    #[serde(with = "json::relation", skip_serializing_if = "json::is_default")]
-    pub result: i32,
-    #[prost(int32, tag = "2")]
-    #[serde(with = "json::target", skip_serializing_if = "json::is_default")]
-    pub target: i32,
-    #[prost(bytes = "bytes", tag = "3")]
-    #[serde(with = "json::base64", skip_serializing_if = "json::is_default")]
-    pub key: Bytes,
-    #[prost(oneof = "Operand", tags = "4, 5, 6, 7, 8")]
-    #[serde(flatten, deserialize_with = "json::one_of", skip_serializing_if = "Option::is_none")]
-    pub operand: Option<Operand>,
-    #[prost(bytes = "bytes", tag = "64")]
-    #[serde(alias = "rangeEnd", with = "json::base64", skip_serializing_if = "json::is_default")]
-    pub range_end: Bytes,
+messages! {
+    Compare {
+        1: enum("crate::json::relation") result;
+        2: enum("crate::json::target") target;
+        3: bytes key;
+        {
+            #[prost(oneof = "Operand", tags = "4, 5, 6, 7, 8")]
+            #[serde(flatten, deserialize_with = "crate::json::one_of", skip_serializing_if = "Option::is_none")]
+            pub operand: Option<Operand>,
+        }
+        64: bytes range_end (alias = "rangeEnd");
+    }
 }
 
 #[derive(Clone, PartialEq, prost::Oneof, Serialize, Deserialize)]
@@ -319,51 +159,27 @@ pub enum Operand {
     Lease(i64),
 }
 
-#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-#[serde(default)]
-pub struct TxnRequest {
-    #[prost(message, repeated, tag = "1")]
-    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
-    pub compare: Vec<Compare>,
-    #[prost(message, repeated, tag = "2")]
-    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
-    pub success: Vec<RequestOp>,
-    #[prost(message, repeated, tag = "3")]
-    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
-    pub failure: Vec<RequestOp>,
-}
+messages! {
+    TxnRequest {
+        1: [Compare] compare;
+        2: [RequestOp] success;
+        3: [RequestOp] failure;
+    }
 
-#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-#[serde(default)]
-pub struct TxnResponse {
-    #[prost(message, tag = "1")]
-    #[serde(skip_serializing_if = "json::is_default")]
-    pub header: Option<ResponseHeader>,
-    #[prost(bool, tag = "2")]
-    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
-    pub succeeded: bool,
-    #[prost(message, repeated, tag = "3")]
-    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
-    pub responses: Vec<ResponseOp>,
-}
+    TxnResponse {
+        1: ResponseHeader header;
+        2: bool succeeded;
+        3: [ResponseOp] responses;
+    }
 
-#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-#[serde(default)]
-pub struct CompactionRequest {
-    #[prost(int64, tag = "1")]
-    #[serde(with = "json::number", skip_serializing_if = "json::is_default")]
-    pub revision: i64,
-    #[prost(bool, tag = "2")]
-    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
-    pub physical: bool,
-}
+    CompactionRequest {
+        1: int64 revision;
+        2: bool physical;
+    }
 
-#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-#[serde(default)]
-pub struct HeaderResponse {
-    #[prost(message, tag = "1")]
-    #[serde(skip_serializing_if = "json::is_default")]
-    pub header: Option<ResponseHeader>,
+    HeaderResponse {
+        1: ResponseHeader header;
+    }
 }
 
 #[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]

@@ -3,6 +3,9 @@
 
 #![expect(missing_docs, reason = "etcd documents them")]
 
+#[macro_use]
+mod declare;
+
 mod auth;
 mod cluster;
 mod enums;
