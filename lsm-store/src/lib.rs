@@ -57,10 +57,10 @@ pub use options::{
 };
 pub use read_metrics::ReadMetrics;
 pub use store::{
-    BlobMetrics, Checkpoint, Damage, IncomingSnapshot, Iter, IterOptions, LazyIter, LazyValue,
-    LevelMetrics, Metrics, PartitionMetrics, Pressure, RangeDigest, Run, Salvaged, ScrubProgress,
-    Size, SnapshotTable, StagedSnapshot, Store, VerifyReport, Versions, View, WaitMetrics, Wanted,
-    Work,
+    BlobMetrics, Checkpoint, Damage, Entries, IncomingSnapshot, Iter, IterOptions, LazyIter,
+    LazyValue, LevelMetrics, Metrics, PartitionMetrics, Pressure, RangeDigest, Run, Salvaged,
+    ScrubProgress, Size, SnapshotTable, StagedSnapshot, Store, VerifyReport, Versions, View,
+    WaitMetrics, Wanted, Work,
 };
 pub use types::{
     FileNumber, Found, KeyRange, MAX_EXTRA_BYTES, MAX_KEY_BYTES, MAX_PARTITIONS, MAX_VALUE_BYTES,

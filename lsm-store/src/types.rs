@@ -44,6 +44,11 @@ impl fmt::Display for SequenceNumber {
 pub struct PartitionId(pub u8);
 
 impl PartitionId {
+    /// The first partition, which is the only one of [`Store::open_default`](crate::Store::open_default).
+    pub const DEFAULT: Self = Self(0);
+}
+
+impl PartitionId {
     pub(crate) const fn slot(self) -> usize {
         self.0 as usize
     }

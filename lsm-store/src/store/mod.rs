@@ -23,6 +23,7 @@ mod metrics;
 mod read;
 pub(crate) mod recovery;
 mod repair;
+mod standalone;
 mod versions;
 mod write;
 
@@ -52,6 +53,7 @@ pub use copy::description::SnapshotTable;
 pub use copy::export::RangeDigest;
 pub(crate) use copy::files::read_whole;
 pub use metrics::{BlobMetrics, LevelMetrics, Metrics, PartitionMetrics, WaitMetrics, Work};
+pub use read::entries::Entries;
 pub use read::iter::{Iter, IterOptions};
 pub use read::lazy::{LazyIter, LazyValue};
 pub use read::versions::Versions;
