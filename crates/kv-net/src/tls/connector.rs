@@ -8,7 +8,7 @@ use rustls::{ClientConfig, client::Resumption, pki_types::ServerName};
 
 use super::{
     Holder, Identity, Protocols, TlsError, Verifier, explain,
-    files::unusable,
+    files::{parse_certificates, unusable},
     host_of,
     verifier::{ServerVerifier, established},
 };
@@ -36,8 +36,33 @@ impl TlsConnector {
     /// # Errors
     /// Fails if the CA file or the identity is unusable.
     pub fn new(ca: &Path, identity: Option<&Identity>) -> Result<Self, TlsError> {
-        let verifier =
-            ServerVerifier { verifier: Some(Verifier::new(ca)?), accepts_any_node: true };
+        Self::to_nodes(ca, Verifier::new(ca)?, identity)
+    }
+
+    /// Like [`TlsConnector::new`], for CA certificates in memory. See also [`Identity::from_pem`].
+    ///
+    /// # Errors
+    /// Fails if `ca` holds no valid certificate in PEM format.
+    pub fn from_pem(ca: &[u8], identity: Option<&Identity>) -> Result<Self, TlsError> {
+        let name = Path::new("the CA");
+        Self::to_nodes(name, Verifier::trusting(name, parse_certificates(name, ca)?)?, identity)
+    }
+
+    /// Creates a connector with your own configuration of [`rustls`], which alone decides what is trusted.
+    ///
+    /// Its usual verifier demands that a node's certificate is valid for the host that is dialled, so issue certificates
+    /// with `kvctl tls node --address`.
+    #[must_use]
+    pub fn from_rustls(config: Arc<ClientConfig>) -> Self {
+        Self { config, verifier: None, connector: Arc::new(TcpConnector) }
+    }
+
+    fn to_nodes(
+        ca: &Path,
+        verifier: Verifier,
+        identity: Option<&Identity>,
+    ) -> Result<Self, TlsError> {
+        let verifier = ServerVerifier { verifier: Some(verifier), accepts_any_node: true };
         Self::build(verifier, identity, &Protocols::default()).map_err(|error| unusable(ca, &error))
     }
 

@@ -90,18 +90,36 @@ impl Identity {
     /// # Errors
     /// Returns a [`TlsError`] if either file is unreadable or unusable.
     pub fn read_any_mode(cert: &Path, key: &Path) -> Result<(Self, Option<TlsError>), TlsError> {
-        let chain = certificates(cert)?;
+        let identity = Self::new((cert, certificates(cert)?), key, || private_key(key))?;
+        let mode = fs::metadata(key).map_err(failed(key))?.permissions().mode();
+        Ok((identity, (mode & 0o007 > 0).then(|| TlsError::Exposed { file: key.to_owned() })))
+    }
+
+    /// Like [`Identity::read`], for a certificate and a key in memory. Errors call them `the chain` and `the key`.
+    ///
+    /// # Errors
+    /// Returns a [`TlsError`] if either is unusable, or if they do not match.
+    pub fn from_pem(cert: &[u8], key: &[u8]) -> Result<Self, TlsError> {
+        let (cert_name, key_name) = (Path::new("the chain"), Path::new("the key"));
+        Self::new((cert_name, parse_certificates(cert_name, cert)?), key_name, || {
+            parse_private_key(key_name, key)
+        })
+    }
+
+    fn new(
+        (cert, chain): (&Path, Vec<CertificateDer<'static>>),
+        key: &Path,
+        load_key: impl FnOnce() -> Result<Arc<dyn SigningKey>, TlsError>,
+    ) -> Result<Self, TlsError> {
         let malformed = |_error| unusable(cert, &"cannot parse the certificate");
         let certificate = Certificate::new(&chain).map_err(malformed)?;
-        let private = private_key(key)?;
+        let private = load_key()?;
         if !chain.first().is_some_and(|leaf| certifies(leaf, &*private)) {
             return Err(TlsError::Mismatch { key: key.to_owned(), cert: cert.to_owned() });
         }
-        let mode = fs::metadata(key).map_err(failed(key))?.permissions().mode();
-        let exposed = (mode & 0o007 > 0).then(|| TlsError::Exposed { file: key.to_owned() });
         let (key, holder) =
             (Arc::new(CertifiedKey::new(chain, private)), certificate.holder.clone());
-        Ok((Self { file: cert.to_owned(), certificate, key, holder }, exposed))
+        Ok(Self { file: cert.to_owned(), certificate, key, holder })
     }
 
     /// Returns the path of the certificate.
@@ -136,7 +154,11 @@ pub(super) fn certifies(certificate: &CertificateDer<'_>, key: &dyn SigningKey) 
 
 /// Reads a key in PKCS #8, PKCS #1 or SEC 1 format.
 pub(super) fn private_key(file: &Path) -> Result<Arc<dyn SigningKey>, TlsError> {
-    let pem = without_bom(&fs::read(file).map_err(failed(file))?);
+    parse_private_key(file, &fs::read(file).map_err(failed(file))?)
+}
+
+fn parse_private_key(file: &Path, pem: &[u8]) -> Result<Arc<dyn SigningKey>, TlsError> {
+    let pem = without_bom(pem);
     let text = String::from_utf8_lossy(&pem);
     if text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED") {
         return Err(unusable(file, &ENCRYPTED_KEY));
@@ -156,7 +178,14 @@ pub(super) fn unusable(file: &Path, error: &dyn std::fmt::Display) -> TlsError {
 }
 
 pub(super) fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let pem = without_bom(&fs::read(file).map_err(failed(file))?);
+    parse_certificates(file, &fs::read(file).map_err(failed(file))?)
+}
+
+pub(super) fn parse_certificates(
+    file: &Path,
+    pem: &[u8],
+) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let pem = without_bom(pem);
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
     let found = found.map_err(|error| unusable(file, &error))?;
     if found.is_empty() {

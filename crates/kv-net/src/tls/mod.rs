@@ -28,6 +28,9 @@ use std::{fmt, io, str::FromStr, time::Duration};
 use raft_core::NodeId;
 use rustls::{CertificateError, crypto::CryptoProvider};
 
+/// The version of rustls that [`TlsConnector::from_rustls`] takes.
+pub use rustls;
+
 #[cfg(feature = "authority")]
 pub use self::authority::{Authority, self_sign};
 pub use self::{

@@ -9,12 +9,7 @@ use x509_parser::{
     oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA},
 };
 
-use super::{
-    Certificate, TlsError, Validity,
-    certificate::parse,
-    files::{certificates, unusable},
-    provider,
-};
+use super::{Certificate, TlsError, Validity, certificate::parse, files::unusable, provider};
 
 /// The side of a connection that presents a certificate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -32,8 +27,10 @@ pub(super) struct Roots {
 }
 
 impl Roots {
-    pub(super) fn read(file: &Path) -> Result<Self, TlsError> {
-        let certificates = certificates(file)?;
+    pub(super) fn new(
+        file: &Path,
+        certificates: Vec<CertificateDer<'static>>,
+    ) -> Result<Self, TlsError> {
         let (mut anchors, mut validities) = (Vec::new(), Vec::new());
         for der in &certificates {
             let anchor = webpki::anchor_from_trusted_cert(der);

@@ -378,3 +378,40 @@ async fn versions_and_cipher_suites_restrict_the_handshake() {
     assert!(only("AES_128_CBC_SHA").check().unwrap_err().starts_with("none of the cipher suites"));
     assert!(only("NOTHING").check().unwrap_err().starts_with("unexpected TLS cipher suite"));
 }
+
+/// Returns the common name that a server of `ca` sees when `connector` dials it.
+async fn name_seen_by_server(ca: &Ca, connector: &TlsConnector) -> io::Result<Option<String>> {
+    let (own, verifier) = (ca.issue(&valid("server")), ca.verifier());
+    let acceptor = TlsAcceptor::new(&own, Some(&verifier), false, &Protocols::default()).unwrap();
+    let (accepted, dialled) = handshake(&acceptor, connector).await;
+    dialled?;
+    Ok(accepted?.1.and_then(|it| it.common_name.clone()))
+}
+
+#[tokio::test]
+async fn connector_takes_pem_from_memory() {
+    let (ca, key) = (Ca::new(), KeyPair::generate().unwrap());
+    let cert = valid("alice").signed_by(&key, &ca.issuer).unwrap().pem();
+    let identity = Identity::from_pem(cert.as_bytes(), key.serialize_pem().as_bytes()).unwrap();
+    let connector = TlsConnector::from_pem(ca.root.as_bytes(), Some(&identity)).unwrap();
+    assert_eq!(name_seen_by_server(&ca, &connector).await.unwrap().as_deref(), Some("alice"));
+    name_seen_by_server(&Ca::new(), &connector).await.expect_err("another CA");
+
+    let other = KeyPair::generate().unwrap().serialize_pem();
+    let error = Identity::from_pem(cert.as_bytes(), other.as_bytes()).unwrap_err();
+    assert_eq!(error.to_string(), "the key does not belong to the certificate in the chain");
+    let error = TlsConnector::from_pem(b"ca.pem", None).unwrap_err();
+    assert_eq!(error.to_string(), "the CA holds no certificate in PEM format");
+}
+
+#[tokio::test]
+async fn connector_takes_a_rustls_configuration() {
+    let (ca, mut roots) = (Ca::new(), rustls::RootCertStore::empty());
+    roots.add(CertificateDer::from_pem_slice(ca.root.as_bytes()).unwrap()).unwrap();
+    let builder = rustls::ClientConfig::builder_with_provider(Arc::new(provider()));
+    let config =
+        builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
+    let connector = TlsConnector::from_rustls(Arc::new(config.with_no_client_auth()));
+    assert_eq!(name_seen_by_server(&ca, &connector).await.unwrap(), None);
+    name_seen_by_server(&Ca::new(), &connector).await.expect_err("another CA");
+}

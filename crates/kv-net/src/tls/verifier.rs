@@ -38,8 +38,16 @@ impl Verifier {
     /// # Errors
     /// Fails if the file is unreadable or holds no valid certificate.
     pub fn new(ca: &Path) -> Result<Self, TlsError> {
+        Self::trusting(ca, super::files::certificates(ca)?)
+    }
+
+    /// Like [`Verifier::new`], for certificates that were loaded from `ca`.
+    pub(super) fn trusting(
+        ca: &Path,
+        certificates: Vec<CertificateDer<'static>>,
+    ) -> Result<Self, TlsError> {
         Ok(Self {
-            roots: Arc::new(Roots::read(ca)?),
+            roots: Arc::new(Roots::new(ca, certificates)?),
             grace: Duration::ZERO,
             revocations: None,
             allowed_common_names: Vec::new(),
