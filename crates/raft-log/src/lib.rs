@@ -1,6 +1,12 @@
-//! The replicated log, stored in a journal. It is a replica's only durable stream and also its write-ahead log.
+//! A durable log for `raft-core`: it stores a node's entries, ballot and memberships in a checksummed journal.
 //!
-//! * [`LogWriter`] appends and syncs, [`LogReader`] loads old entries, and `recovery` opens the log.
+//! [`Log`] opens it, and returns the state from which the core starts. A driver then turns the core's effects into
+//! [`LogJob`]s for the [`LogWriter`], and [`FetchJob`]s for the [`LogReader`]. `examples/tally.rs` is a complete replicated
+//! service, with the network and snapshots.
+//!
+//! # Design
+//!
+//! * `recovery` opens the log, `writer` appends and syncs, and `reader` loads old entries.
 //! * `record` encodes records, `log_state` accumulates their state, and `entry_index` locates entries.
 //! * `segment_heads` finds removable segments, `ballot_file` and `summary_file` keep second copies of the ballot
 //!   and the membership, and `salvage` reads the intact parts of a damaged log.
@@ -25,6 +31,7 @@
 mod ballot_file;
 mod entry_index;
 mod jobs;
+mod log;
 mod log_state;
 #[cfg(test)]
 mod newer_tests;
@@ -42,6 +49,8 @@ mod tests;
 mod writer;
 
 pub use jobs::{FetchDone, FetchError, FetchJob, LogDone, LogJob};
+pub use log::Log;
+pub use lsm_store::Error;
 pub use reader::LogReader;
 pub use record::RECORD_FORMAT;
 pub use writer::LogWriter;

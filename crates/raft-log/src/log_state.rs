@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use raft_core::{
-    Ballot, Body, Entry, LogIndex, LogPos, Membership, Quarantine, SnapshotMeta, Term,
+    Ballot, Body, Entry, LogIndex, LogPos, Membership, Quarantine, Recovered, SnapshotMeta, Term,
 };
 
 /// The state of a log after some record.
@@ -42,6 +42,29 @@ impl LogState {
             commit_hint: LogIndex(0),
             memberships: Vec::from_iter(is_known.then(|| (LogIndex(0), Arc::new(membership)))),
             quarantine: None,
+        }
+    }
+
+    /// Returns the state from which the core starts. The arguments are its remaining fields.
+    #[must_use]
+    pub fn into_recovered(
+        self,
+        applied: LogIndex,
+        unapplied_bytes: usize,
+        log_bytes: u64,
+    ) -> Recovered {
+        let Self { ballot, base, terms, last, commit_hint, memberships, quarantine } = self;
+        Recovered {
+            ballot,
+            base,
+            terms,
+            last,
+            commit_hint,
+            applied,
+            unapplied_bytes,
+            log_bytes,
+            quarantine,
+            memberships,
         }
     }
 

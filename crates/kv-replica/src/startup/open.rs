@@ -40,7 +40,7 @@ use lsm_store::{
     small_file::SmallFileError,
     vfs::{Vfs, VfsLock, create_dir_durable},
 };
-use raft_core::{LogIndex, LogPos, Membership, Micros, NodeId, Raft, Recovered, StartError, codec};
+use raft_core::{LogIndex, LogPos, Membership, Micros, NodeId, Raft, StartError, codec};
 use raft_log::{
     FetchError, LogReader, LogWriter,
     internals::{LogOptions, LogState, OpenedLog, SummaryFile},
@@ -409,18 +409,7 @@ impl OpenContext<'_> {
         let logged_after = applied.index.max(base.index);
         let (backlog, unapplied_bytes) =
             read_backlog(&reader, logged_after, state.last.index, config)?;
-        let recovered = Recovered {
-            ballot: state.ballot,
-            base: state.base,
-            terms: state.terms,
-            last: state.last,
-            commit_hint: state.commit_hint,
-            applied: logged_after,
-            unapplied_bytes,
-            log_bytes: bytes,
-            quarantine: state.quarantine,
-            memberships: state.memberships.clone(),
-        };
+        let recovered = state.clone().into_recovered(logged_after, unapplied_bytes, bytes);
         let raft_seed = boot_seed(seed, node_id, "election timeouts");
         let mut raft = Raft::new(node_id, config.raft.clone(), recovered, raft_seed, now)?;
         raft.transfer_when_apply_stalls();
