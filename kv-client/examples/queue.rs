@@ -1,5 +1,5 @@
-//! A job queue in which each job is claimed by one idle worker. Start it several times against a cluster (`kv-server
-//! dev`), and add a job: `kvctl put jobs/1 'sweep the floor'`.
+//! A job queue in which one worker at a time has a job, and another takes it over if that worker dies. Start it several
+//! times against a cluster (`kv-server dev`), and add a job: `kvctl put jobs/1 'sweep the floor'`.
 
 #![expect(clippy::print_stdout, reason = "examples print their results")]
 
@@ -7,43 +7,53 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use kv_client::{
-    Client, WatchEvent, prefix,
+    Client, Result, WatchEvent, prefix,
     transaction::{delete, key, put},
 };
 
-#[tokio::main]
-async fn main() -> kv_client::Result<()> {
-    let kv = Client::from_env().await?;
-    let me = std::process::id().to_string();
-    // The lease releases this worker's claims if it dies.
-    let alive = kv.lease(Duration::from_secs(5)).keep_alive().await?;
+/// The time after which the jobs of a dead worker are free again.
+const TTL: Duration = Duration::from_secs(5);
 
-    let mut events = kv.watch(prefix("jobs/")).with_initial_state().resync().open();
+#[tokio::main]
+async fn main() -> Result<()> {
+    let me = std::process::id().to_string();
+    let perform = async |job: &[u8]| {
+        println!("{me}: {}", String::from_utf8_lossy(job));
+        tokio::time::sleep(Duration::from_secs(2)).await;
+    };
+    work(&Client::from_env().await?, TTL, perform).await
+}
+
+/// Performs jobs until an error occurs. A job whose worker dies is performed again, so it should be idempotent.
+pub(crate) async fn work(kv: &Client, ttl: Duration, perform: impl AsyncFn(&[u8])) -> Result<()> {
+    let alive = kv.lease(ttl).keep_alive().await?;
+    // A job becomes available when it is written, and when its claim disappears with the lease of its worker.
+    let watch = kv.watch(prefix("jobs/")).and(prefix("claims/"));
+    let mut events = watch.with_initial_state().resync().open();
     while let Some(event) = events.next().await {
-        let jobs = match event? {
-            WatchEvent::State { items, .. } => items,
-            WatchEvent::Changes { changes, .. } => {
-                changes.into_iter().filter_map(|it| it.now).collect()
-            }
+        let keys: Vec<_> = match event? {
+            WatchEvent::State { items, .. } => items.into_iter().map(|it| it.key).collect(),
+            WatchEvent::Changes { changes, .. } => changes.into_iter().map(|it| it.key).collect(),
             WatchEvent::Progress { .. } => continue,
         };
-        for job in jobs {
-            let name = String::from_utf8_lossy(&job.key).into_owned();
-            let taken = format!("taken/{name}");
-            let claim = kv
-                .txn()
-                .when([key(&taken).absent(), key(&job.key).revision(job.mod_revision)])
-                .then([put(&taken, &me).lease(&alive)]);
-            if !claim.commit().await?.succeeded {
+        for changed in keys {
+            let name = changed.strip_prefix(b"claims/").unwrap_or(&changed);
+            let Some(job) = kv.get(name).await? else { continue };
+            let claim = [b"claims/", name].concat();
+            let is_unchanged = key(name).revision(job.mod_revision);
+            let take = kv.txn().when([key(&claim).absent(), is_unchanged.clone()]);
+            let taken = take.then([put(&claim, "").lease(&alive)]).commit().await?;
+            if !taken.succeeded {
                 continue;
             }
-            println!("{me}: {name}: {}", String::from_utf8_lossy(&job.value));
-            tokio::time::sleep(Duration::from_millis(500)).await;
-            kv.txn()
-                .when([key(&taken).value(&me)])
-                .then([delete(&job.key), delete(&taken)])
-                .commit()
-                .await?;
+            perform(&job.value).await;
+            // A worker that was paused may have lost its claim. A job that was rewritten meanwhile stays in the queue.
+            let is_mine = key(&claim).revision(taken.revision);
+            let finish =
+                kv.txn().when([is_mine.clone(), is_unchanged]).then([delete(name), delete(&claim)]);
+            if !finish.commit().await?.succeeded {
+                kv.txn().when([is_mine]).then([delete(&claim)]).commit().await?;
+            }
         }
     }
     Ok(())

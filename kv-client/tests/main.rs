@@ -12,6 +12,8 @@ mod fencing;
 mod kvctl;
 #[cfg(feature = "cli")]
 mod kvctl_access;
+mod queue;
 mod releases;
 mod scope;
+mod spans;
 mod spawn;

@@ -25,6 +25,7 @@
 //! | no common protocol version      | none                        | another node at once, or give up       |
 //! | another cluster                 | none                        | another node at once, or give up       |
 
+mod span;
 mod verdict;
 
 use std::pin::pin;
@@ -37,6 +38,7 @@ use kv_types::{
 };
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout_at};
+use tracing::{Instrument as _, Span};
 
 use self::verdict::Failure;
 use crate::error::{Effect, Error, ErrorKind, Result};
@@ -298,6 +300,20 @@ impl<'a> Call<'a> {
     }
 
     async fn run(&mut self, request: impl Fn() -> Request) -> Result<Response, CallError> {
+        let span = span::of_call();
+        let ended = self.make_attempts(request, &span).instrument(span.clone()).await;
+        if let Err(CallError::Failed(error)) = &ended {
+            span.record("error", error.kind().as_str());
+        }
+        ended
+    }
+
+    async fn make_attempts(
+        &mut self,
+        request: impl Fn() -> Request,
+        span: &Span,
+    ) -> Result<Response, CallError> {
+        let mut attempts = 0_u32;
         loop {
             let request = request();
             if self.cluster != self.directory.cluster_number() && names_revision(&request) {
@@ -308,6 +324,8 @@ impl<'a> Call<'a> {
             if self.directory.has_alternatives() {
                 self.directory.check_leader(&endpoint);
             }
+            attempts = attempts.saturating_add(1);
+            span::record_attempt(span, attempts, &request, &endpoint.address);
             let (link, has_secret) = (endpoint.link(), has_secret(&request));
             let next = match self.attempt(position, link, request).await {
                 Attempt::Response(Ok(response)) => {
