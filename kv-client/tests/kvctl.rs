@@ -4,6 +4,7 @@
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::fake::{Act, Fake};
 use bytes::Bytes;
@@ -555,9 +556,7 @@ async fn sigint_exits_130() {
         let mut pipe = Pipe::start(&at);
         pipe.send(r#"{"id":1,"op":"get","key":"a"}"#);
         pipe.response();
-        let id = pipe.child.id().to_string();
-        let sent = Command::new("kill").args(["-INT", &id]).status().expect("kill runs");
-        assert!(sent.success(), "the signal is sent");
+        kill_process(Pid::from_child(&pipe.child), Signal::INT).expect("the process runs");
         // Keep standard input open (`wait` would close it), so that only the signal can end the process.
         let stdin = pipe.child.stdin.take();
         let code = pipe.child.wait().expect("ends").code();

@@ -16,6 +16,7 @@ const ACTIVE: &str = "MUTANT";
 const ALL: &str = "MUTANTS";
 
 #[test]
+#[ignore = "needs git"]
 fn mutants_patch_applies() {
     if env::var_os(ALL).is_some() {
         return;

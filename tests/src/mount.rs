@@ -13,12 +13,12 @@ use kv_server::require;
 pub struct Mount(PathBuf);
 
 impl Mount {
-    /// Mounts a tmpfs, or skips the test if that is not permitted.
+    /// Mounts a tmpfs.
     ///
     /// # Panics
-    /// If the directory cannot be created.
+    /// If that is not permitted.
     #[must_use]
-    pub fn new(at: &Path, size: &str) -> Option<Self> {
+    pub fn new(at: &Path, size: &str) -> Self {
         fs::create_dir_all(at).unwrap();
         let options = format!("size={size}");
         let mounted = Command::new("mount")
@@ -27,7 +27,8 @@ impl Mount {
             .stderr(Stdio::null())
             .status();
         let is_mounted = mounted.is_ok_and(|status| status.success());
-        require::that(is_mounted, "permission to mount a tmpfs").then(|| Self(at.to_owned()))
+        require::that(is_mounted, "permission to mount a tmpfs");
+        Self(at.to_owned())
     }
 }
 

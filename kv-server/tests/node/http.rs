@@ -69,6 +69,7 @@ fn routes_methods_and_paths() {
 }
 
 #[test]
+#[ignore = "needs promtool"]
 fn metrics_are_accurate_and_pass_promtool() {
     let cluster = Cluster::start(1);
     let client = cluster.client(1);
@@ -95,7 +96,7 @@ fn metrics_are_accurate_and_pass_promtool() {
     assert!(head.contains("application/openmetrics-text"), "{head}");
     assert!(newer.ends_with("# EOF\n"), "{newer}");
 
-    let Some(promtool) = require::program("promtool", "prometheus") else { return };
+    let promtool = require::program("promtool", "prometheus");
     let mut promtool = Command::new(promtool)
         .args(["check", "metrics"])
         .stdin(Stdio::piped())

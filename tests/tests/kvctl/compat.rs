@@ -64,11 +64,13 @@ pub(crate) async fn check(name: &str, text: &str, found: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs earlier releases"]
 async fn kvctl_0_1_output_is_unchanged() {
     replay_with_kvctl_of(V0_1_0, "0.1").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs earlier releases"]
 async fn kvctl_0_3_output_is_unchanged() {
     replay_with_kvctl_of(V0_3_0, "0.3").await;
 }

@@ -27,9 +27,10 @@ static CLUSTER_SLOTS: Semaphore = Semaphore::const_new(3);
 
 /// Defines a test for each transcript, and the list of their names.
 macro_rules! transcripts {
-    ($($name:ident)*) => {
+    ($($(#[$attribute:meta])* $name:ident)*) => {
         const TRANSCRIPTS: &[&str] = &[$(stringify!($name)),*];
         $(#[tokio::test(flavor = "multi_thread")]
+        $(#[$attribute])*
         async fn $name() {
             check(stringify!($name)).await;
         })*
@@ -37,8 +38,9 @@ macro_rules! transcripts {
 }
 
 transcripts! {
-    access errors etcdctl help history imports keys leases locks members moving ranges snapshots status tour transactions
+    access errors help history imports keys leases locks members moving ranges snapshots status tour transactions
     undo upgrade watching
+    #[ignore = "needs etcdctl"] etcdctl
 }
 
 fn directory() -> PathBuf {
@@ -103,8 +105,8 @@ async fn check(name: &str) {
     let _permit = CLUSTER_SLOTS.acquire().await.unwrap();
     let path = directory().join(name).with_extension("md");
     let text = fs::read_to_string(&path).unwrap();
-    if name == "etcdctl" && require::program(name, "etcd-client").is_none() {
-        return;
+    if name == "etcdctl" {
+        require::program(name, "etcd-client");
     }
     let found = replay(name, &text, &programs!()).await;
     compat::check(name, &text, &found).await;

@@ -10,7 +10,7 @@ use std::{
 use tests::mount::Mount;
 
 /// The size of a disk that can be filled.
-pub(crate) const SIZE: &str = "40m";
+const SIZE: &str = "40m";
 
 #[derive(Debug)]
 pub(crate) struct Disk {
@@ -21,7 +21,7 @@ pub(crate) struct Disk {
 impl Disk {
     pub(crate) fn new(root: PathBuf, can_fill: bool) -> Self {
         fs::create_dir_all(&root).unwrap();
-        Self { mount: can_fill.then(|| Mount::new(&root, SIZE)).flatten(), root }
+        Self { mount: can_fill.then(|| Mount::new(&root, SIZE)), root }
     }
 
     /// Returns the data directory.

@@ -49,10 +49,12 @@ const DEFAULT_SEEDS: [u64; 4] = [0, 4, 8, 14];
 const COVERED_FROM: usize = 100;
 
 #[test]
+#[ignore = "needs release 0.4.0, libfaketime and permission to mount"]
 fn cluster_survives_random_operations() {
     let environment = Environment::detect();
     let reports = run_all(&environment, scripts());
-    let mut counts: BTreeMap<&str, usize> = environment.actions().map(|it| (it.name, 0)).collect();
+    let mut counts: BTreeMap<&str, usize> =
+        actions::ACTIONS.iter().map(|it| (it.name, 0)).collect();
     for line in reports.iter().flat_map(|report| &report.script) {
         let name = line.split(' ').next().unwrap_or_default();
         *counts.entry(name).or_default() += 1;

@@ -9,11 +9,11 @@ use std::{
 };
 
 use kv_server::require;
-use tests::{mount::Mount, process::Programs, programs, releases::V0_4_0};
+use tests::{process::Programs, programs, releases::V0_4_0};
 
 use crate::{
     actions::{ACTIONS, Action, CONFIGURE, FILL_DISK, INTERRUPT, SET_CLOCK},
-    checks, disk,
+    checks,
     model::Host,
     outcome::{Outcome, Stop},
     procedures,
@@ -31,22 +31,20 @@ pub(crate) struct Environment {
     new: Programs,
     /// Built on first use.
     old: OnceLock<Programs>,
-    faketime: Option<PathBuf>,
-    can_mount: bool,
+    faketime: PathBuf,
 }
 
 impl Environment {
-    /// Looks for the prerequisites. The actions that lack theirs are skipped.
+    /// Looks for the prerequisites.
     pub(crate) fn detect() -> Self {
         let architectures = fs::read_dir("/usr/lib").into_iter().flatten().flatten();
         let mut libraries = architectures.map(|it| it.path().join("faketime/libfaketimeMT.so.1"));
         let faketime = libraries.find(|it| it.exists());
-        let has_faketime = require::that(faketime.is_some(), "libfaketime (Debian: faketime)");
+        require::that(faketime.is_some(), "libfaketime (Debian: faketime)");
         Self {
             new: programs_from("OPERATIONS_NEW").unwrap_or_else(|| programs!()),
             old: OnceLock::new(),
-            faketime: faketime.filter(|_| has_faketime),
-            can_mount: Mount::new(tempfile::tempdir().unwrap().path(), disk::SIZE).is_some(),
+            faketime: faketime.unwrap_or_default(),
         }
     }
 
@@ -56,21 +54,8 @@ impl Environment {
         if is_old { self.old.get_or_init(old) } else { &self.new }
     }
 
-    pub(crate) fn faketime(&self) -> Option<&Path> {
-        self.faketime.as_deref()
-    }
-
-    /// Returns the actions whose prerequisites are met.
-    pub(crate) fn actions(&self) -> impl Iterator<Item = &'static Action> {
-        ACTIONS.iter().filter(|action| self.supports(action))
-    }
-
-    fn supports(&self, action: &Action) -> bool {
-        match action.name {
-            FILL_DISK | "free-disk" => self.can_mount,
-            SET_CLOCK => self.faketime.is_some(),
-            _ => true,
-        }
+    pub(crate) fn faketime(&self) -> &Path {
+        &self.faketime
     }
 }
 
@@ -109,7 +94,7 @@ pub(crate) fn run(environment: &Environment, name: String, mut script: Script) -
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let _context = runtime.enter();
-    let actions = repertoire(environment, &mut script);
+    let actions = repertoire(&mut script);
     let uses = |name| actions.iter().any(|it| it.name == name);
     let equipment = Equipment { small_disks: uses(FILL_DISK), adjustable_clocks: uses(SET_CLOCK) };
     let world = World::new(environment, root.path(), equipment);
@@ -134,13 +119,12 @@ pub(crate) fn run(environment: &Environment, name: String, mut script: Script) -
 }
 
 /// Returns the actions that a script may use.
-fn repertoire(environment: &Environment, script: &mut Script) -> Vec<Action> {
+fn repertoire(script: &mut Script) -> Vec<Action> {
     let mut actions = ACTIONS.to_vec();
     match script.generator() {
         Some(random) => actions.retain(|it| it.is_basic || random.chance(550)),
         None => actions.retain(|it| script.upcoming().contains(&it.name)),
     }
-    actions.retain(|it| environment.supports(it));
     actions
 }
 
@@ -233,7 +217,7 @@ impl Run<'_> {
             "--- script\n{script}--- the logs are in {saved}; to replay the script:"
         ));
         lines.push(format!(
-            "OPERATIONS_SCRIPT={saved}/script cargo test -p tests --test operations"
+            "OPERATIONS_SCRIPT={saved}/script tests/extended cluster_survives"
         ));
         lines.join("\n")
     }

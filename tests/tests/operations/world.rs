@@ -92,7 +92,7 @@ impl<'a> World<'a> {
     /// Starts a node with `more` flags than usual, and waits until it listens or exits.
     pub(crate) fn start_with(&mut self, host: Host, more: &str) -> Outcome {
         let (program, arguments) = (self.server(host), deployment::arguments(self, host));
-        let faketime = self.environment.faketime().filter(|_| self.equipment.adjustable_clocks);
+        let faketime = self.equipment.adjustable_clocks.then(|| self.environment.faketime());
         self[host].spawn(program, &format!("{arguments} {more}"), faketime);
         self.set_running(host, true);
         let code = eventually(&format!("{host} to listen"), || match self[host].exit_status() {

@@ -187,6 +187,7 @@ fn curl(arguments: &[&str], ca: &Path) -> (String, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs curl"]
 async fn certificates_passwords_and_cookies_authenticate() {
     let mut cluster = Cluster::started(programs!(), 1).await;
     let certs = certificates(&cluster);

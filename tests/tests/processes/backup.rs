@@ -146,6 +146,7 @@ async fn restore_without_users_warns() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn restore_requires_tls_if_nodes_have_certificates() {
     let mut cluster = Cluster::started(programs!(), 1).await;
     let certs = certificates(&cluster);

@@ -37,10 +37,10 @@ pub(crate) struct Browser {
 }
 
 impl Browser {
-    /// Starts a browser with its files in `directory`, or returns `None` if the test is skipped.
-    pub(crate) async fn start(directory: &Path) -> Option<Self> {
-        let chromium = require::program("chromium", "chromium")?;
-        let driver = require::program("chromedriver", "chromium-driver")?;
+    /// Starts a browser with its files in `directory`.
+    pub(crate) async fn start(directory: &Path) -> Self {
+        let chromium = require::program("chromium", "chromium");
+        let driver = require::program("chromedriver", "chromium-driver");
         let (port, log) = (free_ports(1), directory.join("chromedriver.log"));
         let _driver = Process::start(&driver, &[format!("--port={port}")], &log, Stdio::null());
         let address = format!("127.0.0.1:{port}");
@@ -72,7 +72,7 @@ impl Browser {
         let mut browser = Self { _driver, address, session: "/session".to_owned() };
         let started = browser.command("", capabilities).await.unwrap();
         browser.session = format!("/session/{}", started["sessionId"].as_str().unwrap());
-        Some(browser)
+        browser
     }
 
     async fn command(&self, path: &str, body: Value) -> Result<Value, String> {

@@ -30,9 +30,10 @@ async fn confirm(browser: &Browser, label: &str) {
 
 /// One browser serves all flows, because it takes longer to start than they take to run.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Chromium"]
 async fn browse_edit_and_revert() {
     let mut cluster = Cluster::new(programs!(), 3).await;
-    let Some(browser) = Browser::start(cluster.root()).await else { return };
+    let browser = Browser::start(cluster.root()).await;
     cluster.set_extra_arguments(&["--http-anonymous-edit"]);
     cluster.start_all();
     let leader = cluster.wait_for_agreement().await.node;
@@ -175,9 +176,10 @@ async fn lists_leases_and_locks(browser: &Browser, kv: &Client) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Chromium"]
 async fn user_with_one_prefix_logs_in_and_edits() {
     let mut secured = Secured::start(1).await;
-    let Some(browser) = Browser::start(secured.cluster.root()).await else { return };
+    let browser = Browser::start(secured.cluster.root()).await;
     for key in ["app/a", "secret/a"] {
         secured.root.run(Op::Put(key, 0)).await.unwrap();
     }

@@ -100,13 +100,11 @@ fn request(url: &str, method: &str, path: &str, body: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs curl and SeaweedFS"]
 async fn backs_up_to_a_bucket_and_restores_from_it() {
     let has_server = Command::new("weed").arg("version").output().is_ok();
-    if !require::that(has_server, "weed (conda-forge: seaweedfs)")
-        || require::program("curl", "curl").is_none()
-    {
-        return;
-    }
+    require::that(has_server, "weed (conda-forge: seaweedfs)");
+    require::program("curl", "curl");
     let mut cluster = Cluster::started(programs!(), 1).await;
     let certs = crate::tls::certificates(&cluster);
     let s3 = S3::start(&certs);

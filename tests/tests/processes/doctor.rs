@@ -63,15 +63,14 @@ async fn doctor_reports_cluster_faults() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs permission to mount"]
 async fn doctor_reports_disk_voter_and_tls_problems() {
     let mut cluster = Cluster::new(programs!(), 2).await;
-    let is_mounted = Mount::new(cluster.directory(node(1)), "256m");
+    let _mount = Mount::new(cluster.directory(node(1)), "256m");
     cluster.start_all();
     cluster.wait_for_agreement().await;
     await_findings(&cluster, &["there are two voters", "kvctl members add"]).await;
-    if is_mounted.is_some() {
-        await_findings(&cluster, &["node 1: the data is in memory (tmpfs)"]).await;
-    }
+    await_findings(&cluster, &["node 1: the data is in memory (tmpfs)"]).await;
     let with_tls = arguments(&certificates(&cluster), &[]);
     cluster.set_extra_arguments(&with_tls.iter().map(String::as_str).collect::<Vec<_>>());
     assert_eq!(cluster.stop(node(1)), Some(0), "{}", cluster.log(node(1)));
@@ -115,6 +114,7 @@ async fn doctor_reports_a_dominant_client() {
 
 /// Runs in its own network namespace, so that the port is not actually exposed.
 #[test]
+#[ignore = "needs namespaces"]
 fn doctor_reports_unprotected_ports() {
     const SCRIPT: &str = r#"
         ip link set lo up
@@ -132,9 +132,7 @@ fn doctor_reports_unprotected_ports() {
         |arguments: &[&OsStr]| Command::new("unshare").arg("--net").args(arguments).output().ok();
     let can_isolate =
         isolated(&["ip".as_ref(), "link".as_ref()]).is_some_and(|it| it.status.success());
-    if !require::that(can_isolate, "network namespaces and ip (Debian: iproute2)") {
-        return;
-    }
+    require::that(can_isolate, "network namespaces and ip (Debian: iproute2)");
     let (directory, programs) = (tempfile::tempdir().unwrap(), programs!());
     let (server, kvctl) = (programs.node.as_os_str(), programs.kvctl.as_os_str());
     let shell = ["sh".as_ref(), "-c".as_ref(), SCRIPT.as_ref()];

@@ -37,10 +37,9 @@ fn etcdctl(endpoints: &str, arguments: &[&str], input: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs etcdctl"]
 async fn etcdctl_works_through_any_node() {
-    if require::program("etcdctl", "etcd-client").is_none() {
-        return;
-    }
+    require::program("etcdctl", "etcd-client");
     let mut cluster = Cluster::started(programs!(), 3).await;
     let lead = cluster.wait_for_agreement().await;
     let endpoints: Vec<String> = cluster.ids().into_iter().map(|id| cluster.endpoint(id)).collect();

@@ -197,12 +197,10 @@ async fn a_jwt_goes_stale_and_a_verify_only_node_takes_no_passwords() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd and etcdctl"]
 async fn etcd_restores_the_passwords_of_strict_mode() {
-    if require::program("etcd", "etcd-server").is_none()
-        || require::program("etcdctl", "etcd-client").is_none()
-    {
-        return;
-    }
+    require::program("etcd", "etcd-server");
+    require::program("etcdctl", "etcd-client");
     let cluster = protected(1, &[]).await;
     let port = free_ports(2);
     let peers = format!("http://127.0.0.1:{}", port + 1);

@@ -17,12 +17,10 @@ use crate::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd and etcdctl"]
 async fn users_survive_a_round_trip_through_etcd() {
-    if require::program("etcd", "etcd-server").is_none()
-        || require::program("etcdctl", "etcd-client").is_none()
-    {
-        return;
-    }
+    require::program("etcd", "etcd-server");
+    require::program("etcdctl", "etcd-client");
     let mut cluster = protected().await;
     let before = shell(&cluster, LIST_ACCESS, 0);
     let save =

@@ -51,15 +51,15 @@ fn start(dir: &Path, flags: &str) -> Process {
     process
 }
 
-fn has_programs() -> bool {
-    require::program("curl", "curl").and(require::program("etcdctl", "etcd-client")).is_some()
+fn require_programs() {
+    require::program("curl", "curl");
+    require::program("etcdctl", "etcd-client");
 }
 
 #[test]
+#[ignore = "needs curl and etcdctl"]
 fn scheme_of_each_listener_decides_on_tls() {
-    if !has_programs() {
-        return;
-    }
+    require_programs();
     let dir = TempDir::new().unwrap();
     let path = |name: &str| dir.path().join(name).display().to_string();
     let authority = Authority::create(dir.path()).unwrap();
@@ -114,10 +114,9 @@ fn scheme_of_each_listener_decides_on_tls() {
 }
 
 #[test]
+#[ignore = "needs curl and etcdctl"]
 fn http_listener_takes_http_from_the_others() {
-    if !has_programs() {
-        return;
-    }
+    require_programs();
     let (dir, base) = (TempDir::new().unwrap(), free_ports(2));
     let [grpc, http] = [0, 1].map(|at| format!("http://127.0.0.1:{}", base + at));
     let flags = format!(
@@ -131,10 +130,9 @@ fn http_listener_takes_http_from_the_others() {
 }
 
 #[test]
+#[ignore = "needs curl and etcdctl"]
 fn early_client_waits_for_the_start() {
-    if !has_programs() {
-        return;
-    }
+    require_programs();
     let (dir, port) = (TempDir::new().unwrap(), free_ports(2));
     // A node that joins keeps starting for as long as it finds no member.
     let peer = format!("http://127.0.0.1:{}", port + 1);

@@ -34,10 +34,9 @@ async fn queued(kv: &Client, count: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcdctl"]
 async fn etcd_lock_is_fair_and_fenced_across_clients() {
-    if require::program("etcdctl", "etcd-client").is_none() {
-        return;
-    }
+    require::program("etcdctl", "etcd-client");
     let cluster = Cluster::started(programs!(), 1).await;
     let kv = cluster.client().await;
     let first = etcdctl_lock(&cluster, &kv, 1, "").await;
@@ -66,10 +65,9 @@ async fn etcd_lock_is_fair_and_fenced_across_clients() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcdctl"]
 async fn name_in_use_by_the_other_kind_is_reported() {
-    if require::program("etcdctl", "etcd-client").is_none() {
-        return;
-    }
+    require::program("etcdctl", "etcd-client");
     let cluster = Cluster::started(programs!(), 1).await;
     let kv = cluster.client().await;
     kv.put("nightly/data", "no lock").await.unwrap();

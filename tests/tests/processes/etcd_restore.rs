@@ -55,13 +55,13 @@ struct Site {
 }
 
 impl Site {
-    fn new() -> Option<Self> {
+    fn new() -> Self {
         for (program, package) in
             [("etcd", "etcd-server"), ("etcdctl", "etcd-client"), ("curl", "curl")]
         {
-            require::program(program, package)?;
+            require::program(program, package);
         }
-        Some(Self { root: TempDir::new().unwrap(), port: free_ports(8), server: programs!().node })
+        Self { root: TempDir::new().unwrap(), port: free_ports(8), server: programs!().node }
     }
 
     /// Runs a script, and returns its standard output.
@@ -151,8 +151,9 @@ fn stop(process: Process) {
 }
 
 #[test]
+#[ignore = "needs curl, etcd and etcdctl"]
 fn snapshot_restores_on_three_nodes_and_back() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let etcd = site.etcd();
     site.sh(POPULATE);
     let history =
@@ -204,8 +205,9 @@ fn snapshot_restores_on_three_nodes_and_back() {
 }
 
 #[test]
+#[ignore = "needs curl, etcd and etcdctl"]
 fn founders_with_different_databases_serve_nobody() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let etcd = site.etcd();
     site.sh("e 0 put a 1; e 0 snapshot save a.db; e 0 put a 2; e 0 snapshot save b.db");
     stop(etcd);
@@ -227,8 +229,9 @@ fn founders_with_different_databases_serve_nobody() {
 }
 
 #[test]
+#[ignore = "needs curl, etcd and etcdctl"]
 fn restored_majority_serves_and_the_missing_member_joins_later() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let etcd = site.etcd();
     site.sh("e 0 put a 1; e 0 snapshot save a.db");
     stop(etcd);
@@ -245,8 +248,9 @@ fn restored_majority_serves_and_the_missing_member_joins_later() {
 }
 
 #[test]
+#[ignore = "needs curl, etcd and etcdctl"]
 fn another_leader_resumes_an_interrupted_import() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let etcd = site.etcd();
     site.sh(
         "for k in 1 2 3 4 5 6 7 8; do head -c 450000 /dev/urandom | base64 | e 0 put k$k; done",
@@ -272,8 +276,9 @@ fn another_leader_resumes_an_interrupted_import() {
 }
 
 #[test]
+#[ignore = "needs curl, etcd and etcdctl"]
 fn directory_of_a_stopped_etcd_is_imported_if_its_database_is_complete() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let etcd = site.etcd();
     site.sh("e 0 put first 1");
     refuses(site.start(0, &[0], ""), "etcd is still running");
@@ -295,8 +300,9 @@ fn directory_of_a_stopped_etcd_is_imported_if_its_database_is_complete() {
 }
 
 #[test]
+#[ignore = "needs curl, etcd and etcdctl"]
 fn members_with_different_tokens_are_swapped() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let etcds = [1, 2, 3].map(|member| site.spawn(Path::new("etcd"), "", member, &[1, 2, 3], ""));
     let etcds = etcds.map(ready);
     let before = site.sh("e 1 put a 1 > /dev/null; for m in 1 2 3; do e $m get a; done");
@@ -308,8 +314,9 @@ fn members_with_different_tokens_are_swapped() {
 }
 
 #[test]
+#[ignore = "needs curl, etcd and etcdctl"]
 fn new_cluster_is_forced_once() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let etcd = site.etcd();
     site.sh("e 0 put a 1; e 0 snapshot save a.db; restore 1 a.db '1 2 3'");
     stop(etcd);

@@ -131,10 +131,9 @@ async fn count(address: String, from: u64, stop: Arc<AtomicBool>) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn migration_loses_no_write_or_event() {
-    if require::program("etcd", "etcd-server").is_none() {
-        return;
-    }
+    require::program("etcd", "etcd-server");
     let mut cluster = Cluster::started(programs!(), 3).await;
     let (_etcd, old, channel) = start(cluster.root(), free_ports(2)).await;
     grant(&channel, 77, 600).await;
@@ -170,10 +169,9 @@ async fn migration_loses_no_write_or_event() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn import_follows_slow_writer_and_copies_short_and_empty_leases() {
-    if require::program("etcd", "etcd-server").is_none() {
-        return;
-    }
+    require::program("etcd", "etcd-server");
     let cluster = Cluster::started(programs!(), 1).await;
     let (_etcd, old, channel) = start(cluster.root(), free_ports(2)).await;
     let mut revision = put(&channel, "large", "x".repeat(1_200 << 10), 0).await;
@@ -197,10 +195,9 @@ async fn import_follows_slow_writer_and_copies_short_and_empty_leases() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn imported_leases_last_until_the_first_write() {
-    if require::program("etcd", "etcd-server").is_none() {
-        return;
-    }
+    require::program("etcd", "etcd-server");
     let cluster = Cluster::started(programs!(), 1).await;
     let (_etcd, old, channel) = start(cluster.root(), free_ports(2)).await;
     grant(&channel, 77, 3).await;
@@ -239,10 +236,9 @@ async fn imported_leases_last_until_the_first_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn import_over_limits_writes_nothing() {
-    if require::program("etcd", "etcd-server").is_none() {
-        return;
-    }
+    require::program("etcd", "etcd-server");
     let cluster = Cluster::started(programs!(), 1).await;
     let (_etcd, old, channel) = start(cluster.root(), free_ports(2)).await;
     // More data than fits in one command.
@@ -257,12 +253,10 @@ async fn import_over_limits_writes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd and etcdctl"]
 async fn snapshot_restores_into_etcd() {
-    if require::program("etcd", "etcd-server").is_none()
-        || require::program("etcdctl", "etcd-client").is_none()
-    {
-        return;
-    }
+    require::program("etcd", "etcd-server");
+    require::program("etcdctl", "etcd-client");
     let cluster = Cluster::started(programs!(), 1).await;
     let kv = cluster.client().await;
     for number in 0..3_000 {
@@ -313,12 +307,10 @@ async fn snapshot_restores_into_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd and etcdctl"]
 async fn an_interrupted_import_is_reported_and_resumes() {
-    if require::program("etcd", "etcd-server").is_none()
-        || require::program("etcdctl", "etcd-client").is_none()
-    {
-        return;
-    }
+    require::program("etcd", "etcd-server");
+    require::program("etcdctl", "etcd-client");
     let mut cluster = Cluster::started(programs!(), 1).await;
     let (_etcd, old, channel) = start(cluster.root(), free_ports(2)).await;
     let etcdctl = format!("etcdctl --endpoints {old}");

@@ -13,12 +13,11 @@ use tests::{
 use xxhash_rust::xxh3::xxh3_64;
 
 #[tokio::test]
+#[ignore = "needs permission to mount"]
 async fn full_disk_refuses_writes_until_space_is_freed() {
     let mut cluster = Cluster::new(programs!(), 1).await;
     let id = node(1);
-    let Some(_mount) = Mount::new(cluster.directory(id), "64m") else {
-        return;
-    };
+    let _mount = Mount::new(cluster.directory(id), "64m");
     let ballast = cluster.directory(id).join("ballast");
     fs::write(&ballast, vec![1; 24 << 20]).unwrap();
     cluster.set_extra_arguments(&[
@@ -74,10 +73,11 @@ async fn full_disk_refuses_writes_until_space_is_freed() {
 }
 
 #[tokio::test]
+#[ignore = "needs permission to mount"]
 async fn node_starts_on_a_full_disk_after_sending_a_snapshot() {
     let mut cluster = Cluster::new(programs!(), 1).await;
     let id = node(1);
-    let Some(_mount) = Mount::new(cluster.directory(id), "16m") else { return };
+    let _mount = Mount::new(cluster.directory(id), "16m");
     cluster.set_extra_arguments(&["--storage-reserve=4MiB", "--storage-log-segment=1MiB"]);
     cluster.start(id);
     cluster.wait_for_agreement().await;
@@ -92,12 +92,12 @@ async fn node_starts_on_a_full_disk_after_sending_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs permission to mount"]
 async fn compaction_recovers_full_follower_disks() {
     let mut cluster = Cluster::new(programs!(), 3).await;
     let small = [node(2), node(3)];
-    let mounts: Option<Vec<_>> =
+    let _mounts: Vec<_> =
         small.iter().map(|id| Mount::new(cluster.directory(*id), "32m")).collect();
-    let Some(_mounts) = mounts else { return };
     cluster.set_extra_arguments(&[
         "--storage-reserve=16MiB",
         "--storage-memtable=1MiB",

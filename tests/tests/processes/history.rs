@@ -74,8 +74,9 @@ async fn history_has_times_and_authors() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcdctl"]
 async fn backup_age_is_a_metric_and_a_finding() {
-    let Some(etcdctl) = kv_server::require::program("etcdctl", "etcd-client") else { return };
+    let etcdctl = kv_server::require::program("etcdctl", "etcd-client");
     let mut cluster = tests::cluster::Cluster::started(tests::programs!(), 1).await;
     let (kv, ids) = (cluster.client().await, cluster.ids());
     kv.cluster().finish_upgrade().await.unwrap();

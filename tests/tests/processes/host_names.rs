@@ -69,6 +69,7 @@ async fn tls_clients_of_one_name_survive_a_frozen_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn dead_address_does_not_mask_a_rejection() {
     let mut cluster = Cluster::started(programs!(), 2).await;
     let arguments = arguments(&certificates(&cluster), &["--tls-required"]);

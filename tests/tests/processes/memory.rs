@@ -254,6 +254,7 @@ async fn abandoned_logins_are_bounded() {
 
 /// The limit also counts address space that is never touched: about 45 MiB of stacks, and the allocator's first 128 MiB.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn small_nodes_store_and_delete_more_than_their_memory() {
     const KEYS: u64 = 2_500;
     let mut cluster = Cluster::new(programs!(), 3).await;

@@ -33,8 +33,9 @@ fn monitoring() -> PathBuf {
 }
 
 #[tokio::test]
+#[ignore = "needs prometheus"]
 async fn prometheus_scrapes_nodes_and_loads_alerts() {
-    let Some(prometheus) = require::program("prometheus", "prometheus") else { return };
+    let prometheus = require::program("prometheus", "prometheus");
     let mut cluster = Cluster::started(programs!(), 3).await;
     let lead = cluster.wait_for_agreement().await;
     let targets: Vec<String> =
@@ -75,8 +76,9 @@ async fn prometheus_scrapes_nodes_and_loads_alerts() {
 }
 
 #[test]
+#[ignore = "needs promtool"]
 fn each_alert_fires_only_for_its_fault() {
-    let Some(promtool) = require::program("promtool", "prometheus") else { return };
+    let promtool = require::program("promtool", "prometheus");
     let tested = Command::new(promtool)
         .args(["test", "rules", "alerts_test.yml"])
         .current_dir(monitoring())

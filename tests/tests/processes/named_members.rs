@@ -400,10 +400,9 @@ fn cluster_with_ids_switches_to_names() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn tls_client_is_not_sent_to_a_plaintext_url() {
-    if require::program("etcdctl", "etcd-client").is_none() {
-        return;
-    }
+    require::program("etcdctl", "etcd-client");
     let mut fleet = Fleet::new(1);
     let authority = Authority::create(fleet.root.path()).unwrap();
     let ca = fleet.root.path().join(Authority::CERTIFICATE);

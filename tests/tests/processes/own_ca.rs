@@ -112,6 +112,7 @@ impl Setup {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs curl and openssl"]
 async fn peers_are_identified_by_host_and_clients_by_common_name() {
     let mut setup = Setup::new(3).await;
     for (name, extensions) in [
@@ -151,6 +152,7 @@ async fn peers_are_identified_by_host_and_clients_by_common_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs openssl"]
 async fn ports_can_have_separate_cas() {
     let mut setup = Setup::new(2).await;
     setup.pki.issue("peer-ca", "peer-ca", CA);
@@ -164,6 +166,7 @@ async fn ports_can_have_separate_cas() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs curl and openssl"]
 async fn wrong_renewal_is_rejected_while_running_and_at_startup() {
     let mut setup = Setup::new(1).await;
     setup.pki.issue("other-ca", "other-ca", CA);
@@ -214,6 +217,7 @@ async fn wrong_renewal_is_rejected_while_running_and_at_startup() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs curl and openssl"]
 async fn revoked_client_is_disconnected_logged_and_counted() {
     let mut setup = Setup::new(1).await;
     setup.pki.issue("alice", "ca", CLIENT);
@@ -232,6 +236,7 @@ async fn revoked_client_is_disconnected_logged_and_counted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs openssl"]
 async fn expiring_intermediate_raises_the_alarm() {
     let mut setup = Setup::new(1).await;
     setup.pki.issue_for("-startdate 200101000000Z -days 3", "middle", "ca", CA);
@@ -243,6 +248,7 @@ async fn expiring_intermediate_raises_the_alarm() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs curl and openssl"]
 async fn etcd_flags_demand_certificates_as_etcd_does() {
     let setup = Setup::new(1).await;
     let (client, peer) = (setup.cluster.endpoint(node(1)), setup.cluster.peer_address(node(1)));
@@ -284,6 +290,7 @@ async fn etcd_flags_demand_certificates_as_etcd_does() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs openssl"]
 async fn etcd_peers_are_dialled_by_scheme_and_checked_by_source() {
     let setup = Setup::new(3).await;
     let url = |id| {

@@ -147,12 +147,10 @@ async fn assert_old_revisions_rejected(client: &Client, before: &[KeyValue], lat
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs curl and etcdctl"]
 async fn an_incomplete_restore_is_visible_to_etcdctl_and_in_the_metrics() {
-    if require::program("etcdctl", "etcd-client").is_none()
-        || require::program("curl", "curl").is_none()
-    {
-        return;
-    }
+    require::program("etcdctl", "etcd-client");
+    require::program("curl", "curl");
     let cluster = Cluster::started(programs!(), 1).await;
     let etcdctl = format!("etcdctl --endpoints {}", cluster.endpoint(node(1)));
     let (save, status) =

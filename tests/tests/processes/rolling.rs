@@ -319,6 +319,7 @@ async fn started(programs: Programs) -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs earlier releases"]
 async fn upgrade_and_rollback_from_0_1_0() {
     let cluster = started(V0_1_0.programs(&programs!())).await;
     let client = cluster.client().await;
@@ -326,11 +327,13 @@ async fn upgrade_and_rollback_from_0_1_0() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs earlier releases"]
 async fn upgrade_and_rollback_from_0_3_0_with_tls_users_and_etcd() {
     upgrade_and_roll_back_secured(V0_3_0, Level::THREE).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs earlier releases"]
 async fn upgrade_and_rollback_from_0_4_0_with_tls_users_and_etcd() {
     upgrade_and_roll_back_secured(V0_4_0, Level::FOUR).await;
 }

@@ -11,6 +11,7 @@ use std::{
     process::{Child, Command, Stdio},
     time::{Duration, Instant},
 };
+use rustix::process::{Pid, Signal, kill_process};
 
 use kv_client::{Client, ErrorKind};
 use kv_server::cli::probe::wait_until;
@@ -38,7 +39,10 @@ impl Service {
         let socket = directory.join("notify");
         let notifications = UnixDatagram::bind(&socket).unwrap();
         notifications.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
-        let process = Command::new(program)
+        let process = Command::new("env")
+            // As under systemd, whatever this test has inherited.
+            .arg("--default-signal")
+            .arg(program)
             .args(["run", "--config"])
             .arg(config)
             .env("NOTIFY_SOCKET", &socket)
@@ -64,9 +68,8 @@ impl Service {
         panic!("{prefix} was not notified: {all:?}");
     }
 
-    fn signal(&self, name: &str) {
-        let id = self.process.id().to_string();
-        assert!(Command::new("kill").args([name, &id]).status().unwrap().success());
+    fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.process), signal).unwrap();
     }
 }
 
@@ -110,7 +113,7 @@ async fn service_notifies_and_reloads_its_config() {
         found.await.unwrap_or_else(|log| panic!("{text:?} is not in {log}"));
     };
     write(&format!("[audit]\nfile = {audit:?}\nwrites = true\n"));
-    service.signal("-HUP");
+    service.signal(Signal::HUP);
     logged("reloaded the configuration").await;
     kv.put("city/Utrecht", "1").await.unwrap();
     let audited = wait_until(WAIT_LIMIT, async || {
@@ -120,15 +123,15 @@ async fn service_notifies_and_reloads_its_config() {
     audited.await.unwrap();
 
     write("[raft]\nelection = \"1s\"\n[log]\nslow = \"1\"\n");
-    service.signal("-HUP");
+    service.signal(Signal::HUP);
     logged("reload failed; keeping the previous configuration").await;
     assert!(log().contains("slow: missing unit in `1`"), "{}", log());
     write("[raft]\nelection = \"1s\"\n");
-    service.signal("-HUP");
+    service.signal(Signal::HUP);
     logged("raft.election takes effect only after a restart").await;
     kv.put("city/Utrecht", "2").await.unwrap();
 
-    service.signal("-TERM");
+    service.signal(Signal::TERM);
     service.await_notification("STOPPING=1");
     assert!(service.process.wait().unwrap().success());
 }
@@ -209,6 +212,6 @@ async fn blocked_log_does_not_stall_the_node() {
     let mut service = Service::start_with_log(&programs!().node, directory.path(), &config, log);
     service.await_notification("STATUS=leads since term");
     Client::connect([&client]).await.unwrap().put("key", "value").await.unwrap();
-    service.signal("-TERM");
+    service.signal(Signal::TERM);
     assert!(wait_for("the node to exit", || service.process.try_wait().unwrap()).success());
 }

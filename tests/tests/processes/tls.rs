@@ -176,6 +176,7 @@ async fn tls_require_and_optional_apply_to_all_nodes() {
 }
 
 #[tokio::test]
+#[ignore = "needs curl and openssl"]
 async fn tls_works_with_openssl_curl_and_client_certificates() {
     let mut cluster = Cluster::started(programs!(), 1).await;
     let certs = certificates(&cluster);

@@ -22,6 +22,7 @@ fn read(pki: &Pki, name: &str) -> Identity {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn init_works_offline_and_node_adds_addresses() {
     let root = tempfile::tempdir().unwrap();
     let pki = Pki::new(root.path());
@@ -44,6 +45,7 @@ fn init_works_offline_and_node_adds_addresses() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn foreign_ca_signs_or_is_refused() {
     let root = tempfile::tempdir().unwrap();
     let pki = Pki::new(root.path());

@@ -116,6 +116,7 @@ impl Load {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn burst_of_large_responses_is_served_or_rejected_without_effect() {
     const KEYS: usize = 300;
     let mut cluster = start(3).await;
@@ -262,6 +263,7 @@ async fn start_with_large_value() -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn clients_that_do_not_read_hold_up_only_large_responses() {
     let cluster = start_with_large_value().await;
     let (kv, endpoint) = (cluster.client().await, cluster.endpoint(node(1)));

@@ -36,8 +36,9 @@ async fn post(
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn json_responses_match_etcd() {
-    let Some(etcd) = Etcd::start() else { return };
+    let etcd = Etcd::start();
     drop(etcd.connect().await);
     let cluster = TestCluster::start(1).await.unwrap();
     let address = cluster.endpoints().remove(0);

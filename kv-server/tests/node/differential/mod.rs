@@ -13,7 +13,6 @@ mod watches;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::PathBuf,
     process::{Child, Command, Stdio},
     time::{Duration, Instant},
 };
@@ -495,15 +494,10 @@ impl Drop for Etcd {
 }
 
 impl Etcd {
-    fn program() -> Option<PathBuf> {
-        require::program("etcd", "etcd-server")
-    }
-
-    /// Starts etcd, or returns `None` if it is not installed.
-    pub(crate) fn start() -> Option<Self> {
+    pub(crate) fn start() -> Self {
         const CLIENTS: &str = "unix://localhost:1";
         const PEERS: &str = "unix://localhost:2";
-        let program = Self::program()?;
+        let program = require::program("etcd", "etcd-server");
         let directory = tempfile::tempdir().unwrap();
         let process = Command::new(program)
             .current_dir(directory.path())
@@ -514,7 +508,7 @@ impl Etcd {
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
-        Some(Self { process, directory })
+        Self { process, directory }
     }
 
     pub(crate) async fn connect(&self) -> Channel {
@@ -539,10 +533,8 @@ pub(crate) fn setting(name: &str, default: u64) -> u64 {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn responses_match_etcd() {
-    if Etcd::program().is_none() {
-        return;
-    }
     let (first, seeds) = (setting("ETCD_SEED", 1), setting("ETCD_SEEDS", 3));
     let requests = setting("ETCD_REQUESTS", 2_000);
     let compared = stream::iter(first..first + seeds).map(|seed| compare(seed, requests));
@@ -641,7 +633,7 @@ async fn shrink(seed: u64, mut list: Vec<Call>, mut difference: String) -> Strin
 
 /// Sends the same requests to a new etcd and a new cluster.
 async fn run(seed: u64, mut next: impl FnMut(&mut Workload) -> Option<Call>) -> Outcome {
-    let etcd = Etcd::start().expect("etcd is installed");
+    let etcd = Etcd::start();
     let cluster = TestCluster::start(if seed.is_multiple_of(2) { 3 } else { 1 }).await.unwrap();
     let mut theirs = Side::new(vec![etcd.connect().await]);
     let mut ours = Side::of(&cluster).await;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use raft_rpc::etcd::messages::*;
 
-use super::{Call, Etcd, Fault, Generator, Outcome, Workload, run};
+use super::{Call, Fault, Generator, Outcome, Workload, run};
 
 const REQUESTS: u64 = 600;
 
@@ -45,10 +45,8 @@ impl Generator {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn swaps_match_etcd() {
-    if Etcd::program().is_none() {
-        return;
-    }
     let mut left = 0..REQUESTS;
     let next = |Workload { generator, revision, .. }: &mut Workload| {
         generator.fault = Fault::NoLease;

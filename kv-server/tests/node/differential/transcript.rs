@@ -30,7 +30,7 @@ async fn responses_match_transcript() {
 }
 
 async fn record() {
-    let etcd = Etcd::start().expect("it is installed");
+    let etcd = Etcd::start();
     let (mut theirs, mut workload) = (Side::new(vec![etcd.connect().await]), Workload::new(SEED));
     let mut transcript = String::new();
     for _ in 0..REQUESTS {

@@ -119,10 +119,11 @@ async fn run_seed(seed: u64, mut side: Side) -> Vec<(usize, i64, Vec<Event>)> {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn events_match_etcd() {
     let first = setting("ETCD_SEED", 1);
     for seed in first..first + setting("ETCD_SEEDS", 1) {
-        let Some(etcd) = Etcd::start() else { return };
+        let etcd = Etcd::start();
         let cluster = TestCluster::start(1).await.unwrap();
         let (theirs, ours) = (Side::new(vec![etcd.connect().await]), Side::of(&cluster).await);
         let (expected, received) = tokio::join!(run_seed(seed, theirs), run_seed(seed, ours));

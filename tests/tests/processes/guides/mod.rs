@@ -31,34 +31,35 @@ fn page(name: &str) -> Vec<Step> {
 /// Runs `steps`, and panics at the first one that does not behave as the page says.
 fn follow(steps: &[Step]) {
     assert!(steps.len() >= 5, "too few commands were found: {steps:#?}");
-    if session::is_supported() {
-        session::run(steps).unwrap_or_else(|failure| panic!("{failure}"));
-    }
+    session::require_namespaces();
+    session::run(steps).unwrap_or_else(|failure| panic!("{failure}"));
 }
 
 #[test]
+#[ignore = "needs etcdctl and namespaces"]
 fn tour() {
     let (_, tour) =
         include_str!("../../../../README.md").split_once("## The five-minute tour").unwrap();
     let (tour, _) = tour.split_once("\n## ").unwrap();
-    if require::program("etcdctl", "etcd-client").is_some() {
-        follow(&steps(tour));
-    }
+    require::program("etcdctl", "etcd-client");
+    follow(&steps(tour));
 }
 
 #[test]
+#[ignore = "needs curl and namespaces"]
 fn tls() {
-    if require::program("curl", "curl").is_some() {
-        follow(&page("docs/tls.md"));
-    }
+    require::program("curl", "curl");
+    follow(&page("docs/tls.md"));
 }
 
 #[test]
+#[ignore = "needs namespaces"]
 fn users() {
     follow(&page("docs/access.md"));
 }
 
 #[test]
+#[ignore = "needs namespaces"]
 fn history() {
     let mut all = steps("```sh\nkv-server dev\n```");
     all.extend(page("docs/history.md"));
@@ -66,15 +67,15 @@ fn history() {
 }
 
 #[test]
+#[ignore = "needs namespaces"]
 fn backup() {
     follow(&page("docs/backup.md"));
 }
 
 #[test]
+#[ignore = "needs namespaces"]
 fn a_page_that_is_wrong_fails() {
-    if !session::is_supported() {
-        return;
-    }
+    session::require_namespaces();
     let run = |language, block| session::run(&steps(&format!("```{language}\n{block}\n```\n")));
     assert_eq!(run("console", "$ echo a 10:00:00 b; echo c\na 09:10:11 …\nc"), Ok(()));
     assert_eq!(run("sh", "false # exit code 1\ncat <<END |\na\nEND\n  grep \\\n  a"), Ok(()));

@@ -35,9 +35,9 @@ fn isolated() -> Command {
     command
 }
 
-pub(super) fn is_supported() -> bool {
+pub(super) fn require_namespaces() {
     let works = isolated().args(["ip", "link"]).output().is_ok_and(|it| it.status.success());
-    require::that(works, "user and network namespaces, and ip (Debian: iproute2)")
+    require::that(works, "user and network namespaces, and ip (Debian: iproute2)");
 }
 
 /// Runs `steps` in one shell. The error describes the first that fails, with the transcript up to there.
