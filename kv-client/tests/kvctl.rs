@@ -1,10 +1,10 @@
 //! `kvctl` as a process, against a fake cluster on real sockets, with lost responses, dead leaders and overloaded
 //! nodes. The transcripts in `tests/tests/kvctl/*.md` cover its normal output.
 
+use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
-use rustix::process::{Pid, Signal, kill_process};
 
 use crate::fake::{Act, Fake};
 use bytes::Bytes;

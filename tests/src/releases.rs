@@ -147,6 +147,11 @@ impl Release {
         if let Some(align_features) = self.align_features {
             align_features(source);
         }
+        // Today's profile replaces that of the release.
+        let path = source.join("Cargo.toml");
+        let mut manifest: toml::Table = fs::read_to_string(&path).unwrap().parse().unwrap();
+        manifest.remove("profile");
+        fs::write(path, manifest.to_string()).unwrap();
     }
 
     fn build(&self, source: &Path, target: &Path, binaries: &Path) {
@@ -172,7 +177,6 @@ impl Release {
             // Reuse the tests' compiled dependencies.
             .env("CARGO_BUILD_BUILD_DIR", target)
             .env("CARGO_INCREMENTAL", "0")
-            // Do not apply today's lints to old code.
             .stdin(Stdio::null())
             .output()
             .unwrap();

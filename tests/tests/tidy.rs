@@ -29,7 +29,7 @@ const LONG_FILES: [(&str, usize); 1] = [
 ];
 
 /// The workspace's crates from the bottom up, each with those that it may depend on. Dev-dependencies are exempt.
-const ARROWS: [(&str, &[&str]); 19] = [
+const ARROWS: [(&str, &[&str]); 20] = [
     ("raft-core", &[]),
     ("lsm-store", &[]),
     ("crates/raft-log", &["lsm-store", "raft-core"]),
@@ -94,6 +94,7 @@ const ARROWS: [(&str, &[&str]); 19] = [
             "raft-rpc",
         ],
     ),
+    ("crates/workspace-hack", &[]),
     (
         "tests",
         &[
@@ -210,12 +211,12 @@ fn crates_depend_only_on_lower_layers() {
 #[test]
 fn server_depends_on_client_only_for_cli_and_embed() {
     let manifest = manifest("kv-server");
-    let client = &manifest["dependencies"]["kv-client"];
+    let client = &manifest["dependencies"]["kv-client-core"];
     assert_eq!(client.get("optional").and_then(toml::Value::as_bool), Some(true), "{client}");
     let features = manifest["features"].as_table().unwrap();
     for (feature, parts) in features {
         let enables_client = parts.as_array().unwrap().iter().any(|part| {
-            part.as_str().is_some_and(|part| part.trim_start_matches("dep:") == "kv-client")
+            part.as_str().is_some_and(|part| part.trim_start_matches("dep:") == "kv-client-core")
         });
         assert_eq!(
             enables_client,
@@ -282,7 +283,7 @@ fn minimal_client_has_no_cli_dependencies() {
 #[test]
 fn minimal_server_has_no_cli_dependencies() {
     let packages = tree(&["-p", "kv-server", "--no-default-features"]);
-    for forbidden in ["clap", "clap_builder", "shlex", "kv-client", "prost", "tonic"] {
+    for forbidden in ["clap", "clap_builder", "shlex", "kv-client-core", "prost", "tonic"] {
         assert!(!packages.contains(forbidden), "kv-server without features builds {forbidden}");
     }
 }

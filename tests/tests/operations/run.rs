@@ -216,9 +216,7 @@ impl Run<'_> {
         lines.push(format!(
             "--- script\n{script}--- the logs are in {saved}; to replay the script:"
         ));
-        lines.push(format!(
-            "OPERATIONS_SCRIPT={saved}/script tests/extended cluster_survives"
-        ));
+        lines.push(format!("OPERATIONS_SCRIPT={saved}/script tests/extended cluster_survives"));
         lines.join("\n")
     }
 }

@@ -1,5 +1,6 @@
 //! Running under a supervisor: notifications, configuration reloads, quotas and the probe port.
 
+use rustix::process::{Pid, Signal, kill_process};
 use std::{
     fs,
     io::Write as _,
@@ -11,7 +12,6 @@ use std::{
     process::{Child, Command, Stdio},
     time::{Duration, Instant},
 };
-use rustix::process::{Pid, Signal, kill_process};
 
 use kv_client::{Client, ErrorKind};
 use kv_server::cli::probe::wait_until;

@@ -1,0 +1,1 @@
+//! An empty crate, internal to the workspace. Its manifest explains its purpose.
