@@ -137,7 +137,8 @@ async fn restore_without_users_warns() {
     );
 
     wipe(&mut cluster, &[]).await;
-    let old = concat!(env!("CARGO_MANIFEST_DIR"), "/../kv-server/tests/data/0.1.0/snapshot.zst");
+    let old =
+        concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/kv-replica/tests/data/0.1.0/snapshot.zst");
     fs::copy(old, cluster.root().join("old.zst")).unwrap();
     assert_contains(
         &shell(&cluster, "kvctl snapshot restore old.zst", 0),

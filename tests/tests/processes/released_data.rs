@@ -19,7 +19,7 @@ const CLUSTER: &str = "1=127.0.0.1:4331/127.0.0.1:3331";
 
 fn data(name: &str) -> PathBuf {
     let tests = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
-    tests.parent().unwrap().join("kv-server/tests/data").join(name)
+    tests.parent().unwrap().join("crates/kv-replica/tests/data").join(name)
 }
 
 /// Runs `kvctl`, asserts success, and returns its standard output.

@@ -2,15 +2,16 @@
 
 use std::{path::Path, sync::Arc};
 
+use kv_replica::{ConsensusInput, RecoverError, Recovery, ReplicaFailure, recover};
+use kv_state::jobs::Answer;
+use kv_types::{AdminResponse, Response, WireError};
 use lsm_store::vfs::{CrashPolicy, MemVfs, Vfs};
 use raft_core::{Compaction, Membership, MembershipChange, NodeChange, RoleKind};
-use raft_rpc::{AdminResponse, Response, WireError};
 
 use crate::{
     harness::{Cluster, DIR, info, node_id, put},
     written,
 };
-use kv_server::replica::{Answer, ConsensusInput, RecoverError, Recovery, ReplicaFailure, recover};
 
 fn add(id: u64) -> NodeChange {
     NodeChange::AddLearner { id: node_id(id), info: info(id) }
@@ -22,7 +23,7 @@ fn members(response: Answer) -> (Vec<u64>, Vec<u64>) {
         panic!("not changed: {response:?}")
     };
     let (voters, learners): (Vec<_>, Vec<_>) = members.iter().partition(|member| member.voter);
-    let ids = |list: Vec<&raft_rpc::MemberStatus>| list.iter().map(|member| member.id).collect();
+    let ids = |list: Vec<&kv_types::MemberStatus>| list.iter().map(|member| member.id).collect();
     (ids(voters), ids(learners))
 }
 

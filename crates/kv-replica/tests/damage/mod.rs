@@ -5,13 +5,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use kv_server::replica::{ConsensusInput, OpenError, ReplicaConfig, ReplicaFailure};
+use kv_replica::{ConsensusInput, OpenError, ReplicaConfig, ReplicaFailure};
+use kv_types::{KeyValue, WireError};
 use lsm_store::{
     rng::SplitMix64,
     vfs::{CrashPolicy, MemVfs, Vfs},
 };
 use raft_core::{Compaction, LogIndex, Quarantine};
-use raft_rpc::{KeyValue, WireError};
 
 use crate::{
     harness::{Cluster, DIR, put},
@@ -20,7 +20,7 @@ use crate::{
 
 mod together;
 
-#[path = "../../../lsm-store/tests/store/stamp.rs"]
+#[path = "../../../../lsm-store/tests/store/stamp.rs"]
 mod stamp;
 
 /// The parts of a data directory that hold data.

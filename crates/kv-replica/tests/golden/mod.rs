@@ -3,12 +3,17 @@
 
 use std::{collections::BTreeSet, fs, path::Path, sync::Arc};
 
-use kv_server::{
+use kv_replica::Parts;
+use kv_state::{
+    jobs::{Applied, ApplyDone, ApplyJob},
     level::Level,
-    replica::{self, Applied, ApplyDone, ApplyJob, Executor, FetchJob, Parts},
 };
-use lsm_store::vfs::{CrashPolicy, MemVfs, Vfs};
+use lsm_store::{
+    Executor,
+    vfs::{CrashPolicy, MemVfs, Vfs},
+};
 use raft_core::{Body, Compaction, Entry, FetchFor, FetchId, LogIndex, Micros, NodeChange};
+use raft_log::FetchJob;
 
 use crate::harness::{Cluster, DIR, config, info, node_id, put};
 
@@ -63,7 +68,7 @@ fn directory(packed: &[u8]) -> MemVfs {
 
 fn open(vfs: &MemVfs) -> Parts<u64> {
     let vfs: Arc<dyn Vfs> = Arc::new(vfs.clone());
-    replica::open(vfs, Path::new(DIR), &config(1, 1), Executor::Inline, 1, Micros(0)).unwrap()
+    kv_replica::open(vfs, Path::new(DIR), &config(1, 1), Executor::Inline, 1, Micros(0)).unwrap()
 }
 
 /// Reads the whole log.

@@ -4,15 +4,17 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use kv_server::{
-    replica::{
-        self, ApplyJob, ConsensusInput, Executor, OpenError, Parts, ReplicaConfig, SnapshotNews,
-    },
+use kv_replica::{
+    ConsensusInput, OpenError, Parts, ReplicaConfig, SnapshotNews,
     snapshot::{Received, SnapshotAnswer},
 };
-use lsm_store::vfs::{CrashPolicy, MemVfs, Vfs};
+use kv_state::jobs::ApplyJob;
+use kv_types::{Response, SnapshotAsk, SnapshotPart, WireError, WriteOperation, WriteRequest};
+use lsm_store::{
+    Executor,
+    vfs::{CrashPolicy, MemVfs, Vfs},
+};
 use raft_core::{Compaction, LogIndex, Micros};
-use raft_rpc::{Response, SnapshotAsk, SnapshotPart, WireError, WriteOperation, WriteRequest};
 
 use crate::{
     harness::{Cluster, DIR, put, register, tagged},
@@ -380,7 +382,7 @@ fn receiver_crash_leaves_old_or_new_state() {
             let config = &cluster.nodes[&3].config;
             let vfs: Arc<dyn Vfs> = Arc::new(vfs);
             let (dir, inline) = (Path::new(DIR), Executor::Inline);
-            match replica::open::<u64>(vfs, dir, config, inline, 1, Micros(0)) {
+            match kv_replica::open::<u64>(vfs, dir, config, inline, 1, Micros(0)) {
                 Ok(_) => {}
                 Err(OpenError::SnapshotMissing { base, applied, .. }) => {
                     assert!(base.index > applied, "call {call}");

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv_server::replica::{HistoryConfig, ReplicaConfig};
+use kv_replica::{HistoryConfig, ReplicaConfig};
 use lsm_store::vfs::CrashPolicy;
 
 use crate::{

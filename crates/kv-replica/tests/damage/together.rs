@@ -4,12 +4,13 @@
 use std::{path::Path, sync::Arc};
 
 use bytes::Bytes;
-use kv_server::replica::{ApplyJob, ConsensusInput, ReplicaConfig, ReplicaFailure};
+use kv_replica::{ConsensusInput, ReplicaConfig, ReplicaFailure};
+use kv_state::jobs::ApplyJob;
+use kv_types::{Condition, KeyRange, WireError, WriteOperation, WriteRequest};
 use lsm_store::{
     rng::SplitMix64,
     vfs::{CrashPolicy, Vfs},
 };
-use raft_rpc::{Condition, KeyRange, WireError, WriteOperation, WriteRequest};
 
 use super::{LOG, STORE, files_of, tables, tune_short};
 use crate::{

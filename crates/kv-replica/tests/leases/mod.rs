@@ -1,8 +1,8 @@
 //! Lease lifetimes across leader changes, restarts and stalls.
 
-use kv_server::replica::ConsensusInput;
+use kv_replica::ConsensusInput;
+use kv_types::{AdminResponse, Response, WriteOperation, WriteRequest};
 use lsm_store::vfs::CrashPolicy;
-use raft_rpc::{AdminResponse, Response, WriteOperation, WriteRequest};
 
 use crate::harness::Cluster;
 

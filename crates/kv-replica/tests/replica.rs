@@ -23,16 +23,15 @@ use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 use bytes::Bytes;
 use harness::{Cluster, DIR, config, put, register, tagged};
-use kv_server::{
-    identity::IdentityError,
-    replica::{self, ConsensusInput, Executor, OpenError, Parts, ReplicaConfig, ReplicaFailure},
-};
+use kv_replica::{ConsensusInput, OpenError, Parts, ReplicaConfig, ReplicaFailure};
+use kv_state::identity::IdentityError;
+use kv_types::{Condition, Response, WireError, WriteOperation, WriteRequest};
 use lsm_store::{
+    Executor,
     rng::SplitMix64,
     vfs::{CrashPolicy, Fault, FaultKind, FaultWhen, MemVfs, OpSet, Vfs},
 };
 use raft_core::{Leases, LogIndex, Micros, RoleKind};
-use raft_rpc::{Condition, Response, WireError, WriteOperation, WriteRequest};
 
 fn written(response: Result<Response, WireError>) -> u64 {
     match response {
@@ -175,7 +174,14 @@ fn recovers_from_crash_during_first_startup() {
             let vfs = MemVfs::new(1);
             let start = |seed| -> Result<Parts<u64>, OpenError> {
                 let vfs: Arc<dyn Vfs> = Arc::new(vfs.clone());
-                replica::open(vfs, Path::new(DIR), &config(1, 1), Executor::Inline, seed, Micros(0))
+                kv_replica::open(
+                    vfs,
+                    Path::new(DIR),
+                    &config(1, 1),
+                    Executor::Inline,
+                    seed,
+                    Micros(0),
+                )
             };
             vfs.crash_at(call);
             let first = start(1).map(|parts| parts.identity);
@@ -561,21 +567,18 @@ fn failed_sync_halts_replica_and_fails_requests() {
 fn rejects_command_of_newer_version() {
     let mut cluster = Cluster::new(1, 3);
     cluster.await_leader();
-    let mut command = kv_server::state_machine::command::tick().to_vec();
-    command[0] = kv_server::state_machine::command::COMMAND_VERSION + 1;
+    let mut command = kv_state::command::tick().to_vec();
+    command[0] = kv_state::command::COMMAND_VERSION + 1;
     let waiter = cluster.token();
     let proposal =
-        replica::Proposal { command: Bytes::from(command), return_previous: false, waiter };
+        kv_replica::Proposal { command: Bytes::from(command), return_previous: false, waiter };
     let now = cluster.now();
     cluster.parts(1).consensus.handle(now, ConsensusInput::Propose(vec![proposal]));
     cluster.run(2);
     let response = cluster.responses.remove(&waiter);
     let Some(Err(WireError::BadInput { reason })) = response else { panic!("{response:?}") };
     assert!(
-        reason.contains(&format!(
-            "version {}",
-            kv_server::state_machine::command::COMMAND_VERSION + 1
-        )),
+        reason.contains(&format!("version {}", kv_state::command::COMMAND_VERSION + 1)),
         "{reason}"
     );
     written(cluster.write(1, &put("a", "1")));
@@ -584,7 +587,7 @@ fn rejects_command_of_newer_version() {
 fn refusal(vfs: &MemVfs, config: &ReplicaConfig) -> OpenError {
     let vfs: Arc<dyn Vfs> = Arc::new(vfs.clone());
     let result: Result<Parts<u64>, OpenError> =
-        replica::open(vfs, Path::new(DIR), config, Executor::Inline, 9, Micros(0));
+        kv_replica::open(vfs, Path::new(DIR), config, Executor::Inline, 9, Micros(0));
     match result {
         Ok(parts) => panic!("started: {:?}", parts.report),
         Err(error) => error,

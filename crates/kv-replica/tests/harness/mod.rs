@@ -10,27 +10,29 @@ use std::{
 };
 
 use bytes::Bytes;
-use kv_replica::{NoResponse, OpenOptions, RepairPeers, RepairSource, Repairer};
-use kv_server::{
-    identity,
+use kv_replica::{
+    ConsensusInput, HistoryConfig, InForce, NoResponse, OpenError, OpenOptions, Outputs, Parts,
+    Proposal, RepairPeers, RepairSource, Repairer, ReplicaConfig, ReplicaFailure, ReplicaStatus,
+    SnapshotNews, StorageConfig, snapshot::SnapshotQuestion,
+};
+use kv_state::{
+    command, identity,
+    jobs::{Answer, ApplyJob},
     level::Level,
     limits::Limits,
-    replica::{
-        self, Answer, ApplyJob, ConsensusInput, Executor, HistoryConfig, InForce, LogJob,
-        OpenError, Outputs, Parts, Proposal, ReplicaConfig, ReplicaFailure, ReplicaStatus,
-        SnapshotNews, StorageConfig,
-    },
-    snapshot::SnapshotQuestion,
-    state_machine::command,
 };
-use lsm_store::vfs::{CrashPolicy, MemVfs, Vfs};
-use raft_core::{
-    Envelope, LogIndex, Membership, MembershipChange, Message, Micros, NodeId, NodeInfo, RoleKind,
-};
-use raft_rpc::{
+use kv_types::{
     Condition, Consistency, GetRequest, KeyRange, KeyValue, Projection, RangeRequest,
     RepairRequest, RepairResponse, Response, SessionTag, WireError, WriteOperation, WriteRequest,
 };
+use lsm_store::{
+    Executor,
+    vfs::{CrashPolicy, MemVfs, Vfs},
+};
+use raft_core::{
+    Envelope, LogIndex, Membership, MembershipChange, Message, Micros, NodeId, NodeInfo, RoleKind,
+};
+use raft_log::LogJob;
 
 pub(crate) const DIR: &str = "/data";
 
@@ -213,7 +215,7 @@ impl Cluster {
             let (parts, repairer) = kv_replica::open_repairable(vfs, dir, &node.config, options)?;
             (node.parts, node.repair) = (Some(parts), Some((repairer, Some(0))));
         } else {
-            node.parts = Some(replica::open(vfs, dir, &node.config, inline, seed, now)?);
+            node.parts = Some(kv_replica::open(vfs, dir, &node.config, inline, seed, now)?);
         }
         node.failure = None;
         node.ready.clear();

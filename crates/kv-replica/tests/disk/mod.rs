@@ -1,9 +1,9 @@
 //! Full and stalled disks.
 
-use kv_server::replica::{ConsensusInput, DiskReport, Proposal, ReplicaConfig};
+use kv_replica::{ConsensusInput, DiskReport, Proposal, ReplicaConfig};
+use kv_types::{KeyRange, Response, WireError, WriteOperation, WriteRequest};
 use lsm_store::vfs::{CrashPolicy, MemVfs};
 use raft_core::RoleKind;
-use raft_rpc::{KeyRange, Response, WireError, WriteOperation, WriteRequest};
 
 use crate::{
     harness::{Cluster, node_id, put, register},

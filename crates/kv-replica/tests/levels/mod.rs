@@ -4,16 +4,17 @@
 use std::{collections::BTreeMap, path::Path};
 
 use bytes::Bytes;
-use kv_server::{
+use kv_replica::{ConsensusInput, PeerProgram, ReplicaFailure};
+use kv_state::{
+    jobs::Answer,
     level::{self, Level},
-    replica::{Answer, ConsensusInput, PeerProgram, ReplicaFailure},
 };
+use kv_types::{AdminResponse, Growing, Response, Update, WireError, WriteOperation, WriteRequest};
 use lsm_store::{
     formats::{Formats, newest_in},
     vfs::CrashPolicy,
 };
 use raft_core::{Compaction, NodeChange};
-use raft_rpc::{AdminResponse, Growing, Response, Update, WireError, WriteOperation, WriteRequest};
 
 use crate::{
     harness::{Cluster, DIR, info, node_id, put},
