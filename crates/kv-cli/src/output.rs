@@ -10,12 +10,21 @@ use std::io::{self, BufWriter, IsTerminal as _, StdoutLock, Write as _};
 use std::os::fd::AsFd;
 
 use comfy_table::{Attribute, Cell, Color, ContentArrangement, Row, Table, presets};
+use indicatif::ProgressBar;
+use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::retry_on_intr;
 
 use crate::args::Format;
 use crate::failure::{Failure, Report};
-use crate::progress;
+
+/// The visible progress bar, if any.
+static PROGRESS_BAR: Mutex<Option<ProgressBar>> = Mutex::new(None);
+
+/// Sets the progress bar above which messages appear.
+pub(crate) fn set_progress_bar(bar: Option<ProgressBar>) {
+    *PROGRESS_BAR.lock() = bar;
+}
 
 /// Buffered standard output, in the selected format.
 #[derive(Debug)]
@@ -176,7 +185,12 @@ pub(crate) fn narrate(text: &str) {
 
 fn narrate_styled(text: &str) {
     // There is nowhere to report a failure.
-    progress::aside(|| drop(writeln!(io::stderr().lock(), "{text}")));
+    let print = || drop(writeln!(io::stderr().lock(), "{text}"));
+    let bar = PROGRESS_BAR.lock().clone();
+    match bar {
+        Some(bar) => bar.suspend(print),
+        None => print(),
+    }
 }
 
 /// Prints an error, as JSON if results are JSON.

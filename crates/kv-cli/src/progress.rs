@@ -9,28 +9,15 @@ use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use kv_backup::Observer;
-use parking_lot::Mutex;
 use tokio::time::timeout;
 
-use crate::output::{moves_cursor, narrate, sanitize};
+use crate::output::{moves_cursor, narrate, sanitize, set_progress_bar};
 
 /// The number of keys between progress updates.
 pub(crate) const SHOWN_EVERY: u64 = 4096;
 const SHOWN_AFTER: Duration = Duration::from_secs(1);
 /// The refresh interval of a spinner.
 const TICK: Duration = Duration::from_millis(100);
-
-/// The visible bar, if any.
-static SHOWN: Mutex<Option<ProgressBar>> = Mutex::new(None);
-
-/// Runs `print` with the bar hidden, so that its output appears above the bar.
-pub(crate) fn aside(print: impl FnOnce()) {
-    let shown = SHOWN.lock().clone();
-    match shown {
-        Some(bar) => bar.suspend(print),
-        None => print(),
-    }
-}
 
 /// A progress bar, drawn only on a terminal and cleared when dropped.
 pub(crate) struct Progress {
@@ -84,7 +71,7 @@ impl Progress {
         let style = ProgressStyle::with_template(template)
             .unwrap_or_else(|_invalid| ProgressStyle::default_bar());
         let bar = bar.with_style(style).with_elapsed(self.started.elapsed());
-        *SHOWN.lock() = Some(bar.clone());
+        set_progress_bar(Some(bar.clone()));
         bar
     }
 }
@@ -92,7 +79,7 @@ impl Progress {
 impl Drop for Progress {
     fn drop(&mut self) {
         if let Some(bar) = self.bar.get() {
-            *SHOWN.lock() = None;
+            set_progress_bar(None);
             bar.finish_and_clear();
         }
     }

@@ -7,15 +7,24 @@ use std::{
 
 use regex::Regex;
 
-use crate::{root, rust_files, tree};
+use crate::{ARROWS, root, rust_files, tree};
 
-/// Directories whose children must not import each other in a cycle, with their module paths.
-const LAYERED: [(&str, &str); 5] = [
-    ("crates/kv-state/src", "crate"),
-    ("crates/kv-replica/src", "crate"),
-    ("crates/kv-node/src", "crate"),
-    ("crates/etcd-gateway/src", "crate"),
-    ("kv-server/src/server", "crate::server"),
+/// The modules that import each other, by crate. The lists may shrink but not grow.
+const CYCLES: [(&str, &str); 5] = [
+    // Each rule of Raft is a module with methods of the one state machine.
+    (
+        "raft-core",
+        "apply common config io lease log membership outbox progress quarantine raft recovered role rollback snapshot \
+         status types",
+    ),
+    // The cache holds the blocks that tables read through it, and one iterator merges tables and memtables.
+    ("lsm-store", "cache iter memtable platform sstable vfs"),
+    // The parts of one exchange.
+    ("raft-rpc", "extension handshake refusal"),
+    // `Request` and `Response` contain the messages, which contain keys and operations.
+    ("crates/kv-types", "access admin change_log error inspection kv ordered since transaction"),
+    // `Client` creates the handles, and each of them holds a client.
+    ("crates/kv-client-core", "admin builder client coordination kv"),
 ];
 
 type Graph = BTreeMap<String, BTreeSet<String>>;
@@ -56,24 +65,33 @@ fn imports(directory: &str, module: &str) -> Graph {
     graph
 }
 
-/// Returns the nodes that are on a cycle or lead to one.
-fn cyclic(mut graph: Graph) -> Graph {
-    while let Some(leaf) =
-        graph.iter().find(|(_, targets)| targets.iter().all(|to| !graph.contains_key(to)))
-    {
-        let leaf = leaf.0.clone();
-        graph.remove(&leaf);
-    }
-    graph
+/// Returns the nodes that are on a cycle.
+fn cyclic(graph: &Graph) -> Vec<&str> {
+    let reaches_itself = |start: &&String| {
+        let (mut reached, mut pending) = (BTreeSet::new(), vec![*start]);
+        while let Some(node) = pending.pop() {
+            pending.extend(graph.get(node).into_iter().flatten().filter(|to| reached.insert(*to)));
+        }
+        reached.contains(start)
+    };
+    graph.keys().filter(reaches_itself).map(String::as_str).collect()
 }
 
 #[test]
-fn folders_have_no_import_cycles() {
-    for (directory, module) in LAYERED {
-        let graph = imports(directory, module);
-        assert!(graph.values().flatten().count() > 5, "{directory}: {graph:?}");
-        assert_eq!(cyclic(graph), Graph::new(), "{directory}");
+fn modules_have_no_unlisted_import_cycles() {
+    let crates = ARROWS.map(|(member, _)| (member, "src", "crate"));
+    let (mut found, mut edges) = (Vec::new(), 0);
+    for (member, folder, module) in
+        crates.into_iter().chain([("kv-server", "src/server", "crate::server")])
+    {
+        let graph = imports(&format!("{member}/{folder}"), module);
+        edges += graph.values().flatten().count();
+        found.push((member, cyclic(&graph).join(" ")));
     }
+    assert!(edges > 300, "only {edges} imports found");
+    found.retain(|(_, modules)| !modules.is_empty());
+    let listed = CYCLES.map(|(member, modules)| (member, modules.to_owned()));
+    assert_eq!(BTreeSet::from_iter(found), listed.into());
 }
 
 #[test]
@@ -81,9 +99,9 @@ fn cycle_check_finds_nested_imports_and_cycles() {
     let found = paths("use crate::{a::{B, c::D}, e};\n// crate::f\nfn g() { crate::h::i() }");
     let found: Vec<_> = found.iter().filter(|path| path.starts_with("crate")).collect();
     assert_eq!(found, ["crate::a::B", "crate::a::c::D", "crate::e", "crate::h::i"]);
-    let graph = [("a", "b"), ("b", "a"), ("c", "d")]
+    let graph = [("a", "b"), ("b", "a"), ("c", "a"), ("d", "e")]
         .map(|(from, to)| (from.to_owned(), [to.to_owned()].into()));
-    assert_eq!(Vec::from_iter(cyclic(graph.into()).into_keys()), ["a", "b"]);
+    assert_eq!(cyclic(&graph.into()), ["a", "b"]);
 }
 
 #[test]
