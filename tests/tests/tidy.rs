@@ -209,6 +209,16 @@ fn crates_depend_only_on_lower_layers() {
 }
 
 #[test]
+fn internal_crates_say_so() {
+    for (member, _) in ARROWS {
+        if member.starts_with("crates/") && member != "crates/raft-log" {
+            let header = fs::read_to_string(root().join(member).join("src/lib.rs")).unwrap();
+            assert!(header.contains("This crate is internal"), "{member}");
+        }
+    }
+}
+
+#[test]
 fn server_depends_on_client_only_for_cli_and_embed() {
     let manifest = manifest("kv-server");
     let client = &manifest["dependencies"]["kv-client-core"];
@@ -422,8 +432,7 @@ fn without_example(items: &[(String, String)]) -> Vec<&str> {
 fn public_client_items_have_examples() {
     let items: Vec<(String, String)> = rust_files()
         .iter()
-        .filter(|path| path.starts_with(root().join("kv-client/src")))
-        .filter(|path| !path.components().any(|part| part.as_os_str() == "kvctl"))
+        .filter(|path| path.starts_with(root().join("crates/kv-client-core/src")))
         .flat_map(|path| documented_items(&fs::read_to_string(path).unwrap()))
         .collect();
     assert!(items.len() > 100, "only {} items found", items.len());

@@ -6,6 +6,8 @@
 //! ```
 //!
 //! The gateway only translates. Revisions are the store's own, and every response is built from native ones.
+//!
+//! This crate is internal, and its API may change in any release.
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "every unexpected response is the same error")]
 

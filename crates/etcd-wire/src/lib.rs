@@ -5,6 +5,8 @@
 //! * [`backend`] reads the history, leases and users of such a file, and [`member`] a data directory.
 //! * [`auth`] converts users and roles to and from etcd's.
 //! * `client` calls a running etcd.
+//!
+//! This crate is internal, and its API may change in any release. `raft-rpc` re-exports the stable items.
 
 #![deny(clippy::indexing_slicing)]
 

@@ -1,8 +1,9 @@
 //! A running node of the key-value store, without its listeners.
 //!
 //! [`start::Node`] opens a replica and runs its threads and tasks. Front ends pass decoded client requests to
-//! [`service::Service`], and peer connections to [`peer::PeerPort`]. To embed a node in a program, use `kv-server`: only
-//! the items that it re-exports are stable.
+//! [`service::Service`], and peer connections to [`peer::PeerPort`]. To embed a node in a program, use `kv-server`.
+//!
+//! This crate is internal: only the items that `kv-server` re-exports are stable.
 //!
 //! # Modules
 //!

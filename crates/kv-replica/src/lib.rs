@@ -18,6 +18,8 @@
 //! 1. Each job list is executed in order by a single owner. Nothing here waits, sleeps or spawns.
 //! 2. Every result depends only on the inputs, the seed and the bytes on disk.
 //! 3. No output follows [`Outputs::fatal`]; the process must stop.
+//!
+//! This crate is internal, and its API may change in any release. `kv-server` re-exports the stable items.
 
 mod capacity;
 mod config;

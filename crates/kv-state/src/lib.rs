@@ -17,6 +17,8 @@
 //!    no entry is applied twice after a crash.
 //! 4. Entries after the engine's durable position are replayed from the log after a restart, with the same result. The
 //!    write path therefore never syncs.
+//!
+//! This crate is internal, and its API may change in any release. `kv-server` re-exports the stable items.
 
 mod apply;
 mod apply_error;

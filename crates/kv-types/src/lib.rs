@@ -2,6 +2,8 @@
 //!
 //! The order of enum variants and fields is the wire format, which `raft-rpc/PROTOCOL.md` describes. This crate has no
 //! transport, so the state machine can use it without depending on an async runtime.
+//!
+//! This crate is internal, and its API may change in any release. `raft-rpc` re-exports the stable items.
 
 #![deny(clippy::indexing_slicing)]
 

@@ -10,6 +10,8 @@
 //! ```
 //!
 //! Ambiguous input is rejected. An error is a message for the user that quotes the input and shows a valid form.
+//!
+//! This crate is internal, and its API may change in any release.
 
 mod count;
 mod duration;

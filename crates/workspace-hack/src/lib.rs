@@ -1,1 +1,1 @@
-//! An empty crate, internal to the workspace. Its manifest explains its purpose.
+//! This crate is internal, and empty. Its manifest explains its purpose.
