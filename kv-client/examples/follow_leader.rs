@@ -1,8 +1,8 @@
 //! Writes periodically and prints the leader, to show how a client survives a leader change:
 //!
 //! ```text
-//! cargo run --release --bin kv-server -- dev
-//! cargo run --release -p kv-client --example follow_leader      # then kill -9 the leader
+//! cargo run --bin kv-server -- dev
+//! cargo run -p kv-client --example follow_leader      # then kill -9 the leader
 //! ```
 
 use std::error::Error;

@@ -1,8 +1,8 @@
 //! The five-minute tour of the client, against a cluster on this machine:
 //!
 //! ```text
-//! cargo run --release --bin kv-server -- dev
-//! cargo run --release -p kv-client --example quickstart
+//! cargo run --bin kv-server -- dev
+//! cargo run -p kv-client --example quickstart
 //! ```
 
 use std::error::Error;

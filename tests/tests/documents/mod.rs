@@ -124,7 +124,7 @@ fn referenced_files_exist() {
     assert_eq!(missing, [""; 0]);
 }
 
-/// Returns the repository-relative paths in the folder map of ARCHITECTURE.md.
+/// Returns the repository-relative paths in the folder map.
 fn map(text: &str) -> BTreeSet<PathBuf> {
     let (_, map) = text.split_once("## The folders\n\n```text\n").unwrap();
     let (map, _) = map.split_once("```").unwrap();
@@ -148,8 +148,18 @@ fn map(text: &str) -> BTreeSet<PathBuf> {
 }
 
 #[test]
+fn architecture_shows_every_crate() {
+    let text = fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap();
+    let diagram = text.split("```").nth(1).unwrap();
+    let shown: BTreeSet<_> = diagram.split([' ', '*', '\n']).collect();
+    let mut missing = ARROWS.map(|(member, _)| member.trim_start_matches("crates/")).to_vec();
+    missing.retain(|name| !shown.contains(name));
+    assert_eq!(missing, ["workspace-hack", "tests"]);
+}
+
+#[test]
 fn folder_map_matches_the_repository() {
-    let named = map(&fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap());
+    let named = map(&fs::read_to_string(root().join("docs/layout.md")).unwrap());
     let mut wrong: Vec<String> = named
         .iter()
         .filter(|path| !root().join(path).exists())
