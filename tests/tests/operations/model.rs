@@ -98,6 +98,8 @@ impl State {
 pub(crate) enum Quorum {
     /// Writes must succeed.
     Available,
+    /// A quorum has space, but a node of 0.4.0 is full. If it leads, it may stay in office and reject writes.
+    Doubtful,
     /// The quorum depends on full disks, which may still have room for small entries.
     Full,
     /// No write may succeed.
@@ -138,10 +140,9 @@ impl Model {
     }
 
     pub(crate) fn quorum(&self) -> Quorum {
-        // A leader of 0.4.0 with a full disk may stay in office.
         let may_block = |it: &State| it.is_serving() && it.is_full && it.has_old_release;
-        if self.count(State::is_healthy) >= self.majority() && self.count(may_block) == 0 {
-            Quorum::Available
+        if self.count(State::is_healthy) >= self.majority() {
+            if self.count(may_block) == 0 { Quorum::Available } else { Quorum::Doubtful }
         } else if self.count(State::is_serving) >= self.majority() {
             Quorum::Full
         } else {

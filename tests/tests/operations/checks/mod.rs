@@ -26,7 +26,7 @@ pub(crate) fn settle(world: &mut World<'_>) -> Outcome {
     }
     match world.model.quorum() {
         Quorum::Available => converge(world)?,
-        Quorum::Full => {}
+        Quorum::Doubtful | Quorum::Full => {}
         Quorum::Lost => check_no_write_succeeds(world)?,
     }
     check_one_cluster(world)?;
