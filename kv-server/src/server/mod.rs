@@ -9,6 +9,7 @@
 //!
 //! Nothing here is global to the process (no signal handler, logger or panic hook), so several nodes can run in one.
 
+mod error;
 mod http;
 mod listen;
 mod native;
@@ -30,7 +31,7 @@ use crate::config::{OperationsConfig, ServerConfig};
 #[cfg(feature = "cli")]
 pub(crate) use self::net::http_connection::HEADER_TARGET;
 pub(crate) use self::start::keep_private;
-pub use self::{listen::sockets::Listeners, start::StartError};
+pub use self::{error::StartError, listen::sockets::Listeners};
 pub(crate) use kv_node::control::Control;
 pub use kv_node::{auth::UserPass, base::lifecycle::ServerFailure};
 

@@ -6,7 +6,6 @@
 use std::{
     fs::{self, Permissions},
     io,
-    net::SocketAddr,
     os::unix::fs::PermissionsExt as _,
     path::Path,
     sync::Arc,
@@ -21,11 +20,10 @@ use kv_node::{
     start::{Environment, Node, NodeError},
 };
 use kv_replica::{
-    OpenError, Progress,
+    Progress,
     fd_budget::{HTTP_MAX, Shares},
 };
 use lsm_store::vfs::{RealVfs, Vfs, create_dir_durable};
-use raft_core::NodeId;
 use tokio::runtime::{self, Runtime};
 
 use crate::{
@@ -34,7 +32,7 @@ use crate::{
         units::{show_duration, show_size},
     },
     server::{
-        Server,
+        Server, StartError,
         http::HttpService,
         listen::{
             accept::Acceptor,
@@ -49,43 +47,6 @@ use crate::{
 };
 
 const READY_POLL: Duration = Duration::from_millis(20);
-
-/// An error that prevents a node from starting. Each message is one line with advice; the program exits with code 1.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// A listener cannot be opened.
-    #[error("cannot listen for {what} on {address}: {source}{hint}")]
-    Listen {
-        /// The listener: `clients`, `peers`, `HTTP` or `TLS connections`.
-        what: &'static str,
-        /// The configured address.
-        address: SocketAddr,
-        /// The underlying error.
-        source: io::Error,
-        /// Advice that is appended to the message, or an empty string.
-        hint: &'static str,
-    },
-    /// The node is not in the list of members.
-    #[error(
-        "node {node} is not in the list of members: add it to --cluster, the same on every node"
-    )]
-    NotAMember {
-        /// The id of this node.
-        node: NodeId,
-    },
-    /// The list of members is invalid.
-    #[error(transparent)]
-    Membership(#[from] raft_core::MembershipError),
-    /// The data directory cannot be opened.
-    #[error(transparent)]
-    Open(#[from] OpenError),
-    /// A thread cannot be spawned.
-    #[error("cannot start threads: {source}")]
-    Threads {
-        /// The underlying error.
-        source: io::Error,
-    },
-}
 
 /// Starts a node on bound sockets.
 ///
