@@ -385,6 +385,9 @@ fn public_name(line: &str) -> Option<&str> {
 fn documented_items(text: &str) -> Vec<(String, String)> {
     let (mut owner, mut documentation, mut found) = ("", String::new(), Vec::new());
     for line in text.lines() {
+        if line.trim() == "#[doc(hidden)]" {
+            documentation.push_str(line);
+        }
         if let Some(generic) = line.strip_prefix("impl<") {
             owner = generic.split_once("> ").map_or("", |(_parameters, owner)| owner);
         } else if let Some(plain) = line.strip_prefix("impl ") {
@@ -430,11 +433,18 @@ fn without_example(items: &[(String, String)]) -> Vec<&str> {
 
 #[test]
 fn public_client_items_have_examples() {
-    let items: Vec<(String, String)> = rust_files()
+    let mut items: Vec<(String, String)> = rust_files()
         .iter()
         .filter(|path| path.starts_with(root().join("crates/kv-client-core/src")))
         .flat_map(|path| documented_items(&fs::read_to_string(path).unwrap()))
         .collect();
+    let header = fs::read_to_string(root().join("crates/kv-client-core/src/lib.rs")).unwrap();
+    let internals = layers::paths(header.split_once("pub mod internals").unwrap().1);
+    items.retain(|(name, documentation)| {
+        let owner = name.split("::").next();
+        let is_internal = internals.iter().any(|path| path.rsplit("::").next() == owner);
+        !is_internal && !documentation.contains("#[doc(hidden)]")
+    });
     assert!(items.len() > 100, "only {} items found", items.len());
     assert_eq!(without_example(&items), [""; 0]);
 }

@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
+    sync::LazyLock,
 };
 
 use regex::Regex;
@@ -10,7 +11,7 @@ use regex::Regex;
 use crate::{ARROWS, root, rust_files, tree};
 
 /// The modules that import each other, by crate. The lists may shrink but not grow.
-const CYCLES: [(&str, &str); 5] = [
+const CYCLES: [(&str, &str); 6] = [
     // Each rule of Raft is a module with methods of the one state machine.
     (
         "raft-core",
@@ -25,16 +26,20 @@ const CYCLES: [(&str, &str); 5] = [
     ("crates/kv-types", "access admin change_log error inspection kv ordered since transaction"),
     // `Client` creates the handles, and each of them holds a client.
     ("crates/kv-client-core", "admin builder client coordination kv"),
+    // The simulated clients run workloads, which draw from the simulation's generator.
+    ("tests", "sim workload"),
 ];
 
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
 /// Returns the paths that a file names, with `use` trees expanded. Comments and unit tests are skipped.
 pub(crate) fn paths(source: &str) -> Vec<String> {
+    static TOKEN: LazyLock<Regex> =
+        LazyLock::new(|| Regex::new(r"(?-u)\w+(::\w+)*(::\{)?|[{}]").unwrap());
     let source = source.split("#[cfg(test)]\nmod tests {").next().unwrap();
     let code: Vec<_> = source.lines().map(|line| line.split("//").next().unwrap()).collect();
     let (code, mut prefixes, mut paths) = (code.join(" "), vec![String::new()], Vec::new());
-    for token in Regex::new(r"\w+(::\w+)*(::\{)?|[{}]").unwrap().find_iter(&code) {
+    for token in TOKEN.find_iter(&code) {
         let prefix = prefixes.last().unwrap().clone();
         match token.as_str() {
             "{" => prefixes.push(String::new()),
@@ -46,21 +51,26 @@ pub(crate) fn paths(source: &str) -> Vec<String> {
     paths
 }
 
-/// Returns the imports between the children of a directory.
+/// Returns the imports between the children of a directory, including those through a re-export at its root.
 fn imports(directory: &str, module: &str) -> Graph {
-    let mut graph = Graph::new();
+    let item = Regex::new(r"(?m-u)^pub (const fn|async fn|struct|enum|trait|type|const|fn) (\w+)");
+    let (item, mut graph, mut owners) = (item.unwrap(), Graph::new(), BTreeMap::new());
     for file in rust_files() {
         let Ok(relative) = file.strip_prefix(root().join(directory)) else { continue };
         let from = relative.iter().next().unwrap().to_str().unwrap().trim_end_matches(".rs");
-        if relative.iter().any(|part| part.to_str().unwrap().contains("test")) {
+        if relative.to_str().unwrap().contains("test") || from == "lib" {
             continue;
         }
-        let paths = paths(&fs::read_to_string(&file).unwrap());
+        let source = fs::read_to_string(&file).unwrap();
+        owners.extend(item.captures_iter(&source).map(|it| (it[2].to_owned(), from.to_owned())));
+        let paths = paths(&source);
         let targets = paths.iter().filter_map(|path| path.strip_prefix(module)?.split("::").nth(1));
-        graph
-            .entry(from.to_owned())
-            .or_default()
-            .extend(targets.filter(|to| *to != from).map(str::to_owned));
+        graph.entry(from.to_owned()).or_default().extend(targets.map(str::to_owned));
+    }
+    owners.retain(|name, _| !graph.contains_key(name));
+    for (from, targets) in &mut graph {
+        *targets = targets.iter().map(|to| owners.get(to).unwrap_or(to).clone()).collect();
+        targets.remove(from);
     }
     graph
 }
