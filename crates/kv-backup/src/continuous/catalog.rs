@@ -87,7 +87,7 @@ impl Catalog {
         Ok(Self { index, snapshots, recent, last })
     }
 
-    /// Like [`read`](Self::read), but fails if there is nothing to restore.
+    /// Reads the catalog of a backup, and fails if there is nothing to restore.
     pub async fn read_existing(from: &Destination) -> Result<Self, BackupError> {
         let catalog = Self::read(from).await?;
         if !catalog.snapshots.is_empty() {
