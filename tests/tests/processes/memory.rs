@@ -253,14 +253,15 @@ async fn abandoned_logins_are_bounded() {
 }
 
 /// The limit also counts address space that is never touched: about 45 MiB of stacks, and the allocator's first 128 MiB.
+/// Those are fragmented under load, so the large buffers that a leader needs for a lagging follower come on top.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn small_nodes_store_and_delete_more_than_their_memory() {
-    const KEYS: u64 = 2_500;
+    const KEYS: u64 = 3_500;
     let mut cluster = Cluster::new(programs!(), 3).await;
     let arguments = "--storage-memtable 8MiB --storage-block-cache 8MiB --raft-uncommitted 16MiB --network-threads 1";
     cluster.set_extra_arguments(&Vec::from_iter(arguments.split(' ')));
-    cluster.set_data_limit(216 * MIB);
+    cluster.set_data_limit(280 * MIB);
     cluster.start_all();
     cluster.wait_for_agreement().await;
     let (client, value) = (cluster.client().await, Bytes::from(vec![b'v'; 100_000]));
