@@ -318,6 +318,17 @@ async fn started(programs: Programs) -> Cluster {
     cluster
 }
 
+/// `.ci/run` runs this early, to build the releases while other tests wait.
+#[test]
+#[ignore = "needs earlier releases"]
+fn earlier_releases_build() {
+    for release in [V0_1_0, V0_3_0, V0_4_0] {
+        let version = run(&release.programs(&programs!()).node, &["--version"]).stdout;
+        let version = String::from_utf8_lossy(&version);
+        assert!(version.contains(release.number), "{version}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs earlier releases"]
 async fn upgrade_and_rollback_from_0_1_0() {
