@@ -170,6 +170,13 @@ impl Release {
                 build.arg("--config").arg(format!("profile.dev.package.{name}.{setting}"));
             }
         }
+        // Cargo has set these for this test. `ring` watches them, so it would be compiled again, here and then for the tests.
+        for (name, _) in env::vars_os() {
+            let name = name.to_string_lossy();
+            if name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") {
+                build.env_remove(&*name);
+            }
+        }
         let built = build
             .current_dir(source)
             .arg("--target-dir")
