@@ -154,7 +154,7 @@ pub use kv_net::tls;
 #[doc(inline)]
 pub use kv_net::{Connector, Io, TcpConnector};
 
-/// What `kvctl` and the backup engine need beyond the stable API.
+/// The internal API for `kvctl` and the backup engine.
 #[doc(hidden)]
 pub mod internals {
     pub use crate::{

@@ -55,7 +55,7 @@ pub use reader::LogReader;
 pub use record::RECORD_FORMAT;
 pub use writer::LogWriter;
 
-/// What the key-value replica needs to repair and rebuild a log. These items may change in any release.
+/// The internal API for repairing and rebuilding a log. These items may change in any release.
 #[doc(hidden)]
 pub mod internals {
     pub use crate::{

@@ -31,7 +31,7 @@ const READ_BYTES: usize = 4 << 20;
 pub struct Log {
     /// Performs the core's writes.
     pub writer: LogWriter,
-    /// Loads the entries that the core no longer has in memory.
+    /// Loads the entries that are not in the core's cache.
     pub reader: LogReader,
     /// The state when the log was opened.
     state: LogState,

@@ -253,7 +253,7 @@ async fn abandoned_logins_are_bounded() {
 }
 
 /// The limit also counts address space that is never touched: about 45 MiB of stacks, and the allocator's first 128 MiB.
-/// Those are fragmented under load, so the large buffers that a leader needs for a lagging follower come on top.
+/// A leader maps additional buffers for a lagging follower, which the limit must allow for.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn small_nodes_store_and_delete_more_than_their_memory() {

@@ -30,7 +30,7 @@ pub enum Admission {
     Full(WireError),
 }
 
-/// What consensus knows about its own disk, and those of its followers.
+/// The disk state of this node and of its followers.
 #[derive(Debug)]
 pub(super) struct Disk {
     /// Set while the disk is too full for new entries.
