@@ -57,7 +57,6 @@ pub struct Cluster {
     nodes: BTreeMap<NodeId, Node>,
     programs: Programs,
     extra_arguments: Vec<String>,
-    data_limit: Option<usize>,
     directory: TempDir,
     _permit: SemaphorePermit<'static>,
 }
@@ -101,14 +100,7 @@ impl Cluster {
                 (id, node)
             })
             .collect();
-        Self {
-            nodes,
-            programs,
-            extra_arguments: Vec::new(),
-            data_limit: None,
-            directory,
-            _permit: permit,
-        }
+        Self { nodes, programs, extra_arguments: Vec::new(), directory, _permit: permit }
     }
 
     /// Starts a cluster and waits until all nodes follow one leader.
@@ -127,11 +119,6 @@ impl Cluster {
         cluster.start_all();
         cluster.wait_for_agreement().await;
         cluster
-    }
-
-    /// Sets `RLIMIT_DATA` for nodes started from now on.
-    pub const fn set_data_limit(&mut self, bytes: usize) {
-        self.data_limit = Some(bytes);
     }
 
     /// Sets additional arguments for nodes started from now on. `{node}` is replaced with the node's id.
@@ -229,15 +216,10 @@ impl Cluster {
     /// # Panics
     /// If the node is already running.
     pub fn start(&mut self, id: NodeId) {
-        let (mut program, mut arguments) = (&*self.programs.node, self.arguments(id));
-        if let Some(bytes) = self.data_limit {
-            let script = format!(r#"ulimit -d {} && exec "$0" "$@""#, bytes >> 10);
-            arguments.splice(..0, ["-c".to_owned(), script, program.display().to_string()]);
-            program = Path::new("/bin/sh");
-        }
+        let arguments = self.arguments(id);
         let node = self.nodes.get_mut(&id).unwrap();
         assert!(node.process.is_none(), "node {id} is already running");
-        let process = Process::start(program, &arguments, &node.log, Stdio::null());
+        let process = Process::start(&self.programs.node, &arguments, &node.log, Stdio::null());
         node.process = Some(process);
     }
 

@@ -35,10 +35,10 @@ fn scaled(full: usize) -> usize {
     if std::env::var_os("FULL_LOAD").is_some() { full } else { full / 4 }
 }
 
-/// Returns a size from the first node's `/proc/PID/status`.
-fn status_bytes(cluster: &Cluster, field: &str) -> usize {
+/// Returns a size from a node's `/proc/PID/status`.
+fn status_bytes(cluster: &Cluster, id: u64, field: &str) -> usize {
     let status =
-        fs::read_to_string(format!("/proc/{}/status", cluster.process(node(1)).id())).unwrap();
+        fs::read_to_string(format!("/proc/{}/status", cluster.process(node(id)).id())).unwrap();
     let size = status.lines().find_map(|line| line.strip_prefix(field)).unwrap();
     size.trim_end_matches("kB").trim().parse::<usize>().unwrap() << 10
 }
@@ -78,7 +78,7 @@ impl Node {
             never = writes => never,
         };
         write().await;
-        let peak = status_bytes(&self.cluster, "VmHWM:");
+        let peak = status_bytes(&self.cluster, 1, "VmHWM:");
         println!("{name}: {} MiB", peak / MIB);
         assert!(peak < IDLE_BYTES + scaled(512 * MIB - IDLE_BYTES), "{name}: {} MiB", peak / MIB);
         result
@@ -252,24 +252,25 @@ async fn abandoned_logins_are_bounded() {
     node.survives("abandoned logins", logins).await;
 }
 
-/// The limit also counts address space that is never touched: about 45 MiB of stacks, and the allocator's first 128 MiB.
-/// A leader maps additional buffers for a lagging follower, which the limit must allow for.
+/// Checks resident memory, as a cgroup does. `ulimit -d` would also count address space that the allocator reserves and
+/// never touches, which varies by 100 MiB with the scheduling of threads.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn small_nodes_store_and_delete_more_than_their_memory() {
     const KEYS: u64 = 3_500;
     let mut cluster = Cluster::new(programs!(), 3).await;
-    let arguments = "--storage-memtable 8MiB --storage-block-cache 8MiB --raft-uncommitted 16MiB --network-threads 1";
+    let arguments =
+        "--memory 128MiB --storage-memtable 8MiB --storage-block-cache 8MiB --network-threads 1";
     cluster.set_extra_arguments(&Vec::from_iter(arguments.split(' ')));
-    cluster.set_data_limit(280 * MIB);
     cluster.start_all();
     cluster.wait_for_agreement().await;
     let (client, value) = (cluster.client().await, Bytes::from(vec![b'v'; 100_000]));
     let put = async |key| drop(client.put(format!("k/{key}"), value.clone()).await.unwrap());
     stream::iter(0..KEYS).for_each_concurrent(16, put).await;
     client.delete(prefix("k/")).await.unwrap();
-    // Every node must still be running, and have applied all of it.
     assert_eq!(cluster.wait_for_equal_states().await.revision, KEYS + 2);
+    let peaks = [1, 2, 3].map(|id| status_bytes(&cluster, id, "VmHWM:") / MIB);
+    assert!(peaks.iter().all(|&peak| peak < 200), "{peaks:?} MiB for 350 MB of data");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -292,7 +293,7 @@ async fn an_idle_node_returns_its_caches() {
     for number in 0..900 {
         assert!(client.get(number.to_string()).await.unwrap().is_some());
     }
-    let heap = || status_bytes(&cluster, "RssAnon:");
+    let heap = || status_bytes(&cluster, 1, "RssAnon:");
     let loaded = heap();
     wait_for("the cache of 90 MB to be freed", || (heap() + 50 * MIB < loaded).then_some(()));
 }
