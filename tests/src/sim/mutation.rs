@@ -66,10 +66,9 @@ pub fn hunt(mutant: &str, jobs: usize) -> Killer {
     if let Some(killer) = killing_seed(|from| failure_with(mutant, from, jobs)) {
         return killer;
     }
-    match failing_tests(mutant) {
-        names if names.is_empty() => Killer::Survived,
-        names => Killer::Tests(names),
-    }
+    let (mut names, failing_anyway) = (failing_tests(Some(mutant)), failing_tests(None));
+    names.retain(|name| !failing_anyway.contains(name));
+    if names.is_empty() { Killer::Survived } else { Killer::Tests(names) }
 }
 
 /// Finds the seed that detects an upgrade bug.
@@ -137,12 +136,12 @@ fn first_failure(options: &Options, from: u64, jobs: usize) -> Option<(u64, Stri
     })
 }
 
-/// Returns the core's tests that fail with the bug.
-fn failing_tests(mutant: &str) -> Vec<String> {
+/// Returns the core's tests that fail with `mutant` active.
+fn failing_tests(mutant: Option<&str>) -> Vec<String> {
     let output = Command::new(env!("CARGO"))
         .args(["test", "-p", "raft-core", "--test", "rules"])
         .current_dir(env!("CARGO_MANIFEST_DIR"))
-        .env("MUTANT", mutant)
+        .envs(mutant.map(|name| ("MUTANT", name)))
         .stderr(Stdio::null())
         .output()
         .expect("cargo starts");
