@@ -29,7 +29,7 @@ const LONG_FILES: [(&str, usize); 1] = [
 ];
 
 /// The workspace's crates from the bottom up, each with those that it may depend on. Dev-dependencies are exempt.
-const ARROWS: [(&str, &[&str]); 20] = [
+const ARROWS: [(&str, &[&str]); 22] = [
     ("raft-core", &[]),
     ("lsm-store", &[]),
     ("crates/raft-log", &["lsm-store", "raft-core"]),
@@ -59,13 +59,22 @@ const ARROWS: [(&str, &[&str]); 20] = [
     ("crates/kv-state", &["kv-types", "lsm-store", "raft-core"]),
     ("crates/kv-replica", &["kv-state", "kv-types", "lsm-store", "raft-core", "raft-log"]),
     (
+        "crates/kv-config",
+        &["kv-net", "kv-replica", "kv-state", "kv-types", "kv-units", "raft-core", "raft-rpc"],
+    ),
+    (
+        "crates/kv-telemetry",
+        &["kv-config", "kv-net", "kv-replica", "kv-state", "kv-types", "raft-core"],
+    ),
+    (
         "crates/kv-node",
         &[
+            "kv-config",
             "kv-net",
             "kv-replica",
             "kv-state",
+            "kv-telemetry",
             "kv-types",
-            "kv-units",
             "lsm-store",
             "raft-core",
             "raft-log",
@@ -82,10 +91,12 @@ const ARROWS: [(&str, &[&str]); 20] = [
             "etcd-gateway",
             "etcd-wire",
             "kv-client-core",
+            "kv-config",
             "kv-net",
             "kv-node",
             "kv-replica",
             "kv-state",
+            "kv-telemetry",
             "kv-types",
             "kv-units",
             "lsm-store",
@@ -99,6 +110,7 @@ const ARROWS: [(&str, &[&str]); 20] = [
         "tests",
         &[
             "kv-client",
+            "kv-config",
             "kv-node",
             "kv-replica",
             "kv-server",

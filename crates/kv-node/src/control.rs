@@ -2,6 +2,8 @@
 
 use std::{io, sync::Arc};
 
+use kv_config::{operations::OperationsConfig, server::ServerConfig};
+use kv_telemetry::Telemetry;
 use raft_core::RoleKind;
 use tokio::sync::{oneshot, watch};
 
@@ -11,11 +13,9 @@ use crate::{
         inbox::{Class, Load},
         local::LocalNode,
     },
-    config::{operations::OperationsConfig, server::ServerConfig},
     driver::snapshots::RateLimiter,
     handle::{ConsensusHandle, work::Work},
     monitor::health::LIVENESS_TIMEOUT,
-    telemetry::Telemetry,
 };
 
 /// A handle to a running node. It keeps the data directory open, so it must be dropped before the node restarts.

@@ -12,9 +12,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `platform` | the calls that differ between operating systems |
-//! | [`config`] | settings and their defaults |
 //! | [`base`] | queues, the clock, the memory budget and the lifecycle |
-//! | [`telemetry`] | metrics, alarms, the audit log and the slow request log |
 //! | [`auth`] | authentication and authorization |
 //! | `handle` | the queue into consensus, its published state, and pending responses |
 //! | [`cluster`] | the membership, outgoing peer connections, forwarding and TLS |
@@ -32,7 +30,6 @@
 pub mod auth;
 pub mod base;
 pub mod cluster;
-pub mod config;
 pub mod control;
 pub mod discovery;
 pub(crate) mod dispatch;
@@ -45,6 +42,5 @@ pub(crate) mod platform;
 pub(crate) mod read;
 pub mod service;
 pub mod start;
-pub mod telemetry;
 
 pub use driver::promotions::Promotions;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use kv_state::StateReader;
+use kv_telemetry::Telemetry;
 
 use crate::{
     auth::Auth,
@@ -12,7 +13,6 @@ use crate::{
     driver::capacity::Capacity,
     handle::ConsensusHandle,
     read::{gate::ReadGate, watchers::Watchers},
-    telemetry::Telemetry,
 };
 
 /// The components of a node. Constructors take the ones that they need, so nothing reaches another layer through this.

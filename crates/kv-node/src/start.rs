@@ -8,9 +8,16 @@ use std::{
 };
 
 use crossbeam_channel::Receiver;
+use kv_config::{
+    memory_limit,
+    operations::LiveOperations,
+    server::{FrameLimits, ServerConfig},
+    sizing::Sizing,
+};
 use kv_net::Connector;
 use kv_replica::{OpenError, Parts, Progress, Repairer, StartReport, roll_call::RollCall};
 use kv_state::level::Level;
+use kv_telemetry::{Telemetry, audit::Audit, metrics::MeteredConnector};
 use kv_types::AdminRequest;
 use lsm_store::{Executor, vfs::Vfs};
 use raft_core::MembershipError;
@@ -35,11 +42,6 @@ use crate::{
         link_owner::Owner,
         peers::PeerKeeper,
         tls::{NodeTls, PeerConnector},
-    },
-    config::{
-        operations::LiveOperations,
-        server::{FrameLimits, ServerConfig},
-        sizing::Sizing,
     },
     control::Control,
     discovery::{DiscoveryEnv, Search},
@@ -69,7 +71,6 @@ use crate::{
     },
     parts::NodeParts,
     peer::PeerPort,
-    platform::memory_limit,
     read::{
         gate::ReadGate,
         reader::{LONG_READ_QUEUE, Reader},
@@ -79,7 +80,6 @@ use crate::{
         Service,
         tokens::{extend_tokens, maintain_token_key},
     },
-    telemetry::{Telemetry, audit::Audit, metrics::MeteredConnector},
 };
 
 const LOG_TARGET: &str = "kv_server::server";
@@ -337,7 +337,8 @@ fn assemble(
     let (node, applied) = (local.node(), state.applied());
     let memory =
         Arc::new(MemoryBudget::new(node, env.settings.load().client_memory_bytes, memory_limit()));
-    let telemetry = Arc::new(Telemetry::new(&local, audit, applied.index));
+    let telemetry =
+        Arc::new(Telemetry::new(local.id, Arc::clone(&local.settings), audit, applied.index));
     let auth = Arc::new(Auth::new(
         node,
         state.access().clone(),

@@ -36,7 +36,7 @@ pub(super) fn configure(
     given.extend(variables.given);
     errors.extend(variables.errors);
     given.extend(flags);
-    match config::resolve_for(kv_node::config::sizing::Sizing::detect(), given.clone(), missing) {
+    match config::resolve_for(kv_config::sizing::Sizing::detect(), given.clone(), missing) {
         Ok((resolved, mut operations)) => {
             name_after_host(
                 &mut operations.members,

@@ -36,12 +36,14 @@ pub mod units;
 pub mod variables;
 
 pub use given::{ConfigError, Given, Origin};
-pub use kv_node::config::listen::{ListenAddress, ListenConfig, ListenSocket, Scheme};
-pub use kv_node::config::members::{AfterRemoval, ClusterState, MembersConfig};
-pub(crate) use kv_node::config::operations::LiveOperations;
-pub use kv_node::config::operations::{OperationsConfig, TlsConfig};
-pub use kv_node::config::server::{RaftSettings, ServerConfig};
-pub use kv_node::config::tls::PeerVerify;
+pub(crate) use kv_config::operations::LiveOperations;
+pub use kv_config::{
+    listen::{ListenAddress, ListenConfig, ListenSocket, Scheme},
+    members::{AfterRemoval, ClusterState, MembersConfig},
+    operations::{OperationsConfig, TlsConfig},
+    server::{RaftSettings, ServerConfig},
+    tls::PeerVerify,
+};
 pub use kv_replica::{HistoryConfig, StorageSettings};
 pub use log::{DEFAULT_LOG_FILTER, LogConfig, LogFormat};
 pub use resolve::{Missing, Resolved, from_variables, resolve, resolve_all};

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
+use kv_config::tls::PeerVerify;
 use kv_net::Port;
-use kv_node::config::tls::PeerVerify;
 
 use super::{ListenAddress, Scheme, TlsConfig, setting::Draft};
 

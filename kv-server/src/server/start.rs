@@ -13,10 +13,10 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
+use kv_config::server::FrameLimits;
 use kv_net::{Connector, InProcessConnector};
 use kv_node::{
     cluster::tls::NodeTls,
-    config::server::FrameLimits,
     start::{Environment, Node, NodeError},
 };
 use kv_replica::{

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use jsonwebtoken::{Header, Validation, errors::ErrorKind, get_current_timestamp};
+use kv_config::auth::JwtConfig;
 use serde::Deserialize;
 use serde_json::json;
 
 use super::refusal;
-use crate::config::auth::JwtConfig;
 
 /// The claims of a valid token.
 #[derive(PartialEq, Debug, Deserialize)]
@@ -67,18 +67,18 @@ mod tests {
     use std::{fs, sync::Arc};
 
     use jsonwebtoken::{Algorithm, EncodingKey};
+    use kv_config::auth::TokenKind;
 
     use super::*;
-    use crate::{auth::tokens::now, config::auth::TokenKind};
+    use crate::auth::tokens::now;
 
     /// Throwaway keys, generated with OpenSSL.
     const KEYS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/jwt");
 
     fn load(options: &str) -> Result<Arc<JwtConfig>, String> {
-        match format!("jwt,{}", options.replace("-key=", &format!("-key={KEYS}/"))).parse()? {
-            TokenKind::Jwt(config) => Ok(config),
-            other @ (TokenKind::None | TokenKind::Simple) => panic!("{other}"),
-        }
+        let kind = format!("jwt,{}", options.replace("-key=", &format!("-key={KEYS}/"))).parse()?;
+        let TokenKind::Jwt(config) = kind else { panic!("{kind}") };
+        Ok(config)
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use kv_config::auth::TokenKind;
 use kv_state::{
     access::{Access, Need, Rules, SUPERUSER},
     level::Level,
@@ -25,10 +26,7 @@ use super::{
     token_uses::millis,
     tokens::{self, SKEW, Token},
 };
-use crate::{
-    base::memory::{MemoryBudget, MemoryUse, overloaded},
-    config::auth::TokenKind,
-};
+use crate::base::memory::{MemoryBudget, MemoryUse, overloaded};
 
 /// Each hash takes a whole core.
 const THREADS_MAX: usize = 2;
@@ -130,13 +128,14 @@ impl Auth {
         // A key takes microseconds, and need not queue behind passwords.
         if is_key { verify() } else { self.passwords.hash(verify).await? }?;
         // With these settings, a password opens nothing in etcd. No other protocol may get around that.
-        match &self.settings.load().auth.token {
-            TokenKind::None => Err(refused(self.node, refusal::NO_TOKENS)),
-            TokenKind::Jwt(jwt) if jwt.signing_key.is_none() => {
-                Err(refused(self.node, refusal::VERIFY_ONLY))
-            }
-            TokenKind::Simple | TokenKind::Jwt(_) => Ok(principal),
+        let settings = self.settings.load();
+        if settings.auth.token == TokenKind::None {
+            return Err(refused(self.node, refusal::NO_TOKENS));
         }
+        if matches!(&settings.auth.token, TokenKind::Jwt(jwt) if jwt.signing_key.is_none()) {
+            return Err(refused(self.node, refusal::VERIFY_ONLY));
+        }
+        Ok(principal)
     }
 
     /// Verifies a token, and extends it unless it is a JWT.

@@ -16,11 +16,12 @@ mod user_pass;
 
 use std::sync::Arc;
 
+use kv_config::operations::LiveOperations;
 use kv_state::access::{LiveAccess, Rules};
 use tokio::sync::watch;
 
 use self::{logins::Passwords, token_uses::TokenUses};
-use crate::{base::memory::MemoryBudget, config::operations::LiveOperations};
+use crate::base::memory::MemoryBudget;
 
 pub(crate) use self::context::{AuthContext, Principal};
 pub use self::user_pass::UserPass;

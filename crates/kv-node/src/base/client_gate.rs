@@ -1,10 +1,9 @@
 //! [`ClientGate`]: keeps clients off a node whose cluster may still have to import etcd's data.
 
+use kv_config::operations::OperationsConfig;
 use kv_types::EtcdImport;
 use parking_lot::Mutex;
 use tokio::sync::watch;
-
-use crate::config::operations::OperationsConfig;
 
 /// Decides whether a node accepts clients. While it is closed, the node takes part in consensus, but is not ready.
 #[derive(Debug)]

@@ -2,13 +2,13 @@
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
+use kv_config::{members::MembersConfig, operations::LiveOperations};
 use kv_state::{level::Level, limits::Limits};
 use lsm_store::vfs::Vfs;
 use raft_core::{LogIndex, NodeId};
 use raft_rpc::Hello;
 
 use super::{client_gate::ClientGate, clock::Clock, lifecycle::Lifecycle};
-use crate::config::{members::MembersConfig, operations::LiveOperations};
 
 /// The identity, settings and clock of this node, available to every layer.
 #[derive(Debug)]

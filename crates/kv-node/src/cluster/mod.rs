@@ -11,6 +11,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use kv_replica::{main_address, peer_addresses, url_address};
 use kv_state::level;
+use kv_telemetry::Telemetry;
 use kv_types::{AdminRequest, Levels, Response};
 use parking_lot::Mutex;
 use raft_core::{Membership, NodeId};
@@ -21,7 +22,7 @@ use self::{
     peers::{Cluster, Peer},
     tls::Expected,
 };
-use crate::{base::local::LocalNode, handle::ConsensusHandle, telemetry::Telemetry};
+use crate::{base::local::LocalNode, handle::ConsensusHandle};
 
 /// The latest [`Cluster`], and this node's side of a handshake.
 #[derive(Debug)]

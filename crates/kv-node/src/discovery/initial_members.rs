@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use kv_config::members::MembersConfig;
 use kv_replica::{Assignment, main_address};
 use raft_core::{Attributes, Membership, NodeId, NodeInfo};
 use xxhash_rust::xxh3::xxh3_128;
-
-use crate::config::members::MembersConfig;
 
 /// Returns the listed nodes in the order of their ids, which is that of their URLs.
 pub(super) fn in_order(config: &MembersConfig) -> Vec<(&String, &Vec<String>)> {

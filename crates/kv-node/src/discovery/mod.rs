@@ -44,11 +44,9 @@ pub use self::{
     message::{Application, Query, Reply, View},
     rounds::{Discovery, Response, Step},
 };
-use crate::{
-    base::clock::entropy,
-    cluster::tls::NodeTls,
-    config::members::{AfterRemoval, ClusterState, MembersConfig},
-};
+use kv_config::members::{AfterRemoval, ClusterState, MembersConfig};
+
+use crate::{base::clock::entropy, cluster::tls::NodeTls};
 
 const LOG_TARGET: &str = "kv_server::server::discovery";
 
@@ -149,8 +147,8 @@ impl Search {
             (id.to_string(), vec![format!("http://{}", info.peer_addr)])
         };
         let (name, peers) = (id.to_string(), founders.nodes().iter().map(peer).collect());
-        let config =
-            MembersConfig { name, peers, state: ClusterState::New, ..MembersConfig::default() };
+        let mut config = MembersConfig::named(name, peers);
+        config.state = ClusterState::New;
         Some(Self::of_member(config, dir, env))
     }
 
@@ -473,10 +471,7 @@ mod tests {
     fn unlisted_node_derives_its_url_from_its_siblings() {
         let derive = |url: &str| {
             let peers = [("kv-0".to_owned(), vec![url.to_owned()])].into();
-            derive_peer_url(
-                &MembersConfig { name: "kv-3".to_owned(), peers, ..MembersConfig::default() },
-                9,
-            )
+            derive_peer_url(&MembersConfig::named("kv-3".to_owned(), peers), 9)
         };
         assert_eq!(derive("https://kv-0.kv.shop:4331"), "https://kv-3.kv.shop:4331");
         assert_eq!(derive("http://10.0.0.1:4331"), "http://kv-3:9");

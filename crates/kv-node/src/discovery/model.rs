@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use kv_config::members::{ClusterState, MembersConfig};
 use kv_replica::{Assignment, Plan, plan_with_attributes};
 use raft_core::{Membership, NodeChange, NodeId};
 
@@ -11,7 +12,6 @@ use super::{
     message::{Application, Query, Reply, View},
     rounds::{Discovery, Response, Step},
 };
-use crate::config::members::{ClusterState, MembersConfig};
 
 const NODES: usize = 5;
 
@@ -67,7 +67,7 @@ impl World {
 
     fn restart(&mut self, at: usize) {
         let peers = (0..self.listed).map(|at| (name(at), vec![url(at)])).collect();
-        let config = MembersConfig { name: name(at), peers, ..MembersConfig::default() };
+        let config = MembersConfig::named(name(at), peers);
         let node = &mut self.nodes[at];
         node.discovery =
             node.assignment.is_none().then(|| Discovery::new(config, node.storage_id, None));
@@ -307,7 +307,8 @@ fn unlisted_member_prevents_bootstrapping_while_it_dials() {
 fn removed_node_never_starts_another_cluster() {
     for state in [ClusterState::Auto, ClusterState::New] {
         let peers = BTreeMap::from([(name(0), vec![url(0)])]);
-        let config = MembersConfig { name: name(0), peers, state, ..MembersConfig::default() };
+        let mut config = MembersConfig::named(name(0), peers);
+        config.state = state;
         let step = Discovery::new(config, 1, Some(9)).finish_round(Duration::from_secs(60), &[]);
         assert!(
             matches!(&step, Step::Wait(it) | Step::Refuse(it) if it.contains("member of cluster")),

@@ -17,6 +17,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use kv_config::members::{ClusterState, MembersConfig};
 use kv_replica::{Assignment, peer_addresses, url_address};
 use raft_core::{Attributes, NodeId};
 
@@ -26,7 +27,6 @@ use super::{
     message::{Application, Query, Reply, View, token_digest},
     succession::Succession,
 };
-use crate::config::members::{ClusterState, MembersConfig};
 
 /// The time that a node listens for members before it agrees to bootstrap. They redial at least twice per second.
 const LISTEN_MIN: Duration = Duration::from_millis(1_500);

@@ -12,6 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use kv_config::operations::LiveOperations;
 use kv_replica::{DiskReport, RESUME_PERCENT, Space, Usage, WARN_PERCENT};
 use kv_state::{DATA, FIRST_REVISION, StateReader, jobs::ApplyJob};
 use lsm_store::Store;
@@ -20,7 +21,6 @@ use tokio::sync::watch;
 
 use crate::{
     base::{inbox::Inbox, local::LocalNode},
-    config::operations::LiveOperations,
     dispatch::dispatcher::Dispatcher,
     driver::{
         idle::IdleCaches,

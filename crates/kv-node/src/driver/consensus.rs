@@ -28,6 +28,7 @@ use kv_state::{
     jobs::{Answer, ApplyJob},
     level::{self, Level},
 };
+use kv_telemetry::Telemetry;
 use kv_types::{AdminRequest, AdminResponse, MemberChange, Response, WireError};
 use raft_core::{
     Envelope, LogIndex, MembershipChange, Message, Micros, NodeId, RoleKind, SnapshotMeta,
@@ -55,7 +56,6 @@ use crate::{
         work::{Replica, Work, misdirected},
     },
     read::gate::ReadGate,
-    telemetry::Telemetry,
 };
 
 /// The delay before a caller should check again whether a change is complete, in milliseconds.

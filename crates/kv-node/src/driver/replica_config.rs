@@ -2,11 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
+use kv_config::server::ServerConfig;
 use kv_replica::{ReplicaConfig, StorageConfig};
 use kv_state::{identity, level::Level};
 use raft_core::{Compaction, Leases, Membership, MembershipError};
-
-use crate::config::server::ServerConfig;
 
 /// The time that a leader waits for new entries to carry the commit index, before sending it separately. It exceeds the
 /// round trip of a client that writes continuously, yet adds little staleness to follower reads.

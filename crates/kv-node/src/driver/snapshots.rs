@@ -22,6 +22,7 @@ use kv_replica::{
     snapshot::{Received, SnapshotAnswer, SnapshotQuestion, SnapshotReceiver, SnapshotSource},
 };
 use kv_state::jobs::ApplyJob;
+use kv_telemetry::{Telemetry, metrics::Metrics};
 use kv_types::{SnapshotAsk, SnapshotPart, SnapshotRefusal};
 use parking_lot::Mutex;
 use raft_core::{FetchId, NodeId};
@@ -36,7 +37,6 @@ use crate::{
     },
     driver::capacity::Capacity,
     handle::{ConsensusHandle, pending::Waiter, work::Work},
-    telemetry::{Telemetry, metrics::Metrics},
 };
 
 const LOG_TARGET: &str = "kv_server::server::snapshots";

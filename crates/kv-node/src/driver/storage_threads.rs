@@ -16,6 +16,7 @@ use kv_state::{
     Applier, HistoryPin,
     jobs::{Applied, ApplyDone, ApplyJob},
 };
+use kv_telemetry::{Telemetry, audit::Record};
 use kv_types::ROOT;
 use raft_log::{FetchJob, LogDone, LogJob, LogReader, LogWriter};
 
@@ -32,7 +33,6 @@ use crate::{
         work::Work,
     },
     read::{gate::ReadGate, watchers::Watchers},
-    telemetry::{Telemetry, audit::Record},
 };
 
 const LOG_TARGET: &str = "kv_server::server::storage_threads";

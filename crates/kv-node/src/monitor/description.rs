@@ -7,12 +7,13 @@ use std::{
 
 use bytes::Bytes;
 use kv_state::level::RELEASE;
+use kv_telemetry::divergence::Verdict;
 use kv_types::{
     Consistency, GetRequest, Growing, Inspection, NodeDescription, NodeStatus, RESTORE_MARKER,
     Response, SelfReport, WireError,
 };
 
-use crate::{base::read_request::ReadRequest, monitor::Monitor, telemetry::divergence::Verdict};
+use crate::{base::read_request::ReadRequest, monitor::Monitor};
 
 /// A node must describe itself even if its disk hangs.
 const READ_TIMEOUT: Duration = Duration::from_millis(200);

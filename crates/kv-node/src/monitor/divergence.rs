@@ -10,6 +10,7 @@ use kv_state::{
     command::{self, StateCheck},
     level::Level,
 };
+use kv_telemetry::{Telemetry, divergence::Verdict};
 use kv_types::AdminRequest;
 use raft_core::Membership;
 use tokio::{task::spawn_blocking, time::sleep};
@@ -20,7 +21,6 @@ use crate::{
     dispatch::dispatcher::{Dispatcher, Job},
     handle::{ConsensusHandle, work::Work},
     read::gate::ReadGate,
-    telemetry::{Telemetry, divergence::Verdict},
 };
 
 const LOG_TARGET: &str = "kv_server::server::state_checks::checker";
@@ -28,7 +28,7 @@ const LOG_TARGET: &str = "kv_server::server::state_checks::checker";
 const TICK: Duration = Duration::from_millis(500);
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The driver of [`StateChecks`](crate::telemetry::divergence::StateChecks).
+/// The driver of [`StateChecks`](kv_telemetry::divergence::StateChecks).
 pub(crate) struct StateChecker {
     pub(crate) local: Arc<LocalNode>,
     pub(crate) consensus: Arc<ConsensusHandle>,

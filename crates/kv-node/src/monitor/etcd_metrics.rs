@@ -1,12 +1,10 @@
 //! The metrics that etcd's alert rules and dashboards use, under etcd's names and labels.
 
 use kv_replica::{ReplicaStatus, Usage};
+use kv_telemetry::metrics::families::{Each, Families, label};
 use raft_core::{NodeId, RoleKind};
 
-use crate::{
-    monitor::Monitor,
-    telemetry::metrics::families::{Each, Families, label},
-};
+use crate::monitor::Monitor;
 
 /// The version of etcd that a node reports, because clients select features by it.
 pub const ETCD_VERSION: &str = "3.7.4";

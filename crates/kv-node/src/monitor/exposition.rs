@@ -6,6 +6,11 @@ use std::{fs, sync::Arc};
 
 use kv_replica::LOG_DIR;
 use kv_state::level::RELEASE;
+use kv_telemetry::metrics::{
+    Counts,
+    families::{Each, Families, Format, label},
+    histogram::{BOUNDS, seconds},
+};
 use lsm_store::{Work, events::StallCause};
 use raft_core::{NodeId, RoleKind};
 
@@ -13,11 +18,6 @@ use crate::{
     handle::work::Replica,
     monitor::{Monitor, description::is_restoring, etcd_metrics},
     platform::Process,
-    telemetry::metrics::{
-        Counts,
-        families::{Each, Families, Format, label},
-        histogram::{BOUNDS, seconds},
-    },
 };
 
 /// The collector of a node's metrics.

@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use kv_replica::ReplicaStatus;
 use kv_state::StateReader;
+use kv_telemetry::Telemetry;
 use parking_lot::Mutex;
 use raft_core::Term;
 
@@ -29,7 +30,6 @@ use crate::{
     handle::{ConsensusHandle, work::Replica},
     parts::NodeParts,
     read::{gate::ReadGate, watchers::Watchers},
-    telemetry::Telemetry,
 };
 
 /// Reports about the node as a whole. Only this folder can reach the other layers through it.

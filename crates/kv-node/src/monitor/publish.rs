@@ -5,15 +5,13 @@ use std::{
     time::{Duration, Instant},
 };
 
+use kv_config::members::MembersConfig;
 use kv_state::level::Level;
 use kv_types::{AdminRequest, Growing, MemberChange, MemberUpdate, WireError};
 use raft_core::{Membership, NodeId};
 use tokio::time::{sleep, timeout};
 
-use crate::{
-    base::read_request::ReadRequest, config::members::MembersConfig, dispatch::dispatcher::Job,
-    monitor::Monitor,
-};
+use crate::{base::read_request::ReadRequest, dispatch::dispatcher::Job, monitor::Monitor};
 
 const LOG_TARGET: &str = "kv_server::server::members";
 

@@ -10,6 +10,13 @@ use std::{
     time::Duration,
 };
 
+use kv_config::memory_limit;
+use kv_telemetry::{
+    advice::{AdviceInput, Elections, FileSystem, advice},
+    alarms::{Change, Sample, Utilization},
+    metrics::Counts,
+    rates::Rates,
+};
 use raft_core::Micros;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::time::MissedTickBehavior;
@@ -17,13 +24,7 @@ use tokio::time::MissedTickBehavior;
 use crate::{
     handle::work::Replica,
     monitor::Monitor,
-    platform::{Process, file_system_magic, memory_limit},
-    telemetry::{
-        advice::{AdviceInput, Elections, FileSystem, advice},
-        alarms::{Change, Sample, Utilization},
-        metrics::Counts,
-        rates::Rates,
-    },
+    platform::{Process, file_system_magic},
 };
 
 const LOG_TARGET: &str = "kv_server::server::vitals";

@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use kv_replica::{ReplicaStatus, WARN_PERCENT};
+use kv_telemetry::alarms::{Kind, quota_exceeded};
 use kv_types::{AlarmKind, ClusterAlarm, NodeStatus, PeerStatus, Role, StorageState};
 use raft_core::{NodeId, Quarantine, RoleKind};
 use raft_rpc::LinkStatus;
@@ -12,7 +13,6 @@ use crate::{
     base::inbox::{Class, Load},
     handle::work::{Replica, Work},
     monitor::Monitor,
-    telemetry::alarms::{Kind, quota_exceeded},
 };
 
 /// The time to wait for consensus before falling back to the last known status.

@@ -3,13 +3,11 @@
 use std::time::Duration;
 
 use kv_state::level::RELEASE;
+use kv_telemetry::{alarms::Alarm, rates::Rates, slow_requests::SlowRequest};
 use kv_types::{NodeDescription, NodeStatus, Role, StorageState, health::Member};
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    monitor::Monitor,
-    telemetry::{alarms::Alarm, rates::Rates, slow_requests::SlowRequest},
-};
+use crate::monitor::Monitor;
 
 /// The status of a node, as served at `/node.json`.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]

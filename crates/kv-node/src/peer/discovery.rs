@@ -3,6 +3,7 @@
 use std::{io, time::Instant};
 
 use kv_net::Io;
+use kv_telemetry::audit::ResponseRecord;
 use kv_types::AdminRequest;
 use raft_core::{NodeId, Term};
 use raft_rpc::Refusal;
@@ -16,7 +17,6 @@ use crate::{
         message::{self, Application, QUERY_BYTES_MAX, Query, Reply, View, token_digest},
     },
     dispatch::dispatcher::Job,
-    telemetry::audit::ResponseRecord,
 };
 
 const LOG_TARGET: &str = "kv_server::server::discovery";

@@ -7,8 +7,10 @@ mod services;
 
 use std::sync::Arc;
 
+use kv_config::server::FrameLimits;
 use kv_net::{Io, Port, tls::Certificate};
 use kv_replica::{PeerPins, PeerRefused};
+use kv_telemetry::Telemetry;
 use raft_core::NodeId;
 use raft_rpc::{
     DELIVER_ANSWER_DELAY, Forward as _, FrameError, Hello, Peer as _, Purpose, Refusal, Refused,
@@ -26,14 +28,14 @@ use crate::{
         admission::check_peer,
         tls::{Known, NodeTls},
     },
-    config::server::FrameLimits,
     dispatch::dispatcher::Dispatcher,
-    driver::repair::{REPAIR_REQUESTS_MAX, RepairService},
-    driver::snapshots::{SNAPSHOT_REQUESTS_MAX, SnapshotServer},
+    driver::{
+        repair::{REPAIR_REQUESTS_MAX, RepairService},
+        snapshots::{SNAPSHOT_REQUESTS_MAX, SnapshotServer},
+    },
     handle::{ConsensusHandle, work::Work},
     monitor::Monitor,
     parts::NodeParts,
-    telemetry::Telemetry,
 };
 
 /// The limit on batches in flight from one peer. It is never reached, because delivery does not wait.

@@ -10,6 +10,7 @@ use std::{
 };
 
 use kv_state::{Withheld, jobs::Answer, limits::TRANSACTION_BYTES_MAX, response_size::total_bytes};
+use kv_telemetry::Telemetry;
 use kv_types::{AdminRequest, WireError};
 use raft_core::{Envelope, NodeId};
 use raft_rpc::{
@@ -30,7 +31,6 @@ use crate::{
     handle::{ConsensusHandle, pending::Batch, work::Work},
     monitor::{Monitor, inspection},
     peer::incarnations::ProcessConnection,
-    telemetry::Telemetry,
 };
 
 const LOG_TARGET: &str = "kv_server::server::peer_service";

@@ -1,13 +1,12 @@
 //! Everything that a node learns from the operating system in a non-portable way, with the fallbacks for other systems.
 
-mod memory_limit;
 mod process;
 
 use std::{path::Path, time::Duration};
 
 use rustix::time::{ClockId, clock_gettime};
 
-pub(crate) use self::{memory_limit::memory_limit, process::Process};
+pub(crate) use self::process::Process;
 
 /// Returns a monotonic time that advances while the machine is suspended, which `Instant` does not.
 pub(crate) fn since_boot() -> Duration {

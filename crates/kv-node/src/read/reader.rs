@@ -7,13 +7,13 @@ use std::{
 
 use crossbeam_channel::{Receiver, Sender, TrySendError};
 use kv_state::{StateReader, answer_bytes, jobs::Answer};
+use kv_telemetry::Telemetry;
 use kv_types::{AdminResponse, Growing, Response, WireError};
 
 use crate::{
     base::{memory::overloaded, read_request::ReadRequest},
     cluster::ClusterHandle,
     handle::pending::ReadJob,
-    telemetry::Telemetry,
 };
 
 /// The number of calls that may be queued for the long-read thread.

@@ -14,6 +14,7 @@ use kv_state::{
     level::{self, Level},
     limits::{Limits, OPERATIONS_MAX, VALUE_BYTES_MAX},
 };
+use kv_telemetry::audit::ResponseRecord;
 use kv_types::{
     AccessChange, AdminRequest, Condition, Consistency, MemberChange, Permission, Request,
     WireError, WriteOperation, WriteRequest,
@@ -23,7 +24,6 @@ use super::{Op, Operation, RequestContext, Service, locks::joined_queue, session
 use crate::{
     auth::AuthContext, base::read_request::ReadRequest, dispatch::bootstrap::CLIENT_LEVEL,
     handle::work::misdirected, monitor::inspection::is_diagnostic,
-    telemetry::audit::ResponseRecord,
 };
 
 /// `etcd.max-txn-ops` applies to the comparisons and to each branch, while the native limit counts all three together.

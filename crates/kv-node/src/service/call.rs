@@ -14,6 +14,7 @@ use kv_state::{
     jobs::Answer,
     level::Level,
 };
+use kv_telemetry::metrics::Held;
 use kv_types::{AdminResponse, Response, WireError};
 use raft_core::{NodeId, RoleChange};
 use tokio::time::timeout_at;
@@ -30,7 +31,6 @@ use crate::{
     },
     dispatch::dispatcher::Job,
     handle::pending::{Batch, Stage},
-    telemetry::metrics::Held,
 };
 
 /// The number of redirects in a row after which a call waits for this node to learn of a leader.

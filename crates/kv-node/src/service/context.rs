@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use kv_net::tls::Certificate;
+use kv_telemetry::metrics::Counter;
 
 use super::Service;
 use crate::{
     auth::Principal,
     base::account::{Account, Payer},
-    telemetry::metrics::Counter,
 };
 
 /// The kind of a connection.

@@ -12,6 +12,7 @@ use kv_state::{
     jobs::Applied,
     level::Level,
 };
+use kv_telemetry::audit::{Record, ResponseRecord};
 use kv_types::{AccessBackup, Inspection, NodeDescription, NodeStatus, WireError};
 use raft_core::{NodeId, RoleKind};
 use rustix::process::{Resource, getrlimit};
@@ -25,7 +26,6 @@ use crate::{
         exposition::Exposition,
         inspection::inspect,
     },
-    telemetry::audit::{Record, ResponseRecord},
 };
 
 const LOG_TARGET: &str = "kv_server::server::etcd::snapshot";

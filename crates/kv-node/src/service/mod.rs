@@ -29,6 +29,7 @@ mod watch;
 use std::{sync::Arc, time::Duration};
 
 use kv_state::{StateReader, jobs::Answer};
+use kv_telemetry::Telemetry;
 use kv_types::{AdminRequest, AdminResponse, Request, Response, TimedRequest, WireError};
 use tokio::sync::Semaphore;
 
@@ -39,10 +40,17 @@ use self::{
 use crate::{
     auth::Auth, base::local::LocalNode, cluster::tls::NodeTls, dispatch::dispatcher::Dispatcher,
     driver::capacity::Capacity, monitor::Monitor, parts::NodeParts, read::watchers::Watchers,
-    telemetry::Telemetry,
 };
 
 pub use kv_replica::{main_address, peer_addresses, url_address};
+pub use kv_telemetry::{
+    metrics::{
+        Operation,
+        families::Format,
+        rpc::{RpcCall, RpcMetrics},
+    },
+    slow_requests::SlowRequest,
+};
 
 pub use self::{
     context::{ConnInfo, Protocol, RequestContext, Transport},
@@ -59,14 +67,6 @@ pub use crate::{
         etcd_metrics::{ETCD_CLUSTER_VERSION, ETCD_VERSION},
         health::{Health, Verdict},
         summary::{AlarmView, NodeSummary},
-    },
-    telemetry::{
-        metrics::{
-            Operation,
-            families::Format,
-            rpc::{RpcCall, RpcMetrics},
-        },
-        slow_requests::SlowRequest,
     },
 };
 

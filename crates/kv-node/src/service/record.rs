@@ -2,16 +2,14 @@
 
 use std::{sync::Arc, time::Duration};
 
+use kv_telemetry::{
+    audit::{Record, ResponseRecord},
+    slow_requests::CompletedRequest,
+};
 use kv_types::WireError;
 
 use super::{Operation, RequestContext, RpcMetrics, Service, admit::Pending};
-use crate::{
-    handle::pending::{Batch, Stage},
-    telemetry::{
-        audit::{Record, ResponseRecord},
-        slow_requests::CompletedRequest,
-    },
-};
+use crate::handle::pending::{Batch, Stage};
 
 impl Service {
     /// Records a request that a front end has rejected while decoding it.

@@ -2,8 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
+use kv_config::operations::OperationsConfig;
 use kv_replica::Usage;
 use kv_state::{access::Access, audit::AuditScope, jobs::Applied};
+use kv_telemetry::Telemetry;
 use raft_core::{Membership, NodeId, RoleChange};
 use raft_rpc::ClusterId;
 use tokio::sync::watch;
@@ -12,13 +14,11 @@ use crate::{
     auth::Auth,
     base::local::LocalNode,
     cluster::{ClusterHandle, tls::NodeTls},
-    config::operations::OperationsConfig,
     driver::capacity::Capacity,
     handle::ConsensusHandle,
     monitor::etcd_metrics::db_size,
     parts::NodeParts,
     read::gate::ReadGate,
-    telemetry::Telemetry,
 };
 
 /// An election normally takes fewer timeouts than this.

@@ -11,13 +11,14 @@ use std::{
 use futures::future::{FusedFuture as _, FutureExt as _};
 use kv_net::Reservation;
 use kv_state::{limits::Limits, response_size::memory_bytes};
+use kv_telemetry::audit::ResponseRecord;
 use kv_types::{Response, WatchRequest, WireError};
 use tokio::time::timeout_at;
 
 use super::{Charge, MemoryUse, Operation, RequestContext, Service, overloaded};
 use crate::{
     base::read_request::ReadRequest, dispatch::dispatcher::Job, handle::pending::Batch,
-    read::watchers::Polled, telemetry::audit::ResponseRecord,
+    read::watchers::Polled,
 };
 
 /// The time that a read of history may take beyond the timeout of its request.

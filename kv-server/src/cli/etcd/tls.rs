@@ -176,8 +176,8 @@ fn trust_system(to: &mut Translation, setting: &str, flag: &'static str, missing
 
 #[cfg(test)]
 mod tests {
+    use kv_config::tls::PeerVerify;
     use kv_net::Port;
-    use kv_node::config::tls::PeerVerify;
 
     use crate::cli::etcd::tests::{assert_refused, configs};
 

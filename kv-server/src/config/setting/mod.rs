@@ -8,7 +8,7 @@ mod table;
 
 use std::{collections::BTreeMap, path::PathBuf};
 
-use kv_node::config::sizing::Sizing;
+use kv_config::sizing::Sizing;
 use kv_state::limits::Limits;
 use raft_core::{NodeId, NodeInfo};
 

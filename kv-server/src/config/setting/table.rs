@@ -2,7 +2,7 @@
 
 use std::{ops::RangeInclusive, path::PathBuf, time::Duration};
 
-use kv_node::config::sizing::Sizing;
+use kv_config::sizing::Sizing;
 use kv_state::{
     OPERATIONS_MAX,
     level::Level,

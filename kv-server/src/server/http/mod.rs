@@ -21,8 +21,8 @@ use kv_net::Io;
 use kv_node::{
     service::{ConnInfo, ETCD_CLUSTER_VERSION, ETCD_VERSION, Format, Service},
     start::Node,
-    telemetry::plaintext::{Plain, PlainText, RemoteEnd},
 };
+use kv_telemetry::plaintext::{Plain, PlainText, RemoteEnd};
 use tokio::sync::Notify;
 
 use crate::server::{

@@ -8,8 +8,8 @@ use kv_node::{
     cluster::tls::NodeTls,
     peer::PeerPort,
     service::{MemoryUse, Service},
-    telemetry::{Telemetry, plaintext::RemoteEnd},
 };
+use kv_telemetry::{Telemetry, plaintext::RemoteEnd};
 use raft_rpc::{
     FrameError, HandshakeError, Hello, Kv as _, Purpose, Refusal, handshake, kv_transport_within,
     serve,

@@ -2,8 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
+use kv_config::listen::Scheme;
 use kv_net::{Io, Port};
-use kv_node::config::listen::Scheme;
 use tokio::time::timeout;
 
 use crate::server::{

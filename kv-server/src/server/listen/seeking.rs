@@ -2,10 +2,10 @@
 
 use std::{future::pending, io, sync::Arc};
 
+use kv_config::listen::Scheme;
 use kv_net::{Io, Port};
 use kv_node::{
     cluster::tls::NodeTls,
-    config::listen::Scheme,
     discovery::{Search, Start, cancelled},
     service::Transport,
     start::Environment,

@@ -17,12 +17,9 @@ use futures::{
     StreamExt as _,
     stream::{self, BoxStream},
 };
+use kv_config::listen::{ListenAddress, ListenSocket, Scheme};
 use kv_net::{Io, Port, tcp_io, widen_backlog};
-use kv_node::{
-    cluster::tls::NodeTls,
-    config::listen::{ListenAddress, ListenSocket, Scheme},
-    service::Transport,
-};
+use kv_node::{cluster::tls::NodeTls, service::Transport};
 use raft_rpc::handshake;
 use socket2::{Domain, Type};
 

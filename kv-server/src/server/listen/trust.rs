@@ -2,8 +2,9 @@
 
 use std::future::pending;
 
+use kv_config::listen::Scheme;
 use kv_net::{Port, tls::Holder};
-use kv_node::{config::listen::Scheme, service::Transport};
+use kv_node::service::Transport;
 use raft_rpc::{Hello, Refusal, Refused};
 
 use crate::server::{

@@ -17,8 +17,8 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
+use kv_config::listen::ListenConfig;
 use kv_net::{Io, Turns, gather};
-use kv_node::config::listen::ListenConfig;
 use tokio::time::timeout;
 
 use crate::server::net::{http2_streams::Streams, prefixed_io::replay};

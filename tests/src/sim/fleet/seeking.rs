@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_node::config::members::MembersConfig;
+use kv_config::members::MembersConfig;
 use kv_node::discovery::{Discovery, Query, Reply, Response, Step};
 use kv_replica::{Assignment, Directory, UnassignedDir};
 

@@ -11,16 +11,14 @@ use std::{
 };
 
 use futures::future::BoxFuture;
+use kv_config::listen::Scheme;
 use kv_net::{Connector, Io};
 use kv_state::access::LiveAccess;
 use parking_lot::Mutex;
 use raft_core::NodeId;
 
 use super::NodeTls;
-use crate::{
-    cluster::{ClusterHandle, url_address},
-    config::listen::Scheme,
-};
+use crate::cluster::{ClusterHandle, url_address};
 
 /// A connector that uses TLS with the peers that support it.
 #[derive(Clone, Debug)]

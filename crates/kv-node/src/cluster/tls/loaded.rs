@@ -2,6 +2,10 @@
 
 use std::{path::PathBuf, sync::Arc};
 
+use kv_config::{
+    policies::TlsPolicy,
+    tls::{PortConfig, TlsConfig},
+};
 use kv_net::{
     Port,
     tls::{Holder, Identity, Revocations, TlsAcceptor, TlsConnector, TlsError, Validity, Verifier},
@@ -9,10 +13,6 @@ use kv_net::{
 use raft_core::NodeId;
 
 use super::peers::needs_host;
-use crate::config::{
-    policies::TlsPolicy,
-    tls::{PortConfig, TlsConfig},
-};
 
 #[derive(Debug, Default)]
 pub(super) struct Loaded {

@@ -12,6 +12,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
+use kv_config::{operations::LiveOperations, policies::TlsPolicy, tls::TlsConfig};
 use kv_net::{
     Connector, Io, Port,
     tls::{Certificate, Revocations},
@@ -25,7 +26,6 @@ use self::{
     loaded::{Loaded, TlsProblem, TlsProblemKind, Usage},
     reload::Watched,
 };
-use crate::config::{operations::LiveOperations, policies::TlsPolicy, tls::TlsConfig};
 
 const LOG_TARGET: &str = "kv_server::server::tls";
 

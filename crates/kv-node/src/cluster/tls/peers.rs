@@ -5,12 +5,12 @@
 use std::{net::IpAddr, time::Duration};
 
 use futures::{StreamExt as _, stream};
+use kv_config::tls::{PeerVerify, TlsConfig};
 use kv_net::tls::{Certificate, Holder, host_of};
 use raft_core::NodeId;
 use tokio::{net::lookup_host, time::timeout};
 
 use super::NodeTls;
-use crate::config::tls::{PeerVerify, TlsConfig};
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 const LOOKUPS_AT_ONCE: usize = 8;

@@ -21,7 +21,7 @@ use std::{
 
 use etcd_wire::member::{DATABASE_PATH, Member, MemberDirectory};
 use kv_client_core::Client;
-use kv_node::config::members::{ClusterState, MembersConfig};
+use kv_config::members::{ClusterState, MembersConfig};
 use kv_replica::{IMPORTED_FILE, IMPORTING_FILE, finish_recovery_in_place};
 use kv_state::identity::IDENTITY_FILE;
 use kv_types::{EtcdImport, ImportStage};
