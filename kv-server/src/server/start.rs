@@ -215,8 +215,8 @@ impl Server {
     fn log_start(&self, config: &ServerConfig) {
         let (view, report) = (self.node.service.view(), &self.node.report);
         let node = view.id().get();
-        for mended in &report.mended {
-            tracing::error!(node, "{mended}");
+        for repaired in &report.mended {
+            tracing::error!(node, "{repaired}");
         }
         tracing::info!(
             node,

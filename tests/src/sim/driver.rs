@@ -320,7 +320,7 @@ impl World {
             it.lifecycle = Lifecycle::Intact;
             it.healed_in = it.boot;
             it.corrupted.clear();
-            self.counts.repairs += u64::from(std::mem::take(&mut it.is_mended));
+            self.counts.repairs += u64::from(std::mem::take(&mut it.is_repaired));
         }
     }
 

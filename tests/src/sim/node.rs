@@ -174,7 +174,7 @@ pub(super) struct Opened {
     /// The log, from its first retained entry.
     pub(super) entries: Vec<Entry>,
     /// The damage that was found and set aside.
-    pub(super) mended: Vec<String>,
+    pub(super) repaired: Vec<String>,
 }
 
 /// The condition of a node and of its synced data.
@@ -234,7 +234,7 @@ pub(super) struct Node {
     /// The contents of the tables that were corrupted. They leave its log and its vote intact.
     pub(super) rotten: Vec<Vec<u8>>,
     /// Whether it has set damaged files aside and may not have recovered yet.
-    pub(super) is_mended: bool,
+    pub(super) is_repaired: bool,
     /// The boot in which it recovered.
     pub(super) healed_in: u64,
     /// Whether its disk was replaced with an older copy since its last start.
@@ -270,7 +270,7 @@ impl Node {
             started_at: 0,
             corrupted: Vec::new(),
             rotten: Vec::new(),
-            is_mended: false,
+            is_repaired: false,
             healed_in: 0,
             is_old_copy: false,
             lease: None,
@@ -381,7 +381,7 @@ impl Node {
             reclaims_until: 0,
             served: 0,
         };
-        Ok(Opened { machine, entries, mended: report.mended })
+        Ok(Opened { machine, entries, repaired: report.mended })
     }
 }
 

@@ -547,7 +547,7 @@ impl World {
         self.nodes[node].started_at = self.now;
         self.install(node);
         match self.nodes[node].open(&self.plan, seed, self.now) {
-            Ok(Opened { machine, entries, mended }) => {
+            Ok(Opened { machine, entries, repaired }) => {
                 let status = machine.consensus.status();
                 let applied = machine.state_reader.applied();
                 self.trace.event(&[19, node as u64, status.last_index.0, applied.state_hash]);
@@ -557,16 +557,16 @@ impl World {
                         status.term, status.last_index, status.commit_index, applied.index
                     )
                 });
-                let is_mended = !mended.is_empty();
-                for damage in mended {
+                let is_repaired = !repaired.is_empty();
+                for damage in repaired {
                     self.trace.line(self.now, || format!("node {node}: {damage}"));
                 }
-                self.nodes[node].is_mended |= is_mended;
-                self.counts.quarantines += u64::from(is_mended && status.quarantine.is_some());
-                let has_lost = is_mended || std::mem::take(&mut self.nodes[node].is_old_copy);
+                self.nodes[node].is_repaired |= is_repaired;
+                self.counts.quarantines += u64::from(is_repaired && status.quarantine.is_some());
+                let has_lost = is_repaired || std::mem::take(&mut self.nodes[node].is_old_copy);
                 let checked = self.checkers.recovered(node, &entries, &status, applied, has_lost);
                 self.check(checked);
-                if is_mended {
+                if is_repaired {
                     // The state may be rebuilt from scratch, below the level in IDENTITY.
                     self.nodes[node].level = applied.level;
                 }

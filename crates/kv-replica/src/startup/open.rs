@@ -295,7 +295,7 @@ pub(crate) fn open_as<W>(
     let identity = IdentityFile::new(Arc::clone(&vfs), data_dir, identity, newest);
     let peer_pins = PeerPins::open(Arc::clone(&vfs), data_dir)?;
     finish_log_swap(&*vfs, data_dir)?;
-    let (mut mended, mut may_retry) = (Vec::new(), engine == Engine::Repairable);
+    let (mut repaired, mut may_retry) = (Vec::new(), engine == Engine::Repairable);
     loop {
         let context = OpenContext { vfs: &vfs, data_dir, config, lock: &lock, options, engine };
         let opened = check_diverged(&*vfs, data_dir)
@@ -303,13 +303,13 @@ pub(crate) fn open_as<W>(
         let damage = match opened {
             Ok(mut parts) => {
                 bootstrap.spend(&*vfs, data_dir)?;
-                parts.report.mended.splice(..0, mended);
+                parts.report.mended.splice(..0, repaired);
                 return Ok(parts);
             }
             Err(error) => error,
         };
         // Without quarantine, the core would not recover the data that is set aside.
-        if !config.raft.quarantine || mended.len() >= REPAIRS_MAX {
+        if !config.raft.quarantine || repaired.len() >= REPAIRS_MAX {
             return Err(damage);
         }
         let (vfs, lock) = (&vfs, &lock);
@@ -317,7 +317,7 @@ pub(crate) fn open_as<W>(
         let damaged = Damaged { vfs, dir: data_dir, config, identity, lock, seed };
         // A replay that runs into damage records it, so the next one stops short of it.
         if damaged.damaged_part(&damage) != Some(STORE_DIR) || !std::mem::take(&mut may_retry) {
-            mended.push(damaged.repair(damage)?);
+            repaired.push(damaged.repair(damage)?);
         }
     }
 }
@@ -376,7 +376,7 @@ impl OpenContext<'_> {
             None => Arc::new(Membership::unknown()),
         };
         let is_state_lost = durable < base.index;
-        let mut mended = Vec::new();
+        let mut repaired = Vec::new();
         if is_state_lost {
             let missing =
                 OpenError::SnapshotMissing { dir: data_dir.to_owned(), base, applied: durable };
@@ -385,7 +385,7 @@ impl OpenContext<'_> {
             }
             // An empty engine is the result of a repair that was already reported.
             if durable > LogIndex(0) {
-                mended.push(format!("{missing}; the data is recovered from the other nodes"));
+                repaired.push(format!("{missing}; the data is recovered from the other nodes"));
             }
         }
         check_consistent(&log.state, durable)?;
@@ -422,7 +422,7 @@ impl OpenContext<'_> {
             durable,
             replayed: applied.index.0 - durable.0,
             torn_tail,
-            mended,
+            mended: repaired,
         };
         // Further damage in an engine that is set aside is no news.
         let lenient =

@@ -114,7 +114,7 @@ fn await_recovery(cluster: &mut Cluster, id: u64, context: &str) {
 
 #[test]
 fn bit_flip_at_rest_is_harmless_or_repaired() {
-    let mut mended = BTreeMap::<&str, u32>::new();
+    let mut repaired = BTreeMap::<&str, u32>::new();
     for seed in 0..12 {
         let mut rng = SplitMix64::new(seed);
         // Odd seeds compact their logs, and so need a snapshot.
@@ -134,7 +134,7 @@ fn bit_flip_at_rest_is_harmless_or_repaired() {
             cluster.start(id).unwrap_or_else(|error| panic!("{context}, {part}: {error}"));
             for report in &cluster.parts(id).report.mended {
                 assert!(report.contains(DIR) && report.contains("damaged"), "{context}: {report}");
-                *mended.entry(part).or_default() += 1;
+                *repaired.entry(part).or_default() += 1;
             }
             let follows = cluster.run_until(5_000, |cluster| cluster.status(id).leader.is_some());
             assert!(follows, "{context}: it knows no leader");
@@ -152,7 +152,7 @@ fn bit_flip_at_rest_is_harmless_or_repaired() {
                     cluster.crash(id, CrashPolicy::KEEP_ALL);
                     cluster.start(id).unwrap_or_else(|error| panic!("{context}, again: {error}"));
                     assert!(!cluster.parts(id).report.mended.is_empty(), "{context}: forgotten");
-                    *mended.entry(part).or_default() += 1;
+                    *repaired.entry(part).or_default() += 1;
                 }
                 Some(other) => panic!("{context}, {part}: {other}"),
             }
@@ -162,7 +162,7 @@ fn bit_flip_at_rest_is_harmless_or_repaired() {
                 cluster.crash(id, CrashPolicy::KEEP_ALL);
                 cluster.start(id).unwrap_or_else(|error| panic!("{context}, read: {error}"));
                 assert!(!cluster.parts(id).report.mended.is_empty(), "{context}: not recorded");
-                *mended.entry(part).or_default() += 1;
+                *repaired.entry(part).or_default() += 1;
             }
             let expected = format!("{round} ");
             let is_right = |found: KeyValue| found.value.starts_with(expected.as_bytes());
@@ -170,7 +170,7 @@ fn bit_flip_at_rest_is_harmless_or_repaired() {
             await_recovery(&mut cluster, id, &context);
         }
     }
-    assert!(mended[LOG] > 10 && mended[STORE] > 3, "too few repairs: {mended:?}");
+    assert!(repaired[LOG] > 10 && repaired[STORE] > 3, "too few repairs: {repaired:?}");
 }
 
 #[test]
@@ -202,7 +202,7 @@ fn corrupt_table_fails_reads_until_repaired() {
     cluster.crash(id, CrashPolicy::KEEP_ALL);
     cluster.start(id).unwrap();
     let report = cluster.parts(id).report.mended.clone();
-    assert!(report.iter().any(|mended| mended.contains(".sst")), "{report:?}");
+    assert!(report.iter().any(|repaired| repaired.contains(".sst")), "{report:?}");
     await_recovery(&mut cluster, id, "after the restart");
 }
 
