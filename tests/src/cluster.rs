@@ -36,8 +36,8 @@ const PEER_PORT_OFFSET: u16 = 1000;
 /// The longest election timeout in a cluster from [`Cluster::started_calm`].
 pub const CALM_ELECTION_MAX: Duration = Duration::from_millis(1_500);
 
-/// Limits the number of concurrent clusters. Clusters are mostly idle, so it takes three to saturate two cores.
-static CLUSTER_SLOTS: Semaphore = Semaphore::const_new(3);
+/// Limits the number of concurrent clusters. Clusters are mostly idle, so it takes four to saturate two cores.
+static CLUSTER_SLOTS: Semaphore = Semaphore::const_new(4);
 
 /// A node's port and files, and its process while it runs.
 #[derive(Debug)]

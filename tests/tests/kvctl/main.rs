@@ -23,7 +23,7 @@ use tokio::sync::Semaphore;
 use crate::{addresses::Addresses, shell::Shell};
 
 /// Limits the number of concurrent clusters, which compete for CPU time.
-static CLUSTER_SLOTS: Semaphore = Semaphore::const_new(3);
+static CLUSTER_SLOTS: Semaphore = Semaphore::const_new(4);
 
 /// Defines a test for each transcript, and the list of their names.
 macro_rules! transcripts {

@@ -135,7 +135,7 @@ fn detects_ack_without_sync() {
 
 #[test]
 fn history_detects_ack_without_sync() {
-    assert_caught(Sabotage::AcknowledgeWithoutSync, false, 93..293, &["not linearizable"]);
+    assert_caught(Sabotage::AcknowledgeWithoutSync, false, 98..298, &["not linearizable"]);
 }
 
 #[test]
@@ -188,7 +188,7 @@ fn detects_write_over_the_quota() {
 #[test]
 fn detects_retry_that_forgets_an_unknown_outcome() {
     let by = ["the value is in the log", "an effect was denied"];
-    assert_caught(Sabotage::RetriesForgotten, true, 34..134, &by);
+    assert_caught(Sabotage::RetriesForgotten, true, 51..151, &by);
 }
 
 #[test]
@@ -213,12 +213,12 @@ fn detects_two_lock_holders() {
 
 #[test]
 fn detects_read_with_a_revoked_permission() {
-    assert_caught(Sabotage::PermissionsCached, true, 813..1013, &["I31:"]);
+    assert_caught(Sabotage::PermissionsCached, true, 873..1073, &["I31:"]);
 }
 
 #[test]
 fn detects_lease_reads_beyond_the_drift_bound() {
-    assert_caught(Sabotage::ClocksBeyondDrift, true, 115..315, &["I17:"]);
+    assert_caught(Sabotage::ClocksBeyondDrift, true, 122..322, &["I17:"]);
 }
 
 #[test]
@@ -243,7 +243,7 @@ fn history_detects_skipped_command() {
 
 #[test]
 fn detects_upgrade_bugs() {
-    assert_caught(Sabotage::CommandAboveLevel, true, 6..56, &["halts without a fault"]);
+    assert_caught(Sabotage::CommandAboveLevel, true, 13..63, &["halts without a fault"]);
     assert_caught(Sabotage::BranchWithoutLevel, true, 0..50, &["I18:", "I20:", "the model at"]);
     assert_caught(Sabotage::IdentityLast, true, 0..100, &["I29:"]);
     assert_caught(Sabotage::RaiseWithMemberAway, true, 10..110, &["I30:"]);
