@@ -29,7 +29,7 @@ const LONG_FILES: [(&str, usize); 1] = [
 ];
 
 /// The workspace's crates from the bottom up, each with those that it may depend on. Dev-dependencies are exempt.
-const ARROWS: [(&str, &[&str]); 22] = [
+const ARROWS: [(&str, &[&str]); 23] = [
     ("raft-core", &[]),
     ("lsm-store", &[]),
     ("crates/raft-log", &["lsm-store", "raft-core"]),
@@ -106,6 +106,7 @@ const ARROWS: [(&str, &[&str]); 22] = [
         ],
     ),
     ("crates/workspace-hack", &[]),
+    ("fuzz", &["etcd-wire", "kv-backup", "kv-cli", "kv-server", "raft-rpc"]),
     (
         "tests",
         &[

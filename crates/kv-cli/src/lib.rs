@@ -32,6 +32,8 @@ use std::process::ExitCode;
 
 use clap::error::ErrorKind as UsageKind;
 
+pub use crate::formats::parses_as_import;
+
 use crate::args::{Backup, Command, Format};
 use crate::failure::{Failure, Report};
 use crate::output::{narrate, print_error};

@@ -194,7 +194,8 @@ impl Wal {
                 None => return Err(damaged("the header is missing")),
                 Some(crc) => crc32c(crc, &record.data),
             };
-            if record.crc != expected {
+            // A fuzzer cannot guess the checksum.
+            if record.crc != expected && !cfg!(fuzzing) {
                 return Err(damaged("a record has the wrong checksum"));
             }
             crc = Some(expected);

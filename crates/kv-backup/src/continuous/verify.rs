@@ -30,7 +30,7 @@ pub struct Period {
 pub struct Report {
     /// The cluster that was backed up.
     pub cluster_id: String,
-    /// What can be restored, in ascending order.
+    /// The periods that can be restored, in ascending order.
     pub periods: Vec<Period>,
     /// The end of the last period, while the next segment can still extend it.
     link: Option<Link>,

@@ -19,13 +19,32 @@ mod sink;
 #[cfg(test)]
 mod tests;
 
-use std::io::BufRead;
-use std::path::Path;
+use std::io::{BufRead, Cursor};
+use std::path::{Path, PathBuf};
+
+use clap::Parser;
 
 use self::input::Input;
 use self::sink::Sink;
 pub(crate) use self::sink::{Entry, Item, Place, Stop};
 use crate::args::{FileFormat, Reading};
+
+/// The arguments of `import` that determine how a file is read.
+#[derive(Parser)]
+struct Arguments {
+    file: PathBuf,
+    #[command(flatten)]
+    options: Reading,
+}
+
+/// Returns whether `kvctl import ARGUMENTS` would read `content` to its end. This is the entry point for fuzzing.
+#[must_use]
+pub fn parses_as_import(arguments: &str, content: Vec<u8>) -> bool {
+    let arguments = Arguments::try_parse_from(["import"].into_iter().chain(arguments.split(' ')));
+    arguments.is_ok_and(|Arguments { file, options }| {
+        read(Box::new(Cursor::new(content)), &file, &options, &mut |_item| Ok(())).is_ok()
+    })
+}
 
 /// Reads a decompressed file, and passes each item to `emit`. Blocks.
 ///

@@ -1,8 +1,7 @@
 //! Tests of detection and parsing across the formats.
 
-use std::io::{self, BufReader, Cursor, Read as _};
+use std::io::{self, BufReader, Read as _};
 
-use clap::Parser;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
@@ -29,12 +28,6 @@ impl Outcome {
 
 /// Reads a file as `kvctl import ARGUMENTS` would.
 fn read_from(arguments: &str, reader: impl BufRead + Send + 'static) -> Outcome {
-    #[derive(Parser)]
-    struct Arguments {
-        file: std::path::PathBuf,
-        #[command(flatten)]
-        options: Reading,
-    }
     let arguments = Arguments::parse_from(["import"].into_iter().chain(arguments.split(' ')));
     let mut outcome = Outcome::default();
     let ended = read(Box::new(reader), &arguments.file, &arguments.options, &mut |item| {

@@ -1,0 +1,7 @@
+//! Fuzzes [`fuzz::imports`].
+
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|input: &[u8]| {
+    fuzz::imports(input);
+});
