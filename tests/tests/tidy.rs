@@ -29,7 +29,7 @@ const LONG_FILES: [(&str, usize); 1] = [
 ];
 
 /// The workspace's crates from the bottom up, each with those that it may depend on. Dev-dependencies are exempt.
-const ARROWS: [(&str, &[&str]); 23] = [
+const ARROWS: [(&str, &[&str]); 24] = [
     ("raft-core", &[]),
     ("lsm-store", &[]),
     ("crates/raft-log", &["lsm-store", "raft-core"]),
@@ -106,11 +106,9 @@ const ARROWS: [(&str, &[&str]); 23] = [
         ],
     ),
     ("crates/workspace-hack", &[]),
-    ("fuzz", &["etcd-wire", "kv-backup", "kv-cli", "kv-server", "raft-rpc"]),
     (
-        "tests",
+        "crates/kv-sim",
         &[
-            "kv-client",
             "kv-config",
             "kv-node",
             "kv-replica",
@@ -119,6 +117,20 @@ const ARROWS: [(&str, &[&str]); 23] = [
             "lsm-store",
             "raft-core",
             "raft-log",
+            "raft-rpc",
+        ],
+    ),
+    ("fuzz", &["etcd-wire", "kv-backup", "kv-cli", "kv-server", "raft-rpc"]),
+    (
+        "tests",
+        &[
+            "kv-client",
+            "kv-replica",
+            "kv-server",
+            "kv-sim",
+            "kv-state",
+            "lsm-store",
+            "raft-core",
             "raft-rpc",
         ],
     ),

@@ -16,11 +16,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use tests::sim::coverage::Coverage;
-use tests::sim::decisions::Withheld;
-use tests::sim::mutation::{Killer, hunt, hunt_sabotage};
-use tests::sim::reduce::reduce;
-use tests::sim::{self, Failure, Options, Report, Sabotage};
+use kv_sim::sim::{
+    self, Failure, Options, Report, Sabotage,
+    coverage::Coverage,
+    decisions::Withheld,
+    mutation::{Killer, hunt, hunt_sabotage},
+    reduce::reduce,
+};
 
 /// How often progress is printed.
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);

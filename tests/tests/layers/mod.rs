@@ -27,7 +27,7 @@ const CYCLES: [(&str, &str); 6] = [
     // `Client` creates the handles, and each of them holds a client.
     ("crates/kv-client-core", "admin builder client coordination kv"),
     // The simulated clients run workloads, which draw from the simulation's generator.
-    ("tests", "sim workload"),
+    ("crates/kv-sim", "sim workload"),
 ];
 
 type Graph = BTreeMap<String, BTreeSet<String>>;

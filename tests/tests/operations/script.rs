@@ -5,7 +5,7 @@
 
 use std::{collections::VecDeque, fmt::Display};
 
-use tests::sim::random::Random;
+use kv_sim::sim::random::Random;
 
 use crate::outcome::{Outcome, Stop, only_if};
 

@@ -3,6 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use kv_sim::{
+    history::{ClientId, History},
+    linearizability,
+};
 use parking_lot::Mutex;
 use raft_rpc::{
     Condition, Consistency, GetRequest, KeyRange, Projection, RangeRequest, Request, Response,
@@ -14,11 +18,7 @@ use raft_rpc::{
         },
     },
 };
-use tests::{
-    cluster::Cluster,
-    history::{ClientId, History},
-    linearizability, programs,
-};
+use tests::{cluster::Cluster, programs};
 use tokio::{sync::watch, task::JoinSet, time::timeout};
 
 const CLIENTS: u32 = 8;

@@ -5,14 +5,20 @@
 
 use std::path::PathBuf;
 
+use kv_sim::{
+    history::ClientId,
+    sim::{
+        Options, Report, finish, get,
+        plan::{Plan, Span},
+        put,
+        random::Random,
+        settle,
+        world::World,
+    },
+};
 use lsm_store::vfs::{CrashPolicy, Fault, FaultKind, FaultWhen, MemVfs, OpSet, Vfs as _};
 use raft_core::{Quarantine, RoleKind};
 use raft_rpc::{Condition, Request, Response, SessionTag, WireError, WriteOperation, WriteRequest};
-use tests::history::ClientId;
-use tests::sim::plan::{Plan, Span};
-use tests::sim::random::Random;
-use tests::sim::world::World;
-use tests::sim::{Options, Report, finish, get, put, settle};
 
 const SECOND: u64 = 1_000_000;
 

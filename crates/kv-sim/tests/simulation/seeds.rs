@@ -7,10 +7,12 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use tests::sim::coverage::{Counts, Coverage};
-use tests::sim::decisions::Withheld;
-use tests::sim::reduce::reduce;
-use tests::sim::{self, Options, Sabotage};
+use kv_sim::sim::{
+    self, Options, Sabotage,
+    coverage::{Counts, Coverage},
+    decisions::Withheld,
+    reduce::reduce,
+};
 
 /// The number of seeds in the sample.
 const SEEDS: u64 = 120;

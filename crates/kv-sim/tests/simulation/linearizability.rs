@@ -3,14 +3,16 @@
 //! Handwritten histories cover each kind of violation. Small random ones are compared with a brute-force checker.
 
 use bytes::Bytes;
+use kv_sim::{
+    history::{ClientId, History, Moment, Operation, OperationId, Outcome},
+    linearizability::{Checked, Violation, check},
+};
 use raft_rpc::{
     Condition, Consistency, GetRequest, KeyRange, KeyValue, Projection, RangeRequest, Request,
     Response, WriteOperation, WriteRequest,
 };
 use rand_pcg::Pcg64Mcg;
 use rand_pcg::rand_core::{Rng, SeedableRng};
-use tests::history::{ClientId, History, Moment, Operation, OperationId, Outcome};
-use tests::linearizability::{Checked, Violation, check};
 
 const A: ClientId = ClientId(1);
 const B: ClientId = ClientId(2);
