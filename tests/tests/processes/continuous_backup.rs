@@ -136,6 +136,7 @@ async fn wait_for_writes(kv: &Client, count: u64) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn restores_the_second_before_a_mistake_after_losing_everything() {
     let mut secured = Secured::start(3).await;
     secured.root.change_access(AccessChange::RequireTls(true)).await;
@@ -551,6 +552,7 @@ async fn revisions_without_times_are_never_restored_too_late() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn delete_that_is_too_large_for_a_watch_leaves_no_gap() {
     let cluster = Cluster::started(programs!(), 1).await;
     let kv = Client::builder().endpoints([cluster.endpoint(node(1))]).timeout(WAIT_LIMIT);

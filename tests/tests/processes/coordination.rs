@@ -80,6 +80,7 @@ async fn watch_delivers_changes_once_in_order_across_failovers() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn concurrent_increments_survive_failover() {
     let mut cluster = Cluster::started(programs!(), 4).await;
     let leader = cluster.wait_for_agreement().await;

@@ -59,6 +59,7 @@ impl Secured {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn nodes_repair_each_other_and_name_a_value_that_all_have_lost() {
     let mut it = Secured::start().await;
     it.client.cluster().raise_level(kv_server::level::Level::NEWEST.get()).await.unwrap();

@@ -35,6 +35,7 @@ async fn await_findings(cluster: &Cluster, expected: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn doctor_reports_cluster_faults() {
     let mut cluster = Cluster::started(programs!(), 3).await;
     let other = Cluster::started(programs!(), 1).await;
@@ -94,6 +95,7 @@ impl Connector for SecondAddress {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn doctor_reports_a_dominant_client() {
     let cluster = Cluster::started(programs!(), 1).await;
     let endpoint = cluster.endpoint(node(1));

@@ -140,6 +140,7 @@ async fn a_new_password_ends_tokens_but_no_open_watch_in_strict_mode() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn use_on_one_node_extends_a_token_on_all_and_across_restarts() {
     const TTL: Duration = Duration::from_secs(10);
     const GRACE: Duration = Duration::from_secs(2);

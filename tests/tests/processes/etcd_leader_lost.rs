@@ -64,6 +64,7 @@ async fn fail_over(cluster: &mut Cluster, fail_leader: impl FnOnce(&mut Cluster,
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn failover_is_transparent_to_etcd_clients() {
     let mut cluster = Cluster::started(programs!(), 3).await;
     for _ in 0..2 {

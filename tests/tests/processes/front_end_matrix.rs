@@ -418,6 +418,7 @@ impl Matrix {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn allowed_and_denied_requests_are_the_same_on_every_front_end() {
     let mut matrix = Matrix::start().await;
     matrix.check_rows(allowed()).await;

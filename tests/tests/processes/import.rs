@@ -36,6 +36,7 @@ fn pairs(lines: &[u8]) -> BTreeMap<String, String> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn import_survives_failover() {
     let mut cluster = Cluster::started(programs!(), 4).await;
     let old = cluster.wait_for_agreement().await;

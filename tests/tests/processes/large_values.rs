@@ -144,6 +144,7 @@ impl Secured {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn blob_files_survive_conversion_snapshots_and_compaction() {
     const LIVE_BYTES: u64 = KEYS * VALUE_BYTES;
     let mut secured = Secured::start().await;

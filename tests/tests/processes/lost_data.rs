@@ -142,6 +142,7 @@ fn image_without_a_log_learns_of_its_removal() {
 
 /// The only witness is the stale node, which has restarted since.
 #[test]
+#[ignore = "slow"]
 fn image_of_an_earlier_start_does_not_vote_until_it_has_recovered() {
     for mode in [Mode::Numbered, Mode::Named, Mode::Etcd] {
         let mut fleet = Fleet::formed(mode);

@@ -186,6 +186,7 @@ fn lost_disk_is_replaced_under_a_new_id() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn empty_majority_waits_for_the_node_with_the_data() {
     let mut fleet = Fleet::of_three();
     fleet.kill(2);

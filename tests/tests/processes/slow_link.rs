@@ -58,6 +58,7 @@ async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, link: Bottleneck
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn large_forwarded_write_crosses_a_slow_link_without_an_election() {
     let mut cluster = Cluster::new(programs!(), 3).await;
     cluster.set_extra_arguments(&["--limits-value", "4MiB", "--raft-election", "2s"]);

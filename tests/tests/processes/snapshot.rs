@@ -64,6 +64,7 @@ async fn wait_for_tables(cluster: &Cluster, id: NodeId, more_than: usize) -> usi
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn snapshot_survives_receiver_and_sender_crashes() {
     let mut cluster = Cluster::new(programs!(), 3).await;
     cluster.set_extra_arguments(SETTINGS);

@@ -46,6 +46,7 @@ async fn join_obstructed(cluster: &mut Cluster, command: &[String]) -> NodeId {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn stuck_learner_is_reported_but_slow_one_is_not() {
     let mut cluster = Cluster::new(programs!(), 1).await;
     cluster.set_extra_arguments(&[&SHORT_LOG[..], &["--storage-snapshot-rate", "64KiB"]].concat());

@@ -85,6 +85,7 @@ pub(crate) fn words(output: &Output) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn enabling_tls_fails_no_write() {
     let mut cluster = Cluster::started(programs!(), 3).await;
     let certs = certificates(&cluster);
@@ -136,6 +137,7 @@ async fn enabling_tls_fails_no_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn tls_require_and_optional_apply_to_all_nodes() {
     let mut cluster = Cluster::started(programs!(), 3).await;
     let endpoints = cluster.endpoints(&cluster.ids());

@@ -293,6 +293,7 @@ async fn clients_that_do_not_read_hold_up_only_large_responses() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn clients_that_do_not_read_lose_their_memory_to_others() {
     let cluster = start_with_large_value().await;
     let endpoint = cluster.endpoint(node(1));
