@@ -157,6 +157,7 @@ pub fn run(program: &Path, arguments: &[&str]) -> Output {
     Command::new(program)
         .args(arguments)
         .env_remove("KVCTL_ENDPOINTS")
+        .env("TZ", "UTC")
         .stdin(Stdio::null())
         .output()
         .unwrap()
