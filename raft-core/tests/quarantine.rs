@@ -288,8 +288,9 @@ fn quarantine_ends_at_leaders_last_index() {
 fn stale_log_end_does_not_end_quarantine() {
     let mut cluster = with_leader(&config(), 3, 5);
     lose(&mut cluster, n(2), 3, Some(Quarantine::After(Term(1))));
-    let mut old = None;
+    let (mut old, deadline) = (None, cluster.now.after(Duration::from_secs(10)));
     while old.is_none() {
+        assert!(cluster.now < deadline, "the node does not request the end of the log");
         cluster.now = cluster.now.after(Duration::from_millis(10));
         cluster.input(n(1), Input::Timer);
         for envelope in core::mem::take(&mut cluster.network) {
