@@ -12,6 +12,10 @@ use raft_rpc::WireError;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
+/// Ends a call after one attempt. With retries, one could be in flight at the deadline, and the effect would be unknown.
+const REFUSED_FOR_AN_HOUR: Act =
+    Act::Fail(WireError::Overloaded { node: 1, retry_after_ms: 3_600_000 });
+
 /// The exit code and output of a run.
 #[derive(Debug)]
 struct Outcome {
@@ -270,10 +274,8 @@ async fn import_during_outage_exits_3() {
     // The exit code is the same if a line may have been stored, since running it again is safe.
     let (fake, at) = cluster(1).await;
     assert_eq!(run(&at, &["put", "session", "registered"]).await.code, 0);
-    fake.script(1, [Act::ApplyAndCut]);
-    fake.always(1, None);
-    fake.script(1, vec![Act::Fail(WireError::NoLeader { node: 1 }); 10_000]);
-    let outcome = run_with(&at, &arguments, &text).await;
+    fake.script(1, [Act::ApplyAndCut, REFUSED_FOR_AN_HOUR]);
+    let outcome = run_with(&at, &["-o", "json", "import", "-"], &text).await;
     assert_eq!(outcome.code, 3, "{outcome:?}");
     assert_eq!(outcome.error()["effect"], "unknown");
 }
@@ -387,19 +389,19 @@ async fn pipe_reports_effect_after_timeout() {
         let mut pipe = Pipe::start(&at);
         pipe.send(r#"{"id":0,"op":"put","key":"session","value":"registered"}"#);
         pipe.response();
-        fake.script(1, [Act::Never]);
-        pipe.send(r#"{"id":1,"op":"put","key":"a","value":"1","timeout_ms":100}"#);
+        fake.always(1, Some(Act::Never));
+        pipe.send(r#"{"id":1,"op":"put","key":"a","value":"1","timeout_ms":2000}"#);
         let response: Value = serde_json::from_str(&pipe.response()).expect("json");
         assert_eq!(
             (&response["id"], &response["kind"], &response["effect"]),
             (&json!(1), &json!("outcome_unknown"), &json!("unknown"))
         );
-        fake.script(1, vec![Act::Fail(WireError::NoLeader { node: 1 }); 1000]);
-        pipe.send(r#"{"id":2,"op":"put","key":"a","value":"1","timeout_ms":100}"#);
+        fake.always(1, Some(REFUSED_FOR_AN_HOUR));
+        pipe.send(r#"{"id":2,"op":"put","key":"a","value":"1","timeout_ms":60000}"#);
         let response: Value = serde_json::from_str(&pipe.response()).expect("json");
         assert_eq!(
             (&response["id"], &response["kind"], &response["effect"]),
-            (&json!(2), &json!("no_leader"), &json!("none"))
+            (&json!(2), &json!("overloaded"), &json!("none"))
         );
         pipe.end()
     });
@@ -513,19 +515,20 @@ async fn upgrade_names_blocking_nodes() {
 async fn failures_have_exit_codes_and_hints() {
     let (fake, at) = cluster(1).await;
     assert_eq!(run(&at, &["put", "session", "registered"]).await.code, 0);
-    // No leader: exit 3, nothing applied.
-    fake.always(1, Some(Act::Fail(WireError::NoLeader { node: 1 })));
-    let outcome = run(&at, &["-o", "json", "--timeout", "100ms", "put", "k", "v"]).await;
+    // A refusal: exit 3, nothing applied.
+    fake.always(1, Some(REFUSED_FOR_AN_HOUR));
+    let outcome = run(&at, &["-o", "json", "--timeout", "1m", "put", "k", "v"]).await;
     assert_eq!(outcome.code, 3, "{outcome:?}");
     let error = outcome.error();
-    assert_eq!((&error["kind"], &error["effect"]), (&json!("no_leader"), &json!("none")));
+    assert_eq!((&error["kind"], &error["effect"]), (&json!("overloaded"), &json!("none")));
     assert_eq!(error["retryable"], true);
-    assert!(error["hint"].as_str().is_some_and(|hint| hint.contains("kvctl status")), "{error}");
-    assert_eq!(run(&at, &["--timeout", "100ms", "get", "k"]).await.code, 3);
+    fake.always(1, Some(Act::Fail(WireError::NoLeader { node: 1 })));
+    let outcome = run(&at, &["--timeout", "100ms", "get", "k"]).await;
+    assert!(outcome.code == 3 && outcome.stderr.contains("kvctl status"), "{outcome:?}");
     // A lost response: exit 5.
     fake.always(1, None);
-    fake.script(1, [Act::Never]);
-    let outcome = run(&at, &["--timeout", "300ms", "put", "k", "v"]).await;
+    fake.script(1, vec![Act::Never; 100]);
+    let outcome = run(&at, &["--timeout", "2s", "put", "k", "v"]).await;
     assert_eq!(outcome.code, 5, "{outcome:?}");
     assert!(outcome.stderr.starts_with("error: write outcome unknown: "), "{outcome:?}");
     assert!(outcome.stderr.contains("\nhint: "), "{outcome:?}");
