@@ -12,7 +12,11 @@ use hyper::{
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use kv_server::testing::TestCluster;
 use parking_lot::Mutex;
-use tokio::{net::TcpStream, time::timeout};
+use tokio::{
+    net::TcpStream,
+    signal::unix::{SignalKind, signal},
+    time::timeout,
+};
 
 use crate::{RUNTIME, first_line};
 
@@ -58,6 +62,8 @@ struct Session {
 
 impl Session {
     async fn start() -> Self {
+        // libFuzzer's `main`, unlike Rust's, lets a write to a closed socket end the process.
+        drop(signal(SignalKind::pipe()).unwrap());
         let cluster = TestCluster::start(1).await.unwrap();
         let stream = TcpStream::connect(&cluster.endpoints()[0]).await.unwrap();
         stream.set_nodelay(true).unwrap();
