@@ -56,23 +56,26 @@ fn many_watches_do_not_block_writes() {
         let mut watching = tokio::task::JoinSet::new();
         for number in 0..600 {
             let mut events = kv.watch(only(format!("quiet/{number}"))).from_revision(begin).open();
-            watching.spawn(async move { events.next().await });
-        }
-        let work = async {
-            for number in 0..300 {
-                kv.put("busy", number.to_string()).await?;
-            }
-            kv.put("quiet/599", "seen").await?;
-            while let Some(event) = watching.join_next().await {
-                if let Ok(Some(Ok(WatchEvent::Changes { changes, .. }))) = event {
-                    return Ok(changes.len());
+            watching.spawn(async move {
+                loop {
+                    match events.next().await {
+                        Some(Ok(WatchEvent::Progress { .. })) => {}
+                        event => return event,
+                    }
                 }
-            }
-            Ok::<_, kv_client::Error>(0)
+            });
+        }
+        // An idle watch returns after 10 s, and no single step may wait for that.
+        let limit = Duration::from_secs(8);
+        for number in 0..300 {
+            kv.put("busy", number.to_string()).timeout(limit).await?;
+        }
+        kv.put("quiet/599", "seen").timeout(limit).await?;
+        let event = timeout(limit, watching.join_next()).await?;
+        let Some(Ok(Some(Ok(WatchEvent::Changes { changes, .. })))) = event else {
+            panic!("{event:?}")
         };
-        // An idle watch returns after 10 s, and nothing may wait for that.
-        let seen = timeout(Duration::from_secs(8), work).await??;
-        assert_eq!(seen, 1, "by the watch of that key");
+        assert_eq!(changes.len(), 1, "by the watch of that key");
         Ok(())
     });
 }
