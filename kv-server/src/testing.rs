@@ -42,7 +42,7 @@ use kv_net::{Connector, Io, TcpConnector};
 use kv_state::level::Level;
 use parking_lot::Mutex;
 use tempfile::TempDir;
-use tokio::{io::copy_bidirectional, runtime::Builder, sync::watch, time::timeout};
+use tokio::{io::copy_bidirectional, net::TcpSocket, runtime::Builder, sync::watch, time::timeout};
 
 use crate::{
     embed::{Node, NodeBuilder},
@@ -97,6 +97,29 @@ pub struct TestCluster {
     links: Links,
     dir: TempDir,
     first_level: u16,
+    _ports: Ports,
+}
+
+/// Ephemeral ports that stay reserved while their listeners are closed, so that a node can restart on them.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct Ports(Vec<TcpSocket>);
+
+impl Ports {
+    /// Listens on a new port.
+    ///
+    /// # Errors
+    /// Fails if there is none.
+    pub fn bind(&mut self) -> io::Result<TcpListener> {
+        let any = SocketAddr::from(([127, 0, 0, 1], 0));
+        // Linux gives the port of a bound socket to no other as an ephemeral one, but lets a listener share it.
+        let holder = TcpSocket::new_v4()?;
+        holder.set_reuseaddr(true)?;
+        holder.bind(any)?;
+        let listener = TcpListener::bind(holder.local_addr()?).or_else(|_| TcpListener::bind(any));
+        self.0.push(holder);
+        listener
+    }
 }
 
 impl TestCluster {
@@ -114,17 +137,17 @@ impl TestCluster {
     /// See [`start`](Self::start).
     pub async fn start_at_level(size: u64, first_level: u16) -> Result<Self, StartError> {
         let failed = |source| StartError::Threads { source };
-        let bind = || TcpListener::bind("127.0.0.1:0");
+        let mut ports = Ports::default();
         let (mut sockets, mut addresses) = (Vec::new(), BTreeMap::new());
         for id in 1..=size {
-            let (client, peer) = (bind().map_err(failed)?, bind().map_err(failed)?);
+            let (client, peer) = (ports.bind().map_err(failed)?, ports.bind().map_err(failed)?);
             let at = |socket: &TcpListener| socket.local_addr().map_err(failed);
             addresses.insert(id, (at(&client)?, at(&peer)?));
             sockets.push((id, Listeners { client, peer }));
         }
         let dir = TempDir::new().map_err(failed)?;
         let (nodes, links) = (BTreeMap::new(), Links::new(&addresses));
-        let mut cluster = Self { nodes, addresses, links, dir, first_level };
+        let mut cluster = Self { nodes, addresses, links, dir, first_level, _ports: ports };
         for (id, sockets) in sockets {
             cluster.start_node(id, Some(sockets)).await?;
         }

@@ -13,7 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use kv_server::{Listeners, Server, config::ServerConfig};
+use kv_server::{Listeners, Server, config::ServerConfig, testing::Ports};
 use lsm_store::vfs::{RealVfs, Vfs};
 use raft_core::{NodeId, NodeInfo};
 use raft_rpc::{
@@ -44,6 +44,7 @@ pub(crate) struct Cluster {
     vfs: Arc<dyn Vfs>,
     pub(crate) runtime: Runtime,
     dir: TempDir,
+    _ports: Ports,
 }
 
 impl Cluster {
@@ -62,7 +63,8 @@ impl Cluster {
             .enable_all()
             .build()
             .expect("a runtime");
-        let bind = || TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let mut ports = Ports::default();
+        let mut bind = || ports.bind().expect("a free port");
         let sockets: BTreeMap<u64, Listeners> =
             (1..=size).map(|id| (id, Listeners { client: bind(), peer: bind() })).collect();
         let addresses = sockets
@@ -81,6 +83,7 @@ impl Cluster {
             vfs,
             runtime,
             dir,
+            _ports: ports,
         };
         for (id, sockets) in sockets {
             cluster.start_node(id, sockets);
