@@ -44,7 +44,7 @@ pub(crate) struct Cluster {
     vfs: Arc<dyn Vfs>,
     pub(crate) runtime: Runtime,
     dir: TempDir,
-    _ports: Ports,
+    ports: Ports,
 }
 
 impl Cluster {
@@ -83,7 +83,7 @@ impl Cluster {
             vfs,
             runtime,
             dir,
-            _ports: ports,
+            ports,
         };
         for (id, sockets) in sockets {
             cluster.start_node(id, sockets);
@@ -133,8 +133,8 @@ impl Cluster {
     }
 
     /// Binds sockets for a new node, and returns them with the peer and client addresses.
-    pub(crate) fn sockets() -> (Listeners, String, String) {
-        let bind = || TcpListener::bind("127.0.0.1:0").expect("a free port");
+    pub(crate) fn sockets(&mut self) -> (Listeners, String, String) {
+        let mut bind = || self.ports.bind().expect("a free port");
         let sockets = Listeners { client: bind(), peer: bind() };
         let address = |socket: &TcpListener| socket.local_addr().expect("bound").to_string();
         let (peer, client) = (address(&sockets.peer), address(&sockets.client));

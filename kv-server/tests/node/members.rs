@@ -43,7 +43,7 @@ fn grow(cluster: &mut Cluster, client: &KvClient) -> u64 {
 }
 
 fn add(cluster: &mut Cluster, client: &KvClient) -> u64 {
-    let (sockets, peer_addr, client_addr) = Cluster::sockets();
+    let (sockets, peer_addr, client_addr) = cluster.sockets();
     let added = MemberChange::Add { peer_addr: peer_addr.clone(), client_addr };
     let members = change(cluster, client, added);
     let id = members.iter().find(|member| member.peer_addr == peer_addr).expect("added").id;
@@ -132,7 +132,7 @@ fn moved_member_reconnects() {
     let client = cluster.client(leader);
     let moved = (1..=3).find(|id| *id != leader).expect("two follow");
     cluster.stop(moved);
-    let (sockets, peer_addr, client_addr) = Cluster::sockets();
+    let (sockets, peer_addr, client_addr) = cluster.sockets();
     change(&cluster, &client, MemberChange::Move { id: moved, peer_addr, client_addr });
     let last = revision(cluster.one(&client, put("key", "x")));
     cluster.restart_on(moved, sockets);
@@ -228,7 +228,7 @@ fn etcd_member_is_promoted_unless_learner() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let etcd = runtime.block_on(Channel::connect(&status.members[0].client_addr)).unwrap();
     for (id, is_learner) in [(2, true), (3, false)] {
-        let (sockets, peer_addr, _client_addr) = Cluster::sockets();
+        let (sockets, peer_addr, _client_addr) = cluster.sockets();
         let add = MemberAddRequest { peer_urls: vec![format!("http://{peer_addr}")], is_learner };
         let added = etcd.ask::<MemberAddResponse>("etcdserverpb.Cluster/MemberAdd", &add);
         assert_eq!(runtime.block_on(added).unwrap().member.unwrap().id, id);
