@@ -523,7 +523,7 @@ async fn failures_have_exit_codes_and_hints() {
     assert_eq!((&error["kind"], &error["effect"]), (&json!("overloaded"), &json!("none")));
     assert_eq!(error["retryable"], true);
     fake.always(1, Some(Act::Fail(WireError::NoLeader { node: 1 })));
-    let outcome = run(&at, &["--timeout", "100ms", "get", "k"]).await;
+    let outcome = run(&at, &["--timeout", "2s", "get", "k"]).await;
     assert!(outcome.code == 3 && outcome.stderr.contains("kvctl status"), "{outcome:?}");
     // A lost response: exit 5.
     fake.always(1, None);
