@@ -141,7 +141,7 @@ impl Fleet {
 
     /// Waits until the members are exactly `voters`, each with its name and client address. Returns their ids.
     pub(crate) fn wait_for_voters(&self, via: u16, voters: &[u16]) -> Vec<u64> {
-        wait_for(&format!("the voters {voters:?}"), || {
+        let ids = wait_for(&format!("the voters {voters:?}"), || {
             let list: Value =
                 serde_json::from_slice(&self.kvctl(via, "-o json members list").stdout).ok()?;
             let members =
@@ -153,7 +153,11 @@ impl Fleet {
                 })
             };
             voters.iter().map(id).collect()
-        })
+        });
+        // A joint configuration already lists them, but still needs the old quorum. A later write follows the final one.
+        let has_written = || matches!(self.kvctl(via, "del absent").status.code(), Some(0 | 1));
+        wait_for("a write", || has_written().then_some(()));
+        ids
     }
 
     pub(crate) fn assert_has_data(&self, at: u16) {
