@@ -1,7 +1,8 @@
 //! [`Destination`]: the directory or bucket that holds a backup.
 
 use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,9 +11,10 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as Location;
-use object_store::{Error, ObjectStore, ObjectStoreExt as _, PutMode, WriteMultipart};
+use object_store::{Error, ObjectStoreExt as _, PutMode, WriteMultipart};
 use rustix::fs::Mode;
 
+use super::bucket::{self, Clients};
 use crate::error::BackupError;
 use crate::observer::Observer;
 use crate::{
@@ -22,13 +24,19 @@ use crate::{
 
 /// Large files are transferred in parts of this size. S3 allows 10,000 parts.
 const PART_BYTES: usize = 8 << 20;
+/// A larger file may need more than the usual timeout on a slow link.
+const QUICK_BYTES_MAX: usize = 128 << 10;
+/// The maximum number of parts in flight.
+const PARTS_IN_FLIGHT: usize = 2;
+/// The file with which a writer tests a bucket.
+const PROBE: &str = "probe";
 /// The age at which the temporary file of an upload to a directory counts as abandoned.
 const ABANDONED_AFTER: Duration = Duration::from_secs(60 * 60);
 
 /// The storage of a backup. A write is durable once it has returned, and a file is either complete or absent.
 #[derive(Clone, Debug)]
 pub struct Destination {
-    store: Arc<dyn ObjectStore>,
+    clients: Clients,
     /// The path or URL, as the user wrote it.
     name: PathBuf,
     is_directory: bool,
@@ -39,27 +47,34 @@ impl Destination {
     /// Opens an existing directory, or a bucket. Makes no request. `observer` follows all work on the backup.
     pub fn open(name: &Path, observer: Arc<dyn Observer>) -> Result<Self, BackupError> {
         let url = as_url(name);
-        let store = match url {
-            Some(("s3", location)) => s3(location)?,
+        let clients = match url {
+            Some(("s3", location)) => bucket::open(location)?,
             Some((scheme, _)) => {
                 return Err(BackupError::usage(
                     format!("{scheme}:// is not supported as a destination"),
                     "name a directory, or s3://BUCKET/PREFIX",
                 ));
             }
+            None if is_mistyped_url(name) => {
+                return Err(BackupError::usage(
+                    format!("{} is not a valid URL", name.display()),
+                    "write s3://BUCKET/PREFIX; for a directory of this name, start with ./",
+                ));
+            }
             None => {
                 let failed = |error| BackupError::io(name.display().to_string(), error);
                 fs::read_dir(name).map_err(failed)?;
                 let store = LocalFileSystem::new_with_prefix(name);
-                Arc::new(store.map_err(|error| failed(error.into()))?.with_fsync(true))
+                let store = Arc::new(store.map_err(|error| failed(error.into()))?.with_fsync(true));
+                Clients { quick: store.clone(), bulk: store }
             }
         };
-        Ok(Self { store, name: name.to_owned(), is_directory: url.is_none(), observer })
+        Ok(Self { clients, name: name.to_owned(), is_directory: url.is_none(), observer })
     }
 
     /// Like [`open`](Self::open), but creates a missing directory.
     pub fn open_or_create(name: &Path, observer: Arc<dyn Observer>) -> Result<Self, BackupError> {
-        if as_url(name).is_none() {
+        if as_url(name).is_none() && !is_mistyped_url(name) {
             // A backup holds password hashes, and `object_store` has no option for the mode of its files.
             rustix::process::umask(Mode::RWXG | Mode::RWXO);
             create_durably(name)
@@ -94,11 +109,22 @@ impl Destination {
         self.bad(file, "is missing")
     }
 
-    pub(super) fn failed(&self, file: &str, error: Error) -> BackupError {
+    fn failed(&self, file: &str, error: Error) -> BackupError {
         if self.is_directory {
             BackupError::io(self.name_of(file), error.into())
         } else {
             BackupError::Bucket { message: format!("{}: {error}", self.name_of(file)) }
+        }
+    }
+
+    /// Like [`failed`](Self::failed), with `advice` if the server has rejected the request for no recognizable reason.
+    fn failed_unless(&self, file: &str, error: Error, advice: &str) -> BackupError {
+        let is_unexplained = matches!(error, Error::Generic { .. });
+        match self.failed(file, error) {
+            BackupError::Bucket { message } if is_unexplained => {
+                BackupError::Bucket { message: format!("{message}; {advice}") }
+            }
+            failure => failure,
         }
     }
 
@@ -112,12 +138,12 @@ impl Destination {
 
     /// Reads a small file. Fails with [`BackupError::BadFile`] if it is missing, as do the other reads.
     pub(super) async fn get(&self, file: &str) -> Result<Bytes, BackupError> {
-        let read = async { self.store.get(&Location::from(file)).await?.bytes().await };
+        let read = async { self.clients.quick.get(&Location::from(file)).await?.bytes().await };
         read.await.map_err(|error| self.read_failed(file, error))
     }
 
     pub(super) async fn size(&self, file: &str) -> Result<u64, BackupError> {
-        let found = self.store.head(&Location::from(file)).await;
+        let found = self.clients.quick.head(&Location::from(file)).await;
         found.map(|it| it.size).map_err(|error| self.read_failed(file, error))
     }
 
@@ -127,8 +153,16 @@ impl Destination {
         let copy = Input::temporary(self.name_of(file))?;
         let mut out = copy.rewound().map_err(|error| copy.write_failed(error))?;
         for start in (0..size).step_by(PART_BYTES) {
-            let part = self.store.get_range(&location, start..size.min(start + PART_BYTES as u64));
-            let part = part.await.map_err(|error| self.read_failed(file, error))?;
+            let range = start..size.min(start + PART_BYTES as u64);
+            let part = match self.clients.bulk.get_range(&location, range).await {
+                Ok(part) => part,
+                // The credentials sufficed for its size, so the fault is this file's, and another one may do.
+                Err(error @ Error::PermissionDenied { .. }) => {
+                    let what = format!("cannot be read, perhaps because it is archived: {error}");
+                    return Err(self.bad(file, &what));
+                }
+                Err(error) => return Err(self.read_failed(file, error)),
+            };
             out.write_all(&part).map_err(|error| copy.write_failed(error))?;
         }
         Ok(copy)
@@ -143,8 +177,8 @@ impl Destination {
         parse: impl Fn(&str) -> Option<T>,
     ) -> Result<Vec<(T, u64)>, BackupError> {
         let mut files = match after {
-            Some(after) => self.store.list_with_offset(Some(&folder.into()), &after.into()),
-            None => self.store.list(Some(&folder.into())),
+            Some(after) => self.clients.quick.list_with_offset(Some(&folder.into()), &after.into()),
+            None => self.clients.quick.list(Some(&folder.into())),
         };
         let mut found = Vec::new();
         while let Some(file) = files.try_next().await.map_err(|error| self.failed(folder, error))? {
@@ -154,15 +188,61 @@ impl Destination {
     }
 
     pub(super) async fn replace(&self, file: &str, content: Bytes) -> Result<(), BackupError> {
-        let written = self.store.put(&file.into(), content.into()).await;
-        written.map(drop).map_err(|error| self.failed(file, error))
+        let written = self.clients.quick.put(&file.into(), content.into()).await;
+        written.map_err(|error| self.failed(file, error))?;
+        self.give_to_owner(file);
+        Ok(())
+    }
+
+    /// Fails unless the server refuses to create a file twice, which is all that keeps two writers from forking the chain.
+    pub(super) async fn check_conditional_writes(&self) -> Result<(), BackupError> {
+        if self.is_directory {
+            return Ok(());
+        }
+        for _attempt in 0..2 {
+            let content = Bytes::from_static(b"A test of conditional writes.\n");
+            let location = PROBE.into();
+            let put =
+                self.clients.quick.put_opts(&location, content.into(), PutMode::Create.into());
+            match put.await {
+                Ok(_created) => {}
+                Err(Error::AlreadyExists { .. }) => return Ok(()),
+                Err(error) => {
+                    let advice = "a bucket with Object Lock needs AWS_CHECKSUM_ALGORITHM=sha256";
+                    return Err(self.failed_unless(PROBE, error, advice));
+                }
+            }
+        }
+        Err(BackupError::refused(
+            format!("the server of {} ignores conditional writes (If-None-Match)", self.name()),
+            "two writers could damage the backup unnoticed: upgrade the server, or back up to a directory",
+        ))
+    }
+
+    /// Hands a file that root has written to the owner of the directory, whose own writer could not read it otherwise.
+    fn give_to_owner(&self, file: &str) {
+        if self.is_directory
+            && rustix::process::geteuid().is_root()
+            && let Ok(directory) = fs::metadata(&self.name)
+            && directory.uid() != 0
+        {
+            for part in Path::new(file).ancestors().filter(|it| !it.as_os_str().is_empty()) {
+                // A file system that refuses this has already chosen another owner than root.
+                drop(lchown(self.name.join(part), Some(directory.uid()), Some(directory.gid())));
+            }
+        }
     }
 
     /// Creates a file. Returns false if another process has created it first.
     pub(super) async fn create(&self, file: &str, content: Bytes) -> Result<bool, BackupError> {
         let mode = PutMode::Create.into();
-        match self.store.put_opts(&file.into(), content.clone().into(), mode).await {
-            Ok(_created) => Ok(true),
+        let Clients { quick, bulk } = &self.clients;
+        let client = if content.len() > QUICK_BYTES_MAX { bulk } else { quick };
+        match client.put_opts(&file.into(), content.clone().into(), mode).await {
+            Ok(_created) => {
+                self.give_to_owner(file);
+                Ok(true)
+            }
             // The request may have been retried after its response was lost.
             Err(Error::AlreadyExists { .. }) => match self.get(file).await {
                 Ok(existing) => Ok(existing == content),
@@ -174,11 +254,32 @@ impl Destination {
         }
     }
 
-    /// Starts writing a file of any size.
-    pub(super) async fn upload(&self, file: &str) -> Result<WriteMultipart, BackupError> {
-        let upload = self.store.put_multipart(&file.into()).await;
-        let upload = upload.map_err(|error| self.failed(file, error))?;
-        Ok(WriteMultipart::new_with_chunk_size(upload, PART_BYTES))
+    /// Writes a file of any size, in parts.
+    pub(super) async fn upload(&self, file: &str, content: &Input) -> Result<(), BackupError> {
+        let failed = |error| self.failed(file, error);
+        let unreadable = |error| BackupError::io(content.name.clone(), error);
+        let content = content.rewound().map_err(unreadable)?;
+        let upload = self.clients.bulk.put_multipart(&file.into()).await.map_err(failed)?;
+        let mut parts = WriteMultipart::new_with_chunk_size(upload, PART_BYTES);
+        let sent = async {
+            loop {
+                parts.wait_for_capacity(PARTS_IN_FLIGHT).await.map_err(failed)?;
+                let mut part = Vec::with_capacity(PART_BYTES);
+                let read = (&content).take(PART_BYTES as u64).read_to_end(&mut part);
+                if read.map_err(unreadable)? == 0 {
+                    return Ok(());
+                }
+                parts.put(part.into());
+            }
+        };
+        if let Err(failure) = sent.await {
+            // The first error is the one to report.
+            drop(parts.abort().await);
+            return Err(failure);
+        }
+        parts.finish().await.map_err(failed)?;
+        self.give_to_owner(file);
+        Ok(())
     }
 
     /// Deletes files of `folder`, some of which may be gone already.
@@ -188,11 +289,15 @@ impl Destination {
         files: impl Iterator<Item = String> + Send + 'static,
     ) -> Result<(), BackupError> {
         let locations = stream::iter(files).map(|file| Ok(file.into())).boxed();
-        let mut results = self.store.delete_stream(locations);
+        let mut results = self.clients.quick.delete_stream(locations);
         while let Some(result) = results.next().await {
             match result {
                 Ok(_) | Err(Error::NotFound { .. }) => {}
-                Err(error) => return Err(self.failed(folder, error)),
+                Err(error) => {
+                    let advice =
+                        "a server without DeleteObjects needs AWS_DISABLE_BULK_DELETE=true";
+                    return Err(self.failed_unless(folder, error, advice));
+                }
             }
         }
         Ok(())
@@ -231,6 +336,11 @@ fn as_url(name: &Path) -> Option<(&str, &str)> {
     name.to_str()?.split_once("://")
 }
 
+/// Returns whether a name that is not a URL was meant to be one.
+fn is_mistyped_url(name: &Path) -> bool {
+    name.to_string_lossy().to_lowercase().starts_with("s3:")
+}
+
 /// Creates a directory and its missing parents, so that they survive a power loss.
 fn create_durably(path: &Path) -> io::Result<()> {
     if path.try_exists()? {
@@ -242,69 +352,4 @@ fn create_durably(path: &Path) -> io::Result<()> {
     }
     fs::create_dir_all(path)?;
     File::open(parent)?.sync_all()
-}
-
-#[cfg(feature = "s3")]
-fn s3(location: &str) -> Result<Arc<dyn ObjectStore>, BackupError> {
-    use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
-    use object_store::prefix::PrefixStore;
-    use object_store::{ClientConfigKey, RetryConfig};
-
-    let invalid = |reason: String| {
-        let hint = "name s3://BUCKET/PREFIX, and check the AWS_* variables";
-        BackupError::usage(format!("s3://{}: {reason}", redacted(location)), hint)
-    };
-    let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
-    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
-    if bucket.is_empty() || !bucket.chars().all(is_allowed) {
-        return Err(invalid("the bucket name is invalid".to_owned()));
-    }
-    let prefix = Location::parse(prefix).map_err(|error| invalid(error.to_string()))?;
-    let builder = AmazonS3Builder::from_env();
-    let setting = |key| builder.get_config_value(&key);
-    // `object_store` panics on the first request if its URL is malformed.
-    if let Some(endpoint) = setting(Key::S3Endpoint).or_else(|| setting(Key::Endpoint)) {
-        // The error of each request would show them.
-        if endpoint.contains('@') {
-            return Err(BackupError::usage(
-                "the URL of the S3 endpoint must not contain credentials",
-                "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY instead",
-            ));
-        }
-        let url = reqwest::Url::parse(&endpoint).ok().filter(|_| !endpoint.contains(' '));
-        let allows_http = setting(Key::Client(ClientConfigKey::AllowHttp));
-        match url.as_ref().map(reqwest::Url::scheme) {
-            Some("http") if allows_http.is_none_or(|it| it == "false") => {
-                return Err(BackupError::usage(
-                    format!("the S3 endpoint {endpoint} is not encrypted"),
-                    "use https://, or set AWS_ALLOW_HTTP=true on a trusted network",
-                ));
-            }
-            Some("http" | "https") => {}
-            Some(_) | None => {
-                return Err(invalid(format!("the endpoint {endpoint:?} is not an https:// URL")));
-            }
-        }
-    }
-    // This fails only if a provider is installed already.
-    #[expect(deprecated, reason = "`ring` has no post-quantum algorithms, but builds in seconds")]
-    drop(rustls::crypto::ring::default_provider().install_default());
-    // A few seconds of retries. `backup run` retries for longer, and reports that it does.
-    let retry = RetryConfig { max_retries: 6, ..RetryConfig::default() };
-    let bucket = builder.with_bucket_name(bucket).with_retry(retry).build();
-    Ok(Arc::new(PrefixStore::new(bucket.map_err(|error| invalid(error.to_string()))?, prefix)))
-}
-
-/// Hides the credentials in a URL without its scheme. They end at the last `@`, since a secret key may contain `/`.
-#[cfg(feature = "s3")]
-fn redacted(location: &str) -> String {
-    location.rsplit_once('@').map_or_else(|| location.to_owned(), |(_, rest)| format!("***@{rest}"))
-}
-
-#[cfg(not(feature = "s3"))]
-fn s3(_location: &str) -> Result<Arc<dyn ObjectStore>, BackupError> {
-    Err(BackupError::usage(
-        "this kvctl was built without S3 support",
-        "install kv-client with its default features, or with the feature `s3`",
-    ))
 }

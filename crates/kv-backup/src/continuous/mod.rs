@@ -6,13 +6,15 @@
 //! index.zst                                       7     what must exist, so that the loss of the newest files is noticed
 //! ```
 //!
-//! * Storage: `destination` holds the files, in the formats of `sealed`, `segment` and `snapshots`. `catalog` lists them.
+//! * Storage: `destination` holds the files, in a directory or a `bucket`, and in the formats of `sealed`, `segment` and
+//!   `snapshots`. `catalog` lists them.
 //! * Writing: `run` retries and stands by, `recorder` appends what `feed` reads, and `retention` deletes.
 //! * Reading: [`verify()`] checks all files. [`rebuild`] collects changes in an `overlay`, which turns them into an ordinary
 //!   snapshot.
 //!
 //! Times are in milliseconds since the Unix epoch.
 
+mod bucket;
 mod catalog;
 mod destination;
 mod feed;

@@ -58,6 +58,14 @@ pub(super) enum Stop {
     Failed(BackupError),
 }
 
+impl Stop {
+    /// Classifies a failure of the destination. A refusal, such as of a newer format, is final.
+    fn unless_transient(failure: BackupError) -> Self {
+        let is_refusal = matches!(failure, BackupError::Write(_));
+        if is_refusal { Self::Refused(failure) } else { Self::Failed(failure) }
+    }
+}
+
 impl From<BackupError> for Stop {
     fn from(failure: BackupError) -> Self {
         Self::Failed(failure)
@@ -143,13 +151,11 @@ impl<'a> Recorder<'a> {
             Ok((catalog, newest))
         }
         .await
-        .map_err(|failure| {
-            let is_too_new = matches!(failure, BackupError::Write(_));
-            if is_too_new { Stop::Refused(failure) } else { Stop::Failed(failure) }
-        })?;
+        .map_err(Stop::unless_transient)?;
         if newest.is_none() && catalog.last > 0 {
             return Err(refusal(destination, "has no intact segment, so it cannot be continued"));
         }
+        destination.check_conditional_writes().await.map_err(Stop::unless_transient)?;
         check_not_restoring(kv).await?;
         let cluster_id = kv.directory().cluster_id().map(|id| id.to_string()).unwrap_or_default();
         let (mut tail, checksum) = match newest {
@@ -270,7 +276,16 @@ impl<'a> Recorder<'a> {
         self.catch_up().await?;
         self.write_index().await?;
         self.report().await;
-        Ok(())
+        if self.base().is_some() {
+            return Ok(());
+        }
+        Err(Stop::Refused(BackupError::refused(
+            format!(
+                "stopped before a snapshot was complete: revision {} cannot be restored",
+                self.tail.revision
+            ),
+            "run the command again, until it reports that it has saved a snapshot",
+        )))
     }
 
     /// Saves the changes up to now, with a snapshot if one is needed, and waits for all background work.

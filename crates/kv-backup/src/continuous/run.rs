@@ -64,25 +64,26 @@ struct Runner {
 impl Runner {
     async fn run(mut self) -> Result<(), BackupError> {
         loop {
-            let delay = match self.record().await {
+            let stalled = match self.record().await {
                 Ok(()) => return Ok(()),
                 Err(Stop::Superseded) => None,
                 Err(Stop::Failed(failure)) if self.is_transient(&failure) => {
                     self.destination
                         .note(&format!("warning: the backup is stalled, retrying: {failure}"));
-                    Some(self.backoff.next_delay())
+                    Some((self.backoff.next_delay(), failure))
                 }
                 Err(Stop::Failed(failure) | Stop::Refused(failure)) => return Err(failure),
             };
             let pause = async {
-                match delay {
-                    Some(delay) => sleep(delay).await,
+                match &stalled {
+                    Some((delay, _failure)) => sleep(*delay).await,
                     None => self.stand_by().await,
                 }
             };
             tokio::select! {
                 () = pause => {}
-                () = self.stopped() => return Ok(()),
+                // A stalled backup has not saved the latest changes.
+                () = self.stopped() => return stalled.map_or(Ok(()), |(_delay, failure)| Err(failure)),
             }
         }
     }

@@ -3,11 +3,9 @@
 use std::pin::pin;
 
 use futures::TryStreamExt as _;
-use object_store::WriteMultipart;
 use serde::{Deserialize, Serialize};
 
 use super::destination::Destination;
-use super::sealed::encoding_failed;
 use crate::error::BackupError;
 use crate::{
     files::blocking,
@@ -15,8 +13,6 @@ use crate::{
 };
 
 pub(super) const FOLDER: &str = "snapshots";
-/// The maximum number of parts in flight.
-const PARTS_IN_FLIGHT: usize = 2;
 
 /// Identifies a snapshot. All fields are part of the file's name, so a listing is enough to choose one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -58,45 +54,21 @@ impl SnapshotId {
         blocking(move || Ok(read_all(Reader::rewind(&input)?, &*observer)?.head)).await
     }
 
-    /// Streams a snapshot to the destination, and returns its size.
+    /// Saves a snapshot to the destination, and returns its size.
+    ///
+    /// It goes through a temporary file. At the pace of a slow upload, a compaction would overtake its revision every time.
     pub(super) async fn upload(self, source: Source, to: &Destination) -> Result<u64, BackupError> {
-        let mut parts = to.upload(&self.path()).await?;
-        match self.write(source, &mut parts, to).await {
-            Ok(bytes) => {
-                parts.finish().await.map_err(|error| to.failed(&self.path(), error))?;
-                Ok(bytes)
-            }
-            Err(failure) => {
-                // The first error is the one to report.
-                drop(parts.abort().await);
-                Err(failure)
-            }
-        }
-    }
-
-    async fn write(
-        self,
-        source: Source,
-        parts: &mut WriteMultipart,
-        to: &Destination,
-    ) -> Result<u64, BackupError> {
-        let mut writer = Writer::begin(Vec::new(), &source.head).map_err(encoding_failed)?;
+        let copy = Input::temporary(format!("the snapshot at revision {}", self.revision))?;
+        let failed = |error| copy.write_failed(error);
+        let file = copy.rewound().map_err(failed)?;
+        let mut writer = Writer::begin(file, &source.head).map_err(failed)?;
         let mut records = pin!(source.records());
-        let mut bytes = 0;
         while let Some(record) = records.try_next().await? {
-            writer.write(&record).map_err(encoding_failed)?;
-            let compressed = writer.get_mut();
-            if !compressed.is_empty() {
-                let room = parts.wait_for_capacity(PARTS_IN_FLIGHT).await;
-                room.map_err(|error| to.failed(&self.path(), error))?;
-                parts.write(compressed);
-                bytes += compressed.len() as u64;
-                compressed.clear();
-            }
+            writer.write(&record).map_err(failed)?;
         }
-        let (rest, _totals) = writer.finish().map_err(encoding_failed)?;
-        parts.write(&rest);
-        Ok(bytes + rest.len() as u64)
+        writer.finish().map_err(failed)?;
+        to.upload(&self.path(), &copy).await?;
+        Ok(copy.bytes())
     }
 }
 

@@ -141,11 +141,6 @@ impl<W: Write> Writer<W> {
         }
     }
 
-    /// Returns the destination, which has received the output so far, except for what is buffered.
-    pub(crate) fn get_mut(&mut self) -> &mut W {
-        self.out.get_mut().get_mut()
-    }
-
     /// Writes the last line. Nothing is synced.
     pub fn finish(mut self) -> io::Result<(W, Totals)> {
         let Self { keys, leases, .. } = self;

@@ -1,0 +1,94 @@
+//! Configures the S3 client from a URL and the `AWS_*` variables.
+
+use std::sync::Arc;
+
+use object_store::ObjectStore;
+
+use crate::error::BackupError;
+
+/// Two clients for one destination. The timeout of a request includes its body, so no single value both notices a dead
+/// server and suits a slow link.
+#[derive(Clone, Debug)]
+pub(super) struct Clients {
+    pub(super) quick: Arc<dyn ObjectStore>,
+    pub(super) bulk: Arc<dyn ObjectStore>,
+}
+
+/// Opens `BUCKET/PREFIX`, without making a request.
+#[cfg(feature = "s3")]
+pub(super) fn open(location: &str) -> Result<Clients, BackupError> {
+    use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
+    use object_store::path::Path as Location;
+    use object_store::prefix::PrefixStore;
+    use object_store::{ClientConfigKey, RetryConfig};
+
+    /// Enough for two parts and a large segment at 200 kbit/s.
+    const BULK_TIMEOUT: &str = "20m";
+
+    let invalid = |reason: String| {
+        let hint = "name s3://BUCKET/PREFIX, and check the AWS_* variables";
+        BackupError::usage(format!("s3://{}: {reason}", redacted(location)), hint)
+    };
+    let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
+    if bucket.is_empty() || !bucket.chars().all(is_allowed) {
+        return Err(invalid("the bucket name is invalid".to_owned()));
+    }
+    let prefix = Location::parse(prefix).map_err(|error| invalid(error.to_string()))?;
+    let builder = AmazonS3Builder::from_env();
+    let setting = |key| builder.get_config_value(&key);
+    // `object_store` panics on the first request if its URL is malformed.
+    if let Some(endpoint) = setting(Key::S3Endpoint).or_else(|| setting(Key::Endpoint)) {
+        // The error of each request would show them.
+        if endpoint.contains('@') {
+            return Err(BackupError::usage(
+                "the URL of the S3 endpoint must not contain credentials",
+                "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY instead",
+            ));
+        }
+        let url = reqwest::Url::parse(&endpoint).ok().filter(|_| !endpoint.contains(' '));
+        let allows_http = setting(Key::Client(ClientConfigKey::AllowHttp));
+        match url.as_ref().map(reqwest::Url::scheme) {
+            Some("http") if allows_http.is_none_or(|it| it == "false") => {
+                return Err(BackupError::usage(
+                    format!("the S3 endpoint {endpoint} is not encrypted"),
+                    "use https://, or set AWS_ALLOW_HTTP=true on a trusted network",
+                ));
+            }
+            Some("http" | "https") => {}
+            Some(_) | None => {
+                return Err(invalid(format!("the endpoint {endpoint:?} is not an https:// URL")));
+            }
+        }
+    }
+    // This fails only if a provider is installed already.
+    #[expect(deprecated, reason = "`ring` has no post-quantum algorithms, but builds in seconds")]
+    drop(rustls::crypto::ring::default_provider().install_default());
+    // A few seconds of retries. `backup run` retries for longer, and reports that it does.
+    let retry = RetryConfig { max_retries: 6, ..RetryConfig::default() };
+    let builder = builder.with_bucket_name(bucket).with_retry(retry);
+    let build = |builder: AmazonS3Builder| -> Result<Arc<dyn ObjectStore>, BackupError> {
+        let bucket = builder.build().map_err(|error| invalid(error.to_string()))?;
+        Ok(Arc::new(PrefixStore::new(bucket, prefix.clone())))
+    };
+    let timeout = Key::Client(ClientConfigKey::Timeout);
+    let bulk = match std::env::var_os("AWS_TIMEOUT") {
+        Some(_) => builder.clone(),
+        None => builder.clone().with_config(timeout, BULK_TIMEOUT),
+    };
+    Ok(Clients { quick: build(builder)?, bulk: build(bulk)? })
+}
+
+/// Hides the credentials in a URL without its scheme. They end at the last `@`, since a secret key may contain `/`.
+#[cfg(feature = "s3")]
+fn redacted(location: &str) -> String {
+    location.rsplit_once('@').map_or_else(|| location.to_owned(), |(_, rest)| format!("***@{rest}"))
+}
+
+#[cfg(not(feature = "s3"))]
+pub(super) fn open(_location: &str) -> Result<Clients, BackupError> {
+    Err(BackupError::usage(
+        "this kvctl was built without S3 support",
+        "install kv-client with its default features, or with the feature `s3`",
+    ))
+}
