@@ -8,17 +8,19 @@
 //!
 //! * Storage: `destination` holds the files, in a directory or a `bucket`, and in the formats of `sealed`, `segment` and
 //!   `snapshots`. `catalog` lists them.
-//! * Writing: `run` retries and stands by, `recorder` appends what `feed` reads, and `retention` deletes.
-//! * Reading: [`verify()`] checks all files. [`rebuild`] collects changes in an `overlay`, which turns them into an ordinary
-//!   snapshot.
+//! * Writing: `run` retries and stands by, `recorder` appends what `feed` reads, `clocks` dates it, and `retention` deletes.
+//! * Reading: [`verify()`] checks all files. `replay` follows the changes up to a point. [`rebuild()`] collects them in an
+//!   `overlay`, which turns them into an ordinary snapshot.
 //!
 //! Times are in milliseconds since the Unix epoch.
 
 mod bucket;
 mod catalog;
+mod clocks;
 mod destination;
 mod feed;
 mod overlay;
+mod rebuild;
 mod recorder;
 mod replay;
 mod retention;
@@ -28,7 +30,7 @@ mod segment;
 mod snapshots;
 mod verify;
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use chrono::{DateTime, Local, SecondsFormat};
 use kv_client_core::internals::system_time;
@@ -37,18 +39,15 @@ use kv_types::unix_ms;
 pub use self::{
     catalog::Catalog,
     destination::Destination,
+    rebuild::{Rebuilt, rebuild},
     recorder::RecordOptions,
-    replay::{Rebuilt, Target, rebuild},
+    replay::Target,
     run::{record, record_once},
     verify::{Period, Report, verify},
 };
 
 fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
-
-fn now_ms() -> u64 {
-    unix_ms(SystemTime::now())
 }
 
 /// Formats a time for messages, in the local time zone.

@@ -16,11 +16,12 @@ use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, timeout};
 
 use super::catalog::{Catalog, Index, checked};
+use super::clocks::{Clocks, SKEW_MAX_MS};
 use super::destination::Destination;
 use super::feed::Feed;
 use super::segment::{self, Changes, Header};
 use super::snapshots::SnapshotId;
-use super::{millis, now_ms, retention, system_time, time_text};
+use super::{millis, retention, system_time, time_text};
 use crate::error::BackupError;
 use crate::snapshot::{SavedAccess, Source, check_not_restoring};
 
@@ -110,11 +111,15 @@ pub(super) struct Recorder<'a> {
     options: &'a RecordOptions,
     /// Changes if the cluster is recreated.
     cluster_number: u64,
+    /// The reading at the start of the current round.
+    clocks: Clocks,
     /// The newest segment, except that `until_ms` advances while the store is idle.
     tail: Header,
     checksum: u64,
     /// Whether the next segment can continue `tail`.
     is_linked: bool,
+    /// Whether both clocks have jumped back since the newest snapshot. A replay would end at the changes that they misdated.
+    is_misdated: bool,
     /// The users and roles that were last written, and their listing at that time.
     access: SavedAccess,
     listing: Option<AccessReport>,
@@ -176,9 +181,11 @@ impl<'a> Recorder<'a> {
             destination,
             options,
             cluster_number: kv.directory().cluster_number(),
+            clocks: Clocks::read(kv).await,
             is_linked: is_intact && tail.number > 0,
             tail: Header { number: catalog.last, ..tail },
             checksum,
+            is_misdated: false,
             access: SavedAccess::Unknown,
             listing: None,
             retain_ms: retention::period_ms(options.retain, &catalog),
@@ -197,6 +204,7 @@ impl<'a> Recorder<'a> {
             next_deletion: Timer::default(),
         };
         recorder.check_history().await?;
+        recorder.warn_about_clocks();
         if !is_intact {
             let file = destination.name_of(&segment::path(catalog.last));
             destination
@@ -252,7 +260,15 @@ impl<'a> Recorder<'a> {
 
     fn needs_snapshot(&self) -> bool {
         let is_due = self.base().is_none_or(|(id, bytes)| {
-            now_ms().saturating_sub(id.time_ms) >= millis(self.options.snapshot_every)
+            // A wrong clock on one of the nodes must not cause a snapshot whenever that node is asked.
+            let now_ms = match self.clocks.disagreement() {
+                Some(_) => self.clocks.earlier_ms(),
+                None => self.clocks.latest_ms(),
+            };
+            now_ms.saturating_sub(id.time_ms) >= millis(self.options.snapshot_every)
+                // It was dated by a clock that has been corrected since.
+                || id.time_ms.saturating_sub(self.snapshot_time_ms()) > SKEW_MAX_MS
+                || self.is_misdated
                 || self.replay_bytes > REPLAY_BYTES.max(2 * bytes)
         });
         is_due && self.uploading.is_empty() && self.next_upload.is_due()
@@ -261,6 +277,7 @@ impl<'a> Recorder<'a> {
     /// Saves the changes up to now, and starts whatever else is due.
     pub(super) async fn round(&mut self) -> Result<(), Stop> {
         self.collect_background_work();
+        self.read_clocks().await;
         if self.needs_snapshot() {
             self.start_snapshot().await?;
         } else {
@@ -273,6 +290,7 @@ impl<'a> Recorder<'a> {
     pub(super) async fn last_round(&mut self) -> Result<(), Stop> {
         self.collect_background_work();
         self.next_export = Timer::default();
+        self.read_clocks().await;
         self.catch_up().await?;
         self.write_index().await?;
         self.report().await;
@@ -306,24 +324,55 @@ impl<'a> Recorder<'a> {
         }
     }
 
-    /// Returns the current time, but no later than by the cluster's clock. Otherwise the backup would claim to cover times at which
-    /// the cluster has yet to write.
-    async fn until_ms(&self) -> u64 {
-        self.kv.cluster().unix_ms().await.unwrap_or(u64::MAX).min(now_ms())
+    async fn read_clocks(&mut self) {
+        let before = std::mem::replace(&mut self.clocks, Clocks::read(self.kv).await);
+        if before.disagreement().is_none() {
+            self.warn_about_clocks();
+        }
+        if self.tail.until_ms.saturating_sub(self.clocks.latest_ms()) > SKEW_MAX_MS {
+            self.destination.note(&format!(
+                "warning: the clocks have jumped back from {}; taking a new snapshot",
+                time_text(self.tail.until_ms)
+            ));
+            (self.tail.until_ms, self.is_misdated) = (self.clocks.earlier_ms(), true);
+        }
+    }
+
+    fn warn_about_clocks(&self) {
+        if let Some((own_ms, cluster_ms)) = self.clocks.disagreement() {
+            let [own, cluster] = [own_ms, cluster_ms].map(time_text);
+            self.destination.note(&format!(
+                "warning: this machine's clock shows {own}, but the cluster's shows {cluster}; until they agree, recent times \
+                 may not be restorable"
+            ));
+        }
+    }
+
+    /// Returns the time of the latest write in the backup.
+    fn written_ms(&self) -> Option<u64> {
+        self.tail.fingerprint?.time_ms
+    }
+
+    /// Returns the time that a snapshot would get now. The leader's clock may be ahead of both that were read.
+    fn snapshot_time_ms(&self) -> u64 {
+        self.clocks.latest_ms().max(self.written_ms().unwrap_or_default())
+    }
+
+    /// Dates what this round has just read.
+    fn observation(&self, revision: u64, access: SavedAccess) -> Observation {
+        let (until_ms, seen_ms) = (self.clocks.earlier_ms(), self.clocks.latest_ms());
+        Observation { revision, access, until_ms, seen_ms }
     }
 
     async fn start_snapshot(&mut self) -> Result<(), Stop> {
-        let until_ms = self.until_ms().await;
         let source = Source::open(self.kv, self.destination.observer()).await?;
         let (revision, access) = (source.head.revision, source.head.access.clone());
-        self.save(Observation { revision, access, until_ms, seen_ms: now_ms() }).await?;
-        // The leader's clock may be ahead of ours.
-        let written_ms = self.tail.fingerprint.and_then(|it| it.time_ms).unwrap_or_default();
-        let time_ms = self.tail.seen_ms.max(written_ms);
+        self.save(self.observation(revision, access)).await?;
+        let time_ms = self.tail.seen_ms.max(self.written_ms().unwrap_or_default());
         let id = SnapshotId { segment: self.tail.number, revision, time_ms };
         let to = self.destination.clone();
         self.uploading.spawn(async move { Ok((id, id.upload(source, &to).await?)) });
-        self.replay_bytes = 0;
+        (self.replay_bytes, self.is_misdated) = (0, false);
         Ok(())
     }
 
@@ -369,10 +418,9 @@ impl<'a> Recorder<'a> {
     }
 
     async fn catch_up(&mut self) -> Result<(), Stop> {
-        let until_ms = self.until_ms().await;
         let access = self.changed_access().await?;
         let revision = self.kv.revision().await.map_err(BackupError::Read)?;
-        self.save(Observation { revision, access, until_ms, seen_ms: now_ms() }).await
+        self.save(self.observation(revision, access)).await
     }
 
     /// Returns the users and roles if they have changed, which they do without a revision.
@@ -447,7 +495,7 @@ impl<'a> Recorder<'a> {
         } else {
             // The next revision may have the same time.
             let written_ms = changes.fingerprint.and_then(|it| it.time_ms).unwrap_or_default();
-            (written_ms.saturating_sub(1), &SavedAccess::Unknown)
+            (written_ms.saturating_sub(1).min(seen.until_ms), &SavedAccess::Unknown)
         };
         let header = Header {
             cluster_id: self.tail.cluster_id.clone(),
@@ -511,7 +559,8 @@ impl<'a> Recorder<'a> {
     /// Starts the next step of retention, if there is one.
     async fn expire(&mut self) -> Result<(), BackupError> {
         let existing = self.snapshots.iter().filter_map(|(id, bytes)| bytes.map(|_| *id));
-        let cutoff_ms = self.retain_ms.map(|retain_ms| now_ms().saturating_sub(retain_ms));
+        let now_ms = self.clocks.agreed_ms(self.written_ms());
+        let cutoff_ms = now_ms.zip(self.retain_ms).map(|(now, retain)| now.saturating_sub(retain));
         let oldest = cutoff_ms.and_then(|cutoff_ms| retention::oldest_needed(existing, cutoff_ms));
         let Some(oldest) = oldest.filter(|id| self.deleted_before != Some(*id)) else {
             return Ok(());

@@ -1,24 +1,21 @@
-//! Rebuilds the state at a point of a backup, as a snapshot in a temporary file.
+//! [`Replay`]: follows the changes from a snapshot to a revision or a time.
 //!
-//! The result depends only on the files, never on the clock, so an interrupted restore finds its claim again.
+//! A time selects the last revision that is dated no later. That need not be the one before the first later revision, which a
+//! wrong clock may have dated.
 
-use std::{pin::pin, sync::Arc};
+use std::pin::pin;
 
 use futures::StreamExt as _;
 use kv_client_core::internals::Point;
 
 use super::catalog::{Catalog, checked};
+use super::clocks::SKEW_MAX_MS;
 use super::destination::Destination;
-use super::overlay::Overlay;
-use super::segment::{Link, Segment};
+use super::segment::{Entry, Header, Link, Segment};
 use super::snapshots::SnapshotId;
-use super::{system_time, time_text, unix_ms};
+use super::{time_text, unix_ms};
 use crate::error::BackupError;
-use crate::observer::Observer;
-use crate::{
-    files::blocking,
-    snapshot::{Head, Input, SavedAccess, Totals},
-};
+use crate::snapshot::{Head, SavedAccess};
 
 /// The point to restore.
 #[derive(Clone, Copy, Debug)]
@@ -51,6 +48,21 @@ impl Target {
         }
     }
 
+    /// Returns the snapshots from which a replay can reach the target, the newest first.
+    pub(super) fn bases(self, catalog: &Catalog) -> impl Iterator<Item = SnapshotId> {
+        let snapshots = catalog.snapshots.keys().rev().copied();
+        snapshots.filter(move |id| self.includes(id.revision, id.time_ms))
+    }
+
+    /// Returns the error for a target that has no base.
+    pub(super) fn too_old(self, catalog: &Catalog) -> BackupError {
+        let Some(first) = catalog.snapshots.keys().next() else {
+            return self.not_covered("it has no snapshot");
+        };
+        let time = time_text(first.time_ms);
+        self.not_covered(&format!("it starts at revision {}, {time}", first.revision))
+    }
+
     fn not_covered(self, reason: &str) -> BackupError {
         let target = match self {
             Self::Latest => "its latest revision".to_owned(),
@@ -64,99 +76,34 @@ impl Target {
     }
 }
 
-/// The state at a target.
-#[derive(Debug)]
-pub struct Rebuilt {
-    /// The snapshot file.
-    pub snapshot: Input,
-    /// Its first line.
-    pub head: Head,
-    /// Its last line.
-    pub totals: Totals,
-    /// The time of the last change, or of the snapshot that it is in.
-    pub time_ms: u64,
-}
-
-/// Rebuilds the state from the newest snapshot before `target`, or from an older one if that is missing or damaged.
-pub async fn rebuild(
-    from: &Destination,
-    catalog: &Catalog,
-    target: Target,
-) -> Result<Rebuilt, BackupError> {
-    let bases =
-        catalog.snapshots.keys().rev().filter(|id| target.includes(id.revision, id.time_ms));
-    let mut unusable: Option<String> = None;
-    for id in bases {
-        let problem = match checked(id.download(from).await)? {
-            Ok((base, head)) => {
-                let mut replay = Replay::new(*id, head, target, Arc::clone(from.observer()));
-                replay.run(from, catalog).await?;
-                match checked(blocking(move || replay.finish(&base)).await)? {
-                    Ok(rebuilt) => return Ok(rebuilt),
-                    Err(problem) => problem,
-                }
-            }
-            Err(problem) => problem,
-        };
-        from.note(&format!("warning: {problem}; looking for an older snapshot"));
-        unusable.get_or_insert(problem);
-    }
-    Err(match (unusable, catalog.snapshots.first_key_value()) {
-        (Some(message), _) => BackupError::BadFile { message },
-        (None, Some((id, _))) => {
-            let time = time_text(id.time_ms);
-            target.not_covered(&format!("it starts at revision {}, {time}", id.revision))
-        }
-        (None, None) => target.not_covered("it has no snapshot"),
-    })
-}
-
-/// Returns the users and roles as they were when the backup reached the revision of a snapshot, which may be much later.
-async fn first_access(
-    from: &Destination,
-    snapshot: SnapshotId,
-) -> Result<Option<SavedAccess>, BackupError> {
-    let mut earliest = None;
-    let mut segments = pin!(Segment::read_each(from, (1..=snapshot.segment).rev()));
-    while let Some((_, segment)) = segments.next().await
-        && let Ok(Segment { header, access, .. }) = checked(segment)?
-    {
-        if access.is_some() {
-            earliest = access;
-            if header.after < snapshot.revision || header.follows_gap() {
-                break;
-            }
-        }
-    }
-    Ok(earliest)
-}
-
 /// The changes between a snapshot and a target.
-struct Replay {
+pub(super) struct Replay<'a> {
+    from: &'a Destination,
+    catalog: &'a Catalog,
     target: Target,
     base: SnapshotId,
-    overlay: Overlay,
     /// The revision and the users that have been reached.
-    head: Head,
+    pub(super) head: Head,
     /// The time of the last change.
-    time_ms: u64,
+    pub(super) time_ms: u64,
     /// All changes until this time have been seen.
     until_ms: u64,
-    observer: Arc<dyn Observer>,
+    /// The revisions up to this one precede the target, whatever their times.
+    included: u64,
+    /// The changes of users that were seen after the target, each with the segment that reports it.
+    later_access: Vec<(SavedAccess, Header)>,
 }
 
-impl Replay {
-    fn new(base: SnapshotId, head: Head, target: Target, observer: Arc<dyn Observer>) -> Self {
-        let time_ms = base.time_ms;
-        Self {
-            target,
-            base,
-            overlay: Overlay::default(),
-            head,
-            time_ms,
-            until_ms: time_ms,
-            observer,
-        }
+impl<'a> Replay<'a> {
+    pub(super) fn new(
+        from: &'a Destination,
+        catalog: &'a Catalog,
+        base: SnapshotId,
+        head: Head,
+        target: Target,
+    ) -> Self {
+        let (time_ms, until_ms, later_access) = (base.time_ms, base.time_ms, Vec::new());
+        Self { from, catalog, target, base, head, time_ms, until_ms, included: 0, later_access }
     }
 
     const fn has_reached_target(&self) -> bool {
@@ -172,42 +119,41 @@ impl Replay {
         format!("revision {}, {}", self.head.revision, time_text(self.until_ms))
     }
 
-    async fn run(&mut self, from: &Destination, catalog: &Catalog) -> Result<(), BackupError> {
-        if matches!(self.target, Target::Revision(revision) if revision == self.base.revision) {
-            if let Some(access) = first_access(from, self.base).await? {
-                self.head.access = access;
-            }
-            return Ok(());
-        }
-        let mut link = Link { revision: self.base.revision, checksum: None };
-        let progress = self.observer.progress(Some(catalog.last - self.base.segment));
-        self.cover(catalog.idle_until(self.base.segment));
-        let numbers = self.base.segment.saturating_add(1)..=catalog.last;
+    /// Calls `each` with every change up to the target, in order.
+    pub(super) async fn run<E: From<BackupError>>(
+        &mut self,
+        mut each: impl FnMut(Entry) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let Self { from, catalog, base, .. } = *self;
+        let mut link = Link { revision: base.revision, checksum: None };
+        let progress = from.observer().progress(Some(catalog.last - base.segment));
+        self.cover(catalog.idle_until(base.segment));
+        let numbers = base.segment.saturating_add(1)..=catalog.last;
         let mut segments = pin!(Segment::read_each(from, numbers));
         while let Some((number, segment)) = segments.next().await {
             let linked = |it: Segment| it.check_follows(&self.head.cluster_id, link).map(|()| it);
             let segment = match checked(segment.and_then(linked))? {
                 Ok(segment) => segment,
-                Err(problem) => return self.stop_at_damage(problem),
+                Err(problem) => return Ok(self.stop_at_damage(problem)?),
             };
             self.cover(Some(segment.header.from_ms));
             if segment.header.follows_gap() {
-                return self.stop_at_gap(catalog);
+                return Ok(self.stop_at_gap()?);
             }
             link = segment.link();
-            if !self.apply(segment)? {
+            if !self.apply(segment, &mut each).await? {
                 return Ok(());
             }
             self.cover(catalog.idle_until(number));
-            progress.show(number - self.base.segment, number - self.base.segment, "segments");
+            progress.show(number - base.segment, number - base.segment, "segments");
         }
-        match (&catalog.index, self.target) {
+        Ok(match (&catalog.index, self.target) {
             _ if self.has_reached_target() => Ok(()),
             (Ok(_), Target::Latest) => Ok(()),
             // Without the index, it is unknown whether the newest segments are all there.
             (Err(problem), _) => self.stop_at_damage(problem.clone()),
             (Ok(_), _) => Err(self.target.not_covered(&format!("it ends at {}", self.position()))),
-        }
+        }?)
     }
 
     fn cover(&mut self, until_ms: Option<u64>) {
@@ -215,33 +161,40 @@ impl Replay {
     }
 
     /// Applies a segment as far as it belongs to the target. Returns whether later segments may belong to it too.
-    fn apply(&mut self, mut segment: Segment) -> Result<bool, BackupError> {
+    async fn apply<E: From<BackupError>>(
+        &mut self,
+        mut segment: Segment,
+        each: &mut impl FnMut(Entry) -> Result<(), E>,
+    ) -> Result<bool, E> {
         let header = segment.header.clone();
         while let Some(entry) = segment.next()? {
             let time_ms = entry.time_ms.unwrap_or(header.seen_ms);
-            if !self.target.includes(entry.revision, time_ms) {
-                match self.target {
-                    // An imported history may skip revisions.
-                    Target::Revision(revision) => self.head.revision = revision,
-                    Target::Time(_) if entry.time_ms.is_none() && !self.has_reached_target() => {
-                        self.observer.note(&format!(
-                            "warning: the next revisions have no recorded times; using the last one known to be \
-                             earlier: {}",
-                            self.position()
-                        ));
-                    }
-                    Target::Time(_) | Target::Latest => {}
+            if entry.revision > self.included && !self.target.includes(entry.revision, time_ms) {
+                self.look_ahead(header.number).await?;
+                if entry.revision > self.included {
+                    self.stop_before(&entry, &header);
+                    return Ok(false);
                 }
-                return Ok(false);
+                self.from.note(&format!(
+                    "warning: a wrong clock has dated revision {} {}; it precedes revision {}, and so is included",
+                    entry.revision, time_text(time_ms), self.included
+                ));
+            }
+            // These were seen before this change, so their times were wrong.
+            if let Some((access, _header)) = std::mem::take(&mut self.later_access).pop() {
+                self.head.access = access;
             }
             (self.head.revision, self.time_ms) = (entry.revision, time_ms);
-            self.overlay.insert(entry)?;
+            each(entry)?;
         }
         if self.target.includes(header.revision, header.seen_ms) {
             self.head.revision = header.revision;
-            if let Some(access) = segment.access {
+            let earlier = std::mem::take(&mut self.later_access).pop().map(|(access, _)| access);
+            if let Some(access) = segment.access.or(earlier) {
                 self.head.access = access;
             }
+        } else {
+            self.later_access.extend(segment.access.map(|access| (access, header.clone())));
         }
         self.cover(Some(header.until_ms));
         Ok(match self.target {
@@ -254,38 +207,110 @@ impl Replay {
         })
     }
 
+    /// Reads on from a segment that has a change after the target. Finds the last revision that is dated before the target, or
+    /// else the users that were seen together with that change.
+    async fn look_ahead(&mut self, number: u64) -> Result<(), BackupError> {
+        let mut segments = pin!(Segment::read_each(self.from, number..=self.catalog.last));
+        let (mut first, mut access) = (None::<Header>, None);
+        let target_ms = if let Target::Time(time_ms) = self.target { Some(time_ms) } else { None };
+        while let Some((_, segment)) = segments.next().await
+            && let Ok(mut segment) = checked(segment)?
+        {
+            let header = segment.header.clone();
+            let first = first.get_or_insert_with(|| header.clone());
+            // A backlog fills several segments, of which only the last has the users.
+            let is_same_round = header.seen_ms == first.seen_ms;
+            let target_ms = target_ms.filter(|it| header.number == number || header.from_ms < *it);
+            if header.follows_gap() || !is_same_round && target_ms.is_none() {
+                break;
+            }
+            if is_same_round && let Some(seen) = segment.access.take() {
+                access = Some((seen, first.clone()));
+            }
+            while target_ms.is_some()
+                && let Some(entry) = segment.next()?
+            {
+                if entry.time_ms.is_some() && entry.time_ms <= target_ms {
+                    self.included = self.included.max(entry.revision);
+                }
+            }
+        }
+        if self.included <= self.head.revision {
+            self.later_access.extend(access);
+        }
+        Ok(())
+    }
+
+    /// Ends the replay at the first change after the target.
+    fn stop_before(&mut self, next: &Entry, header: &Header) {
+        match (self.target, next.time_ms) {
+            // An imported history may skip revisions.
+            (Target::Revision(revision), _) => self.head.revision = revision,
+            (Target::Time(_), _) if self.has_reached_target() => {}
+            (Target::Time(_), None) => self.from.note(&format!(
+                "warning: the next revisions have no recorded times; using the last one known to be earlier: {}",
+                self.position()
+            )),
+            (Target::Time(_), Some(time_ms)) if time_ms.saturating_sub(header.until_ms) > SKEW_MAX_MS => {
+                self.from.note(&format!(
+                    "warning: revision {} is left out because it is dated {}, but another clock showed {} after it was written; \
+                     to be sure, select a revision",
+                    next.revision, time_text(time_ms), time_text(header.until_ms)
+                ));
+            }
+            (Target::Time(_) | Target::Latest, _) => {}
+        }
+    }
+
+    /// Warns if the users may have changed before the target, although that was seen only after it.
+    pub(super) fn warn_about_access(&self) {
+        let Some((access, header)) = self.later_access.first() else { return };
+        let may_precede = match self.target {
+            Target::Revision(revision) => header.after < revision,
+            Target::Time(time_ms) => header.from_ms < time_ms,
+            Target::Latest => false,
+        };
+        if may_precede && *access != self.head.access {
+            let is_enabled = |it: &SavedAccess| match it {
+                SavedAccess::Complete(backup) => backup.enabled,
+                SavedAccess::Omitted { enabled } => *enabled,
+                SavedAccess::Unknown => false,
+            };
+            let (what, result) = if is_enabled(access) && !is_enabled(&self.head.access) {
+                ("authentication was enabled", "this state is open to everyone")
+            } else {
+                ("users, roles or authentication changed", "this state has the earlier ones")
+            };
+            let [from, until] = [header.from_ms, header.seen_ms].map(time_text);
+            self.from.note(&format!(
+                "warning: {what} between {from} and {until}, perhaps before the point to restore; {result}"
+            ));
+        }
+    }
+
     fn stop_at_damage(&self, problem: String) -> Result<(), BackupError> {
         if self.has_reached_target() {
-            self.observer.note(&format!("warning: {problem}, but it follows the point to restore"));
+            self.from.note(&format!("warning: {problem}, but it follows the point to restore"));
             return Ok(());
         }
         let (position, revision) = (self.position(), self.head.revision);
-        self.observer
+        self.from
             .note(&format!("the backup is intact up to {position}: --to {revision} restores that"));
         Err(BackupError::BadFile { message: format!("{problem}; nothing was changed") })
     }
 
-    fn stop_at_gap(&self, catalog: &Catalog) -> Result<(), BackupError> {
-        let is_newest_base = catalog.snapshots.keys().next_back() == Some(&self.base);
+    fn stop_at_gap(&self) -> Result<(), BackupError> {
+        let is_newest_base = self.catalog.snapshots.keys().next_back() == Some(&self.base);
         let gap = format!("there is a gap after {}", self.position());
         match self.target {
             _ if self.has_reached_target() => Ok(()),
             Target::Latest if is_newest_base => {
-                self.observer.note(&format!("warning: {gap}, and no snapshot follows it"));
+                self.from.note(&format!("warning: {gap}, and no snapshot follows it"));
                 Ok(())
             }
             Target::Latest | Target::Revision(_) | Target::Time(_) => {
                 Err(self.target.not_covered(&gap))
             }
         }
-    }
-
-    /// Merges the changes with their base. Blocks.
-    fn finish(self, base: &Input) -> Result<Rebuilt, BackupError> {
-        let Self { overlay, mut head, time_ms, .. } = self;
-        head.created = humantime::format_rfc3339_seconds(system_time(time_ms)).to_string();
-        let snapshot = Input::temporary(format!("the state at revision {}", head.revision))?;
-        let totals = overlay.apply(base, &head, &snapshot)?;
-        Ok(Rebuilt { snapshot, head, totals, time_ms })
     }
 }

@@ -7,7 +7,7 @@ use futures::StreamExt as _;
 
 use super::catalog::{Catalog, Checked, Index, checked};
 use super::destination::Destination;
-use super::segment::{self, Link, Segment};
+use super::segment::{self, Entry, Link, Segment};
 use super::snapshots::SnapshotId;
 use crate::error::BackupError;
 use crate::snapshot::{Head, SavedAccess};
@@ -38,6 +38,10 @@ pub struct Report {
     pub access: SavedAccess,
     /// Each missing or damaged file, with its segment number.
     pub problems: Vec<(u64, String)>,
+    /// The first and the last revision of each run of changes without times, which a restore to a time cannot tell apart.
+    pub untimed: Vec<(u64, u64)>,
+    /// Whether the last change had no time.
+    is_untimed: bool,
     /// The number of intact snapshots.
     pub snapshots: u64,
     /// The number of intact segments.
@@ -148,7 +152,16 @@ impl Report {
         if let Some(link) = self.link {
             segment.check_follows(&self.cluster_id, link)?;
         }
-        while segment.next()?.is_some() {}
+        while let Some(Entry { revision, time_ms, .. }) = segment.next()? {
+            // The changes before a period cannot be replayed anyway.
+            let is_untimed = time_ms.is_none() && self.link.is_some();
+            match self.untimed.last_mut() {
+                Some((_, last)) if is_untimed && self.is_untimed => *last = revision,
+                _ if is_untimed => self.untimed.push((revision, revision)),
+                _ => {}
+            }
+            self.is_untimed = is_untimed;
+        }
         self.segments += 1;
         self.cover(Some(segment.header.from_ms));
         self.link = self.link.filter(|_| !segment.header.follows_gap()).map(|_| segment.link());

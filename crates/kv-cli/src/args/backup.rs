@@ -22,11 +22,7 @@ pub(crate) enum Backup {
     Run(BackupRun),
     /// Check every file of a backup, and list the revisions and times that it covers; exit code 6 if a file is missing or
     /// damaged.
-    Verify {
-        /// Directory, or `s3://BUCKET/PREFIX`.
-        #[arg(value_name = "DEST")]
-        destination: PathBuf,
-    },
+    Verify(BackupVerify),
     /// Restore a revision or a point in time into an empty cluster, or some of its keys into any cluster.
     ///
     /// The state is first rebuilt in TMPDIR, so a missing or damaged file is reported before anything is written. It is then
@@ -56,6 +52,19 @@ pub(crate) struct BackupRun {
     /// How long to retry a request before reporting a failure.
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = duration)]
     pub(crate) patience: Duration,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct BackupVerify {
+    /// Directory, or `s3://BUCKET/PREFIX`.
+    #[arg(value_name = "DEST")]
+    pub(crate) destination: PathBuf,
+    /// Also exit with 6 if the newest state that can be restored is older than this.
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    pub(crate) max_age: Option<Duration>,
+    /// Also exit with 6 if changes are missing between two periods, or after the last one.
+    #[arg(long)]
+    pub(crate) no_gaps: bool,
 }
 
 #[derive(Args, Debug)]

@@ -32,7 +32,7 @@ use crate::time::{nonzero_point, point};
 pub(crate) use self::access::{
     Auth, NewSecret, PermissionArgs, PermissionKind, Role, RolePermission, User,
 };
-pub(crate) use self::backup::{Backup, BackupRestore, BackupRun};
+pub(crate) use self::backup::{Backup, BackupRestore, BackupRun, BackupVerify};
 pub(crate) use self::cluster::{Addresses, Bench, Member, Members, Status, UpgradeStep, Workload};
 pub(crate) use self::coordination::{Lease, Lock, Locks, Watch};
 pub(crate) use self::files::{

@@ -71,7 +71,7 @@ pub(crate) async fn read_restoring(
 
 /// A report with details that only operators may see.
 pub(crate) trait Redact {
-    /// Keeps only the fields that any client needs to find the leader and check the health of the cluster.
+    /// Keeps only the fields that any client needs to find the leader, check the health of the cluster, and read its clock.
     fn redact(self) -> Self;
 }
 
@@ -86,6 +86,7 @@ impl Redact for NodeDescription {
         Self {
             release: self.release,
             levels: self.levels,
+            unix_ms: self.unix_ms,
             leads_for_ms: self.leads_for_ms,
             has_disk_space: self.has_disk_space,
             is_diverged: self.is_diverged,

@@ -13,7 +13,7 @@ use crate::time::format_utc;
 pub(crate) async fn backup(global: &Global, args: Backup) -> Result<(), Failure> {
     match args {
         Backup::Run(args) => run::run(global, args).await,
-        Backup::Verify { destination } => verify::verify(global, &destination).await,
+        Backup::Verify(args) => verify::verify(global, &args).await,
         Backup::Restore(args) => restore::restore(global, args).await,
     }
 }

@@ -1,26 +1,80 @@
 //! `backup verify`: prints what a backup can restore, and its problems.
 
-use std::path::Path;
+use std::time::{Duration, SystemTime};
 
 use kv_backup::continuous::{self, Destination, Period, Report, time_text};
-use kv_client_core::internals::bytes_text;
+use kv_client_core::internals::{bytes_text, system_time};
 use kv_jsonl::Object;
-use kv_units::counted;
+use kv_units::{counted, show_duration};
 
 use super::utc_text;
-use crate::args::{Format, Global};
+use crate::args::{BackupVerify, Format, Global};
 use crate::failure::Failure;
 use crate::output::{Output, narrate};
 use crate::progress::terminal;
 
-pub(super) async fn verify(global: &Global, destination: &Path) -> Result<(), Failure> {
+/// How far the end of a backup may be ahead of this machine's clock before its age counts as unknown.
+const SKEW_MAX: Duration = Duration::from_secs(60);
+
+pub(super) async fn verify(global: &Global, args: &BackupVerify) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
-    let report = continuous::verify(&Destination::open(destination, terminal())?).await?;
-    print(&report, &mut output)?;
-    if report.problems.is_empty() { Ok(()) } else { Err(Failure::Problem) }
+    // Reading a large backup takes a while, during which it must not seem to age.
+    let started = SystemTime::now();
+    let report = continuous::verify(&Destination::open(&args.destination, terminal())?).await?;
+    let (gaps, age) = (gaps(&report), args.max_age.and_then(|max| too_old(&report, started, max)));
+    let mut problems: Vec<&str> = report.problems.iter().map(|(_, it)| it.as_str()).collect();
+    problems.extend(gaps.iter().filter(|_| args.no_gaps).chain(&age).map(String::as_str));
+    print(&report, &problems, &mut output)?;
+    for gap in gaps.iter().filter(|_| !args.no_gaps) {
+        narrate(&format!("warning: {gap}"));
+    }
+    for (first, last) in &report.untimed {
+        narrate(&format!(
+            "warning: revisions {first} to {last} have no times, so only their numbers select them"
+        ));
+    }
+    problems.iter().for_each(|problem| narrate(&format!("error: {problem}")));
+    if !report.problems.is_empty() {
+        narrate(
+            "hint: to make the current state restorable, take a new snapshot: kvctl backup run DEST --once --snapshot-every 1s",
+        );
+    }
+    if !problems.is_empty() {
+        return Err(Failure::Problem);
+    }
+    narrate(&format!(
+        "valid: {} and {} of cluster {}, {}",
+        counted(report.snapshots, "snapshot"),
+        counted(report.segments, "segment"),
+        report.cluster_id,
+        bytes_text(report.bytes)
+    ));
+    narrate(&report.access.describe());
+    Ok(())
 }
 
-fn print(report: &Report, output: &mut Output) -> Result<(), Failure> {
+fn gaps(report: &Report) -> Vec<String> {
+    let between = report.periods.windows(2).map(|pair| {
+        format!("there is a gap between revisions {} and {}", pair[0].last, pair[1].first)
+    });
+    let after = report.problems.is_empty() && !report.covers_newest();
+    let after =
+        after.then(|| "the newest changes follow a gap, and have no snapshot yet".to_owned());
+    between.chain(after).collect()
+}
+
+/// Returns the problem if the backup is not known to be younger than `max_age`.
+fn too_old(report: &Report, now: SystemTime, max_age: Duration) -> Option<String> {
+    let until_ms = report.periods.last()?.until_ms;
+    let (until, text) = (system_time(until_ms), time_text(until_ms));
+    if until > SystemTime::now() + SKEW_MAX {
+        return Some(format!("the backup ends in the future, at {text}, so a clock is wrong"));
+    }
+    let is_old = now.duration_since(until).is_ok_and(|age| age > max_age);
+    is_old.then(|| format!("the backup ends at {text}, more than {} ago", show_duration(max_age)))
+}
+
+fn print(report: &Report, problems: &[&str], output: &mut Output) -> Result<(), Failure> {
     let row = |it: &Period| {
         vec![
             it.first.to_string(),
@@ -30,7 +84,7 @@ fn print(report: &Report, output: &mut Output) -> Result<(), Failure> {
         ]
     };
     match output.format() {
-        Format::Json => output.line(&to_json(report).to_line())?,
+        Format::Json => output.line(&to_json(report, problems).to_line())?,
         Format::Table => {
             let header = ["FIRST REVISION", "LAST REVISION", "FROM", "UNTIL"];
             output.table(&header, report.periods.iter().map(row).collect())?;
@@ -39,33 +93,10 @@ fn print(report: &Report, output: &mut Output) -> Result<(), Failure> {
             report.periods.iter().try_for_each(|it| output.line(&row(it).join("\t")))?;
         }
     }
-    output.flush()?;
-    for pair in report.periods.windows(2) {
-        let (before, after) = (pair[0].last, pair[1].first);
-        narrate(&format!("warning: there is a gap between revisions {before} and {after}"));
-    }
-    if report.problems.is_empty() && !report.covers_newest() {
-        narrate("warning: the newest changes follow a gap, and have no snapshot yet");
-    }
-    report.problems.iter().for_each(|(_, problem)| narrate(&format!("error: {problem}")));
-    if report.problems.is_empty() {
-        narrate(&format!(
-            "valid: {} and {} of cluster {}, {}",
-            counted(report.snapshots, "snapshot"),
-            counted(report.segments, "segment"),
-            report.cluster_id,
-            bytes_text(report.bytes)
-        ));
-        narrate(&report.access.describe());
-    } else {
-        narrate(
-            "hint: to make the current state restorable, take a new snapshot: kvctl backup run DEST --once --snapshot-every 1s",
-        );
-    }
-    Ok(())
+    output.flush()
 }
 
-fn to_json(report: &Report) -> Object {
+fn to_json(report: &Report, problems: &[&str]) -> Object {
     let period = |it: &Period| {
         Object::new()
             .with("first_revision", it.first)
@@ -73,7 +104,6 @@ fn to_json(report: &Report) -> Object {
             .with("from", utc_text(it.from_ms))
             .with("until", utc_text(it.until_ms))
     };
-    let problems: Vec<&str> = report.problems.iter().map(|(_, it)| it.as_str()).collect();
     Object::new()
         .with("cluster_id", report.cluster_id.as_str())
         .with_list("covered", report.periods.iter().map(period).collect())
@@ -81,5 +111,5 @@ fn to_json(report: &Report) -> Object {
         .with("segments", report.segments)
         .with("bytes", report.bytes)
         .and(report.access.summary())
-        .with("problems", problems)
+        .with("problems", problems.to_vec())
 }

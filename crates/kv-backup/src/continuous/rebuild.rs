@@ -1,0 +1,99 @@
+//! Rebuilds the state at a point of a backup, as a snapshot in a temporary file.
+//!
+//! The result depends only on the files, never on the clock, so an interrupted restore finds its claim again.
+
+use std::pin::pin;
+
+use futures::StreamExt as _;
+
+use super::catalog::{Catalog, checked};
+use super::destination::Destination;
+use super::overlay::Overlay;
+use super::replay::{Replay, Target};
+use super::segment::Segment;
+use super::snapshots::SnapshotId;
+use super::system_time;
+use crate::error::BackupError;
+use crate::{
+    files::blocking,
+    snapshot::{Head, Input, SavedAccess, Totals},
+};
+
+/// The state at a target.
+#[derive(Debug)]
+pub struct Rebuilt {
+    /// The snapshot file.
+    pub snapshot: Input,
+    /// Its first line.
+    pub head: Head,
+    /// Its last line.
+    pub totals: Totals,
+    /// The time of the last change, or of the snapshot that it is in.
+    pub time_ms: u64,
+}
+
+/// Rebuilds the state from the newest snapshot before `target`, or from an older one if that is missing or damaged.
+pub async fn rebuild(
+    from: &Destination,
+    catalog: &Catalog,
+    target: Target,
+) -> Result<Rebuilt, BackupError> {
+    let mut unusable: Option<String> = None;
+    for id in target.bases(catalog) {
+        let problem = match checked(id.download(from).await)? {
+            Ok((base, head)) => {
+                let (mut replay, mut overlay) =
+                    (Replay::new(from, catalog, id, head, target), Overlay::default());
+                if !matches!(target, Target::Revision(revision) if revision == id.revision) {
+                    replay.run(|entry| overlay.insert(entry)).await?;
+                } else if let Some(access) = first_access(from, id).await? {
+                    replay.head.access = access;
+                }
+                replay.warn_about_access();
+                let Replay { head, time_ms, .. } = replay;
+                match checked(blocking(move || merge(&base, &overlay, head, time_ms)).await)? {
+                    Ok(rebuilt) => return Ok(rebuilt),
+                    Err(problem) => problem,
+                }
+            }
+            Err(problem) => problem,
+        };
+        from.note(&format!("warning: {problem}; looking for an older snapshot"));
+        unusable.get_or_insert(problem);
+    }
+    Err(unusable
+        .map_or_else(|| target.too_old(catalog), |message| BackupError::BadFile { message }))
+}
+
+/// Merges the changes with their base. Blocks.
+fn merge(
+    base: &Input,
+    overlay: &Overlay,
+    mut head: Head,
+    time_ms: u64,
+) -> Result<Rebuilt, BackupError> {
+    head.created = humantime::format_rfc3339_seconds(system_time(time_ms)).to_string();
+    let snapshot = Input::temporary(format!("the state at revision {}", head.revision))?;
+    let totals = overlay.apply(base, &head, &snapshot)?;
+    Ok(Rebuilt { snapshot, head, totals, time_ms })
+}
+
+/// Returns the users and roles as they were when the backup reached the revision of a snapshot, which may be much later.
+async fn first_access(
+    from: &Destination,
+    snapshot: SnapshotId,
+) -> Result<Option<SavedAccess>, BackupError> {
+    let mut earliest = None;
+    let mut segments = pin!(Segment::read_each(from, (1..=snapshot.segment).rev()));
+    while let Some((_, segment)) = segments.next().await
+        && let Ok(Segment { header, access, .. }) = checked(segment)?
+    {
+        if access.is_some() {
+            earliest = access;
+            if header.after < snapshot.revision || header.follows_gap() {
+                break;
+            }
+        }
+    }
+    Ok(earliest)
+}
