@@ -10,6 +10,7 @@ use super::{
     Holder, Identity, Protocols, TlsError, Verifier, explain,
     files::{parse_certificates, unusable},
     host_of,
+    reload::{Build, Reload},
     verifier::{ServerVerifier, established},
 };
 use crate::{Connector, Io, TcpConnector, buffers::read_ahead};
@@ -28,15 +29,32 @@ pub struct TlsConnector {
     config: Arc<ClientConfig>,
     verifier: Option<Verifier>,
     connector: Arc<dyn Connector>,
+    /// Supersedes `config` and `verifier`, if they came from files.
+    reload: Option<Arc<Reload<Self>>>,
 }
 
 impl TlsConnector {
     /// Creates a connector that trusts the CA in the file `ca`, and presents `identity` when a node requests it.
     ///
+    /// Each new connection uses the current contents of the CA file and of the identity's files, so a program outlives their
+    /// renewal.
+    ///
     /// # Errors
     /// Fails if the CA file or the identity is unusable.
     pub fn new(ca: &Path, identity: Option<&Identity>) -> Result<Self, TlsError> {
-        Self::to_nodes(ca, Verifier::new(ca)?, identity)
+        Self::reloading(ca, identity, |ca, identity| {
+            Self::to_nodes(ca, Verifier::new(ca)?, identity)
+        })
+    }
+
+    fn reloading(
+        ca: &Path,
+        identity: Option<&Identity>,
+        build: Build<Self>,
+    ) -> Result<Self, TlsError> {
+        let reload = Reload::new(ca, identity, build)?;
+        let current = reload.current();
+        Ok(Self { reload: Some(Arc::new(reload)), ..current })
     }
 
     /// Like [`TlsConnector::new`], for CA certificates in memory. See also [`Identity::from_pem`].
@@ -54,7 +72,7 @@ impl TlsConnector {
     /// with `kvctl tls node --address`.
     #[must_use]
     pub fn from_rustls(config: Arc<ClientConfig>) -> Self {
-        Self { config, verifier: None, connector: Arc::new(TcpConnector) }
+        Self { config, verifier: None, connector: Arc::new(TcpConnector), reload: None }
     }
 
     fn to_nodes(
@@ -95,12 +113,14 @@ impl TlsConnector {
     /// # Errors
     /// See [`TlsConnector::new`].
     pub fn to_etcd(ca: &Path, identity: Option<&Identity>) -> Result<Self, TlsError> {
-        let verifier =
-            ServerVerifier { verifier: Some(Verifier::new(ca)?), accepts_any_node: false };
-        let built = Self::build(verifier, identity, &Protocols::default());
-        let mut this = built.map_err(|error| unusable(ca, &error))?;
-        Arc::make_mut(&mut this.config).alpn_protocols = vec![b"h2".to_vec()];
-        Ok(this)
+        Self::reloading(ca, identity, |ca, identity| {
+            let verifier =
+                ServerVerifier { verifier: Some(Verifier::new(ca)?), accepts_any_node: false };
+            let built = Self::build(verifier, identity, &Protocols::default());
+            let mut this = built.map_err(|error| unusable(ca, &error))?;
+            Arc::make_mut(&mut this.config).alpn_protocols = vec![b"h2".to_vec()];
+            Ok(this)
+        })
     }
 
     fn build(
@@ -120,7 +140,12 @@ impl TlsConnector {
         };
         // A resumed session would skip the checks for expiry and revocation.
         config.resumption = Resumption::disabled();
-        Ok(Self { config: Arc::new(config), verifier, connector: Arc::new(TcpConnector) })
+        Ok(Self {
+            config: Arc::new(config),
+            verifier,
+            connector: Arc::new(TcpConnector),
+            reload: None,
+        })
     }
 
     /// Uses `connector` instead of TCP for the underlying connections.
@@ -135,10 +160,12 @@ impl TlsConnector {
     /// Returns a readable description of a failed handshake.
     pub async fn secure(&self, address: &str, io: Io) -> io::Result<(Io, Option<Holder>)> {
         let name = ServerName::try_from(host_of(address).to_owned()).map_err(io::Error::other)?;
-        let connector = tokio_rustls::TlsConnector::from(Arc::clone(&self.config));
+        let Self { config, verifier, .. } =
+            self.reload.as_ref().map_or_else(|| self.clone(), |it| it.current());
+        let connector = tokio_rustls::TlsConnector::from(config);
         let stream = connector.connect(name, read_ahead(io)).await.map_err(explain)?;
         let chain = stream.get_ref().1.peer_certificates().map(<[_]>::to_vec);
-        let (io, certificate) = established(Box::new(stream), chain, self.verifier.as_ref())?;
+        let (io, certificate) = established(Box::new(stream), chain, verifier.as_ref())?;
         Ok((io, certificate.and_then(|it| it.holder.clone())))
     }
 }

@@ -69,6 +69,8 @@ pub enum TlsError {
 #[derive(Clone, Debug)]
 pub struct Identity {
     file: PathBuf,
+    /// The key's file, unless it came from memory.
+    key_file: Option<PathBuf>,
     certificate: Certificate,
     key: Arc<CertifiedKey>,
     /// The node or user that the certificate identifies.
@@ -92,6 +94,7 @@ impl Identity {
     pub fn read_any_mode(cert: &Path, key: &Path) -> Result<(Self, Option<TlsError>), TlsError> {
         let identity = Self::new((cert, certificates(cert)?), key, || private_key(key))?;
         let mode = fs::metadata(key).map_err(failed(key))?.permissions().mode();
+        let identity = Self { key_file: Some(key.to_owned()), ..identity };
         Ok((identity, (mode & 0o007 > 0).then(|| TlsError::Exposed { file: key.to_owned() })))
     }
 
@@ -119,13 +122,18 @@ impl Identity {
         }
         let (key, holder) =
             (Arc::new(CertifiedKey::new(chain, private)), certificate.holder.clone());
-        Ok(Self { file: cert.to_owned(), certificate, key, holder })
+        Ok(Self { file: cert.to_owned(), key_file: None, certificate, key, holder })
     }
 
     /// Returns the path of the certificate.
     #[must_use]
     pub fn file(&self) -> &Path {
         &self.file
+    }
+
+    /// Returns the paths of the certificate and the key, if they came from files.
+    pub(super) fn files(&self) -> Option<[&Path; 2]> {
+        Some([&self.file, self.key_file.as_deref()?])
     }
 
     /// Returns the certificate.

@@ -16,6 +16,7 @@ mod certificate;
 mod connector;
 mod files;
 mod protocols;
+mod reload;
 mod revocation;
 mod roots;
 mod server;

@@ -415,3 +415,25 @@ async fn connector_takes_a_rustls_configuration() {
     assert_eq!(name_seen_by_server(&ca, &connector).await.unwrap(), None);
     name_seen_by_server(&Ca::new(), &connector).await.expect_err("another CA");
 }
+
+#[tokio::test]
+async fn a_client_follows_its_files() {
+    let (old, new, protocols) = (Ca::new(), Ca::new(), Protocols::default());
+    let server = |ca: &Ca| {
+        let mut params = valid("server");
+        params.subject_alt_names = vec![SanType::DnsName("h".try_into().unwrap())];
+        TlsAcceptor::new(&ca.issue(&params), Some(&ca.verifier()), true, &protocols).unwrap()
+    };
+    let (old_server, new_server) = (server(&old), server(&new));
+    let identity = old.issue(&valid("client"));
+    let client = TlsConnector::new(&old.write("ca.pem", &old.root), Some(&identity)).unwrap();
+    let connects = async |server| matches!(handshake(server, &client).await, (Ok(_), Ok(_)));
+    assert!(connects(&old_server).await && !connects(&new_server).await);
+
+    new.issue(&valid("client"));
+    let renew = |name| fs::copy(new.directory.path().join(name), old.directory.path().join(name));
+    renew("own.pem").unwrap();
+    assert!(connects(&old_server).await, "a certificate without its key is not used");
+    renew("own.key").and_then(|_| renew("ca.pem")).unwrap();
+    assert!(connects(&new_server).await && !connects(&old_server).await);
+}
