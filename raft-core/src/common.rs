@@ -61,6 +61,8 @@ pub(crate) struct Common {
     pub(crate) receiver: Receiver,
     /// The additional log that a leader retains for a peer that is restored from a snapshot, in bytes.
     pub(crate) restore_allowance: u64,
+    /// See [`Raft::compact_eagerly`](crate::Raft::compact_eagerly).
+    pub(crate) unwanted: LogIndex,
     /// The size of the log, which determines how much is compacted.
     pub(crate) sizes: Sizes,
     /// The index up to which the state machine survives a crash.
@@ -113,6 +115,7 @@ impl Common {
             max_vote_delay: config.election_min,
             receiver: Receiver::default(),
             restore_allowance: 0,
+            unwanted: LogIndex(0),
             sizes: Sizes::new(
                 recovered.base.index,
                 last,

@@ -196,7 +196,8 @@ impl Common {
         let Some(limits) = self.config.compaction else { return };
         let (base, last) = (self.log.base().index, self.log.last().index);
         let by_entries = LogIndex(last.0.saturating_sub(limits.trailing_entries));
-        let window = by_entries.max(self.sizes.index_below(limits.trailing_bytes));
+        let window =
+            by_entries.max(self.sizes.index_below(limits.trailing_bytes)).max(self.unwanted);
         let upto = self.state_durable.min(window).min(needed.unwrap_or(last));
         // A node that joined does not know the membership before the first one in its log, so it cannot place the base
         // there.
@@ -206,7 +207,9 @@ impl Common {
         // Compact in large steps only: the driver removes whole files, and persists the new base each time.
         let bytes = self.sizes.above(base) - self.sizes.above(upto);
         let entries = upto.0 - base.0;
-        if entries < (limits.trailing_entries / 8).max(1) && bytes < limits.trailing_bytes / 8 {
+        let is_small =
+            entries < (limits.trailing_entries / 8).max(1) && bytes < limits.trailing_bytes / 8;
+        if is_small && !(base.next()..=upto).contains(&self.unwanted) {
             return;
         }
         let Some(upto) = self.log.position(upto) else { return };
@@ -234,6 +237,12 @@ impl Raft {
     /// soon as it has installed one. Default: 0.
     pub const fn set_restore_allowance(&mut self, bytes: u64) {
         self.common.restore_allowance = bytes;
+    }
+
+    /// Compacts the entries up to `upto` as soon as the state machine is durable there, instead of retaining trailing ones. A
+    /// leader still waits for its responsive peers; the others will need a snapshot.
+    pub const fn compact_eagerly(&mut self, upto: LogIndex) {
+        self.common.unwanted = upto;
     }
 
     /// Handles a leader's offer.

@@ -90,6 +90,10 @@ pub use kv_types::{
     other_lock_queue,
 };
 pub use kv_types::{AlarmKind, ClusterAlarm};
+pub use kv_types::{
+    BackupChange, BackupMode, BackupReport, BackupRequest, BackupStatus, Backups, Incarnation,
+    IncarnationId, IncarnationOrigin,
+};
 pub use kv_types::{LOCKED_HASH, NAME_BYTES_MAX, TokenId, show_name};
 pub use kv_types::{MemberUpdate, NewMember};
 pub use kv_types::{RepairRequest, RepairResponse};

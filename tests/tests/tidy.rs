@@ -64,7 +64,7 @@ const ARROWS: [(&str, &[&str]); 24] = [
     ),
     (
         "crates/kv-telemetry",
-        &["kv-config", "kv-net", "kv-replica", "kv-state", "kv-types", "raft-core"],
+        &["kv-config", "kv-net", "kv-replica", "kv-state", "kv-types", "kv-units", "raft-core"],
     ),
     (
         "crates/kv-node",

@@ -10,7 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_types::{AdminRequest, KeyRange, Request, Response, WatchRequest, WriteOperation};
+use kv_types::{
+    AdminRequest, BackupRequest, KeyRange, Request, Response, WatchRequest, WriteOperation,
+};
 
 use crate::admin::cluster::Cluster;
 use crate::builder::ClientBuilder;
@@ -49,6 +51,8 @@ use crate::net::session::Sessions;
 pub struct Client {
     inner: Arc<Inner>,
     scope: Scope,
+    /// Whether a read of compacted history falls back on what backups hold.
+    reads_held: bool,
 }
 
 #[derive(Debug)]
@@ -115,6 +119,7 @@ impl Client {
                 settings,
             }),
             scope: Scope::default(),
+            reads_held: false,
         }
     }
 
@@ -148,7 +153,7 @@ impl Client {
     #[must_use]
     #[doc(alias("namespace", "with_prefix"))]
     pub fn scoped(&self, prefix: impl IntoBytes) -> Self {
-        Self { inner: Arc::clone(&self.inner), scope: self.scope.nested(&prefix.into_bytes()) }
+        Self { scope: self.scope.nested(&prefix.into_bytes()), ..self.unscoped() }
     }
 
     /// Returns the full prefix that this client is confined to; empty if it is not scoped. [Example](Self::scoped)
@@ -158,7 +163,23 @@ impl Client {
     }
 
     pub(crate) fn unscoped(&self) -> Self {
-        Self { inner: Arc::clone(&self.inner), scope: Scope::default() }
+        Self { inner: Arc::clone(&self.inner), scope: Scope::default(), reads_held: false }
+    }
+
+    /// Returns a client whose ranges and [`changes`](Self::changes) also see the compacted history that backups hold.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_held_history(&self) -> Self {
+        Self { reads_held: true, ..self.unscoped() }
+    }
+
+    /// Repeats a read that has failed with `error`, in case a backup holds its history.
+    async fn read_held(&self, request: BackupRequest, error: Error) -> Result<Response> {
+        if error.kind() != ErrorKind::Compacted {
+            return Err(error);
+        }
+        let held = Box::pin(self.administer(AdminRequest::Backup(request))).await;
+        held.map_err(|other| if other.kind() == ErrorKind::Unsupported { error } else { other })
     }
 
     /// Returns a key with the prefix of the scope.
@@ -406,7 +427,16 @@ impl Client {
         let inner = &*self.inner;
         let deadline = inner.deadline(timeout);
         let request = self.scope.apply(request)?;
-        let response = retry::read(&inner.directory, request, deadline).await?;
+        let held = match &request {
+            Request::Range(range) if self.reads_held => Some(Box::new(range.clone())),
+            _ => None,
+        };
+        let response = match (retry::read(&inner.directory, request, deadline).await, held) {
+            (Err(error), Some(range)) => {
+                Box::pin(self.read_held(BackupRequest::Range(*range), error)).await?
+            }
+            (response, _) => response?,
+        };
         inner.seen.observe(revision_of(&response), inner.directory.cluster_number());
         self.scope.strip(response, Effect::None)
     }
@@ -428,11 +458,15 @@ impl Client {
     #[doc(hidden)]
     pub async fn changes(&self, watch: WatchRequest, quiet: Duration) -> Result<Response> {
         let watch = self.scope.apply(watch)?;
+        let held = self.reads_held.then(|| BackupRequest::Changes(watch.clone()));
         let result = self.inner.watch_dedup.get_or_send(watch.clone(), || {
             let client = self.clone();
             Box::pin(async move { client.wait_for(Request::Watch(watch), quiet).await })
         });
-        self.scope.strip(result.await?, Effect::None)
+        match (result.await, held) {
+            (Err(error), Some(held)) => self.read_held(held, error).await,
+            (response, _) => self.scope.strip(response?, Effect::None),
+        }
     }
 
     /// Returns the revision of the store, retrying until there is a leader.

@@ -71,6 +71,8 @@ pub struct OperationsConfig {
     pub first_level: u16,
     /// The data size above which writes are refused, in bytes. Zero disables the quota.
     pub quota_bytes: u64,
+    /// The most compacted history that is kept for a backup which has not saved it yet, in bytes.
+    pub backup_hold_bytes: u64,
     /// The node's name and URLs, and how it finds its cluster.
     pub members: MembersConfig,
 }
@@ -113,6 +115,7 @@ impl Default for OperationsConfig {
             client_memory_bytes: 256 << 20,
             first_level: Level::NEWEST.get(),
             quota_bytes: 0,
+            backup_hold_bytes: 2 << 30,
             members: MembersConfig::default(),
         }
     }

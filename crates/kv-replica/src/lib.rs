@@ -66,7 +66,7 @@ pub use startup::{
     in_place::{finish_recovery_in_place, recover_in_place},
     open::{OpenError, OpenOptions, Parts, StartReport, open, open_repairable, open_with},
     rebuild::condemn_store,
-    recover::{RecoverError, Recovery, recover},
+    recover::{RecoverError, Recovery, recover, recover_at},
     salvage::recover_readable,
     unassigned::{Assignment, Directory, UnassignedDir},
 };

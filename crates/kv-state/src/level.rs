@@ -6,7 +6,7 @@
 //! | 2 | 0.2.0 | command version 4: puts that keep a value or lease, leases that expire despite leader changes |
 //! | 3 | 0.3.0 | command version 5: users and roles, divergence checks, ordered transactions, imports |
 //! | 4 | 0.4.0 | command version 6: row scans, origins, restores of users, key rotation, token extensions, etcd's auth rules and alarms; stricter access checks; member names and URLs; blob files; compressed values; times and authors of revisions; records of backups |
-//! | 5 | 0.5.0 | protocol version 10 between all members |
+//! | 5 | 0.5.0 | protocol version 10 between all members; command version 7: incarnations, holds of backups, logouts |
 //!
 //! The level is part of the replicated state. Once every member supports the next one, an operator raises it with a command
 //! in the log, which takes effect from the next entry on. It can never be lowered.
@@ -85,7 +85,8 @@ impl Level {
             ..=1 => 3,
             2 => 4,
             3 => 5,
-            _ => 6,
+            4 => 6,
+            _ => 7,
         }
     }
 
@@ -97,7 +98,8 @@ impl Level {
             ..=3 => Self::ONE,
             4 => Self::TWO,
             5 => Self::THREE,
-            _ => Self::FOUR,
+            6 => Self::FOUR,
+            _ => Self::FIVE,
         }
     }
 
@@ -160,6 +162,7 @@ pub const fn needed(request: &Request) -> Level {
             ..
         }) => Level::THREE,
         Request::Admin(AdminRequest::RecordBackup { .. }) => Level::FOUR,
+        Request::Admin(AdminRequest::Backup(_)) => Level::FIVE,
         Request::Write(_)
         | Request::Get(_)
         | Request::Range(_)
@@ -176,6 +179,7 @@ pub const fn level_of(change: &AccessChange) -> Level {
         return Level::FOUR;
     }
     match change {
+        AccessChange::EndToken { .. } => Level::FIVE,
         AccessChange::InitTokenKey { .. }
         | AccessChange::RotateTokenKey { .. }
         | AccessChange::SetPermission { .. }

@@ -51,6 +51,7 @@ pub(crate) const fn subjects(change: &AccessChange) -> (&str, &str) {
         | AccessChange::InitTokenKey { .. }
         | AccessChange::RotateTokenKey { .. }
         | AccessChange::ExtendTokens { .. }
+        | AccessChange::EndToken { .. }
         | AccessChange::SetAlarm { .. }
         | AccessChange::Restore { .. } => ("", ""),
     }

@@ -4,9 +4,9 @@
 //! results in a typed error that names the setting, never in a closed connection.
 
 use kv_types::{
-    AccessChange, AdminRequest, Check, CompareKeys, Condition, GetRequest, Import, KeyRange,
-    NESTING_MAX, RangeRequest, Request, STAMPS_MAX, WatchRequest, WireError, WriteOperation,
-    WriteRequest,
+    AccessChange, AdminRequest, BackupRequest, Check, CompareKeys, Condition, GetRequest, Import,
+    KeyRange, NESTING_MAX, RangeRequest, Request, STAMPS_MAX, WatchRequest, WireError,
+    WriteOperation, WriteRequest,
 };
 
 use crate::{
@@ -32,6 +32,12 @@ impl Limits {
             Request::Range(range) => Self::check_range(node, range),
             Request::Admin(AdminRequest::Stamps { changes }) if changes.len() > STAMPS_MAX => {
                 bad(&format!("at most {STAMPS_MAX} revisions can be looked up at once"))
+            }
+            Request::Admin(AdminRequest::Backup(BackupRequest::Range(range))) => {
+                Self::check_range(node, range)
+            }
+            Request::Admin(AdminRequest::Backup(BackupRequest::Changes(watch))) => {
+                Self::check_watch(node, watch)
             }
             Request::Admin(_) => Ok(()),
             Request::Watch(watch) => Self::check_watch(node, watch),

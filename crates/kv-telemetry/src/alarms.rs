@@ -14,6 +14,7 @@
 //! | `plain_text` | the cluster requires TLS, and the node has no certificate | it has one |
 //! | `diverged` | the node's data differs from the majority, or no majority agrees | the data agrees |
 //! | `address` | no peer has been able to connect to the node since it started | one connects |
+//! | `backup` | the history that a backup [holds](crate::holds) is about to be given up, or was | that backup continues, or is dropped |
 //! | `no_quorum`, `peer_down`, `quarantined` | the condition has lasted 10 seconds | immediately |
 //!
 //! [`Alarms::update`] does no I/O and reads no clock.
@@ -47,6 +48,7 @@ label_enum! {
         PlainText = "plain_text",
         Diverged = "diverged",
         Address = "address",
+        Backup = "backup",
     }
 }
 
@@ -85,6 +87,8 @@ pub struct Sample {
     pub state: Verdict,
     /// The reason why peers cannot connect to this node.
     pub address_problem: Option<String>,
+    /// The problem with the history that backups hold.
+    pub hold_problem: Option<String>,
 }
 
 /// The usage of a limited resource.
@@ -262,10 +266,7 @@ fn evaluate(kind: Kind, sample: &Sample) -> Finding {
             for_time: at_once,
         },
         Kind::Clock => Finding::Good { for_time: 10 * MINUTE },
-        Kind::Certificate => match sample.certificate.clone() {
-            Some(text) => Finding::Bad { text, for_time: at_once },
-            None => Finding::Good { for_time: at_once },
-        },
+        Kind::Certificate => while_present(sample.certificate.as_ref()),
         Kind::NoQuorum => after_grace_period(!sample.has_leader, || {
             "there is no leader, so nothing can be written: see which nodes are down, and whether they reach each other".to_owned()
         }),
@@ -294,10 +295,8 @@ fn evaluate(kind: Kind, sample: &Sample) -> Finding {
                 for_time: GRACE_PERIOD,
             },
         },
-        Kind::Address => match &sample.address_problem {
-            Some(problem) => Finding::Bad { text: problem.clone(), for_time: at_once },
-            None => Finding::Good { for_time: at_once },
-        },
+        Kind::Address => while_present(sample.address_problem.as_ref()),
+        Kind::Backup => while_present(sample.hold_problem.as_ref()),
         Kind::Quarantined => after_grace_period(sample.is_quarantined, || {
             "this node has lost data and is getting it from the others; it does not vote until then"
                 .to_owned()
@@ -342,6 +341,13 @@ fn part(
         }
         Some(percent) if percent >= good => Finding::Between,
         Some(_) | None => Finding::Good { for_time: Duration::ZERO },
+    }
+}
+
+fn while_present(problem: Option<&String>) -> Finding {
+    match problem {
+        Some(text) => Finding::Bad { text: text.clone(), for_time: Duration::ZERO },
+        None => Finding::Good { for_time: Duration::ZERO },
     }
 }
 

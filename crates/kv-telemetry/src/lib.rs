@@ -7,6 +7,7 @@ pub mod advice;
 pub mod alarms;
 pub mod audit;
 pub mod divergence;
+pub mod holds;
 pub mod metrics;
 pub mod plaintext;
 pub mod progress;

@@ -256,6 +256,15 @@ pub enum AccessChange {
         /// Whether it is raised.
         is_active: bool,
     },
+    /// Ends one login, because its user has logged out. Needs level 5.
+    EndToken {
+        /// The token.
+        token: TokenId,
+        /// The time on the proposing node, in milliseconds since the Unix epoch.
+        now_ms: u64,
+        /// The time by which the token would have expired anyway, in the same unit.
+        until_ms: u64,
+    },
 }
 
 /// Identifies a token without revealing it.
@@ -321,6 +330,12 @@ impl fmt::Debug for AccessChange {
                 .debug_struct("SetAlarm")
                 .field("alarm", alarm)
                 .field("is_active", is_active)
+                .finish(),
+            Self::EndToken { token, now_ms, until_ms } => f
+                .debug_struct("EndToken")
+                .field("token", token)
+                .field("now_ms", now_ms)
+                .field("until_ms", until_ms)
                 .finish(),
             Self::Disable => f.write_str("Disable"),
             Self::RequireTls(required) => f.debug_tuple("RequireTls").field(required).finish(),

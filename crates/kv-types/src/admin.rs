@@ -5,7 +5,10 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{AccessBackup, AccessReport, Growing, Inspection, KeyValue, MemberStatus, WireStamp};
+use crate::{
+    AccessBackup, AccessReport, BackupRequest, Backups, Growing, Inspection, KeyValue,
+    MemberStatus, WireStamp,
+};
 
 /// An administrative request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -80,6 +83,11 @@ pub enum AdminRequest {
         /// The time of the state that the backup holds, in milliseconds since the Unix epoch.
         unix_ms: u64,
     },
+    /// Concerns the backups on record, the history that they hold, or the incarnation. Needs level 5.
+    Backup(BackupRequest),
+    /// Removes all compacted history from the files of the receiving node, including its log. The response is `Written`. It must
+    /// be the only request in its batch.
+    Defragment,
 }
 
 /// A membership change for one node.
@@ -206,6 +214,8 @@ pub enum AdminResponse {
         /// The earliest time that has a revision; 0 if none has, or if all have.
         oldest_unix_ms: u64,
     },
+    /// The backups on record, and the incarnation.
+    Backups(Growing<Backups>),
 }
 
 /// A lease.

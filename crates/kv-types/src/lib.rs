@@ -10,6 +10,7 @@
 mod access;
 mod admin;
 mod alarm;
+mod backup;
 pub mod cause;
 mod change_log;
 pub mod decode_budget;
@@ -34,6 +35,7 @@ mod version;
 pub use access::*;
 pub use admin::*;
 pub use alarm::*;
+pub use backup::*;
 pub use change_log::*;
 pub use error::*;
 pub use growing::Growing;

@@ -9,10 +9,11 @@
 use raft_core::{Message, VoteKind};
 
 use crate::{
-    AccessBackup, AccessChange, AdminRequest, AdminResponse, AlarmKind, Check, CompareKeys,
-    Condition, Consistency, Inspection, MemberChange, OLDEST_VERSION, OrderedOperation, Permission,
-    Projection, Relation, Request, Response, RestoreMode, Role, Secret, StorageState, Transaction,
-    TransactionOperation, WireError, WriteOperation,
+    AccessBackup, AccessChange, AdminRequest, AdminResponse, AlarmKind, BackupChange,
+    BackupRequest, Check, CompareKeys, Condition, Consistency, Inspection, MemberChange,
+    OLDEST_VERSION, OrderedOperation, Permission, Projection, Relation, Request, Response,
+    RestoreMode, Role, Secret, StorageState, Transaction, TransactionOperation, WireError,
+    WriteOperation,
 };
 
 /// A message, or part of one, that knows which protocol version introduced it.
@@ -178,6 +179,22 @@ impl Since for AdminRequest {
             Self::Inspect { .. } | Self::AnnounceMisaddressed { .. } => 9,
             Self::AccessBackup | Self::LockKeys { .. } | Self::Lease { .. } => 9,
             Self::Stamps { .. } | Self::RevisionAt { .. } | Self::RecordBackup { .. } => 9,
+            Self::Backup(request) => request.since(),
+            Self::Defragment => 10,
+        }
+    }
+}
+
+impl Since for BackupRequest {
+    fn since(&self) -> u16 {
+        match self {
+            Self::List | Self::Changes(_) | Self::Range(_) => 10,
+            Self::Change(change) => match change {
+                BackupChange::Report(_)
+                | BackupChange::Drop { .. }
+                | BackupChange::Release { .. }
+                | BackupChange::Begin { .. } => 10,
+            },
         }
     }
 }
@@ -200,6 +217,7 @@ impl Since for AccessChange {
             | Self::RotateTokenKey { .. }
             | Self::SetPermission { .. }
             | Self::ExtendTokens { .. } => 9,
+            Self::EndToken { .. } => 10,
             Self::SetAlarm { alarm, .. } => match alarm.kind {
                 AlarmKind::NoSpace | AlarmKind::Corrupt => 9,
             },
@@ -278,6 +296,7 @@ impl Since for AdminResponse {
             Self::LevelRaised { .. } => 7,
             Self::Inspected(inspection) => inspection.since(),
             Self::LockKeys(_) | Self::Stamps(_) | Self::RevisionAt { .. } => 9,
+            Self::Backups(_) => 10,
             Self::AccessBackup(backup) => backup.since(),
             Self::Access(report) => {
                 let roles = report.roles.iter();

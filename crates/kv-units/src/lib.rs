@@ -9,10 +9,13 @@
 //! # Ok::<(), String>(())
 //! ```
 //!
+//! It also escapes the control characters in text that is printed or logged.
+//!
 //! Ambiguous input is rejected. An error is a message for the user that quotes the input and shows a valid form.
 //!
 //! This crate is internal, and its API may change in any release.
 
+mod controls;
 mod count;
 mod duration;
 mod endpoint;
@@ -21,6 +24,7 @@ mod number;
 mod properties;
 mod size;
 
+pub use self::controls::{is_control, replace_controls, sanitize_json};
 pub use self::count::counted;
 pub use self::duration::{duration, go_duration, show_duration};
 pub use self::endpoint::{CLIENT_PORT, Endpoint, endpoints, endpoints_with_default_port};

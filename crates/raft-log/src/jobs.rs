@@ -35,6 +35,9 @@ pub enum LogJob {
         /// The quarantine state for the next start.
         quarantine: Option<Quarantine>,
     },
+    /// Starts a new segment, so that a later `Compact` can remove all earlier entries from the disk. It is skipped if the disk is
+    /// full, and no result is reported.
+    Roll,
 }
 
 impl LogJob {
@@ -44,7 +47,7 @@ impl LogJob {
     pub const fn seq(&self) -> Option<PersistSeq> {
         match self {
             Self::Write(write) => Some(write.seq),
-            Self::Compact { .. } => None,
+            Self::Compact { .. } | Self::Roll => None,
             Self::Install { seq, .. } | Self::Quarantine { seq, .. } => Some(*seq),
         }
     }
@@ -54,7 +57,7 @@ impl LogJob {
     pub fn entries(&self) -> usize {
         match self {
             Self::Write(write) => write.append.len(),
-            Self::Compact { .. } | Self::Install { .. } | Self::Quarantine { .. } => 0,
+            Self::Compact { .. } | Self::Install { .. } | Self::Quarantine { .. } | Self::Roll => 0,
         }
     }
 
@@ -65,7 +68,7 @@ impl LogJob {
         match self {
             Self::Write(write) => write.ballot,
             Self::Install { ballot, .. } => *ballot,
-            Self::Compact { .. } | Self::Quarantine { .. } => None,
+            Self::Compact { .. } | Self::Quarantine { .. } | Self::Roll => None,
         }
     }
 }

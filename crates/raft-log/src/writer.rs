@@ -53,6 +53,9 @@ pub struct LogWriter {
     unsynced: Vec<AppendedRecord>,
     /// Segments below this number are removed after the next sync.
     obsolete_below: Option<u64>,
+    /// The segment that the latest [`LogJob::Roll`] started, and the last index before it.
+    rolled: Option<(u64, LogIndex)>,
+    purged: LogIndex,
     /// The payload being encoded; kept for its capacity.
     payload: Vec<u8>,
     formats: Option<Arc<dyn FormatSource>>,
@@ -107,6 +110,8 @@ impl LogWriter {
             waiting: VecDeque::new(),
             unsynced: Vec::new(),
             obsolete_below: None,
+            rolled: None,
+            purged: LogIndex(0),
             payload: Vec::new(),
             formats: None,
             summary: None,
@@ -171,6 +176,12 @@ impl LogWriter {
         !self.waiting.is_empty() || self.appended > self.persisted
     }
 
+    /// Returns the last index before the latest [`LogJob::Roll`] whose earlier segments have all been deleted.
+    #[must_use]
+    pub const fn purged(&self) -> LogIndex {
+        self.purged
+    }
+
     /// Records on disk how far the log is durable, so that later damage to its last records is not mistaken for a torn
     /// tail. Does not sync. Call it when idle and on shutdown.
     ///
@@ -195,6 +206,11 @@ impl LogWriter {
 
     /// Writes and syncs a record with no entries and, optionally, a ballot later than the log's.
     pub(super) fn adopt_ballot(&mut self, ballot: Option<Ballot>) -> Result<(), Error> {
+        self.append_empty(ballot)?;
+        self.sync()
+    }
+
+    fn append_empty(&mut self, ballot: Option<Ballot>) -> Result<(), Error> {
         let write = WriteOp {
             seq: PersistSeq(0),
             ballot,
@@ -202,8 +218,7 @@ impl LogWriter {
             append: Arc::from([]),
             commit_hint: LogIndex(0),
         };
-        self.append(&write).map_err(|stopped| stopped.error)?;
-        self.sync()
+        self.append(&write).map_err(|stopped| stopped.error)
     }
 
     fn write(&mut self) -> Result<(), Error> {
@@ -259,6 +274,11 @@ impl LogWriter {
                 self.cut(upto.index);
                 Ok(())
             }
+            LogJob::Roll => match self.roll() {
+                // Waiting would hold back the deletes that free space.
+                Ok(()) | Err(Error::NoSpace { .. }) => Ok(()),
+                Err(error) => Err(AppendError::new(job, error)),
+            },
             LogJob::Install { seq, ballot, ref meta } => {
                 self.install(seq, ballot, meta).map_err(|error| AppendError::new(job, error))
             }
@@ -270,6 +290,18 @@ impl LogWriter {
                 Ok(())
             }
         }
+    }
+
+    fn roll(&mut self) -> Result<(), Error> {
+        let (state, before) = (&self.state, self.journal.newest_segment());
+        let rolled =
+            self.journal.roll(state.last.index.0, &mut |head| encode_head_into(state, head));
+        let segment = self.journal.newest_segment();
+        if segment > before {
+            self.heads.on_segment_start(segment, state.last);
+            self.rolled = Some((segment, state.last.index));
+        }
+        rolled.and_then(|()| self.append_empty(None))
     }
 
     /// Schedules the removal of the segments that only hold entries up to `upto`.
@@ -375,6 +407,10 @@ impl LogWriter {
         if let Some(segment) = self.obsolete_below.take() {
             self.index.forget_below(segment);
             self.journal.remove_segments_below(segment)?;
+            if let Some((_, last)) = self.rolled.take_if(|(rolled, _)| *rolled <= segment) {
+                self.journal.wait_for_removals()?;
+                self.purged = last;
+            }
         }
         Ok(())
     }

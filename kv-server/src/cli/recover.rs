@@ -4,11 +4,12 @@ use std::{
     hash::{BuildHasher as _, RandomState},
     path::{Path, PathBuf},
     sync::Arc,
+    time::UNIX_EPOCH,
 };
 
 use clap::ArgMatches;
 use kv_client_core::join_command;
-use kv_replica::{OpenError, RecoverError, Recovery, recover, recover_readable};
+use kv_replica::{OpenError, RecoverError, Recovery, recover_at, recover_readable};
 use kv_state::damage::name_keys;
 use lsm_store::vfs::{RealVfs, Vfs};
 
@@ -21,9 +22,10 @@ pub(super) fn run(matches: &ArgMatches) -> exit::Code {
     let (Some(from), Some(to)) = (path("data-dir"), path("into")) else { return exit::USAGE };
     let vfs: Arc<dyn Vfs> = Arc::new(RealVfs);
     let (seed, accepts_loss) = (RandomState::new().hash_one(0), matches.get_flag("accept-loss"));
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default();
     let recovered = match accepts_loss {
-        true => recover_readable(&vfs, &from, &to, seed),
-        false => recover(&vfs, &from, &to, seed).map(|recovery| (recovery, Vec::new())),
+        true => recover_readable(&vfs, &from, &to, seed, now),
+        false => recover_at(&vfs, &from, &to, seed, now).map(|recovery| (recovery, Vec::new())),
     };
     let (recovery, lost) = match recovered {
         Ok(recovered) => recovered,

@@ -51,6 +51,8 @@ struct Tasks {
     remove: VecDeque<Removal>,
     /// A segment is being prepared.
     preparing: bool,
+    /// A file is being removed.
+    removing: bool,
     prepared: Option<Prepared>,
     /// The file and length of the last completed preallocation.
     grown: Option<(PathBuf, u64)>,
@@ -162,11 +164,12 @@ impl Maintenance {
                 continue;
             };
             tasks.preparing = matches!(task, Task::Prepare(_));
+            tasks.removing = matches!(task, Task::Remove(_));
             drop(tasks);
             // A failure has either poisoned the journal or will recur when the writer retries the task.
             let _failed = self.perform(task).is_err();
             tasks = self.tasks.lock();
-            tasks.preparing = false;
+            (tasks.preparing, tasks.removing) = (false, false);
             self.changed.notify_all();
         }
     }
@@ -209,6 +212,14 @@ impl Maintenance {
         self.tasks.lock().remove.push_back(removal);
         self.changed.notify_all();
         Ok(())
+    }
+
+    /// Waits until the scheduled removals have ended.
+    pub(super) fn wait_for_removals(&self) {
+        let mut tasks = self.tasks.lock();
+        while (tasks.removing || !tasks.remove.is_empty()) && !tasks.stopped {
+            self.changed.wait(&mut tasks);
+        }
     }
 
     /// Runs the pending tasks on this thread. Call only if there is no helper or it has stopped.

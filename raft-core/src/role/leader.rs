@@ -27,6 +27,8 @@ use crate::{
 /// The number of election timeouts for which a peer may be silent without losing its restore allowance. This covers a
 /// restart.
 const RESTORE_SILENCE_MAX: u32 = 200;
+/// After this many election timeouts of silence, a peer does not delay an eager compaction.
+const EAGER_SILENCE_MAX: u32 = 4;
 
 /// Leader state.
 #[derive(Debug)]
@@ -238,7 +240,11 @@ impl Leader {
         }
         let base = common.log.base().index;
         let silence_max = common.config.election_min * RESTORE_SILENCE_MAX;
-        let held = self.peers.iter().filter_map(|peer| {
+        let is_awaited = |peer: &&Progress| {
+            base >= common.unwanted
+                || peer.is_heard(common.now, common.config.election_min * EAGER_SILENCE_MAX)
+        };
+        let held = self.peers.iter().filter(is_awaited).filter_map(|peer| {
             let is_restoring = peer.is_restoring && peer.is_heard(common.now, silence_max);
             let allowance = if is_restoring { common.restore_allowance } else { 0 };
             let at = peer.compactable_up_to(base);

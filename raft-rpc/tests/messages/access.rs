@@ -63,5 +63,6 @@ pub(super) fn changes() -> Vec<AccessChange> {
         },
         alarm(AlarmKind::NoSpace, true),
         alarm(AlarmKind::Corrupt, false),
+        AccessChange::EndToken { token: TokenId { user: 2, expires: 3 }, now_ms: 4, until_ms: 5 },
     ]
 }

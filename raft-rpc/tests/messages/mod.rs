@@ -2,6 +2,7 @@
 //! fields are detected. Shared by the golden and mutation tests.
 
 mod access;
+mod backups;
 mod inspection;
 mod peer;
 mod repair;
@@ -458,6 +459,13 @@ fn kv_requests() -> Vec<(&'static str, Request)> {
             "record backup",
             Request::Admin(AdminRequest::RecordBackup { unix_ms: 1_772_356_200_123 }),
         ),
+        ("list backups", backups::request(BackupRequest::List)),
+        ("report backup", backups::report()),
+        ("drop backup", backups::change(BackupChange::Drop { name: "name".to_owned() })),
+        ("release holds", backups::change(BackupChange::Release { upto: 812 })),
+        ("begin incarnation", backups::begin()),
+        ("held changes", backups::changes()),
+        ("defragment", Request::Admin(AdminRequest::Defragment)),
         ("ordered transaction", write(WriteOperation::Ordered(ordered()))),
         ("grant lease as", write(WriteOperation::GrantLeaseAs { lease: 7, ttl_ms: 10_000 })),
         (
@@ -624,6 +632,7 @@ fn responses() -> Vec<(&'static str, Result<Response, WireError>)> {
         ),
         ("access", Ok(Response::Admin(AdminResponse::Access(Growing(access::report()))))),
         ("lock keys", Ok(Response::Admin(AdminResponse::LockKeys(Vec::new())))),
+        ("backups", Ok(backups::list())),
         (
             "stamps",
             Ok(Response::Admin(AdminResponse::Stamps(vec![WireStamp {

@@ -11,7 +11,7 @@ const PORTABLE: [(&str, &str); 7] = [
     ("io", "Errno retry_on_intr"),
     (
         "process",
-        "Pid Resource Rlimit Signal WaitId WaitIdOptions WaitOptions getpgrp getpid getrlimit \
+        "Pid Resource Rlimit Signal WaitId WaitIdOptions WaitOptions geteuid getpgrp getpid getrlimit \
          kill_current_process_group kill_process kill_process_group setpgid setrlimit \
          test_kill_process test_kill_process_group umask waitid waitpgid",
     ),

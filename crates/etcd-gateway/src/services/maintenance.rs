@@ -81,7 +81,7 @@ impl Caller {
     /// Frees the space of all compacted history on this node. Reads and writes continue meanwhile.
     pub(crate) async fn defragment(&self, _request: Nothing) -> GrpcResult<HeaderResponse> {
         match self.service().defragment(&self.ctx).await {
-            Ok(()) => Ok(HeaderResponse::default()),
+            Ok(_is_log_purged) => Ok(HeaderResponse::default()),
             Err(WireError::Storage { reason, .. }) => {
                 Err(errors::internal(format!("cannot defragment: {reason}")))
             }

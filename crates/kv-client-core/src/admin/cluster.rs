@@ -7,10 +7,13 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use kv_types::{Inspection, NodeDescription, NodeStatus, OLDEST_VERSION, health::is_redacted};
+use kv_types::{
+    AdminRequest, Inspection, NodeDescription, NodeStatus, OLDEST_VERSION, Request, Since as _,
+    health::is_redacted,
+};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::admin::survey::{Relayed, Survey, TIMED_OUT, fetch_status};
+use crate::admin::survey::{Relayed, Survey, TIMED_OUT, ask, fetch_status};
 use crate::admin::upgrade::{LevelBlocker, NOT_CONTACTED, next_level};
 use crate::admin::{
     health::{Contact, rules},
@@ -233,6 +236,8 @@ impl ClusterStatus {
 
 /// A node that does not report its status within this time counts as unreachable.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// A defragmentation may rewrite the whole store.
+const DEFRAGMENT_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
 impl Cluster {
     pub(crate) fn new(client: Client) -> Self {
@@ -282,6 +287,29 @@ impl Cluster {
         let directory = self.client.directory();
         let deadline = Instant::now() + self.client.default_timeout().min(STATUS_TIMEOUT);
         merge(&Survey::run(directory, deadline).await)
+    }
+
+    /// Removes all compacted history from the files of a node that has responded directly.
+    #[doc(hidden)]
+    pub async fn defragment(&self, node: &NodeReport) -> Result<()> {
+        let (directory, request) =
+            (self.client.directory(), Request::Admin(AdminRequest::Defragment));
+        let endpoints = directory.endpoints();
+        let endpoint =
+            endpoints.iter().find(|it| node.contact == Contact::Direct && it.node() == node.id);
+        let unreachable = |reason: &str| {
+            let hint = "check that it is running, and that --endpoints reaches it";
+            Error::new(ErrorKind::Unavailable, Effect::None, reason, hint)
+        };
+        let endpoint = endpoint.ok_or_else(|| unreachable("no direct connection"))?;
+        if endpoint.link().is_older_than(request.since()) {
+            let message = "its release cannot remove deleted values from its log";
+            return Err(Error::new(ErrorKind::Unsupported, Effect::None, message, "upgrade it"));
+        }
+        match ask(endpoint, request, Instant::now() + DEFRAGMENT_TIMEOUT).await {
+            Some(response) => response.map(drop).map_err(|it| Error::from_wire(&it, Effect::None)),
+            None => Err(unreachable(&endpoint.link().failure())),
+        }
     }
 
     /// Returns the names of the members by id, according to the first endpoint that responds.

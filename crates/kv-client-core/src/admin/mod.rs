@@ -1,6 +1,7 @@
 //! Status, membership, upgrades and access control.
 
 pub(crate) mod access;
+mod backups;
 pub(crate) mod cluster;
 pub(crate) mod health;
 pub(crate) mod join;

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::net::endpoints::{Directory, Endpoint};
-use crate::net::job::{Job, Lane, NodeInfo, StatusJob};
+use crate::net::job::{Job, Lane, NodeInfo, StatusJob, WireResult};
 
 pub(crate) const TIMED_OUT: &str = "no answer in time";
 /// The head start of direct requests. It is short, so that all reports describe about the same moment.
@@ -132,11 +132,20 @@ async fn relay(
         let is_connected = via.peers.iter().any(|peer| peer.id == node && peer.connected);
         return is_connected.then_some(Relayed { node, via: via.id, inspection: None });
     }
+    let response = ask(&endpoint, request, deadline).await?;
+    let Ok(Response::Admin(AdminResponse::Inspected(inspection))) = response else { return None };
+    Some(Relayed { node, via: via.id, inspection: Some(inspection) })
+}
+
+/// Sends a request to one node, once. Returns `None` if there is no response.
+pub(crate) async fn ask(
+    endpoint: &Endpoint,
+    request: Request,
+    deadline: Instant,
+) -> Option<WireResult> {
     let (reply, response) = oneshot::channel();
     let job = Job { request, deadline, attempt: None, alone: true, ticket: Arc::default(), reply };
     // In this lane it does not queue behind writes, which may be stalled.
-    timeout_at(deadline, link.submit(Lane::Watch, job)).await.ok()?;
-    let response = timeout_at(deadline, response).await.ok()?.ok()?;
-    let Ok(Response::Admin(AdminResponse::Inspected(inspection))) = response else { return None };
-    Some(Relayed { node, via: via.id, inspection: Some(inspection) })
+    timeout_at(deadline, endpoint.link().submit(Lane::Watch, job)).await.ok()?;
+    timeout_at(deadline, response).await.ok()?.ok()
 }

@@ -4,11 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kv_types::{Change, Import, LEASE_HOLD, Response, WriteOperation};
+use kv_types::{
+    BackupChange, Change, Import, IncarnationOrigin, LEASE_HOLD, Response, WriteOperation,
+};
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
-use super::ImportError;
+use super::{FIRST_REVISION, ImportError};
 use crate::{Client, ErrorKind, KEY_BYTES_MAX};
 
 /// The approximate size of one import command.
@@ -41,6 +43,7 @@ pub struct Copy {
     oldest: u64,
     leases: Leases,
     renewing: AbortHandle,
+    has_incarnation: bool,
 }
 
 impl Drop for Copy {
@@ -77,7 +80,16 @@ impl Copy {
     pub fn new(kv: Client, stored: u64) -> Self {
         let leases = Leases::default();
         let renewing = tokio::spawn(renew(kv.clone(), Arc::clone(&leases))).abort_handle();
-        Self { kv, stored, waiting: Vec::new(), bytes: 0, oldest: 1, leases, renewing }
+        Self {
+            kv,
+            stored,
+            waiting: Vec::new(),
+            bytes: 0,
+            oldest: 1,
+            leases,
+            renewing,
+            has_incarnation: false,
+        }
     }
 
     /// Returns the last revision stored.
@@ -163,6 +175,9 @@ impl Copy {
 
     /// Writes the buffered changes, and advances the store to `revision` if that is later.
     pub async fn store(&mut self, revision: u64) -> Result<(), ImportError> {
+        if self.stored == FIRST_REVISION && !std::mem::replace(&mut self.has_incarnation, true) {
+            self.begin_incarnation().await?;
+        }
         let changes = std::mem::take(&mut self.waiting);
         self.bytes = 0;
         let last = changes.last().map_or(self.stored, |it| it.revision).max(revision);
@@ -181,6 +196,15 @@ impl Copy {
             format!("somebody wrote to this cluster at revision {revision}"),
             "import into a new cluster again, and keep programs away from it until the end",
         ))
+    }
+
+    /// Keeps the cluster from reusing lease ids and auth revisions of the source, unless it is below feature level 5.
+    async fn begin_incarnation(&self) -> Result<(), ImportError> {
+        let incarnation = self.kv.new_incarnation(IncarnationOrigin::Import, 0).await;
+        match self.kv.change_backups(BackupChange::Begin { incarnation, revision: 0 }).await {
+            Err(error) if error.kind() != ErrorKind::Unsupported => Err(ImportError::Write(error)),
+            Ok(_) | Err(_) => Ok(()),
+        }
     }
 
     /// Fails if the changes of a revision are beyond the cluster's limits. Stores nothing, as no store is at revision 0.

@@ -138,6 +138,7 @@ impl Scope {
             | AdminResponse::AccessBackup(_)
             | AdminResponse::Stamps(_)
             | AdminResponse::RevisionAt { .. }
+            | AdminResponse::Backups(_)
             | AdminResponse::Inspected(_) => Some(()),
         }
     }
@@ -238,7 +239,9 @@ impl Scoped for AdminRequest {
                 let mut keys = changes.iter_mut().map(|(_, key)| key).filter(|key| !key.is_empty());
                 keys.try_for_each(|key| scope.add_to_key(key))?;
             }
-            Self::RecordBackup { .. } => scope.reject("record a backup", WHOLE_STORE_HINT)?,
+            Self::RecordBackup { .. } | Self::Backup(_) => {
+                scope.reject("record a backup", WHOLE_STORE_HINT)?
+            }
             Self::Members
             | Self::RevisionAt { .. }
             | Self::ChangeMembers { .. }
@@ -249,6 +252,7 @@ impl Scoped for AdminRequest {
             | Self::RaiseLevel { .. }
             | Self::Access
             | Self::AccessBackup
+            | Self::Defragment
             | Self::Inspect { .. }
             | Self::AnnounceMisaddressed { .. } => {}
         }

@@ -179,8 +179,14 @@ impl Fake {
             AdminRequest::Stamps { changes } => {
                 return Ok(AdminResponse::Stamps(vec![Default::default(); changes.len()]));
             }
+            // Like a cluster below feature level 5.
+            AdminRequest::Backup(_) => {
+                let (reason, advice) = ("the fake keeps no backups".to_owned(), String::new());
+                return Err(WireError::Unsupported { node: 0, reason, advice });
+            }
             AdminRequest::RevisionAt { .. }
             | AdminRequest::RecordBackup { .. }
+            | AdminRequest::Defragment
             | AdminRequest::Inspect { .. }
             | AdminRequest::AnnounceMisaddressed { .. }
             | AdminRequest::KeepAlive { .. }

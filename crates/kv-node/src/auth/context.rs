@@ -79,11 +79,13 @@ impl Principal {
             Self::Anonymous | Self::Unregistered(_) => Some(NOBODY),
             Self::User { id, generation, credential, .. } => {
                 let (_name, user) = access.user_by_id(*id)?;
-                let has_key = match credential {
-                    Credential::Token { key, .. } => *key.expose() == xxh3_64(access.token_key()),
+                let is_valid = match credential {
+                    Credential::Token { id, key } => {
+                        *key.expose() == xxh3_64(access.token_key()) && !access.has_ended(*id)
+                    }
                     Credential::Direct | Credential::Jwt { .. } => true,
                 };
-                (user.generation == *generation && has_key).then_some(*id)
+                (user.generation == *generation && is_valid).then_some(*id)
             }
             Self::Superuser => Some(SUPERUSER),
         }
@@ -274,6 +276,8 @@ impl AuthContext {
             ReadRequest::Stamps(changes) => self.check_stamps(changes),
             ReadRequest::Members | ReadRequest::RevisionAt(_) => self.check(Need::Something),
             ReadRequest::Access | ReadRequest::AccessBackup => self.check(Need::Admin),
+            ReadRequest::Backups if self.permits(Need::Operate) => self.check(Need::Operate),
+            ReadRequest::Backups | ReadRequest::Held(_) => self.check(Need::Read(Keys::ALL)),
             // The response is filtered.
             ReadRequest::LockKeys(_) => self.check(Need::Something),
             ReadRequest::Changes(request, _) => {
@@ -306,12 +310,16 @@ impl AuthContext {
             | AdminRequest::Inspect { .. }
             | AdminRequest::AnnounceMisaddressed { .. }
             | AdminRequest::RaiseLevel { .. } => self.check(Need::Operate),
-            AdminRequest::Access | AdminRequest::AccessBackup => self.check(Need::Admin),
+            AdminRequest::Access | AdminRequest::AccessBackup | AdminRequest::Defragment => {
+                self.check(Need::Admin)
+            }
             AdminRequest::LockKeys { .. } | AdminRequest::RevisionAt { .. } => {
                 self.check(Need::Something)
             }
             AdminRequest::Stamps { changes } => self.check_stamps(changes),
-            AdminRequest::RecordBackup { .. } => self.check(Need::Read(Keys::ALL)),
+            AdminRequest::RecordBackup { .. } | AdminRequest::Backup(_) => {
+                self.check(Need::Read(Keys::ALL))
+            }
             AdminRequest::KeepAlive { leases } => {
                 let is_foreign =
                     |lease: &u64| ![NOBODY, self.user()].contains(&self.live.lease_owner(*lease));

@@ -145,6 +145,9 @@ impl Auth {
             && !text.starts_with(tokens::PREFIX)
         {
             let claims = jwt::verify(config, text).map_err(refused)?;
+            if access.has_superseded(claims.revision()) {
+                return Err(refused(refusal::STALE));
+            }
             let credential = Credential::Jwt { revision: claims.revision() };
             let principal = Principal::named(&claims.username, &access).by(credential);
             let is_known = principal != Principal::Anonymous;
@@ -159,9 +162,9 @@ impl Auth {
                 .then_some(Principal::Superuser)
                 .ok_or_else(|| refused(refusal::EXPIRED));
         }
-        let user = access
-            .user_by_id(token.user)
-            .filter(|(_name, user)| user.generation == token.generation);
+        let user = access.user_by_id(token.user).filter(|(_name, user)| {
+            user.generation == token.generation && !access.has_ended(token.id())
+        });
         let (name, _user) = user.ok_or_else(|| refused("the login has ended"))?;
         if !self.use_token(token.id()) {
             return Err(refused(refusal::EXPIRED));
@@ -180,6 +183,20 @@ impl Auth {
         if let Principal::User { credential: Credential::Token { id, .. }, .. } = principal {
             self.use_token(*id);
         }
+    }
+
+    /// Returns the change that ends the login of a principal, if that has used a token.
+    pub(crate) fn logout_of(&self, principal: &Principal) -> Option<AccessChange> {
+        let Principal::User { credential: Credential::Token { id, .. }, .. } = principal else {
+            return None;
+        };
+        let (now, ttl) = (tokens::now(), self.settings.load().auth.token_ttl);
+        // Another node may have extended it without logging that yet.
+        let expires_ms = millis(now + ttl).max(id.expires.saturating_mul(1_000));
+        let expires_ms = expires_ms.max(self.live.token_expiry_ms(*id).unwrap_or(0));
+        // The grace period, and the skew between nodes.
+        let until_ms = expires_ms.saturating_add(millis(2 * SKEW));
+        Some(AccessChange::EndToken { token: *id, now_ms: millis(now), until_ms })
     }
 
     /// Waits for extensions that are not logged yet. Returns the current time in milliseconds, and a batch of them.
@@ -236,7 +253,12 @@ impl Auth {
                 }
                 (_, Ok(token)) if token.expires > now + ttl / 2 => (presented, token.expires),
                 (_, Ok(_) | Err(_)) => {
-                    let token = Token { user: *id, generation: *generation, expires: now + ttl };
+                    let mut token =
+                        Token { user: *id, generation: *generation, expires: now + ttl };
+                    // A login in the same second as one that has ended would get the same token.
+                    while access.has_ended(token.id()) {
+                        token.expires += Duration::from_secs(1);
+                    }
                     (sign(&token, &access).unwrap_or_default(), token.expires)
                 }
             };
@@ -305,6 +327,7 @@ impl Auth {
             | AccessChange::Deny { .. }
             | AccessChange::SetPermission { .. }
             | AccessChange::ExtendTokens { .. }
+            | AccessChange::EndToken { .. }
             | AccessChange::SetAlarm { .. }
             | AccessChange::Restore { .. }
             | AccessChange::Disable

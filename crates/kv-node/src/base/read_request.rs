@@ -29,6 +29,10 @@ pub(crate) enum ReadRequest {
     RevisionAt(u64),
     /// Watch events, and the history that is pinned for them.
     Changes(WatchRequest, Option<HistoryPin>),
+    /// The backups on record, and the incarnation.
+    Backups,
+    /// A `Range` or `Changes` that also sees the history that backups hold.
+    Held(Box<Self>),
 }
 
 impl ReadRequest {
@@ -39,6 +43,7 @@ impl ReadRequest {
             | Self::Transaction(_, consistency) => *consistency,
             Self::Members | Self::Access | Self::AccessBackup => Consistency::Linearizable,
             Self::LockKeys(_) | Self::Stamps(_) | Self::RevisionAt(_) => Consistency::Linearizable,
+            Self::Backups | Self::Held(_) => Consistency::Linearizable,
             // A watch request carries its own position.
             Self::Changes(..) => Consistency::Stale { max_age_ms: None },
         }

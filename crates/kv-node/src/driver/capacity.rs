@@ -17,6 +17,7 @@ use kv_replica::{DiskReport, RESUME_PERCENT, Space, Usage, WARN_PERCENT};
 use kv_state::{DATA, FIRST_REVISION, StateReader, jobs::ApplyJob};
 use lsm_store::Store;
 use parking_lot::Mutex;
+use raft_core::LogIndex;
 use tokio::sync::watch;
 
 use crate::{
@@ -52,6 +53,8 @@ pub(crate) struct Capacity {
     operations: LiveOperations,
     /// The last significant measurement of the disk.
     pub(crate) disk: watch::Sender<Option<Space>>,
+    /// The log has no entries on disk up to this index, as of its last purge.
+    pub(crate) purged: watch::Sender<LogIndex>,
     reclaimed: Mutex<Reclaimed>,
     /// The size of the tombstones at the compaction revision, as of the last pass. They are exempt from the quota: only a
     /// compaction at a later revision frees them, and a store that rejects writes may never reach one.
@@ -91,6 +94,7 @@ impl Capacity {
             state,
             operations,
             disk: watch::Sender::default(),
+            purged: watch::Sender::default(),
             reclaimed: Mutex::new(Reclaimed { revision: FIRST_REVISION, at: None }),
             kept_deletes: AtomicU64::new(0),
             was_over_quota: AtomicBool::new(false),
@@ -197,7 +201,9 @@ impl<'a> Reclaimer<'a> {
         let capacity = self.capacity;
         let request = capacity.requests.load(Ordering::Acquire);
         let is_requested = request > capacity.defragmented.borrow().request;
-        let revision = self.gate.applied().oldest_revision;
+        // A backup may hold the floor below the compaction revision.
+        let floor = capacity.state.engine().floor(DATA).0.max(FIRST_REVISION);
+        let revision = self.gate.applied().oldest_revision.min(floor);
         let is_compacted = revision > capacity.reclaimed.lock().revision;
         let (urgency, usage, store) =
             (capacity.urgency(), capacity.usage(), capacity.state.engine());

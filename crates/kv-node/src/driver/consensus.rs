@@ -289,6 +289,7 @@ impl ConsensusDriver {
             // The caller may have ended.
             Work::RepairStatus(reply) => drop(reply.send(self.consensus.repair_status())),
             Work::Repair(report) => self.consensus.on_repair(now, report),
+            Work::PurgeLog => self.consensus.purge_log(now),
             Work::Stop => return true,
         }
         false
@@ -353,7 +354,9 @@ impl ConsensusDriver {
             | AdminRequest::LockKeys { .. }
             | AdminRequest::Stamps { .. }
             | AdminRequest::RevisionAt { .. }
-            | AdminRequest::RecordBackup { .. } => {
+            | AdminRequest::RecordBackup { .. }
+            | AdminRequest::Backup(_)
+            | AdminRequest::Defragment => {
                 let reason = "this request cannot be forwarded".to_owned();
                 return waiter.answer(Err(WireError::BadInput { reason }));
             }

@@ -64,7 +64,7 @@ impl StorageThreads {
     /// for a torn tail. It also measures the free space with each write, and periodically while the disk is full.
     pub(crate) fn run_log(&self, jobs: &Inbox<LogJob>, mut log: LogWriter, mut space: SpaceWatch) {
         let mut taken = Vec::new();
-        let mut idle_at = None;
+        let (mut idle_at, mut purged) = (None, log.purged());
         // The disk may already be full at startup.
         check_space(self.local.node(), &self.consensus, &self.capacity, &mut space);
         loop {
@@ -93,6 +93,10 @@ impl StorageThreads {
             let done = log.handle(std::mem::take(&mut taken));
             self.telemetry.metrics.log_write.record(begun.elapsed());
             self.telemetry.metrics.log_entries.add(entries as u64);
+            if log.purged() > purged {
+                purged = log.purged();
+                self.capacity.purged.send_replace(purged);
+            }
             idle_at = Some(Instant::now() + LOG_IDLE);
             let failed = matches!(done, LogDone::Failed { .. });
             self.consensus.queue.push_inline(Work::Input(ConsensusInput::LogDone(done)));

@@ -63,6 +63,8 @@ pub(crate) enum Work {
     RepairStatus(oneshot::Sender<RepairStatus>),
     /// The result of a round of repair.
     Repair(RepairReport),
+    /// A request to remove all current entries from the log.
+    PurgeLog,
 }
 
 /// A step of the roll call, with the destination of its result.

@@ -283,6 +283,7 @@ impl Exposition {
                 backup.elapsed().unwrap_or_default().as_secs(),
             );
         }
+        self.monitor.backup_metrics(families);
         families.gauge(
             "kv_sessions",
             "Client sessions, which deduplicate retried writes.",

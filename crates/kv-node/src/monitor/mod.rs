@@ -1,6 +1,7 @@
 //! [`Monitor`]: the status of a node, and the background tasks that check it.
 
 pub(crate) mod addresses;
+mod backups;
 pub(crate) mod description;
 pub(crate) mod divergence;
 pub(crate) mod etcd_metrics;

@@ -14,6 +14,7 @@ use kv_config::memory_limit;
 use kv_telemetry::{
     advice::{AdviceInput, Elections, FileSystem, advice},
     alarms::{Change, Sample, Utilization},
+    holds::Holds,
     metrics::Counts,
     rates::Rates,
 };
@@ -59,6 +60,7 @@ struct Last {
     /// The time and the free space, sampled once a minute.
     space: VecDeque<(Duration, u64)>,
     log_writes: Counts,
+    is_disk_full: bool,
     /// The wall clock minus the node's clock.
     clock_offset: Duration,
     memory: Option<Utilization>,
@@ -84,7 +86,15 @@ impl Sampler {
             {
                 (last.memory, last.files) = (memory, files);
             }
-            let sample = self.measure(&mut last).await;
+            let mut sample = self.measure(&mut last).await;
+            let holds = Holds {
+                backups: &self.monitor.state.backups().list,
+                budget: self.monitor.local.settings.load().backup_hold_bytes,
+                usage: sample.usage,
+                free: sample.free,
+                reserve: self.reserve,
+            };
+            sample.hold_problem = holds.problem();
             let now = Duration::from_micros(self.monitor.local.clock.now().0);
             if let Some(free) = sample.free
                 && tick % SPACE_EVERY == 0
@@ -111,6 +121,10 @@ impl Sampler {
                         tracing::info!(target: LOG_TARGET, alarm = alarm.kind.as_str(), lasted_s, "the alarm has ended");
                     }
                 }
+            }
+            // Last, so that the alarm comes first.
+            if let Some(upto) = holds.to_release() {
+                self.monitor.release_holds(upto);
             }
         }
     }
@@ -171,6 +185,7 @@ impl Sampler {
         let log_writes = self.monitor.telemetry.metrics.log_write.counts();
         let log_write_p99 = log_writes.since(&last.log_writes).quantile(0.99);
         last.log_writes = log_writes;
+        let was_disk_full = std::mem::replace(&mut last.is_disk_full, replica.space.is_some());
         let offset = offset(self.monitor.local.clock.now());
         let clock_changed = offset.abs_diff(std::mem::replace(&mut last.clock_offset, offset));
         let cluster = self.monitor.cluster.current();
@@ -183,7 +198,8 @@ impl Sampler {
             free: self.monitor.disk_free(),
             reserve: self.reserve,
             log_write_p99,
-            is_stalled: replica.is_stalled,
+            // A write that has waited for space says nothing about the speed of the disk.
+            is_stalled: replica.is_stalled && !was_disk_full && !last.is_disk_full,
             memory: last.memory,
             files: last.files,
             clock_changed,
@@ -197,6 +213,7 @@ impl Sampler {
             lacks_certificate: needs_tls && self.monitor.tls.is_none(),
             state: self.monitor.telemetry.divergence.lock().verdict(cluster.membership()),
             address_problem: self.monitor.telemetry.addresses.problem(),
+            hold_problem: None,
         }
     }
 }

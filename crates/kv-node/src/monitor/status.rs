@@ -101,6 +101,7 @@ impl Monitor {
             Kind::Certificate,
             Kind::PlainText,
             Kind::Diverged,
+            Kind::Backup,
         ];
         let active = self.telemetry.alarms.lock();
         let active = active.all().filter(|alarm| {

@@ -133,6 +133,8 @@ impl ReadGate {
             | ReadRequest::LockKeys(_)
             | ReadRequest::Stamps(_)
             | ReadRequest::RevisionAt(_)
+            | ReadRequest::Backups
+            | ReadRequest::Held(_)
             | ReadRequest::Changes(..) => None,
         })
     }

@@ -82,6 +82,12 @@ impl Reader {
             ReadRequest::Transaction(transaction, _) => self.state.read_in_order(transaction),
             ReadRequest::Stamps(changes) => self.state.stamps(changes),
             ReadRequest::RevisionAt(unix_ms) => self.state.revision_at(*unix_ms),
+            ReadRequest::Backups => {
+                Ok(Response::Admin(AdminResponse::Backups(Growing(self.state.backups()))))
+            }
+            ReadRequest::Held(request) => {
+                Self { state: self.state.with_held_history(), ..self.clone() }.read(request, until)
+            }
             ReadRequest::Access => {
                 let report = self.state.access().now().report();
                 Ok(Response::Admin(AdminResponse::Access(Growing(report))))

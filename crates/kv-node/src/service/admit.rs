@@ -16,8 +16,8 @@ use kv_state::{
 };
 use kv_telemetry::audit::ResponseRecord;
 use kv_types::{
-    AccessChange, AdminRequest, Condition, Consistency, MemberChange, Permission, Request,
-    WireError, WriteOperation, WriteRequest,
+    AccessChange, AdminRequest, BackupRequest, Condition, Consistency, MemberChange, Permission,
+    Request, WireError, WriteOperation, WriteRequest,
 };
 
 use super::{Op, Operation, RequestContext, Service, locks::joined_queue, sessions::PooledTag};
@@ -82,6 +82,10 @@ impl Action {
         }
     }
 
+    const fn plain_write(command: Bytes) -> Self {
+        Self::Write { command, return_previous: false, returns_data: false, changes_access: false }
+    }
+
     fn of(request: Request, is_serializable: bool, is_etcd: bool, level: Level) -> Self {
         Self::Read(match request {
             // It changes nothing, so it need not be logged.
@@ -125,14 +129,20 @@ impl Action {
                 ReadRequest::RevisionAt(unix_ms)
             }
             Request::Admin(AdminRequest::RecordBackup { unix_ms }) => {
-                let command = command::record_backup(unix_ms);
-                return Self::Write {
-                    command,
-                    return_previous: false,
-                    returns_data: false,
-                    changes_access: false,
-                };
+                return Self::plain_write(command::record_backup(unix_ms));
             }
+            Request::Admin(AdminRequest::Backup(request)) => match request {
+                BackupRequest::List => ReadRequest::Backups,
+                BackupRequest::Change(change) => {
+                    return Self::plain_write(command::change_backups(&change));
+                }
+                BackupRequest::Changes(watch) => {
+                    ReadRequest::Held(Box::new(ReadRequest::Changes(watch, None)))
+                }
+                BackupRequest::Range(range) => {
+                    ReadRequest::Held(Box::new(ReadRequest::Range(range)))
+                }
+            },
             Request::Admin(request) => return Self::Admin(request),
         })
     }

@@ -4,9 +4,9 @@ use std::{sync::Arc, time::Duration};
 
 use kv_net::tls::{Certificate, Holder};
 use kv_state::{access::Rules, level::Level};
-use kv_types::{LoggedIn, Login, NAME_BYTES_MAX, WireError};
+use kv_types::{LoggedIn, Login, NAME_BYTES_MAX, Request, WireError, WriteOperation, WriteRequest};
 
-use super::{ConnInfo, Protocol, RequestContext, Service, Transport};
+use super::{ConnInfo, Op, Protocol, RequestContext, Service, Transport};
 use crate::{
     auth::{AuthContext, Principal, refusal},
     dispatch::bootstrap::CLIENT_LEVEL,
@@ -14,6 +14,7 @@ use crate::{
 
 /// How long a request waits for this node to apply the latest changes to users and roles.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+const LOGOUT_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Service {
     /// Returns the context that a connection has without credentials. A certificate is looked up again on each call.
@@ -83,6 +84,19 @@ impl Service {
         let logged_in = self.auth.issue_token(&principal, presented, ctx.protocol.is_etcd()).await;
         self.record_login(ctx, principal.name(), logged_in.as_ref().err());
         Ok((RequestContext { principal, ..ctx.clone() }, logged_in?))
+    }
+
+    /// Ends the token that a context was authenticated with. Below feature level 5, it can only expire.
+    ///
+    /// # Errors
+    /// The cluster cannot log that.
+    pub async fn logout(self: &Arc<Self>, ctx: &RequestContext) -> Result<(), WireError> {
+        let Some(change) = self.auth.logout_of(&ctx.principal) else { return Ok(()) };
+        let write = WriteRequest { tag: None, operation: WriteOperation::Access(change) };
+        match self.call(ctx, Op::new(Request::Write(write), LOGOUT_TIMEOUT)).await {
+            Ok(_) | Err(WireError::Unsupported { .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
     }
 
     /// Verifies credentials, and records a failure.

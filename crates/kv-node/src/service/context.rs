@@ -47,6 +47,12 @@ impl ConnInfo {
         !matches!(self.transport, Transport::Plaintext)
     }
 
+    /// Returns whether the client has presented a certificate.
+    #[must_use]
+    pub const fn has_certificate(&self) -> bool {
+        matches!(self.transport, Transport::Tls(Some(_)))
+    }
+
     /// Returns whether the connection uses TLS.
     #[must_use]
     pub const fn is_encrypted(&self) -> bool {

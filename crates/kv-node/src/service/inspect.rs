@@ -13,12 +13,13 @@ use kv_state::{
     level::Level,
 };
 use kv_telemetry::audit::{Record, ResponseRecord};
-use kv_types::{AccessBackup, Inspection, NodeDescription, NodeStatus, WireError};
-use raft_core::{NodeId, RoleKind};
+use kv_types::{AccessBackup, Inspection, NodeDescription, NodeStatus, Response, WireError};
+use raft_core::{LogIndex, NodeId, RoleKind};
 use rustix::process::{Resource, getrlimit};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::{Format, NodeSummary, Operation, RequestContext, Service};
+use crate::handle::work::Work;
 use crate::{
     base::read_request::ReadRequest,
     monitor::{
@@ -32,6 +33,9 @@ const LOG_TARGET: &str = "kv_server::server::etcd::snapshot";
 
 /// How long a description waits for the first feature level of a new cluster.
 const FIRST_LEVEL_TIMEOUT: Duration = Duration::from_secs(1);
+/// etcdctl gives up after 5 s.
+const PURGE_TIMEOUT: Duration = Duration::from_secs(3);
+const NOT_PURGED: &str = "the log may still hold deleted values, because a follower lags, there is no leader or the disk is full";
 const BARRIER_PAUSE: Duration = Duration::from_millis(20);
 const INCOMPLETE: &str =
     "a restore or an import is incomplete, so keys may be missing: wait for it, or run it again";
@@ -195,30 +199,65 @@ impl Service {
         Ok((self.state.clone(), self.auth.live.now().backup()))
     }
 
-    /// Frees the space of all compacted history on this node. Reads and writes continue meanwhile.
+    /// Removes all compacted history from the files of this node, including its log. Reads and writes continue meanwhile.
+    /// Returns whether that has succeeded for the log too, which depends on other nodes.
     ///
     /// # Errors
     /// The principal is not an administrator, or the space cannot be reclaimed.
-    pub async fn defragment(&self, ctx: &RequestContext) -> Result<(), WireError> {
+    pub async fn defragment(&self, ctx: &RequestContext) -> Result<bool, WireError> {
         let node = self.local.node();
         self.maintain(ctx, "defragment", async {
             // The compaction may have gone through another node. Without a leader, the local state has to do.
             drop(self.barrier(self.view.leaderless_max()).await);
+            let defragment = async {
+                let index = self.view.applied().index;
+                self.capacity
+                    .defragment()
+                    .await
+                    .map_err(|reason| WireError::Storage { node, reason })?;
+                // Second, because it needs some free space.
+                Ok(self.purge_log(index).await)
+            };
             tokio::select! {
                 () = self.view.stopping() => Err(WireError::ShuttingDown { node }),
-                result = self.capacity.defragment() => result.map_err(|reason| WireError::Storage { node, reason }),
+                result = defragment => result,
             }
         })
         .await
     }
 
+    /// Like [`defragment`](Self::defragment), but fails if the log remains. etcd's request succeeds without other nodes.
+    pub(super) async fn erase_history(&self, ctx: &RequestContext) -> Result<Response, WireError> {
+        if self.defragment(ctx).await? {
+            return Ok(Response::Written {
+                revision: self.view.applied().revision,
+                previous: None,
+            });
+        }
+        let (node, reason) = (self.local.node(), NOT_PURGED.to_owned());
+        Err(WireError::ChangeRefused { node, reason, retry_after_ms: 0 })
+    }
+
+    /// Removes the entries up to `index` from the log. Returns whether that has happened in time.
+    async fn purge_log(&self, index: LogIndex) -> bool {
+        let mut purged = self.capacity.purged.subscribe();
+        if *purged.borrow() < index {
+            self.dispatcher.consensus.queue.push(Work::PurgeLog);
+        }
+        let is_purged = timeout(PURGE_TIMEOUT, purged.wait_for(|it| *it >= index)).await.is_ok();
+        if !is_purged {
+            tracing::warn!(target: LOG_TARGET, "{NOT_PURGED}: defragment again later");
+        }
+        is_purged
+    }
+
     /// Authorizes, runs and records a task that only an administrator may request.
-    async fn maintain(
+    async fn maintain<T>(
         &self,
         ctx: &RequestContext,
         action: &str,
-        task: impl Future<Output = Result<(), WireError>>,
-    ) -> Result<(), WireError> {
+        task: impl Future<Output = Result<T, WireError>>,
+    ) -> Result<T, WireError> {
         let checked = self.auth_of(ctx).check(Need::Admin);
         // Recorded when it starts, since the client may disconnect before it ends.
         self.record(

@@ -172,6 +172,13 @@ impl Renewer for (StateReader, AuthContext) {
     }
 
     fn check_write(&self, key: &[u8]) -> Result<(), WireError> {
-        self.1.check(Need::Write(Keys::One(key)))
+        let mut result = self.1.check(Need::Write(Keys::One(key)));
+        // The user has named only the lease, and may have no right to know its keys.
+        if let Err(WireError::Denied { reason, .. }) = &mut result
+            && !self.1.permits(Need::Read(Keys::One(key)))
+        {
+            *reason = "renewing a lease needs permission to write all its keys".to_owned();
+        }
+        result
     }
 }

@@ -153,7 +153,7 @@ impl Service {
 
     /// Executes a batch of requests concurrently, and returns their responses in the same order, with their memory.
     ///
-    /// A watch or an inspection blocks, so it must be the only request in its batch.
+    /// A watch, an inspection or a defragmentation blocks, so it must be the only request in its batch.
     pub async fn execute(
         &self,
         ctx: &RequestContext,
@@ -174,6 +174,9 @@ impl Service {
             let inspection = Box::pin(self.inspect(ctx, node)).await;
             let response = Response::Admin(AdminResponse::Inspected(inspection));
             return (vec![Ok(response)], Charge::default());
+        }
+        if let [TimedRequest { request: Request::Admin(AdminRequest::Defragment), .. }] = *batch {
+            return (vec![Box::pin(self.erase_history(ctx)).await], Charge::default());
         }
         let auth = self.auth_of(ctx);
         let mut call = Call::new(self, batch.len());

@@ -4,7 +4,7 @@
 //! waiter of each entry, logs ticks, schedules engine flushes, and converts rejections into client errors.
 //!
 //! Each concern keeps its state in a type of its own, in the file that handles it: `proposals`, `reads`, `leases`,
-//! `lease_requests`, `upgrade`, `disk` and `repair`. `effects` performs what the core asks for.
+//! `lease_requests`, `upgrade`, `disk`, `purge` and `repair`. `effects` performs what the core asks for.
 //!
 //! Invariants:
 //! 1. Every waiter is returned exactly once: in `answers`, in `reads_ready`, or with its entry in an [`ApplyJob`].
@@ -24,6 +24,7 @@ mod lease_requests;
 mod leases;
 mod pending;
 mod proposals;
+mod purge;
 mod reads;
 mod reconfigure;
 mod repair;
@@ -55,6 +56,7 @@ use self::{
     lease_requests::{LeaseRequest, LeaseRequests},
     leases::LeaseKeeper,
     proposals::Proposals,
+    purge::Purge,
     reads::Reads,
     repair::Repair,
     upgrade::Levels,
@@ -100,6 +102,7 @@ pub struct Consensus<W> {
     levels: Levels<W>,
     disk: Disk,
     repair: Repair,
+    purge: Option<Purge>,
     /// The latest time passed in.
     now: Micros,
     /// Callers to fail at the next flush.
@@ -178,6 +181,7 @@ impl<W> Consensus<W> {
             },
             disk: Disk::new(parts.persist_stall),
             repair: Repair::new(quarantine, parts.is_recovered),
+            purge: None,
             now,
             rejected: Vec::new(),
             received: parts.received,
@@ -292,6 +296,7 @@ impl<W> Consensus<W> {
             });
             self.retry_transfer(now);
             self.continue_repair(now, out);
+            self.continue_purge(now, out);
             self.raft.flush(now, &mut self.effects);
             let mut effects = std::mem::take(&mut self.effects);
             for effect in effects.drain() {
@@ -328,6 +333,7 @@ impl<W> Consensus<W> {
             self.tick_at(),
             self.proposals.lingers_until,
             self.flush_policy.deadline(),
+            self.purge_deadline(),
             self.leases.deadline(self.applied.index),
         ]
         .into_iter()

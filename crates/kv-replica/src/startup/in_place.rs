@@ -7,7 +7,7 @@
 //! 4. move the new files up, IDENTITY last
 //! ```
 
-use std::{io, path::Path, sync::Arc};
+use std::{io, path::Path, sync::Arc, time::Duration};
 
 use kv_state::identity::IDENTITY_FILE;
 use lsm_store::{
@@ -18,7 +18,7 @@ use lsm_store::{
 use crate::directories::remove_tree;
 use crate::startup::{
     open::{LOCK_FILE, lock_directory},
-    recover::{RecoverError, Recovery, recover},
+    recover::{RecoverError, Recovery, recover_at},
     unassigned::remove_node_files,
 };
 
@@ -29,17 +29,18 @@ fn failed(dir: &Path) -> impl Fn(io::Error) -> RecoverError {
     move |source| RecoverError::Directory { operation: "recover in", path: dir.to_owned(), source }
 }
 
-/// Like [`recover`], but the new cluster replaces the old node in `dir`. It needs space for a second copy meanwhile.
+/// Like [`recover_at`], but the new cluster replaces the old node in `dir`. It needs space for a second copy meanwhile.
 ///
 /// # Errors
-/// As for [`recover`]. Call [`finish_recovery_in_place`] after an error or a crash.
+/// As for [`recover_at`]. Call [`finish_recovery_in_place`] after an error or a crash.
 pub fn recover_in_place(
     vfs: &Arc<dyn Vfs>,
     dir: &Path,
     seed: u64,
+    now: Duration,
 ) -> Result<Recovery, RecoverError> {
     finish_recovery_in_place(&**vfs, dir)?;
-    let recovery = recover(vfs, dir, &dir.join(RECOVERED_DIR), seed)?;
+    let recovery = recover_at(vfs, dir, &dir.join(RECOVERED_DIR), seed, now)?;
     let lock = lock_directory(&**vfs, dir)?;
     vfs.unlink(&dir.join(IDENTITY_FILE)).and_then(|()| vfs.sync_dir(dir)).map_err(failed(dir))?;
     drop(lock);

@@ -10,27 +10,32 @@
 //! 2. The rest of its log is copied whether or not it is known to be committed, since it holds every acknowledged write
 //!    that reached this node. Writes that did not reach it are lost.
 //! 3. The new cluster has a new id, so that it rejects nodes of the old one. It never reuses a node id.
+//! 4. From feature level 5 on, it starts an incarnation, so that it does not reuse the revisions of the writes that are lost.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
+use bytes::BytesMut;
 use kv_state::{
+    Author, SUPERUSER, command,
     identity::{IDENTITY_FILE, Identity, IdentityError},
-    jobs::{ApplyDone, ApplyJob},
+    jobs::{Applied, ApplyDone, ApplyJob},
     level::Level,
     limits::Limits,
 };
+use kv_types::{BackupChange, Incarnation, IncarnationId, IncarnationOrigin};
 use lsm_store::{Executor, vfs::Vfs};
 use raft_core::{
     Ballot, Body, Entry, FetchId, LogIndex, LogPos, Membership, MembershipError, Micros, NodeId,
     NodeInfo, PersistSeq, SnapshotMeta, WriteOp,
 };
 use raft_log::{FetchError, LogDone, LogJob};
-use xxhash_rust::xxh3::xxh3_128;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use crate::{
     config::{HistoryConfig, ReplicaConfig, StorageConfig},
@@ -61,7 +66,7 @@ pub struct Recovery {
     pub last: LogPos,
     /// The number of trailing entries that were not known to be committed.
     pub uncertain: u64,
-    /// The store's revision.
+    /// The last revision of the old cluster that was recovered.
     pub revision: u64,
     /// `false` if the node was still recovering from data loss, in which case another node may have more data.
     pub was_whole: bool,
@@ -127,7 +132,21 @@ pub fn recover(
     to: &Path,
     seed: u64,
 ) -> Result<Recovery, RecoverError> {
-    recover_with(vfs, from, Engine::Intact, to, seed)
+    recover_at(vfs, from, to, seed, Duration::ZERO)
+}
+
+/// Like [`recover`], with the time since the Unix epoch, by which later restores are ordered after this recovery.
+///
+/// # Errors
+/// As for [`recover`].
+pub fn recover_at(
+    vfs: &Arc<dyn Vfs>,
+    from: &Path,
+    to: &Path,
+    seed: u64,
+    now: Duration,
+) -> Result<Recovery, RecoverError> {
+    recover_with(vfs, from, Engine::Intact, to, seed, now)
 }
 
 /// Like [`recover`], with the old node's engine or one that was salvaged from it.
@@ -137,6 +156,7 @@ pub(crate) fn recover_with(
     engine: Engine<'_>,
     to: &Path,
     seed: u64,
+    now: Duration,
 ) -> Result<Recovery, RecoverError> {
     let failed = |operation, path: &Path| {
         let path = path.to_owned();
@@ -194,15 +214,23 @@ pub(crate) fn recover_with(
     copy_log(&old, &mut new, ballot, after, status.last_index)?;
     drop((old, new));
     // Verify the copy by opening it.
-    let new = open_replica(
-        vfs,
-        (&staging, Engine::Intact),
-        node_id,
-        cluster_id,
-        Membership::unknown(),
-        seed,
-    )?;
-    let revision = new.consensus.status().applied.revision;
+    let reopen = || {
+        open_replica(
+            vfs,
+            (&staging, Engine::Intact),
+            node_id,
+            cluster_id,
+            Membership::unknown(),
+            seed,
+        )
+    };
+    let mut new = reopen()?;
+    let Applied { revision, level, .. } = new.consensus.status().applied;
+    if level >= Level::FIVE {
+        begin_incarnation(&mut new, xxh3_64(&cluster_id.to_le_bytes()), now)?;
+        drop(new);
+        new = reopen()?;
+    }
     drop(new);
     if exists {
         move_content(&**vfs, &staging, to)?;
@@ -354,7 +382,8 @@ fn copy_log(
     after: LogIndex,
     last: LogIndex,
 ) -> Result<(), RecoverError> {
-    let (mut next, mut seq) = (after.next(), PersistSeq(2));
+    // The tables, if there are any, were the first write.
+    let (mut next, mut seq) = (after.next(), PersistSeq(1 + u64::from(after > LogIndex(0))));
     while next <= last {
         let mut entries = old.log_reader.fetch(next, last, CHUNK_BYTES)?;
         for entry in &mut entries {
@@ -372,6 +401,33 @@ fn copy_log(
         seq = PersistSeq(seq.0 + 1);
     }
     Ok(())
+}
+
+/// Appends the committed entry that starts the incarnation to a log that was just opened.
+fn begin_incarnation(new: &mut Parts<()>, random: u64, now: Duration) -> Result<(), RecoverError> {
+    let (applied, parent) = (new.applier.applied(), new.applier.reader().backups().incarnation);
+    let reached = applied.revision.max(parent.map_or(0, |it| it.base));
+    let incarnation = Incarnation {
+        id: IncarnationId(random.max(1)),
+        origin: IncarnationOrigin::Recovery,
+        parent: parent.map(|it| it.id).unwrap_or_default(),
+        parent_revision: applied.revision,
+        base: Incarnation::base_after(reached, now, random),
+    };
+    let begin =
+        command::change_backups(&BackupChange::Begin { incarnation, revision: incarnation.base });
+    let begin = command::sign(&begin, Author { user: SUPERUSER, epoch: 0 });
+    command::validate(begin.clone()).map_err(copy_failed)?;
+    let mut body = BytesMut::new();
+    command::stamp_into(applied.cluster_time_ms, &begin, &mut body);
+    let last = new.report.last;
+    let pos = LogPos { index: last.index.next(), ..last };
+    let append = Arc::from([Entry { pos, body: Body::Command(body.freeze()) }]);
+    let (seq, commit_hint) = (PersistSeq(1), pos.index);
+    write(
+        new,
+        LogJob::Write(WriteOp { seq, ballot: None, truncate_from: None, append, commit_hint }),
+    )
 }
 
 fn write(new: &mut Parts<()>, job: LogJob) -> Result<(), RecoverError> {

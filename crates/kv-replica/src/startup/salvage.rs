@@ -1,6 +1,6 @@
 //! [`recover_readable`]: the way out when no member has an intact copy of some keys.
 
-use std::{path::Path, sync::Arc};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use kv_state::{DATA, identity::Identity, level::Level};
 use lsm_store::{Damage, Options, Store, vfs::Vfs};
@@ -26,6 +26,7 @@ pub fn recover_readable(
     from: &Path,
     to: &Path,
     seed: u64,
+    now: Duration,
 ) -> Result<(Recovery, Vec<Damage>), RecoverError> {
     let Some(identity) = Identity::read(&**vfs, from, Level::NEWEST)? else {
         return Err(RecoverError::Nothing { dir: from.to_owned() });
@@ -47,7 +48,7 @@ pub fn recover_readable(
                  restore a backup",
             ));
         }
-        Ok((recover_with(vfs, from, Engine::Salvaged(&dir), to, seed)?, salvaged.lost))
+        Ok((recover_with(vfs, from, Engine::Salvaged(&dir), to, seed, now)?, salvaged.lost))
     });
     clear()?;
     recovered

@@ -339,7 +339,8 @@ fn keys_without_a_copy_are_named_and_can_be_given_up() {
         let vfs: Arc<dyn Vfs> = Arc::new(cluster.node(1).vfs.clone());
         let (from, to) = (Path::new(DIR), Path::new("/new"));
         kv_replica::recover(&vfs, from, to, 1).unwrap_err();
-        let (recovery, lost) = kv_replica::recover_readable(&vfs, from, to, 1).unwrap();
+        let (recovery, lost) =
+            kv_replica::recover_readable(&vfs, from, to, 1, std::time::Duration::ZERO).unwrap();
         assert!(matches!(&*lost, [lost] if lost.range().contains(b"key-060")), "{lost:?}");
         assert!(recovery.revision > KEYS + 2, "{recovery:?}");
         cluster.start(1).expect("the old directory still works");

@@ -20,7 +20,7 @@ fn crash_leaves_the_old_node_or_the_new_one() {
         let disk = cluster.node(1).vfs.clone();
         let vfs: Arc<dyn Vfs> = Arc::new(disk.clone());
         disk.crash_at(disk.mutating_calls() + step);
-        let is_complete = recover_in_place(&vfs, dir, 7).is_ok();
+        let is_complete = recover_in_place(&vfs, dir, 7, std::time::Duration::ZERO).is_ok();
         disk.crash(policy, step);
 
         finish_recovery_in_place(&disk, dir).unwrap();

@@ -19,9 +19,9 @@ use std::ops::Bound;
 use bytes::Bytes;
 use kv_server::state_machine::command::{Command, Operation};
 use raft_rpc::{
-    AdminResponse, Change, Check, Compare, CompareKeys, Condition, Consistency, GetRequest, Import,
-    KeyRange, KeyValue, Nested, Projection, RangeRequest, Response, SessionTag, Transaction,
-    TransactionOperation, TransactionResult, Update,
+    AdminResponse, BackupChange, Change, Check, Compare, CompareKeys, Condition, Consistency,
+    GetRequest, Import, KeyRange, KeyValue, Nested, Projection, RangeRequest, Response, SessionTag,
+    Transaction, TransactionOperation, TransactionResult, Update,
 };
 
 pub(crate) use self::ordered::range_request;
@@ -68,6 +68,8 @@ pub struct Model {
     sessions: BTreeMap<u64, Session>,
     /// The ids of the live leases.
     leases: BTreeSet<u64>,
+    /// The names of the backups on record.
+    backups: BTreeSet<String>,
     /// The active feature level.
     level: u16,
     /// The compaction revision: older revisions are no longer readable.
@@ -103,6 +105,7 @@ impl Default for Model {
             versions: BTreeMap::new(),
             sessions: BTreeMap::new(),
             leases: BTreeSet::new(),
+            backups: BTreeSet::new(),
             level: 1,
             compacted: 1,
             cluster_time_ms: 0,
@@ -305,6 +308,17 @@ impl Model {
             | Operation::ScanRows(_) => {
                 // None of them changes a key. The model has no users, so responses to `Access` are not compared.
                 Response::Session { id: self.applied }
+            }
+            // Holds must be invisible to clients. The simulation starts no incarnations.
+            Operation::Backup(BackupChange::Drop { name }) => {
+                let count = u64::from(self.backups.remove(name));
+                Response::Deleted { revision: self.revision, count, previous: None }
+            }
+            Operation::Backup(change) => {
+                if let BackupChange::Report(report) = change {
+                    self.backups.insert(report.name.clone());
+                }
+                Response::Written { revision: self.revision, previous: None }
             }
             Operation::Ordered(transaction) => return self.transact_in_order(transaction),
             Operation::Import(import) => self.import(import),

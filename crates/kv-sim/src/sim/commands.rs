@@ -3,9 +3,12 @@
 //! [`Counts::count_command`] matches on all kinds without a wildcard. A new kind does not compile until it has a counter,
 //! and [`Coverage::gaps`](super::coverage::Coverage::gaps) fails the sample of seeds until something generates it.
 
+use bytes::Bytes;
 use kv_server::level::Level;
 use kv_server::state_machine::command::{self, Command, Operation, RowScan, StateCheck};
-use raft_rpc::{AccessChange, Request, WriteOperation, WriteRequest};
+use raft_rpc::{
+    AccessChange, BackupChange, BackupReport, Growing, Request, WriteOperation, WriteRequest,
+};
 
 use super::calls::{Call, Caller};
 use super::coverage::Counts;
@@ -74,14 +77,32 @@ impl Counts {
             // By `World::audit`.
             Operation::Check(_) => &mut self.check,
             Operation::ScanRows(_) => &mut self.scan_rows,
+            Operation::Backup(_) => &mut self.backup,
             // Never generated: it sets a number that nothing else depends on.
             Operation::RecordBackup { .. } => return,
         } += 1;
     }
 }
 
+/// Moves, drops or gives up a hold. It is signed as a node would, since the run may have users.
+fn command_of_backup(random: &mut Random, revision: u64) -> Bytes {
+    let (name, position) = ((*random.pick(&["a", "b"])).to_owned(), random.between(1, revision));
+    let change = match random.between(0, 5) {
+        0 => BackupChange::Drop { name },
+        1 => BackupChange::Release { upto: position },
+        _ => BackupChange::Report(Growing(BackupReport {
+            name,
+            position,
+            ..BackupReport::default()
+        })),
+    };
+    let author = kv_state::Author { user: kv_state::SUPERUSER, epoch: 0 };
+    command::sign(&kv_state::command::change_backups(&change), author)
+}
+
 impl World {
-    /// Proposes a command of the divergence check. Comparing the results is the server's job and is not simulated.
+    /// Does what a server does in the background: proposes a command of the divergence check or of a backup, or purges its log.
+    /// Comparing the results of checks is not simulated.
     pub(super) fn audit(&mut self) {
         if !self.faults_on {
             return;
@@ -91,7 +112,16 @@ impl World {
         let at = self.any_node();
         let Some(status) = self.status(at) else { return };
         let (node, applied) = (status.node_id.get(), status.applied);
-        let command = if self.random.chance(500) {
+        if self.random.chance(100) {
+            let now = self.local(at);
+            if let Some(machine) = &mut self.nodes[at].machine {
+                machine.consensus.purge_log(now);
+                self.wake_soon(at);
+            }
+        }
+        let command = if applied.level >= Level::FIVE && self.random.chance(500) {
+            command_of_backup(&mut self.random, applied.revision)
+        } else if self.random.chance(500) {
             let (index, hash) = (applied.index.0, applied.state_hash);
             command::check_state(StateCheck { node, index, hash })
         } else {

@@ -217,6 +217,10 @@ counts! {
     raise_revision: "command: raise revision",
     /// Applied commands: import.
     import: "command: import",
+    /// Applied commands: backup.
+    backup: "command: backup",
+    /// Purges of a log that were started.
+    log_purges: "log purges",
     /// Applied commands: tick.
     tick: "command: tick",
     /// Applied commands: end leases.

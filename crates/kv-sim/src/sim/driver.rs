@@ -160,6 +160,10 @@ impl World {
                     self.checkers.compact(node, *upto)
                 }
                 LogJob::Quarantine { seq, .. } => self.checkers.quarantine(node, *seq),
+                LogJob::Roll => {
+                    self.counts.log_purges += 1;
+                    Ok(())
+                }
             };
             self.check(checked);
         }

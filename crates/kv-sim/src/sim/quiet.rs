@@ -201,7 +201,8 @@ pub(super) fn check_equal(world: &mut World) {
 pub(super) fn check_steady(world: &mut World) {
     let before = elections(world);
     world.run_for(QUIET);
-    if elections(world) != before {
+    // The count of a removed node drops to zero when it learns of that, and stops.
+    if elections(world).iter().zip(&before).any(|(after, before)| after > before) {
         world.fail(format!(
             "L7: elections in a quiet cluster: {before:?} at first, then {:?}",
             elections(world)

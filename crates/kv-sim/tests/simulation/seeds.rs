@@ -17,8 +17,9 @@ use kv_sim::sim::{
 /// The number of seeds in the sample.
 const SEEDS: u64 = 120;
 
-/// Further seeds, for rare events that the sample lacks: a replaced session, a quarantine, and the loss of the last copy.
-const RARE: [u64; 3] = [126, 148, 258];
+/// Further seeds, for rare events that the sample lacks: a quarantine, a replaced session, the loss of the last copy, and the
+/// repair of a damaged majority.
+const RARE: [u64; 4] = [148, 179, 258, 314];
 
 /// The number of seeds that run in parallel.
 const THREADS: usize = 4;
@@ -137,7 +138,7 @@ fn detects_ack_without_sync() {
 
 #[test]
 fn history_detects_ack_without_sync() {
-    assert_caught(Sabotage::AcknowledgeWithoutSync, false, 98..298, &["not linearizable"]);
+    assert_caught(Sabotage::AcknowledgeWithoutSync, false, 102..302, &["not linearizable"]);
 }
 
 #[test]
@@ -215,7 +216,7 @@ fn detects_two_lock_holders() {
 
 #[test]
 fn detects_read_with_a_revoked_permission() {
-    assert_caught(Sabotage::PermissionsCached, true, 873..1073, &["I31:"]);
+    assert_caught(Sabotage::PermissionsCached, true, 1065..1265, &["I31:"]);
 }
 
 #[test]

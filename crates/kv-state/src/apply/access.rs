@@ -42,6 +42,9 @@ impl Applier {
             write_rows(run, &self.live_access.extend_tokens(*now_ms, tokens))?;
             return Ok(accepted(self.state.revision));
         }
+        if matches!(change, AccessChange::EndToken { token, .. } if token.user != self.user) {
+            return Ok(rejected(Rejection::ForeignToken));
+        }
         let (index, level) = (logged.index.0, self.state.level);
         let (access, rows) = match self.access.changed(index, change, level, logged.rules()) {
             Ok(changed) => changed,
@@ -110,9 +113,9 @@ impl Applier {
         Ok(true)
     }
 
-    /// Discards the token signing key, which release 0.3.0 wrote to the audit log.
+    /// Discards the token signing key: after a recovery, or at level 4, since release 0.3.0 wrote it to the audit log.
     ///
-    /// This is part of the entry that raises the level, so no crash can leave the key valid at level 4. Apply has no
+    /// This is part of the entry that causes it, so no crash can leave the key valid. Apply has no
     /// randomness, so the leader proposes the new key separately.
     pub(crate) fn discard_token_key(
         &mut self,

@@ -36,6 +36,7 @@ use crate::{
     limits::Limits,
     model::{
         access::{Access, LiveAccess},
+        backups::BackupTable,
         lease::{LeaseNews, LeaseTable},
         live_store::LiveStore,
         loaded::LoadedState,
@@ -80,6 +81,7 @@ pub(crate) mod outcome {
     pub(crate) const IMPORTED: u64 = 20;
     pub(crate) const CLOCK_SET: u64 = 21;
     pub(crate) const BACKUP_RECORDED: u64 = 22;
+    pub(crate) const BACKUPS_CHANGED: u64 = 23;
 }
 
 /// Applies committed entries to the engine. Owned by one thread.
@@ -98,6 +100,7 @@ pub struct Applier {
     pub(crate) access: Arc<Access>,
     /// The copy of `access` that is published to readers.
     pub(crate) live_access: LiveAccess,
+    pub(crate) backups: BackupTable,
     pub(crate) auditor: Auditor,
     pub(crate) timeline: Timeline,
     /// Divergence checks that have not been taken yet.
@@ -109,7 +112,7 @@ pub struct Applier {
     event_cache: EventCache,
     /// The watch events of the current run; `None` if there are no watchers, or too many events to cache.
     pub(crate) changes: Option<RunEvents>,
-    /// The compaction revision that the engine has been given.
+    /// The floor that the engine has been given.
     pub(crate) floor: u64,
     /// The file format version that the engine has been given.
     pub(crate) formats: Formats,
@@ -145,7 +148,7 @@ impl Applier {
         identity: IdentityFile,
     ) -> Result<Self, ApplyError> {
         let store = Store::clone(&live.now());
-        let LoadedState { state, sessions, leases, access, extensions } =
+        let LoadedState { state, sessions, leases, access, extensions, backups } =
             LoadedState::from(&store)?;
         let live_access = LiveAccess::default();
         live_access.publish(Arc::clone(&access));
@@ -155,6 +158,7 @@ impl Applier {
         event_cache.reset(state.revision);
         let reader =
             StateReader::new(node, live.clone(), event_cache.clone(), live_access.clone(), limits);
+        reader.publish_backups(&backups);
         let mut this = Self {
             node,
             listings: reader.listings().clone(),
@@ -170,6 +174,7 @@ impl Applier {
             leases,
             access,
             live_access,
+            backups,
             auditor: Auditor::default(),
             checks: RecentChecks::default(),
             user: NOBODY,
@@ -326,6 +331,8 @@ impl Applier {
         self.live_access.publish(Arc::clone(&self.access));
         self.live_access.replace_leases(self.leases.owners());
         self.live_access.replace_extensions(loaded.extensions);
+        self.backups = loaded.backups;
+        self.reader.publish_backups(&self.backups);
         self.timeline = Timeline::load(&store.view(), &self.state)?;
         self.floor = store.floor(DATA).0;
         self.formats = Formats::OLDEST;
@@ -416,7 +423,7 @@ impl Applier {
             waiters.len() - pending.len(),
             waiters.len()
         );
-        self.timeline.write(&mut run, self.state.floor())?;
+        self.timeline.write(&mut run, self.state.kept())?;
         self.state.pos = last.pos;
         self.state.session_changes = self.sessions.changes();
         self.state.sessions = self.sessions.len();

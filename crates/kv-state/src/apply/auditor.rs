@@ -1,7 +1,10 @@
 //! [`Auditor`]: collects the audit records while commands are applied.
 
 use bytes::Bytes;
-use kv_types::{ANONYMOUS, AccessChange, Condition, KeyRange, ROOT, RestoreMode, Update};
+use kv_types::{
+    ANONYMOUS, AccessChange, BackupChange, Condition, IncarnationOrigin, KeyRange, ROOT,
+    RestoreMode, Update,
+};
 
 use crate::{
     apply::{
@@ -173,6 +176,7 @@ fn action_of(operation: &Operation, scope: AuditScope) -> Option<Action> {
         | Operation::Check(_)
         | Operation::SetClock { .. }
         | Operation::RecordBackup { .. }
+        | Operation::Backup(BackupChange::Report(_))
         | Operation::ScanRows(_) => return None,
         Operation::Access(change) => return Some(Action::Access(change.clone())),
         Operation::Put { .. } | Operation::Update(_) => ("put", None),
@@ -183,7 +187,16 @@ fn action_of(operation: &Operation, scope: AuditScope) -> Option<Action> {
         Operation::GrantLeaseAs { lease, .. } => ("grant_lease", Some(*lease)),
         Operation::RevokeLease { lease } => ("revoke_lease", Some(*lease)),
         Operation::Compact { .. } => ("compact", None),
-        Operation::RaiseRevision { .. } => ("raise_revision", None),
+        Operation::Backup(BackupChange::Begin { incarnation, .. })
+            if incarnation.origin == IncarnationOrigin::Import =>
+        {
+            ("import", None)
+        }
+        Operation::RaiseRevision { .. } | Operation::Backup(BackupChange::Begin { .. }) => {
+            ("raise_revision", None)
+        }
+        Operation::Backup(BackupChange::Drop { .. }) => ("drop_backup", None),
+        Operation::Backup(BackupChange::Release { .. }) => ("release_holds", None),
         Operation::Import(_) => ("import", None),
     };
     (scope == AuditScope::Writes)
@@ -206,7 +219,10 @@ fn refusal(operation: &Operation) -> AuditOutcome {
             "key not found"
         }
         Operation::GrantLeaseAs { .. } => "the lease already exists",
-        Operation::RaiseRevision { .. } => "the store has keys, or has reached that revision",
+        Operation::RaiseRevision { .. } | Operation::Backup(BackupChange::Begin { .. }) => {
+            "the store has keys, or has reached that revision"
+        }
+        Operation::Backup(_) => "the backup belongs to another user",
         Operation::Import(_) => "the store is at another revision",
         _ => return AuditOutcome::ConditionFailed,
     };

@@ -140,6 +140,7 @@ impl Applier {
                 Effect::of_ids(outcome::REGISTERED, &evicted)
             }
             Operation::Tick => {
+                self.expire_snapshot_holds(run)?;
                 let expired = self.sessions.expire(now_ms);
                 Effect::of_ids(outcome::TICKED, &expired)
             }
@@ -157,7 +158,7 @@ impl Applier {
                 self.transact(run, slots, Txn::Ordered(transaction))?
             }
             Operation::GrantLease { ttl_ms } => {
-                let lease = self.leases.free_id(logged.index.0);
+                let lease = self.leases.free_id(self.backups.base() + logged.index.0);
                 self.grant(run, lease, *ttl_ms)?
             }
             Operation::GrantLeaseAs { lease, ttl_ms } => self.grant(run, *lease, *ttl_ms)?,
@@ -165,7 +166,11 @@ impl Applier {
             Operation::RevokeLease { lease } => self.revoke(run, slots, *lease)?,
             Operation::EndLeases { leases } => self.end_leases(run, slots, leases)?,
             Operation::ExtendLeases { leases } => self.extend_leases(run, leases)?,
-            Operation::Compact { revision } => self.compact(*revision),
+            Operation::Compact { revision } => {
+                self.expire_snapshot_holds(run)?;
+                self.compact(*revision)
+            }
+            Operation::Backup(change) => self.change_backups(run, logged.index.0, change)?,
             Operation::RaiseRevision { revision } => self.raise(run, *revision)?,
             Operation::RaiseLevel { level, .. } => self.raise_level(run, logged.index.0, *level)?,
             Operation::Update(update) => {
@@ -194,6 +199,9 @@ impl Applier {
         if self.state.revision != previous_revision {
             if !matches!(operation, Operation::Import(_)) {
                 self.end_lease_hold(run, slots)?;
+            }
+            if self.state.held > 0 {
+                self.state.written += logged.body.len() as u64;
             }
             self.stamp_revisions(previous_revision, logged.stamp_ms, operation);
         }

@@ -29,9 +29,10 @@ impl Applier {
         Ok(())
     }
 
-    /// Passes the compaction revision on to the engine. The deletes of that revision stay, because a watch may start there.
+    /// Passes the compaction revision on to the engine, as far as no backup holds it back. The deletes
+    /// of that revision stay, because a watch may start there.
     pub(crate) fn raise_floor(&mut self) -> Result<(), Error> {
-        let floor = self.state.floor();
+        let floor = self.state.kept();
         if floor > FIRST_REVISION && floor > self.floor {
             match self.store.set_floor_keeping_deletes(DATA, SequenceNumber(floor)) {
                 // The next run tries again.

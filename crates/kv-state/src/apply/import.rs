@@ -43,7 +43,11 @@ impl Applier {
             self.state.revision = import.revision;
         }
         let revision = self.state.revision;
-        self.state.compacted = self.state.compacted.max(import.oldest.min(revision));
+        let oldest = import.oldest.min(revision);
+        if oldest > self.state.floor() {
+            self.discard_history(run, oldest)?;
+        }
+        self.state.compacted = self.state.compacted.max(oldest);
         let count = import.changes.len() as u64;
         let change = StateChange {
             outcome: outcome::IMPORTED,

@@ -4,6 +4,7 @@ mod access;
 pub(crate) mod applier;
 mod auditor;
 mod authorize;
+mod backups;
 mod checks;
 mod chunk;
 mod command;

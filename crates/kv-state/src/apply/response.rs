@@ -252,6 +252,9 @@ pub(crate) const fn matches_operation(reply: Reply, operation: &Operation) -> bo
             matches!(reply, Reply::Deleted { .. } | Reply::NoLease { .. })
         }
         Operation::RecordBackup { .. } => matches!(reply, Reply::Written { .. }),
+        Operation::Backup(_) => {
+            matches!(reply, Reply::Written { .. } | Reply::Deleted { .. } | Reply::Refused { .. })
+        }
         Operation::Access(_) => matches!(reply, Reply::Written { .. } | Reply::Unchanged { .. }),
         Operation::Compact { .. } => {
             matches!(reply, Reply::Compacted { .. } | Reply::Future { .. })

@@ -2,19 +2,21 @@
 
 use std::ops::Bound;
 
+use kv_types::ROOT;
 use lsm_store::{Run, View};
 
 use crate::{
     apply::applier::{Applier, Effect, outcome},
     apply_error::ApplyError,
     command::Operation,
+    level::Level,
     model::{
         partitions::{META, MetaRow, write_rows},
         session::Reply,
         state::{FIRST_REVISION, State, StateChange},
         timeline::{self, ROW_REVISIONS, Span, Writer, row_key},
     },
-    user::NOBODY,
+    user::{NOBODY, SUPERUSER},
 };
 
 /// Time stands still until a clock that is at most this far behind has caught up, which hides the skew between leaders. A
@@ -122,7 +124,10 @@ impl Applier {
             Some(_) => self.state.clock.ordered_from = first,
             None => {}
         }
-        if matches!(operation, Operation::Import(_) | Operation::RaiseRevision { .. }) {
+        if matches!(
+            operation,
+            Operation::Import(_) | Operation::RaiseRevision { .. } | Operation::Backup(_)
+        ) {
             // The other store's state at an earlier time is unknown. Any number of revisions may be skipped, so the rows in
             // between are left out.
             self.state.clock.ordered_from = last;
@@ -131,11 +136,16 @@ impl Applier {
             }
             return;
         }
-        let user = self.access.user_by_id(self.user).filter(|_| self.user != NOBODY);
+        let user = match self.user {
+            NOBODY => None,
+            // As in the audit log.
+            SUPERUSER if self.state.level >= Level::FIVE => Some(ROOT),
+            id => self.access.user_by_id(id).map(|(name, _user)| name),
+        };
         let writer = match (user, newest.map(|span| &span.writer)) {
             (None, _) => Writer::Anonymous,
-            (Some((name, _)), Some(same @ Writer::User(last))) if **last == *name => same.clone(),
-            (Some((name, _)), _) => Writer::User(name.into()),
+            (Some(name), Some(same @ Writer::User(last))) if **last == *name => same.clone(),
+            (Some(name), _) => Writer::User(name.into()),
         };
         let row_starts =
             (first / ROW_REVISIONS + 1..=last / ROW_REVISIONS).map(|row| row * ROW_REVISIONS);

@@ -254,23 +254,29 @@ impl Applier {
 
     /// Raises the revision of an empty store above all revisions of the store that it replaces. Those count as compacted.
     pub(crate) fn raise(&mut self, run: &mut Run, revision: u64) -> Result<Effect, ApplyError> {
-        let everything = KeyRange { start: Bytes::new(), end: None };
+        if Self::has_keys(run)? || revision <= self.state.revision {
+            return Ok(self.refused(None));
+        }
+        self.skip_to(run, revision)?;
+        let change = StateChange { outcome: outcome::RAISED, revision, ..StateChange::default() };
+        Ok(Effect::of(change, Some(Reply::Written { revision })))
+    }
+
+    pub(super) fn has_keys(run: &Run) -> Result<bool, ApplyError> {
         let mut has_keys = false;
-        compare::scan(run, &everything, |_found| {
+        compare::scan(run, &KeyRange::prefix(""), |_found| {
             has_keys = true;
             Ok(false)
         })?;
-        if has_keys || revision <= self.state.revision {
-            return Ok(self.refused(None));
-        }
+        Ok(has_keys)
+    }
+
+    /// Raises the revision, and discards the history before it.
+    pub(super) fn skip_to(&mut self, run: &mut Run, revision: u64) -> Result<(), ApplyError> {
         // The revision is the engine's sequence number, which an empty batch advances too.
         run.apply(DATA, SequenceNumber(revision), &[])?;
         self.state.revision = revision;
-        self.state.compacted = revision;
-        // Send watchers to history, which reports the compaction. The cache would report no changes.
-        self.changes = None;
-        let change = StateChange { outcome: outcome::RAISED, revision, ..StateChange::default() };
-        Ok(Effect::of(change, Some(Reply::Written { revision })))
+        self.discard_history(run, revision)
     }
 
     /// Encodes a put into `self.row` and audits it. Returns the rows that change the key's lease attachment.

@@ -34,6 +34,7 @@ pub fn check_change(change: &AccessChange) -> Result<(), &'static str> {
         AccessChange::Disable
         | AccessChange::RequireTls(_)
         | AccessChange::ExtendTokens { .. }
+        | AccessChange::EndToken { .. }
         | AccessChange::SetAlarm { .. } => {
             return Ok(());
         }

@@ -1,7 +1,7 @@
 //! Classification of encoded commands, for code that routes or admits them without applying them.
 
 use super::{
-    HEADER_BYTES, KIND_CHECK, KIND_DELETE_RANGE, KIND_END_LEASES, KIND_EXTEND_LEASES,
+    HEADER_BYTES, KIND_BACKUP, KIND_CHECK, KIND_DELETE_RANGE, KIND_END_LEASES, KIND_EXTEND_LEASES,
     KIND_GRANT_LEASE, KIND_GRANT_LEASE_AS, KIND_ORDERED, KIND_RECORD_BACKUP, KIND_REGISTER,
     KIND_REVOKE_LEASE, KIND_SCAN_ROWS, KIND_SET_CLOCK, KIND_TICK, KIND_TRANSACTION, STAMP_BYTES,
     TAG_BYTES, envelope::unwrapped,
@@ -43,7 +43,10 @@ pub fn may_delete_ranges(command: &[u8]) -> bool {
 #[inline]
 pub fn is_tick(body: &[u8]) -> bool {
     let kind = kind_of_body(body);
-    matches!(kind, KIND_TICK | KIND_CHECK | KIND_SCAN_ROWS | KIND_SET_CLOCK | KIND_RECORD_BACKUP)
+    matches!(
+        kind,
+        KIND_TICK | KIND_CHECK | KIND_SCAN_ROWS | KIND_SET_CLOCK | KIND_RECORD_BACKUP | KIND_BACKUP
+    )
 }
 
 /// Returns whether an entry's body may grant, extend or end a lease.

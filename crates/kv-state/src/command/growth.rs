@@ -41,6 +41,7 @@ pub fn adds_data(command: &Bytes) -> bool {
         | Operation::Check(_)
         | Operation::SetClock { .. }
         | Operation::RecordBackup { .. }
+        | Operation::Backup(_)
         | Operation::ScanRows(_) => false,
     })
 }

@@ -13,6 +13,7 @@
 //!               15 access   16 signed   17 check   18 ordered   19 grant lease as   20 import  version 5
 //!               23 scan rows   24 access, for changes that need level 4   26 origin            version 6
 //!               27 update with a compressed value   28 set clock   29 record backup             version 6
+//!               33 backup   34 access, for changes that need level 5                           version 7
 //! put           condition | key | value
 //! delete        condition | key
 //! delete range  start | has end u8 (0, 1) | [end]
@@ -26,7 +27,7 @@
 //! raise level   level u16 | the first release that supports it
 //! update        keeps value u8 | keeps lease u8 | lease u64 | condition | key | value
 //! transaction   see `transaction_codec`
-//! access, ordered, import    an `AccessChange`, `OrderedTransaction` or `Import`, encoded as on the wire
+//! access, ordered, import, backup    an `AccessChange`, `OrderedTransaction`, `Import` or `BackupChange`, encoded as on the wire
 //! check         node u64 | log index u64 | state hash u64
 //! scan rows     node u64 | start
 //! signed        version u8 | 16 u8 | user u32 | epoch u64 | a plain command; from version 6, 32 instead of 16 selects etcd's rules
@@ -51,8 +52,8 @@ mod validate;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use kv_types::{
-    AccessChange, Condition, Import, KeyRange, OrderedTransaction, SessionTag, Transaction, Update,
-    WriteOperation, WriteRequest, shared_bytes::sharing,
+    AccessChange, BackupChange, Condition, Import, KeyRange, OrderedTransaction, SessionTag,
+    Transaction, Update, WriteOperation, WriteRequest, shared_bytes::sharing,
 };
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -80,7 +81,7 @@ pub(crate) use self::envelope::{origin_of, rules_of};
 pub use self::validate::validate;
 
 /// The newest command version that this release applies.
-pub const COMMAND_VERSION: u8 = 6;
+pub const COMMAND_VERSION: u8 = 7;
 
 /// The highest revision that a store can be raised to. JSON represents integers up to 2^53 exactly, and the remainder
 /// lasts for centuries of writes.
@@ -122,6 +123,8 @@ const KIND_ORIGIN: u8 = 26;
 const KIND_COMPRESSED_UPDATE: u8 = 27;
 const KIND_SET_CLOCK: u8 = 28;
 const KIND_RECORD_BACKUP: u8 = 29;
+const KIND_BACKUP: u8 = 33;
+const KIND_ACCESS_V7: u8 = 34;
 
 /// A decoded command. Keys and values may share memory with its log entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -230,6 +233,8 @@ pub enum Operation {
         /// The time of the state that the backup holds, in milliseconds since the Unix epoch.
         unix_ms: u64,
     },
+    /// Changes the backups on record, or starts an incarnation.
+    Backup(BackupChange),
 }
 
 /// An error from decoding or validating a command.
@@ -277,6 +282,7 @@ impl Operation {
             | Self::ScanRows(_)
             | Self::SetClock { .. }
             | Self::RecordBackup { .. }
+            | Self::Backup(_)
             | Self::Ordered(_)
             | Self::GrantLeaseAs { .. }
             | Self::Import(_) => None,
@@ -328,7 +334,11 @@ pub fn encode(request: &WriteRequest) -> Bytes {
             encode_update(KIND_UPDATE, request.tag, update, &update.value)
         }
         WriteOperation::Access(change) => {
-            let kind = if level_of(change) < Level::FOUR { KIND_ACCESS } else { KIND_ACCESS_V6 };
+            let kind = match level_of(change).get() {
+                ..=3 => KIND_ACCESS,
+                4 => KIND_ACCESS_V6,
+                _ => KIND_ACCESS_V7,
+            };
             encode_wire(kind, request.tag, change)
         }
         WriteOperation::Ordered(transaction) => encode_wire(KIND_ORDERED, request.tag, transaction),
@@ -413,6 +423,12 @@ pub fn set_clock(unix_ms: u64) -> Bytes {
 #[must_use]
 pub fn record_backup(unix_ms: u64) -> Bytes {
     number(KIND_RECORD_BACKUP, None, unix_ms)
+}
+
+/// Encodes an [`Operation::Backup`].
+#[must_use]
+pub fn change_backups(change: &BackupChange) -> Bytes {
+    encode_wire(KIND_BACKUP, None, change)
 }
 
 /// Encodes an [`Operation::RaiseLevel`].
@@ -569,7 +585,10 @@ fn decode_parts(mut bytes: Bytes) -> Result<(Command, Option<Bytes>), CommandErr
         KIND_SCAN_ROWS if tag.is_none() => Operation::ScanRows(RowScan::decode(input)?),
         KIND_SET_CLOCK if tag.is_none() => Operation::SetClock { unix_ms: get_u64(input, "time")? },
         KIND_RECORD_BACKUP => Operation::RecordBackup { unix_ms: get_u64(input, "time")? },
-        KIND_ACCESS | KIND_ACCESS_V6 => Operation::Access(decode_wire(input, "change of access")?),
+        KIND_BACKUP => Operation::Backup(decode_wire(input, "change of backups")?),
+        KIND_ACCESS | KIND_ACCESS_V6 | KIND_ACCESS_V7 => {
+            Operation::Access(decode_wire(input, "change of access")?)
+        }
         KIND_ORDERED => Operation::Ordered(decode_wire(input, "transaction")?),
         KIND_GRANT_LEASE_AS => Operation::GrantLeaseAs {
             lease: get_u64(input, "lease")?,
@@ -607,6 +626,7 @@ const fn version_of(kind: u8) -> u8 {
         KIND_RAISE_REVISION => 3,
         KIND_RAISE_LEVEL..=KIND_EXTEND_LEASES => 4,
         KIND_ACCESS..=KIND_IMPORT => 5,
+        KIND_BACKUP | KIND_ACCESS_V7 => 7,
         _ => 6,
     }
 }

@@ -1,7 +1,7 @@
 //! Checks that every node can apply a command, before it is logged.
 
 use bytes::Bytes;
-use kv_types::{Check, CompareKeys, Import};
+use kv_types::{BACKUP_TEXT_BYTES_MAX, BackupChange, Check, CompareKeys, Import};
 
 use super::{
     CommandError, Operation, REVISION_RAISED_MAX,
@@ -55,6 +55,7 @@ fn check(operation: Operation) -> Result<(), CommandError> {
             Err(CommandError::Malformed { field: "lease: an id, and 500 ms to 285 years" })
         }
         Operation::Ordered(transaction) => check_txn(Txn::Ordered(&transaction)),
+        Operation::Backup(change) => check_backup_change(&change),
         Operation::Import(import) => check_import(&import),
         Operation::Transaction(transaction) => check_txn(Txn::Snapshot(&transaction)),
         Operation::Put { key, value, condition: _ } => {
@@ -72,6 +73,31 @@ fn check(operation: Operation) -> Result<(), CommandError> {
         // Only the leader creates it, once it knows that every member supports the level.
         Operation::RaiseLevel { .. } => Err(CommandError::Malformed { field: "kind" }),
     }
+}
+
+fn check_backup_change(change: &BackupChange) -> Result<(), CommandError> {
+    let is_text =
+        |text: &str| text.len() <= BACKUP_TEXT_BYTES_MAX && !text.contains(char::is_control);
+    let field = match change {
+        BackupChange::Report(report)
+            if report.name.is_empty() || !is_text(&report.name) || !is_text(&report.failure) =>
+        {
+            "backup: its name and its failure are one line of at most 512 bytes"
+        }
+        BackupChange::Drop { name } if !is_text(name) => {
+            "backup: its name is one line of at most 512 bytes"
+        }
+        BackupChange::Begin { incarnation, revision }
+            if incarnation.base.max(*revision) > REVISION_RAISED_MAX =>
+        {
+            "revision: too high for a store to be raised to"
+        }
+        BackupChange::Report(_)
+        | BackupChange::Drop { .. }
+        | BackupChange::Release { .. }
+        | BackupChange::Begin { .. } => return Ok(()),
+    };
+    Err(CommandError::Malformed { field })
 }
 
 /// The maximum number of ranges that an ordered transaction deletes: each is compared with all keys that it names.

@@ -1,6 +1,7 @@
 //! Leases. The keys that are attached to a lease are deleted when it expires or is revoked.
 //!
-//! Unless the client chooses it, a lease's id is the log index of its grant. The leader tracks the remaining TTL and logs the
+//! Unless the client chooses it, a lease's id is the log index of its grant plus the base of the incarnation.
+//! The leader tracks the remaining TTL and logs the
 //! expiry, so this state is a pure function of the log.
 //!
 //! The rows are in the `meta` partition, and are written atomically with the data:

@@ -8,6 +8,7 @@ use crate::{
     apply_error::ApplyError,
     model::{
         access::{ACCESS_PREFIX, Access, Extensions},
+        backups::BackupTable,
         lease::{LEASE_PREFIX, LeaseTable},
         partitions::{DATA, META},
         session::SessionTable,
@@ -22,6 +23,7 @@ pub(crate) struct LoadedState {
     pub(crate) leases: LeaseTable,
     pub(crate) access: Arc<Access>,
     pub(crate) extensions: Extensions,
+    pub(crate) backups: BackupTable,
 }
 
 impl LoadedState {
@@ -68,6 +70,7 @@ impl LoadedState {
             });
         }
         state.sessions = sessions.len();
-        Ok(Self { state, sessions, leases, access: Arc::new(access), extensions })
+        let backups = BackupTable::load(&view)?;
+        Ok(Self { state, sessions, leases, access: Arc::new(access), extensions, backups })
     }
 }

@@ -1,6 +1,7 @@
 //! The replicated state and its encoding in the engine.
 
 pub mod access;
+pub(crate) mod backups;
 pub mod lease;
 pub(crate) mod live_store;
 pub(crate) mod loaded;

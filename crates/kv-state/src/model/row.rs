@@ -15,11 +15,15 @@ use lsm_store::{
     FillCache, LazyValue,
     coding::{DecodeError, MAX_VARINT_BYTES, Reader, put_varint},
 };
+use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{apply_error::ApplyError, compressed};
 
 const PLAIN: u8 = 1;
 const COMPRESSED: u8 = 2;
+
+/// The format of [`encode_struct`].
+const STRUCT_FORMAT: u8 = 1;
 
 /// The maximum length of a header. The engine keeps this much of a large row with its key. Revisions, versions and ordinals are
 /// far below 2^64, which leaves room for the length of a compressed value.
@@ -41,6 +45,19 @@ pub(crate) fn take_format(reader: &mut Reader<'_>, newest: u8) -> Result<u8, Dec
         format if format > newest => Err(at.error(NEWER)),
         format => Ok(format),
     }
+}
+
+/// Encodes a row of the `meta` partition that is a format byte and a struct.
+pub(crate) fn encode_struct(row: &impl Serialize) -> Vec<u8> {
+    postcard::to_extend(row, vec![STRUCT_FORMAT]).expect("serializing plain data cannot fail")
+}
+
+/// The inverse of [`encode_struct`].
+pub(crate) fn decode_struct<T: DeserializeOwned>(row: &[u8]) -> Result<T, DecodeError> {
+    let mut reader = Reader::new(row);
+    take_format(&mut reader, STRUCT_FORMAT)?;
+    let (_format, rest) = row.split_at(1);
+    postcard::from_bytes(rest).map_err(|_malformed| reader.error("a malformed row"))
 }
 
 /// The error message for a row from a newer release.

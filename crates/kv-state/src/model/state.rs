@@ -3,11 +3,12 @@
 //!
 //! ```text
 //! extra   format u8 | cluster time in ms u64 | state hash u64 | session changes u64 | sessions u64 | compacted u64
-//!         | level u16 | wall clock offset u64 | ordered from u64 | backup time u64
+//!         | level u16 | wall clock offset u64 | ordered from u64 | backup time u64 | held u64 | written u64
 //! ```
 //!
-//! Format 1 ends before `compacted`, format 2 before `level`, and format 3 before the wall clock. Format 3 is written from
-//! level 2 on, and format 4 once a command of level 4 has set one of its fields.
+//! Format 1 ends before `compacted`, format 2 before `level`, format 3 before the wall clock, and format 4 before `held`.
+//! Format 3 is written from level 2 on, format 4 once a command of level 4 has set one of its fields, and format 5 while a backup
+//! holds history.
 
 use lsm_store::{
     Position,
@@ -19,7 +20,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use crate::{jobs::Applied, level::Level, model::timeline::WallClock};
 
 /// The newest format that this release reads.
-const NEWEST_FORMAT: u8 = 4;
+const NEWEST_FORMAT: u8 = 5;
 
 /// The revision of a new store. The first write creates the next one.
 pub const FIRST_REVISION: u64 = 1;
@@ -45,6 +46,10 @@ pub(crate) struct State {
     pub(crate) clock: WallClock,
     /// The time of the state in the latest backup, in milliseconds since the Unix epoch; 0 if none was recorded.
     pub(crate) backup_unix_ms: u64,
+    /// The oldest revision that a backup holds; 0 if none does.
+    pub(crate) held: u64,
+    /// The size of the commands that have created revisions while `held` was set.
+    pub(crate) written: u64,
 }
 
 /// The effect of a command, as it enters the state hash.
@@ -85,6 +90,8 @@ impl State {
             level: Level::ONE,
             clock: WallClock::default(),
             backup_unix_ms: 0,
+            held: 0,
+            written: 0,
         };
         if position.index == 0 && position.extra.is_empty() {
             return Ok(state);
@@ -109,6 +116,9 @@ impl State {
             state.clock = WallClock { offset_ms: reader.u64()?, ordered_from: reader.u64()? };
             state.backup_unix_ms = reader.u64()?;
         }
+        if format > 4 {
+            (state.held, state.written) = (reader.u64()?, reader.u64()?);
+        }
         reader.finish()?;
         Ok(state)
     }
@@ -118,11 +128,12 @@ impl State {
         let Self { cluster_time_ms, hash, session_changes, sessions, compacted, level, .. } = *self;
         let times = [self.clock.offset_ms, self.clock.ordered_from, self.backup_unix_ms];
         let format = match times {
+            _ if self.held > 0 => 5,
             [0, 0, 0] if level < Level::TWO => 2,
             [0, 0, 0] => 3,
             _ => 4,
         };
-        let mut extra = Vec::with_capacity(67);
+        let mut extra = Vec::with_capacity(83);
         extra.push(format);
         for number in [cluster_time_ms, hash, session_changes, sessions, compacted] {
             extra.extend_from_slice(&number.to_le_bytes());
@@ -132,6 +143,9 @@ impl State {
         }
         if format > 3 {
             extra.extend_from_slice(times.map(u64::to_le_bytes).as_flattened());
+        }
+        if format > 4 {
+            extra.extend_from_slice([self.held, self.written].map(u64::to_le_bytes).as_flattened());
         }
         extra
     }
@@ -154,6 +168,11 @@ impl State {
     /// Returns the oldest readable revision.
     pub(crate) fn floor(&self) -> u64 {
         self.compacted.max(FIRST_REVISION)
+    }
+
+    /// Returns the oldest revision that the engine keeps. It never decreases.
+    pub(crate) fn kept(&self) -> u64 {
+        if self.held > 0 { self.floor().min(self.held) } else { self.floor() }
     }
 
     /// Adds a command and its effect to the hash chain.
@@ -183,9 +202,12 @@ mod tests {
 
     #[test]
     fn state_round_trips_through_position() {
-        for (level, times, format, length) in
-            [(Level::ONE, 0, 2, 41), (Level::TWO, 0, 3, 43), (Level::FOUR, 1, 4, 67)]
-        {
+        for (level, times, format, length) in [
+            (Level::ONE, 0, 2, 41),
+            (Level::TWO, 0, 3, 43),
+            (Level::FOUR, 1, 4, 67),
+            (Level::FIVE, 1, 5, 83),
+        ] {
             let state = State {
                 pos: LogPos { term: Term(3), index: LogIndex(9) },
                 revision: 7,
@@ -197,13 +219,15 @@ mod tests {
                 level,
                 clock: WallClock { offset_ms: 23 * times, ordered_from: 3 * times },
                 backup_unix_ms: 29 * times,
+                held: u64::from(format / 5) * 2,
+                written: u64::from(format / 5) * 31,
             };
             let extra = state.extra();
             assert_eq!((extra[0], extra.len()), (format, length), "older programs read level 1");
             let position = Position { index: 9, term: 3, extra };
             assert_eq!(State::load(&position, 7).unwrap(), state, "nothing is lost");
         }
-        let newer = Position { index: 9, term: 3, extra: vec![5; 67] };
+        let newer = Position { index: 9, term: 3, extra: vec![6; 83] };
         assert!(State::load(&newer, 7).is_err(), "another format is refused");
     }
 

@@ -133,8 +133,9 @@ impl StateReader {
             return Ok((Vec::new(), after));
         }
         // A pin on an engine that a snapshot has replaced does not reach the current revision.
-        let is_usable =
-            |pin: &&HistoryPin| pin.revision <= after && self.advance(pin, current).is_ok();
+        let is_usable = |pin: &&HistoryPin| {
+            (self.pins_from()..=after).contains(&pin.revision) && self.advance(pin, current).is_ok()
+        };
         let base = match pin.filter(is_usable) {
             Some(pin) => pin.clone(),
             None => {

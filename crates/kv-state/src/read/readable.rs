@@ -7,7 +7,10 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use kv_types::{CompareKeys, Condition, KeyRange, Projection, Update, WireError};
+use kv_types::{
+    BackupChange, CompareKeys, Condition, Incarnation, IncarnationOrigin, KeyRange, Projection,
+    Update, WireError,
+};
 use lsm_store::{FillCache, View};
 
 use crate::{
@@ -67,9 +70,11 @@ pub(crate) fn perform_reads(view: &View, operation: &Operation) -> Result<(), Ap
         Operation::Import(import) => {
             import.changes.iter().try_for_each(|change| look_up(view, &change.key, false))
         }
-        Operation::RaiseRevision { .. } => {
-            compare::scan(view, &KeyRange { start: Bytes::new(), end: None }, |_first| Ok(false))
-        }
+        Operation::RaiseRevision { .. }
+        | Operation::Backup(BackupChange::Begin {
+            incarnation: Incarnation { origin: IncarnationOrigin::Restore, .. },
+            ..
+        }) => compare::scan(view, &KeyRange { start: Bytes::new(), end: None }, |_first| Ok(false)),
         _ => Ok(()),
     }
 }

@@ -3,10 +3,20 @@
 //! Each read uses one view of the engine, so its revision and data are consistent, and it shares no lock with the applier.
 //! Freshness is up to the caller, which must wait for the required index to be applied *before* it calls.
 
-use std::{ops::Bound, sync::Arc, time::Instant};
+use std::{
+    ops::Bound,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Instant,
+};
 
+use arc_swap::ArcSwap;
 use bytes::{Bytes, BytesMut};
-use kv_types::{GetRequest, KeyRange, KeyValue, Projection, RangeRequest, Response, WireError};
+use kv_types::{
+    Backups, GetRequest, KeyRange, KeyValue, Projection, RangeRequest, Response, WireError,
+};
 use lsm_store::{Error, LazyIter, SequenceNumber, View};
 use raft_core::LogIndex;
 
@@ -18,6 +28,7 @@ use crate::{
     limits::{Limits, PAGE_ITEMS_MAX},
     model::{
         access::LiveAccess,
+        backups::BackupTable,
         lease::attachment,
         live_store::LiveStore,
         partitions::{DATA, META},
@@ -61,6 +72,11 @@ pub struct StateReader {
     page_items_max: usize,
     /// History that stays readable after a compaction.
     pin: Option<HistoryPin>,
+    /// The history before this revision is another store's, so no pin may bridge it.
+    pins_from: Arc<AtomicU64>,
+    backups: Arc<ArcSwap<BackupTable>>,
+    /// Whether the compacted history that backups hold is readable.
+    reads_held: bool,
 }
 
 /// A view and the revision it shows.
@@ -86,12 +102,42 @@ impl StateReader {
             page_bytes_max: limits.page_bytes,
             page_items_max: PAGE_ITEMS_MAX,
             pin: None,
+            pins_from: Arc::default(),
+            backups: Arc::default(),
+            reads_held: false,
         }
     }
 
     /// Returns a reader whose [`past`](Self::past) reaches back to `pin`.
     pub(crate) fn with_pin(&self, pin: HistoryPin) -> Self {
         Self { pin: Some(pin), ..self.clone() }
+    }
+
+    /// Returns a reader that also sees the compacted history that backups hold.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_held_history(&self) -> Self {
+        Self { reads_held: true, ..self.clone() }
+    }
+
+    pub(crate) fn invalidate_pins_before(&self, revision: u64) {
+        self.pins_from.store(revision, Ordering::Release);
+    }
+
+    pub(crate) fn pins_from(&self) -> u64 {
+        self.pins_from.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn publish_backups(&self, backups: &BackupTable) {
+        self.backups.store(Arc::new(backups.clone()));
+    }
+
+    /// Returns the backups on record, and the incarnation. Does no I/O.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn backups(&self) -> Backups {
+        let state = visible_state(&self.store.now());
+        self.backups.load().describe(&state)
     }
 
     /// Returns the applied users and roles.
@@ -107,16 +153,9 @@ impl StateReader {
 
     /// Returns a consistent summary of the state that readers currently see.
     #[must_use]
-    #[expect(
-        clippy::missing_panics_doc,
-        reason = "the message of the `expect` explains why it holds"
-    )]
     pub fn applied(&self) -> Applied {
         let store = self.store.now();
-        let view = store.view();
-        let state = State::load(view.position(), view.sequence(DATA).0)
-            .expect("the position was read when the engine was opened, and this process wrote every later one");
-        state.applied(LogIndex(store.durable_position().index))
+        visible_state(&store).applied(LogIndex(store.durable_position().index))
     }
 
     /// Returns the current engine.
@@ -352,7 +391,8 @@ impl StateReader {
     /// Returns the oldest readable revision.
     pub(crate) fn floor(&self, view: &View) -> Result<u64, WireError> {
         let state = State::load(view.position(), view.sequence(DATA).0);
-        state.map(|state| state.floor()).map_err(|error| self.storage(&error))
+        let state = state.map_err(|error| self.storage(&error))?;
+        Ok(if self.reads_held { state.kept() } else { state.floor() })
     }
 
     fn iter(&self, view: &View, range: &KeyRange) -> Result<LazyIter, WireError> {
@@ -363,6 +403,13 @@ impl StateReader {
     pub(crate) fn storage(&self, error: &(dyn std::error::Error + 'static)) -> WireError {
         WireError::Storage { node: self.node, reason: damage::describe(&self.store.now(), error) }
     }
+}
+
+fn visible_state(store: &lsm_store::Store) -> State {
+    let view = store.view();
+    State::load(view.position(), view.sequence(DATA).0).expect(
+        "the position was read when the engine was opened, and this process wrote every later one",
+    )
 }
 
 /// Returns the size of the keys and values in a response, excluding the results nested in that of a transaction.

@@ -25,9 +25,12 @@ impl StateReader {
     pub fn stamps(&self, changes: &[(u64, Bytes)]) -> Answer {
         let (view, current) = self.newest();
         let history = self.floor(&view)?..=current;
+        // A backup asks without keys.
+        let kept = self.with_held_history().floor(&view)?..=current;
         let (mut loaded, mut spans) = (None, Vec::new());
         let mut stamps = Vec::with_capacity(changes.len());
         for (revision, key) in changes {
+            let history = if key.is_empty() { &kept } else { &history };
             let row = history.contains(revision).then(|| row_key(*revision));
             if row != loaded {
                 spans = row.map_or(Ok(Vec::new()), |row| self.spans(&view, &row))?;

@@ -41,6 +41,11 @@ fn writes() -> Vec<WriteOperation> {
         WriteOperation::Access(AccessChange::InitTokenKey {
             token_key: Redacted::new(vec![1; 32]),
         }),
+        WriteOperation::Access(AccessChange::EndToken {
+            token: kv_types::TokenId { user: 1, expires: 2 },
+            now_ms: 3,
+            until_ms: 4,
+        }),
         WriteOperation::Ordered(OrderedTransaction {
             then: vec![OrderedOperation::Put(update), OrderedOperation::Delete(range)],
             ..OrderedTransaction::default()
@@ -60,6 +65,7 @@ fn all_kinds() -> Vec<Bytes> {
         command::tick(),
         command::set_clock(1),
         command::record_backup(1),
+        command::change_backups(&kv_types::BackupChange::Release { upto: 1 }),
         command::end_leases(&[1]),
         command::extend_leases(&[1]),
         command::raise_level(Level::TWO),
@@ -97,8 +103,10 @@ fn inspect(command: &Bytes) -> String {
 fn the_test_covers_every_kind() {
     let covered: BTreeSet<u8> = all_kinds().iter().map(|command| command[1]).collect();
     let unknown = Err(command::CommandError::Malformed { field: "kind" });
-    let is_known =
-        |kind: &u8| command::decode([&[6, *kind], &[0; 24][..]].concat().into()) != unknown;
+    let is_known = |kind: &u8| {
+        command::decode([&[command::COMMAND_VERSION, *kind], &[0; 24][..]].concat().into())
+            != unknown
+    };
     let as_etcd = command::sign_under(crate::access::Rules::Etcd, &[], AUTHOR);
     let wrappers = [sign(&[], AUTHOR)[1], as_etcd[1], with_origin(&[], &origin())[1]];
     let known = (0..=u8::MAX).filter(is_known).filter(|kind| !wrappers.contains(kind));
@@ -114,7 +122,8 @@ fn wrappers_are_transparent() {
             assert_eq!(inspect(&wrapped), inspect(&plain));
             assert_eq!(command::decode(wrapped.clone()).unwrap().author, author);
             assert_eq!(command::origin_of(&wrapped), Some(origin()));
-            assert_eq!(command::validate(wrapped.clone()).unwrap_or(Level::FOUR), Level::FOUR);
+            let level = |command: &Bytes| command::validate(command.clone()).unwrap_or(Level::FOUR);
+            assert_eq!(level(&wrapped), level(&plain).max(Level::FOUR));
             for len in 0..wrapped.len() {
                 assert!(command::decode(wrapped.slice(..len)).is_err(), "truncated to {len}");
             }

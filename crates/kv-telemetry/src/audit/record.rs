@@ -4,7 +4,8 @@ use std::time::SystemTime;
 
 use kv_state::audit::{Action, AppliedCommand, AuditOutcome, WriteSummary};
 use kv_types::{
-    AccessChange, AdminRequest, KeyRange, MemberChange, Permission, Request, WriteOperation,
+    AccessChange, AdminRequest, BackupRequest, KeyRange, MemberChange, Permission, Request,
+    WriteOperation,
 };
 use serde_json::{Map, Value, json};
 
@@ -58,6 +59,14 @@ impl ResponseRecord {
                 return Self::if_denied("read_history");
             }
             AdminRequest::RecordBackup { .. } => return Self::if_denied("record_backup"),
+            AdminRequest::Backup(BackupRequest::List) => return Self::if_denied("list_backups"),
+            AdminRequest::Backup(BackupRequest::Change(_)) => {
+                return Self::if_denied("record_backup");
+            }
+            AdminRequest::Backup(BackupRequest::Changes(_) | BackupRequest::Range(_)) => {
+                return Self::if_denied("read_history");
+            }
+            AdminRequest::Defragment => return Self::if_denied("defragment"),
             AdminRequest::Lease { .. } => return Self::if_denied("inspect_lease"),
             AdminRequest::Access => return Self::if_denied("list_users"),
             AdminRequest::Inspect { .. } => return Self::if_denied("status"),
@@ -183,6 +192,7 @@ impl Record {
                 of_role(action, role).with("permission", permission).with("ranges", [range(keys)])
             }
             AccessChange::ExtendTokens { .. } => Self::action("extend_tokens"),
+            AccessChange::EndToken { .. } => Self::action("logout"),
             AccessChange::SetAlarm { alarm, is_active } => {
                 let action = if *is_active { "raise_alarm" } else { "disarm_alarm" };
                 Self::action(action).with("alarm", alarm.kind.name()).with("member", alarm.member)
@@ -212,7 +222,8 @@ impl Record {
 
     pub(super) fn into_line(self, node: u64) -> String {
         let time = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
-        format!("{}\n", Value::Object(self.with("time", time).with("node", node).0))
+        let line = Value::Object(self.with("time", time).with("node", node).0).to_string();
+        format!("{}\n", kv_units::sanitize_json(&line))
     }
 }
 

@@ -157,6 +157,7 @@ impl Setting {
 const LIVE: &[&str] = &[
     "storage.snapshot-rate",
     "quota.size",
+    "history.backup-hold",
     "http.hosts",
     "http.anonymous-edit",
     "http.open-metrics",

@@ -298,6 +298,8 @@ pub static SETTINGS: &[Setting] = &[
         "Minimum number of old revisions kept for reads and watches"),
     duration!("history.time", "history-time", "KV_HISTORY_TIME", history.time, Duration::ZERO..=Duration::MAX,
         "Minimum time that old revisions are kept; less if disk space is low"),
+    file_size!("history.backup-hold", "history-backup-hold", "KV_HISTORY_BACKUP_HOLD", operations.backup_hold_bytes, 0..=u64::MAX,
+        "Maximum compacted history that is kept for a backup which has not saved it yet"),
 
     size!("storage.memtable", "storage-memtable", "KV_STORAGE_MEMTABLE", storage.memtable_bytes, 64 * KIB..=4 * GIB,
         "Size at which the memtable is flushed to disk; by default, 1/32 of `node.memory`, up to 128MiB"),

@@ -52,23 +52,32 @@ pub(crate) async fn log_in(
     };
     let ctx = service.context(conn, Protocol::Http);
     match service.login(&ctx, Login { user, secret, token: String::new() }).await {
-        Ok((_ctx, logged_in)) => {
-            set_cookie(conn, &logged_in.token, logged_in.expires_in_ms / 1_000)
-        }
+        Ok((_ctx, logged_in)) => set_cookie(conn, Some(&logged_in.token)),
         Err(error) => error_response(&ctx, &error),
     }
 }
 
-/// Clears the login cookie.
-pub(crate) fn log_out(conn: &ConnInfo) -> HttpResponse {
-    set_cookie(conn, "", 0)
+/// Ends the login, and clears its cookie. The cookie stays if the token does, so that the user can try again.
+pub(crate) async fn log_out(
+    service: &Arc<Service>,
+    conn: &Arc<ConnInfo>,
+    headers: &HeaderMap,
+) -> HttpResponse {
+    // Credentials that are refused need no logout.
+    if let Ok(ctx) = authenticate(service, conn, headers).await
+        && let Err(error) = service.logout(&ctx).await
+    {
+        return error_response(&ctx, &error);
+    }
+    set_cookie(conn, None)
 }
 
-fn set_cookie(conn: &ConnInfo, token: &str, seconds: u64) -> HttpResponse {
+/// The cookie has no expiry of its own, because each use extends the token.
+fn set_cookie(conn: &ConnInfo, token: Option<&str>) -> HttpResponse {
+    let (token, expiry) = token.map_or(("", "; Max-Age=0"), |token| (token, ""));
     let secure = if conn.is_encrypted() { "; Secure" } else { "" };
-    let cookie = format!(
-        "{COOKIE_NAME}={token}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}"
-    );
+    let cookie =
+        format!("{COOKIE_NAME}={token}; Path=/{expiry}; HttpOnly; SameSite=Strict{secure}");
     let mut response = reply(StatusCode::OK, JSON, "{}");
     // A token has only letters, digits, `-` and `_`.
     if let Ok(cookie) = HeaderValue::from_str(&cookie) {

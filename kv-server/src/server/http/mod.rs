@@ -235,8 +235,10 @@ impl HttpService {
             match request.uri().path() {
                 "/login" => return credentials::log_in(&self.service, conn, request).await,
                 "/logout" => {
-                    return console::refuse_other_origin(&request)
-                        .unwrap_or_else(|| credentials::log_out(conn));
+                    return match console::refuse_other_origin(&request) {
+                        Some(refused) => refused,
+                        None => credentials::log_out(&self.service, conn, request.headers()).await,
+                    };
                 }
                 _ => {}
             }

@@ -58,6 +58,8 @@ pub(super) fn screen<B>(view: &NodeView, conn: &ConnInfo, request: &mut Request<
         is_json_api || is_probe(path) || matches!(path, "/health" | "/version" | "/metrics");
     let allowed = |origin: &[u8]| settings.etcd_cors.iter().any(|it| it.as_bytes() == origin);
     let cors = match request.headers().get(ORIGIN) {
+        // A browser presents the user's certificate for any page, and unlike a cookie, it cannot be dropped.
+        Some(_) if conn.has_certificate() && is_json_api => return Screened::Serve(None),
         _ if is_shared && allowed(b"*") => Cors(HeaderValue::from_static("*")),
         Some(origin) if is_shared && allowed(origin.as_bytes()) => Cors(origin.clone()),
         Some(_) | None => return Screened::Serve(None),

@@ -244,6 +244,15 @@ impl Journal {
         self.end_segment = self.tail.as_ref().is_some_and(|tail| tail.end >= enough);
     }
 
+    /// Starts a new segment now, however small the current one is. The arguments and errors are those of [`Journal::append`].
+    #[doc(hidden)]
+    pub fn roll(&mut self, sequence: u64, head: &mut dyn FnMut(&mut Vec<u8>)) -> Result<()> {
+        self.end_segment = true;
+        let rolled = self.reserve(record_bytes(0), sequence, head);
+        self.end_segment = false;
+        rolled
+    }
+
     /// Preallocates space for `bytes` more, and schedules the background work that later appends will need.
     fn reserve_space(&mut self, bytes: u64) -> Result<()> {
         let Some(tail) = &mut self.tail else { return Ok(()) };
@@ -395,6 +404,13 @@ impl Journal {
     pub fn remove_segments_below(&mut self, segment: u64) -> Result<u64> {
         let removed = self.remover().remove_below(segment);
         self.poison_on_error(removed)
+    }
+
+    /// Waits until the files of the removed segments are deleted. Fails if one cannot be.
+    #[doc(hidden)]
+    pub fn wait_for_removals(&self) -> Result<()> {
+        self.maintenance.wait_for_removals();
+        self.check_alive()
     }
 
     /// Returns a handle that any thread can use to remove segments.

@@ -33,8 +33,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_types::{
-    AdminRequest, Consistency, OLDEST_VERSION, Request, Response, Since as _, WireError,
-    WriteOperation, WriteRequest,
+    AdminRequest, BackupRequest, Consistency, OLDEST_VERSION, Request, Response, Since as _,
+    WireError, WriteOperation, WriteRequest,
 };
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -188,6 +188,9 @@ pub(crate) async fn administer(
             | AdminRequest::LockKeys { .. }
             | AdminRequest::Stamps { .. }
             | AdminRequest::RevisionAt { .. }
+            | AdminRequest::Backup(
+                BackupRequest::List | BackupRequest::Changes(_) | BackupRequest::Range(_)
+            )
     ) {
         Lane::Read
     } else {

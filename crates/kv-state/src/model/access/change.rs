@@ -52,6 +52,7 @@ impl Access {
             | AccessChange::RequireTls(_)
             | AccessChange::InitTokenKey { .. }
             | AccessChange::ExtendTokens { .. }
+            | AccessChange::EndToken { .. }
             | AccessChange::SetAlarm { .. } => false,
             AccessChange::AddUser { .. }
             | AccessChange::RemoveUser { .. }
@@ -243,6 +244,9 @@ impl Access {
             }
             // The applier keeps extensions apart, so that they do not begin an epoch.
             AccessChange::ExtendTokens { .. } => Ok(Vec::new()),
+            AccessChange::EndToken { token, now_ms, until_ms } => {
+                self.end_token(*token, *now_ms, *until_ms)
+            }
             AccessChange::Enable { token_key } => {
                 self.settings.enabled = true;
                 self.settings.token_key = Redacted::new(token_key.clone());

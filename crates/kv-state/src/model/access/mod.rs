@@ -5,6 +5,8 @@
 //! ```text
 //! "a"           settings
 //! "aa"          the active alarms, from level 4
+//! "ae" | token  a token that was ended, from level 5
+//! "ai"          the first auth revision of the incarnation, from level 5
 //! "ar" | name   a role
 //! "at" | token  the extension of a token, from level 4
 //! "au" | name   a user
@@ -18,6 +20,7 @@ mod alarms;
 mod backup;
 mod change;
 mod live;
+mod logouts;
 mod needs;
 mod rejection;
 mod tokens;
@@ -30,15 +33,18 @@ use std::{
 use bytes::Bytes;
 use kv_types::{
     ANONYMOUS, AccessReport, ClusterAlarm, KeyRange, OPERATOR, Permission, READER, ROOT, Redacted,
-    RoleReport, UserReport, WireError, show_name,
+    RoleReport, TokenId, UserReport, WireError, show_name,
 };
 use lsm_store::coding::{DecodeError, Reader};
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize};
 
 use self::needs::{covers, furthest};
 use crate::{
     command::Operation,
-    model::{partitions::MetaRow, row::take_format},
+    model::{
+        partitions::MetaRow,
+        row::{decode_struct as decode, encode_struct as encode},
+    },
 };
 
 pub use self::live::LiveAccess;
@@ -49,12 +55,11 @@ pub use crate::command::access_change::check_change;
 pub use crate::level::level_of;
 pub use crate::user::{Author, NOBODY, Rules, SUPERUSER, UserId};
 
-/// The row format that this release writes, and the newest that it reads.
-const FORMAT: u8 = 1;
-
 /// The first byte of the keys of these rows.
 pub(crate) const ACCESS_PREFIX: u8 = b'a';
 const ALARMS: u8 = b'a';
+const ENDED: u8 = b'e';
+const FIRST_REVISION: u8 = b'i';
 const ROLE: u8 = b'r';
 const TOKEN: u8 = b't';
 const USER: u8 = b'u';
@@ -77,6 +82,10 @@ pub struct Access {
     roles: BTreeMap<String, Role>,
     names: BTreeMap<UserId, String>,
     alarms: BTreeSet<ClusterAlarm>,
+    /// The auth revisions below this one belong to earlier incarnations.
+    first_revision: u64,
+    /// The tokens that were ended, with the Unix time in milliseconds by which they would have expired.
+    ended: BTreeMap<TokenId, u64>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -116,6 +125,8 @@ impl Default for Access {
             roles: BTreeMap::new(),
             names,
             alarms: BTreeSet::new(),
+            first_revision: 0,
+            ended: BTreeMap::new(),
         }
     }
 }
@@ -130,6 +141,19 @@ impl Access {
     /// Returns the auth revision. It continues from the epoch, which release 0.3.0 reported in its place.
     pub fn revision(&self) -> u64 {
         self.revision.unwrap_or(self.settings.epoch.max(1))
+    }
+
+    /// Returns whether an auth revision belongs to an earlier incarnation.
+    pub const fn has_superseded(&self, revision: u64) -> bool {
+        revision < self.first_revision
+    }
+
+    /// Raises the auth revision to at least `base`, and returns the rows to write.
+    pub(crate) fn begin_incarnation(&mut self, base: u64) -> [MetaRow; 2] {
+        self.first_revision = base.max(self.revision() + 1);
+        self.revision = Some(self.first_revision);
+        [FIRST_REVISION, REVISION]
+            .map(|row| (vec![ACCESS_PREFIX, row], Some(encode(&self.first_revision))))
     }
 
     /// Returns whether authentication is enabled, so that permissions are enforced.
@@ -352,6 +376,10 @@ impl Access {
         match key {
             [ACCESS_PREFIX] => self.settings = decode(row)?,
             [ACCESS_PREFIX, ALARMS] => self.alarms = decode(row)?,
+            [ACCESS_PREFIX, ENDED, token @ ..] => {
+                self.ended.insert(decode(token)?, decode(row)?);
+            }
+            [ACCESS_PREFIX, FIRST_REVISION] => self.first_revision = decode(row)?,
             [ACCESS_PREFIX, REVISION] => self.revision = Some(decode(row)?),
             [ACCESS_PREFIX, ROLE, role @ ..] => {
                 self.roles.insert(name(role)?, decode(row)?);
@@ -367,18 +395,6 @@ impl Access {
 
 fn user_key(name: &str) -> Vec<u8> {
     [&[ACCESS_PREFIX, USER], name.as_bytes()].concat()
-}
-
-fn encode(row: &impl Serialize) -> Vec<u8> {
-    postcard::to_extend(row, vec![FORMAT]).expect("serializing plain data cannot fail")
-}
-
-fn decode<T: DeserializeOwned>(row: &[u8]) -> Result<T, DecodeError> {
-    let mut reader = Reader::new(row);
-    take_format(&mut reader, FORMAT)?;
-    let (_format, rest) = row.split_at(1);
-    postcard::from_bytes(rest)
-        .map_err(|_malformed| reader.error("a malformed row of users and roles"))
 }
 
 /// Returns the permissions of a built-in role.

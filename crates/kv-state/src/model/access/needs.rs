@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use kv_types::{
-    AccessChange, CompareKeys, Condition, KeyRange, LEASE_HOLD, OrderedTransaction, Update,
+    AccessChange, BackupChange, CompareKeys, Condition, KeyRange, LEASE_HOLD, OrderedTransaction,
+    Update,
 };
 
 use crate::{
@@ -121,9 +122,18 @@ pub fn needs(operation: &Operation) -> Vec<Need<'_>> {
             vec![Need::Something]
         }
         Operation::RecordBackup { .. } => vec![Need::Read(Keys::ALL)],
+        Operation::Backup(change) => vec![match change {
+            BackupChange::Report(_) => Need::Read(Keys::ALL),
+            // The applier checks whose backup it is.
+            BackupChange::Drop { .. } => Need::Something,
+            BackupChange::Release { .. } => Need::Operate,
+            BackupChange::Begin { .. } => Need::Admin,
+        }],
         Operation::Compact { .. } => vec![Need::Operate],
         Operation::RaiseRevision { .. } | Operation::Import(_) => vec![Need::Admin],
         Operation::Access(AccessChange::SetSecret { user, .. }) => vec![Need::Identity(user)],
+        // The applier checks whose token it is.
+        Operation::Access(AccessChange::EndToken { .. }) => vec![Need::Login],
         Operation::Access(_) => vec![Need::Admin],
         // Only the leader issues these.
         Operation::Tick
@@ -194,6 +204,7 @@ pub fn leases_used(operation: &Operation) -> Vec<u64> {
         | Operation::Check(_)
         | Operation::SetClock { .. }
         | Operation::RecordBackup { .. }
+        | Operation::Backup(_)
         | Operation::ScanRows(_) => {}
     }
     leases

@@ -19,6 +19,7 @@ pub(crate) enum Rejection {
     RoleNotGranted = 9,
     PermissionNotGranted = 10,
     EmptyRange = 11,
+    ForeignToken = 12,
 }
 
 impl Rejection {
@@ -35,6 +36,7 @@ impl Rejection {
             9 => Self::RoleNotGranted,
             10 => Self::PermissionNotGranted,
             11 => Self::EmptyRange,
+            12 => Self::ForeignToken,
             _ => return None,
         })
     }
@@ -70,6 +72,7 @@ impl Rejection {
                 "role {role} does not have exactly this permission: remove one as `kvctl role list` shows it; \
                  to narrow a range, allow the parts to keep and then remove the whole"
             ),
+            Self::ForeignToken => "only its own user can end a login: use `kvctl user sign-out`".to_owned(),
             Self::EmptyRange => {
                 "the range has no keys: its end must come after its start".to_owned()
             }

@@ -123,7 +123,7 @@ fn users_and_roles_round_trip() {
     }
     let (key, row) = rows.first_key_value().unwrap();
     let mut newer = row.clone();
-    newer[0] = FORMAT + 1;
+    newer[0] += 1;
     let mut loaded = Access::default();
     assert_eq!(loaded.load_row(key, &newer).unwrap_err().what, crate::model::row::NEWER);
     assert!(loaded.load_row(b"ax", row).is_err() && loaded.load_row(key, &row[..3]).is_err());

@@ -8,6 +8,7 @@ use std::{
     io,
     path::Path,
     sync::Arc,
+    time::UNIX_EPOCH,
 };
 
 use kv_replica::recover_in_place;
@@ -37,7 +38,8 @@ pub(super) fn apply(dir: &Path, is_forced: bool, is_formatted: bool) -> io::Resu
     }
     if is_formatted {
         let vfs: Arc<dyn Vfs> = Arc::new(RealVfs);
-        let recovery = recover_in_place(&vfs, dir, RandomState::new().hash_one(0));
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+        let recovery = recover_in_place(&vfs, dir, RandomState::new().hash_one(0), now);
         let recovery = describe(&recovery.map_err(io::Error::other)?);
         tracing::warn!("forced a new cluster with this node as its only member; {recovery}");
     }

@@ -93,6 +93,7 @@ fn session(store: &Store<'_>) -> Value {
         "revision": service.view().applied().revision,
         "has_users": has_users,
         "user": ctx.user().filter(|_| has_users),
+        "accepts_passwords": ctx.conn().is_secure(),
         "may_operate": service.permits(ctx, Need::Operate),
         "may_read": !store.readable().is_empty(),
         "may_read_all": service.may_read_all(ctx),

@@ -62,6 +62,7 @@ declare namespace Api {
     revision: number;
     has_users: boolean;
     user: string | null;
+    accepts_passwords: boolean;
     may_operate: boolean;
     may_read: boolean;
     may_read_all: boolean;

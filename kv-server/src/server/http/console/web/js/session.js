@@ -3,7 +3,7 @@
 import { onUnauthorized, send } from "./api.js";
 import { openDialog, submitButton } from "./dialog.js";
 import { h } from "./dom.js";
-import { badge, button } from "./widgets.js";
+import { badge, button, notice } from "./widgets.js";
 
 /** The response of `/api/session`. The page is reloaded when the user changes. */
 export const session = /** @type {Api.Session} */ ({});
@@ -46,6 +46,10 @@ async function logInAgain(reason) {
 }
 
 function loginDialog(reason, cancel) {
+  if (!session.accepts_passwords) {
+    const advice = "This connection is not encrypted, so a password would be exposed. Open the console over HTTPS, or through an SSH tunnel.";
+    return openDialog({ title: "Log in", style: "login", body: [h("p.quiet", reason), notice("bad", advice)], cancel });
+  }
   const user = h("input", { name: "user", value: session.user, autocomplete: "username", autocapitalize: "off", required: true });
   const secret = h("input", { name: "secret", type: "password", autocomplete: "current-password", required: true });
   return openDialog({

@@ -1,0 +1,50 @@
+//! The cluster's record of its backups and its incarnation, for `kvctl` and the import.
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::time::SystemTime;
+
+use kv_types::{
+    AdminRequest, AdminResponse, BackupChange, BackupRequest, Backups, Incarnation, IncarnationId,
+    IncarnationOrigin, Response, unix_ms,
+};
+
+use crate::client::Client;
+use crate::error::{Effect, ErrorKind, Result};
+use crate::kv::history::system_time;
+use crate::kv::operation::mismatch;
+
+impl Client {
+    /// Returns the backups and the incarnation, or `None` below feature level 5.
+    #[doc(hidden)]
+    pub async fn backups(&self) -> Result<Option<Backups>> {
+        match self.administer(AdminRequest::Backup(BackupRequest::List)).await {
+            Ok(Response::Admin(AdminResponse::Backups(backups))) => Ok(Some(backups.into_inner())),
+            Ok(other) => Err(mismatch("a list of backups", &other, Effect::None)),
+            Err(error) if error.kind() == ErrorKind::Unsupported => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Changes the record of the backups.
+    #[doc(hidden)]
+    pub async fn change_backups(&self, change: BackupChange) -> Result<Response> {
+        self.administer(AdminRequest::Backup(BackupRequest::Change(change))).await
+    }
+
+    /// Describes a new incarnation without a parent, whose numbers are above `reached`.
+    #[doc(hidden)]
+    pub async fn new_incarnation(&self, origin: IncarnationOrigin, reached: u64) -> Incarnation {
+        // A clock that is behind could repeat numbers, while one that is ahead only skips some.
+        let cluster_ms = self.cluster().unix_ms().await.unwrap_or_default();
+        let now = system_time(unix_ms(SystemTime::now()).max(cluster_ms));
+        let now = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let random = RandomState::new().hash_one(now).max(1);
+        Incarnation {
+            id: IncarnationId(random),
+            origin,
+            parent: IncarnationId::default(),
+            parent_revision: 0,
+            base: Incarnation::base_after(reached, now, random),
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! [`BackupTable`]: the incarnation, and a slot for each backup.
+//!
+//! A slot *holds* the history from its position on. A compaction still hides that history from clients, but the engine keeps it.
+//! The whole table is the row `"b"` in the `meta` partition: a format byte (1), followed by the struct in `postcard` encoding.
+
+use kv_types::{
+    BACKUPS_MAX, BackupMode, BackupReport, BackupStatus, Backups, Growing, Incarnation,
+};
+use lsm_store::View;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    apply_error::ApplyError,
+    model::{
+        partitions::{META, MetaRow},
+        row::{decode_struct, encode_struct},
+        state::State,
+    },
+    user::UserId,
+};
+
+const KEY: &[u8] = b"b";
+
+/// The cluster time after which the slot of a snapshot expires, unless it is renewed.
+const SNAPSHOT_IDLE_MAX_MS: u64 = 60_000;
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct BackupTable {
+    pub(crate) incarnation: Option<Incarnation>,
+    /// Sorted by name.
+    pub(crate) slots: Vec<Slot>,
+}
+
+/// The record of one backup. Fields without a comment are as in [`BackupStatus`] or [`BackupReport`].
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Slot {
+    pub(crate) name: String,
+    id: u64,
+    mode: BackupMode,
+    /// The user who reported last.
+    pub(crate) owner: UserId,
+    position: u64,
+    is_holding: bool,
+    /// An estimate of [`State::written`] when the store was at `position`.
+    written: u64,
+    until_ms: u64,
+    since_ms: u64,
+    /// The cluster time of the latest report.
+    reported_ms: u64,
+    chain: u64,
+    gaps: u64,
+    failure: String,
+}
+
+impl Slot {
+    /// Returns whether a report is about this backup.
+    pub(crate) fn is_subject_of(&self, report: &BackupReport) -> bool {
+        self.name == report.name || report.id != 0 && self.id == report.id
+    }
+
+    /// Estimates the bytes that were written after the position and up to `revision`, as if all revisions had the same size.
+    fn written_until(&self, revision: u64, state: &State) -> u64 {
+        let (part, all) =
+            (revision.saturating_sub(self.position), state.revision.saturating_sub(self.position));
+        let bytes = u128::from(state.written.saturating_sub(self.written));
+        u64::try_from(bytes * u128::from(part) / u128::from(all.max(1))).unwrap_or(u64::MAX)
+    }
+
+    fn hold(&mut self, position: u64, state: &State) {
+        // History that the engine may have discarded cannot be held.
+        let position = position.clamp(state.kept(), state.revision);
+        self.written = match self.is_holding {
+            true => self.written + self.written_until(position, state),
+            false => state.written,
+        };
+        (self.position, self.is_holding) = (position, true);
+    }
+}
+
+impl BackupTable {
+    pub(crate) fn load(view: &View) -> Result<Self, ApplyError> {
+        let table = view.get(META, KEY)?.map(|row| decode_struct(&row.value)).transpose();
+        Ok(table
+            .map_err(|source| ApplyError::Row { what: "the backups", source })?
+            .unwrap_or_default())
+    }
+
+    pub(crate) fn row(&self) -> MetaRow {
+        (KEY.to_vec(), Some(encode_struct(self)))
+    }
+
+    /// Returns the number from which lease ids count.
+    pub(crate) fn base(&self) -> u64 {
+        self.incarnation.map_or(0, |it| it.base)
+    }
+
+    /// Returns the oldest revision that is held, or 0.
+    pub(crate) fn held(&self) -> u64 {
+        self.slots.iter().filter(|it| it.is_holding).map(|it| it.position).min().unwrap_or(0)
+    }
+
+    /// Adds or updates a slot. Returns `false` if there is no room for it.
+    pub(crate) fn report(&mut self, report: &BackupReport, user: UserId, state: &State) -> bool {
+        let now_ms = state.clock.unix_ms(state.cluster_time_ms);
+        // A writer that could not read its destination has made a second slot, without a position.
+        let known = self.slots.extract_if(.., |it| it.is_subject_of(report));
+        let known = known.max_by_key(|it| it.position);
+        if known.is_none() && self.slots.len() >= BACKUPS_MAX && !self.evict() {
+            return false;
+        }
+        let mut slot =
+            known.unwrap_or_else(|| Slot { since_ms: now_ms.unwrap_or(0), ..Slot::default() });
+        if report.position > 0 {
+            slot.hold(report.position, state);
+        }
+        if report.until_ms > 0 {
+            // A writer whose clock is ahead must not hide its later failure.
+            slot.until_ms = report.until_ms.min(now_ms.unwrap_or(u64::MAX));
+        }
+        if report.chain > 0 {
+            slot.gaps += u64::from(slot.chain > 0 && report.chain > slot.chain);
+            slot.chain = report.chain;
+        }
+        if report.id > 0 {
+            slot.id = report.id;
+        }
+        (slot.name, slot.failure) = (report.name.clone(), report.failure.clone());
+        (slot.mode, slot.owner, slot.reported_ms) = (report.mode, user, state.cluster_time_ms);
+        let at = self.slots.partition_point(|it| it.name < slot.name);
+        self.slots.insert(at, slot);
+        true
+    }
+
+    /// Removes the slot that has been silent for longest, among those that hold nothing. Returns whether there was one.
+    fn evict(&mut self) -> bool {
+        let unused = self.slots.iter().enumerate().filter(|(_, it)| !it.is_holding);
+        let oldest = unused.min_by_key(|(_, it)| it.reported_ms).map(|(at, _)| at);
+        oldest.map(|at| self.slots.remove(at)).is_some()
+    }
+
+    /// Gives up the holds at or below a position.
+    pub(crate) fn release(&mut self, upto: u64) {
+        for slot in self.slots.iter_mut().filter(|it| it.position <= upto) {
+            slot.is_holding = false;
+        }
+    }
+
+    /// Forgets all positions, because they belong to a history that has ended.
+    pub(crate) fn reset_positions(&mut self) {
+        for slot in &mut self.slots {
+            (slot.position, slot.is_holding) = (0, false);
+        }
+    }
+
+    /// Removes the slots of abandoned snapshots. Returns whether there were any.
+    pub(crate) fn expire(&mut self, now_ms: u64) -> bool {
+        let is_expired = |it: &mut Slot| {
+            it.mode == BackupMode::Snapshot && now_ms - it.reported_ms > SNAPSHOT_IDLE_MAX_MS
+        };
+        self.slots.extract_if(.., is_expired).count() > 0
+    }
+
+    pub(crate) fn describe(&self, state: &State) -> Backups {
+        let list = self.slots.iter().map(|slot| {
+            let is_behind = slot.is_holding && slot.position < state.floor();
+            Growing(BackupStatus {
+                name: slot.name.clone(),
+                mode: slot.mode,
+                position: slot.position,
+                is_holding: slot.is_holding,
+                held_bytes: if is_behind {
+                    slot.written_until(state.floor(), state).max(1)
+                } else {
+                    0
+                },
+                until_ms: slot.until_ms,
+                since_ms: slot.since_ms,
+                gaps: slot.gaps,
+                failure: slot.failure.clone(),
+            })
+        });
+        Backups { incarnation: self.incarnation, list: list.collect() }
+    }
+}
