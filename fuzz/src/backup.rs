@@ -5,7 +5,7 @@
 use std::{fs, path::Path, sync::Arc};
 
 use kv_backup::{
-    BackupError, Observer, Progress,
+    BackupError, Keys, Observer, Progress,
     continuous::{Catalog, Destination, Period, Target, rebuild, verify},
     snapshot::{Reader, read_all},
 };
@@ -38,7 +38,7 @@ impl Progress for Silent {
 pub fn snapshot_file(input: &[u8]) -> bool {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, with_checksum(input)).unwrap();
-    Reader::open(file.path()).and_then(|reader| read_all(reader, &Silent)).is_ok()
+    Reader::open(file.path(), &Keys::default()).and_then(|reader| read_all(reader, &Silent)).is_ok()
 }
 
 /// Verifies and restores a backup, in which `PREVIOUS` stands for the checksum of the preceding segment.

@@ -1,6 +1,7 @@
 //! The harness for whole-cluster tests.
 
 pub mod cluster;
+pub mod keys;
 pub mod mount;
 pub mod process;
 pub mod releases;

@@ -13,11 +13,15 @@
 pub mod continuous;
 mod error;
 mod files;
+mod keys;
 mod lease_ttls;
 mod observer;
+mod slot;
 pub mod snapshot;
 
 pub use error::BackupError;
 pub use files::{blocking, directory};
+pub use keys::{Encrypting, Keys};
 pub use lease_ttls::lease_ttls;
 pub use observer::{Observer, Progress};
+pub use slot::{Slot, slot_name};

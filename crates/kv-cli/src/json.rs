@@ -1,10 +1,10 @@
 //! The JSON forms of a cursor and of a point in the history.
 
-use kv_client_core::{Cursor, internals::Point};
+use kv_client_core::Cursor;
 use kv_jsonl::{Fields, Object};
 use serde_json::Value;
 
-use crate::time;
+use crate::time::{self, When};
 
 /// Returns the request fields that continue a range after a partial response.
 pub(crate) fn continuation(next: &Cursor) -> Object {
@@ -18,9 +18,9 @@ pub(crate) fn continuation(next: &Cursor) -> Object {
 }
 
 /// Takes a revision, or a string with a time.
-pub(crate) fn take_point(fields: &mut Fields, name: &str) -> Result<Option<Point>, String> {
+pub(crate) fn take_point(fields: &mut Fields, name: &str) -> Result<Option<When>, String> {
     if !fields.get(name).is_some_and(Value::is_string) {
-        return Ok(fields.number(name)?.map(Point::Revision));
+        return Ok(fields.number(name)?.map(When::Revision));
     }
     let point = fields.text(name)?.map(|text| time::point(&text));
     point.transpose().map_err(|reason| format!("\"{name}\": {reason}"))

@@ -5,6 +5,7 @@
 //!
 //! Colours and truncation to the screen width apply only on a terminal; a piped table is complete.
 
+use kv_units::{is_control, replace_controls, sanitize_json};
 use std::borrow::Cow;
 use std::io::{self, BufWriter, IsTerminal as _, StdoutLock, Write as _};
 use std::os::fd::AsFd;
@@ -232,16 +233,6 @@ fn push_hex(text: &mut String, bytes: &[u8]) {
     text.extend(bytes.iter().map(|byte| format!("\\x{byte:02x}")));
 }
 
-/// Returns whether a character can control a terminal or reorder the text around it: the C0 and C1 controls, the line and
-/// paragraph separators, and all characters with the Unicode property `Bidi_Control`.
-fn is_control(character: char) -> bool {
-    character.is_control()
-        || matches!(
-            character,
-            '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}'
-        )
-}
-
 /// Escapes the [controls](is_control) in text for people, except for tabs and newlines.
 pub(crate) fn sanitize(text: &str) -> Cow<'_, str> {
     replace_controls(text, |control| escape(control.to_string().as_bytes()))
@@ -255,27 +246,6 @@ pub(crate) fn sanitize_bytes(bytes: &[u8]) -> String {
         push_hex(&mut text, chunk.invalid());
     }
     text
-}
-
-/// Escapes the [controls](is_control) that JSON allows in strings, without changing the document's meaning.
-pub(crate) fn sanitize_json(json: &str) -> Cow<'_, str> {
-    replace_controls(json, |control| format!("\\u{:04x}", u32::from(control)))
-}
-
-fn replace_controls(text: &str, replacement: impl Fn(char) -> String) -> Cow<'_, str> {
-    let is_replaced = |character| is_control(character) && !matches!(character, '\t' | '\n');
-    if !text.contains(is_replaced) {
-        return Cow::Borrowed(text);
-    }
-    let mut replaced = String::with_capacity(text.len());
-    for character in text.chars() {
-        if is_replaced(character) {
-            replaced.push_str(&replacement(character));
-        } else {
-            replaced.push(character);
-        }
-    }
-    Cow::Owned(replaced)
 }
 
 /// Escapes a value for a table cell, and truncates it if it is long.

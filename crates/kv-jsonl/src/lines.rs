@@ -46,6 +46,7 @@ pub struct Lines {
     bytes: Option<u64>,
     bytes_read: Arc<AtomicU64>,
     number: u64,
+    magic: Vec<u8>,
 }
 
 impl std::fmt::Debug for Lines {
@@ -81,13 +82,28 @@ impl Lines {
         let mut magic = Vec::new();
         counted.by_ref().take(ZSTD_MAGIC.len() as u64).read_to_end(&mut magic)?;
         let compressed = magic == ZSTD_MAGIC;
-        let reader = BufReader::with_capacity(BUFFER_BYTES, io::Cursor::new(magic).chain(counted));
+        let reader =
+            BufReader::with_capacity(BUFFER_BYTES, io::Cursor::new(magic.clone()).chain(counted));
         let reader: Box<dyn BufRead + Send> = if compressed {
             Box::new(BufReader::with_capacity(BUFFER_BYTES, zstd::Decoder::with_buffer(reader)?))
         } else {
             Box::new(reader)
         };
-        Ok(Self { reader, bytes, bytes_read, number: 0 })
+        Ok(Self { reader, bytes, bytes_read, number: 0, magic })
+    }
+
+    /// Returns the first four bytes of the input.
+    pub fn magic(&self) -> &[u8] {
+        &self.magic
+    }
+
+    /// Reads the lines of what `open` makes of the unread input, such as its plaintext. Progress still refers to the input.
+    pub fn through<R: Read + Send + 'static, E>(
+        self,
+        open: impl FnOnce(Box<dyn BufRead + Send>) -> Result<R, E>,
+    ) -> Result<io::Result<Self>, E> {
+        let Self { reader, bytes, bytes_read, .. } = self;
+        Ok(Self::new(Box::new(open(reader)?), bytes).map(|inner| Self { bytes_read, ..inner }))
     }
 
     /// Returns the size of the input, if it is a regular file.

@@ -63,6 +63,23 @@ async fn range_delete_needs_confirmation() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn compaction_needs_confirmation() {
+    let _permit = crate::CLUSTER_SLOTS.acquire().await.unwrap();
+    let cluster = TestCluster::start(1).await.unwrap();
+    let kv = cluster.client();
+    kv.put("key", "").await.unwrap();
+    for (answer, code, has_history) in [("\n", 1, true), ("y\n", 0, false)] {
+        let (mut user, program) = terminal();
+        user.write_all(answer.as_bytes()).unwrap();
+        let mut compact = Command::new(programs!().kvctl);
+        compact.args(["compact", "2"]).env("KVCTL_ENDPOINTS", &cluster.endpoints()[0]);
+        compact.stdout(program.try_clone().unwrap()).stdin(program).stderr(Stdio::null());
+        assert_eq!(compact.status().await.unwrap().code(), Some(code));
+        assert_eq!(kv.get("key").at(1).await.is_ok(), has_history);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn upgrade_finish_needs_confirmation() {
     let _permit = crate::CLUSTER_SLOTS.acquire().await.unwrap();
     let cluster = TestCluster::start_at_level(1, 1).await.unwrap();

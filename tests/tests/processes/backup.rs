@@ -68,6 +68,8 @@ pub(crate) async fn protected() -> Cluster {
     cluster
 }
 
+/// Adds a value that does not fit into a transaction of 8 KiB together with the one of [`protected`].
+pub(crate) const PUT_PADDING: &str = "admin put padding $(printf %5000s | tr ' ' x)";
 pub(crate) const LIST_ACCESS: &str = "admin user list; admin role list";
 
 pub(crate) async fn assert_protected(cluster: &Cluster) {
@@ -85,12 +87,12 @@ async fn retried_restore_keeps_users_but_not_tokens() {
     let endpoint = cluster.endpoint(node(1));
     let old_token = authenticate(&endpoint, "alice", "alice's").await.unwrap();
     let before = shell(&cluster, LIST_ACCESS, 0);
-    shell(&cluster, "umask 0; admin snapshot save all.zst", 0);
+    shell(&cluster, &format!("umask 0; {PUT_PADDING}; admin snapshot save all.zst"), 0);
     let mode = fs::metadata(cluster.root().join("all.zst")).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
 
     let restore = "kvctl snapshot restore all.zst";
-    wipe(&mut cluster, &["--first-level", "3", "--limits-value", "1KiB"]).await;
+    wipe(&mut cluster, &["--first-level", "3", "--limits-transaction", "8KiB"]).await;
     assert_contains(&shell(&cluster, restore, 4), "kvctl upgrade finish");
     assert_eq!(cluster.client().await.revision().await.unwrap(), 1);
     administer(&cluster, &["upgrade", "finish", "--yes"]);
@@ -98,7 +100,7 @@ async fn retried_restore_keeps_users_but_not_tokens() {
     assert!(cluster.client().await.get(RESTORE_MARKER).await.unwrap().is_some());
     shell(&cluster, "kvctl snapshot save half.zst", 4);
 
-    for script in [restore, "true"] {
+    for script in [&format!("{restore}; admin del padding"), "true"] {
         cluster.stop(node(1));
         cluster.set_extra_arguments(&[]);
         cluster.start_all();

@@ -400,3 +400,46 @@ async fn leases_and_locks_are_listed_and_edits_keep_leases() {
         ("first".into(), &json!(native.fence()))
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn other_sites_cannot_use_a_certificate_through_etcds_api() {
+    let mut secured = Secured::start(1).await;
+    let arguments = crate::tls::arguments(&secured.certs, &["--etcd-cors", "*"]);
+    secured.cluster.kill(node(1));
+    secured.cluster.set_extra_arguments(&Vec::from_iter(arguments.iter().map(String::as_str)));
+    secured.cluster.start_all();
+    crate::backup::shell(
+        &secured.cluster,
+        "for _ in $(seq 60); do admin put ready 1 && exit; done; false",
+        0,
+    );
+    let own = Visitor::new(secured.connector_of("alice"), secured.endpoint());
+    let put = br#"{"key":"eA==","value":"eA=="}"#;
+    let other = own.with("origin", "https://other.example");
+    assert_eq!(other.status("POST /v3/kv/put", put).await, 403);
+    assert_eq!(own.with("origin", "").status("POST /v3/kv/put", put).await, 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn logging_out_ends_only_that_login() {
+    let secured = Secured::start(1).await;
+    let (first, second) =
+        (Visitor::logged_in(&secured, "ci").await, Visitor::logged_in(&secured, "alice").await);
+    let read = "GET /api/keys?prefix=app/";
+    assert_eq!(first.status(read, b"").await, 200);
+    assert!(first.status("POST /logout", b"").await < 300);
+    assert_eq!((first.status(read, b"").await, second.status(read, b"").await), (401, 200));
+    let again = Visitor::logged_in(&secured, "ci").await;
+    assert_eq!((first.status(read, b"").await, again.status(read, b"").await), (401, 200));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_cookie_lasts_as_long_as_its_token() {
+    let secured = Secured::start(1).await;
+    let visitor = Visitor::new(secured.connector(), secured.endpoint());
+    assert_eq!(visitor.get("session").await["accepts_passwords"], true);
+    let form = visitor.with("content-type", "application/json");
+    let head =
+        form.response("POST /login", br#"{"user":"ci","secret":"ci"}"#).await.head.to_lowercase();
+    assert!(head.contains("kv-token=") && !head.contains("max-age"), "{head}");
+}

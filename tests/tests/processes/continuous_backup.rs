@@ -19,24 +19,28 @@ use tests::{
 use tokio::sync::oneshot;
 
 use crate::{
-    backup::{LIST_ACCESS, assert_contains, assert_protected, protected, shell, wipe},
+    backup::{LIST_ACCESS, PUT_PADDING, assert_contains, assert_protected, protected, shell, wipe},
     secured::Secured,
 };
 
-const ONCE: &str = "admin backup run dest --once";
+pub(crate) const ONCE: &str = "admin backup run dest --once";
 
-/// Starts `backup run` with `arguments` and nothing but `variables`, and waits until it has written.
+/// Like [`spawn`], but waits until the process has written.
 pub(crate) fn start(cluster: &Cluster, variables: &str, arguments: &str) -> Process {
+    let mut runner = spawn(cluster, variables, arguments);
+    wait_for_log(&mut runner, "backing up to");
+    runner
+}
+
+/// Starts `backup run` with `arguments` and nothing but `variables`.
+pub(crate) fn spawn(cluster: &Cluster, variables: &str, arguments: &str) -> Process {
     let (root, kvctl) = (cluster.root().display(), cluster.programs().kvctl.display());
     let endpoints = cluster.endpoints(&cluster.ids());
     let script = format!(
         "cd '{root}' && exec env -i {variables} '{kvctl}' --endpoints {endpoints} backup run {arguments}"
     );
     let log = tempfile::NamedTempFile::new_in(cluster.root()).unwrap().keep().unwrap().1;
-    let mut runner =
-        Process::start(Path::new("sh"), &["-c".to_owned(), script], &log, Stdio::null());
-    wait_for_log(&mut runner, "backing up to");
-    runner
+    Process::start(Path::new("sh"), &["-c".to_owned(), script], &log, Stdio::null())
 }
 
 pub(crate) fn wait_for_log(runner: &mut Process, text: &str) {
@@ -59,7 +63,7 @@ pub(crate) fn periods(report: &Value) -> Vec<(u64, u64)> {
     report["covered"].as_array().unwrap().iter().map(|it| bounds(it).unwrap()).collect()
 }
 
-fn covered(cluster: &Cluster) -> Vec<(u64, u64)> {
+pub(crate) fn covered(cluster: &Cluster) -> Vec<(u64, u64)> {
     periods(&report(cluster, "kvctl backup verify dest", 0))
 }
 
@@ -84,7 +88,7 @@ fn lines_with(cluster: &Cluster, file: &str, field: &str) -> Vec<Value> {
 
 /// Checks that the backup has the same keys at `revision` as the cluster, with the same metadata.
 #[track_caller]
-fn assert_restores(cluster: &Cluster, revision: u64) -> String {
+pub(crate) fn assert_restores(cluster: &Cluster, revision: u64) -> String {
     let said =
         shell(cluster, &format!("kvctl backup restore dest --to {revision} --save at.zst"), 0);
     let expected = shell(cluster, &format!("admin range --revision {revision} -o json"), 0);
@@ -95,7 +99,7 @@ fn assert_restores(cluster: &Cluster, revision: u64) -> String {
 }
 
 /// Restarts the only node. That empties its cache of events, which outlasts a compaction.
-async fn restart(cluster: &mut Cluster) {
+pub(crate) async fn restart(cluster: &mut Cluster) {
     cluster.stop(node(1));
     cluster.start_all();
     cluster.wait_for_agreement().await;
@@ -384,9 +388,9 @@ async fn retention_keeps_what_the_period_needs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn compaction_leaves_a_reported_gap() {
+async fn compaction_without_a_hold_leaves_a_reported_gap() {
     let mut cluster = with_four_segments().await;
-    shell(&cluster, "kvctl put d 1; kvctl put d 2", 0);
+    shell(&cluster, "kvctl backup drop dest; kvctl put d 1; kvctl put d 2", 0);
     let in_the_gap = rfc_3339(&cluster, SystemTime::now());
     shell(&cluster, "kvctl put d 3; kvctl compact 11", 0);
     restart(&mut cluster).await;
@@ -404,7 +408,7 @@ async fn compaction_leaves_a_reported_gap() {
     assert_restores(&cluster, 12);
 
     // A watch can start at the compaction revision, even if that is a delete.
-    shell(&cluster, "kvctl del d; kvctl compact 13", 0);
+    shell(&cluster, "kvctl backup drop dest; kvctl del d; kvctl compact 13", 0);
     restart(&mut cluster).await;
     shell(&cluster, ONCE, 0);
     assert_eq!(covered(&cluster), [(2, 8), (11, 13)]);
@@ -412,7 +416,7 @@ async fn compaction_leaves_a_reported_gap() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_history_is_refused_but_a_restored_one_continues() {
+async fn another_history_is_refused_and_a_restored_one_continues_on_request() {
     let mut cluster = with_four_segments().await;
     let mut runner = start(&cluster, "", "dest --interval 50ms");
     // The new cluster has the same id.
@@ -423,13 +427,16 @@ async fn another_history_is_refused_but_a_restored_one_continues() {
     let behind = shell(&cluster, "kvctl put a 0; kvctl backup run dest", 4);
     assert_contains(&behind, "has revision 8, but the cluster is only at revision 2");
     let overtake = format!("for n in $(seq 6); do kvctl put a $n; done; {ONCE}");
-    assert_contains(&shell(&cluster, &overtake, 4), "revision 8 differs");
+    assert_contains(&shell(&cluster, &overtake, 4), "another incarnation");
     assert_eq!(covered(&cluster), [(2, 8)]);
 
     shell(&cluster, "kvctl del a; kvctl backup restore dest --to 4 --margin 100", 0);
     runner.thaw();
-    wait_for_log(&mut runner, "saved a snapshot");
-    runner.kill();
+    let id = report(&cluster, "kvctl backup list", 0)["incarnation"]["id"].take();
+    let consent = format!("--incarnation {}", id.as_str().unwrap());
+    wait_for_log(&mut runner, &consent);
+    assert_eq!(runner.wait().code(), Some(4));
+    shell(&cluster, &format!("{ONCE} {consent}"), 0);
     let revision = cluster.client().await.revision().await.unwrap();
     assert!(revision > 108, "the margin counts from the newest revision: {revision}");
     assert_eq!(covered(&cluster), [(2, 8), (revision, revision)]);
@@ -446,8 +453,9 @@ async fn another_history_is_refused_but_a_restored_one_continues() {
 #[tokio::test(flavor = "multi_thread")]
 async fn users_and_leases_are_restored_as_of_the_point_and_a_restore_can_be_rerun() {
     let mut cluster = protected().await;
-    let script =
-        format!("{ONCE}; admin put build/lease x --ttl 1h; echo x | admin user add bob; {ONCE}");
+    let script = format!(
+        "{PUT_PADDING}; {ONCE}; admin put build/lease x --ttl 1h; echo x | admin user add bob; {ONCE}"
+    );
     shell(&cluster, &script, 0);
     let users = shell(&cluster, LIST_ACCESS, 0);
     let to = rfc_3339(&cluster, SystemTime::now());
@@ -467,7 +475,7 @@ async fn users_and_leases_are_restored_as_of_the_point_and_a_restore_can_be_reru
     shell(&cluster, "kvctl backup run anonymous", 4);
 
     let restore = format!("kvctl upgrade finish --yes; kvctl backup restore dest --to {to}");
-    wipe(&mut cluster, &["--limits-value", "1KiB"]).await;
+    wipe(&mut cluster, &["--limits-transaction", "8KiB"]).await;
     let interrupted = shell(&cluster, &restore, 4);
     assert_contains(&interrupted, "the restore is incomplete");
     assert_contains(&interrupted, "run this again with --to 2");
@@ -477,7 +485,8 @@ async fn users_and_leases_are_restored_as_of_the_point_and_a_restore_can_be_reru
     restart(&mut cluster).await;
     assert_contains(&shell(&cluster, &restore, 0), "starting an interrupted restore again");
     assert_eq!(shell(&cluster, LIST_ACCESS, 0), users);
-    let lease = "admin lease revoke $(admin export --prefix build/lease | tr -dc 0-9)";
+    let lease =
+        "admin del padding; admin lease revoke $(admin export --prefix build/lease | tr -dc 0-9)";
     shell(&cluster, lease, 0);
     assert_protected(&cluster).await;
 }
@@ -518,6 +527,36 @@ async fn idle_store_is_covered_without_new_files() {
     assert_eq!(runner.wait().code(), Some(0));
     assert_eq!(files(&cluster, "changes").len(), 1);
     shell(&cluster, &format!("kvctl backup restore dest --to {to} --save at.zst"), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_segments_are_merged_and_stay_readable() {
+    let cluster = Cluster::started(programs!(), 1).await;
+    let (kv, runner) = (cluster.client().await, start(&cluster, "", "dest --interval 1ms"));
+    let (stop, stopped) = oneshot::channel();
+    let writer = tokio::spawn(write_until(kv.clone(), stopped));
+    let newest = || lines_with(&cluster, "dest/index.zst", "segment")[0]["segment"].as_u64();
+    while newest() < Some(330) {
+        wait_for_writes(&kv, 20).await;
+    }
+    stop.send(()).unwrap();
+    writer.await.unwrap();
+    let merged = cluster.root().join("dest/changes/000000000001.zst");
+    wait_for("the removal of a merged segment", || (!merged.exists()).then_some(()));
+    runner.kill();
+    shell(&cluster, ONCE, 0);
+    let last = kv.revision().await.unwrap();
+    assert_eq!(covered(&cluster), [(1, last)]);
+    for revision in [2, 100, last] {
+        assert_restores(&cluster, revision);
+    }
+
+    let pack = files(&cluster, "merged").remove(0);
+    let content = fs::read(&pack).unwrap();
+    fs::write(&pack, &content[..content.len() / 2]).unwrap();
+    for command in ["verify dest", "restore dest --save cut.zst"] {
+        assert_contains(&shell(&cluster, &format!("kvctl backup {command}"), 6), "merged/");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

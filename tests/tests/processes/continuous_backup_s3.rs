@@ -146,9 +146,13 @@ async fn backs_up_to_a_bucket_and_restores_from_it() {
 
     let first = "backups/kv/main/changes/000000000001.zst";
     assert!(request(&s3.url, "GET", first, ""));
-    let expire = format!("kvctl del --prefix large/ --yes; {} --once --retain 1ms", backup("run"));
+    let id = &report(&cluster, "kvctl backup list", 0)["incarnation"]["id"];
+    let expire = format!(
+        "kvctl del --prefix large/ --yes; {} --once --retain 1ms --incarnation {id}",
+        backup("run")
+    );
     shell(&cluster, &expire, 0);
     assert!(!request(&s3.url, "GET", first, ""), "it has expired");
-    assert!(request(&s3.url, "DELETE", "backups/kv/main/changes/000000000005.zst", ""));
-    assert_contains(&shell(&cluster, &backup("verify"), 6), "changes/000000000005.zst is missing");
+    assert!(request(&s3.url, "DELETE", "backups/kv/main/changes/000000000004.zst", ""));
+    assert_contains(&shell(&cluster, &backup("verify"), 6), "changes/000000000004.zst is missing");
 }

@@ -5,6 +5,9 @@
 
 mod access;
 mod backup;
+mod backup_encryption;
+mod backup_holds;
+mod backup_worst_day;
 mod bench;
 mod client_library;
 mod console_api;
@@ -37,6 +40,7 @@ mod guides;
 mod history;
 mod host_names;
 mod import;
+mod incarnations;
 mod large_values;
 mod lost_data;
 mod members;

@@ -102,7 +102,7 @@ async fn alerts_and_dashboard_use_existing_metrics() {
     }
     assert!(referenced.len() > 10, "{referenced:?}");
     // These need followers, a quota, a certificate and a backup.
-    referenced.remove("kv_backup_age_seconds");
+    referenced.retain(|name| !name.starts_with("kv_backup_"));
     referenced.remove("kv_quota_bytes");
     referenced.remove("kv_raft_peer_lag_entries");
     referenced.remove("kv_tls_expiry_timestamp_seconds");

@@ -215,3 +215,18 @@ async fn a_certificate_authenticates_a_user_that_is_added_after_connecting() {
         assert_eq!(session.run(Op::Get("app/key")).await, Ok(vec![]), "{front_end:?}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refusals_and_the_audit_log_are_safe_to_show() {
+    let secured = Secured::start(1).await;
+    let script = r#"echo x > key; admin user add olga < key; admin user grant olga operator
+        lease=$(admin lease grant 10m); admin put $'merger\xc2\x9b' x --lease "$lease" > /dev/null
+        kvctl --user olga --password-file key lease keepalive "$lease" 2>&1 || true"#;
+    let said = crate::backup::shell(&secured.cluster, script, 0);
+    assert!(said.contains("write all its keys") && !said.contains("merger"), "{said}");
+    let audit = || std::fs::read_to_string(secured.cluster.root().join("audit-1.log")).unwrap();
+    let audit = tests::process::wait_for("the audit record", || {
+        Some(audit()).filter(|it| it.contains("merger"))
+    });
+    assert!(audit.contains(r"merger\u009b") && !audit.contains('\u{9b}'), "{audit}");
+}

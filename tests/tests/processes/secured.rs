@@ -32,7 +32,7 @@ pub(crate) struct Secured {
     pub(crate) entry: NodeId,
     /// A native session of `alice`. The entry node has applied a change of permissions by the time it responds.
     pub(crate) root: Session,
-    certs: PathBuf,
+    pub(crate) certs: PathBuf,
 }
 
 impl Secured {

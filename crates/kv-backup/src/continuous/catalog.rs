@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::destination::Destination;
-use super::sealed::{Unsealed, seal};
+use super::packs::{self, Fetcher, PackId};
+use super::sealed::{Unsealed, Version, seal};
 use super::segment::{self, Segment};
 use super::snapshots::{self, SnapshotId};
 use crate::error::BackupError;
@@ -34,8 +35,12 @@ impl Index {
         Ok(Unsealed::open(from.name_of(INDEX), &from.get(INDEX).await?)?.0)
     }
 
-    pub(super) async fn write(&self, to: &Destination) -> Result<(), BackupError> {
-        to.replace(INDEX, seal(self, &[])?.0).await
+    pub(super) async fn write(
+        &self,
+        to: &Destination,
+        version: Version,
+    ) -> Result<(), BackupError> {
+        to.replace(INDEX, seal(version, self, &[])?.0).await
     }
 }
 
@@ -59,6 +64,8 @@ pub struct Catalog {
     pub(super) snapshots: BTreeMap<SnapshotId, Option<u64>>,
     /// The numbers and sizes of the segments from the newest snapshot on.
     pub(super) recent: Vec<(u64, u64)>,
+    /// The packs and their sizes, in order.
+    pub(super) packs: Vec<(PackId, u64)>,
     /// The number of the newest segment, whether or not it still exists; 0 if there never was one.
     pub(super) last: u64,
 }
@@ -81,10 +88,10 @@ impl Catalog {
             }
         }
         let base = snapshots.last_key_value().map_or(0, |(id, _)| id.segment);
-        let recent = segment::list(from, base).await?;
+        let (recent, packs) = list_segments(from, base).await?;
         let listed = recent.last().map_or(base, |(number, _)| *number);
         let last = listed.max(index.as_ref().map_or(0, |index| index.segment));
-        Ok(Self { index, snapshots, recent, last })
+        Ok(Self { index, snapshots, recent, packs, last })
     }
 
     /// Reads the catalog of a backup, and fails if there is nothing to restore.
@@ -110,17 +117,38 @@ impl Catalog {
         &self,
         from: &Destination,
     ) -> Result<Option<Segment>, BackupError> {
+        let fetcher = Fetcher::new(from, &self.packs);
         let newest_of = async |segments: &[(u64, u64)]| {
             for (number, _) in segments.iter().rev() {
-                if let Ok(segment) = checked(Segment::read(from, *number).await)? {
+                let open = |(name, file)| Segment::open(name, *number, &file, from.keys());
+                if let Ok(segment) = checked(fetcher.get(*number).await.and_then(open))? {
                     return Ok(Some(segment));
                 }
             }
             Ok(None)
         };
         match newest_of(&self.recent).await {
-            Ok(None) => newest_of(&segment::list(from, 0).await?).await,
+            Ok(None) => newest_of(&list_segments(from, 0).await?.0).await,
             found => found,
         }
     }
+}
+
+/// Lists the numbers and sizes of the segments from `first` on, in order, and the packs. The size of a pack counts for its first
+/// segment.
+pub(super) async fn list_segments(
+    from: &Destination,
+    first: u64,
+) -> Result<(Vec<(u64, u64)>, Vec<(PackId, u64)>), BackupError> {
+    // In this order, a segment that is merged meanwhile is in at least one of the lists.
+    let mut segments = segment::list(from, first).await?;
+    let packs = packs::list(from).await?;
+    for (id, bytes) in &packs {
+        let numbers = id.first.max(first)..=id.last;
+        segments
+            .extend(numbers.map(|number| (number, if number == id.first { *bytes } else { 0 })));
+    }
+    segments.sort_unstable();
+    segments.dedup_by_key(|(number, _bytes)| *number);
+    Ok((segments, packs))
 }

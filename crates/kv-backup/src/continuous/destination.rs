@@ -19,6 +19,7 @@ use crate::error::BackupError;
 use crate::observer::Observer;
 use crate::{
     files::{blocking, directory},
+    keys::Keys,
     snapshot::Input,
 };
 
@@ -41,6 +42,7 @@ pub struct Destination {
     name: PathBuf,
     is_directory: bool,
     observer: Arc<dyn Observer>,
+    keys: Keys,
 }
 
 impl Destination {
@@ -69,7 +71,13 @@ impl Destination {
                 Clients { quick: store.clone(), bulk: store }
             }
         };
-        Ok(Self { clients, name: name.to_owned(), is_directory: url.is_none(), observer })
+        Ok(Self {
+            clients,
+            name: name.to_owned(),
+            is_directory: url.is_none(),
+            observer,
+            keys: Keys::default(),
+        })
     }
 
     /// Like [`open`](Self::open), but creates a missing directory.
@@ -81,6 +89,27 @@ impl Destination {
                 .map_err(|error| BackupError::io(name.display().to_string(), error))?;
         }
         Self::open(name, observer)
+    }
+
+    /// Sets the keys that new files are encrypted to, or that existing ones are decrypted with.
+    #[must_use]
+    pub fn with_keys(self, keys: Keys) -> Self {
+        Self { keys, ..self }
+    }
+
+    pub(super) const fn keys(&self) -> &Keys {
+        &self.keys
+    }
+
+    /// Creates an unnamed file for a copy of `file`: in `TMPDIR` or, in a container that has none, in the directory.
+    pub(super) fn temporary(&self, file: &str) -> Result<Input, BackupError> {
+        let beside =
+            || tempfile::tempfile_in(&self.name).map(|it| Input::new(self.name_of(file), it));
+        let copy = match Input::temporary(self.name_of(file)) {
+            Err(failure) if self.is_directory => beside().map_err(|_also| failure),
+            copy => copy,
+        };
+        Ok(copy?.with_keys(self.keys.clone()))
     }
 
     pub(super) const fn observer(&self) -> &Arc<dyn Observer> {
@@ -120,12 +149,11 @@ impl Destination {
     /// Like [`failed`](Self::failed), with `advice` if the server has rejected the request for no recognizable reason.
     fn failed_unless(&self, file: &str, error: Error, advice: &str) -> BackupError {
         let is_unexplained = matches!(error, Error::Generic { .. });
-        match self.failed(file, error) {
-            BackupError::Bucket { message } if is_unexplained => {
-                BackupError::Bucket { message: format!("{message}; {advice}") }
-            }
-            failure => failure,
+        let mut failure = self.failed(file, error);
+        if let (BackupError::Bucket { message }, true) = (&mut failure, is_unexplained) {
+            *message = format!("{message}; {advice}");
         }
+        failure
     }
 
     fn read_failed(&self, file: &str, error: Error) -> BackupError {
@@ -150,7 +178,7 @@ impl Destination {
     /// Copies a file of any size to a temporary file, in parts, since the timeout of a request includes its body.
     pub(super) async fn download(&self, file: &str) -> Result<Input, BackupError> {
         let (location, size) = (Location::from(file), self.size(file).await?);
-        let copy = Input::temporary(self.name_of(file))?;
+        let copy = self.temporary(file)?;
         let mut out = copy.rewound().map_err(|error| copy.write_failed(error))?;
         for start in (0..size).step_by(PART_BYTES) {
             let range = start..size.min(start + PART_BYTES as u64);
@@ -313,7 +341,9 @@ impl Destination {
         let delete = move || {
             for entry in fs::read_dir(path)? {
                 let entry = entry?;
-                if entry.file_name().to_string_lossy().contains(".zst#")
+                if [".zst#", ".age#"]
+                    .iter()
+                    .any(|it| entry.file_name().to_string_lossy().contains(it))
                     && entry.metadata()?.modified()?.elapsed().is_ok_and(|it| it > ABANDONED_AFTER)
                 {
                     fs::remove_file(entry.path())?;

@@ -114,7 +114,12 @@ impl Feed<'_> {
             Error::new(ErrorKind::Timeout, Effect::None, message, "check `kvctl status`")
         })??;
         changes.retain(|change| change.revision <= target);
-        Ok((self.annotate(changes).await?, revision.min(target)))
+        let entries = self.annotate(changes).await?;
+        // A node's cache can still return compacted changes, whose times and users are gone. This read then fails.
+        if let Some(untimed) = entries.iter().find(|it| it.time_ms.is_none()) {
+            self.kv.range(all()).keys_only().limit(1).at(untimed.revision).await?;
+        }
+        Ok((entries, revision.min(target)))
     }
 
     async fn poll(self, range: KeyRange, after: u64) -> Result<(Vec<Change>, u64), Error> {

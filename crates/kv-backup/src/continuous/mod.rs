@@ -2,15 +2,16 @@
 //!
 //! ```text
 //! changes/     1 ── 2 ── 3 ── 4 ── 5  (gap)  6 ── 7     immutable segments; each has the checksum of its predecessor
+//! merged/      1-3                                      older segments, unchanged, in one file
 //! snapshots/   1              4              6          the state at the end of the segment with that number
 //! index.zst                                       7     what must exist, so that the loss of the newest files is noticed
 //! ```
 //!
-//! * Storage: `destination` holds the files, in a directory or a `bucket`, and in the formats of `sealed`, `segment` and
-//!   `snapshots`. `catalog` lists them.
+//! * Storage: `destination` holds the files, in a directory or a `bucket`, and in the formats of `sealed`, `segment`,
+//!   `packs` and `snapshots`. `catalog` lists them.
 //! * Writing: `run` retries and stands by, `recorder` appends what `feed` reads, `clocks` dates it, and `retention` deletes.
 //! * Reading: [`verify()`] checks all files. `replay` follows the changes up to a point. [`rebuild()`] collects them in an
-//!   `overlay`, which turns them into an ordinary snapshot.
+//!   `overlay`, which turns them into an ordinary snapshot, and [`History`] serves `kvctl log` and `revert`.
 //!
 //! Times are in milliseconds since the Unix epoch.
 
@@ -19,7 +20,9 @@ mod catalog;
 mod clocks;
 mod destination;
 mod feed;
+mod history;
 mod overlay;
+mod packs;
 mod rebuild;
 mod recorder;
 mod replay;
@@ -28,6 +31,9 @@ mod run;
 mod sealed;
 mod segment;
 mod snapshots;
+#[cfg(test)]
+mod tests;
+mod values;
 mod verify;
 
 use std::time::Duration;
@@ -39,10 +45,12 @@ use kv_types::unix_ms;
 pub use self::{
     catalog::Catalog,
     destination::Destination,
+    history::History,
     rebuild::{Rebuilt, rebuild},
     recorder::RecordOptions,
     replay::Target,
     run::{record, record_once},
+    values::Values,
     verify::{Period, Report, verify},
 };
 

@@ -108,8 +108,7 @@ impl Overlay {
 
 fn as_entry(record: Record) -> Option<Entry> {
     let Record::Key(now) = record else { return None };
-    let (key, revision) = (now.key.clone(), now.mod_revision);
-    Some(Entry { key, revision, now: Some(now), ttl_ms: None, time_ms: None, user: None })
+    Some(now.into())
 }
 
 fn read_run(run: &Input) -> Result<Sorted<'static>, BackupError> {

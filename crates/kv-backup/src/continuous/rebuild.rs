@@ -46,7 +46,7 @@ pub async fn rebuild(
                     (Replay::new(from, catalog, id, head, target), Overlay::default());
                 if !matches!(target, Target::Revision(revision) if revision == id.revision) {
                     replay.run(|entry| overlay.insert(entry)).await?;
-                } else if let Some(access) = first_access(from, id).await? {
+                } else if let Some(access) = first_access(from, catalog, id).await? {
                     replay.head.access = access;
                 }
                 replay.warn_about_access();
@@ -81,13 +81,16 @@ fn merge(
 /// Returns the users and roles as they were when the backup reached the revision of a snapshot, which may be much later.
 async fn first_access(
     from: &Destination,
+    catalog: &Catalog,
     snapshot: SnapshotId,
 ) -> Result<Option<SavedAccess>, BackupError> {
     let mut earliest = None;
-    let mut segments = pin!(Segment::read_each(from, (1..=snapshot.segment).rev()));
+    let mut segments = pin!(Segment::read_each(from, &catalog.packs, (1..=snapshot.segment).rev()));
     while let Some((_, segment)) = segments.next().await
-        && let Ok(Segment { header, access, .. }) = checked(segment)?
+        && let Ok(segment) = checked(segment)?
+        && !segment.is_locked()
     {
+        let Segment { header, access, .. } = segment;
         if access.is_some() {
             earliest = access;
             if header.after < snapshot.revision || header.follows_gap() {

@@ -129,8 +129,12 @@ impl<'a> Replay<'a> {
         let progress = from.observer().progress(Some(catalog.last - base.segment));
         self.cover(catalog.idle_until(base.segment));
         let numbers = base.segment.saturating_add(1)..=catalog.last;
-        let mut segments = pin!(Segment::read_each(from, numbers));
+        let mut segments = pin!(Segment::read_each(from, &catalog.packs, numbers));
         while let Some((number, segment)) = segments.next().await {
+            // Without the snapshot's first line, the first segment names the cluster.
+            if let (Ok(segment), true) = (&segment, self.head.cluster_id.is_empty()) {
+                self.head.cluster_id.clone_from(&segment.header.cluster_id);
+            }
             let linked = |it: Segment| it.check_follows(&self.head.cluster_id, link).map(|()| it);
             let segment = match checked(segment.and_then(linked))? {
                 Ok(segment) => segment,
@@ -200,6 +204,9 @@ impl<'a> Replay<'a> {
         Ok(match self.target {
             Target::Revision(revision) => {
                 self.head.revision = header.revision.min(revision);
+                if header.revision == revision {
+                    self.look_ahead(header.number).await?;
+                }
                 header.revision < revision
             }
             // Only a later change ends the search for a time: `until_ms` may come from another clock than the changes.
@@ -207,10 +214,11 @@ impl<'a> Replay<'a> {
         })
     }
 
-    /// Reads on from a segment that has a change after the target. Finds the last revision that is dated before the target, or
-    /// else the users that were seen together with that change.
+    /// Reads on from the segment in which the target seems to lie. Finds the last revision that is dated before the target, or
+    /// else the users that were seen in the same round.
     async fn look_ahead(&mut self, number: u64) -> Result<(), BackupError> {
-        let mut segments = pin!(Segment::read_each(self.from, number..=self.catalog.last));
+        let mut segments =
+            pin!(Segment::read_each(self.from, &self.catalog.packs, number..=self.catalog.last));
         let (mut first, mut access) = (None::<Header>, None);
         let target_ms = if let Target::Time(time_ms) = self.target { Some(time_ms) } else { None };
         while let Some((_, segment)) = segments.next().await

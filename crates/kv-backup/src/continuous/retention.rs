@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::catalog::Catalog;
 use super::destination::Destination;
 use super::snapshots::{self, SnapshotId};
-use super::{millis, segment};
+use super::{millis, packs, segment};
 use crate::error::BackupError;
 
 /// The retention period of a new backup.
@@ -40,8 +40,13 @@ pub(super) async fn delete_before(
     let segments = segment::list(from, 0).await?.into_iter().map(|(number, _)| number);
     let expired = segments.filter(move |number| *number < oldest.segment);
     from.delete(segment::FOLDER, expired.map(segment::path)).await?;
-    from.delete_abandoned(snapshots::FOLDER).await?;
-    from.delete_abandoned(segment::FOLDER).await
+    let packs = packs::list(from).await?.into_iter().map(|(id, _)| id);
+    let expired = packs.filter(move |id| id.last < oldest.segment);
+    from.delete(packs::FOLDER, expired.map(packs::PackId::path)).await?;
+    for folder in ["", packs::FOLDER, snapshots::FOLDER, segment::FOLDER] {
+        from.delete_abandoned(folder).await?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -50,8 +55,12 @@ mod tests {
 
     #[test]
     fn keeps_the_base_of_the_oldest_retained_time() {
-        let ids =
-            [100, 200, 300].map(|time_ms| SnapshotId { segment: time_ms, revision: 1, time_ms });
+        let ids = [100, 200, 300].map(|time_ms| SnapshotId {
+            segment: time_ms,
+            revision: 1,
+            time_ms,
+            checksum: None,
+        });
         let oldest = |cutoff_ms| oldest_needed(ids.into_iter(), cutoff_ms).map(|id| id.time_ms);
         assert_eq!(oldest(99), None, "all are within the period");
         assert_eq!(oldest(199), Some(100));

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use kv_client_core::{Client, ErrorKind, internals::Backoff};
+use kv_types::BackupReport;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
@@ -10,6 +11,7 @@ use super::catalog::Index;
 use super::destination::Destination;
 use super::recorder::{HEARTBEAT, RecordOptions, Recorder, Stop};
 use crate::error::BackupError;
+use crate::slot::Slot;
 
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(200);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
@@ -24,10 +26,14 @@ pub async fn record(
     kv: Client,
     destination: Destination,
     options: RecordOptions,
+    slot: Slot,
     stopping: watch::Receiver<bool>,
 ) -> Result<(), BackupError> {
     let backoff = Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
-    Runner { kv, destination, options, stopping, backoff, has_written: false }.run().await
+    // So that a backup which never gets any further is noticed.
+    slot.report(BackupReport::default()).await;
+    let kv = kv.with_held_history();
+    Runner { kv, destination, options, slot, stopping, backoff, has_written: false }.run().await
 }
 
 /// Brings the backup up to date. Returns its newest revision, and the time until which that is current.
@@ -38,24 +44,31 @@ pub async fn record_once(
     kv: &Client,
     destination: &Destination,
     options: &RecordOptions,
+    slot: &Slot,
 ) -> Result<(u64, u64), BackupError> {
+    let kv = &kv.with_held_history();
     let completed = async {
-        let mut recorder = Recorder::resume(kv, destination, options).await?;
+        let mut recorder = Recorder::resume(kv, destination, options, slot).await?;
         recorder.complete().await.map(|()| recorder.position())
     };
-    completed.await.map_err(|stop| match stop {
-        Stop::Refused(failure) | Stop::Failed(failure) => failure,
-        Stop::Superseded => BackupError::refused(
+    match completed.await {
+        Ok(position) => Ok(position),
+        Err(Stop::Refused(failure) | Stop::Failed(failure)) => {
+            slot.report_failure(&failure).await;
+            Err(failure)
+        }
+        Err(Stop::Superseded) => Err(BackupError::refused(
             format!("another process is writing to {}", destination.name()),
             "`kvctl backup verify` shows how far it has come",
-        ),
-    })
+        )),
+    }
 }
 
 struct Runner {
     kv: Client,
     destination: Destination,
     options: RecordOptions,
+    slot: Slot,
     stopping: watch::Receiver<bool>,
     backoff: Backoff,
     has_written: bool,
@@ -64,7 +77,11 @@ struct Runner {
 impl Runner {
     async fn run(mut self) -> Result<(), BackupError> {
         loop {
-            let stalled = match self.record().await {
+            let result = self.record().await;
+            if let Err(Stop::Failed(failure) | Stop::Refused(failure)) = &result {
+                self.slot.report_failure(failure).await;
+            }
+            let stalled = match result {
                 Ok(()) => return Ok(()),
                 Err(Stop::Superseded) => None,
                 Err(Stop::Failed(failure)) if self.is_transient(&failure) => {
@@ -103,7 +120,8 @@ impl Runner {
 
     /// Records until a signal arrives.
     async fn record(&mut self) -> Result<(), Stop> {
-        let mut recorder = Recorder::resume(&self.kv, &self.destination, &self.options).await?;
+        let mut recorder =
+            Recorder::resume(&self.kv, &self.destination, &self.options, &self.slot).await?;
         let mut rounds = interval(self.options.interval);
         rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
         rounds.tick().await;

@@ -10,17 +10,20 @@
 //! The first line is the [`Header`]. If users or roles have changed, the second has them in `auth`, as a snapshot does.
 
 use std::io::{BufWriter, IntoInnerError, Write as _};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream};
 use kv_jsonl::{Fields, Object, item};
-use kv_types::KeyValue;
+use kv_types::{IncarnationId, KeyValue};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::destination::Destination;
-use super::sealed::{Unsealed, compress, encoding_failed, seal};
+use super::packs::{Fetcher, PackId};
+use super::sealed::{Unsealed, Version, compress, encoding_failed, encrypt, seal};
 use crate::error::BackupError;
+use crate::keys::Keys;
 use crate::snapshot::{COMPRESSION, SavedAccess};
 
 pub(super) const FOLDER: &str = "changes";
@@ -31,7 +34,7 @@ pub(super) fn path(number: u64) -> String {
     format!("{FOLDER}/{number:012}.zst")
 }
 
-/// Lists the numbers and sizes of the segments from `first` on, in order.
+/// Lists the numbers and sizes of the segments from `first` on that have files of their own, in order.
 pub(super) async fn list(from: &Destination, first: u64) -> Result<Vec<(u64, u64)>, BackupError> {
     let parse = |file: &str| {
         let number = file.rsplit_once('/')?.1.strip_suffix(".zst")?.parse().ok()?;
@@ -64,6 +67,23 @@ pub(super) struct Header {
     pub(super) seen_ms: u64,
     /// The latest revision with changes, which may be in an earlier segment.
     pub(super) fingerprint: Option<Fingerprint>,
+    /// Identifies the backup under any name; 0 in segments of release 0.4.0.
+    #[serde(default)]
+    pub(super) backup_id: u64,
+    /// The incarnation of the cluster, if the writer could know it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) incarnation: Option<IncarnationId>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) encryption: Option<Encryption>,
+}
+
+/// The keys that a segment is encrypted to.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Encryption {
+    /// A hash of the recipients. They are never taken from the destination, where anyone with access could replace them.
+    pub(super) recipients: u64,
+    /// The first segment that has these recipients.
+    pub(super) since: u64,
 }
 
 impl Header {
@@ -79,7 +99,7 @@ impl Header {
 pub(super) struct Fingerprint {
     pub(super) revision: u64,
     pub(super) time_ms: Option<u64>,
-    /// The sum of the hashes of its changes, which is independent of their order.
+    /// The sum of the hashes of its changes, which is independent of their order; 0 if it is withheld.
     digest: u64,
 }
 
@@ -87,7 +107,13 @@ impl Fingerprint {
     pub(super) fn matches(&self, other: &Self) -> bool {
         // Older nodes report no time.
         let is_same_time = self.time_ms.zip(other.time_ms).is_none_or(|(a, b)| a == b);
-        (self.revision, self.digest) == (other.revision, other.digest) && is_same_time
+        let is_same_content = self.digest == other.digest || self.digest == 0 || other.digest == 0;
+        self.revision == other.revision && is_same_content && is_same_time
+    }
+
+    /// Withholds the digest, which would confirm guesses at an encrypted value.
+    pub(super) const fn without_digest(self) -> Self {
+        Self { digest: 0, ..self }
     }
 }
 
@@ -102,6 +128,13 @@ pub(super) struct Entry {
     pub(super) ttl_ms: Option<u64>,
     pub(super) time_ms: Option<u64>,
     pub(super) user: Option<String>,
+}
+
+impl From<KeyValue> for Entry {
+    fn from(now: KeyValue) -> Self {
+        let (key, revision) = (now.key.clone(), now.mod_revision);
+        Self { key, revision, now: Some(now), ttl_ms: None, time_ms: None, user: None }
+    }
 }
 
 impl Entry {
@@ -183,10 +216,19 @@ impl Changes {
         self,
         header: &Header,
         access: &SavedAccess,
+        keys: &Keys,
     ) -> Result<(Bytes, u64), BackupError> {
         let encoder = self.out.into_inner().map_err(IntoInnerError::into_error);
         let changes = encoder.and_then(zstd::Encoder::finish).map_err(encoding_failed)?;
-        seal(header, &[&compress(&access.write(Object::new()).to_line())?, &changes])
+        let frames: [&[u8]; 2] = [&compress(&access.write(Object::new()).to_line())?, &changes];
+        match header.encryption {
+            Some(_) => seal(
+                Version::Extended,
+                header,
+                &[&encrypt(&frames, keys).map_err(encoding_failed)?],
+            ),
+            None => seal(Version::Plain, header, &frames),
+        }
     }
 }
 
@@ -196,6 +238,8 @@ pub(super) struct Segment {
     /// The users and roles at `seen_ms`, if they have changed.
     pub(super) access: Option<SavedAccess>,
     file: Unsealed,
+    /// The identities that were tried in vain, if only the header can be read.
+    tried: Option<Keys>,
 }
 
 /// What the next segment must continue.
@@ -207,29 +251,52 @@ pub(super) struct Link {
 }
 
 impl Segment {
-    /// Reads a segment. Fails with [`BackupError::BadFile`] if it is missing or damaged.
-    pub(super) async fn read(from: &Destination, number: u64) -> Result<Self, BackupError> {
-        Self::open(from, number, &from.get(&path(number)).await?)
+    /// Reads segments in the order of `numbers`. Each fails with [`BackupError::BadFile`] if it is missing or damaged.
+    pub(super) fn read_each<'a, N: Iterator<Item = u64>>(
+        from: &'a Destination,
+        packs: &[(PackId, u64)],
+        numbers: N,
+    ) -> impl Stream<Item = (u64, Result<Self, BackupError>)> + use<'a, N> {
+        let fetcher = Arc::new(Fetcher::new(from, packs));
+        let fetch = move |number| {
+            let fetcher = Arc::clone(&fetcher);
+            async move { (number, fetcher.get(number).await) }
+        };
+        stream::iter(numbers).map(fetch).buffered(READ_AHEAD).map(|(number, file)| {
+            (number, file.and_then(|(name, file)| Self::open(name, number, &file, from.keys())))
+        })
     }
 
-    /// Reads segments in the order of `numbers`.
-    pub(super) fn read_each(
-        from: &Destination,
-        numbers: impl Iterator<Item = u64>,
-    ) -> impl Stream<Item = (u64, Result<Self, BackupError>)> {
-        stream::iter(numbers)
-            .map(async |number| (number, from.get(&path(number)).await))
-            .buffered(READ_AHEAD)
-            .map(|(number, file)| (number, file.and_then(|file| Self::open(from, number, &file))))
-    }
-
-    fn open(from: &Destination, number: u64, file: &Bytes) -> Result<Self, BackupError> {
-        let (header, mut file) = Unsealed::open::<Header>(from.name_of(&path(number)), file)?;
+    pub(super) fn open(
+        name: String,
+        number: u64,
+        file: &Bytes,
+        keys: &Keys,
+    ) -> Result<Self, BackupError> {
+        let (header, mut file) = Unsealed::open::<Header>(name, file)?;
         if header.number != number {
             return Err(file.damaged(&format!("it is a copy of segment {}", header.number)));
         }
+        if header.encryption.is_some() {
+            match file.decrypt(keys) {
+                Err(BackupError::Usage { .. }) => {
+                    return Ok(Self { header, access: None, file, tried: Some(keys.clone()) });
+                }
+                decrypted => decrypted?,
+            }
+        }
         let access = file.next(|line| SavedAccess::read(&mut Fields::parse(line)?))?;
-        Ok(Self { header, access: access.filter(|it| *it != SavedAccess::Unknown), file })
+        Ok(Self {
+            header,
+            access: access.filter(|it| *it != SavedAccess::Unknown),
+            file,
+            tried: None,
+        })
+    }
+
+    /// Returns whether the segment is encrypted to a key that is missing.
+    pub(super) const fn is_locked(&self) -> bool {
+        self.tried.is_some()
     }
 
     pub(super) const fn checksum(&self) -> u64 {
@@ -245,7 +312,7 @@ impl Segment {
         let header = &self.header;
         let is_linked = link.checksum.is_none_or(|checksum| checksum == header.previous)
             && link.revision == header.after;
-        if header.cluster_id == cluster_id && (is_linked || header.follows_gap()) {
+        if header.cluster_id == cluster_id && is_linked || header.follows_gap() {
             return Ok(());
         }
         Err(self
@@ -255,6 +322,9 @@ impl Segment {
 
     /// Returns the next change.
     pub(super) fn next(&mut self) -> Result<Option<Entry>, BackupError> {
-        self.file.next(Entry::parse)
+        match &self.tried {
+            Some(keys) => Err(keys.lacking(self.file.name())),
+            None => self.file.next(Entry::parse),
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! The snapshots of a backup, which are ordinary snapshot files: their names, and their upload.
 
 use std::pin::pin;
+use std::sync::Arc;
 
 use futures::TryStreamExt as _;
 use serde::{Deserialize, Serialize};
@@ -14,6 +15,9 @@ use crate::{
 
 pub(super) const FOLDER: &str = "snapshots";
 
+/// The most records that are handed to the compressing thread at once.
+const BATCH_RECORDS: usize = 1024;
+
 /// Identifies a snapshot. All fields are part of the file's name, so a listing is enough to choose one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(super) struct SnapshotId {
@@ -22,23 +26,41 @@ pub(super) struct SnapshotId {
     pub(super) revision: u64,
     /// Everything in the snapshot had happened by this time.
     pub(super) time_ms: u64,
+    /// The checksum of the file if it is encrypted, so that it can be verified without the secret key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) checksum: Option<u64>,
 }
 
 impl SnapshotId {
     pub(super) fn path(self) -> String {
-        format!("{FOLDER}/{:012}-{}-{}.zst", self.segment, self.revision, self.time_ms)
+        let end =
+            self.checksum.map_or_else(|| ".zst".to_owned(), |it| format!("-{it:016x}.zst.age"));
+        format!("{FOLDER}/{:012}-{}-{}{end}", self.segment, self.revision, self.time_ms)
     }
 
     fn parse(file: &str) -> Option<Self> {
-        let mut numbers = file.rsplit_once('/')?.1.strip_suffix(".zst")?.split('-');
+        let mut numbers = file.rsplit_once('/')?.1.split_once(".zst")?.0.split('-');
         let mut next = || numbers.next()?.parse().ok();
-        let id = Self { segment: next()?, revision: next()?, time_ms: next()? };
+        let (segment, revision, time_ms) = (next()?, next()?, next()?);
+        let checksum = numbers.next().and_then(|it| u64::from_str_radix(it, 16).ok());
+        let id = Self { segment, revision, time_ms, checksum };
         (id.path() == file).then_some(id)
+    }
+
+    /// Downloads the snapshot. An encrypted one is checked at once, since damage to its header looks like another key.
+    async fn download_intact(self, from: &Destination) -> Result<Input, BackupError> {
+        let input = from.download(&self.path()).await?;
+        let Some(expected) = self.checksum else { return Ok(input) };
+        let (checksum, input) = blocking(move || Ok((input.checksum()?, input))).await?;
+        if checksum != expected {
+            return Err(from.bad(&self.path(), "is damaged: checksum mismatch"));
+        }
+        Ok(input)
     }
 
     /// Downloads the snapshot, and reads its first line.
     pub(super) async fn download(self, from: &Destination) -> Result<(Input, Head), BackupError> {
-        let input = from.download(&self.path()).await?;
+        let input = self.download_intact(from).await?;
         let head = Reader::rewind(&input)?.head().clone();
         if head.revision != self.revision {
             let what = format!("is damaged: it has revision {}", head.revision);
@@ -47,28 +69,46 @@ impl SnapshotId {
         Ok((input, head))
     }
 
-    /// Reads the whole snapshot. Fails with [`BackupError::BadFile`] if it is missing or damaged.
-    pub(super) async fn verify(self, from: &Destination) -> Result<Head, BackupError> {
+    /// Reads the whole snapshot. Fails with [`BackupError::BadFile`] if it is missing or damaged. Returns its first line, unless
+    /// it is encrypted and there are no identities.
+    pub(super) async fn verify(self, from: &Destination) -> Result<Option<Head>, BackupError> {
+        if self.checksum.is_some() && !from.keys().has_identities() {
+            return self.download_intact(from).await.map(|_input| None);
+        }
         let (input, _head) = self.download(from).await?;
-        let observer = std::sync::Arc::clone(from.observer());
-        blocking(move || Ok(read_all(Reader::rewind(&input)?, &*observer)?.head)).await
+        let observer = Arc::clone(from.observer());
+        blocking(move || Ok(Some(read_all(Reader::rewind(&input)?, &*observer)?.head))).await
     }
 
-    /// Saves a snapshot to the destination, and returns its size.
+    /// Saves a snapshot to the destination, and returns its final id and its size. Drops `hold` once the cluster has been read.
     ///
-    /// It goes through a temporary file. At the pace of a slow upload, a compaction would overtake its revision every time.
-    pub(super) async fn upload(self, source: Source, to: &Destination) -> Result<u64, BackupError> {
-        let copy = Input::temporary(format!("the snapshot at revision {}", self.revision))?;
+    /// It goes through a temporary file, so that a slow upload does not keep the cluster's history.
+    pub(super) async fn upload(
+        mut self,
+        source: Source,
+        hold: Arc<u64>,
+        to: &Destination,
+    ) -> Result<(Self, u64), BackupError> {
+        let copy = Arc::new(to.temporary(&self.path())?);
         let failed = |error| copy.write_failed(error);
-        let file = copy.rewound().map_err(failed)?;
+        let file = copy.rewound().and_then(|file| to.keys().encrypt(file)).map_err(failed)?;
         let mut writer = Writer::begin(file, &source.head).map_err(failed)?;
-        let mut records = pin!(source.records());
-        while let Some(record) = records.try_next().await? {
-            writer.write(&record).map_err(failed)?;
+        let mut batches = pin!(source.records().try_ready_chunks(BATCH_RECORDS));
+        while let Some(batch) = batches.try_next().await.map_err(|it| it.1)? {
+            // On the runtime's only thread, compression would delay every request of the rounds.
+            let write = move || Ok((batch.iter().try_for_each(|it| writer.write(it)), writer));
+            let written;
+            (written, writer) = blocking(write).await?;
+            written.map_err(failed)?;
         }
-        writer.finish().map_err(failed)?;
+        drop(hold);
+        writer.finish().and_then(|(file, _totals)| file.finish()).map_err(failed)?;
+        if to.keys().recipients().is_some() {
+            let copy = Arc::clone(&copy);
+            self.checksum = Some(blocking(move || copy.checksum()).await?);
+        }
         to.upload(&self.path(), &copy).await?;
-        Ok(copy.bytes())
+        Ok((self, copy.bytes()))
     }
 }
 

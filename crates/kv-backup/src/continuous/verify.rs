@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 
 use futures::StreamExt as _;
+use kv_types::IncarnationId;
 
-use super::catalog::{Catalog, Checked, Index, checked};
+use super::catalog::{Catalog, Checked, Index, checked, list_segments};
+use super::clocks::SKEW_MAX_MS;
 use super::destination::Destination;
 use super::segment::{self, Entry, Link, Segment};
 use super::snapshots::SnapshotId;
@@ -23,6 +25,8 @@ pub struct Period {
     pub from_ms: u64,
     /// The latest time.
     pub until_ms: u64,
+    /// The incarnation, if it is known.
+    pub incarnation: Option<IncarnationId>,
 }
 
 /// The result of a walk through the files, in the order of their segment numbers.
@@ -30,6 +34,8 @@ pub struct Period {
 pub struct Report {
     /// The cluster that was backed up.
     pub cluster_id: String,
+    /// The incarnation of the last segment.
+    incarnation: Option<IncarnationId>,
     /// The periods that can be restored, in ascending order.
     pub periods: Vec<Period>,
     /// The end of the last period, while the next segment can still extend it.
@@ -42,6 +48,8 @@ pub struct Report {
     pub untimed: Vec<(u64, u64)>,
     /// Whether the last change had no time.
     is_untimed: bool,
+    /// The number of encrypted files of which only the checksum was verified, because no identity was given.
+    pub undecrypted: u64,
     /// The number of intact snapshots.
     pub snapshots: u64,
     /// The number of intact segments.
@@ -83,12 +91,13 @@ impl Report {
             self.bytes += bytes.unwrap_or_default();
         }
         let first = catalog.snapshots.keys().next().map_or(0, |id| id.segment);
-        let mut listed = segment::list(from, first).await?;
+        let (mut listed, packs) = list_segments(from, first).await?;
         listed.retain(|(number, _)| *number <= catalog.last);
         self.bytes += listed.iter().map(|(_, bytes)| bytes).sum::<u64>();
 
         let progress = from.observer().progress(Some(listed.len() as u64));
-        let mut segments = pin!(Segment::read_each(from, listed.iter().map(|(number, _)| *number)));
+        let mut segments =
+            pin!(Segment::read_each(from, &packs, listed.iter().map(|(number, _)| *number)));
         let mut expected = first;
         loop {
             let next = segments.next().await;
@@ -106,7 +115,9 @@ impl Report {
             }
             self.add_missing(from, expected, number);
             let Some((_, segment)) = next else { return Ok(()) };
-            if let Err(problem) = checked(segment.and_then(|segment| self.add_segment(segment)))? {
+            if let Err(problem) =
+                checked(segment.and_then(|segment| self.add_segment(from, segment)))?
+            {
                 self.add_problem(number, problem);
             }
             self.cover(catalog.idle_until(number));
@@ -127,32 +138,53 @@ impl Report {
     }
 
     fn add_problem(&mut self, segment: u64, problem: String) {
+        // A damaged pack fails in the same way for many segments.
+        self.problems.pop_if(|(_, last)| *last == problem);
         self.problems.push((segment, problem));
         self.link = None;
     }
 
-    fn add_snapshot(&mut self, id: SnapshotId, head: Checked<Head>) {
+    fn add_snapshot(&mut self, id: SnapshotId, head: Checked<Option<Head>>) {
         let head = match head {
             Ok(head) => head,
             // The segments may still cover its period.
             Err(problem) => return self.problems.push((id.segment, problem)),
         };
         self.snapshots += 1;
+        self.undecrypted += u64::from(head.is_none());
         if self.link.is_none() {
             let SnapshotId { revision, time_ms, .. } = id;
-            let period =
-                Period { first: revision, last: revision, from_ms: time_ms, until_ms: time_ms };
-            self.periods.push(period);
+            self.periods.push(Period {
+                first: revision,
+                last: revision,
+                from_ms: time_ms,
+                until_ms: time_ms,
+                incarnation: self.incarnation,
+            });
             self.link = Some(Link { revision, checksum: None });
-            (self.cluster_id, self.access) = (head.cluster_id, head.access);
+            if let Some(head) = head {
+                (self.cluster_id, self.access) = (head.cluster_id, head.access);
+            }
+        } else if let Some(period) = self.periods.last_mut()
+            && period.until_ms.saturating_sub(id.time_ms) > SKEW_MAX_MS
+        {
+            // The writer took this snapshot because a clock that was ahead had been corrected.
+            (period.from_ms, period.until_ms) = (period.from_ms.min(id.time_ms), id.time_ms);
         }
     }
 
-    fn add_segment(&mut self, mut segment: Segment) -> Result<(), BackupError> {
+    fn add_segment(&mut self, from: &Destination, mut segment: Segment) -> Result<(), BackupError> {
+        let is_readable = !segment.is_locked() || from.keys().has_identities();
+        self.undecrypted += u64::from(!is_readable);
+        // An encrypted snapshot does not tell.
+        if self.cluster_id.is_empty() || segment.header.follows_gap() {
+            self.cluster_id.clone_from(&segment.header.cluster_id);
+        }
+        self.incarnation = segment.header.incarnation;
         if let Some(link) = self.link {
             segment.check_follows(&self.cluster_id, link)?;
         }
-        while let Some(Entry { revision, time_ms, .. }) = segment.next()? {
+        while is_readable && let Some(Entry { revision, time_ms, .. }) = segment.next()? {
             // The changes before a period cannot be replayed anyway.
             let is_untimed = time_ms.is_none() && self.link.is_some();
             match self.untimed.last_mut() {

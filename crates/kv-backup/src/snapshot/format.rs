@@ -13,6 +13,8 @@
 //! The first line also has the users and roles (`saved_access`). If there are any, the version is 2, so that an older `kvctl`
 //! refuses the file instead of restoring the keys unprotected.
 //!
+//! The first line names the `incarnation`, unless it is the first. An encrypted snapshot is this file inside an age file.
+//!
 //! Reading and writing need memory only for one line and the lease ids.
 
 use std::collections::BTreeSet;
@@ -26,11 +28,12 @@ use kv_jsonl::{
     Fields, Object, item,
     lines::{self, Found, LINE_BYTES_MAX, Lines},
 };
-use kv_types::KeyValue;
+use kv_types::{IncarnationId, KeyValue};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{Input, SavedAccess};
 use crate::error::BackupError;
+use crate::keys::{self, Keys};
 
 const FORMAT: &str = "kv-snapshot";
 /// The newest version that this program reads.
@@ -43,6 +46,8 @@ pub(crate) const COMPRESSION: i32 = 3;
 pub struct Head {
     /// The id of the source cluster.
     pub cluster_id: String,
+    /// The incarnation of that cluster.
+    pub incarnation: IncarnationId,
     /// The revision at which the keys were read.
     pub revision: u64,
     /// The start time, in RFC 3339 format.
@@ -111,12 +116,15 @@ impl<W: Write> Writer<W> {
     pub fn begin(out: W, head: &Head) -> io::Result<Self> {
         let out = BufWriter::new(zstd::Encoder::new(out, COMPRESSION)?);
         let mut writer = Self { out, hash: Xxh3::new(), keys: 0, leases: 0 };
-        let first = Object::new()
+        let mut first = Object::new()
             .with("format", FORMAT)
             .with("version", head.version())
             .with("cluster_id", head.cluster_id.as_str())
             .with("revision", head.revision)
             .with("created", head.created.as_str());
+        if head.incarnation != IncarnationId::default() {
+            first = first.with("incarnation", head.incarnation.to_string());
+        }
         writer.line(&head.access.write(first))?;
         Ok(writer)
     }
@@ -174,17 +182,23 @@ impl Reader {
     ///
     /// # Errors
     /// [`BackupError::Io`] if it cannot be read; [`BackupError::BadFile`] if it is not a snapshot, or has a newer version.
-    pub fn open(path: &Path) -> Result<Self, BackupError> {
-        Self::new(lines::name(path), Lines::open(path))
+    pub fn open(path: &Path, keys: &Keys) -> Result<Self, BackupError> {
+        Self::new(lines::name(path), Lines::open(path), keys)
     }
 
     /// Starts another pass over `input`. Fails like [`open`](Self::open).
     pub fn rewind(input: &Input) -> Result<Self, BackupError> {
-        Self::new(input.name.clone(), input.rewound().and_then(Lines::from_file))
+        Self::new(input.name.clone(), input.rewound().and_then(Lines::from_file), &input.keys)
     }
 
-    fn new(name: String, lines: io::Result<Lines>) -> Result<Self, BackupError> {
-        let lines = lines.map_err(|error| BackupError::io(name.clone(), error))?;
+    fn new(name: String, lines: io::Result<Lines>, keys: &Keys) -> Result<Self, BackupError> {
+        let mut lines = lines.map_err(|error| BackupError::io(name.clone(), error))?;
+        if lines.magic() == keys::MAGIC {
+            let plain = lines.through(|file| keys.decrypt(&name, file))?;
+            lines = plain.map_err(|error| BackupError::BadFile {
+                message: format!("{name} is damaged: {error}"),
+            })?;
+        }
         let mut reader = Self {
             name,
             lines,
@@ -336,7 +350,9 @@ fn read_head(mut line: Fields) -> Result<Head, String> {
             "snapshot version {version} is not supported, only up to {VERSION}: use a newer kvctl"
         ));
     }
+    let incarnation = line.text("incarnation")?.map(|it| it.parse()).transpose()?;
     Ok(Head {
+        incarnation: incarnation.unwrap_or_default(),
         cluster_id: line.required("cluster_id", Fields::text)?,
         revision: line.required("revision", Fields::number)?,
         created: line.required("created", Fields::text)?,
@@ -364,6 +380,7 @@ mod tests {
     fn head() -> Head {
         Head {
             cluster_id: "c1".to_owned(),
+            incarnation: IncarnationId(0),
             revision: 812,
             created: "2026-01-31T12:00:00Z".to_owned(),
             access: SavedAccess::Unknown,
@@ -395,7 +412,7 @@ mod tests {
             assert!(matches!(failure, BackupError::BadFile { .. }), "{failure:?}");
             failure.to_string().replace(&lines::name(file.path()), "FILE")
         };
-        let mut reader = Reader::open(file.path()).map_err(stated)?;
+        let mut reader = Reader::open(file.path(), &Keys::default()).map_err(stated)?;
         let mut found = Vec::new();
         while let Some(record) = reader.next().map_err(stated)? {
             found.push(record);

@@ -33,14 +33,19 @@ pub struct Verified {
     pub totals: Totals,
     /// Its size.
     pub bytes: u64,
+    /// The sizes of the longest key and of the largest value.
+    pub largest: (usize, usize),
 }
 
 /// Reads a file to its end. Blocks.
 pub fn read_all(mut reader: Reader, observer: &dyn Observer) -> Result<Verified, BackupError> {
     let (bytes, bytes_read) = reader.progress();
     let progress = observer.progress(bytes);
-    let mut records = 0_u64;
-    while reader.next()?.is_some() {
+    let (mut records, mut largest) = (0_u64, (0, 0));
+    while let Some(record) = reader.next()? {
+        if let Record::Key(item) = record {
+            largest = (item.key.len().max(largest.0), item.value.len().max(largest.1));
+        }
         records += 1;
         if records.is_multiple_of(PROGRESS_EVERY) {
             progress.show(bytes_read.load(Ordering::Relaxed), records, "lines");
@@ -48,5 +53,5 @@ pub fn read_all(mut reader: Reader, observer: &dyn Observer) -> Result<Verified,
     }
     let totals = reader.totals().unwrap_or_default();
     let bytes = bytes_read.load(Ordering::Relaxed);
-    Ok(Verified { head: reader.head().clone(), totals, bytes })
+    Ok(Verified { head: reader.head().clone(), totals, bytes, largest })
 }

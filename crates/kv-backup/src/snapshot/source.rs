@@ -29,6 +29,8 @@ pub struct Source {
 impl Source {
     /// Chooses the revision, and reads the leases and users.
     pub async fn open(kv: &Client, observer: &Arc<dyn Observer>) -> Result<Self, BackupError> {
+        let backups = kv.backups().await.map_err(BackupError::Read)?;
+        let incarnation = backups.unwrap_or_default().incarnation_id();
         let before = kv.leases().await.map_err(BackupError::Read)?;
         let access = SavedAccess::fetch(kv, observer).await?;
         let revision = kv.revision().await.map_err(BackupError::Read)?;
@@ -37,8 +39,8 @@ impl Source {
         let cluster_id = kv.directory().cluster_id().map(|id| id.to_string()).unwrap_or_default();
         let created = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
         Ok(Self {
-            kv: kv.clone(),
-            head: Head { cluster_id, revision, created, access },
+            kv: kv.with_held_history(),
+            head: Head { cluster_id, incarnation, revision, created, access },
             leases: before.into_iter().chain(after).map(|it| (it.lease, it.ttl_ms)).collect(),
         })
     }

@@ -4,10 +4,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use kv_client_core::internals::Point;
+use kv_types::IncarnationId;
 
+use super::files::{Identities, Recipients};
 use super::{RestoreOptions, duration};
-use crate::time::nonzero_point;
+use crate::time::{When, nonzero_point};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Backup {
@@ -15,6 +16,8 @@ pub(crate) enum Backup {
     ///
     /// An existing backup is continued. Temporary failures of the cluster or the destination are retried. If several processes
     /// share a destination, one writes and the others stand by. SIGINT and SIGTERM save the latest changes before the exit.
+    ///
+    /// The cluster keeps the changes that are not saved yet, even if they are compacted, until `kvctl backup drop`.
     ///
     /// The backup holds password hashes. Without the permission `admin`, users and roles are left out, with a warning.
     ///
@@ -28,6 +31,13 @@ pub(crate) enum Backup {
     /// The state is first rebuilt in TMPDIR, so a missing or damaged file is reported before anything is written. It is then
     /// restored as by `kvctl snapshot restore`, with users and roles. An interrupted restore can be run again.
     Restore(BackupRestore),
+    /// List the backups that the cluster has on record, with the history that they hold, and show its incarnation.
+    List,
+    /// Remove a backup from the cluster's record, which frees the history that it holds; its files are unchanged.
+    Drop {
+        /// The name that `backup list` shows, or the destination as `backup run` was given it on this machine.
+        name: String,
+    },
 }
 
 #[derive(Args, Debug)]
@@ -52,6 +62,16 @@ pub(crate) struct BackupRun {
     /// How long to retry a request before reporting a failure.
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = duration)]
     pub(crate) patience: Duration,
+    #[command(flatten)]
+    pub(crate) recipients: Recipients,
+    /// Continue the backup of a cluster into the one that has replaced it by a restore or a recovery.
+    ///
+    /// `kvctl backup list` shows the id. The option has no effect on any other cluster, so it can stay in a configuration file.
+    #[arg(long, value_name = "ID")]
+    pub(crate) incarnation: Option<IncarnationId>,
+    /// Do not exit after any failure, but report it to the cluster and start over; for a container that shares a node's pod.
+    #[arg(long, conflicts_with = "once")]
+    pub(crate) keep_trying: bool,
 }
 
 #[derive(Args, Debug)]
@@ -65,6 +85,8 @@ pub(crate) struct BackupVerify {
     /// Also exit with 6 if changes are missing between two periods, or after the last one.
     #[arg(long)]
     pub(crate) no_gaps: bool,
+    #[command(flatten)]
+    pub(crate) identities: Identities,
 }
 
 #[derive(Args, Debug)]
@@ -74,7 +96,7 @@ pub(crate) struct BackupRestore {
     pub(crate) destination: PathBuf,
     /// Revision or time to restore, such as 812, 09:10, '2026-12-26 09:10:30' or 2h [default: the latest].
     #[arg(long, value_name = "REVISION|TIME", value_parser = nonzero_point)]
-    pub(crate) to: Option<Point>,
+    pub(crate) to: Option<When>,
     /// Write a snapshot file instead of restoring into a cluster.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["selection", "skip_users", "margin"])]
     pub(crate) save: Option<PathBuf>,

@@ -4,10 +4,9 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use kv_client_core::internals::Point;
 
 use super::duration;
-use crate::time::nonzero_point;
+use crate::time::{When, nonzero_point};
 
 #[derive(Args, Debug)]
 #[command(group = clap::ArgGroup::new("keys").required(true).args(["key", "prefix"]))]
@@ -19,7 +18,7 @@ pub(crate) struct Watch {
     pub(crate) prefix: Option<OsString>,
     /// Start with the changes of a revision, or at a time such as 09:10 or 2h (ago).
     #[arg(long, visible_alias = "from-revision", value_name = "WHEN", conflicts_with = "initial", value_parser = nonzero_point)]
-    pub(crate) since: Option<Point>,
+    pub(crate) since: Option<When>,
     /// Print the current keys first.
     #[arg(long)]
     pub(crate) initial: bool,

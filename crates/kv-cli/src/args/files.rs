@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+use kv_backup::{BackupError, Keys};
 
 use super::{At, Stale, duration};
 
@@ -163,11 +164,15 @@ pub(crate) enum Snapshot {
         /// How long to retry a request before giving up.
         #[arg(long, value_name = "TIME", default_value = "30s", value_parser = duration)]
         patience: Duration,
+        #[command(flatten)]
+        recipients: Recipients,
     },
     /// Check that a snapshot is complete and undamaged; exit code 6 if not.
     Verify {
         /// Snapshot; '-' for standard input.
         file: PathBuf,
+        #[command(flatten)]
+        identities: Identities,
     },
     /// Restore a snapshot into an empty cluster, or some of its keys into any cluster.
     ///
@@ -180,7 +185,7 @@ pub(crate) enum Snapshot {
     /// Without them, the cluster must be empty. Revisions continue above any that the old cluster can have reached, so
     /// watches and conditional writes that refer to an old revision fail. Create revisions and versions are reset, and
     /// leases get new ids and their full TTL. Keep clients disconnected until the restore is complete, and restart those
-    /// that used the old cluster: their lease ids may now belong to other leases.
+    /// that used the old cluster.
     ///
     /// Users, roles and the auth state are restored last. Existing users and roles are kept.
     Restore {
@@ -207,15 +212,44 @@ pub(crate) struct RestoreOptions {
     #[arg(long, conflicts_with = "selection")]
     pub(crate) skip_users: bool,
     /// Maximum number of revisions that the old cluster can have written after the snapshot.
+    ///
+    /// By default, revisions continue from the time in microseconds, so that no two restores use the same ones.
     #[arg(
         long,
         value_name = "N",
-        default_value_t = 10_000_000_000,
         value_parser = clap::value_parser!(u64).range(1..),
         conflicts_with = "selection"
     )]
-    pub(crate) margin: u64,
+    pub(crate) margin: Option<u64>,
     /// How long to retry a request before giving up.
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = duration)]
     pub(crate) patience: Duration,
+    #[command(flatten)]
+    pub(crate) identities: Identities,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Recipients {
+    /// Encrypt to an age public key, as `age-keygen` prints it; can be repeated.
+    #[arg(long, value_name = "RECIPIENT")]
+    encrypt_to: Vec<String>,
+}
+
+impl Recipients {
+    pub(crate) fn keys(&self) -> Result<Keys, BackupError> {
+        Keys::for_recipients(&self.encrypt_to)
+    }
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Identities {
+    /// Decrypt with the age secret keys in FILE; can be repeated.
+    #[arg(long, value_name = "FILE")]
+    identity: Vec<PathBuf>,
+}
+
+impl Identities {
+    pub(crate) fn keys(&self) -> Result<Keys, BackupError> {
+        Keys::from_identities(&self.identity)
+    }
 }

@@ -1,21 +1,42 @@
 //! The arguments of the commands that read or undo the history.
 
 use std::ffi::OsString;
+use std::path::PathBuf;
 
 use clap::Args;
-use kv_client_core::internals::Point;
 
-use crate::time::{end_point, point};
+use super::files::Identities;
+use crate::time::{When, end_point, point};
 
 #[derive(Args, Debug)]
 pub(crate) struct At {
     /// Read the state at a revision, or at a time such as 09:10, 2h (ago) or 2026-03-01T09:10:00Z.
     #[arg(long = "at", visible_alias = "revision", value_name = "WHEN", value_parser = point)]
-    pub(crate) point: Option<Point>,
+    pub(crate) point: Option<When>,
 }
 
 #[derive(Args, Debug)]
-#[command(group = clap::ArgGroup::new("keys").required(true).args(["key", "prefix", "since"]).multiple(true))]
+pub(crate) struct FromBackup {
+    /// Read the history from a continuous backup: a directory, or `s3://BUCKET/PREFIX`.
+    #[arg(long = "backup", value_name = "DEST")]
+    pub(crate) destination: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) identities: Identities,
+}
+
+/// The options that narrow the changes of a period.
+#[derive(Args, Debug)]
+pub(crate) struct Filters {
+    /// Only keys that match GLOB, in which `*` stands for any text, including `/`, and `?` for one character. Can be repeated.
+    #[arg(long = "match", value_name = "GLOB", conflicts_with = "key")]
+    pub(crate) globs: Vec<String>,
+    /// Only the changes made by USER; `-` stands for those without a user.
+    #[arg(long, value_name = "USER")]
+    pub(crate) by: Option<String>,
+}
+
+#[derive(Args, Debug)]
+#[command(group = clap::ArgGroup::new("keys").required(true).args(["key", "prefix", "since", "globs", "by"]).multiple(true))]
 pub(crate) struct Log {
     /// Key [default: all keys].
     #[arg(conflicts_with = "prefix")]
@@ -25,10 +46,14 @@ pub(crate) struct Log {
     pub(crate) prefix: Option<OsString>,
     /// Start at a revision, or at a time such as 09:10, 2h (ago) or 2026-03-01T09:10:00Z.
     #[arg(long, value_name = "WHEN", value_parser = point)]
-    pub(crate) since: Option<Point>,
+    pub(crate) since: Option<When>,
     /// End at a revision or a time; 09:10 includes that whole minute.
     #[arg(long, value_name = "WHEN", value_parser = end_point)]
-    pub(crate) until: Option<Point>,
+    pub(crate) until: Option<When>,
+    #[command(flatten)]
+    pub(crate) filters: Filters,
+    #[command(flatten)]
+    pub(crate) backup: FromBackup,
     /// Start each line of plain output with the time and the user. The other options imply this.
     #[arg(short, long)]
     pub(crate) long: bool,
@@ -38,26 +63,40 @@ pub(crate) struct Log {
 pub(crate) struct Diff {
     /// Older revision, or a time such as 09:10, 2h (ago) or 2026-03-01T09:10:00Z.
     #[arg(value_parser = point)]
-    pub(crate) from: Point,
+    pub(crate) from: When,
     /// Newer revision or time [default: now].
     #[arg(value_parser = point)]
-    pub(crate) to: Option<Point>,
+    pub(crate) to: Option<When>,
     /// Only keys that start with P.
     #[arg(long, value_name = "P")]
     pub(crate) prefix: Option<OsString>,
+    #[command(flatten)]
+    pub(crate) backup: FromBackup,
 }
 
 #[derive(Args, Debug)]
-#[command(group = clap::ArgGroup::new("keys").required(true).args(["key", "prefix"]))]
+#[command(group = clap::ArgGroup::new("keys").required(true).args(["key", "prefix", "globs", "since"]).multiple(true))]
+#[command(group = clap::ArgGroup::new("start").required(true).args(["to", "since"]))]
 pub(crate) struct Revert {
-    /// Key.
+    /// Key [default with --since: all keys].
+    #[arg(conflicts_with = "prefix")]
     pub(crate) key: Option<OsString>,
     /// All keys that start with P. Those that did not exist then are deleted.
     #[arg(long, value_name = "P")]
     pub(crate) prefix: Option<OsString>,
     /// The state to return to: a revision, or a time such as 09:10, 2h (ago) or 2026-03-01T09:10:00Z.
+    #[arg(long, value_name = "WHEN", value_parser = point, conflicts_with_all = ["until", "by"])]
+    pub(crate) to: Option<When>,
+    /// Undo the changes from this revision or time on. A key that was changed afterwards in another way is kept, and listed.
     #[arg(long, value_name = "WHEN", value_parser = point)]
-    pub(crate) to: Point,
+    pub(crate) since: Option<When>,
+    /// The last revision or time to undo; 09:10 includes that whole minute [default: now].
+    #[arg(long, value_name = "WHEN", value_parser = end_point)]
+    pub(crate) until: Option<When>,
+    #[command(flatten)]
+    pub(crate) filters: Filters,
+    #[command(flatten)]
+    pub(crate) backup: FromBackup,
     /// Only show the changes.
     #[arg(long)]
     pub(crate) dry_run: bool,

@@ -24,10 +24,10 @@ use clap::error::ErrorKind as UsageKind;
 use clap::parser::ValueSource;
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
-use kv_client_core::{Credentials, internals::Point};
+use kv_client_core::Credentials;
 use kv_net::Connector;
 
-use crate::time::{nonzero_point, point};
+use crate::time::{When, nonzero_point, point};
 
 pub(crate) use self::access::{
     Auth, NewSecret, PermissionArgs, PermissionKind, Role, RolePermission, User,
@@ -38,7 +38,7 @@ pub(crate) use self::coordination::{Lease, Lock, Locks, Watch};
 pub(crate) use self::files::{
     CsvOptions, Export, FileFormat, FromEtcd, Import, Reading, RestoreOptions, Snapshot,
 };
-pub(crate) use self::history::{At, Diff, Log, Revert};
+pub(crate) use self::history::{At, Diff, Filters, FromBackup, Log, Revert};
 pub(crate) use self::tls::{NodeName, Tls};
 
 const PIPE_HELP: &str = r#"Process JSON requests from standard input, one per line; for programs.
@@ -232,7 +232,7 @@ pub(crate) enum Command {
     Log(Log),
     /// Show what changed between two revisions or times; exit code 1 if anything did.
     Diff(Diff),
-    /// Return a key, or all keys with a prefix, to an earlier state.
+    /// Return keys to an earlier state, or undo the changes of a period or a user.
     ///
     /// Shows the changes, asks for confirmation, and applies them in one transaction. If the keys have changed in the meantime,
     /// nothing is written and the exit code is 1. Locks, and keys whose lease has ended, are skipped.
@@ -243,12 +243,16 @@ pub(crate) enum Command {
         /// Key; created if it does not exist.
         key: OsString,
     },
-    /// Discard history older than a revision or a time.
+    /// Discard history older than a revision or a time; asks for confirmation on a terminal.
     Compact {
         /// Oldest revision to keep, or a time such as 09:10 or 2h (ago).
         #[arg(value_parser = nonzero_point)]
-        revision: Point,
+        revision: When,
     },
+    /// Erase compacted history from the files of every node; exit code 6 if that fails on any.
+    ///
+    /// Compaction alone frees the space, so this is only needed to be sure that deleted values are gone. Reads and writes continue.
+    Defrag,
     /// Import keys from a file, or all data from etcd.
     ///
     /// The file may be JSON lines, a JSON array, CSV, or the output of `consul kv export` or `etcdctl get -w json`. Fields and
@@ -352,7 +356,7 @@ pub(crate) struct Put {
     pub(crate) file: Option<PathBuf>,
     /// Roll back: store the value that the key had at a revision or a time; exit code 1 if it had none. The key keeps its current lease.
     #[arg(long, value_name = "WHEN", conflicts_with_all = ["value", "file"], value_parser = point)]
-    pub(crate) from_revision: Option<Point>,
+    pub(crate) from_revision: Option<When>,
     /// Write only if the key does not exist; otherwise exit code 1.
     #[arg(long, group = "condition")]
     pub(crate) if_absent: bool,
@@ -383,6 +387,8 @@ pub(crate) struct Get {
     pub(crate) keys: Vec<OsString>,
     #[command(flatten)]
     pub(crate) at: At,
+    #[command(flatten)]
+    pub(crate) backup: FromBackup,
     #[command(flatten)]
     pub(crate) stale: Stale,
 }

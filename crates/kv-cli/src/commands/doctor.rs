@@ -1,13 +1,14 @@
 //! `doctor`: lists the cluster's problems, the most severe first, each with a fix.
 //!
-//! It uses only the nodes' own status reports, so it works with every release and needs no leader.
+//! It uses the nodes' own status reports, so it works with every release and needs no leader. With one, it also checks the
+//! backups on record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kv_client_core::{ClusterStatus, NodeReport, internals::Contact};
 use kv_jsonl::Object;
-use kv_types::{NodeDescription, Role, health::Health};
+use kv_types::{BackupMode, BackupStatus, NodeDescription, Role, health::Health};
 
 use super::status::await_catch_up;
 use super::{builder, overview};
@@ -22,6 +23,8 @@ const SETTLE_TIME: Duration = Duration::from_secs(1);
 
 /// A continuous backup reports several times within this time, so an older backup is worth a mention.
 const BACKUP_FRESH: Duration = Duration::from_secs(60);
+/// As in the shipped alert.
+const BACKUP_LAG_MAX: Duration = Duration::from_secs(5 * 60);
 /// A store with fewer revisions is probably an experiment, which needs no backup.
 const REVISIONS_WORTH_A_BACKUP: u64 = 1_000;
 
@@ -66,7 +69,14 @@ pub(crate) async fn doctor(global: &Global) -> Result<(), Failure> {
     if status.anyone_answered() && global.endpoints.join(",") == DEFAULT_ENDPOINTS {
         status.nodes.retain(|node| node.id.is_some());
     }
-    let findings = examine(&status, index);
+    let mut findings = examine(&status, index);
+    if status.health() != Health::NoLeader
+        && let Ok(Ok(Some(backups))) = tokio::time::timeout(SETTLE_TIME, kv.backups()).await
+    {
+        let now_ms = status.nodes.iter().map(|it| it.details.unix_ms).max().unwrap_or_default();
+        findings.extend(backups.list.iter().filter_map(|it| examine_slot(it, now_ms)));
+        findings.sort_by_key(|finding| !finding.is_problem);
+    }
     for Finding { is_problem, what, fix } in &findings {
         let kind = if *is_problem { "problem" } else { "advice" };
         match output.format() {
@@ -297,6 +307,27 @@ fn examine_backup(status: &ClusterStatus) -> Option<Finding> {
             "if that is longer than planned, check `kvctl backup run` or the snapshot schedule",
         )
     })
+}
+
+/// Reports a backup that fails, has stopped or has gaps.
+fn examine_slot(backup: &BackupStatus, now_ms: u64) -> Option<Finding> {
+    let BackupStatus { name, mode, gaps, failure, .. } = backup;
+    let lag = Duration::from_secs(backup.lag(now_ms).as_secs());
+    let fix =
+        "see the messages of `kvctl backup run`; if the backup is obsolete, `kvctl backup drop` it";
+    if !failure.is_empty() {
+        Some(Finding::problem(format!("the backup {name} fails: {failure}"), fix))
+    } else if *mode == BackupMode::Continuous && lag > BACKUP_LAG_MAX {
+        Some(Finding::problem(
+            format!("the backup {name} is {} behind", kv_units::show_duration(lag)),
+            fix,
+        ))
+    } else {
+        let what = format!("the backup {name} has had {}", kv_units::counted(*gaps, "gap"));
+        (*gaps > 0).then(|| {
+            Finding::advice(what, "`kvctl backup verify` lists the periods that it covers")
+        })
+    }
 }
 
 /// Checks the number of voters.

@@ -20,7 +20,7 @@ pub(crate) async fn export(global: &Global, args: Export) -> Result<(), Failure>
     let kv = client(global)?;
     let mut operation =
         kv.range(prefix_range(args.prefix.as_deref())).consistency(consistency(&args.stale));
-    if let Some(revision) = revision_at(&kv, &args.at).await? {
+    if let Some(revision) = revision_at(&kv, args.at.point).await.map_err(Failure::Read)? {
         operation = operation.at(revision);
     }
     let mut items = operation.stream();

@@ -1,27 +1,30 @@
 //! `put`, `get`, `del` and `compact`: the basic operations on keys.
 
-use std::ffi::OsString;
 use std::io::{self, IsTerminal as _, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kv_client_core::{
-    Client, Conditional, Deleted, ErrorKind, VALUE_BYTES_MAX, Written,
-    internals::{Point, bytes_text, read_together, value_too_large},
+    Client, Conditional, Deleted, Error, ErrorKind, VALUE_BYTES_MAX, Written,
+    internals::{bytes_text, read_together, value_too_large},
 };
 use kv_jsonl::{Object, item};
 use kv_types::KeyValue;
 use kv_units::counted;
 
 use super::{
-    builder, bytes, client, connect, consistency, prefix_range, range, revision_at, revision_of,
+    builder, bytes, client, connect, consistency, history::History, prefix_range, range,
+    revision_at, revision_of,
 };
-use crate::args::{Del, Format, Get, Global, Put};
 use crate::ask;
 use crate::failure::Failure;
 use crate::output::{Output, cell, escape, narrate, sanitize_bytes};
 use crate::progress::waiting;
+use crate::{
+    args::{Del, Format, Get, Global, Put},
+    time::When,
+};
 
 /// The default timeout for counting and deleting a prefix, which may have millions of keys.
 const PREFIX_TIMEOUT: Duration = Duration::from_secs(300);
@@ -78,9 +81,9 @@ pub(crate) async fn put(global: &Global, put: Put) -> Result<(), Failure> {
 }
 
 /// Returns a key as it was at a point in the history.
-async fn item_at(global: &Global, key: &Bytes, point: Point) -> Result<KeyValue, Failure> {
+async fn item_at(global: &Global, key: &Bytes, point: When) -> Result<KeyValue, Failure> {
     let kv = client(global)?;
-    let revision = revision_of(&kv, point).await?;
+    let revision = revision_of(&kv, point).await.map_err(Failure::Read)?;
     let Some(found) = kv.get(key).at(revision).await.map_err(Failure::Read)? else {
         narrate(&format!("the key did not exist at revision {revision}; nothing was changed"));
         return Err(Failure::No);
@@ -179,29 +182,32 @@ fn print_refused(output: &mut Output, current: Option<&KeyValue>) -> Result<(), 
     Ok(())
 }
 
-pub(crate) async fn get(global: &Global, mut get: Get) -> Result<(), Failure> {
-    let kv = client(global)?;
-    let consistency = consistency(&get.stale);
-    let revision = revision_at(&kv, &get.at).await?;
-    let read = |key: OsString| kv.get(bytes(key)).consistency(consistency);
-    if get.keys.len() > 1 {
-        if global.output == Some(Format::Raw) {
-            return Err(Failure::usage("-o raw is for a single key", "use plain or json"));
+pub(crate) async fn get(global: &Global, get: &Get) -> Result<(), Failure> {
+    if get.keys.len() > 1 && global.output == Some(Format::Raw) {
+        return Err(Failure::usage("-o raw is for a single key", "use plain or json"));
+    }
+    let keys = get.keys.iter().cloned().map(bytes);
+    let (mut all, revision) = match History::open(global, &get.backup).await? {
+        History::Cluster(kv) => read_keys(&kv, keys, get).await.map_err(Failure::Read)?,
+        backup @ (History::Backup(_) | History::Both(..)) => {
+            let revision = match get.at.point {
+                Some(when) => backup.revision_of(when).await?,
+                None => backup.newest().await?,
+            };
+            let keys: Vec<Bytes> = keys.collect();
+            let mut sorted: Vec<_> = keys.iter().map(|key| (&**key, revision.max(1))).collect();
+            sorted.sort_unstable();
+            sorted.dedup();
+            let mut values = backup.values(&sorted).await?;
+            let found =
+                keys.iter().map(|key| values.get(sorted.partition_point(|it| it.0 < &**key)));
+            (found.collect::<Result<_, _>>()?, revision)
         }
-        let mut output = Output::new(global.output)?;
-        let reads = get.keys.into_iter().map(read).collect();
-        let all = read_together(reads, revision).await.map_err(Failure::Read)?;
-        return print_several(&mut output, all);
-    }
-    let Some(key) = get.keys.pop() else {
-        return Err(Failure::usage("no key was given", "kvctl get --help"));
     };
-    let mut read = read(key);
-    if let Some(revision) = revision {
-        read = read.at(revision);
+    if all.len() > 1 {
+        return print_several(&mut Output::new(global.output)?, all);
     }
-    let read = read.with_revision().await.map_err(Failure::Read)?;
-    let Some(found) = read.found else {
+    let Some(found) = all.pop().flatten() else {
         report_missing("no such key");
         return Err(Failure::No);
     };
@@ -216,11 +222,26 @@ pub(crate) async fn get(global: &Global, mut get: Get) -> Result<(), Failure> {
         }
         Format::Raw => output.bytes(&found.value)?,
         Format::Json => {
-            output.line(&item(&found, false).with("revision", read.revision).to_line())?;
+            output.line(&item(&found, false).with("revision", revision).to_line())?;
         }
         Format::Table => output.table(&range::HEADER, vec![range::row(&found)])?,
     }
     output.flush()
+}
+
+/// Reads keys at one revision, and returns that too.
+async fn read_keys(
+    kv: &Client,
+    keys: impl Iterator<Item = Bytes>,
+    get: &Get,
+) -> Result<(Vec<Option<KeyValue>>, u64), Error> {
+    let revision = revision_at(kv, get.at.point).await?;
+    let mut reads = keys.map(|key| kv.get(key).consistency(consistency(&get.stale)));
+    let Some(first) = reads.next() else { return Ok(Default::default()) };
+    let first = revision.into_iter().fold(first, |read, revision| read.at(revision));
+    let first = first.with_revision().await?;
+    let others = read_together(reads.collect(), revision.or(Some(first.revision))).await?;
+    Ok((std::iter::once(first.found).chain(others).collect(), first.revision))
 }
 
 /// Prints several keys like a range, in the requested order.
@@ -291,10 +312,17 @@ async fn confirm(kv: &Client, prefix: &std::ffi::OsStr) -> Result<(), Failure> {
     ask::confirm(&question, "nothing was deleted").await
 }
 
-pub(crate) async fn compact(global: &Global, point: Point) -> Result<(), Failure> {
+pub(crate) async fn compact(global: &Global, point: When) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let kv = client(global)?;
-    let revision = revision_of(&kv, point).await?;
+    let revision = revision_of(&kv, point).await.map_err(Failure::Read)?;
+    // Scripts have always run it without --yes.
+    if !global.yes && io::stdin().is_terminal() && io::stdout().is_terminal() {
+        let question = format!(
+            "discard the history before revision {revision}? It cannot be reverted to afterwards."
+        );
+        ask::confirm(&question, "nothing was compacted").await?;
+    }
     let oldest = waiting("compacting", kv.compact(revision)).await.map_err(Failure::Write)?;
     output.line(&match output.format() {
         Format::Json => Object::new().with("oldest", oldest).to_line(),

@@ -3,6 +3,7 @@
 mod access;
 mod backup;
 mod bench;
+mod defrag;
 mod doctor;
 mod du;
 mod edit;
@@ -27,6 +28,7 @@ mod txn;
 mod upgrade;
 mod watch;
 
+use futures::future::OptionFuture;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::sync::Arc;
@@ -40,12 +42,16 @@ use kv_client_core::{
 use kv_net::Connector;
 use kv_types::KeyRange;
 
-use crate::args::{At, Bounds, Cli, Command, Global, Snapshot, Stale};
+use self::history::suggest_backup;
 use crate::endpoints;
 use crate::failure::Failure;
 use crate::login::{credentials, renew};
 use crate::output::escape;
 use crate::silence::report_outages;
+use crate::{
+    args::{Bounds, Cli, Command, Global, Snapshot, Stale},
+    time::When,
+};
 
 /// Runs the parsed command.
 pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
@@ -79,7 +85,7 @@ fn can_run_offline(command: &Command) -> bool {
 async fn perform(global: &Global, command: Command) -> Result<(), Failure> {
     match command {
         Command::Put(put) => keys::put(global, put).await,
-        Command::Get(get) => keys::get(global, get).await,
+        Command::Get(get) => suggest_backup(keys::get(global, &get).await, &get.backup),
         Command::Del(del) => keys::del(global, del).await,
         Command::Range(range) => range::range(global, range).await,
         Command::Du(args) => du::du(global, args).await,
@@ -88,10 +94,11 @@ async fn perform(global: &Global, command: Command) -> Result<(), Failure> {
         Command::Lease(args) => lease::lease(global, args).await,
         Command::Lock(args) => lock::lock(global, args).await,
         Command::Locks { step } => locks::locks(global, step).await,
-        Command::Log(args) => history::log(global, args).await,
-        Command::Diff(args) => history::diff(global, args).await,
-        Command::Revert(args) => history::revert(global, args).await,
+        Command::Log(args) => suggest_backup(history::log(global, &args).await, &args.backup),
+        Command::Diff(args) => suggest_backup(history::diff(global, &args).await, &args.backup),
+        Command::Revert(args) => suggest_backup(history::revert(global, &args).await, &args.backup),
         Command::Edit { key } => edit::edit(global, key).await,
+        Command::Defrag => defrag::defrag(global).await,
         Command::Compact { revision } => keys::compact(global, revision).await,
         Command::Import(import) => import::import(global, import).await,
         Command::Export(export) => export::export(global, export).await,
@@ -177,16 +184,16 @@ fn bytes(argument: OsString) -> Bytes {
     Bytes::from(argument.into_vec())
 }
 
-async fn revision_of(kv: &Client, point: Point) -> Result<u64, Failure> {
-    match point {
+async fn revision_of(kv: &Client, when: When) -> Result<u64, Error> {
+    match when.in_cluster(kv).await {
         Point::Revision(revision) => Ok(revision),
-        Point::Time(time) => kv.revision_at(time).await.map_err(Failure::Read),
+        Point::Time(time) => kv.revision_at(time).await,
     }
 }
 
-/// Returns the revision that `--at` selects, if it was given.
-async fn revision_at(kv: &Client, at: &At) -> Result<Option<u64>, Failure> {
-    kv.revision_of(at.point).await.map_err(Failure::Read)
+/// Returns the revision that an option selects, if it was given.
+async fn revision_at(kv: &Client, when: Option<When>) -> Result<Option<u64>, Error> {
+    OptionFuture::from(when.map(|when| revision_of(kv, when))).await.transpose()
 }
 
 fn consistency(stale: &Stale) -> Consistency {

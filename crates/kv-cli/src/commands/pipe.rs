@@ -15,18 +15,21 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use kv_client_core::{Client, Conditional, Consistency, Error, internals::Point};
+use kv_client_core::{Client, Conditional, Consistency, Error};
 use kv_jsonl::{Fields, Object, item};
 use kv_types::KeyRange;
+use kv_units::sanitize_json;
 use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use super::{builder, connect};
-use crate::args::{Format, Global};
 use crate::failure::Failure;
 use crate::json::continuation;
 use crate::json::take_point;
-use crate::output::sanitize_json;
+use crate::{
+    args::{Format, Global},
+    time::When,
+};
 
 /// The maximum number of requests in flight.
 const IN_FLIGHT_MAX: usize = 1024;
@@ -148,10 +151,10 @@ fn write_lines(mut responses: mpsc::Receiver<String>) -> io::Result<()> {
 #[derive(Debug, PartialEq)]
 enum Operation {
     Put { key: Bytes, value: Bytes },
-    Get { key: Bytes, revision: Option<Point> },
+    Get { key: Bytes, revision: Option<When> },
     Delete { key: Bytes },
     Cas { key: Bytes, value: Bytes, expect: Option<Bytes> },
-    Range { range: KeyRange, limit: Option<u64>, revision: Option<Point> },
+    Range { range: KeyRange, limit: Option<u64>, revision: Option<When> },
 }
 
 #[derive(Debug, PartialEq)]
@@ -199,7 +202,7 @@ async fn perform(
         }
         Operation::Get { key, revision } => {
             let get = kv.get(key).consistency(consistency).timeout(timeout);
-            let get = match kv.revision_of(revision).await? {
+            let get = match super::revision_at(kv, revision).await? {
                 Some(revision) => get.at(revision),
                 None => get,
             };
@@ -235,7 +238,7 @@ async fn perform(
                 Some(limit) => page.limit(limit),
                 None => page,
             };
-            let page = match kv.revision_of(revision).await? {
+            let page = match super::revision_at(kv, revision).await? {
                 Some(revision) => page.at(revision),
                 None => page,
             };

@@ -29,7 +29,7 @@ pub(crate) async fn range(global: &Global, args: Range) -> Result<(), Failure> {
     let kv = client(global)?;
     let consistency = consistency(&args.stale);
     let range = bounds_range(args.bounds)?;
-    let revision = revision_at(&kv, &args.at).await?;
+    let revision = revision_at(&kv, args.at.point).await.map_err(Failure::Read)?;
     if args.count {
         let operation = kv.count(range).consistency(consistency);
         let operation = match revision {

@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::pin::pin;
 use std::process::Stdio;
 
-use futures::StreamExt as _;
+use futures::{StreamExt as _, future::OptionFuture};
 use kv_client_core::{WatchEvent, internals::Point, only};
 use kv_jsonl::{Object, item};
 use kv_types::{Change, KeyValue};
@@ -25,7 +25,7 @@ pub(crate) async fn watch(global: &Global, args: Watch) -> Result<(), Failure> {
     };
     let kv = client(global)?;
     let mut watch = kv.watch(range);
-    let first = match args.since {
+    let first = match OptionFuture::from(args.since.map(|it| it.in_cluster(&kv))).await {
         None => None,
         Some(Point::Revision(revision)) => Some(revision),
         Some(Point::Time(time)) => Some(kv.revision_since(time).await.map_err(Failure::Read)?),

@@ -2,6 +2,7 @@
 
 mod restore;
 mod run;
+mod slots;
 mod verify;
 
 use kv_client_core::internals::system_time;
@@ -15,6 +16,8 @@ pub(crate) async fn backup(global: &Global, args: Backup) -> Result<(), Failure>
         Backup::Run(args) => run::run(global, args).await,
         Backup::Verify(args) => verify::verify(global, &args).await,
         Backup::Restore(args) => restore::restore(global, args).await,
+        Backup::List => slots::list(global).await,
+        Backup::Drop { name } => slots::drop(global, name).await,
     }
 }
 

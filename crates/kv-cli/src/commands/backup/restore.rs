@@ -10,15 +10,19 @@ use kv_backup::{
 use kv_jsonl::{Object, lines::is_standard};
 use kv_units::counted;
 
-use crate::args::{BackupRestore, Format, Global};
 use crate::commands::snapshot::{self, blocking, keep, may_replace, temp_file_beside};
 use crate::failure::Failure;
 use crate::output::{Output, narrate};
 use crate::progress::terminal;
+use crate::{
+    args::{BackupRestore, Format, Global},
+    time::When,
+};
 
 pub(super) async fn restore(global: &Global, args: BackupRestore) -> Result<(), Failure> {
     let output = Output::new(global.output)?;
-    let from = Destination::open(&args.destination, terminal())?;
+    let from = Destination::open(&args.destination, terminal())?
+        .with_keys(args.options.identities.keys()?);
     if let Some(file) = &args.save {
         if is_standard(file) {
             return Err(Failure::usage("--save cannot write to standard output", "name a file"));
@@ -28,7 +32,7 @@ pub(super) async fn restore(global: &Global, args: BackupRestore) -> Result<(), 
         }
     }
     let catalog = Catalog::read_existing(&from).await?;
-    let target = Target::from(args.to);
+    let target = Target::from(args.to.map(When::here));
     let rebuilt = rebuild(&from, &catalog, target).await?;
     let revision = rebuilt.head.revision;
     narrate(&format!("rebuilt revision {revision}, as of {}", time_text(rebuilt.time_ms)));

@@ -1,11 +1,15 @@
 //! `backup run`: its options, signals and output.
 
+use std::time::Duration;
+
 use kv_backup::continuous::{Destination, RecordOptions, record, record_once, time_text};
+use kv_backup::{BackupError, Slot};
 use kv_client_core::Client;
 use kv_jsonl::Object;
+use kv_types::BackupMode;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::utc_text;
 use crate::args::{BackupRun, Format, Global};
@@ -13,6 +17,9 @@ use crate::commands::{builder, connect};
 use crate::failure::Failure;
 use crate::output::{Output, narrate};
 use crate::progress::terminal;
+
+/// The pause of `--keep-trying`.
+const START_OVER_AFTER: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(global: &Global, args: BackupRun) -> Result<(), Failure> {
     let output = Output::new(global.output)?;
@@ -25,14 +32,17 @@ pub(super) async fn run(global: &Global, args: BackupRun) -> Result<(), Failure>
             _ = terminate.recv() => Failure::stopped_by(SignalKind::terminate().as_raw_value()),
         }
     };
-    let destination = Destination::open_or_create(&args.destination, terminal())?;
     let settings = builder(global).timeout(args.patience).attempt_timeout(global.timeout);
     let kv = connect(settings).map_err(Failure::Read)?;
-    let BackupRun { retain, snapshot_every, interval, patience, .. } = args;
-    let options = RecordOptions { retain, snapshot_every, interval, timeout: patience };
+    let mode = if args.once { BackupMode::Once } else { BackupMode::Continuous };
+    let slot = Slot::new(&kv, &args.destination, mode);
+    let BackupRun { retain, snapshot_every, interval, patience, incarnation, .. } = args;
+    let options =
+        RecordOptions { retain, snapshot_every, interval, timeout: patience, incarnation };
     if args.once {
+        let destination = open(&args, &slot).await?;
         return tokio::select! {
-            done = once(&kv, &destination, &options, output) => done,
+            done = once(&kv, &destination, &options, &slot, output) => done,
             failure = signalled() => Err(failure),
         };
     }
@@ -47,19 +57,50 @@ pub(super) async fn run(global: &Global, args: BackupRun) -> Result<(), Failure>
         narrate("stopped without saving the latest changes");
         failure
     };
+    let attempt = async || {
+        let destination = open(&args, &slot).await?;
+        record(kv.clone(), destination, options, slot.clone(), stopping.clone()).await
+    };
+    let attempts = async {
+        loop {
+            let failure = match attempt().await {
+                Err(failure) if args.keep_trying && !*stopping.borrow() => failure,
+                done => return Ok(done?),
+            };
+            narrate(&format!("warning: the backup has failed, starting over: {failure}"));
+            let mut stopping = stopping.clone();
+            if timeout(START_OVER_AFTER, stopping.wait_for(|it| *it)).await.is_ok() {
+                return Err(failure.into());
+            }
+        }
+    };
     tokio::select! {
-        done = record(kv, destination, options, stopping) => Ok(done?),
+        done = attempts => done,
         failure = shutdown => Err(failure),
     }
+}
+
+async fn open(args: &BackupRun, slot: &Slot) -> Result<Destination, BackupError> {
+    let opened = args.recipients.keys().and_then(|keys| {
+        Ok(Destination::open_or_create(&args.destination, terminal())?.with_keys(keys))
+    });
+    // A mistake on the command line concerns the cluster only if nobody will see the exit code.
+    if let Err(failure) = &opened
+        && (args.keep_trying || !matches!(failure, BackupError::Usage { .. }))
+    {
+        slot.report_failure(failure).await;
+    }
+    opened
 }
 
 async fn once(
     kv: &Client,
     destination: &Destination,
     options: &RecordOptions,
+    slot: &Slot,
     mut output: Output,
 ) -> Result<(), Failure> {
-    let (revision, until_ms) = record_once(kv, destination, options).await?;
+    let (revision, until_ms) = record_once(kv, destination, options, slot).await?;
     narrate(&format!("backed up to revision {revision}, as of {}", time_text(until_ms)));
     match output.format() {
         Format::Json => {

@@ -20,7 +20,8 @@ pub(super) async fn verify(global: &Global, args: &BackupVerify) -> Result<(), F
     let mut output = Output::new(global.output)?;
     // Reading a large backup takes a while, during which it must not seem to age.
     let started = SystemTime::now();
-    let report = continuous::verify(&Destination::open(&args.destination, terminal())?).await?;
+    let from = Destination::open(&args.destination, terminal())?.with_keys(args.identities.keys()?);
+    let report = continuous::verify(&from).await?;
     let (gaps, age) = (gaps(&report), args.max_age.and_then(|max| too_old(&report, started, max)));
     let mut problems: Vec<&str> = report.problems.iter().map(|(_, it)| it.as_str()).collect();
     problems.extend(gaps.iter().filter(|_| args.no_gaps).chain(&age).map(String::as_str));
@@ -36,7 +37,7 @@ pub(super) async fn verify(global: &Global, args: &BackupVerify) -> Result<(), F
     problems.iter().for_each(|problem| narrate(&format!("error: {problem}")));
     if !report.problems.is_empty() {
         narrate(
-            "hint: to make the current state restorable, take a new snapshot: kvctl backup run DEST --once --snapshot-every 1s",
+            "hint: to make the current state restorable, stop `kvctl backup run`, and run it with `--once --snapshot-every 1s` added",
         );
     }
     if !problems.is_empty() {
@@ -49,12 +50,22 @@ pub(super) async fn verify(global: &Global, args: &BackupVerify) -> Result<(), F
         report.cluster_id,
         bytes_text(report.bytes)
     ));
-    narrate(&report.access.describe());
+    narrate(&match report.undecrypted {
+        0 => report.access.describe(),
+        files => format!(
+            "only the checksums of {} were verified; --identity FILE also decrypts them",
+            counted(files, "encrypted file")
+        ),
+    });
     Ok(())
 }
 
 fn gaps(report: &Report) -> Vec<String> {
-    let between = report.periods.windows(2).map(|pair| {
+    // No changes are missing where an operator has continued the backup into another incarnation.
+    let is_gap = |pair: &&[Period]| {
+        pair[0].incarnation.zip(pair[1].incarnation).is_none_or(|(before, after)| before == after)
+    };
+    let between = report.periods.windows(2).filter(is_gap).map(|pair| {
         format!("there is a gap between revisions {} and {}", pair[0].last, pair[1].first)
     });
     let after = report.problems.is_empty() && !report.covers_newest();
@@ -110,6 +121,7 @@ fn to_json(report: &Report, problems: &[&str]) -> Object {
         .with("snapshots", report.snapshots)
         .with("segments", report.segments)
         .with("bytes", report.bytes)
+        .with("undecrypted", report.undecrypted)
         .and(report.access.summary())
         .with("problems", problems.to_vec())
 }

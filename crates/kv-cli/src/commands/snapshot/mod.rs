@@ -11,6 +11,7 @@ mod selected;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use kv_backup::Keys;
 use kv_backup::snapshot::{Input, Reader, Totals, Verified, read_all};
 use kv_jsonl::Object;
 use kv_units::counted;
@@ -25,11 +26,14 @@ use crate::progress::Terminal;
 
 pub(crate) async fn snapshot(global: &Global, args: Snapshot) -> Result<(), Failure> {
     match args {
-        Snapshot::Save { file, force, patience } => save::save(global, file, force, patience).await,
-        Snapshot::Verify { file } => verify(global, file).await,
+        Snapshot::Save { file, force, patience, recipients } => {
+            save::save(global, file, force, patience, &recipients.keys()?).await
+        }
+        Snapshot::Verify { file, identities } => verify(global, file, identities.keys()?).await,
         Snapshot::Restore { file, options } => {
             let output = Output::new(global.output)?;
-            restore(global, output, Input::open(file).await?, 0, options).await
+            let keys = options.identities.keys()?;
+            restore(global, output, Input::open(file).await?.with_keys(keys), 0, options).await
         }
     }
 }
@@ -50,11 +54,11 @@ pub(super) async fn restore(
     }
 }
 
-async fn verify(global: &Global, file: PathBuf) -> Result<(), Failure> {
+async fn verify(global: &Global, file: PathBuf, keys: Keys) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let started = Instant::now();
-    let Verified { head, totals, bytes } =
-        kv_backup::blocking(move || read_all(Reader::open(&file)?, &Terminal)).await?;
+    let Verified { head, totals, bytes, .. } =
+        kv_backup::blocking(move || read_all(Reader::open(&file, &keys)?, &Terminal)).await?;
     narrate(&format!("saved {} from cluster {}", head.created, head.cluster_id));
     narrate(&head.access.describe());
     let origin = Object::new().with("cluster_id", head.cluster_id).with("created", head.created);

@@ -1,7 +1,7 @@
 //! `snapshot restore`: restores a whole file into an empty cluster.
 //!
 //! ```text
-//! check the file ─► raise the revision ─► claim the store ─► leases ─► keys, in batches ─► users; release the claim
+//! check the file ─► start an incarnation ─► claim the store ─► leases ─► keys, in batches ─► users; release the claim
 //! ```
 //!
 //! The claim is a key that holds the file's checksum. Each batch is a transaction conditional on it, so nothing is
@@ -16,14 +16,17 @@ use std::time::{Duration, Instant};
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use kv_backup::snapshot::{
-    BATCH_KEYS, Batches, Checksum, Input, Reader, Record, Totals, Verified, read_all,
+    BATCH_KEYS, Batches, Checksum, Head, Input, Reader, Record, Totals, Verified, read_all,
 };
 use kv_client_core::{
     Client, Error, ErrorKind, Lease, all, between, starting_at,
     transaction::{Operation, delete, delete_range, each_of, key, put},
 };
 use kv_jsonl::Object;
-use kv_types::{KeyRange, KeyValue, RESTORE_MARKER as MARKER, RestoreMode};
+use kv_types::{
+    BackupChange, Incarnation, IncarnationOrigin, KeyRange, KeyValue, RESTORE_MARKER as MARKER,
+    Response, RestoreMode,
+};
 use tokio::task::JoinSet;
 
 use super::{AccessRestore, Done, warn_if_exposed};
@@ -37,6 +40,8 @@ use crate::progress::{Progress, Terminal};
 const BATCHES_IN_FLIGHT: usize = 8;
 /// The maximum number of lease grants in flight.
 const LEASES_IN_FLIGHT: usize = 256;
+/// How often a write is repeated while space is being freed.
+const SPACE_POLL: Duration = Duration::from_millis(250);
 
 pub(super) async fn restore(
     global: &Global,
@@ -48,7 +53,7 @@ pub(super) async fn restore(
     let RestoreOptions { margin, patience, skip_users, .. } = options;
     let started = Instant::now();
     let reader = Reader::rewind(&input)?;
-    let Verified { head, totals, bytes } =
+    let Verified { head, totals, bytes, largest } =
         kv_backup::blocking(move || read_all(reader, &Terminal)).await?;
     let settings = builder(global).timeout(patience).attempt_timeout(global.timeout);
     let kv = connect(settings).map_err(Failure::Write)?;
@@ -58,8 +63,12 @@ pub(super) async fn restore(
     } else {
         AccessRestore::plan(global, &kv, &head.access).await?
     };
-    let store = RestoreJob { kv, claim: totals.checksum.to_string(), access: access.map(Arc::new) };
-    store.claim(head.revision.max(reached).saturating_add(margin)).await?;
+    check_limits(&kv, largest).await?;
+    let (claim, access) = (totals.checksum.to_string(), access.map(Arc::new));
+    let mut store = RestoreJob { kv, claim, access, space_wait: Duration::ZERO };
+    if store.claim(&head, reached, margin).await? {
+        store.space_wait = patience;
+    }
     let restored = store.fill(&input, totals.checksum).await;
     let revision = restored.inspect_err(|_failure| {
         narrate("the restore is incomplete: run the same command again");
@@ -78,11 +87,33 @@ struct RestoreJob {
     /// The value of [`MARKER`].
     claim: String,
     access: Option<Arc<AccessRestore>>,
+    /// How long a write waits for the space of an earlier attempt to be freed.
+    space_wait: Duration,
+}
+
+/// Fails if the cluster would reject a key or a value of these sizes, which would otherwise stop the restore halfway.
+async fn check_limits(
+    kv: &Client,
+    (key_bytes, value_bytes): (usize, usize),
+) -> Result<(), Failure> {
+    // Sizes are checked for both branches of a transaction.
+    let never = [key(MARKER).exists(), key(MARKER).absent()];
+    let largest = put(vec![b'k'; key_bytes.max(1)], vec![0; value_bytes]);
+    match kv.txn().when(never).then([largest]).commit().await {
+        Err(error) if error.kind() == ErrorKind::TooLarge => Err(Failure::Write(error.with_hint(
+            "nothing was changed; raise that limit on every node, and run the restore again",
+        ))),
+        Err(error) if error.is_retryable() && error.kind() != ErrorKind::NoSpace => {
+            Err(failed(error))
+        }
+        // The restore itself reports other refusals in context.
+        Ok(_) | Err(_) => Ok(()),
+    }
 }
 
 impl RestoreJob {
-    /// Raises the store to at least `revision`, and claims it.
-    async fn claim(&self, revision: u64) -> Result<(), Failure> {
+    /// Starts an incarnation in the empty store, and claims it. Returns whether an earlier attempt had claimed it.
+    async fn claim(&self, head: &Head, reached: u64, margin: Option<u64>) -> Result<bool, Failure> {
         let kv = &self.kv;
         if let Some(found) = kv.get(MARKER).await.map_err(Failure::Read)? {
             if found.value != self.claim {
@@ -92,14 +123,13 @@ impl RestoreJob {
                 ));
             }
             narrate("starting an interrupted restore again");
-            return self.clear().await;
+            return self.clear().await.map(|()| true);
         }
         let first = kv.range(all()).limit(1).keys_only().await.map_err(Failure::Read)?;
         if let Some(found) = first.items.first() {
             return Err(in_use(&escape(&found.key)));
         }
-        let above = revision.max(first.revision + 1);
-        kv.raise_revision(above).await.map_err(Failure::Write)?;
+        self.begin_incarnation(head, head.revision.max(reached), first.revision, margin).await?;
         let claimed = kv
             .txn()
             .when([each_of(all()).absent()])
@@ -107,7 +137,36 @@ impl RestoreJob {
             .commit()
             .await
             .map_err(Failure::Write)?;
-        if claimed.succeeded { Ok(()) } else { Err(in_use("one written just now")) }
+        if claimed.succeeded { Ok(false) } else { Err(in_use("one written just now")) }
+    }
+
+    /// Raises the store from `current` to above all revisions of the saved cluster, which is known to have `reached` one.
+    async fn begin_incarnation(
+        &self,
+        head: &Head,
+        reached: u64,
+        current: u64,
+        margin: Option<u64>,
+    ) -> Result<(), Failure> {
+        let incarnation = Incarnation {
+            parent: head.incarnation,
+            parent_revision: head.revision,
+            ..self.kv.new_incarnation(IncarnationOrigin::Restore, reached.max(current)).await
+        };
+        let revision =
+            margin.map_or(incarnation.base, |it| reached.saturating_add(it).max(current + 1));
+        match self.kv.change_backups(BackupChange::Begin { incarnation, revision }).await {
+            Ok(Response::Refused { .. }) => return Err(in_use("one written just now")),
+            Ok(_written) => narrate(&format!("started incarnation {}", incarnation.id)),
+            Err(error) if error.kind() == ErrorKind::Unsupported => {
+                self.kv.raise_revision(revision).await.map_err(Failure::Write)?;
+                narrate(
+                    "warning: below feature level 5, lease ids and JWTs of the old cluster may become valid again",
+                );
+            }
+            Err(error) => return Err(Failure::Write(error)),
+        }
+        Ok(())
     }
 
     /// Deletes the keys of an interrupted restore, in batches so that each delete is fast.
@@ -123,19 +182,29 @@ impl RestoreJob {
                 left.start = after.into();
             }
         }
-        Ok(())
+        // In the history, the deleted keys would count against the quota beside their new copies.
+        let revision = self.kv.revision().await.map_err(Failure::Read)?;
+        match self.kv.compact(revision).await {
+            Err(error) if error.kind() != ErrorKind::Denied => Err(failed(error)),
+            Ok(_) | Err(_) => Ok(()),
+        }
     }
 
     /// Applies `operations` if the claim still holds. Returns the revision.
     async fn write(&self, operations: impl IntoIterator<Item = Operation>) -> Result<u64, Failure> {
-        let written = self
-            .kv
-            .txn()
-            .when([key(MARKER).value(self.claim.as_str())])
-            .then(operations)
-            .commit()
-            .await
-            .map_err(failed)?;
+        let (operations, started) = (Vec::from_iter(operations), Instant::now());
+        let written = loop {
+            let write = self.kv.txn().when([key(MARKER).value(self.claim.as_str())]);
+            match write.then(operations.clone()).commit().await {
+                Err(error)
+                    if error.kind() == ErrorKind::NoSpace
+                        && started.elapsed() < self.space_wait =>
+                {
+                    tokio::time::sleep(SPACE_POLL).await;
+                }
+                written => break written.map_err(failed)?,
+            }
+        };
         if written.succeeded {
             return Ok(written.revision);
         }

@@ -15,12 +15,13 @@ use std::{
 use futures::TryStreamExt as _;
 use kv_client_core::Client;
 use kv_jsonl::lines::is_standard;
+use kv_types::BackupMode;
 use tempfile::NamedTempFile;
 use tokio::time::timeout;
 
 use super::{Done, blocking};
 use kv_backup::{
-    directory,
+    Keys, Slot, directory,
     snapshot::{Head, Record, Source, Totals, Writer},
 };
 
@@ -38,6 +39,7 @@ pub(super) async fn save(
     file: PathBuf,
     force: bool,
     patience: Duration,
+    keys: &Keys,
 ) -> Result<(), Failure> {
     if !force && !global.yes && !is_standard(&file) {
         may_replace(&file).await?;
@@ -45,6 +47,12 @@ pub(super) async fn save(
     let (started, covers) = (Instant::now(), SystemTime::now());
     let settings = builder(global).timeout(patience).attempt_timeout(global.timeout);
     let kv = connect(settings).map_err(Failure::Read)?;
+    // The process id tells concurrent saves to one path apart, such as to standard output.
+    let slot = Slot::new(
+        &kv,
+        &file.with_added_extension(std::process::id().to_string()),
+        BackupMode::Snapshot,
+    );
     let done = |saved: &Saved| {
         narrate(&saved.head.access.describe());
         Done {
@@ -58,7 +66,7 @@ pub(super) async fn save(
     if let Some(stream) = blocking(move || open_stream(&path)).await? {
         // Unlike for a listing, a closed pipe is an error: the backup is incomplete.
         let failed = |error| Failure::io("cannot write the snapshot", error);
-        let (saved, _stream) = copy(&kv, stream, failed).await?;
+        let (saved, _stream) = slot.hold_during(copy(&kv, stream, keys, failed)).await?;
         record(global, &kv, covers).await;
         done(&saved).narrate("saved");
         return Ok(());
@@ -67,7 +75,8 @@ pub(super) async fn save(
     let folder = directory(&file);
     std::fs::metadata(folder).map_err(|error| Failure::io(folder.display().to_string(), error))?;
     let failed = |error| Failure::io(file.display().to_string(), error);
-    let (saved, written) = copy(&kv, temp_file_beside(&file).map_err(failed)?, failed).await?;
+    let out = temp_file_beside(&file).map_err(failed)?;
+    let (saved, written) = slot.hold_during(copy(&kv, out, keys, failed)).await?;
     keep(written, &file).map_err(failed)?;
     record(global, &kv, covers).await;
     done(&saved).print(&mut output, "saved", saved.head.access.summary())
@@ -114,11 +123,13 @@ pub(crate) async fn may_replace(file: &Path) -> Result<(), Failure> {
 async fn copy<W: Write>(
     kv: &Client,
     out: W,
+    keys: &Keys,
     failed: impl Fn(io::Error) -> Failure,
 ) -> Result<(Saved, W), Failure> {
     let source = Source::open(kv, &terminal()).await?;
     let head = source.head.clone();
-    let mut writer = Writer::begin(Counting { out, bytes: 0 }, &head).map_err(&failed)?;
+    let out = keys.encrypt(Counting { out, bytes: 0 }).map_err(&failed)?;
+    let mut writer = Writer::begin(out, &head).map_err(&failed)?;
     let mut records = pin!(source.records());
     let progress = Progress::new(None);
     let mut keys = 0_u64;
@@ -131,7 +142,8 @@ async fn copy<W: Write>(
             }
         }
     }
-    let (counting, totals) = writer.finish().map_err(&failed)?;
+    let (out, totals) = writer.finish().map_err(&failed)?;
+    let counting = out.finish().map_err(&failed)?;
     Ok((Saved { head, totals, bytes: counting.bytes }, counting.out))
 }
 

@@ -6,33 +6,39 @@
 //! The destination is the only state. A segment is created only if its number is free, so competing processes cannot fork the
 //! chain: the loser stops with [`Stop::Superseded`].
 
+mod resume;
+mod upkeep;
+
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use kv_client_core::{Client, ErrorKind, all, internals::bytes_text};
-use kv_types::AccessReport;
+use kv_client_core::{
+    Client, ErrorKind,
+    internals::{FIRST_REVISION, bytes_text},
+};
+use kv_types::{AccessReport, IncarnationId};
 use tokio::task::{JoinError, JoinSet};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
-use super::catalog::{Catalog, Index, checked};
+use self::upkeep::{Merging, Upkeep};
+use super::catalog::{Index, checked};
 use super::clocks::{Clocks, SKEW_MAX_MS};
 use super::destination::Destination;
 use super::feed::Feed;
-use super::segment::{self, Changes, Header};
+use super::sealed::Version;
+use super::segment::{self, Changes, Fingerprint, Header};
 use super::snapshots::SnapshotId;
-use super::{millis, retention, system_time, time_text};
+use super::{millis, packs, time_text};
 use crate::error::BackupError;
+use crate::slot::Slot;
 use crate::snapshot::{SavedAccess, Source, check_not_restoring};
 
 /// How often the index is rewritten while the store is idle, and the destination is checked for outside changes.
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(5);
-/// How often the backup is reported to the cluster, which costs a log entry.
-const REPORT_EVERY: Duration = Duration::from_secs(10);
 /// How often users are exported although their listing is unchanged. Only that finds a new password, but each export is audited.
 const EXPORT_EVERY: Duration = Duration::from_secs(60);
-/// The delay after a snapshot or a deletion has failed.
-const RETRY_AFTER: Duration = Duration::from_secs(30);
 /// A snapshot is taken early once the later segments exceed this size and twice its own, which bounds the time of a restore.
 const REPLAY_BYTES: u64 = 256 << 20;
 
@@ -47,6 +53,8 @@ pub struct RecordOptions {
     pub interval: Duration,
     /// How long a request is retried.
     pub timeout: Duration,
+    /// The incarnation into which the backup of an earlier one may continue.
+    pub incarnation: Option<IncarnationId>,
 }
 
 /// The reason why a recorder cannot continue.
@@ -83,14 +91,6 @@ struct Observation {
     seen_ms: u64,
 }
 
-/// The result of a background step of retention.
-enum Expiry {
-    /// The snapshot is intact, so the files before it can be deleted.
-    Verified(SnapshotId),
-    Damaged(SnapshotId, String),
-    Deleted,
-}
-
 /// A point in time after which something is due; initially, it is.
 #[derive(Clone, Copy, Default, Debug)]
 struct Timer(Option<Instant>);
@@ -109,6 +109,15 @@ pub(super) struct Recorder<'a> {
     kv: &'a Client,
     destination: &'a Destination,
     options: &'a RecordOptions,
+    slot: &'a Slot,
+    /// The position that was last reported, unless the cluster keeps no record of backups.
+    reported: Option<u64>,
+    is_refused: bool,
+    /// Why the latest snapshot failed; empty if it did not.
+    failure: String,
+    /// The revision of the snapshot that is being read.
+    snapshot_hold: Weak<u64>,
+    merging: Merging,
     /// Changes if the cluster is recreated.
     cluster_number: u64,
     /// The reading at the start of the current round.
@@ -134,115 +143,17 @@ pub(super) struct Recorder<'a> {
     /// The files before this snapshot are deleted, or being deleted.
     deleted_before: Option<SnapshotId>,
     uploading: JoinSet<Result<(SnapshotId, u64), BackupError>>,
-    expiring: JoinSet<Result<Expiry, BackupError>>,
+    upkeep: JoinSet<Result<Upkeep, BackupError>>,
     next_check: Timer,
     next_index: Timer,
     next_export: Timer,
     next_report: Timer,
+    next_position: Timer,
     next_upload: Timer,
-    next_deletion: Timer,
+    next_upkeep: Timer,
 }
 
 impl<'a> Recorder<'a> {
-    /// Finds the end of the backup, and checks that the cluster's history continues it.
-    pub(super) async fn resume(
-        kv: &'a Client,
-        destination: &'a Destination,
-        options: &'a RecordOptions,
-    ) -> Result<Self, Stop> {
-        let (catalog, newest) = async {
-            let catalog = Catalog::read(destination).await?;
-            let newest = catalog.newest_intact(destination).await?;
-            Ok((catalog, newest))
-        }
-        .await
-        .map_err(Stop::unless_transient)?;
-        if newest.is_none() && catalog.last > 0 {
-            return Err(refusal(destination, "has no intact segment, so it cannot be continued"));
-        }
-        destination.check_conditional_writes().await.map_err(Stop::unless_transient)?;
-        check_not_restoring(kv).await?;
-        let cluster_id = kv.directory().cluster_id().map(|id| id.to_string()).unwrap_or_default();
-        let (mut tail, checksum) = match newest {
-            Some(segment) => (segment.header.clone(), segment.checksum()),
-            None => (Header { cluster_id: cluster_id.clone(), ..Header::default() }, 0),
-        };
-        if tail.cluster_id != cluster_id {
-            let theirs = &tail.cluster_id;
-            let what = format!("is a backup of cluster {theirs}, but this is cluster {cluster_id}");
-            return Err(refusal(destination, &what));
-        }
-        let is_intact = tail.number == catalog.last;
-        tail.until_ms = catalog.idle_until(tail.number).unwrap_or_default().max(tail.until_ms);
-        let has_hole = catalog.recent.windows(2).any(|pair| pair[0].0 + 1 != pair[1].0);
-        let replay_bytes = catalog.recent.iter().map(|(_, bytes)| bytes).sum();
-        let recorder = Self {
-            kv,
-            destination,
-            options,
-            cluster_number: kv.directory().cluster_number(),
-            clocks: Clocks::read(kv).await,
-            is_linked: is_intact && tail.number > 0,
-            tail: Header { number: catalog.last, ..tail },
-            checksum,
-            is_misdated: false,
-            access: SavedAccess::Unknown,
-            listing: None,
-            retain_ms: retention::period_ms(options.retain, &catalog),
-            verified: None,
-            snapshots: catalog.snapshots,
-            // Changes after a missing segment cannot be replayed at any cost.
-            replay_bytes: if has_hole { u64::MAX } else { replay_bytes },
-            deleted_before: None,
-            uploading: JoinSet::new(),
-            expiring: JoinSet::new(),
-            next_check: Timer::after(HEARTBEAT),
-            next_index: Timer::default(),
-            next_export: Timer::default(),
-            next_report: Timer::default(),
-            next_upload: Timer::default(),
-            next_deletion: Timer::default(),
-        };
-        recorder.check_history().await?;
-        recorder.warn_about_clocks();
-        if !is_intact {
-            let file = destination.name_of(&segment::path(catalog.last));
-            destination
-                .note(&format!("warning: {file} is missing or damaged; taking a new snapshot"));
-        }
-        if has_hole {
-            destination.note("warning: a recent segment is missing; taking a new snapshot");
-        }
-        if recorder.retain_ms.is_none() {
-            destination.note(
-                "warning: the retention period is unknown; nothing is deleted until --retain is given",
-            );
-        }
-        Ok(recorder)
-    }
-
-    async fn check_history(&self) -> Result<(), Stop> {
-        let first = self.kv.range(all()).keys_only().limit(1).await.map_err(BackupError::Read)?;
-        let (current, saved) = (first.revision, self.tail.revision);
-        let what = if current < saved {
-            format!("has revision {saved}, but the cluster is only at revision {current}")
-        } else if let Some(expected) = &self.tail.fingerprint
-            && self.feed().contradicts(expected).await?
-        {
-            format!("has another history: revision {} differs", expected.revision)
-        } else {
-            return Ok(());
-        };
-        if first.items.is_empty() {
-            // The backup continues once the cluster is restored, so this is worth retrying.
-            return Err(Stop::Failed(BackupError::refused(
-                format!("the cluster is empty, and {} {what}", self.destination.name()),
-                "restore the cluster from it, or back up this cluster to a new destination",
-            )));
-        }
-        Err(refusal(self.destination, &what))
-    }
-
     const fn feed(&self) -> Feed<'a> {
         Feed { kv: self.kv, timeout: self.options.timeout }
     }
@@ -269,6 +180,8 @@ impl<'a> Recorder<'a> {
                 // It was dated by a clock that has been corrected since.
                 || id.time_ms.saturating_sub(self.snapshot_time_ms()) > SKEW_MAX_MS
                 || self.is_misdated
+                // The current key alone must suffice for a restore.
+                || self.tail.encryption.is_some_and(|it| id.segment < it.since)
                 || self.replay_bytes > REPLAY_BYTES.max(2 * bytes)
         });
         is_due && self.uploading.is_empty() && self.next_upload.is_due()
@@ -317,11 +230,15 @@ impl<'a> Recorder<'a> {
                 break;
             }
         }
+        // The upload took time, which counts for retention.
+        self.read_clocks().await;
         loop {
             self.publish().await?;
-            let Some(step) = self.expiring.join_next().await else { return Ok(()) };
-            self.record_expiry(flatten(step)?);
+            let Some(step) = self.upkeep.join_next().await else { break };
+            self.record_upkeep(flatten(step)?);
         }
+        self.report().await;
+        Ok(())
     }
 
     async fn read_clocks(&mut self) {
@@ -365,13 +282,19 @@ impl<'a> Recorder<'a> {
     }
 
     async fn start_snapshot(&mut self) -> Result<(), Stop> {
+        if !self.is_linked {
+            // Nothing is held yet.
+            self.report_position(self.kv.revision().await.map_err(BackupError::Read)?).await;
+        }
         let source = Source::open(self.kv, self.destination.observer()).await?;
         let (revision, access) = (source.head.revision, source.head.access.clone());
+        let hold = Arc::new(revision);
+        self.snapshot_hold = Arc::downgrade(&hold);
         self.save(self.observation(revision, access)).await?;
         let time_ms = self.tail.seen_ms.max(self.written_ms().unwrap_or_default());
-        let id = SnapshotId { segment: self.tail.number, revision, time_ms };
+        let id = SnapshotId { segment: self.tail.number, revision, time_ms, checksum: None };
         let to = self.destination.clone();
-        self.uploading.spawn(async move { Ok((id, id.upload(source, &to).await?)) });
+        self.uploading.spawn(async move { id.upload(source, hold, &to).await });
         (self.replay_bytes, self.is_misdated) = (0, false);
         Ok(())
     }
@@ -383,38 +306,8 @@ impl<'a> Recorder<'a> {
             bytes_text(bytes)
         ));
         self.snapshots.insert(id, Some(bytes));
+        self.failure.clear();
         (self.next_index, self.next_report) = Default::default();
-    }
-
-    fn collect_background_work(&mut self) {
-        match self.uploading.try_join_next().map(flatten) {
-            Some(Ok(uploaded)) => self.add_snapshot(uploaded),
-            Some(Err(failure)) => {
-                self.destination.note(&format!("warning: a snapshot failed, retrying: {failure}"));
-                self.next_upload = Timer::after(RETRY_AFTER);
-            }
-            None => {}
-        }
-        match self.expiring.try_join_next().map(flatten) {
-            Some(Ok(step)) => self.record_expiry(step),
-            Some(Err(failure)) => {
-                self.destination.note(&format!("warning: cannot delete expired files: {failure}"));
-                (self.deleted_before, self.next_deletion) = (None, Timer::after(RETRY_AFTER));
-            }
-            None => {}
-        }
-    }
-
-    fn record_expiry(&mut self, step: Expiry) {
-        match step {
-            Expiry::Verified(id) => self.verified = Some(id),
-            Expiry::Damaged(id, problem) => {
-                self.destination
-                    .note(&format!("warning: {problem}; keeping the snapshot before it"));
-                self.snapshots.insert(id, None);
-            }
-            Expiry::Deleted => {}
-        }
     }
 
     async fn catch_up(&mut self) -> Result<(), Stop> {
@@ -454,6 +347,10 @@ impl<'a> Recorder<'a> {
             self.tail.until_ms = self.tail.until_ms.max(seen.until_ms);
             return Ok(());
         }
+        if self.tail.revision <= FIRST_REVISION {
+            // An import may have begun since. There is nothing to protect from it.
+            self.tail.incarnation = self.incarnation().await?;
+        }
         loop {
             let changes = match self.is_linked {
                 true => self.feed().read(self.tail.revision, seen.revision).await?,
@@ -473,7 +370,10 @@ impl<'a> Recorder<'a> {
     async fn skip_to(&mut self, seen: &Observation) -> Result<(), Stop> {
         // A restore into the cluster looks like a compaction.
         check_not_restoring(self.kv).await?;
-        if self.is_linked {
+        if self.incarnation().await? != self.tail.incarnation {
+            return Err(recreated().into());
+        }
+        if self.is_linked && self.tail.revision > FIRST_REVISION {
             self.destination.note(&format!(
                 "warning: the changes after revision {} were compacted before they were saved; the backup has a gap from {} until \
                  the next snapshot",
@@ -497,10 +397,8 @@ impl<'a> Recorder<'a> {
             let written_ms = changes.fingerprint.and_then(|it| it.time_ms).unwrap_or_default();
             (written_ms.saturating_sub(1).min(seen.until_ms), &SavedAccess::Unknown)
         };
-        let header = Header {
-            cluster_id: self.tail.cluster_id.clone(),
+        let mut header = Header {
             number: self.tail.number + 1,
-            since: self.tail.since,
             previous: self.checksum,
             after: self.tail.revision,
             revision: changes.revision,
@@ -508,8 +406,12 @@ impl<'a> Recorder<'a> {
             until_ms: self.tail.until_ms.max(until_ms),
             seen_ms: seen.seen_ms,
             fingerprint: changes.fingerprint.or(self.tail.fingerprint),
+            ..self.tail.clone()
         };
-        let (file, checksum) = changes.seal(&header, access)?;
+        if header.encryption.is_some() {
+            header.fingerprint = header.fingerprint.map(Fingerprint::without_digest);
+        }
+        let (file, checksum) = changes.seal(&header, access, self.destination.keys())?;
         self.replay_bytes = self.replay_bytes.saturating_add(file.len() as u64);
         if !self.destination.create(&segment::path(header.number), file).await? {
             return Err(Stop::Superseded);
@@ -518,7 +420,14 @@ impl<'a> Recorder<'a> {
             self.access = access.clone();
         }
         (self.tail, self.checksum, self.is_linked) = (header, checksum, true);
-        Ok(self.write_index().await?)
+        self.write_index().await?;
+        self.advance_hold().await;
+        Ok(())
+    }
+
+    async fn incarnation(&self) -> Result<Option<IncarnationId>, BackupError> {
+        let backups = self.kv.backups().await.map_err(BackupError::Read)?;
+        Ok(backups.and_then(|it| it.incarnation).map(|it| it.id))
     }
 
     /// Fails if the cluster may have been replaced. Resuming then compares its history with the backup.
@@ -527,7 +436,7 @@ impl<'a> Recorder<'a> {
         if is_same && seen.revision >= self.tail.revision {
             return Ok(());
         }
-        Err(BackupError::refused("the cluster may have been recreated", "run the command again"))
+        Err(recreated())
     }
 
     /// Notices what the creation of a segment does not: another writer while the store is idle or after this process was
@@ -535,6 +444,15 @@ impl<'a> Recorder<'a> {
     async fn check_destination(&mut self) -> Result<(), Stop> {
         let index = checked(Index::read(self.destination).await)?;
         if index.is_ok_and(|index| index.segment > self.tail.number) {
+            return Err(Stop::Superseded);
+        }
+        // After a long suspension, the other writer may have merged the segments that this one would create next.
+        if self.was_suspended()
+            && packs::list(self.destination)
+                .await?
+                .iter()
+                .any(|(id, _)| id.last >= self.tail.number)
+        {
             return Err(Stop::Superseded);
         }
         if let Some((id, _)) = self.base()
@@ -547,75 +465,26 @@ impl<'a> Recorder<'a> {
         Ok(())
     }
 
+    /// Returns whether the check of the destination is so late that another writer may have taken over.
+    fn was_suspended(&self) -> bool {
+        self.next_check.0.is_none_or(|due| due.elapsed() > HEARTBEAT)
+    }
+
     async fn write_index(&mut self) -> Result<(), BackupError> {
         let Header { number: segment, revision, until_ms, .. } = self.tail;
         let snapshots = self.snapshots.keys().copied().collect();
         let index = Index { segment, revision, until_ms, snapshots, retain_ms: self.retain_ms };
-        index.write(self.destination).await?;
+        let is_extended = self.merging.has_begun || self.tail.encryption.is_some();
+        index
+            .write(self.destination, if is_extended { Version::Extended } else { Version::Plain })
+            .await?;
         self.next_index = Timer::after(HEARTBEAT);
         Ok(())
     }
-
-    /// Starts the next step of retention, if there is one.
-    async fn expire(&mut self) -> Result<(), BackupError> {
-        let existing = self.snapshots.iter().filter_map(|(id, bytes)| bytes.map(|_| *id));
-        let now_ms = self.clocks.agreed_ms(self.written_ms());
-        let cutoff_ms = now_ms.zip(self.retain_ms).map(|(now, retain)| now.saturating_sub(retain));
-        let oldest = cutoff_ms.and_then(|cutoff_ms| retention::oldest_needed(existing, cutoff_ms));
-        let Some(oldest) = oldest.filter(|id| self.deleted_before != Some(*id)) else {
-            return Ok(());
-        };
-        let from = self.destination.clone();
-        // An older snapshot can stand in for a damaged one, so it must not be deleted on trust.
-        if self.snapshots.range(..oldest).next().is_some() && self.verified != Some(oldest) {
-            self.expiring.spawn(async move {
-                Ok(match checked(oldest.verify(&from).await)? {
-                    Ok(_head) => Expiry::Verified(oldest),
-                    Err(problem) => Expiry::Damaged(oldest, problem),
-                })
-            });
-            return Ok(());
-        }
-        self.snapshots.retain(|id, _| *id >= oldest);
-        self.write_index().await?;
-        self.expiring.spawn(async move {
-            retention::delete_before(&from, oldest).await.map(|()| Expiry::Deleted)
-        });
-        self.deleted_before = Some(oldest);
-        Ok(())
-    }
-
-    /// Applies the retention period, and updates the index and the cluster's record of the backup, as far as they are due.
-    async fn publish(&mut self) -> Result<(), Stop> {
-        if self.expiring.is_empty() && self.next_deletion.is_due() {
-            self.expire().await?;
-        }
-        // The cluster is never told more than the destination records.
-        if self.next_index.is_due() || self.next_report.is_due() && self.base().is_some() {
-            self.write_index().await?;
-        }
-        if self.next_report.is_due() {
-            self.report().await;
-        }
-        Ok(())
-    }
-
-    /// Reports the backup to the cluster, if it can be restored.
-    async fn report(&mut self) {
-        if self.base().is_some() {
-            // A failure shows as the age of the backup, and must not delay the next round.
-            let recorded = self.kv.record_backup(system_time(self.tail.until_ms));
-            drop(timeout(HEARTBEAT, recorded).await);
-            self.next_report = Timer::after(REPORT_EVERY);
-        }
-    }
 }
 
-fn refusal(destination: &Destination, what: &str) -> Stop {
-    Stop::Refused(BackupError::refused(
-        format!("{} {what}; nothing was written", destination.name()),
-        "restore from it if the cluster was lost; back up this cluster to a new destination",
-    ))
+fn recreated() -> BackupError {
+    BackupError::refused("the cluster may have been recreated", "run the command again")
 }
 
 fn flatten<T>(joined: Result<Result<T, BackupError>, JoinError>) -> Result<T, BackupError> {

@@ -1,0 +1,180 @@
+//! Restores from backups whose segments are written by hand, with the times that wrong clocks leave in them.
+
+use std::sync::{Arc, mpsc};
+
+use kv_types::{AccessBackup, KeyValue};
+use tempfile::TempDir;
+
+use super::catalog::Index;
+use super::segment::{self, Changes, Entry, Header};
+use super::snapshots::SnapshotId;
+use super::*;
+use crate::observer::{Observer, Progress};
+use crate::snapshot::{Head, Input, SavedAccess, Writer};
+
+const HOUR: u64 = 3_600_000;
+
+#[derive(Clone, Debug)]
+struct Notes(mpsc::SyncSender<String>);
+
+impl Observer for Notes {
+    fn note(&self, message: &str) {
+        self.0.try_send(message.to_owned()).unwrap();
+    }
+
+    fn progress(&self, _total: Option<u64>) -> Box<dyn Progress> {
+        Box::new(self.clone())
+    }
+}
+
+impl Progress for Notes {
+    fn show(&self, _steps: u64, _done: u64, _things: &str) {}
+}
+
+/// A backup that starts with an empty snapshot, at revision 1 and time 100.
+struct Backup {
+    to: Destination,
+    notes: mpsc::Receiver<String>,
+    tail: Header,
+    checksum: u64,
+    _directory: TempDir,
+}
+
+const BASE: SnapshotId = SnapshotId { segment: 1, revision: 1, time_ms: 100, checksum: None };
+
+fn users(enabled: bool) -> SavedAccess {
+    SavedAccess::Complete(AccessBackup { enabled, ..AccessBackup::default() })
+}
+
+impl Backup {
+    async fn new() -> Self {
+        let (directory, (sender, notes)) = (TempDir::new().unwrap(), mpsc::sync_channel(16));
+        let to = Destination::open(directory.path(), Arc::new(Notes(sender))).unwrap();
+        let snapshot = Input::temporary(String::new()).unwrap();
+        let head = Head { revision: 1, access: users(false), ..Head::default() };
+        Writer::begin(snapshot.rewound().unwrap(), &head).unwrap().finish().unwrap();
+        to.upload(&BASE.path(), &snapshot).await.unwrap();
+        let tail = Header { revision: 1, since: 1, ..Header::default() };
+        let mut backup = Self { to, notes, tail, checksum: 0, _directory: directory };
+        backup.append(&[], (100, 100), SavedAccess::Unknown).await;
+        backup
+    }
+
+    /// Appends a segment with one revision for each time, in which 0 stands for none.
+    async fn append(
+        &mut self,
+        times: &[u64],
+        (until_ms, seen_ms): (u64, u64),
+        access: SavedAccess,
+    ) {
+        let (after, from_ms) = (self.tail.revision, self.tail.until_ms);
+        let mut changes = Changes::after(after).unwrap();
+        for (revision, time_ms) in (after + 1..).zip(times) {
+            let now = Some(KeyValue {
+                key: "key".into(),
+                value: "".into(),
+                create_revision: 2,
+                mod_revision: revision,
+                version: 1,
+                lease: 0,
+            });
+            let time_ms = Some(*time_ms).filter(|it| *it > 0);
+            changes
+                .push(&Entry {
+                    key: "key".into(),
+                    revision,
+                    now,
+                    ttl_ms: None,
+                    time_ms,
+                    user: None,
+                })
+                .unwrap();
+        }
+        let (number, revision) = (self.tail.number + 1, after + times.len() as u64);
+        let previous = self.checksum;
+        self.tail = Header {
+            number,
+            previous,
+            after,
+            revision,
+            from_ms,
+            until_ms,
+            seen_ms,
+            ..self.tail.clone()
+        };
+        let file;
+        (file, self.checksum) = changes.seal(&self.tail, &access, self.to.keys()).unwrap();
+        assert!(self.to.create(&segment::path(number), file).await.unwrap());
+        let index =
+            Index { segment: number, revision, until_ms, snapshots: vec![BASE], retain_ms: None };
+        index.write(&self.to, sealed::Version::Plain).await.unwrap();
+    }
+
+    /// Returns the first line of the restored state, and the warnings.
+    async fn restore(&self, target: Target) -> (Head, String) {
+        let catalog = Catalog::read_existing(&self.to).await.unwrap();
+        let rebuilt = rebuild(&self.to, &catalog, target).await.unwrap();
+        (rebuilt.head, self.notes.try_iter().collect())
+    }
+}
+
+#[tokio::test]
+async fn a_misdated_write_does_not_end_a_restore() {
+    let mut backup = Backup::new().await;
+    backup.append(&[200, 2 * HOUR], (300, 300), SavedAccess::Unknown).await;
+    backup.append(&[400, 500], (600, 600), SavedAccess::Unknown).await;
+    let (head, said) = backup.restore(Target::Time(450)).await;
+    assert_eq!(head.revision, 4);
+    assert!(said.contains("a wrong clock has dated revision 3"), "{said}");
+
+    // Nothing later proves that it happened by this time, although it may have.
+    let (head, said) = backup.restore(Target::Time(250)).await;
+    assert_eq!(head.revision, 2);
+    assert!(said.contains("revision 3 is left out"), "{said}");
+
+    let (head, said) = backup.restore(Target::Time(150)).await;
+    assert_eq!((head.revision, &*said), (1, ""));
+}
+
+#[tokio::test]
+async fn users_that_a_wrong_clock_has_dated_are_not_lost() {
+    let mut backup = Backup::new().await;
+    backup.append(&[], (200, 2 * HOUR), users(true)).await;
+    backup.append(&[300, 400], (500, 500), SavedAccess::Unknown).await;
+    let (head, said) = backup.restore(Target::Time(350)).await;
+    assert_eq!((head.revision, head.access, &*said), (2, users(true), ""));
+}
+
+#[tokio::test]
+async fn a_restore_warns_if_authentication_may_have_been_enabled() {
+    let mut backup = Backup::new().await;
+    // One round that fills two segments.
+    backup.append(&[200, 300], (299, 600), SavedAccess::Unknown).await;
+    backup.append(&[400, 500], (600, 600), users(true)).await;
+    for target in [
+        Target::Time(250),
+        Target::Time(450),
+        Target::Time(550),
+        Target::Revision(2),
+        Target::Revision(3),
+        Target::Revision(4),
+    ] {
+        let (head, said) = backup.restore(target).await;
+        assert_eq!(head.access, users(false));
+        assert_eq!(said.matches("authentication was enabled").count(), 1, "{target:?}: {said}");
+    }
+    for (target, enabled) in
+        [(Target::Time(100), false), (Target::Revision(5), true), (Target::Latest, true)]
+    {
+        let (head, said) = backup.restore(target).await;
+        assert_eq!((head.access, &*said), (users(enabled), ""), "{target:?}");
+    }
+}
+
+#[tokio::test]
+async fn verify_reports_revisions_without_times() {
+    let mut backup = Backup::new().await;
+    backup.append(&[200, 0], (300, 300), SavedAccess::Unknown).await;
+    backup.append(&[0, 400, 0], (500, 500), SavedAccess::Unknown).await;
+    assert_eq!(verify(&backup.to).await.unwrap().untimed, [(3, 4), (6, 6)]);
+}

@@ -1,0 +1,317 @@
+//! Plans a revert: finds the keys to undo, decides what to write to each, and shows that to the user.
+//!
+//! A plan holds every key in memory. The old values go to a temporary file if there are many, so that a compaction during the
+//! confirmation loses none.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use kv_backup::{continuous::Values, lease_ttls};
+use kv_client_core::{Client, ErrorKind, Stamp, transaction as txn};
+use kv_jsonl::{Object, item};
+use kv_types::{Change, KeyValue, lock_queue};
+use kv_units::counted;
+
+use super::selection::Selection;
+use super::source::{History, READS_MAX, Stamps, read};
+use crate::args::Format;
+use crate::failure::Failure;
+use crate::output::{Output, cell, escape, narrate};
+use crate::progress::Progress;
+
+/// The number of rows after which a table is printed.
+const TABLE_ROWS: usize = 10_000;
+
+/// The revisions of a revert.
+#[derive(Clone, Copy)]
+pub(super) struct Period {
+    /// The revision before the first one to undo.
+    pub(super) after: u64,
+    /// The last revision to undo.
+    pub(super) until: u64,
+    /// The current revision.
+    pub(super) seen: u64,
+}
+
+/// A key that has a change to undo.
+struct Damage {
+    /// The revision before its latest uninterrupted run of such changes, or 0 if another change has followed them.
+    good: u64,
+    /// Its current `mod_revision`, or 0 if it does not exist.
+    current: u64,
+}
+
+/// The writes of a revert.
+pub(super) struct Plan {
+    damaged: Vec<(Box<[u8]>, Damage)>,
+    /// The old items, in the order of `damaged`.
+    old: Values,
+    /// The indexes of the keys to write, each with its new lease.
+    steps: Vec<(usize, u64)>,
+}
+
+/// The write that reverts one key.
+pub(super) struct Step {
+    pub(super) key: Bytes,
+    /// The key's `mod_revision`, or 0 if it does not exist.
+    pub(super) current: u64,
+    /// `None` deletes the key.
+    pub(super) value: Option<Bytes>,
+    pub(super) lease: u64,
+}
+
+impl Plan {
+    pub(super) fn len(&self) -> usize {
+        self.steps.len()
+    }
+
+    /// Returns the steps from the one at `first` on.
+    pub(super) fn steps(&mut self, first: usize) -> impl Iterator<Item = Result<Step, Failure>> {
+        let Self { damaged, old, steps } = self;
+        steps[first..].iter().map(|&(index, lease)| {
+            let ((key, damage), value) = (&damaged[index], old.get(index)?.map(|it| it.value));
+            Ok(Step { key: Bytes::copy_from_slice(key), current: damage.current, value, lease })
+        })
+    }
+}
+
+/// The numbers of keys that are not reverted in full.
+#[derive(Default)]
+struct Exceptions {
+    changed: u64,
+    locks: u64,
+    expired: u64,
+    foreign: u64,
+    detached: u64,
+}
+
+/// Prints and returns the steps that undo the selected changes, except where that would break a lock or outlive a lease.
+pub(super) async fn plan(
+    kv: &Client,
+    history: &History,
+    selection: &Selection,
+    period: Period,
+    output: &mut Output,
+) -> Result<Plan, Failure> {
+    let damaged = Vec::from_iter(survey(history, selection, period).await?);
+    let mut old =
+        history.values(&Vec::from_iter(damaged.iter().map(|(key, it)| (&**key, it.good)))).await?;
+    let mut planner = Planner {
+        kv,
+        output,
+        leases: BTreeMap::new(),
+        rows: Vec::new(),
+        exceptions: Exceptions::default(),
+    };
+    let mut steps = Vec::new();
+    for (first, part) in (0..).step_by(READS_MAX).zip(damaged.chunks(READS_MAX)) {
+        let now = part.iter().map(|(key, damage)| async move {
+            if damage.current == 0 { Ok(None) } else { read(kv, key, period.seen).await }
+        });
+        let now: Vec<_> = stream::iter(now).buffered(READS_MAX).try_collect().await?;
+        let then = (first..first + part.len())
+            .map(|index| old.get(index))
+            .collect::<Result<Vec<_>, _>>()?;
+        planner.look_up_leases(then.iter().flatten()).await?;
+        for (((index, (key, damage)), now), then) in (first..).zip(part).zip(now).zip(then) {
+            let key = Bytes::copy_from_slice(key);
+            if damage.good == 0 {
+                planner.exceptions.changed += 1;
+                planner.print("keep", &key, now.as_ref(), None)?;
+            } else if let Some(lease) = planner.undo(&key, now, then).await? {
+                steps.push((index, lease));
+            }
+        }
+    }
+    planner.finish()?;
+    Ok(Plan { damaged, old, steps })
+}
+
+async fn survey(
+    history: &History,
+    selection: &Selection,
+    period: Period,
+) -> Result<BTreeMap<Box<[u8]>, Damage>, Failure> {
+    let Period { after, until, seen } = period;
+    let mut damaged = BTreeMap::<Box<[u8]>, Damage>::new();
+    let note = |Change { revision, key, now, .. }, stamp: Stamp| {
+        let current = now.map_or(0, |now| now.mod_revision);
+        let is_selected = revision <= until && selection.matches_author(&stamp);
+        match damaged.get_mut(&*key) {
+            Some(damage) => {
+                let good = match (is_selected, damage.good) {
+                    (false, _) => 0,
+                    (true, 0) => revision - 1,
+                    (true, good) => good,
+                };
+                *damage = Damage { good, current };
+            }
+            None if is_selected && selection.matches_key(&key) => {
+                // Without an author, this is the key's first change since `after`, and one revision serves all keys.
+                let good = if selection.has_author() { revision - 1 } else { after };
+                // A copy, since the key shares its buffer with many values.
+                damaged.insert(key[..].into(), Damage { good, current });
+            }
+            None => {}
+        }
+        Ok(())
+    };
+    let stamps = if selection.has_author() { Stamps::Needed } else { Stamps::Unneeded };
+    let progress = Progress::new(Some(seen - after));
+    history.replay(&selection.range, (after, seen), stamps, progress, note).await?;
+    Ok(damaged)
+}
+
+/// What is known about a lease.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Lease {
+    /// It has ended, or the user may not see it.
+    Missing,
+    Live,
+    Usable,
+    /// The user may see it, but not attach keys to it.
+    Foreign,
+}
+
+struct Planner<'a> {
+    kv: &'a Client,
+    output: &'a mut Output,
+    leases: BTreeMap<u64, Lease>,
+    rows: Vec<Vec<String>>,
+    exceptions: Exceptions,
+}
+
+impl Planner<'_> {
+    async fn look_up_leases(
+        &mut self,
+        items: impl Iterator<Item = &KeyValue>,
+    ) -> Result<(), Failure> {
+        let is_new = |lease: &u64| *lease != 0 && !self.leases.contains_key(lease);
+        let leases: BTreeSet<u64> = items.map(|it| it.lease).filter(is_new).collect();
+        let live = lease_ttls(self.kv, leases.clone()).await.map_err(Failure::Read)?;
+        let state =
+            |lease| (lease, if live.contains_key(&lease) { Lease::Live } else { Lease::Missing });
+        self.leases.extend(leases.into_iter().map(state));
+        Ok(())
+    }
+
+    /// Returns whether the user may attach `key` to a lease. One refusal would fail the whole transaction.
+    async fn may_use(&mut self, lease: u64, key: &Bytes) -> bool {
+        if let Some(known @ (Lease::Usable | Lease::Foreign)) = self.leases.get(&lease) {
+            return *known == Lease::Usable;
+        }
+        // Permissions are checked for both branches of a transaction.
+        let never = [txn::key(key).exists(), txn::key(key).absent()];
+        let test = self.kv.txn().when(never).then([txn::put(key, "").lease_id(lease)]);
+        let is_usable = !test.commit().await.is_err_and(|it| it.kind() == ErrorKind::Denied);
+        self.leases.insert(lease, if is_usable { Lease::Usable } else { Lease::Foreign });
+        is_usable
+    }
+
+    /// Prints the write that returns a key to what it was `then`, and returns its lease. Returns `None` if there is no write.
+    async fn undo(
+        &mut self,
+        key: &Bytes,
+        now: Option<KeyValue>,
+        then: Option<KeyValue>,
+    ) -> Result<Option<u64>, Failure> {
+        if now.iter().chain(&then).any(|it| lock_queue(key, it.lease).is_some()) {
+            self.exceptions.locks += 1;
+            return Ok(None);
+        }
+        let old_lease = then.as_ref().map_or(0, |then| then.lease);
+        let lease = match (self.leases.get(&old_lease), &now) {
+            (Some(Lease::Missing), Some(now)) => now.lease,
+            (Some(Lease::Missing), None) => {
+                self.exceptions.expired += 1;
+                return Ok(None);
+            }
+            _ => old_lease,
+        };
+        let target = then.as_ref().map(|then| (&then.value, lease));
+        if target == now.as_ref().map(|now| (&now.value, now.lease)) {
+            return Ok(None);
+        }
+        if lease != 0 && !self.may_use(lease, key).await {
+            self.exceptions.foreign += 1;
+            return Ok(None);
+        }
+        self.exceptions.detached += u64::from(old_lease != 0 && lease == 0);
+        let action = match (&now, target) {
+            (None, _) => "create",
+            (_, None) => "delete",
+            (Some(_), Some(_)) => "update",
+        };
+        self.print(action, key, now.as_ref(), target)?;
+        Ok(Some(lease))
+    }
+
+    fn print(
+        &mut self,
+        action: &str,
+        key: &Bytes,
+        now: Option<&KeyValue>,
+        target: Option<(&Bytes, u64)>,
+    ) -> Result<(), Failure> {
+        let fields = |show: fn(&[u8]) -> String| {
+            let shown = [Some(key), now.map(|it| &it.value), target.map(|(value, _lease)| value)];
+            let shown = shown.map(|it| it.map_or_else(String::new, |it| show(it)));
+            std::iter::once(action.to_owned()).chain(shown).collect::<Vec<String>>()
+        };
+        match self.output.format() {
+            Format::Json => {
+                let mut object = Object::new().with("type", action).with_bytes("key", key);
+                if let Some((value, lease)) = target {
+                    object = object.with_bytes("value", value).with("lease", lease);
+                }
+                let current = now.map(|it| item(it, false));
+                self.output.line(&object.with_object("current", current).to_line())
+            }
+            Format::Plain | Format::Raw => self.output.line(&fields(escape).join("\t")),
+            Format::Table => {
+                self.rows.push(fields(cell));
+                if self.rows.len() < TABLE_ROWS { Ok(()) } else { self.print_table() }
+            }
+        }
+    }
+
+    fn print_table(&mut self) -> Result<(), Failure> {
+        match std::mem::take(&mut self.rows) {
+            rows if rows.is_empty() => Ok(()),
+            rows => self.output.table(&["action", "key", "current value", "new value"], rows),
+        }
+    }
+
+    fn finish(mut self) -> Result<(), Failure> {
+        self.print_table()?;
+        self.output.flush()?;
+        let Exceptions { changed, locks, expired, foreign, detached } = self.exceptions;
+        let keys = |count| counted(count, "key");
+        let by_hand = "`kvctl put KEY --from-revision WHEN` restores such a key";
+        for (count, message) in [
+            (changed, format!("keeping {} with a later change", keys(changed))),
+            (locks, format!("skipping {}", counted(locks, "lock key"))),
+            (
+                expired,
+                format!(
+                    "skipping {} whose lease has ended or is not yours; {by_hand}",
+                    keys(expired)
+                ),
+            ),
+            (foreign, format!("skipping {} whose lease you may not use; {by_hand}", keys(foreign))),
+            (
+                detached,
+                format!(
+                    "warning: {} will not expire, since the earlier lease has ended or is not yours",
+                    keys(detached)
+                ),
+            ),
+        ] {
+            if count > 0 {
+                narrate(&message);
+            }
+        }
+        Ok(())
+    }
+}

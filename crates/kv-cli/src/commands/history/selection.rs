@@ -1,0 +1,88 @@
+//! [`Selection`]: the keys and the author that `log` and `revert` are limited to.
+
+use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _, sync::Once};
+
+use kv_client_core::{Stamp, only, prefix};
+use kv_types::KeyRange;
+use wildmatch::WildMatch;
+
+use crate::args::Filters;
+use crate::output::{escape, narrate};
+
+pub(super) struct Selection {
+    /// The keys to read, which is all that the user needs permission for.
+    pub(super) range: KeyRange,
+    globs: Vec<WildMatch>,
+    by: Option<String>,
+    has_warned: Once,
+}
+
+impl Selection {
+    pub(super) fn new(key: Option<&OsStr>, start: Option<&OsStr>, filters: &Filters) -> Self {
+        let range = match (key, start) {
+            (Some(key), _) => only(key.as_bytes()),
+            (None, None) => prefix(common_prefix(&filters.globs)),
+            (None, Some(start)) => prefix(start.as_bytes()),
+        };
+        let globs = filters.globs.iter().map(|glob| WildMatch::new(glob)).collect();
+        Self { range, globs, by: filters.by.clone(), has_warned: Once::new() }
+    }
+
+    /// Returns whether some changes in the range are not selected.
+    pub(super) const fn is_filtered(&self) -> bool {
+        !self.globs.is_empty() || self.has_author()
+    }
+
+    pub(super) const fn has_author(&self) -> bool {
+        self.by.is_some()
+    }
+
+    pub(super) fn matches_key(&self, key: &[u8]) -> bool {
+        let matches = |glob: &WildMatch| glob.matches(&String::from_utf8_lossy(key));
+        self.globs.is_empty() || self.globs.iter().any(matches)
+    }
+
+    pub(super) fn matches_author(&self, stamp: &Stamp) -> bool {
+        let Some(by) = &self.by else { return true };
+        if stamp.time.is_none() && stamp.user.is_none() {
+            let warning = "warning: --by leaves out the changes whose author was not recorded";
+            self.has_warned.call_once(|| narrate(warning));
+            return false;
+        }
+        by == stamp.user.as_deref().unwrap_or("-")
+    }
+
+    /// Suggests `--prefix` after an empty result for a key that looks like a prefix.
+    pub(super) fn suggest_prefix(&self) {
+        if let Some(key) = self.range.single_key().filter(|key| key.ends_with(b"/")) {
+            narrate(&format!("hint: for the keys below it, use --prefix {}", escape(key)));
+        }
+    }
+}
+
+/// Returns the bytes with which every match starts.
+fn common_prefix(globs: &[String]) -> &[u8] {
+    let literals =
+        globs.iter().map(|glob| glob.split(['*', '?']).next().unwrap_or_default().as_bytes());
+    let common = |a: &[u8], b: &[u8]| a.iter().zip(b).take_while(|(a, b)| a == b).count();
+    literals.reduce(|a, b| &a[..common(a, b)]).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn globs_select_a_namespace_across_prefixes() {
+        let globs = ["/registry/*/shop/*", "/registry/namespaces/sho?"].map(str::to_owned).into();
+        let selection = Selection::new(None, None, &Filters { globs, by: None });
+        assert_eq!(selection.range, prefix("/registry/"));
+        for key in ["pods/shop/a", "services/specs/shop/a", "namespaces/shop"] {
+            assert!(selection.matches_key(format!("/registry/{key}").as_bytes()), "{key}");
+        }
+        for key in ["pods/shops/a", "pods/other/shop", "namespaces/shops"] {
+            assert!(!selection.matches_key(format!("/registry/{key}").as_bytes()), "{key}");
+        }
+        assert!(selection.matches_key(b"/registry/pods/shop/\xff"));
+    }
+}

@@ -1,0 +1,78 @@
+//! A read-only S3 server for a directory, which delays every response.
+
+use std::{
+    fmt::Write as _,
+    fs,
+    io::{self, BufRead as _, BufReader, Write as _},
+    net::{TcpListener, TcpStream},
+    path::Path,
+    thread,
+    time::Duration,
+};
+
+/// As in Amazon S3.
+const PAGE_KEYS: usize = 1_000;
+
+/// Serves `root` as the bucket `bucket`, and returns the variables with which `kvctl` finds it.
+pub(crate) fn serve(root: &Path, latency: Duration) -> String {
+    let (listener, root) = (TcpListener::bind("127.0.0.1:0").unwrap(), root.to_owned());
+    let address = listener.local_addr().unwrap();
+    thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            let root = root.clone();
+            thread::spawn(move || respond(&stream, &root, latency));
+        }
+    });
+    format!(
+        "AWS_ENDPOINT_URL=http://{address} AWS_ALLOW_HTTP=true AWS_ACCESS_KEY_ID=a AWS_SECRET_ACCESS_KEY=b"
+    )
+}
+
+fn respond(mut stream: &TcpStream, root: &Path, latency: Duration) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    let mut lines = BufReader::new(stream).lines().map_while(Result::ok);
+    while let Some(request) = lines.next() {
+        lines.find(String::is_empty);
+        let target = request.split(' ').nth(1).unwrap_or_default().replace("%2F", "/");
+        let found = match target.split_once('?') {
+            Some((_bucket, query)) => Ok(list(root, query).into_bytes()),
+            None => fs::read(root.join(target.trim_start_matches("/bucket/"))),
+        };
+        let (status, body) = found.map_or(("404 Not Found", Vec::new()), |it| ("200 OK", it));
+        #[expect(clippy::disallowed_methods, reason = "this is the latency")]
+        thread::sleep(latency);
+        let date = "last-modified: Thu, 01 Jan 2026 00:00:00 GMT";
+        write!(
+            stream,
+            "HTTP/1.1 {status}\r\netag: 1\r\n{date}\r\ncontent-length: {}\r\n\r\n",
+            body.len()
+        )?;
+        if request.starts_with("GET") {
+            stream.write_all(&body)?;
+        }
+    }
+    Ok(())
+}
+
+fn list(root: &Path, query: &str) -> String {
+    let parameter =
+        |name: &str| query.split('&').find_map(|it| it.strip_prefix(name)?.strip_prefix('='));
+    let folder = parameter("prefix").unwrap_or_default();
+    let after = parameter("continuation-token").or(parameter("start-after")).unwrap_or_default();
+    let files = fs::read_dir(root.join(folder)).into_iter().flatten().flatten();
+    let mut keys: Vec<_> =
+        files.map(|it| format!("{folder}{}", it.file_name().display())).collect();
+    keys.retain(|key| key.as_str() > after);
+    keys.sort_unstable();
+    let mut xml = String::from("<ListBucketResult>");
+    for key in keys.iter().take(PAGE_KEYS) {
+        let size = fs::metadata(root.join(key)).unwrap().len();
+        let date = "<LastModified>2026-01-01T00:00:00Z</LastModified>";
+        write!(xml, "<Contents><Key>{key}</Key><Size>{size}</Size>{date}</Contents>").unwrap();
+    }
+    if keys.len() > PAGE_KEYS {
+        write!(xml, "<NextContinuationToken>{}</NextContinuationToken>", keys[PAGE_KEYS - 1])
+            .unwrap();
+    }
+    xml + "</ListBucketResult>"
+}
