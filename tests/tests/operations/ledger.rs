@@ -1,6 +1,6 @@
 //! The record of acknowledged writes. Each key is written once, so a later write cannot hide the loss of an earlier one.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, mem};
 
 use kv_client::KeyValue;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -30,6 +30,10 @@ pub(crate) struct Attempt {
 pub(crate) struct Ledger {
     /// The key of each acknowledged revision.
     acknowledged: BTreeMap<u64, String>,
+    /// The keys that a restore has written again, at other revisions.
+    restored: Vec<String>,
+    /// The highest revision before that restore.
+    retired: u64,
     attempts: u64,
     /// The number of forced recoveries.
     epoch: u32,
@@ -48,6 +52,9 @@ impl Ledger {
     }
 
     pub(crate) fn acknowledge(&mut self, Attempt { key, epoch }: Attempt, revision: u64) {
+        if revision <= self.retired {
+            self.conflict = Some(format!("{key} has reused revision {revision} after a restore"));
+        }
         // The response may come from the cluster that a recovery has just replaced.
         if epoch == self.epoch
             && let Some(other) = self.acknowledged.insert(revision, key.clone())
@@ -63,6 +70,13 @@ impl Ledger {
         self.epoch += 1;
     }
 
+    /// Records the restore of a backup that ends at `revision`. No write may be in flight.
+    pub(crate) fn restore(&mut self, revision: u64) {
+        self.retired = self.acknowledged.keys().last().copied().unwrap_or(revision);
+        self.forgive_after(revision);
+        self.restored.extend(mem::take(&mut self.acknowledged).into_values());
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.acknowledged.len()
     }
@@ -74,28 +88,38 @@ impl Ledger {
             .any(|(_, key)| key[PREFIX.len()..].starts_with(writer))
     }
 
-    /// Checks the keys of a node that has applied `revision`.
-    pub(crate) fn verify(&self, stored: &[KeyValue], revision: u64) -> Result<(), String> {
-        self.conflict.clone().map_or(Ok(()), Err)?;
-        let mut revisions = BTreeMap::new();
+    /// Checks the keys of a restored backup that ends at `revision`.
+    pub(crate) fn verify_copy(&self, stored: &[KeyValue], revision: u64) -> Result<(), String> {
         for item in stored {
             let key = String::from_utf8_lossy(&item.key);
             ensure(item.value == value_of(&key), || format!("{key} has a wrong value"))?;
             ensure(item.version == 1, || format!("{key} was written {} times", item.version))?;
-            revisions.insert(key, item.mod_revision);
         }
+        let written = self.acknowledged.range(..=revision).map(|(_, key)| key);
+        self.restored.iter().chain(written).try_for_each(|key| {
+            ensure(find(stored, key).is_some(), || {
+                format!("{key} is lost, though it was acknowledged")
+            })
+        })
+    }
+
+    /// Checks the keys of a node that has applied `revision`.
+    pub(crate) fn verify(&self, stored: &[KeyValue], revision: u64) -> Result<(), String> {
+        self.conflict.clone().map_or(Ok(()), Err)?;
+        self.verify_copy(stored, revision)?;
         // A write that was acknowledged at a later revision than the current one is found by the next check.
         for (acknowledged, key) in self.acknowledged.range(..=revision) {
-            let found = revisions.get(key.as_str());
-            ensure(found == Some(acknowledged), || match found {
-                Some(found) => format!("{key} has revision {found} instead of {acknowledged}"),
-                None => {
-                    format!("{key} is lost, though it was acknowledged at revision {acknowledged}")
-                }
+            let found = find(stored, key).map_or(0, |it| it.mod_revision);
+            ensure(found == *acknowledged, || {
+                format!("{key} has revision {found} instead of {acknowledged}")
             })?;
         }
         Ok(())
     }
+}
+
+fn find<'a>(stored: &'a [KeyValue], key: &str) -> Option<&'a KeyValue> {
+    stored.binary_search_by(|it| it.key[..].cmp(key.as_bytes())).ok().map(|at| &stored[at])
 }
 
 #[test]

@@ -8,7 +8,10 @@ use raft_rpc::etcd::{
     client::Channel,
     messages::{PutRequest, PutResponse},
 };
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::{
+    sync::{RwLock, RwLockWriteGuard},
+    time::{MissedTickBehavior, interval, timeout},
+};
 
 use crate::{
     ledger::{Attempt, Ledger, value_of},
@@ -27,6 +30,8 @@ pub(crate) struct Load {
     /// The client addresses of the running nodes.
     pub(crate) endpoints: Mutex<Vec<String>>,
     security: Security,
+    /// Each writer shares it while it has a connection.
+    connected: RwLock<()>,
 }
 
 enum Connection {
@@ -36,7 +41,12 @@ enum Connection {
 
 impl Load {
     pub(crate) fn new(security: Security) -> Arc<Self> {
-        Arc::new(Self { ledger: Mutex::default(), endpoints: Mutex::default(), security })
+        Arc::new(Self {
+            ledger: Mutex::default(),
+            endpoints: Mutex::default(),
+            security,
+            connected: RwLock::default(),
+        })
     }
 
     /// Starts the writers, which end with the runtime.
@@ -44,6 +54,11 @@ impl Load {
         for writer in WRITERS {
             tokio::spawn(Arc::clone(self).run(writer));
         }
+    }
+
+    /// Disconnects the writers until the guard is dropped.
+    pub(crate) async fn pause(&self) -> RwLockWriteGuard<'_, ()> {
+        self.connected.write().await
     }
 
     /// Writes a key with the native protocol, records the acknowledgement, and returns its revision.
@@ -59,6 +74,7 @@ impl Load {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         for turn in 0.. {
             ticks.tick().await;
+            let _connected = self.connected.read().await;
             let Some(connection) = self.connect(writer, turn).await else { continue };
             for _ in 0..WRITES_PER_CONNECTION {
                 ticks.tick().await;

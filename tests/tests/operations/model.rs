@@ -116,6 +116,8 @@ pub(crate) struct Model {
     /// Whether the cluster is still at the feature level of the old release. The faults that this release is known not
     /// to survive wait until the upgrade is finished.
     pub(crate) is_upgrading: bool,
+    /// Whether the cluster may have discarded history that the backup needed.
+    pub(crate) backup_may_have_gaps: bool,
 }
 
 impl Model {

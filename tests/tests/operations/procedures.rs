@@ -123,6 +123,8 @@ pub(crate) fn force_new_cluster(world: &mut World<'_>, survivor: Host) -> Outcom
     world[survivor].disk.free();
     world.model[survivor].is_full = false;
     if world.deployment == Deployment::Etcd {
+        // The flag takes effect only once, unless this file is deleted.
+        drop(std::fs::remove_file(world[survivor].disk.data().join("FORCED")));
         world.start_with(survivor, "--force-new-cluster")?;
     } else {
         recover(world, survivor)?;

@@ -44,6 +44,8 @@ pub(crate) struct World<'a> {
     pub(crate) environment: &'a Environment,
     /// The directory for the files of this run.
     pub(crate) root: &'a Path,
+    /// The public key of the backup, once there is one.
+    pub(crate) recipient: Option<String>,
     machines: Vec<Machine>,
     equipment: Equipment,
 }
@@ -58,8 +60,12 @@ impl<'a> World<'a> {
             machines.collect::<Result<_, _>>().map_err(|error| error.to_string())
         });
         let security = Security::create(&root.join("certs"));
+        let mut model = Model::default();
+        // A node that is short of space gives up its holds.
+        model.backup_may_have_gaps = equipment.small_disks;
         Self {
-            model: Model::default(),
+            model,
+            recipient: None,
             deployment: Deployment::Named,
             founders: Vec::new(),
             load: Load::new(security.clone()),
@@ -91,6 +97,10 @@ impl<'a> World<'a> {
 
     /// Starts a node with `more` flags than usual, and waits until it listens or exits.
     pub(crate) fn start_with(&mut self, host: Host, more: &str) -> Outcome {
+        if self.model[host].has_old_release && std::mem::take(&mut self.model[host].is_full) {
+            // Release 0.4.0 may fail to start on a full disk.
+            self[host].disk.free();
+        }
         let (program, arguments) = (self.server(host), deployment::arguments(self, host));
         let faketime = self.equipment.adjustable_clocks.then(|| self.environment.faketime());
         self[host].spawn(program, &format!("{arguments} {more}"), faketime);

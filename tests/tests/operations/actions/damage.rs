@@ -75,6 +75,7 @@ pub(super) fn all_copies(world: &mut World<'_>, _: &mut Script) -> Outcome {
         eventually(&format!("{host} to read another key"), other)?;
     }
     world.kvctl(&format!("del {key}"))?;
+    super::backups::drop_hold(world)?;
     world.kvctl(&format!("compact {}", world.write()?)).map(drop)
 }
 

@@ -3,6 +3,7 @@
 //! To add one, write a function and list it in [`ACTIONS`]. The function first states its preconditions with `only_if`
 //! and makes its choices with [`Script::pick`], and only then changes the world and the model. The checks run after it.
 
+mod backups;
 mod boot;
 mod damage;
 mod faults;
@@ -66,6 +67,10 @@ pub(crate) const ACTIONS: &[Action] = &[
     optional("lose-value", 2, damage::all_copies),
     optional("damage-table", 4, damage::table),
     optional("damage-log", 4, damage::log),
+    optional("back-up", 6, backups::back_up),
+    optional("revert", 2, backups::revert),
+    optional("drill", 2, backups::drill),
+    optional("restore", 2, backups::restore),
 ];
 
 /// The name of the action that needs small disks.

@@ -69,7 +69,11 @@ fn check_doctor(model: &Model, code: Option<i32>, findings: &str) -> Result<(), 
     let has_problem = !impaired.is_empty() || model.voters().len() == 2;
     let problems = || findings.lines().filter(|line| line.contains(r#""kind":"problem""#));
     // On a busy machine, the disks really are slow.
-    let is_true = |line: &str| has_problem || line.contains("the disk is slow");
+    let is_true = |line: &str| {
+        has_problem
+            || line.contains("the disk is slow")
+            || model.backup_may_have_gaps && line.contains("the backup")
+    };
     ensure(problems().all(is_true), || "it reports a problem that does not exist".to_owned())?;
     let expected = if has_problem || problems().count() > 0 { PROBLEM } else { 0 };
     ensure(code == Some(expected), || format!("the exit code is {code:?} instead of {expected}"))?;
