@@ -1,4 +1,4 @@
-# Three or more nodes with mutual TLS, in any namespace. It needs the Secret kv-tls; see docs/containers.md.
+# Three or more nodes with mutual TLS and a backup, in any namespace. It needs the Secrets kv-tls and kv-backup; see docs/containers.md.
 
 # Gives each pod a stable DNS name, which must resolve before the pod is ready: readiness needs a quorum.
 apiVersion: v1
@@ -52,6 +52,7 @@ spec:
   template:
     metadata:
       labels: {app.kubernetes.io/name: kv}
+      annotations: {kubectl.kubernetes.io/default-container: kv}
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -119,7 +120,48 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: tls, mountPath: /tls, readOnly: true}
+        # One pod writes the backup, and the others stand by.
+        - name: backup
+          image: kv-server:0.5.0
+          command: [/bin/kvctl, backup, run]
+          args:
+            - $(DESTINATION)
+            - --encrypt-to=$(RECIPIENT)
+            - --incarnation=$(INCARNATION)
+            # A container that exits makes its pod unready, so a bucket's outage would become the store's.
+            - --keep-trying
+          env:
+            - {name: KVCTL_ENDPOINTS, value: "unix:/data/admin.sock"}
+            - {name: SSL_CERT_FILE, value: /backup/ca.pem}
+            # After a restore, set the id that `kvctl backup list` shows.
+            - {name: INCARNATION, value: "0000000000000000"}
+            - name: DESTINATION
+              valueFrom: {secretKeyRef: {name: kv-backup, key: DESTINATION}}
+            - name: RECIPIENT
+              valueFrom: {secretKeyRef: {name: kv-backup, key: RECIPIENT}}
+            - name: AWS_REGION
+              valueFrom: {secretKeyRef: {name: kv-backup, key: AWS_REGION, optional: true}}
+            - name: AWS_ENDPOINT_URL
+              valueFrom: {secretKeyRef: {name: kv-backup, key: AWS_ENDPOINT_URL, optional: true}}
+            - name: AWS_ACCESS_KEY_ID
+              valueFrom: {secretKeyRef: {name: kv-backup, key: AWS_ACCESS_KEY_ID, optional: true}}
+            - name: AWS_SECRET_ACCESS_KEY
+              valueFrom: {secretKeyRef: {name: kv-backup, key: AWS_SECRET_ACCESS_KEY, optional: true}}
+          resources:
+            requests: {cpu: 50m, memory: 64Mi}
+            limits: {memory: 512Mi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: data, mountPath: /data, readOnly: true}
+            - {name: backup, mountPath: /backup, readOnly: true}
+            - {name: tmp, mountPath: /tmp}
       volumes:
+        - name: backup
+          secret: {secretName: kv-backup, items: [{key: ca.pem, path: ca.pem}]}
+        - {name: tmp, emptyDir: {}}
         - name: tls
           # A node warns about a world-readable key.
           secret: {secretName: kv-tls, defaultMode: 0440}

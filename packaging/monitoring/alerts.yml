@@ -82,9 +82,31 @@ groups:
           summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of its file descriptors in use"
           action: "raise LimitNOFILE, or find the client that opens too many connections"
       - alert: KvBackupIsOld
-        # Suits a daily snapshot. With a continuous backup, use a few minutes.
+        # Suits a daily snapshot.
         expr: min by (job) (kv_backup_age_seconds) > 26 * 3600
         labels: { severity: warning }
         annotations:
           summary: "the last backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old"
           action: "check kvctl backup run, or the snapshot schedule"
+      - alert: KvBackupLags
+        # The smallest value, so that one node with a wrong clock or an old state raises nothing.
+        expr: >
+          min by (job, backup) (kv_backup_lag_seconds{mode="continuous"}) > 300
+          or min by (job, backup) (kv_backup_lag_seconds{mode="once"}) > 26 * 3600
+        labels: { severity: warning }
+        annotations:
+          summary: "the backup {{ $labels.backup }} is {{ $value | humanizeDuration }} behind"
+          action: "check kvctl backup run; kvctl backup drop removes an obsolete backup"
+      - alert: KvBackupFails
+        expr: min by (job, backup) (kv_backup_failing) == 1
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "the backup {{ $labels.backup }} fails"
+          action: "kvctl backup list shows the reason"
+      - alert: KvBackupHasGap
+        expr: max by (job, backup) (increase(kv_backup_gaps_total[1h])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "the backup {{ $labels.backup }} has a new gap"
+          action: "kvctl backup verify lists the periods that it covers"

@@ -15,6 +15,10 @@ tests:
       - { series: 'kv_requests_total{job="kv",instance="a",op="put",result="refused"}', values: "0+600x120" }
       - { series: 'kv_quota_used_bytes{job="kv",instance="a"}', values: "50x120" }
       - { series: 'kv_quota_bytes{job="kv",instance="a"}', values: "100x120" }
+      - { series: 'kv_backup_lag_seconds{job="kv",instance="a",backup="x",mode="continuous"}', values: "10x120" }
+      - { series: 'kv_backup_lag_seconds{job="kv",instance="a",backup="y",mode="once"}', values: "0+60x120" }
+      - { series: 'kv_backup_failing{job="kv",instance="a",backup="x",mode="continuous"}', values: "0x120" }
+      - { series: 'kv_backup_gaps_total{job="kv",instance="a",backup="x",mode="continuous"}', values: "1x120" }
     promql_expr_test:
       - { expr: 'count(ALERTS) or vector(0)', eval_time: 2h, exp_samples: [{ value: 0 }] }
   - name: each fault raises its alert
@@ -40,6 +44,10 @@ tests:
       - { series: 'kv_quota_used_bytes{job="kv",instance="a"}', values: "91x120" }
       - { series: 'kv_quota_bytes{job="kv",instance="a"}', values: "100x120" }
       - { series: 'kv_backup_age_seconds{job="kv",instance="a"}', values: "90000+60x120" }
+      - { series: 'kv_backup_lag_seconds{job="kv",instance="a",backup="x",mode="continuous"}', values: "0+3x120" }
+      - { series: 'kv_backup_lag_seconds{job="kv",instance="a",backup="y",mode="continuous"}', values: "10x120" }
+      - { series: 'kv_backup_failing{job="kv",instance="a",backup="x",mode="continuous"}', values: "0x115 1x5" }
+      - { series: 'kv_backup_gaps_total{job="kv",instance="a",backup="x",mode="continuous"}', values: "0x115 1x5" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
         eval_time: 2h
@@ -56,3 +64,6 @@ tests:
           - { labels: '{alertname="KvFilesNearlyUsedUp"}', value: 1 }
           - { labels: '{alertname="KvQuotaNearlyReached"}', value: 1 }
           - { labels: '{alertname="KvBackupIsOld"}', value: 1 }
+          - { labels: '{alertname="KvBackupLags"}', value: 1 }
+          - { labels: '{alertname="KvBackupFails"}', value: 1 }
+          - { labels: '{alertname="KvBackupHasGap"}', value: 1 }
