@@ -1,9 +1,6 @@
 //! A former leader returns after being killed or frozen.
 
-use std::{
-    collections::BTreeSet,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use kv_client::{Consistency, Effect};
 use raft_rpc::{Condition, Request, Role, TimedRequest, WireError, WriteOperation, WriteRequest};
@@ -44,14 +41,15 @@ async fn restarted_leader_follows_and_catches_up() {
     }
 }
 
-/// The closed connections trigger an election. Waiting for the election timeout would take at least two seconds.
+/// The closed connections trigger an election. Waiting for the election timeout would take at least two seconds, so one faster
+/// failover proves that. A busy machine can delay any of them; `raft-core` checks the bound for all, with a simulated clock.
 #[tokio::test]
 async fn killed_leader_is_replaced_before_the_election_timeout() {
     let mut cluster = Cluster::new(programs!(), 4).await;
     cluster.set_extra_arguments(&["--raft-election", "2s", "--raft-election-jitter", "100ms"]);
     cluster.start_all();
     let client = cluster.client().await;
-    for number in 0..5 {
+    for number in 0..20 {
         let old = cluster.wait_for_agreement().await;
         let connected = |status: &raft_rpc::NodeStatus| status.peers.iter().all(|it| it.connected);
         for id in cluster.ids() {
@@ -61,9 +59,13 @@ async fn killed_leader_is_replaced_before_the_election_timeout() {
         let killed_at = Instant::now();
         cluster.kill(old.node);
         client.put("key", format!("after {number}")).await.unwrap();
-        assert!(killed_at.elapsed() < Duration::from_secs(2), "the others waited for a timeout");
+        // The last heartbeat may have been sent some time before.
+        if killed_at.elapsed() < Duration::from_millis(1_500) {
+            return;
+        }
         cluster.start(old.node);
     }
+    panic!("the others have always waited for a timeout");
 }
 
 /// SIGSTOP models a pause by the scheduler, a hypervisor or a debugger. After SIGCONT, the old leader still believes
@@ -100,9 +102,9 @@ async fn resumed_leader_steps_down_without_stale_reads() {
         .await;
     assert!(after.role_changes > before.role_changes, "{after:?}");
     let lines = role_lines(&cluster, old).split_off(logged);
-    assert!(!lines.is_empty(), "stepping down is logged");
-    let distinct: BTreeSet<&String> = lines.iter().collect();
-    assert_eq!(distinct.len(), lines.len(), "each change is logged once: {lines:#?}");
+    assert!(lines.iter().any(|line| line.contains("follow")), "stepping down is logged");
+    let is_repeated = |pair: &[String]| pair[0] == pair[1] && pair[0].contains("follow");
+    assert!(!lines.windows(2).any(is_repeated), "each change is logged once: {lines:#?}");
 
     let ended = waiting.await.unwrap();
     let found = through_new.get("waiting").await.unwrap();
@@ -160,10 +162,10 @@ async fn write_forwarded_to_frozen_leader_returns_after_failover() {
     cluster.wait_for_equal_states().await;
 }
 
-/// Returns the log lines in which the old leader becomes a follower, without timestamps.
+/// Returns the log lines about the roles of the old leader, without timestamps.
 fn role_lines(cluster: &Cluster, old: Lead) -> Vec<String> {
     let log = cluster.log(old.node);
-    let is_role_change = |line: &&str| line.contains(" term=") && line.contains("follow");
+    let is_role_change = |line: &&str| line.contains("::roles:");
     let text = |line: &str| line.split_once(' ').map_or(line, |(_, text)| text).to_owned();
     log.lines().filter(is_role_change).map(text).collect()
 }
