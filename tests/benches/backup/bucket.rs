@@ -32,13 +32,21 @@ fn respond(mut stream: &TcpStream, root: &Path, latency: Duration) -> io::Result
     stream.set_nodelay(true)?;
     let mut lines = BufReader::new(stream).lines().map_while(Result::ok);
     while let Some(request) = lines.next() {
-        lines.find(String::is_empty);
+        let headers = lines.by_ref().take_while(|line| !line.is_empty());
+        let range = headers.filter_map(|line| requested_range(&line)).last();
         let target = request.split(' ').nth(1).unwrap_or_default().replace("%2F", "/");
         let found = match target.split_once('?') {
             Some((_bucket, query)) => Ok(list(root, query).into_bytes()),
             None => fs::read(root.join(target.trim_start_matches("/bucket/"))),
         };
-        let (status, body) = found.map_or(("404 Not Found", Vec::new()), |it| ("200 OK", it));
+        let (status, body) = match (found, range) {
+            (Err(_), _) => ("404 Not Found".to_owned(), Vec::new()),
+            (Ok(body), None) => ("200 OK".to_owned(), body),
+            (Ok(body), Some((first, last))) => {
+                let range = format!("content-range: bytes {first}-{last}/{}", body.len());
+                (format!("206 Partial Content\r\n{range}"), body[first..=last].to_vec())
+            }
+        };
         #[expect(clippy::disallowed_methods, reason = "this is the latency")]
         thread::sleep(latency);
         let date = "last-modified: Thu, 01 Jan 2026 00:00:00 GMT";
@@ -52,6 +60,11 @@ fn respond(mut stream: &TcpStream, root: &Path, latency: Duration) -> io::Result
         }
     }
     Ok(())
+}
+
+fn requested_range(header: &str) -> Option<(usize, usize)> {
+    let (first, last) = header.strip_prefix("range: bytes=")?.split_once('-')?;
+    first.parse().ok().zip(last.parse().ok())
 }
 
 fn list(root: &Path, query: &str) -> String {
