@@ -63,6 +63,8 @@ pub struct Sample {
     pub log_write_p99: f64,
     /// Writing or applying the log takes longer than `raft.disk-stall`.
     pub is_stalled: bool,
+    /// That was so in the previous sample.
+    pub was_stalled: bool,
     /// The memory usage of the process, and its limit.
     pub memory: Option<Utilization>,
     /// The open files and connections, and their limit.
@@ -245,6 +247,8 @@ fn evaluate(kind: Kind, sample: &Sample) -> Finding {
                 ),
                 for_time: MINUTE,
             },
+            // No write was slow, so the node has waited for something else, such as a repair.
+            quick if quick <= 0.05 && sample.was_stalled => Finding::Good { for_time: at_once },
             quick if quick <= 0.05 => Finding::Good { for_time: MINUTE },
             _ => Finding::Between,
         },
@@ -423,8 +427,12 @@ mod tests {
         let slow =
             (0..300).map(|second| (second, Sample { log_write_p99: takes(second), ..healthy() }));
         assert_eq!(history(slow), ["60 +disk_slow", "190 -disk_slow"]);
-        let hangs = [(0, Sample { is_stalled: true, ..healthy() })];
-        assert_eq!(history(hangs), ["0 +disk_slow"]);
+        let hangs = |log_write_p99| {
+            let ended = Sample { was_stalled: true, log_write_p99, ..healthy() };
+            history((0..).zip([Sample { is_stalled: true, ..healthy() }, ended, healthy()]))
+        };
+        assert_eq!(hangs(3.0), ["0 +disk_slow"]);
+        assert_eq!(hangs(0.01), ["0 +disk_slow", "1 -disk_slow"]);
     }
 
     #[test]

@@ -61,6 +61,7 @@ struct Last {
     space: VecDeque<(Duration, u64)>,
     log_writes: Counts,
     is_disk_full: bool,
+    is_stalled: bool,
     /// The wall clock minus the node's clock.
     clock_offset: Duration,
     memory: Option<Utilization>,
@@ -186,6 +187,8 @@ impl Sampler {
         let log_write_p99 = log_writes.since(&last.log_writes).quantile(0.99);
         last.log_writes = log_writes;
         let was_disk_full = std::mem::replace(&mut last.is_disk_full, replica.space.is_some());
+        // A write that has waited for space says nothing about the speed of the disk.
+        let is_stalled = replica.is_stalled && !was_disk_full && !last.is_disk_full;
         let offset = offset(self.monitor.local.clock.now());
         let clock_changed = offset.abs_diff(std::mem::replace(&mut last.clock_offset, offset));
         let cluster = self.monitor.cluster.current();
@@ -198,8 +201,8 @@ impl Sampler {
             free: self.monitor.disk_free(),
             reserve: self.reserve,
             log_write_p99,
-            // A write that has waited for space says nothing about the speed of the disk.
-            is_stalled: replica.is_stalled && !was_disk_full && !last.is_disk_full,
+            is_stalled,
+            was_stalled: std::mem::replace(&mut last.is_stalled, is_stalled),
             memory: last.memory,
             files: last.files,
             clock_changed,
