@@ -6,6 +6,7 @@ use kv_replica::{Assignment, Directory};
 use kv_state::{identity::Identity, level::Level};
 use lsm_store::vfs::RealVfs;
 use raft_core::NodeId;
+use serde_json::Value;
 use tests::{
     process::{run, wait_for},
     programs,
@@ -165,9 +166,12 @@ fn image_of_a_running_node_is_detected_by_its_log() {
     fleet.running[&2].freeze();
     fleet.take_image(2);
     fleet.running[&2].thaw();
-    (0..20).for_each(|_| fleet.put(0, "later write"));
+    fleet.put(0, "later write");
+    let status: Value = serde_json::from_slice(&fleet.kvctl(0, "-o json status").stdout).unwrap();
+    let commits = status["nodes"].as_array().unwrap().iter().map(|it| it["commit_index"].as_u64());
+    let written = commits.flatten().max().unwrap();
     let index = || fleet.mark(1, 2)?.rsplit(' ').next()?.parse::<u64>().ok();
-    wait_for("a mark beyond the image", || index().filter(|it| *it > 20));
+    wait_for("a mark beyond the image", || index().filter(|it| *it >= written));
     fleet.lose_acknowledgement(Mode::Numbered);
     fleet.wait_for_log(2, ROLLED_BACK);
     fleet.assert_write_survives(Mode::Numbered);
