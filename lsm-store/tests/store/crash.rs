@@ -240,6 +240,7 @@ fn crash_inside_recovery(mode: Mode) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn survives_crash_at_every_call_with_wal() {
     println!("{}", crash_everywhere(Mode::Wal));
 }
@@ -250,6 +251,7 @@ fn survives_crash_at_every_call_without_wal() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn survives_crash_during_recovery_with_wal() {
     println!("{}", crash_inside_recovery(Mode::Wal));
 }

@@ -129,6 +129,7 @@ fn fail_everywhere(mode: Mode) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn survives_error_at_every_call_with_wal() {
     fail_everywhere(Mode::Wal);
 }

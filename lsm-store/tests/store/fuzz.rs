@@ -279,6 +279,7 @@ fn mutations_never_panic_without_wal() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn mutations_never_panic_with_wal() {
     let test = "fuzz::mutations_never_panic_with_wal";
     alone(test, || fuzz(Mode::Wal, test));

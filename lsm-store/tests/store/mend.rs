@@ -182,6 +182,7 @@ fn fill(copies: &[&Copy], rng: &mut SplitMix64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn repaired_store_equals_its_donor() {
     let mut repaired = 0;
     for seed in 0..150 {

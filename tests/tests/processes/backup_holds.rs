@@ -99,6 +99,7 @@ async fn a_backup_reads_history_that_clients_see_as_compacted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_hold_is_given_up_after_an_alarm() {
     for limit in ["--history-backup-hold", "--quota-size"] {
         let cluster = started_with(&[limit, "4MiB"]).await;

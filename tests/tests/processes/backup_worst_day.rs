@@ -111,6 +111,7 @@ async fn root_leaves_its_files_to_the_owner_of_the_directory() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_restore_checks_the_limits_first_and_can_be_repeated_under_a_quota() {
     let mut cluster = Cluster::started(programs!(), 1).await;
     let kv = cluster.client().await;

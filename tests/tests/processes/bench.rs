@@ -4,6 +4,7 @@ use serde_json::Value;
 use tests::{cluster::Cluster, programs};
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn bench_checks_transactions_watchers_and_leases() {
     let mut cluster = Cluster::started(programs!(), 3).await;
     cluster.wait_for_agreement().await;

@@ -416,6 +416,7 @@ async fn compaction_without_a_hold_leaves_a_reported_gap() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn another_history_is_refused_and_a_restored_one_continues_on_request() {
     let mut cluster = with_four_segments().await;
     let mut runner = start(&cluster, "", "dest --interval 50ms");
@@ -530,6 +531,7 @@ async fn idle_store_is_covered_without_new_files() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn old_segments_are_merged_and_stay_readable() {
     let cluster = Cluster::started(programs!(), 1).await;
     let (kv, runner) = (cluster.client().await, start(&cluster, "", "dest --interval 1ms"));

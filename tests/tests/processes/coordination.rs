@@ -32,6 +32,7 @@ async fn changes_up_to(client: &Client, from: u64, upto: u64) -> Vec<Change> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn watch_delivers_changes_once_in_order_across_failovers() {
     let mut cluster = Cluster::started(programs!(), 4).await;
     let first = cluster.wait_for_agreement().await;

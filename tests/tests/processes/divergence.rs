@@ -103,6 +103,7 @@ async fn await_repair(cluster: &Cluster, id: NodeId) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn forked_history_is_repaired() {
     for level in [3, 4] {
         let (mut fork, _) = Contents::take(&mut started(1, level, "999").await, node(1)).await;

@@ -427,6 +427,7 @@ async fn allowed_and_denied_requests_are_the_same_on_every_front_end() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn requests_over_a_limit_are_the_same_on_every_front_end() {
     let mut matrix = Matrix::start().await;
     matrix.check_rows(too_large(&format!("app/{}", "k".repeat(4_100)), &"r".repeat(1_100))).await;

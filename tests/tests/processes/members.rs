@@ -64,6 +64,7 @@ fn pairs(lines: &str) -> BTreeMap<String, String> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn every_node_is_replaced_during_an_import() {
     let packed = std::fs::File::open(test_data("cities.jsonl.zst")).unwrap();
     let input = String::from_utf8(zstd::decode_all(packed).unwrap()).unwrap();

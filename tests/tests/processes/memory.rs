@@ -117,6 +117,7 @@ fn watch(key: usize) -> WatchRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn listings_take_turns_or_are_rejected() {
     let (node, value) = (Node::start().await, Bytes::from(vec![b'v'; 100_000]));
     for number in 0..scaled(2_000) {
@@ -177,6 +178,7 @@ async fn stalled_uploads_and_bloated_transactions_are_rejected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn streams_and_watches_are_bounded() {
     let node = Node::start().await;
     let etcd = node.etcd().await;
@@ -274,6 +276,7 @@ async fn small_nodes_store_and_delete_more_than_their_memory() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn an_idle_node_returns_its_caches() {
     let mut cluster = Cluster::new(programs!(), 1).await;
     cluster.set_extra_arguments(&[

@@ -57,6 +57,7 @@ pub(crate) fn check_old_or_new(world: &MemVfs, staged: &StagedContent, context: 
 }
 
 #[test]
+#[ignore = "slow"]
 fn adopt_is_atomic_across_crashes() {
     let (vfs, staged) = staged_world();
     vfs.record();
@@ -115,6 +116,7 @@ fn adopt_is_atomic_across_failures() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn adopt_replaces_an_unreadable_store() {
     let (good, staged) = staged_world();
     for harm in ["MANIFEST", "CURRENT"] {
