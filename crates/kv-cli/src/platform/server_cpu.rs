@@ -26,8 +26,7 @@ impl Servers {
         if ports.is_empty() || sockets.values().copied().collect::<BTreeSet<u16>>() != ports {
             return None;
         }
-        let mut processes = BTreeSet::new();
-        let mut found = BTreeSet::new();
+        let mut holders = BTreeSet::new();
         for entry in fs::read_dir("/proc").ok()?.flatten() {
             let Some(process) = entry.file_name().to_str().and_then(|name| name.parse().ok())
             else {
@@ -38,11 +37,17 @@ impl Servers {
             for descriptor in descriptors.flatten() {
                 let Ok(target) = fs::read_link(descriptor.path()) else { continue };
                 if let Some(port) = target.to_str().and_then(|target| sockets.get(target)) {
-                    processes.insert(process);
-                    found.insert(*port);
+                    holders.insert((process, *port));
                 }
             }
         }
+        // A child holds its parent's sockets at least until it executes another program, and may exit at any time.
+        let is_owner = |(process, port): &(u32, u16)| {
+            let parent = read_stat(*process).and_then(|stat| parent(&stat));
+            parent.is_some_and(|parent| !holders.contains(&(parent, *port)))
+        };
+        let (processes, found): (_, BTreeSet<u16>) =
+            holders.iter().copied().filter(is_owner).unzip();
         (found == ports).then_some(Self { processes })
     }
 
@@ -50,7 +55,7 @@ impl Servers {
     pub(crate) fn used_us(&self) -> Option<u64> {
         self.processes
             .iter()
-            .map(|process| used_ticks(*process))
+            .map(|process| ticks(&read_stat(*process)?))
             .sum::<Option<u64>>()
             .map(|ticks| ticks * TICK_US)
     }
@@ -89,15 +94,22 @@ fn listening(line: &str) -> Option<(u16, &str)> {
     (state == LISTENING).then_some((port, inode))
 }
 
-fn used_ticks(process: u32) -> Option<u64> {
-    let stat = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
-    ticks(&stat)
+fn read_stat(process: u32) -> Option<String> {
+    fs::read_to_string(format!("/proc/{process}/stat")).ok()
 }
 
-/// Parses user plus system time from `/proc/PID/stat`. The name, in parentheses, may contain any character.
+/// Returns the fields of `/proc/PID/stat` after the name, which is in parentheses and may contain any character.
+fn fields_after_name(stat: &str) -> Option<impl Iterator<Item = &str>> {
+    Some(stat.rsplit_once(')')?.1.split_ascii_whitespace())
+}
+
+fn parent(stat: &str) -> Option<u32> {
+    fields_after_name(stat)?.nth(1)?.parse().ok()
+}
+
+/// Parses user plus system time.
 fn ticks(stat: &str) -> Option<u64> {
-    let (_, fields) = stat.rsplit_once(')')?;
-    let mut fields = fields.split_ascii_whitespace().skip(11);
+    let mut fields = fields_after_name(stat)?.skip(11);
     let user: u64 = fields.next()?.parse().ok()?;
     let system: u64 = fields.next()?.parse().ok()?;
     Some(user + system)
@@ -113,7 +125,7 @@ mod tests {
         assert_eq!(listening(line), Some((3331, "77123")));
         assert_eq!(listening(&line.replace(" 0A ", " 01 ")), None, "connected, not listening");
         let stat = "42 (kv) server) S 1 42 42 0 -1 4194304 100 0 0 0 250 150 0 0 20 0 9 0 1 2 3";
-        assert_eq!(ticks(stat), Some(400));
+        assert_eq!((parent(stat), ticks(stat)), (Some(1), Some(400)));
     }
 
     #[test]
@@ -121,8 +133,13 @@ mod tests {
     fn finds_all_local_servers_or_none() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let ours = listener.local_addr().expect("bound").to_string();
-        let servers = Servers::find([ours.as_str()].into_iter()).expect("this process");
-        assert!(servers.processes.contains(&std::process::id()), "{servers:?}");
+        let inherited = std::os::fd::OwnedFd::from(listener.try_clone().expect("a descriptor"));
+        let child = std::process::Command::new("sleep").arg("60").stdin(inherited).spawn();
+        let mut child = child.expect("sleep is installed");
+        let servers = Servers::find([ours.as_str()].into_iter());
+        child.kill().and_then(|()| child.wait()).expect("our child");
+        let servers = servers.expect("this process");
+        assert_eq!(servers.processes, BTreeSet::from([std::process::id()]));
         assert!(servers.used_us().is_some(), "it runs");
         assert!(Servers::find([ours.as_str(), "10.1.2.3:3331"].into_iter()).is_none(), "elsewhere");
         assert!(Servers::find(std::iter::empty()).is_none(), "nobody");
