@@ -21,7 +21,8 @@ pub(crate) fn seeds(default: u64) -> Range<u64> {
 
 /// Returns the command that replays one seed of a test.
 pub(crate) fn replay(seed: u64, target: &str, test: &str) -> String {
-    format!("LSM_STORE_SEED={seed} cargo test -p lsm-store --test {target} -- --exact {test}")
+    let filter = format!("--include-ignored --exact {test}");
+    format!("LSM_STORE_SEED={seed} cargo test -p lsm-store --test {target} -- {filter}")
 }
 
 /// Draws an index below `len`, or 0 if `len` is 0.
