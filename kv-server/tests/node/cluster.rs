@@ -100,6 +100,10 @@ impl Cluster {
                 ServerConfig::new(node(id), data_dir, client, peer, self.initial_members.clone())
             }
         };
+        if self.initial_members.len() > 1 {
+            // Tests rely on the leader that they found, and a busy machine can stall it for the default timeout.
+            config.raft.election = Duration::from_secs(2);
+        }
         (self.adjust)(&mut config);
         config
     }
