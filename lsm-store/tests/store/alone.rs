@@ -12,7 +12,8 @@ pub(crate) fn alone(test: &str, body: impl FnOnce()) {
         return body();
     }
     let program = env::current_exe().expect("a test program has a path");
-    let run = Command::new(program).args(["--exact", test]).env(ALONE, "1").output();
+    let run =
+        Command::new(program).args(["--include-ignored", "--exact", test]).env(ALONE, "1").output();
     let run = run.expect("this program starts once more");
     let [out, err] =
         [run.stdout, run.stderr].map(|text| String::from_utf8_lossy(&text).into_owned());
