@@ -52,6 +52,9 @@ use crate::{
 /// The client timeout, long enough for an election on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Longer than the default, for which a machine that runs many tests can stall a node. The leader would count that node as down.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// The result of a test, which lets `?` propagate any error.
 pub type TestResult = Result<(), Box<dyn Error>>;
 
@@ -167,6 +170,9 @@ impl TestCluster {
         let dir = self.dir.path().join(format!("node-{id:02}"));
         let builder = Node::builder(id, dir).ok()?;
         let mut builder = builder.operate(|operations| operations.first_level = self.first_level);
+        if self.addresses.len() > 1 {
+            builder = builder.configure(|config| config.raft.election = ELECTION_TIMEOUT);
+        }
         for (id, (client, peer)) in &self.addresses {
             builder = builder.member(*id, &peer.to_string(), &client.to_string()).ok()?;
         }
