@@ -59,6 +59,10 @@ pub(crate) fn open(
     if let Some(problem) = options.problem() {
         return Err(Error::InvalidArgument(problem));
     }
+    if dir.as_os_str().is_empty() {
+        let problem = "the store's path is empty; use `.` for the current directory";
+        return Err(Error::InvalidArgument(problem.to_owned()));
+    }
     let tables_in = table_dir(dir);
     let known =
         has_marker(&*vfs, dir)? && vfs.exists(&tables_in).context("look for", &tables_in)?;

@@ -41,6 +41,7 @@ mod soak;
 mod space;
 mod stale;
 mod stamp;
+mod standalone;
 mod survive;
 mod versions;
 mod wal;

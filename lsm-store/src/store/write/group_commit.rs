@@ -18,6 +18,7 @@
 //! in the lock order, see `store/inner.rs`.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
@@ -28,6 +29,7 @@ use crate::format_version::Formats;
 use crate::histogram::Recorder;
 use crate::journal::record::{kind, record_bytes};
 use crate::journal::{Journal, JournalOptions};
+use crate::manifest::edit::Item;
 use crate::options::Executor;
 use crate::store::Store;
 use crate::store::write::replay::replay;
@@ -67,6 +69,8 @@ pub(crate) struct Wal {
     queue: CommitQueue<Work, Result<SequenceNumbers>>,
     log: Mutex<Log>,
     pruner: WalPruner,
+    /// Whether the manifest shows that the store has a log.
+    is_recorded: AtomicBool,
     sync_micros: Recorder,
     batches_synced: Recorder,
 }
@@ -131,7 +135,8 @@ impl Wal {
         let durable = store.durable_position().index;
         let (mut journal, mut recovery) = Journal::open(Arc::clone(&inner.vfs), &dir, options)?;
         journal.set_formats(inner.catalog.lock().formats());
-        if recovery.segments() == 0 && durable > 0 && !inner.is_fresh_copy() {
+        let had_log = durable > 0 || inner.catalog.lock().state().min_wal_segment > 0;
+        if recovery.segments() == 0 && had_log && !inner.is_fresh_copy() {
             let detail =
                 format!("the write-ahead log is missing: the tables hold batches up to {durable}");
             return Err(Error::corruption(&dir, 0, detail));
@@ -150,6 +155,7 @@ impl Wal {
             queue: CommitQueue::default(),
             log: Mutex::new(log),
             pruner,
+            is_recorded: AtomicBool::new(had_log),
             sync_micros: Recorder::default(),
             batches_synced: Recorder::default(),
         })
@@ -251,7 +257,7 @@ impl Stages for Commit<'_> {
         let synced = pending.and_then(|pending| pending.map_or(Ok(()), |pending| pending.run()));
         self.wal.sync_micros.record_time(since.map(|since| since.elapsed()));
         self.wal.batches_synced.record(logged.batches);
-        if let Err(error) = synced {
+        if let Err(error) = synced.and_then(|()| self.record_log(logged)) {
             self.fail(logged, error);
         }
     }
@@ -364,6 +370,19 @@ impl Commit<'_> {
             return journal.close();
         }
         journal.close_spent(last + 1, &mut |head| head.extend_from_slice(&last.to_le_bytes()))
+    }
+
+    /// Records in the manifest that the store has a log, after its first sync. Until a flush, nothing else would reveal its
+    /// loss.
+    fn record_log(&self, logged: &Logged) -> Result<()> {
+        if logged.last == 0 || self.wal.is_recorded.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let committed = self.store.inner().catalog.lock().commit(&[Item::MinWalSegment(1)]);
+        self.wal.is_recorded.store(committed.is_ok(), Ordering::Relaxed);
+        // The batches are safe on a full disk, and the next sync tries again.
+        committed
+            .or_else(|error| if let Error::NoSpace { .. } = error { Ok(()) } else { Err(error) })
     }
 
     fn poison_with(&self, journal: &Journal, error: &Error) {
