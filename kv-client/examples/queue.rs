@@ -21,14 +21,20 @@ async fn main() -> Result<()> {
         println!("{me}: {}", String::from_utf8_lossy(job));
         tokio::time::sleep(Duration::from_secs(2)).await;
     };
-    work(&Client::from_env().await?, TTL, perform).await
+    let kv = Client::from_env().await?;
+    // A pause or an outage can outlast the lease. The worker then starts over with a new one.
+    while let Err(error) = work(&kv, TTL, perform).await {
+        println!("{me}: {error}");
+        tokio::time::sleep(TTL).await;
+    }
+    Ok(())
 }
 
 /// Performs jobs until an error occurs. A job whose worker dies is performed again, so it should be idempotent.
 pub(crate) async fn work(kv: &Client, ttl: Duration, perform: impl AsyncFn(&[u8])) -> Result<()> {
     let alive = kv.lease(ttl).keep_alive().await?;
     // A job becomes available when it is written, and when its claim disappears with the lease of its worker.
-    let watch = kv.watch(prefix("jobs/")).and(prefix("claims/"));
+    let watch = kv.watch(prefix("jobs/")).and(prefix("claims/jobs/"));
     let mut events = watch.with_initial_state().resync().open();
     while let Some(event) = events.next().await {
         let keys: Vec<_> = match event? {

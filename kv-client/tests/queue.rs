@@ -9,6 +9,31 @@ use std::{future::pending, time::Duration};
 use tokio::sync::Notify;
 
 #[test]
+fn claim_outside_the_queue_names_no_job() {
+    kv_server::testing::run(async |kv| {
+        let done = Notify::new();
+        let perform = async |job: &[u8]| {
+            assert_ne!(job, b"100");
+            done.notify_one();
+        };
+        kv.put("config/limit", "100").await?;
+        kv.put("jobs/1", "first").await?;
+        let submit = async {
+            done.notified().await;
+            kv.put("claims/config/limit", "").await?;
+            kv.delete("claims/config/limit").await?;
+            kv.put("jobs/2", "second").await?;
+            done.notified().await;
+            Ok(())
+        };
+        tokio::select! {
+            ended = example::work(&kv, Duration::from_secs(60), perform) => panic!("{ended:?}"),
+            submitted = submit => submitted,
+        }
+    });
+}
+
+#[test]
 fn job_of_a_dead_worker_is_reassigned() {
     kv_server::testing::run(async |kv| {
         let (ttl, begun) = (Duration::from_secs(2), Notify::new());
