@@ -2,9 +2,11 @@
 //!
 //! ```sh
 //! nodes="127.0.0.1:7001/127.0.0.1:8001 127.0.0.1:7002/127.0.0.1:8002 127.0.0.1:7003/127.0.0.1:8003"
-//! for id in 1 2 3; do cargo run -p raft-log --example tally -- tally-$id $id $nodes & done
+//! for id in 1 2 3; do cargo run -p raft-log --example tally -- --new tally-$id $id $nodes & done
 //! echo apple | nc 127.0.0.1 8001     # the new count, or the address of the leader
 //! ```
+//!
+//! Pass `--new` only at a node's first start. One that has lost its directory has forgotten its votes, and must not return.
 //!
 //! One thread drives consensus and waits for the disk. A busy service would give the log and the state threads of their own.
 
@@ -127,10 +129,12 @@ async fn fetch_snapshot(address: String) -> Result<Snapshot> {
 /// Runs a node. The arguments are its directory, its id from 1, and `PEER_ADDRESS/CLIENT_ADDRESS` of every node.
 #[tokio::main]
 pub(crate) async fn run(arguments: &[String]) -> Result {
-    let [dir, id, addresses @ ..] = arguments else {
-        return Err("usage: tally DIR ID PEER/CLIENT...".into());
+    let is_new = arguments.first().is_some_and(|it| it == "--new");
+    let [dir, id, addresses @ ..] = &arguments[is_new.into()..] else {
+        return Err("usage: tally [--new] DIR ID PEER/CLIENT...".into());
     };
-    let (dir, id) = (PathBuf::from(dir), NodeId(id.parse()?));
+    let (dir, id) =
+        (PathBuf::from(dir), NodeId(id.parse().map_err(|it| format!("id {id:?}: {it}"))?));
     let mut nodes = BTreeMap::new();
     for (id, pair) in (1..).filter_map(NodeId::new).zip(addresses) {
         let (peer, client) = pair.split_once('/').ok_or("expected PEER/CLIENT")?;
@@ -140,11 +144,13 @@ pub(crate) async fn run(arguments: &[String]) -> Result {
         );
     }
     let own = nodes.get(&id).ok_or("the id is not in the list")?;
-    let (peers, clients) =
-        (TcpListener::bind(&own.peer_addr).await?, TcpListener::bind(&own.client_addr).await?);
+    let bind = async |at: &str| TcpListener::bind(at).await.map_err(|it| format!("{at}: {it}"));
+    let (peers, clients) = (bind(&own.peer_addr).await?, bind(&own.client_addr).await?);
 
-    let mut log =
-        Log::open_or_create(&dir, id.get().into(), Membership::of_voters(nodes.clone())?)?;
+    let mut log = match is_new {
+        true => Log::open_or_create(&dir, id.get().into(), Membership::of_voters(nodes.clone())?)?,
+        false => Log::open(&dir, id.get().into())?.ok_or("the directory holds no log")?,
+    };
     let (saved, staged) = (dir.join("state"), dir.join("staged"));
     let mut tally = Tally::load(&saved)?;
     if tally.applied < log.base().index {

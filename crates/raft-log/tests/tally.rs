@@ -38,7 +38,10 @@ mod tests {
     impl Cluster {
         fn start(&mut self, node: usize) {
             let dir = self.dir.path().join(node.to_string());
-            let mut arguments = vec![dir.display().to_string(), (node + 1).to_string()];
+            // A node that is killed during its first start may have no log yet.
+            let mut arguments =
+                Vec::from_iter((!dir.join("state").exists()).then(|| "--new".to_owned()));
+            arguments.extend([dir.display().to_string(), (node + 1).to_string()]);
             arguments.extend(
                 (0..3).map(|at| format!("{}/{}", address(7_001 + at), address(8_001 + at))),
             );
@@ -96,6 +99,14 @@ mod tests {
         fn drop(&mut self) {
             (0..3).for_each(|node| self.kill(node));
         }
+    }
+
+    #[test]
+    fn lost_log_is_not_created_again() {
+        let dir = TempDir::new().unwrap();
+        let arguments = [dir.path().to_str().unwrap(), "1", "127.0.0.1:0/127.0.0.1:0"];
+        let error = crate::example::run(&arguments.map(str::to_owned)).unwrap_err();
+        assert_eq!(error.to_string(), "the directory holds no log");
     }
 
     #[test]
