@@ -8,7 +8,10 @@ use std::{
 };
 
 use rustls::{
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
+    pki_types::{
+        CertificateDer, PrivateKeyDer,
+        pem::{self, PemObject as _},
+    },
     sign::{CertifiedKey, SigningKey, SingleCertAndKey},
 };
 
@@ -195,6 +198,10 @@ pub(super) fn parse_certificates(
 ) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let pem = without_bom(pem);
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
+    if let Err(pem::Error::MissingSectionEnd { .. }) = found {
+        // The library's message lists the bytes of the label as numbers.
+        return Err(unusable(file, &"it is cut off before an END line"));
+    }
     let found = found.map_err(|error| unusable(file, &error))?;
     if found.is_empty() {
         return Err(TlsError::Missing { file: file.to_owned(), what: "certificate" });

@@ -402,6 +402,8 @@ async fn connector_takes_pem_from_memory() {
     assert_eq!(error.to_string(), "the key does not belong to the certificate in the chain");
     let error = TlsConnector::from_pem(b"ca.pem", None).unwrap_err();
     assert_eq!(error.to_string(), "the CA holds no certificate in PEM format");
+    let error = TlsConnector::from_pem(&ca.root.as_bytes()[..100], None).unwrap_err();
+    assert!(error.to_string().ends_with("it is cut off before an END line"), "{error}");
 }
 
 #[tokio::test]
