@@ -13,6 +13,7 @@ import (
 
 	"conformance/internal/cluster"
 	"conformance/internal/must"
+	"conformance/internal/results"
 )
 
 const writers = 16
@@ -106,7 +107,7 @@ func compactAll(client *etcd.Client) {
 }
 
 // capacity loads much more data than fits in memory. Under writes, it then compacts, replaces the leader, and restarts a node.
-func capacity(program string, record recorder) {
+func capacity(program string, record results.Recorder) {
 	c := cluster.New(program, port, cluster.Options{TLS: true, AsEtcd: true, MemoryLimit: 512 << 20, Quota: 1 << 40})
 	defer c.Close()
 	pods, client := newResource(podPrefix, int(*gigabytes*1e9) / *podSize, *podSize, noise), c.Client(0, 1, 2)
@@ -137,7 +138,7 @@ func capacity(program string, record recorder) {
 
 // soak runs writes, watches, lists, leases and compactions, and kills a node every two minutes. The first node is spared, so
 // that a leak has the whole time to show. It fails if the last third needs a quarter more of anything than the second.
-func soak(program string, record recorder) {
+func soak(program string, record results.Recorder) {
 	c := cluster.New(program, port, cluster.Options{TLS: true})
 	defer c.Close()
 	pods, client, spared := newPods(text), c.Client(0, 1, 2), c.Client(0)
@@ -174,8 +175,8 @@ func soak(program string, record recorder) {
 	for _, figure := range []string{"heap MB", "disk MB", "descriptors"} {
 		var thirds []float64
 		for third := range slices.Chunk(usage[figure], (len(usage[figure])+2)/3) {
-			thirds = append(thirds, median(third))
-			record(fmt.Sprintf("soak %d/3 %s", len(thirds), figure), median(third))
+			thirds = append(thirds, results.Median(third))
+			record(fmt.Sprintf("soak %d/3 %s", len(thirds), figure), results.Median(third))
 		}
 		expect(len(thirds) < 3 || thirds[2] <= 1.25*thirds[1], figure+" grows")
 	}

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"maps"
 	"os"
 	"slices"
@@ -12,10 +13,11 @@ import (
 
 	"conformance/internal/cluster"
 	"conformance/internal/must"
+	"conformance/internal/results"
 )
 
 // kubernetes measures the requests of kube-apiserver one kind at a time.
-func kubernetes(program string, record recorder) {
+func kubernetes(program string, record results.Recorder) {
 	r := start(program, record)
 	defer r.close()
 	pods, leases := newPods(text), newResource(leasePrefix, 1000, 500, text)
@@ -33,7 +35,7 @@ func kubernetes(program string, record recorder) {
 }
 
 // training exercises a program that is instrumented for profile-guided optimization, and lets it exit to write its profile.
-func training(program string, record recorder) {
+func training(program string, record results.Recorder) {
 	r := start(program, record)
 	defer r.close()
 	pods, leases := newPods(text), newResource(leasePrefix, 500, 300, text)
@@ -46,8 +48,18 @@ func training(program string, record recorder) {
 	}
 }
 
+// sizes repeats the Kubernetes workload with the sizes of leases, events and large custom resources.
+func sizes(program string, record results.Recorder) {
+	defer func(count, size int) { *podCount, *podSize = count, size }(*podCount, *podSize)
+	count := *podCount
+	for _, set := range []struct{ size, count int }{{200, 2 * count}, {700, 2 * count}, {20000, max(count/5, 2*workers)}} {
+		*podCount, *podSize = set.count, set.size
+		kubernetes(program, func(row string, value float64) { record(fmt.Sprintf("%dB %s", set.size, row), value) })
+	}
+}
+
 // incompressible repeats the rows that depend on compression.
-func incompressible(program string, record recorder) {
+func incompressible(program string, record results.Recorder) {
 	r := start(program, record)
 	defer r.close()
 	pods, written := newPods(noise), r.DeviceBytes()
@@ -59,7 +71,7 @@ func incompressible(program string, record recorder) {
 }
 
 // users turns authentication on and off in one cluster, in an order that cancels any drift.
-func users(program string, record recorder) {
+func users(program string, record results.Recorder) {
 	r := start(program, record)
 	defer r.close()
 	root, pods := r.Client(0), newPods(text)

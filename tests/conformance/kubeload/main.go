@@ -11,13 +11,15 @@ import (
 	"runtime/debug"
 	"strings"
 	"time"
+
+	"conformance/internal/results"
 )
 
 var (
 	podCount  = flag.Int("pods", 30000, "the number of pods")
 	podSize   = flag.Int("size", 4096, "the size of a pod in bytes")
 	rounds    = flag.Int("rounds", 1, "the number of runs of each store")
-	parts     = flag.String("parts", "kubernetes,incompressible,users", "what to run; also: capacity, soak, training")
+	parts     = flag.String("parts", "kubernetes,sizes,incompressible,users", "what to run; also: capacity, soak, training")
 	alone     = flag.Bool("alone", false, "skip etcd")
 	gigabytes = flag.Float64("gigabytes", 10, "the live data of the capacity part")
 	duration  = flag.Duration("duration", time.Hour, "the length of the soak part")
@@ -25,9 +27,9 @@ var (
 	profile   = flag.String("profile", "", "record the nodes with perf during these `rows`, into ROW.perf in $TMPDIR")
 )
 
-var scenarios = map[string]func(program string, record recorder){
-	"kubernetes": kubernetes, "incompressible": incompressible, "users": users, "capacity": capacity, "soak": soak,
-	"training": training,
+var scenarios = map[string]func(program string, record results.Recorder){
+	"kubernetes": kubernetes, "sizes": sizes, "incompressible": incompressible, "users": users, "capacity": capacity,
+	"soak": soak, "training": training,
 }
 
 func usage(problem string) {
@@ -59,16 +61,16 @@ func main() {
 		}
 	}
 	debug.SetGCPercent(400)
-	var table results
+	var table results.Table
 	for range *rounds {
 		for _, name := range selected {
 			for side, program := range programs {
-				scenarios[name](program, table.recorder(side))
+				scenarios[name](program, table.Recorder(side))
 			}
 		}
 	}
-	table.print()
+	table.Print()
 	if *chart != "" {
-		table.draw(*chart)
+		draw(&table, *chart)
 	}
 }

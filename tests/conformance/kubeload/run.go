@@ -15,6 +15,7 @@ import (
 
 	"conformance/internal/cluster"
 	"conformance/internal/must"
+	"conformance/internal/results"
 )
 
 const (
@@ -33,7 +34,7 @@ type run struct {
 	*cluster.Cluster
 	clients        [cluster.Size]*etcd.Client
 	writes, events atomic.Int64
-	record         recorder
+	record         results.Recorder
 }
 
 func expect(ok bool, what string) {
@@ -42,7 +43,7 @@ func expect(ok bool, what string) {
 	}
 }
 
-func start(program string, record recorder) *run {
+func start(program string, record results.Recorder) *run {
 	r := &run{Cluster: cluster.New(program, port, cluster.Options{TLS: true}), record: record}
 	for i := range r.clients {
 		r.clients[i] = r.ClientAs(user, i)

@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -32,6 +33,12 @@ type Options struct {
 	Quota int64
 	// MemoryLimit is the limit of each node in bytes.
 	MemoryLimit int64
+	// Flags are passed to every node.
+	Flags []string
+	// Wrapper is a command that runs each node as its own process.
+	Wrapper []string
+	// PeerProxy returns the address at which peers reach a node that listens on address. It requires etcd's flags.
+	PeerProxy func(address string) string
 }
 
 // Cluster is a set of node processes that share a temporary directory.
@@ -39,6 +46,7 @@ type Cluster struct {
 	program, dir string
 	port         int
 	options      Options
+	advertised   [Size]string
 	Nodes        [Size]*exec.Cmd
 }
 
@@ -47,6 +55,11 @@ func New(program string, port int, options Options) *Cluster {
 	c := &Cluster{program: program, port: port, options: options, dir: must.Get(os.MkdirTemp("", "cluster"))}
 	if options.TLS {
 		c.issueCertificates()
+	}
+	for i := range Size {
+		if c.advertised[i] = c.peer(i); options.PeerProxy != nil {
+			c.advertised[i] = options.PeerProxy(c.peer(i))
+		}
 	}
 	for i := range Size {
 		c.Start(i)
@@ -86,11 +99,11 @@ func (c *Cluster) Start(i int, flags ...string) {
 			}
 		}
 		for j := range Size {
-			members = append(members, fmt.Sprintf("n%d=%s%s", j, scheme, c.peer(j)))
+			members = append(members, fmt.Sprintf("n%d=%s%s", j, scheme, c.advertised[j]))
 		}
 		args = append(args, "--name", fmt.Sprint("n", i), "--initial-cluster", strings.Join(members, ","),
 			"--listen-client-urls", scheme+c.Endpoint(i), "--advertise-client-urls", scheme+c.Endpoint(i),
-			"--listen-peer-urls", scheme+c.peer(i), "--initial-advertise-peer-urls", scheme+c.peer(i),
+			"--listen-peer-urls", scheme+c.peer(i), "--initial-advertise-peer-urls", scheme+c.advertised[i],
 			"--quota-backend-bytes", fmt.Sprint(cmp.Or(c.options.Quota, 8<<30)), "--log-level", "error")
 	} else {
 		for j := range Size {
@@ -102,7 +115,7 @@ func (c *Cluster) Start(i int, flags ...string) {
 			args = append(args, "--tls-cert", cert, "--tls-key", key, "--tls-ca", ca, "--tls-required", "--tls-client-cert")
 		}
 	}
-	args = c.limited(i, append(append(args, flags...), "--data-dir", c.path(i)))
+	args = c.limited(i, slices.Concat(c.options.Wrapper, args, c.options.Flags, flags, []string{"--data-dir", c.path(i)}))
 	cmd := exec.Command(args[0], args[1:]...)
 	log := must.Get(os.OpenFile(c.path(i)+".log", os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o600))
 	defer log.Close()

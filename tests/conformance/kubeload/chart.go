@@ -8,54 +8,8 @@ import (
 	"strings"
 
 	"conformance/internal/must"
+	"conformance/internal/results"
 )
-
-// A recorder stores one sample of a row.
-type recorder func(row string, value float64)
-
-// results holds the samples of both programs.
-type results struct {
-	rows    []string
-	samples [2]map[string][]float64
-}
-
-func (r *results) recorder(side int) recorder {
-	if r.samples[side] == nil {
-		r.samples[side] = map[string][]float64{}
-	}
-	return func(row string, value float64) {
-		if !slices.Contains(r.rows, row) {
-			r.rows = append(r.rows, row)
-		}
-		r.samples[side][row] = append(r.samples[side][row], value)
-		fmt.Fprintf(os.Stderr, "%d %s %.1f\n", side, row, value)
-	}
-}
-
-// median returns NaN if there are no samples.
-func median(samples []float64) float64 {
-	if len(samples) == 0 {
-		return math.NaN()
-	}
-	sorted := slices.Sorted(slices.Values(samples))
-	return (sorted[(len(sorted)-1)/2] + sorted[len(sorted)/2]) / 2
-}
-
-// ratio returns how many times better the first program is.
-func (r *results) ratio(row string) float64 {
-	ours, theirs := median(r.samples[0][row]), median(r.samples[1][row])
-	if strings.HasSuffix(row, "/s") {
-		return ours / theirs
-	}
-	return theirs / ours
-}
-
-func (r *results) print() {
-	for _, row := range r.rows {
-		line := fmt.Sprintf("%-40s %12.1f %12.1f %8.2f", row, median(r.samples[0][row]), median(r.samples[1][row]), r.ratio(row))
-		fmt.Println(strings.TrimRight(strings.ReplaceAll(line, "NaN", "   "), " "))
-	}
-}
 
 // The rows of the chart. It also shows every row that the first program loses.
 var charted = []string{
@@ -65,10 +19,10 @@ var charted = []string{
 }
 
 // draw writes a bar chart of the ratios, on a logarithmic scale.
-func (r *results) draw(path string) {
+func draw(table *results.Table, path string) {
 	const axis, octave, pitch, top = 390.0, 64.0, 22, 50
-	rows := slices.DeleteFunc(slices.Clone(r.rows), func(row string) bool {
-		ratio := r.ratio(row)
+	rows := slices.DeleteFunc(slices.Clone(table.Rows), func(row string) bool {
+		ratio := table.Ratio(row)
 		return math.IsNaN(ratio) || ratio >= 1 && !slices.Contains(charted, row)
 	})
 	var svg strings.Builder
@@ -83,7 +37,7 @@ func (r *results) draw(path string) {
 			x, top-2, bottom, x, top-6, math.Exp2(power))
 	}
 	for i, row := range rows {
-		ratio, y, color := r.ratio(row), top+pitch*i, "#2b7bba"
+		ratio, y, color := table.Ratio(row), top+pitch*i, "#2b7bba"
 		if ratio < 1 {
 			color = "#d1495b"
 		}

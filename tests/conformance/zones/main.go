@@ -1,0 +1,79 @@
+// Command zones measures a store as most clusters run: in three availability zones, on network disks, and far below its
+// capacity. Both programs get the same etcd flags.
+//
+// Given two programs, it runs them in alternation, and prints their medians and how many times better the first is.
+package main
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"strings"
+	"time"
+
+	"conformance/internal/results"
+)
+
+var (
+	roundTrip = flag.Duration("rtt", 2*time.Millisecond, "the round-trip time between nodes")
+	syncDelay = flag.Duration("fsync", 2*time.Millisecond, "the time added to every sync")
+	length    = flag.Duration("duration", 8*time.Second, "the length of each measurement")
+	valueSize = flag.Int("size", 500, "the size of a value in bytes")
+	rounds    = flag.Int("rounds", 1, "the number of runs of each store")
+	parts     = flag.String("parts", "idle,steady,watch,neighbor,freeze", "what to run")
+	nodeFlags = flag.String("flags", "", "further etcd `flags` for every node")
+	alone     = flag.Bool("alone", false, "skip etcd")
+)
+
+var scenarios = map[string]func(*run){
+	"idle": (*run).idle, "steady": (*run).steady, "watch": (*run).watch, "neighbor": (*run).neighbor, "freeze": (*run).freeze,
+}
+
+// helpers are the roles in which this program runs as its own child. The first argument selects one.
+var helpers = map[string]func(args []string){
+	"filter-syncs": filterSyncs, "delay-syncs": delaySyncs, "time-syncs": timeSyncs, "list-forever": listForever,
+}
+
+func usage(problem string) {
+	fmt.Fprintln(os.Stderr, "error:", problem)
+	flag.Usage()
+	os.Exit(2)
+}
+
+func main() {
+	flag.Usage = func() {
+		fmt.Fprintln(os.Stderr, "usage: zones [FLAGS] KV_SERVER ETCD")
+		flag.PrintDefaults()
+	}
+	flag.Parse()
+	if helper := helpers[flag.Arg(0)]; helper != nil {
+		helper(flag.Args()[1:])
+		return
+	}
+	programs, selected := flag.Args(), strings.Split(*parts, ",")
+	switch {
+	case len(programs) != 2:
+		usage("expected two programs")
+	case *roundTrip < 0 || *syncDelay < 0 || *valueSize < 0 || *length < time.Second || *rounds < 1:
+		usage("-duration must be at least 1s, -rounds at least 1, and no flag negative")
+	case *alone:
+		programs = programs[:1]
+	}
+	for _, name := range selected {
+		if scenarios[name] == nil {
+			usage(fmt.Sprintf("unknown part %q", name))
+		}
+	}
+	printFloor()
+	var table results.Table
+	for range *rounds {
+		for side, program := range programs {
+			r := start(program, table.Recorder(side))
+			for _, name := range selected {
+				scenarios[name](r)
+			}
+			r.close()
+		}
+	}
+	table.Print()
+}
