@@ -43,7 +43,7 @@ pub(super) struct Call {
     /// The attempt, numbered over the whole run.
     pub(super) attempt: u64,
     pub(super) request: Request,
-    /// The highest index acknowledged to any client before the operation began.
+    /// The highest index that any node had committed before the operation began.
     pub(super) floor: u64,
     /// A user's write, with the user attached by the first node.
     pub(super) command: Option<Bytes>,
@@ -60,8 +60,8 @@ impl Call {
 /// The result of an attempt.
 #[derive(Clone, Debug)]
 pub(super) enum Reply {
-    /// The node's response, with the log index of an applied write.
-    Answered(Answer, Option<u64>),
+    /// The node's response.
+    Answered(Answer),
     /// The node is down, so the request had no effect.
     ConnectionRefused,
     /// The connection broke after the request was sent.
@@ -159,7 +159,7 @@ impl World {
         let checked =
             checked.and_then(|()| level::check(id.get(), level::needed(&call.request), level));
         if let Err(error) = checked.and_then(|()| self.authorize_guest(node, &mut call)) {
-            self.send_reply(node, via, call, Reply::Answered(Err(error), None));
+            self.send_reply(node, via, call, Reply::Answered(Err(error)));
             return;
         }
         if let Caller::Etcd { operation, timeout, .. } = call.caller {
@@ -202,7 +202,7 @@ impl World {
                 if self.sabotage == Sabotage::KeepAliveForgotten {
                     let ttls_ms = vec![500; leases.len()];
                     let kept_alive = Response::Admin(AdminResponse::KeptAlive { ttls_ms });
-                    self.send_reply(node, via, call, Reply::Answered(Ok(kept_alive), None));
+                    self.send_reply(node, via, call, Reply::Answered(Ok(kept_alive)));
                     return;
                 }
                 let leases = Some(leases.clone());
@@ -239,8 +239,7 @@ impl World {
         if let Err(WireError::Overloaded { .. }) = &answer {
             self.counts.overloaded += 1;
         }
-        let index = waiting.applying.map(|(index, _)| index);
-        self.send_reply(node, waiting.via, waiting.call, Reply::Answered(answer, index));
+        self.send_reply(node, waiting.via, waiting.call, Reply::Answered(answer));
     }
 
     /// Sends a reply to the client, through the follower that forwarded the request, if any.

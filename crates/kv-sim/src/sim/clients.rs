@@ -270,7 +270,7 @@ impl World {
         request: Request,
     ) {
         let deadline = self.now + self.plan.operation_timeout.draw(&mut self.random);
-        let floor = self.checkers.acknowledged();
+        let floor = self.checkers.committed();
         self.clients[client].lanes[lane].running = Some(Running {
             operation,
             request,
@@ -367,8 +367,8 @@ impl World {
             return;
         }
         match reply {
-            Reply::Answered(Ok(response), index) => self.succeeded(number, lane, response, index),
-            Reply::Answered(Err(error), _) => {
+            Reply::Answered(Ok(response)) => self.succeeded(number, lane, response),
+            Reply::Answered(Err(error)) => {
                 let client = &mut self.clients[number];
                 let Some(running) = &client.lanes[lane].running else { return };
                 if let WireError::NotLeader { hint, .. } = &error {
@@ -395,12 +395,9 @@ impl World {
         }
     }
 
-    fn succeeded(&mut self, number: usize, lane: usize, response: Response, index: Option<u64>) {
+    fn succeeded(&mut self, number: usize, lane: usize, response: Response) {
         let client = &mut self.clients[number];
         let Some(running) = client.lanes[lane].running.take() else { return };
-        if let Some(index) = index {
-            self.checkers.acknowledge(index);
-        }
         match (running.operation, &response) {
             (None, Response::Session { id }) => {
                 let session = Session { id: *id, next_sequence: 1, unanswered: BTreeSet::new() };
@@ -503,7 +500,7 @@ impl World {
     pub fn post(&mut self, node: usize, request: &Request) {
         self.probe = None;
         self.attempts += 1;
-        let floor = self.checkers.acknowledged();
+        let floor = self.checkers.committed();
         let attempt = self.attempts;
         self.probe_attempt = attempt;
         let call = Call::new(Caller::Probe, attempt, request.clone(), floor);
@@ -514,12 +511,7 @@ impl World {
     pub fn take_answer(&mut self) -> Option<Answer> {
         let node = u64::MAX;
         match self.probe.take()? {
-            Reply::Answered(answer, index) => {
-                if let (Ok(_), Some(index)) = (&answer, index) {
-                    self.checkers.acknowledge(index);
-                }
-                Some(answer)
-            }
+            Reply::Answered(answer) => Some(answer),
             Reply::ConnectionRefused => Some(Err(WireError::NoLeader { node })),
             Reply::ConnectionLost => {
                 let reason = "the connection broke".to_owned();

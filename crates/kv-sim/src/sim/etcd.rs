@@ -109,12 +109,7 @@ impl World {
                 self.park(node, pending, SESSION_POLL);
                 return;
             } else {
-                return self.respond_etcd(
-                    node,
-                    pending,
-                    Err(WireError::Timeout { node: id }),
-                    None,
-                );
+                return self.respond_etcd(node, pending, Err(WireError::Timeout { node: id }));
             }
         }
         let (request, floor) = (pending.request(), pending.call.floor);
@@ -169,14 +164,14 @@ impl World {
             Request::Admin(request) => RequestKind::Admin(request),
             Request::Get(_) | Request::Range(_) | Request::Watch(_) => RequestKind::Read,
         };
-        let (result, index) = match reply {
-            Some(Reply::Answered(answer, index)) => (Some(answer), index),
+        let result = match reply {
+            Some(Reply::Answered(answer)) => Some(answer),
             Some(Reply::ConnectionLost) if !matches!(kind, RequestKind::Read) => {
                 let reason = "the connection broke".to_owned();
-                (Some(Err(WireError::OutcomeUnknown { node: id.get(), reason })), None)
+                Some(Err(WireError::OutcomeUnknown { node: id.get(), reason }))
             }
-            Some(_) => (Some(Err(WireError::NoLeader { node: id.get() })), None),
-            None => (None, None),
+            Some(_) => Some(Err(WireError::NoLeader { node: id.get() })),
+            None => None,
         };
         if let (Some(tag), Some(result), Some(gateway)) = (pending.tag, &result, self.gateway(node))
         {
@@ -204,7 +199,7 @@ impl World {
             Decision::Respond(answer) => {
                 let is_masked = matches!(answer, Err(WireError::OutcomeUnknown { .. }));
                 self.counts.rejections_masked += u64::from(is_masked && !is_unknown);
-                self.respond_etcd(node, pending, answer, index);
+                self.respond_etcd(node, pending, answer);
             }
             Decision::Retry { redirect: Some(leader) } if pending.redirects < REDIRECTS_MAX => {
                 self.counts.node_redirects += 1;
@@ -239,7 +234,7 @@ impl World {
             (Ok(_) | Err(WireError::OutcomeUnknown { .. }), _) => WireError::Timeout { node: id },
             (Err(error), _) => error,
         };
-        self.respond_etcd(node, pending, Err(error), None);
+        self.respond_etcd(node, pending, Err(error));
     }
 
     fn release_tag(&mut self, node: usize, pending: &mut Pending) {
@@ -248,14 +243,8 @@ impl World {
         }
     }
 
-    fn respond_etcd(
-        &mut self,
-        node: usize,
-        mut pending: Pending,
-        answer: Answer,
-        index: Option<u64>,
-    ) {
+    fn respond_etcd(&mut self, node: usize, mut pending: Pending, answer: Answer) {
         self.release_tag(node, &mut pending);
-        self.send_reply(node, None, pending.call, Reply::Answered(answer, index));
+        self.send_reply(node, None, pending.call, Reply::Answered(answer));
     }
 }

@@ -148,9 +148,9 @@ impl World {
         let step = guests.step;
         self.trace.line(self.now, || format!("keeper, {:?}: {reply:?}", change(step)));
         match reply {
-            Reply::Answered(Ok(Response::Session { id }), _) => guests.session = Some(*id),
-            Reply::Answered(Err(WireError::SessionExpired { .. }), _) => guests.session = None,
-            Reply::Answered(Ok(_) | Err(WireError::ChangeRefused { .. }), _) => {
+            Reply::Answered(Ok(Response::Session { id })) => guests.session = Some(*id),
+            Reply::Answered(Err(WireError::SessionExpired { .. })) => guests.session = None,
+            Reply::Answered(Ok(_) | Err(WireError::ChangeRefused { .. })) => {
                 guests.is_closed = matches!(change(guests.step), AccessChange::Revoke { .. });
                 guests.step += 1;
             }
@@ -192,12 +192,12 @@ impl World {
         let was_closed = guests.grants_at_request == Some(guests.grants);
         self.trace.line(self.now, || format!("guest: {reply:?}"));
         match reply {
-            Reply::Answered(Ok(answer), _) if was_closed => {
+            Reply::Answered(Ok(answer)) if was_closed => {
                 let what = format!("I31: a user without permission receives {answer:?}");
                 self.fail(what);
             }
-            Reply::Answered(Ok(_), _) => self.counts.guests_served += 1,
-            Reply::Answered(Err(WireError::Denied { .. }), _) => self.counts.guests_denied += 1,
+            Reply::Answered(Ok(_)) => self.counts.guests_served += 1,
+            Reply::Answered(Err(WireError::Denied { .. })) => self.counts.guests_denied += 1,
             _ => {}
         }
         self.schedule(pause, Event::Guest { serial });

@@ -112,8 +112,7 @@ impl World {
         self.attempts += 1;
         watcher.attempt = self.attempts;
         watcher.serial += 1;
-        let (attempt, serial, floor) =
-            (self.attempts, watcher.serial, self.checkers.acknowledged());
+        let (attempt, serial, floor) = (self.attempts, watcher.serial, self.checkers.committed());
         let call = Call::new(Caller::Watcher(number), attempt, request, floor);
         self.send_call(node, call);
         let timeout = u64::from(wait_ms) * 1_000 + TIMEOUT;
@@ -132,15 +131,14 @@ impl World {
         let pause = PAUSE.draw(&mut watcher.random);
         let before = watcher.seen;
         watcher.seen = match reply {
-            Reply::Answered(
-                Ok(Response::Changes { revision, .. } | Response::Value { revision, .. }),
-                _,
-            ) => Some(*revision),
-            Reply::Answered(Err(WireError::Compacted { .. }), _) => None,
+            Reply::Answered(Ok(
+                Response::Changes { revision, .. } | Response::Value { revision, .. },
+            )) => Some(*revision),
+            Reply::Answered(Err(WireError::Compacted { .. })) => None,
             _ => before,
         };
         self.schedule(pause, Event::Watcher { number, serial });
-        let (Some(after), Reply::Answered(answer, _)) = (before, reply) else { return };
+        let (Some(after), Reply::Answered(answer)) = (before, reply) else { return };
         match answer {
             Ok(Response::Changes { revision, changes }) => {
                 self.counts.watch_answers += 1;

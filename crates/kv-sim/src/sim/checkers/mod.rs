@@ -13,14 +13,14 @@
 //! | I6, I20 one entry and one state hash per applied index | [`Checkers::apply`], [`Checkers::applied`] |
 //! | I7 what is committed never changes | [`Checkers::status`], [`Checkers::write`] |
 //! | I8 what is committed is on the disks of a quorum, of either set in a joint membership | [`Checkers::status`], [`Checkers::recovered`] |
-//! | I9 a leader commits by an entry of its own term | [`Checkers::status`] |
+//! | I9 the first node to commit an entry does so in that entry's term | [`Checkers::status`] |
 //! | I10 terms, commit and applied index never fall | [`Checkers::status`], [`Checkers::recovered`] |
 //! | I11 applied ≤ min(commit, durable) ≤ last | [`Checkers::status`], [`Checkers::apply`] |
 //! | I12 no message depends on state that is not durable | [`Checkers::send`] |
 //! | I13 one change at a time, made by the node that got the request; majorities of consecutive memberships intersect | [`Checkers::write`], [`Checkers::status`], [`Checkers::granted`] |
 //! | I14 the membership is the one of the log | [`Checkers::status`] |
 //! | I15 only a voter leads; a node that reports its removal was removed | [`Checkers::role`], [`Checkers::removed`] |
-//! | I16 a read index covers what was acknowledged before, and is committed | [`Checkers::read_ready`] |
+//! | I16 a read index covers what any node had committed before, and is committed | [`Checkers::read_ready`] |
 //! | I19 a snapshot is what is committed, and gives the same state | [`Checkers::install`], [`Checkers::adopt`], [`Checkers::applied`] |
 //! | I18 a session's write takes effect once | [`Checkers::answered`] by the model |
 //! | I22 a leader's unapplied entries are bounded | [`Checkers::write`] |
@@ -98,8 +98,6 @@ pub struct Checkers {
     pub counts: Counts,
     /// By index: the oldest revision that an ordered transaction reads explicitly.
     oldest_read: BTreeMap<u64, u64>,
-    /// The highest index of a write that was acknowledged to a client.
-    acknowledged: u64,
     /// The bytes of unapplied entries beyond which a leader accepts no further command.
     unapplied_bytes_max: u64,
 }
@@ -137,7 +135,6 @@ impl Checkers {
             leases: LeaseTimes::default(),
             counts: Counts::default(),
             oldest_read: BTreeMap::new(),
-            acknowledged: 0,
             unapplied_bytes_max: unapplied_bytes_max as u64,
         }
     }
@@ -154,12 +151,6 @@ impl Checkers {
         self.views[node].leads
     }
 
-    /// Returns the highest index of a write that was acknowledged to a client.
-    #[must_use]
-    pub const fn acknowledged(&self) -> u64 {
-        self.acknowledged
-    }
-
     /// Returns the highest committed index.
     #[must_use]
     pub fn committed(&self) -> u64 {
@@ -170,11 +161,6 @@ impl Checkers {
     #[must_use]
     pub fn terms_led(&self) -> u64 {
         self.leaders.len() as u64
-    }
-
-    /// Records that the write at `index` was acknowledged to a client.
-    pub fn acknowledge(&mut self, index: u64) {
-        self.acknowledged = self.acknowledged.max(index);
     }
 
     /// Checks a node's change of role.
@@ -390,14 +376,14 @@ impl Checkers {
         Ok(())
     }
 
-    /// Checks the read index of a read that began after `floor` was acknowledged.
+    /// Checks the read index of a read that began after some node had committed `floor`.
     ///
     /// # Errors
     /// Returns the violation.
     pub fn read_ready(&self, node: usize, index: u64, floor: u64) -> Checked {
         require!(
             !self.enabled || index >= floor,
-            "I16: node {node} may serve a read from {index} on, but {floor} was acknowledged before \
+            "I16: node {node} may serve a read from {index} on, but {floor} was committed before \
              it began"
         );
         require!(
@@ -453,7 +439,7 @@ impl Checkers {
             );
             return self.check_membership(node, status);
         }
-        // It may have stepped down in the same step, after it committed.
+        // A follower that completes a quorum may be first. A leader may have stepped down in the same step, after it committed.
         let leads = view.leads;
         let entry_term = mark.unwrap_or_default().term;
         let own = self.leaders.get(&entry_term) == Some(&node);
@@ -467,7 +453,7 @@ impl Checkers {
         self.committed.0.extend(fresh);
         self.commits.push((entry_term, commit));
         require!(
-            !self.enabled || own && (!leads || entry_term == term),
+            !self.enabled || entry_term == term || own && !leads,
             "I9: node {node} in term {term} (leader: {leads}) is the first to commit {commit}, an entry \
              of term {entry_term}"
         );
