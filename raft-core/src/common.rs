@@ -72,6 +72,10 @@ pub(crate) struct Common {
     pub(crate) removed: Option<LogIndex>,
     pub(crate) apply: Apply,
     pub(crate) transfers_when_apply_stalls: bool,
+    /// See [`Raft::enable_pair_quorums`](crate::Raft::enable_pair_quorums).
+    pub(crate) has_pair_quorums: bool,
+    /// See [`Raft::campaign_in_order`](crate::Raft::campaign_in_order).
+    pub(crate) campaigns_in_order: bool,
     pub(crate) unapplied: Unapplied,
     /// Proposals appended by this node and not yet dispatched to the state machine, by their last index.
     tickets: VecDeque<(LogIndex, Ticket)>,
@@ -128,6 +132,8 @@ impl Common {
             removed: None,
             apply: Apply::new(recovered.applied),
             transfers_when_apply_stalls: false,
+            has_pair_quorums: false,
+            campaigns_in_order: false,
             unapplied: Unapplied::new(
                 recovered.applied.next(),
                 recovered.unapplied_bytes,

@@ -43,6 +43,9 @@ pub enum Message {
         read: ReadSeq,
     },
     /// Follower to leader: the log matches the leader's up to `matched`, durably.
+    ///
+    /// Leader to follower, with [pair quorums](crate::Raft::enable_pair_quorums): the leader's log is durable up to
+    /// `matched`, which is also the read index of the requests up to `read` once it is committed.
     AppendOk {
         /// The last index that is known to match the leader's log and is durable on the follower.
         matched: LogIndex,

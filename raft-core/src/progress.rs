@@ -27,7 +27,7 @@ use core::time::Duration;
 
 use crate::{
     Entry, FetchId, FlowKind, LogIndex, Micros, NodeId, PeerStatus, ProbeId, ReadSeq,
-    snapshot::Offer,
+    role::pair::Pair, snapshot::Offer,
 };
 
 /// The leader's view of a peer.
@@ -44,6 +44,7 @@ pub(crate) struct Progress {
     pub(crate) promised_until: Micros,
     /// The highest read round that the peer has confirmed.
     pub(crate) acked_read: ReadSeq,
+    pub(crate) pair: Pair,
     pub(crate) flow: Flow,
     pub(crate) fetch: Fetch,
     /// True from the start of a snapshot fetch until the peer has caught up.
@@ -154,6 +155,7 @@ impl Progress {
             answered_at: now,
             promised_until: Micros(0),
             acked_read: ReadSeq(0),
+            pair: Pair::NEW,
             flow: Flow::Probe(Probe { next, awaited: None, omit_entries: false }),
             fetch: Fetch::Idle,
             is_restoring: false,
@@ -306,6 +308,7 @@ impl Progress {
         self.sent_commit = LogIndex(0);
         self.catch_up.short_rounds = 0;
         self.loss = Some(PeerLoss { had, last_probe });
+        self.pair.on_loss();
         self.flow = Flow::Probe(Probe { next, awaited: None, omit_entries: false });
         self.fetch = Fetch::Idle;
     }

@@ -121,6 +121,13 @@ impl Common {
         }
     }
 
+    /// Returns whether this node may have lost entries that it has committed on its own, unknown to the leader
+    /// (`role/pair.rs`). A rollback may also have undone the driver's decision to enable pair quorums.
+    pub(crate) fn has_unreported_loss(&self) -> bool {
+        let may_have_committed = self.has_pair_quorums || self.is_rolled_back();
+        may_have_committed && self.quarantine.is_some() && !self.loss.has_log_end
+    }
+
     /// Handles the leader's response: its last index was `end` at some time after the loss.
     pub(crate) fn on_log_end(&mut self, end: LogIndex) {
         if self.quarantine.is_some() {
@@ -154,8 +161,9 @@ impl Raft {
     pub(crate) fn on_regressed(&mut self, from: NodeId, had: LogIndex) {
         let common = &mut self.common;
         let term = common.term();
-        match &self.role {
-            Role::Leader(_) if common.is_known_member(from) => {
+        match &mut self.role {
+            Role::Leader(leader) if common.is_known_member(from) => {
+                leader.on_reported_loss(from);
                 let response =
                     Message::ReadIndexReply { id: Ticket(had.0), index: common.log.last().index };
                 common.outbox.send(from, term, response);

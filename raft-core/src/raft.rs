@@ -12,8 +12,8 @@ use alloc::{sync::Arc, vec::Vec};
 
 use crate::{
     Attributes, Config, Effect, Effects, Entry, Envelope, FatalError, FetchFailed, FetchId, Input,
-    Membership, MembershipChange, Message, Micros, NodeId, Recovered, Reject, RoleChange, RoleKind,
-    StartError, Status, Term, Ticket,
+    Membership, MembershipChange, Message, Micros, NodeId, ProbeId, Recovered, Reject, RoleChange,
+    RoleKind, StartError, Status, Term, Ticket,
     common::Common,
     read_index::Requester,
     role::{ElectionTimer, Follower, Role, leader::AppendResponse},
@@ -182,6 +182,9 @@ impl Raft {
         if !matches!(self.role, Role::Halted) {
             // A leader may append the second step of a membership change here, so the log is sealed after it.
             self.advance_leader();
+            if let Role::Follower(follower) = &self.role {
+                follower.commit_with_leader(&mut self.common);
+            }
             self.common.log.seal();
             self.common.flush_write(out);
             self.common.flush_quarantine(out);
@@ -314,6 +317,11 @@ impl Raft {
                 if let Role::Leader(leader) = &mut self.role {
                     let response = AppendResponse { from, probe, echo, read };
                     leader.on_ok(&mut self.common, response, matched, promise);
+                } else if let Role::Follower(follower) = &mut self.role
+                    && follower.follows(from)
+                    && probe == ProbeId::NONE
+                {
+                    follower.on_announcement(&self.common, matched, Ticket(read.0));
                 }
             }
             Message::AppendReject { probe, hint, echo, read } => {
@@ -330,7 +338,7 @@ impl Raft {
                 if let Role::Leader(leader) = &mut self.role
                     && self.common.membership().contains(from)
                 {
-                    leader.on_read(&mut self.common, Requester::Follower(from, id));
+                    leader.on_follower_read(&mut self.common, from, id);
                 } else {
                     self.report_applied(from, id);
                 }

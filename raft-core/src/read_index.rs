@@ -25,9 +25,11 @@ pub(crate) enum Requester {
 /// A read that a leader has not confirmed yet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WaitingRead {
-    seq: ReadSeq,
-    /// The read index, which must be applied before the read is served.
+    pub(crate) seq: ReadSeq,
+    /// The lowest possible read index: what the leader knew to be committed when the read arrived.
     pub(crate) index: LogIndex,
+    /// An upper bound on what followers had committed on their own by then (`role/pair.rs`).
+    pub(crate) announced: LogIndex,
     pub(crate) requester: Requester,
 }
 
@@ -41,12 +43,12 @@ pub(crate) struct ReadQueue {
 }
 
 impl ReadQueue {
-    /// Adds a read with read index `index`.
-    pub(crate) fn add(&mut self, requester: Requester, index: LogIndex) {
+    /// Adds a read to the open round.
+    pub(crate) fn add(&mut self, requester: Requester, index: LogIndex, announced: LogIndex) {
         if self.issued == self.announced {
             self.issued = ReadSeq(self.issued.0 + 1);
         }
-        self.waiting.push_back(WaitingRead { seq: self.issued, index, requester });
+        self.waiting.push_back(WaitingRead { seq: self.issued, index, announced, requester });
     }
 
     /// Returns the latest round, which may still be open to new reads.
@@ -81,10 +83,14 @@ impl ReadQueue {
         self.announced = self.announced.max(self.confirmed);
     }
 
-    /// Removes and returns the next confirmed read.
-    pub(crate) fn pop_confirmed(&mut self) -> Option<WaitingRead> {
-        let confirmed = self.confirmed;
-        self.waiting.pop_front_if(|read| read.seq <= confirmed)
+    /// Removes the next read if it is confirmed and `index_of` knows its read index, and returns both.
+    pub(crate) fn pop_confirmed(
+        &mut self,
+        index_of: impl FnOnce(&WaitingRead) -> Option<LogIndex>,
+    ) -> Option<(Requester, LogIndex)> {
+        let index =
+            self.waiting.front().filter(|it| it.seq <= self.confirmed).and_then(index_of)?;
+        self.waiting.pop_front().map(|read| (read.requester, index))
     }
 
     /// Removes and returns all pending reads.

@@ -33,7 +33,7 @@ pub(crate) enum RollbackBounds {
 }
 
 impl Common {
-    fn is_rolled_back(&self) -> bool {
+    pub(crate) fn is_rolled_back(&self) -> bool {
         self.quarantine == Some(Quarantine::ROLLED_BACK)
     }
 

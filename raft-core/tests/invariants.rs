@@ -180,6 +180,12 @@ fn run(seed: u64) -> (u64, Coverage) {
     let mut config = small_config(&mut draw);
     config.quarantine |= lossy;
     let mut cluster = Cluster::new(membership, &config, seed);
+    if seed % 2 == 1 {
+        cluster = cluster.with_options(|raft| {
+            raft.enable_pair_quorums();
+            raft.campaign_in_order();
+        });
+    }
     cluster.keep_journal = true;
     let mut ids = cluster.ids();
     // Clocks drift as much as the lease settings allow.

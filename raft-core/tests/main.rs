@@ -9,6 +9,7 @@ mod leases;
 mod membership;
 mod mutants;
 mod non_members;
+mod pair_quorums;
 mod pitfalls;
 mod quarantine;
 mod reads;
@@ -17,6 +18,7 @@ mod repair;
 mod rollback;
 mod slow_links;
 mod snapshots;
+mod succession;
 mod transcripts;
 mod transfer;
 

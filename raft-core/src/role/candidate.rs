@@ -13,13 +13,14 @@
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 use core::time::Duration;
 
-use super::{Leader, Role};
+use super::{Leader, Role, succession::Turn};
 use crate::{Ballot, Membership, Message, Micros, NodeId, Term, VoteKind, raft::Raft};
 
 /// A pre-vote in progress.
 #[derive(Debug)]
 pub(crate) struct PreCandidacy {
     votes: BTreeMap<NodeId, bool>,
+    pub(super) turn: Turn,
     /// This term's election, which has timed out. Votes delayed by slow disks can still win it.
     election: Option<Candidacy>,
     /// The time of the next attempt.
@@ -87,8 +88,9 @@ impl Raft {
             Role::PreCandidate(pre) => pre.election.take(),
             Role::Follower(_) | Role::Leader(_) | Role::Halted => None,
         };
-        let votes = BTreeMap::new();
-        self.change_role(Role::PreCandidate(PreCandidacy { votes, election, retry_at }));
+        let is_first = self.common.campaigns_in_order && self.leader().is_some();
+        let (votes, turn) = (BTreeMap::new(), if is_first { Turn::Contested } else { Turn::Free });
+        self.change_role(Role::PreCandidate(PreCandidacy { votes, turn, election, retry_at }));
         self.request_votes(VoteKind::Pre, self.common.term().next());
         self.count_votes();
     }
@@ -198,7 +200,9 @@ impl Raft {
         let id = self.common.id;
         let membership = self.common.membership();
         match &self.role {
-            Role::PreCandidate(pre) if is_won(membership, &pre.votes, id, true) => {
+            Role::PreCandidate(pre)
+                if pre.turn != Turn::Yielded && is_won(membership, &pre.votes, id, true) =>
+            {
                 self.start_election(VoteKind::Real);
             }
             Role::Candidate(candidacy)

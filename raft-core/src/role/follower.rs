@@ -20,10 +20,12 @@ use crate::{
 pub(crate) struct Follower {
     /// The leader of this term, if known.
     pub(crate) leader: Option<KnownLeader>,
-    /// The election timeout, randomized again on every role change.
+    /// The election timeout, chosen again on every role change.
     timeout: Duration,
     /// The election deadline.
     pub(crate) election_at: Micros,
+    /// The highest index that the leader has announced as durable (`pair.rs`).
+    pub(super) leader_durable: LogIndex,
     reads: ForwardedReads,
 }
 
@@ -50,6 +52,8 @@ struct ReadIndexRequest {
     id: Ticket,
     tickets: Vec<Ticket>,
     expires_at: Micros,
+    /// A read index that is valid once it is committed.
+    provisional: Option<LogIndex>,
 }
 
 /// The fields of [`Message::Append`], with the sender and its term.
@@ -85,7 +89,8 @@ impl Append {
 
 impl Follower {
     pub(crate) fn new(leader: Option<KnownLeader>, timeout: Duration, election_at: Micros) -> Self {
-        Self { leader, timeout, election_at, reads: ForwardedReads::default() }
+        let reads = ForwardedReads::default();
+        Self { leader, timeout, election_at, leader_durable: LogIndex(0), reads }
     }
 
     /// Returns whether `id` is the known leader of this term.
@@ -139,11 +144,23 @@ impl Follower {
             common.counters.invalid_messages += 1;
             return;
         }
+        common.commit_if_current(index);
+        self.complete_reads(common, id, index);
+    }
+
+    fn complete_reads(&mut self, common: &mut Common, id: Ticket, index: LogIndex) {
         while let Some(request) = self.reads.requests.pop_front_if(|request| request.id <= id) {
             self.reads.count -= request.tickets.len();
             for ticket in request.tickets {
                 common.read_ready(ticket, index);
             }
+        }
+    }
+
+    /// Makes `index` the read index of the requests up to `id`, once it is committed.
+    pub(super) fn await_commit(&mut self, id: Ticket, index: LogIndex) {
+        for request in self.reads.requests.iter_mut().take_while(|request| request.id <= id) {
+            request.provisional.get_or_insert(index);
         }
     }
 
@@ -158,9 +175,15 @@ impl Follower {
         }
     }
 
-    /// Requests one read index for all new reads.
+    /// Completes the reads whose index has been committed, and requests one read index for all new ones.
     pub(crate) fn flush(&mut self, common: &mut Common) {
         let Some(leader) = self.leader else { return };
+        while let Some(&ReadIndexRequest { id, provisional: Some(index), .. }) =
+            self.reads.requests.front()
+            && index <= common.commit
+        {
+            self.complete_reads(common, id, index);
+        }
         if self.reads.unsent.is_empty() {
             return;
         }
@@ -168,7 +191,12 @@ impl Follower {
         let id = common.last_request;
         let tickets = core::mem::take(&mut self.reads.unsent);
         let expires_at = common.now.after(common.config.election_min);
-        self.reads.requests.push_back(ReadIndexRequest { id, tickets, expires_at });
+        self.reads.requests.push_back(ReadIndexRequest {
+            id,
+            tickets,
+            expires_at,
+            provisional: None,
+        });
         common.outbox.send(leader.id, common.term(), Message::ReadIndex { id });
     }
 
@@ -325,6 +353,9 @@ impl Common {
         // Committed entries match as well, which saves the leader some probing. Acknowledge only the durable ones, so
         // that the response need not wait for the disk.
         let matched = last_new.max(self.commit.min(self.writer.durable_index()));
+        let matched = matched.max(self.own_commit_bound());
+        // The leader would take the acknowledgement of a round as proof that nothing beyond `matched` is committed here.
+        let read = if self.has_unreported_loss() { ReadSeq(0) } else { read };
         self.outbox.acknowledge(from, term, matched, probe, sent_at, read, is_heartbeat);
         Ok(())
     }

@@ -7,7 +7,8 @@
 //!    wait for its disk (thesis §10.2.1).
 //! 4. A leader stops sending altogether if only its own disk stalls, so that the others replace it (`stall.rs`).
 //!
-//! Membership changes are in `reconfigure.rs`, leadership transfers in `transfer.rs`.
+//! Membership changes are in `reconfigure.rs`, leadership transfers in `transfer.rs`, and the shortcuts of a
+//! quorum of two in `pair.rs`.
 
 use alloc::{sync::Arc, vec::Vec};
 use core::time::Duration;
@@ -20,7 +21,7 @@ use crate::{
     common::Common,
     progress::{Fetch, Flow, Inflight, Progress},
     raft::Raft,
-    read_index::{ReadQueue, Requester},
+    read_index::{ReadQueue, Requester, WaitingRead},
     role::Role,
 };
 
@@ -167,7 +168,7 @@ impl Leader {
     /// Queues a read until a quorum has confirmed that this node is still the leader.
     pub(crate) fn on_read(&mut self, common: &mut Common, requester: Requester) {
         if self.reads.len() < common.config.max_waiting_reads {
-            self.reads.add(requester, common.commit.max(self.term_start));
+            self.reads.add(requester, common.commit.max(self.term_start), self.announced());
             return;
         }
         match requester {
@@ -189,6 +190,7 @@ impl Leader {
         let lease_expiry = common.lease_expiry(response.echo, promise);
         if let Some(peer) = self.record_response(common, response, is_possible) {
             peer.promised_until = peer.promised_until.max(lease_expiry);
+            peer.pair.reported_read = peer.pair.reported_read.max(response.read);
             let (base, last, now) = (common.log.base().index, common.log.last().index, common.now);
             peer.on_ok(matched, response.echo, base, now);
             peer.measure_round(last, now, common.config.election_min);
@@ -317,6 +319,7 @@ impl Leader {
         if self.heartbeat_at <= now {
             self.heartbeat_at = now.after(common.config.heartbeat);
             self.heartbeat_due = true;
+            self.queue_provisional_reads(common);
             if let Some(transfer) = &mut self.transfer {
                 // The `TimeoutNow` may have been lost.
                 transfer.is_due = true;
@@ -378,9 +381,14 @@ impl Leader {
         if common.commit < self.term_start {
             return;
         }
-        while let Some(read) = self.reads.pop_confirmed() {
-            let index = read.index;
-            match read.requester {
+        let commit = common.commit;
+        let index_of = |read: &WaitingRead| {
+            let ahead = self.peers.iter().map(|peer| peer.committed_before(read.seq)).max();
+            let index = read.index.max(read.announced.min(ahead.unwrap_or_default()));
+            (index <= commit).then_some(index)
+        };
+        while let Some((requester, index)) = self.reads.pop_confirmed(index_of) {
+            match requester {
                 Requester::Local(ticket) => common.read_ready(ticket, index),
                 Requester::Follower(peer, id) => {
                     let msg = Message::ReadIndexReply { id, index };
@@ -434,6 +442,7 @@ impl Leader {
             }
         }
         self.last_probe = sender.last_probe;
+        self.announce_durable(common, out);
         self.commit_notice_at = notice_waits.then_some(notice_at);
     }
 
@@ -482,10 +491,12 @@ impl Leader {
     }
 }
 
-/// Returns whether the peer has nothing in flight and lacks only the latest commit index.
+/// Returns whether the peer has nothing in flight and lacks only the latest commit index, which it cannot infer.
 fn wants_commit(peer: &Progress, commit: LogIndex) -> bool {
     match &peer.flow {
-        Flow::Replicate(window) => window.inflight.is_empty() && peer.sent_commit < commit,
+        Flow::Replicate(window) => {
+            window.inflight.is_empty() && peer.sent_commit.max(peer.pair.announced) < commit
+        }
         Flow::Probe(_) | Flow::Snapshot(_) => false,
     }
 }

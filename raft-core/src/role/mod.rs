@@ -22,8 +22,10 @@
 mod candidate;
 mod follower;
 pub(crate) mod leader;
+pub(crate) mod pair;
 mod reconfigure;
 mod stall;
+mod succession;
 mod transfer;
 mod vote;
 
@@ -80,7 +82,10 @@ impl Raft {
         if term > self.common.term() {
             self.common.set_ballot(Ballot { term, voted_for: None });
         }
-        let timeout = self.common.draw_election_timeout();
+        let timeout = match leader {
+            Some(_) if self.common.campaigns_in_order => self.common.config.election_min,
+            Some(_) | None => self.common.draw_election_timeout(),
+        };
         let election_at = match (timer, &self.role) {
             (ElectionTimer::Reset, _) => now.after(timeout),
             (ElectionTimer::Keep, Role::Follower(follower)) => follower.election_at,

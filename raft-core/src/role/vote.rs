@@ -41,7 +41,9 @@ impl Raft {
                 let free = asked > own || self.may_vote_for(from);
                 // A delayed grant would disrupt the election that has finished meanwhile. The request is retried.
                 if self.common.can_vote_promptly() {
-                    self.reply_to_vote(from, kind, asked, free && up_to_date);
+                    let granted = free && up_to_date && !self.wins_tie(from, asked, last);
+                    self.reply_to_vote(from, kind, asked, granted);
+                    self.settle_turn(from, asked, granted);
                 }
             }
             VoteKind::Real | VoteKind::Transfer => {

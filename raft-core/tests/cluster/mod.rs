@@ -140,6 +140,8 @@ pub(crate) struct Cluster {
     pub(crate) drop_if: fn(&Envelope) -> bool,
     pub(crate) now: Micros,
     config: Config,
+    /// Applied to every core when it starts.
+    options: fn(&mut Raft),
     pub(crate) checks: Checks,
     /// The emitted effects, recorded if `keep_journal` is set.
     pub(crate) journal: Vec<(NodeId, Effect)>,
@@ -205,6 +207,7 @@ impl Cluster {
             drop_if: |_| false,
             now: Micros(1_000_000),
             config: config.clone(),
+            options: |_| {},
             checks: Checks::default(),
             journal: Vec::new(),
             keep_journal: false,
@@ -216,6 +219,13 @@ impl Cluster {
             cluster.restart(id);
         }
         cluster
+    }
+
+    /// Restarts all nodes, and applies `options` at this and every later start.
+    pub(crate) fn with_options(mut self, options: fn(&mut Raft)) -> Self {
+        self.options = options;
+        self.ids().into_iter().for_each(|id| self.restart(id));
+        self
     }
 
     /// Starts a new node without a membership and returns its id.
@@ -529,7 +539,7 @@ impl Cluster {
         // Each node and boot needs a different seed, or elections end in split votes.
         let seed = seed ^ (id.get() << 32) ^ node.boot;
         let raft = Raft::new(id, node.config.clone(), recovered, seed, now);
-        node.raft = Some(raft.expect("the core can start from its own writes"));
+        (self.options)(node.raft.insert(raft.expect("the core can start from its own writes")));
         self.checks.on_start(id);
     }
 
