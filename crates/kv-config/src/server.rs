@@ -88,7 +88,7 @@ pub struct RaftSettings {
     pub heartbeat: Duration,
     /// The minimum election timeout, and the interval of the leader's quorum check.
     pub election: Duration,
-    /// The maximum random time added to `election`, which makes split votes rare.
+    /// The maximum random delay of an election at startup or after a failed one, which makes split votes rare.
     pub election_jitter: Duration,
     /// A leader whose log write takes longer stops its heartbeats, so that another node takes over.
     pub disk_stall: Duration,

@@ -143,8 +143,9 @@ pub(crate) struct ConsensusParts {
 
 impl<W> Consensus<W> {
     pub(crate) fn new(parts: ConsensusParts, now: Micros) -> Self {
-        let ConsensusParts { node_id, cluster_id, raft, membership, storage, .. } = parts;
+        let ConsensusParts { node_id, cluster_id, mut raft, membership, storage, .. } = parts;
         let applied = parts.applied;
+        upgrade::adopt_level(&mut raft, parts.level.max(applied.level));
         let mut flush_policy =
             FlushPolicy::new(storage.flush_log_bytes, storage.flush_idle, applied.durable);
         if parts.replayed_bytes > 0 {
@@ -240,6 +241,7 @@ impl<W> Consensus<W> {
             ConsensusInput::ApplyDone(ApplyDone::Applied(applied)) => {
                 if applied.level != self.applied.level {
                     self.leases.on_level(now, applied.level);
+                    upgrade::adopt_level(&mut self.raft, applied.level);
                 }
                 self.applied = applied;
                 self.flush_policy.on_durable(applied.durable);

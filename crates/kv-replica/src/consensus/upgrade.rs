@@ -4,10 +4,17 @@ use std::collections::BTreeMap;
 
 use kv_state::level::Level;
 use kv_types::WireError;
-use raft_core::{NodeId, RoleKind};
+use raft_core::{NodeId, Raft, RoleKind};
 
 use super::Consensus;
 use crate::membership::levels::{PeerProgram, steps};
+
+/// Enables the parts of the consensus protocol that every member supports at `level`.
+pub(super) fn adopt_level(raft: &mut Raft, level: Level) {
+    if level >= Level::FIVE {
+        raft.enable_pair_quorums();
+    }
+}
 
 /// The feature levels that this node knows of.
 #[derive(Debug)]
