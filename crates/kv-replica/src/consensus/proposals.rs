@@ -13,6 +13,8 @@ use crate::io::Proposal;
 const BATCH_BYTES: usize = 256 << 10;
 /// A batch of this many proposals has amortized its fixed cost.
 const LINGERING_MAX: usize = 64;
+/// This many uncommitted entries are a backlog, for which fewer batches matter more than the wait.
+const BACKLOG_MIN: u64 = 16;
 
 /// The writes from their arrival until they are handed to the applier, by stage.
 #[derive(Debug)]
@@ -115,9 +117,9 @@ impl<W> Consensus<W> {
         }
     }
 
-    /// Returns whether the queued proposals wait for the entries in flight to commit, as in Nagle's algorithm.
+    /// Returns whether the queued proposals wait for a larger batch, since each costs every node a sync, messages and wake-ups.
     ///
-    /// Each batch costs every node a sync, messages and wake-ups. A lone writer finds nothing in flight, and never waits.
+    /// They wait for the sync in progress, behind which they would queue anyway, and for a backlog to commit.
     fn lingers(&mut self, now: Micros) -> bool {
         let until = self
             .proposals
@@ -129,8 +131,9 @@ impl<W> Consensus<W> {
         }
         let bytes: usize =
             self.proposals.queued.iter().map(|proposal| proposal.command.len()).sum();
-        let Status { role, commit, last, .. } = self.raft.status();
-        let lingers = role == RoleKind::Leader && commit < last.index && bytes < BATCH_BYTES;
+        let Status { role, commit, durable, last, .. } = self.raft.status();
+        let is_busy = durable.max(commit) < last.index || last.index.0 - commit.0 >= BACKLOG_MIN;
+        let lingers = role == RoleKind::Leader && is_busy && bytes < BATCH_BYTES;
         self.proposals.lingers_until = lingers.then_some(until);
         lingers
     }

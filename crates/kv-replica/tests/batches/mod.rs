@@ -8,7 +8,7 @@ use crate::{
 };
 
 #[test]
-fn proposals_linger_only_behind_uncommitted_entries() {
+fn proposals_linger_only_behind_a_sync_or_a_backlog() {
     let delay = Duration::from_millis(5);
     let mut cluster = Cluster::with(3, 1, |config| config.raft.commit_delay = delay);
     let leader = cluster.await_leader();
@@ -21,12 +21,15 @@ fn proposals_linger_only_behind_uncommitted_entries() {
         cluster.run(ms);
         cluster.status(leader).last_index.0 - start
     };
+    cluster.cut.extend((1..=3).map(|peer| (leader, peer)));
+    cluster.node(leader).stalls = true;
     assert_eq!(logged_after(&mut cluster, 1, 1), 1, "nothing is in flight");
     assert_eq!(logged_after(&mut cluster, 2, 1), 1, "these wait");
-    assert_eq!(logged_after(&mut cluster, 0, 1), 3, "until the first is committed");
+    cluster.node(leader).stalls = false;
+    assert_eq!(logged_after(&mut cluster, 0, 1), 3, "until the first is synced");
+    assert_eq!(logged_after(&mut cluster, 13, 1), 16, "a few uncommitted entries delay nothing");
 
-    cluster.cut.extend((1..=3).map(|peer| (leader, peer)));
-    assert_eq!(logged_after(&mut cluster, 1, 10), 3, "no quorum responds");
-    assert_eq!(logged_after(&mut cluster, 0, 1), 4, "the wait is bounded");
-    assert_eq!(logged_after(&mut cluster, 64, 1), 68, "a full batch never waits");
+    assert_eq!(logged_after(&mut cluster, 1, 10), 16, "a backlog does");
+    assert_eq!(logged_after(&mut cluster, 0, 1), 17, "the wait is bounded");
+    assert_eq!(logged_after(&mut cluster, 64, 1), 81, "a full batch never waits");
 }
