@@ -20,7 +20,7 @@ use crate::{
     errors::{GrpcResult, rejected},
     transport::{
         memory::{CallPermit, Cover, meter},
-        reply::{Encoded, Reply},
+        reply::{Encoded, Reply, yielding},
         request_body::{RequestBody, deadline, message_bytes_max, reserve_items},
     },
 };
@@ -97,7 +97,7 @@ pub(crate) fn respond(caller: &Caller, reply: impl Reply) -> GrpcResult<Response
     let body = match reply.into_json(caller.account())? {
         Encoded::Whole(data) => Body::new(Full::new(data)),
         Encoded::Chunks(chunks) => {
-            Body::new(StreamBody::new(stream::iter(chunks.map(|chunk| chunk.map(Frame::data)))))
+            Body::new(StreamBody::new(yielding(chunks.map(|chunk| chunk.map(Frame::data)))))
         }
     };
     Ok(response(StatusCode::OK, body))

@@ -7,6 +7,7 @@ use etcd_wire::{
     Prefix, append_frame,
     messages::{KeyValue, RangeResponse},
 };
+use futures::{Stream, StreamExt as _, stream};
 use kv_node::service::{Account, Charge, MemoryBudget, overloaded};
 use parking_lot::Mutex;
 use prost::Message;
@@ -28,6 +29,15 @@ pub(crate) enum Encoded {
     Whole(Bytes),
     /// Chunks that are encoded lazily, as the connection becomes writable.
     Chunks(Box<dyn Iterator<Item = GrpcResult<Bytes>> + Send>),
+}
+
+/// Returns the frames of a large response as a stream that yields before each. A fast client would otherwise keep the network
+/// thread from its other connections, including those of peers, for milliseconds.
+pub(crate) fn yielding<T>(frames: impl Iterator<Item = T>) -> impl Stream<Item = T> {
+    stream::iter(frames).then(async |frame| {
+        tokio::task::yield_now().await;
+        frame
+    })
 }
 
 /// The response to a unary call.
