@@ -7,7 +7,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crossbeam_channel::Receiver;
 use kv_config::{
     memory_limit,
     operations::LiveOperations,
@@ -62,7 +61,7 @@ use crate::{
     },
     handle::{
         ConsensusHandle,
-        pending::{Batch, ReadJob, Waiter},
+        pending::{Batch, Waiter},
         work::Work,
     },
     monitor::{
@@ -71,11 +70,7 @@ use crate::{
     },
     parts::NodeParts,
     peer::PeerPort,
-    read::{
-        gate::ReadGate,
-        reader::{LONG_READ_QUEUE, Reader},
-        watchers::Watchers,
-    },
+    read::{gate::ReadGate, queues::ReadQueues, reader::Reader, watchers::Watchers},
     service::{
         Service,
         tokens::{extend_tokens, maintain_token_key},
@@ -200,7 +195,7 @@ impl Node {
         audit.record_applied(replica.applier.take_audit(), replica.report.last.index.0);
 
         let local = local_node(config, env, &replica, replica_config.newest_level, clock);
-        let (parts, read_jobs) = assemble(config, env, local, audit, &replica);
+        let parts = assemble(config, env, local, audit, &replica);
         let monitor = Arc::new(Monitor::new(&parts, replica.consensus.status()));
         let threads = Threads { parts: Arc::clone(&parts), is_joined: false };
         let repairs = RepairService(repairer.source());
@@ -208,7 +203,7 @@ impl Node {
         let is_joining = replica.consensus.status().membership.nodes().is_empty();
         let (report, pins, frames) =
             (replica.report.clone(), replica.peer_pins.clone(), FrameLimits::of(config));
-        threads.start_readers(config, &read_jobs).map_err(NodeError::Threads)?;
+        threads.start_readers(config).map_err(NodeError::Threads)?;
         let inbox = threads
             .start_replica(replica, (repairer, damage_reports), config, &env.runtime, &connector)
             .map_err(NodeError::Threads)?;
@@ -331,7 +326,7 @@ fn assemble(
     local: LocalNode,
     audit: Audit,
     replica: &Parts<Waiter>,
-) -> (Arc<NodeParts>, Receiver<ReadJob>) {
+) -> Arc<NodeParts> {
     let (local, state, status) =
         (Arc::new(local), &replica.state_reader, replica.consensus.status());
     let (node, applied) = (local.node(), state.applied());
@@ -356,8 +351,9 @@ fn assemble(
         Arc::clone(&consensus),
         Arc::clone(&telemetry),
     ));
-    let (gate, read_jobs) =
-        ReadGate::new(node, config.raft.waiting_reads_max, applied, Some(state.clone()));
+    let queues = ReadQueues::new(node, config.storage.reader_threads);
+    let gate =
+        ReadGate::new(node, config.raft.waiting_reads_max, applied, Some(state.clone()), queues);
     let gate = Arc::new(gate);
     let dispatcher = Dispatcher {
         local: Arc::clone(&local),
@@ -385,7 +381,7 @@ fn assemble(
         state: state.clone(),
         tls: env.tls.clone(),
     };
-    (Arc::new(parts), read_jobs)
+    Arc::new(parts)
 }
 
 /// Adds TLS to the connector, where the node's certificate or a peer's URL calls for it.
@@ -445,24 +441,23 @@ fn spawn_tasks(
 }
 
 impl Threads {
-    /// Starts the pool that serves reads, and the thread for long reads.
-    fn start_readers(&self, config: &ServerConfig, jobs: &Receiver<ReadJob>) -> io::Result<()> {
-        let NodeParts { local, cluster, telemetry, state, .. } = &*self.parts;
-        let (long, long_jobs) = crossbeam_channel::bounded(LONG_READ_QUEUE);
+    /// Starts the threads of each read queue.
+    fn start_readers(&self, config: &ServerConfig) -> io::Result<()> {
+        let NodeParts { local, cluster, telemetry, state, gate, .. } = &*self.parts;
         let reader = Reader {
             node: local.node(),
             state: state.clone(),
             cluster: Arc::clone(cluster),
             telemetry: Arc::clone(telemetry),
             answer_bytes_max: FrameLimits::of(config).client / 2,
-            long_reads: None,
+            gate: Arc::clone(gate),
         };
         for _ in 0..config.storage.reader_threads.max(1) {
-            let (reader, jobs) =
-                (Reader { long_reads: Some(long.clone()), ..reader.clone() }, jobs.clone());
-            local.lifecycle.spawn("kv-read", move || reader.run(&jobs))?;
+            let (lookups, scans) = (reader.clone(), reader.clone());
+            local.lifecycle.spawn("kv-read", move || lookups.serve_lookups())?;
+            local.lifecycle.spawn("kv-read-scan", move || scans.serve_scans())?;
         }
-        local.lifecycle.spawn("kv-read-long", move || reader.run(&long_jobs))
+        local.lifecycle.spawn("kv-read-long", move || reader.serve_long_reads())
     }
 
     /// Gives each part of the replica its thread, consensus last because it feeds the others. Returns the inbox of the snapshot

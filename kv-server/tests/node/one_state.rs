@@ -107,6 +107,29 @@ fn overtake<T>(floor: i64, begin: impl FnOnce(&Etcd) -> JoinHandle<T>) -> T {
 }
 
 #[test]
+fn stalled_scans_of_one_connection_delay_no_other_read() {
+    let (mut cluster, disk) = start(1);
+    ["a", "b"].into_iter().for_each(|key| _ = Etcd::of(&cluster, 1).put(key));
+    cluster.stop(1);
+    cluster.restart(1);
+    cluster.leader(1, None);
+    let (greedy, modest) = (Etcd::of(&cluster, 1), Etcd::of(&cluster, 1));
+    let stall = disk.stall_reads();
+    let scans = Vec::from_iter((0..64).map(|_| greedy.send::<RangeResponse>("KV/Range", range(0))));
+    until("a scan reads the disk", || stall.has_blocked());
+
+    // Neither read needs the disk, but both need a thread.
+    let empty = RangeRequest { key: "x".into(), range_end: "y".into(), ..Default::default() };
+    assert_eq!(modest.finish(modest.send::<RangeResponse>("KV/Range", empty)).unwrap().count, 0);
+    let members = greedy
+        .send::<MembersResponse>("Cluster/MemberList", MemberListRequest { linearizable: true });
+    assert_eq!(greedy.finish(members).unwrap().members.len(), 1);
+    assert!(scans.iter().all(|scan| !scan.is_finished()));
+    drop(stall);
+    scans.into_iter().for_each(|scan| assert_eq!(greedy.finish(scan).unwrap().count, 2));
+}
+
+#[test]
 fn historical_read_has_a_header_from_before_the_compaction() {
     for serializable in [false, true] {
         let get = RangeRequest { key: "a".into(), revision: 2, serializable, ..Default::default() };

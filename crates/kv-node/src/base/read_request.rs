@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_state::HistoryPin;
-use kv_types::{Consistency, GetRequest, OrderedTransaction, RangeRequest, WatchRequest};
+use kv_types::{
+    Consistency, GetRequest, OrderedOperation, OrderedTransaction, RangeRequest, WatchRequest,
+};
 
 /// A read of the applied state.
 #[derive(Clone, Debug)]
@@ -36,6 +38,19 @@ pub(crate) enum ReadRequest {
 }
 
 impl ReadRequest {
+    /// Returns whether the read may cover many keys or revisions.
+    pub(crate) fn is_scan(&self) -> bool {
+        match self {
+            Self::Range(RangeRequest { range, .. }) => range.single_key().is_none(),
+            Self::Transaction(transaction, _) => !transaction.operations().all(|it| {
+                matches!(it, OrderedOperation::Read(read) if read.range.single_key().is_some())
+            }),
+            Self::Changes(..) | Self::Held(_) | Self::Stamps(_) | Self::LockKeys(None) => true,
+            Self::Get(_) | Self::LockKeys(Some(_)) | Self::RevisionAt(_) => false,
+            Self::Members | Self::Access | Self::AccessBackup | Self::Backups => false,
+        }
+    }
+
     pub(crate) const fn consistency(&self) -> Consistency {
         match self {
             Self::Get(GetRequest { consistency, .. })

@@ -8,7 +8,7 @@
 //! * The write was not sent (no connection, or a full queue). It had no effect, and can be retried elsewhere.
 //! * The write was sent, but the connection broke, the leader changed or the call timed out. Its outcome is unknown. A
 //!   deposed leader may be frozen and never respond.
-//! * The leader's response.
+//! * The leader's response, or this node's own if it applies the write first (`handle/forwarded.rs`).
 
 use std::{
     sync::Arc,
@@ -28,7 +28,7 @@ use raft_rpc::{
 use tarpc::client::RpcError;
 use tokio::sync::mpsc;
 
-use crate::{cluster::ClusterHandle, handle::pending::Slot};
+use crate::{cluster::ClusterHandle, handle::forwarded::Reply};
 
 const LOG_TARGET: &str = "kv_server::server::forward";
 
@@ -67,7 +67,7 @@ pub(crate) struct ForwardJob {
     /// The caller's deadline.
     pub deadline: Instant,
     /// The destination of the response.
-    pub slot: Slot,
+    pub slot: Reply,
 }
 
 /// A handle that forwards requests to one peer.
@@ -289,7 +289,7 @@ async fn forward_batch(
 fn fill(
     cluster: &ClusterHandle,
     peer: NodeId,
-    slots: Vec<Slot>,
+    slots: Vec<Reply>,
     answer: Result<Vec<Answer>, RpcError>,
 ) {
     let node = cluster.local.node();

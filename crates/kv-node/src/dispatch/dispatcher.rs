@@ -160,9 +160,9 @@ impl Dispatcher {
         }
         let jobs =
             writes.into_iter().map(|Proposal { command, return_previous, waiter }| ForwardJob {
+                slot: self.consensus.forwarded.list(&command, return_previous, waiter),
                 request: Forwarded::Write { command, return_previous },
                 deadline,
-                slot: waiter,
             });
         self.forward(jobs.collect(), leader);
     }
@@ -177,7 +177,11 @@ impl Dispatcher {
         let leader = leader.or_else(|| self.consensus.role().leader);
         if leader != Some(self.local.id) {
             return self.forward(
-                vec![ForwardJob { request: Forwarded::Admin(request), deadline, slot }],
+                vec![ForwardJob {
+                    request: Forwarded::Admin(request),
+                    deadline,
+                    slot: slot.into(),
+                }],
                 leader,
             );
         }

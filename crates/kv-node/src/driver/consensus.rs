@@ -430,7 +430,7 @@ impl ConsensusDriver {
                         self.gate.when_applied(ready.index, job);
                     }
                     Waiter::Write(slot) => drop(slot),
-                    Waiter::Internal => {}
+                    Waiter::Forwarded(_) | Waiter::Internal => {}
                 }
             }
         }
@@ -473,7 +473,11 @@ impl ConsensusDriver {
     }
 
     fn record_contact(&self, message: &Envelope) {
-        if let Message::AppendOk { echo, .. } = &message.msg {
+        // A leader's announcement of its durable index is not a response.
+        if let Message::AppendOk { echo, .. } = &message.msg
+            && self.handle.is_leader()
+            && message.term == self.handle.role().term
+        {
             let took = self.local.clock.now().since(*echo);
             self.telemetry.metrics.record_round_trip(message.from, took);
         }

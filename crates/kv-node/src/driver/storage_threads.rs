@@ -118,10 +118,13 @@ impl StorageThreads {
         {
             queue.extend(taken.drain(..));
             let is_single = queue.len() == 1;
-            while let Some(job) = applier.next_job(&mut queue) {
+            while let Some(mut job) = applier.next_job(&mut queue) {
                 let adopts = matches!(job, ApplyJob::Adopt { .. }).then(Instant::now);
                 let begun = Instant::now();
-                if let ApplyJob::Entries { waiters, .. } = &job {
+                if let ApplyJob::Entries { entries, waiters } = &mut job {
+                    if waiters.is_empty() {
+                        *waiters = self.consensus.forwarded.waiters(entries, Waiter::Forwarded);
+                    }
                     waiters.iter().for_each(|it| it.waiter.reached(Stage::Agreed, begun));
                 }
                 applier.set_audit_scope(self.telemetry.audit.scope());

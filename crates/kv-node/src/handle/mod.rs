@@ -1,5 +1,6 @@
 //! [`ConsensusHandle`]: the queue into consensus, and the state that consensus publishes.
 
+pub(crate) mod forwarded;
 pub(crate) mod pending;
 pub(crate) mod work;
 
@@ -15,7 +16,10 @@ use kv_state::level::Level;
 use raft_core::{Micros, NodeId, RoleChange, RoleKind, Term};
 use tokio::sync::{oneshot, watch};
 
-use self::work::{RollCallWork, Work};
+use self::{
+    forwarded::ForwardedWrites,
+    work::{RollCallWork, Work},
+};
 use crate::base::{
     clock::Clock,
     consensus_queue::{ConsensusQueue, Driver},
@@ -38,6 +42,8 @@ pub(crate) struct ConsensusHandle {
     pub(crate) leadership: watch::Sender<RoleChange>,
     /// The applied feature level.
     pub(crate) level: watch::Sender<Level>,
+    /// The forwarded writes that this node may apply before the leader responds.
+    pub(crate) forwarded: Arc<ForwardedWrites>,
     clock: Clock,
     leads_since: AtomicU64,
     last_contact: AtomicU64,
@@ -65,6 +71,7 @@ impl ConsensusHandle {
             queue: Arc::new(Queue::new(clients, PEER_LOAD_MAX)),
             leadership: watch::Sender::new(no_leader),
             level: watch::Sender::new(level),
+            forwarded: Arc::default(),
             clock,
             leads_since: AtomicU64::new(0),
             last_contact: AtomicU64::new(0),

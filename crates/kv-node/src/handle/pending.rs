@@ -26,6 +26,7 @@ use crate::{
     auth::AuthContext,
     base::{
         account::{Charge, Payer},
+        fair_queue::Client,
         memory::overloaded,
         read_request::ReadRequest,
     },
@@ -178,6 +179,14 @@ pub(crate) struct Slot {
 }
 
 impl Slot {
+    /// Charges the response to a write ahead of its delivery, or replaces it with [`Withheld`].
+    fn charge(&self, answer: Answer) -> Answer {
+        match &self.batch {
+            Some(batch) => batch.charge(self.index, answer, false),
+            None => answer,
+        }
+    }
+
     /// Delivers the response.
     pub(crate) fn fill(mut self, answer: Answer) {
         if let Some(batch) = self.batch.take() {
@@ -191,6 +200,36 @@ impl Drop for Slot {
         if let Some(batch) = self.batch.take() {
             let reason = "the node stopped while the write was in flight".to_owned();
             batch.fill(self.index, Err(WireError::OutcomeUnknown { node: batch.node, reason }));
+        }
+    }
+}
+
+/// A slot that the first of two responses fills.
+#[derive(Clone, Debug)]
+pub(crate) struct SharedSlot(Arc<Mutex<Option<Slot>>>);
+
+impl SharedSlot {
+    pub(super) fn new(slot: Slot) -> Self {
+        Self(Arc::new(Mutex::new(Some(slot))))
+    }
+
+    /// Returns the slot, unless it has been taken.
+    pub(super) fn take(&self) -> Option<Slot> {
+        self.0.lock().take()
+    }
+
+    /// Like [`Slot::charge`]. A response that comes too late is dropped at once, since nothing accounts for its memory.
+    fn charge(&self, answer: Answer) -> Answer {
+        let slot = self.0.lock();
+        slot.as_ref().map_or(Err(WireError::Timeout { node: 0 }), |slot| slot.charge(answer))
+    }
+
+    /// Delivers a successful response, unless another was faster.
+    pub(super) fn fill_if_ok(&self, answer: Answer) {
+        if answer.is_ok()
+            && let Some(slot) = self.take()
+        {
+            slot.fill(answer);
         }
     }
 }
@@ -226,6 +265,22 @@ impl ReadJob {
     /// Returns the number of reads.
     pub(crate) const fn len(&self) -> usize {
         self.requests.len()
+    }
+
+    /// Returns whether any of the reads may cover many keys or revisions.
+    pub(crate) fn has_scan(&self) -> bool {
+        self.requests.iter().any(|read| read.request.is_scan())
+    }
+
+    /// Returns the user and the connection of the first read. The node's own reads count as one connection.
+    pub(crate) fn client(&self) -> Client {
+        let Some(Read { index, auth, .. }) = self.requests.first() else {
+            return Client::default();
+        };
+        let state = self.batch.state.lock();
+        // Each connection has one account, which lives at least as long as this job.
+        let account = state.bills.get(*index).map(|bill| Arc::as_ptr(&bill.payer.account).addr());
+        Client { user: auth.user(), connection: account.unwrap_or_default() }
     }
 
     /// Returns whether the deadline has passed.
@@ -287,6 +342,8 @@ impl Drop for ReadJob {
 pub(crate) enum Waiter {
     /// A write or an administrative request.
     Write(Slot),
+    /// A write that this node has forwarded to the leader.
+    Forwarded(SharedSlot),
     /// Reads that wait for a read index.
     Read(ReadJob),
     /// An internal request, whose response is discarded.
@@ -299,15 +356,16 @@ impl Waiter {
         match self {
             Self::Write(slot) => slot.batch.iter().for_each(|batch| batch.reached(stage, now)),
             Self::Read(job) => job.reached(stage, now),
-            Self::Internal => {}
+            Self::Forwarded(_) | Self::Internal => {}
         }
     }
 
     /// Charges the response to a write ahead of its delivery, or replaces it with [`Withheld`].
     pub(crate) fn charge(&self, answer: Answer) -> Answer {
         match self {
-            Self::Write(Slot { batch: Some(batch), index }) => batch.charge(*index, answer, false),
-            Self::Write(_) | Self::Read(_) | Self::Internal => answer,
+            Self::Write(slot) => slot.charge(answer),
+            Self::Forwarded(slot) => slot.charge(answer),
+            Self::Read(_) | Self::Internal => answer,
         }
     }
 
@@ -315,6 +373,7 @@ impl Waiter {
     pub(crate) fn answer(self, answer: Answer) {
         match (self, answer) {
             (Self::Write(slot), answer) => slot.fill(answer),
+            (Self::Forwarded(slot), answer) => slot.fill_if_ok(answer),
             (Self::Read(job), answer) => job.respond(&answer),
             (Self::Internal, _) => {}
         }

@@ -105,7 +105,7 @@ impl Exposition {
         families.gauge(
             "kv_reads_queued",
             "Calls whose reads wait for a reader thread.",
-            self.monitor.gate.queued(),
+            self.monitor.gate.queues.len(),
         );
         families.counter(
             "kv_read_seconds",

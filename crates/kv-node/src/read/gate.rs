@@ -6,10 +6,9 @@
 //! stale          heard from a leader lately? ─────────────────────────────────────┘
 //! ```
 //!
-//! Reads never block a network thread on the disk: a small pool behind a bounded queue serves them. A long read, such
-//! as a count of millions of keys, restarts on a dedicated thread to keep the pool free. No reader is woken before a
-//! read is ready, and the caller is woken once for all its reads. A single read of a key in memory is served inline,
-//! which is faster than waking a thread.
+//! Reads never block a network thread on the disk: reader threads serve them from bounded queues (`queues.rs`). No reader
+//! is woken before a read is ready, and the caller is woken once for all its reads. A single read of a key in memory is
+//! served inline, which is faster than waking a thread.
 //!
 //! Only the apply thread calls [`ReadGate::publish`]; the other methods can be called from any thread. The lock
 //! protects the wait lists, and is held for a few map operations.
@@ -20,19 +19,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crossbeam_channel::{Receiver, Sender, TrySendError};
 use kv_state::{StateReader, access::Access, jobs::Applied};
 use kv_types::WireError;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 use raft_core::LogIndex;
 
 use crate::{
     base::{memory::overloaded, read_request::ReadRequest},
     handle::pending::ReadJob,
+    read::queues::ReadQueues,
 };
-
-/// The number of calls that may be queued for the pool. Further ones are rejected as overloaded.
-const POOL_QUEUE: usize = 4_096;
 
 /// Holds reads back until the state they need is applied.
 #[derive(Debug)]
@@ -43,8 +39,7 @@ pub(crate) struct ReadGate {
     waiting: Mutex<Waiting>,
     /// Serves in-memory reads inline.
     state: Option<StateReader>,
-    /// `None` once the node stops.
-    pool: RwLock<Option<Sender<ReadJob>>>,
+    pub(crate) queues: ReadQueues,
 }
 
 #[derive(Debug, Default)]
@@ -59,17 +54,17 @@ struct Waiting {
 }
 
 impl ReadGate {
-    /// Creates a gate at position `applied`, and the queue of the reader threads.
+    /// Creates a gate at position `applied`.
     pub(crate) fn new(
         node: u64,
         waiting_max: usize,
         applied: Applied,
         state: Option<StateReader>,
-    ) -> (Self, Receiver<ReadJob>) {
-        let (pool, jobs) = crossbeam_channel::bounded(POOL_QUEUE);
+        queues: ReadQueues,
+    ) -> Self {
         let access = state.as_ref().map(|state| state.access().now()).unwrap_or_default();
         let waiting = Mutex::new(Waiting { applied, access, ..Waiting::default() });
-        (Self { node, waiting_max, waiting, state, pool: RwLock::new(Some(pool)) }, jobs)
+        Self { node, waiting_max, waiting, state, queues }
     }
 
     /// Serves `job` once everything up to `index` is applied here.
@@ -106,17 +101,8 @@ impl ReadGate {
 
     /// Serves `job` from the current applied state.
     pub(crate) fn serve(&self, job: ReadJob) {
-        let Some(job) = self.answer_from_memory(job) else { return };
-        let sent = match &*self.pool.read() {
-            Some(pool) => pool.try_send(job),
-            None => Err(TrySendError::Disconnected(job)),
-        };
-        match sent {
-            Ok(()) => {}
-            Err(TrySendError::Full(job)) => job.fail(&overloaded(self.node)),
-            Err(TrySendError::Disconnected(job)) => {
-                job.fail(&WireError::ShuttingDown { node: self.node });
-            }
+        if let Some(job) = self.answer_from_memory(job) {
+            self.queues.push(job);
         }
     }
 
@@ -137,11 +123,6 @@ impl ReadGate {
             | ReadRequest::Held(_)
             | ReadRequest::Changes(..) => None,
         })
-    }
-
-    /// Returns the number of calls that are queued for the pool.
-    pub(crate) fn queued(&self) -> usize {
-        self.pool.read().as_ref().map_or(0, Sender::len)
     }
 
     /// Returns the position that is visible to readers.
@@ -183,7 +164,7 @@ impl ReadGate {
 
     /// Fails all waiting reads with `ShuttingDown`, and stops the readers.
     pub(crate) fn close(&self) {
-        drop(self.pool.write().take());
+        self.queues.close();
         let mut waiting = self.waiting.lock();
         waiting.count = 0;
         let lists =
@@ -244,8 +225,8 @@ mod tests {
         handle::pending::{Batch, Read},
     };
 
-    fn gate(waiting_max: usize) -> (ReadGate, Receiver<ReadJob>) {
-        ReadGate::new(1, waiting_max, applied(5, 50), None)
+    fn gate(waiting_max: usize) -> ReadGate {
+        ReadGate::new(1, waiting_max, applied(5, 50), None, ReadQueues::new(1, 1))
     }
 
     fn job(deadline: Instant) -> ReadJob {
@@ -276,7 +257,8 @@ mod tests {
 
     #[test]
     fn read_waits_for_index_or_revision() {
-        let (gate, jobs) = gate(10);
+        let gate = gate(10);
+        let jobs = &gate.queues;
         gate.when_applied(LogIndex(5), job(soon()));
         assert_eq!(jobs.len(), 1, "applied already");
         gate.when_applied(LogIndex(6), job(soon()));
@@ -291,7 +273,7 @@ mod tests {
 
     #[test]
     fn full_wait_list_evicts_expired_reads() {
-        let (gate, _jobs) = gate(2);
+        let gate = gate(2);
         let late = Instant::now();
         gate.when_at_revision(u64::MAX, job(late));
         gate.when_at_revision(u64::MAX, job(late));

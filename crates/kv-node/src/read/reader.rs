@@ -5,19 +5,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crossbeam_channel::{Receiver, Sender, TrySendError};
 use kv_state::{StateReader, answer_bytes, jobs::Answer};
 use kv_telemetry::Telemetry;
 use kv_types::{AdminResponse, Growing, Response, WireError};
 
 use crate::{
-    base::{memory::overloaded, read_request::ReadRequest},
-    cluster::ClusterHandle,
-    handle::pending::ReadJob,
+    base::read_request::ReadRequest, cluster::ClusterHandle, handle::pending::ReadJob,
+    read::gate::ReadGate,
 };
 
-/// The number of calls that may be queued for the long-read thread.
-pub(crate) const LONG_READ_QUEUE: usize = 256;
 /// A read that takes longer restarts on the long-read thread.
 const SLICE: Duration = Duration::from_millis(20);
 
@@ -31,44 +27,52 @@ pub(crate) struct Reader {
     /// The limit on the response bytes of one native call. Further reads are rejected as overloaded, and the client retries
     /// them.
     pub(crate) answer_bytes_max: usize,
-    /// The queue of the thread for long reads; `None` on that thread itself.
-    pub(crate) long_reads: Option<Sender<ReadJob>>,
+    pub(crate) gate: Arc<ReadGate>,
 }
 
 impl Reader {
-    /// Serves reads until the queue is closed.
-    pub(crate) fn run(self, jobs: &Receiver<ReadJob>) {
-        let node = self.node;
-        for job in jobs {
-            let begun = Instant::now();
-            if job.is_expired(begun) {
-                job.fail(&WireError::Timeout { node });
-                continue;
+    /// Serves lookups until the gate is closed.
+    pub(crate) fn serve_lookups(self) {
+        self.gate.queues.lookups.iter().for_each(|job| self.serve(job, Some(SLICE)));
+    }
+
+    /// Serves scans until the gate is closed.
+    pub(crate) fn serve_scans(self) {
+        while let Some((job, _running)) = self.gate.queues.scans.pop() {
+            self.serve(job, Some(SLICE));
+        }
+    }
+
+    /// Serves long reads until the gate is closed.
+    pub(crate) fn serve_long_reads(self) {
+        while let Some((job, _running)) = self.gate.queues.long_reads.pop() {
+            self.serve(job, None);
+        }
+    }
+
+    /// Serves a job, and queues the reads that exceed `slice` as long ones.
+    fn serve(&self, job: ReadJob, slice: Option<Duration>) {
+        let (node, begun) = (self.node, Instant::now());
+        if job.is_expired(begun) {
+            return job.fail(&WireError::Timeout { node });
+        }
+        let until = slice.map_or(job.deadline(), |slice| job.deadline().min(begun + slice));
+        let (mut bytes, shares_frame) = (0_usize, job.shares_frame());
+        let rest = job.execute(|request| {
+            if shares_frame && bytes > self.answer_bytes_max {
+                return Some(Err(WireError::Overloaded { node, retry_after_ms: 0 }));
             }
-            let until = match &self.long_reads {
-                Some(_) => job.deadline().min(begun + SLICE),
-                None => job.deadline(),
-            };
-            let (mut bytes, shares_frame) = (0_usize, job.shares_frame());
-            let rest = job.execute(|request| {
-                if shares_frame && bytes > self.answer_bytes_max {
-                    return Some(Err(WireError::Overloaded { node, retry_after_ms: 0 }));
-                }
-                let answer = self.read(request, until);
-                if self.long_reads.is_some() && matches!(answer, Err(WireError::Timeout { .. })) {
-                    return None;
-                }
-                bytes = bytes.saturating_add(answer.as_ref().map_or(0, answer_bytes));
-                Some(answer)
-            });
-            let took = u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX);
-            self.telemetry.metrics.read_time_us.add(took);
-            let (Some(rest), Some(long_reads)) = (rest, &self.long_reads) else { continue };
-            if let Err(TrySendError::Full(job) | TrySendError::Disconnected(job)) =
-                long_reads.try_send(rest)
-            {
-                job.fail(&overloaded(node));
+            let answer = self.read(request, until);
+            if slice.is_some() && matches!(answer, Err(WireError::Timeout { .. })) {
+                return None;
             }
+            bytes = bytes.saturating_add(answer.as_ref().map_or(0, answer_bytes));
+            Some(answer)
+        });
+        let took = u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX);
+        self.telemetry.metrics.read_time_us.add(took);
+        if let Some(rest) = rest {
+            self.gate.queues.push_long(rest);
         }
     }
 

@@ -1,10 +1,10 @@
 //! Classification of encoded commands, for code that routes or admits them without applying them.
 
 use super::{
-    HEADER_BYTES, KIND_BACKUP, KIND_CHECK, KIND_DELETE_RANGE, KIND_END_LEASES, KIND_EXTEND_LEASES,
-    KIND_GRANT_LEASE, KIND_GRANT_LEASE_AS, KIND_ORDERED, KIND_RECORD_BACKUP, KIND_REGISTER,
-    KIND_REVOKE_LEASE, KIND_SCAN_ROWS, KIND_SET_CLOCK, KIND_TICK, KIND_TRANSACTION, STAMP_BYTES,
-    TAG_BYTES, envelope::unwrapped,
+    HEADER_BYTES, KIND_BACKUP, KIND_CHECK, KIND_COMPRESSED_UPDATE, KIND_DELETE, KIND_DELETE_RANGE,
+    KIND_END_LEASES, KIND_EXTEND_LEASES, KIND_GRANT_LEASE, KIND_GRANT_LEASE_AS, KIND_ORDERED,
+    KIND_PUT, KIND_RECORD_BACKUP, KIND_REGISTER, KIND_REVOKE_LEASE, KIND_SCAN_ROWS, KIND_SET_CLOCK,
+    KIND_TICK, KIND_TRANSACTION, KIND_UPDATE, STAMP_BYTES, TAG_BYTES, envelope::unwrapped,
 };
 
 /// Returns the timestamp of an entry's body, unless the body is too short.
@@ -30,6 +30,28 @@ pub(super) fn kind_of_body(body: &[u8]) -> u8 {
 pub fn is_retry_safe(command: &[u8]) -> bool {
     let tag = unwrapped(command).get(HEADER_BYTES - TAG_BYTES..HEADER_BYTES);
     kind_of(command) == KIND_REGISTER || tag.is_some_and(|tag| tag.iter().any(|byte| *byte != 0))
+}
+
+/// Returns the session and the sequence number of a tagged write to keys or leases.
+#[inline]
+pub fn data_write_id(command: &[u8]) -> Option<(u64, u64)> {
+    let ([_version, kind], tag) = unwrapped(command).split_first_chunk()?;
+    let (session, rest) = tag.split_first_chunk()?;
+    let id = (u64::from_le_bytes(*session), u64::from_le_bytes(*rest.first_chunk()?));
+    let is_data = matches!(
+        *kind,
+        KIND_PUT
+            | KIND_UPDATE
+            | KIND_COMPRESSED_UPDATE
+            | KIND_DELETE
+            | KIND_DELETE_RANGE
+            | KIND_TRANSACTION
+            | KIND_ORDERED
+            | KIND_GRANT_LEASE
+            | KIND_GRANT_LEASE_AS
+            | KIND_REVOKE_LEASE
+    );
+    (is_data && id != (0, 0)).then_some(id)
 }
 
 /// Returns whether a command is of a kind that may delete keys without naming them.

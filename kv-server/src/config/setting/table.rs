@@ -259,7 +259,7 @@ pub static SETTINGS: &[Setting] = &[
     duration!("raft.election", "raft-election", "KV_RAFT_ELECTION", raft.election, Duration::ZERO..=HOUR,
         "Minimum time without a leader before a node starts an election"),
     duration!("raft.election-jitter", "raft-election-jitter", "KV_RAFT_ELECTION_JITTER", raft.election_jitter, Duration::ZERO..=HOUR,
-        "Maximum random time added to `election`"),
+        "Maximum random delay of an election at startup, or after a failed one"),
     duration!("raft.disk-stall", "raft-disk-stall", "KV_RAFT_DISK_STALL", raft.disk_stall, Duration::ZERO..=HOUR,
         "Time that writing or applying the log may take before a leader transfers leadership to a faster node"),
     switch!("raft.lease-reads", "raft-lease-reads", "KV_RAFT_LEASE_READS", raft.lease_reads,
@@ -322,7 +322,7 @@ pub static SETTINGS: &[Setting] = &[
     file_size!("storage.reserve", "storage-reserve", "KV_STORAGE_RESERVE", storage.reserve_bytes, 0..=TIB,
         "Minimum free disk space; below it, writes are refused, but reads still work"),
     count!("storage.reader-threads", "storage-reader-threads", "KV_STORAGE_READER_THREADS", storage.reader_threads, 1..=1_024,
-        "Number of threads for reads from disk; with more than 4 cores, the default is half of them, up to 16"),
+        "Number of threads for reads of single keys from disk, and of those for ranges; with more than 4 cores, the default is half of them, up to 16"),
 
     file_size!("quota.size", "quota-size", "KV_QUOTA_SIZE", operations.quota_bytes, 0..=u64::MAX,
         "Maximum size of the data and its history; beyond it, puts are refused; 0 for no limit"),
