@@ -70,11 +70,12 @@ impl Checkers {
         }
         let view = &mut self.views[node];
         let term = view.log.tip().term;
-        let takes_on = op
-            .append
-            .iter()
-            .any(|entry| entry.pos.term.0 == term && matches!(entry.body, Body::Command(_)));
-        let bytes = view.log.bytes_after(applied);
+        let is_command =
+            |entry: &&Entry| entry.pos.term.0 == term && matches!(entry.body, Body::Command(_));
+        let last_command = op.append.iter().rfind(is_command).map(|entry| entry.pos.index.0);
+        // The second step of a membership change may follow in the same write, and is exempt from the limit.
+        let exempt = last_command.map_or(0, |index| view.log.bytes_after(index));
+        let (takes_on, bytes) = (last_command.is_some(), view.log.bytes_after(applied) - exempt);
         require!(
             !(self.enabled && view.leads && takes_on)
                 || standing == 0
