@@ -6,7 +6,7 @@ use std::pin::pin;
 
 use futures::StreamExt as _;
 
-use super::catalog::{Catalog, checked};
+use super::catalog::{Catalog, Checked, checked};
 use super::destination::Destination;
 use super::overlay::Overlay;
 use super::replay::{Replay, Target};
@@ -40,22 +40,8 @@ pub async fn rebuild(
 ) -> Result<Rebuilt, BackupError> {
     let mut unusable: Option<String> = None;
     for id in target.bases(catalog) {
-        let problem = match checked(id.download(from).await)? {
-            Ok((base, head)) => {
-                let (mut replay, mut overlay) =
-                    (Replay::new(from, catalog, id, head, target), Overlay::default());
-                if !matches!(target, Target::Revision(revision) if revision == id.revision) {
-                    replay.run(|entry| overlay.insert(entry)).await?;
-                } else if let Some(access) = first_access(from, catalog, id).await? {
-                    replay.head.access = access;
-                }
-                replay.warn_about_access();
-                let Replay { head, time_ms, .. } = replay;
-                match checked(blocking(move || merge(&base, &overlay, head, time_ms)).await)? {
-                    Ok(rebuilt) => return Ok(rebuilt),
-                    Err(problem) => problem,
-                }
-            }
+        let problem = match rebuild_from(from, catalog, id, target).await? {
+            Ok(rebuilt) => return Ok(rebuilt),
             Err(problem) => problem,
         };
         from.note(&format!("warning: {problem}; looking for an older snapshot"));
@@ -63,6 +49,36 @@ pub async fn rebuild(
     }
     Err(unusable
         .map_or_else(|| target.too_old(catalog), |message| BackupError::BadFile { message }))
+}
+
+/// Rebuilds the state from one snapshot. The inner error is damage to that snapshot.
+async fn rebuild_from(
+    from: &Destination,
+    catalog: &Catalog,
+    id: SnapshotId,
+    target: Target,
+) -> Result<Checked<Rebuilt>, BackupError> {
+    let (base, head) = match checked(id.download(from).await)? {
+        Ok(downloaded) => downloaded,
+        Err(problem) => return Ok(Err(problem)),
+    };
+    let (mut replay, mut overlay) =
+        (Replay::new(from, catalog, id, head, target), Overlay::default());
+    if matches!(target, Target::Revision(revision) if revision == id.revision) {
+        if let Some(access) = first_access(from, catalog, id).await? {
+            replay.head.access = access;
+        }
+    } else if let Err(error) = replay.run(|entry| overlay.insert(entry)).await {
+        if !matches!(error, BackupError::BadFile { .. }) {
+            return Err(error);
+        }
+        // The replay has trusted the snapshot's first line, which only the end of the file proves to be intact.
+        return checked(id.verify(from).await)?
+            .map_or_else(|problem| Ok(Err(problem)), |_| Err(error));
+    }
+    replay.warn_about_access();
+    let Replay { head, time_ms, .. } = replay;
+    checked(blocking(move || merge(&base, &overlay, head, time_ms)).await)
 }
 
 /// Merges the changes with their base. Blocks.

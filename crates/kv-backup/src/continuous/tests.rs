@@ -119,6 +119,23 @@ impl Backup {
 }
 
 #[tokio::test]
+async fn a_damaged_first_line_is_not_blamed_on_the_next_segment() {
+    let mut backup = Backup::new().await;
+    backup.append(&[200], (300, 300), SavedAccess::Unknown).await;
+    let (intact, _head) = BASE.download(&backup.to).await.unwrap();
+    let text = String::from_utf8(zstd::decode_all(intact.rewound().unwrap()).unwrap()).unwrap();
+    // Only the end of the file reveals the damage.
+    let first = text.lines().next().unwrap().replace(r#"_id":"""#, r#"_id":"flipped""#) + "\n";
+    let snapshot = Input::temporary(String::new()).unwrap();
+    zstd::stream::copy_encode(first.as_bytes(), snapshot.rewound().unwrap(), 0).unwrap();
+    backup.to.upload(&BASE.path(), &snapshot).await.unwrap();
+    assert_eq!(BASE.download(&backup.to).await.unwrap().1.cluster_id, "flipped");
+    let catalog = Catalog::read_existing(&backup.to).await.unwrap();
+    let error = rebuild(&backup.to, &catalog, Target::Revision(2)).await.unwrap_err();
+    assert!(error.to_string().contains(&BASE.path()), "{error}");
+}
+
+#[tokio::test]
 async fn a_misdated_write_does_not_end_a_restore() {
     let mut backup = Backup::new().await;
     backup.append(&[200, 2 * HOUR], (300, 300), SavedAccess::Unknown).await;
