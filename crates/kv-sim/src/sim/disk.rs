@@ -91,6 +91,10 @@ pub(super) fn misdirect(disk: &MemVfs, random: &mut Random) -> Option<PathBuf> {
         changed |= old != new;
         *old = *new;
     }
+    // Damaged files are recognized by their contents, so this one must differ from the intact source.
+    if changed && target == source {
+        *target.last_mut()? ^= 1;
+    }
     disk.replace(&to, &target).ok()?;
     changed.then_some(to)
 }
