@@ -99,7 +99,10 @@ pub(super) fn check_watchers(world: &mut World) {
     world.replay_history();
     world.watchers.clear();
     let waits = |world: &World| {
-        world.waiting.values().any(|it| matches!(it.call.caller, Caller::Watcher(_)))
+        // A node that is unaware of its removal makes no progress; its callers time out.
+        let members = world.members();
+        let mut waiting = world.waiting.values().filter(|it| members.contains(&it.node));
+        waiting.any(|it| matches!(it.call.caller, Caller::Watcher(_)))
     };
     if !world.run_until(TIMEOUT, |world| !waits(world)) {
         world.fail("L9: a watch outlasts its wait time".to_owned());
