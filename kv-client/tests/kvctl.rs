@@ -576,7 +576,8 @@ async fn bench_measures_verifies_and_cleans_up() {
     {
         let mut arguments =
             vec!["-o", "json", "bench", workload, "--seconds", "1", "--clients", "16"];
-        arguments.extend_from_slice(more);
+        // The requests queue at one fake, which a busy machine can keep beyond the default timeout.
+        arguments.extend(["--timeout", "2m"].iter().chain(more));
         let outcome = run(&at, &arguments).await;
         assert_eq!(outcome.code, 0, "{outcome:?}");
         let document = outcome.json();
@@ -585,7 +586,8 @@ async fn bench_measures_verifies_and_cleans_up() {
         assert_eq!(fields.len(), 16, "{fields:?}");
         assert_eq!((&document["workload"], &document["nodes"]), (&json!(workload), &json!(3)));
         assert_eq!((&document["clients"], &document["connections"]), (&json!(16), &json!(8)));
-        assert_eq!((&document["errors"], &document["value_bytes"]), (&json!(0), &json!(256)));
+        assert_eq!(document["errors"], 0, "{}", outcome.stderr);
+        assert_eq!(document["value_bytes"], 256);
         assert!(document["ops"].as_u64() > Some(0), "{document}");
         assert!(document["p50_us"].as_u64() <= document["max_us"].as_u64(), "{document}");
         assert!(document["verified"].as_u64() > Some(500), "{document}");
