@@ -96,7 +96,7 @@ fn best_follower_that_cannot_win_delays_only_one_attempt() {
     let config = Config::default();
     for seed in 0..20 {
         let mut cluster = start(5, &config, seed);
-        // The others hear node 2, and give way to it, but it hears nobody.
+        // The others grant the pre-votes of node 2, but it receives no messages.
         cluster.cut.extend([3, 4, 5].map(|other| (n(other), n(2))));
         let (leader, pause) = freeze(&mut cluster);
         assert_ne!(leader, n(2));

@@ -50,7 +50,7 @@ impl Pair {
         is_due: false,
     };
 
-    /// Records that the follower's log no longer shows what it has committed.
+    /// Records that the follower may have lost entries that it has committed.
     pub(crate) const fn on_loss(&mut self) {
         self.lost = self.announced;
     }
