@@ -30,10 +30,13 @@ impl Formats {
     pub const OLDEST: Self = Self(1);
 
     /// The newest version.
-    pub const NEWEST: Self = Self::BLOBS;
+    pub const NEWEST: Self = Self::KEY_BLOCKS;
 
     /// Version 2, which adds blob files.
     pub const BLOBS: Self = Self(2);
+
+    /// Version 3, which adds key blocks to the tables of a store that separates values.
+    pub const KEY_BLOCKS: Self = Self(3);
 
     /// A test-only version above all real ones, identical to the newest except for its number. It exercises the
     /// upgrade to the next version.

@@ -6,7 +6,7 @@
 //! | 2 | 0.2.0 | command version 4: puts that keep a value or lease, leases that expire despite leader changes |
 //! | 3 | 0.3.0 | command version 5: users and roles, divergence checks, ordered transactions, imports |
 //! | 4 | 0.4.0 | command version 6: row scans, origins, restores of users, key rotation, token extensions, etcd's auth rules and alarms; stricter access checks; member names and URLs; blob files; compressed values; times and authors of revisions; records of backups |
-//! | 5 | 0.5.0 | protocol version 10 between all members; command version 7: incarnations, holds of backups, logouts |
+//! | 5 | 0.5.0 | protocol version 10 between all members; command version 7: incarnations, holds of backups, logouts; key blocks |
 //!
 //! The level is part of the replicated state. Once every member supports the next one, an operator raises it with a command
 //! in the log, which takes effect from the next entry on. It can never be lowered.
@@ -108,7 +108,8 @@ impl Level {
     pub const fn formats(self) -> Formats {
         match self.0 {
             ..=3 => Formats::OLDEST,
-            4 | 5 => Formats::BLOBS,
+            4 => Formats::BLOBS,
+            5 => Formats::KEY_BLOCKS,
             // Tests use a level above the newest to exercise the next change.
             _ => Formats::PRETENDED,
         }

@@ -280,7 +280,7 @@ impl Merge {
         }
         let is_relocated = kind != self.input.kind();
         if let (Kind::Value, Some(blobs)) = (kind, &mut self.blobs)
-            && blobs.takes(value, is_relocated)
+            && blobs.takes(key, value, is_relocated)
         {
             (kind, value) = (Kind::Blob, blobs.add((key, sequence), value, digest, create)?);
             digest = entry_digest(&mut self.scratch, key, sequence, kind, value);

@@ -18,6 +18,7 @@ pub(crate) mod claims;
 pub(crate) mod cut;
 mod garbage;
 pub(crate) mod gc;
+mod likeness;
 pub(crate) mod manual;
 pub(crate) mod merge;
 pub(crate) mod neighbours;

@@ -3,13 +3,16 @@
 //! An entry that already is a reference passes through unread, unless the job is collecting its blob file.
 
 use crate::checksum::fold64;
+use crate::compaction::likeness::Likeness;
 use crate::compaction::merge::{OutputFile, Tally};
 use crate::error::Result;
+use crate::format_version::Formats;
 use crate::internal_key::Kind;
 use crate::options::Separation;
 use crate::sstable::TableMeta;
 use crate::sstable::blob::Reference;
 use crate::sstable::builder::{TableBuilder, TableLayout};
+use crate::sstable::format::Codec;
 
 /// The parameters of a job's blob files.
 #[derive(Clone, Copy, Debug)]
@@ -31,16 +34,27 @@ pub(super) struct BlobWriter {
     open: Option<(TableBuilder, u64)>,
     finished: Vec<TableMeta>,
     reference: Vec<u8>,
+    likeness: Likeness,
 }
 
 impl BlobWriter {
-    pub(super) const fn new(spec: BlobSpec, partition: u8) -> Self {
-        Self { spec, partition, open: None, finished: Vec::new(), reference: Vec::new() }
+    pub(super) fn new(spec: BlobSpec, partition: u8) -> Self {
+        let (finished, reference, likeness) = Default::default();
+        Self { spec, partition, open: None, finished, reference, likeness }
     }
 
     /// Returns whether a value belongs in a blob file.
-    pub(super) const fn takes(&self, value: &[u8], is_relocated: bool) -> bool {
-        (self.spec.separates || is_relocated) && value.len() >= self.spec.separation.min_value_bytes
+    pub(super) fn takes(&mut self, key: &[u8], value: &[u8], is_relocated: bool) -> bool {
+        let BlobSpec { separation, layout, separates, .. } = self.spec;
+        if !(separates || is_relocated) || value.len() < separation.min_value_bytes {
+            return false;
+        }
+        // With key blocks, a value in a table costs a scan of keys nothing. A collection must not enlarge its table.
+        let may_share_block = layout.formats >= Formats::KEY_BLOCKS
+            && layout.codec != Codec::None
+            && value.len() < layout.block_bytes / 2
+            && !is_relocated;
+        !(may_share_block && self.likeness.is_alike(key, value))
     }
 
     /// Writes a value, given the digest of its entry, and returns the encoded reference to it.

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use crate::error::Result;
 use crate::internal_key::Kind;
 use crate::iter::InternalIter;
+use crate::iter::reading::Reading;
 use crate::memtable::{MemSet, Start, Stretch};
 
 /// The first copy is short, to suit reads of a few rows. Each later one doubles, up to `STRETCH_MAX`.
@@ -29,9 +30,8 @@ pub(crate) struct MemIter {
 }
 
 impl MemIter {
-    /// Creates an iterator. With `newest_at`, forward iteration omits versions superseded at that sequence number.
-    pub(crate) fn new(set: Arc<MemSet>, partition: usize, newest_at: Option<u64>) -> Self {
-        let copied = Stretch::newest_at(newest_at);
+    pub(crate) fn new(set: Arc<MemSet>, partition: usize, reading: Reading) -> Self {
+        let copied = Stretch::newest_at(reading.newest_at).truncating(reading.head_bytes);
         Self { set, partition, copied, at: 0, backward: false, max: STRETCH_MIN }
     }
 

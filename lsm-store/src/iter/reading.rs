@@ -24,6 +24,8 @@ pub(crate) struct Reading {
     /// If set, only the newest version of each key at or below this sequence number is needed, and the others may be
     /// omitted.
     pub(crate) newest_at: Option<u64>,
+    /// If set, only this many bytes of each value are needed, and the rest may be omitted.
+    pub(crate) head_bytes: Option<usize>,
     pub(crate) purpose: Purpose,
 }
 
@@ -38,15 +40,21 @@ pub(crate) enum Purpose {
 
 impl Reading {
     pub(crate) const COMPACTION: Self =
-        Self { fill: FillCache::Never, since: 0, newest_at: None, purpose: Purpose::Compaction };
+        Self { purpose: Purpose::Compaction, ..Self::versions_since(0) };
 
     /// Reads the newest versions at or below `sequence`.
     pub(crate) const fn newest_at(sequence: u64, fill: FillCache) -> Self {
-        Self { fill, since: 0, newest_at: Some(sequence), purpose: Purpose::Reader }
+        Self { fill, newest_at: Some(sequence), ..Self::versions_since(0) }
     }
 
     /// Reads all versions from `since` on.
     pub(crate) const fn versions_since(since: u64) -> Self {
-        Self { fill: FillCache::Never, since, newest_at: None, purpose: Purpose::Reader }
+        Self {
+            fill: FillCache::Never,
+            since,
+            newest_at: None,
+            head_bytes: None,
+            purpose: Purpose::Reader,
+        }
     }
 }

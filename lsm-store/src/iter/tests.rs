@@ -112,6 +112,7 @@ fn tables(vfs: &MemVfs, rows: &[&Row], table_rows: usize, number: &mut u64) -> V
             filter_bits_per_key: 10,
             codec: Codec::None,
             role: crate::sstable::blob::Role::Plain,
+            key_block_heads: None,
         };
         let uid = u128::from(*number);
         let mut builder =
@@ -149,7 +150,7 @@ fn merge_of(vfs: &MemVfs, rows: &[Row], table_rows: usize) -> MergeIter {
             };
             set.apply(0, row.sequence, &[op]);
         }
-        Source::Mem(MemIter::new(Arc::new(set), 0, None))
+        Source::Mem(MemIter::new(Arc::new(set), 0, Reading::COMPACTION))
     });
     MergeIter::new(sources.collect())
 }

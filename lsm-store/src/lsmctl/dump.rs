@@ -158,6 +158,9 @@ fn table(vfs: &dyn Vfs, path: &Path, show: Show, limit: u64) -> Result<()> {
             }
             index.next()?;
         }
+        if let Some(keys) = top.keys {
+            println!("key block at {}, {} bytes", keys.handle.offset, keys.handle.len);
+        }
     }
     Ok(())
 }

@@ -53,12 +53,19 @@ pub(crate) struct Stretch {
     cursor: Option<Cursor>,
     /// If set, forward copies omit versions that are superseded at this sequence number.
     pub(super) newest_at: Option<u64>,
+    /// If set, values are truncated to this length.
+    head_bytes: Option<usize>,
 }
 
 impl Stretch {
     /// Creates a stretch whose forward copies omit versions that are superseded at `newest_at`, if given.
     pub(crate) fn newest_at(newest_at: Option<u64>) -> Self {
         Self { newest_at, ..Self::default() }
+    }
+
+    /// Copies only the first `head_bytes` of each value, if given.
+    pub(crate) fn truncating(self, head_bytes: Option<usize>) -> Self {
+        Self { head_bytes, ..self }
     }
 
     pub(crate) const fn len(&self) -> usize {
@@ -125,6 +132,10 @@ impl Stretch {
         value: Result<&[u8], &Bytes>,
         cursor: Option<Cursor>,
     ) {
+        let value = self.head_bytes.map_or(value, |head_bytes| {
+            let whole = value.unwrap_or_else(|large| large);
+            Ok(whole.get(..head_bytes).unwrap_or(whole))
+        });
         let key_at = self.filling.len();
         let bytes = target.key.len() + value.map_or(0, <[u8]>::len);
         if self.filling.capacity() < key_at + bytes {

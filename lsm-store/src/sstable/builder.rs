@@ -19,6 +19,7 @@ use crate::sstable::filter;
 use crate::sstable::format::{
     BLOCK_RAW_BYTES_MAX, BlockKind, Codec, FOOTER_BYTES, Footer, Handle, TRAILER_BYTES, trailer,
 };
+use crate::sstable::key_block::{KeyBlock, KeyBlockBuilder};
 use crate::sstable::properties::Properties;
 use crate::sstable::top::{self, TopEntry};
 use crate::sstable::{QUANTILES, TableMeta, entry_digest};
@@ -54,6 +55,8 @@ pub(crate) struct TableLayout {
     pub(crate) filter_bits_per_key: usize,
     pub(crate) codec: Codec,
     pub(crate) role: Role,
+    /// The length of the heads in key blocks, if the table may have any. Requires version 3.
+    pub(crate) key_block_heads: Option<usize>,
 }
 
 /// An index partition that is complete but not written yet.
@@ -61,6 +64,7 @@ pub(crate) struct TableLayout {
 struct Partition {
     index: Vec<u8>,
     filter: Vec<u8>,
+    keys: Option<KeyBlock>,
     last_key: Vec<u8>,
     entries: u64,
     min_sequence: u64,
@@ -98,6 +102,7 @@ pub(crate) struct TableBuilder {
     /// The size of the largest of them. A larger block is always tried, since it has more to gain.
     uncompressed_bytes_max: usize,
     index: BlockBuilder,
+    keys: Option<KeyBlockBuilder>,
     /// The handle of the last data block, whose separator depends on the next key.
     pending: Option<Handle>,
     hashes: Vec<u64>,
@@ -175,6 +180,7 @@ impl TableBuilder {
             uncompressed_run: 0,
             uncompressed_bytes_max: 0,
             index: BlockBuilder::new(layout.restart_interval),
+            keys: layout.key_block_heads.map(KeyBlockBuilder::new),
             pending: None,
             hashes: Vec::new(),
             counts: PartitionCounts::EMPTY,
@@ -227,15 +233,18 @@ impl TableBuilder {
             );
             return Err(Error::corruption(&self.path, self.written, detail));
         }
-        if kind == Kind::Blob {
-            let malformed = |e| Error::decode(&self.path, self.written, e);
-            self.meta.blob_uses.add(&Reference::decode(value).map_err(malformed)?);
-        }
         if let Some(handle) = self.pending.take() {
             self.add_index_entry(handle, Some((key, new_key)))?;
         }
+        let malformed = |e| Error::decode(&self.path, self.written, e);
+        if kind == Kind::Blob {
+            self.meta.blob_uses.add(&Reference::decode(value).map_err(malformed)?);
+        }
         if new_key {
             self.hashes.push(filter::key_hash(key));
+            if let Some(keys) = &mut self.keys {
+                keys.add(key, sequence, kind, value).map_err(malformed)?;
+            }
         }
         if kind == Kind::Delete {
             self.superseded_at.push(sequence);
@@ -287,6 +296,9 @@ impl TableBuilder {
         self.data_deletes = 0;
         self.properties.data_blocks += 1;
         let raw = self.data.finish()?;
+        if let Some(keys) = &mut self.keys {
+            keys.count_data_block(raw.len());
+        }
         let is_futile = self.layout.role == Role::Blob
             && raw.len() <= self.uncompressed_bytes_max
             && self.uncompressed_run > INCOMPRESSIBLE_RUN
@@ -317,7 +329,9 @@ impl TableBuilder {
         let full = self.index.estimated_bytes() >= self.layout.index_partition_bytes;
         if next.is_none_or(|(_, new_key)| new_key && full) {
             let counts = std::mem::replace(&mut self.counts, PartitionCounts::EMPTY);
+            let keys = self.write_key_block()?;
             self.partitions.push(Partition {
+                keys,
                 index: self.index.finish()?,
                 filter: filter::build(&self.hashes, self.layout.filter_bits_per_key)?,
                 last_key: self.last_key.clone(),
@@ -328,6 +342,14 @@ impl TableBuilder {
             self.hashes.clear();
         }
         Ok(())
+    }
+
+    /// Writes the key block of the partition that has just ended, if it gets one.
+    fn write_key_block(&mut self) -> Result<Option<KeyBlock>> {
+        let Some(keys) = &mut self.keys else { return Ok(None) };
+        let (head_bytes, Some(raw)) = (keys.head_bytes, keys.finish()?) else { return Ok(None) };
+        let handle = self.write_block(&raw, BlockKind::Data, self.layout.codec)?;
+        Ok(Some(KeyBlock { handle, head_bytes }))
     }
 
     fn write_block(&mut self, raw: &[u8], kind: BlockKind, codec: Codec) -> Result<Handle> {
@@ -384,10 +406,10 @@ impl TableBuilder {
     pub(crate) fn finish(mut self) -> Result<TableMeta> {
         assert!(self.meta.entries > 0, "table {} has no entries", self.path.display());
         self.finish_data_block()?;
-        let data_end = self.written + self.buffer.len() as u64;
         if let Some(handle) = self.pending.take() {
             self.add_index_entry(handle, None)?;
         }
+        let data_end = self.written + self.buffer.len() as u64;
         let partitions = std::mem::take(&mut self.partitions);
         let mut filters = Vec::with_capacity(partitions.len());
         for partition in &partitions {
@@ -403,9 +425,11 @@ impl TableBuilder {
                 entries: partition.entries,
                 min_sequence: partition.min_sequence,
                 max_sequence: partition.max_sequence,
+                keys: partition.keys,
             });
         }
-        let top = self.write_block(&top::encode(&top), BlockKind::Top, Codec::None)?;
+        let top = top::encode(&top, self.layout.formats);
+        let top = self.write_block(&top, BlockKind::Top, Codec::None)?;
         self.meta.largest = InternalKey {
             user_key: std::mem::take(&mut self.last_key),
             sequence: self.last_sequence,

@@ -152,6 +152,9 @@ pub(crate) fn extent(table: &Table, offset: u64) -> Extent {
         if offset == top.filter.offset {
             return part((top.filter, BlockKind::Filter));
         }
+        if let Some(keys) = top.keys.filter(|keys| keys.handle.offset == offset) {
+            return part((keys.handle, BlockKind::Data));
+        }
         if let Ok(Some(found)) = data_extent(table, top.index, smallest, offset) {
             let largest = found.largest.min(top.last_key.clone());
             return Extent { largest, ..found };

@@ -86,6 +86,17 @@ impl IndexPartition {
         })
     }
 
+    /// Creates a partition of a single block, whose last user key is `last_key`.
+    pub(crate) fn of_one_block(last_key: &[u8], block: Handle) -> Self {
+        Self {
+            keys: KeyIndex::new(std::iter::once(last_key)),
+            sequences: Box::default(),
+            first: block.offset,
+            ends: Ends::new(&[block.len.saturating_add(TRAILER_BYTES as u64)]),
+            slots: OnceLock::new(),
+        }
+    }
+
     /// Returns the size of the partition in memory, excluding slots.
     pub(crate) fn weight(&self) -> usize {
         size_of::<Self>() + self.keys.weight() + size_of_val(&*self.sequences) + self.ends.weight()

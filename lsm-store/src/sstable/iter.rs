@@ -251,7 +251,10 @@ impl TableIter {
         self.index = None;
         self.loaded = false;
         let fill = self.reading.fill != FillCache::Never;
-        let index = self.table.index_partition(partition, fill)?;
+        let index = match self.table.key_block_index(partition, &self.reading) {
+            None => self.table.index_partition(partition, fill)?,
+            keys => keys,
+        };
         self.index = index.map(|index| (partition, index));
         Ok(self.index.is_some())
     }

@@ -1,7 +1,7 @@
 //! Sorted tables: immutable files of entries in internal-key order.
 //!
 //! ```text
-//! [data block]*  [filter partition]*  [index partition]*  [top block]  [properties]  [footer 96 B]
+//! ([data block]+ [key block]?)*  [filter partition]*  [index partition]*  [top block]  [properties]  [footer 96 B]
 //! ```
 //!
 //! A lookup walks footer → top block (in memory while the table is open) → filter partition → index
@@ -26,6 +26,7 @@ pub(crate) mod findings;
 pub(crate) mod format;
 pub(crate) mod index;
 pub(crate) mod iter;
+pub(crate) mod key_block;
 pub(crate) mod key_index;
 pub(crate) mod pieces;
 pub(crate) mod present;

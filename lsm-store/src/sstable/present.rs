@@ -115,6 +115,7 @@ mod tests {
             filter_bits_per_key: 10,
             codec: Codec::None,
             role: crate::sstable::blob::Role::Plain,
+            key_block_heads: None,
         };
         let file = vfs.create_new(path).expect("creates");
         let mut builder = TableBuilder::new(file, path.to_path_buf(), FileNumber(1), 1, 0, layout);

@@ -10,6 +10,7 @@ use crate::sstable::block_iter::BlockIter;
 use crate::sstable::entry_digest;
 use crate::sstable::filter::{Filter, key_hash};
 use crate::sstable::format::{BlockKind, Handle};
+use crate::sstable::key_block::{KeyBlock, abridge};
 use crate::sstable::reader::Table;
 use crate::vfs::Advice;
 
@@ -17,7 +18,7 @@ use crate::vfs::Advice;
 const CHUNK_BYTES: u64 = 1 << 20;
 
 /// Verifies a table from disk, bypassing the cache: the file digest, every block, key order, bounds, counts, digests,
-/// separators, and that the filters contain every key. Returns the number of blocks.
+/// separators, that the filters contain every key, and that key blocks match their data blocks. Returns the number of blocks.
 pub(crate) fn verify_table(table: &Table) -> Result<u64> {
     table.check_open()?;
     verify_digest(table)?;
@@ -32,6 +33,7 @@ pub(crate) fn verify_table(table: &Table) -> Result<u64> {
         max_sequence: 0,
         next_offset: 0,
         blocks: 0,
+        keys: None,
         blob_uses: BlobUses::NONE,
         scratch: Vec::new(),
     };
@@ -41,10 +43,14 @@ pub(crate) fn verify_table(table: &Table) -> Result<u64> {
         let mut index = BlockIter::new(table.block(top.index, BlockKind::Index)?);
         let before = check.entries;
         let mut keys = 0;
+        check.keys = top.keys.map(|keys| KeyCheck::new(table, keys)).transpose()?;
         index.seek_to_first()?;
         while index.valid() {
             keys += check.data_block(&index, &filter)?;
             index.next()?;
+        }
+        if let Some(keys) = check.keys.take() {
+            check.next_offset = keys.finish(table, check.next_offset)?;
         }
         if check.entries - before != top.entries {
             return Err(table.corrupt(
@@ -78,6 +84,7 @@ pub(crate) fn locate_damage(table: &Table) -> usize {
     for top in table.top() {
         found += damaged(top.filter, BlockKind::Filter);
         found += damaged(top.index, BlockKind::Index);
+        found += top.keys.map_or(0, |keys| damaged(keys.handle, BlockKind::Data));
         let blocks = table.block(top.index, BlockKind::Index).and_then(|index| {
             let mut index = BlockIter::new(index);
             let mut handles = Vec::new();
@@ -114,6 +121,42 @@ fn verify_digest(table: &Table) -> Result<()> {
     }
 }
 
+/// Compares a key block with the newest entries of its partition.
+struct KeyCheck {
+    block: KeyBlock,
+    entries: BlockIter,
+}
+
+impl KeyCheck {
+    fn new(table: &Table, block: KeyBlock) -> Result<Self> {
+        let mut entries = BlockIter::new(table.block(block.handle, BlockKind::Data)?);
+        entries.seek_to_first()?;
+        Ok(Self { block, entries })
+    }
+
+    /// Checks the newest entry of the next key, which `data` is on.
+    fn next(&mut self, table: &Table, data: &BlockIter) -> Result<()> {
+        let own = &self.entries;
+        let matches = own.valid()
+            && (own.key(), own.sequence()) == (data.key(), data.sequence())
+            && abridge(data.kind(), data.value(), self.block.head_bytes)
+                == Ok((own.kind(), own.value()));
+        if !matches {
+            return Err(table.corrupt(self.block.handle, "key block differs from its data blocks"));
+        }
+        self.entries.next()
+    }
+
+    /// Checks that the block starts at `offset` and has no further entries, and returns its end.
+    fn finish(self, table: &Table, offset: u64) -> Result<u64> {
+        let handle = self.block.handle;
+        if self.entries.valid() || handle.offset != offset {
+            return Err(table.corrupt(handle, "key block is misplaced or has surplus keys"));
+        }
+        Ok(handle.end().unwrap_or(u64::MAX))
+    }
+}
+
 struct Check<'a> {
     table: &'a Table,
     entries: u64,
@@ -125,6 +168,8 @@ struct Check<'a> {
     max_sequence: u64,
     next_offset: u64,
     blocks: u64,
+    /// The key block of the current partition.
+    keys: Option<KeyCheck>,
     blob_uses: BlobUses,
     scratch: Vec<u8>,
 }
@@ -156,6 +201,9 @@ impl Check<'_> {
                 keys += 1;
                 if !filter.may_contain(key_hash(key)) {
                     return Err(corrupt("filter does not contain a key of its partition"));
+                }
+                if let Some(key_block) = &mut self.keys {
+                    key_block.next(self.table, &data)?;
                 }
             }
             if compare((key, sequence), (index.key(), index.sequence())).is_gt() {

@@ -501,6 +501,8 @@ impl Store {
         if let Some(wal) = self.wal() {
             wal.set_formats(formats);
         }
+        // Older tables may now be due for conversion.
+        inner.schedule_compaction();
         Ok(())
     }
 

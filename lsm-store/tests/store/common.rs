@@ -2,13 +2,14 @@
 //! tests.
 //!
 //! The first half of the workload writes format version 1. The store then separates values, so the second half covers the
-//! conversion of its tables, blob files and their collection.
+//! conversion of its tables, blob files and their collection, and the last quarter covers key blocks.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::Unbounded;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
+use lsm_store::formats::Formats;
 use lsm_store::rng::SplitMix64;
 use lsm_store::vfs::MemVfs;
 use lsm_store::{
@@ -26,6 +27,9 @@ pub(crate) const BATCHES: u64 = 60;
 
 /// The last batch that is written in format version 1.
 pub(crate) const VERSION_1_BATCHES: u64 = 30;
+
+/// The last batch that is written in format version 2.
+const VERSION_2_BATCHES: u64 = 45;
 
 /// Separates about half of the workload's values.
 const SEPARATION: Separation = Separation::new(24, 5);
@@ -325,6 +329,9 @@ pub(crate) fn work(
         number += 1;
         if number > VERSION_1_BATCHES {
             store.separate_values(SEPARATION)?;
+        }
+        if number > VERSION_2_BATCHES {
+            store.set_formats(Formats::KEY_BLOCKS)?;
         }
         let durability =
             if number.is_multiple_of(3) { Durability::Sync } else { Durability::Buffered };

@@ -1,4 +1,4 @@
-//! On-disk format tests: this build writes exactly the bytes in `tests/fixtures/v1` and `v2`, and can open them.
+//! On-disk format tests: this build writes exactly the bytes in `tests/fixtures/v1` to `v3`, and can open them.
 //! See `versions.rs` for later format versions.
 //!
 //! A change that breaks these tests changes the format. It needs a new version number, a new fixture and an update to
@@ -7,6 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use lsm_store::formats::Formats;
 use lsm_store::journal::record::kind;
 use lsm_store::journal::{Journal, JournalOptions};
 use lsm_store::vfs::{MemVfs, Vfs};
@@ -39,12 +40,13 @@ fn open(vfs: &Arc<MemVfs>) -> lsm_store::Result<Store> {
 
 /// Builds a deterministic store with compressed tables in the last level, a run in level 0, several versions,
 /// deletes, a key that is a prefix of another, an empty key, an empty value, a value above the block size.
-/// With a separation, all but the shortest values are in blob files.
-fn written(separation: Option<Separation>) -> Arc<MemVfs> {
+/// From version 2 on, all but the shortest values are in blob files.
+fn written(formats: Formats) -> Arc<MemVfs> {
     let vfs = Arc::new(MemVfs::new(1));
     let store = open(&vfs).expect("opens");
-    if let Some(separation) = separation {
-        store.separate_values(separation).expect("separates");
+    store.set_formats(formats).expect("raises");
+    if formats >= Formats::BLOBS {
+        store.separate_values(SEPARATION).expect("separates");
     }
     let long = [b'x'; 600];
     for n in 1..=60_u64 {
@@ -132,16 +134,21 @@ fn write_fixture(root: &Path, files: &[(PathBuf, Vec<u8>)]) {
 
 #[test]
 fn output_matches_v1_fixture() {
-    compare_with_fixture("v1", None);
+    compare_with_fixture("v1", Formats::OLDEST);
 }
 
 #[test]
 fn output_matches_v2_fixture() {
-    compare_with_fixture("v2", Some(SEPARATION));
+    compare_with_fixture("v2", Formats::BLOBS);
 }
 
-fn compare_with_fixture(name: &str, separation: Option<Separation>) {
-    let written = content(&written(separation));
+#[test]
+fn output_matches_v3_fixture() {
+    compare_with_fixture("v3", Formats::KEY_BLOCKS);
+}
+
+fn compare_with_fixture(name: &str, formats: Formats) {
+    let written = content(&written(formats));
     if updating() {
         write_fixture(&fixtures(name), &written);
     }
@@ -172,6 +179,14 @@ fn v2_fixture_opens() {
     let store = open(&fixture_vfs("v2")).expect("opens");
     assert_eq!((store.separation(), store.metrics().blobs.files), (Some(SEPARATION), 3));
     check_fixture(&store);
+    store.set_formats(Formats::KEY_BLOCKS).expect("raises");
+    store.flush().expect("converts");
+    check_fixture(&store);
+}
+
+#[test]
+fn v3_fixture_opens() {
+    check_fixture(&open(&fixture_vfs("v3")).expect("opens"));
 }
 
 fn check_fixture(store: &Store) {

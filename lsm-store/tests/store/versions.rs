@@ -196,7 +196,7 @@ fn expect_refusal(vfs: &MemVfs, mode: Mode, newer: &dyn Fn(&Path) -> bool, conte
         let error = apply(&as_dyn, mode).expect_err("a newer build's");
         let named = matches!(
             &error,
-            Error::UnknownVersion { file, found: UNKNOWN, supported: 2 } if newer(file)
+            Error::UnknownVersion { file, found: UNKNOWN, supported: 3 } if newer(file)
         );
         assert!(named && error.is_newer(), "{context}, {name}: {error}");
         let mut after = files(&vfs);

@@ -369,7 +369,7 @@ impl Exposition {
         );
         families.gauge(
             "kv_store_tables_to_convert",
-            "Tables whose large values have yet to be moved to blob files.",
+            "Tables that have yet to be converted to the format of the feature level.",
             blobs.tables_to_convert,
         );
         let usage = self.monitor.capacity.usage();

@@ -12,7 +12,7 @@
 use bytes::Bytes;
 use kv_types::KeyValue;
 use lsm_store::{
-    FillCache, LazyValue,
+    FillCache, IterOptions, LazyValue,
     coding::{DecodeError, MAX_VARINT_BYTES, Reader, put_varint},
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -28,6 +28,11 @@ const STRUCT_FORMAT: u8 = 1;
 /// The maximum length of a header. The engine keeps this much of a large row with its key. Revisions, versions and ordinals are
 /// far below 2^64, which leaves room for the length of a compressed value.
 pub(crate) const HEADER_BYTES_MAX: usize = 1 + 4 * MAX_VARINT_BYTES;
+
+/// Returns the options of an iterator that needs the headers of rows, but neither their values nor their lengths.
+pub(crate) fn headers_only() -> IterOptions {
+    IterOptions::default().heads_only(HEADER_BYTES_MAX)
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct RowHeader {

@@ -224,8 +224,8 @@ impl StateReader {
                 }
                 TxnOp::Range(read) if read.projection != Projection::Count => {
                     let mut left = read.limit.unwrap_or(u64::MAX);
-                    drop(compare::scan(&view, read.range, |found| {
-                        let has_value = read.projection == Projection::KeyValues;
+                    let has_value = read.projection == Projection::KeyValues;
+                    drop(compare::scan_parts(&view, read.range, has_value, |found| {
                         bytes += item_bytes(found.key(), &[]);
                         bytes += if has_value { found.value_len } else { 0 };
                         left = left.saturating_sub(1);
@@ -320,7 +320,7 @@ impl Meter<'_> {
         let view = past.unwrap_or_else(|| self.view.clone());
         let (start, mut charged) = (self.used, Ok(()));
         let (walked, engine) = perf::measure(|| {
-            compare::scan(&view, &scan.range, |mut found| {
+            compare::scan_parts(&view, &scan.range, scan.reads_values, |mut found| {
                 let value = if scan.reads_values { found.value_len } else { found.bytes_at_hand };
                 charged = self.read(1, item_bytes(found.key(), &[]) + value);
                 let row = found.row(scan.reads_values && scan.check.is_some())?;

@@ -106,7 +106,9 @@ fn look_up(view: &View, key: &[u8], with_value: bool) -> Result<(), ApplyError> 
 }
 
 fn scan(view: &View, range: &KeyRange, with_values: bool) -> Result<(), ApplyError> {
-    compare::scan(view, range, |mut found| found.row(with_values).map(|_row| true))
+    compare::scan(view, range, |mut found| found.row(with_values).map(|_row| true))?;
+    // Depending on the operation, the applier reads key blocks instead.
+    compare::scan_parts(view, range, false, |_found| Ok(true))
 }
 
 fn scan_attachments(view: &View, lease: u64) -> Result<(), ApplyError> {

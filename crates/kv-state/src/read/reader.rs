@@ -14,10 +14,8 @@ use std::{
 
 use arc_swap::ArcSwap;
 use bytes::{Bytes, BytesMut};
-use kv_types::{
-    Backups, GetRequest, KeyRange, KeyValue, Projection, RangeRequest, Response, WireError,
-};
-use lsm_store::{Error, LazyIter, SequenceNumber, View};
+use kv_types::{Backups, GetRequest, KeyValue, Projection, RangeRequest, Response, WireError};
+use lsm_store::{Error, IterOptions, LazyIter, SequenceNumber, View};
 use raft_core::LogIndex;
 
 use crate::{
@@ -32,7 +30,7 @@ use crate::{
         lease::attachment,
         live_store::LiveStore,
         partitions::{DATA, META},
-        row::{Row, RowHeader},
+        row::{Row, RowHeader, headers_only},
         state::{FIRST_REVISION, State},
     },
     read::{delete_prefetch::Listings, event_cache::EventCache, events::HistoryPin, response_size},
@@ -231,7 +229,7 @@ impl StateReader {
         deadline: Option<Instant>,
     ) -> Answer {
         let limit = request.limit.unwrap_or(u64::MAX);
-        let mut iter = self.iter(view, request.range)?;
+        let mut iter = self.iter(view, request)?;
         let advance = |iter: &mut LazyIter, first: bool| {
             let moved = match (request.reverse, first) {
                 (false, true) => iter.seek_to_first(),
@@ -395,9 +393,15 @@ impl StateReader {
         Ok(if self.reads_held { state.kept() } else { state.floor() })
     }
 
-    fn iter(&self, view: &View, range: &KeyRange) -> Result<LazyIter, WireError> {
-        let (lower, upper) = bounds(range);
-        Ok(view.iter(DATA, lower, upper).map_err(|error| self.storage(&error))?.lazy())
+    fn iter(&self, view: &View, request: RangeOp<'_>) -> Result<LazyIter, WireError> {
+        let (lower, upper) = bounds(request.range);
+        let options = match request.projection {
+            Projection::Count => IterOptions::default().heads_only(0),
+            Projection::KeysOnly => headers_only(),
+            Projection::KeyValues => IterOptions::default(),
+        };
+        let iter = view.iter_with(DATA, lower, upper, options);
+        Ok(iter.map_err(|error| self.storage(&error))?.lazy())
     }
 
     pub(crate) fn storage(&self, error: &(dyn std::error::Error + 'static)) -> WireError {

@@ -7,7 +7,7 @@ use std::cell::RefCell;
 
 use bytes::Bytes;
 use kv_types::{Check, Compare, CompareKeys, KeyRange};
-use lsm_store::{Error, FillCache, Iter, LazyIter, LazyValue, Run, View};
+use lsm_store::{Error, FillCache, Iter, IterOptions, LazyIter, LazyValue, Run, View};
 
 use crate::{
     apply_error::ApplyError,
@@ -15,7 +15,7 @@ use crate::{
     keys::bounds,
     model::{
         partitions::DATA,
-        row::{LazyRow, Row, RowHeader, ValueLayout, malformed},
+        row::{LazyRow, Row, RowHeader, ValueLayout, headers_only, malformed},
     },
 };
 
@@ -31,7 +31,7 @@ pub(crate) struct TxnTrace {
 /// A source of rows: the current run, or a view of history.
 pub(crate) trait RowSource {
     fn find(&self, key: &[u8]) -> Result<Option<LazyValue>, Error>;
-    fn walk(&self, range: &KeyRange) -> Result<Iter, Error>;
+    fn walk(&self, range: &KeyRange, options: IterOptions) -> Result<Iter, Error>;
 }
 
 impl RowSource for Run {
@@ -39,9 +39,9 @@ impl RowSource for Run {
         self.get_lazy(DATA, key)
     }
 
-    fn walk(&self, range: &KeyRange) -> Result<Iter, Error> {
+    fn walk(&self, range: &KeyRange, options: IterOptions) -> Result<Iter, Error> {
         let (lower, upper) = bounds(range);
-        self.iter(DATA, lower, upper)
+        self.iter_with(DATA, lower, upper, options)
     }
 }
 
@@ -67,8 +67,8 @@ impl RowSource for Remembering<'_> {
         Ok(found)
     }
 
-    fn walk(&self, range: &KeyRange) -> Result<Iter, Error> {
-        self.run.walk(range)
+    fn walk(&self, range: &KeyRange, options: IterOptions) -> Result<Iter, Error> {
+        self.run.walk(range, options)
     }
 }
 
@@ -77,9 +77,9 @@ impl RowSource for View {
         self.get_lazy(DATA, key)
     }
 
-    fn walk(&self, range: &KeyRange) -> Result<Iter, Error> {
+    fn walk(&self, range: &KeyRange, options: IterOptions) -> Result<Iter, Error> {
         let (lower, upper) = bounds(range);
-        self.iter(DATA, lower, upper)
+        self.iter_with(DATA, lower, upper, options)
     }
 }
 
@@ -159,12 +159,23 @@ impl<'a> Scanned<'a> {
 pub(crate) fn scan(
     before: &impl RowSource,
     range: &KeyRange,
+    each: impl FnMut(Scanned<'_>) -> Result<bool, ApplyError>,
+) -> Result<(), ApplyError> {
+    scan_parts(before, range, true, each)
+}
+
+/// Like [`scan`], but unless `with_values`, the scan avoids them, and only keys and headers are meaningful.
+pub(crate) fn scan_parts(
+    before: &impl RowSource,
+    range: &KeyRange,
+    with_values: bool,
     mut each: impl FnMut(Scanned<'_>) -> Result<bool, ApplyError>,
 ) -> Result<(), ApplyError> {
     if range.is_empty() {
         return Ok(());
     }
-    let mut iter = before.walk(range)?.lazy();
+    let options = if with_values { IterOptions::default() } else { headers_only() };
+    let mut iter = before.walk(range, options)?.lazy();
     while iter.next()? && each(Scanned::of(&mut iter)?)? {}
     Ok(())
 }
@@ -182,7 +193,7 @@ fn holds(compare: &Compare, before: &impl RowSource) -> Result<bool, ApplyError>
         CompareKeys::Range(range) => range,
     };
     let (mut any, mut all) = (false, true);
-    scan(before, range, |mut found| {
+    scan_parts(before, range, with_value, |mut found| {
         any = true;
         all = satisfies(&compare.check, Some(&found.row(with_value)?));
         Ok(all)

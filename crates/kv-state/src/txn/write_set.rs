@@ -220,7 +220,7 @@ impl<'a> WriteSet<'a> {
             written.peek().is_some_and(|own| ***own == *key) || self.deleted_ranges.contains(key)
         };
         let mut proceed = true;
-        compare::scan(before, range, |mut found| {
+        compare::scan_parts(before, range, with_values, |mut found| {
             let key = found.key();
             while proceed && let Some((own, now)) = named.next_if(|(own, _now)| ***own < *key) {
                 proceed = each(own, now);

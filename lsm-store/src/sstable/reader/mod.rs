@@ -18,6 +18,7 @@ use crate::checksum::fold64;
 use crate::error::{Error, IoContext, Result};
 use crate::format_version::Formats;
 use crate::internal_key::Kind;
+use crate::iter::reading::Reading;
 use crate::perf::{self, Count};
 use crate::read_metrics::ReadCount;
 use crate::sstable::TableMeta;
@@ -69,6 +70,7 @@ pub(crate) struct Table {
     uid_fold: u64,
     blocks_end: u64,
     data_end: u64,
+    formats: Formats,
     top: Vec<TopEntry>,
     /// The last keys of `top`.
     top_keys: KeyIndex,
@@ -130,7 +132,7 @@ impl Table {
             return Err(Error::unknown_feature(path, footer.properties.offset, "a new property"));
         }
         let top_raw = read_block(source, footer.top, BlockKind::Top, read)?;
-        let top = top::decode(without_trailer(&top_raw), path, footer.top.offset)?;
+        let top = top::decode(without_trailer(&top_raw), footer.formats, path, footer.top.offset)?;
         let entries = top.iter().fold(0_u64, |sum, t| sum.saturating_add(t.entries));
         if entries != meta.entries || top.last().is_none_or(|t| t.last_key != meta.largest.user_key)
         {
@@ -147,6 +149,7 @@ impl Table {
             file,
             blocks_end,
             data_end: footer.data_end,
+            formats: footer.formats,
             top_keys: KeyIndex::new(top.iter().map(|t| t.last_key.as_slice())),
             held: top.iter().map(|_| Pinned::default()).collect(),
             held_bytes: AtomicU64::new(0),
@@ -185,6 +188,7 @@ impl Table {
             entries: meta.entries,
             min_sequence: meta.min_sequence,
             max_sequence: meta.max_sequence,
+            keys: None,
         };
         Self {
             uid_fold: fold64(meta.uid),
@@ -195,6 +199,7 @@ impl Table {
             // No block fits below this offset, so none can be read.
             blocks_end: 0,
             data_end: 0,
+            formats: Formats::NEWEST,
             top_keys: KeyIndex::new(std::iter::once(top.last_key.as_slice())),
             held: Box::default(),
             held_bytes: AtomicU64::new(0),
@@ -278,6 +283,11 @@ impl Table {
 
     pub(crate) const fn data_end(&self) -> u64 {
         self.data_end
+    }
+
+    /// Returns the format version of the file.
+    pub(crate) const fn formats(&self) -> Formats {
+        self.formats
     }
 
     /// Marks the file as obsolete: it is deleted after the last user of the table is gone.
@@ -440,6 +450,18 @@ impl Table {
     ) -> Result<Option<Arc<IndexPartition>>> {
         let Some(top) = self.top.get(partition) else { return Ok(None) };
         Ok(Some(Arc::clone(&*self.part(partition, top, fill)?)))
+    }
+
+    /// Returns an index that presents a partition as its key block alone, if that has everything that `reading` needs.
+    pub(crate) fn key_block_index(
+        &self,
+        partition: usize,
+        reading: &Reading,
+    ) -> Option<Arc<IndexPartition>> {
+        let (needed, top) = (reading.head_bytes?, self.top.get(partition)?);
+        let keys = top.keys.filter(|keys| keys.head_bytes >= needed)?;
+        (reading.newest_at? >= top.max_sequence)
+            .then(|| Arc::new(IndexPartition::of_one_block(&top.last_key, keys.handle)))
     }
 
     fn source(&self) -> Source<'_> {
@@ -647,6 +669,7 @@ pub(crate) mod tests {
             filter_bits_per_key: 10,
             codec: Codec::None,
             role: Role::Plain,
+            key_block_heads: None,
         };
         let file = vfs.create_new(path).expect("creates");
         let uid = u128::from(number.0);

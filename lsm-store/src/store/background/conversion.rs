@@ -1,4 +1,4 @@
-//! Converts the tables that were written before values were separated, as far as there is space.
+//! Converts the tables that were written before values were separated, or before key blocks, as far as there is space.
 //!
 //! A conversion can enlarge the data severalfold, because similar values share a compressed block only inside a table.
 //! How much is known only afterwards. A conversion job is therefore undone if its outputs do not fit, and any other job
@@ -10,10 +10,12 @@ use std::sync::atomic::Ordering;
 use crate::compaction::claims::Claims;
 use crate::compaction::neighbours::newest_first;
 use crate::error::Result;
+use crate::format_version::Formats;
 use crate::manifest::edit::Item;
 use crate::manifest::version::Levels;
 use crate::sstable::TableMeta;
 use crate::sstable::blob::Role;
+use crate::sstable::key_block;
 use crate::sstable::reader::Table;
 use crate::store::Store;
 use crate::store::background::compaction::Compaction;
@@ -61,7 +63,8 @@ impl Inner {
     ) -> Option<Compaction> {
         // Newest first: their values are the most likely to be compacted again.
         let tables = newest_first(levels).flat_map(|tables| tables.iter());
-        let mut due = tables.filter(|table| is_plain(table) && !table.has_damage()).peekable();
+        let heads = self.key_block_heads();
+        let mut due = tables.filter(|table| is_due(table, heads) && !table.has_damage()).peekable();
         due.peek()?;
         self.measure_space();
         let room = self.room_to_convert();
@@ -116,6 +119,17 @@ impl Inner {
     fn room_below_limit(&self) -> u64 {
         self.conversion_limit.load(Ordering::Relaxed).saturating_sub(self.size().total())
     }
+}
+
+/// Returns whether a table of a store that separates values should be converted, given [`Inner::key_block_heads`].
+pub(crate) fn is_due(table: &Table, key_block_heads: Option<usize>) -> bool {
+    let properties = table.properties();
+    let lacks_key_blocks = |head_bytes| {
+        table.formats() < Formats::KEY_BLOCKS
+            && key_block::would_pay(properties.entries, properties.raw_value_bytes, head_bytes)
+    };
+    is_plain(table)
+        || table.meta().role == Role::Separated && key_block_heads.is_some_and(lacks_key_blocks)
 }
 
 fn is_plain(table: &Table) -> bool {

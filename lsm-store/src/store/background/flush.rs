@@ -13,6 +13,7 @@ use crate::events::Event;
 use crate::format_version::Formats;
 use crate::iter::mem::MemIter;
 use crate::iter::merge::{MergeIter, Source};
+use crate::iter::reading::Reading;
 use crate::manifest::current::table_path;
 use crate::manifest::edit::{Item, PlacedTable};
 use crate::manifest::state::ManifestState;
@@ -86,7 +87,11 @@ impl Inner {
             let mut expected = Tally::default();
             for table in sets.iter().filter_map(|set| set.table(partition).map(|t| (set, t))) {
                 expected.add(table.1.len() as u64, table.1.digest());
-                sources.push(Source::Mem(MemIter::new(Arc::clone(table.0), partition, None)));
+                sources.push(Source::Mem(MemIter::new(
+                    Arc::clone(table.0),
+                    partition,
+                    Reading::COMPACTION,
+                )));
             }
             let Some(levels) = version.partitions.get(partition) else { continue };
             let cutter = Cutter::pieces(self.options.table_bytes, base(levels));
@@ -169,6 +174,7 @@ impl Inner {
             layout: TableLayout {
                 role: Role::Blob,
                 filter_bits_per_key: 1,
+                key_block_heads: None,
                 ..self.layout(BLOB_LEVEL)
             },
             file_bytes: self.options.table_bytes,
@@ -181,7 +187,18 @@ impl Inner {
 
     /// Returns the table layout for `level`.
     pub(crate) fn layout(&self, level: usize) -> TableLayout {
-        layout(&self.options, level, self.catalog.lock().formats())
+        let key_block_heads = self.key_block_heads();
+        TableLayout {
+            key_block_heads,
+            ..layout(&self.options, level, self.catalog.lock().formats())
+        }
+    }
+
+    /// Returns the length of the heads in the key blocks of new tables, or `None` if they get none.
+    pub(crate) fn key_block_heads(&self) -> Option<usize> {
+        let catalog = self.catalog.lock();
+        let separation = catalog.state().separation?;
+        (catalog.formats() >= Formats::KEY_BLOCKS).then_some(separation.head_bytes)
     }
 
     /// Merges memtables into new tables.
@@ -242,6 +259,7 @@ pub(crate) fn layout(options: &Options, level: usize, formats: Formats) -> Table
         filter_bits_per_key: options.filter_bits_per_key,
         codec: if compressed { Codec::Lz4 } else { Codec::None },
         role: Role::Plain,
+        key_block_heads: None,
     }
 }
 

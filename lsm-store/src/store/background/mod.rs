@@ -8,12 +8,12 @@
 //! ```
 //!
 //! [`compaction`](crate::compaction) picks the jobs, independently of any store; this module runs them. `reclaim` and
-//! `blobs` free space, and `conversion` separates the values of old tables, by having tables rewritten in place (`rewrite`).
+//! `blobs` free space, and `conversion` upgrades old tables, by having tables rewritten in place (`rewrite`).
 
 mod blobs;
 pub(crate) mod compaction;
 pub(crate) mod compaction_rate;
-mod conversion;
+pub(crate) mod conversion;
 pub(crate) mod flush;
 #[cfg(test)]
 mod flush_tests;

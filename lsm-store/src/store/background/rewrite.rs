@@ -16,7 +16,7 @@ use crate::types::FileNumber;
 pub(super) enum Goal<'a> {
     /// Drop the entries that lookups in other tables prove to be garbage.
     DropGarbage,
-    /// Move large values to blob files, unless the result does not fit.
+    /// Move large values to blob files and add key blocks, unless the result does not fit.
     Convert,
     /// Move values out of these blob files.
     Collect(&'a Blobs),

@@ -16,6 +16,7 @@ use crate::read_metrics::ReadMetrics;
 use crate::sstable::TableMeta;
 use crate::sstable::blob::Role;
 use crate::sstable::reader::Table;
+use crate::store::background::conversion;
 use crate::store::inner::Inner;
 use crate::wal::WalMetrics;
 
@@ -414,7 +415,8 @@ impl Inner {
 
     fn blob_metrics(&self, version: &Version) -> BlobMetrics {
         let files = || version.partitions.iter().flat_map(|levels| levels.blobs.files());
-        let plain = version.tables().filter(|table| table.meta().role == Role::Plain);
+        let heads = self.key_block_heads();
+        let due = version.tables().filter(|table| conversion::is_due(table, heads));
         let discarded = version.tables().map(|table| &table.findings.discarded_bytes);
         let discarded: u64 = discarded.map(|bytes| bytes.load(Ordering::Relaxed)).sum();
         BlobMetrics {
@@ -423,11 +425,7 @@ impl Inner {
             garbage_bytes: files().map(|file| file.garbage_bytes()).sum::<u64>() + discarded,
             bytes_written: self.counters.blob_bytes_written.get(),
             bytes_relocated: self.counters.blob_bytes_relocated.get(),
-            tables_to_convert: if self.separates.load(Ordering::Relaxed) {
-                plain.count()
-            } else {
-                0
-            },
+            tables_to_convert: if self.separates.load(Ordering::Relaxed) { due.count() } else { 0 },
         }
     }
 }

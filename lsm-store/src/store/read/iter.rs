@@ -64,13 +64,27 @@ pub struct Iter {
 pub struct IterOptions {
     /// The policy for adding blocks read from disk to the cache.
     pub fill_cache: FillCache,
+    head_bytes: Option<usize>,
 }
 
 impl IterOptions {
     /// Sets [`fill_cache`](IterOptions::fill_cache).
     #[must_use]
     pub const fn fill_cache(self, fill_cache: FillCache) -> Self {
-        Self { fill_cache }
+        Self { fill_cache, ..self }
+    }
+
+    /// Declares that only the first `bytes` of each value are needed, at most the
+    /// [`head_bytes`](crate::Separation::head_bytes) of the store. The iterator may then read key blocks instead of
+    /// data blocks. Its values, and their lengths, may be truncated to as little as `bytes`.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn heads_only(self, bytes: usize) -> Self {
+        Self { head_bytes: Some(bytes), ..self }
+    }
+
+    const fn reading(self, sequence: u64) -> Reading {
+        Reading { head_bytes: self.head_bytes, ..Reading::newest_at(sequence, self.fill_cache) }
     }
 }
 
@@ -110,8 +124,7 @@ impl Iter {
         options: IterOptions,
     ) -> Self {
         let bounds = Bounds::shared(lower, upper);
-        let reading = Reading::newest_at(sequence, options.fill_cache);
-        let mut merge = superversion.merge(partition, reading);
+        let mut merge = superversion.merge(partition, options.reading(sequence));
         if bounds.is_some() {
             merge.set_bounds(bounds.clone());
         }
@@ -176,8 +189,7 @@ impl Iter {
         self.value = Bytes::new();
         let superversion = view.superversion();
         self.sequence = view.number(self.partition);
-        let reading = Reading::newest_at(self.sequence, self.options.fill_cache);
-        self.merge = superversion.merge(self.partition, reading);
+        self.merge = superversion.merge(self.partition, self.options.reading(self.sequence));
         self.merge.set_bounds(self.bounds.clone());
         self.blobs = superversion.blobs(self.partition);
         self.skipper = superversion.skipper(self.partition, self.sequence);

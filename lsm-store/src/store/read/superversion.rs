@@ -189,7 +189,7 @@ impl SuperVersion {
         let mut sources = Vec::new();
         for set in std::iter::once(&self.active).chain(self.frozen.iter().rev()) {
             if set.table(partition).is_some_and(|t| !t.is_empty()) {
-                let mem = MemIter::new(Arc::clone(set), partition, reading.newest_at);
+                let mem = MemIter::new(Arc::clone(set), partition, reading);
                 sources.push(Source::Mem(mem));
             }
         }

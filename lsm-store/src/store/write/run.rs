@@ -216,10 +216,25 @@ impl Run {
         lower: Bound<&[u8]>,
         upper: Bound<&[u8]>,
     ) -> Result<Iter> {
+        self.iter_with(partition, lower, upper, IterOptions::default())
+    }
+
+    /// Like [`iter`](Run::iter), with options.
+    ///
+    /// # Errors
+    /// As [`iter`](Run::iter).
+    #[doc(hidden)]
+    pub fn iter_with(
+        &self,
+        partition: PartitionId,
+        lower: Bound<&[u8]>,
+        upper: Bound<&[u8]>,
+        options: IterOptions,
+    ) -> Result<Iter> {
         self.check_partition(partition)?;
         let (slot, sequence) = (partition.slot(), self.last_sequence(partition).0);
         let superversion = self.inner.superversion.load();
-        Ok(Iter::new(&superversion, slot, sequence, (lower, upper), IterOptions::default()))
+        Ok(Iter::new(&superversion, slot, sequence, (lower, upper), options))
     }
 
     /// Iterates over the versions within bounds whose sequence numbers are in `wanted`, including deletes and the run's

@@ -5,6 +5,7 @@
 mod collection;
 mod conversion;
 mod garbage;
+mod key_blocks;
 mod repair;
 
 use std::collections::BTreeMap;

@@ -4,10 +4,11 @@ use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use lsm_store::formats::Formats;
 use lsm_store::vfs::{CrashPolicy, MemVfs, Vfs};
 use lsm_store::{
-    Durability, Error, Executor, FillCache, Iter, KeyRange, Mode, Options, PartitionId, Position,
-    Separation, SequenceNumber, Store, View, WriteBatch,
+    Durability, Error, Executor, FillCache, Iter, IterOptions, KeyRange, Mode, Options,
+    PartitionId, Position, Separation, SequenceNumber, Store, View, WriteBatch,
 };
 
 use super::model::{Hit, Model, Outcome, Row, pick};
@@ -280,6 +281,20 @@ impl Player {
             let found = (lazy.key().to_vec(), value.to_vec(), lazy.sequence().0);
             assert_eq!(moved.expect("moves").then_some(&found), row, "a lazy scan");
         }
+        let head_bytes = self.setup.separation.map_or(3, |(it, _)| it.head_bytes);
+        let options = IterOptions::default().heads_only(head_bytes);
+        let heads = view.iter_with(id(partition), Bound::Unbounded, Bound::Unbounded, options);
+        let mut heads = heads.expect("opens").lazy();
+        for (key, value, sequence) in &rows {
+            assert!(if backward { heads.prev() } else { heads.next() }.expect("moves"), "{key:?}");
+            assert_eq!((heads.key(), heads.sequence().0), (&key[..], *sequence), "a scan of heads");
+            let (head, _len) = heads.head().expect("reads");
+            assert!(
+                value.starts_with(head) && head.len() >= head_bytes.min(value.len()),
+                "{key:?}"
+            );
+        }
+        assert!(!if backward { heads.prev() } else { heads.next() }.expect("moves"), "the end");
         Outcome::Rows(rows)
     }
 
@@ -411,6 +426,9 @@ impl Player {
             && self.written() >= after
         {
             self.store().separate_values(separation).expect("separates");
+            if self.written() >= 2 * after {
+                self.store().set_formats(Formats::KEY_BLOCKS).expect("raises");
+            }
         }
         match op {
             Op::Run { batches, read } => self.run(batches, read),
