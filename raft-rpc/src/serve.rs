@@ -12,7 +12,8 @@
 //! 5. A response that does not fit a frame, or that the client does not support, fails that request,
 //!    not the connection.
 //! 6. Responses that are not urgent may be delayed ([`AnswerDelay`]), so that several share a packet:
-//!    the response to `deliver` only means "queued".
+//!    the response to `deliver` only means "queued". Those to probes are not, so that
+//!    the client can measure the round-trip time.
 //! 7. A partly received request has a timeout that depends on its length, so that a stalled client
 //!    cannot hold memory.
 //! 8. A write buffer that large responses have grown is freed once they are sent.
@@ -49,6 +50,11 @@ pub struct AnswerDelay {
 /// batch of messages would cost a response packet and a wake-up, which is most of an idle node's work.
 pub const DELIVER_ANSWER_DELAY: AnswerDelay =
     AnswerDelay { count: 12, time: Duration::from_millis(400) };
+
+/// Returns whether the response to a request is never delayed. A busy link flushes that often anyway.
+pub(crate) const fn is_probe(request_id: u64) -> bool {
+    request_id.is_multiple_of(DELIVER_ANSWER_DELAY.count as u64)
+}
 
 /// Serves one connection until the client closes it, or until `stop` completes and every request
 /// in flight has its response.
@@ -111,6 +117,7 @@ where
                 send(transport.as_mut(), RpcResponse { request_id, message })?;
                 has_grown |= transport.write_buffer().len() > KEPT_WRITE_BYTES;
                 unflushed.count += 1;
+                unflushed.has_probe |= is_probe(request_id);
                 (progressed, writable) = (true, false);
             }
             if writable && !stopping {
@@ -207,6 +214,7 @@ impl Unfinished {
 /// Responses that are encoded but not yet flushed.
 struct Unflushed {
     count: usize,
+    has_probe: bool,
     delay: Option<AnswerDelay>,
     /// Started by the first buffered response.
     timer: Option<Pin<Box<tokio::time::Sleep>>>,
@@ -214,14 +222,14 @@ struct Unflushed {
 
 impl Unflushed {
     const fn new(delay: Option<AnswerDelay>) -> Self {
-        Self { count: 0, delay, timer: None }
+        Self { count: 0, has_probe: false, delay, timer: None }
     }
 
     /// Returns whether a flush is due; if not, wakes the task when it is.
     fn is_due(&mut self, stopping: bool, cx: &mut Context<'_>) -> bool {
         match self.delay {
             _ if self.count == 0 => false,
-            Some(delay) if !stopping && self.count < delay.count => {
+            Some(delay) if !stopping && !self.has_probe && self.count < delay.count => {
                 let timer =
                     self.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(delay.time)));
                 timer.as_mut().poll(cx).is_ready()
@@ -231,8 +239,7 @@ impl Unflushed {
     }
 
     fn clear(&mut self) {
-        self.count = 0;
-        self.timer = None;
+        *self = Self::new(self.delay);
     }
 }
 

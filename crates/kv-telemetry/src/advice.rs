@@ -4,6 +4,11 @@
 
 use std::{collections::VecDeque, time::Duration};
 
+use crate::{
+    latency::{Latency, Parts},
+    load::Consumer,
+};
+
 /// The window in which elections are counted.
 const HOUR: Duration = Duration::from_secs(60 * 60);
 /// More elections than this within an hour are too many.
@@ -12,6 +17,13 @@ const REMEMBERED_MAX: usize = 1_000;
 /// A client is reported if it sends more than this share of at least `BUSY` requests per second.
 const LARGE_PART: f64 = 0.5;
 const BUSY: u64 = 1_000;
+/// A part of the latency is reported from this many milliseconds on. etcd recommends disks that sync faster.
+const SLOW_MS: f64 = 10.0;
+/// A user is reported with this share of the load and this much CPU time per second.
+const GREEDY_SHARE: f64 = 2.0 / 3.0;
+const GREEDY_MS: f64 = 100.0;
+/// The only user of a node is reported only if its requests cost this much each.
+const EXPENSIVE_MS: f64 = 1.0;
 
 /// The input of [`advice`].
 #[derive(Clone, Debug, Default)]
@@ -30,6 +42,14 @@ pub struct AdviceInput {
     pub busiest: Option<(String, f64)>,
     /// The number of clients.
     pub clients: usize,
+    /// The current latency.
+    pub latency: Latency,
+    /// The parts of the latency in the last hour, each with its age, newest first.
+    pub history: Vec<(Duration, Parts)>,
+    /// Whether the node is the leader. Only the leader reports the network, since it reaches all peers.
+    pub is_leader: bool,
+    /// The users with the most load.
+    pub users: Vec<Consumer>,
 }
 
 /// File systems that lose data, or are slow to sync.
@@ -115,6 +135,53 @@ pub fn advice(input: &AdviceInput) -> Vec<String> {
             part * 100.0
         ));
     }
+    all.extend(explain_latency(input));
+    all
+}
+
+/// Names the causes of high latency.
+fn explain_latency(input: &AdviceInput) -> Vec<String> {
+    let AdviceInput { latency, history, users, .. } = input;
+    // Returns a slow part as text, with the last time that it took less than half as long.
+    let slow = |part: fn(&Parts) -> Option<f64>, per: &str| {
+        let ms = part(&latency.parts).filter(|ms| *ms >= SLOW_MS)?;
+        let mut earlier = history.iter().filter_map(|(age, parts)| Some((age, part(parts)?)));
+        let before = earlier.find(|(_, then)| *then < ms / 2.0).map(|(age, then)| {
+            format!(", up from {then:.1} ms {} min ago", age.as_secs().div_ceil(60))
+        });
+        Some(format!("{ms:.0} ms per {per}{}", before.unwrap_or_default()))
+    };
+    let mut all = Vec::new();
+    all.extend(slow(|it| it.disk_ms, "sync").map(|time| format!(
+        "the disk takes {time}: every write waits for it, so move other I/O off that disk, or use a faster one"
+    )));
+    if let Some(time) = slow(|it| it.network_ms, "round trip").filter(|_| input.is_leader) {
+        let peers = latency.round_trips_ms.iter().map(|(id, ms)| format!("node {id} {ms:.1} ms"));
+        all.push(format!(
+            "the network takes {time} ({}): unless the voters are that far apart, check the links between them",
+            Vec::from_iter(peers).join(", ")
+        ));
+    }
+    let greedy = users.first().filter(|user| {
+        user.share >= GREEDY_SHARE
+            && user.cost_ms >= GREEDY_MS
+            && (users.len() > 1 || user.cost_ms >= user.requests * EXPENSIVE_MS)
+    });
+    if let Some(Consumer { name, requests, share, .. }) = greedy {
+        // A colon and a space would end the finding.
+        all.push(format!(
+            "{} causes {:.0} % of the load, with {requests:.0} requests a second: `kvctl top` shows the key prefixes; have it send fewer or smaller requests, or watch instead of polling",
+            name.replace(": ", ":"),
+            share * 100.0
+        ));
+    } else {
+        all.extend(slow(|it| it.queue_ms, "request").map(|time| format!(
+            "queueing takes {time}: the node is overloaded, so give it more CPU time; `kvctl top` shows who causes the load"
+        )));
+    }
+    all.extend(slow(|it| it.apply_ms, "batch").map(|time| format!(
+        "applying writes takes {time}: look for large transactions and range deletes in `kvctl top`, and check that the node has enough CPU time and memory"
+    )));
     all
 }
 
@@ -145,10 +212,52 @@ mod tests {
             requests: 2_000,
             busiest: Some(("10.0.0.9".to_owned(), 0.61)),
             clients: 2,
+            ..AdviceInput::default()
         });
         assert_eq!(all.len(), 4, "{all:#?}");
         assert!(all.iter().all(|sentence| sentence.contains(": ")), "{all:#?}");
         assert!(all[3].starts_with("client 10.0.0.9 makes 61 % of 2000 requests"), "{all:#?}");
+    }
+
+    #[test]
+    fn names_the_slow_part_and_when_it_was_fast() {
+        let [disk_ms, network_ms, queue_ms, apply_ms] = [2.0, 1.0, 0.1, 0.1].map(Some);
+        let fast = Parts { disk_ms, network_ms, queue_ms, apply_ms };
+        let findings = |parts: Parts, is_leader| {
+            let latency = Latency { parts, round_trips_ms: [(2, 16.0), (3, 16.5)].into() };
+            let history = vec![(Duration::from_secs(20), parts), (Duration::from_secs(80), fast)];
+            let all =
+                advice(&AdviceInput { latency, history, is_leader, ..AdviceInput::default() });
+            Vec::from_iter(all.iter().map(|it| it.split_once(": ").unwrap().0.to_owned())).concat()
+        };
+        assert_eq!(findings(fast, true), "");
+        let disk = findings(Parts { disk_ms: Some(17.0), ..fast }, false);
+        assert_eq!(disk, "the disk takes 17 ms per sync, up from 2.0 ms 2 min ago");
+        let far = Parts { network_ms: Some(16.0), ..fast };
+        assert!(findings(far, true).ends_with("ago (node 2 16.0 ms, node 3 16.5 ms)"));
+        assert_eq!(findings(far, false), "", "the leader reports it once for all");
+        assert!(findings(Parts { queue_ms: Some(30.0), ..fast }, false).starts_with("queueing"));
+        assert!(findings(Parts { apply_ms: Some(30.0), ..fast }, false).starts_with("applying"));
+    }
+
+    #[test]
+    fn blames_a_user_only_at_the_expense_of_others_or_for_expensive_requests() {
+        let user = |requests, cost_ms, share| Consumer {
+            name: "user ci".into(),
+            requests,
+            cost_ms,
+            share,
+        };
+        let findings = |users| advice(&AdviceInput { users, ..AdviceInput::default() }).concat();
+        assert_eq!(
+            findings(vec![user(9_000.0, 500.0, 1.0)]),
+            "",
+            "the only user, as in Kubernetes"
+        );
+        assert_eq!(findings(vec![user(5.0, 20.0, 0.9), user(9.0, 2.0, 0.1)]), "", "a light load");
+        assert!(findings(vec![user(20.0, 800.0, 1.0)]).starts_with("user ci causes 100 %"));
+        let shared = vec![user(9_000.0, 500.0, 0.9), user(900.0, 50.0, 0.1)];
+        assert!(findings(shared).starts_with("user ci causes 90 %"));
     }
 
     #[test]

@@ -8,6 +8,8 @@ pub mod alarms;
 pub mod audit;
 pub mod divergence;
 pub mod holds;
+pub mod latency;
+pub mod load;
 pub mod metrics;
 pub mod plaintext;
 pub mod progress;
@@ -23,8 +25,8 @@ use parking_lot::Mutex;
 use raft_core::{LogIndex, NodeId};
 
 use self::{
-    addresses::Addresses, alarms::Alarms, audit::Audit, divergence::StateChecks, metrics::Metrics,
-    plaintext::PlainText, progress::Progress, rates::Rates, refusals::RefusedLog,
+    addresses::Addresses, alarms::Alarms, audit::Audit, divergence::StateChecks, load::Load,
+    metrics::Metrics, plaintext::PlainText, progress::Progress, rates::Rates, refusals::RefusedLog,
     slow_requests::SlowRequests,
 };
 
@@ -41,6 +43,8 @@ pub struct Telemetry {
     pub audit: Audit,
     /// The slow request log.
     pub slow_requests: SlowRequests,
+    /// The load by user and by key prefix.
+    pub load: Load,
     /// The active alarms.
     pub alarms: Mutex<Alarms>,
     /// The latest advice for `kvctl doctor`.
@@ -64,6 +68,7 @@ impl Telemetry {
             plaintext: Arc::default(),
             audit,
             slow_requests: SlowRequests::new(settings),
+            load: Load::default(),
             alarms: Mutex::default(),
             advice: ArcSwap::default(),
             rates: ArcSwap::default(),

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::{latency::Latency, load::TopLoad};
+
 /// The request rates and latencies of the last second.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -20,4 +22,8 @@ pub struct Rates {
     pub busiest: Option<(String, f64)>,
     /// The seconds until the disk is full, extrapolated from the last hour.
     pub disk_full_in_s: Option<u64>,
+    /// The parts of the latency, and the round-trip times.
+    pub latency: Latency,
+    /// The users and key prefixes with the most load.
+    pub load: TopLoad,
 }

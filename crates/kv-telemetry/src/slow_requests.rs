@@ -150,7 +150,7 @@ impl Lines {
 }
 
 /// Formats a key for the log, which escapes control characters itself.
-fn format_key(key: &[u8]) -> String {
+pub(crate) fn format_key(key: &[u8]) -> String {
     match std::str::from_utf8(key) {
         Ok(text) if text.len() <= KEY_BYTES_SHOWN => text.to_owned(),
         Ok(text) => format!("{}…", &text[..text.floor_char_boundary(KEY_BYTES_SHOWN)]),

@@ -42,6 +42,7 @@ pub(crate) struct Cluster {
     pub(crate) addresses: BTreeMap<u64, (SocketAddr, SocketAddr)>,
     adjust: fn(&mut ServerConfig),
     vfs: Arc<dyn Vfs>,
+    connector: Arc<dyn Connector>,
     pub(crate) runtime: Runtime,
     dir: TempDir,
     ports: Ports,
@@ -57,6 +58,16 @@ impl Cluster {
     }
 
     pub(crate) fn start_on(size: u64, vfs: Arc<dyn Vfs>, adjust: fn(&mut ServerConfig)) -> Self {
+        Self::start_through(size, vfs, Arc::new(TcpConnector), adjust)
+    }
+
+    /// Starts nodes that dial each other with `connector`.
+    pub(crate) fn start_through(
+        size: u64,
+        vfs: Arc<dyn Vfs>,
+        connector: Arc<dyn Connector>,
+        adjust: fn(&mut ServerConfig),
+    ) -> Self {
         let dir = TempDir::new().expect("a directory");
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
@@ -81,6 +92,7 @@ impl Cluster {
             addresses,
             adjust,
             vfs,
+            connector,
             runtime,
             dir,
             ports,
@@ -111,7 +123,7 @@ impl Cluster {
     fn start_node(&mut self, id: u64, sockets: Listeners) {
         let config = self.config(id);
         let server =
-            Server::start_on(&config, sockets, Arc::new(TcpConnector), Arc::clone(&self.vfs));
+            Server::start_on(&config, sockets, Arc::clone(&self.connector), Arc::clone(&self.vfs));
         self.nodes.insert(id, server.expect("the node starts"));
     }
 

@@ -5,6 +5,7 @@ use std::{
     path::{Path, PathBuf},
     sync::Arc,
     thread,
+    time::Duration,
 };
 
 use lsm_store::vfs::{RealVfs, Vfs, VfsFile, VfsLock};
@@ -29,6 +30,8 @@ struct Gate {
     /// A part of the paths that are held up, and the number of calls that have been.
     state: Mutex<(Option<String>, usize)>,
     opened: Condvar,
+    /// If set, a call is replaced by a pause of this length.
+    simulated: Mutex<Option<Duration>>,
 }
 
 /// Keeps a gate closed until it is dropped.
@@ -49,6 +52,14 @@ impl Gate {
     }
 }
 
+impl GatedFile {
+    fn sync(&self, sync: fn(&dyn VfsFile) -> io::Result<()>) -> io::Result<()> {
+        self.syncs.pass(&self.path);
+        let simulated = *self.syncs.simulated.lock();
+        simulated.map(thread::sleep).map_or_else(|| sync(&*self.file), Ok)
+    }
+}
+
 impl Stall {
     pub(crate) fn has_blocked(&self) -> bool {
         self.0.state.lock().1 > 0
@@ -66,6 +77,11 @@ impl GatedDisk {
     /// Holds up the syncs of the files whose path contains `path`.
     pub(crate) fn stall_syncs(&self, path: &str) -> Stall {
         self.syncs.close(path)
+    }
+
+    /// Makes every sync take exactly this long, without reaching the real disk.
+    pub(crate) fn simulate_syncs(&self, time: Duration) {
+        *self.syncs.simulated.lock() = Some(time);
     }
 
     /// Holds up the reads that serve clients.
@@ -123,12 +139,10 @@ impl Vfs for GatedDisk {
 
 impl VfsFile for GatedFile {
     fn sync_data(&self) -> io::Result<()> {
-        self.syncs.pass(&self.path);
-        self.file.sync_data()
+        self.sync(|file| file.sync_data())
     }
     fn sync_all(&self) -> io::Result<()> {
-        self.syncs.pass(&self.path);
-        self.file.sync_all()
+        self.sync(|file| file.sync_all())
     }
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
         if thread::current().name().is_some_and(|name| name.starts_with("kv-read")) {

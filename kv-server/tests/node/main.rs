@@ -13,6 +13,7 @@ mod etcd_watches;
 mod gated_disk;
 mod http;
 mod large_requests;
+mod latency;
 mod members;
 mod one_state;
 mod shutdown;

@@ -105,6 +105,11 @@ pub trait LinkOwner: Send + Sync + 'static {
         let _unused = peer;
     }
 
+    /// Called with the round-trip time of about one call in twelve. It excludes the peer's handling of the messages.
+    fn round_trip(&self, peer: NodeId, took: Duration) {
+        let _unused = (peer, took);
+    }
+
     /// Returns whether this node has seen a term after `term`, so that its entries need not be sent any further.
     fn is_past(&self, term: Term) -> bool {
         let _unused = term;
@@ -351,7 +356,7 @@ impl LinkTask {
         let (owner, peer) = (Arc::clone(&self.owner), self.peer);
         let stream = Paced::dialler(io, version, self.options.connect.max_frame_bytes)
             .on_congestion(move || owner.congested(peer));
-        let mut session = Session::new(stream, version, &self.options, &*self.owner);
+        let mut session = Session::new(stream, peer, version, &self.options, &*self.owner);
         tokio::select! {
             biased;
             end = poll_fn(|cx| session.poll(&mut self.queue, cx)) => end,

@@ -10,7 +10,7 @@ use std::{
 use bytes::BytesMut;
 use futures::StreamExt as _;
 use kv_types::{NEWEST_VERSION, Since as _};
-use raft_core::Envelope;
+use raft_core::{Envelope, NodeId};
 use tarpc::{ClientMessage, Request};
 use tokio::{
     sync::mpsc,
@@ -22,7 +22,9 @@ use super::{
     End, LinkOptions, LinkOwner,
     backlog::{Backlog, next_batch},
 };
-use crate::{ClientCodec, PeerRequest, PeerResponse, codec::pacing::Paced, context_for};
+use crate::{
+    ClientCodec, PeerRequest, PeerResponse, codec::pacing::Paced, context_for, serve::is_probe,
+};
 
 /// The limit on a batch of several messages. The peer sees none of them until all have arrived.
 const BATCH_BYTES_MAX: usize = 256 << 10;
@@ -30,10 +32,16 @@ const BATCH_BYTES_MAX: usize = 256 << 10;
 /// The slowest rate at which a call may travel to a release that does not acknowledge parts of it: 1 Mbit/s.
 const UNPACED_BYTES_PER_SECOND: u32 = 125_000;
 
+/// The first protocol version that responds to probes at once.
+const PROBES_SINCE: u16 = 10;
+/// A larger call would measure the bandwidth.
+const PROBE_BYTES_MAX: usize = 32 << 10;
+
 /// The state of one connection of a link.
 pub(super) struct Session<'a> {
     options: &'a LinkOptions,
     owner: &'a dyn LinkOwner,
+    peer: NodeId,
     version: u16,
     transport: FramedRead<Paced, ClientCodec<PeerRequest, PeerResponse>>,
     encoded: BytesMut,
@@ -42,6 +50,8 @@ pub(super) struct Session<'a> {
     /// The id and size of each call without a response.
     calls: VecDeque<(u64, usize)>,
     last_call: u64,
+    /// The call that measures the round-trip time, and its start.
+    probe: Option<(u64, Instant)>,
     /// The last call that carries a part of the backlog.
     bulk_call: u64,
     /// The last time that `calls` ceased to be empty.
@@ -54,6 +64,7 @@ pub(super) struct Session<'a> {
 impl<'a> Session<'a> {
     pub(super) fn new(
         stream: Paced,
+        peer: NodeId,
         version: u16,
         options: &'a LinkOptions,
         owner: &'a dyn LinkOwner,
@@ -63,6 +74,7 @@ impl<'a> Session<'a> {
         Self {
             options,
             owner,
+            peer,
             version,
             transport: FramedRead::new(stream, codec),
             encoded: BytesMut::new(),
@@ -70,6 +82,7 @@ impl<'a> Session<'a> {
             backlog: Backlog::default(),
             calls: VecDeque::new(),
             last_call: 0,
+            probe: None,
             bulk_call: 0,
             waiting_since: now,
             timer: Box::pin(sleep_until(now)),
@@ -133,6 +146,7 @@ impl<'a> Session<'a> {
         {
             stream.discard_bulk();
             self.calls.retain(|(id, _)| *id != self.bulk_call);
+            self.probe = None;
         }
     }
 
@@ -166,6 +180,9 @@ impl<'a> Session<'a> {
             self.waiting_since = Instant::now();
         }
         self.calls.push_back((id, self.encoded.len()));
+        if is_probe(id) && self.version >= PROBES_SINCE && self.encoded.len() <= PROBE_BYTES_MAX {
+            self.probe.get_or_insert_with(|| (id, Instant::now()));
+        }
         let is_large = self.encoded.len() > BATCH_BYTES_MAX;
         Ok(if is_large { std::mem::take(&mut self.encoded) } else { self.encoded.split() })
     }
@@ -177,6 +194,9 @@ impl<'a> Session<'a> {
             response.message.map_err(|error| error.to_string())?;
             if let Some(at) = self.calls.iter().position(|(id, _)| *id == response.request_id) {
                 self.calls.remove(at);
+            }
+            if let Some((_, sent)) = self.probe.take_if(|(id, _)| *id == response.request_id) {
+                self.owner.round_trip(self.peer, sent.elapsed());
             }
         }
         Ok(())

@@ -255,8 +255,9 @@ async fn slow_requests_hide_keys_from_operators() {
     let listed = wait_until(WAIT_LIMIT, async || {
         kv.put("secret/key", vec![0; 500_000]).await.unwrap();
         let node = anonymous.json("GET /node.json", b"").await;
-        let is_listed =
-            node["slow_requests"][0]["key"] == "secret/key" && node["data_bytes"].is_u64();
+        let is_listed = node["slow_requests"][0]["key"] == "secret/key"
+            && node["figures"]["load"]["prefixes"][0]["name"] == "secret/"
+            && node["data_bytes"].is_u64();
         if is_listed { Ok(()) } else { Err(node.to_string()) }
     });
     listed.await.unwrap();
@@ -278,7 +279,7 @@ async fn slow_requests_hide_keys_from_operators() {
         anonymous.json("GET /cluster.json", b"").await.to_string(),
         format!("{inspected:?}"),
     ] {
-        assert!(report.contains("took_ms") && !report.contains("secret/key"), "{report}");
+        assert!(report.contains("took_ms") && !report.contains("secret/"), "{report}");
     }
 }
 

@@ -14,7 +14,11 @@ use tests::{
 };
 use tokio::{net::TcpSocket, task::JoinSet, time::interval};
 
-use crate::tls::{arguments, certificates, words};
+use crate::{
+    front_end::{FrontEnd, Op},
+    secured::Secured,
+    tls::{arguments, certificates, words},
+};
 
 /// Runs `kvctl doctor`, and returns its output and exit code.
 fn doctor(cluster: &Cluster, endpoints: &str) -> (String, Option<i32>) {
@@ -112,6 +116,44 @@ async fn doctor_reports_a_dominant_client() {
         });
     }
     await_findings(&cluster, &["client 127.0.0.2 makes", "kvctl top"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn doctor_and_top_name_a_greedy_user() {
+    let mut secured = Secured::start(3).await;
+    for n in 0..100 {
+        secured.root.run(Op::Put(&format!("app/jobs/{n}"), 1_900)).await.unwrap();
+    }
+    let mut tasks = JoinSet::new();
+    for (front_end, user, op) in [
+        (FrontEnd::Grpc, "ci", Op::Range("app/jobs/")),
+        (FrontEnd::Native, "ci", Op::Range("app/jobs/")),
+        (FrontEnd::Native, "alice", Op::Get("config/mode")),
+    ] {
+        let mut session = secured.session(front_end, user).await;
+        let mut pace = interval(Duration::from_millis(5));
+        tasks.spawn(async move {
+            loop {
+                session.run(op).await.unwrap();
+                pace.tick().await;
+            }
+        });
+    }
+    let (ca, secret) = (secured.certs.join("ca.pem"), secured.cluster.root().join("secret"));
+    std::fs::write(&secret, "alice").unwrap();
+    let [ca, secret] = [&ca, &secret].map(|path| path.to_str().unwrap());
+    for (command, expected) in [
+        (&["doctor"][..], &["user ci causes", "kvctl top"][..]),
+        (&["top", "--once", "-o", "table"], &["network ms", "user ci", "user alice", "app/jobs/"]),
+    ] {
+        let arguments = [&["--tls-ca", ca, "--user", "alice", "--password-file", secret], command];
+        let found = wait_until(WAIT_LIMIT, async || {
+            let output = words(&secured.cluster.kvctl(&[secured.entry], &arguments.concat()));
+            if expected.iter().all(|it| output.contains(it)) { Ok(()) } else { Err(output) }
+        });
+        found.await.unwrap_or_else(|output| panic!("{expected:?} not found in {output}"));
+    }
 }
 
 /// Runs in its own network namespace, so that the port is not actually exposed.

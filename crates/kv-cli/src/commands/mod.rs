@@ -24,6 +24,7 @@ mod snapshot;
 mod status;
 mod tls;
 mod top;
+mod top_breakdown;
 mod txn;
 mod upgrade;
 mod watch;

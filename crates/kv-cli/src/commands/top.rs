@@ -1,4 +1,4 @@
-//! `top`: shows the current load, one line per node, refreshed every second.
+//! `top`: shows the current load and latency of each node, refreshed every second.
 //!
 //! Any node serves the data for the whole cluster over HTTP on its client port, as it does for the web console.
 
@@ -15,6 +15,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{sleep, timeout};
 
 use super::builder;
+use super::top_breakdown::{self, Breakdown};
 use crate::args::{Format, Global};
 use crate::failure::Failure;
 use crate::output::{Emphasis, Output, escape, moves_cursor};
@@ -74,6 +75,8 @@ struct Rates {
     p50_ms: f64,
     p99_ms: f64,
     log_write_p99_ms: f64,
+    #[serde(flatten)]
+    breakdown: Breakdown,
 }
 
 #[derive(Deserialize)]
@@ -130,7 +133,7 @@ async fn log_in(global: &Global) -> Result<Option<String>, Failure> {
     Ok(global.credentials.as_ref().and_then(Credentials::latest_token))
 }
 
-fn print(output: &mut Output, cluster: &ClusterView) -> Result<(), Failure> {
+fn print<'a>(output: &mut Output, cluster: &'a ClusterView) -> Result<(), Failure> {
     let leader =
         cluster.leader.map_or_else(|| "none".to_owned(), |leader| format!("node {leader}"));
     output.fact("leader", Emphasis::Strong, &leader)?;
@@ -140,6 +143,8 @@ fn print(output: &mut Output, cluster: &ClusterView) -> Result<(), Failure> {
     }
     output.line("")?;
     output.emphasized_table(&HEADER, cluster.nodes.iter().map(row))?;
+    let breakdown = |node: &'a Node| Some((node.id, &node.view.as_ref()?.rates.breakdown));
+    top_breakdown::print(output, &Vec::from_iter(cluster.nodes.iter().filter_map(breakdown)))?;
     for node in &cluster.nodes {
         let alarms = node.view.iter().flat_map(|view| &view.alarms).map(|alarm| &alarm.text);
         for text in node.problem.iter().chain(alarms) {
@@ -158,7 +163,7 @@ fn row(node: &Node) -> (Emphasis, Vec<String>) {
         row.push(restart);
         return (if node.is_up { Emphasis::None } else { Emphasis::Alarm }, row);
     };
-    let Rates { writes, reads, p50_ms, p99_ms, log_write_p99_ms } = view.rates;
+    let Rates { writes, reads, p50_ms, p99_ms, log_write_p99_ms, .. } = view.rates;
     let emphasis = if view.role == "leader" { Emphasis::Strong } else { Emphasis::None };
     let millis = [p50_ms, p99_ms, log_write_p99_ms].map(|time| format!("{time:.1}"));
     let mut row = vec![id, escape(view.role.as_bytes()), writes.to_string(), reads.to_string()];

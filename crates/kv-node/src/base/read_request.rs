@@ -5,7 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kv_state::HistoryPin;
 use kv_types::{
-    Consistency, GetRequest, OrderedOperation, OrderedTransaction, RangeRequest, WatchRequest,
+    CompareKeys, Consistency, GetRequest, OrderedOperation, OrderedTransaction, RangeRequest,
+    WatchRequest,
 };
 
 /// A read of the applied state.
@@ -42,9 +43,11 @@ impl ReadRequest {
     pub(crate) fn is_scan(&self) -> bool {
         match self {
             Self::Range(RangeRequest { range, .. }) => range.single_key().is_none(),
-            Self::Transaction(transaction, _) => !transaction.operations().all(|it| {
-                matches!(it, OrderedOperation::Read(read) if read.range.single_key().is_some())
-            }),
+            Self::Transaction(transaction, _) => {
+                let reads_one_key = |it: &OrderedOperation| matches!(it, OrderedOperation::Read(read) if read.range.single_key().is_some());
+                !transaction.operations().all(reads_one_key)
+                    || transaction.when.iter().any(|it| matches!(it.keys, CompareKeys::Range(_)))
+            }
             Self::Changes(..) | Self::Held(_) | Self::Stamps(_) | Self::LockKeys(None) => true,
             Self::Get(_) | Self::LockKeys(Some(_)) | Self::RevisionAt(_) => false,
             Self::Members | Self::Access | Self::AccessBackup | Self::Backups => false,

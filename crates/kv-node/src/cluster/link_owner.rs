@@ -1,6 +1,9 @@
 //! The callbacks of outgoing links: this node's part of the handshake, and its reaction to refusals.
 
-use std::{sync::Arc, time::Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use futures::future::BoxFuture;
 use kv_replica::{ConsensusInput, PeerPins, ReplicaFailure};
@@ -73,6 +76,10 @@ impl LinkOwner for Owner {
 
     fn congested(&self, peer: NodeId) {
         self.cluster.consensus.queue.push(Work::Input(ConsensusInput::LinkCongested(peer)));
+    }
+
+    fn round_trip(&self, peer: NodeId, took: Duration) {
+        self.cluster.telemetry.metrics.record_network_round_trip(peer, took);
     }
 
     fn is_past(&self, term: Term) -> bool {

@@ -48,6 +48,9 @@ pub(crate) struct Batch {
     begun: Instant,
     /// The time of each [`Stage`] in microseconds since `begun`, or 0 if it was not reached.
     stages: [AtomicU32; 2],
+    /// The microseconds that its reads have waited for reader threads, and then occupied them.
+    reader_wait: AtomicU32,
+    reader_time: AtomicU32,
     state: Mutex<BatchState>,
 }
 
@@ -85,8 +88,9 @@ impl Batch {
     fn with_bills(node: u64, size: usize, bills: Vec<Bill>) -> Arc<Self> {
         let answers = std::iter::repeat_with(|| None).take(size).collect();
         let state = BatchState { answers, missing: size, waker: None, bills };
-        let stages = Default::default();
-        Arc::new(Self { node, begun: Instant::now(), stages, state: Mutex::new(state) })
+        let (stages, reader_wait, reader_time) = Default::default();
+        let (begun, state) = (Instant::now(), Mutex::new(state));
+        Arc::new(Self { node, begun, stages, reader_wait, reader_time, state })
     }
 
     /// Returns the time since the call began.
@@ -95,8 +99,7 @@ impl Batch {
     }
 
     fn reached(&self, stage: Stage, now: Instant) {
-        let after = now.saturating_duration_since(self.begun);
-        let after = u32::try_from(after.as_micros()).unwrap_or(u32::MAX);
+        let after = micros(now.saturating_duration_since(self.begun));
         self.stages[stage as usize].store(after.max(1), Ordering::Relaxed);
     }
 
@@ -104,6 +107,18 @@ impl Batch {
     pub(crate) fn when(&self, stage: Stage) -> Option<Duration> {
         let after = self.stages[stage as usize].load(Ordering::Relaxed);
         (after > 0).then(|| Duration::from_micros(after.into()))
+    }
+
+    /// Returns the time that the call has spent in queues, unless it has passed none.
+    pub(crate) fn queued(&self) -> Option<Duration> {
+        let for_readers = Duration::from_micros(self.reader_wait.load(Ordering::Relaxed).into());
+        let queued = self.when(Stage::Dequeued).unwrap_or_default() + for_readers;
+        (!queued.is_zero()).then_some(queued)
+    }
+
+    /// Returns the time that reader threads have spent on the call.
+    pub(crate) fn reader_time(&self) -> Duration {
+        Duration::from_micros(self.reader_time.load(Ordering::Relaxed).into())
     }
 
     /// Returns the slot of request `index`. Must be called at most once per index.
@@ -169,6 +184,10 @@ impl Batch {
             waker.wake();
         }
     }
+}
+
+fn micros(time: Duration) -> u32 {
+    u32::try_from(time.as_micros()).unwrap_or(u32::MAX)
 }
 
 /// The destination of one response.
@@ -240,6 +259,8 @@ pub(crate) struct ReadJob {
     batch: Arc<Batch>,
     requests: Vec<Read>,
     deadline: Instant,
+    /// The time at which it was queued for a reader thread.
+    queued_at: Option<Instant>,
 }
 
 /// One read of a [`ReadJob`].
@@ -254,12 +275,29 @@ pub(crate) struct Read {
 impl ReadJob {
     /// Creates a job for some reads of `batch`.
     pub(crate) const fn new(batch: Arc<Batch>, requests: Vec<Read>, deadline: Instant) -> Self {
-        Self { batch, requests, deadline }
+        Self { batch, requests, deadline, queued_at: None }
     }
 
     /// Records that the call has reached a stage.
     pub(crate) fn reached(&self, stage: Stage, now: Instant) {
         self.batch.reached(stage, now);
+    }
+
+    /// Records that the job starts to wait for a reader thread.
+    pub(crate) fn enqueued(&mut self) {
+        self.queued_at = Some(Instant::now());
+    }
+
+    /// Records that a reader thread has taken the job.
+    pub(crate) fn dequeued(&mut self, now: Instant) {
+        let waited = self.queued_at.take().map(|at| now.saturating_duration_since(at));
+        self.batch.reader_wait.fetch_add(waited.map_or(0, micros), Ordering::Relaxed);
+    }
+
+    /// Returns a function that charges the time of a reader thread to the call.
+    pub(crate) fn meter(&self) -> impl Fn(Duration) + use<> {
+        let batch = Arc::clone(&self.batch);
+        move |took| _ = batch.reader_time.fetch_add(micros(took), Ordering::Relaxed)
     }
 
     /// Returns the number of reads.

@@ -16,7 +16,7 @@ use raft_core::{NodeId, RoleKind};
 
 use crate::{
     handle::work::Replica,
-    monitor::{Monitor, description::is_restoring, etcd_metrics},
+    monitor::{Monitor, description::is_restoring, etcd_metrics, latency_metrics},
     platform::Process,
 };
 
@@ -39,6 +39,7 @@ impl Exposition {
     fn families(&self, replica: &Replica, is_restoring: bool) -> Families {
         let mut families = Families::default();
         self.requests(&mut families);
+        latency_metrics::export(&self.monitor, &mut families);
         self.connections(&mut families);
         self.consensus(&mut families, replica);
         self.disk(&mut families);

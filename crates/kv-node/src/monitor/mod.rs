@@ -8,6 +8,7 @@ pub(crate) mod etcd_metrics;
 pub(crate) mod exposition;
 pub(crate) mod health;
 pub(crate) mod inspection;
+mod latency_metrics;
 pub(crate) mod publish;
 pub(crate) mod removal;
 pub(crate) mod sampler;

@@ -15,7 +15,8 @@ use kv_telemetry::{
     advice::{AdviceInput, Elections, FileSystem, advice},
     alarms::{Change, Sample, Utilization},
     holds::Holds,
-    metrics::Counts,
+    latency::{Latency, LatencyTracker, Second},
+    metrics::{Counts, Histogram},
     rates::Rates,
 };
 use raft_core::Micros;
@@ -67,6 +68,10 @@ struct Last {
     memory: Option<Utilization>,
     files: Option<Utilization>,
     elections: Elections,
+    /// The log writes, queued calls and applied batches, for `latency`.
+    steps: [Counts; 3],
+    latency: LatencyTracker,
+    file_system: Option<FileSystem>,
 }
 
 impl Sampler {
@@ -86,6 +91,7 @@ impl Sampler {
                 && let Ok((memory, files)) = tokio::task::spawn_blocking(resources).await
             {
                 (last.memory, last.files) = (memory, files);
+                last.file_system = file_system(&self.monitor.local.data_dir);
             }
             let mut sample = self.measure(&mut last).await;
             let holds = Holds {
@@ -105,11 +111,9 @@ impl Sampler {
                     last.space.pop_front();
                 }
             }
-            let rates = self.rates(&mut last, &sample);
-            if tick % FILES_EVERY == 0 {
-                let advice = advice(&self.advice_input(&mut last, &rates, now));
-                self.monitor.telemetry.advice.store(Arc::new(advice));
-            }
+            let rates = self.rates(&mut last, &sample, now);
+            let advice = advice(&self.advice_input(&mut last, &rates, now));
+            self.monitor.telemetry.advice.store(Arc::new(advice));
             self.monitor.telemetry.rates.store(Arc::new(rates));
             let changes = self.monitor.telemetry.alarms.lock().update(now, &sample);
             for change in changes {
@@ -130,7 +134,7 @@ impl Sampler {
         }
     }
 
-    fn rates(&self, last: &mut Last, sample: &Sample) -> Rates {
+    fn rates(&self, last: &mut Last, sample: &Sample, now: Duration) -> Rates {
         let metrics = &self.monitor.telemetry.metrics;
         let (reads, writes) = metrics.requests.reads_and_writes();
         let new_reads = reads.since(&last.reads);
@@ -155,7 +159,29 @@ impl Sampler {
             busiest: busiest
                 .map(|(client, count)| (client.to_string(), count as f64 / total as f64)),
             disk_full_in_s: full_in(&last.space, self.reserve).map(|left| left.as_secs()),
+            latency: self.latency(last, now),
+            load: self.monitor.telemetry.load.tick(),
         }
+    }
+
+    fn latency(&self, last: &mut Last, now: Duration) -> Latency {
+        let metrics = &self.monitor.telemetry.metrics;
+        let steps = [&metrics.log_write, &metrics.queue, &metrics.apply].map(Histogram::counts);
+        let [disk, queue, apply] = [0, 1, 2].map(|at| steps[at].since(&last.steps[at]).mean());
+        last.steps = steps;
+        let (cluster, own) = (self.monitor.cluster.current(), self.monitor.local.id);
+        let (partners, needed) = match self.monitor.consensus.role().leader {
+            Some(leader) if leader != own => (vec![leader], 1),
+            Some(_) | None => {
+                let members = cluster.membership().nodes().keys().copied();
+                let voters =
+                    Vec::from_iter(members.filter(|id| cluster.membership().is_voter(*id)));
+                let needed = voters.len() / 2;
+                (voters, needed)
+            }
+        };
+        let round_trips = metrics.take_network_round_trips();
+        last.latency.update(now, &Second { disk, queue, apply, round_trips, partners, needed })
     }
 
     fn advice_input(&self, last: &mut Last, rates: &Rates, now: Duration) -> AdviceInput {
@@ -171,11 +197,15 @@ impl Sampler {
         AdviceInput {
             elections: last.elections.count(now, self.monitor.consensus.role().term.0),
             election: election.map(|(_, value)| value.clone()).unwrap_or_default(),
-            file_system: file_system(&self.monitor.local.data_dir),
+            file_system: last.file_system,
             open_ports: open_ports.map(|(port, _)| port.to_string()).collect(),
             requests: rates.reads + rates.writes,
             busiest: rates.busiest.clone(),
             clients: last.clients.len(),
+            latency: rates.latency.clone(),
+            history: last.latency.history(now),
+            is_leader: self.monitor.consensus.is_leader(),
+            users: rates.load.users.clone(),
         }
     }
 

@@ -114,9 +114,10 @@ impl NodeSummary {
         }
     }
 
-    /// Removes the keys of slow requests, for an operator who may not read all keys.
+    /// Removes the keys of slow requests and the key prefixes, for an operator who may not read all keys.
     pub fn hide_keys(&mut self) {
         self.slow_requests.iter_mut().for_each(|request| request.key = None);
+        self.rates.load.prefixes.clear();
     }
 }
 

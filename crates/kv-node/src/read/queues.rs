@@ -49,7 +49,8 @@ impl ReadQueues {
     }
 
     /// Queues a job, or fails it.
-    pub(super) fn push(&self, job: ReadJob) {
+    pub(super) fn push(&self, mut job: ReadJob) {
+        job.enqueued();
         if job.has_scan() {
             return self.fail_shed(self.scans.push(job.client(), job));
         }
@@ -64,7 +65,8 @@ impl ReadQueues {
     }
 
     /// Queues the rest of a job that has exceeded its time slice, or fails it.
-    pub(super) fn push_long(&self, job: ReadJob) {
+    pub(super) fn push_long(&self, mut job: ReadJob) {
+        job.enqueued();
         self.fail_shed(self.long_reads.push(job.client(), job));
     }
 

@@ -51,18 +51,23 @@ impl Reader {
     }
 
     /// Serves a job, and queues the reads that exceed `slice` as long ones.
-    fn serve(&self, job: ReadJob, slice: Option<Duration>) {
+    fn serve(&self, mut job: ReadJob, slice: Option<Duration>) {
         let (node, begun) = (self.node, Instant::now());
+        job.dequeued(begun);
         if job.is_expired(begun) {
             return job.fail(&WireError::Timeout { node });
         }
         let until = slice.map_or(job.deadline(), |slice| job.deadline().min(begun + slice));
         let (mut bytes, shares_frame) = (0_usize, job.shares_frame());
+        let (charge, mut charged_until) = (job.meter(), begun);
         let rest = job.execute(|request| {
             if shares_frame && bytes > self.answer_bytes_max {
                 return Some(Err(WireError::Overloaded { node, retry_after_ms: 0 }));
             }
             let answer = self.read(request, until);
+            // Before the response wakes the caller, who accounts for it.
+            let now = Instant::now();
+            charge(now - std::mem::replace(&mut charged_until, now));
             if slice.is_some() && matches!(answer, Err(WireError::Timeout { .. })) {
                 return None;
             }

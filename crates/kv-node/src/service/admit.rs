@@ -16,8 +16,8 @@ use kv_state::{
 };
 use kv_telemetry::audit::ResponseRecord;
 use kv_types::{
-    AccessChange, AdminRequest, BackupRequest, Condition, Consistency, MemberChange, Permission,
-    Request, WireError, WriteOperation, WriteRequest,
+    AccessChange, AdminRequest, BackupRequest, Condition, Consistency, MemberChange,
+    OrderedOperation, Permission, Request, WireError, WriteOperation, WriteRequest,
 };
 
 use super::{Op, Operation, RequestContext, Service, locks::joined_queue, sessions::PooledTag};
@@ -78,6 +78,12 @@ impl Action {
             Self::Write { command, .. } => first_key(command.clone()),
             Self::Read(ReadRequest::Get(get)) => Some(get.key.clone()),
             Self::Read(ReadRequest::Range(range)) => Some(range.range.start.clone()),
+            Self::Read(ReadRequest::Transaction(transaction, _)) => {
+                transaction.operations().find_map(|operation| {
+                    let OrderedOperation::Read(read) = operation else { return None };
+                    Some(read.range.start.clone())
+                })
+            }
             Self::Read(_) | Self::Admin(_) => None,
         }
     }

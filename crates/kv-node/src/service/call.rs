@@ -184,6 +184,10 @@ impl<'a> Call<'a> {
         {
             service.telemetry.metrics.commit.record(agreed.saturating_sub(taken));
         }
+        if let Some(queued) = batch.queued() {
+            service.telemetry.metrics.queue.record(queued);
+        }
+        service.record_load(self.open.iter().map(|(_, it)| it).zip(&results), batch);
         let (has_time, level) =
             (Instant::now() < retry_until, *service.dispatcher.consensus.level.borrow());
         let mut retry = Retry::default();

@@ -1,15 +1,22 @@
-//! The last stage: metrics, the audit log and the slow request log.
+//! The last stage: metrics, the load, the audit log and the slow request log.
 
 use std::{sync::Arc, time::Duration};
 
+use kv_state::{answer_bytes, jobs::Answer};
 use kv_telemetry::{
     audit::{Record, ResponseRecord},
     slow_requests::CompletedRequest,
 };
 use kv_types::WireError;
 
-use super::{Operation, RequestContext, RpcMetrics, Service, admit::Pending};
-use crate::handle::pending::{Batch, Stage};
+use super::{
+    Operation, RequestContext, RpcMetrics, Service,
+    admit::{Action, Pending},
+};
+use crate::{
+    auth::Principal,
+    handle::pending::{Batch, Stage},
+};
 
 impl Service {
     /// Records a request that a front end has rejected while decoding it.
@@ -93,6 +100,30 @@ impl Service {
                 is_ok: error.is_none(),
             };
             self.telemetry.slow_requests.log(&request, || action.first_key());
+        }
+    }
+
+    /// Charges an attempt at some requests to their users and keys. They share the time of the reader threads equally.
+    pub(super) fn record_load<'a>(
+        &self,
+        attempts: impl ExactSizeIterator<Item = (&'a Pending, &'a Option<Answer>)>,
+        batch: &Batch,
+    ) {
+        let reading = batch.reader_time().div_f64(attempts.len().max(1) as f64);
+        for (Pending { ctx, action, .. }, result) in attempts {
+            let received = match action {
+                Action::Write { command, .. } => command.len(),
+                Action::Read(_) => 0,
+                Action::Admin(_) => continue,
+            };
+            let sent = result.iter().flatten().map(answer_bytes).sum::<usize>();
+            let Some(cost) = self.telemetry.load.sample(received + sent, reading) else { continue };
+            let user = match &ctx.principal {
+                Principal::Anonymous => format!("client {}", ctx.conn.address),
+                principal => format!("user {principal}"),
+            };
+            let key = if self.local.settings.load().log_keys { action.first_key() } else { None };
+            self.telemetry.load.record(cost, &user, key.as_deref());
         }
     }
 

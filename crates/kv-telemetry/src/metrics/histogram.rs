@@ -56,6 +56,11 @@ impl Counts {
         self.buckets.iter().map(|(_end, count)| count).sum()
     }
 
+    /// Returns the mean in seconds, or `None` if there are no durations.
+    pub fn mean(&self) -> Option<f64> {
+        (self.count() > 0).then(|| self.sum / self.count() as f64)
+    }
+
     /// Adds the durations of `other`.
     pub fn add(&mut self, other: &Self) {
         self.sum += other.sum;

@@ -82,6 +82,8 @@ pub struct Metrics {
     pub logins: Logins,
     /// The time from a proposal until its commit.
     pub commit: Histogram,
+    /// The time that a call has waited for the consensus thread and for reader threads.
+    pub queue: Histogram,
     /// The time of one append and its sync.
     pub log_write: Histogram,
     /// Entries appended to the log.
@@ -110,12 +112,25 @@ pub struct Metrics {
     pub send_failures: Mutex<BTreeMap<NodeId, u64>>,
     /// The round-trip time to each peer, measured while this node is the leader.
     round_trips: Mutex<BTreeMap<NodeId, Histogram>>,
+    /// The shortest round trip over the network to each peer since the last sample.
+    network_round_trips: Mutex<BTreeMap<NodeId, Duration>>,
 }
 
 impl Metrics {
     /// Records the round-trip time of a message to a peer.
     pub fn record_round_trip(&self, peer: NodeId, after: Duration) {
         self.round_trips.lock().entry(peer).or_default().record(after);
+    }
+
+    /// Records a round trip to a peer that did not involve its disk.
+    pub fn record_network_round_trip(&self, peer: NodeId, took: Duration) {
+        let mut shortest = self.network_round_trips.lock();
+        shortest.entry(peer).and_modify(|least| *least = took.min(*least)).or_insert(took);
+    }
+
+    /// Returns the shortest round trip over the network to each peer since the last call.
+    pub fn take_network_round_trips(&self) -> BTreeMap<NodeId, Duration> {
+        std::mem::take(&mut self.network_round_trips.lock())
     }
 
     /// Returns the round-trip times by peer.

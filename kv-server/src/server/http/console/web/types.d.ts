@@ -127,7 +127,18 @@ declare namespace Api {
     disk_full_in_s: number | null;
     /** A client, and its share of the requests. */
     busiest: [string, number] | null;
+    latency: Latency;
+    load: { users: Consumer[]; prefixes: Consumer[] };
   }
+
+  interface Latency {
+    parts: Record<"disk_ms" | "network_ms" | "queue_ms" | "apply_ms", number | null>;
+    /** By the id of the peer. */
+    round_trips_ms: Record<string, number>;
+  }
+
+  /** A user or a key prefix, with its requests and CPU time per second. */
+  type Consumer = { name: string; requests: number; cost_ms: number };
 
   interface SlowRequest {
     ago_s: number;

@@ -1,4 +1,4 @@
-// The cluster page: problems, load, data size, nodes and slow requests.
+// The cluster page: problems, load, data size, nodes, latency and slow requests.
 
 import { fromText } from "./bytes.js";
 import { h, morph, svg } from "./dom.js";
@@ -9,6 +9,7 @@ import { badge, bytesText, facts, meter, notice, table } from "./widgets.js";
 /** The nodes are sampled at different times, so a smaller lag means nothing. */
 const LAG_MIN = 1000;
 const SLOW_REQUESTS_MAX = 20;
+const CONSUMERS_MAX = 5;
 
 /** @type {Page} */
 export function clusterPage(signal) {
@@ -25,6 +26,10 @@ export function clusterPage(signal) {
       h("dl.tiles", tiles(cluster, samples)),
       h("h2", "Nodes"),
       h("ul.nodes", cluster.nodes.map((node) => nodeCard(node, cluster))),
+      h("h2", "Latency"),
+      latency(cluster),
+      load(cluster, "users", "User"),
+      load(cluster, "prefixes", "Key prefix"),
       h("h2", "Slow requests"),
       slowRequests(cluster),
     );
@@ -96,11 +101,41 @@ function nodeFacts(view, cluster, isStuck) {
   ]);
 }
 
+/** @type {(ms: number | null) => string} */
+const stage = (ms) => (ms === null ? "–" : millis(ms));
+
+/** @type {(cluster: Api.Cluster) => HTMLElement} */
+function latency(cluster) {
+  const row = ({ id, view }) => {
+    const { parts, round_trips_ms } = view.figures.latency;
+    const peers = Object.entries(round_trips_ms).map(([peer, ms]) => `node ${peer}: ${millis(ms)}`);
+    return [id, ...[parts.disk_ms, parts.network_ms, parts.queue_ms, parts.apply_ms].map(stage), peers.join(", ")];
+  };
+  const columns = ["Node", "Disk.number", "Network.number", "Queue.number", "Apply.number", "Round trips.wide"];
+  return table(columns, cluster.nodes.filter((node) => node.view).map(row));
+}
+
+/**
+ * Lists the users or prefixes with the most load on all nodes together.
+ * @type {(cluster: Api.Cluster, kind: "users" | "prefixes", title: string) => Child}
+ */
+function load(cluster, kind, title) {
+  /** @type {Map<string, Api.Consumer>} */
+  const sums = new Map();
+  for (const { name, requests, cost_ms } of cluster.nodes.flatMap((node) => node.view?.figures.load[kind] ?? [])) {
+    const sum = sums.get(name) ?? { requests: 0, cost_ms: 0 };
+    sums.set(name, { name, requests: sum.requests + requests, cost_ms: sum.cost_ms + cost_ms });
+  }
+  const top = [...sums.values()].sort((a, b) => b.cost_ms - a.cost_ms).slice(0, CONSUMERS_MAX);
+  const rows = top.map((it) => [bytesText(fromText(it.name)), number(it.requests), `${number(it.cost_ms / 10, 1)}%`]);
+  const columns = [`${title}.preview.mono`, "Requests per second.number", "CPU.number"];
+  return rows.length > 0 && [h("h2", `Load by ${title.toLowerCase()}`), table(columns, rows)];
+}
+
 /** @type {(cluster: Api.Cluster) => HTMLElement} */
 function slowRequests(cluster) {
   const all = cluster.nodes.flatMap(({ id, view }) => (view?.slow_requests ?? []).map((request) => ({ ...request, id })));
   if (!all.length) return h("p.card.none", "No request has taken longer than ", h("span.mono", "log.slow"), " since the nodes started.");
-  const stage = (ms) => (ms === null ? "–" : millis(ms));
   const row = (it) => [
     `${duration(it.ago_s)} ago`,
     [it.op, !it.ok && badge("bad", "failed")],

@@ -1,0 +1,91 @@
+//! The lower tables of `top`: where the time of a request goes, and who causes the load.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+
+use crate::failure::Failure;
+use crate::output::{Emphasis, Output, escape};
+
+/// The number of users, and of prefixes, that are shown.
+const CONSUMERS_MAX: usize = 5;
+
+/// The figures of a node that are absent before release 0.5.0.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Breakdown {
+    latency: Option<Latency>,
+    load: Load,
+}
+
+#[derive(Deserialize)]
+struct Latency {
+    parts: Parts,
+    /// Keyed by node id, which JSON turns into text.
+    round_trips_ms: BTreeMap<String, f64>,
+}
+
+#[derive(Deserialize)]
+struct Parts {
+    disk_ms: Option<f64>,
+    network_ms: Option<f64>,
+    queue_ms: Option<f64>,
+    apply_ms: Option<f64>,
+}
+
+#[derive(Default, Deserialize)]
+struct Load {
+    users: Vec<Consumer>,
+    prefixes: Vec<Consumer>,
+}
+
+#[derive(Deserialize)]
+struct Consumer {
+    name: String,
+    requests: f64,
+    cost_ms: f64,
+}
+
+/// Prints the tables that have rows, given each node's id and figures.
+pub(super) fn print(output: &mut Output, nodes: &[(u64, &Breakdown)]) -> Result<(), Failure> {
+    let latencies =
+        nodes.iter().filter_map(|(id, it)| Some(latency_row(*id, it.latency.as_ref()?)));
+    let header = ["node", "disk ms", "network ms", "queue ms", "apply ms", "round trips, ms"];
+    table(output, &header, latencies.collect())?;
+    let users = load_rows(nodes.iter().flat_map(|(_, it)| &it.load.users));
+    table(output, &["load by user", "requests/s", "CPU %"], users)?;
+    let prefixes = load_rows(nodes.iter().flat_map(|(_, it)| &it.load.prefixes));
+    table(output, &["load by prefix", "requests/s", "CPU %"], prefixes)
+}
+
+fn table(output: &mut Output, header: &[&str], rows: Vec<Vec<String>>) -> Result<(), Failure> {
+    if rows.is_empty() {
+        return Ok(());
+    }
+    output.line("")?;
+    output.emphasized_table(header, rows.into_iter().map(|row| (Emphasis::None, row)))
+}
+
+fn latency_row(id: u64, Latency { parts, round_trips_ms }: &Latency) -> Vec<String> {
+    let millis = |time: Option<f64>| time.map_or_else(|| "-".to_owned(), |ms| format!("{ms:.1}"));
+    let round_trips = round_trips_ms.iter().map(|(peer, ms)| format!("to {peer}: {ms:.1}"));
+    let mut row = vec![id.to_string()];
+    row.extend([parts.disk_ms, parts.network_ms, parts.queue_ms, parts.apply_ms].map(millis));
+    row.push(escape(Vec::from_iter(round_trips).join(", ").as_bytes()));
+    row
+}
+
+/// Adds up the load of each name over all nodes, and returns the rows of the largest.
+fn load_rows<'a>(consumers: impl Iterator<Item = &'a Consumer>) -> Vec<Vec<String>> {
+    let mut sums = BTreeMap::<&str, (f64, f64)>::new();
+    for Consumer { name, requests, cost_ms } in consumers {
+        let sum = sums.entry(name).or_default();
+        *sum = (sum.0 + requests, sum.1 + cost_ms);
+    }
+    let mut sums = Vec::from_iter(sums);
+    sums.sort_by(|(_, (_, a)), (_, (_, b))| b.total_cmp(a));
+    let row = |(name, (requests, cost_ms)): (&str, (f64, f64))| {
+        vec![escape(name.as_bytes()), format!("{requests:.0}"), format!("{:.1}", cost_ms / 10.0)]
+    };
+    sums.into_iter().take(CONSUMERS_MAX).map(row).collect()
+}
