@@ -53,6 +53,7 @@ impl Gate {
 }
 
 impl GatedFile {
+    #[expect(clippy::disallowed_methods, reason = "the delay is the simulated disk's latency")]
     fn sync(&self, sync: fn(&dyn VfsFile) -> io::Result<()>) -> io::Result<()> {
         self.syncs.pass(&self.path);
         let simulated = *self.syncs.simulated.lock();

@@ -118,9 +118,10 @@ impl Service {
             };
             let sent = result.iter().flatten().map(answer_bytes).sum::<usize>();
             let Some(cost) = self.telemetry.load.sample(received + sent, reading) else { continue };
-            let user = match &ctx.principal {
-                Principal::Anonymous => format!("client {}", ctx.conn.address),
-                principal => format!("user {principal}"),
+            let user = if matches!(ctx.principal, Principal::Anonymous) {
+                format!("client {}", ctx.conn.address)
+            } else {
+                format!("user {}", ctx.principal)
             };
             let key = if self.local.settings.load().log_keys { action.first_key() } else { None };
             self.telemetry.load.record(cost, &user, key.as_deref());

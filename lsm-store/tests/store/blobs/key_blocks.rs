@@ -52,7 +52,8 @@ fn count(view: &View) -> Result<(u64, u64)> {
         let (mut iter, mut count) =
             (view.iter_with(DATA, Unbounded, Unbounded, options)?.lazy(), 0);
         while iter.next()? {
-            assert_eq!(iter.head()?.0[..HEAD_BYTES], value(iter.sequence().0)[..HEAD_BYTES]);
+            let written = value(iter.sequence().0);
+            assert_eq!(iter.head()?.0[..HEAD_BYTES], written[..HEAD_BYTES], "entry {count}");
             count += 1;
         }
         Ok(count)
