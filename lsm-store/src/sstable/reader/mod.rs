@@ -2,6 +2,7 @@
 
 #![deny(clippy::indexing_slicing)]
 
+mod lookup;
 mod partitions;
 mod values;
 
@@ -10,56 +11,36 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::cache::{BlockCache, BlockId, CacheKind, Cached};
 use crate::checksum::fold64;
 use crate::error::{Error, IoContext, Result};
 use crate::format_version::Formats;
-use crate::internal_key::Kind;
 use crate::iter::reading::Reading;
-use crate::perf::{self, Count};
-use crate::read_metrics::ReadCount;
 use crate::sstable::TableMeta;
-use crate::sstable::block::{self, Block};
+use crate::sstable::block::Block;
 use crate::sstable::damage::DamageReports;
-use crate::sstable::filter::Filter;
 use crate::sstable::findings::Findings;
 use crate::sstable::format::{
-    BlockKind, FOOTER_BYTES, Footer, Handle, Source, TRAILER_BYTES, Tail, read_block,
-    without_trailer,
+    BlockKind, FOOTER_BYTES, Footer, Handle, Source, Tail, read_block, without_trailer,
 };
 use crate::sstable::index::IndexPartition;
 use crate::sstable::key_index::KeyIndex;
 use crate::sstable::present::without_superseded;
 use crate::sstable::properties::Properties;
 use crate::sstable::read_ahead::ReadAhead;
-use crate::sstable::reader::partitions::{PartRef, Pinned};
+use crate::sstable::reader::partitions::Pinned;
 use crate::sstable::slot::{Slot, SlotRef};
 use crate::sstable::top::{self, TopEntry};
 use crate::types::FileNumber;
-use crate::vfs::{Advice, Vfs, VfsFile};
+use crate::vfs::{Vfs, VfsFile};
 
-/// The result of a lookup in one source.
-#[derive(Clone, Debug)]
-pub(crate) struct FoundEntry {
-    pub(crate) sequence: u64,
-    pub(crate) kind: Kind,
-    pub(crate) value: Bytes,
-}
+pub(crate) use lookup::{FoundEntry, LastBlock};
 
 /// The paths and sizes of tables that have left the version and have no readers left. Bounded by the number of tables,
 /// and drained by `store/background/obsolete_files`.
 pub(crate) type ObsoleteFiles = Arc<Mutex<Vec<(PathBuf, u64)>>>;
-
-/// The data block of the previous lookup, kept for reuse by the next one.
-#[derive(Debug, Default)]
-pub(crate) struct LastBlock {
-    /// The folded uid of the table, and the offset of the block.
-    place: (u64, u64),
-    raw: Option<Arc<[u8]>>,
-}
 
 /// A handle to an immutable table file.
 #[derive(Debug)]
@@ -477,109 +458,6 @@ impl Table {
         self.meta.smallest.user_key.as_slice() <= key
             && key <= self.meta.largest.user_key.as_slice()
     }
-
-    /// Returns the newest version of `key` at or below `sequence`. `hash` is the key's
-    /// [`key_hash`](crate::sstable::filter::key_hash).
-    pub(crate) fn get(&self, key: &[u8], hash: u64, sequence: u64) -> Result<Option<FoundEntry>> {
-        let Some((index, at)) = self.find(key, hash, sequence)? else { return Ok(None) };
-        let kind = self.blocks_for(Some(sequence));
-        self.with_data(&index, at, kind, true, self.file_reader(), |handle, raw| {
-            self.find_in_block(handle, raw, key, sequence)
-        })?
-    }
-
-    /// Like [`Table::get`], for keys in ascending order: reuses the block of the previous key if possible. `waited` is
-    /// set if the lookup had to wait for the disk.
-    pub(crate) fn get_next(
-        &self,
-        key: &[u8],
-        hash: u64,
-        sequence: u64,
-        last: &mut LastBlock,
-        waited: &mut bool,
-    ) -> Result<Option<FoundEntry>> {
-        let Some((index, at)) = self.find(key, hash, sequence)? else { return Ok(None) };
-        let Some(handle) = index.handle(at) else { return Ok(None) };
-        let place = (self.uid_fold, handle.offset);
-        if let Some(raw) = last.raw.as_ref().filter(|_| last.place == place) {
-            return self.find_in_block(handle, raw, key, sequence);
-        }
-        let read = |buf: &mut [u8], offset| {
-            *waited = true;
-            self.file.read_exact_at(buf, offset)
-        };
-        let kind = self.blocks_for(Some(sequence));
-        let raw = self.with_data(&index, at, kind, true, read, |_, raw| Arc::clone(raw))?;
-        let found = self.find_in_block(handle, &raw, key, sequence);
-        *last = LastBlock { place, raw: Some(raw) };
-        found
-    }
-
-    /// Prefetches the block that may hold the newest version of `key` at or below `sequence`, unless it is in memory.
-    /// Returns whether there is such a block. Filter checks count as in any lookup.
-    pub(crate) fn read_soon(&self, key: &[u8], hash: u64, sequence: u64) -> Result<bool> {
-        let Some((index, at)) = self.find(key, hash, sequence)? else { return Ok(false) };
-        let in_memory = index.slot(at).is_some_and(|slot| slot.with(|_| ()).is_some());
-        if let Some(handle) = index.handle(at).filter(|_| !in_memory) {
-            let len = handle.len + TRAILER_BYTES as u64;
-            self.file.advise(handle.offset, len, Advice::WillNeed);
-        }
-        Ok(true)
-    }
-
-    /// Returns the index partition and index of the only data block that may hold the newest version of `key` at or
-    /// below `sequence`.
-    #[inline]
-    fn find(
-        &self,
-        key: &[u8],
-        hash: u64,
-        sequence: u64,
-    ) -> Result<Option<(PartRef<'_, IndexPartition>, usize)>> {
-        if self.meta.min_sequence > sequence {
-            return Ok(None);
-        }
-        let partition = self.partition_of(key);
-        let Some(top) = self.top.get(partition) else { return Ok(None) };
-        perf::count(Count::Tables, 1);
-        if top.min_sequence > sequence {
-            return Ok(None);
-        }
-        perf::count(Count::Filters, 1);
-        if !self.part::<Filter>(partition, top, true)?.may_contain(hash) {
-            perf::count(Count::FiltersExcluded, 1);
-            self.cache.counts().add(ReadCount::Excluded, 1);
-            return Ok(None);
-        }
-        // The separator is at or above everything in the block and below everything in the next one, so
-        // a search that runs off this block's end would find another user key in the next.
-        let index = self.part::<IndexPartition>(partition, top, true)?;
-        let at = index.find(key, sequence);
-        if at < index.len() {
-            return Ok(Some((index, at)));
-        }
-        self.cache.counts().add(ReadCount::FalsePositive, 1);
-        Ok(None)
-    }
-
-    #[inline]
-    fn find_in_block(
-        &self,
-        handle: Handle,
-        raw: &Arc<[u8]>,
-        key: &[u8],
-        sequence: u64,
-    ) -> Result<Option<FoundEntry>> {
-        let found = block::find(raw, key, sequence)
-            .map_err(|e| Error::unreadable(&self.path, handle.offset, e))?;
-        let count = if found.is_some() { ReadCount::Answered } else { ReadCount::FalsePositive };
-        self.cache.counts().add(count, 1);
-        Ok(found.map(|found| FoundEntry {
-            sequence: found.sequence,
-            kind: found.kind,
-            value: block::value_bytes(raw, found.value),
-        }))
-    }
 }
 
 /// The file of a placeholder table. All reads fail.
@@ -640,8 +518,10 @@ pub(crate) fn read_meta(
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
+    use crate::internal_key::Kind;
     use crate::sstable::blob::Role;
     use crate::sstable::builder::{TableBuilder, TableLayout};
+    use crate::sstable::filter::Filter;
     use crate::sstable::filter::key_hash;
     use crate::sstable::format::Codec;
     use crate::types::FileNumber;
