@@ -301,8 +301,8 @@ mod tests {
     fn wrong_version_store_or_number_is_rejected() {
         assert!(
             matches!(
-                decode(&changed(8, 3)),
-                Err(Error::UnknownVersion { found: 3, supported: 2, .. })
+                decode(&changed(8, 4)),
+                Err(Error::UnknownVersion { found: 4, supported: 3, .. })
             ),
             "the next version"
         );

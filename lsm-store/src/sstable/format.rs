@@ -388,14 +388,14 @@ mod tests {
     fn newer_version_or_feature_is_rejected() {
         let decode = |at: usize| {
             let mut next = footer().encode().expect("encodes");
-            next[at] = 3;
+            next[at] = 4;
             let offset = 4096 - FOOTER_BYTES as u64;
             let sum = bound_hash(&next[..80], fold64(footer().uid), offset);
             next[80..88].copy_from_slice(&sum.to_le_bytes());
             Footer::decode(&next, Path::new("t.sst"), offset)
         };
         let error = decode(48).expect_err("next version");
-        assert!(matches!(error, Error::UnknownVersion { found: 3, supported: 2, .. }), "{error}");
+        assert!(matches!(error, Error::UnknownVersion { found: 4, supported: 3, .. }), "{error}");
         for at in [52, 56, 63] {
             let error = decode(at).expect_err("a feature");
             assert!(matches!(error, Error::UnknownFeature { .. }), "byte {at}: {error}");

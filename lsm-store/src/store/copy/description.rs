@@ -260,14 +260,14 @@ mod tests {
     fn rejects_newer_version() {
         let decode = |at: usize| {
             let mut next = sample(None).encode();
-            next[at] = 3;
+            next[at] = 4;
             let summed = next.len() - 16;
             let digest = checksum::digest(&next[..summed]).to_le_bytes();
             next[summed..].copy_from_slice(&digest);
             Description::decode(&next, Path::new("SNAPSHOT")).expect_err("next version")
         };
         let error = decode(8);
-        assert!(matches!(error, Error::UnknownVersion { found: 3, supported: 2, .. }), "{error}");
+        assert!(matches!(error, Error::UnknownVersion { found: 4, supported: 3, .. }), "{error}");
         let error = decode(12);
         assert!(matches!(error, Error::UnknownFeature { offset: 12, .. }), "{error}");
     }
