@@ -10,7 +10,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use kv_types::{Check, CompareKeys, Condition, KeyRange, Projection, WireError};
-use lsm_store::{View, perf};
+use lsm_store::{View, formats::Formats, perf};
 
 use crate::{
     command::{
@@ -319,8 +319,10 @@ impl Meter<'_> {
         let past = scan.revision.and_then(|revision| self.reader.view_of(revision).ok());
         let view = past.unwrap_or_else(|| self.view.clone());
         let (start, mut charged) = (self.used, Ok(()));
+        // Without key blocks, values that are in a memtable here are read on a node that has flushed them.
+        let with_values = scan.reads_values || self.reader.engine().formats() < Formats::KEY_BLOCKS;
         let (walked, engine) = perf::measure(|| {
-            compare::scan_parts(&view, &scan.range, scan.reads_values, |mut found| {
+            compare::scan_parts(&view, &scan.range, with_values, |mut found| {
                 let value = if scan.reads_values { found.value_len } else { found.bytes_at_hand };
                 charged = self.read(1, item_bytes(found.key(), &[]) + value);
                 let row = found.row(scan.reads_values && scan.check.is_some())?;

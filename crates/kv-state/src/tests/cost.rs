@@ -117,6 +117,14 @@ fn scans_are_charged_for_keys_bytes_and_tombstones() {
 }
 
 #[test]
+fn with_key_blocks_counts_are_not_charged_for_values() {
+    let mut node = Node::at(Level::FIVE);
+    node.fill(4, 100 << 10, 0);
+    assert_eq!(scans(4).map(|it| node.admits(it)), [true; 4]);
+    assert!(!node.admits(ordered(vec![read(all(), Projection::KeyValues, None); 4])));
+}
+
+#[test]
 fn a_scan_that_ends_early_is_charged_only_for_what_it_reads() {
     let mut node = Node::at(Level::FOUR);
     node.fill(200, 1, 0);
