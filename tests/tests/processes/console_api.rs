@@ -281,6 +281,8 @@ async fn slow_requests_hide_keys_from_operators() {
     ] {
         assert!(report.contains("took_ms") && !report.contains("secret/"), "{report}");
     }
+    let metrics = anonymous.response("GET /metrics", b"").await.text().await;
+    assert!(metrics.contains("kv_request_queue_duration") && !metrics.contains("secret/"));
 }
 
 #[tokio::test]

@@ -44,7 +44,6 @@ impl ReadRequest {
         match self {
             Self::Range(RangeRequest { range, .. }) => range.single_key().is_none(),
             Self::Transaction(transaction, _) => {
-                let reads_one_key = |it: &OrderedOperation| matches!(it, OrderedOperation::Read(read) if read.range.single_key().is_some());
                 !transaction.operations().all(reads_one_key)
                     || transaction.when.iter().any(|it| matches!(it.keys, CompareKeys::Range(_)))
             }
@@ -65,5 +64,27 @@ impl ReadRequest {
             // A watch request carries its own position.
             Self::Changes(..) => Consistency::Stale { max_age_ms: None },
         }
+    }
+}
+
+fn reads_one_key(operation: &OrderedOperation) -> bool {
+    matches!(operation, OrderedOperation::Read(read) if read.range.single_key().is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_types::{Check, Compare, KeyRange};
+
+    use super::*;
+
+    #[test]
+    fn comparing_a_range_is_a_scan() {
+        let is_scan = |keys| {
+            let when = vec![Compare { keys, check: Check::Exists }];
+            let transaction = OrderedTransaction { when, ..OrderedTransaction::default() };
+            ReadRequest::Transaction(Arc::new(transaction), Consistency::Linearizable).is_scan()
+        };
+        assert!(is_scan(CompareKeys::Range(KeyRange { start: "a".into(), end: None })));
+        assert!(!is_scan(CompareKeys::One("a".into())));
     }
 }
