@@ -120,7 +120,20 @@ async fn doctor_reports_a_dominant_client() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn doctor_and_top_name_a_greedy_user() {
+async fn top_names_a_greedy_user() {
+    let expected = ["network ms", "user ci", "user alice", "app/jobs/"];
+    beside_a_greedy_user(&["top", "--once", "-o", "table"], &expected).await;
+}
+
+/// The advice begins at a tenth of a core, which the user cannot reach while other tests compete for the CPU.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs an idle machine"]
+async fn doctor_names_a_greedy_user() {
+    beside_a_greedy_user(&["doctor"], &["user ci causes", "kvctl top"]).await;
+}
+
+/// Runs `kvctl` until it prints everything in `expected`, while one user lists a prefix and another reads a key.
+async fn beside_a_greedy_user(command: &[&str], expected: &[&str]) {
     let mut secured = Secured::start(3).await;
     for n in 0..100 {
         secured.root.run(Op::Put(&format!("app/jobs/{n}"), 1_900)).await.unwrap();
@@ -143,17 +156,12 @@ async fn doctor_and_top_name_a_greedy_user() {
     let (ca, secret) = (secured.certs.join("ca.pem"), secured.cluster.root().join("secret"));
     std::fs::write(&secret, "alice").unwrap();
     let [ca, secret] = [&ca, &secret].map(|path| path.to_str().unwrap());
-    for (command, expected) in [
-        (&["doctor"][..], &["user ci causes", "kvctl top"][..]),
-        (&["top", "--once", "-o", "table"], &["network ms", "user ci", "user alice", "app/jobs/"]),
-    ] {
-        let arguments = [&["--tls-ca", ca, "--user", "alice", "--password-file", secret], command];
-        let found = wait_until(WAIT_LIMIT, async || {
-            let output = words(&secured.cluster.kvctl(&[secured.entry], &arguments.concat()));
-            if expected.iter().all(|it| output.contains(it)) { Ok(()) } else { Err(output) }
-        });
-        found.await.unwrap_or_else(|output| panic!("{expected:?} not found in {output}"));
-    }
+    let arguments = [&["--tls-ca", ca, "--user", "alice", "--password-file", secret], command];
+    let found = wait_until(WAIT_LIMIT, async || {
+        let output = words(&secured.cluster.kvctl(&[secured.entry], &arguments.concat()));
+        if expected.iter().all(|it| output.contains(it)) { Ok(()) } else { Err(output) }
+    });
+    found.await.unwrap_or_else(|output| panic!("{expected:?} not found in {output}"));
 }
 
 /// Runs in its own network namespace, so that the port is not actually exposed.
