@@ -13,6 +13,7 @@ use hyper::{
 use kv_net::Reservation;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Deserializer, json};
+use tokio::task::coop::consume_budget;
 use tonic::{Code, Status, body::Body};
 
 use crate::{
@@ -77,10 +78,7 @@ pub(crate) async fn read_all<Q: DeserializeOwned + Send>(
     permit: &Arc<CallPermit>,
 ) -> GrpcResult<impl Stream<Item = GrpcResult<Q>> + Unpin + Send + use<Q>> {
     let (mut body, mut memory) = read_body(caller, request, permit).await?;
-    Deserializer::from_slice(&body)
-        .into_iter::<Q>()
-        .try_for_each(|it| it.map(drop))
-        .map_err(|error| malformed(&error))?;
+    validate_all::<Q>(&body).await?;
     Ok(stream::iter(std::iter::from_fn(move || {
         let mut objects = Deserializer::from_slice(&body).into_iter::<Q>();
         let (object, end) = (objects.next(), objects.byte_offset());
@@ -90,6 +88,15 @@ pub(crate) async fn read_all<Q: DeserializeOwned + Send>(
         }
         Some(object?.map_err(|error| malformed(&error)))
     })))
+}
+
+/// Decodes and discards concatenated objects. A body can hold a hundred thousand, so other connections are served in between.
+async fn validate_all<Q: DeserializeOwned>(body: &[u8]) -> GrpcResult<()> {
+    for object in Deserializer::from_slice(body).into_iter::<Q>().map(|it| it.map(drop)) {
+        object.map_err(|error| malformed(&error))?;
+        consume_budget().await;
+    }
+    Ok(())
 }
 
 /// Returns the response to a unary call.
@@ -181,4 +188,20 @@ fn response(status: StatusCode, body: Body) -> Response<Body> {
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response
+}
+
+#[cfg(test)]
+mod tests {
+    use etcd_wire::messages::WatchRequest;
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn validation_of_many_objects_yields() {
+        let body = r#"{"create_request":{"key":"YQ=="}}"#.repeat(1_000) + "{";
+        let mut validation = std::pin::pin!(validate_all::<WatchRequest>(body.as_bytes()));
+        assert!((&mut validation).now_or_never().is_none());
+        assert_eq!(validation.await.unwrap_err().code(), Code::InvalidArgument);
+    }
 }
