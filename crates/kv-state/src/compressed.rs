@@ -15,8 +15,8 @@ const LENGTH_BYTES: usize = 4;
 /// Buffers are limited by the size of the encoded commands, so this bounds their memory once they are decoded.
 const RATIO_MAX: usize = 8;
 
-/// A value that compresses to fewer bytes is left to the engine. Its row would be too small for a blob file, and would slow
-/// down counts.
+/// A value that compresses to fewer bytes is left to the engine. Its row would be too small for a blob file, and in a table it
+/// compresses better together with its neighbours.
 const COMPRESSED_BYTES_MIN: usize = 1024;
 
 /// Compresses a value, if that saves at least a quarter and is within the limits.
