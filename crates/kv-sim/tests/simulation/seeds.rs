@@ -225,7 +225,7 @@ fn detects_two_lock_holders() {
 
 #[test]
 fn detects_read_with_a_revoked_permission() {
-    assert_caught(Sabotage::PermissionsCached, true, 1065..1265, &["I31:"]);
+    assert_caught(Sabotage::PermissionsCached, true, 1205..1405, &["I31:"]);
 }
 
 #[test]
@@ -258,5 +258,5 @@ fn detects_upgrade_bugs() {
     assert_caught(Sabotage::CommandAboveLevel, true, 13..63, &["halts without a fault"]);
     assert_caught(Sabotage::BranchWithoutLevel, true, 0..50, &["I18:", "I20:", "the model at"]);
     assert_caught(Sabotage::IdentityLast, true, 1..101, &["I29:"]);
-    assert_caught(Sabotage::RaiseWithMemberAway, true, 13..113, &["I30:"]);
+    assert_caught(Sabotage::RaiseWithMemberAway, true, 20..120, &["I30:"]);
 }
