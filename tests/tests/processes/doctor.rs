@@ -118,30 +118,39 @@ async fn doctor_reports_a_dominant_client() {
     await_findings(&cluster, &["client 127.0.0.2 makes", "kvctl top"]).await;
 }
 
+const LIST: Op<'_> = Op::Range("app/jobs/");
+const TOP: [&str; 4] = ["top", "--once", "-o", "table"];
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn top_names_a_greedy_user() {
     let expected = ["network ms", "user ci", "user alice", "app/jobs/"];
-    beside_a_greedy_user(&["top", "--once", "-o", "table"], &expected).await;
+    beside_a_greedy_user(LIST, &TOP, &expected).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn top_names_a_user_who_only_watches() {
+    beside_a_greedy_user(Op::Watch("app/jobs/0"), &TOP, &["user ci", "user alice"]).await;
 }
 
 /// The advice begins at a tenth of a core, which the user cannot reach while other tests compete for the CPU.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs an idle machine"]
 async fn doctor_names_a_greedy_user() {
-    beside_a_greedy_user(&["doctor"], &["user ci causes", "kvctl top"]).await;
+    beside_a_greedy_user(LIST, &["doctor"], &["user ci causes", "kvctl top"]).await;
 }
 
-/// Runs `kvctl` until it prints everything in `expected`, while one user lists a prefix and another reads a key.
-async fn beside_a_greedy_user(command: &[&str], expected: &[&str]) {
+/// Runs `kvctl` until it prints everything in `expected`, while one user repeats `greedy` and another reads a key.
+async fn beside_a_greedy_user(greedy: Op<'static>, command: &[&str], expected: &[&str]) {
     let mut secured = Secured::start(3).await;
     for n in 0..100 {
         secured.root.run(Op::Put(&format!("app/jobs/{n}"), 1_900)).await.unwrap();
     }
     let mut tasks = JoinSet::new();
     for (front_end, user, op) in [
-        (FrontEnd::Grpc, "ci", Op::Range("app/jobs/")),
-        (FrontEnd::Native, "ci", Op::Range("app/jobs/")),
+        (FrontEnd::Grpc, "ci", greedy),
+        (FrontEnd::Native, "ci", greedy),
         (FrontEnd::Native, "alice", Op::Get("config/mode")),
     ] {
         let mut session = secured.session(front_end, user).await;

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use kv_state::{answer_bytes, jobs::Answer};
 use kv_telemetry::{
     audit::{Record, ResponseRecord},
@@ -117,15 +118,26 @@ impl Service {
                 Action::Admin(_) => continue,
             };
             let sent = result.iter().flatten().map(answer_bytes).sum::<usize>();
-            let Some(cost) = self.telemetry.load.sample(received + sent, reading) else { continue };
-            let user = if matches!(ctx.principal, Principal::Anonymous) {
-                format!("client {}", ctx.conn.address)
-            } else {
-                format!("user {}", ctx.principal)
-            };
-            let key = if self.local.settings.load().log_keys { action.first_key() } else { None };
-            self.telemetry.load.record(cost, &user, key.as_deref());
+            self.record_cost(ctx, received + sent, reading, || action.first_key());
         }
+    }
+
+    /// Charges the `bytes` that a request has moved, and its time on a reader thread, to its user and its first `key`.
+    pub(super) fn record_cost(
+        &self,
+        ctx: &RequestContext,
+        bytes: usize,
+        reading: Duration,
+        key: impl FnOnce() -> Option<Bytes>,
+    ) {
+        let Some(cost) = self.telemetry.load.sample(bytes, reading) else { return };
+        let user = if matches!(ctx.principal, Principal::Anonymous) {
+            format!("client {}", ctx.conn.address)
+        } else {
+            format!("user {}", ctx.principal)
+        };
+        let key = if self.local.settings.load().log_keys { key() } else { None };
+        self.telemetry.load.record(cost, &user, key.as_deref());
     }
 
     fn audit(

@@ -10,7 +10,7 @@ use std::{
 
 use futures::future::{FusedFuture as _, FutureExt as _};
 use kv_net::Reservation;
-use kv_state::{limits::Limits, response_size::memory_bytes};
+use kv_state::{answer_bytes, limits::Limits, response_size::memory_bytes};
 use kv_telemetry::audit::ResponseRecord;
 use kv_types::{Response, WatchRequest, WireError};
 use tokio::time::timeout_at;
@@ -112,6 +112,9 @@ impl Service {
         // A position beyond this node's may stem from a store that is about to be restored here, whose history is lost.
         let may_use_pin = client_after <= watchers.revision();
         let mut pin = None;
+        let first_key = request.ranges.first().map(|range| range.start.clone());
+        let record_cost =
+            |bytes, reading| self.record_cost(ctx, bytes, reading, || first_key.clone());
         let (mut payer, mut prepaid) = (ctx.payer(), Charge::default());
         if ctx.protocol.is_etcd() {
             // The events are kept while they are sent to each watch of a group.
@@ -129,6 +132,7 @@ impl Service {
                     auth.recheck_read(&permission)?;
                     // The cache may evict these events before they are sent.
                     let response = Response::Changes { revision, changes };
+                    record_cost(answer_bytes(&response), Duration::ZERO);
                     let bytes = memory_bytes(&response);
                     Break(payer.try_charge(bytes).map(|charge| (response, charge)).ok_or(bytes))
                 }
@@ -141,6 +145,7 @@ impl Service {
                     let result = batch.wait_until(deadline).await.pop().flatten();
                     let bill = batch.take_bills().pop().ok_or(WireError::Timeout { node })?;
                     let result = result.ok_or(WireError::Timeout { node })?;
+                    record_cost(result.as_ref().map_or(0, answer_bytes), batch.reader_time());
                     Break(match (bill.unpaid, result) {
                         (Some(bytes), _) => Err(bytes),
                         (None, Ok(Response::Changes { revision, changes }))
