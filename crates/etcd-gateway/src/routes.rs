@@ -135,7 +135,7 @@ macro_rules! methods {
             match json::method(request.uri().path()).unwrap_or_default() {
                 $($($path)|+ => {
                     let (request, _memory) = json::read_one(&caller, request, &permit).await?;
-                    json::respond(&caller, Box::pin(caller.$method(request)).await?)
+                    json::respond(&caller, Box::pin(caller.$method(request)).await?).await
                 })+
                 _ => json_stream(caller, permit, request).await,
             }

@@ -218,7 +218,8 @@ impl Node {
         };
         let peers =
             Arc::new(PeerPort::new(&parts, Arc::clone(&monitor), pins, snapshots, repairs, frames));
-        let service = Arc::new(Service::new(&parts, Arc::clone(&monitor)));
+        let service =
+            Arc::new(Service::new(&parts, Arc::clone(&monitor), config.network_threads.max(1)));
         spawn_tasks(config, env, &parts, &monitor, &service);
         Ok(Self { service, peers, connector, report, is_joining, rate_limiter, threads })
     }

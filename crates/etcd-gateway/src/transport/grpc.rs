@@ -13,7 +13,7 @@ use std::{
 
 use bytes::Bytes;
 use etcd_wire::{PREFIX_BYTES, Prefix, append_frame};
-use futures::{FutureExt as _, Stream, StreamExt as _, stream};
+use futures::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _, stream};
 use http_body_util::StreamBody;
 use hyper::{
     HeaderMap, Response,
@@ -136,7 +136,7 @@ pub(crate) fn respond(caller: &Caller, reply: impl Reply) -> GrpcResult<Response
         Encoded::Chunks(chunks) => {
             let frames =
                 chunks.map(|chunk| chunk.map(Frame::data)).chain([Ok(Frame::trailers(OK.clone()))]);
-            response(Body::new(StreamBody::new(yielding(frames))), caller.uses_gzip)
+            response(Body::new(StreamBody::new(yielding(stream::iter(frames)))), caller.uses_gzip)
         }
     })
 }
@@ -148,7 +148,8 @@ pub(crate) fn respond_all<A: Message + 'static>(
     responses: impl Stream<Item = GrpcResult<A>> + Send + 'static,
 ) -> Response<Body> {
     let (uses_gzip, account) = (caller.uses_gzip, Arc::clone(caller.account()));
-    let responses = Box::pin(meter(caller, permit, responses, A::encoded_len).peekable());
+    let sized = responses.map_ok(|response| (response.encoded_len(), response));
+    let responses = Box::pin(meter(caller, permit, sized).peekable());
     let frames = stream::unfold(Some((responses, account)), move |open| async move {
         let (mut responses, account) = open?;
         let mut next = match responses.next().await {

@@ -3,7 +3,7 @@
 use std::{io, sync::Arc};
 
 use bytes::Bytes;
-use futures::{Stream, StreamExt as _, stream};
+use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use http_body_util::{Full, StreamBody};
 use hyper::{
     Method, Request, Response, StatusCode,
@@ -11,6 +11,7 @@ use hyper::{
     header::{CONTENT_TYPE, HeaderValue, ORIGIN},
 };
 use kv_net::Reservation;
+use prost::Message;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Deserializer, json};
 use tokio::task::coop::consume_budget;
@@ -66,8 +67,9 @@ pub(crate) async fn read_one<Q: DeserializeOwned + Default>(
     // Each list item but the first follows a comma.
     memory.merge(reserve_items(caller, body.iter().filter(|byte| **byte == b',').count())?);
     // As in etcd, anything after the first object is ignored.
-    let object =
-        Deserializer::from_slice(&body).into_iter().next().unwrap_or_else(|| Ok(Q::default()));
+    let decode = || Deserializer::from_slice(&body).into_iter().next();
+    let object = caller.service().offload().run(body.len(), decode).await;
+    let object = object.unwrap_or_else(|| Ok(Q::default()));
     Ok((object.map_err(|error| malformed(&error))?, memory))
 }
 
@@ -100,36 +102,57 @@ async fn validate_all<Q: DeserializeOwned>(body: &[u8]) -> GrpcResult<()> {
 }
 
 /// Returns the response to a unary call.
-pub(crate) fn respond(caller: &Caller, reply: impl Reply) -> GrpcResult<Response<Body>> {
-    let body = match reply.into_json(caller.account())? {
-        Encoded::Whole(data) => Body::new(Full::new(data)),
-        Encoded::Chunks(chunks) => {
-            Body::new(StreamBody::new(yielding(chunks.map(|chunk| chunk.map(Frame::data)))))
-        }
+pub(crate) async fn respond(caller: &Caller, reply: impl Reply) -> GrpcResult<Response<Body>> {
+    let bytes = reply.indivisible_bytes();
+    let encoded = caller.service().offload().run(bytes, || reply.into_json(caller.account()));
+    Ok(response(StatusCode::OK, into_body(caller, encoded.await?, bytes)))
+}
+
+fn into_body(caller: &Caller, encoded: Encoded, chunk_bytes: usize) -> Body {
+    let chunks = match encoded {
+        Encoded::Whole(data) => return Body::new(Full::new(data)),
+        Encoded::Chunks(chunks) => chunks,
     };
-    Ok(response(StatusCode::OK, body))
+    let frames = stream::unfold((caller.clone(), chunks), move |(caller, mut chunks)| async move {
+        let chunk = caller.service().offload().run(chunk_bytes, || chunks.next()).await?;
+        Some((chunk.map(Frame::data), (caller, chunks)))
+    });
+    Body::new(StreamBody::new(yielding(frames.boxed())))
 }
 
 /// Returns the response to a streaming call: one object per line, up to the first error.
-pub(crate) fn respond_all<A: Serialize + Send + 'static>(
+pub(crate) fn respond_all<A: Message + Serialize + 'static>(
     caller: Caller,
     permit: Arc<CallPermit>,
     responses: impl Stream<Item = GrpcResult<A>> + Send + 'static,
 ) -> Response<Body> {
-    let account = Arc::clone(caller.account());
-    let lines = meter(caller, permit, responses, encoded_len).map(move |next| {
-        let (line, memory) = match next {
-            Ok((result, memory)) => (serde_json::to_vec(&Line { result }), memory),
-            Err(status) => {
-                (serde_json::to_vec(&json!({ "error": describe(&status) })), Cover::default())
-            }
-        };
-        let mut line = line?;
-        line.push(b'\n');
-        line.shrink_to_fit();
-        serde_json::Result::Ok(Frame::data(account.attach(line, memory)))
-    });
+    let (measurer, encoder) = (caller.clone(), caller.clone());
+    let sized = responses.and_then(move |response| measure(measurer.clone(), response));
+    let lines = meter(caller, permit, sized).then(move |next| encode_line(encoder.clone(), next));
     response(StatusCode::OK, Body::new(StreamBody::new(lines)))
+}
+
+async fn measure<A: Message + Serialize>(caller: Caller, response: A) -> GrpcResult<(usize, A)> {
+    let bytes = caller.service().offload().run(response.encoded_len(), || encoded_len(&response));
+    Ok((bytes.await, response))
+}
+
+async fn encode_line<A: Message + Serialize>(
+    caller: Caller,
+    next: GrpcResult<(A, Cover)>,
+) -> serde_json::Result<Frame<Bytes>> {
+    let (mut line, memory) = match next {
+        Ok((result, memory)) => {
+            let (bytes, encode) = (result.encoded_len(), || serde_json::to_vec(&Line { result }));
+            (caller.service().offload().run(bytes, encode).await?, memory)
+        }
+        Err(status) => {
+            (serde_json::to_vec(&json!({ "error": describe(&status) }))?, Cover::default())
+        }
+    };
+    line.push(b'\n');
+    line.shrink_to_fit();
+    Ok(Frame::data(caller.account().attach(line, memory)))
 }
 
 /// A successful response in a stream.

@@ -190,15 +190,14 @@ pub(crate) fn try_reserve(
     caller.service().memory().try_reserve(usage, bytes).map_err(|error| caller.reject(&error))
 }
 
-/// Pairs each response of a stream with the memory for its encoding, which `encoded_len` measures. Keeps the call's permit
+/// Pairs each response of a stream with the memory for its encoding, whose size comes with it. Keeps the call's permit
 /// until the stream ends, which it does after the first error.
 ///
 /// If the memory does not become free, the stream ends with `Unavailable`, which makes clients resume it.
 pub(crate) fn meter<A: Send + 'static>(
     caller: Caller,
     permit: Arc<CallPermit>,
-    responses: impl Stream<Item = GrpcResult<A>> + Send + 'static,
-    encoded_len: fn(&A) -> usize,
+    responses: impl Stream<Item = GrpcResult<(usize, A)>> + Send + 'static,
 ) -> impl Stream<Item = GrpcResult<(A, Cover)>> + Send + Unpin + 'static {
     let metered =
         stream::unfold(Some((caller, permit, Box::pin(responses))), move |open| async move {
@@ -208,8 +207,7 @@ pub(crate) fn meter<A: Send + 'static>(
                 return None;
             };
             let metered = async {
-                let response = response?;
-                let bytes = encoded_len(&response);
+                let (bytes, response) = response?;
                 if let Some(charge) = caller.account().try_charge(bytes) {
                     return Ok((response, Cover { charge, loan: None }));
                 }

@@ -7,7 +7,7 @@ use etcd_wire::{
     Prefix, append_frame,
     messages::{KeyValue, RangeResponse},
 };
-use futures::{Stream, StreamExt as _, stream};
+use futures::{Stream, StreamExt as _};
 use kv_node::service::{Account, Charge, MemoryBudget, overloaded};
 use parking_lot::Mutex;
 use prost::Message;
@@ -33,8 +33,8 @@ pub(crate) enum Encoded {
 
 /// Returns the frames of a large response as a stream that yields before each. A fast client would otherwise keep the network
 /// thread from its other connections, including those of peers, for milliseconds.
-pub(crate) fn yielding<T>(frames: impl Iterator<Item = T>) -> impl Stream<Item = T> {
-    stream::iter(frames).then(async |frame| {
+pub(crate) fn yielding<T>(frames: impl Stream<Item = T>) -> impl Stream<Item = T> {
+    frames.then(async |frame| {
         tokio::task::yield_now().await;
         frame
     })
@@ -47,6 +47,9 @@ pub(crate) trait Reply {
 
     /// Encodes the response as a JSON object.
     fn into_json(self, account: &Arc<Account>) -> GrpcResult<Encoded>;
+
+    /// Returns the size of the largest part that cannot be divided into chunks.
+    fn indivisible_bytes(&self) -> usize;
 }
 
 /// A response without values. Only a listing of leases, users or keys can be large, and that can be rejected.
@@ -57,6 +60,10 @@ impl<A: Message + Serialize> Reply for A {
 
     fn into_json(self, account: &Arc<Account>) -> GrpcResult<Encoded> {
         charge_or_reject(json(&self)?, account)
+    }
+
+    fn indivisible_bytes(&self) -> usize {
+        self.encoded_len()
     }
 }
 
@@ -74,6 +81,10 @@ impl<A: Message + Serialize> Reply for Charged<A> {
 
     fn into_json(self, account: &Arc<Account>) -> GrpcResult<Encoded> {
         Ok(whole(json(&self.response)?, account, self.memory))
+    }
+
+    fn indivisible_bytes(&self) -> usize {
+        self.response.encoded_len()
     }
 }
 
@@ -218,6 +229,10 @@ impl Reply for RangeReply {
         });
         let parts = iter::once(Ok(head)).chain(chunks).chain([Ok(tail)]);
         Ok(Encoded::Chunks(abandon_if_stalled(parts, Arc::clone(account), self.memory)))
+    }
+
+    fn indivisible_bytes(&self) -> usize {
+        self.response.kvs.iter().map(|item| item.value.len()).max().unwrap_or_default()
     }
 }
 

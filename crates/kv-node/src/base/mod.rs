@@ -13,5 +13,6 @@ mod inbox_tests;
 pub mod lifecycle;
 pub(crate) mod local;
 pub(crate) mod memory;
+pub(crate) mod offload;
 pub(crate) mod read_request;
 pub(crate) mod sync;

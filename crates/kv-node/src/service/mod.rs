@@ -62,6 +62,7 @@ pub use crate::{
         client_gate::ClientGate,
         clock::entropy,
         memory::{MemoryBudget, MemoryUse, overloaded},
+        offload::Offload,
     },
     monitor::{
         etcd_metrics::{ETCD_CLUSTER_VERSION, ETCD_VERSION},
@@ -124,11 +125,12 @@ pub struct Service {
     raising_alarm: Semaphore,
     /// Limits the threads that estimate and rebuild the responses to writes.
     response_threads: Semaphore,
+    offload: Offload,
     renewal_check: RenewalCheck,
 }
 
 impl Service {
-    pub(crate) fn new(parts: &NodeParts, monitor: Arc<Monitor>) -> Self {
+    pub(crate) fn new(parts: &NodeParts, monitor: Arc<Monitor>, network_threads: usize) -> Self {
         Self {
             local: Arc::clone(&parts.local),
             auth: Arc::clone(&parts.auth),
@@ -146,6 +148,7 @@ impl Service {
             lock_conflicts: locks::LockConflicts::default(),
             raising_alarm: Semaphore::new(1),
             response_threads: Semaphore::new(responses::THREADS),
+            offload: Offload::new(network_threads),
             renewal_check: RenewalCheck::default(),
             monitor,
         }
@@ -249,5 +252,11 @@ impl Service {
     #[must_use]
     pub fn memory(&self) -> &MemoryBudget {
         &self.memory
+    }
+
+    /// Returns the threads on which front ends convert large messages.
+    #[must_use]
+    pub const fn offload(&self) -> &Offload {
+        &self.offload
     }
 }

@@ -129,7 +129,8 @@ pub(super) async fn get(store: &Store<'_>, query: Query<'_>) -> Result<(Value, C
         "lease": lease_id(item.lease),
         "stamp": stamp,
     }});
+    let value = store.service.offload().run(item.value.len(), || base64(&item.value)).await;
     // `json!` would copy it.
-    body["item"]["value"] = base64(&item.value).into();
+    body["item"]["value"] = value.into();
     Ok((body, memory))
 }

@@ -81,7 +81,8 @@ async fn read(
         "locks" => leases::locks(store).await?,
         _ => return Ok(reply(StatusCode::NOT_FOUND, TEXT, "no such route: reload the page\n")),
     };
-    json_response(store.service, store.ctx, &body, memory)
+    let Store { service, ctx, .. } = *store;
+    service.offload().run(memory.bytes(), || json_response(service, ctx, &body, memory)).await
 }
 
 /// Describes the visitor, so that the page offers only what is permitted.

@@ -1,0 +1,63 @@
+//! [`Offload`]: encodes and decodes large messages without holding up a network thread.
+
+use tokio::{sync::Semaphore, task::block_in_place};
+
+/// The size up to which a message is converted in a fraction of a millisecond, and is not worth a change of threads.
+const INLINE_BYTES_MAX: usize = 256 << 10;
+
+/// Runs conversions whose cost grows with the size of a message, such as those to and from JSON.
+#[derive(Debug)]
+pub struct Offload {
+    /// Bounds the threads, and the temporary copies that no budget accounts for.
+    threads: Semaphore,
+}
+
+impl Offload {
+    pub(crate) fn new(threads: usize) -> Self {
+        Self { threads: Semaphore::new(threads) }
+    }
+
+    /// Runs `convert` on a message of about `bytes`. If that is large, the thread's other tasks move to another thread.
+    pub async fn run<T>(&self, bytes: usize, convert: impl FnOnce() -> T) -> T {
+        if bytes <= INLINE_BYTES_MAX {
+            return convert();
+        }
+        // The semaphore is never closed.
+        let _permit = self.threads.acquire().await;
+        let (mut convert, mut converted) = (Some(convert), None);
+        hand_over_thread(&mut || converted = convert.take().map(|convert| convert()));
+        converted.unwrap_or_else(|| unreachable!("the closure runs exactly once"))
+    }
+}
+
+/// Not generic, so that the runtime's code is not compiled again for each type of message.
+fn hand_over_thread(work: &mut dyn FnMut()) {
+    block_in_place(work);
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn other_tasks_run_during_a_large_conversion() {
+        let wait_for_another_task = || {
+            let (sender, receiver) = crossbeam_channel::bounded(1);
+            drop(tokio::spawn(async move { sender.send(()) }));
+            receiver.recv_timeout(Duration::from_secs(60))
+        };
+        let convert = async move { Offload::new(1).run(1 << 20, wait_for_another_task).await };
+        assert_eq!(tokio::spawn(convert).await.unwrap(), Ok(()));
+    }
+
+    #[test]
+    fn only_large_conversions_wait_for_a_thread() {
+        let busy = Offload::new(0);
+        assert_eq!(busy.run(INLINE_BYTES_MAX, || 7).now_or_never(), Some(7));
+        assert_eq!(busy.run(INLINE_BYTES_MAX + 1, || 7).now_or_never(), None);
+    }
+}
