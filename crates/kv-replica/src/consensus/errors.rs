@@ -83,7 +83,7 @@ impl<W> Consensus<W> {
         }
         let unknown = WireError::Storage { node: self.node_id.get(), reason: failure.to_string() };
         let mut waiting = self.proposals.take_all();
-        waiting.extend(self.levels.raises.drain(..).filter_map(|(_level, waiter)| waiter));
+        waiting.extend(self.levels.raises.drain(..).map(|raise| raise.waiter));
         waiting.extend(self.reads.take_all());
         waiting.extend(self.changes.take_all());
         waiting.extend(self.lease_requests.take_all());

@@ -45,7 +45,7 @@ impl<W> Consensus<W> {
         let leads = self.role.role == RoleKind::Leader;
         let oldest = if leads { self.history.take_due(self.disk.is_short) } else { None };
         let commands = [ticks.then(command::tick), expiry, extension, oldest.map(command::compact)];
-        let level_raises = std::mem::take(&mut self.levels.raises).into_iter();
+        let level_raises = self.take_level_raises().into_iter();
         let level_raises =
             level_raises.map(|(level, waiter)| (command::raise_level(level), waiter));
         commands.into_iter().flatten().map(|command| (command, None)).chain(level_raises).collect()

@@ -275,7 +275,7 @@ impl<W> Consensus<W> {
                 self.change_membership(now, Plan { change, attributes: Vec::new() }, waiter);
             }
             ConsensusInput::RaiseLevel { to, programs, waiter } => {
-                self.raise_level(to, &programs, waiter);
+                self.levels.raises.push(upgrade::Raise { to, programs, waiter });
             }
             ConsensusInput::TransferLeader { to, waiter } => {
                 let ticket = self.ticket();

@@ -23,33 +23,44 @@ pub(super) struct Levels<W> {
     pub(super) newest: Level,
     /// The level at startup, which the state machine may still be replaying its way up to.
     pub(super) at_start: Level,
-    /// The levels to log, in order. The last level of a request carries its waiter.
-    pub(super) raises: Vec<(Level, Option<W>)>,
+    /// The requests to raise it, until the next flush.
+    pub(super) raises: Vec<Raise<W>>,
+}
+
+/// A request to raise the level, with the releases that the peers ran at that time.
+#[derive(Debug)]
+pub(super) struct Raise<W> {
+    pub(super) to: u16,
+    pub(super) programs: BTreeMap<NodeId, PeerProgram>,
+    pub(super) waiter: W,
 }
 
 impl<W> Consensus<W> {
-    /// Queues the levels up to `to` for the next flush, provided that every member supports them.
-    pub(super) fn raise_level(
-        &mut self,
-        to: u16,
-        programs: &BTreeMap<NodeId, PeerProgram>,
-        waiter: W,
-    ) {
-        let node = self.node_id.get();
-        if self.role.role != RoleKind::Leader {
-            let error = self.not_leader(self.role.leader);
-            return self.rejected.push((waiter, error));
-        }
-        let (own, in_force) = ((self.node_id, self.levels.newest), self.applied.level);
-        match steps(&self.membership, own, programs, in_force, to) {
-            Ok((below, last)) => {
-                self.levels.raises.extend(below.into_iter().map(|level| (level, None)));
-                self.levels.raises.push((last, Some(waiter)));
-            }
-            Err(reason) => {
-                let error = WireError::ChangeRefused { node, reason, retry_after_ms: 0 };
+    /// Returns the levels to log now, in order, and rejects the requests for a level that some member does not support.
+    /// The last level of a request carries its waiter.
+    pub(super) fn take_level_raises(&mut self) -> Vec<(Level, Option<W>)> {
+        let mut levels = Vec::new();
+        for Raise { to, programs, waiter } in std::mem::take(&mut self.levels.raises) {
+            if self.role.role != RoleKind::Leader {
+                let error = self.not_leader(self.role.leader);
                 self.rejected.push((waiter, error));
+                continue;
+            }
+            // Only the core knows of a member that was added since the last flush, and whose entry precedes these.
+            let membership = self.raft.status().membership;
+            let own = (self.node_id, self.levels.newest);
+            match steps(membership, own, &programs, self.applied.level, to) {
+                Ok((below, last)) => {
+                    levels.extend(below.into_iter().map(|level| (level, None)));
+                    levels.push((last, Some(waiter)));
+                }
+                Err(reason) => {
+                    let node = self.node_id.get();
+                    let error = WireError::ChangeRefused { node, reason, retry_after_ms: 0 };
+                    self.rejected.push((waiter, error));
+                }
             }
         }
+        levels
     }
 }

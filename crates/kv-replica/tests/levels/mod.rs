@@ -14,7 +14,7 @@ use lsm_store::{
     formats::{Formats, newest_in},
     vfs::CrashPolicy,
 };
-use raft_core::{Compaction, NodeChange};
+use raft_core::{Compaction, MembershipChange, NodeChange};
 
 use crate::{
     harness::{Cluster, DIR, info, node_id, put},
@@ -139,6 +139,31 @@ fn crash_while_raising(to: Level) {
         }
     }
     panic!("a raise takes more than 400 calls");
+}
+
+#[test]
+fn raise_checks_a_member_that_is_added_in_the_same_batch() {
+    for is_raise_first in [false, true] {
+        let mut cluster = Cluster::new(1, 5);
+        let leader = cluster.await_leader();
+        written(cluster.write(leader, &put("a", "1")));
+        let (added, raised) = (cluster.token(), cluster.token());
+        let learner = NodeChange::AddLearner { id: node_id(2), info: info(2) };
+        let mut inputs = [
+            ConsensusInput::ChangeMembership {
+                change: MembershipChange(vec![learner]),
+                waiter: added,
+            },
+            ConsensusInput::RaiseLevel { to: 2, programs: BTreeMap::new(), waiter: raised },
+        ];
+        if is_raise_first {
+            inputs.reverse();
+        }
+        inputs.into_iter().for_each(|input| cluster.input(leader, input));
+        let error = cluster.await_response(raised).unwrap_err().to_string();
+        assert!(error.contains("node 2 is not connected"), "{error}");
+        cluster.await_response(added).unwrap();
+    }
 }
 
 #[test]
