@@ -153,6 +153,52 @@ async fn peers_are_identified_by_host_and_clients_by_common_name() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs openssl"]
+async fn certificates_of_company_cas_are_accepted_but_still_validated() {
+    const POLICY: &str = "certificatePolicies=critical,2.999.1";
+    const ANY: &str = "extendedKeyUsage=anyExtendedKeyUsage";
+    let mut setup = Setup::new(2).await;
+    let issue = |pki: &Pki, hash: &str, name: &str, issuer: &str, extensions: &[&str]| {
+        pki.issue_for(&format!("-days 365 -md {hash}"), name, issuer, &extensions.join("\n"));
+        let chain = [name, issuer].map(|it| fs::read(pki.file(&format!("{it}.pem"))).unwrap());
+        fs::write(pki.file(&format!("{name}.pem")), chain.concat()).unwrap();
+    };
+    setup.pki.openssl("ecparam -name secp384r1 -genkey -out middle.key");
+    let constraint = "nameConstraints=critical,excluded;DNS:other.test";
+    issue(&setup.pki, "sha512", "middle", "ca", &[CA, POLICY, ANY, constraint]);
+    issue(&setup.pki, "sha256", "for-servers", "ca", &[CA, "extendedKeyUsage=serverAuth"]);
+    issue(&setup.pki, "sha512", "own", "middle", &["subjectAltName=IP:127.0.0.1", POLICY, ANY]);
+    setup.start(&format!("{OWN} --tls-required --tls-client-cert"));
+    let is_accepted = async |name: &str| {
+        let (connector, address) = (setup.connector(name), setup.cluster.endpoint(node(1)));
+        connect_client(&connector, &address, None, &ConnectOptions::default()).await.is_ok()
+    };
+    let policies =
+        |count| (2..count).fold(POLICY.to_owned(), |list, it| format!("{list},2.999.{it}"));
+    for (hash, issuer, extensions, expected) in [
+        ("sha256", "ca", [ANY, ""], true),
+        ("sha256", "ca", [CLIENT, &policies(25)], true),
+        ("sha384", "middle", [CLIENT, &policies(60)], true),
+        ("sha512", "middle", [CLIENT, POLICY], true),
+        ("sha512", "ca", ["basicConstraints=CA:true", POLICY], true),
+        ("sha256", "for-servers", [ANY, POLICY], false),
+        ("sha256", "ca", ["extendedKeyUsage=serverAuth", POLICY], false),
+        ("sha256", "ca", ["2.999.7=critical,ASN1:NULL", POLICY], false),
+        ("sha256", "middle", ["subjectAltName=DNS:other.test", POLICY], false),
+    ] {
+        issue(&setup.pki, hash, "alice", issuer, &extensions);
+        assert_eq!(is_accepted("alice").await, expected, "{hash} {issuer} {extensions:?}");
+        if expected {
+            setup.pki.openssl("x509 -in alice.pem -badsig -out forged.pem");
+            let chain =
+                ["forged.pem", "middle.pem"].map(|it| fs::read(setup.pki.file(it)).unwrap());
+            fs::write(setup.pki.file("alice.pem"), chain.concat()).unwrap();
+            assert!(!is_accepted("alice").await, "forged: {hash} {issuer} {extensions:?}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs openssl"]
 async fn ports_can_have_separate_cas() {
     let mut setup = Setup::new(2).await;
     setup.pki.issue("peer-ca", "peer-ca", CA);

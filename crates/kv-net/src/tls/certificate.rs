@@ -8,7 +8,7 @@ use rustls::{
 };
 use x509_parser::{certificate::X509Certificate, extensions::GeneralName};
 
-use super::Holder;
+use super::{Holder, extensions::relax};
 
 /// The end-entity certificate of a connection, with the chain that came with it.
 #[derive(Clone, PartialEq, Eq)]
@@ -54,8 +54,8 @@ impl Certificate {
             holder,
             common_name: common_name.map(str::to_owned),
             hosts,
-            is_for_servers: usage.is_none_or(|usage| usage.server_auth),
-            is_for_clients: usage.is_none_or(|usage| usage.client_auth),
+            is_for_servers: usage.is_none_or(|usage| usage.any || usage.server_auth),
+            is_for_clients: usage.is_none_or(|usage| usage.any || usage.client_auth),
         })
     }
 
@@ -66,7 +66,8 @@ impl Certificate {
     /// Returns whether the certificate is valid for the host of `address`, which is a host, `host:port` or a URL.
     #[must_use]
     pub fn fits(&self, address: &str) -> bool {
-        let leaf = self.chain.first().and_then(|leaf| webpki::EndEntityCert::try_from(leaf).ok());
+        let leaf = self.chain.first().map(|leaf| relax(leaf));
+        let leaf = leaf.as_ref().and_then(|leaf| webpki::EndEntityCert::try_from(leaf).ok());
         let name = ServerName::try_from(host_of(address)).ok();
         leaf.zip(name)
             .is_some_and(|(leaf, name)| leaf.verify_is_valid_for_subject_name(&name).is_ok())

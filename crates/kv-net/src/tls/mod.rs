@@ -14,6 +14,8 @@
 mod authority;
 mod certificate;
 mod connector;
+mod ecdsa_sha512;
+mod extensions;
 mod files;
 mod protocols;
 mod reload;

@@ -3,13 +3,21 @@
 use std::{path::Path, time::Duration};
 
 use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
-use webpki::{EndEntityCert, Error, KeyUsage, VerifiedPath};
+use webpki::{EndEntityCert, Error, VerifiedPath};
 use x509_parser::{
+    certificate::X509Certificate,
     extensions::ParsedExtension,
-    oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA},
+    oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA, OID_SIG_ECDSA_WITH_SHA512},
 };
 
-use super::{Certificate, TlsError, Validity, certificate::parse, files::unusable, provider};
+use super::{
+    Certificate, TlsError, Validity,
+    certificate::parse,
+    ecdsa_sha512,
+    extensions::{RelaxedChain, Usage},
+    files::unusable,
+    provider,
+};
 
 /// The side of a connection that presents a certificate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -77,21 +85,25 @@ impl Roots {
         side: Side,
         at: UnixTime,
     ) -> Result<Vec<Validity>, Error> {
-        let (leaf, intermediates) = certificate.chain().split_first().ok_or(Error::BadDer)?;
+        let chain = RelaxedChain::new(certificate.chain());
+        let (leaf, intermediates) = chain.certificates.split_first().ok_or(Error::BadDer)?;
         let parsed = parse(leaf).map_err(|_malformed| Error::BadDer)?;
         if parsed.version().0 == 0 || parsed.is_ca() {
             return self.verify_directly(certificate, side, at);
         }
         let usage = match side {
-            Side::Server => KeyUsage::server_auth(),
-            Side::Client => KeyUsage::client_auth(),
+            Side::Server => Usage::SERVER,
+            Side::Client => Usage::CLIENT,
         };
         // webpki ignores the validity of the CA itself.
         let check_root = |path: &VerifiedPath<'_>| self.validity_of(path.anchor(), at).map(drop);
-        let algorithms = provider().signature_verification_algorithms.all;
+        let algorithms = provider().signature_verification_algorithms.all.iter();
+        let algorithms: Vec<_> =
+            algorithms.chain(&ecdsa_sha512::ALGORITHMS).map(|it| chain.adapt(*it)).collect();
+        let algorithms: Vec<_> = algorithms.iter().map(|it| it as _).collect();
         let leaf = EndEntityCert::try_from(leaf)?;
         let path = leaf.verify_for_usage(
-            algorithms,
+            &algorithms,
             &self.anchors,
             intermediates,
             at,
@@ -127,7 +139,7 @@ impl Roots {
                         && anchor.name_constraints.is_none()
                         && (root.is_ca() || root.version().0 == 0)
                         && root.subject().as_raw() == leaf.issuer().as_raw()
-                        && leaf.verify_signature(Some(root.public_key())).is_ok()
+                        && is_signed_by(&leaf, &root)
                 })
         };
         let mut roots = self.certificates.iter().zip(&self.anchors);
@@ -142,6 +154,7 @@ impl Roots {
             matches!(
                 extension,
                 ParsedExtension::BasicConstraints(_)
+                    | ParsedExtension::CertificatePolicies(_)
                     | ParsedExtension::KeyUsage(_)
                     | ParsedExtension::ExtendedKeyUsage(_)
                     | ParsedExtension::SubjectAlternativeName(_)
@@ -175,6 +188,15 @@ impl Certificate {
 
 pub(super) const fn unix_time(seconds: u64) -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_secs(seconds))
+}
+
+fn is_signed_by(leaf: &X509Certificate<'_>, root: &X509Certificate<'_>) -> bool {
+    if leaf.signature_algorithm.algorithm != OID_SIG_ECDSA_WITH_SHA512 {
+        return leaf.verify_signature(Some(root.public_key())).is_ok();
+    }
+    let (key, signature) = (&root.public_key().subject_public_key.data, &leaf.signature_value.data);
+    let signed = leaf.tbs_certificate.as_ref();
+    ecdsa_sha512::ALGORITHMS.iter().any(|it| it.verify_signature(key, signed, signature).is_ok())
 }
 
 fn check_time(validity: Validity, time: UnixTime) -> Result<Validity, Error> {

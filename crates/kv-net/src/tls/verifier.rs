@@ -13,6 +13,7 @@ use rustls::{
 use super::{
     Certificate, Holder, Revocations, TlsError, Validity,
     certificate::parse,
+    extensions::relax,
     provider,
     roots::{Roots, Side, unix_time},
 };
@@ -283,7 +284,7 @@ fn verify_tls12(
 ) -> Result<HandshakeSignatureValid, Error> {
     let supported = provider().signature_verification_algorithms;
     let Some(key) = key_of_version_1(cert) else {
-        return verify_tls12_signature(message, cert, dss, &supported);
+        return verify_tls12_signature(message, &relax(cert), dss, &supported);
     };
     let key = webpki::RawPublicKeyEntity::try_from(&key).map_err(translate)?;
     let for_scheme = supported.mapping.iter().filter(|(scheme, _)| *scheme == dss.scheme);
@@ -302,6 +303,6 @@ fn verify_tls13(
     let supported = provider().signature_verification_algorithms;
     match key_of_version_1(cert) {
         Some(key) => verify_tls13_signature_with_raw_key(message, &key, dss, &supported),
-        None => verify_tls13_signature(message, cert, dss, &supported),
+        None => verify_tls13_signature(message, &relax(cert), dss, &supported),
     }
 }
