@@ -151,6 +151,37 @@ fn early_client_waits_for_the_start() {
 }
 
 #[test]
+#[ignore = "needs curl and etcdctl"]
+fn invalid_authority_is_served_but_passes_no_host_check() {
+    require_programs();
+    let (dir, url) = (TempDir::new().unwrap(), format!("http://127.0.0.1:{}", free_ports(1)));
+    let socket = format!("unix://{}/client.sock", dir.path().display());
+    let flags = format!(
+        "--listen-client-urls {url},{socket} --advertise-client-urls {url} --listen-peer-urls http://localhost:0
+         --host-whitelist localhost"
+    );
+    let _process = start(dir.path(), &flags);
+    assert_eq!(etcdctl(&socket, "put a b"), "OK\n");
+    for endpoint in [&url, &socket] {
+        let found = etcdctl(endpoint, "endpoint status");
+        assert!(found.contains(", 3.7."), "{found}");
+    }
+    let call = |host: &str, path: &str, options: &[&str]| {
+        let host = format!("Host: {host}");
+        status(
+            &format!("{url}{path}"),
+            &[&["--http2-prior-knowledge", "-H", &host], options].concat(),
+        )
+    };
+    assert_eq!(call("localhost", "/v3/kv/range", &[]), 200);
+    for host in ["#initially=[a:1;b:2]", "a:1%2Cb:2", "localhost/a", "localhost#a", "{é}"] {
+        let grpc = ["-H", "content-type: application/grpc", "-d", ""];
+        assert_eq!(call(host, "/etcdserverpb.KV/Range", &grpc), 200, "{host}");
+        assert_eq!(call(host, "/v3/kv/range", &[]), 421, "{host}");
+    }
+}
+
+#[test]
 fn exit_codes_and_version_are_those_of_etcd() {
     let etcd = |arguments: &[&str]| run(&programs!().node, &[&["etcd"], arguments].concat());
     assert!(words(&etcd(&["-version"])).starts_with("etcd Version: 3.7."));

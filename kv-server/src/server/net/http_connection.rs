@@ -21,7 +21,7 @@ use kv_config::listen::ListenConfig;
 use kv_net::{Io, Turns, gather};
 use tokio::time::timeout;
 
-use crate::server::net::{http2_streams::Streams, prefixed_io::replay};
+use crate::server::net::{authority, http2_streams::Streams, prefixed_io::replay};
 
 /// The first bytes of the HTTP/2 connection preface.
 pub(crate) const HTTP2: [u8; 4] = *b"PRI ";
@@ -80,7 +80,8 @@ where
     F: Future<Output = Response<B>> + Send + 'static,
     B: Body<Data: Send, Error: Into<Box<dyn Error + Send + Sync>>> + Send + 'static,
 {
-    let (io, turns) = gather(replay(first, io));
+    let io = replay(first, io);
+    let (io, turns) = gather(if first == HTTP2 { authority::tolerate(io) } else { io });
     let (io, streams) = (TokioIo::new(io), Streams::new());
     let service = service_fn(|request| {
         if first == HTTP2 {

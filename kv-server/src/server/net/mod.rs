@@ -1,5 +1,6 @@
 //! Connection limits and HTTP transport.
 
+mod authority;
 pub(crate) mod connection_limit;
 pub(crate) mod handshake_limit;
 mod http2_streams;
