@@ -37,6 +37,8 @@ pub struct TlsPolicy {
     pub follows_url_scheme: bool,
     /// A peer's certificate must be valid for the address that it connects from.
     pub checks_peer_source: bool,
+    /// A node without a certificate for peers still dials `https://` URLs, and trusts the system's CAs.
+    pub dials_anonymously: bool,
     /// A node starts with any certificate that matches its key.
     pub starts_with_any_certificate: bool,
 }
@@ -64,6 +66,7 @@ impl Policies {
                 ca_requires_certificate: is_strict,
                 follows_url_scheme: is_strict,
                 checks_peer_source: is_strict,
+                dials_anonymously: is_strict,
                 starts_with_any_certificate: is_strict,
             },
             auth: AuthPolicy {

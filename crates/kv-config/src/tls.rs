@@ -1,6 +1,7 @@
 //! [`TlsConfig`]: the certificates of a node, and the rules for those of others.
 
 use std::{
+    env,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -11,6 +12,21 @@ use kv_net::{
 };
 
 use super::policies::{Policies, TlsPolicy};
+
+/// Where Linux distributions and macOS keep the CAs that etcd trusts if it is given none.
+const SYSTEM_CAS: [&str; 4] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+];
+
+/// Returns the file with the system's CAs, which `SSL_CERT_FILE` overrides.
+#[must_use]
+pub fn system_cas() -> Option<PathBuf> {
+    let named = env::var_os("SSL_CERT_FILE").filter(|file| !file.is_empty()).map(PathBuf::from);
+    named.or_else(|| SYSTEM_CAS.into_iter().map(PathBuf::from).find(|file| file.exists()))
+}
 
 /// TLS settings. The files are in PEM format, and are reloaded when they change. An empty path means no file.
 ///
@@ -68,6 +84,8 @@ pub enum PeerVerify {
     Ca,
     /// Peers are not authenticated.
     None,
+    /// A peer that is dialled is verified as with `Host`, but one that connects needs no certificate.
+    Server,
 }
 
 impl Default for TlsConfig {
@@ -152,8 +170,8 @@ impl TlsConfig {
         let shares_ca = inherits && given(&self.peer_ca).is_none();
         let ca = match self.peer_verify {
             PeerVerify::None => None,
-            PeerVerify::Host | PeerVerify::Ca if shares_ca => Some(given(&self.ca)?),
-            PeerVerify::Host | PeerVerify::Ca => Some(given(&self.peer_ca)?),
+            _ if shares_ca => Some(given(&self.ca)?),
+            PeerVerify::Host | PeerVerify::Ca | PeerVerify::Server => Some(given(&self.peer_ca)?),
         };
         if inherits && protocols.max == Version::Tls13 {
             protocols = Protocols { min: Version::Tls13, ..Protocols::default() };

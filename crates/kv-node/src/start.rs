@@ -106,13 +106,17 @@ pub struct Environment {
 }
 
 impl Environment {
+    fn dialling_tls(&self) -> Option<Arc<NodeTls>> {
+        self.tls.clone().or_else(|| NodeTls::without_files(&self.settings))
+    }
+
     /// Returns the resources for querying the nodes in `node.peers`.
     #[must_use]
     pub fn discovery_env(&self) -> DiscoveryEnv {
         DiscoveryEnv {
             vfs: Arc::clone(&self.vfs),
             connector: Arc::clone(&self.connector),
-            tls: self.tls.clone(),
+            tls: self.dialling_tls(),
             progress: Arc::clone(&self.progress),
             peer_port: self.peer_addr.port(),
         }
@@ -388,7 +392,7 @@ fn assemble(
 /// Adds TLS to the connector, where the node's certificate or a peer's URL calls for it.
 fn secure(env: &Environment, parts: &NodeParts) -> Arc<dyn Connector> {
     Arc::new(PeerConnector {
-        tls: env.tls.clone(),
+        tls: env.dialling_tls(),
         cluster: Arc::downgrade(&parts.cluster),
         connector: Arc::clone(&env.connector),
         access: Some(parts.auth.live.clone()),

@@ -10,12 +10,16 @@ use super::{ListenAddress, Scheme, TlsConfig, setting::Draft};
 /// The name of a setting, and whether it is set.
 type Condition = (&'static str, bool);
 
-const PEER_VERIFY: [(&str, PeerVerify); 3] =
-    [("host", PeerVerify::Host), ("ca", PeerVerify::Ca), ("none", PeerVerify::None)];
+const PEER_VERIFY: [(&str, PeerVerify); 4] = [
+    ("host", PeerVerify::Host),
+    ("ca", PeerVerify::Ca),
+    ("server", PeerVerify::Server),
+    ("none", PeerVerify::None),
+];
 
 pub(super) fn parse_peer_verify(text: &str) -> Result<PeerVerify, String> {
     let found = PEER_VERIFY.into_iter().find(|(name, _value)| *name == text);
-    let invalid = || format!("invalid value `{text}`: expected host, ca or none");
+    let invalid = || format!("invalid value `{text}`: expected host, ca, server or none");
     found.map(|(_name, value)| value).ok_or_else(invalid)
 }
 
@@ -51,6 +55,9 @@ pub(super) fn check(draft: &Draft, found: &mut Vec<(&'static str, String)>) {
     let peer_ca = ("tls.peer-ca", is_set(&tls.peer_ca) || inherits && ca.1);
     let peer_ca_if_verified = (peer_ca.0, peer_ca.1 || !is_verified);
     let verified = ("tls.peer-verify other than none", is_verified);
+    let is_mutual = is_verified && tls.peer_verify != PeerVerify::Server;
+    let mutual =
+        if is_verified { ("tls.peer-verify other than server", is_mutual) } else { verified };
     let mandatory = (client_cert.0, client_cert.1 || policy.ca_requires_certificate);
     let has_peers = draft.join || draft.cluster.as_ref().is_some_and(|members| members.len() > 1);
     let required_ca = (ca.0, !has_peers || tls.speaks_tls(Port::Peer, policy) || ca.1);
@@ -68,9 +75,9 @@ pub(super) fn check(draft: &Draft, found: &mut Vec<(&'static str, String)>) {
         (dial_cert, &[dial_key, peer_cert, peer_ca_if_verified]),
         (dial_key, &[dial_cert]),
         (("tls.peer-ca", is_set(&tls.peer_ca)), &[peer_cert, verified]),
-        (("tls.peer-crl", is_set(&tls.peer_crl)), &[peer_ca, verified]),
-        (("tls.peer-allowed-cn", !tls.peer_allowed_cn.is_empty()), &[peer_ca, verified]),
-        (("tls.peer-allowed-hosts", !tls.peer_allowed_hosts.is_empty()), &[peer_ca, verified]),
+        (("tls.peer-crl", is_set(&tls.peer_crl)), &[peer_ca, mutual]),
+        (("tls.peer-allowed-cn", !tls.peer_allowed_cn.is_empty()), &[peer_ca, mutual]),
+        (("tls.peer-allowed-hosts", !tls.peer_allowed_hosts.is_empty()), &[peer_ca, mutual]),
         (("node.listen-client", has_tls(&listen.client)), &[cert, key]),
         (("http.separate", has_tls(&listen.http)), &[cert, key]),
         (("http.listen", has_tls(&listen.probes)), &[cert, key]),

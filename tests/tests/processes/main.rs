@@ -29,6 +29,7 @@ mod etcd_history;
 mod etcd_leader_lost;
 mod etcd_listeners;
 mod etcd_locks;
+mod etcd_peer_tls;
 mod etcd_restore;
 mod fixture;
 mod founding_scenario;

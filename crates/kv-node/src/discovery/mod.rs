@@ -376,7 +376,10 @@ impl Search {
                 }
                 connected => connected,
             },
-            None if needs_tls => Err(io::Error::other("this node has no certificate for peers")),
+            None if needs_tls => {
+                let dialler = NodeTls::anonymous_dialler(self.env.tls.as_deref())?;
+                dialler.over(Arc::clone(plain)).connect(&address).await
+            }
             None => plain.connect(&address).await,
         }
     }

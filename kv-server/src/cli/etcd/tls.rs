@@ -1,23 +1,15 @@
 //! Translates the TLS flags, and creates the certificates of `--auto-tls` and `--peer-auto-tls`.
 
 use std::{
-    env,
     path::{Path, PathBuf},
     time::{SystemTime, UNIX_EPOCH},
 };
 
+use kv_config::tls::system_cas;
 use kv_net::tls::{Identity, host_of, self_sign};
 use lsm_store::vfs::{RealVfs, create_dir_durable};
 
 use super::translation::Translation;
-
-/// Where Linux distributions and macOS keep the CAs that etcd trusts if it is given none.
-const SYSTEM_CAS: [&str; 4] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/ca-bundle.pem",
-    "/etc/ssl/cert.pem",
-];
 
 /// Settings, and the flags whose values they take unchanged.
 const COPIED: [(&str, &str); 16] = [
@@ -38,6 +30,10 @@ const COPIED: [(&str, &str); 16] = [
     ("tls.cipher-suites", "cipher-suites"),
     ("tls.max-version", "tls-max-version"),
 ];
+
+/// The flags that only take effect if peers present certificates.
+const PEER_RESTRICTIONS: [&str; 4] =
+    ["peer-trusted-ca-file", "peer-crl-file", "peer-cert-allowed-cn", "peer-cert-allowed-hostname"];
 
 /// A self-signed certificate that must exist before the node starts. It is where etcd keeps it, since scripts read it.
 #[derive(Debug)]
@@ -93,8 +89,14 @@ pub(super) fn translate(to: &mut Translation, data_dir: &Path) -> Vec<SelfSigned
         self_signed(to, data_dir, "peer", ["peer-auto-tls", "peer-cert-file", "listen-peer-urls"]);
     let skips_hosts = is_on(to, "peer-skip-client-san-verification");
     let authenticates_peers = is_on(to, "peer-client-cert-auth");
+    let restricts_peers = authenticates_peers || PEER_RESTRICTIONS.iter().any(|it| is_set(to, it));
     if peer.is_some() {
         to.set("tls.peer-verify", "none", "peer-auto-tls");
+    } else if is_set(to, "peer-cert-file") && !restricts_peers {
+        to.set("tls.peer-verify", "server", "peer-client-cert-auth");
+        let message =
+            "peers that connect are not authenticated, as in etcd: set peer-trusted-ca-file";
+        to.warn("peer-cert-file", message);
     } else if skips_hosts {
         to.set("tls.peer-verify", "ca", "peer-skip-client-san-verification");
     }
@@ -162,8 +164,7 @@ fn self_signed(
 
 /// Sets `setting` to the system's CAs, because `flag` needs a CA and `missing` was not given.
 fn trust_system(to: &mut Translation, setting: &str, flag: &'static str, missing: &str) {
-    let named = env::var_os("SSL_CERT_FILE").filter(|file| !file.is_empty()).map(PathBuf::from);
-    match named.or_else(|| SYSTEM_CAS.into_iter().map(PathBuf::from).find(|file| file.exists())) {
+    match system_cas() {
         Some(file) => {
             to.set(setting, file.display(), flag);
             to.warn(flag, &format!("without {missing}, every CA in {} is trusted", file.display()));

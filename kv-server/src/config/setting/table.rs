@@ -447,7 +447,7 @@ pub static SETTINGS: &[Setting] = &[
     tls_list!("tls.peer-allowed-hosts", "tls-peer-allowed-hosts", "KV_TLS_PEER_ALLOWED_HOSTS", peer_allowed_hosts,
         "Accept only peer certificates that are valid for one of these hosts"),
     Setting { name: "tls.peer-verify", flag: "tls-peer-verify", variable: "KV_TLS_PEER_VERIFY", value_name: "MODE",
-        help: "What a peer's certificate must prove: `host`, only its `ca`, or `none`",
+        help: "What a peer's certificate must prove: `host`, only its `ca`, its host only as a `server`, or `none`",
         set: |draft, text| { draft.tls.peer_verify = tls::parse_peer_verify(text)?; Ok(()) },
         show: |draft| tls::show_peer_verify(draft.tls.peer_verify),
         check: |_draft| None },

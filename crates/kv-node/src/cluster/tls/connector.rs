@@ -44,8 +44,10 @@ impl Connector for PeerConnector {
         expected: Option<NodeId>,
     ) -> BoxFuture<'static, io::Result<Io>> {
         let by_scheme = self.cluster.upgrade().and_then(|cluster| cluster.scheme_has_tls(address));
+        // A node without any certificate is exempt from the cluster's requirement, so that an operator can regain access.
+        let certified = self.tls.as_ref().filter(|tls| tls.config.files().next().is_some());
         let is_required = by_scheme == Some(true)
-            || self.tls.as_ref().is_some_and(|tls| {
+            || certified.is_some_and(|tls| {
                 tls.is_required()
                     || self.access.as_ref().is_some_and(|access| access.now().requires_tls())
             });
@@ -53,12 +55,13 @@ impl Connector for PeerConnector {
             tls.policy.follows_url_scheme && by_scheme == Some(false) && !is_required
         };
         let tls = self.tls.as_deref().filter(|tls| !skips_tls(tls));
-        let Some(dialler) = tls.and_then(|tls| tls.now.load().dialler.clone()) else {
-            let reason = "TLS is required, but this node has no certificate and CA for peers";
-            return match is_required {
-                true => Box::pin(std::future::ready(Err(io::Error::other(reason)))),
-                false => self.connector.connect_to(address, expected),
-            };
+        let dialler = match tls.and_then(|tls| tls.now.load().dialler.clone()) {
+            Some(dialler) => dialler,
+            None if !is_required => return self.connector.connect_to(address, expected),
+            None => match NodeTls::anonymous_dialler(tls) {
+                Ok(dialler) => dialler,
+                Err(error) => return Box::pin(std::future::ready(Err(error))),
+            },
         };
         let dialler = dialler.over(Arc::clone(&self.connector));
         let (connector, secured) = (Arc::clone(&self.connector), Arc::clone(&self.secured));

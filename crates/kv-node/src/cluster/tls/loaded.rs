@@ -4,15 +4,18 @@ use std::{path::PathBuf, sync::Arc};
 
 use kv_config::{
     policies::TlsPolicy,
-    tls::{PortConfig, TlsConfig},
+    tls::{PeerVerify, PortConfig, TlsConfig},
 };
 use kv_net::{
     Port,
-    tls::{Holder, Identity, Revocations, TlsAcceptor, TlsConnector, TlsError, Validity, Verifier},
+    tls::{
+        Certificate, Holder, Identity, Revocations, TlsAcceptor, TlsConnector, TlsError, Validity,
+        Verifier,
+    },
 };
 use raft_core::NodeId;
 
-use super::peers::needs_host;
+use super::host_rule::HostRule;
 
 #[derive(Debug, Default)]
 pub(super) struct Loaded {
@@ -94,8 +97,10 @@ impl Loaded {
         if let Some(port) = config.port(Port::Peer, policy) {
             let verifier = this.verifier(&port, for_peers)?;
             let own = this.identity(Usage::AcceptingPeers, &port, verifier.as_ref())?;
-            this.peers = Some(TlsAcceptor::new(&own, verifier.as_ref(), true, &port.protocols)?);
-            let own = this.identity(Usage::DiallingPeers, &port, verifier.as_ref())?;
+            let of_diallers =
+                verifier.as_ref().filter(|_| config.peer_verify != PeerVerify::Server);
+            this.peers = Some(TlsAcceptor::new(&own, of_diallers, true, &port.protocols)?);
+            let own = this.identity(Usage::DiallingPeers, &port, of_diallers)?;
             this.dialler =
                 Some(TlsConnector::to_peers(&own, verifier.as_ref(), &config.protocols)?);
         }
@@ -172,18 +177,24 @@ impl Loaded {
         self.own.iter().any(|it| it.usage == Usage::DiallingPeers && it.identity.holder.is_some())
     }
 
+    /// Returns the certificates for accepting and for dialling peers.
+    pub(super) fn for_peers(&self) -> Option<(&Certificate, &Certificate)> {
+        let of = |usage| Some(self.own.iter().find(|it| it.usage == usage)?.identity.certificate());
+        of(Usage::AcceptingPeers).zip(of(Usage::DiallingPeers))
+    }
+
     pub(super) fn problems(
         &self,
-        config: &TlsConfig,
+        rule: HostRule,
         expected: &Expected,
         now: u64,
     ) -> Vec<TlsProblem> {
-        self.own.iter().flat_map(|own| own.problems(config, expected, now)).collect()
+        self.own.iter().flat_map(|own| own.problems(rule, expected, now)).collect()
     }
 }
 
 impl Own {
-    fn problems(&self, config: &TlsConfig, expected: &Expected, now: u64) -> Vec<TlsProblem> {
+    fn problems(&self, rule: HostRule, expected: &Expected, now: u64) -> Vec<TlsProblem> {
         let (usage, certificate) = (self.usage, self.identity.certificate());
         let mut problems = Vec::new();
         let mut add = |kind, text: &str| {
@@ -234,7 +245,7 @@ impl Own {
             Usage::AcceptingClients => expected.client_addr.as_ref(),
             Usage::AcceptingPeers => for_peers.and(expected.peer_addr.as_ref()),
             Usage::DiallingPeers => {
-                expected.peer_addr.as_ref().filter(|_| needs_host(config, certificate))
+                expected.peer_addr.as_ref().filter(|it| !rule.permits(certificate, it))
             }
         };
         if let Some(address) = address.filter(|address| !certificate.fits(address)) {

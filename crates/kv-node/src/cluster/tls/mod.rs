@@ -1,21 +1,26 @@
 //! [`NodeTls`]: TLS for incoming and outgoing connections.
 
 mod connector;
+mod host_rule;
 mod loaded;
 mod peers;
 mod reload;
 
 use std::{
     io,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use arc_swap::ArcSwap;
-use kv_config::{operations::LiveOperations, policies::TlsPolicy, tls::TlsConfig};
+use kv_config::{
+    operations::LiveOperations,
+    policies::TlsPolicy,
+    tls::{TlsConfig, system_cas},
+};
 use kv_net::{
     Connector, Io, Port,
-    tls::{Certificate, Revocations},
+    tls::{Certificate, Revocations, TlsConnector},
 };
 use parking_lot::Mutex;
 use raft_core::NodeId;
@@ -23,6 +28,7 @@ use tokio::time::timeout;
 
 pub(crate) use self::{connector::PeerConnector, loaded::Expected, peers::Known};
 use self::{
+    host_rule::HostRule,
     loaded::{Loaded, TlsProblem, TlsProblemKind, Usage},
     reload::Watched,
 };
@@ -37,6 +43,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct NodeTls {
     config: TlsConfig,
     policy: TlsPolicy,
+    host_rule: HostRule,
     /// The source of the TLS requirements, which can be reloaded.
     operations: LiveOperations,
     now: ArcSwap<Loaded>,
@@ -45,6 +52,8 @@ pub struct NodeTls {
     /// The two revocation lists, and all other files.
     watched: [Mutex<Watched>; 3],
     configured_peers: Mutex<Vec<String>>,
+    /// The dialler of a node without a certificate for peers, once it has been needed.
+    anonymous: OnceLock<TlsConnector>,
 }
 
 impl NodeTls {
@@ -83,6 +92,7 @@ impl NodeTls {
         let loaded =
             Loaded::read(&config, policy, revocations.clone()).map_err(io::Error::other)?;
         let this = Self {
+            host_rule: HostRule::new(&config, policy, loaded.for_peers()),
             config,
             policy,
             operations,
@@ -90,12 +100,33 @@ impl NodeTls {
             revocations,
             watched: watched.map(Mutex::new),
             configured_peers: Mutex::default(),
+            anonymous: OnceLock::new(),
         };
         let problems = this.problems(&Expected { node, ..Expected::default() });
         match problems.into_iter().find(|problem| this.is_fatal(problem)) {
             Some(problem) => Err(io::Error::other(problem.text)),
             None => Ok(this),
         }
+    }
+
+    /// Returns an instance without files, if a node that has no certificate may dial with TLS.
+    pub(crate) fn without_files(operations: &LiveOperations) -> Option<Arc<Self>> {
+        let this = Self::load(TlsConfig::default(), Arc::clone(operations), None).ok()?;
+        this.policy.dials_anonymously.then(|| Arc::new(this))
+    }
+
+    /// Returns the dialler for a peer that needs TLS, when this node has no certificate for peers.
+    pub(crate) fn anonymous_dialler(this: Option<&Self>) -> io::Result<TlsConnector> {
+        let missing = || {
+            io::Error::other("TLS is required, but this node has no certificate and CA for peers")
+        };
+        let this = this.filter(|it| it.policy.dials_anonymously).ok_or_else(missing)?;
+        if let Some(dialler) = this.anonymous.get() {
+            return Ok(dialler.clone());
+        }
+        let dialler = TlsConnector::new(&system_cas().ok_or_else(missing)?, None)
+            .map_err(io::Error::other)?;
+        Ok(this.anonymous.get_or_init(|| dialler).clone())
     }
 
     /// Returns the problems of the files that do not prevent a start.
@@ -114,7 +145,7 @@ impl NodeTls {
     }
 
     fn problems(&self, expected: &Expected) -> Vec<TlsProblem> {
-        self.now.load().problems(&self.config, expected, unix_now())
+        self.now.load().problems(self.host_rule, expected, unix_now())
     }
 
     /// Returns whether a problem prevents a start. An expired certificate does not, because of the grace period.

@@ -5,7 +5,7 @@
 use std::{net::IpAddr, time::Duration};
 
 use futures::{StreamExt as _, stream};
-use kv_config::tls::{PeerVerify, TlsConfig};
+use kv_config::tls::PeerVerify;
 use kv_net::tls::{Certificate, Holder, host_of};
 use raft_core::NodeId;
 use tokio::{net::lookup_host, time::timeout};
@@ -26,21 +26,12 @@ pub(crate) enum Known {
     Stranger { advertised: Option<String>, has_leader: bool },
 }
 
-/// Returns whether `certificate` has to be valid for the host of the peer that dials with it.
-pub(super) fn needs_host(config: &TlsConfig, certificate: &Certificate) -> bool {
-    // A certificate without hosts can identify a peer only by an allowed common name.
-    let is_named = !config.peer_allowed_cn.is_empty() && certificate.hosts.is_empty();
-    config.peer_verify == PeerVerify::Host && !is_named
-}
-
 impl NodeTls {
     /// Returns whether a peer may join as the node at `address`, which is `host:port` or a URL. `certificate` is `None` if peers
     /// are not authenticated. A `kv://node` certificate is refused, because the node is about to get a new id.
     #[must_use]
     pub fn peer_may_be_at(&self, certificate: Option<&Certificate>, address: &str) -> bool {
-        certificate.is_none_or(|it| {
-            it.holder.is_none() && (!needs_host(&self.config, it) || it.fits(address))
-        })
+        certificate.is_none_or(|it| it.holder.is_none() && self.host_rule.permits(it, address))
     }
 
     /// Sets the peer addresses that a joining node was configured with, which it trusts until it knows the members.
@@ -60,7 +51,7 @@ impl NodeTls {
         match &certificate.holder {
             Some(holder) if *holder == Holder::Node(node) => return Ok(()),
             Some(_) => return Err(claim),
-            None if !needs_host(&self.config, certificate) => return Ok(()),
+            None if self.host_rule.exempts(certificate) => return Ok(()),
             None => {}
         }
         let mut addresses = self.configured_peers.lock().clone();
@@ -79,7 +70,7 @@ impl NodeTls {
             Known::Stranger { has_leader: true, .. } => addresses.clear(),
             Known::Nothing { .. } => {}
         }
-        match addresses.iter().find(|address| certificate.fits(address)) {
+        match addresses.iter().find(|address| self.host_rule.permits(certificate, address)) {
             Some(_address) => Ok(()),
             None if addresses.is_empty() => Err(format!("{claim}, which is not a known member")),
             None => Err(format!("{claim} at {}", addresses.join(" or "))),
@@ -90,7 +81,7 @@ impl NodeTls {
     pub(crate) fn check_applicant(&self, certificate: &Certificate) -> Result<(), String> {
         let could_be_node = match &certificate.holder {
             Some(holder) => matches!(holder, Holder::Node(_)),
-            None => !certificate.hosts.is_empty() || !needs_host(&self.config, certificate),
+            None => !certificate.hosts.is_empty() || self.host_rule.exempts(certificate),
         };
         let refusal = || format!("its certificate is that of {certificate}, and not of a node");
         could_be_node.then_some(()).ok_or_else(refusal)

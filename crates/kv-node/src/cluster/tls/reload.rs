@@ -68,8 +68,8 @@ impl NodeTls {
             || {
                 let loaded = Loaded::read(&self.config, self.policy, self.revocations.clone());
                 let (loaded, now) = (loaded.map_err(|error| error.to_string())?, unix_now());
-                let before = self.now.load().problems(&self.config, expected, now);
-                let mut problems = loaded.problems(&self.config, expected, now).into_iter();
+                let before = self.now.load().problems(self.host_rule, expected, now);
+                let mut problems = loaded.problems(self.host_rule, expected, now).into_iter();
                 if let Some(problem) = problems.find(|new| {
                     before.iter().all(|old| (old.usage, old.kind) != (new.usage, new.kind))
                 }) {
