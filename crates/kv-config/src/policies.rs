@@ -15,6 +15,8 @@ pub struct Policies {
     pub omits_warnings: bool,
     /// Health checks have etcd's bodies and order, and gRPC's is serving even without a leader.
     pub has_etcd_probes: bool,
+    /// The `etcd_debugging_*` metrics are exported. One takes a scan, and several break Prometheus' naming rules.
+    pub has_debugging_metrics: bool,
     /// Only the leader accepts a request to transfer leadership.
     pub transfers_only_at_leader: bool,
     /// Members are listed as they were requested: a voter that is still catching up is no learner, and client URLs keep
@@ -78,6 +80,7 @@ impl Policies {
             latches_alarms: is_strict,
             omits_warnings: is_strict,
             has_etcd_probes: is_strict,
+            has_debugging_metrics: is_strict,
             transfers_only_at_leader: is_strict,
             lists_members_as_requested: is_strict,
             queues_early_clients: is_strict,

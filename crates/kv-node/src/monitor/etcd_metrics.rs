@@ -1,7 +1,10 @@
 //! The metrics that etcd's alert rules and dashboards use, under etcd's names and labels.
 
 use kv_replica::{ReplicaStatus, Usage};
-use kv_telemetry::metrics::families::{Each, Families, label};
+use kv_telemetry::metrics::{
+    Operation,
+    families::{Each, Families, label},
+};
 use raft_core::{NodeId, RoleKind};
 
 use crate::monitor::Monitor;
@@ -14,6 +17,25 @@ pub const ETCD_CLUSTER_VERSION: &str = "3.7.0";
 const ETCD_HELP: &str = "As etcd's metric of this name.";
 /// The reported size of an empty store. etcd's is never 0, and its tools divide by it.
 const SIZE_MIN: u64 = 4 << 10;
+/// The default of etcd's `--warning-apply-duration`.
+const SLOW_APPLY_MICROS: u64 = 100_000;
+
+/// The counters of requests: the name, the name before etcd 3.4, and what is counted.
+const OPERATIONS: [(&str, &str, &[Operation]); 4] = [
+    ("etcd_mvcc_put", "etcd_debugging_mvcc_put", &[Operation::Put]),
+    (
+        "etcd_mvcc_delete",
+        "etcd_debugging_mvcc_delete",
+        &[Operation::Delete, Operation::DeleteRange],
+    ),
+    (
+        "etcd_mvcc_range",
+        "etcd_debugging_mvcc_range",
+        &[Operation::Get, Operation::Range, Operation::Count],
+    ),
+    ("etcd_mvcc_txn", "etcd_debugging_mvcc_txn", &[Operation::Transaction]),
+];
+const OPERATIONS_HELP: &str = "Successful requests of this kind from the clients of this node.";
 
 /// Returns the size of the data as etcd's tools expect it.
 pub(crate) fn db_size(usage: Usage) -> u64 {
@@ -80,5 +102,36 @@ pub(super) fn export(monitor: &Monitor, status: &ReplicaStatus, families: &mut F
     let failures =
         cluster.peers().iter().map(|it| (to(it.id), failures.get(&it.id).copied().unwrap_or(0)));
     families.counter("etcd_network_peer_sent_failures", ETCD_HELP, Each(failures));
+    for (name, _old_name, operations) in OPERATIONS {
+        families.counter(name, OPERATIONS_HELP, metrics.requests.succeeded(operations));
+    }
+    let slow_applies = metrics.apply.counts().count_above(SLOW_APPLY_MICROS);
+    families.counter("etcd_server_slow_apply", ETCD_HELP, slow_applies);
+    // As counters, these would get the suffix `_total`, which etcd's lack.
+    families.gauge("etcd_server_health_success", ETCD_HELP, metrics.etcd.health_successes.get());
+    families.gauge("etcd_server_health_failures", ETCD_HELP, metrics.etcd.health_failures.get());
+    if monitor.local.settings.load().policies().has_debugging_metrics {
+        export_debugging(monitor, families);
+    }
     metrics.rpcs.export(families);
+}
+
+fn export_debugging(monitor: &Monitor, families: &mut Families) {
+    let (metrics, applied) = (&monitor.telemetry.metrics, monitor.gate.applied());
+    for (name, value) in [
+        ("etcd_debugging_mvcc_current_revision", applied.revision),
+        ("etcd_debugging_mvcc_compact_revision", applied.oldest_revision),
+        ("etcd_debugging_mvcc_watch_stream_total", metrics.etcd.watch_streams.get()),
+        ("etcd_debugging_mvcc_watcher_total", metrics.etcd.watches.get()),
+        ("etcd_debugging_mvcc_db_total_size_in_bytes", db_size(monitor.capacity.usage())),
+    ] {
+        families.gauge(name, ETCD_HELP, value);
+    }
+    if let Some(keys) = monitor.key_count.get() {
+        families.gauge("etcd_debugging_mvcc_keys_total", ETCD_HELP, keys);
+    }
+    families.counter("etcd_debugging_mvcc_events", ETCD_HELP, metrics.etcd.events.get());
+    for (_name, old_name, operations) in OPERATIONS {
+        families.counter(old_name, OPERATIONS_HELP, metrics.requests.succeeded(operations));
+    }
 }

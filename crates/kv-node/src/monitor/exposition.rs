@@ -31,6 +31,10 @@ impl Exposition {
     pub(crate) async fn text(self, format: Format) -> Option<String> {
         let replica = self.monitor.replica_status().await;
         let is_restoring = is_restoring(&self.monitor).await;
+        if self.monitor.local.settings.load().policies().has_debugging_metrics {
+            let revision = self.monitor.gate.applied().revision;
+            self.monitor.key_count.refresh(&self.monitor.dispatcher, revision).await;
+        }
         let text =
             tokio::task::spawn_blocking(move || self.families(&replica, is_restoring).text(format));
         text.await.ok()

@@ -8,6 +8,7 @@ pub(crate) mod etcd_metrics;
 pub(crate) mod exposition;
 pub(crate) mod health;
 pub(crate) mod inspection;
+mod key_count;
 mod latency_metrics;
 pub(crate) mod publish;
 pub(crate) mod removal;
@@ -49,6 +50,7 @@ pub(crate) struct Monitor {
     dispatcher: Arc<Dispatcher>,
     state: StateReader,
     tls: Option<Arc<NodeTls>>,
+    key_count: key_count::KeyCount,
     /// The last status that consensus reported.
     last_status: Mutex<Replica>,
 }
@@ -68,6 +70,7 @@ impl Monitor {
             dispatcher: Arc::clone(&parts.dispatcher),
             state: parts.state.clone(),
             tls: parts.tls.clone(),
+            key_count: key_count::KeyCount::default(),
             last_status: Mutex::new(Replica { status, peers: Vec::new(), leases: 0 }),
         }
     }

@@ -45,7 +45,7 @@ use crate::{
 pub use kv_replica::{main_address, peer_addresses, url_address};
 pub use kv_telemetry::{
     metrics::{
-        Operation,
+        EtcdMetrics, Held as GaugeGuard, Operation,
         families::Format,
         rpc::{RpcCall, RpcMetrics},
     },

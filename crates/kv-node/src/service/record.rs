@@ -11,7 +11,7 @@ use kv_telemetry::{
 use kv_types::WireError;
 
 use super::{
-    Operation, RequestContext, RpcMetrics, Service,
+    EtcdMetrics, Operation, RequestContext, RpcMetrics, Service,
     admit::{Action, Pending},
 };
 use crate::{
@@ -29,6 +29,12 @@ impl Service {
     #[must_use]
     pub fn rpc_metrics(&self, name: &'static str, kind: &'static str) -> Arc<RpcMetrics> {
         self.telemetry.metrics.rpcs.register(name, kind)
+    }
+
+    /// Returns the metrics that the front ends of etcd's API update.
+    #[must_use]
+    pub fn etcd_metrics(&self) -> &EtcdMetrics {
+        &self.telemetry.metrics.etcd
     }
 
     /// Records a request that has failed a permission check outside of admission.

@@ -56,6 +56,12 @@ impl Counts {
         self.buckets.iter().map(|(_end, count)| count).sum()
     }
 
+    /// Returns the number of durations above `micros`, which must be one of [`BOUNDS`].
+    pub fn count_above(&self, micros: u64) -> u64 {
+        let above = self.buckets.iter().filter(|(end, _count)| *end > seconds(micros));
+        above.map(|(_end, count)| count).sum()
+    }
+
     /// Returns the mean in seconds, or `None` if there are no durations.
     pub fn mean(&self) -> Option<f64> {
         (self.count() > 0).then(|| self.sum / self.count() as f64)

@@ -74,6 +74,8 @@ pub struct Metrics {
     pub requests: Requests,
     /// The calls of etcd's methods.
     pub rpcs: rpc::Rpcs,
+    /// The watches and health checks of etcd's API.
+    pub etcd: EtcdMetrics,
     /// The metrics that listeners update.
     pub connections: Connections,
     /// The requests by client address.
@@ -137,6 +139,21 @@ impl Metrics {
     pub fn round_trips(&self) -> Vec<(NodeId, Counts)> {
         self.round_trips.lock().iter().map(|(peer, times)| (*peer, times.counts())).collect()
     }
+}
+
+/// The metrics of etcd's API that only a front end can observe.
+#[derive(Debug, Default)]
+pub struct EtcdMetrics {
+    /// The open watch streams.
+    pub watch_streams: Arc<Gauge>,
+    /// The watches on those streams.
+    pub watches: Arc<Gauge>,
+    /// The events sent, counted once for each watch.
+    pub events: Arc<Counter>,
+    /// The successful requests for `/health`.
+    pub health_successes: Counter,
+    /// The failed requests for `/health`.
+    pub health_failures: Counter,
 }
 
 /// Login counts by outcome.
@@ -357,6 +374,11 @@ impl Requests {
             each.map(move |(outcome, count)| (operation, outcome, count.get()))
         });
         all.filter(|(_, _, count)| *count > 0)
+    }
+
+    /// Returns the number of successful requests of the given kinds.
+    pub fn succeeded(&self, operations: &[Operation]) -> u64 {
+        operations.iter().map(|it| self.outcomes[*it as usize][Outcome::Ok as usize].get()).sum()
     }
 
     /// Returns the latencies of all reads and of all writes.

@@ -127,6 +127,10 @@ pub(super) async fn health(service: &Service, query: &str) -> HttpResponse {
         }
         true => read.run(service).await.map_err(|reason| format!("RANGE ERROR:{reason}")),
     };
+    match verdict {
+        Ok(()) => service.etcd_metrics().health_successes.add(1),
+        Err(_) => service.etcd_metrics().health_failures.add(1),
+    }
     etcd_health(&verdict)
 }
 

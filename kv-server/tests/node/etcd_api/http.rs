@@ -178,6 +178,50 @@ async fn calls_are_counted_by_method_and_status() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn dashboard_metrics_follow_keys_watches_and_health_checks() {
+    let nodes = Nodes::start(1, |it| it.etcd_strict = true).await;
+    let at = nodes.at(0);
+    let channel = raft_rpc::etcd::client::Channel::connect(at).await.unwrap();
+    let (sender, mut responses) = watch(&channel).await;
+    // Both watches share one poll of the store.
+    for _ in 0..2 {
+        sender.send(Watching::Create(create("a"))).await.unwrap();
+        assert!(next(&mut responses).await.created);
+    }
+    for key in ["YQ==", "Yg==", "Yw==", "Yw=="] {
+        post(at, "kv/put", &format!(r#"{{"key":"{key}"}}"#)).await;
+    }
+    for _ in 0..2 {
+        assert_eq!(next(&mut responses).await.events.len(), 1);
+    }
+    post(at, "kv/deleterange", r#"{"key":"Yg=="}"#).await;
+    post(at, "kv/compaction", r#"{"revision":3}"#).await;
+    assert_eq!(get(at, "/health?serializable=true").await.0, 200);
+    post(at, "maintenance/alarm", r#"{"action":"ACTIVATE","memberID":1,"alarm":"NOSPACE"}"#).await;
+    assert_eq!(get(at, "/health").await.0, 503);
+    let reaches = async |name: &str, expected: f64| {
+        until(name, async || metric(at, name, &[]).await == expected).await;
+    };
+    for (name, expected) in [
+        ("etcd_debugging_mvcc_keys_total", 2.0),
+        ("etcd_debugging_mvcc_current_revision", 6.0),
+        ("etcd_debugging_mvcc_compact_revision", 3.0),
+        ("etcd_debugging_mvcc_watch_stream_total", 1.0),
+        ("etcd_debugging_mvcc_watcher_total", 2.0),
+        ("etcd_debugging_mvcc_events_total", 2.0),
+        ("etcd_mvcc_put_total", 4.0),
+        ("etcd_mvcc_delete_total", 1.0),
+        ("etcd_server_health_success", 1.0),
+        ("etcd_server_health_failures", 1.0),
+    ] {
+        reaches(name, expected).await;
+    }
+    drop((sender, responses, channel));
+    reaches("etcd_debugging_mvcc_watcher_total", 0.0).await;
+    reaches("etcd_debugging_mvcc_watch_stream_total", 0.0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn stopped_peer_causes_send_failures_but_no_status_error() {
     let mut cluster = TestCluster::start(3).await.unwrap();
     let leader = cluster.client().cluster().status().await.unwrap().leader.unwrap();

@@ -15,9 +15,9 @@ use bytes::Bytes;
 use etcd_wire::messages::{
     ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse, Watching,
 };
-use futures::{FutureExt as _, Stream, StreamExt as _, stream};
+use futures::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _, stream};
 use kv_net::Reservation;
-use kv_node::service::{MemoryUse, Operation};
+use kv_node::service::{GaugeGuard, MemoryUse, Operation};
 use kv_types::{KeyRange, WireError};
 use prost::Message as _;
 use tokio::{
@@ -75,6 +75,7 @@ pub(crate) fn watch(
     requests: impl Stream<Item = GrpcResult<WatchRequest>> + Unpin + Send + 'static,
 ) -> impl Stream<Item = GrpcResult<WatchResponse>> + Send + 'static {
     let (outbox, receiver) = mpsc::channel(OUTBOX_CAPACITY);
+    let events = Arc::clone(&caller.service().etcd_metrics().events);
     let watches = Watches {
         caller,
         outbox,
@@ -91,12 +92,13 @@ pub(crate) fn watch(
     let items = stream::unfold(receiver, |mut receiver| async move {
         receiver.recv().await.map(|item| (item, receiver))
     });
-    items.flat_map(|item| match item {
+    let responses = items.flat_map(|item| match item {
         Outgoing::One(response) => stream::iter(vec![Ok(response)]).left_stream(),
         Outgoing::Error(status) => stream::iter(vec![Err(status)]).left_stream(),
         // Responses are built lazily, since all of them together might not fit in memory.
         Outgoing::Batch(batch) => stream::iter(batch.into_responses().map(Ok)).right_stream(),
-    })
+    });
+    responses.inspect_ok(move |response| events.add(response.events.len() as u64))
 }
 
 /// The watches of one stream.
@@ -120,6 +122,7 @@ struct Running {
     /// The watch receives the events after this revision.
     after: u64,
     _memory: Reservation,
+    _counted: GaugeGuard,
 }
 
 /// A group and its task.
@@ -132,6 +135,7 @@ struct GroupHandle {
 impl Watches {
     async fn run(mut self, mut requests: impl Stream<Item = GrpcResult<WatchRequest>> + Unpin) {
         let mut interrupted = std::pin::pin!(self.caller.clone().interrupted());
+        let _counted = self.caller.service().etcd_metrics().watch_streams.hold(1);
         let mut is_open = true;
         loop {
             let request = tokio::select! {
@@ -252,7 +256,9 @@ impl Watches {
                 handle
             }
         };
-        self.running.insert(id, Running { handle, after: after.unwrap_or(now), _memory: memory });
+        let (after, counted) =
+            (after.unwrap_or(now), self.caller.service().etcd_metrics().watches.hold(1));
+        self.running.insert(id, Running { handle, after, _memory: memory, _counted: counted });
         Ok(())
     }
 
