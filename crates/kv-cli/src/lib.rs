@@ -54,8 +54,9 @@ pub fn main() -> ExitCode {
             return ExitCode::from(7);
         }
     };
-    // These handle signals themselves, to release the lock or to save the last changes.
-    let handles_signals = matches!(cli.command, Command::Lock(_) | Command::Backup(Backup::Run(_)));
+    // These handle signals themselves, to release the lock, to save the last changes or to let etcd serve again.
+    let handles_signals = matches!(cli.command, Command::Lock(_) | Command::Backup(Backup::Run(_)))
+        || matches!(&cli.command, Command::Import(import) if import.etcd.cut_over.is_some());
     let ended = runtime.block_on(async {
         tokio::select! {
             // Poll the command first, in case it handles the interruption.

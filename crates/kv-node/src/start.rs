@@ -73,6 +73,7 @@ use crate::{
     read::{gate::ReadGate, queues::ReadQueues, reader::Reader, watchers::Watchers},
     service::{
         Service,
+        standby::clean_up_after_cut_over,
         tokens::{extend_tokens, maintain_token_key},
     },
 };
@@ -433,6 +434,7 @@ fn spawn_tasks(
     drop(runtime.spawn(sampler.run()));
     drop(runtime.spawn(report_disk(Arc::clone(&parts.capacity), Arc::clone(&parts.dispatcher))));
     drop(runtime.spawn(maintain_token_key(Arc::clone(service))));
+    drop(runtime.spawn(clean_up_after_cut_over(Arc::clone(service))));
     drop(runtime.spawn(extend_tokens(Arc::clone(service))));
     let NodeParts { local, cluster, .. } = parts;
     if !local.members.peers.is_empty() {

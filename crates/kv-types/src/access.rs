@@ -24,6 +24,10 @@ pub const RESTORE_MARKER: &str = "__restore";
 /// The name of an empty role that exists while an import from etcd is incomplete. A key would use up one of etcd's revisions.
 pub const IMPORT_MARKER: &str = "incomplete-import";
 
+/// The name of an empty role that, together with [`IMPORT_MARKER`], keeps clients off a cluster until the cut-over from etcd.
+/// The names of the cut-over's other records start with it.
+pub const STANDBY_MARKER: &str = "incomplete-import-standby";
+
 /// The highest bcrypt cost that nodes verify. It takes about a second of a core, and each further step doubles that.
 pub const BCRYPT_COST_MAX: u32 = 14;
 

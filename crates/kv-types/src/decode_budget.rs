@@ -22,9 +22,15 @@ thread_local! {
     static LEFT: Cell<usize> = const { Cell::new(usize::MAX) };
 }
 
+/// Returns the item budget for a frame of `length` bytes.
+#[must_use]
+pub const fn items(length: usize) -> usize {
+    ITEMS + length / BYTES_PER_ITEM
+}
+
 /// Runs `read` with the item budget for a frame of `length` bytes.
 pub fn read_frame<T>(length: usize, read: impl FnOnce() -> T) -> T {
-    LEFT.set(ITEMS + length / BYTES_PER_ITEM);
+    LEFT.set(items(length));
     let read = read();
     LEFT.set(usize::MAX);
     read

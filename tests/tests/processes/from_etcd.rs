@@ -28,7 +28,10 @@ use tests::{
 };
 use tokio::task::JoinHandle;
 
-use crate::backup::{assert_contains, shell, wipe};
+use crate::{
+    backup::{assert_contains, shell, wipe},
+    cut_over::{import, wait_for_line},
+};
 
 const INVALID_ARGUMENT: i32 = 3;
 
@@ -66,14 +69,14 @@ pub(crate) async fn start(directory: &Path, port: u16) -> (Process, String, Chan
     (process, address, channel)
 }
 
-async fn put(channel: &Channel, key: &str, value: String, lease: i64) -> i64 {
+pub(crate) async fn put(channel: &Channel, key: &str, value: String, lease: i64) -> i64 {
     let (key, value) = (Bytes::copy_from_slice(key.as_bytes()), value.into());
     let request = PutRequest { key, value, lease, ..PutRequest::default() };
     let response: PutResponse = channel.ask("etcdserverpb.KV/Put", &request).await.unwrap();
     response.header.unwrap().revision
 }
 
-async fn grant(channel: &Channel, id: i64, ttl: i64) {
+pub(crate) async fn grant(channel: &Channel, id: i64, ttl: i64) {
     let grant = LeaseGrantRequest { ttl, id };
     channel.ask::<LeaseGrantResponse>("etcdserverpb.Lease/LeaseGrant", &grant).await.unwrap();
 }
@@ -351,4 +354,90 @@ async fn an_interrupted_import_is_reported_and_resumes() {
         shell(&cluster, "admin status; admin snapshot save x.zst", 0);
         shell(&cluster, "kvctl get other", anonymous_code);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd and etcdctl"]
+async fn oversized_history_does_not_fail_an_import() {
+    require::program("etcd", "etcd-server");
+    require::program("etcdctl", "etcd-client");
+    let limits = ["--limits-transaction", "8KiB", "--limits-operations", "8"];
+    let mut cluster = Cluster::new(programs!(), 1).await;
+    cluster.set_extra_arguments(&limits);
+    cluster.start_all();
+    cluster.wait_for_agreement().await;
+    let (_etcd, old, channel) = start(cluster.root(), free_ports(2)).await;
+    let etcdctl = format!("etcdctl --endpoints {old}");
+    grant(&channel, 1, 600).await;
+    for number in 0..10 {
+        for prefix in ["before", "during", "paused", "scattered"] {
+            put(
+                &channel,
+                &format!("{prefix}/{number:01000}"),
+                String::new(),
+                (prefix == "scattered").into(),
+            )
+            .await;
+        }
+        put(&channel, &format!("scattered/{number:01000}/kept"), String::new(), 0).await;
+    }
+    put(&channel, &"k".repeat(5_000), String::new(), 0).await;
+    put(&channel, "shrunk", "x".repeat(20_000), 0).await;
+    put(&channel, "shrunk", "x".to_owned(), 0).await;
+    shell(&cluster, &format!("{etcdctl} del --prefix k; {etcdctl} del --prefix before"), 0);
+    let floor =
+        put(&channel, &format!("before/{:01000}", 0), String::new(), 0).await.unsigned_abs() - 1;
+
+    let mut kvctl =
+        import(&cluster, &cluster.endpoint(node(1)), &format!("--from-etcd {old} --cut-over wait"));
+    wait_for_line(&mut kvctl, "ready to cut over");
+    assert_contains(
+        &kvctl.log(),
+        &format!("warning: dropping the history before revision {floor}:"),
+    );
+    shell(&cluster, &format!("{etcdctl} del --prefix during; {etcdctl} lease revoke 1"), 0);
+    let kv = cluster.client().await;
+    let followed = wait_until(WAIT_LIMIT, async || {
+        (kv.revision().await.unwrap() == floor + 3).then_some(()).ok_or(kvctl.log())
+    });
+    followed.await.unwrap();
+    assert_eq!(kv.get("shrunk").at(floor).await.unwrap().unwrap().version, 2);
+    assert_eq!(
+        kv.get("shrunk").at(floor - 1).await.unwrap_err().kind(),
+        kv_client::ErrorKind::Compacted
+    );
+
+    kvctl.kill();
+    shell(&cluster, &format!("{etcdctl} del --prefix paused; {etcdctl} snapshot save etcd.db"), 0);
+    let resume = format!("kvctl import --from-etcd {old} --follow --cut-over now --timeout 30s");
+    assert_contains(&shell(&cluster, &resume, 0), "compared 12 keys");
+    let keys = shell(&cluster, "kvctl range -o json", 0);
+    wipe(&mut cluster, &limits).await;
+    let imported = shell(&cluster, "kvctl import --from-etcd-snapshot etcd.db", 0);
+    assert_contains(&imported, &format!("copied up to revision {}", floor + 4));
+    assert_eq!(shell(&cluster, "kvctl range -o json", 0), keys);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd and etcdctl"]
+async fn deleted_users_do_not_return() {
+    require::program("etcd", "etcd-server");
+    require::program("etcdctl", "etcd-client");
+    let cluster = Cluster::started(programs!(), 1).await;
+    let (_etcd, old, _channel) = start(cluster.root(), free_ports(2)).await;
+    let user = |change| shell(&cluster, &format!("etcdctl --endpoints {old} user {change}"), 0);
+    user("add leaver:secret");
+    let stop = Arc::new(AtomicBool::new(false));
+    tokio::spawn(count(old.clone(), 1, Arc::clone(&stop)));
+    let importing = follow(&cluster, &old, "2s", "count").await;
+    user("delete leaver");
+    user("add joiner:secret");
+    stop.store(true, Ordering::Relaxed);
+    importing.await.unwrap();
+    let users = cluster.client().await.access().backup().await.unwrap().users;
+    assert_eq!(users.iter().map(|it| &it.name).collect::<Vec<_>>(), ["joiner"]);
+
+    user("delete joiner");
+    let again = shell(&cluster, &format!("kvctl import --from-etcd {old} --follow"), 4);
+    assert_contains(&again, "missing or different in etcd: user joiner");
 }

@@ -16,6 +16,7 @@ mod console_page;
 mod continuous_backup;
 mod continuous_backup_s3;
 mod coordination;
+mod cut_over;
 mod damage;
 mod damage_everywhere;
 mod dev;

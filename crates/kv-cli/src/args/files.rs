@@ -95,6 +95,16 @@ fn delimiter(text: &str) -> Result<u8, String> {
     }
 }
 
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum CutOverMode {
+    /// When this process receives SIGUSR1.
+    Wait,
+    /// As soon as the stores are equal.
+    Now,
+    /// Only let etcd accept writes again after an unfinished cut-over.
+    Abort,
+}
+
 /// The options for an import from etcd.
 #[derive(Args, Debug)]
 #[command(next_help_heading = "Import from etcd")]
@@ -114,6 +124,12 @@ pub(crate) struct FromEtcd {
     /// Time without writes after which --follow stops.
     #[arg(long, value_name = "TIME", default_value = "3s", value_parser = duration)]
     pub(crate) idle: Duration,
+    /// End --follow by stopping etcd's writes; until then, this cluster serves no clients.
+    #[arg(long, value_name = "WHEN", requires = "follow", conflicts_with = "idle")]
+    pub(crate) cut_over: Option<CutOverMode>,
+    /// Internal: run as the watchdog of this fence.
+    #[arg(long, hide = true, requires = "cut_over")]
+    pub(crate) watchdog: Option<u64>,
     /// Directory for the temporary copy of etcd's database [default: TMPDIR].
     #[arg(long, value_name = "DIR", requires = "from_etcd")]
     pub(crate) temp: Option<PathBuf>,

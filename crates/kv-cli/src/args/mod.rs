@@ -36,7 +36,8 @@ pub(crate) use self::backup::{Backup, BackupRestore, BackupRun, BackupVerify};
 pub(crate) use self::cluster::{Addresses, Bench, Member, Members, Status, UpgradeStep, Workload};
 pub(crate) use self::coordination::{Lease, Lock, Locks, Watch};
 pub(crate) use self::files::{
-    CsvOptions, Export, FileFormat, FromEtcd, Import, Reading, RestoreOptions, Snapshot,
+    CsvOptions, CutOverMode, Export, FileFormat, FromEtcd, Import, Reading, RestoreOptions,
+    Snapshot,
 };
 pub(crate) use self::history::{At, Diff, Filters, FromBackup, Log, Revert};
 pub(crate) use self::tls::{NodeName, Tls};

@@ -4,19 +4,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kv_types::{
-    BackupChange, Change, Import, IncarnationOrigin, LEASE_HOLD, Response, WriteOperation,
+    BackupChange, CLIENT_FRAME_BYTES, Change, Import, IncarnationOrigin, LEASE_HOLD, Response,
+    WriteOperation, decode_budget,
 };
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
-use super::{FIRST_REVISION, ImportError};
-use crate::{Client, ErrorKind, KEY_BYTES_MAX};
+use super::{FIRST_REVISION, ImportError, replay::replay};
+use crate::{Client, Effect, Error, ErrorKind, KEY_BYTES_MAX};
 
 /// The approximate size of one import command.
 const BATCH_BYTES: usize = 1 << 20;
 /// The overhead of a change, in addition to its key and value.
 const CHANGE_BYTES: usize = 64;
+/// Concurrent grants or revocations share a write to the log.
+pub(super) const IN_FLIGHT: usize = 64;
 /// Keys in messages are truncated to this length.
 const KEY_BYTES_SHOWN: usize = 200;
 /// How often to check whether renewals are due. A lease with a short TTL may be added at any time.
@@ -71,8 +75,16 @@ async fn renew(kv: Client, leases: Leases) {
 }
 
 /// Returns the size of a change's key and value.
-pub(crate) fn bytes(change: &Change) -> usize {
+fn bytes(change: &Change) -> usize {
     change.key.len() + change.now.as_ref().map_or(0, |now| now.value.len())
+}
+
+/// Returns the bytes that count towards the cluster's limit, or the size of a frame if the changes may not fit in one.
+pub(super) fn size(changes: &[Change]) -> usize {
+    let size: usize = changes.iter().map(bytes).sum();
+    let fits = size + changes.len() * CHANGE_BYTES < CLIENT_FRAME_BYTES
+        && changes.len() <= decode_budget::items(size);
+    if fits { size } else { CLIENT_FRAME_BYTES }
 }
 
 impl Copy {
@@ -141,25 +153,23 @@ impl Copy {
         Ok(())
     }
 
-    /// Revokes the leases that no longer exist in etcd. They have no keys.
-    pub async fn drop_leases(&self, left: &BTreeSet<u64>) -> Result<(), ImportError> {
-        let gone: Vec<u64> = self
-            .leases
-            .lock()
-            .keys()
-            .filter(|id| **id != LEASE_HOLD && !left.contains(id))
-            .copied()
-            .collect();
-        for id in gone {
-            self.leases.lock().remove(&id);
-            match self.kv.revoke_lease(id).await {
+    /// Returns the ids of the copied leases.
+    pub fn lease_ids(&self) -> BTreeSet<u64> {
+        self.leases.lock().keys().copied().filter(|id| *id != LEASE_HOLD).collect()
+    }
+
+    /// Revokes leases that no longer exist in etcd. They must have no keys.
+    pub async fn drop_leases(&self, ids: &BTreeSet<u64>) -> Result<(), ImportError> {
+        let revoked = stream::iter(ids).map(async |id| {
+            self.leases.lock().remove(id);
+            match self.kv.revoke_lease(*id).await {
                 Err(error) if error.kind() != ErrorKind::LeaseNotFound => {
-                    return Err(ImportError::Write(error));
+                    Err(ImportError::Write(error))
                 }
-                Ok(_) | Err(_) => {}
+                Ok(_) | Err(_) => Ok(()),
             }
-        }
-        Ok(())
+        });
+        revoked.buffer_unordered(IN_FLIGHT).try_collect().await
     }
 
     /// Buffers the changes of one revision, which are sorted by key.
@@ -180,13 +190,41 @@ impl Copy {
         }
         let changes = std::mem::take(&mut self.waiting);
         self.bytes = 0;
+        match self.import(&changes, revision).await {
+            Err(error) if error.is_too_large() => {}
+            imported => return imported,
+        }
+        let revisions: Vec<_> = changes.chunk_by(|a, b| a.revision == b.revision).collect();
+        for changes in revisions {
+            self.store_revision(changes).await?;
+        }
+        self.import(&[], revision).await
+    }
+
+    /// Writes one revision, even if it deletes more keys than a command can list.
+    async fn store_revision(&mut self, changes: &[Change]) -> Result<(), ImportError> {
+        let (refusal, revision) = match (self.import(changes, 0).await, changes.first()) {
+            (Err(error), Some(first)) if error.is_too_large() => (error, first.revision),
+            (imported, _) => return imported,
+        };
+        self.import(&[], revision.saturating_sub(1)).await?;
+        if !replay(&self.kv, changes).await? {
+            return Err(refusal);
+        }
+        self.stored = revision;
+        // Unlike an import command, that write has ended the hold.
+        if self.has_lease(LEASE_HOLD) { self.hold_leases().await } else { Ok(()) }
+    }
+
+    async fn import(&mut self, changes: &[Change], revision: u64) -> Result<(), ImportError> {
         let last = changes.last().map_or(self.stored, |it| it.revision).max(revision);
         if last == self.stored {
             return Ok(());
         }
         let oldest = self.oldest.min(last);
-        let response =
-            self.send(Import { after: self.stored, changes, revision: last, oldest }).await?;
+        let response = self
+            .send(Import { after: self.stored, changes: changes.to_vec(), revision: last, oldest })
+            .await?;
         if let Response::Written { .. } = response {
             self.stored = last;
             return Ok(());
@@ -217,7 +255,12 @@ impl Copy {
         let largest =
             import.changes.iter().max_by_key(|it| (it.key.len() > KEY_BYTES_MAX, bytes(it)));
         let largest = largest.map(|it| (it.revision, it.key.clone()));
-        let response = self.kv.write(WriteOperation::Import(import), None).await;
+        let response = if size(&import.changes) < CLIENT_FRAME_BYTES {
+            self.kv.write(WriteOperation::Import(import), None).await
+        } else {
+            let hint = "import into a new cluster once these keys have been deleted or rewritten";
+            Err(Error::new(ErrorKind::TooLarge, Effect::None, "the revision is too large", hint))
+        };
         response.map_err(|error| match largest {
             Some((revision, mut key)) if error.kind() == ErrorKind::TooLarge => {
                 let cut = if key.len() > KEY_BYTES_SHOWN { "…" } else { "" };

@@ -11,22 +11,19 @@ use kv_types::{Change, ChangeLog, KeyValue};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
-use super::copy::{Copy, bytes};
+use super::copy::{Copy, IN_FLIGHT, size};
+use super::pruned::Pruned;
 use super::{FIRST_REVISION, ImportError};
-use crate::all;
+use crate::{KEY_BYTES_MAX, all};
 
 /// The number of revisions to read ahead.
 const READ_AHEAD: usize = 256;
-/// Concurrent grants share a write to the log.
-const GRANTS_IN_FLIGHT: usize = 64;
 
 /// Runs `read` on a thread that may block.
 async fn read<T: Send + 'static>(
-    log: &Arc<dyn ChangeLog>,
-    read: impl FnOnce(&dyn ChangeLog) -> io::Result<T> + Send + 'static,
+    read: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, ImportError> {
-    let log = Arc::clone(log);
-    let result = spawn_blocking(move || read(&*log)).await;
+    let result = spawn_blocking(read).await;
     result.map_err(io::Error::other).flatten().map_err(ImportError::Source)
 }
 
@@ -35,7 +32,7 @@ fn extremes(log: &dyn ChangeLog) -> io::Result<[Vec<Change>; 2]> {
     let mut extremes = [(0, Vec::new()), (0, Vec::new())];
     log.for_each_revision(&mut |changes| {
         let longest_key = changes.iter().map(|it| it.key.len()).max().unwrap_or_default();
-        let sizes = [longest_key, changes.iter().map(bytes).sum()];
+        let sizes = [longest_key, size(&changes)];
         for (extreme, size) in extremes.iter_mut().zip(sizes) {
             if size > extreme.0 {
                 *extreme = (size, changes.clone());
@@ -76,15 +73,21 @@ impl Copy {
     async fn check_resumable(
         &self,
         log: &Arc<dyn ChangeLog>,
+        pruned: &mut Pruned,
         name: &str,
     ) -> Result<(), ImportError> {
         let revision = self.revision();
-        let mut expected = read(log, move |log| hashes_at(log, revision)).await?;
+        let log = Arc::clone(log);
+        let mut expected = read(move || hashes_at(&*log, revision)).await?;
         let mut items = self.client().range(all()).at(revision).stream();
         let mut is_equal = true;
         while is_equal && let Some(item) = items.next().await {
             let item = item.map_err(ImportError::Read)?;
             is_equal = expected.remove(&hash(&item.key)) == Some(item_hash(&item));
+            pruned.keep(&item.key, revision);
+        }
+        for key in pruned.omitted_at(revision) {
+            expected.remove(&hash(key));
         }
         if is_equal && expected.is_empty() {
             return Ok(());
@@ -97,15 +100,47 @@ impl Copy {
         ))
     }
 
-    /// Checks that `log` continues the cluster's history, and is within its limits. Stores nothing.
-    pub async fn check_log(&self, log: &Arc<dyn ChangeLog>, name: &str) -> Result<(), ImportError> {
+    /// Checks that `log` continues the cluster's history, and returns the part that is within its limits. Stores nothing.
+    pub async fn check_log(
+        &self,
+        log: &Arc<dyn ChangeLog>,
+        name: &str,
+        warn: impl FnOnce(String),
+    ) -> Result<Arc<dyn ChangeLog>, ImportError> {
+        let mut pruned = self.fit(Pruned::new(log)).await?;
         if self.revision() != FIRST_REVISION {
-            self.check_resumable(log, name).await?;
+            self.check_resumable(log, &mut pruned, name).await?;
         }
-        for changes in read(log, extremes).await? {
-            self.check(changes).await?;
+        if pruned.oldest() > log.oldest() {
+            warn(format!(
+                "dropping the history before revision {}: it has a revision or a key that is too large to import",
+                pruned.oldest()
+            ));
         }
-        Ok(())
+        Ok(Arc::new(pruned))
+    }
+
+    /// Prunes a history until the cluster accepts it. Only the nodes know their limit, so this learns it from refusals.
+    async fn fit(&self, mut log: Pruned) -> Result<Pruned, ImportError> {
+        let mut refused = None;
+        loop {
+            let (longest, largest);
+            ([longest, largest], log) = read(move || {
+                refused.map_or(Ok(()), |size| log.prune(size))?;
+                Ok((extremes(&log)?, log))
+            })
+            .await?;
+            let (size, changes) = match longest.iter().any(|it| it.key.len() > KEY_BYTES_MAX) {
+                true => (usize::MAX, longest),
+                false => (size(&largest), largest),
+            };
+            match self.check(changes).await {
+                Err(error) if error.is_too_large() && refused.is_none_or(|it| size < it) => {
+                    refused = Some(size)
+                }
+                checked => return checked.map(|()| log),
+            }
+        }
     }
 
     /// Copies the leases, and the changes that the cluster does not have yet. Calls `progress` with the number of changes.
@@ -117,7 +152,7 @@ impl Copy {
         if !log.leases().is_empty() {
             self.hold_leases().await?;
         }
-        for leases in log.leases().chunks(GRANTS_IN_FLIGHT) {
+        for leases in log.leases().chunks(IN_FLIGHT) {
             try_join_all(leases.iter().map(|(id, ttl)| self.add_lease(*id, *ttl))).await?;
         }
         self.set_oldest(log.oldest());

@@ -5,6 +5,8 @@
 
 mod copy;
 mod history;
+mod pruned;
+mod replay;
 
 use std::io;
 use std::sync::Arc;
@@ -36,6 +38,10 @@ pub enum ImportError {
 }
 
 impl ImportError {
+    fn is_too_large(&self) -> bool {
+        matches!(self, Self::Change { .. })
+    }
+
     fn refused(message: String, hint: &str) -> Self {
         Self::Write(Error::new(ErrorKind::Refused, Effect::None, message, hint))
     }
@@ -65,7 +71,7 @@ pub async fn import_once(
     };
     restore(RestoreMode::DryRun).await?;
     let mut copy = Copy::new(kv.clone(), kv.revision().await?);
-    copy.check_log(&log, "the database").await?;
+    let log = copy.check_log(&log, "the database", |warning| tracing::warn!("{warning}")).await?;
     copy.copy_log(&log, |_changes| ()).await?;
     restore(RestoreMode::Once).await.map(drop)
 }

@@ -10,7 +10,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kv_types::WireError;
+use kv_state::access::Access;
+use kv_types::{STANDBY_MARKER, WireError};
 use tokio::sync::Mutex;
 
 use crate::{
@@ -24,6 +25,14 @@ pub(crate) const LIVENESS_TIMEOUT: Duration = Duration::from_secs(10);
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time for which the result of the readiness read is cached.
 const READ_CACHE_TTL: Duration = Duration::from_secs(1);
+
+/// The reason why a cluster on standby serves no clients.
+pub(crate) const ON_STANDBY: &str = "waiting for the cut-over from etcd";
+
+/// Returns whether the cluster mirrors an etcd that still serves the clients.
+pub(crate) fn is_on_standby(access: &Access) -> bool {
+    access.is_importing() && access.report().roles.iter().any(|role| role.name == STANDBY_MARKER)
+}
 
 /// The result of a health check, with a short reason if it failed.
 pub type Verdict = Result<(), String>;
@@ -60,7 +69,7 @@ impl Health {
     /// Checks that the node can serve clients. Calls within one second share a single read.
     ///
     /// # Errors
-    /// The node is stopping, or cannot complete a linearizable read in time.
+    /// The node is stopping or on standby, or cannot complete a linearizable read in time.
     pub async fn is_ready(&self) -> Verdict {
         if self.monitor.local.lifecycle.is_stopping() {
             return Err("stopping".to_owned());
@@ -68,6 +77,15 @@ impl Health {
         if let Some(activity) = self.monitor.local.client_gate.closed() {
             return Err(activity);
         }
+        // The read comes first, because a restarted node may not have applied the standby yet.
+        self.read().await?;
+        if is_on_standby(&self.monitor.state.access().now()) {
+            return Err(ON_STANDBY.to_owned());
+        }
+        Ok(())
+    }
+
+    async fn read(&self) -> Verdict {
         let mut last = self.last_read.lock().await;
         if let Some((at, verdict)) = &*last
             && at.elapsed() < READ_CACHE_TTL

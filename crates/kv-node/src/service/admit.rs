@@ -20,7 +20,9 @@ use kv_types::{
     OrderedOperation, Permission, Request, WireError, WriteOperation, WriteRequest,
 };
 
-use super::{Op, Operation, RequestContext, Service, locks::joined_queue, sessions::PooledTag};
+use super::{
+    Op, Operation, RequestContext, Service, locks::joined_queue, sessions::PooledTag, standby,
+};
 use crate::{
     auth::AuthContext, base::read_request::ReadRequest, dispatch::bootstrap::CLIENT_LEVEL,
     handle::work::misdirected, monitor::inspection::is_diagnostic,
@@ -206,6 +208,9 @@ impl Service {
         }
         if is_diagnostic(&request) {
             return Err(misdirected());
+        }
+        if !standby::is_exempt(ctx, &request) {
+            self.check_standby(ctx).await?;
         }
         if level > Level::ONE
             && ctx.protocol.server_retries()

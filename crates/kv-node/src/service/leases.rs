@@ -27,6 +27,7 @@ impl Service {
         ctx: &RequestContext,
         lease: u64,
     ) -> Result<u64, WireError> {
+        self.check_standby(ctx).await?;
         let auth = self.auth_of(ctx);
         if auth.is_enabled() {
             self.auth.extend_token_of(&ctx.principal);

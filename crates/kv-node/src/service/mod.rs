@@ -22,6 +22,7 @@ mod record;
 mod renewal_check;
 mod responses;
 mod sessions;
+pub(crate) mod standby;
 pub(crate) mod tokens;
 mod view;
 mod watch;

@@ -1,63 +1,90 @@
-//! Compares etcd and this cluster at one revision.
+//! Compares etcd and this cluster.
 
-use std::collections::VecDeque;
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use kv_client_core::{Client, Cursor, all};
-use kv_types::KeyValue;
+use futures::future::try_join_all;
+use kv_client_core::{Client, all};
+use kv_types::{KeyRange, KeyValue};
 
 use super::source::Source;
 use crate::failure::Failure;
-use crate::output::escape;
+use crate::output::{escape, narrate};
 
-/// A paginated read of this cluster's keys.
-struct Ours<'a> {
-    kv: &'a Client,
+/// The first key that differs.
+pub(super) struct Difference {
     revision: u64,
-    next: Option<Cursor>,
-    is_started: bool,
+    key: Bytes,
 }
 
-impl Ours<'_> {
-    async fn page(&mut self) -> Result<Vec<KeyValue>, Failure> {
-        let range = self.kv.range(all());
-        let range = match (self.next.take(), self.is_started) {
-            (Some(next), _) => range.from(next),
-            (None, false) => range.at(self.revision),
-            (None, true) => return Ok(Vec::new()),
-        };
-        self.is_started = true;
-        let page = range.await.map_err(Failure::Read)?;
-        self.next = page.next;
-        Ok(page.items)
+impl Difference {
+    fn between(ours: &[KeyValue], theirs: &[KeyValue], revision: u64) -> Option<Self> {
+        let equal = ours.iter().zip(theirs).take_while(|(ours, theirs)| ours == theirs).count();
+        let key = ours.get(equal).into_iter().chain(theirs.get(equal)).map(|it| &it.key).min()?;
+        Some(Self { revision, key: key.clone() })
+    }
+
+    pub(super) fn report(self) -> Failure {
+        narrate(&format!(
+            "the stores differ at revision {}: key {}",
+            self.revision,
+            escape(&self.key)
+        ));
+        Failure::Problem
     }
 }
 
-/// Returns the number of keys if the stores are equal, and otherwise the first key that differs.
+fn successor(key: &[u8]) -> Bytes {
+    [key, b"\0"].concat().into()
+}
+
+/// Compares all keys, and returns their number.
+///
+/// Without a `revision`, each page is compared at the revision that the copy has reached, so compactions do no harm.
 pub(super) async fn compare(
     source: &mut Source,
     kv: &Client,
-    revision: u64,
-) -> Result<Result<u64, String>, Failure> {
-    let mut ours = Ours { kv, revision, next: None, is_started: false };
-    let (mut here, mut there) = (VecDeque::new(), VecDeque::new());
-    let (mut last, mut count) = (Some(Bytes::new()), 0);
+    revision: Option<u64>,
+) -> Result<Result<u64, Difference>, Failure> {
+    let (mut rest, mut count) = (all(), 0);
     loop {
-        if here.is_empty() {
-            here.extend(ours.page().await?);
+        let range = kv.range(rest.clone());
+        let range = if let Some(revision) = revision { range.at(revision) } else { range };
+        let ours = range.await.map_err(Failure::Read)?;
+        let at = revision.unwrap_or(ours.revision);
+        // etcd visits every key of a range, whatever the limit.
+        let end = ours.next.and(ours.items.last()).map(|it| successor(&it.key));
+        let page = KeyRange { start: rest.start.clone(), end };
+        let theirs = match source.keys(at, &page, ours.items.len() + 1).await {
+            Err(failure) if revision.is_none() && is_compacted(&failure) => continue,
+            theirs => theirs?,
+        };
+        if let Some(difference) = Difference::between(&ours.items, &theirs, at) {
+            return Ok(Err(difference));
         }
-        if there.is_empty()
-            && let Some(after) = last.take()
-        {
-            let page = source.keys(revision, &after).await?;
-            last = page.last().map(|it| it.key.clone());
-            there.extend(page);
-        }
-        match (here.pop_front(), there.pop_front()) {
-            (None, None) => return Ok(Ok(count)),
-            (Some(ours), Some(theirs)) if ours == theirs => count += 1,
-            (Some(ours), Some(theirs)) => return Ok(Err(escape(&ours.key.min(theirs.key)))),
-            (Some(only), None) | (None, Some(only)) => return Ok(Err(escape(&only.key))),
-        }
+        count += theirs.len() as u64;
+        let Some(end) = page.end else { return Ok(Ok(count)) };
+        rest.start = end;
     }
+}
+
+fn is_compacted(failure: &Failure) -> bool {
+    failure.report().is_some_and(|it| it.error.contains("has been compacted"))
+}
+
+/// Compares a few keys concurrently.
+pub(super) async fn compare_keys(
+    source: &Source,
+    kv: &Client,
+    revision: u64,
+    keys: BTreeSet<Bytes>,
+) -> Result<(), Failure> {
+    let compared = keys.into_iter().map(async |key| {
+        let range = KeyRange { end: Some(successor(&key)), start: key.clone() };
+        let theirs = source.clone().keys(revision, &range, 1).await?;
+        let ours = kv.get(key).await.map_err(Failure::Read)?;
+        Difference::between(ours.as_slice(), &theirs, revision)
+            .map_or(Ok(()), |it| Err(it.report()))
+    });
+    try_join_all(compared).await.map(drop)
 }

@@ -63,7 +63,8 @@ pub(super) async fn copy(
     marker: &mut Marker,
 ) -> Result<(), Failure> {
     let log: Arc<dyn ChangeLog> = Arc::new(backend);
-    copy.check_log(&log, &name).await.map_err(|error| failure(&name, error))?;
+    let warn = |warning| narrate(&format!("warning: {warning}"));
+    let log = copy.check_log(&log, &name, warn).await.map_err(|error| failure(&name, error))?;
     if copy.revision() != FIRST_REVISION {
         narrate(&format!("resuming an interrupted import after revision {}", copy.revision()));
     }

@@ -3,24 +3,42 @@
 //! The marker is an empty role. Unlike the key that marks a restore, it takes up no revision and leaves no trace in the history.
 
 use kv_client_core::{Client, ErrorKind};
-use kv_types::{IMPORT_MARKER, RestoreMode};
+use kv_types::{IMPORT_MARKER, RestoreMode, STANDBY_MARKER};
 
 use crate::{commands::snapshot::AccessRestore, failure::Failure, output::narrate};
 
 pub(super) struct Marker {
     kv: Client,
     is_set: bool,
+    is_on_standby: bool,
 }
 
 impl Marker {
     /// Looks for the marker of an interrupted import.
     pub(super) async fn find(kv: &Client) -> Result<Self, Failure> {
-        let is_set = match kv.access().report().await {
-            Ok(report) => report.roles.iter().any(|role| role.name == IMPORT_MARKER),
-            Err(error) if error.kind() == ErrorKind::Unsupported => false,
+        let roles = match kv.access().report().await {
+            Ok(report) => report.roles,
+            Err(error) if error.kind() == ErrorKind::Unsupported => Vec::new(),
             Err(error) => return Err(Failure::Read(error)),
         };
-        Ok(Self { kv: kv.clone(), is_set })
+        let has = |name| roles.iter().any(|role| role.name == name);
+        let is_set = has(IMPORT_MARKER);
+        Ok(Self { kv: kv.clone(), is_set, is_on_standby: is_set && has(STANDBY_MARKER) })
+    }
+
+    pub(super) const fn is_on_standby(&self) -> bool {
+        self.is_on_standby
+    }
+
+    /// Sets the marker, and keeps clients off the cluster for as long as it is set.
+    pub(super) async fn set_standby(&mut self) -> Result<(), Failure> {
+        self.set().await?;
+        if !self.is_on_standby {
+            self.kv.access().add_role(STANDBY_MARKER).await.map_err(Failure::Write)?;
+            self.is_on_standby = true;
+        }
+        narrate("this cluster is on standby until the cut-over");
+        Ok(())
     }
 
     pub(super) const fn is_set(&self) -> bool {

@@ -8,30 +8,52 @@
 //! A [`Marker`] is set until the import is complete.
 
 mod compare;
+mod cut_over;
 mod database;
+mod fence;
 mod follow;
 mod marker;
+mod metrics;
 mod source;
+mod users;
+mod watchdog;
 
 use std::time::Duration;
 
-use etcd_wire::auth::Converted;
-use kv_backup::snapshot::{Input, SavedAccess};
+use kv_backup::snapshot::Input;
 use kv_client_core::{
-    Client, ErrorKind,
+    Client,
     internals::{Copy, FIRST_REVISION, HOLD_TTL},
 };
 use kv_jsonl::Object;
 use kv_types::LEASE_HOLD;
 use kv_units::counted;
 
-use self::marker::Marker;
-use self::source::Source;
-use super::snapshot::{AccessRestore, warn_if_exposed};
+use self::compare::{Difference, compare};
+use self::cut_over::{CutOver, Switched, until_signalled};
+use self::{fence::Fence, follow::Follower, marker::Marker, source::Source, users::Users};
 use super::{builder, connect};
-use crate::args::{Format, FromEtcd, Global};
+use crate::args::{CutOverMode, Format, FromEtcd, Global};
 use crate::failure::Failure;
 use crate::output::{Output, narrate};
+
+enum Outcome {
+    Copied { revision: u64 },
+    Equal { revision: u64, keys: u64 },
+    Switched(Switched),
+}
+
+struct Import<'a> {
+    global: &'a Global,
+    args: &'a FromEtcd,
+    kv: &'a Client,
+    copy: Copy,
+    marker: Marker,
+}
+
+fn source(global: &Global, args: &FromEtcd) -> Result<Source, Failure> {
+    Source::new(args, global.timeout, global.allow_plaintext_secrets)
+}
 
 pub(crate) async fn import(
     global: &Global,
@@ -41,78 +63,127 @@ pub(crate) async fn import(
     let mut output = Output::new(global.output)?;
     let settings = builder(global).timeout(patience).attempt_timeout(global.timeout);
     let kv = connect(settings).map_err(Failure::Write)?;
+    let cut_over = args.cut_over.map(|_| CutOver::new(&kv, &args, global.timeout)).transpose()?;
     let initial_revision = kv.revision().await.map_err(Failure::Read)?;
-    let mut marker = Marker::find(&kv).await?;
+    if let Some(id) = args.watchdog {
+        return watchdog::run(
+            Fence(id),
+            &kv,
+            source(global, &args)?,
+            global.timeout.saturating_mul(2),
+        )
+        .await;
+    }
+    if args.cut_over == Some(CutOverMode::Abort) {
+        cut_over::recover(&kv, &mut source(global, &args)?).await?;
+        narrate("etcd accepts writes");
+        return Ok(());
+    }
+    let marker = Marker::find(&kv).await?;
     let level = kv.cluster().report().await.level;
-    let mut copy = Copy::new(kv.clone(), initial_revision);
-    let imported = run(global, &args, &kv, &mut copy, &mut marker).await;
-    let (revision, keys) = imported.inspect_err(|failure| marker.explain(failure))?;
-    if copy.has_lease(LEASE_HOLD) {
+    let copy = Copy::new(kv.clone(), initial_revision);
+    let mut import = Import { global, args: &args, kv: &kv, copy, marker };
+    let outcome = match cut_over {
+        Some(cut_over) => Box::pin(import.cut_over(cut_over)).await,
+        None => import.run().await,
+    };
+    let outcome = outcome.inspect_err(|failure| import.marker.explain(failure))?;
+    if import.copy.has_lease(LEASE_HOLD) {
         explain_leases(&kv, level).await;
     }
-    print_result(&mut output, revision, keys)
+    print_result(&mut output, &outcome)
 }
 
-/// Returns the final revision, and the number of keys if the stores were compared.
-async fn run(
-    global: &Global,
-    args: &FromEtcd,
-    kv: &Client,
-    copy: &mut Copy,
-    marker: &mut Marker,
-) -> Result<(u64, Option<u64>), Failure> {
-    let initial_revision = copy.revision();
-    if let Some(path) = &args.from_etcd_snapshot {
-        check_new(initial_revision, marker)?;
-        let input = Input::open(path.clone()).await?;
-        let file = input.rewound().map_err(|error| Failure::io(&input.name, error))?;
-        let verified = database::verify(file, &input.name).await?;
-        let access = plan_access(global, kv, args, &verified.backend.access).await?;
-        database::copy(verified, copy, marker).await?;
-        marker.finish(access).await?;
-        return Ok((copy.revision(), None));
-    }
-    let mut source = Source::new(args, global.timeout, global.allow_plaintext_secrets)?;
-    // Whether an import that was complete is to follow etcd again.
-    let resumes = initial_revision != FIRST_REVISION
-        && !marker.is_set()
-        && args.follow
-        && source.revision().await? >= initial_revision
-        && compare::compare(&mut source, kv, initial_revision).await?.is_ok();
-    if resumes {
-        narrate(&format!("going on after revision {initial_revision}"));
-    } else {
-        check_new(initial_revision, marker)?;
-    }
-    if resumes || marker.is_set() {
-        copy.adopt_leases().await?;
-    }
-    // A resumed import needs the database too: nothing else has the password hashes.
-    let file = source.database(&args.temp.clone().unwrap_or_else(std::env::temp_dir)).await?;
-    let verified = database::verify(file, "the database of the etcd").await?;
-    let access = plan_access(global, kv, args, &verified.backend.access).await?;
-    if resumes {
-        marker.set().await?;
-    } else {
-        database::copy(verified, copy, marker).await?;
-    }
-    if !args.follow {
-        marker.finish(access).await?;
-        return Ok((copy.revision(), None));
-    }
-    narrate(&format!("copied up to revision {}; following", copy.revision()));
-    follow::follow(&mut source, copy, args.idle).await?;
-    let revision = copy.revision();
-    match compare::compare(&mut source, kv, revision).await? {
-        Ok(keys) => {
-            follow::match_leases(&mut source, copy).await?;
-            marker.finish(access).await?;
-            Ok((revision, Some(keys)))
+impl<'a> Import<'a> {
+    /// Imports without changing etcd.
+    async fn run(&mut self) -> Result<Outcome, Failure> {
+        let Self { global, args, kv, .. } = *self;
+        if self.marker.is_on_standby() {
+            return Err(Failure::refused(
+                "this cluster is waiting for a cut-over, and would otherwise serve clients next to etcd",
+                "continue with --from-etcd, --follow and --cut-over",
+            ));
         }
-        Err(key) => {
-            narrate(&format!("the stores differ at revision {revision}: key {key}"));
-            Err(Failure::Problem)
+        if let Some(path) = &args.from_etcd_snapshot {
+            check_new(self.copy.revision(), &self.marker)?;
+            let input = Input::open(path.clone()).await?;
+            let file = input.rewound().map_err(|error| Failure::io(&input.name, error))?;
+            let verified = database::verify(file, &input.name).await?;
+            let access = users::plan(global, kv, args, &verified.backend.access).await?;
+            database::copy(verified, &mut self.copy, &mut self.marker).await?;
+            self.marker.finish(access).await?;
+            return Ok(Outcome::Copied { revision: self.copy.revision() });
         }
+        let mut source = source(global, args)?;
+        let (mut users, resumes) = self.copy_database(&mut source).await?;
+        if !args.follow {
+            self.marker.finish(users.restore).await?;
+            return Ok(Outcome::Copied { revision: self.copy.revision() });
+        }
+        let mut follower = Follower::new(source.clone(), &mut self.copy);
+        follower.until_idle(args.idle).await?;
+        let revision = follower.revision();
+        let keys = compare(&mut source, kv, Some(revision)).await?.map_err(Difference::report)?;
+        users.refresh(&mut source).await?;
+        if resumes {
+            users.check_leftovers().await?;
+        }
+        follower.catch_up().await?;
+        self.marker.finish(users.restore).await?;
+        Ok(Outcome::Equal { revision, keys })
+    }
+
+    async fn cut_over(&mut self, mut cut_over: CutOver<'_>) -> Result<Outcome, Failure> {
+        let mut source = source(self.global, self.args)?;
+        let switched = until_signalled(async {
+            cut_over::recover(self.kv, &mut source).await?;
+            cut_over.check(&mut source).await?;
+            let (users, _resumes) = self.copy_database(&mut source).await?;
+            cut_over.run(Follower::new(source.clone(), &mut self.copy), users).await
+        });
+        let switched = match switched.await {
+            Ok(switched) => switched,
+            Err(failure) => cut_over.settle(&mut source).await?.ok_or(failure)?,
+        };
+        narrate(
+            "stop etcd now: it rejects writes, but still serves old data, renews leases and lets users be changed",
+        );
+        Ok(Outcome::Switched(switched))
+    }
+
+    /// Copies a running etcd's database. Returns its users, and whether a complete import is to follow etcd again.
+    async fn copy_database(&mut self, source: &mut Source) -> Result<(Users<'a>, bool), Failure> {
+        let Self { global, args, kv, ref mut copy, ref mut marker } = *self;
+        let revision = copy.revision();
+        let resumes = revision != FIRST_REVISION
+            && !marker.is_set()
+            && args.follow
+            && source.revision().await? >= revision
+            && compare(source, kv, Some(revision)).await?.is_ok();
+        if resumes {
+            narrate(&format!("going on after revision {revision}"));
+        } else {
+            check_new(revision, marker)?;
+        }
+        if resumes || marker.is_set() {
+            copy.adopt_leases().await?;
+        }
+        if args.cut_over.is_some() {
+            marker.set_standby().await?;
+        }
+        let (users, verified) = Users::download(global, args, kv, source).await?;
+        if resumes || args.cut_over.is_some() {
+            users.check_leftovers().await?;
+        }
+        if resumes {
+            marker.set().await?;
+        } else {
+            database::copy(verified, copy, marker).await?;
+        }
+        if args.follow {
+            narrate(&format!("copied up to revision {}; following", copy.revision()));
+        }
+        Ok((users, resumes))
     }
 }
 
@@ -133,36 +204,6 @@ async fn explain_leases(kv: &Client, level: u16) {
     ));
 }
 
-/// Checks that the users and roles can be imported, and warns of those that will not be.
-async fn plan_access(
-    global: &Global,
-    kv: &Client,
-    args: &FromEtcd,
-    found: &Converted,
-) -> Result<Option<AccessRestore>, Failure> {
-    let mut backup = found.backup.clone();
-    // A migration leaves enabling authentication to the operator: it may have to be resumed, and clients that send etcd their
-    // passwords without TLS would be locked out.
-    let is_migration = args.from_etcd_snapshot.is_none();
-    if is_migration || args.skip_users {
-        warn_if_exposed(kv, &SavedAccess::Omitted { enabled: backup.enabled }).await?;
-        (backup.enabled, backup.requires_tls) = (false, false);
-    }
-    if args.skip_users {
-        return Ok(None);
-    }
-    for warning in &found.warnings {
-        narrate(&format!("warning: {warning}"));
-    }
-    match AccessRestore::plan(global, kv, &SavedAccess::Complete(backup)).await {
-        Err(Failure::Write(error)) if is_migration && error.kind() == ErrorKind::Unsupported => {
-            narrate(&format!("warning: {error}"));
-            Ok(None)
-        }
-        planned => planned,
-    }
-}
-
 /// Refuses a cluster that has been written to, except by an interrupted import.
 fn check_new(revision: u64, marker: &Marker) -> Result<(), Failure> {
     if revision == FIRST_REVISION || marker.is_set() {
@@ -174,22 +215,22 @@ fn check_new(revision: u64, marker: &Marker) -> Result<(), Failure> {
     ))
 }
 
-/// Prints the result. `keys` is the number of keys, if the stores were compared.
-fn print_result(output: &mut Output, revision: u64, keys: Option<u64>) -> Result<(), Failure> {
-    let line = match (output.format(), keys) {
-        (Format::Json, None) => Object::new().with("revision", revision).to_line(),
-        (Format::Json, Some(keys)) => Object::new()
-            .with("revision", revision)
-            .with("equal", true)
-            .with("keys", keys)
-            .to_line(),
-        (Format::Plain | Format::Raw | Format::Table, None) => {
-            format!("copied up to revision {revision}")
-        }
-        (Format::Plain | Format::Raw | Format::Table, Some(keys)) => {
-            format!("equal at revision {revision}: {}", counted(keys, "key"))
+fn print_result(output: &mut Output, outcome: &Outcome) -> Result<(), Failure> {
+    let at = |revision: u64| Object::new().with("revision", revision);
+    let (object, text) = match *outcome {
+        Outcome::Copied { revision } => (at(revision), format!("copied up to revision {revision}")),
+        Outcome::Equal { revision, keys } => (
+            at(revision).with("equal", true).with("keys", keys),
+            format!("equal at revision {revision}: {}", counted(keys, "key")),
+        ),
+        Outcome::Switched(Switched { revision, pause }) => {
+            let pause_ms = u64::try_from(pause.as_millis()).unwrap_or(u64::MAX);
+            (
+                at(revision).with("pause_ms", pause_ms),
+                format!("cut over at revision {revision}: writes paused for {pause_ms} ms"),
+            )
         }
     };
-    output.line(&line)?;
+    output.line(&if output.format() == Format::Json { object.to_line() } else { text })?;
     output.flush()
 }

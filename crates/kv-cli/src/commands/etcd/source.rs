@@ -11,6 +11,7 @@ use bytes::Bytes;
 use etcd_wire::{
     client::{Answers, CallError, Channel},
     messages::{
+        AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, AuthStatusResponse,
         AuthenticateRequest, AuthenticateResponse, LeaseLeasesResponse, LeaseTimeToLiveRequest,
         LeaseTimeToLiveResponse, Nothing, RangeRequest, RangeResponse, SnapshotResponse,
         WatchCreateRequest, WatchRequest, WatchResponse, Watching,
@@ -25,21 +26,32 @@ use kv_net::{
     Io,
     tls::{Identity, TlsConnector, TlsError},
 };
-use kv_types::KeyValue;
+use kv_types::{KeyRange, KeyValue};
+use tokio::time::timeout;
 
+use super::metrics;
 use crate::args::FromEtcd;
 use crate::failure::Failure;
 
 /// The default client port of etcd.
 const ETCD_PORT: u16 = 2379;
-/// The page size. It is small, because values may be large.
-const PAGE_KEYS: i64 = 200;
 /// etcd's notation for an unbounded range.
 const ALL: &[u8] = b"\0";
 /// The delay after all endpoints have failed.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
+/// A value that changes with etcd's users, roles or auth state.
+#[derive(PartialEq, Eq)]
+pub(super) struct AuthVersion {
+    revision: String,
+    /// Enabling authentication does not advance the revision.
+    is_enabled: bool,
+}
+
+/// Clones share the connection until one of them reconnects.
+#[derive(Clone)]
 pub(super) struct Source {
+    is_tls: bool,
     endpoints: Vec<String>,
     transport: Transport,
     login: Option<AuthenticateRequest>,
@@ -54,6 +66,18 @@ fn failed(endpoint: &str, error: &CallError) -> Failure {
     let message = format!("etcd at {endpoint}: {error}");
     let hint = "check the address, and --etcd-user if the etcd has users";
     Failure::Read(Error::new(ErrorKind::Unavailable, Effect::None, message, hint))
+}
+
+fn is_auth_disabled(error: &CallError) -> bool {
+    error.message.contains("authentication is not enabled")
+}
+
+/// Returns the current revision. Afterwards, the member has applied all acknowledged writes.
+async fn read_revision(channel: &Channel) -> Result<u64, CallError> {
+    let request =
+        RangeRequest { key: Bytes::from_static(ALL), count_only: true, ..RangeRequest::default() };
+    let response: RangeResponse = channel.ask("etcdserverpb.KV/Range", &request).await?;
+    Ok(response.header.unwrap_or_default().revision.cast_unsigned())
 }
 
 impl Source {
@@ -90,8 +114,9 @@ impl Source {
             _ => None,
         };
         let endpoints = endpoints.into_iter().map(|it| it.address).collect();
+        let is_tls = tls.is_some();
         let transport = Transport::new(tls.map(|tls| Arc::new(tls) as _), allow_plaintext_secrets);
-        Ok(Self { endpoints, transport, login, retry_timeout, at: 0, channel: None })
+        Ok(Self { is_tls, endpoints, transport, login, retry_timeout, at: 0, channel: None })
     }
 
     fn endpoint(&self) -> &str {
@@ -125,7 +150,7 @@ impl Source {
         match channel.ask::<AuthenticateResponse>(method, login).await {
             Ok(response) => channel.with_token(&response.token),
             // No token is needed.
-            Err(error) if error.message.contains("authentication is not enabled") => Ok(channel),
+            Err(error) if is_auth_disabled(&error) => Ok(channel),
             Err(error) => Err(error),
         }
     }
@@ -151,10 +176,21 @@ impl Source {
             const UNAVAILABLE: i32 = 14;
             /// Tokens expire after a few minutes; a new connection authenticates again.
             const UNAUTHENTICATED: i32 = 16;
+            // Authentication was enabled, or a change of the users has outdated a JWT.
+            let needs_login = |error: &CallError| {
+                let causes = [
+                    "user name is empty",
+                    "revision of auth store is old",
+                    "revision in header is old",
+                    "invalid auth token",
+                ];
+                self.login.is_some() && causes.iter().any(|it| error.message.contains(it))
+            };
             match done {
                 Ok(done) => return Ok(done),
                 Err(error)
-                    if error.code.is_none_or(|it| [UNAVAILABLE, UNAUTHENTICATED].contains(&it)) =>
+                    if error.code.is_none_or(|it| [UNAVAILABLE, UNAUTHENTICATED].contains(&it))
+                        || needs_login(&error) =>
                 {
                     self.channel = None;
                     if Instant::now() >= until {
@@ -174,7 +210,10 @@ impl Source {
     pub(super) async fn database(&mut self, directory: &Path) -> Result<File, Failure> {
         let method = "etcdserverpb.Maintenance/Snapshot";
         let mut parts = self
-            .with(async |channel| channel.begin::<SnapshotResponse>(method, &Nothing {}).await)
+            .with(async |channel| {
+                read_revision(channel).await?;
+                channel.begin::<SnapshotResponse>(method, &Nothing {}).await
+            })
             .await?;
         let temporary =
             |error| Failure::io(format!("a temporary file in {}", directory.display()), error);
@@ -188,32 +227,84 @@ impl Source {
         Ok(file)
     }
 
-    async fn range(&mut self, request: RangeRequest) -> Result<RangeResponse, Failure> {
-        self.with(async |channel| channel.ask("etcdserverpb.KV/Range", &request).await).await
-    }
-
-    /// Returns a page of the keys after `after`, as of `revision`.
+    /// Returns the first keys of a range, as of `revision`.
     pub(super) async fn keys(
         &mut self,
         revision: u64,
-        after: &Bytes,
+        range: &KeyRange,
+        limit: usize,
     ) -> Result<Vec<KeyValue>, Failure> {
         let request = RangeRequest {
-            key: [after, ALL].concat().into(),
-            range_end: Bytes::from_static(ALL),
-            limit: PAGE_KEYS,
+            key: range.start.clone().max(Bytes::from_static(ALL)),
+            range_end: range.end.clone().unwrap_or(Bytes::from_static(ALL)),
+            limit: i64::try_from(limit).unwrap_or(i64::MAX),
             revision: revision.cast_signed(),
             ..RangeRequest::default()
         };
-        Ok(self.range(request).await?.kvs.into_iter().map(Into::into).collect())
+        let response: RangeResponse =
+            self.with(async |channel| channel.ask("etcdserverpb.KV/Range", &request).await).await?;
+        Ok(response.kvs.into_iter().map(Into::into).collect())
     }
 
     /// Returns etcd's current revision.
     pub(super) async fn revision(&mut self) -> Result<u64, Failure> {
-        let key = Bytes::from_static(ALL);
-        let request = RangeRequest { key, count_only: true, ..RangeRequest::default() };
-        let header = self.range(request).await?.header.unwrap_or_default();
-        Ok(header.revision.cast_unsigned())
+        self.with(read_revision).await
+    }
+
+    /// Lists all alarms, or changes a member's `CORRUPT` alarm. Skips members that hang, so that a fence can still be lifted.
+    pub(super) async fn alarm(
+        &mut self,
+        action: AlarmAction,
+        member_id: u64,
+    ) -> Result<Vec<AlarmMember>, Failure> {
+        let kind = if action == AlarmAction::Get { AlarmType::None } else { AlarmType::Corrupt };
+        let request = AlarmRequest { action: action.into(), member_id, alarm: kind.into() };
+        let call = async |channel: &Channel| {
+            channel.ask::<AlarmResponse>("etcdserverpb.Maintenance/Alarm", &request).await
+        };
+        for _ in 0..=self.endpoints.len() {
+            if let Ok(response) =
+                timeout(self.retry_timeout + 2 * RETRY_DELAY, self.with(&call)).await
+            {
+                return Ok(response?.alarms);
+            }
+            (self.channel, self.at) = (None, self.at + 1);
+        }
+        Err(failed(self.endpoint(), &CallError { code: None, message: "no response".to_owned() }))
+    }
+
+    /// Returns the current version of the users, or `None` if etcd does not report it.
+    pub(super) async fn auth_version(&mut self) -> Result<Option<AuthVersion>, Failure> {
+        const INVALID_ARGUMENT: i32 = 3;
+        const UNIMPLEMENTED: i32 = 12;
+        let status = self.with(async |channel| {
+            match channel
+                .ask::<AuthStatusResponse>("etcdserverpb.Auth/AuthStatus", &Nothing {})
+                .await
+            {
+                Err(error) if error.code == Some(UNIMPLEMENTED) => {}
+                status => return status.map(|it| (it.enabled, Some(it.auth_revision.to_string()))),
+            }
+            // etcd 3.4 reveals the state by how it rejects an empty login, and the revision only as a metric.
+            read_revision(channel).await?;
+            match channel
+                .ask::<AuthenticateResponse>("etcdserverpb.Auth/Authenticate", &Nothing {})
+                .await
+            {
+                Err(error) if is_auth_disabled(&error) => Ok((false, None)),
+                Err(error) if error.code != Some(INVALID_ARGUMENT) => Err(error),
+                Ok(_) | Err(_) => Ok((true, None)),
+            }
+        });
+        let (is_enabled, mut revision) = status.await?;
+        if revision.is_none() {
+            let metric = async {
+                let io = self.transport.dialer().connector.connect(self.endpoint()).await.ok()?;
+                metrics::gauge(io, self.is_tls, "etcd_debugging_auth_revision").await.ok()?
+            };
+            revision = timeout(self.retry_timeout, metric).await.unwrap_or_default();
+        }
+        Ok(revision.map(|revision| AuthVersion { revision, is_enabled }))
     }
 
     pub(super) async fn watch(&mut self, from: u64) -> Result<Answers<WatchResponse>, Failure> {
@@ -240,13 +331,18 @@ impl Source {
         let response: LeaseTimeToLiveResponse =
             self.with(async |channel| channel.ask(method, &request).await).await?;
         let granted = Duration::from_secs(response.granted_ttl.unsigned_abs());
-        Ok((response.ttl >= 0).then_some(granted))
+        // A lease that is overdue still has its keys, and a fenced etcd never revokes it.
+        Ok((response.granted_ttl > 0).then_some(granted))
     }
 
     pub(super) async fn leases(&mut self) -> Result<BTreeSet<u64>, Failure> {
         let method = "etcdserverpb.Lease/LeaseLeases";
-        let response: LeaseLeasesResponse =
-            self.with(async |channel| channel.ask(method, &Nothing {}).await).await?;
+        let response: LeaseLeasesResponse = self
+            .with(async |channel| {
+                read_revision(channel).await?;
+                channel.ask(method, &Nothing {}).await
+            })
+            .await?;
         Ok(response.leases.into_iter().map(|it| it.id.cast_unsigned()).collect())
     }
 }
@@ -264,6 +360,7 @@ mod tests {
         let mut transport = Transport::new(None, false);
         transport.assume_remote();
         let mut source = Source {
+            is_tls: false,
             endpoints: vec![listener.local_addr().unwrap().to_string()],
             transport,
             login: Some(AuthenticateRequest {
