@@ -20,7 +20,7 @@ start_apiserver() {
     eventually k get --raw /readyz
 }
 
-# start_controllers NAME,…
+# start_controllers NAME,… [FLAG…]
 start_controllers() {
-    start controllers kube-controller-manager --kubeconfig kubeconfig --leader-elect=false --secure-port 0 --controllers "$1"
+    start controllers kube-controller-manager --kubeconfig kubeconfig --leader-elect=false --secure-port 0 --controllers "$@"
 }

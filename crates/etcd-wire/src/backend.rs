@@ -4,11 +4,14 @@ use std::{collections::BTreeMap, io, time::Duration};
 
 use bytes::Bytes;
 use kv_types::{Change, ChangeLog, LEASE_HOLD};
+use prost::Message as _;
 use ring::digest::{Context, SHA256};
 
 use crate::{
     auth::Converted,
     bolt::Database,
+    fence::is_fence,
+    messages::AlarmMember,
     records::{self, Lease},
 };
 
@@ -57,18 +60,31 @@ impl Backend {
         Ok(Self { oldest, leases, access: Converted::read(&database)?, database })
     }
 
-    /// Returns the revision, and a hash of everything that an import copies. Reads the whole history.
+    /// Returns whether a cut-over to another cluster has stopped this one's writes.
+    #[doc(hidden)]
+    pub fn is_cut_over(&self) -> io::Result<bool> {
+        let mut alarms = self.database.rows("alarm")?.into_keys();
+        Ok(alarms.any(|alarm| AlarmMember::decode(&*alarm).is_ok_and(|it| is_fence(&it))))
+    }
+
+    /// Encodes everything but the history, for comparison with another member's database.
     ///
     /// Password hashes are left out, because each member of etcd 3.4 computes its own.
+    #[doc(hidden)]
+    pub fn metadata(&self) -> io::Result<Vec<u8>> {
+        let access = &self.access.backup;
+        let users: Vec<_> = access.users.iter().map(|it| (&it.name, &it.roles)).collect();
+        let rest = (self.oldest, &self.leases, access.enabled, users, &access.roles);
+        postcard::to_stdvec(&rest).map_err(io::Error::other)
+    }
+
+    /// Returns the revision, and a hash of everything that an import copies except passwords. Reads the whole history.
     ///
     /// # Errors
     /// Fails if the database is damaged or cannot be read.
     pub fn fingerprint(&self) -> io::Result<(u64, String)> {
         let (mut digest, mut revision) = (Context::new(&SHA256), self.oldest);
-        let access = &self.access.backup;
-        let users: Vec<_> = access.users.iter().map(|it| (&it.name, &it.roles)).collect();
-        let rest = (self.oldest, &self.leases, access.enabled, users, &access.roles);
-        digest.update(&postcard::to_stdvec(&rest).map_err(io::Error::other)?);
+        digest.update(&self.metadata()?);
         self.for_each_revision(&mut |changes| {
             revision = changes.iter().map(|it| it.revision).fold(revision, u64::max);
             digest.update(&postcard::to_stdvec(&changes).map_err(io::Error::other)?);
@@ -122,8 +138,6 @@ impl ChangeLog for Backend {
 #[cfg(test)]
 mod tests {
     use std::io::Write as _;
-
-    use prost::Message as _;
 
     use super::*;
     use crate::{bolt::Layout, messages::KeyValue, records::place};

@@ -3,6 +3,7 @@
 //! * [`messages`]: the protobuf messages, with their JSON mapping; [`framed`] adds the gRPC prefix.
 //! * [`bolt`] reads and writes the files of `etcdctl snapshot`, and [`records`] the rows in them.
 //! * [`backend`] reads the history, leases and users of such a file, and [`member`] a data directory.
+//! * `export` writes such a file.
 //! * [`auth`] converts users and roles to and from etcd's.
 //! * `client` calls a running etcd.
 //!
@@ -15,6 +16,10 @@ pub mod backend;
 pub mod bolt;
 #[cfg(feature = "client")]
 pub mod client;
+#[doc(hidden)]
+pub mod export;
+#[doc(hidden)]
+pub mod fence;
 mod frame;
 mod json;
 pub mod member;

@@ -43,7 +43,7 @@ use crate::{
         tls::{NodeTls, PeerConnector},
     },
     control::Control,
-    discovery::{DiscoveryEnv, Search},
+    discovery::{DiscoveryEnv, EtcdOrigin, Search},
     dispatch::{bootstrap::Bootstrap, dispatcher::Dispatcher, preflight::Preflight},
     driver::{
         capacity::{Capacity, Reclaimer, report_disk},
@@ -311,6 +311,10 @@ fn local_node(
         hello: Hello { start: Some(entropy()), ..hello },
         limits: config.limits.clone(),
         members: members.with_ports(env.client_addr.port(), env.peer_addr.port()),
+        etcd_origin: EtcdOrigin::read(&*env.vfs, &config.data_dir).unwrap_or_else(|error| {
+            tracing::warn!(%error, "this node does not know etcd's member ids: copy the file from another one");
+            EtcdOrigin::default()
+        }),
         settings: Arc::clone(&env.settings),
         comparable: env.comparable.clone(),
         election_timeout: config.raft.election,

@@ -67,6 +67,8 @@ pub use startup::{
     open::{OpenError, OpenOptions, Parts, StartReport, open, open_repairable, open_with},
     rebuild::condemn_store,
     recover::{RecoverError, Recovery, recover, recover_at},
+    retire::{FinalState, Retiring},
     salvage::recover_readable,
-    unassigned::{Assignment, Directory, UnassignedDir},
+    seed::{SEED_VERSION, SeedOptions, Survey, seed},
+    unassigned::{Assignment, Directory, NODE_DATA, UnassignedDir},
 };

@@ -17,6 +17,7 @@ mod leases;
 mod levels;
 mod members;
 mod recovery;
+mod seed;
 mod snapshots;
 
 use std::{collections::BTreeMap, path::Path, sync::Arc};

@@ -24,12 +24,13 @@ pub(super) fn command() -> Command {
         .subcommand(Command::new("etcd").about(
             "Run one node with etcd's flags; the default if the program is invoked as `etcd`",
         ))
+        .subcommand(super::etcd::migrate::command())
         .subcommand(dev_command())
         .subcommand(recover_command())
         .subcommand(
             Command::new("check-config")
-                .about("Validate a configuration file")
-                .arg(Arg::new("file").value_name("FILE.toml").required(true)),
+                .about("Validate a configuration file, in TOML or in etcd's YAML")
+                .arg(Arg::new("file").value_name("FILE").required(true)),
         )
         .subcommand(
             Command::new("man-pages")

@@ -1,4 +1,4 @@
-//! `kv-server check-config FILE`: reads a file as `run` would and reports every error.
+//! `kv-server check-config FILE`: reads a file as `run` or `etcd` would and reports every error.
 
 use std::{
     path::{Path, PathBuf},
@@ -13,7 +13,7 @@ use lsm_store::vfs::RealVfs;
 
 use super::{
     configure::{Configured, configure, report},
-    exit, output,
+    etcd, exit, output,
 };
 use crate::config::{ConfigError, Missing, Origin, Resolved, variables::Variables};
 
@@ -48,6 +48,11 @@ pub(super) fn run(matches: &ArgMatches) -> exit::Code {
 }
 
 fn check(path: &Path) -> Result<Resolved, Vec<ConfigError>> {
+    if let Some(checked) = etcd::check_file(path) {
+        let (configured, has_all_files) = checked.map_err(by_line)?;
+        let error = has_all_files.then(|| check_tls(&configured)).flatten();
+        return error.map_or(Ok(configured.resolved), |error| Err(vec![error]));
+    }
     let checked = configure(Some(path), Variables::default(), Vec::new(), Missing::Allowed);
     let configured = checked.map_err(by_line)?;
     if let Some(dir) = configured.given.iter().find(|it| it.setting.name == "node.data-dir")

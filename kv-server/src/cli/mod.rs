@@ -1,4 +1,4 @@
-//! The commands of `kv-server`: `run`, `etcd`, `dev`, `recover` and `check-config`.
+//! The commands of `kv-server`: `run`, `etcd`, `migrate`, `dev`, `recover` and `check-config`.
 //!
 //! All process-wide concerns live here: arguments, the environment, signals, the logger, the panic hook and exit
 //! codes. [`main`] is the entire binary. The integration tests call it from a binary of their own, so they never run
@@ -6,7 +6,7 @@
 //!
 //! * `args`: the command line, generated from the settings table
 //! * `run`: runs one node until it is stopped
-//! * `etcd`: translates etcd's flags for `run`
+//! * `etcd`: translates etcd's flags for `run`, and moves data from and to etcd
 //! * `recover`: creates a new cluster from one node's data after the majority is lost
 //! * `check_config`: validates a configuration file
 //! * `dev`: runs a local cluster as child processes
@@ -61,6 +61,7 @@ pub fn main() -> ExitCode {
         Some(("run", matches)) => with_detached_output(io::stderr(), || run::run(matches)),
         Some(("dev", matches)) => with_detached_output(io::stderr(), || dev::run(matches)),
         Some(("recover", matches)) => recover::run(matches),
+        Some(("migrate", matches)) => etcd::migrate::run(matches),
         Some(("check-config", matches)) => check_config::run(matches),
         Some(("man-pages", matches)) => write_man_pages(matches),
         Some(_) | None => exit::USAGE,

@@ -14,6 +14,7 @@ use std::{
 };
 
 use clap::ArgMatches;
+use kv_node::discovery::EtcdSource;
 use kv_replica::{Progress, ReplicaFailure, fd_budget};
 use parking_lot::Mutex;
 use tokio::{runtime, sync::oneshot};
@@ -59,6 +60,8 @@ pub(super) fn run(matches: &ArgMatches) -> exit::Code {
 /// A process that is ready to start its node.
 pub(super) struct Process {
     pub(super) settings: (ServerConfig, OperationsConfig),
+    /// The database that the node imports at its first start.
+    pub(super) etcd: Option<Arc<dyn EtcdSource>>,
     given: Vec<Given>,
     change_filter: ChangeFilter,
 }
@@ -84,7 +87,7 @@ impl Process {
             );
         }
         warn_if_exposed(&server, operations.tls.as_ref());
-        Ok(Self { settings: (server, operations), given, change_filter })
+        Ok(Self { settings: (server, operations), etcd: None, given, change_filter })
     }
 
     /// Runs the node. `reloaded` is the file that SIGHUP reloads, with the flags that override it. `on_start` is called
@@ -95,9 +98,9 @@ impl Process {
         exit_on_stdin_close: bool,
         on_start: &dyn Fn(&Server),
     ) -> exit::Code {
-        let Self { settings, given, change_filter } = self;
+        let Self { settings, etcd, given, change_filter } = self;
         let reload = reloaded.map(|(file, flags)| Reload { file, flags, given, change_filter });
-        serve(settings, reload, exit_on_stdin_close, on_start)
+        serve(settings, etcd, reload, exit_on_stdin_close, on_start)
     }
 }
 
@@ -133,6 +136,7 @@ pub(super) fn refuse(message: &str) -> exit::Code {
 
 fn serve(
     settings: (ServerConfig, OperationsConfig),
+    mut etcd: Option<Arc<dyn EtcdSource>>,
     reload: Option<Reload>,
     exit_on_stdin_close: bool,
     on_start: &dyn Fn(&Server),
@@ -162,8 +166,8 @@ fn serve(
     loop {
         let ((config, mut operations), progress) = shared.starting();
         operations.members.after_removal = after_removal.take();
-        let server = match Server::start_observed(&config, &operations, Some(Arc::clone(&progress)))
-        {
+        let observer = Some(Arc::clone(&progress));
+        let server = match Server::start_observed(&config, &operations, observer, etcd.take()) {
             Ok(server) => server,
             Err(_) if progress.is_cancelled() => return exit::DONE,
             Err(error) => return refuse(&error.to_string()),

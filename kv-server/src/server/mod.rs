@@ -19,7 +19,7 @@ mod start;
 use std::{fmt, net::SocketAddr, sync::Arc, time::Duration};
 
 use kv_net::{Connector, InProcessConnector, TcpConnector};
-use kv_node::{base::lifecycle::Lifecycle, start::Node};
+use kv_node::{base::lifecycle::Lifecycle, discovery::EtcdSource, start::Node};
 use kv_replica::{Progress, StartReport};
 use kv_state::level::Level;
 use lsm_store::vfs::{RealVfs, Vfs};
@@ -85,14 +85,15 @@ impl Server {
         config: &ServerConfig,
         operations: &OperationsConfig,
     ) -> Result<Self, StartError> {
-        Self::start_observed(config, operations, None)
+        Self::start_observed(config, operations, None, None)
     }
 
-    /// Like [`Server::start_with`], and reports the progress of recovery to `progress`.
+    /// Like [`Server::start_with`], and reports the progress of recovery to `progress`. `etcd` is a database to import.
     pub(crate) fn start_observed(
         config: &ServerConfig,
         operations: &OperationsConfig,
         progress: Option<Arc<Progress>>,
+        etcd: Option<Arc<dyn EtcdSource>>,
     ) -> Result<Self, StartError> {
         let sockets = Sockets::bind(config, operations)?;
         if let Err(error) = keep_private(&config.data_dir) {
@@ -100,7 +101,7 @@ impl Server {
             tracing::warn!(%dir, %error, "cannot restrict the permissions of the data directory; other users may be able to read it");
         }
         let (connector, vfs) = (Arc::new(TcpConnector), Arc::new(RealVfs));
-        start::start(config, sockets, connector, vfs, operations, progress)
+        start::start(config, sockets, connector, vfs, operations, progress, etcd)
     }
 
     /// Starts a node on bound sockets. It dials peers through `connector` and stores its data on `vfs`. Intended for
@@ -129,7 +130,7 @@ impl Server {
         vfs: Arc<dyn Vfs>,
     ) -> Result<Self, StartError> {
         let sockets = Sockets::adopt(listeners, config, operations)?;
-        start::start(config, sockets, connector, vfs, operations, None)
+        start::start(config, sockets, connector, vfs, operations, None, None)
     }
 
     /// Returns a connector for in-process clients, which bypasses the network. Dial [`Server::client_addr`] with it.

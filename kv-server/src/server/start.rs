@@ -17,6 +17,7 @@ use kv_config::server::FrameLimits;
 use kv_net::{Connector, InProcessConnector};
 use kv_node::{
     cluster::tls::NodeTls,
+    discovery::EtcdSource,
     start::{Environment, Node, NodeError},
 };
 use kv_replica::{
@@ -59,6 +60,7 @@ pub(crate) fn start(
     vfs: Arc<dyn Vfs>,
     operations: &OperationsConfig,
     supervised: Option<Arc<Progress>>,
+    etcd: Option<Arc<dyn EtcdSource>>,
 ) -> Result<Server, StartError> {
     let (is_supervised, progress) = (supervised.is_some(), supervised.unwrap_or_default());
     let has_ids = operations.members.peers.is_empty();
@@ -78,12 +80,13 @@ pub(crate) fn start(
     let runtime = network_runtime(config)?;
     // Clients of etcd expect to wait in the backlog, and do not retry a write that a starting node has refused.
     let waits = operations.policies().queues_early_clients && !operations.members.is_auto();
-    let for_clients = (operations.http && !waits).then_some(&sockets.client);
+    // An import takes long enough for liveness probes to matter.
+    let for_clients = (operations.http && (!waits || etcd.is_some())).then_some(&sockets.client);
     let responders = for_clients
         .into_iter()
         .chain([&sockets.probes])
         .map(|sockets| {
-            StartupResponder::spawn(&runtime, sockets, tls.clone(), Arc::clone(&progress))
+            StartupResponder::spawn(&runtime, sockets, tls.clone(), Arc::clone(&progress), waits)
         })
         .collect::<Result<Vec<_>, _>>()?;
     let env = Environment {
@@ -97,7 +100,7 @@ pub(crate) fn start(
         client_addr,
         peer_addr,
     };
-    let resolved = resolve_ids(config, &env, &sockets.peer).and_then(|config| {
+    let resolved = resolve_ids(config, &env, &sockets.peer, etcd).and_then(|config| {
         if is_supervised {
             check_founding(&config, &env, &sockets.peer)?;
         }

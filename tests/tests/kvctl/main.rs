@@ -57,6 +57,8 @@ fn redactions() -> Redactions {
         ("[ID]", r"\bcluster (?<redacted> *[0-9a-f]{13,16})\b"),
         ("[ID]", r"\b[0-9a-f]{13,16}\b"),
         ("[LOG]", r#"\{"level":"[^\n]*\}"#),
+        // The endpoints are tried in turn, so the deadline decides which error is the last.
+        ("[PORT]", r"\(\+1\) within 300ms: cannot connect to 127\.0\.0\.1:(?<redacted>[12]):"),
         ("[LEFT]", r#""left_ms":(?<redacted>\d+)"#),
         ("[PROCESS]", r"held by process (?<redacted>\d+)"),
         ("[HOST]", r" on (?<redacted>\S+), requested at"),

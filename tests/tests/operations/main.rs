@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `OPERATIONS_SEEDS` | the seeds to run: `100` for the first hundred, or a range such as `42..43` |
 //! | `OPERATIONS_SCRIPT` | a script to run instead |
-//! | `OPERATIONS_JOBS` | the number of concurrent runs; four per core by default |
+//! | `OPERATIONS_JOBS` | the number of concurrent runs; two per core by default |
 //! | `OPERATIONS_OLD`, `OPERATIONS_NEW` | directories with `kv-server` and `kvctl`, instead of the last release and this build |
 
 mod actions;
@@ -49,7 +49,7 @@ const DEFAULT_SEEDS: [u64; 4] = [0, 4, 8, 14];
 const COVERED_FROM: usize = 100;
 
 #[test]
-#[ignore = "needs release 0.4.0, libfaketime and permission to mount"]
+#[ignore = "needs release 0.4.0, etcd, libfaketime and permission to mount"]
 fn cluster_survives_random_operations() {
     let environment = Environment::detect();
     let reports = run_all(&environment, scripts());
@@ -93,9 +93,9 @@ fn read_script(path: &Path) -> (String, Script) {
 }
 
 fn run_all(environment: &Environment, scripts: Vec<(String, Script)>) -> Vec<Report> {
-    // A run waits most of the time.
+    // A run mostly waits, but with more, slow cores miss the timeouts between nodes.
     let jobs = env::var("OPERATIONS_JOBS").map_or_else(
-        |_| 4 * thread::available_parallelism().map_or(1, usize::from),
+        |_| 2 * thread::available_parallelism().map_or(1, usize::from),
         |jobs| jobs.parse().expect("OPERATIONS_JOBS is a number"),
     );
     let (queue, reports) = (Mutex::new(scripts.into_iter()), Mutex::new(Vec::new()));

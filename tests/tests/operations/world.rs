@@ -47,7 +47,7 @@ pub(crate) struct World<'a> {
     /// The public key of the backup, once there is one.
     pub(crate) recipient: Option<String>,
     machines: Vec<Machine>,
-    equipment: Equipment,
+    pub(crate) equipment: Equipment,
 }
 
 impl<'a> World<'a> {

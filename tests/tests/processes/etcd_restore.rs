@@ -12,11 +12,12 @@ use tests::{
     cluster::free_ports,
     process::{Process, wait_for},
     programs,
+    releases::V0_4_0,
 };
 
 use crate::{backup::assert_contains, tls::words};
 
-const READY: &str = "ready to serve client requests";
+pub(crate) const READY: &str = "ready to serve client requests";
 
 /// Shell functions, whose first argument is the number of a member. `restore` then takes a file and the founders.
 const FUNCTIONS: &str = r#"
@@ -39,7 +40,7 @@ http() { curl -s -m 30 --noproxy '*' -w ' %{http_code}' "$(client $1)$2" "${@:3}
 "#;
 
 /// Fills member 0 with history, a lease and users, and saves `a.db`.
-const POPULATE: &str = r#"
+pub(crate) const POPULATE: &str = r#"
 e 0 put app/a 1; e 0 put app/a 2; e 0 put gone 1; e 0 put app/a 3; e 0 del gone; e 0 compact 3
 e 0 lease grant 900 | cut -d' ' -f2 >lease; e 0 put app/leased 1 --lease $(cat lease)
 e 0 user add root:secret; e 0 role add root; e 0 user grant-role root root
@@ -48,14 +49,14 @@ e 0 user grant-role alice app; e 0 auth enable; root 0 snapshot save a.db
 "#;
 
 /// A directory and ports for four members.
-struct Site {
+pub(crate) struct Site {
     root: TempDir,
     port: u16,
     server: PathBuf,
 }
 
 impl Site {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         for (program, package) in
             [("etcd", "etcd-server"), ("etcdctl", "etcd-client"), ("curl", "curl")]
         {
@@ -66,7 +67,7 @@ impl Site {
 
     /// Runs a script, and returns its standard output.
     #[track_caller]
-    fn sh(&self, script: &str) -> String {
+    pub(crate) fn sh(&self, script: &str) -> String {
         let output = Command::new("bash")
             .args(["-eo", "pipefail", "-c", &format!("{FUNCTIONS}\n{script}")])
             .current_dir(&self.root)
@@ -81,7 +82,7 @@ impl Site {
     }
 
     /// Starts a member with a new log. `founders` is its `--initial-cluster`.
-    fn spawn(
+    pub(crate) fn spawn(
         &self,
         program: &Path,
         command: &str,
@@ -106,7 +107,7 @@ impl Site {
         Process::start(program, &arguments, &log, Stdio::null())
     }
 
-    fn start(&self, member: u16, founders: &[u16], flags: &str) -> Process {
+    pub(crate) fn start(&self, member: u16, founders: &[u16], flags: &str) -> Process {
         self.spawn(&self.server, "etcd", member, founders, flags)
     }
 
@@ -116,14 +117,14 @@ impl Site {
     }
 
     /// Starts the real etcd as member 0.
-    fn etcd(&self) -> Process {
+    pub(crate) fn etcd(&self) -> Process {
         ready(self.spawn(Path::new("etcd"), "", 0, &[0], ""))
     }
 }
 
 /// Waits until a process has logged `text`.
 #[track_caller]
-fn logs(process: &mut Process, text: &str) {
+pub(crate) fn logs(process: &mut Process, text: &str) {
     let deadline = std::time::Instant::now() + tests::cluster::WAIT_LIMIT * 9 / 10;
     wait_for(text, || {
         let (ended, log) = (process.ended(), process.log());
@@ -134,18 +135,18 @@ fn logs(process: &mut Process, text: &str) {
 }
 
 #[track_caller]
-fn ready(mut process: Process) -> Process {
+pub(crate) fn ready(mut process: Process) -> Process {
     logs(&mut process, READY);
     process
 }
 
 #[track_caller]
-fn refuses(mut process: Process, reason: &str) {
+pub(crate) fn refuses(mut process: Process, reason: &str) {
     logs(&mut process, reason);
     assert_eq!(process.wait().code(), Some(1));
 }
 
-fn stop(process: Process) {
+pub(crate) fn stop(process: Process) {
     process.terminate();
     let _status = process.wait();
 }
@@ -167,13 +168,14 @@ fn snapshot_restores_on_three_nodes_and_back() {
 
     // The members in the directories count, not those on the command line. A minority serves no client.
     let mut first = site.start(1, &[1], "");
-    logs(&mut first, "waiting for node 2");
+    logs(&mut first, "waiting for the member at");
     assert!(site.sh("http 1 /livez").ends_with(" 200"));
     for request in ["/readyz", "/health", r#"/v3/kv/range -d '{"key":"YQ==","serializable":true}'"#]
     {
         assert!(site.sh(&format!("http 1 {request}")).ends_with(" 503"), "{request}");
     }
     site.sh("! etcdctl --endpoints $(client 1) --command-timeout 1s get a --consistency s");
+    assert_eq!(site.sh(files), untouched);
     let third = site.start(3, &[3], "--initial-cluster-state existing");
     let second = site.start(2, &[2], "");
     let nodes = [first, second, third].map(ready);
@@ -189,7 +191,7 @@ fn snapshot_restores_on_three_nodes_and_back() {
     nodes.into_iter().for_each(Process::kill);
     let nodes = site.start_all("").map(ready);
     assert!(!nodes.iter().any(|it| it.log().contains("importing")), "nothing is imported again");
-    assert_eq!((site.sh("dump 3"), site.sh(files)), (changed.clone(), untouched));
+    assert_eq!(site.sh("dump 3"), changed);
 
     // Our snapshot restores into etcd, and into a new cluster.
     site.sh("root 1 snapshot save b.db; utl snapshot status b.db; restore 0 b.db 0");
@@ -220,7 +222,7 @@ fn founders_with_different_databases_serve_nobody() {
     // The two empty members are a majority.
     site.sh("rm -r m2 m3; restore 1 a.db '1 2 3'");
     let mut restored = site.start(1, &[1, 2, 3], "");
-    logs(&mut restored, "\"started\"");
+    logs(&mut restored, "waiting for the member at");
     for empty in &mut [2, 3].map(|member| site.start(member, &[1, 2, 3], "")) {
         logs(empty, "refusing to serve an empty store");
         logs(&mut restored, "has no database");
@@ -248,8 +250,8 @@ fn restored_majority_serves_and_the_missing_member_joins_later() {
 }
 
 #[test]
-#[ignore = "needs curl, etcd and etcdctl"]
-fn another_leader_resumes_an_interrupted_import() {
+#[ignore = "needs release 0.4.0, curl, etcd and etcdctl"]
+fn another_leader_resumes_an_import_that_0_4_0_began() {
     let site = Site::new();
     let etcd = site.etcd();
     site.sh(
@@ -259,7 +261,9 @@ fn another_leader_resumes_an_interrupted_import() {
     let before = site.sh("dump 0 | cksum");
     stop(etcd);
     site.sh("for m in 1 2 3; do restore $m a.db '1 2 3'; done");
-    let nodes = site.start_all("--quota-backend-bytes 262144");
+    let old = V0_4_0.programs(&programs!()).node;
+    let nodes = [1, 2, 3]
+        .map(|it| site.spawn(&old, "etcd", it, &[1, 2, 3], "--quota-backend-bytes 262144"));
     let stalled = || nodes.iter().position(|it| it.log().contains("unable to import"));
     let leader = u16::try_from(wait_for("the quota to be reached", stalled)).unwrap() + 1;
     assert!(!nodes.iter().any(|it| it.log().contains(READY)));
@@ -271,8 +275,12 @@ fn another_leader_resumes_an_interrupted_import() {
     let others: Vec<Process> = others.map(|it| site.start(it, &[1, 2, 3], "")).collect();
     let others: Vec<Process> = others.into_iter().map(ready).collect();
     assert!(!others.iter().any(|it| it.log().contains("\"after\":1,")), "it did not start over");
-    let _late = ready(site.start(leader, &[1, 2, 3], ""));
+    let late = ready(site.start(leader, &[1, 2, 3], ""));
     assert_eq!(site.sh(&format!("dump {leader} | cksum")), before);
+
+    // The fence does not prevent a rollback.
+    stop(late);
+    let _old = ready(site.spawn(&old, "etcd", leader, &[1, 2, 3], ""));
 }
 
 #[test]

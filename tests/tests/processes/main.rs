@@ -32,6 +32,7 @@ mod etcd_listeners;
 mod etcd_locks;
 mod etcd_peer_tls;
 mod etcd_restore;
+mod etcd_swap;
 mod fixture;
 mod founding_scenario;
 mod from_etcd;

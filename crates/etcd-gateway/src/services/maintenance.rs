@@ -181,7 +181,8 @@ impl Caller {
         if request.target_id == 0 {
             return Err(errors::rejected(bad_target()));
         }
-        let transfer = AdminRequest::TransferLeader { from: None, to: Some(request.target_id) };
+        let to = Some(self.view().node_of_member(request.target_id));
+        let transfer = AdminRequest::TransferLeader { from: None, to };
         match self.call(Request::Admin(transfer)).await {
             Ok(Response::Admin(AdminResponse::HandedOver { .. })) => Ok(HeaderResponse::default()),
             Ok(other) => Err(mismatch(&other)),

@@ -8,21 +8,20 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use etcd_wire::{
     auth,
-    bolt::{Elements, Layout},
-    messages::{KeyValue, Nothing, SnapshotResponse},
-    records::{self, place},
+    export::{DatabaseFile, record_bytes},
+    messages::{Nothing, SnapshotResponse},
+    records::place,
 };
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use kv_node::service::ETCD_VERSION;
 use kv_state::Export;
 use kv_types::{AccessBackup, AdminRequest, Request, unix_ms};
-use prost::Message;
 use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::{
-    caller::{Caller, signed},
-    errors::{GrpcResult, status_of},
+    caller::Caller,
+    errors::{GrpcResult, internal, status_of},
 };
 
 const LOG_TARGET: &str = "kv_server::server::etcd::snapshot";
@@ -59,10 +58,8 @@ async fn begin(
     });
     // The task ends when the receiver is dropped.
     drop(tokio::task::spawn_blocking(move || {
-        let sent = state
-            .export(|item| KeyValue::from(item).encoded_len())
-            .map_err(|error| status_of(&error))
-            .and_then(|export| {
+        let sent =
+            state.export(record_bytes).map_err(|error| status_of(&error)).and_then(|export| {
                 send(&export, &access, |chunk| sender.blocking_send(Ok(chunk)).is_ok())
             });
         match sent {
@@ -81,37 +78,13 @@ fn send(
     access: &AccessBackup,
     mut emit: impl FnMut(SnapshotResponse) -> bool,
 ) -> GrpcResult<()> {
-    let leases = export
-        .leases
-        .iter()
-        .map(|(lease, ttl_ms)| records::lease(*lease, signed(ttl_ms.div_ceil(1_000))));
-    let leases: Vec<(Vec<u8>, Vec<u8>)> = leases.collect();
-    let keys: Elements =
-        export.items.iter().map(|it| (place(it.revision, it.ordinal), it.bytes)).collect();
-    let now = place(export.revision, 0);
-    let meta = vec![
-        (b"consistent_index".to_vec(), export.revision.to_be_bytes().to_vec()),
-        // The file contains no older revisions.
-        (b"finishedCompactRev".to_vec(), now.clone()),
-        (b"scheduledCompactRev".to_vec(), now),
-    ];
-    let empty = ["alarm", "cluster", "members", "members_removed"];
-    let mut small: Vec<_> = empty.map(|name| (name, Vec::new())).into();
-    small.push(("meta", meta));
-    let auth = auth::buckets(access).map_err(|error| Status::internal(error.to_string()))?;
-    small.extend(auth.into_iter().map(|(name, rows)| (name, Vec::from_iter(rows))));
-    let lengths = leases.iter().map(|(id, lease)| (id.clone(), lease.len())).collect();
-    let layout = Layout::new(small, vec![("key", keys), ("lease", lengths)]);
-    let mut remaining = layout.bytes();
+    let keys = export.items.iter().map(|it| (place(it.revision, it.ordinal), it.bytes)).collect();
+    let file =
+        DatabaseFile::new(export.revision, keys, &export.leases, access, &[]).map_err(internal)?;
+    let mut remaining = file.bytes();
     let mut buffer = Vec::with_capacity(2 * CHUNK_BYTES);
-    let result = layout.write(
-        |bucket, element| match bucket {
-            0 => {
-                let item = export.read(element).map_err(std::io::Error::other)?;
-                Ok(item.map(|it| KeyValue::from(it).encode_to_vec()).unwrap_or_default())
-            }
-            _ => Ok(leases.get(element).map(|(_id, lease)| lease.clone()).unwrap_or_default()),
-        },
+    let result = file.write(
+        |index| export.read(index).map_err(std::io::Error::other),
         |chunk| {
             remaining -= chunk.len() as u64;
             buffer.extend(chunk);

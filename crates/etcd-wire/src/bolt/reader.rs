@@ -116,17 +116,19 @@ impl Database {
     fn page(&self, id: u64) -> io::Result<Vec<u8>> {
         let at = id.checked_mul(self.page_bytes).filter(|at| *at < self.bytes);
         let at = at.ok_or_else(|| damaged("a page is missing"))?;
-        let mut header = [0; HEADER_BYTES];
-        self.file.read_exact_at(&mut header, at)?;
-        if u64_at(&header, 0)? != id {
+        let mut page =
+            vec![0; usize::try_from(self.page_bytes.min(self.bytes - at)).unwrap_or_default()];
+        self.file.read_exact_at(&mut page, at)?;
+        if u64_at(&page, 0)? != id {
             return Err(damaged("a page is another one"));
         }
-        let length = (u64::from(u32_at(&header, 12)?) + 1) * self.page_bytes;
+        let length = (u64::from(u32_at(&page, 12)?) + 1) * self.page_bytes;
         if length > PAGE_BYTES_MAX || length > self.bytes - at {
             return Err(damaged("a page is too long"));
         }
-        let mut page = vec![0; usize::try_from(length).unwrap_or_default()];
-        self.file.read_exact_at(&mut page, at)?;
+        let first = page.len();
+        page.resize(usize::try_from(length).unwrap_or_default(), 0);
+        self.file.read_exact_at(page.get_mut(first..).unwrap_or_default(), at + self.page_bytes)?;
         Ok(page)
     }
 

@@ -1,5 +1,8 @@
 //! [`MemberDirectory`]: the directory `member/` of an etcd that was stopped or freshly restored.
 
+#[doc(hidden)]
+pub mod founding;
+mod membership;
 mod wal;
 
 use std::{
@@ -10,7 +13,8 @@ use std::{
 
 use serde::Deserialize;
 
-use self::wal::Wal;
+pub use self::wal::wal_owner;
+use self::{membership::Membership, wal::Wal};
 use crate::{backend::Backend, bolt::Database};
 
 /// The path of the database within an etcd data directory.
@@ -21,7 +25,7 @@ pub const DATABASE_PATH: &str = "member/snap/db";
 pub struct Member {
     /// etcd's id of the member.
     pub id: u64,
-    /// The name, which is empty if the member never started.
+    /// The name, which may be unknown and empty.
     #[serde(default)]
     pub name: String,
     /// The peer URLs.
@@ -48,12 +52,46 @@ pub struct MemberDirectory {
 const USE_A_SNAPSHOT: &str = "start etcd on this directory, stop its clients, write one key and stop etcd with SIGTERM; or run \
     `etcdctl snapshot save`, and `etcdutl snapshot restore` into an empty directory";
 
+/// The position of a database in its member's log.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct LogEnd {
+    /// The index of the last entry that the database includes.
+    pub applied: u64,
+    /// The index of the last write in the log, if that is later, or else `applied`.
+    pub logged: u64,
+}
+
+impl LogEnd {
+    /// Checks that the database has every write in the log.
+    ///
+    /// # Errors
+    /// Fails, with advice, if it does not.
+    pub fn check_applied(self) -> io::Result<()> {
+        let Self { applied, logged } = self;
+        if logged == applied {
+            return Ok(());
+        }
+        Err(io::Error::other(format!(
+            "etcd's database may lack acknowledged writes: the WAL has one at index {logged}, but the database ends at index {applied}; \
+             {USE_A_SNAPSHOT}"
+        )))
+    }
+}
+
 impl MemberDirectory {
     /// Opens etcd's files in `data_dir`. `wal_dir` is the value of etcd's `--wal-dir`, if any.
     ///
     /// # Errors
     /// Fails, with advice, if etcd is running, if a file is missing or damaged, or if the log has writes that the database lacks.
     pub fn open(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<Self> {
+        let (this, log) = Self::open_incomplete(data_dir, wal_dir)?;
+        log.check_applied().map(|()| this)
+    }
+
+    /// Like [`open`](Self::open), but accepts a database that is behind its log.
+    #[doc(hidden)]
+    pub fn open_incomplete(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<(Self, LogEnd)> {
         let in_database =
             |error: io::Error| io::Error::new(error.kind(), format!("{DATABASE_PATH}: {error}"));
         let file = File::open(data_dir.join(DATABASE_PATH)).map_err(in_database)?;
@@ -62,35 +100,33 @@ impl MemberDirectory {
             return Err(io::Error::other("etcd is still running on it: stop etcd first"));
         }
         let database = Database::open(file).map_err(in_database)?;
-        let (applied, stored) = index_and_members(&database).map_err(in_database)?;
+        let meta = database.rows("meta").map_err(in_database)?;
+        let applied = meta.get(&b"consistent_index"[..]).and_then(|it| it.first_chunk());
+        let applied = applied.map_or(0, |it| u64::from_be_bytes(*it));
+        let stored = database.rows("members").map_err(in_database)?.into_values();
+        let stored: Vec<Member> =
+            stored.map(|json| serde_json::from_slice(&json)).collect::<Result<_, _>>()?;
+        // From etcd 3.6 on, the database has a version, and its members are the true ones.
+        let is_versioned = meta.contains_key(&b"storageVersion"[..]);
+        let snapshot =
+            (!is_versioned).then(|| Membership::of_snapshot(&data_dir.join("member/snap")));
+        let skipped = snapshot.as_ref().map_or(applied, |it| it.index);
         let wal_dir = wal_dir.map_or_else(|| data_dir.join("member/wal"), Path::to_owned);
-        let wal = Wal::read(&wal_dir, applied).map_err(|error| {
+        let wal = Wal::read(&wal_dir, applied, skipped).map_err(|error| {
             let dir = wal_dir.display();
             io::Error::other(format!("cannot read the WAL in {dir}: {error}; {USE_A_SNAPSHOT}"))
         })?;
-        if let Some(index) = wal.unapplied {
-            return Err(io::Error::other(format!(
-                "etcd's database may lack acknowledged writes: the WAL has one at index {index}, but the database ends at index {applied}; \
-                 {USE_A_SNAPSHOT}"
-            )));
-        }
-        let cluster_id = wal.founders.is_none().then_some(wal.cluster_id);
-        // A restore by etcd 3.4 leaves the members of the old cluster in the database.
-        let members = wal.founders.unwrap_or(stored);
-        let members = members.iter().map(|json| serde_json::from_slice(json));
-        Ok(Self {
-            members: members.collect::<Result<_, _>>()?,
+        let log = LogEnd { applied, logged: wal.unapplied.last().copied().unwrap_or(applied) };
+        // A restore by etcd 3.4 leaves the old members in a database of any version.
+        let snapshot = snapshot.or_else(|| wal.is_unused.then(Membership::default));
+        let cluster_id = (!wal.is_unused).then_some(wal.cluster_id);
+        let logged = snapshot.map(|it| it.after(&wal.changes, &stored)).filter(|it| !it.is_empty());
+        let this = Self {
+            members: logged.unwrap_or(stored),
             backend: Backend::read(database).map_err(in_database)?,
             member_id: wal.member_id,
             cluster_id,
-        })
+        };
+        Ok((this, log))
     }
-}
-
-/// Returns the index of the last applied entry, and the members in JSON.
-fn index_and_members(database: &Database) -> io::Result<(u64, Vec<Vec<u8>>)> {
-    let meta = database.rows("meta")?;
-    let applied = meta.get(&b"consistent_index"[..]).and_then(|it| it.first_chunk());
-    let members = database.rows("members")?.into_values().collect();
-    Ok((applied.map_or(0, |it| u64::from_be_bytes(*it)), members))
 }

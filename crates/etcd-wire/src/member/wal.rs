@@ -1,4 +1,4 @@
-//! Reads etcd's write-ahead log, to find out whether its database holds all writes.
+//! etcd's write-ahead log, which shows whether its database holds all writes.
 //!
 //! ```text
 //! file name   sequence number "-" index of the first entry ".wal", each in 16 hexadecimal digits
@@ -16,49 +16,74 @@ use std::{
 use prost::Message;
 
 const METADATA: i64 = 1;
-const ENTRY: i64 = 2;
+pub(super) const ENTRY: i64 = 2;
+pub(super) const STATE: i64 = 3;
 const CRC: i64 = 4;
-const SNAPSHOT: i64 = 5;
-const CONF_CHANGE: i32 = 1;
+pub(super) const SNAPSHOT: i64 = 5;
+pub(super) const CONF_CHANGE: i32 = 1;
 
 #[derive(Message)]
 struct Record {
     #[prost(int64, tag = "1")]
     kind: i64,
-    #[prost(uint32, tag = "2")]
+    #[prost(uint32, required, tag = "2")]
     crc: u32,
     #[prost(bytes = "vec", tag = "3")]
     data: Vec<u8>,
 }
 
 #[derive(Message)]
-struct Metadata {
+pub(super) struct Metadata {
     #[prost(uint64, tag = "1")]
-    member_id: u64,
+    pub(super) member_id: u64,
     #[prost(uint64, tag = "2")]
-    cluster_id: u64,
+    pub(super) cluster_id: u64,
 }
 
 #[derive(Message)]
-struct Snapshot {
-    #[prost(uint64, tag = "1")]
-    index: u64,
+pub(super) struct Snapshot {
+    #[prost(uint64, optional, tag = "1")]
+    pub(super) index: Option<u64>,
+    #[prost(uint64, optional, tag = "2")]
+    pub(super) term: Option<u64>,
+    #[prost(message, optional, tag = "3")]
+    pub(super) members: Option<ConfState>,
 }
 
 #[derive(Message)]
-struct Entry {
+pub(super) struct ConfState {
+    #[prost(uint64, repeated, packed = "false", tag = "1")]
+    pub(super) voters: Vec<u64>,
+}
+
+#[derive(Message)]
+pub(super) struct Entry {
     #[prost(int32, tag = "1")]
-    kind: i32,
+    pub(super) kind: i32,
+    #[prost(uint64, tag = "2")]
+    pub(super) term: u64,
     #[prost(uint64, tag = "3")]
-    index: u64,
+    pub(super) index: u64,
     #[prost(bytes = "vec", tag = "4")]
-    data: Vec<u8>,
+    pub(super) data: Vec<u8>,
 }
 
 #[derive(Message)]
-struct ConfChange {
+pub(super) struct HardState {
+    #[prost(uint64, tag = "1")]
+    pub(super) term: u64,
+    #[prost(uint64, tag = "3")]
+    pub(super) commit: u64,
+}
+
+#[derive(PartialEq, Eq, Message)]
+pub(super) struct ConfChange {
+    #[prost(int32, tag = "2")]
+    pub(super) kind: i32,
+    #[prost(uint64, tag = "3")]
+    pub(super) member_id: u64,
     #[prost(bytes = "vec", tag = "4")]
-    member: Vec<u8>,
+    pub(super) member: Vec<u8>,
 }
 
 /// A request of API v2, which members up to etcd 3.5 also use to publish their URLs.
@@ -115,10 +140,13 @@ impl Entry {
 pub(super) struct Wal {
     pub(super) member_id: u64,
     pub(super) cluster_id: u64,
-    /// The first index beyond the database at which data may have changed.
-    pub(super) unapplied: Option<u64>,
-    /// The members, in JSON, as long as the log consists only of their additions, as after a restore.
-    pub(super) founders: Option<Vec<Vec<u8>>>,
+    /// The indexes beyond the database at which data may have changed, in order.
+    pub(super) unapplied: Vec<u64>,
+    /// The committed changes of members, with their indexes.
+    pub(super) changes: Vec<(u64, ConfChange)>,
+    /// Whether the log has no other entries, as after a restore.
+    pub(super) is_unused: bool,
+    commit: u64,
     /// The index of the last snapshot that is ahead of the entries, and so came from the leader.
     snapshot: u64,
 }
@@ -128,7 +156,7 @@ fn damaged(what: &str) -> io::Error {
 }
 
 /// Continues a CRC-32C.
-fn crc32c(crc: u32, bytes: &[u8]) -> u32 {
+pub(super) fn crc32c(crc: u32, bytes: &[u8]) -> u32 {
     static TABLE: std::sync::LazyLock<[u32; 256]> = std::sync::LazyLock::new(|| {
         let step = |crc: u32, _bit| (crc >> 1) ^ (0x82F6_3B78 * (crc & 1));
         std::array::from_fn(|byte| (0..8).fold(u32::try_from(byte).unwrap_or_default(), step))
@@ -138,6 +166,21 @@ fn crc32c(crc: u32, bytes: &[u8]) -> u32 {
         let [low, ..] = crc.to_le_bytes();
         (crc >> 8) ^ table.get(usize::from(low ^ byte)).copied().unwrap_or_default()
     })
+}
+
+/// Encodes a file with these kinds and data of records. `crc` is the checksum of the files before it.
+pub(super) fn encode(mut crc: u32, metadata: &Metadata, records: &[(i64, Vec<u8>)]) -> Vec<u8> {
+    let (mut bytes, metadata) = (Vec::new(), metadata.encode_to_vec());
+    for (kind, data) in [(CRC, Vec::new()), (METADATA, metadata)].iter().chain(records) {
+        crc = crc32c(crc, data);
+        let record = Record { kind: *kind, crc, data: data.clone() }.encode_to_vec();
+        let padding = (record.len().next_multiple_of(8) - record.len()) as u64;
+        let flags = if padding > 0 { (0x80 | padding) << 56 } else { 0 };
+        bytes.extend((record.len() as u64 | flags).to_le_bytes());
+        bytes.extend(record);
+        bytes.resize(bytes.len().next_multiple_of(8), 0);
+    }
+    bytes
 }
 
 /// Reads the next record, or returns `None` at the end of the file.
@@ -160,9 +203,21 @@ fn next_record(file: &mut impl Read) -> io::Result<Option<Record>> {
     Ok(Some(Record::decode(&*frame)?))
 }
 
+/// Returns the id of the member whose log is in `dir`. It reads only a header, so etcd may be running.
+#[doc(hidden)]
+#[must_use]
+pub fn wal_owner(dir: &Path) -> Option<u64> {
+    let paths = fs::read_dir(dir).ok()?.flatten().map(|entry| entry.path());
+    let newest = paths.filter(|path| path.extension().is_some_and(|it| it == "wal")).max()?;
+    let mut file = File::open(newest).ok()?;
+    let mut header = std::iter::from_fn(|| next_record(&mut file).ok()?).take(2);
+    Some(Metadata::decode(&*header.find(|it| it.kind == METADATA)?.data).ok()?.member_id)
+}
+
 impl Wal {
-    /// Reads the log in `dir`, as far as it concerns a database that has applied the entries up to `applied`.
-    pub(super) fn read(dir: &Path, applied: u64) -> io::Result<Self> {
+    /// Reads the log in `dir`, for a database that has applied the entries up to `applied`. Files up to the index `skipped`
+    /// are not needed.
+    pub(super) fn read(dir: &Path, applied: u64, skipped: u64) -> io::Result<Self> {
         let mut files: Vec<(PathBuf, u64)> = Vec::new();
         for entry in fs::read_dir(dir)? {
             let path = entry?.path();
@@ -171,17 +226,22 @@ impl Wal {
             files.extend(first.map(|first| (path, first)));
         }
         files.sort();
-        let start = files.iter().rposition(|(_path, first)| *first <= applied.saturating_add(1));
+        let start = files
+            .iter()
+            .rposition(|(_path, first)| *first <= skipped.min(applied).saturating_add(1));
         let start = start.ok_or_else(|| damaged("no file continues the database"))?;
         let is_whole = files.get(start).is_some_and(|(_path, first)| *first == 0);
-        let mut wal = Self { founders: is_whole.then(Vec::new), ..Self::default() };
+        let mut wal = Self { is_unused: is_whole, ..Self::default() };
         for (path, _first) in files.iter().skip(start) {
             let name = path.file_name().unwrap_or_default().display();
             let read = File::open(path).and_then(|it| wal.add_file(BufReader::new(it), applied));
             read.map_err(|error| io::Error::new(error.kind(), format!("{name}: {error}")))?;
         }
+        wal.changes.retain(|(index, _)| *index <= wal.commit.max(applied));
         // A member that was receiving a snapshot may not have installed its database yet.
-        wal.unapplied = wal.unapplied.or((wal.snapshot > applied).then_some(wal.snapshot));
+        if wal.snapshot > wal.unapplied.last().copied().unwrap_or(applied) {
+            wal.unapplied.push(wal.snapshot);
+        }
         Ok(wal)
     }
 
@@ -209,8 +269,9 @@ impl Wal {
                     last = entry.index;
                     self.add_entry(&entry, applied)?;
                 }
+                STATE => self.commit = HardState::decode(&*record.data)?.commit,
                 SNAPSHOT => {
-                    let index = Snapshot::decode(&*record.data)?.index;
+                    let index = Snapshot::decode(&*record.data)?.index();
                     self.snapshot = if index > last { index } else { self.snapshot };
                 }
                 _ => {}
@@ -221,15 +282,14 @@ impl Wal {
 
     fn add_entry(&mut self, entry: &Entry, applied: u64) -> io::Result<()> {
         // An entry replaces all from its index on.
-        self.unapplied = self.unapplied.filter(|index| *index < entry.index);
+        self.unapplied.truncate(self.unapplied.partition_point(|index| *index < entry.index));
         if entry.index > applied && entry.may_write() {
-            self.unapplied.get_or_insert(entry.index);
+            self.unapplied.push(entry.index);
         }
-        match &mut self.founders {
-            Some(founders) if entry.kind == CONF_CHANGE => {
-                founders.push(ConfChange::decode(&*entry.data)?.member);
-            }
-            founders => *founders = None,
+        self.changes.truncate(self.changes.partition_point(|(index, _)| *index < entry.index));
+        match entry.kind {
+            CONF_CHANGE => self.changes.push((entry.index, ConfChange::decode(&*entry.data)?)),
+            _ => self.is_unused = false,
         }
         Ok(())
     }
@@ -245,22 +305,11 @@ mod tests {
     const ALARM: &[u8] = b"\x08\x01\x52\x00";
 
     fn entry(index: u64, data: &[u8]) -> (i64, Vec<u8>) {
-        (ENTRY, Entry { kind: 0, index, data: data.to_vec() }.encode_to_vec())
+        (ENTRY, Entry { kind: 0, term: 1, index, data: data.to_vec() }.encode_to_vec())
     }
 
     fn file(records: &[(i64, Vec<u8>)]) -> Vec<u8> {
-        let metadata = Metadata { member_id: 1, cluster_id: 0 }.encode_to_vec();
-        let (mut bytes, mut crc) = (Vec::new(), 7);
-        for (kind, data) in [(CRC, Vec::new()), (METADATA, metadata)].iter().chain(records) {
-            crc = crc32c(crc, data);
-            let record = Record { kind: *kind, crc, data: data.clone() }.encode_to_vec();
-            let padding = (record.len().next_multiple_of(8) - record.len()) as u64;
-            let flags = if padding > 0 { (0x80 | padding) << 56 } else { 0 };
-            bytes.extend((record.len() as u64 | flags).to_le_bytes());
-            bytes.extend(record);
-            bytes.resize(bytes.len().next_multiple_of(8), 0);
-        }
-        [bytes, vec![0; 24]].concat()
+        [encode(7, &Metadata { member_id: 1, cluster_id: 0 }, records), vec![0; 24]].concat()
     }
 
     fn unapplied(files: &[(u64, Vec<u8>)], applied: u64) -> io::Result<Option<u64>> {
@@ -268,7 +317,7 @@ mod tests {
         for (sequence, (first, bytes)) in files.iter().enumerate() {
             fs::write(dir.path().join(format!("{sequence:016x}-{first:016x}.wal")), bytes).unwrap();
         }
-        Wal::read(dir.path(), applied).map(|wal| wal.unapplied)
+        Wal::read(dir.path(), applied, applied).map(|wal| wal.unapplied.first().copied())
     }
 
     #[test]
@@ -278,7 +327,9 @@ mod tests {
 
     #[test]
     fn only_writes_beyond_the_database_count() {
-        let snapshot = |index| (SNAPSHOT, Snapshot { index }.encode_to_vec());
+        let snapshot = |index| {
+            (SNAPSHOT, Snapshot { index: Some(index), ..Snapshot::default() }.encode_to_vec())
+        };
         for (records, expected) in [
             (vec![entry(1, PUT), entry(2, PUT), entry(3, PUT)], Some(2)),
             (vec![entry(1, PUT), entry(2, b""), entry(3, V2), entry(4, ALARM)], None),
@@ -320,7 +371,7 @@ mod tests {
             let mut wal = Wal::default();
             match wal.add_file(&*bytes, 1) {
                 // As for etcd, the log may seem to end at a record boundary.
-                Ok(()) => assert!(matches!(wal.unapplied, None | Some(3)), "round {round}"),
+                Ok(()) => assert!(matches!(*wal.unapplied, [] | [3]), "round {round}"),
                 Err(_) => refused += 1,
             }
         }

@@ -8,7 +8,7 @@ use lsm_store::vfs::Vfs;
 use raft_core::{LogIndex, NodeId};
 use raft_rpc::Hello;
 
-use super::{client_gate::ClientGate, clock::Clock, lifecycle::Lifecycle};
+use super::{client_gate::ClientGate, clock::Clock, etcd_origin::EtcdOrigin, lifecycle::Lifecycle};
 
 /// The identity, settings and clock of this node, available to every layer.
 #[derive(Debug)]
@@ -19,6 +19,7 @@ pub(crate) struct LocalNode {
     pub(crate) limits: Limits,
     /// The node's name and URLs, with the ports that it listens on.
     pub(crate) members: MembersConfig,
+    pub(crate) etcd_origin: EtcdOrigin,
     /// The settings that can be reloaded.
     pub(crate) settings: LiveOperations,
     /// The settings that should be the same on all nodes, as text.

@@ -6,6 +6,7 @@ pub(crate) mod clock;
 pub(crate) mod consensus_queue;
 #[cfg(test)]
 mod consensus_queue_tests;
+pub(crate) mod etcd_origin;
 pub(crate) mod fair_queue;
 pub(crate) mod inbox;
 #[cfg(test)]

@@ -4,12 +4,15 @@ use std::io;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use kv_net::Io;
+use kv_types::EtcdImport;
 use raft_core::{LogIndex, Membership, NodeId, codec};
 use ring::digest::{SHA256, digest};
 use serde::{
     Deserialize, Deserializer, Serialize, Serializer, de::DeserializeOwned, de::Error as _,
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use super::{EtcdOrigin, etcd_database::EtcdDatabase};
 
 /// The maximum size of a query in bytes.
 pub(crate) const QUERY_BYTES_MAX: u32 = 16 << 10;
@@ -51,6 +54,9 @@ pub enum Reply {
         storage_id: u128,
         /// The reason why the sender must not bootstrap a cluster with this node.
         objection: Option<String>,
+        /// The hash of its founders and token, and its etcd database, if it has one.
+        #[serde(default)]
+        database: Option<(u128, EtcdDatabase)>,
     },
     /// The node belongs to a cluster.
     Member(View),
@@ -80,6 +86,12 @@ pub struct View {
     /// Whether the member has no data, and has never taken part in an election.
     #[serde(default)]
     pub is_pristine: bool,
+    /// The etcd database that the member started with.
+    #[serde(default)]
+    pub etcd_import: Option<EtcdImport>,
+    /// The etcd cluster that its own was founded on.
+    #[serde(default)]
+    pub etcd_origin: EtcdOrigin,
 }
 
 impl Reply {

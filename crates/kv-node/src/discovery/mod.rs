@@ -4,6 +4,8 @@
 //! through [`PeerPort`](crate::peer::PeerPort), and other nodes without an id through [`Search::serve`].
 
 pub(crate) mod admission;
+mod etcd_database;
+mod from_etcd;
 mod initial_members;
 pub(crate) mod message;
 #[cfg(test)]
@@ -24,8 +26,7 @@ use std::{
 use futures::future::join_all;
 use kv_net::{Connector, Io, Port, first_success};
 use kv_replica::{
-    Assignment, Directory, IMPORTING_FILE, LOG_DIR, OpenError, Progress, UnassignedDir, check_name,
-    url_address,
+    Assignment, Directory, LOG_DIR, OpenError, Progress, UnassignedDir, check_name, url_address,
 };
 use kv_state::identity::IDENTITY_FILE;
 use lsm_store::vfs::Vfs;
@@ -41,11 +42,13 @@ use self::message::{QUERY_BYTES_MAX, REPLY_BYTES_MAX};
 // The decisions have no I/O, and the simulation runs them too.
 pub use self::{
     admission::changes_for,
+    etcd_database::{EtcdDatabase, EtcdSource},
     message::{Application, Query, Reply, View},
     rounds::{Discovery, Response, Step},
 };
 use kv_config::members::{AfterRemoval, ClusterState, MembersConfig};
 
+pub use crate::base::etcd_origin::EtcdOrigin;
 use crate::{base::clock::entropy, cluster::tls::NodeTls};
 
 const LOG_TARGET: &str = "kv_server::server::discovery";
@@ -107,6 +110,7 @@ impl Search {
         mut config: MembersConfig,
         dir: &Path,
         env: DiscoveryEnv,
+        database: Option<EtcdDatabase>,
     ) -> Result<Start, OpenError> {
         if config.after_removal == Some(AfterRemoval::StandBy) {
             return Ok(Start::Removed);
@@ -126,8 +130,8 @@ impl Search {
         }
         let mut discovery =
             Discovery::new(config.clone(), unassigned.storage_id(), unassigned.former_cluster());
-        if env.vfs.exists(&dir.join(IMPORTING_FILE)).unwrap_or(false) {
-            discovery.set_restored();
+        if let Some(database) = database {
+            discovery.set_database(database);
         }
         Ok(Start::Unknown(Self::new(config, dir, env, discovery), unassigned))
     }
@@ -251,11 +255,10 @@ impl Search {
         self.check_settings().await?;
         let mut logged = Instant::now();
         loop {
-            let query = self.discovery.lock().begin_round();
-            let responses = self.query_all(&query).await;
+            let responses = self.round_without_etcd(&mut logged).await?;
             let step = self.discovery.lock().finish_round(self.started.elapsed(), &responses);
             let awaited = match step {
-                Step::Take(assignment) => return Ok(assignment),
+                Step::Take(assignment) => return self.copy_origin(assignment, &responses),
                 Step::Refuse(reason) => return Err(reason),
                 Step::Repeat => continue,
                 Step::Wait(awaited) => awaited,
@@ -307,12 +310,7 @@ impl Search {
         let mut responses =
             join_all(others.map(|(name, urls)| self.query_any(Some(name.clone()), urls, query)))
                 .await;
-        let views = || {
-            responses.iter().filter_map(|it| match &it.reply {
-                Ok(Reply::Member(view)) => Some(view),
-                Ok(Reply::Vacant { .. } | Reply::Admitted(_)) | Err(_) => None,
-            })
-        };
+        let views = || responses.iter().filter_map(Response::view);
         let leader_urls = |view: &View| {
             let leader = view.leader?;
             let address = &view.membership.nodes().get(&leader)?.peer_addr;

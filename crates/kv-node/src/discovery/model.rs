@@ -105,6 +105,8 @@ impl World {
                     started: Vec::new(),
                     running: Vec::new(),
                     is_pristine: false,
+                    etcd_import: None,
+                    etcd_origin: Default::default(),
                 }))
             }
             _ => Err("down".to_owned()),

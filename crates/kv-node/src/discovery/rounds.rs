@@ -23,6 +23,7 @@ use raft_core::{Attributes, NodeId};
 
 use super::{
     admission::predecessors,
+    etcd_database::{EtcdDatabase, RESTORE_ALL},
     initial_members,
     message::{Application, Query, Reply, View, token_digest},
     succession::Succession,
@@ -44,6 +45,16 @@ pub struct Response {
     pub url: String,
     /// The reply, or the reason why there is none.
     pub reply: Result<Reply, String>,
+}
+
+impl Response {
+    /// Returns the node's view, if it belongs to a cluster.
+    pub(super) const fn view(&self) -> Option<&View> {
+        match &self.reply {
+            Ok(Reply::Member(view)) => Some(view),
+            Ok(Reply::Vacant { .. } | Reply::Admitted(_)) | Err(_) => None,
+        }
+    }
 }
 
 /// The outcome of a round.
@@ -74,8 +85,8 @@ pub struct Discovery {
     is_round_void: bool,
     is_assigned: bool,
     succession: Succession,
-    /// Whether the directory holds a database to import, which makes a second cluster the operator's intent.
-    is_restored: bool,
+    /// The etcd database in the directory. With one, `etcd_database.rs` ends the rounds.
+    database: Option<EtcdDatabase>,
     /// The peers whose last reply ruled out a new cluster, with the reason.
     occupied: BTreeMap<String, String>,
 }
@@ -93,14 +104,14 @@ impl Discovery {
             is_round_void: false,
             is_assigned: false,
             succession: Succession::default(),
-            is_restored: false,
+            database: None,
             occupied: BTreeMap::new(),
         }
     }
 
     /// Records that the directory holds a database to import.
-    pub(super) const fn set_restored(&mut self) {
-        self.is_restored = true;
+    pub(super) fn set_database(&mut self, database: EtcdDatabase) {
+        self.database = Some(database);
     }
 
     /// Returns the address of a member that has dialled this node lately.
@@ -117,7 +128,8 @@ impl Discovery {
     /// Replies to the query of another node, unless this one is no longer vacant.
     pub fn respond(&mut self, now: Duration, query: &Query) -> Option<Reply> {
         self.is_round_void |= query.is_confirmation;
-        let differs = query.fingerprint != initial_members::fingerprint(&self.config);
+        let fingerprint = initial_members::fingerprint(&self.config);
+        let differs = query.fingerprint != fingerprint;
         let differs =
             differs.then(|| "it has a different `node.peers` or `node.cluster-token`".to_owned());
         let (name, objection) = (self.config.name.clone(), differs.or_else(|| self.objection(now)));
@@ -125,6 +137,7 @@ impl Discovery {
             name,
             storage_id: self.storage_id,
             objection,
+            database: self.database.clone().map(|database| (fingerprint, database)),
         })
     }
 
@@ -161,10 +174,7 @@ impl Discovery {
     /// Ends a round. `responses` has an item for every other listed node.
     pub fn finish_round(&mut self, now: Duration, responses: &[Response]) -> Step {
         let previous = self.census.take();
-        let views = responses.iter().filter_map(|it| match &it.reply {
-            Ok(Reply::Member(view)) => Some((it, view)),
-            Ok(Reply::Vacant { .. } | Reply::Admitted(_)) | Err(_) => None,
-        });
+        let views = responses.iter().filter_map(|it| Some((it, it.view()?)));
         let views: Vec<(&Response, &View)> = views.collect();
         if !views.iter().any(|(_, view)| view.is_authoritative) {
             self.succession.interrupt();
@@ -209,10 +219,18 @@ impl Discovery {
         if views.iter().any(|(_, view)| was_taken(view)) {
             return Step::Refuse(already_bootstrapped(assignment.node_id));
         }
+        let has_database =
+            |it: &&Response| matches!(it.reply, Ok(Reply::Vacant { database: Some(_), .. }));
+        if let Some(Response { url, .. }) = responses.iter().find(has_database) {
+            return Step::Wait(format!(
+                "refusing to serve an empty store: the member at {url} has etcd's database, but this node has none; unless a \
+                 majority of the members has it, {RESTORE_ALL}"
+            ));
+        }
         match self.check_founding(now, assignment.cluster_id, responses) {
-            Err(reason) if !self.is_restored && self.occupied.is_empty() => Step::Wait(reason),
-            Err(reason) if !self.is_restored => Step::Refuse(reason),
-            Ok(()) | Err(_) => Step::Take(assignment),
+            Err(reason) if self.occupied.is_empty() => Step::Wait(reason),
+            Err(reason) => Step::Refuse(reason),
+            Ok(()) => Step::Take(assignment),
         }
     }
 
@@ -368,7 +386,7 @@ impl Discovery {
     ) -> Step {
         let mut census = BTreeMap::from([(self.config.name.clone(), self.storage_id)]);
         for response in responses {
-            if let Ok(Reply::Vacant { name, storage_id, objection: None }) = &response.reply
+            if let Ok(Reply::Vacant { name, storage_id, objection: None, .. }) = &response.reply
                 && response.name.as_ref() == Some(name)
             {
                 census.insert(name.clone(), *storage_id);
@@ -404,7 +422,7 @@ fn seat_in(view: &View, node_id: NodeId) -> Assignment {
     Assignment { cluster_id: view.cluster_id, node_id, founders }
 }
 
-fn already_bootstrapped(id: NodeId) -> String {
+pub(super) fn already_bootstrapped(id: NodeId) -> String {
     format!(
         "member {id:x} has already been bootstrapped, so this node has lost its data: remove that member, add it again, and start the node with the cluster state `existing`",
         id = id.get()

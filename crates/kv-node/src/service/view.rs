@@ -57,6 +57,13 @@ impl NodeView {
         self.local.id
     }
 
+    /// Translates the id that a member had in etcd, before the cluster was imported. Returns any other id unchanged.
+    #[must_use]
+    pub fn node_of_member(&self, id: u64) -> u64 {
+        let found = self.local.etcd_origin.members.iter().find(|(member, _)| *member == id);
+        found.map_or(id, |(_, node)| node.get())
+    }
+
     /// Returns the id of the cluster.
     #[must_use]
     pub fn cluster_id(&self) -> Option<ClusterId> {

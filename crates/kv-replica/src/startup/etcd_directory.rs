@@ -28,8 +28,7 @@ pub fn refuse_unfinished_import(vfs: &dyn Vfs, dir: &Path) -> Result<(), OpenErr
     if !holds(IMPORTING_FILE) || holds(IMPORTED_FILE) {
         return Ok(());
     }
-    let reason = "the import of etcd's member/ has not ended: continue it with `kv-server etcd` on all members, or delete \
-        everything but member/ to start over";
+    let reason = "the import of etcd's member/ has not ended: continue it with `kv-server etcd` on all members";
     let source = io::Error::new(io::ErrorKind::InvalidData, reason);
     Err(OpenError::Directory { operation: "use", dir: dir.to_owned(), source })
 }
@@ -50,11 +49,7 @@ pub fn refuse_etcd_directory(vfs: &dyn Vfs, dir: &Path) -> Result<(), OpenError>
     } else {
         return Ok(());
     };
-    if holds(IMPORTING_FILE) {
-        return Ok(());
-    }
-    if holds(IMPORTED_FILE) && holds(IDENTITY_FILE) {
-        tracing::warn!(target: LOG_TARGET, dir = %dir.display(), "etcd's {found} was imported earlier and is not read again: delete it once you no longer need it");
+    if holds(IMPORTING_FILE) || holds(IMPORTED_FILE) && holds(IDENTITY_FILE) {
         return Ok(());
     }
     if holds(IDENTITY_FILE) {

@@ -5,5 +5,7 @@ pub(crate) mod in_place;
 pub(crate) mod open;
 pub(crate) mod rebuild;
 pub(crate) mod recover;
+pub(crate) mod retire;
 pub(crate) mod salvage;
+pub(crate) mod seed;
 pub(crate) mod unassigned;

@@ -547,7 +547,7 @@ pub(crate) fn refuse_unclaimed_data(vfs: &dyn Vfs, dir: &Path) -> Result<(), Ope
     if exists(kv_state::identity::IDENTITY_FILE)? {
         return Ok(());
     }
-    let forced = "an unfinished --force-new-cluster, which `kv-server etcd` completes,";
+    let forced = "an unfinished --force-new-cluster or import, which `kv-server etcd` completes,";
     for (name, held) in [(RECOVERED_DIR, forced), (LOG_DIR, "a log"), (STORE_DIR, "tables")] {
         if exists(name)? {
             return Err(IdentityError::Missing { dir: dir.to_owned(), held }.into());

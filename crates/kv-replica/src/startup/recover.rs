@@ -24,7 +24,7 @@ use bytes::BytesMut;
 use kv_state::{
     Author, SUPERUSER, command,
     identity::{IDENTITY_FILE, Identity, IdentityError},
-    jobs::{Applied, ApplyDone, ApplyJob},
+    jobs::{ApplyDone, ApplyJob},
     level::Level,
     limits::Limits,
 };
@@ -158,20 +158,10 @@ pub(crate) fn recover_with(
     seed: u64,
     now: Duration,
 ) -> Result<Recovery, RecoverError> {
-    let failed = |operation, path: &Path| {
-        let path = path.to_owned();
-        move |source| RecoverError::Directory { operation, path, source }
-    };
     let exists = vfs.exists(to).map_err(failed("look for", to))?;
     if exists && !vfs.list(to).map_err(failed("list", to))?.iter().all(|path| is_ignorable(path)) {
         return Err(RecoverError::Exists { dir: to.to_owned() });
     }
-    refuse_unfinished_import(&**vfs, from)?;
-    let Some(identity) = Identity::read(&**vfs, from, Level::NEWEST)? else {
-        refuse_etcd_directory(&**vfs, from)?;
-        return Err(RecoverError::Nothing { dir: from.to_owned() });
-    };
-    let node_id = identity.node_id;
     let staging = match exists {
         // `to` may be a mount point, so a sibling directory could not be renamed into it.
         true => to.join(STAGING),
@@ -181,55 +171,19 @@ pub(crate) fn recover_with(
             PathBuf::from(staging)
         }
     };
-    if vfs.exists(&staging).map_err(failed("look for", &staging))? {
-        remove_tree(&**vfs, &staging).map_err(failed("remove", &staging))?;
-    }
-
-    let mut old = open_replica(
-        vfs,
-        (from, engine),
-        node_id,
-        identity.cluster_id,
-        Membership::unknown(),
-        seed,
-    )?;
-    let (status, last) = (old.consensus.status(), old.report.last);
-    let Some(info) = status.membership.nodes().get(&node_id).cloned() else {
-        return Err(RecoverError::Stranger { dir: from.to_owned() });
-    };
-    let sole_voter =
-        sole_voter(node_id, &info, status.membership.highest_id()).map_err(copy_failed)?;
-    let cluster_id = next_cluster_id(identity.cluster_id, status.last_index, seed);
-    let mut new = open_replica(
-        vfs,
-        (&staging, Engine::Intact),
-        node_id,
-        cluster_id,
-        sole_voter.clone(),
-        seed,
-    )?;
-
-    let ballot = Some(Ballot { term: status.term, voted_for: None });
-    let after = copy_tables(&mut old, &mut new, node_id, ballot, &sole_voter)?;
-    copy_log(&old, &mut new, ballot, after, status.last_index)?;
-    drop((old, new));
-    // Verify the copy by opening it.
-    let reopen = || {
-        open_replica(
+    let (recovery, _membership, mut new) = copy_node(vfs, (from, engine), &staging, seed)?;
+    if new.applier.applied().level >= Level::FIVE {
+        let Recovery { node_id, cluster_id, .. } = recovery;
+        begin_incarnation(&mut new, xxh3_64(&cluster_id.to_le_bytes()), now)?;
+        drop(new);
+        new = open_replica(
             vfs,
             (&staging, Engine::Intact),
             node_id,
             cluster_id,
             Membership::unknown(),
             seed,
-        )
-    };
-    let mut new = reopen()?;
-    let Applied { revision, level, .. } = new.consensus.status().applied;
-    if level >= Level::FIVE {
-        begin_incarnation(&mut new, xxh3_64(&cluster_id.to_le_bytes()), now)?;
-        drop(new);
-        new = reopen()?;
+        )?;
     }
     drop(new);
     if exists {
@@ -240,15 +194,64 @@ pub(crate) fn recover_with(
         let parent = parent.unwrap_or_else(|| Path::new("."));
         vfs.sync_dir(parent).map_err(failed("sync", parent))?;
     }
-    Ok(Recovery {
+    Ok(recovery)
+}
+
+/// Replaces `to` with a sole voter that has applied the whole log of the node in `from`. Returns it open, with the old membership.
+pub(crate) fn copy_node(
+    vfs: &Arc<dyn Vfs>,
+    (from, engine): (&Path, Engine<'_>),
+    to: &Path,
+    seed: u64,
+) -> Result<(Recovery, Arc<Membership>, Parts<()>), RecoverError> {
+    refuse_unfinished_import(&**vfs, from)?;
+    let Some(identity) = Identity::read(&**vfs, from, Level::NEWEST)? else {
+        refuse_etcd_directory(&**vfs, from)?;
+        return Err(RecoverError::Nothing { dir: from.to_owned() });
+    };
+    let node_id = identity.node_id;
+    let mut old = open_replica(
+        vfs,
+        (from, engine),
+        node_id,
+        identity.cluster_id,
+        Membership::unknown(),
+        seed,
+    )?;
+    if vfs.exists(to).map_err(failed("look for", to))? {
+        remove_tree(&**vfs, to).map_err(failed("remove", to))?;
+    }
+    let (status, last) = (old.consensus.status(), old.report.last);
+    let Some(info) = status.membership.nodes().get(&node_id).cloned() else {
+        return Err(RecoverError::Stranger { dir: from.to_owned() });
+    };
+    let sole_voter =
+        sole_voter(node_id, &info, status.membership.highest_id()).map_err(copy_failed)?;
+    let cluster_id = next_cluster_id(identity.cluster_id, status.last_index, seed);
+    let mut new =
+        open_replica(vfs, (to, Engine::Intact), node_id, cluster_id, sole_voter.clone(), seed)?;
+
+    let ballot = Some(Ballot { term: status.term, voted_for: None });
+    let after = copy_tables(&mut old, &mut new, node_id, ballot, &sole_voter)?;
+    copy_log(&old, &mut new, ballot, after, status.last_index)?;
+    drop((old, new));
+    // Opening the copy verifies it.
+    let new =
+        open_replica(vfs, (to, Engine::Intact), node_id, cluster_id, Membership::unknown(), seed)?;
+    let recovery = Recovery {
         node_id,
         info,
         cluster_id,
         last,
         uncertain: last.index.0 - status.commit_index.0,
-        revision,
+        revision: new.applier.applied().revision,
         was_whole: status.is_whole,
-    })
+    };
+    Ok((recovery, status.membership, new))
+}
+
+fn failed(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> RecoverError {
+    move |source| RecoverError::Directory { operation, path: path.to_owned(), source }
 }
 
 /// Returns whether `path` is a leftover of `mkfs` or of an earlier attempt, so that its directory counts as empty.
@@ -258,10 +261,6 @@ fn is_ignorable(path: &Path) -> bool {
 
 /// Moves the contents of `from` to `to`. The identity moves last, because no node starts without it.
 fn move_content(vfs: &dyn Vfs, from: &Path, to: &Path) -> Result<(), RecoverError> {
-    let failed = |operation, path: &Path| {
-        let path = path.to_owned();
-        move |source| RecoverError::Directory { operation, path, source }
-    };
     let identity = from.join(IDENTITY_FILE);
     let mut content = vfs.list(from).map_err(failed("list", from))?;
     content.retain(|path| *path != identity);
@@ -300,15 +299,13 @@ fn next_cluster_id(old: u128, last: LogIndex, seed: u64) -> u128 {
     xxh3_128(&bytes)
 }
 
-fn open_replica(
-    vfs: &Arc<dyn Vfs>,
-    (dir, engine): (&Path, Engine<'_>),
+/// Returns the configuration of a replica that is opened without its cluster.
+pub(crate) fn offline_config(
     node_id: NodeId,
     cluster_id: u128,
     initial_membership: Membership,
-    seed: u64,
-) -> Result<Parts<()>, OpenError> {
-    let config = ReplicaConfig {
+) -> ReplicaConfig {
+    ReplicaConfig {
         progress: Arc::default(),
         node_id,
         cluster_id,
@@ -319,7 +316,18 @@ fn open_replica(
         history: HistoryConfig::default(),
         storage: StorageConfig { space_reserve_bytes: 0, ..StorageConfig::default() },
         newest_level: Level::NEWEST,
-    };
+    }
+}
+
+fn open_replica(
+    vfs: &Arc<dyn Vfs>,
+    (dir, engine): (&Path, Engine<'_>),
+    node_id: NodeId,
+    cluster_id: u128,
+    initial_membership: Membership,
+    seed: u64,
+) -> Result<Parts<()>, OpenError> {
+    let config = offline_config(node_id, cluster_id, initial_membership);
     open_as(
         Arc::clone(vfs),
         dir,
@@ -430,7 +438,7 @@ fn begin_incarnation(new: &mut Parts<()>, random: u64, now: Duration) -> Result<
     )
 }
 
-fn write(new: &mut Parts<()>, job: LogJob) -> Result<(), RecoverError> {
+pub(crate) fn write(new: &mut Parts<()>, job: LogJob) -> Result<(), RecoverError> {
     match new.log_writer.handle(vec![job]) {
         LogDone::Persisted { .. } if !new.log_writer.lacks_room() => Ok(()),
         LogDone::Persisted { .. } => Err(copy_failed("the disk is full")),

@@ -36,7 +36,7 @@ use crate::startup::{
     rebuild::{DIVERGED_MARKER, NEW_LOG_DIR},
 };
 
-const FILE: &str = "BOOTSTRAP";
+pub(crate) const BOOTSTRAP_FILE: &str = "BOOTSTRAP";
 const NAME: &str = "kv-server bootstrap";
 const VERSION: u32 = 1;
 const ABSENT: &str = "none";
@@ -63,7 +63,8 @@ pub(crate) struct BootstrapFile {
 
 impl BootstrapFile {
     fn read(vfs: &dyn Vfs, dir: &Path) -> Result<Self, SmallFileError> {
-        let Some(mut fields) = small_file::read(vfs, &dir.join(FILE), NAME, VERSION)? else {
+        let Some(mut fields) = small_file::read(vfs, &dir.join(BOOTSTRAP_FILE), NAME, VERSION)?
+        else {
             return Ok(Self::default());
         };
         let id = |text: &str| optional(text, |text| u128::from_str_radix(text, 16).ok());
@@ -117,7 +118,7 @@ impl BootstrapFile {
             ("founders", assignment.and_then(|it| it.founders.as_ref()).map(show_membership)),
         ];
         let fields = fields.map(|(name, value)| (name, value.unwrap_or_else(|| ABSENT.to_owned())));
-        small_file::write(vfs, &dir.join(FILE), NAME, VERSION, &fields)
+        small_file::write(vfs, &dir.join(BOOTSTRAP_FILE), NAME, VERSION, &fields)
     }
 }
 
@@ -243,23 +244,25 @@ impl UnassignedDir {
     }
 }
 
+/// A node's files and directories, apart from its identity.
+pub const NODE_DATA: [&str; 11] = [
+    LOG_DIR,
+    NEW_LOG_DIR,
+    STORE_DIR,
+    SNAPSHOT_DIR,
+    DAMAGED_DIR,
+    DIVERGED_MARKER,
+    PATCH_FILE,
+    SUMMARY_FILE,
+    "BALLOT",
+    "PEERS",
+    MARKS_FILE,
+];
+
 /// Deletes a node's files. Others, such as the audit log, stay.
 pub(crate) fn remove_node_files(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
-    let data = [
-        LOG_DIR,
-        NEW_LOG_DIR,
-        STORE_DIR,
-        SNAPSHOT_DIR,
-        DAMAGED_DIR,
-        DIVERGED_MARKER,
-        PATCH_FILE,
-        SUMMARY_FILE,
-        "BALLOT",
-        "PEERS",
-        MARKS_FILE,
-    ];
     // The identity goes last, because data without one is refused.
-    for names in [&data[..], &[IDENTITY_FILE]] {
+    for names in [&NODE_DATA[..], &[IDENTITY_FILE]] {
         for path in names.iter().map(|name| dir.join(name)) {
             if vfs.exists(&path)? && vfs.unlink(&path).is_err() {
                 remove_tree(vfs, &path)?;

@@ -3,7 +3,6 @@
 //! `SEED=n` runs one seed instead of the usual ones. More seeds:
 //! `cargo run --profile simulate -p tests --bin simulate -- --seeds 10000`.
 
-use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
@@ -122,20 +121,26 @@ fn failing_seed_is_minimized_and_replays() {
 
 /// Asserts that one of these seeds detects the bug with one of the messages in `by`. For a rarely detected bug, the
 /// range starts at a seed that detects it; the rest is a reserve for when the simulation changes.
-fn assert_caught(sabotage: Sabotage, invariants: bool, seeds: Range<u64>, by: &[&str]) {
+fn assert_caught(
+    sabotage: Sabotage,
+    invariants: bool,
+    seeds: impl Iterator<Item = u64> + Clone,
+    by: &[&str],
+) {
     let options = Options { sabotage, invariants, ..Options::default() };
     let mut others = Vec::new();
-    for seed in seeds.clone() {
+    let (first, last) = (seeds.clone().min().unwrap(), seeds.clone().max().unwrap());
+    for seed in seeds {
         if let Err(failure) = sim::run(seed, &options) {
             if by.iter().any(|by| failure.what.contains(by)) {
-                println!("{sabotage:?} is caught by seed {seed} of {seeds:?}");
+                println!("{sabotage:?} is caught by seed {seed} of {first} to {last}");
                 return;
             }
             others.push(format!("seed {seed}: {}", failure.what));
         }
     }
     panic!(
-        "{sabotage:?} was not noticed by {by:?} in the seeds {seeds:?}, but:\n{}",
+        "{sabotage:?} was not noticed by {by:?} in the seeds {first} to {last}, but:\n{}",
         others.join("\n")
     );
 }
@@ -225,7 +230,8 @@ fn detects_two_lock_holders() {
 
 #[test]
 fn detects_read_with_a_revoked_permission() {
-    assert_caught(Sabotage::PermissionsCached, true, 1205..1405, &["I31:"]);
+    // Only every fourth seed can have a guest.
+    assert_caught(Sabotage::PermissionsCached, true, (1465..3465).step_by(4), &["I31:"]);
 }
 
 #[test]

@@ -14,11 +14,15 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Reads the flags in a file.
 pub(super) fn read(path: &Path) -> Result<Flags, ConfigError> {
+    parse(path, &read_text(path)?)
+}
+
+pub(super) fn read_text(path: &Path) -> Result<String, ConfigError> {
     let mut text = String::new();
     let problem = match File::open(path)
         .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text))
     {
-        Ok(bytes) if bytes as u64 <= FILE_BYTES_MAX => return parse(path, &text),
+        Ok(bytes) if bytes as u64 <= FILE_BYTES_MAX => return Ok(text),
         Ok(_) => "it is larger than 1 MiB".to_owned(),
         Err(error) => error.to_string(),
     };

@@ -9,6 +9,7 @@ mod flags;
 mod help;
 mod log_outputs;
 mod members;
+pub(super) mod migrate;
 mod node;
 mod restore;
 mod table;
@@ -17,7 +18,7 @@ mod tests;
 mod tls;
 mod translation;
 
-use std::{env, ffi::OsString, path::Path};
+use std::{env, ffi::OsString, fs, path::Path};
 
 use self::{
     flags::{Flags, Invocation},
@@ -90,10 +91,28 @@ fn start(Plan { configured, restore, ignored, warnings, .. }: Plan) -> exit::Cod
         tracing::warn!("{warning}");
     }
     let dir = process.settings.0.data_dir.clone();
-    if let Err(error) = restore.prepare(&dir, &mut process.settings.1) {
-        return run::refuse(&format!("cannot use data directory {}: {error}", dir.display()));
-    }
-    process.serve(None, false, &|server| restore.attach(&dir, server))
+    process.etcd = match restore.prepare(&process.settings.0, &mut process.settings.1) {
+        Ok(source) => source,
+        Err(error) => {
+            return run::refuse(&format!("cannot use data directory {}: {error}", dir.display()));
+        }
+    };
+    process.serve(None, false, &|server| restore::Restore::attach(&dir, server))
+}
+
+/// Validates a configuration file if it is in etcd's format, and prints its warnings. Also returns whether all TLS files are
+/// expected to exist before the first start.
+pub(super) fn check_file(path: &Path) -> Option<Result<(Configured, bool), Vec<ConfigError>>> {
+    let (flags, extension) = (file::read(path), path.extension().unwrap_or_default());
+    let is_etcd = ["yaml", "yml", "json"].iter().any(|it| extension.eq_ignore_ascii_case(it))
+        || flags.as_ref().is_ok_and(|it| !it.values.is_empty());
+    // `run` reads TOML from a file of any name.
+    let is_toml = || fs::read_to_string(path).is_ok_and(|it| it.parse::<toml::Table>().is_ok());
+    (is_etcd && !is_toml()).then(|| {
+        let plan = plan(flags.map_err(|error| vec![error])?, &[])?;
+        plan.warnings.iter().for_each(|text| output::narrate(&format!("warning: {text}")));
+        Ok((plan.configured, plan.self_signed.is_empty()))
+    })
 }
 
 /// Merges etcd's sources, translates them, and validates the result.
@@ -105,7 +124,7 @@ fn plan(flags: Flags, environment: &Environment) -> Result<Plan, Vec<ConfigError
     auth::translate(&mut to);
     let data_dir = node::data_dir(&mut to);
     let self_signed = tls::translate(&mut to, Path::new(&data_dir));
-    let restore = restore::Restore::translate(&mut to);
+    let restore = restore::Restore::translate(&mut to, Path::new(&data_dir));
     let log_outputs = to.text("log-outputs");
     let Translated { defaults, given, ignored, warnings, errors } = to.finish();
     if !errors.is_empty() {
@@ -135,6 +154,10 @@ fn name_flags(mut errors: Vec<ConfigError>) -> Vec<ConfigError> {
         "tls.peer-ca" => Some("--peer-trusted-ca-file"),
         _ => None,
     };
+    // An invalid flag leaves its setting missing, and the alternatives to that setting do not exist here.
+    if errors.iter().any(|error| error.origin.is_some()) {
+        errors.retain(|error| error.origin.is_some());
+    }
     for error in &mut errors {
         let words: Vec<&str> =
             error.message.split(' ').map(|word| flag(word).unwrap_or(word)).collect();

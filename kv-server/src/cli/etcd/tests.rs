@@ -35,7 +35,7 @@ pub(super) fn assert_refused(arguments: &str, variables: &[(&str, &str)], expect
 
 fn with_file(text: &str) -> Result<Plan, String> {
     let file = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&file, text).unwrap();
+    fs::write(&file, text).unwrap();
     try_plan(
         &format!("--name flag --config-file {}", file.path().display()),
         &[("ETCD_DATA_DIR", "variable")],
@@ -193,4 +193,38 @@ fn translates_tokens_and_passwords() {
     assert_eq!(auth("--auth-token= --auth-token-ttl 7 --bcrypt-cost 4"), ("none".to_owned(), 7, 4));
     assert_refused("--bcrypt-cost 15", &[], "at most 14");
     assert_refused("--auth-token jwt,sign-method=ES512", &[], "unsupported sign-method");
+}
+
+#[test]
+fn invalid_peer_url_is_not_blamed_on_other_settings() {
+    let error = try_plan("--initial-advertise-peer-urls nonsense", &[]).err().unwrap();
+    assert!(error.lines().all(|it| it.starts_with("--initial-advertise-peer-urls")), "{error}");
+}
+
+#[test]
+fn check_recognizes_the_format_of_a_file() {
+    let dir = tempfile::tempdir().unwrap();
+    for (name, text, is_valid) in [
+        ("etcd.conf", "name: a", Some(true)),
+        ("etcd.yml", "election-timeout: soon", Some(false)),
+        ("etcd.yaml", "name: [", Some(false)),
+        ("kv.yml", "[node]\nid = 1", None),
+        ("kv.toml", "[node", None),
+    ] {
+        fs::write(dir.path().join(name), text).unwrap();
+        assert_eq!(check_file(&dir.path().join(name)).map(|it| it.is_ok()), is_valid, "{name}");
+    }
+}
+
+#[test]
+fn member_directory_without_files_counts_as_empty() {
+    let dir = tempfile::tempdir().unwrap();
+    let Plan { mut configured, restore, .. } =
+        try_plan(&format!("--data-dir {}", dir.path().display()), &[]).unwrap();
+    let (config, wal) = (configured.resolved.server.unwrap(), dir.path().join("member/wal/0.wal"));
+    fs::create_dir_all(wal.parent().unwrap()).unwrap();
+    fs::write(&wal, "").unwrap();
+    restore.prepare(&config, &mut configured.operations).unwrap_err();
+    fs::remove_file(wal).unwrap();
+    assert!(restore.prepare(&config, &mut configured.operations).unwrap().is_none());
 }

@@ -6,7 +6,7 @@ use kv_config::listen::Scheme;
 use kv_net::{Io, Port};
 use kv_node::{
     cluster::tls::NodeTls,
-    discovery::{Search, Start, cancelled},
+    discovery::{EtcdSource, Search, Start, cancelled},
     service::Transport,
     start::Environment,
 };
@@ -35,6 +35,7 @@ pub(crate) fn resolve_ids(
     config: &ServerConfig,
     env: &Environment,
     sockets: &[Socket],
+    etcd: Option<Arc<dyn EtcdSource>>,
 ) -> Result<ServerConfig, StartError> {
     let members = env.settings.load().members.clone();
     if members.peers.is_empty() {
@@ -46,12 +47,14 @@ pub(crate) fn resolve_ids(
         );
     }
     let members = members.with_ports(env.client_addr.port(), env.peer_addr.port());
+    let database = etcd.as_ref().map(|it| it.database());
     let (cluster_id, node_id) =
-        match Search::prepare(members, &config.data_dir, env.discovery_env())? {
+        match Search::prepare(members, &config.data_dir, env.discovery_env(), database)? {
             Start::Known(cluster_id, node_id) => (cluster_id, node_id),
-            Start::Unknown(search, unassigned) => {
-                serve_during(&search, env, sockets, search.run(unassigned))?
-            }
+            Start::Unknown(search, unassigned) => match etcd {
+                Some(etcd) => serve_during(&search, env, sockets, search.import(unassigned, etcd))?,
+                None => serve_during(&search, env, sockets, search.run(unassigned))?,
+            },
             Start::Removed => {
                 tracing::warn!("{STANDING_BY}");
                 env.progress.set_awaited(Some(STANDING_BY));

@@ -25,7 +25,7 @@ use crate::server::{
         error::ConnectionError,
         socket::{Remote, Socket},
     },
-    net::http_connection::{self, HEADER_TIMEOUT, HttpOptions},
+    net::http_connection::{self, HEADER_TIMEOUT, HTTP2, HttpOptions},
 };
 
 /// A temporary accept loop that runs until it is dropped. Connections accepted by then still get a response.
@@ -37,7 +37,8 @@ pub(crate) struct StartupResponder {
 }
 
 impl StartupResponder {
-    /// Starts accepting on `sockets`, which the regular accept loop takes over later.
+    /// Starts accepting on `sockets`, which the regular accept loop takes over later. With `holds_grpc`, a gRPC connection
+    /// gets no response and is closed at the end, so that its client keeps its calls and reconnects.
     ///
     /// # Errors
     /// Fails if the socket cannot be cloned or registered with the runtime.
@@ -46,14 +47,16 @@ impl StartupResponder {
         sockets: &[Socket],
         tls: Option<Arc<NodeTls>>,
         progress: Arc<Progress>,
+        holds_grpc: bool,
     ) -> Result<Self, StartError> {
         let incoming = Socket::incoming(sockets, runtime.handle())?;
         let open = watch::Sender::new(false);
         let is_open = open.subscribe();
         let accepting = Some(runtime.spawn(async move {
             let opened = || wait_until_open(is_open.clone());
-            let serve =
-                |io, remote| serve(io, remote, tls.clone(), Arc::clone(&progress), opened());
+            let serve = |io, remote| {
+                serve(io, remote, tls.clone(), Arc::clone(&progress), holds_grpc, opened())
+            };
             brief::accept(incoming, opened(), serve).await.detach_all();
         }));
         Ok(Self { runtime: runtime.handle().clone(), accepting, open })
@@ -80,9 +83,14 @@ async fn serve(
     mut remote: Remote,
     tls: Option<Arc<NodeTls>>,
     progress: Arc<Progress>,
+    holds_grpc: bool,
     opened: impl Future<Output = ()>,
 ) -> Result<(), ConnectionError> {
     let (mut io, first) = remote.secure(io, tls.as_deref(), Port::Client).await?;
+    if first == HTTP2 && holds_grpc {
+        opened.await;
+        return Ok(());
+    }
     if http::is_http(first) {
         serve_http((first, io), &|| progress.to_string(), opened).await;
         return Ok(());
@@ -140,7 +148,8 @@ mod tests {
     fn accepted_connections_are_served_after_startup() {
         let runtime = Runtime::new().unwrap();
         let sockets = [Socket::bind("clients", &"127.0.0.1:0".parse().unwrap()).unwrap()];
-        let responder = StartupResponder::spawn(&runtime, &sockets, None, Arc::default()).unwrap();
+        let responder =
+            StartupResponder::spawn(&runtime, &sockets, None, Arc::default(), false).unwrap();
         let connect = || TcpStream::connect(Socket::first_address(&sockets)).unwrap();
         // Use several, because the shutdown signal races with each request.
         let (slow, mut quick) = ([(); 16].map(|()| connect()), connect());

@@ -160,6 +160,27 @@ func (c *Cluster) WaitReady(i int) {
 	panic("node is not ready: see " + c.path(i) + ".log")
 }
 
+// Swap stops all nodes cleanly, starts program on their directories, and returns the time until all of them serve.
+func (c *Cluster) Swap(program string) time.Duration {
+	for i := range Size {
+		c.WaitReady(i)
+	}
+	for _, node := range c.Nodes {
+		must.Do(node.Process.Signal(syscall.SIGTERM))
+		_ = node.Wait()
+	}
+	syscall.Sync()
+	c.program = program
+	began := time.Now()
+	for i := range Size {
+		c.Start(i)
+	}
+	for i := range Size {
+		c.WaitReady(i)
+	}
+	return time.Since(began)
+}
+
 // Kill sends SIGKILL to node i and waits for it to exit.
 func (c *Cluster) Kill(i int) {
 	_ = c.Nodes[i].Process.Kill()

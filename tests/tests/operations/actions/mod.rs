@@ -9,6 +9,7 @@ mod damage;
 mod faults;
 mod maintenance;
 mod members;
+mod migration;
 
 use crate::{deployment::Deployment, model::Host, outcome::Outcome, script::Script, world::World};
 
@@ -71,6 +72,7 @@ pub(crate) const ACTIONS: &[Action] = &[
     optional("revert", 2, backups::revert),
     optional("drill", 2, backups::drill),
     optional("restore", 2, backups::restore),
+    optional("migrate", 16, migration::round_trip),
 ];
 
 /// The name of the action that needs small disks.

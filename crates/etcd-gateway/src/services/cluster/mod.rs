@@ -238,7 +238,7 @@ impl Caller {
         &self,
         request: MemberRequest,
     ) -> GrpcResult<MembersResponse> {
-        let MemberRequest { id, peer_urls } = request;
+        let (id, peer_urls) = (self.view().node_of_member(request.id), request.peer_urls);
         let member = self.find_member(id).await?;
         check_peer_urls(&self.view().membership(), &peer_urls, NodeId::new(id))?;
         let change = match self.has_attributes() {
@@ -260,14 +260,15 @@ impl Caller {
         &self,
         request: MemberRequest,
     ) -> GrpcResult<MembersResponse> {
+        let id = self.view().node_of_member(request.id);
         if let Some(voters) = self.checked_voters()? {
-            check_removal(&voters, request.id)?;
+            check_removal(&voters, id)?;
         }
-        let member = self.find_member(request.id).await?;
+        let member = self.find_member(id).await?;
         if member.voter && self.view().members().iter().filter(|it| it.voter).count() == 1 {
             return Err(not_enough_started());
         }
-        match self.change(MemberChange::Remove { id: request.id }).await {
+        match self.change(MemberChange::Remove { id }).await {
             Ok(members) => Ok(self.list(members)),
             // The healthy voters would not be a majority.
             Err(refused) if refused.code() == Code::FailedPrecondition => Err(unhealthy()),
@@ -279,18 +280,19 @@ impl Caller {
         &self,
         request: MemberRequest,
     ) -> GrpcResult<MembersResponse> {
-        let member = self.find_member(request.id).await?;
+        let id = self.view().node_of_member(request.id);
+        let member = self.find_member(id).await?;
         if !self.describe_member(&member, &self.view().membership()).is_learner {
             return Err(error(Code::FailedPrecondition, "can only promote a learner member"));
         }
         // etcd promotes a learner as soon as it has the log, whereas it must keep up for an election timeout here.
         let deadline = Instant::now() + self.view().leaderless_max().min(self.timeout / 2);
         let is_connected = || {
-            NodeId::new(request.id)
+            NodeId::new(id)
                 .is_some_and(|id| id == self.view().id() || self.view().connected_for(id).is_some())
         };
         loop {
-            match self.change(MemberChange::Promote { id: request.id }).await {
+            match self.change(MemberChange::Promote { id }).await {
                 Ok(members) => return Ok(self.list(members)),
                 Err(other) if other.code() != Code::FailedPrecondition => return Err(other),
                 Err(_) if is_connected() && Instant::now() < deadline => sleep(CATCH_UP_POLL).await,

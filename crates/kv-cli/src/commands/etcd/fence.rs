@@ -9,7 +9,10 @@
 
 use std::time::Duration;
 
-use etcd_wire::messages::{AlarmAction, AlarmMember, AlarmType};
+use etcd_wire::{
+    fence,
+    messages::{AlarmAction, AlarmMember},
+};
 use kv_client_core::{Client, ErrorKind};
 use kv_types::{
     AccessBackup, AccessChange, IMPORT_MARKER, Redacted, RestoreMode, STANDBY_MARKER, UserBackup,
@@ -20,9 +23,6 @@ use ring::rand::{SystemRandom, generate};
 use super::source::Source;
 use crate::failure::Failure;
 
-/// The upper bits of a fence's member id: "kv".
-const TAG: u64 = 0x6B76;
-const RANDOM_BITS: u32 = 48;
 /// The time for an abandoned request that raises a fence to take effect.
 const STRAGGLER_DELAY: Duration = Duration::from_millis(500);
 
@@ -41,9 +41,7 @@ impl Fence {
         let random = generate(&SystemRandom::new()).map_err(|error| {
             Failure::io("random numbers", std::io::Error::other(error.to_string()))
         })?;
-        let fence = Self(
-            TAG << RANDOM_BITS | u64::from_be_bytes(random.expose()) >> (u64::BITS - RANDOM_BITS),
-        );
+        let fence = Self(fence::member_id(u64::from_be_bytes(random.expose())));
         // In this order, no ticket appears after another process has tried to remove it.
         for role in [fence.ticket(), fence.record()] {
             kv.access().add_role(&role).await.map_err(Failure::Write)?;
@@ -53,8 +51,7 @@ impl Fence {
 
     /// Returns the fence that an alarm appears to be.
     pub(super) fn of(alarm: &AlarmMember) -> Option<Self> {
-        (alarm.alarm == i32::from(AlarmType::Corrupt) && alarm.member_id >> RANDOM_BITS == TAG)
-            .then_some(Self(alarm.member_id))
+        fence::is_fence(alarm).then_some(Self(alarm.member_id))
     }
 
     fn record(self) -> String {

@@ -183,6 +183,15 @@ impl NodeTls {
         self.now.load().overdue(unix_now()).or_else(rejected).or_else(for_peers)
     }
 
+    /// Returns the reasons for which peers would refuse a node at `address`.
+    #[must_use]
+    pub fn peer_problems(&self, address: String) -> Vec<String> {
+        let expected =
+            Expected { peer_addr: Some(address), has_peers: true, ..Expected::default() };
+        let problems = self.problems(&expected).into_iter();
+        problems.filter(|it| it.usage != Usage::AcceptingClients).map(|it| it.text).collect()
+    }
+
     /// Returns whether this node's settings refuse connections without TLS.
     pub(crate) fn is_required(&self) -> bool {
         self.operations.load().tls.as_ref().is_some_and(|tls| tls.required)

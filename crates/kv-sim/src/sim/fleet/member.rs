@@ -330,6 +330,8 @@ impl Fleet {
                 started: committed.nodes().keys().copied().collect(),
                 running: committed.nodes().keys().copied().filter(|id| is_running(*id)).collect(),
                 is_pristine: status.term == Term(0),
+                etcd_import: None,
+                etcd_origin: Default::default(),
             }));
         };
         let plan = changes_for(&status.membership, application, is_running)

@@ -20,7 +20,7 @@ use lsm_store::{
 use super::record::remove;
 use crate::cli::recover::describe;
 
-const MARKER: &str = "FORCED";
+pub(crate) const MARKER: &str = "FORCED";
 
 /// Applies the flag to `dir`. `is_formatted` tells whether it holds a node.
 pub(super) fn apply(dir: &Path, is_forced: bool, is_formatted: bool) -> io::Result<()> {

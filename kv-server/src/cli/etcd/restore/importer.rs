@@ -1,44 +1,72 @@
-//! [`Importer`]: takes a running node through the stages of an import, and then lets its clients in.
+//! [`Importer`]: completes an import on a running node, and then lets its clients in.
 //!
 //! No client can write before the end, and the last command of the import is the first change of users and roles. So the import
 //! has ended if and only if their epoch is not 0.
 
 use std::{
     error::Error,
-    path::PathBuf,
+    fs::File,
+    io,
+    path::{Path, PathBuf},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use etcd_wire::member::MemberDirectory;
+use etcd_wire::{backend::Backend, bolt::Database, member::DATABASE_PATH};
+use futures::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use kv_client_core::{Client, import_once};
-use kv_node::service::Service;
-use kv_state::level::Level;
-use kv_types::ImportStage;
+use kv_node::service::{Op, Service};
+use kv_replica::SEED_VERSION;
+use kv_state::FIRST_REVISION;
+use kv_types::{BackupChange, ImportStage, IncarnationOrigin, Inspection, Request, WriteRequest};
+use raft_core::{LogIndex, NodeId};
 use tokio::{
     task::spawn_blocking,
     time::{sleep, timeout},
 };
 
 use super::{
-    founders::{Comparison, Reports, compare, is_same, others, pause, survey},
+    COMMAND_TIMEOUT, START_OVER, fence,
     record::{Record, Stamp},
+    source::restore_access,
 };
 
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// Founders rarely start at the same moment, so a missing one is not worth a warning before this time.
-const WARNING_DELAY: Duration = Duration::from_secs(5);
-/// The time for which a majority waits for the other founders, one of which may reveal a mistake with its database.
-const QUORUM_DELAY: Duration = Duration::from_secs(5);
 
 type Failure = Box<dyn Error + Send + Sync>;
+
+/// Keeps clients off a node that started empty until it has a state, since the other founders may have imported one.
+pub(super) async fn admit_once_replicated(service: &Service) {
+    let view = service.view();
+    while view.applied().index == LogIndex(0) {
+        sleep(POLL_INTERVAL).await;
+    }
+    // The state may be that of an import whose users are still to come.
+    let is_importing = async |node| matches!(stage_of(service, node).await, Some(Some(stage)) if stage != ImportStage::Done);
+    while *view.access_changes().borrow() == 0 && view.applied().revision > FIRST_REVISION {
+        let nodes = view.membership().nodes().keys().copied().map(is_importing).collect::<Vec<_>>();
+        if !join_all(nodes).await.contains(&true) {
+            break;
+        }
+        view.client_gate().close("receiving etcd's database from the other members");
+        sleep(POLL_INTERVAL).await;
+    }
+    view.client_gate().open();
+}
+
+/// Returns the stage of a member's import, if it has one, or `None` if the member does not respond.
+async fn stage_of(service: &Service, node: NodeId) -> Option<Option<ImportStage>> {
+    let inspection = service.inspect(&service.internal_context(), node.get()).await;
+    let Inspection::Report(report) = inspection else { return None };
+    Some(report.description.etcd_import.as_ref().map(|it| it.stage))
+}
 
 pub(super) struct Importer {
     pub(super) service: Arc<Service>,
     /// An in-process client, which passes the closed gate.
     pub(super) kv: Client,
     pub(super) dir: PathBuf,
-    pub(super) wal_dir: Option<PathBuf>,
 }
 
 impl Importer {
@@ -57,79 +85,65 @@ impl Importer {
     async fn advance(&self) -> Result<(), Failure> {
         let mut record = Record::read(&self.dir)?.ok_or("the file IMPORTING is missing")?;
         let view = self.service.view();
-        // The settings are outdated if the node has restarted within the process.
+        // The settings are outdated once the founders have agreed.
         view.client_gate().announce(record.import.clone());
-        if record.import.stage == ImportStage::Comparing {
-            self.agree(&record).await;
-            self.enter(ImportStage::Agreed, &mut record).await?;
-        }
-        if record.import.stage == ImportStage::Agreed {
+        if record.import.stage == ImportStage::Done {
+            // Release 0.4.0 set no fence. The node must serve even if `member/` has been made read-only since.
+            let done = record.clone();
+            let fenced = self.on_disk(move |dir| match set_fence(&dir)? {
+                Some(stamp) if stamp != done.stamp => Record { stamp, ..done }.write(&dir),
+                Some(_) | None => Ok(()),
+            });
+            if let Err(error) = fenced.await {
+                tracing::warn!(%error, "etcd could start on the outdated member/: move it aside");
+            }
+        } else {
             view.client_gate().close("importing etcd's database");
             record.end_index = tokio::select! {
                 biased;
                 index = self.ended() => index,
-                failure = self.import_while_leading(&record) => return Err(failure),
+                failure = self.finish_while_leading(&record) => return Err(failure),
             };
-            self.enter(ImportStage::Done, &mut record).await?;
-            tracing::info!(revision = record.import.revision, "imported etcd's database");
+            record.stamp = self.on_disk(|dir| set_fence(&dir)).await?.unwrap_or(record.stamp);
+            record.import.stage = ImportStage::Done;
+            view.client_gate().announce(record.import.clone());
+            while !self.is_majority_fenced().await {
+                sleep(POLL_INTERVAL).await;
+            }
+            let done = record.clone();
+            self.on_disk(move |dir| done.write(&dir)).await?;
+            tracing::info!(revision = view.applied().revision, "imported etcd's database");
         }
         // After a restart, the state may be behind the record.
         while view.applied().index.0 < record.end_index {
-            pause().await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
-    /// Records a stage, and then reports it.
-    async fn enter(&self, stage: ImportStage, record: &mut Record) -> Result<(), Failure> {
-        record.import.stage = stage;
-        let (written, dir) = (record.clone(), self.dir.clone());
-        spawn_blocking(move || written.write(&dir)).await??;
-        self.service.view().client_gate().announce(record.import.clone());
-        Ok(())
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(PathBuf) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let dir = self.dir.clone();
+        spawn_blocking(move || work(dir)).await?
     }
 
-    /// Waits until a majority of the founders is known to have this database. After a conflict, the node stays up, so that they all see it.
-    async fn agree(&self, record: &Record) {
-        let (gate, began) = (self.service.view().client_gate(), Instant::now());
-        let (others, mut reports) = (others(&self.service).await, Reports::new());
-        let mut quorum_at = None;
-        loop {
-            reports.extend(survey(&self.service).await);
-            match compare(&record.import, &others, &reports) {
-                Comparison::Equal => return,
-                Comparison::Quorum(node) => {
-                    if quorum_at.get_or_insert_with(Instant::now).elapsed() >= QUORUM_DELAY {
-                        tracing::warn!(
-                            missing = node,
-                            "importing etcd's database without all members, since a majority has the same one"
-                        );
-                        return;
-                    }
-                }
-                Comparison::Missing(_) if began.elapsed() < WARNING_DELAY => {}
-                Comparison::Missing(node) => {
-                    let members = self.service.view().members();
-                    let address =
-                        members.iter().find(|it| it.id == node).map_or("", |it| &it.peer_addr);
-                    let activity = format!(
-                        "waiting for node {node} at {address} to compare etcd's database: a majority must run this \
-                         program, since it cannot join real etcd members. After a restore they need the same \
-                         --initial-cluster-token; to change it, {START_OVER}",
-                        START_OVER = super::START_OVER
-                    );
-                    if gate.close(&activity) {
-                        tracing::warn!("{activity}");
-                    }
-                }
-                Comparison::Conflict(activity) => {
-                    if gate.close(&activity) {
-                        tracing::error!("{activity}");
-                    }
-                }
-            }
-            pause().await;
+    /// Returns whether etcd cannot form a quorum on the members' directories.
+    async fn is_majority_fenced(&self) -> bool {
+        let (view, membership) = (self.service.view(), self.service.view().membership());
+        let voters = membership.nodes().keys().copied().filter(|id| membership.is_voter(*id));
+        let mut reports = FuturesUnordered::from_iter(voters.map(async |id| {
+            id == view.id()
+                || matches!(stage_of(&self.service, id).await, Some(None | Some(ImportStage::Done)))
+        }));
+        let mut needed = reports.len() / 2 + 1;
+        while needed > 0
+            && let Some(is_fenced) = reports.next().await
+        {
+            needed -= usize::from(is_fenced);
         }
+        needed == 0
     }
 
     /// Waits for the end of the import, and returns a log index at or after it.
@@ -139,20 +153,29 @@ impl Importer {
         epochs.wait_for(|epoch| *epoch > 0).await.map_or(0, |epoch| *epoch)
     }
 
-    /// Imports whenever this node leads. Returns only on failure.
-    async fn import_while_leading(&self, record: &Record) -> Failure {
+    /// Finishes the import whenever this node leads, if its database is the chosen one. Returns only on failure.
+    async fn finish_while_leading(&self, record: &Record) -> Failure {
         let view = self.service.view();
         let mut roles = view.roles();
+        if record.import.stage == ImportStage::Comparing {
+            if !is_converted(record) {
+                tracing::warn!(
+                    "an earlier release began this import; if no member completes it, {START_OVER}"
+                );
+            }
+            return std::future::pending().await;
+        }
         loop {
             while roles.borrow_and_update().leader != Some(view.id()) {
-                self.replace_idle_leader(record).await;
-                drop(timeout(RETRY_INTERVAL, roles.changed()).await);
+                if timeout(RETRY_INTERVAL, roles.changed()).await.is_err() {
+                    self.replace_idle_leader().await;
+                }
             }
             let deposed =
                 async { drop(roles.wait_for(|role| role.leader != Some(view.id())).await) };
             tokio::select! {
                 () = deposed => {}
-                imported = self.import(record) => match imported {
+                finished = self.finish(record) => match finished {
                     Ok(()) => std::future::pending().await,
                     Err(failure) => return failure,
                 },
@@ -160,42 +183,54 @@ impl Importer {
         }
     }
 
-    /// Takes over from a leader that lacks this database, and so would never import it.
-    async fn replace_idle_leader(&self, record: &Record) {
-        let (view, reports) = (self.service.view(), survey(&self.service).await);
-        let leader = view.roles().borrow().leader;
-        let Some(theirs) = leader.and_then(|it| reports.get(&it.get())) else { return };
-        if !theirs.as_ref().is_some_and(|it| is_same(&record.import, it))
+    /// Takes over from a leader that lacks the chosen database, and so does not know the users.
+    async fn replace_idle_leader(&self) {
+        let view = self.service.view();
+        if let Some(leader) = view.role().leader
+            && let Some(None | Some(ImportStage::Comparing)) = stage_of(&self.service, leader).await
             && let Err(error) = self.kv.cluster().transfer_leadership(Some(view.id().get())).await
         {
             tracing::info!(%error, "cannot take over from a leader without etcd's database; retrying");
         }
     }
 
-    async fn import(&self, record: &Record) -> Result<(), Failure> {
-        // A follower that still compares could not take over, if this node failed and was the only one to know the result.
-        while survey(&self.service)
-            .await
-            .values()
-            .flatten()
-            .any(|it| it.stage == ImportStage::Comparing && is_same(&record.import, it))
-        {
-            pause().await;
-        }
-        // The leader of named members raises the level by itself, to the highest that they support.
-        while self.service.view().applied().level < Level::FOUR {
-            pause().await;
-        }
-        let (dir, wal_dir) = (self.dir.clone(), self.wal_dir.clone());
-        let member =
-            spawn_blocking(move || MemberDirectory::open(&dir, wal_dir.as_deref())).await??;
+    /// Logs the parts that differ between members: the incarnation depends on a clock, and etcd 3.4 salts passwords on each.
+    async fn finish(&self, record: &Record) -> Result<(), Failure> {
+        // The end may be in the log already.
+        self.service.barrier(COMMAND_TIMEOUT).await?;
         if !Stamp::of(&self.dir)?.is_some_and(|found| record.stamp.matches(found)) {
             return Err("it has changed since the node started".into());
         }
-        let after = self.service.view().applied().revision;
-        tracing::info!(after, revision = record.import.revision, "importing etcd's database");
-        let access = member.backend.access.backup.clone();
-        let imported = import_once(&self.kv, Arc::new(member.backend), access).await;
-        imported.map_err(|error| format!("{error}; {}", error.hint()).into())
+        let open =
+            |dir: PathBuf| Backend::read(Database::open(File::open(dir.join(DATABASE_PATH))?)?);
+        let backend = self.on_disk(open).await?;
+        if !is_converted(record) {
+            let after = self.service.view().applied().revision;
+            tracing::info!(after, revision = record.import.revision, "importing etcd's database");
+            let access = backend.access.backup.clone();
+            return Ok(import_once(&self.kv, Arc::new(backend), access).await?);
+        }
+        if self.kv.backups().await?.is_none_or(|it| it.incarnation.is_none()) {
+            let incarnation = self.kv.new_incarnation(IncarnationOrigin::Import, 0).await;
+            self.kv.change_backups(BackupChange::Begin { incarnation, revision: 0 }).await?;
+        }
+        let request =
+            Request::Write(WriteRequest { tag: None, operation: restore_access(&backend) });
+        let ctx = self.service.internal_context();
+        self.service.call(&ctx, Op::new(request, COMMAND_TIMEOUT)).await?;
+        Ok(())
     }
+}
+
+/// Fences the database, unless it was deleted. Returns the stamp of the note, with which 0.4.0 still accepts the directory.
+fn set_fence(dir: &Path) -> io::Result<Option<Stamp>> {
+    if Stamp::of(dir)?.is_some() {
+        fence::set(dir)?;
+    }
+    Stamp::of(dir)
+}
+
+/// Returns `false` for an import that release 0.4.0 began, which sends the history through the log.
+fn is_converted(record: &Record) -> bool {
+    record.import.hash.starts_with(SEED_VERSION)
 }

@@ -1,6 +1,7 @@
 //! [`Record`]: the file that ties a data directory to the etcd database in it.
 //!
-//! It is named `IMPORTING` from before the directory is formatted, and `IMPORTED` once the import has ended.
+//! It is named `IMPORTING` from before the directory is formatted, and `IMPORTED` once the import has ended. The stage is
+//! `Agreed` in between only if the cluster is founded on this very database.
 
 use std::{fs, io, os::unix::fs::MetadataExt as _, path::Path};
 
@@ -19,7 +20,7 @@ const STAGES: [(ImportStage, &str); 3] = [
 
 /// The size and the modification time of etcd's database. Its contents would not reveal a second restore of the same snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Stamp {
+pub(crate) struct Stamp {
     bytes: u64,
     seconds: i64,
     nanoseconds: i64,
@@ -27,7 +28,7 @@ pub(super) struct Stamp {
 
 impl Stamp {
     /// Returns the stamp of the database in `dir`, if there is one.
-    pub(super) fn of(dir: &Path) -> io::Result<Option<Self>> {
+    pub(crate) fn of(dir: &Path) -> io::Result<Option<Self>> {
         match fs::metadata(dir.join(DATABASE_PATH)) {
             Ok(it) => Ok(Some(Self {
                 bytes: it.len(),
@@ -47,21 +48,21 @@ impl Stamp {
     }
 
     /// Returns whether `found` is the same file. Archives often keep only whole seconds.
-    pub(super) fn matches(self, found: Self) -> bool {
+    pub(crate) fn matches(self, found: Self) -> bool {
         found == self || found == Self { nanoseconds: 0, ..self }
     }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Record {
-    pub(super) import: EtcdImport,
-    pub(super) stamp: Stamp,
+pub(crate) struct Record {
+    pub(crate) import: EtcdImport,
+    pub(crate) stamp: Stamp,
     /// The log index at which the import ended, or 0.
-    pub(super) end_index: u64,
+    pub(crate) end_index: u64,
 }
 
 impl Record {
-    pub(super) fn read(dir: &Path) -> io::Result<Option<Self>> {
+    pub(crate) fn read(dir: &Path) -> io::Result<Option<Self>> {
         let read = |name| {
             let Some(mut fields) = small_file::read(&RealVfs, &dir.join(name), NAME, VERSION)?
             else {
@@ -87,7 +88,7 @@ impl Record {
         found.transpose().map_err(io::Error::other)
     }
 
-    pub(super) fn write(&self, dir: &Path) -> io::Result<()> {
+    pub(crate) fn write(&self, dir: &Path) -> io::Result<()> {
         let Self { import, stamp, end_index } = self;
         let stage = STAGES.iter().find(|it| it.0 == import.stage).map_or("", |it| it.1);
         let fields = [
@@ -108,7 +109,7 @@ impl Record {
 }
 
 /// Durably removes a file, if it exists.
-pub(super) fn remove(dir: &Path, name: &str) -> io::Result<()> {
+pub(crate) fn remove(dir: &Path, name: &str) -> io::Result<()> {
     match fs::remove_file(dir.join(name)) {
         Err(error)
             if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) =>

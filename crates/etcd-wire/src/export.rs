@@ -1,0 +1,91 @@
+//! [`DatabaseFile`]: writes the current state of a store as etcd's database.
+
+use std::io;
+
+use kv_types::{AccessBackup, LEASE_HOLD};
+use prost::Message as _;
+
+use crate::{
+    auth,
+    bolt::{Elements, Layout, Written},
+    member::{Member, founding},
+    messages::KeyValue,
+    records::{self, place},
+};
+
+/// A database whose layout is known, and whose values are read as it is written.
+#[derive(Debug)]
+pub struct DatabaseFile {
+    layout: Layout,
+    leases: Vec<(Vec<u8>, Vec<u8>)>,
+}
+
+/// Returns the size of a key's record.
+#[must_use]
+pub fn record_bytes(item: kv_types::KeyValue) -> usize {
+    KeyValue::from(item).encoded_len()
+}
+
+impl DatabaseFile {
+    /// Lays out a database at `revision`. `keys` has the [`place`] and the [`record_bytes`] of each key, and `leases` the ids
+    /// with their TTLs in milliseconds. A snapshot has no `members`.
+    ///
+    /// # Errors
+    /// Fails if the users cannot be serialized.
+    pub fn new(
+        revision: u64,
+        keys: Elements,
+        leases: &[(u64, u64)],
+        access: &AccessBackup,
+        members: &[Member],
+    ) -> io::Result<Self> {
+        let lease =
+            |&(id, ttl_ms): &(u64, u64)| records::lease(id, ttl_ms.div_ceil(1_000).cast_signed());
+        let leases: Vec<_> = leases.iter().filter(|(id, _)| *id != LEASE_HOLD).map(lease).collect();
+        let applied = if members.is_empty() { revision } else { members.len() as u64 };
+        let mut meta = vec![
+            (b"consistent_index".to_vec(), applied.to_be_bytes().to_vec()),
+            // The file contains no older revisions.
+            (b"finishedCompactRev".to_vec(), place(revision, 0)),
+            (b"scheduledCompactRev".to_vec(), place(revision, 0)),
+        ];
+        if !members.is_empty() {
+            meta.push((b"term".to_vec(), founding::TERM.to_be_bytes().to_vec()));
+        }
+        let member = |it: &Member| (format!("{:x}", it.id).into_bytes(), founding::json(it));
+        let mut members: Vec<_> = members.iter().map(member).collect();
+        members.sort_unstable();
+        let mut small = vec![("members", members), ("meta", meta)];
+        small.extend(["alarm", "cluster", "members_removed"].map(|name| (name, Vec::new())));
+        small.extend(
+            auth::buckets(access)?.into_iter().map(|(name, rows)| (name, Vec::from_iter(rows))),
+        );
+        let lengths = leases.iter().map(|(id, lease)| (id.clone(), lease.len())).collect();
+        Ok(Self { layout: Layout::new(small, vec![("key", keys), ("lease", lengths)]), leases })
+    }
+
+    /// Returns the size of the file.
+    #[must_use]
+    pub const fn bytes(&self) -> u64 {
+        self.layout.bytes()
+    }
+
+    /// Passes the file to `write` in chunks, the last of which is its digest. `item` reads the key at an index.
+    ///
+    /// # Errors
+    /// Fails if `item` or `write` fails.
+    pub fn write(
+        &self,
+        mut item: impl FnMut(usize) -> io::Result<Option<kv_types::KeyValue>>,
+        write: impl FnMut(Written) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let value = |bucket, element| {
+            let value = match bucket {
+                0 => item(element)?.map(|it| KeyValue::from(it).encode_to_vec()),
+                _ => self.leases.get(element).map(|(_id, lease)| lease.clone()),
+            };
+            Ok(value.unwrap_or_default())
+        };
+        self.layout.write(value, write)
+    }
+}
