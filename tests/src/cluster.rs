@@ -7,7 +7,7 @@
 use std::{
     collections::BTreeMap,
     fmt::Write as _,
-    net::{Ipv4Addr, TcpStream},
+    net::{Ipv4Addr, TcpStream, UdpSocket},
     path::{Path, PathBuf},
     process::{Output, Stdio},
     sync::atomic::{AtomicU16, Ordering},
@@ -19,6 +19,7 @@ use kv_server::cli::{
     probe::{Probe, wait_until},
     scenario::Nodes,
 };
+use parking_lot::Mutex;
 use raft_core::NodeId;
 use raft_rpc::{NodeStatus, Role};
 use tempfile::TempDir;
@@ -511,10 +512,18 @@ impl Drop for Cluster {
     }
 }
 
+/// Marks a range of TCP ports as this process's, by holding the UDP port with the number of its first one.
+fn claim(base: u16) -> bool {
+    static CLAIMS: Mutex<BTreeMap<u16, UdpSocket>> = Mutex::new(BTreeMap::new());
+    let mut claims = CLAIMS.lock();
+    claims.extend(UdpSocket::bind((Ipv4Addr::LOCALHOST, base)).ok().map(|socket| (base, socket)));
+    claims.contains_key(&base)
+}
+
 /// Returns the first of `count` consecutive free ports. The ports 1,000 higher are free too.
 ///
-/// The ports are below the ephemeral range, so they stay free while a node is down. Each test process starts its search
-/// at a different offset.
+/// The ports are below the ephemeral range, so they stay free while a node is down. Other test processes skip them until
+/// this one has ended.
 ///
 /// # Panics
 /// If no such range is free.
@@ -537,7 +546,7 @@ pub fn free_ports(count: u16) -> u16 {
         let is_free = |port| TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_err();
         let free = (base..base + count)
             .all(|port| [port, port + PEER_PORT_OFFSET].into_iter().all(is_free));
-        if free {
+        if free && claim(base) {
             return base;
         }
     }
