@@ -14,7 +14,8 @@ import (
 // swap fills etcd with a gigabyte, stops it, and measures how long program takes to serve the same directories.
 func swap(program string, record results.Recorder) {
 	const count, size, batch = 334_000, 3_000, 100
-	c := cluster.New(flag.Arg(1), port, cluster.Options{TLS: true, AsEtcd: true})
+	// With such large entries, the default would make etcd read the whole gigabyte again from its log.
+	c := cluster.New(flag.Arg(1), port, cluster.Options{TLS: true, AsEtcd: true, Flags: []string{"--snapshot-count", "20"}})
 	defer c.Close()
 	pods, writer := newResource(podPrefix, count, size, text), c.Client(0)
 	for first := 0; first < count; first += batch {
