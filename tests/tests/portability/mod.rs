@@ -7,7 +7,7 @@ use crate::{layers::paths, rust_files, shown};
 /// The items of rustix that macOS has too, by module. Check the documentation for that target before adding one.
 const PORTABLE: [(&str, &str); 7] = [
     ("event", "PollFd PollFlags poll"),
-    ("fs", "Mode statvfs"),
+    ("fs", "Access Mode access statvfs"),
     ("io", "Errno retry_on_intr"),
     (
         "process",
