@@ -13,7 +13,7 @@
 use std::fmt;
 
 use bytes::Bytes;
-use raft_rpc::{
+use kv_types::{
     Compare, CompareKeys, Condition, KeyRange, KeyValue, OrderedOperation, OrderedTransaction,
     Request, Response, Transaction, TransactionOperation, TransactionResult, Update,
     WriteOperation,

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use raft_rpc::{
+use kv_types::{
     Check, Condition, Relation, Request, Response, Transaction, TransactionOperation,
     WriteOperation,
 };

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use raft_rpc::{
+use kv_types::{
     Check, Condition, Consistency, Import, KeyRange, KeyValue, Projection, RangeRequest, Request,
     Response, WriteOperation,
 };

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use raft_rpc::{
+use kv_types::{
     Condition, Nested, OrderedOperation, OrderedTransaction, Response, Transaction,
     TransactionOperation, TransactionResult, only,
 };
@@ -151,7 +151,7 @@ impl Observer {
 
 #[cfg(test)]
 mod tests {
-    use raft_rpc::{
+    use kv_types::{
         KeyValue, OrderedRead, Projection, Request, Update, WriteOperation, WriteRequest,
     };
 

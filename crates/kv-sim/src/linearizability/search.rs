@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::hash::{BuildHasherDefault, Hash, Hasher};
 
 use bytes::Bytes;
-use raft_rpc::{Check, Condition, Relation};
+use kv_types::{Check, Condition, Relation};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::observe::{Compared, Effect, KeyOperations, Known, Observation, Seen, Unknown};

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use raft_rpc::{
+use kv_types::{
     Compare, CompareKeys, Condition, Consistency, RangeRequest, Response, Transaction,
     TransactionOperation, TransactionResult,
 };
@@ -223,7 +223,7 @@ impl Observer {
 
 #[cfg(test)]
 mod tests {
-    use raft_rpc::{
+    use kv_types::{
         Check, GetRequest, KeyValue, Nested, Relation, Request, WriteOperation, WriteRequest,
     };
 

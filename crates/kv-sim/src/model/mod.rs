@@ -17,8 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use bytes::Bytes;
-use kv_server::state_machine::command::{Command, Operation};
-use raft_rpc::{
+use kv_state::command::{Command, Operation};
+use kv_types::{
     AdminResponse, BackupChange, Change, Check, Compare, CompareKeys, Condition, Consistency,
     GetRequest, Import, KeyRange, KeyValue, Nested, Projection, RangeRequest, Response, SessionTag,
     Transaction, TransactionOperation, TransactionResult, Update,

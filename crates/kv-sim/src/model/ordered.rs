@@ -1,7 +1,7 @@
 //! Ordered transactions: comparisons see the state before the transaction, and each operation sees the earlier ones.
 
 use bytes::Bytes;
-use raft_rpc::{
+use kv_types::{
     Consistency, KeyValue, Nested, OrderedOperation, OrderedRead, OrderedTransaction, RangeRequest,
     Response, TransactionResult, Update,
 };

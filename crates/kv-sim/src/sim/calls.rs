@@ -1,12 +1,12 @@
 //! The path of a client request to a node, and of its response.
 
 use bytes::Bytes;
-use kv_server::level;
-use kv_server::limits::Limits;
-use kv_server::replica::{Answer, ConsensusInput, Proposal};
-use kv_server::server::UserPass;
-use kv_server::state_machine::command;
-use raft_rpc::{AdminRequest, AdminResponse, Request, Response, WireError};
+use kv_node::auth::UserPass;
+use kv_replica::{ConsensusInput, Proposal};
+use kv_state::jobs::Answer;
+use kv_state::limits::Limits;
+use kv_state::{command, level};
+use kv_types::{AdminRequest, AdminResponse, Request, Response, WireError};
 
 use super::Sabotage;
 use super::node::{Token, position};

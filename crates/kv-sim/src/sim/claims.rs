@@ -3,8 +3,8 @@
 //! A write reported as having no effect must not be applied. A confirmed write must be applied once, as reported.
 
 use bytes::Bytes;
-use kv_server::state_machine::command;
-use raft_rpc::{
+use kv_state::command;
+use kv_types::{
     OrderedOperation, OrderedTransaction, Request, Response, SessionTag, Transaction,
     TransactionOperation, WriteOperation, WriteRequest,
 };

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use kv_server::replica::Answer;
-use raft_rpc::{
+use kv_state::jobs::Answer;
+use kv_types::{
     AdminRequest, AdminResponse, Consistency, Request, Response, SessionTag, Update, WireError,
     WriteOperation, WriteRequest,
 };

@@ -4,9 +4,9 @@
 //! and [`Coverage::gaps`](super::coverage::Coverage::gaps) fails the sample of seeds until something generates it.
 
 use bytes::Bytes;
-use kv_server::level::Level;
-use kv_server::state_machine::command::{self, Command, Operation, RowScan, StateCheck};
-use raft_rpc::{
+use kv_state::command::{self, Command, Operation, RowScan, StateCheck};
+use kv_state::level::Level;
+use kv_types::{
     AccessChange, BackupChange, BackupReport, Growing, Request, WriteOperation, WriteRequest,
 };
 
@@ -97,7 +97,7 @@ fn command_of_backup(random: &mut Random, revision: u64) -> Bytes {
         })),
     };
     let author = kv_state::Author { user: kv_state::SUPERUSER, epoch: 0 };
-    command::sign(&kv_state::command::change_backups(&change), author)
+    command::sign(&command::change_backups(&change), author)
 }
 
 impl World {

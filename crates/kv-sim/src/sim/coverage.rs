@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use raft_rpc::Response;
+use kv_types::Response;
 
 use super::Report;
 use crate::history::has_changed;

@@ -12,15 +12,15 @@
 //! The driver keeps the contract in the documentation of `raft-core`, and uses all the freedom that it leaves: inboxes
 //! are handled in parts with flushes in between, log jobs are split, and fetches overtake each other.
 
-use kv_server::level::Level;
-use kv_server::limits::Limits;
-use kv_server::replica::{
-    ApplyDone, ApplyJob, ConsensusInput, FetchJob, LogDone, LogJob, Outputs, ReplicaFailure,
-};
-use kv_server::state_machine::command::{self, Operation};
+use kv_replica::{ConsensusInput, Outputs, ReplicaFailure};
+use kv_state::command::{self, Operation};
+use kv_state::jobs::{ApplyDone, ApplyJob};
+use kv_state::level::Level;
+use kv_state::limits::Limits;
+use kv_types::WireError;
 use lsm_store::vfs::CrashPolicy;
 use raft_core::{Body, Entry, Envelope, RoleKind, Term};
-use raft_rpc::WireError;
+use raft_log::{FetchJob, LogDone, LogJob};
 
 use super::Sabotage;
 use super::calls::Caller;
@@ -221,7 +221,7 @@ impl World {
     }
 
     /// Checks I22: the queues are bounded.
-    fn check_bounds(&mut self, node: usize, status: &kv_server::replica::ReplicaStatus) {
+    fn check_bounds(&mut self, node: usize, status: &kv_replica::ReplicaStatus) {
         self.waiting_writes_max = self.waiting_writes_max.max(status.waiting_proposals);
         if status.waiting_proposals > Limits::default().queue
             || status.waiting_reads > self.plan.raft.max_waiting_reads

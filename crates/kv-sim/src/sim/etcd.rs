@@ -6,9 +6,10 @@
 use std::collections::BTreeMap;
 
 use kv_replica::pipeline::{Attempt, Decision, RequestKind, Retries, SessionPool};
-use kv_state::{command, jobs::Answer};
+use kv_state::command;
+use kv_state::jobs::Answer;
+use kv_types::{Request, Response, SessionTag, WireError, WriteOperation, WriteRequest};
 use raft_core::NodeId;
-use raft_rpc::{Request, Response, SessionTag, WireError, WriteOperation, WriteRequest};
 
 use super::Sabotage;
 use super::calls::{Call, Caller, Reply};

@@ -6,9 +6,9 @@
 //! All other clients are `anonymous`, which has full access. The administrator has a session, so that a retried change
 //! cannot take effect after a later one. The guest never changes anything: the condition of its writes never holds.
 
-use kv_server::level::Level;
-use kv_server::server::UserPass;
-use raft_rpc::{
+use kv_node::auth::UserPass;
+use kv_state::level::Level;
+use kv_types::{
     ANONYMOUS, AccessChange, Condition, KeyRange, Permission, ROOT, Redacted, Request, Response,
     Secret, SessionTag, WireError, WriteOperation, WriteRequest,
 };

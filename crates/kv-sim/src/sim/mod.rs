@@ -1,6 +1,6 @@
 //! A deterministic simulation of a whole cluster on one thread, with simulated network, disks and clocks.
 //!
-//! The replicas ([`kv_server::replica`]), their state machine and engine, and the decisions of the request pipeline
+//! The replicas ([`kv_replica`]), their state machine and engine, and the decisions of the request pipeline
 //! ([`kv_replica::pipeline`]) are the server's own code. A run has two phases. In the first, faults are injected while
 //! clients read and write:
 //! * each link has its own delay distribution, loses, duplicates, delays and reorders messages, and is cut in one or
@@ -32,7 +32,7 @@
 //! ([`crate::linearizability`]), and the outcomes that clients saw are compared with the log.
 //!
 //! ```text
-//! plan ── drawn from the seed ──► world ── events ──► driver    nodes: kv_server::replica on MemVfs
+//! plan ── drawn from the seed ──► world ── events ──► driver    nodes: kv_replica on MemVfs
 //!                                   │                 clients   requests, retries
 //!                                   │                 watchers  changes, from any node
 //!                                   │                 operator  membership changes, transfers
@@ -85,7 +85,7 @@ use std::any::Any;
 use std::fmt;
 use std::panic::{self, AssertUnwindSafe};
 
-use raft_rpc::{Condition, Consistency, GetRequest, Request, WriteOperation, WriteRequest};
+use kv_types::{Condition, Consistency, GetRequest, Request, WriteOperation, WriteRequest};
 
 use self::coverage::Counts;
 use self::decisions::Withheld;
@@ -220,7 +220,7 @@ impl fmt::Display for Failure {
         for line in tail {
             writeln!(f, "{line}")?;
         }
-        let command = "cargo run --profile simulate -p tests --bin simulate -- --trace";
+        let command = "cargo run --profile simulate -p kv-sim -- --trace";
         write!(f, "to see it again: {command} --seed {seed}")?;
         if withheld.is_empty() { Ok(()) } else { write!(f, " --without {withheld}") }
     }

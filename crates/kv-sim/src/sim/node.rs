@@ -8,20 +8,20 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kv_replica::pipeline::HeldWrites;
-use kv_replica::{OpenOptions, Repairer, open_repairable};
-use kv_server::identity;
-use kv_server::level::Level;
-use kv_server::limits::Limits;
-use kv_server::replica::{
-    Applier, ApplyJob, Consensus, ConsensusInput, FetchDone, FetchJob, LogJob, LogReader,
-    LogWriter, OpenError, Outputs, Parts, ReplicaConfig, SetAside, SnapshotReceiver,
-    SnapshotSource, SpaceWatch, StateReader, StorageConfig,
+use kv_replica::{
+    Consensus, ConsensusInput, OpenError, OpenOptions, Outputs, Parts, Repairer, ReplicaConfig,
+    SetAside, SnapshotReceiver, SnapshotSource, SpaceWatch, StorageConfig, open_repairable,
 };
+use kv_state::jobs::ApplyJob;
+use kv_state::level::Level;
+use kv_state::limits::Limits;
+use kv_state::{Applier, StateReader, identity};
 use lsm_store::Executor;
 use lsm_store::vfs::MemVfs;
 use raft_core::{
     Compaction, Entry, FetchFor, FetchId, LogIndex, Membership, Micros, NodeId, NodeInfo, Term,
 };
+use raft_log::{FetchDone, FetchJob, LogJob, LogReader, LogWriter};
 
 use super::etcd::Gateway;
 use super::plan::Plan;

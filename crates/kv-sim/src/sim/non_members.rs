@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use kv_server::replica::ConsensusInput;
+use kv_replica::ConsensusInput;
 use raft_core::{Envelope, LogIndex, LogPos, Message, Micros, ProbeId, ReadSeq, Term, VoteKind};
 
 use super::node::node_id;

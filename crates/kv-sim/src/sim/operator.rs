@@ -9,10 +9,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_server::level::Level;
-use kv_server::replica::{Answer, ConsensusInput};
+use kv_replica::ConsensusInput;
+use kv_state::jobs::Answer;
+use kv_state::level::Level;
+use kv_types::WireError;
 use raft_core::{Membership, MembershipChange, NodeChange, NodeId, NodeInfo, Voters};
-use raft_rpc::WireError;
 
 use super::checkers::{OperatorRequest, decides};
 use super::node::{Lifecycle, Token, node_id, node_info, position};

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use kv_server::level::Level;
-use kv_server::replica::HistoryConfig;
+use kv_replica::HistoryConfig;
+use kv_state::level::Level;
 
 use super::decisions::{Feature, Withheld, fault_number, task_number};
 use super::network::{LinkQuality, Spread};

@@ -4,8 +4,8 @@
 //! removed nodes must learn of their removal.
 
 use bytes::Bytes;
+use kv_types::{Consistency, KeyRange, Projection, RangeRequest};
 use raft_core::{RoleKind, Voters};
-use raft_rpc::{Consistency, KeyRange, Projection, RangeRequest};
 
 use super::calls::Caller;
 use super::node::{node_id, position};
@@ -113,7 +113,7 @@ pub(super) fn check_watchers(world: &mut World) {
 fn is_led(world: &World) -> bool {
     let statuses = world.members().into_iter().map(|node| world.status(node));
     let leads = |status: Option<_>| {
-        status.map(|status: kv_server::replica::ReplicaStatus| status.role == RoleKind::Leader)
+        status.map(|status: kv_replica::ReplicaStatus| status.role == RoleKind::Leader)
     };
     let leaders: Option<Vec<bool>> = statuses.map(leads).collect();
     leaders.is_some_and(|leaders| leaders.into_iter().filter(|leads| *leads).count() == 1)

@@ -11,8 +11,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use kv_server::level::{self, Level};
-use kv_server::replica::{Applied, PeerProgram};
+use kv_replica::PeerProgram;
+use kv_state::jobs::Applied;
+use kv_state::level::{self, Level};
 use lsm_store::vfs::MemVfs;
 use raft_core::NodeId;
 

@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 
 use kv_replica::{NoResponse, RepairPeers, RepairSource};
-use kv_server::level::Level;
+use kv_state::level::Level;
+use kv_types::{RepairRequest, RepairResponse};
 use raft_core::NodeId;
-use raft_rpc::{RepairRequest, RepairResponse};
 
 use super::disk;
 use super::node::{Lifecycle, Node};

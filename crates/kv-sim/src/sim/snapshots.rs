@@ -8,10 +8,11 @@
 //! As in the server, a node has one request in flight at a time, a snapshot is preceded by a flush of the engine, and
 //! only the fetching node waits for the thread.
 
-use kv_server::replica::{ApplyDone, ApplyJob, ConsensusInput, SnapshotJob, SnapshotNews};
-use kv_server::snapshot::{Received, SnapshotAnswer, SnapshotQuestion};
+use kv_replica::snapshot::{Received, SnapshotAnswer, SnapshotQuestion};
+use kv_replica::{ConsensusInput, SnapshotJob, SnapshotNews};
+use kv_state::jobs::{ApplyDone, ApplyJob};
+use kv_types::{SnapshotAsk, SnapshotPart};
 use raft_core::FetchId;
-use raft_rpc::{SnapshotAsk, SnapshotPart};
 
 use super::node::{Token, position};
 use super::plan::Span;

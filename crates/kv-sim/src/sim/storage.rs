@@ -12,12 +12,13 @@
 
 use std::time::Duration;
 
-use kv_server::replica::{Answer, ConsensusInput, Proposal, Usage};
-use raft_core::Voters;
-use raft_rpc::{
+use kv_replica::{ConsensusInput, Proposal, Usage};
+use kv_state::jobs::Answer;
+use kv_types::{
     Condition, OrderedOperation, OrderedTransaction, Request, Response, WireError, WriteOperation,
     WriteRequest, only,
 };
+use raft_core::Voters;
 
 use super::decisions::{Feature, Withheld};
 use super::node::{Node, Token};

@@ -1,8 +1,8 @@
 //! Changes that a sabotaged driver makes to entries on their way to the applier.
 
-use kv_server::state_machine::command::{self, Command, Operation};
+use kv_state::command::{self, Command, Operation};
+use kv_types::{WriteOperation, WriteRequest};
 use raft_core::{Body, Entry};
-use raft_rpc::{WriteOperation, WriteRequest};
 
 /// Withholds every seventh command from the applier.
 pub(super) fn skip_commands(entries: &mut std::sync::Arc<[Entry]>) {

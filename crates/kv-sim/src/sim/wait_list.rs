@@ -6,13 +6,11 @@
 use std::collections::BTreeMap;
 
 use kv_replica::pipeline::{WaitList, WatchId, Woken, is_compacted};
+use kv_state::HistoryPin;
 use kv_state::command::{self, Operation};
-use kv_state::{
-    HistoryPin,
-    jobs::{Answer, ApplyJob},
-};
+use kv_state::jobs::{Answer, ApplyJob};
+use kv_types::{Response, WatchRequest, WireError};
 use raft_core::{Body, Entry};
-use raft_rpc::{Response, WatchRequest, WireError};
 
 use super::Sabotage;
 use super::node::Token;

@@ -10,8 +10,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_server::state_machine::FIRST_REVISION;
-use raft_rpc::{Change, KeyRange, Request, Response, WatchRequest, WireError};
+use kv_state::FIRST_REVISION;
+use kv_types::{Change, KeyRange, Request, Response, WatchRequest, WireError};
 
 use super::calls::{Call, Caller, Reply};
 use super::get;

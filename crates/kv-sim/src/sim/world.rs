@@ -10,19 +10,19 @@ use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::time::Duration;
 
-use kv_server::identity::IdentityError;
-use kv_server::replica::{ConsensusInput, FetchJob, OpenError, ReplicaStatus};
-use kv_server::snapshot::SnapshotAnswer;
+use kv_replica::snapshot::SnapshotAnswer;
+use kv_replica::{ConsensusInput, OpenError, ReplicaStatus};
+use kv_state::identity::IdentityError;
+use kv_types::SessionTag;
 use lsm_store::vfs::{CrashPolicy, MemVfs};
 use raft_core::{Envelope, Micros, RoleKind};
-use raft_rpc::SessionTag;
+use raft_log::FetchJob;
 
 use super::calls::{Call, Reply, Waiting};
 use super::checkers::{Checked, Checkers};
 use super::clients::Client;
 use super::coverage::Counts;
 use super::decisions::Withheld;
-use super::disk;
 use super::guests::Guests;
 use super::network::Network;
 use super::node::{Clock, Lifecycle, Node, Opened, Token, bootstrap, node_id};
@@ -32,7 +32,7 @@ use super::random::Random;
 use super::snapshots::{SnapshotCall, SnapshotWork};
 use super::trace::Trace;
 use super::watchers::{EventOrder, Watcher};
-use super::{Options, Sabotage};
+use super::{Options, Sabotage, disk};
 use crate::history::History;
 
 /// The event limit, beyond which a run counts as stuck in a loop.

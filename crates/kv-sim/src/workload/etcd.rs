@@ -1,7 +1,7 @@
 //! The writes of etcd clients and of a migration from etcd: ordered transactions, imports and raised revisions.
 
 use bytes::Bytes;
-use raft_rpc::{
+use kv_types::{
     Change, Check, Compare, CompareKeys, Import, KeyRange, KeyValue, Nested, OrderedOperation,
     OrderedRead, OrderedTransaction, Projection, Relation, Transaction, TransactionOperation,
     Update, WriteOperation, only,

@@ -3,7 +3,7 @@
 //! Renewals come from a separate client, so that they continue while writes are blocked. The other client grants the
 //! same few ids repeatedly, so that a grant often directly follows an expiry or a revocation.
 
-use raft_rpc::{AdminRequest, Request, WriteOperation, WriteRequest};
+use kv_types::{AdminRequest, Request, WriteOperation, WriteRequest};
 
 use crate::sim::random::Random;
 

@@ -5,7 +5,7 @@
 //! lease only at random and deliberately keeps writing when the lease may have expired, so only fencing stops it.
 
 use bytes::Bytes;
-use raft_rpc::{
+use kv_types::{
     AdminRequest, Check, Compare, CompareKeys, Consistency, KeyRange, Projection, RangeRequest,
     Relation, Request, Response, Transaction, TransactionOperation, WriteOperation, WriteRequest,
 };

@@ -11,7 +11,7 @@ mod transaction;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use raft_rpc::{
+use kv_types::{
     AdminRequest, Condition, Consistency, GetRequest, Growing, KeyRange, KeyValue, Projection,
     RangeRequest, Request, Response, Update, WriteOperation, WriteRequest,
 };

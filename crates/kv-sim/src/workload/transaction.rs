@@ -4,7 +4,7 @@
 //! written by either branch of a nested transaction is no longer free in the enclosing one.
 
 use bytes::Bytes;
-use raft_rpc::{
+use kv_types::{
     Check, Compare, CompareKeys, KeyRange, Nested, Relation, Transaction, TransactionOperation,
 };
 
@@ -125,8 +125,8 @@ impl Workload {
 
 #[cfg(test)]
 mod tests {
-    use kv_server::limits::Limits;
-    use raft_rpc::{Request, WriteOperation, WriteRequest};
+    use kv_state::limits::Limits;
+    use kv_types::{Request, WriteOperation, WriteRequest};
 
     use super::*;
     use crate::sim::plan::Plan;

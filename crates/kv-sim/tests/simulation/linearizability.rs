@@ -3,11 +3,9 @@
 //! Handwritten histories cover each kind of violation. Small random ones are compared with a brute-force checker.
 
 use bytes::Bytes;
-use kv_sim::{
-    history::{ClientId, History, Moment, Operation, OperationId, Outcome},
-    linearizability::{Checked, Violation, check},
-};
-use raft_rpc::{
+use kv_sim::history::{ClientId, History, Moment, Operation, OperationId, Outcome};
+use kv_sim::linearizability::{Checked, Violation, check};
+use kv_types::{
     Condition, Consistency, GetRequest, KeyRange, KeyValue, Projection, RangeRequest, Request,
     Response, WriteOperation, WriteRequest,
 };

@@ -5,20 +5,14 @@
 
 use std::path::PathBuf;
 
-use kv_sim::{
-    history::ClientId,
-    sim::{
-        Options, Report, finish, get,
-        plan::{Plan, Span},
-        put,
-        random::Random,
-        settle,
-        world::World,
-    },
-};
+use kv_sim::history::ClientId;
+use kv_sim::sim::plan::{Plan, Span};
+use kv_sim::sim::random::Random;
+use kv_sim::sim::world::World;
+use kv_sim::sim::{Options, Report, finish, get, put, settle};
+use kv_types::{Condition, Request, Response, SessionTag, WireError, WriteOperation, WriteRequest};
 use lsm_store::vfs::{CrashPolicy, Fault, FaultKind, FaultWhen, MemVfs, OpSet, Vfs as _};
 use raft_core::{Quarantine, RoleKind};
-use raft_rpc::{Condition, Request, Response, SessionTag, WireError, WriteOperation, WriteRequest};
 
 const SECOND: u64 = 1_000_000;
 

@@ -1,17 +1,15 @@
 //! The cluster simulation over a sample of seeds, its determinism, and its ability to detect deliberate bugs.
 //!
 //! `SEED=n` runs one seed instead of the usual ones. More seeds:
-//! `cargo run --profile simulate -p tests --bin simulate -- --seeds 10000`.
+//! `cargo run --profile simulate -p kv-sim -- --seeds 10000`.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use kv_sim::sim::{
-    self, Options, Sabotage,
-    coverage::{Counts, Coverage},
-    decisions::Withheld,
-    reduce::reduce,
-};
+use kv_sim::sim::coverage::{Counts, Coverage};
+use kv_sim::sim::decisions::Withheld;
+use kv_sim::sim::reduce::reduce;
+use kv_sim::sim::{self, Options, Sabotage};
 
 /// The number of seeds that are checked for their coverage.
 const SEEDS: u64 = 120;

@@ -1,10 +1,11 @@
 //! Checks of a node's log writes, of their durability, and of the state that it recovers at startup.
 
-use kv_server::replica::{Applied, ReplicaStatus};
+use kv_replica::ReplicaStatus;
+use kv_state::jobs::Applied;
+use kv_types::SnapshotDescription;
 use raft_core::{
     Ballot, Body, Entry, LogIndex, LogPos, Membership, PersistSeq, SnapshotMeta, WriteOp, codec,
 };
-use raft_rpc::SnapshotDescription;
 
 use super::view::{Lost, Marks, View, Write};
 use super::{Checked, Checkers};

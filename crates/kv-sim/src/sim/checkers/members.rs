@@ -7,9 +7,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use kv_server::replica::{Answer, ReplicaStatus};
+use kv_replica::ReplicaStatus;
+use kv_state::jobs::Answer;
+use kv_types::{AdminResponse, MemberStatus, Response, WireError};
 use raft_core::{LogIndex, Membership, MembershipChange, NodeId, Voters};
-use raft_rpc::{AdminResponse, MemberStatus, Response, WireError};
 
 use super::view::{Mark, Marks};
 use super::{Checked, Checkers};

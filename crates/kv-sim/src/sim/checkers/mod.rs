@@ -53,11 +53,12 @@ mod view;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kv_server::level::Level;
-use kv_server::replica::{Answer, Applied, ReplicaStatus};
-use kv_server::state_machine::command::{self, Command, Operation};
+use kv_replica::ReplicaStatus;
+use kv_state::command::{self, Command, Operation};
+use kv_state::jobs::{Answer, Applied};
+use kv_state::level::Level;
+use kv_types::{OrderedOperation, OrderedTransaction, Response, WireError};
 use raft_core::{Body, Entry, Membership, RoleKind};
-use raft_rpc::{OrderedOperation, OrderedTransaction, Response, WireError};
 
 use self::leases::{End, LeaseTimes};
 use self::members::PendingRequest;

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_server::level::Level;
-use kv_server::replica::Answer;
+use kv_state::jobs::Answer;
+use kv_state::level::Level;
+use kv_types::{AdminResponse, MemberStatus};
 use raft_core::{
     Ballot, Envelope, LogIndex, LogPos, Membership, MembershipChange, Message, Micros, NodeChange,
     NodeInfo, PersistSeq, ProbeId, ReadSeq, SnapshotMeta, Term, VoteKind, WriteOp,
 };
-use raft_rpc::{AdminResponse, MemberStatus};
 
 use super::*;
 use crate::sim::node::node_id;
@@ -27,7 +27,7 @@ struct Cluster {
 }
 
 fn entry(index: u64, term: u64, value: &str) -> Entry {
-    let raft_rpc::Request::Write(write) = put("key", value) else { panic!("a put is a write") };
+    let kv_types::Request::Write(write) = put("key", value) else { panic!("a put is a write") };
     // The stamp of the leader's clock comes first.
     let body = [&[0; 8], command::encode(&write).as_ref()].concat();
     let pos = LogPos { term: Term(term), index: LogIndex(index) };

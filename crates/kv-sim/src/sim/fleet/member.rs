@@ -11,14 +11,16 @@ use kv_replica::{
     ConsensusInput, HistoryConfig, InForce, Outputs, Parts, Proposal, ReplicaConfig,
     ReplicaFailure, ReplicaStatus, StorageConfig, plan_with_attributes,
 };
-use kv_server::{level::Level, limits::Limits, state_machine::command};
+use kv_state::command;
 use kv_state::jobs::ApplyJob;
+use kv_state::level::Level;
+use kv_state::limits::Limits;
+use kv_types::{Request, Response};
 use lsm_store::Executor;
 use raft_core::{
     Envelope, LogIndex, Membership, Message, Micros, NodeId, Quarantine, RoleKind, Term,
 };
 use raft_log::LogJob;
-use raft_rpc::{Request, Response};
 
 use super::{DATA_DIR, Event, Fleet, Pid, Process, url};
 use crate::sim::{get, put};

@@ -93,9 +93,9 @@ fn mutants(arguments: &Arguments) -> io::Result<u64> {
 
 /// Builds and runs this program from a copy of the sources with the bugs, which `MUTANTS` lists there.
 fn start_with_mutants(jobs: usize) -> io::Result<u64> {
-    let run = concat!(env!("CARGO_MANIFEST_DIR"), "/../raft-core/tests/mutants/run");
+    let run = concat!(env!("CARGO_MANIFEST_DIR"), "/../../raft-core/tests/mutants/run");
     let status = Command::new(run)
-        .args([env!("CARGO"), "run", "--profile", "simulate", "-p", "tests", "--bin", "simulate"])
+        .args([env!("CARGO"), "run", "--profile", "simulate", "-p", "kv-sim"])
         .args(["--", "--mutants", "--jobs", &jobs.to_string()])
         .status()?;
     Ok(u64::from(!status.success()))
