@@ -83,9 +83,16 @@ func (c *Cluster) scheme() string {
 	return "http://"
 }
 
+func (c *Cluster) initialCluster() string {
+	var members []string
+	for i := range Size {
+		members = append(members, fmt.Sprintf("n%d=%s%s", i, c.scheme(), c.advertised[i]))
+	}
+	return strings.Join(members, ",")
+}
+
 // Start starts node i, on its existing data if it has run before.
 func (c *Cluster) Start(i int, flags ...string) {
-	var members []string
 	args, isEtcd := []string{c.program}, filepath.Base(c.program) == "etcd"
 	cert, key, ca := c.path(i)+".crt", c.path(i)+".key", c.dir+"/ca.crt"
 	if isEtcd || c.options.AsEtcd {
@@ -98,14 +105,12 @@ func (c *Cluster) Start(i int, flags ...string) {
 				args = append(args, p+"cert-file", cert, p+"key-file", key, p+"trusted-ca-file", ca, p+"client-cert-auth")
 			}
 		}
-		for j := range Size {
-			members = append(members, fmt.Sprintf("n%d=%s%s", j, scheme, c.advertised[j]))
-		}
-		args = append(args, "--name", fmt.Sprint("n", i), "--initial-cluster", strings.Join(members, ","),
+		args = append(args, "--name", fmt.Sprint("n", i), "--initial-cluster", c.initialCluster(),
 			"--listen-client-urls", scheme+c.Endpoint(i), "--advertise-client-urls", scheme+c.Endpoint(i),
 			"--listen-peer-urls", scheme+c.peer(i), "--initial-advertise-peer-urls", scheme+c.advertised[i],
 			"--quota-backend-bytes", fmt.Sprint(cmp.Or(c.options.Quota, 8<<30)), "--log-level", "error")
 	} else {
+		var members []string
 		for j := range Size {
 			members = append(members, fmt.Sprintf("%d=%s/%s", j+1, c.peer(j), c.Endpoint(j)))
 		}
@@ -160,8 +165,8 @@ func (c *Cluster) WaitReady(i int) {
 	panic("node is not ready: see " + c.path(i) + ".log")
 }
 
-// Swap stops all nodes cleanly, starts program on their directories, and returns the time until all of them serve.
-func (c *Cluster) Swap(program string) time.Duration {
+// Stop stops all nodes cleanly, once they have caught up.
+func (c *Cluster) Stop() {
 	for i := range Size {
 		c.WaitReady(i)
 	}
@@ -169,6 +174,19 @@ func (c *Cluster) Swap(program string) time.Duration {
 		must.Do(node.Process.Signal(syscall.SIGTERM))
 		_ = node.Wait()
 	}
+}
+
+// Restore replaces the directories of the stopped nodes with a snapshot.
+func (c *Cluster) Restore(etcdutl, snapshot string) {
+	for i := range Size {
+		must.Do(os.RemoveAll(c.path(i)))
+		must.Do(exec.Command(etcdutl, "snapshot", "restore", snapshot, "--data-dir", c.path(i), "--name", fmt.Sprint("n", i),
+			"--initial-cluster", c.initialCluster(), "--initial-advertise-peer-urls", c.scheme()+c.advertised[i]).Run())
+	}
+}
+
+// StartAll starts program on the directories of the stopped nodes, and returns the time until all of them serve.
+func (c *Cluster) StartAll(program string) time.Duration {
 	syscall.Sync()
 	c.program = program
 	began := time.Now()
