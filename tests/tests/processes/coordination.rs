@@ -109,12 +109,15 @@ async fn concurrent_increments_survive_failover() {
         }));
     }
     let client = cluster.client().await;
-    wait_until(WAIT_LIMIT, async || match client.get("counter").await {
-        Ok(Some(KeyValue { version: 300.., .. })) => Ok(()),
-        other => Err(format!("{other:?}")),
-    })
-    .await
-    .unwrap();
+    // In steps, so that the limit applies to a stall and not to the speed of the machine.
+    for count in (10..=300).step_by(10) {
+        wait_until(WAIT_LIMIT, async || match client.get("counter").await {
+            Ok(Some(KeyValue { version, .. })) if version >= count => Ok(()),
+            other => Err(format!("{other:?}")),
+        })
+        .await
+        .unwrap();
+    }
     cluster.kill(leader.node);
     for task in tasks {
         task.await.unwrap();
