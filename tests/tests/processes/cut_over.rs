@@ -33,6 +33,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
     backup::{assert_contains, shell, wipe},
+    etcd_restore::{Site, ready},
     from_etcd::{grant, put, start},
     pki::{NODE, Pki},
     secrets::authenticate,
@@ -173,6 +174,10 @@ async fn only_one_store_serves_before_and_after() {
     });
     cleaned.await.unwrap();
 
+    let itself = format!("kvctl import --follow --from-etcd {new} --cut-over now");
+    assert_contains(&shell(&cluster, &itself, 4), "the same cluster");
+    assert!(try_put(&new).await.is_some());
+
     // The fence outlasts a crash of etcd, and any further command, even for another cluster with the same id.
     etcd.kill();
     let _etcd = start(cluster.root(), port).await;
@@ -185,6 +190,7 @@ async fn only_one_store_serves_before_and_after() {
         }
         wipe(&mut cluster, &[]).await;
     }
+    assert_contains(&shell(&cluster, &again, 4), "has been cut over");
     for write in ["put a 1", "del probe", "lease grant 60", "lease revoke 1"] {
         assert_contains(&shell(&cluster, &format!("! {etcdctl} {write}"), 0), "corrupt cluster");
     }
@@ -324,4 +330,22 @@ async fn interruption_leaves_one_store_with_all_writes() {
         was_undone |= is_undone;
     }
     assert!(was_undone, "every interruption came too late");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd and etcdctl"]
+async fn fence_is_not_raised_where_a_full_database_would_end_it() {
+    let (cluster, site) = (Cluster::started(programs!(), 1).await, Site::new());
+    let _etcd = ready(site.spawn(Path::new("etcd"), "", 0, &[0], "--quota-backend-bytes 1000000"));
+    let old = site.sh("e 0 put a 1 > /dev/null; client 0");
+    let mut kvctl = import(
+        &cluster,
+        &cluster.endpoint(node(1)),
+        &format!("--from-etcd {} --cut-over now", old.trim()),
+    );
+    let is_refused = !wait_for("kvctl", || kvctl.ended()).success();
+    assert_eq!(is_refused, kvctl.log().contains("close to its quota"), "{}", kvctl.log());
+    // Exactly one store may accept the delete, even after a put has raised the other alarm.
+    let deleted = site.sh("head -c 1100000 /dev/zero | e 0 put big || true; e 0 del a || true");
+    assert_eq!(is_refused, deleted == "1\n", "{deleted}");
 }

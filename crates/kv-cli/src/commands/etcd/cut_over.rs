@@ -203,6 +203,15 @@ impl<'a> CutOver<'a> {
     /// Registers a fence, starts its watchdog, and gets as close to etcd as possible.
     async fn prepare(&mut self, follower: &mut Follower<'_>) -> Result<Fence, Failure> {
         self.check_standby().await?;
+        let source = follower.source.clone();
+        if let Some(member) = follower.during(source.member_near_quota().map(Ok)).await? {
+            return Err(Failure::refused(
+                format!(
+                    "etcd at {member} is so close to its quota that a write could end the fence"
+                ),
+                "compact and defragment it, or raise its --quota-backend-bytes",
+            ));
+        }
         let fence = Fence::register(self.kv).await?;
         let mut watchdog = follower.during(watchdog::start(fence, self.limit).map(Ok)).await?;
         let mut previous = Duration::MAX;

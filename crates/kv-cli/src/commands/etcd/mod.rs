@@ -20,6 +20,7 @@ mod watchdog;
 
 use std::time::Duration;
 
+use etcd_wire::messages::AlarmAction;
 use kv_backup::snapshot::Input;
 use kv_client_core::{
     Client,
@@ -74,13 +75,16 @@ pub(crate) async fn import(
         )
         .await;
     }
+    let status = kv.cluster().report().await;
+    if args.from_etcd_snapshot.is_none() {
+        check_distinct(status.cluster_id.as_deref(), &mut source(global, &args)?).await?;
+    }
     if args.cut_over == Some(CutOverMode::Abort) {
         cut_over::recover(&kv, &mut source(global, &args)?).await?;
         narrate("etcd accepts writes");
         return Ok(());
     }
     let marker = Marker::find(&kv).await?;
-    let level = kv.cluster().report().await.level;
     let copy = Copy::new(kv.clone(), initial_revision);
     let mut import = Import { global, args: &args, kv: &kv, copy, marker };
     let outcome = match cut_over {
@@ -89,7 +93,7 @@ pub(crate) async fn import(
     };
     let outcome = outcome.inspect_err(|failure| import.marker.explain(failure))?;
     if import.copy.has_lease(LEASE_HOLD) {
-        explain_leases(&kv, level).await;
+        explain_leases(&kv, status.level).await;
     }
     print_result(&mut output, &outcome)
 }
@@ -109,12 +113,23 @@ impl<'a> Import<'a> {
             let input = Input::open(path.clone()).await?;
             let file = input.rewound().map_err(|error| Failure::io(&input.name, error))?;
             let verified = database::verify(file, &input.name).await?;
+            if verified.backend.is_cut_over().map_err(|error| Failure::io(&input.name, error))? {
+                narrate(
+                    "warning: this etcd had been cut over to another cluster, and lacks the writes since",
+                );
+            }
             let access = users::plan(global, kv, args, &verified.backend.access).await?;
             database::copy(verified, &mut self.copy, &mut self.marker).await?;
             self.marker.finish(access).await?;
             return Ok(Outcome::Copied { revision: self.copy.revision() });
         }
         let mut source = source(global, args)?;
+        if source.alarm(AlarmAction::Get, 0).await?.iter().any(|it| Fence::of(it).is_some()) {
+            return Err(Failure::refused(
+                "this etcd has been cut over to another cluster, and lacks the writes since",
+                "import from that cluster; only if it is lost for good, run `etcdctl alarm disarm` first",
+            ));
+        }
         let (mut users, resumes) = self.copy_database(&mut source).await?;
         if !args.follow {
             self.marker.finish(users.restore).await?;
@@ -202,6 +217,19 @@ async fn explain_leases(kv: &Client, level: u16) {
         "leases do not expire until a client writes a key, or for {}; then each has its full TTL",
         humantime::format_duration(HOLD_TTL)
     ));
+}
+
+/// Refuses a source that is this cluster. It would pass for an earlier copy, and a cut-over would take it offline.
+async fn check_distinct(ours: Option<&str>, source: &mut Source) -> Result<(), Failure> {
+    // etcd's API shows the lower half of the id.
+    let theirs = format!("{:016x}", source.status().await?.header.unwrap_or_default().cluster_id);
+    if ours.is_some_and(|ours| ours.ends_with(&theirs)) {
+        return Err(Failure::refused(
+            "--from-etcd and --endpoints lead to the same cluster",
+            "give etcd's addresses to --from-etcd, and the new cluster's to --endpoints",
+        ));
+    }
+    Ok(())
 }
 
 /// Refuses a cluster that has been written to, except by an interrupted import.

@@ -14,7 +14,7 @@ use etcd_wire::{
         AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, AuthStatusResponse,
         AuthenticateRequest, AuthenticateResponse, LeaseLeasesResponse, LeaseTimeToLiveRequest,
         LeaseTimeToLiveResponse, Nothing, RangeRequest, RangeResponse, SnapshotResponse,
-        WatchCreateRequest, WatchRequest, WatchResponse, Watching,
+        StatusResponse, WatchCreateRequest, WatchRequest, WatchResponse, Watching,
     },
 };
 use futures::{StreamExt as _, stream};
@@ -298,13 +298,47 @@ impl Source {
         });
         let (is_enabled, mut revision) = status.await?;
         if revision.is_none() {
-            let metric = async {
-                let io = self.transport.dialer().connector.connect(self.endpoint()).await.ok()?;
-                metrics::gauge(io, self.is_tls, "etcd_debugging_auth_revision").await.ok()?
-            };
-            revision = timeout(self.retry_timeout, metric).await.unwrap_or_default();
+            revision = self.gauge("etcd_debugging_auth_revision").await;
         }
         Ok(revision.map(|revision| AuthVersion { revision, is_enabled }))
+    }
+
+    /// Returns a metric of the current member, if it serves that on its client port.
+    async fn gauge(&self, name: &str) -> Option<String> {
+        let metric = async {
+            let io = self.transport.dialer().connector.connect(self.endpoint()).await.ok()?;
+            metrics::gauge(io, self.is_tls, name).await.ok()?
+        };
+        timeout(self.retry_timeout, metric).await.unwrap_or_default()
+    }
+
+    /// Returns the status of the current member.
+    pub(super) async fn status(&mut self) -> Result<StatusResponse, Failure> {
+        self.with(async |it| it.ask("etcdserverpb.Maintenance/Status", &Nothing {}).await).await
+    }
+
+    /// Returns a member on which one more request could raise a `NOSPACE` alarm that ends a fence. Before etcd 3.6, the alarm
+    /// that was raised last decides which writes are rejected.
+    pub(super) async fn member_near_quota(&self) -> Option<String> {
+        /// The largest request that etcd recommends.
+        const REQUEST_BYTES: f64 = (10 << 20) as f64;
+        for at in 0..self.endpoints.len() {
+            let endpoints = self.endpoints[at..=at].to_vec();
+            let mut member = Self { endpoints, channel: None, ..self.clone() };
+            // A member that is down takes no requests.
+            let Ok(Ok(status)) = timeout(self.retry_timeout, member.status()).await else {
+                continue;
+            };
+            if !["3.3.", "3.4.", "3.5."].iter().any(|it| status.version.starts_with(it)) {
+                return None;
+            }
+            let quota = member.gauge("etcd_server_quota_backend_bytes").await;
+            let quota = quota.and_then(|it| it.parse::<f64>().ok()).filter(|it| *it > 0.0);
+            if quota.is_some_and(|quota| status.db_size as f64 + REQUEST_BYTES > quota) {
+                return Some(member.endpoint().to_owned());
+            }
+        }
+        None
     }
 
     pub(super) async fn watch(&mut self, from: u64) -> Result<Answers<WatchResponse>, Failure> {
