@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use tests::process::Process;
+use tests::process::{Process, wait_for};
 
 use crate::{
     backup::assert_contains,
@@ -123,12 +123,19 @@ fn rehearsal_predicts_refusals() {
     for (flags, reason) in [
         ("--proxy on", "not a proxy"),
         ("--wal-dir elsewhere", "no readable WAL"),
+        ("--log-outputs /no/such/etcd.log", "cannot write the log file"),
+        ("--listen-peer-urls http://192.0.2.1:2380", "cannot listen on 192.0.2.1"),
         ("--quota-backend-bytes 1", "raise --quota-backend-bytes"),
         ("--listen-client-urls https://127.0.0.1:1 --cert-file no.crt --key-file no.key", "no.crt"),
     ] {
         let report = site.check("", flags);
         assert!(report.contains(reason) && report.ends_with("exit 1\n"), "{report}");
     }
+    let suites = "--peer-auto-tls --listen-peer-urls https://127.0.0.1:1 --initial-advertise-peer-urls https://127.0.0.1:1 \
+                  --tls-max-version TLS1.2 --cipher-suites TLS_ECDHE_";
+    assert_contains(&site.check("", &format!("{suites}ECDSA_WITH_AES_128_GCM_SHA256")), "is ready");
+    assert_contains(&site.check("", &format!("{suites}RSA_WITH_AES_128_GCM_SHA256")), "ECDSA key");
+    assert_eq!(site.sh("ls m0"), "member\n");
     site.sh(&format!("e 0 member add m1 --learner --peer-urls $(peer 1); e 0 put {long} 1"));
     let report = site.check("", "");
     for finding in ["is a learner", "1 key of more than 4096 bytes", "2 problems"] {
@@ -211,4 +218,32 @@ fn mistakes_in_either_direction_are_refused() {
     site.sh(&format!("{back} {wal}"));
     let _etcd = real();
     assert_eq!(site.sh("e 0 get a"), "a\nnew\n");
+}
+
+#[test]
+#[ignore = "needs curl, etcd and etcdctl"]
+fn etcd_does_not_start_empty_on_a_directory_that_was_never_its_own() {
+    let site = Site::new();
+    let node = ready(site.start(0, &[0], ""));
+    site.sh("e 0 put a 1; e 0 role add incomplete-import");
+    wait_for("the note", || site.sh("ls m0/member/snap || true").contains("db\n").then_some(()));
+    stop(node);
+    assert!(!site.spawn(Path::new("etcd"), "", 0, &[0], "").wait().success());
+    assert_contains(&site.sh("! \"$SERVER\" migrate back --data-dir m0 2>&1"), "is incomplete");
+    let node = ready(site.start(0, &[0], ""));
+    site.sh("e 0 role delete incomplete-import");
+    stop(node);
+    site.back(0);
+    let _etcd = site.etcd();
+    assert_eq!(site.sh("e 0 get a"), "a\n1\n");
+}
+
+#[test]
+#[ignore = "needs curl, etcd and etcdctl"]
+fn swap_does_not_lock_out_the_administrator() {
+    let site = Site::new();
+    let etcd = ready(site.spawn(Path::new("etcd"), "", 0, &[0], "--bcrypt-cost 15"));
+    site.sh("e 0 user add root:secret; e 0 role add root; e 0 user grant-role root root; e 0 auth enable; root 0 put a 1");
+    stop(etcd);
+    refuses(site.start(0, &[0], ""), "no administrator's password");
 }

@@ -152,6 +152,10 @@ impl Identity {
         parsed.map(|it| Validity::of(&it)).collect()
     }
 
+    pub(super) fn algorithm(&self) -> rustls::SignatureAlgorithm {
+        self.key.key.algorithm()
+    }
+
     pub(super) fn resolver(&self) -> Arc<SingleCertAndKey> {
         Arc::new(SingleCertAndKey::from(Arc::clone(&self.key)))
     }

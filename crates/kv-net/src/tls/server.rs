@@ -33,6 +33,13 @@ impl TlsAcceptor {
     ) -> Result<Self, TlsError> {
         let (provider, versions) =
             protocols.select().map_err(|it| unusable(identity.file(), &it))?;
+        let algorithm = identity.algorithm();
+        if !provider.cipher_suites.iter().any(|it| it.usable_for_signature_algorithm(algorithm)) {
+            let reason = format!(
+                "none of the supported cipher suites works with its {algorithm:?} key: add one with ECDHE and AES-GCM"
+            );
+            return Err(unusable(identity.file(), &reason));
+        }
         let config = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&versions)
             .map_err(|error| unusable(identity.file(), &error))?;

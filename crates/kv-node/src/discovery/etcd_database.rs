@@ -23,8 +23,13 @@ use super::{
 /// The time for which a majority waits for the other founders, one of which may reveal a mistake with its database.
 pub(super) const QUORUM_DELAY: Duration = Duration::from_secs(5);
 
-pub(super) const RESTORE_ALL: &str =
-    "stop all members, move their data directories aside, and restore the same snapshot on each";
+// Any member may hold the only current data, so no remedy discards a directory.
+const DIFFERENT: &str = "stop the members whose database is the wrong one, and keep their directories: a majority with the \
+    same database then starts, and the others can be added again";
+pub(super) const MISSING: &str = "check the --data-dir of the members without a database; if their data is lost, stop them, \
+    and restore the same snapshot on them, or start one that has the database with --force-new-cluster";
+const SERVING: &str = "it may have later writes, so leave it running; to join it, remove this member there, add it again, and \
+    start it on a new data directory";
 const REPLACE_THIS: &str = "if this node has the right data, stop that member, and move everything but member/ out of its \
     data directory; otherwise remove this member, add it again, and start it on a new data directory";
 
@@ -163,7 +168,7 @@ impl EtcdDatabase {
             && let Some((response, theirs)) =
                 others.iter().find(|it| it.1.import.hash != self.import.hash)
         {
-            return self.conflict(response, Some(&theirs.import), RESTORE_ALL);
+            return self.conflict(response, Some(&theirs.import), DIFFERENT);
         }
         let rank = |it: &&Self| {
             let copies = all().filter(|other| other.import.hash == it.import.hash).count();
@@ -194,7 +199,12 @@ impl EtcdDatabase {
                      --initial-cluster-token"
                 ))
             }
-            Some(response) => self.conflict(response, None, RESTORE_ALL),
+            Some(Response { url, reply: Ok(Reply::Member(view)), .. }) if !view.is_pristine => {
+                Choice::Conflict(format!(
+                    "refusing to import etcd's database: the member at {url} has no database of etcd, but runs another cluster; {SERVING}"
+                ))
+            }
+            Some(response) => self.conflict(response, None, MISSING),
             None => Choice::Conflict(format!(
                 "refusing to import etcd's database, which may lack acknowledged writes: the newest one ends at index {}, but \
                  the WALs go further; start etcd again on all members, stop its clients, write one key, and stop it with SIGTERM",
@@ -308,8 +318,17 @@ mod tests {
         assert!(matches!(with([same(), empty()]), Choice::Convert { is_complete: true, .. }));
         assert!(matches!(with([same(), None]), Choice::Convert { is_complete: false, .. }));
         assert!(matches!(with([empty(), None]), Choice::Wait(_)));
-        for others in [[empty(), empty()], [same(), other]] {
-            assert!(matches!(with(others), Choice::Conflict(it) if it.ends_with(RESTORE_ALL)));
+        // As after `migrate back` on this member alone.
+        let serving = || Some(Reply::Member(founded_on(&stopped(5, 5))));
+        for (others, remedy) in [
+            ([empty(), empty()], MISSING),
+            ([same(), other], DIFFERENT),
+            ([serving(), serving()], SERVING),
+        ] {
+            assert!(
+                matches!(with(others), Choice::Conflict(it) if it.ends_with(remedy)),
+                "{remedy}"
+            );
         }
     }
 

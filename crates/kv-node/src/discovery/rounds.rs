@@ -23,7 +23,7 @@ use raft_core::{Attributes, NodeId};
 
 use super::{
     admission::predecessors,
-    etcd_database::{EtcdDatabase, RESTORE_ALL},
+    etcd_database::{EtcdDatabase, MISSING},
     initial_members,
     message::{Application, Query, Reply, View, token_digest},
     succession::Succession,
@@ -224,7 +224,7 @@ impl Discovery {
         if let Some(Response { url, .. }) = responses.iter().find(has_database) {
             return Step::Wait(format!(
                 "refusing to serve an empty store: the member at {url} has etcd's database, but this node has none; unless a \
-                 majority of the members has it, {RESTORE_ALL}"
+                 majority of the members has it, {MISSING}"
             ));
         }
         match self.check_founding(now, assignment.cluster_id, responses) {

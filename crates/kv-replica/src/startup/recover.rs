@@ -87,8 +87,10 @@ pub enum RecoverError {
         /// The directory.
         dir: PathBuf,
     },
-    /// The node never received a membership.
-    #[error("the node of {dir} never received the list of members: use another node's data")]
+    /// The node is not in its own membership, if it has one.
+    #[error(
+        "the node of {dir} was removed, or never received the list of members: use another node's data"
+    )]
     Stranger {
         /// The directory.
         dir: PathBuf,

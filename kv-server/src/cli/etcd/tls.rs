@@ -5,7 +5,7 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use kv_config::tls::system_cas;
+use kv_config::tls::{TlsConfig, system_cas};
 use kv_net::tls::{Identity, host_of, self_sign};
 use lsm_store::vfs::{RealVfs, create_dir_durable};
 
@@ -59,6 +59,19 @@ impl SelfSigned {
         create_dir_durable(&RealVfs, &self.directory)
             .map_err(|error| format!("cannot create {}: {error}", self.directory.display()))?;
         self_sign(&cert, &key, &self.hosts, self.years * 365).map_err(|error| error.to_string())
+    }
+
+    /// Creates the certificate below `scratch` instead, and points `config` there.
+    pub(super) fn rehearse(&self, scratch: &Path, config: &mut TlsConfig) -> Result<(), String> {
+        let directory = scratch.join(self.directory.file_name().unwrap_or_default());
+        let stand_in = Self { directory, hosts: self.hosts.clone(), ..*self };
+        for file in [&mut config.cert, &mut config.key, &mut config.peer_cert, &mut config.peer_key]
+        {
+            if let Ok(name) = file.strip_prefix(&self.directory) {
+                *file = stand_in.directory.join(name);
+            }
+        }
+        stand_in.create()
     }
 }
 

@@ -60,7 +60,8 @@ fn migrate(dir: &Path, wal_dir: &Path) -> io::Result<()> {
     let owner = fs::metadata(dir.join("member")).or_else(|_absent| fs::metadata(dir))?.uid();
     if owner != 0 && rustix::process::geteuid().is_root() {
         return Err(io::Error::other(format!(
-            "etcd could not open files that root creates: run this as user {owner}"
+            "etcd could not open files that root creates: run this as user {owner}, after a `chown -R {owner}` of the \
+             directory if the node has run as root"
         )));
     }
     let (vfs, retiring): (Arc<dyn Vfs>, _) = (Arc::new(RealVfs), dir.join(RETIRING_DIR));
@@ -68,7 +69,10 @@ fn migrate(dir: &Path, wal_dir: &Path) -> io::Result<()> {
     let node = if has_database && retiring.try_exists()? {
         Retiring::lock(&vfs, dir).map_err(io::Error::other)?
     } else if has_database && !dir.join(IDENTITY_FILE).try_exists()? {
-        output::narrate("nothing to do: this is etcd's data directory already");
+        output::narrate(
+            "nothing to do: this is etcd's data directory already. If this member never ran kv-server while others did, its data is \
+             stale: do not start it, but add it to etcd again",
+        );
         return Ok(());
     } else {
         // A database that this node has not imported may be the only copy of its data.
@@ -110,6 +114,11 @@ fn write_member(dir: &Path, wal_dir: &Path, last: &FinalState) -> io::Result<Str
     if !membership.is_voter(recovery.node_id) || !recovery.was_whole {
         return Err(io::Error::other(
             "this node is a learner, or is recovering lost data: prepare the others, and add it to etcd as a new member",
+        ));
+    }
+    if last.state.access().now().is_importing() {
+        return Err(io::Error::other(
+            "an import from etcd is incomplete, so that etcd still has the current data: keep using it",
         ));
     }
     let known = EtcdOrigin::read(&RealVfs, dir).map_err(io::Error::other)?.members;

@@ -7,6 +7,7 @@ use std::{
     fmt::Display,
     fs::{self, File},
     io,
+    net::UdpSocket,
     path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, Instant},
@@ -20,6 +21,7 @@ use etcd_wire::{
     member::{DATABASE_PATH, wal_owner},
     messages::Member,
 };
+use kv_config::listen::{ListenConfig, ListenSocket};
 use kv_node::cluster::tls::NodeTls;
 use kv_replica::{Assignment, Progress, StorageConfig, check_name, main_address};
 use kv_state::identity::IDENTITY_FILE;
@@ -39,6 +41,7 @@ use crate::{
             flags::{Flags, Invocation},
             plan,
             restore::{START_OVER, occupied_names, source::Contents},
+            tls::SelfSigned,
         },
         exit, output,
     },
@@ -132,7 +135,7 @@ impl Report {
             self.problem("flags", "--force-new-cluster would split this member off: remove it");
         }
         let own = members.iter().find(|it| Some(it.id) == own_id);
-        self.certificates(settings, own.filter(|_| members.len() > 1));
+        self.certificates(settings, &plan.self_signed, own.filter(|_| members.len() > 1))?;
 
         let scratch = tempfile::tempdir()?;
         crate::server::keep_private(scratch.path())?;
@@ -153,7 +156,16 @@ impl Report {
         let planned = plan(flags, &container.environment);
         let errors = planned.as_ref().err().into_iter().flatten();
         self.verdict("flags", errors.map(ToString::to_string), "all are accepted");
-        let Ok(plan) = planned else { return Ok(None) };
+        let Ok(mut plan) = planned else { return Ok(None) };
+        unusable_outputs(&plan).for_each(|text| self.problem("flags", text));
+        if plan.restore.wal_dir.is_some() {
+            plan.ignored.retain(|flag| *flag != "wal-dir");
+            print(
+                "differs",
+                "flags",
+                "keep wal-dir for the import and the way back, but the log moves to the data directory",
+            );
+        }
         plan.warnings.iter().for_each(|text| print("differs", "flags", text));
         if !plan.ignored.is_empty() {
             print(
@@ -247,12 +259,25 @@ impl Report {
     }
 
     /// Checks the TLS files. `own` is this member, if it has peers.
-    fn certificates(&mut self, settings: &OperationsConfig, own: Option<&Member>) {
-        let Some(files) = settings.tls.clone() else { return };
+    fn certificates(
+        &mut self,
+        settings: &OperationsConfig,
+        self_signed: &[SelfSigned],
+        own: Option<&Member>,
+    ) -> Result<(), Failure> {
+        let Some(mut files) = settings.tls.clone() else { return Ok(()) };
+        let scratch = tempfile::tempdir()?;
+        self_signed.iter().try_for_each(|it| it.rehearse(scratch.path(), &mut files))?;
+        if !self_signed.is_empty() {
+            print("differs", "certificates", "the self-signed ones in fixtures/ are replaced");
+        }
         let tls =
             match NodeTls::load(files, Arc::new(ArcSwap::from_pointee(settings.clone())), None) {
                 Ok(tls) => tls,
-                Err(error) => return self.problem("certificates", error),
+                Err(error) => {
+                    self.problem("certificates", error);
+                    return Ok(());
+                }
             };
         let own = own.filter(|it| it.peer_urls.iter().any(|url| url.starts_with("https:")));
         let address = own.and_then(|it| main_address(&it.peer_urls).ok());
@@ -263,6 +288,7 @@ impl Report {
         }
         let problems = problems.into_iter().map(|it| format!("peers would refuse this node: {it}"));
         self.verdict("certificates", problems, "this member's files are usable");
+        Ok(())
     }
 
     /// Converts the snapshot into `scratch`, and returns the time that it took.
@@ -335,6 +361,25 @@ impl Report {
         });
         self.verdict("downtime", probe, summary);
     }
+}
+
+/// Describes the log files and the addresses that a node could not open on this host.
+fn unusable_outputs(plan: &Plan) -> impl Iterator<Item = String> {
+    let files =
+        plan.log_outputs.split(',').map(|it| Path::new(it.trim())).filter(|it| it.is_absolute());
+    let files = files.filter_map(|file| {
+        let target = if file.exists() { file } else { file.parent()? };
+        let error = access(target, Access::WRITE_OK).err()?;
+        Some(format!("cannot write the log file {}: {error}", file.display()))
+    });
+    let ListenConfig { client, peer, http, probes, .. } = &plan.configured.operations.listen;
+    let addresses = [client, peer, http, probes].into_iter().flatten().filter_map(|listener| {
+        let ListenSocket::Ip(address) = listener.socket else { return None };
+        // etcd still has the port.
+        let error = UdpSocket::bind((address.ip(), 0)).err()?;
+        Some(format!("cannot listen on {address}: {error}"))
+    });
+    files.chain(addresses)
 }
 
 /// Returns the size of the files below `dir`, without the preallocated log.

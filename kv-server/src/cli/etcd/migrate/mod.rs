@@ -22,7 +22,7 @@ pub(crate) fn command() -> Command {
         .after_help(
             "Run it on each member's host, as the user that will run the node. It converts a snapshot in a temporary directory \
              (TMPDIR), and changes nothing else. Without --manifest, it also reads the ETCD_* variables.\n\n\
-             Exit codes: 0 the swap will succeed; 1 there are problems.",
+             Exit codes: 0 the swap will succeed, if etcd is then stopped as the manual says; 1 there are problems.",
         )
         .args([
             path("manifest", "FILE", "The member's static pod manifest").conflicts_with("flags"),

@@ -17,7 +17,7 @@ use futures::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use kv_client_core::{Client, import_once};
 use kv_node::service::{Op, Service};
 use kv_replica::SEED_VERSION;
-use kv_state::FIRST_REVISION;
+use kv_state::{FIRST_REVISION, level::Level};
 use kv_types::{BackupChange, ImportStage, IncarnationOrigin, Inspection, Request, WriteRequest};
 use raft_core::{LogIndex, NodeId};
 use tokio::{
@@ -32,12 +32,13 @@ use super::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const LEVEL_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 type Failure = Box<dyn Error + Send + Sync>;
 
 /// Keeps clients off a node that started empty until it has a state, since the other founders may have imported one.
-pub(super) async fn admit_once_replicated(service: &Service) {
+pub(super) async fn admit_once_replicated(service: &Service, dir: PathBuf) {
     let view = service.view();
     while view.applied().index == LogIndex(0) {
         sleep(POLL_INTERVAL).await;
@@ -53,6 +54,18 @@ pub(super) async fn admit_once_replicated(service: &Service) {
         sleep(POLL_INTERVAL).await;
     }
     view.client_gate().open();
+    // Release 0.4.0 refuses a directory with the note, and can return until this level.
+    while view.applied().level < Level::FIVE {
+        sleep(LEVEL_POLL_INTERVAL).await;
+    }
+    // Without the note, etcd would start empty on this directory.
+    let fenced = spawn_blocking(move || match Stamp::of(&dir)? {
+        Some(_) => Ok(()),
+        None => fence::set(&dir),
+    });
+    if let Err(error) = fenced.await.map_err(io::Error::other).flatten() {
+        tracing::warn!(%error, "cannot keep etcd from starting on this data directory");
+    }
 }
 
 /// Returns the stage of a member's import, if it has one, or `None` if the member does not respond.

@@ -100,7 +100,8 @@ impl Restore {
         let dir = &config.data_dir;
         if fence::is_set(dir)? {
             return Err(io::Error::other(
-                "its member/ was imported earlier, and the node's own files are missing: put them back, or replace this member",
+                "its member/ holds only kv-server's note, and the node's own files are missing: put them back, or replace this \
+                 member and start it on a new directory",
             ));
         }
         let Some(stamp) = Stamp::of(dir)? else {
@@ -191,9 +192,10 @@ impl Restore {
 
     /// Starts the task that opens the node to clients.
     pub(super) fn attach(dir: &Path, server: &Server) {
-        let service = Arc::clone(server.service());
+        let (service, dir) = (Arc::clone(server.service()), dir.to_owned());
         if service.view().settings().etcd_import.is_none() {
-            return server.spawn(async move { importer::admit_once_replicated(&service).await });
+            return server
+                .spawn(async move { importer::admit_once_replicated(&service, dir).await });
         }
         let kv = Client::builder()
             .endpoints([server.client_addr().to_string()])
@@ -201,7 +203,6 @@ impl Restore {
             .discover(false)
             .timeout(COMMAND_TIMEOUT)
             .attempt_timeout(COMMAND_TIMEOUT);
-        let dir = dir.to_owned();
         server.spawn(async move {
             match kv.connect_lazily() {
                 Ok(kv) => Importer { service, kv, dir }.run().await,

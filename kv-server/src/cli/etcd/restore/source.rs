@@ -13,8 +13,8 @@ use kv_state::{
     limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX},
 };
 use kv_types::{
-    AccessChange, ChangeLog as _, EtcdImport, ImportStage, RestoreMode, WriteOperation,
-    WriteRequest,
+    AccessChange, BCRYPT_COST_MAX, ChangeLog as _, EtcdImport, ImportStage, ROOT, RestoreMode,
+    WriteOperation, WriteRequest, bcrypt_cost,
 };
 use kv_units::{counted, show_size};
 use lsm_store::{
@@ -67,7 +67,16 @@ impl Contents {
         let access = access.map(|error| {
             format!("etcd's users and roles cannot be imported ({error}): change them in etcd")
         });
-        keys.into_iter().chain(access).collect()
+        let backup = &self.backend.access.backup;
+        let roots = backup.users.iter().filter(|user| user.roles.iter().any(|role| role == ROOT));
+        let cost = roots.filter_map(|user| bcrypt_cost(user.hash.expose())).min();
+        let lockout = cost.filter(|cost| backup.enabled && *cost > BCRYPT_COST_MAX).map(|_cost| {
+            format!(
+                "no administrator's password could be verified: set one again in etcd, with a --bcrypt-cost of at most \
+                 {BCRYPT_COST_MAX}"
+            )
+        });
+        keys.into_iter().chain(access).chain(lockout).collect()
     }
 
     /// Describes the parts that an import changes or omits.
