@@ -36,7 +36,7 @@ const STAGING_DIR: &str = "converting";
 const TERM: Term = Term(1);
 const LEVEL: Level = Level::FIVE;
 /// The approximate size of one command. A revision is never divided.
-const BATCH_BYTES: usize = 1 << 20;
+const BATCH_BYTES: usize = 64 << 10;
 /// The overhead of a change, in addition to its key and value.
 const CHANGE_BYTES: usize = 64;
 /// The end of the import lifts the hold, so this only bounds one that never ends.
