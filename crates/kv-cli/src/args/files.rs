@@ -61,6 +61,10 @@ pub(crate) enum FileFormat {
     Consul,
     /// The output of `etcdctl get -w json`.
     Etcd,
+    /// One JSON object that maps keys to values.
+    JsonMap,
+    /// A YAML mapping of keys to values.
+    Yaml,
 }
 
 /// The options for CSV files.

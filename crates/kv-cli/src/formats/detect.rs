@@ -38,18 +38,22 @@ pub(super) fn format(
     let opens_array = |rest: &[u8]| matches!(rest.trim_ascii_start(), [b'{' | b']', ..]);
     if head.strip_prefix(b"[").is_some_and(opens_array) {
         array(head)
+    } else if ["yaml", "yml"].contains(&extension.as_str()) && !csv::has_header(head) {
+        Ok(FileFormat::Yaml)
     } else if is_range_response(head) {
         range_response(head)
     } else if head.split(|byte| *byte == b'\n').any(is_json_entry) {
         // `--skip-bad` skips whatever precedes it.
         Ok(FileFormat::Jsonl)
+    } else if is_map(head) {
+        Ok(FileFormat::JsonMap)
     } else if first.starts_with(b"{") {
         Ok(if first == b"{" { FileFormat::Json } else { FileFormat::Jsonl })
     } else if csv::has_header(head) || is_named_csv {
         Ok(FileFormat::Csv)
-    } else if ["env", "yaml", "yml", "toml", "ini", "properties"].contains(&extension.as_str()) {
+    } else if ["env", "toml", "ini", "properties"].contains(&extension.as_str()) {
         let hint = format!(
-            "convert it to CSV or JSON; or store the whole file as one value: kvctl put KEY --file {}",
+            "convert it to JSON, as in {{\"KEY\": \"VALUE\"}}; or store the whole file as one value: kvctl put KEY --file {}",
             shell_name(path)
         );
         Err(Stop::file(format!(".{extension} files are not supported"), hint))
@@ -74,6 +78,24 @@ fn is_snapshot(line: &[u8]) -> bool {
 
 fn is_json_entry(line: &[u8]) -> bool {
     Fields::parse(line).is_ok_and(|fields| fields.has("key") || fields.has("key_base64"))
+}
+
+/// Returns whether `head` is a single object, and not an entry with a missing or misspelt field.
+fn is_map(head: &[u8]) -> bool {
+    const ENTRY_FIELDS: [&str; 4] = ["key", "key_base64", "value", "value_base64"];
+    let (mut scanner, mut has_fields, mut is_entry) = (Scanner::new(head), false, false);
+    // The head may end anywhere, so errors are expected.
+    let ended = scanner.object(|scanner, name| {
+        has_fields = true;
+        is_entry |= ENTRY_FIELDS.iter().any(|it| it.eq_ignore_ascii_case(name));
+        scanner.value().map(drop)
+    });
+    let is_single = match ended {
+        Ok(()) => matches!(scanner.peek(), Ok(None)),
+        // Otherwise it may be the broken first one of several lines.
+        Err(_) => !head.windows(2).any(|it| it == b"\n{"),
+    };
+    has_fields && !is_entry && is_single
 }
 
 /// Returns whether `head` starts like etcd's response to a range request.

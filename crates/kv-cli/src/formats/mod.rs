@@ -1,11 +1,11 @@
 //! The file formats of `import`.
 //!
 //! ```text
-//! bytes ─► input: decode as UTF-8 ─► detect ─► csv, or json over scanner ─► sink ─► one Item at a time
+//! bytes ─► input: decode as UTF-8 ─► detect ─► csv, json or map ─► sink ─► one Item at a time
 //! ```
 //!
 //! Invariants
-//! 1. Memory is bounded by the largest entry, not by the file.
+//! 1. Memory is bounded by the largest entry, not by the file. Only YAML is read whole, up to a limit.
 //! 2. Nothing is dropped silently: data that is not imported causes a warning or an error. Revisions and versions are
 //!    exempt, since the store assigns its own.
 //! 3. If the start of a file can be read in two ways, nothing is imported, and the error names the option that decides.
@@ -14,6 +14,7 @@ mod csv;
 mod detect;
 mod input;
 mod json;
+mod map;
 mod scanner;
 mod sink;
 #[cfg(test)]
@@ -68,6 +69,8 @@ pub(crate) fn read(
         FileFormat::Json => json::documents(input.into_reader(), own, sink),
         FileFormat::Consul => json::documents(input.into_reader(), json::Dialect::Consul, sink),
         FileFormat::Etcd => json::range_responses(input.into_reader(), sink),
+        FileFormat::JsonMap => map::json(input, options, sink),
+        FileFormat::Yaml => map::yaml(input, options, sink),
         FileFormat::Csv => csv::read(input, &options.csv, sink),
     }
 }

@@ -275,6 +275,60 @@ fn endless_files_are_streamed() {
     }
 }
 
+#[test]
+fn rule_of_a_table_is_no_key() {
+    let trimmed = "spaces around cells are removed";
+    for rule in ["|---|---|", "| :-- | --: |", "|-|-|", "|-----+-------|"] {
+        check("t.md", format!("| key | value |\r\n{rule}\r\n| a | 1 |\r\n"), &["a=1"], &[trimmed]);
+    }
+    check("-", "key|value\n---|---\na|1\n---|---\n", &["a=1"], &["line 4: skipped a table's rule"]);
+    check("- --no-header", "-|-\na|1\n", &["a=1"], &["line 1: skipped a table's rule"]);
+    check("-", "key|value\n\"-\"|-\n", &["-=-"], &[]);
+    check("-", "key,value\n---,---\n", &["---=---"], &[]);
+    check("-", "|key|value|\n|-|-|\n|a|1\\|2|\n", &[], &["invalid line 3: `\\|` is not supported"]);
+}
+
+#[test]
+fn json_map_is_imported_whole_or_not_at_all() {
+    check("-", r#"{"a/b":"1","c":"\u00e9"}"#, &["a/b=1", "c=é"], &[]);
+    check("-", "\u{feff}{\r\n  \"a\": \"1\",\r\n  \"b\": \"\"\r\n}\r\n", &["a=1", "b="], &[]);
+    let nested = "{\"kind\":\"Pod\",\n\"spec\":{\"n\":1.10}}";
+    check(
+        "-",
+        nested,
+        &[],
+        &["invalid line 2: the value of \"spec\" is not a string…--json-values"],
+    );
+    check("- --json-values", nested, &["kind=Pod", r#"spec={"n":1.10}"#], &[]);
+    check("- --skip-bad", nested, &["kind=Pod"], &["invalid line 2"]);
+    // Entries with other field names are not maps.
+    check("-", r#"{"name":"a","value":"1"}"#, &[], &["missing \"key\""]);
+    check("-", "{\"k\":\"a\"}\n{\"k\":\"b\"}", &[], &["missing \"key\"", "missing \"key\""]);
+    check("- --format json-map", r#"{"key":"a","value":"1"}"#, &["key=a", "value=1"], &[]);
+    check("- --format json-map", r#"{"a":"1"} {}"#, &["a=1"], &["text follows the map"]);
+}
+
+#[test]
+fn yaml_values_are_stored_as_written() {
+    let text = "# settings\r\n---\r\na/b: no\r\nc: 1.10\r\nd: 'null'\r\ne:\r\nf: |\r\n  x\r\n  y\r\n---\r\n7: 007\r\n";
+    let pairs = ["a/b=no", "c=1.10", "d=null", "e=", "f=x\ny\n", "7=007"];
+    check("x.yaml", text, &pairs, &[]);
+    check("- --format yaml", utf16(text, u16::to_le_bytes), &pairs, &[]);
+    for (value, problem) in [
+        ("\n  c: [1]", "is a map, a list or an alias"),
+        (" *one", "is a map, a list or an alias"),
+        (" !!binary aGk=", "has a tag"),
+        (" ~", "is null"),
+    ] {
+        let (text, message) = (format!("a: &one 1\nb:{value}\nd: 2"), format!("line 2…{problem}"));
+        check("x.yml", &text, &[], &[&message]);
+        check("x.yml --skip-bad", &text, &["a=1", "d=2"], &[&message]);
+    }
+    check("x.yml", "a: 1\nb: 'open", &[], &["not YAML"]);
+    check("x.yml", "- a", &[], &["expected `key: value` pairs"]);
+    check("x.yml", "a: 1\n\0b: 2", &[], &["not UTF-8 text"]);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig {
         rng_seed: RngSeed::Fixed(1),

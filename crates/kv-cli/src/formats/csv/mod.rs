@@ -9,7 +9,7 @@ mod rows;
 use self::columns::Columns;
 use self::rows::{Row, Rows};
 use super::input::Input;
-use super::sink::{Place, Sink, Stop, excerpt};
+use super::sink::{Invalid, Place, Sink, Stop, excerpt};
 use crate::args::CsvOptions;
 
 /// The delimiters that are detected.
@@ -32,18 +32,33 @@ pub(super) fn read(
     };
     let mut columns = options.no_header.then_some(Columns::WITHOUT_HEADER);
     let mut rows = Rows::new(input.into_reader(), delimiter);
+    let (mut has_rule, mut has_data) = (false, false);
     while let Some(row) = rows.next()? {
         if declared.is_some() && row.line == 1 {
             continue;
         }
+        let place = Place::line(row.line);
+        if delimiter == b'|' && row.is_rule() {
+            if has_data || options.no_header {
+                sink.warn(place, "skipped a table's rule; quote its cells if they are data")?;
+            }
+            has_rule = true;
+            continue;
+        }
         if let Some(columns) = &columns {
-            columns.emit(&row, sink)?;
+            has_data = true;
+            if has_rule && row.cells.iter().any(|cell| cell.ends_with(b"\\")) {
+                let fix = "import this row from CSV or JSON";
+                sink.entry(place, Err(Invalid::new("`\\|` is not supported", fix)))?;
+            } else {
+                columns.emit(&row, sink)?;
+            }
             continue;
         }
         columns = Columns::from_header(&row, options)?;
         if columns.is_none() {
             let text = format!("skipped {:?}, which precedes the header", row.excerpt(delimiter));
-            sink.warn(Place::line(row.line), &text)?;
+            sink.warn(place, &text)?;
         }
     }
     Ok(())

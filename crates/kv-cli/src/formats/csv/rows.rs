@@ -27,6 +27,14 @@ impl Row {
         self.cells.as_slice().iter().any(is_line_end)
     }
 
+    /// Returns whether this is a line that a table for people has below its header, such as `|---|:-:|`.
+    pub(super) fn is_rule(&self) -> bool {
+        let text = self.cells.as_slice();
+        text.contains(&b'-')
+            && text.iter().all(|byte| b"-:+ \t".contains(byte))
+            && self.quoted.as_ref().is_some_and(|it| !it.contains(&true))
+    }
+
     /// Returns the start of the row, for a message.
     pub(super) fn excerpt(&self, delimiter: u8) -> String {
         excerpt(&String::from_utf8_lossy(&Vec::from_iter(&self.cells).join(&delimiter)))
