@@ -28,7 +28,7 @@ const EXPENSIVE_MS: f64 = 1.0;
 /// The input of [`advice`].
 #[derive(Clone, Debug, Default)]
 pub struct AdviceInput {
-    /// The number of elections in the last hour.
+    /// The number of unplanned elections in the last hour.
     pub elections: usize,
     /// `raft.election`, as text.
     pub election: String,
@@ -94,15 +94,14 @@ impl FileSystem {
 /// The times of recent elections.
 #[derive(Debug, Default)]
 pub struct Elections {
-    last_term: Option<u64>,
+    total: u64,
     at: VecDeque<Duration>,
 }
 
 impl Elections {
-    /// Records the term at `now`. Returns the number of terms begun in the last hour, not counting those before the
-    /// first call.
-    pub fn count(&mut self, now: Duration, term: u64) -> usize {
-        let new = term.saturating_sub(self.last_term.replace(term).unwrap_or(term));
+    /// Records the `total` number of elections at `now`. Returns the number in the last hour.
+    pub fn count(&mut self, now: Duration, total: u64) -> usize {
+        let new = total.saturating_sub(std::mem::replace(&mut self.total, total));
         self.at.extend((0..new.min(REMEMBERED_MAX as u64)).map(|_| now));
         while self.at.len() > REMEMBERED_MAX || self.at.front().is_some_and(|at| now - *at > HOUR) {
             self.at.pop_front();
@@ -263,9 +262,9 @@ mod tests {
     #[test]
     fn counts_elections_of_last_hour() {
         let mut elections = Elections::default();
-        let seen: Vec<usize> = [(0, 5), (1, 5), (2, 6), (3, 8), (3_600, 8), (3_603, 8), (3_604, 8)]
+        let seen: Vec<usize> = [(0, 0), (1, 0), (2, 1), (3, 3), (3_600, 3), (3_603, 3), (3_604, 3)]
             .into_iter()
-            .map(|(second, term)| elections.count(Duration::from_secs(second), term))
+            .map(|(second, total)| elections.count(Duration::from_secs(second), total))
             .collect();
         assert_eq!(seen, [0, 0, 1, 3, 3, 2, 0]);
     }

@@ -8,9 +8,11 @@ use crate::{latency::Latency, load::TopLoad};
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Rates {
-    /// The number of writes by the clients of this node.
+    /// The number of successful writes by the clients of this node.
     pub writes: u64,
-    /// The number of reads by the clients of this node.
+    /// The number of their writes that were valid, but failed.
+    pub failed_writes: u64,
+    /// The number of successful reads by the clients of this node.
     pub reads: u64,
     /// The median request latency, in milliseconds.
     pub p50_ms: f64,

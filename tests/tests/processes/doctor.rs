@@ -60,6 +60,13 @@ async fn doctor_reports_cluster_faults() {
         let transferred = cluster.kvctl(&cluster.ids(), &["transfer-leader"]);
         assert!(transferred.status.success(), "{}", words(&transferred));
     }
+    // Only these count.
+    for _ in 0..3 {
+        let lead = cluster.wait_for_agreement().await;
+        cluster.freeze(lead.node);
+        cluster.wait_for_leader_above(lead.term, &cluster.others(lead.node)).await;
+        cluster.thaw(lead.node);
+    }
     await_findings(&cluster, &["elections within an hour"]).await;
     cluster.kill(node(3));
     await_findings(&cluster, &["problem\tnode 3 at", "kvctl members replace 3 NEW"]).await;

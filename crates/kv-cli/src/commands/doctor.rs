@@ -205,6 +205,8 @@ fn report_skipped_checks(status: &ClusterStatus) -> Option<Finding> {
 }
 
 /// Reports the nodes that are up, but did not respond at their registered client address.
+///
+/// If that is true of all of them, this client is elsewhere: behind a load balancer or NAT, or on the admin socket.
 fn examine_client_addresses(status: &ClusterStatus) -> Vec<Finding> {
     let (mut found, mut hidden) = (Vec::new(), Vec::new());
     for node in status.nodes.iter().filter(|node| node.client_addr_failed && node.can_vote()) {
@@ -217,10 +219,12 @@ fn examine_client_addresses(status: &ClusterStatus) -> Vec<Finding> {
             hidden.push(id);
         }
     }
-    if !hidden.is_empty() {
+    let is_reached =
+        |node: &NodeReport| node.contact == Contact::Direct && !node.client_addr_failed;
+    if !hidden.is_empty() && status.nodes.iter().any(is_reached) {
         found.push(Finding::advice(
             format!("{}: up, but the client address is unreachable from here", nodes(&hidden)),
-            "this is normal behind a load balancer or NAT; otherwise check the firewall, or see `kvctl members move --help`",
+            "check the firewall, or see `kvctl members move --help`",
         ));
     }
     found
@@ -255,8 +259,13 @@ fn examine_node(status: &ClusterStatus, report: &NodeReport) -> Vec<Finding> {
     if report.contact == Contact::None {
         let reason = problems.join("; ");
         let what = format!("node {id}{name} at {address} does not answer: {reason}");
-        let fix =
-            format!("start it, or replace it: kvctl members add, kvctl members replace {id} NEW");
+        let fix = if status.health() == Health::NoQuorum {
+            "start it, unless it is running and waits for the others; no member can be replaced without a quorum".to_owned()
+        } else if report.name.is_some() {
+            "start it, on an empty directory if its data is lost: it then rejoins, or logs how to add it".to_owned()
+        } else {
+            format!("start it, or replace it: kvctl members add, kvctl members replace {id} NEW")
+        };
         return vec![Finding::problem(what, fix)];
     }
     // These messages include their own fix.
@@ -267,7 +276,7 @@ fn examine_node(status: &ClusterStatus, report: &NodeReport) -> Vec<Finding> {
     reported.collect()
 }
 
-/// Reports a node that lags, and a learner that could be promoted. A stuck node is among the problems already.
+/// Reports a node that lags, and a learner whose vote would help. A stuck node is among the problems already.
 fn examine_progress(status: &ClusterStatus, report: &NodeReport, index: u64) -> Option<Finding> {
     let rules = status.rules();
     let node = report.status.as_ref().ok().filter(|node| !rules.is_stuck(node.id))?;
@@ -279,8 +288,11 @@ fn examine_progress(status: &ClusterStatus, report: &NodeReport, index: u64) -> 
     } else if node.role != Role::Learner || !rules.is_healthy(id) {
         None
     } else if rules.keeps_up(id, index) {
+        // Beside an odd number of voters, it would add no fault tolerance, so it is probably a read replica.
+        let voters = status.voters().count();
+        let is_needed = voters.is_multiple_of(2) || voters == 1 && status.nodes.len() >= 3;
         let what = format!("node {id} has no vote, though it keeps up");
-        Some(Finding::advice(what, format!("kvctl members promote {id} --wait 60s")))
+        is_needed.then(|| Finding::advice(what, format!("kvctl members promote {id} --wait 60s")))
     } else {
         let what = format!("node {id} has no vote, and has not caught up with a leader");
         Some(Finding::advice(what, "wait, and watch its progress with kvctl status"))
@@ -549,8 +561,33 @@ mod tests {
         let mut learner = cluster([true; 4]);
         change(&mut learner, 4, |node| node.role = Role::Learner);
         learner.nodes[3].voter = Some(false);
+        assert_eq!(reported(&learner), Vec::<String>::new(), "a fourth voter would not help");
+        learner.nodes.remove(2);
         let expected = "node 4 has no vote, though it keeps up: kvctl members promote 4 --wait 60s";
-        assert_eq!(reported(&learner), [expected]);
+        assert_eq!(reported(&learner)[1..], [expected]);
+    }
+
+    #[test]
+    fn replacement_is_advised_only_where_it_works() {
+        let mut named = cluster([true, true, true, false]);
+        named.nodes[3].name = Some("kv-4".to_owned());
+        let candidate = |id| (id, (id <= 2).then(|| status(id, Role::PreCandidate, 5, None)));
+        for status in [named, from_statuses((1..=4).map(candidate))] {
+            let reported = reported(&status).concat();
+            assert!(
+                reported.contains("start it") && !reported.contains("members replace"),
+                "{reported}"
+            );
+        }
+    }
+
+    #[test]
+    fn client_addresses_matter_only_if_some_work() {
+        let mut status = cluster([true; 4]);
+        status.nodes[1].client_addr_failed = true;
+        assert!(reported(&status)[0].starts_with("node 2: up, but the client address"));
+        status.nodes.iter_mut().for_each(|node| node.client_addr_failed = true);
+        assert_eq!(reported(&status), Vec::<String>::new());
     }
 
     #[test]

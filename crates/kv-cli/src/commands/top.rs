@@ -71,6 +71,8 @@ struct View {
 #[derive(Deserialize)]
 struct Rates {
     writes: u64,
+    #[serde(default)]
+    failed_writes: u64,
     reads: u64,
     p50_ms: f64,
     p99_ms: f64,
@@ -147,7 +149,9 @@ fn print<'a>(output: &mut Output, cluster: &'a ClusterView) -> Result<(), Failur
     top_breakdown::print(output, &Vec::from_iter(cluster.nodes.iter().filter_map(breakdown)))?;
     for node in &cluster.nodes {
         let alarms = node.view.iter().flat_map(|view| &view.alarms).map(|alarm| &alarm.text);
-        for text in node.problem.iter().chain(alarms) {
+        let failed = node.view.as_ref().map_or(0, |view| view.rates.failed_writes);
+        let failed = (failed > 0).then(|| format!("failed writes per second: {failed}"));
+        for text in node.problem.iter().chain(alarms).chain(&failed) {
             output.line(&format!("node {}: {}", node.id, escape(text.as_bytes())))?;
         }
     }

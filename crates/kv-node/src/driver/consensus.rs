@@ -31,7 +31,8 @@ use kv_state::{
 use kv_telemetry::Telemetry;
 use kv_types::{AdminRequest, AdminResponse, MemberChange, Response, WireError};
 use raft_core::{
-    Envelope, LogIndex, MembershipChange, Message, Micros, NodeId, RoleKind, SnapshotMeta,
+    Envelope, LogIndex, MembershipChange, Message, Micros, NodeId, RoleKind, SnapshotMeta, Term,
+    VoteKind,
 };
 use raft_log::{FetchJob, LogJob};
 use tokio::sync::oneshot;
@@ -124,6 +125,8 @@ pub(crate) struct ConsensusDriver {
     /// The last deadline and its `Instant`. The conversion is cached because it reads two clocks and varies slightly,
     /// and an earlier result would force a substitute to wake the consensus thread.
     due: Option<(Micros, Option<Instant>)>,
+    /// The last term in which this node has sent or received an unplanned vote request.
+    last_election: Term,
     ended: bool,
 }
 
@@ -200,6 +203,7 @@ impl ConsensusDriver {
             reads: Vec::new(),
             metas: Vec::new(),
             due: None,
+            last_election: Term(0),
             ended: false,
         }
     }
@@ -242,6 +246,7 @@ impl ConsensusDriver {
                 for message in messages {
                     if self.roll_call.admits(now, &message) {
                         self.record_contact(&message);
+                        count_election(&message, &mut self.last_election, &self.telemetry);
                         self.consensus.handle(now, ConsensusInput::Message(message));
                     }
                 }
@@ -454,6 +459,7 @@ impl ConsensusDriver {
         let peers = self.peers.cluster().peers();
         self.outgoing.resize_with(peers.len(), Vec::new);
         for envelope in self.out.send.drain(..) {
+            count_election(&envelope, &mut self.last_election, &self.telemetry);
             let to = envelope.to;
             let position = peers.binary_search_by_key(&to, |peer| peer.id).ok();
             match position.and_then(|position| self.outgoing.get_mut(position)) {
@@ -485,5 +491,13 @@ impl ConsensusDriver {
         {
             self.handle.record_contact(self.local.clock.now());
         }
+    }
+}
+
+/// Counts the election that `message` belongs to, unless it is a leadership transfer or has been counted.
+fn count_election(message: &Envelope, last: &mut Term, telemetry: &Telemetry) {
+    if matches!(message.msg, Message::Vote { kind: VoteKind::Real, .. }) && message.term > *last {
+        *last = message.term;
+        telemetry.metrics.unplanned_elections.add(1);
     }
 }

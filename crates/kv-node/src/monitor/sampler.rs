@@ -55,8 +55,10 @@ const BUSY: u64 = 100;
 /// The previous samples, from which differences are computed.
 #[derive(Default)]
 struct Last {
-    reads: Counts,
-    writes: Counts,
+    reads: u64,
+    writes: u64,
+    failed_writes: u64,
+    latencies: Counts,
     clients: BTreeMap<Arc<str>, u64>,
     /// The time and the free space, sampled once a minute.
     space: VecDeque<(Duration, u64)>,
@@ -137,11 +139,11 @@ impl Sampler {
     fn rates(&self, last: &mut Last, sample: &Sample, now: Duration) -> Rates {
         let metrics = &self.monitor.telemetry.metrics;
         let (reads, writes) = metrics.requests.reads_and_writes();
-        let new_reads = reads.since(&last.reads);
-        let new_writes = writes.since(&last.writes);
-        (last.reads, last.writes) = (reads, writes);
-        let mut all = new_reads.clone();
-        all.add(&new_writes);
+        let increase = |last: &mut u64, total: u64| total - std::mem::replace(last, total);
+        let mut latencies = Counts::default();
+        metrics.requests.durations().for_each(|(_operation, counts)| latencies.add(&counts));
+        let all = latencies.since(&last.latencies);
+        last.latencies = latencies;
         let clients = metrics.clients.counts();
         let before = std::mem::replace(&mut last.clients, clients);
         let requests = last.clients.iter().map(|(client, count)| {
@@ -151,8 +153,9 @@ impl Sampler {
         let busiest = requests.max_by_key(|(_, count)| *count).filter(|(_, count)| *count >= BUSY);
         let millis = |seconds: f64| seconds * 1e3;
         Rates {
-            writes: new_writes.count(),
-            reads: new_reads.count(),
+            writes: increase(&mut last.writes, writes),
+            failed_writes: increase(&mut last.failed_writes, metrics.requests.failed_writes()),
+            reads: increase(&mut last.reads, reads),
             p50_ms: millis(all.quantile(0.5)),
             p99_ms: millis(all.quantile(0.99)),
             log_write_p99_ms: millis(sample.log_write_p99),
@@ -195,7 +198,9 @@ impl Sampler {
         let election =
             self.monitor.local.comparable.iter().find(|(name, _)| name == "raft.election");
         AdviceInput {
-            elections: last.elections.count(now, self.monitor.consensus.role().term.0),
+            elections: last
+                .elections
+                .count(now, self.monitor.telemetry.metrics.unplanned_elections.get()),
             election: election.map(|(_, value)| value.clone()).unwrap_or_default(),
             file_system: last.file_system,
             open_ports: open_ports.map(|(port, _)| port.to_string()).collect(),

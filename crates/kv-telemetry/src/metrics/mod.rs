@@ -110,6 +110,8 @@ pub struct Metrics {
     pub snapshot_bytes_received: Counter,
     /// The number of times that this node has learned of a new leader.
     pub leader_changes: Counter,
+    /// The elections that this node has seen, without those that a leader has asked for.
+    pub unplanned_elections: Counter,
     /// The Raft messages that could not be sent to each peer.
     pub send_failures: Mutex<BTreeMap<NodeId, u64>>,
     /// The round-trip time to each peer, measured while this node is the leader.
@@ -381,13 +383,12 @@ impl Requests {
         operations.iter().map(|it| self.outcomes[*it as usize][Outcome::Ok as usize].get()).sum()
     }
 
-    /// Returns the latencies of all reads and of all writes.
-    pub fn reads_and_writes(&self) -> (Counts, Counts) {
-        let (mut reads, mut writes) = (Counts::default(), Counts::default());
-        for (operation, counts) in self.durations() {
-            if operation.is_read() { reads.add(&counts) } else { writes.add(&counts) }
-        }
-        (reads, writes)
+    /// Returns the numbers of successful reads and writes.
+    pub fn reads_and_writes(&self) -> (u64, u64) {
+        let on_keys = |it: &Operation| !matches!(it, Operation::Watch | Operation::Admin);
+        let (reads, writes): (Vec<_>, Vec<_>) =
+            Operation::ALL.into_iter().filter(on_keys).partition(|it| it.is_read());
+        (self.succeeded(&reads), self.succeeded(&writes))
     }
 
     /// Returns the number of writes that failed for a reason other than being invalid.
@@ -433,6 +434,8 @@ mod tests {
         assert_eq!(found, expected);
         let timed: Vec<Operation> = requests.durations().map(|(operation, _)| operation).collect();
         assert_eq!(timed, [Operation::Put, Operation::Admin], "watches wait on purpose");
+        requests.record(Operation::Put, Some(&WireError::NoLeader { node: 1 }), Duration::ZERO);
+        assert_eq!((requests.reads_and_writes(), requests.failed_writes()), ((0, 2), 1));
     }
 
     #[test]
