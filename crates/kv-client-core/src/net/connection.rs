@@ -72,6 +72,8 @@ const SILENT_MAX: u32 = 6;
 const LOGIN_VERSION: u16 = 8;
 /// How long to wait before retrying an incompatible node.
 const INCOMPATIBLE_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// The same after a refusal of TLS, which a new file can end at any time.
+const TLS_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// The callers' side of a connection.
 #[derive(Debug)]
@@ -322,9 +324,10 @@ impl Task {
     /// Avoids an incompatible node for a while.
     async fn avoid_node(&mut self, incompatible: Incompatible) {
         let failure = incompatible.failure(&self.address);
+        let is_tls = matches!(incompatible, Incompatible::Tls(_));
         *self.shared.incompatible.lock() = Some(incompatible);
         self.fail(INCOMPATIBLE, failure);
-        self.pause(INCOMPATIBLE_RETRY_DELAY).await;
+        self.pause(if is_tls { TLS_RETRY_DELAY } else { INCOMPATIBLE_RETRY_DELAY }).await;
     }
 
     /// Waits for a job, and takes only that one; false if there are no more callers.

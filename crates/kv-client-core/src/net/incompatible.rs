@@ -1,12 +1,14 @@
 //! Nodes that respond but cannot be used: they share no protocol version with this client, belong to another cluster,
-//! or cannot be logged in to.
+//! disagree with it on TLS, or cannot be logged in to.
 //!
 //! A client stays with the first cluster that it connects to. Another cluster can replace it at the same addresses: `kv-server
 //! recover` creates one with a new id, which the handshake refuses. A cluster recreated with empty directories and the same
 //! members has the same id, but its nodes have new storage ids, which never change within a cluster.
 
+use std::io;
+
 use kv_types::WireError;
-use raft_rpc::{ClusterId, ConnectError, NoCommonVersion, Refusal};
+use raft_rpc::{ClusterId, ConnectError, HandshakeError, NoCommonVersion, Refusal};
 
 use crate::error::{Effect, Error, ErrorKind};
 use crate::net::transport::secret_withheld;
@@ -22,6 +24,8 @@ pub(crate) enum Incompatible {
     Login(WireError),
     /// Logging in would send a secret to another machine unencrypted.
     Plaintext,
+    /// One side refuses the other's certificate, or only one uses TLS. Holds the description.
+    Tls(String),
 }
 
 impl Incompatible {
@@ -29,6 +33,10 @@ impl Incompatible {
     pub(crate) fn of(error: &ConnectError, ours: Option<ClusterId>) -> Option<Self> {
         if let Some(programs) = error.no_common_version() {
             return Some(Self::Program(programs.clone()));
+        }
+        // A client that has been connected keeps trying instead, since a renewal may be under way.
+        if ours.is_none() && is_tls_refusal(error) {
+            return Some(Self::Tls(error.to_string()));
         }
         let Some(Refusal::Cluster { found, expected }) = error.refusal() else { return None };
         let ours = ours?;
@@ -42,6 +50,7 @@ impl Incompatible {
             Self::Program(programs) => format!("{address}: {programs}"),
             Self::Login(error) => format!("{address}: {error}"),
             Self::Plaintext => secret_withheld(address).to_string(),
+            Self::Tls(failure) => failure.clone(),
             Self::Cluster { theirs, ours } => {
                 format!(
                     "{address} belongs to cluster {theirs}, but this client uses cluster {ours}"
@@ -67,6 +76,12 @@ impl Incompatible {
             }
             Self::Login(error) => Error::from_wire(error, Effect::None),
             Self::Plaintext => secret_withheld(address),
+            Self::Tls(failure) => Error::new(
+                ErrorKind::Unavailable,
+                Effect::None,
+                failure.clone(),
+                "the node is up, but TLS failed: check the CA and the client certificate (--tls-ca, --tls-cert, --tls-key)",
+            ),
             Self::Cluster { .. } => Error::new(
                 ErrorKind::AnotherCluster,
                 Effect::None,
@@ -75,6 +90,16 @@ impl Incompatible {
             ),
         }
     }
+}
+
+fn is_tls_refusal(error: &ConnectError) -> bool {
+    // rustls reports its own errors as invalid data. With TLS 1.3, the refusal of a client arrives after the TLS handshake.
+    let (ConnectError::Io { source, .. }
+    | ConnectError::Handshake { source: HandshakeError::Io(source), .. }) = error
+    else {
+        return error.refusal() == Some(Refusal::TLS_REQUIRED);
+    };
+    source.kind() == io::ErrorKind::InvalidData
 }
 
 /// Returns the error for a call that refers to a revision of the previous cluster.

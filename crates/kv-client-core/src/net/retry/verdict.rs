@@ -58,12 +58,16 @@ impl Call<'_> {
         if let Some(reason) = &self.unknown {
             return self.unknown_error(reason);
         }
-        // Only if no node could be used at all is it worth reporting that some are too old, or belong to another cluster.
-        let is_final =
-            |error: &Error| matches!(error.kind(), ErrorKind::AnotherCluster | ErrorKind::Denied);
-        let another_cluster = || self.directory.incompatible().filter(is_final);
+        // Only if no node could be used at all is it worth reporting that some are too old or incompatible.
+        let is_final = |error: &Error| {
+            matches!(
+                error.kind(),
+                ErrorKind::AnotherCluster | ErrorKind::Denied | ErrorKind::Unavailable
+            )
+        };
+        let incompatible = || self.directory.incompatible().filter(is_final);
         if let Failure::NoneYet | Failure::Connection(_) = self.last
-            && let Some(error) = self.directory.too_old(self.needed).or_else(another_cluster)
+            && let Some(error) = self.directory.too_old(self.needed).or_else(incompatible)
         {
             return error;
         }
