@@ -35,7 +35,7 @@ const ARROWS: [(&str, &[&str]); 24] = [
     ("crates/raft-log", &["lsm-store", "raft-core"]),
     ("crates/kv-units", &[]),
     ("crates/kv-types", &["raft-core"]),
-    ("crates/kv-net", &["raft-core"]),
+    ("crates/kv-net", &["kv-types", "raft-core"]),
     ("crates/etcd-wire", &["kv-net", "kv-types"]),
     ("raft-rpc", &["etcd-wire", "kv-net", "kv-types", "raft-core"]),
     ("crates/kv-client-core", &["kv-net", "kv-types", "kv-units", "raft-core", "raft-rpc"]),

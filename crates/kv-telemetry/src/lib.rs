@@ -14,6 +14,7 @@ pub mod metrics;
 pub mod plaintext;
 pub mod progress;
 pub mod rates;
+pub mod recent;
 pub mod refusals;
 pub mod slow_requests;
 
@@ -21,13 +22,14 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use kv_config::operations::LiveOperations;
+use kv_types::CertifiedClient;
 use parking_lot::Mutex;
 use raft_core::{LogIndex, NodeId};
 
 use self::{
     addresses::Addresses, alarms::Alarms, audit::Audit, divergence::StateChecks, load::Load,
-    metrics::Metrics, plaintext::PlainText, progress::Progress, rates::Rates, refusals::RefusedLog,
-    slow_requests::SlowRequests,
+    metrics::Metrics, plaintext::PlainText, progress::Progress, rates::Rates, recent::Recent,
+    refusals::RefusedLog, slow_requests::SlowRequests,
 };
 
 /// Everything that a node records about itself.
@@ -39,6 +41,8 @@ pub struct Telemetry {
     pub refusals: RefusedLog,
     /// The clients and peers that connect without TLS.
     pub plaintext: Arc<PlainText>,
+    /// The clients that present a certificate.
+    pub certified: Arc<Recent<CertifiedClient>>,
     /// The audit log.
     pub audit: Audit,
     /// The slow request log.
@@ -66,6 +70,7 @@ impl Telemetry {
             metrics: Arc::default(),
             refusals: RefusedLog::default(),
             plaintext: Arc::default(),
+            certified: Arc::default(),
             audit,
             slow_requests: SlowRequests::new(settings),
             load: Load::default(),

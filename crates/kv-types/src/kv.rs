@@ -516,6 +516,9 @@ pub struct NodeDescription {
     /// The members that have made no progress for a while: this node if it cannot get a snapshot, and if it is the leader, the
     /// followers that do not respond or do not catch up.
     pub stuck_members: Vec<u64>,
+    /// The CAs that the node and its clients depend on.
+    #[doc(hidden)]
+    pub tls: crate::TlsReport,
 }
 
 /// A member of the cluster.

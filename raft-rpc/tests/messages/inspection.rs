@@ -30,6 +30,16 @@ pub(super) fn description() -> NodeDescription {
         member_names: vec![(2, "kv-1".to_owned())],
         backup_unix_ms: 1_772_356_200_123,
         stuck_members: vec![4],
+        tls: kv_types::TlsReport {
+            own: vec![kv_types::OwnCertificate { issuer: "0a".into(), trusted: vec!["0b".into()] }],
+            expires: Some(1_900_000_000),
+            clients: vec![kv_types::CertifiedClient {
+                name: "ci".into(),
+                address: "10.0.0.9".into(),
+                issuer: "0b".into(),
+                idle_ms: 5,
+            }],
+        },
     }
 }
 

@@ -9,6 +9,7 @@ mod backup_encryption;
 mod backup_holds;
 mod backup_worst_day;
 mod bench;
+mod certificates;
 mod client_library;
 mod console_api;
 mod console_browser;

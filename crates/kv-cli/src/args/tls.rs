@@ -42,6 +42,33 @@ pub(crate) enum Tls {
         #[command(flatten)]
         directory: Directory,
     },
+    /// Lock out a client certificate on all nodes, and close its connections.
+    ///
+    /// `kvctl tls status` lists the revocations, and how to undo each.
+    Revoke {
+        /// The certificate. Any other with the same key is revoked too.
+        #[arg(required_unless_present = "all_of", conflicts_with = "all_of")]
+        file: Option<PathBuf>,
+        /// Revoke all certificates that this user has been issued so far.
+        #[arg(long, value_name = "USER")]
+        all_of: Option<String>,
+    },
+    /// Replace the CA step by step, without downtime.
+    ///
+    /// Each run checks the cluster, takes the next step in DIR if that is safe, and says which files to distribute. The exit code
+    /// is 4 while it waits for that.
+    Rotate {
+        /// Create the new CA.
+        #[arg(long)]
+        begin: bool,
+        /// Remove the old CA even though clients still use its certificates.
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        directory: Directory,
+    },
+    /// Show the CAs of the nodes and of recent clients, and the revoked certificates.
+    Status,
     /// Make all nodes reject plaintext connections.
     ///
     /// Fails while a node has no certificate or has a plaintext connection to a peer. If clients have connected

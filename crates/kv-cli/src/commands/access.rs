@@ -95,7 +95,12 @@ pub(crate) async fn user(global: &Global, args: User) -> Result<(), Failure> {
             access.revoke(name, role).await
         }
         User::Remove { name } => access.remove_user(name).await,
-        User::SignOut { name } => access.sign_out(name).await,
+        User::SignOut { name } => access.sign_out(&name).await.inspect(|()| {
+            narrate(&format!(
+                "{} can log in again: `kvctl user passwd` replaces the password, and `kvctl tls revoke --all-of` revokes the certificates",
+                show_name(&name)
+            ));
+        }),
     };
     changed.map_err(Failure::Write)
 }

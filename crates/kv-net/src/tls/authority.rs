@@ -14,7 +14,7 @@ use std::{
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     sync::Arc,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{SystemTime, UNIX_EPOCH},
 };
 
 use rcgen::{
@@ -29,16 +29,14 @@ use x509_parser::{prelude::FromDer as _, x509::SubjectPublicKeyInfo};
 
 use super::{
     Certificate, Holder, TlsError, Validity, Verifier,
-    certificate::parse,
+    certificate::{CERTIFICATE_DAYS, DAY, parse},
     files::{certificates, certifies, failed, private_key, unusable},
     percent_encode,
 };
 
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 const CA_DAYS: u32 = 3650;
-const CERTIFICATE_DAYS: u32 = 365;
 const FILE_NAME_BYTES: usize = 200;
-const CA_KEY: &str = "ca.key";
+pub(super) const CA_KEY: &str = "ca.key";
 
 /// A CA that signs the certificates of all nodes and clients.
 #[derive(Debug)]
@@ -153,11 +151,10 @@ impl Authority {
         if !file.exists() {
             return Ok(Vec::new());
         }
-        let certificate = Certificate::new(&certificates(&file)?);
-        Ok(certificate.map_err(|error| unusable(&file, &error))?.hosts)
+        Ok(Certificate::read(&file)?.hosts)
     }
 
-    fn issue(
+    pub(super) fn issue(
         &self,
         name: &str,
         holder: Option<&Holder>,
@@ -286,7 +283,7 @@ fn validity(days: u32) -> CertificateParams {
 }
 
 /// Replaces a file atomically.
-fn write(file: &Path, text: &str, mode: u32) -> Result<(), TlsError> {
+pub(super) fn write(file: &Path, text: &str, mode: u32) -> Result<(), TlsError> {
     let written = || -> io::Result<()> {
         let directory = file.parent().unwrap_or(Path::new("."));
         let permissions = Permissions::from_mode(mode);

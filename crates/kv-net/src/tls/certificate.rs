@@ -1,14 +1,27 @@
 //! [`Certificate`]: the names in a certificate, and [`Validity`]: its lifetime.
 
-use std::{fmt, net::IpAddr, time::Duration};
+use std::{fmt, net::IpAddr, path::Path, time::Duration};
 
+use kv_types::revocation::Subject;
+use ring::digest::{SHA256, digest};
 use rustls::{
     CertificateError,
     pki_types::{CertificateDer, ServerName},
 };
-use x509_parser::{certificate::X509Certificate, extensions::GeneralName};
+use x509_parser::{
+    certificate::X509Certificate,
+    extensions::{GeneralName, ParsedExtension},
+};
 
-use super::{Holder, extensions::relax};
+use super::{
+    Holder, TlsError,
+    extensions::relax,
+    files::{certificates, unusable},
+};
+
+pub(super) const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+/// The days for which a certificate of our own CA is valid. It is also backdated by one day.
+pub(super) const CERTIFICATE_DAYS: u32 = 365;
 
 /// The end-entity certificate of a connection, with the chain that came with it.
 #[derive(Clone, PartialEq, Eq)]
@@ -25,6 +38,15 @@ pub struct Certificate {
     pub is_for_servers: bool,
     /// Whether its extended key usage permits client authentication.
     pub is_for_clients: bool,
+    /// The facts that revocations refer to.
+    #[doc(hidden)]
+    pub subject: Subject,
+    /// The CA at the top of its chain, as [`TlsReport`](kv_types::TlsReport) names it.
+    #[doc(hidden)]
+    pub issuer: String,
+    /// Whether it is the certificate of a CA.
+    #[doc(hidden)]
+    pub is_ca: bool,
 }
 
 impl Certificate {
@@ -49,7 +71,21 @@ impl Certificate {
         // Of several common names, etcd uses the last.
         let common_name = parsed.subject().iter_common_name().last();
         let common_name = common_name.and_then(|it| it.as_str().ok()).filter(|it| !it.is_empty());
+        let user = match &holder {
+            Some(Holder::User(name)) => Some(name.clone()),
+            Some(Holder::Node(_)) => None,
+            None => common_name.map(str::to_owned),
+        };
+        let Validity { not_before, not_after } = Validity::of(&parsed);
+        let lifetime = not_after.saturating_sub(not_before);
+        let is_ours = holder.is_some() && lifetime == (DAY * (CERTIFICATE_DAYS + 1)).as_secs();
+        let issued = not_before + if is_ours { DAY.as_secs() } else { 0 };
+        let key = hex(digest(&SHA256, parsed.public_key().raw).as_ref());
+        let top = chain.last().and_then(|der| parse(der).ok());
         Ok(Self {
+            subject: Subject { key, user, issued },
+            issuer: issuer_id(top.as_ref().unwrap_or(&parsed)),
+            is_ca: parsed.is_ca(),
             chain: chain.iter().map(|it| it.clone().into_owned()).collect(),
             holder,
             common_name: common_name.map(str::to_owned),
@@ -57,6 +93,15 @@ impl Certificate {
             is_for_servers: usage.is_none_or(|usage| usage.any || usage.server_auth),
             is_for_clients: usage.is_none_or(|usage| usage.any || usage.client_auth),
         })
+    }
+
+    /// Reads the first certificate in a PEM file.
+    ///
+    /// # Errors
+    /// Fails if the file is unreadable or holds no valid certificate.
+    #[doc(hidden)]
+    pub fn read(file: &Path) -> Result<Self, TlsError> {
+        Self::new(&certificates(file)?).map_err(|error| unusable(file, &error))
     }
 
     pub(super) fn chain(&self) -> &[CertificateDer<'static>] {
@@ -140,4 +185,28 @@ pub(super) fn parse<'a>(der: &'a [u8]) -> Result<X509Certificate<'a>, Certificat
         Ok(([], parsed)) => Ok(parsed),
         Ok(_) | Err(_) => Err(CertificateError::BadEncoding),
     }
+}
+
+/// Returns the name of a CA in reports.
+pub(super) fn authority_id(ca: &X509Certificate<'_>) -> String {
+    let key_id = ca.extensions().iter().find_map(|it| {
+        let ParsedExtension::SubjectKeyIdentifier(id) = it.parsed_extension() else { return None };
+        Some(hex(id.0))
+    });
+    key_id.unwrap_or_else(|| ca.subject().to_string())
+}
+
+/// Returns the [`authority_id`] of the issuer, or its distinguished name if the certificate lacks the key identifier.
+fn issuer_id(certificate: &X509Certificate<'_>) -> String {
+    let key_id = certificate.extensions().iter().find_map(|it| {
+        let ParsedExtension::AuthorityKeyIdentifier(id) = it.parsed_extension() else {
+            return None;
+        };
+        Some(hex(id.key_identifier.as_ref()?.0))
+    });
+    key_id.unwrap_or_else(|| certificate.issuer().to_string())
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

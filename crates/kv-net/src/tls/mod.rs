@@ -21,6 +21,8 @@ mod protocols;
 mod reload;
 mod revocation;
 mod roots;
+#[cfg(feature = "authority")]
+mod rotation;
 mod server;
 #[cfg(test)]
 mod tests;
@@ -36,6 +38,9 @@ pub use rustls;
 
 #[cfg(feature = "authority")]
 pub use self::authority::{Authority, self_sign};
+#[cfg(feature = "authority")]
+#[doc(hidden)]
+pub use self::rotation::Rotation;
 pub use self::{
     certificate::{Certificate, Validity, host_of},
     connector::TlsConnector,

@@ -77,6 +77,14 @@ impl Verifier {
         self.roots.last_to_expire()
     }
 
+    /// Returns the CAs, as [`TlsReport`](kv_types::TlsReport) names them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn authorities(&self) -> Vec<String> {
+        let parsed = self.roots.certificates.iter().filter_map(|der| parse(der).ok());
+        parsed.map(|ca| super::certificate::authority_id(&ca)).collect()
+    }
+
     /// Returns whether `certificate` or its chain is revoked.
     #[must_use]
     pub fn is_revoked(&self, certificate: &Certificate) -> bool {

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use kv_state::level::RELEASE;
 use kv_telemetry::divergence::Verdict;
 use kv_types::{
-    Consistency, GetRequest, Growing, Inspection, NodeDescription, NodeStatus, RESTORE_MARKER,
-    Response, SelfReport, WireError,
+    CertifiedClient, Consistency, GetRequest, Growing, Inspection, NodeDescription, NodeStatus,
+    RESTORE_MARKER, Response, SelfReport, TlsReport, WireError,
 };
 
 use crate::{base::read_request::ReadRequest, monitor::Monitor};
@@ -44,7 +44,17 @@ pub(crate) async fn describe(monitor: &Monitor) -> NodeDescription {
         member_names: named.map(|(id, it)| (id.get(), it.name.clone())).collect(),
         backup_unix_ms: monitor.state.applied().backup_unix_ms,
         stuck_members: monitor.telemetry.progress.lock().stuck().to_vec(),
+        tls: describe_tls(monitor),
     }
+}
+
+fn describe_tls(monitor: &Monitor) -> TlsReport {
+    let Some(tls) = &monitor.tls else { return TlsReport::default() };
+    let clients = monitor.telemetry.certified.list().into_iter().map(|(client, idle)| {
+        let idle_ms = idle.map_or(0, |it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX).max(1));
+        CertifiedClient { idle_ms, ..client }
+    });
+    TlsReport { own: tls.authorities(), expires: tls.expires_at(), clients: clients.collect() }
 }
 
 /// Returns whether a restore or an import from etcd is known to be incomplete.

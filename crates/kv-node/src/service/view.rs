@@ -166,6 +166,12 @@ impl NodeView {
         self.auth.epoch.subscribe()
     }
 
+    /// Returns whether the cluster has revoked a client's certificate.
+    #[must_use]
+    pub fn is_revoked(&self, certificate: &kv_net::tls::Certificate) -> bool {
+        self.auth.live.now().revocations().any(|it| it.covers(&certificate.subject))
+    }
+
     /// Returns whether `node` is in the current membership.
     #[must_use]
     pub fn is_member(&self, node: NodeId) -> bool {

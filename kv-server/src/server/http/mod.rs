@@ -129,6 +129,8 @@ pub(crate) enum Trust {
     NoTls,
     /// A client certificate is required, but none was presented.
     NoCertificate,
+    /// The cluster has revoked the client's certificate.
+    Revoked,
 }
 
 impl Trust {
@@ -140,6 +142,7 @@ impl Trust {
             Self::NoCertificate => {
                 Some("asks clients for a certificate: kvctl needs --tls-cert and --tls-key")
             }
+            Self::Revoked => Some("refuses this client certificate, which is revoked"),
         }
     }
 }

@@ -206,7 +206,7 @@ impl Acceptor {
         version: u16,
     ) -> Result<(), FrameError> {
         let (service, lacks_tls) = (&self.service, remote.lacks_tls());
-        let member_left = self.member_left(&remote.transport);
+        let lapsed = self.certificate_lapsed(&remote);
         let conn = service.connect(remote.address, remote.transport);
         let account = Arc::clone(conn.account());
         let connection = NativeConnection::new(Arc::clone(service), conn);
@@ -232,7 +232,7 @@ impl Acceptor {
         );
         tokio::select! {
             biased;
-            () = member_left => Ok(()),
+            () = lapsed => Ok(()),
             served = served => served,
             () = account.stalled() => Ok(()),
         }

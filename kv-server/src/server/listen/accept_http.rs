@@ -29,7 +29,7 @@ impl Acceptor {
         client_limit: &ConnectionLimit,
         handshake_permit: HandshakePermit,
     ) -> Result<(), ConnectionError> {
-        let member_left = self.member_left(&remote.transport);
+        let lapsed = self.certificate_lapsed(&remote);
         let may_lose_trust = remote.lacks_tls() && trust == Trust::Sufficient;
         let plaintext_from = may_lose_trust.then(|| Arc::clone(&remote.address));
         let conn = self.service.connect(remote.address, remote.transport);
@@ -45,7 +45,8 @@ impl Acceptor {
             biased;
             // A graceful shutdown would let watches keep sending values in plaintext.
             () = self.wait_for_access(|| self.service.view().requires_tls()), if may_lose_trust => Ok(()),
-            () = member_left => Ok(()),
+            // A client whose certificate was revoked earlier gets the reason in a response.
+            () = lapsed, if trust == Trust::Sufficient => Ok(()),
             // It can only make probes, so it must not keep a client's slot.
             () = sleep(HTTP_LIFETIME), if trust != Trust::Sufficient => Ok(()),
             served = served => served,

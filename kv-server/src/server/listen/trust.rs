@@ -1,10 +1,11 @@
 //! Checks a connection against the TLS settings, and a peer against its certificate.
 
-use std::future::pending;
+use std::{future::pending, sync::Arc};
 
 use kv_config::listen::Scheme;
 use kv_net::{Port, tls::Holder};
 use kv_node::service::Transport;
+use kv_types::CertifiedClient;
 use raft_rpc::{Hello, Refusal, Refused};
 
 use crate::server::{
@@ -18,6 +19,11 @@ impl Acceptor {
         let wants_certificate =
             port == Port::Client && self.tls.as_ref().is_some_and(|tls| tls.wants_client_cert());
         match remote.transport {
+            Transport::Tls(Some(ref certificate))
+                if port == Port::Client && self.service.view().is_revoked(certificate) =>
+            {
+                Trust::Revoked
+            }
             Transport::Local | Transport::Tls(Some(_)) => Trust::Sufficient,
             Transport::Loopback | Transport::Plaintext
                 if remote.scheme == Scheme::Tls || self.service.view().requires_tls() =>
@@ -55,19 +61,27 @@ impl Acceptor {
         checked.map_err(|reason| Refused { refusal: Refusal::TLS_REQUIRED, advice: Some(reason) })
     }
 
-    /// Completes when the member whose certificate gives a client all permissions is removed.
-    pub(super) fn member_left(&self, transport: &Transport) -> impl Future<Output = ()> + use<'_> {
-        let view = self.service.view();
-        let member = if let Transport::Tls(Some(certificate)) = transport
-            && let Some(Holder::Node(node)) = certificate.holder
-        {
-            Some(node)
-        } else {
-            None
-        };
+    /// Lists a client's certificate among those in use, and completes when its connection must end: the certificate has been
+    /// revoked, or it gives all permissions and its member has been removed.
+    pub(super) fn certificate_lapsed(&self, remote: &Remote) -> impl Future<Output = ()> + use<'_> {
+        let (transport, address) = (remote.transport.clone(), Arc::clone(&remote.address));
         async move {
-            let Some(node) = member else { return pending().await };
-            view.left(node).await;
+            let Transport::Tls(Some(certificate)) = transport else { return pending().await };
+            let _open = self.telemetry.certified.connected(CertifiedClient {
+                name: certificate.subject.user.clone().unwrap_or_else(|| certificate.to_string()),
+                address: address.to_string(),
+                issuer: certificate.issuer.clone(),
+                idle_ms: 0,
+            });
+            let view = self.service.view();
+            let member_left = async {
+                let Some(Holder::Node(node)) = certificate.holder else { return pending().await };
+                view.left(node).await;
+            };
+            tokio::select! {
+                () = self.wait_for_access(|| view.is_revoked(&certificate)) => {}
+                () = member_left => {}
+            }
         }
     }
 }

@@ -1,4 +1,8 @@
-//! `tls`: creates a CA and certificates, and makes TLS required. `kv_net::tls` describes the files.
+//! `tls`: manages a CA and its certificates, and makes TLS required. `kv_net::tls` describes the files.
+
+mod revoke;
+mod rotate;
+mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -13,30 +17,45 @@ use super::{builder, client};
 use crate::args::{Global, NodeName, Tls};
 use crate::ask;
 use crate::failure::Failure;
-use crate::output::{Output, escape};
+use crate::output::{Output, escape, narrate};
 
 pub(crate) async fn tls(global: &Global, args: Tls) -> Result<(), Failure> {
     match args {
         Tls::Init { .. } | Tls::Node { .. } | Tls::User { .. } => make(global, args).await,
+        Tls::Revoke { file, all_of } => revoke::revoke(global, file.as_deref(), all_of).await,
+        Tls::Rotate { begin, force, directory } => {
+            rotate::rotate(global, &directory.path, begin, force).await
+        }
+        Tls::Status => status::status(global).await,
         Tls::Require => require(global).await,
         Tls::Optional => client(global)?.access().require_tls(false).await.map_err(Failure::Write),
     }
 }
 
+/// Returns the members, unless one of them does not report how it uses TLS.
+async fn members(global: &Global) -> Result<Vec<NodeReport>, Failure> {
+    let kv = builder(global).discover(true).connect_lazily().map_err(Failure::Read)?;
+    let mut nodes = kv.cluster().status().await.map_err(Failure::Read)?.nodes;
+    nodes.retain(|node| node.peer_addr.is_some());
+    for node in &nodes {
+        let id = node.id.unwrap_or_default();
+        if let Err(reason) = &node.status {
+            let hint = "start it, or remove it from the cluster";
+            return Err(Failure::refused(format!("node {id} does not answer: {reason}"), hint));
+        } else if node.is_redacted() {
+            let reason = format!("node {id} does not disclose whether it uses TLS");
+            return Err(Failure::refused(reason, NEEDS_OPERATE));
+        }
+    }
+    Ok(nodes)
+}
+
 /// Checks that mandatory TLS would cut off no node. Returns the clients that have recently connected without TLS.
 pub(super) async fn check_nodes_use_tls(global: &Global) -> Result<BTreeSet<String>, Failure> {
-    let kv = builder(global).discover(true).connect_lazily().map_err(Failure::Read)?;
-    let status = kv.cluster().status().await.map_err(Failure::Read)?;
     let mut clients = BTreeSet::new();
-    for node in status.nodes.iter().filter(|node| node.peer_addr.is_some()) {
-        let id = node.id.unwrap_or_default();
-        let details = &node.details;
-        let (reason, hint) = if let Err(reason) = &node.status {
-            let hint = "start it, or remove it from the cluster";
-            (format!("node {id} does not answer: {reason}"), hint)
-        } else if node.is_redacted() {
-            (format!("node {id} does not disclose whether it uses TLS"), NEEDS_OPERATE)
-        } else if !details.has_certificate {
+    for node in members(global).await? {
+        let (id, details) = (node.id.unwrap_or_default(), &node.details);
+        let (reason, hint) = if !details.has_certificate {
             (format!("node {id} has no certificate"), "kvctl tls node --help")
         } else if let [peer, ..] = *details.plain_peers {
             let hint = "restart one of the two: they agree on TLS when they connect again";
@@ -87,6 +106,8 @@ async fn make(global: &Global, args: Tls) -> Result<(), Failure> {
                 nodes.entry(node).or_default().extend(hosts);
             }
             let authority = Authority::create(&directory.path).map_err(unusable)?;
+            let key = directory.path.join("ca.key");
+            narrate(&format!("keep {} off the nodes: it can impersonate anyone", key.display()));
             let mut made = vec![directory.path.join(Authority::CERTIFICATE)];
             for (node, hosts) in nodes {
                 made.extend(sign_node(&authority, &node, hosts)?);
@@ -113,7 +134,9 @@ async fn make(global: &Global, args: Tls) -> Result<(), Failure> {
             let authority = Authority::open(&directory.path).map_err(unusable)?;
             authority.sign(&Holder::User(name), &[]).map_err(unusable)?.into()
         }
-        Tls::Require | Tls::Optional => Vec::new(),
+        Tls::Revoke { .. } | Tls::Rotate { .. } | Tls::Status | Tls::Require | Tls::Optional => {
+            Vec::new()
+        }
     };
     for file in made {
         output.line(&file.display().to_string())?;

@@ -13,6 +13,7 @@ use kv_net::{
         Verifier,
     },
 };
+use kv_types::OwnCertificate;
 use raft_core::NodeId;
 
 use super::host_rule::HostRule;
@@ -24,6 +25,8 @@ pub(super) struct Loaded {
     pub(super) dialler: Option<TlsConnector>,
     /// The warnings about keys that all users can read.
     pub(super) exposed: Vec<String>,
+    /// The CAs behind each item of `own`.
+    pub(super) authorities: Vec<OwnCertificate>,
     own: Vec<Own>,
     /// Every certificate that the node depends on, with its description.
     lifetimes: Vec<(String, Validity)>,
@@ -149,6 +152,10 @@ impl Loaded {
             };
             self.lifetimes.push((what, *validity));
         }
+        self.authorities.push(OwnCertificate {
+            issuer: identity.certificate().issuer.clone(),
+            trusted: verifier.map(Verifier::authorities).unwrap_or_default(),
+        });
         let verifier = verifier.cloned();
         self.own.push(Own { usage, identity: identity.clone(), verifier, unsigned, validities });
         Ok(identity)

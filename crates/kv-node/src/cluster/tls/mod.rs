@@ -213,6 +213,11 @@ impl NodeTls {
         self.now.load().expires_at()
     }
 
+    /// Returns the CAs that this node depends on.
+    pub(crate) fn authorities(&self) -> Vec<kv_types::OwnCertificate> {
+        self.now.load().authorities.clone()
+    }
+
     /// Returns whether the first bytes of a connection start a TLS handshake.
     pub const fn begins(first: [u8; 4]) -> bool {
         matches!(first, [0x16, 3, ..])

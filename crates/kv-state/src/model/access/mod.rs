@@ -33,7 +33,9 @@ use std::{
 use bytes::Bytes;
 use kv_types::{
     ANONYMOUS, AccessReport, ClusterAlarm, KeyRange, OPERATOR, Permission, READER, ROOT, Redacted,
-    RoleReport, TokenId, UserReport, WireError, show_name,
+    RoleReport, TokenId, UserReport, WireError,
+    revocation::{ROLE_PREFIX, Revocation},
+    show_name,
 };
 use lsm_store::coding::{DecodeError, Reader};
 use serde::{Deserialize, Serialize};
@@ -177,6 +179,12 @@ impl Access {
     /// Returns whether the leader has to install a token signing key: after the upgrade to level 4, or after a restore.
     pub fn needs_token_key(&self) -> bool {
         self.is_enabled() && self.token_key().is_empty()
+    }
+
+    /// Returns the revocations of certificates.
+    pub fn revocations(&self) -> impl Iterator<Item = Revocation<'_>> {
+        let roles = self.roles.range(ROLE_PREFIX.to_owned()..).map(|(name, _role)| name);
+        roles.take_while(|it| it.starts_with(ROLE_PREFIX)).filter_map(|it| Revocation::of_role(it))
     }
 
     /// Returns the user with this name.

@@ -1,0 +1,100 @@
+//! `tls revoke`: keeps client certificates off all nodes.
+
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use kv_client_core::ClusterStatus;
+use kv_net::tls::{Certificate, Holder};
+use kv_types::revocation::{LEVEL, Revocation};
+use kv_types::{show_name, unix_ms};
+
+use crate::args::Global;
+use crate::commands::{builder, status::await_catch_up};
+use crate::failure::Failure;
+use crate::output::narrate;
+
+pub(super) async fn revoke(
+    global: &Global,
+    file: Option<&Path>,
+    user: Option<String>,
+) -> Result<(), Failure> {
+    let certificate = file.map(read).transpose()?;
+    let kv = builder(global).discover(true).connect_lazily().map_err(Failure::Read)?;
+    let access = kv.access().report().await.map_err(Failure::Read)?;
+    let status = kv.cluster().report().await;
+    if status.level < LEVEL {
+        return Err(Failure::refused(
+            format!("revoking a certificate needs feature level {LEVEL}"),
+            "start all nodes with this release, and run `kvctl upgrade finish`; or use `tls.crl`",
+        ));
+    }
+    // With a clock that is behind, the newest certificates would stay valid.
+    let clocks = status.nodes.iter().map(|node| node.details.unix_ms);
+    let now_ms = clocks.fold(unix_ms(SystemTime::now()), u64::max);
+    let name = user.unwrap_or_default();
+    let revocation = match &certificate {
+        Some(certificate) => Revocation::Key(&certificate.subject.key),
+        None => Revocation::User { name: &name, until: now_ms / 1_000 },
+    };
+    if let Some(own) = &global.tls_cert
+        && global.connector.is_some()
+        && revocation.covers(&read(own)?.subject)
+    {
+        return Err(Failure::refused(
+            "this would revoke the certificate that this command uses",
+            "run it as another administrator, or through a node's admin socket",
+        ));
+    }
+    let role = revocation.role();
+    if access.roles.iter().all(|it| it.name != role) {
+        kv.access().add_role(role).await.map_err(Failure::Write)?;
+    }
+    let user = certificate.as_ref().map_or(Some(&name), |it| it.subject.user.as_ref());
+    match access.users.iter().find(|it| Some(&it.name) == user) {
+        Some(user) if user.has_secret => narrate(&format!(
+            "the password and the logins of {} stay valid: `kvctl user passwd` ends them",
+            show_name(&user.name)
+        )),
+        None if certificate.is_none() => {
+            narrate(&format!("warning: there is no user {}; check the name", show_name(&name)));
+        }
+        Some(_) | None => {}
+    }
+    match &certificate {
+        Some(it) if it.is_ca => narrate(
+            "warning: this is a CA, and the certificates that it has signed stay valid: use `kvctl tls rotate`",
+        ),
+        Some(it) if matches!(it.holder, Some(Holder::Node(_))) || !it.hosts.is_empty() => narrate(
+            "warning: peer ports still accept this certificate: use `kvctl tls rotate` or `tls.crl`",
+        ),
+        Some(_) => {}
+        // Certificates carry whole seconds, and a replacement may be issued right after this command.
+        None => tokio::time::sleep(Duration::from_millis(1_000 - now_ms % 1_000)).await,
+    }
+    let status = kv.cluster().report().await;
+    let index = status.rules().commit_index();
+    let status = await_catch_up(&kv, status, |it| lagging(it, index).is_empty()).await;
+    let lagging = lagging(&status, index);
+    if lagging.is_empty() {
+        narrate("revoked on all nodes");
+        return Ok(());
+    }
+    narrate(&format!(
+        "the revocation is stored, but these nodes accept the certificate until they have caught up: {}",
+        lagging.join(", ")
+    ));
+    Err(Failure::Problem)
+}
+
+fn read(file: &Path) -> Result<Certificate, Failure> {
+    let hint = "give the client's certificate in PEM format, or pass --all-of USER";
+    Certificate::read(file).map_err(|error| Failure::usage(error.to_string(), hint))
+}
+
+/// Returns the members that are not known to have applied the log up to `index`.
+fn lagging(status: &ClusterStatus, index: u64) -> Vec<String> {
+    let nodes = status.nodes.iter();
+    let lagging =
+        nodes.filter(|node| !node.status.as_ref().is_ok_and(|it| it.applied_index >= index));
+    lagging.filter_map(|node| Some(node.id?.to_string())).collect()
+}
