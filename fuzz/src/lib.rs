@@ -1,4 +1,4 @@
-//! Feeds arbitrary bytes to the parsers of outside input. `docs/testing.md` explains how to run the targets.
+//! Feeds arbitrary bytes to the parsers of outside input. `docs/internals/testing.md` explains how to run the targets.
 //!
 //! Each function panics if it finds a bug, and otherwise returns whether the parser accepted the input.
 

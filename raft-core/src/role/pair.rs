@@ -5,7 +5,7 @@
 //! * **Commits.** The leader announces its durable index with a [`Message::AppendOk`]. A follower that has the same
 //!   entries on disk draws the conclusion that the leader would draw from its acknowledgement, half a round trip earlier.
 //!
-//! `docs/raft.md` has the safety argument.
+//! `docs/internals/raft.md` has the safety argument.
 //!
 //! Invariants
 //! 1. The leader announces an index only if it is durable and of the leader's term, the membership is committed and not

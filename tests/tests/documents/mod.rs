@@ -109,7 +109,7 @@ fn named_files(text: &str) -> Vec<&str> {
 #[test]
 fn referenced_files_exist() {
     let documents = documents().into_iter().filter(|(path, _)| {
-        path.parent().is_some_and(|folder| folder == root() || folder == root().join("docs"))
+        path.starts_with(root().join("docs")) || path.parent().is_some_and(|it| it == root())
     });
     let (mut checked, mut missing) = (0, Vec::new());
     for (path, text) in documents {
@@ -159,7 +159,7 @@ fn architecture_shows_every_crate() {
 
 #[test]
 fn folder_map_matches_the_repository() {
-    let named = map(&fs::read_to_string(root().join("docs/layout.md")).unwrap());
+    let named = map(&fs::read_to_string(root().join("docs/internals/layout.md")).unwrap());
     let mut wrong: Vec<String> = named
         .iter()
         .filter(|path| !root().join(path).exists())
