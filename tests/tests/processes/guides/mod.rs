@@ -22,10 +22,26 @@ use kv_server::require;
 
 use self::markdown::{Step, steps};
 
-/// Returns the steps of a page, given its path in the repository.
+/// Reads a page, given its path in the repository.
+fn read(name: &str) -> String {
+    std::fs::read_to_string(format!("{}/../{name}", env!("CARGO_MANIFEST_DIR"))).unwrap()
+}
+
+/// Returns the steps of a page.
 fn page(name: &str) -> Vec<Step> {
-    let path = format!("{}/../{name}", env!("CARGO_MANIFEST_DIR"));
-    steps(&std::fs::read_to_string(path).unwrap())
+    steps(&read(name))
+}
+
+/// Returns the steps under a second-level heading of a page.
+fn section(name: &str, heading: &str) -> Vec<Step> {
+    let text = read(name);
+    let (_, rest) = text.split_once(&format!("\n## {heading}\n")).expect(heading);
+    steps(rest.split_once("\n## ").map_or(rest, |(section, _)| section))
+}
+
+/// Returns the steps that start three nodes, and define the shell functions `start` and `stop`.
+fn practice_cluster() -> Vec<Step> {
+    section("docs/emergencies.md", "A practice cluster")
 }
 
 /// Runs `steps`, and panics at the first one that does not behave as the page says.
@@ -49,7 +65,9 @@ fn tour() {
 #[ignore = "needs curl and namespaces"]
 fn tls() {
     require::program("curl", "curl");
-    follow(&page("docs/tls.md"));
+    let mut all = practice_cluster();
+    all.extend(page("docs/tls.md"));
+    follow(&all);
 }
 
 #[test]
