@@ -250,38 +250,47 @@ mod tests {
         assert_eq!(nearest("colour", known()), None);
     }
 
-    const README: &str = include_str!("../../../README.md");
+    /// Returns the path of a page of the manual.
+    fn page(name: &str) -> PathBuf {
+        PathBuf::from(format!("{}/../docs/{name}", env!("CARGO_MANIFEST_DIR")))
+    }
 
-    #[test]
-    fn readme_lists_every_setting() {
-        let rows: Vec<String> = SETTINGS
-            .iter()
-            .map(|setting| {
-                let default = match (setting.name, setting.default()) {
-                    (_, Some(default)) if default.is_empty() => "none".to_owned(),
-                    (_, Some(default)) => format!("`{default}`"),
-                    ("node.cluster", None) => "required without `--join`".to_owned(),
-                    ("node.cluster-id", None) => "required with `--join`".to_owned(),
-                    (_, None) => "required".to_owned(),
-                };
-                format!(
-                    "| `{}` | `--{}` | {default} | {} |",
-                    setting.name, setting.flag, setting.help
-                )
-            })
-            .collect();
-        let missing: Vec<&String> =
-            rows.iter().filter(|row| !README.lines().any(|line| line == row.as_str())).collect();
-        assert!(missing.is_empty(), "the README should hold these rows:\n{}", rows.join("\n"));
-        let listed = README.lines().filter(|line| line.contains("` | `--")).count();
-        assert_eq!(listed, SETTINGS.len(), "the README lists an unknown setting");
+    /// Formats a setting as a row of the reference.
+    fn row(setting: &Setting) -> String {
+        let default = match (setting.name, setting.default()) {
+            (_, Some(default)) if default.is_empty() => "none".to_owned(),
+            (_, Some(default)) => format!("`{default}`"),
+            ("node.id", None) => "required without `--peers`".to_owned(),
+            ("node.cluster", None) => "required without `--peers` or `--join`".to_owned(),
+            ("node.cluster-id", None) => "required with `--join`".to_owned(),
+            (_, None) => "required".to_owned(),
+        };
+        let live = if setting.is_live() { " (live)" } else { "" };
+        let Setting { name, flag, help, .. } = setting;
+        format!("| `{name}`{live} | `--{flag}` | {default} | {help} |\n")
     }
 
     #[test]
-    fn readme_example_is_valid() {
-        let (_, after) = README.split_once("```toml\n").unwrap();
+    fn reference_matches_the_table() {
+        const RULE: &str = "|---|---|---|---|\n";
+        let path = page("settings-reference.md");
+        let text = std::fs::read_to_string(&path).unwrap();
+        let (head, listed) = text.split_once(RULE).unwrap();
+        let rows: String = SETTINGS.iter().map(row).collect();
+        if std::env::var("BLESS").is_ok_and(|it| it == "overwrite") {
+            std::fs::write(&path, format!("{head}{RULE}{rows}")).unwrap();
+        } else {
+            assert_eq!(listed, rows, "BLESS=overwrite regenerates {}", path.display());
+        }
+    }
+
+    #[test]
+    fn documented_example_is_valid() {
+        let path = page("settings.md");
+        let manual = std::fs::read_to_string(&path).unwrap();
+        let (_, after) = manual.split_once("```toml\n").unwrap();
         let (text, _) = after.split_once("```").unwrap();
-        let file = super::super::file::parse(std::path::Path::new("README.md"), text);
+        let file = super::super::file::parse(&path, text);
         assert_eq!(file.errors, []);
         let resolved = super::super::resolve(file.given, super::super::Missing::Refused).unwrap();
         assert!(resolved.server.is_some());

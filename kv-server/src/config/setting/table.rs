@@ -359,7 +359,7 @@ pub static SETTINGS: &[Setting] = &[
     switch!("etcd.enabled", "etcd-enabled", "KV_ETCD_ENABLED", operations.etcd,
         "Serve the etcd API on the client port; requires `http.enabled`"),
     switch!("etcd.strict", "etcd-strict", "KV_ETCD_STRICT", operations.etcd_strict,
-        "Follow etcd where its behavior differs from this store's; `kv-server etcd` sets it"),
+        "Follow etcd where its behaviour differs from this store's; `kv-server etcd` sets it"),
     switch!("etcd.json", "etcd-json", "KV_ETCD_JSON", operations.etcd_json,
         "Serve the etcd API as JSON under /v3 too"),
     Setting { name: "etcd.cors", flag: "etcd-cors", variable: "KV_ETCD_CORS", value_name: "LIST",
