@@ -15,6 +15,7 @@
 //! To test installed programs instead of this build, set `INSTALLED_PROGRAMS` to the directory that contains `kv-server` and
 //! `kvctl`.
 
+mod emergencies;
 mod markdown;
 mod session;
 

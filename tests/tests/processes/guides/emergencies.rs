@@ -1,0 +1,134 @@
+//! Causes each emergency of `docs/emergencies.md` on its practice cluster, follows the procedure, and checks the result.
+
+use kv_server::require;
+
+use super::{Step, follow, practice_cluster, section, steps};
+
+/// Runs `cause`, the procedure under `heading`, and `check`. The first and the last are the lines of a `console` block.
+fn resolve(cause: &str, heading: &str, check: &str) {
+    require::program("jq", "jq");
+    let console = |lines: &str| -> Vec<Step> { steps(&format!("```console\n{lines}\n```\n")) };
+    let procedure = section("docs/emergencies.md", heading);
+    assert!(!procedure.is_empty(), "`{heading}` has no commands");
+    let mut all = practice_cluster();
+    // A new cluster reaches its feature level only when all nodes have connected.
+    all.extend(console("$ until kvctl status -o json | jq -e '.level >= 5'; do :; done"));
+    all.extend(console("$ kvctl put config/limit 100"));
+    all.extend(console(cause));
+    all.extend(procedure);
+    all.extend(console(check));
+    all.extend(console("$ kvctl get config/limit\n100"));
+    follow(&all);
+}
+
+#[test]
+#[ignore = "needs jq and namespaces"]
+fn lost_disk() {
+    resolve(
+        "$ stop 3; rm -r node-3; kvctl status --wait 60s",
+        "A node is down, or its disk is lost",
+        "$ kvctl status --restart 1 --wait 60s",
+    );
+}
+
+#[test]
+#[ignore = "needs jq and namespaces"]
+fn lost_majority() {
+    resolve(
+        "$ kvctl --endpoints 127.0.0.1:3331 get config/limit
+$ stop 2; stop 3; rm -r node-2 node-3",
+        "A majority is lost for good",
+        "$ kvctl put after recovery",
+    );
+}
+
+#[test]
+#[ignore = "needs jq and namespaces"]
+fn full_store() {
+    resolve(
+        "$ for n in 1 2 3; do stop $n; KV_QUOTA_SIZE=4MiB start $n; done
+$ kvctl status --wait 60s
+$ while head -c 500000 /dev/urandom | kvctl put logs/$((++i)) - &> /dev/null; do :; done
+$ kvctl put one more # exit code 4",
+        "The disk or the quota is full",
+        "$ until kvctl put one more 2> /dev/null; do :; done",
+    );
+}
+
+#[test]
+#[ignore = "needs jq and namespaces"]
+fn damaged_value() {
+    resolve(
+        "$ head -c 100000 /dev/urandom | kvctl put config/large -
+$ kvctl compact $(kvctl put other 1) && kvctl defrag # otherwise the nodes would repair it from their logs
+$ for n in 1 2 3; do stop $n; done
+$ for n in 1 2 3; do dd if=/dev/zero of=$(find node-$n/store -size +90k) bs=1k seek=50 count=1 conv=notrunc; done
+$ for n in 1 2 3; do start $n; done
+$ until kvctl get config/limit 2> /dev/null; do :; done
+$ until ! kvctl get config/large &> /dev/null && ! kvctl doctor &> /dev/null; do :; done",
+        "A file is damaged",
+        "$ kvctl get config/large
+a new value",
+    );
+}
+
+#[test]
+#[ignore = "needs jq and namespaces"]
+fn bad_write() {
+    resolve(
+        "$ kvctl put config/limit 0; kvctl del config/limit; kvctl put config/later kept",
+        "Undo a bad write or delete",
+        "$ kvctl get config/later
+kept",
+    );
+}
+
+#[test]
+#[ignore = "needs jq and namespaces"]
+fn restore() {
+    resolve(
+        "$ kvctl backup run backups --once",
+        "Restore from a backup",
+        "$ kvctl backup verify backups --no-gaps",
+    );
+}
+
+#[test]
+#[ignore = "needs jq and namespaces"]
+fn backup_check() {
+    resolve(
+        "$ kvctl backup run backups --once",
+        "Prove that a backup is usable",
+        "$ kvctl del config/limit; kvctl snapshot restore latest.zst --key config/limit",
+    );
+}
+
+#[test]
+#[ignore = "needs jq and namespaces"]
+fn lost_password() {
+    resolve(
+        "$ (umask 077; kvctl user add alice --generate > lost.key)
+$ kvctl user grant alice root
+$ kvctl --user alice --password-file lost.key auth enable
+$ kvctl get config/limit # exit code 4",
+        "The administrator's password is lost",
+        "$ kvctl user list",
+    );
+}
+
+#[test]
+#[ignore = "needs faketime, jq and namespaces"]
+fn expired_certificates() {
+    require::program("faketime", "faketime");
+    resolve(
+        "$ members=$(for n in 1 2 3; do echo $n=127.0.0.1:433$n/127.0.0.1:333$n; done | paste -sd,)
+$ faketime -f -400d kvctl tls init --cluster $members
+$ for n in 1 2 3; do stop $n; done
+$ export KV_TLS_CA=certs/ca.pem KV_TLS_REQUIRED=true KVCTL_TLS_CA=certs/ca.pem
+$ for n in 1 2 3; do KV_TLS_CERT=certs/node-$n.pem KV_TLS_KEY=certs/node-$n.key start $n; done
+$ for n in 1 2 3; do until test -S node-$n/admin.sock; do :; done; done
+$ ! kvctl get config/limit 2> /dev/null",
+        "Certificates have expired",
+        "$ kvctl put after renewal",
+    );
+}
