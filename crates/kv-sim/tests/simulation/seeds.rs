@@ -16,7 +16,7 @@ const SEEDS: u64 = 120;
 
 /// Further seeds, for rare events that those lack: a quarantine, a replaced session, the loss of the last copy, and the
 /// repair of a damaged majority.
-const RARE: [u64; 4] = [148, 126, 169, 930];
+const RARE: [u64; 4] = [148, 126, 169, 2206];
 
 /// The number of seeds that run in parallel.
 const THREADS: usize = 4;
