@@ -5,8 +5,9 @@
 //! ```
 
 use std::path::Path;
+use std::time::{Duration, Instant};
 
-use kv_client_core::NodeReport;
+use kv_client_core::{ErrorKind, NodeReport};
 use kv_net::tls::{Rotation, TlsError};
 use kv_types::OwnCertificate;
 
@@ -15,6 +16,8 @@ use crate::args::Global;
 use crate::ask;
 use crate::failure::Failure;
 use crate::output::{Output, narrate};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) async fn rotate(
     global: &Global,
@@ -25,6 +28,22 @@ pub(super) async fn rotate(
     if begin {
         Rotation::begin(directory).map_err(unusable)?;
     }
+    // Nodes take a moment to notice their new files.
+    let deadline = Instant::now() + global.timeout;
+    loop {
+        match advance(global, directory, force).await {
+            Err(Failure::Write(error))
+                if error.kind() == ErrorKind::Refused && Instant::now() < deadline =>
+            {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            ended => return ended,
+        }
+    }
+}
+
+/// Takes the next step, or refuses because the cluster is not ready for it.
+async fn advance(global: &Global, directory: &Path, force: bool) -> Result<(), Failure> {
     let Some(rotation) = Rotation::open(directory).map_err(unusable)? else {
         narrate(&format!(
             "no rotation is in progress in {}; --begin starts one",
