@@ -29,7 +29,7 @@ const LONG_FILES: [(&str, usize); 1] = [
 ];
 
 /// The workspace's crates from the bottom up, each with those that it may depend on. Dev-dependencies are exempt.
-const ARROWS: [(&str, &[&str]); 24] = [
+const ARROWS: [(&str, &[&str]); 25] = [
     ("raft-core", &[]),
     ("lsm-store", &[]),
     ("crates/raft-log", &["lsm-store", "raft-core"]),
@@ -40,6 +40,7 @@ const ARROWS: [(&str, &[&str]); 24] = [
     ("raft-rpc", &["etcd-wire", "kv-net", "kv-types", "raft-core"]),
     ("crates/kv-client-core", &["kv-net", "kv-types", "kv-units", "raft-core", "raft-rpc"]),
     ("crates/kv-jsonl", &["kv-types"]),
+    ("crates/kv-kubernetes", &[]),
     ("crates/kv-backup", &["kv-client-core", "kv-jsonl", "kv-types", "kv-units"]),
     (
         "crates/kv-cli",
@@ -48,6 +49,7 @@ const ARROWS: [(&str, &[&str]); 24] = [
             "kv-backup",
             "kv-client-core",
             "kv-jsonl",
+            "kv-kubernetes",
             "kv-net",
             "kv-types",
             "kv-units",
@@ -92,6 +94,7 @@ const ARROWS: [(&str, &[&str]); 24] = [
             "etcd-wire",
             "kv-client-core",
             "kv-config",
+            "kv-kubernetes",
             "kv-net",
             "kv-node",
             "kv-replica",

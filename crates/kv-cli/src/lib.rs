@@ -27,6 +27,7 @@ mod process_group;
 mod progress;
 mod silence;
 mod time;
+mod value;
 
 use std::process::ExitCode;
 

@@ -299,3 +299,35 @@ async fn revert_writes_nothing_if_keys_change_during_the_prompt() {
         assert_eq!(kv.get("app/mode").await.unwrap().map(|it| it.value), mode.map(Into::into));
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn kubernetes_secret_is_masked_on_a_terminal_and_intact_in_a_pipe() {
+    let _permit = crate::CLUSTER_SLOTS.acquire().await.unwrap();
+    let cluster = TestCluster::start(1).await.unwrap();
+    for password in ["hunter1", "hunter22"] {
+        cluster.client().put("s", tests::kubernetes_secret(password)).await.unwrap();
+    }
+    let kvctl = |line: &str| {
+        let mut command = Command::new(programs!().kvctl);
+        command.args(line.split(' ')).env("KVCTL_ENDPOINTS", cluster.endpoints().join(","));
+        command
+    };
+    let on_terminal = async |line: &str| {
+        let (mut user, program) = terminal();
+        let mut child = kvctl(line).stdout(program.try_clone().unwrap()).spawn().unwrap();
+        child.wait().await.unwrap();
+        // Reading would otherwise not end while another test's child has inherited the terminal.
+        (&program).write_all(b"\0").unwrap();
+        let bytes = std::io::BufReader::new(&mut user).bytes().map(Result::unwrap);
+        String::from_utf8(bytes.take_while(|byte| *byte != 0).collect()).unwrap()
+    };
+    for line in ["get s", "log s", "diff 2", "revert s --to 2 --dry-run"] {
+        let masked = on_terminal(line).await;
+        assert!(masked.contains("password") && masked.contains("(8 bytes, masked)"), "{masked}");
+        assert!(masked.contains("Secret") && !masked.contains("hunter"), "{masked}");
+        let shown = on_terminal(&format!("{line} --show-secrets")).await;
+        assert!(shown.contains("hunter22"), "{shown}");
+    }
+    let piped = kvctl("get s").output().await.unwrap().stdout;
+    assert_eq!(piped, [tests::kubernetes_secret("hunter22"), b"\n".to_vec()].concat());
+}

@@ -6,7 +6,7 @@ use kv_client::Client;
 use serde_json::Value;
 use tests::{
     cluster::{Cluster, node},
-    programs,
+    kubernetes_secret, programs,
 };
 
 use crate::{
@@ -45,6 +45,7 @@ async fn browse_edit_and_revert() {
     edits_without_changing_other_bytes(&browser, &kv, &url).await;
     resolves_a_conflict_and_reverts(&browser, &kv, &url).await;
     lists_leases_and_locks(&browser, &kv).await;
+    masks_a_kubernetes_secret(&browser, &kv, &url).await;
     assert_eq!(browser.run(include_str!("console_modules.js")).await, Value::Null);
 
     browser.click("#sections a", "Cluster").await;
@@ -161,6 +162,25 @@ async fn resolves_a_conflict_and_reverts(browser: &Browser, kv: &Client, url: &s
     browser.click("button", "Restore the deleted value").await;
     confirm(browser, "Revert").await;
     assert_eq!(stored(kv, "app/motd").await.unwrap(), b"first");
+}
+
+async fn masks_a_kubernetes_secret(browser: &Browser, kv: &Client, url: &str) {
+    for password in ["hunter1", "hunter2"] {
+        kv.put("registry/db", kubernetes_secret(password)).await.unwrap();
+    }
+    let shows_password =
+        async || browser.run("return document.body.innerText.includes('hunter')").await;
+    browser.open(&format!("{url}#/key/registry/db")).await;
+    browser.sees(".code", "password: (7 bytes, masked)").await;
+    browser.sees(".diff", "is masked").await;
+    assert_eq!(shows_password().await, false);
+    browser.click(".diff button", "Show secrets").await;
+    browser.sees(".diff del", "password: hunter1").await;
+    browser.click(".value button", "Show secrets").await;
+    browser.sees(".code", "password: hunter2").await;
+    browser.click("h1 a", "registry").await;
+    browser.sees("td", "Secret db").await;
+    assert_eq!(shows_password().await, false);
 }
 
 async fn lists_leases_and_locks(browser: &Browser, kv: &Client) {

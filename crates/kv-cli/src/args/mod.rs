@@ -160,6 +160,9 @@ pub(crate) struct Global {
     /// terminal and plain text otherwise.
     #[arg(short, long, global = true, value_name = "FORMAT")]
     pub(crate) output: Option<Format>,
+    /// Show the data of Kubernetes Secrets on a terminal.
+    #[arg(long, global = true)]
+    pub(crate) show_secrets: bool,
     /// Skip confirmation prompts.
     #[arg(long, global = true)]
     pub(crate) yes: bool,

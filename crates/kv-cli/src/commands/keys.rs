@@ -19,8 +19,9 @@ use super::{
 };
 use crate::ask;
 use crate::failure::Failure;
-use crate::output::{Output, cell, escape, narrate, sanitize_bytes};
+use crate::output::{Output, cell, escape, narrate};
 use crate::progress::waiting;
+use crate::value;
 use crate::{
     args::{Del, Format, Get, Global, Put},
     time::When,
@@ -214,7 +215,7 @@ pub(crate) async fn get(global: &Global, get: &Get) -> Result<(), Failure> {
     let mut output = Output::with_format(global.output.unwrap_or(Format::Plain));
     match output.format() {
         Format::Plain if io::stdout().is_terminal() => {
-            output.line(&sanitize_bytes(&found.value))?
+            output.line(&value::text(&found.value, value::secrets(global)))?
         }
         Format::Plain => {
             output.bytes(&found.value)?;

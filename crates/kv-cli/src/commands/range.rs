@@ -16,7 +16,7 @@ pub(super) const HEADER: [&str; 4] = ["key", "value", "revision", "version"];
 /// Returns the table row for a key.
 pub(super) fn row(found: &KeyValue) -> Vec<String> {
     let numbers = [found.mod_revision, found.version].map(|number| number.to_string());
-    [cell(&found.key), cell(&found.value)].into_iter().chain(numbers).collect()
+    [cell(&found.key), crate::value::summary(&found.value)].into_iter().chain(numbers).collect()
 }
 
 /// Formats a key and its value in the plain format.

@@ -4,13 +4,17 @@ use std::collections::BTreeMap;
 
 use kv_types::{Change, KeyValue};
 
+use super::plan::TABLE_ROWS;
 use super::source::{History, Stamps};
-use crate::args::{Diff, Global};
+use crate::args::{Diff, Format, Global};
 use crate::commands::prefix_range;
-use crate::commands::watch::print_change;
+use crate::commands::watch::{kind_of, print_change};
 use crate::failure::Failure;
-use crate::output::Output;
+use crate::output::{Output, cell};
 use crate::progress::Progress;
+use crate::value;
+
+const HEADER: [&str; 5] = ["change", "revision", "key", "old value", "new value"];
 
 /// Prints the differences between two revisions. Keys that were changed back are not listed.
 pub(crate) async fn diff(global: &Global, args: &Diff) -> Result<(), Failure> {
@@ -42,13 +46,36 @@ pub(crate) async fn diff(global: &Global, args: &Diff) -> Result<(), Failure> {
     // A watch could supply the old values, but not those of a large delete, which exceed the size of a response.
     let keys: Vec<_> = changed.keys().map(|key| (&**key, from)).collect();
     let (mut before, mut differs) = (history.values(&keys).await?, false);
+    let mut rows = Vec::new();
     for (index, change) in changed.into_values().enumerate() {
         let (previous, value) = (before.get(index)?, |it: &KeyValue| it.value.clone());
         if previous.as_ref().map(value) != change.now.as_ref().map(value) {
             differs = true;
-            print_change(&mut output, &Change { previous, ..change }, true)?;
+            let change = Change { previous, ..change };
+            match output.format() {
+                Format::Table => rows.extend(table_rows(global, &change)),
+                Format::Plain | Format::Json | Format::Raw => {
+                    print_change(&mut output, &change, true)?
+                }
+            }
         }
+        if rows.len() >= TABLE_ROWS {
+            output.table(&HEADER, std::mem::take(&mut rows))?;
+        }
+    }
+    if !rows.is_empty() {
+        output.table(&HEADER, rows)?;
     }
     output.flush()?;
     if differs { Err(Failure::No) } else { Ok(()) }
+}
+
+fn table_rows(global: &Global, change: &Change) -> Vec<Vec<String>> {
+    let [old, new] = [&change.previous, &change.now].map(|it| it.as_ref().map(|it| &*it.value));
+    let mut first =
+        vec![kind_of(change).to_owned(), change.revision.to_string(), cell(&change.key)];
+    first.extend([old, new].map(|it| it.map_or_else(String::new, value::summary)));
+    let fields = value::changed_fields(old, new, value::secrets(global)).into_iter();
+    let fields = fields.map(|[path, old, new]| vec![String::new(), String::new(), path, old, new]);
+    std::iter::once(first).chain(fields).collect()
 }

@@ -1,6 +1,10 @@
 //! `log`: the changes to keys, with their time and author.
 
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
 use kv_client_core::{ErrorKind, Stamp, internals::Point};
+use kv_kubernetes::{Object, Secrets};
 use kv_types::Change;
 
 use super::selection::Selection;
@@ -11,7 +15,10 @@ use crate::failure::Failure;
 use crate::output::{Output, cell, escape, narrate};
 use crate::progress::Progress;
 use crate::time::{When, format_time, format_utc};
+use crate::value;
 
+/// The number of Kubernetes objects whose changes are shown by field.
+const OBJECTS_MAX: usize = 1_000;
 const HEADER: [&str; 6] = ["revision", "time", "user", "change", "key", "value"];
 
 /// Prints the changes that are still in the history, oldest first; exit code 1 if there are none.
@@ -28,6 +35,8 @@ pub(crate) async fn log(global: &Global, args: &Log) -> Result<(), Failure> {
             || until.is_some()
             || selection.has_author(),
         rows: Vec::new(),
+        objects: BTreeMap::new(),
+        secrets: value::secrets(global),
         has_printed: false,
     };
     let mut print = |change: Change, stamp: Stamp| {
@@ -99,6 +108,9 @@ struct Printer {
     output: Output,
     is_long: bool,
     rows: Vec<Vec<String>>,
+    /// The last version of each Kubernetes object in the table.
+    objects: BTreeMap<Bytes, Vec<u8>>,
+    secrets: Secrets,
     has_printed: bool,
 }
 
@@ -110,6 +122,22 @@ impl Printer {
         }
         self.output.flush()?;
         Ok(self.has_printed)
+    }
+
+    /// Adds a row for each field in which a Kubernetes object differs from its last version in the table.
+    fn list_changed_fields(&mut self, change: &Change) {
+        let (old, new) =
+            (self.objects.remove(&change.key), change.now.as_ref().map(|it| &*it.value));
+        for [path, old, new] in value::changed_fields(old.as_deref(), new, self.secrets) {
+            let mut row = vec![String::new(); HEADER.len() - 2];
+            row.extend([path, format!("{old} → {new}")]);
+            self.rows.push(row);
+        }
+        if let Some(new) =
+            new.filter(|it| Object::of(it).is_some() && self.objects.len() < OBJECTS_MAX)
+        {
+            self.objects.insert(change.key.clone(), new.to_vec());
+        }
     }
 
     fn print(&mut self, change: &Change, Stamp { time, user, .. }: Stamp) -> Result<(), Failure> {
@@ -133,8 +161,9 @@ impl Printer {
                     name,
                     kind_of(change).to_owned(),
                     cell(&change.key),
-                    change.now.as_ref().map_or_else(String::new, |now| cell(&now.value)),
+                    change.now.as_ref().map_or_else(String::new, |now| value::summary(&now.value)),
                 ]);
+                self.list_changed_fields(change);
                 Ok(())
             }
         }

@@ -10,6 +10,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kv_backup::{continuous::Values, lease_ttls};
 use kv_client_core::{Client, ErrorKind, Stamp, transaction as txn};
 use kv_jsonl::{Object, item};
+use kv_kubernetes::Secrets;
 use kv_types::{Change, KeyValue, lock_queue};
 use kv_units::counted;
 
@@ -19,9 +20,10 @@ use crate::args::Format;
 use crate::failure::Failure;
 use crate::output::{Output, cell, escape, narrate};
 use crate::progress::Progress;
+use crate::value;
 
 /// The number of rows after which a table is printed.
-const TABLE_ROWS: usize = 10_000;
+pub(super) const TABLE_ROWS: usize = 10_000;
 
 /// The revisions of a revert.
 #[derive(Clone, Copy)]
@@ -93,6 +95,7 @@ pub(super) async fn plan(
     selection: &Selection,
     period: Period,
     output: &mut Output,
+    secrets: Secrets,
 ) -> Result<Plan, Failure> {
     let damaged = Vec::from_iter(survey(history, selection, period).await?);
     let mut old =
@@ -100,6 +103,7 @@ pub(super) async fn plan(
     let mut planner = Planner {
         kv,
         output,
+        secrets,
         leases: BTreeMap::new(),
         rows: Vec::new(),
         exceptions: Exceptions::default(),
@@ -177,6 +181,7 @@ enum Lease {
 struct Planner<'a> {
     kv: &'a Client,
     output: &'a mut Output,
+    secrets: Secrets,
     leases: BTreeMap<u64, Lease>,
     rows: Vec<Vec<String>>,
     exceptions: Exceptions,
@@ -254,10 +259,10 @@ impl Planner<'_> {
         now: Option<&KeyValue>,
         target: Option<(&Bytes, u64)>,
     ) -> Result<(), Failure> {
-        let fields = |show: fn(&[u8]) -> String| {
-            let shown = [Some(key), now.map(|it| &it.value), target.map(|(value, _lease)| value)];
-            let shown = shown.map(|it| it.map_or_else(String::new, |it| show(it)));
-            std::iter::once(action.to_owned()).chain(shown).collect::<Vec<String>>()
+        let values = [now.map(|it| &*it.value), target.map(|(value, _lease)| &**value)];
+        let fields = |show_key: fn(&[u8]) -> String, show_value: fn(&[u8]) -> String| {
+            let [old, new] = values.map(|it| it.map_or_else(String::new, show_value));
+            vec![action.to_owned(), show_key(key), old, new]
         };
         match self.output.format() {
             Format::Json => {
@@ -268,9 +273,13 @@ impl Planner<'_> {
                 let current = now.map(|it| item(it, false));
                 self.output.line(&object.with_object("current", current).to_line())
             }
-            Format::Plain | Format::Raw => self.output.line(&fields(escape).join("\t")),
+            Format::Plain | Format::Raw => self.output.line(&fields(escape, escape).join("\t")),
             Format::Table => {
-                self.rows.push(fields(cell));
+                self.rows.push(fields(cell, value::summary));
+                let changed = value::changed_fields(values[0], values[1], self.secrets);
+                self.rows.extend(
+                    changed.into_iter().map(|[path, old, new]| vec![String::new(), path, old, new]),
+                );
                 if self.rows.len() < TABLE_ROWS { Ok(()) } else { self.print_table() }
             }
         }

@@ -34,7 +34,8 @@ pub(crate) async fn revert(global: &Global, args: &Revert) -> Result<(), Failure
     let history = History::open(global, &args.backup).await?.until_now(&kv).await?;
     let selection = Selection::new(args.key.as_deref(), args.prefix.as_deref(), &args.filters);
     let period = period(&history, &selection, args).await?;
-    let mut plan = plan(&kv, &history, &selection, period, &mut output).await?;
+    let mut plan =
+        plan(&kv, &history, &selection, period, &mut output, crate::value::secrets(global)).await?;
     let to = period.after;
     if plan.len() == 0 {
         let since = if args.to.is_some() { to } else { to + 1 };

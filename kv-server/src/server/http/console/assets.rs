@@ -32,6 +32,7 @@ const FILES: &[(&str, &str)] = files![
     "js/leases.js",
     "js/live.js",
     "js/notations.js",
+    "js/objects.js",
     "js/pager.js",
     "js/revert.js",
     "js/routes.js",

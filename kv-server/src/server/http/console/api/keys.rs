@@ -3,6 +3,7 @@
 //! A visitor sees the keys that they may read, as if there were no others.
 
 use bytes::Bytes;
+use kv_kubernetes::{Object, Secrets};
 use kv_node::service::Charge;
 use kv_state::access::{Keys, Need};
 use kv_types::{KeyRange, Projection, WireError};
@@ -129,8 +130,22 @@ pub(super) async fn get(store: &Store<'_>, query: Query<'_>) -> Result<(Value, C
         "lease": lease_id(item.lease),
         "stamp": stamp,
     }});
-    let value = store.service.offload().run(item.value.len(), || base64(&item.value)).await;
+    let encode = || (base64(&item.value), kubernetes_object(&item.value));
+    let (value, object) = store.service.offload().run(item.value.len(), encode).await;
     // `json!` would copy it.
     body["item"]["value"] = value.into();
+    if let Some(object) = object {
+        body["item"]["object"] = object;
+    }
     Ok((body, memory))
+}
+
+/// Returns the text of a Kubernetes object, and for a Secret also the text with its data.
+fn kubernetes_object(value: &[u8]) -> Option<Value> {
+    /// etcd's limit. The text is not charged to the memory for responses.
+    const BYTES_MAX: usize = 1536 << 10;
+    let object = Object::of(value).filter(|_| value.len() <= BYTES_MAX)?;
+    let [masked, shown] = [Secrets::Masked, Secrets::Shown].map(|it| object.text(it));
+    let shown = (shown != masked).then_some(shown);
+    Some(json!({ "text": masked, "with_secrets": shown }))
 }

@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
 use hyper::{Method, Request, StatusCode, body::Incoming};
+use kv_kubernetes::Object;
 use kv_node::service::{Charge, RequestContext, Service};
 use kv_state::access::Need;
 use kv_types::{Change, KeyValue, Permission, WireError};
@@ -123,6 +124,8 @@ fn base64(bytes: impl AsRef<[u8]>) -> String {
 /// Encodes as much of a value as a row of a table can show.
 fn preview(value: &[u8]) -> String {
     const BYTES_MAX: usize = 512;
+    let summary = Object::of(value).map(Object::summary);
+    let value = summary.as_ref().map_or(value, String::as_bytes);
     base64(&value[..value.len().min(BYTES_MAX)])
 }
 

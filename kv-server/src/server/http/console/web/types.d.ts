@@ -77,6 +77,13 @@ declare namespace Api {
     version: number;
     lease: string | null;
     stamp: Stamp;
+    object?: KubernetesObject;
+  }
+
+  interface KubernetesObject {
+    text: string;
+    /** The same with the data of a Secret. */
+    with_secrets: string | null;
   }
 
   /** The response to `GET /cluster.json`. */

@@ -2,6 +2,7 @@
 
 import { percentEncode, toArray } from "./bytes.js";
 import { byId } from "./dom.js";
+import { rememberObject } from "./objects.js";
 
 /** @typedef {Record<string, Bytes | number | null | undefined>} Query */
 
@@ -86,6 +87,7 @@ export const getCluster = () => request("cluster.json", {}, { signal: AbortSigna
 export async function getKey(key, revision, signal) {
   const found = await get("key", { key, revision }, signal);
   if (found.item) found.item.value = atob(found.item.value);
+  if (found.item?.object) rememberObject(found.item.value, found.item.object);
   return found;
 }
 

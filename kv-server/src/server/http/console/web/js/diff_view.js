@@ -5,7 +5,8 @@ import { commonEnds, diff } from "./diff.js";
 import { h } from "./dom.js";
 import { plural } from "./format.js";
 import { format, isJson } from "./json.js";
-import { bytesText } from "./widgets.js";
+import { hasSecrets, objectText } from "./objects.js";
+import { button, bytesText } from "./widgets.js";
 
 /** The unchanged lines that are shown around a change. */
 const CONTEXT = 3;
@@ -15,12 +16,12 @@ const PART_MAX = 2000;
 
 /**
  * Returns a unified diff of two values. A missing key is null.
- * @type {(before: Bytes | null, after: Bytes | null) => HTMLElement}
+ * @type {(before: Bytes | null, after: Bytes | null, showsSecrets?: boolean) => HTMLElement}
  */
-export function diffView(before, after) {
+export function diffView(before, after, showsSecrets = false) {
   if (before === after) return h("div.diff", gap("The value is unchanged."));
   if (!before && !after) return h("div.diff", gap("The value is empty."));
-  const steps = diff(.../** @type {[string[], string[]]} */ (toLines(before, after)));
+  const steps = diff(.../** @type {[string[], string[]]} */ (toLines([before, after], showsSecrets)));
   const isNearChange = (index) => steps.slice(Math.max(index - CONTEXT, 0), index + CONTEXT + 1).some(([sign]) => sign !== " ");
   const rows = [];
   let skipped = 0;
@@ -40,15 +41,19 @@ export function diffView(before, after) {
     rows.push(row(steps[index], counterpart(steps, index)));
   }
   if (skipped) rows.push(gap(plural(skipped, "unchanged line")));
-  return h("div.diff", { tabindex: 0, role: "group", "aria-label": "Difference" }, rows);
+  const isMasked = !showsSecrets && [before, after].some(hasSecrets);
+  const reveal = () => view.replaceWith(diffView(before, after, true));
+  if (isMasked) rows.push(gap(["The data of this Secret is masked. ", button("Show secrets", reveal, { style: "plain" })]));
+  const view = h("div.diff", { tabindex: 0, role: "group", "aria-label": "Difference" }, rows);
+  return view;
 }
 
 /**
- * Splits both values into lines: as formatted JSON, as text, or as a hex dump.
- * @type {(...values: (Bytes | null)[]) => string[][]}
+ * Splits both values into lines: as Kubernetes objects, as formatted JSON, as text, or as a hex dump.
+ * @type {(values: (Bytes | null)[], showsSecrets: boolean) => string[][]}
  */
-function toLines(...values) {
-  let texts = values.map((bytes) => toReadable(bytes ?? ""));
+function toLines(values, showsSecrets) {
+  let texts = values.map((bytes) => objectText(bytes, showsSecrets) ?? toReadable(bytes ?? ""));
   if (texts.includes(null)) return values.map((bytes) => hexDump(bytes ?? ""));
   const formatted = texts.map((text) => (isJson(text) ? format(text) : text));
   // Formatting would hide a change of whitespace.

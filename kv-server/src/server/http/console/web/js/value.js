@@ -1,10 +1,11 @@
-// Shows a whole value as formatted JSON, as text, or as a hex dump.
+// Shows a whole value as a Kubernetes object, as formatted JSON, as text, or as a hex dump.
 
 import { display, fromText, hexDump, toArray, toReadable } from "./bytes.js";
 import { copy } from "./dialog.js";
 import { fill, h } from "./dom.js";
 import { size } from "./format.js";
 import { format, isJson, tokens } from "./json.js";
+import { hasSecrets, objectText } from "./objects.js";
 import { button, bytesText } from "./widgets.js";
 
 /** Laying out megabytes takes a browser seconds, so it waits for a click. */
@@ -17,22 +18,25 @@ const FORMATTED_MAX = 8_000_000;
  * @type {(key: Bytes) => { element: HTMLElement, show: (value: Bytes) => void }}
  */
 export function valueView(key) {
-  let [bytes, text, formatted, chosen, isWhole] = ["", null, null, null, false];
+  let [bytes, text, formatted, chosen, isWhole, showsSecrets] = ["", null, null, null, false, false];
   const choose = (mode) => () => ((chosen = mode), render());
-  const modes = Object.fromEntries(["JSON", "Text", "Hex"].map((mode) => [mode, button(mode, choose(mode))]));
+  const modes = Object.fromEntries(["Object", "JSON", "Text", "Hex"].map((mode) => [mode, button(mode, choose(mode))]));
   const output = h("pre.code", { tabindex: 0, role: "group", "aria-label": "Value" });
   const showAll = button("", () => ((isWhole = true), render()), { style: "rest" });
   const copyButton = button("Copy", () => copy(text, "the value"), { style: "plain", symbol: "copy" });
+  const reveal = button("", () => ((showsSecrets = !showsSecrets), render()), { style: "plain" });
 
   function render() {
-    const mode = [chosen, "JSON", "Text", "Hex"].find((mode) => modes[mode]?.hidden === false);
+    const mode = [chosen, "Object", "JSON", "Text", "Hex"].find((mode) => modes[mode]?.hidden === false);
     for (const [name, control] of Object.entries(modes)) control.ariaPressed = String(name === mode);
-    const whole = { JSON: formatted, Text: text, Hex: bytes }[mode];
+    const whole = { Object: objectText(bytes, showsSecrets) ?? "", JSON: formatted, Text: text, Hex: bytes }[mode];
     const shown = isWhole ? whole : whole.slice(0, SHOWN_AT_FIRST);
     const decorate = mode === "JSON" ? highlight : markInvisible;
     if (!bytes) fill(output, h("i.quiet", "The value is empty."));
     else if (mode === "Hex") fill(output, hexDump(shown).join("\n"));
     else fill(output, shown.length > SHOWN_AT_FIRST ? shown : decorate(shown));
+    reveal.hidden = mode !== "Object" || !hasSecrets(bytes);
+    reveal.textContent = showsSecrets ? "Mask secrets" : "Show secrets";
     output.classList.toggle("hex", mode === "Hex");
     showAll.hidden = shown.length === whole.length;
     showAll.textContent = `Show all ${size(bytes.length)}`;
@@ -41,6 +45,7 @@ export function valueView(key) {
   function show(value) {
     [bytes, text] = [value, toReadable(value)];
     formatted = isJson(text) ? format(text) : null;
+    modes.Object.hidden = objectText(value, false) === null;
     modes.JSON.hidden = formatted === null || formatted.length > FORMATTED_MAX;
     modes.Text.hidden = copyButton.hidden = text === null;
     render();
@@ -55,7 +60,7 @@ export function valueView(key) {
   const toolbar = h(
     "div.toolbar",
     h("div.segments", { role: "group", "aria-label": "Format" }, Object.values(modes)),
-    h("div.actions", copyButton, button("Download", download, { style: "plain", symbol: "download" })),
+    h("div.actions", reveal, copyButton, button("Download", download, { style: "plain", symbol: "download" })),
   );
   return { element: h("section.card.value", toolbar, output, showAll), show };
 }

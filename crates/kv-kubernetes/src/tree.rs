@@ -1,0 +1,125 @@
+//! [`Node`]: a decoded object, and its text.
+
+use std::borrow::Cow;
+
+/// A longer name is cut in a path, which every field below it repeats.
+const PATH_NAME_CHARS_MAX: usize = 320;
+
+/// Whether the data of a Secret is shown.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Secrets {
+    /// Only its size is.
+    Masked,
+    /// It is.
+    Shown,
+}
+
+#[derive(PartialEq, Eq, Debug)]
+pub(crate) enum Node<'a> {
+    /// A number, a boolean or a time.
+    Literal(String),
+    Text(&'a [u8]),
+    Secret(&'a [u8]),
+    Map(Vec<(Cow<'a, str>, Self)>),
+    List(Vec<Self>),
+}
+
+impl Node<'_> {
+    /// Marks all text as secret.
+    pub(crate) fn hide(&mut self) {
+        match self {
+            Self::Text(bytes) => *self = Self::Secret(bytes),
+            Self::Map(fields) => fields.iter_mut().for_each(|it| it.1.hide()),
+            Self::List(items) => items.iter_mut().for_each(Self::hide),
+            Self::Literal(_) | Self::Secret(_) => {}
+        }
+    }
+
+    /// Calls `each` with the path of every node that has no children.
+    pub(crate) fn visit<'n>(&'n self, path: &str, each: &mut impl FnMut(String, &'n Self)) {
+        match self {
+            Self::Map(fields) if !fields.is_empty() => {
+                let dot = if path.is_empty() { "" } else { "." };
+                for (name, node) in fields {
+                    node.visit(&format!("{path}{dot}{name:.PATH_NAME_CHARS_MAX$}"), each);
+                }
+            }
+            Self::List(items) => {
+                items
+                    .iter()
+                    .enumerate()
+                    .for_each(|(at, node)| node.visit(&format!("{path}[{at}]"), each));
+            }
+            Self::Literal(_) | Self::Text(_) | Self::Secret(_) | Self::Map(_) => {
+                each(path.to_owned(), self)
+            }
+        }
+    }
+
+    /// Returns the text of a node without children, on one line.
+    pub(crate) fn scalar(&self, secrets: Secrets) -> String {
+        match self {
+            Self::Literal(text) => text.clone(),
+            Self::Secret(bytes) if secrets == Secrets::Masked => {
+                format!("({} bytes, masked)", bytes.len())
+            }
+            Self::Text(bytes) | Self::Secret(bytes) => quote(bytes),
+            Self::Map(_) | Self::List(_) => "{}".to_owned(),
+        }
+    }
+
+    pub(crate) fn text(&self, secrets: Secrets) -> String {
+        let mut text = String::new();
+        self.write(&mut text, "", true, secrets);
+        text.trim_start().to_owned()
+    }
+
+    /// Appends this node after its name or dash. If `is_inline`, the first field of a map continues that line.
+    fn write(&self, out: &mut String, indent: &str, is_inline: bool, secrets: Secrets) {
+        let deeper = format!("{indent}  ");
+        match self {
+            Self::Map(fields) if !fields.is_empty() => {
+                for (at, (name, node)) in fields.iter().enumerate() {
+                    out.extend(if at == 0 && is_inline { [" ", ""] } else { ["\n", indent] });
+                    out.extend([&quote(name.as_bytes()), ":"]);
+                    node.write(out, &deeper, false, secrets);
+                }
+            }
+            Self::List(items) => {
+                for node in items {
+                    out.extend(["\n", indent, "-"]);
+                    node.write(out, &deeper, true, secrets);
+                }
+            }
+            Self::Text(bytes) | Self::Secret(bytes)
+                if let Some(text) = str::from_utf8(bytes).ok().filter(|it| is_block(it))
+                    && (secrets == Secrets::Shown || matches!(self, Self::Text(_))) =>
+            {
+                out.push_str(if text.ends_with('\n') { " |" } else { " |-" });
+                text.lines().for_each(|line| out.extend(["\n", indent, line]));
+            }
+            Self::Literal(_) | Self::Text(_) | Self::Secret(_) | Self::Map(_) => {
+                out.extend([" ", &self.scalar(secrets)]);
+            }
+        }
+    }
+}
+
+/// Returns whether text is best shown line by line, as a file in a `ConfigMap` is.
+fn is_block(text: &str) -> bool {
+    /// Each line is indented, which would multiply the size of very short ones.
+    const LINES_MAX: usize = 10_000;
+    (1..=LINES_MAX).contains(&text.matches('\n').count())
+        && !text.contains(|it: char| it.is_control() && !['\n', '\t'].contains(&it))
+}
+
+/// Returns text as it is, unless that would hide a part of it.
+fn quote(bytes: &[u8]) -> String {
+    match str::from_utf8(bytes) {
+        Ok(text) if !text.is_empty() && text.trim() == text && !text.contains(char::is_control) => {
+            text.to_owned()
+        }
+        Ok(text) => format!("{text:?}"),
+        Err(_) => format!("\"{}\"", bytes.escape_ascii()),
+    }
+}
