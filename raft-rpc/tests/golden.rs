@@ -67,9 +67,11 @@ fn description_extends_the_released_encodings() {
     let today = hex(&today.bytes);
     // The fields follow the frame length, kind, id, message variant and struct length.
     const BEFORE: usize = 2 * (4 + 1 + 8 + 1 + 1);
+    // Today's length takes a second byte.
+    let today = &today[BEFORE + 2..];
     for version in [7, 9] {
         let released = released(DESCRIPTION, version);
-        assert!(today[BEFORE..].starts_with(&released[BEFORE..]), "version {version}");
+        assert!(today.starts_with(&released[BEFORE..]), "version {version}");
     }
 }
 

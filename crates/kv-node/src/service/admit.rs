@@ -18,6 +18,7 @@ use kv_telemetry::audit::ResponseRecord;
 use kv_types::{
     AccessChange, AdminRequest, BackupRequest, Condition, Consistency, MemberChange,
     OrderedOperation, Permission, Request, WireError, WriteOperation, WriteRequest,
+    revocation::Revocation,
 };
 
 use super::{
@@ -358,7 +359,10 @@ fn check_native_name(change: &AccessChange) -> Result<(), WireError> {
         return Ok(());
     };
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_@+:".contains(&byte);
-    if (1..=64).contains(&name.len()) && name.bytes().all(is_allowed) {
+    // A revocation has a hash in its name, or any common name.
+    let is_revocation =
+        matches!(change, AccessChange::AddRole { .. }) && Revocation::of_role(name).is_some();
+    if is_revocation || (1..=64).contains(&name.len()) && name.bytes().all(is_allowed) {
         return Ok(());
     }
     let reason = "a user or role name must have 1 to 64 letters, digits or characters of .-_@+:";
