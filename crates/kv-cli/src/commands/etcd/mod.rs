@@ -75,16 +75,13 @@ pub(crate) async fn import(
         )
         .await;
     }
-    let status = kv.cluster().report().await;
-    if args.from_etcd_snapshot.is_none() {
-        check_distinct(status.cluster_id.as_deref(), &mut source(global, &args)?).await?;
-    }
     if args.cut_over == Some(CutOverMode::Abort) {
         cut_over::recover(&kv, &mut source(global, &args)?).await?;
         narrate("etcd accepts writes");
         return Ok(());
     }
     let marker = Marker::find(&kv).await?;
+    let level = kv.cluster().report().await.level;
     let copy = Copy::new(kv.clone(), initial_revision);
     let mut import = Import { global, args: &args, kv: &kv, copy, marker };
     let outcome = match cut_over {
@@ -93,7 +90,7 @@ pub(crate) async fn import(
     };
     let outcome = outcome.inspect_err(|failure| import.marker.explain(failure))?;
     if import.copy.has_lease(LEASE_HOLD) {
-        explain_leases(&kv, status.level).await;
+        explain_leases(&kv, level).await;
     }
     print_result(&mut output, &outcome)
 }
@@ -169,6 +166,7 @@ impl<'a> Import<'a> {
     /// Copies a running etcd's database. Returns its users, and whether a complete import is to follow etcd again.
     async fn copy_database(&mut self, source: &mut Source) -> Result<(Users<'a>, bool), Failure> {
         let Self { global, args, kv, ref mut copy, ref mut marker } = *self;
+        check_distinct(kv, source).await?;
         let revision = copy.revision();
         let resumes = revision != FIRST_REVISION
             && !marker.is_set()
@@ -220,10 +218,10 @@ async fn explain_leases(kv: &Client, level: u16) {
 }
 
 /// Refuses a source that is this cluster. It would pass for an earlier copy, and a cut-over would take it offline.
-async fn check_distinct(ours: Option<&str>, source: &mut Source) -> Result<(), Failure> {
+async fn check_distinct(kv: &Client, source: &mut Source) -> Result<(), Failure> {
     // etcd's API shows the lower half of the id.
     let theirs = format!("{:016x}", source.status().await?.header.unwrap_or_default().cluster_id);
-    if ours.is_some_and(|ours| ours.ends_with(&theirs)) {
+    if kv.cluster().report().await.cluster_id.is_some_and(|ours| ours.ends_with(&theirs)) {
         return Err(Failure::refused(
             "--from-etcd and --endpoints lead to the same cluster",
             "give etcd's addresses to --from-etcd, and the new cluster's to --endpoints",
