@@ -232,6 +232,7 @@ fn etcd_does_not_start_empty_on_a_directory_that_was_never_its_own() {
     assert_contains(&site.sh("! \"$SERVER\" migrate back --data-dir m0 2>&1"), "is incomplete");
     let node = ready(site.start(0, &[0], ""));
     site.sh("e 0 role delete incomplete-import");
+    assert!(!node.log().contains("ignoring etcd's member/"), "{}", node.log());
     stop(node);
     site.back(0);
     let _etcd = site.etcd();

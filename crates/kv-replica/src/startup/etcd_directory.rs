@@ -14,6 +14,9 @@ pub const IMPORTED_FILE: &str = "IMPORTED";
 
 const LOG_TARGET: &str = "kv_server::replica::etcd_directory";
 
+/// One page. A smaller file is the note with which `kv-server etcd` keeps etcd from starting.
+const DATABASE_BYTES_MIN: u64 = 1 << 10;
+
 const HOW_TO_IMPORT: &str = "start all members with `kv-server etcd`; or start the cluster on empty directories, then run \
     `kvctl import --from-etcd-snapshot FILE` with a file from `etcdctl snapshot save`, or `kvctl import --from-etcd ADDRESS` \
     against a running etcd";
@@ -53,6 +56,10 @@ pub fn refuse_etcd_directory(vfs: &dyn Vfs, dir: &Path) -> Result<(), OpenError>
         return Ok(());
     }
     if holds(IDENTITY_FILE) {
+        let bytes = vfs.open_read(&dir.join("member/snap/db")).and_then(|file| file.len());
+        if bytes.is_ok_and(|bytes| bytes < DATABASE_BYTES_MIN) {
+            return Ok(());
+        }
         tracing::warn!(target: LOG_TARGET, dir = %dir.display(), "ignoring etcd's {found} in the data directory; to use its data, {HOW_TO_IMPORT}");
         return Ok(());
     }
