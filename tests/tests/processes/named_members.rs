@@ -329,6 +329,9 @@ fn follows_the_procedures_of_etcd() {
     fleet.kill(0);
     fleet.start_as_etcd(0, "other=http://127.0.0.1:1", "existing");
     fleet.start_as_etcd(2, &peers, "existing");
+    wait_for("health", || fleet.http(2, "/health", "").contains("200 OK").then_some(()));
+    let list: Value = serde_json::from_str(&text(&fleet.kvctl(2, "-o json members list"))).unwrap();
+    assert_eq!(list["members"][2]["voter"], true, "a healthy member votes, as in etcd");
     assert_eq!(fleet.wait_for_voters(1, &[0, 1, 2]), [1, 2, 4]);
     fleet.assert_has_data(2);
 

@@ -19,7 +19,7 @@ use kv_node::service::{Op, Service};
 use kv_replica::SEED_VERSION;
 use kv_state::{FIRST_REVISION, level::Level};
 use kv_types::{BackupChange, ImportStage, IncarnationOrigin, Inspection, Request, WriteRequest};
-use raft_core::{LogIndex, NodeId};
+use raft_core::{LogIndex, Membership, NodeId};
 use tokio::{
     task::spawn_blocking,
     time::{sleep, timeout},
@@ -53,6 +53,11 @@ pub(super) async fn admit_once_replicated(service: &Service, dir: PathBuf) {
         view.client_gate().close("receiving etcd's database from the other members");
         sleep(POLL_INTERVAL).await;
     }
+    // With etcd, an added member votes at once, so tools stop the next member as soon as this one is healthy.
+    while view.client_gate().closed().is_some() && is_joining(&view.membership(), view.id()) {
+        view.client_gate().close("catching up before it votes");
+        sleep(POLL_INTERVAL).await;
+    }
     view.client_gate().open();
     // Release 0.4.0 refuses a directory with the note, and can return until this level.
     while view.applied().level < Level::FIVE {
@@ -66,6 +71,12 @@ pub(super) async fn admit_once_replicated(service: &Service, dir: PathBuf) {
     if let Err(error) = fenced.await.map_err(io::Error::other).flatten() {
         tracing::warn!(%error, "cannot keep etcd from starting on this data directory");
     }
+}
+
+/// Returns whether a new node has yet to get the role that it was added for.
+fn is_joining(membership: &Membership, id: NodeId) -> bool {
+    let awaits_promotion = membership.attributes().get(&id).is_some_and(|it| it.promote_when_ready);
+    !membership.contains(id) || awaits_promotion || membership.is_joint()
 }
 
 /// Returns the stage of a member's import, if it has one, or `None` if the member does not respond.
