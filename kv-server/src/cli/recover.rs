@@ -72,10 +72,13 @@ pub(super) fn run(matches: &ArgMatches) -> exit::Code {
 pub(super) fn describe(recovery: &Recovery) -> String {
     let Recovery { last, uncertain, revision, was_whole, .. } = recovery;
     let mut text = format!(
-        "recovered all data up to revision {revision}: the log ends in term {} at index {}; its last {uncertain} entries \
-         may not have been committed, and are kept",
+        "recovered all data up to revision {revision}: the log ends in term {} at index {}",
         last.term, last.index
     );
+    if *uncertain > 0 {
+        text +=
+            &format!("; its last {uncertain} entries may not have been committed, and are kept");
+    }
     if !was_whole {
         text.push_str("; this node had lost data before, so another one may have more");
     }
