@@ -152,7 +152,8 @@ fn list_users(mut output: Output, report: &AccessReport) -> Result<(), Failure> 
         }
         Format::Table => {
             let rows = report.users.iter().map(|user| {
-                vec![show_name(&user.name).into(), show_roles(user, ", "), login(user).to_owned()]
+                let login = if user.is_anonymous() { "none" } else { login(user) };
+                vec![show_name(&user.name).into(), show_roles(user, ", "), login.to_owned()]
             });
             output.table(&["user", "roles", "login"], rows.collect())?;
         }
