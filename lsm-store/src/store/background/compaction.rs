@@ -117,7 +117,8 @@ impl Inner {
         let job = (0_u8..).zip(&version.partitions).find_map(|(id, levels)| {
             let bound = self.bound(usize::from(id));
             let idle = is_idle(levels, bound, &options);
-            if idle && !cfg!(debug_assertions) {
+            // The deterministic tests run inline, and check the shortcut against the picker.
+            if idle && self.executor == Executor::Threads {
                 return None;
             }
             let shape = self.shape(id, levels, bound);
