@@ -246,6 +246,25 @@ fn internal_crates_say_so() {
     }
 }
 
+/// Looking for examples takes rustdoc a second or two per crate, so crates without any turn it off.
+#[test]
+fn no_example_goes_untested() {
+    for (member, _) in ARROWS {
+        let manifest = manifest(member);
+        if manifest.get("lib").and_then(|lib| lib.get("doctest")).is_none() {
+            continue;
+        }
+        for path in rust_files().iter().filter(|it| it.starts_with(root().join(member).join("src")))
+        {
+            let text = fs::read_to_string(path).unwrap();
+            let comments = text.lines().map(str::trim).filter(|line| line.starts_with("//"));
+            let mut openings = comments.filter_map(|line| line.split_once("```")).step_by(2);
+            let is_rust = |language: &str| ["", "rust", "no_run"].contains(&language);
+            assert!(!openings.any(|it| is_rust(it.1)), "{} has `doctest = false`", shown(path));
+        }
+    }
+}
+
 #[test]
 fn server_depends_on_client_only_for_cli_and_embed() {
     let manifest = manifest("kv-server");
