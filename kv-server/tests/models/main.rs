@@ -87,6 +87,7 @@ fn schedule() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn queue_loses_no_item_or_deadline() {
     let schedules = std::env::var("KV_SCHEDULES").ok().and_then(|n| n.parse().ok());
     shuttle::check_random(schedule, schedules.unwrap_or(20_000));

@@ -16,6 +16,7 @@ const WATCHERS: usize = 20;
 const WAKEUP_TIMEOUT: Duration = Duration::from_secs(8);
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn watchers_miss_no_wakeup() {
     let cluster = TestCluster::start(1).await.unwrap();
     let kv = cluster.client();

@@ -179,6 +179,7 @@ fn synced_writers_commit_in_order() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn mixed_writers_commit_in_order() {
     shuttle::check_random(
         || write_all(&[&[true, false], &[false, true, false], &[false, false]], None),

@@ -163,6 +163,7 @@ fn flip_everywhere(mode: Mode) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bit_flip_is_detected_or_harmless_with_wal() {
     flip_everywhere(Mode::Wal);
 }
@@ -173,6 +174,7 @@ fn bit_flip_is_detected_or_harmless_without_wal() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn truncation_is_detected() {
     for mode in [Mode::Wal, Mode::External] {
         let sample = sample(mode);

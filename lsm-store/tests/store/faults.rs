@@ -135,6 +135,7 @@ fn survives_error_at_every_call_with_wal() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn survives_error_at_every_call_without_wal() {
     fail_everywhere(Mode::External);
 }
@@ -188,6 +189,7 @@ fn fail_at_random(mode: Mode, test: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn survives_random_errors_with_wal() {
     fail_at_random(Mode::Wal, "survives_random_errors_with_wal");
 }

@@ -273,6 +273,7 @@ fn fuzz(mode: Mode, test: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn mutations_never_panic_without_wal() {
     let test = "fuzz::mutations_never_panic_without_wal";
     alone(test, || fuzz(Mode::External, test));

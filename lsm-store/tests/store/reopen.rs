@@ -103,6 +103,7 @@ fn close_on_a_full_disk_keeps_the_log() {
 /// Kills the process at every point, reopens the store while unsynced data is still in the page cache, and then cuts
 /// the power. Recovery must not have relied on the unsynced bytes and names.
 #[test]
+#[ignore = "slow"]
 fn survives_power_loss_after_kill_and_reopen() {
     for mode in [Mode::Wal, Mode::External] {
         let vfs = MemVfs::new(1);

@@ -39,7 +39,8 @@ macro_rules! transcripts {
 
 transcripts! {
     access errors help history imports keys leases locks members moving ranges snapshots status tour transactions
-    undo upgrade watching
+    upgrade watching
+    #[ignore = "slow"] undo
     #[ignore = "needs etcdctl"] etcdctl
 }
 

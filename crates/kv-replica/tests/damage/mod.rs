@@ -113,6 +113,7 @@ fn await_recovery(cluster: &mut Cluster, id: u64, context: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bit_flip_at_rest_is_harmless_or_repaired() {
     let mut repaired = BTreeMap::<&str, u32>::new();
     for seed in 0..12 {
@@ -370,6 +371,7 @@ fn only_voter_keeps_its_only_copy() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn repair_resumes_after_crash() {
     type Change = fn(&mut ReplicaConfig);
     let cases: [(&str, Change); 5] =

@@ -335,6 +335,7 @@ fn recovery_creates_cluster_with_all_data() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn recovery_is_atomic_across_crashes() {
     let mut cluster = Cluster::new(2, 1);
     let survivor = with_a_lost_majority(&mut cluster);

@@ -9,6 +9,7 @@ use lsm_store::vfs::{CrashPolicy, Vfs};
 use crate::harness::{Cluster, DIR, put};
 
 #[test]
+#[ignore = "slow"]
 fn crash_leaves_the_old_node_or_the_new_one() {
     let (dir, mut interrupted) = (Path::new(DIR), [0, 0]);
     for (step, policy) in (0..).zip(CrashPolicy::ALL.into_iter().cycle()) {

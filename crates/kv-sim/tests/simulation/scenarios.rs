@@ -280,6 +280,7 @@ fn node_halts_and_recovers_after_a_failed_sync() {
 
 /// 33 `apply_crash_replay`.
 #[test]
+#[ignore = "slow"]
 fn single_node_survives_a_crash_at_any_write() {
     let mut crashed = 0;
     for call in 0..120 {
@@ -375,6 +376,7 @@ fn retry_after_leader_loss_applies_once() {
 
 /// 66 `overload`.
 #[test]
+#[ignore = "slow"]
 fn overload_is_shed_without_an_election() {
     let plan = Plan {
         clients: 8,

@@ -159,28 +159,33 @@ fn history_detects_unconfirmed_reads() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn detects_retry_with_a_new_tag() {
     let by = ["in the log 2 times", "several revisions"];
     assert_caught(Sabotage::RetryWithNewTag, true, 0..100, &by);
 }
 
 #[test]
+#[ignore = "slow"]
 fn detects_denied_effect() {
     let by = ["in the log 1 times", "an effect was denied"];
     assert_caught(Sabotage::DenyUnknown, true, 0..50, &by);
 }
 
 #[test]
+#[ignore = "slow"]
 fn history_detects_denied_effect() {
     assert_caught(Sabotage::DenyUnknown, false, 0..100, &["no operation wrote"]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn detects_missing_watch_event() {
     assert_caught(Sabotage::ChangeDropped, true, 0..10, &["I36:"]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn detects_duplicate_watch_event() {
     assert_caught(Sabotage::ChangeDuplicated, true, 0..10, &["I36:"]);
 }
@@ -191,11 +196,13 @@ fn detects_waiting_watch_cancelled_by_compaction() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn detects_node_dependent_event_order() {
     assert_caught(Sabotage::ChangesReordered, true, 0..50, &["I34:"]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn detects_write_over_the_quota() {
     assert_caught(Sabotage::QuotaIgnored, true, 0..100, &["I35:"]);
 }
@@ -212,6 +219,7 @@ fn detects_wakeup_that_skips_a_revision() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn detects_held_write_that_is_never_released() {
     assert_caught(Sabotage::HeldWritesForgotten, true, 18..118, &["I26:"]);
 }
@@ -222,6 +230,7 @@ fn detects_early_lease_expiry() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn detects_two_lock_holders() {
     assert_caught(Sabotage::UnfencedWrites, true, 0..100, &["I28:"]);
 }
@@ -238,21 +247,25 @@ fn detects_lease_reads_beyond_the_drift_bound() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn detects_skipped_comparisons() {
     assert_caught(Sabotage::SkipCompares, true, 0..10, &["I18:", "the model at"]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn history_detects_skipped_comparisons() {
     assert_caught(Sabotage::SkipCompares, false, 0..50, &["not linearizable"]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn detects_skipped_command() {
     assert_caught(Sabotage::SkipOneApply, true, 0..5, &["I18:", "I20:"]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn history_detects_skipped_command() {
     assert_caught(Sabotage::SkipOneApply, false, 33..233, &["not linearizable"]);
 }

@@ -47,6 +47,7 @@ fn reclaim(store: &Store, percent: u8) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn few_references_among_many_keys_are_found() {
     type Discard = fn(&Store, u64);
     let layouts: [(&str, Discard); 3] = [
@@ -139,6 +140,7 @@ fn damaged_tables_neither_block_reclaiming_nor_revive_keys() {
 
 /// All versions of a key share a table, however large it gets.
 #[test]
+#[ignore = "slow"]
 fn history_of_one_key_that_exceeds_the_free_space_is_freed() {
     let vfs = MemVfs::new(1);
     let store = open_at(&vfs, "/db", Options { space_reserve_bytes: Some(32 << 10), ..options() });

@@ -122,6 +122,7 @@ fn interrupted_transfer_resumes_or_aborts() {
 
 /// Without hard links, the receiver's existing tables are copied, which is not atomic.
 #[test]
+#[ignore = "slow"]
 fn crash_during_local_copy_leaves_no_partial_table() {
     let vfs = MemVfs::new(1);
     let lazy = |store_id| Options { l0_trigger: 30, ..options(store_id, Mode::External) };

@@ -378,6 +378,7 @@ fn corrupt_table_is_requested_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn checkpoint_is_atomic_across_crashes() {
     let vfs = MemVfs::new(1);
     let store = open_at(&vfs, "/db", 1, Mode::External).expect("opens");

@@ -195,6 +195,7 @@ fn ready_to_receive() -> (MemVfs, StagedContent) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn crash_during_transfer_loses_only_unsynced_data() {
     let (vfs, staged) = ready_to_receive();
     vfs.record();

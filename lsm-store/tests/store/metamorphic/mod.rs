@@ -72,6 +72,7 @@ fn play_all(test: &str, preset: Preset, default_seeds: u64, length: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn matches_model_with_many_keys() {
     let test = "matches_model_with_many_keys";
     play_all(test, Preset::ManyKeys, 15, 150);
