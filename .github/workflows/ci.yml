@@ -36,8 +36,10 @@ jobs:
       - run: rustup component add clippy rustfmt
       - run: .ci/run
 
-  dependencies:
+  advisories:
     runs-on: ubuntu-latest
     steps:
       - uses: actions/checkout@v5
       - uses: EmbarkStudios/cargo-deny-action@v2
+        with:
+          command: check advisories
