@@ -62,6 +62,8 @@ pub use store::{
     ScrubProgress, Size, SnapshotTable, StagedSnapshot, Store, VerifyReport, Versions, View,
     WaitMetrics, Wanted, Work,
 };
+#[doc(hidden)]
+pub use store::{VersionSize, VersionSizes};
 pub use types::{
     FileNumber, Found, KeyRange, MAX_EXTRA_BYTES, MAX_KEY_BYTES, MAX_PARTITIONS, MAX_VALUE_BYTES,
     Op, PartitionId, Position, Replaced, SequenceNumber,

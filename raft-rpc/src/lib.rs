@@ -96,6 +96,8 @@ pub use kv_types::{
 };
 pub use kv_types::{LOCKED_HASH, NAME_BYTES_MAX, TokenId, show_name};
 pub use kv_types::{MemberUpdate, NewMember};
+#[doc(hidden)]
+pub use kv_types::{QuotaUse, Sizes, SpacePage, SpaceRequest};
 pub use kv_types::{RepairRequest, RepairResponse};
 pub use kv_types::{STAMPS_MAX, WireStamp, from_unix_ms, unix_ms};
 pub use link::*;

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     AccessBackup, AccessReport, BackupRequest, Backups, Growing, Inspection, KeyValue,
-    MemberStatus, WireStamp,
+    MemberStatus, SpacePage, SpaceRequest, WireStamp,
 };
 
 /// An administrative request.
@@ -88,6 +88,8 @@ pub enum AdminRequest {
     /// Removes all compacted history from the files of the receiving node, including its log. The response is `Written`. It must
     /// be the only request in its batch.
     Defragment,
+    /// Measures the live data and the history by key prefix, one page at a time.
+    Space(Growing<SpaceRequest>),
 }
 
 /// A membership change for one node.
@@ -216,6 +218,8 @@ pub enum AdminResponse {
     },
     /// The backups on record, and the incarnation.
     Backups(Growing<Backups>),
+    /// The space by key prefix.
+    Space(Growing<SpacePage>),
 }
 
 /// A lease.

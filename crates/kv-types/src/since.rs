@@ -180,7 +180,7 @@ impl Since for AdminRequest {
             Self::AccessBackup | Self::LockKeys { .. } | Self::Lease { .. } => 9,
             Self::Stamps { .. } | Self::RevisionAt { .. } | Self::RecordBackup { .. } => 9,
             Self::Backup(request) => request.since(),
-            Self::Defragment => 10,
+            Self::Defragment | Self::Space(_) => 10,
         }
     }
 }
@@ -296,7 +296,7 @@ impl Since for AdminResponse {
             Self::LevelRaised { .. } => 7,
             Self::Inspected(inspection) => inspection.since(),
             Self::LockKeys(_) | Self::Stamps(_) | Self::RevisionAt { .. } => 9,
-            Self::Backups(_) => 10,
+            Self::Backups(_) | Self::Space(_) => 10,
             Self::AccessBackup(backup) => backup.since(),
             Self::Access(report) => {
                 let roles = report.roles.iter();

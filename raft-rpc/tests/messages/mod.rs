@@ -6,6 +6,7 @@ mod backups;
 mod inspection;
 mod peer;
 mod repair;
+mod space;
 mod transactions;
 
 use bytes::{Bytes, BytesMut};
@@ -466,6 +467,7 @@ fn kv_requests() -> Vec<(&'static str, Request)> {
         ("begin incarnation", backups::begin()),
         ("held changes", backups::changes()),
         ("defragment", Request::Admin(AdminRequest::Defragment)),
+        ("space", space::request()),
         ("ordered transaction", write(WriteOperation::Ordered(ordered()))),
         ("grant lease as", write(WriteOperation::GrantLeaseAs { lease: 7, ttl_ms: 10_000 })),
         (
@@ -633,6 +635,7 @@ fn responses() -> Vec<(&'static str, Result<Response, WireError>)> {
         ("access", Ok(Response::Admin(AdminResponse::Access(Growing(access::report()))))),
         ("lock keys", Ok(Response::Admin(AdminResponse::LockKeys(Vec::new())))),
         ("backups", Ok(backups::list())),
+        ("space", Ok(space::page())),
         (
             "stamps",
             Ok(Response::Admin(AdminResponse::Stamps(vec![WireStamp {

@@ -200,8 +200,8 @@ pub(crate) enum Command {
     Range(Range),
     /// Show which prefixes take up the most space.
     ///
-    /// Sizes are those of keys and values, without history and compression. Every value is read, so this takes a while on a
-    /// large store.
+    /// The table shows the live keys and values, and their history. For the whole store, it also estimates how much of the
+    /// quota each prefix uses, after compression. The plain format has the live bytes, the keys and the prefix.
     Du(Du),
     /// Run a transaction; exit code 1 if a condition fails.
     #[command(long_about = TXN_HELP)]

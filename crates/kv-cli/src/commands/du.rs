@@ -1,92 +1,125 @@
-//! `du`: space usage by key prefix.
-//!
-//! Nodes keep no such statistics, so this reads all keys and values, page by page at one revision, and keeps only the
-//! sums.
+//! `du`: live data and history by key prefix.
 
-use std::collections::BTreeMap;
-use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::ffi::OsStringExt as _;
 
+use bytes::Bytes;
 use futures::StreamExt as _;
+use kv_client_core::Client;
 use kv_jsonl::Object;
+use kv_types::{Consistency, QuotaUse, Sizes, SpaceReport, SpaceRequest, SpaceSum};
 
-use super::{client, consistency, prefix_range};
-use crate::args::{Du, Format, Global};
+use super::{client, consistency};
+use crate::args::{Du, Format, Global, Stale};
 use crate::failure::Failure;
-use crate::output::{Output, cell, escape};
+use crate::output::{Output, cell, escape, narrate};
 use crate::progress::{Progress, SHOWN_EVERY};
 
-/// The totals for one prefix.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-struct Usage {
-    keys: u64,
-    bytes: u64,
-}
-
-impl Usage {
-    fn add(&mut self, other: Self) {
-        self.keys += other.keys;
-        self.bytes += other.bytes;
-    }
-}
+/// The plain format has no column for the history, so a note mentions one that is at least this large.
+const NOTED_HISTORY_BYTES: u64 = 1 << 20;
 
 pub(crate) async fn du(global: &Global, args: Du) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let kv = client(global)?;
-    let below = args.prefix.as_deref().map_or(0, |prefix: &OsStr| prefix.as_bytes().len());
-    let range = prefix_range(args.prefix.as_deref());
-    let mut items = kv.range(range).consistency(consistency(&args.stale)).stream();
-    let progress = Progress::new(None);
-    let mut usage: BTreeMap<Vec<u8>, Usage> = BTreeMap::new();
-    let mut total = Usage::default();
-    while let Some(found) = items.next().await {
-        let found = found.map_err(Failure::Read)?;
-        let size = Usage { keys: 1, bytes: (found.key.len() + found.value.len()) as u64 };
-        let group = group(&found.key, below, args.depth);
-        match usage.get_mut(group) {
-            Some(sum) => sum.add(size),
-            None => drop(usage.insert(group.to_vec(), size)),
-        }
-        total.add(size);
-        if total.keys.is_multiple_of(SHOWN_EVERY) {
-            progress.show(0, total.keys, "keys");
-        }
-    }
-    drop(progress);
-    let mut sorted: Vec<(Vec<u8>, Usage)> = usage.into_iter().collect();
-    // The sort is stable, so prefixes of equal size stay in key order.
-    sorted.sort_by_key(|(_, usage)| std::cmp::Reverse(usage.bytes));
+    let request = SpaceRequest {
+        prefix: args.prefix.unwrap_or_default().into_vec().into(),
+        depth: args.depth,
+        from: Bytes::new(),
+        consistency: args.stale.stale.map_or(Consistency::Linearizable, |max_age| {
+            let max_age_ms = max_age.map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX));
+            Consistency::Stale { max_age_ms }
+        }),
+    };
+    let mut report = match measure(&kv, request.clone()).await? {
+        Some(report) => report,
+        None => read_values(&kv, &request, &args.stale).await?,
+    };
     match output.format() {
         Format::Json => {
-            for (prefix, Usage { keys, bytes }) in &sorted {
-                let object = Object::new().with_bytes("prefix", prefix);
-                output.line(&object.with("keys", *keys).with("bytes", *bytes).to_line())?;
+            for (prefix, sizes) in &report.prefixes {
+                let object = Object::new().with_bytes("prefix", prefix).with("keys", sizes.keys);
+                let object = object.with("bytes", sizes.live_bytes);
+                output.line(&object.with("history_bytes", sizes.history_bytes).to_line())?;
             }
         }
         Format::Plain | Format::Raw => {
-            for (prefix, Usage { keys, bytes }) in &sorted {
-                output.line(&format!("{bytes}\t{keys}\t{}", escape(prefix)))?;
+            report.prefixes.retain(|(_, sizes)| sizes.keys > 0);
+            report
+                .prefixes
+                .sort_by(|(a, x), (b, y)| y.live_bytes.cmp(&x.live_bytes).then(a.cmp(b)));
+            for (prefix, Sizes { keys, live_bytes, .. }) in &report.prefixes {
+                output.line(&format!("{live_bytes}\t{keys}\t{}", escape(prefix)))?;
+            }
+            if report.total.history_bytes >= NOTED_HISTORY_BYTES {
+                let history = size_text(report.total.history_bytes);
+                narrate(&format!("the history takes another {history}: see `-o table`"));
             }
         }
-        Format::Table => {
-            let row = |name: String, usage: Usage| {
-                vec![size_text(usage.bytes), usage.keys.to_string(), name]
-            };
-            let mut rows: Vec<_> =
-                sorted.iter().map(|(prefix, usage)| row(cell(prefix), *usage)).collect();
-            rows.push(row("total".to_owned(), total));
-            output.table(&["size", "keys", "prefix"], rows)?;
-        }
+        Format::Table => print_table(&mut output, &report)?,
     }
     output.flush()
 }
 
-/// Returns the prefix that a key is counted under: up to `depth` levels after the first `below` bytes, each including
-/// its trailing `/`. The part after the last `/` is not a level, so sibling keys are counted together.
-fn group(key: &[u8], below: usize, depth: u32) -> &[u8] {
-    let ends = key.iter().enumerate().skip(below).filter(|(_, byte)| **byte == b'/');
-    let end = ends.take(depth as usize).last().map_or(below, |(index, _)| index + 1);
-    key.get(..end).unwrap_or(key)
+/// Lets the nodes measure the keys. Returns `None` if a node is too old for that.
+async fn measure(kv: &Client, mut request: SpaceRequest) -> Result<Option<SpaceReport>, Failure> {
+    let (progress, mut sum, mut keys) = (Progress::new(None), SpaceSum::default(), 0);
+    while let Some(page) = kv.space(request.clone()).await.map_err(Failure::Read)? {
+        keys += page.prefixes.iter().map(|(_, sizes)| sizes.keys).sum::<u64>();
+        let Some(next) = sum.add_page(page) else { return Ok(Some(sum.finish())) };
+        request.from = next;
+        progress.show(0, keys, "keys");
+    }
+    Ok(None)
+}
+
+/// Measures the live data by reading all of it.
+async fn read_values(
+    kv: &Client,
+    request: &SpaceRequest,
+    stale: &Stale,
+) -> Result<SpaceReport, Failure> {
+    let mut items = kv.range(request.range()).consistency(consistency(stale)).stream();
+    let (progress, mut sum, mut keys) = (Progress::new(None), SpaceSum::default(), 0_u64);
+    while let Some(found) = items.next().await {
+        let found = found.map_err(Failure::Read)?;
+        let live_bytes = (found.key.len() + found.value.len()) as u64;
+        sum.add(request.group(&found.key), Sizes { keys: 1, live_bytes, ..Sizes::default() });
+        keys += 1;
+        if keys.is_multiple_of(SHOWN_EVERY) {
+            progress.show(0, keys, "keys");
+        }
+    }
+    narrate("the history is not counted, because a node is older than release 0.5.0");
+    Ok(sum.finish())
+}
+
+fn print_table(output: &mut Output, report: &SpaceReport) -> Result<(), Failure> {
+    let row = |name: String, sizes: Sizes| {
+        let [stored, live, history] =
+            [sizes.stored_bytes, sizes.live_bytes, sizes.history_bytes].map(size_text);
+        vec![stored, live, history, sizes.keys.to_string(), name]
+    };
+    let name = |prefix: &[u8]| match prefix {
+        [] => "(keys without a /)".to_owned(),
+        _ => cell(prefix),
+    };
+    let header = ["stored", "live", "history", "keys", "prefix"];
+    let mut rows: Vec<_> =
+        report.prefixes.iter().map(|(prefix, sizes)| row(name(prefix), *sizes)).collect();
+    let Some(QuotaUse { used_bytes, limit_bytes }) = report.quota else {
+        rows.push(row("total".to_owned(), report.total));
+        // The compression is known only for the whole store.
+        rows.iter_mut().for_each(|row| drop(row.remove(0)));
+        return output.table(&header[1..], rows);
+    };
+    let rest = size_text(used_bytes.saturating_sub(report.total.stored_bytes));
+    let label = "(indexes, and space to be reclaimed)".to_owned();
+    rows.push(vec![rest, String::new(), String::new(), String::new(), label]);
+    let total = match (u128::from(used_bytes) * 100).checked_div(limit_bytes.into()) {
+        Some(percent) => format!("total: {percent} % of the quota of {}", size_text(limit_bytes)),
+        None => "total".to_owned(),
+    };
+    rows.push(row(total, Sizes { stored_bytes: used_bytes, ..report.total }));
+    output.table(&header, rows)
 }
 
 /// Formats a size with a unit and one decimal.
@@ -103,20 +136,6 @@ fn size_text(bytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn groups_keys_by_depth() {
-        let counted = |key: &'static str, below, depth| {
-            String::from_utf8(group(key.as_bytes(), below, depth).to_vec()).unwrap()
-        };
-        assert_eq!(counted("city/NL/1", 0, 1), "city/");
-        assert_eq!(counted("city/NL/1", 0, 2), "city/NL/");
-        assert_eq!(counted("city/NL/1", 0, 9), "city/NL/");
-        assert_eq!(counted("city/NL/1", 5, 1), "city/NL/");
-        assert_eq!(counted("city/NL/1", 2, 1), "city/", "a prefix may end anywhere");
-        assert_eq!(counted("mode", 0, 1), "", "a top-level key");
-        assert_eq!(counted("mode", 2, 1), "mo");
-    }
 
     #[test]
     fn sizes_have_one_decimal() {

@@ -6,5 +6,6 @@ pub(crate) mod cluster;
 pub(crate) mod health;
 pub(crate) mod join;
 pub(crate) mod members;
+mod space;
 pub(crate) mod survey;
 pub(crate) mod upgrade;

@@ -139,6 +139,7 @@ impl Scope {
             | AdminResponse::Stamps(_)
             | AdminResponse::RevisionAt { .. }
             | AdminResponse::Backups(_)
+            | AdminResponse::Space(_)
             | AdminResponse::Inspected(_) => Some(()),
         }
     }
@@ -239,6 +240,7 @@ impl Scoped for AdminRequest {
                 let mut keys = changes.iter_mut().map(|(_, key)| key).filter(|key| !key.is_empty());
                 keys.try_for_each(|key| scope.add_to_key(key))?;
             }
+            Self::Space(_) => scope.reject("measure the space", WHOLE_STORE_HINT)?,
             Self::RecordBackup { .. } | Self::Backup(_) => {
                 scope.reject("record a backup", WHOLE_STORE_HINT)?
             }

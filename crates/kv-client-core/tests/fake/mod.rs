@@ -187,6 +187,7 @@ impl Fake {
             AdminRequest::RevisionAt { .. }
             | AdminRequest::RecordBackup { .. }
             | AdminRequest::Defragment
+            | AdminRequest::Space(_)
             | AdminRequest::Inspect { .. }
             | AdminRequest::AnnounceMisaddressed { .. }
             | AdminRequest::KeepAlive { .. }

@@ -270,6 +270,7 @@ impl AuthContext {
             _ if !self.is_enabled() => Ok(()),
             ReadRequest::Get(get) => self.check(Need::Read(Keys::One(&get.key))),
             ReadRequest::Range(range) => self.check(Need::Read(Keys::Range(&range.range))),
+            ReadRequest::Space(space) => self.check(Need::Read(Keys::Range(&space.range()))),
             ReadRequest::Transaction(transaction, _) => {
                 self.check_all(access::needs_of_ordered(transaction))
             }
@@ -317,6 +318,7 @@ impl AuthContext {
                 self.check(Need::Something)
             }
             AdminRequest::Stamps { changes } => self.check_stamps(changes),
+            AdminRequest::Space(space) => self.check(Need::Read(Keys::Range(&space.range()))),
             AdminRequest::RecordBackup { .. } | AdminRequest::Backup(_) => {
                 self.check(Need::Read(Keys::ALL))
             }

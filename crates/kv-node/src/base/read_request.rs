@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kv_state::HistoryPin;
 use kv_types::{
     CompareKeys, Consistency, GetRequest, OrderedOperation, OrderedTransaction, RangeRequest,
-    WatchRequest,
+    SpaceRequest, WatchRequest,
 };
 
 /// A read of the applied state.
@@ -34,6 +34,8 @@ pub(crate) enum ReadRequest {
     Changes(WatchRequest, Option<HistoryPin>),
     /// The backups on record, and the incarnation.
     Backups,
+    /// The space by key prefix.
+    Space(SpaceRequest),
     /// A `Range` or `Changes` that also sees the history that backups hold.
     Held(Box<Self>),
 }
@@ -48,6 +50,7 @@ impl ReadRequest {
                     || transaction.when.iter().any(|it| matches!(it.keys, CompareKeys::Range(_)))
             }
             Self::Changes(..) | Self::Held(_) | Self::Stamps(_) | Self::LockKeys(None) => true,
+            Self::Space(_) => true,
             Self::Get(_) | Self::LockKeys(Some(_)) | Self::RevisionAt(_) => false,
             Self::Members | Self::Access | Self::AccessBackup | Self::Backups => false,
         }
@@ -57,6 +60,7 @@ impl ReadRequest {
         match self {
             Self::Get(GetRequest { consistency, .. })
             | Self::Range(RangeRequest { consistency, .. })
+            | Self::Space(SpaceRequest { consistency, .. })
             | Self::Transaction(_, consistency) => *consistency,
             Self::Members | Self::Access | Self::AccessBackup => Consistency::Linearizable,
             Self::LockKeys(_) | Self::Stamps(_) | Self::RevisionAt(_) => Consistency::Linearizable,

@@ -361,6 +361,7 @@ impl ConsensusDriver {
             | AdminRequest::RevisionAt { .. }
             | AdminRequest::RecordBackup { .. }
             | AdminRequest::Backup(_)
+            | AdminRequest::Space(_)
             | AdminRequest::Defragment => {
                 let reason = "this request cannot be forwarded".to_owned();
                 return waiter.answer(Err(WireError::BadInput { reason }));

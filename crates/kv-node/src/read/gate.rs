@@ -120,6 +120,7 @@ impl ReadGate {
             | ReadRequest::Stamps(_)
             | ReadRequest::RevisionAt(_)
             | ReadRequest::Backups
+            | ReadRequest::Space(_)
             | ReadRequest::Held(_)
             | ReadRequest::Changes(..) => None,
         })

@@ -94,6 +94,9 @@ impl Reader {
             ReadRequest::Backups => {
                 Ok(Response::Admin(AdminResponse::Backups(Growing(self.state.backups()))))
             }
+            ReadRequest::Space(request) => Ok(Response::Admin(AdminResponse::Space(Growing(
+                self.state.space(request, until)?,
+            )))),
             ReadRequest::Held(request) => {
                 Self { state: self.state.with_held_history(), ..self.clone() }.read(request, until)
             }

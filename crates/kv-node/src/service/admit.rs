@@ -133,6 +133,9 @@ impl Action {
             Request::Admin(AdminRequest::Access) => ReadRequest::Access,
             Request::Admin(AdminRequest::AccessBackup) => ReadRequest::AccessBackup,
             Request::Admin(AdminRequest::LockKeys { queue }) => ReadRequest::LockKeys(queue),
+            Request::Admin(AdminRequest::Space(request)) => {
+                ReadRequest::Space(request.into_inner())
+            }
             Request::Admin(AdminRequest::Stamps { changes }) => ReadRequest::Stamps(changes.into()),
             Request::Admin(AdminRequest::RevisionAt { unix_ms }) => {
                 ReadRequest::RevisionAt(unix_ms)

@@ -5,7 +5,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kv_replica::pipeline::{Attempt, Decision};
+use kv_replica::{
+    Usage,
+    pipeline::{Attempt, Decision},
+};
 use kv_state::{
     Withheld,
     access::{Keys, Need, Rules},
@@ -15,7 +18,7 @@ use kv_state::{
     level::Level,
 };
 use kv_telemetry::metrics::Held;
-use kv_types::{AdminResponse, Response, WireError};
+use kv_types::{AdminResponse, QuotaUse, Response, WireError};
 use raft_core::{NodeId, RoleChange};
 use tokio::time::timeout_at;
 
@@ -127,6 +130,12 @@ impl<'a> Call<'a> {
                         Box::pin(service.restrict_leases(&pending.auth, leases)).await
                 {
                     *result = Some(Err(denied));
+                }
+                if let Some(Ok(Response::Admin(AdminResponse::Space(page)))) = result
+                    && matches!(&pending.action, Action::Read(ReadRequest::Space(it)) if it.prefix.is_empty())
+                {
+                    let Usage { used, quota, .. } = service.view().usage();
+                    page.0.quota = Some(QuotaUse { used_bytes: used, limit_bytes: quota });
                 }
                 if let Some(Ok(Response::Admin(AdminResponse::LockKeys(keys)))) = result {
                     let auth = service.auth_of(&pending.ctx);

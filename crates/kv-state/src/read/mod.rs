@@ -11,5 +11,6 @@ mod locks;
 pub(crate) mod readable;
 pub(crate) mod reader;
 pub mod response_size;
+mod space;
 mod timeline;
 pub(crate) mod txn_response;

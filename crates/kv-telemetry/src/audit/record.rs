@@ -66,6 +66,7 @@ impl ResponseRecord {
             AdminRequest::Backup(BackupRequest::Changes(_) | BackupRequest::Range(_)) => {
                 return Self::if_denied("read_history");
             }
+            AdminRequest::Space(_) => return Self::if_denied("range"),
             AdminRequest::Defragment => return Self::if_denied("defragment"),
             AdminRequest::Lease { .. } => return Self::if_denied("inspect_lease"),
             AdminRequest::Access => return Self::if_denied("list_users"),

@@ -12,7 +12,7 @@ use crate::iter::InternalIter;
 use crate::iter::bounds::{Bounds, SharedBounds};
 use crate::iter::merge::MergeIter;
 use crate::iter::reading::Reading;
-use crate::manifest::blobs::Blobs;
+use crate::manifest::blobs::{self, Blobs};
 use crate::store::inner::Inner;
 use crate::store::read::superversion::SuperVersion;
 use crate::types::SequenceNumber;
@@ -32,7 +32,8 @@ pub struct Versions {
     state: State,
     /// A scratch copy of the current key, for seeks.
     key: Vec<u8>,
-    blobs: Arc<Blobs>,
+    /// `None` if values in blob files are not wanted.
+    blobs: Option<Arc<Blobs>>,
     /// The current value, if it is in a blob file.
     loaded: Option<Bytes>,
 }
@@ -71,7 +72,7 @@ impl Versions {
         let reading = Reading::versions_since(*wanted.start());
         let mut merge = superversion.merge(partition, reading);
         merge.set_bounds(bounds.clone());
-        let blobs = superversion.blobs(partition).unwrap_or_default();
+        let blobs = Some(superversion.blobs(partition).unwrap_or_default());
         Self { merge, wanted, bounds, state: State::Fresh, key: Vec::new(), blobs, loaded: None }
     }
 
@@ -186,6 +187,13 @@ impl Versions {
         self.has_value().then(|| self.loaded.clone().unwrap_or_else(|| self.merge.value_bytes()))
     }
 
+    /// Converts the iterator into one that reports sizes, and reads no blob file.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sizes(self) -> VersionSizes {
+        VersionSizes(Self { blobs: None, ..self })
+    }
+
     fn has_value(&self) -> bool {
         self.valid() && self.merge.kind() != Kind::Delete
     }
@@ -196,9 +204,11 @@ impl Versions {
         self.loaded = None;
         step(self)?;
         let state = self.find()?;
-        if state == State::Valid && self.merge.kind() == Kind::Blob {
-            self.loaded =
-                Some(self.blobs.load(self.merge.value(), self.merge.sequence(), false)?);
+        if state == State::Valid
+            && self.merge.kind() == Kind::Blob
+            && let Some(blobs) = &self.blobs
+        {
+            self.loaded = Some(blobs.load(self.merge.value(), self.merge.sequence(), false)?);
         }
         self.state = state;
         Ok(self.valid())
@@ -231,5 +241,46 @@ impl Versions {
         self.key.clear();
         self.key.extend_from_slice(self.merge.key());
         self.merge.seek(&self.key, sequence)
+    }
+}
+
+/// The sizes of all versions, in the order of [`Versions`].
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct VersionSizes(Versions);
+
+/// The size of one version.
+#[doc(hidden)]
+#[expect(missing_debug_implementations, reason = "keys and values are user data")]
+pub struct VersionSize<'a> {
+    /// The key.
+    pub key: &'a [u8],
+    /// The sequence number.
+    pub sequence: SequenceNumber,
+    /// The start of the value and the length of all of it, or `None` for a delete.
+    pub value: Option<(&'a [u8], usize)>,
+    /// The bytes in the table before block compression, plus those in a blob file.
+    pub stored_bytes: u64,
+}
+
+impl VersionSizes {
+    /// Returns the next version, or `None` past the end.
+    ///
+    /// # Errors
+    /// As [`Versions::next`].
+    #[expect(clippy::should_implement_trait, reason = "lends its entry, and can fail")]
+    pub fn next(&mut self) -> Result<Option<VersionSize<'_>>> {
+        if !self.0.next()? {
+            return Ok(None);
+        }
+        let (key, stored) = (self.0.key(), self.0.value());
+        let mut value = stored.map(|it| (it, it.len()));
+        let mut stored_bytes = (key.len() + stored.map_or(0, <[u8]>::len)) as u64;
+        if let Some(stored) = stored.filter(|_| self.0.merge.kind() == Kind::Blob) {
+            let reference = blobs::decode(stored)?;
+            value = Some((reference.head, reference.value_len));
+            stored_bytes += reference.block.len;
+        }
+        Ok(Some(VersionSize { key, sequence: self.0.sequence(), value, stored_bytes }))
     }
 }

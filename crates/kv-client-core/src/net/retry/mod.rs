@@ -187,6 +187,7 @@ pub(crate) async fn administer(
             | AdminRequest::AccessBackup
             | AdminRequest::LockKeys { .. }
             | AdminRequest::Stamps { .. }
+            | AdminRequest::Space(_)
             | AdminRequest::RevisionAt { .. }
             | AdminRequest::Backup(
                 BackupRequest::List | BackupRequest::Changes(_) | BackupRequest::Range(_)

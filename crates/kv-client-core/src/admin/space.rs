@@ -1,0 +1,20 @@
+//! The space by key prefix.
+
+use kv_types::{AdminRequest, AdminResponse, Growing, Response, SpacePage, SpaceRequest};
+
+use crate::client::Client;
+use crate::error::{Effect, ErrorKind, Result};
+use crate::kv::operation::mismatch;
+
+impl Client {
+    /// Returns a page of the space by prefix, or `None` if the node is older than release 0.5.0.
+    #[doc(hidden)]
+    pub async fn space(&self, request: SpaceRequest) -> Result<Option<SpacePage>> {
+        match self.administer(AdminRequest::Space(Growing(request))).await {
+            Ok(Response::Admin(AdminResponse::Space(page))) => Ok(Some(page.into_inner())),
+            Ok(other) => Err(mismatch("sizes by prefix", &other, Effect::None)),
+            Err(error) if error.kind() == ErrorKind::Unsupported => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}

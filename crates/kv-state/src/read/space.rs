@@ -1,0 +1,63 @@
+//! Measures the live data and the history by key prefix, without reading the values in blob files.
+
+use std::time::Instant;
+
+use bytes::Bytes;
+use kv_types::{Sizes, SpacePage, SpaceRequest, SpaceSum, WireError};
+use lsm_store::Error;
+
+use crate::{
+    keys::bounds,
+    model::{partitions::DATA, row::RowHeader},
+    read::reader::StateReader,
+};
+
+/// A page ends at the next key after this many versions, so that other scans get their turn.
+const VERSIONS_MAX: u64 = 32_768;
+/// Bounds the response to about a megabyte, even with the longest keys.
+const PREFIXES_MAX: usize = 256;
+
+impl StateReader {
+    /// Returns one page of the sizes by prefix. The history includes what backups hold.
+    ///
+    /// # Errors
+    /// `Storage` and `Timeout`.
+    pub fn space(&self, request: &SpaceRequest, deadline: Instant) -> Result<SpacePage, WireError> {
+        let (view, _revision) = self.newest();
+        let (floor, range) = (self.with_held_history().floor(&view)?, request.range());
+        let failed = |error: Error| self.storage(&error);
+        let (lower, upper) = bounds(&range);
+        let mut versions = view.versions(DATA, lower, upper).map_err(failed)?.sizes();
+        let (mut sum, mut key, mut replaced_at) = (SpaceSum::default(), Vec::new(), None);
+        let mut steps = 0;
+        while let Some(version) = versions.next().map_err(failed)? {
+            if version.key != key {
+                if steps >= VERSIONS_MAX || sum.prefix_count() >= PREFIXES_MAX {
+                    return Ok(sum.into_page(Some(Bytes::copy_from_slice(version.key))));
+                }
+                version.key.clone_into(&mut key);
+                replaced_at = None;
+            }
+            steps += 1;
+            self.check_deadline(Some(deadline), steps)?;
+            let revision = version.sequence.0;
+            let (bytes, until) = match version.value {
+                Some((head, len)) => {
+                    let (_, layout) = RowHeader::decode(head).map_err(|it| self.storage(&it))?;
+                    ((key.len() + layout.value_len(len)) as u64, replaced_at)
+                }
+                None => (key.len() as u64, Some(revision)),
+            };
+            replaced_at = Some(revision);
+            let stored = Sizes { stored_bytes: version.stored_bytes, ..Sizes::default() };
+            let sizes = match until {
+                None => Sizes { keys: 1, live_bytes: bytes, ..stored },
+                Some(until) if until > floor => Sizes { history_bytes: bytes, ..stored },
+                // Compacted, but not reclaimed yet.
+                Some(_) => continue,
+            };
+            sum.add(request.group(&key), sizes);
+        }
+        Ok(sum.into_page(None))
+    }
+}
