@@ -12,6 +12,7 @@
 //! | `OPERATIONS_OLD`, `OPERATIONS_NEW` | directories with `kv-server` and `kvctl`, instead of the last release and this build |
 
 mod actions;
+mod advice;
 mod checks;
 mod deployment;
 mod disk;

@@ -7,7 +7,7 @@ use serde_json::Value;
 use tests::process;
 
 use crate::{
-    checks,
+    advice, checks,
     deployment::{Deployment, Enrollment},
     ledger::PREFIX,
     model::{Data, Host, State},
@@ -166,7 +166,9 @@ pub(crate) fn heal(world: &mut World<'_>) -> Outcome {
         *state = State { is_full: false, clock_offset_hours: 0, ..*state };
     }
     if world.model.can_heal() {
-        for host in world.model.hosts(|it| it.is_intact() && !it.is_running) {
+        let stopped = world.model.hosts(|it| it.is_intact() && !it.is_running);
+        advice::expect_to_start(world, &stopped)?;
+        for host in stopped {
             world.start(host)?;
         }
         checks::settle(world)?;
@@ -182,5 +184,5 @@ pub(crate) fn heal(world: &mut World<'_>) -> Outcome {
         }
         checks::settle(world)?;
     }
-    Ok(())
+    advice::expect_none(world)
 }
