@@ -10,6 +10,7 @@ use tests::{
     cluster::{Cluster, WAIT_LIMIT, node},
     programs,
 };
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
     front_end::{FrontEnd, HttpResponse, Op, in_time},
@@ -179,6 +180,137 @@ async fn edits_go_through_the_pipeline() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn undo_does_what_it_has_shown_or_nothing() {
+    let (_cluster, kv, visitor) = one_node(&["--http-anonymous-edit"]).await;
+    let lease = kv.lease(Duration::from_secs(600)).await.unwrap();
+    let all = async || {
+        let items = kv.range(kv_client::all()).await.unwrap().items.into_iter();
+        Vec::from_iter(
+            items.map(|it| format!("{}={}", it.key.escape_ascii(), it.value.escape_ascii())),
+        )
+    };
+    kv.put_many([("a/deleted", "1"), ("a/later", "1"), ("a/updated", "1")]).await.unwrap();
+    let after = visitor.get("session").await["revision"].clone();
+    kv.put_many([("a/created", "2"), ("a/later", "2"), ("a/updated", "2"), ("b", "2")])
+        .await
+        .unwrap();
+    kv.put("a/leased", "2").lease(&lease).await.unwrap();
+    kv.delete("a/deleted").await.unwrap();
+    let upto = visitor.get("session").await["revision"].clone();
+    kv.put("a/later", "3").await.unwrap();
+
+    let route = format!("undo?prefix=a/&after={after}&upto={upto}");
+    let plan = visitor.get(&route).await;
+    let actions = fields(plan["steps"].as_array().unwrap(), "/action");
+    assert_eq!(actions, json!(["delete", "create", "update"]));
+    assert_eq!([&plan["changed_later"], &plan["leased"]], [1, 1]);
+
+    let undo = |plan: &Value| format!("POST /api/{route}&revision={}", plan["revision"]);
+    assert_eq!(visitor.with("origin", "http://other.example").status(&undo(&plan), b"").await, 403);
+    kv.put("a/created", "3").await.unwrap();
+    let before = all().await;
+    assert_eq!(visitor.status(&undo(&plan), b"").await, 409);
+    assert_eq!(all().await, before);
+    let plan = visitor.get(&route).await;
+    visitor.json(&undo(&plan), b"").await;
+    let expected = ["a/created=3", "a/deleted=1", "a/later=3", "a/leased=2", "a/updated=1", "b=2"];
+    assert_eq!(all().await, expected);
+    assert_eq!(visitor.status(&undo(&plan), b"").await, 409, "it runs only once");
+
+    kv.put_many((0..1_001).map(|at| (format!("a/{at}"), ""))).await.unwrap();
+    let mut refused =
+        visitor.response(&format!("GET /api/undo?prefix=a/&after={after}"), b"").await;
+    assert!(refused.text().await.contains("use `kvctl revert`"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_folder_is_exported_and_deleted_as_it_was_seen() {
+    let (cluster, kv, visitor) = one_node(&["--http-anonymous-edit"]).await;
+    let lease = kv.lease(Duration::from_secs(600)).id((1 << 62) + 1).await.unwrap();
+    kv.put_many((0..1_500).map(|at| (format!("a/{at}"), "\"é\n"))).await.unwrap();
+    kv.put(b"a/\xff".to_vec(), b"\xfe".to_vec()).lease(&lease).await.unwrap();
+    kv.put("a0", "outside").await.unwrap();
+    let parse = |text: &str| Vec::from_iter(text.lines().map(|it| it.parse::<Value>().unwrap()));
+    let expected = cluster.kvctl(&[node(1)], &["export", "--prefix", "a/"]).stdout;
+    let seen = visitor.get("count?prefix=a/").await["revision"].clone();
+    kv.put("a/new", "unseen").await.unwrap();
+
+    let route = format!("export?prefix=a/&revision={seen}");
+    let first = visitor.get(&route).await;
+    let last = visitor.get(&format!("{route}&from={}", text(&first["next"]))).await;
+    assert_eq!(last["next"], Value::Null);
+    let lines = [first, last].map(|page| page["lines"].as_str().unwrap().to_owned()).concat();
+    assert_eq!(parse(&lines), parse(str::from_utf8(&expected).unwrap()));
+
+    let delete =
+        |prefix: &str, seen: &Value| format!("DELETE /api/keys?prefix={prefix}&revision={seen}");
+    assert_eq!(visitor.status(&delete("a/", &seen), b"").await, 409);
+    let seen = visitor.get("count?prefix=a/").await["revision"].clone();
+    for prefix in ["", "a"] {
+        assert_eq!(visitor.status(&delete(prefix, &seen), b"").await, 400);
+    }
+    visitor.json(&delete("a/", &seen), b"").await;
+    assert_eq!(visitor.tree("").await, ["a0"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn space_tells_live_data_from_history_and_adds_up_to_the_quota() {
+    let (cluster, kv, visitor) = one_node(&["--quota-size", "64MiB"]).await;
+    let large: Vec<u8> =
+        (0..1_000_u64).flat_map(|at| xxh3_64(&at.to_le_bytes()).to_le_bytes()).collect();
+    kv.put_many((0..600).map(|at| (format!("many/{at:03}/k"), "v"))).await.unwrap();
+    kv.put("gone/k", large.clone()).await.unwrap();
+    kv.delete("gone/k").await.unwrap();
+    for _ in 0..3 {
+        kv.put("hot", large.clone()).await.unwrap();
+    }
+    let du = |arguments: &[&str]| {
+        String::from_utf8(cluster.kvctl(&[node(1)], &[&["du"], arguments].concat()).stdout).unwrap()
+    };
+    let expected = r#"{"prefix":"","keys":1,"bytes":8003,"history_bytes":16006}
+{"prefix":"gone/","keys":0,"bytes":0,"history_bytes":8012}
+{"prefix":"many/","keys":600,"bytes":6600,"history_bytes":0}
+"#;
+    assert_eq!(du(&["-o", "json"]), expected);
+    assert_eq!(du(&["many/"]).lines().count(), 600, "several pages");
+    assert_eq!(du(&[]), "8003\t1\t\n6600\t600\tmany/\n", "as in release 0.4.0");
+    let table = du(&["-o", "table"]);
+    assert!(
+        table.contains("(keys without a /)") && table.contains("% of the quota of 64.0 MiB"),
+        "{table}"
+    );
+
+    // In blob files, the sizes come from the references.
+    assert!(cluster.kvctl(&[node(1)], &["defrag"]).status.success());
+    assert_eq!(du(&["-o", "json"]), expected);
+    let space = visitor.get("space").await;
+    let (stored, used) =
+        (space["total"]["stored_bytes"].as_u64(), space["quota"]["used_bytes"].as_u64());
+    assert!(Some(30_000) < stored && stored <= used, "{space}");
+    assert_eq!(visitor.get("space?prefix=many/").await["quota"], Value::Null);
+
+    kv.compact(visitor.get("session").await["revision"].as_u64().unwrap()).await.unwrap();
+    let space = visitor.get("space").await;
+    assert_eq!([&space["count"], &space["total"]["history_bytes"]], [2, 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_without_a_leader_shows_its_own_copy() {
+    let mut cluster = Cluster::started_calm(programs!(), 2).await;
+    let leader = cluster.wait_for_agreement().await.node;
+    let (follower, kv) = (cluster.others(leader)[0], cluster.client().await);
+    let visitor = Visitor::new(Arc::new(TcpConnector), cluster.endpoint(follower));
+    kv.put("a/b", "1").await.unwrap();
+    assert_eq!(visitor.get("key?key=a/b").await["is_stale"], false);
+    cluster.kill(leader);
+    cluster.wait_for_status(follower, "no leader", |it| it.leader.is_none()).await;
+    for route in ["tree", "count", "keys", "search", "key", "history", "changes", "space"] {
+        assert_eq!(visitor.get(&format!("{route}?key=a/b")).await["is_stale"], true, "{route}");
+    }
+    assert_eq!(text(&visitor.get("key?key=a/b").await["item"]["value"]), "1");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn other_sites_cannot_use_ambient_credentials() {
     let secured = Secured::start(1).await;
     let by_cookie = Visitor::logged_in(&secured, "ci").await;
@@ -240,8 +372,9 @@ async fn visitors_see_only_what_they_may_read() {
     assert_eq!(ci.get("watch?after=1").await["changes"].as_array().unwrap().len(), 4);
     assert_eq!(ci.get("key?key=app/a").await["may_write"], true);
     assert_eq!(ci.get("key?key=team/red/a").await["may_write"], false);
-    for route in ["tree", "count", "keys", "changes", "key", "history"] {
-        let request = format!("GET /api/{route}?prefix=secret/&key=secret/a");
+    let routes = ["tree", "count", "keys", "changes", "key", "history", "space", "export", "undo"];
+    for route in routes.into_iter().chain(["access", "backups"]) {
+        let request = format!("GET /api/{route}?prefix=secret/&key=secret/a&revision=2&after=1");
         assert_eq!(ci.status(&request, b"").await, 403, "{route}");
         assert_eq!(ci.with("cookie", "").status(&request, b"").await, 401, "{route}");
     }
@@ -316,7 +449,7 @@ async fn tree_pages_and_caps_counts() {
     assert_eq!(visitor.tree("big/").await, Vec::from_iter((0..1_500).map(|it| format!("{it:04}"))));
     assert_eq!(
         visitor.get("count?prefix=big/").await,
-        json!({ "count": 1_500, "is_capped": false })
+        json!({ "count": 1_500, "is_capped": false, "is_stale": false, "revision": 2 })
     );
     let sizes = |(items, pages): (Vec<Value>, usize)| (items.len(), pages);
     assert_eq!(sizes(visitor.all("keys?prefix=many/", "keys").await), (450, 9));

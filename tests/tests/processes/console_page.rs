@@ -46,6 +46,11 @@ async fn browse_edit_and_revert() {
     resolves_a_conflict_and_reverts(&browser, &kv, &url).await;
     lists_leases_and_locks(&browser, &kv).await;
     masks_a_kubernetes_secret(&browser, &kv, &url).await;
+    deletes_a_folder_and_undoes_changes(&browser, &kv, &url).await;
+    browser.click("#sections a", "Backups").await;
+    browser.sees("main", "No backup is on record").await;
+    browser.click("#sections a", "Users").await;
+    browser.sees("tr", "change users and roles").await;
     assert_eq!(browser.run(include_str!("console_modules.js")).await, Value::Null);
 
     browser.click("#sections a", "Cluster").await;
@@ -55,10 +60,21 @@ async fn browse_edit_and_revert() {
     cluster.kill(dead);
     browser.sees(".problems", &format!("Node {dead} is down. One more node failure")).await;
     browser.sees(".nodes", "Not safe to restart").await;
+    browser.sees(".nodes .down", "Start this node").await;
+    browser.sees(".chart", "agonow").await;
+
+    let other = cluster.others(leader)[1];
+    cluster.kill(other);
+    browser.sees(".problems", "nothing can be written").await;
+    browser.open(&format!("{url}#/key/app/motd")).await;
+    browser.sees("#stale", "its own copy").await;
+    browser.sees(".code", "first").await;
+    cluster.start(other);
+    browser.sees_no("#stale").await;
     browser.assert_no_script_errors().await;
 
     // A page of another origin: `/livez` of another node, which has no content security policy.
-    browser.open(&format!("http://{}/livez", cluster.endpoint(cluster.others(leader)[1]))).await;
+    browser.open(&format!("http://{}/livez", cluster.endpoint(other))).await;
     let put =
         format!("fetch('{url}api/key?key=forged&revision=0', {{ method: 'PUT', body: 'x' }})");
     assert_eq!(
@@ -162,6 +178,41 @@ async fn resolves_a_conflict_and_reverts(browser: &Browser, kv: &Client, url: &s
     browser.click("button", "Restore the deleted value").await;
     confirm(browser, "Revert").await;
     assert_eq!(stored(kv, "app/motd").await.unwrap(), b"first");
+}
+
+async fn deletes_a_folder_and_undoes_changes(browser: &Browser, kv: &Client, url: &str) {
+    kv.put_many([("shop/a", "one"), ("shop/b", "one")]).await.unwrap();
+    kv.put("shop/a", "two").await.unwrap();
+    browser.open(&format!("{url}#/space/shop/")).await;
+    browser.sees("tr", "Total218 B9 B").await;
+    browser.click("button", "Export").await;
+    browser.sees("dialog", "2 keys will be saved").await;
+    confirm(browser, "Cancel").await;
+
+    browser.click("button", "Delete folder").await;
+    browser.sees("dialog", "2 keys will be deleted").await;
+    kv.put("shop/c", "unseen").await.unwrap();
+    browser.click("dialog button", "Delete").await;
+    browser.sees("dialog", "3 keys will be deleted").await;
+    confirm(browser, "Delete").await;
+    assert_eq!(stored(kv, "shop/c").await, None);
+
+    browser.click(".tabs a", "Changes").await;
+    browser.sees("tbody tr:first-child", "deleted").await;
+    browser.click("tbody tr:first-child button", "Undo").await;
+    browser.click("dialog summary", "shop/a").await;
+    browser.sees("dialog ins", "two").await;
+    confirm(browser, "Undo").await;
+    assert_eq!(stored(kv, "shop/a").await.unwrap(), b"two");
+
+    browser.sees("tbody tr:first-child", "created").await;
+    browser.click("tbody tr:nth-child(4) button", "Undo from here").await;
+    browser.sees("dialog", "2 keys will return").await;
+    confirm(browser, "Undo").await;
+    assert_eq!(
+        (stored(kv, "shop/a").await, stored(kv, "shop/c").await),
+        (Some("one".into()), None)
+    );
 }
 
 async fn masks_a_kubernetes_secret(browser: &Browser, kv: &Client, url: &str) {

@@ -17,7 +17,7 @@ use kv_telemetry::{
     holds::Holds,
     latency::{Latency, LatencyTracker, Second},
     metrics::{Counts, Histogram},
-    rates::Rates,
+    rates::{LastHour, Rates},
 };
 use raft_core::Micros;
 use rustix::time::{ClockId, clock_gettime};
@@ -73,6 +73,7 @@ struct Last {
     /// The log writes, queued calls and applied batches, for `latency`.
     steps: [Counts; 3],
     latency: LatencyTracker,
+    hour: LastHour,
     file_system: Option<FileSystem>,
 }
 
@@ -152,7 +153,7 @@ impl Sampler {
         let total: u64 = requests.clone().map(|(_, count)| count).sum();
         let busiest = requests.max_by_key(|(_, count)| *count).filter(|(_, count)| *count >= BUSY);
         let millis = |seconds: f64| seconds * 1e3;
-        Rates {
+        let second = Rates {
             writes: increase(&mut last.writes, writes),
             failed_writes: increase(&mut last.failed_writes, metrics.requests.failed_writes()),
             reads: increase(&mut last.reads, reads),
@@ -164,7 +165,9 @@ impl Sampler {
             disk_full_in_s: full_in(&last.space, self.reserve).map(|left| left.as_secs()),
             latency: self.latency(last, now),
             load: self.monitor.telemetry.load.tick(),
-        }
+            last_hour: Vec::new(),
+        };
+        Rates { last_hour: last.hour.record(&second), ..second }
     }
 
     fn latency(&self, last: &mut Last, now: Duration) -> Latency {

@@ -80,6 +80,8 @@ struct Member {
     is_healthy: bool,
     /// A problem that is not among the node's own alarms.
     problem: Option<&'static str>,
+    /// The earliest expiry of its certificates and their CAs, in seconds since the Unix epoch.
+    certificate_expires: Option<u64>,
 }
 
 /// The result of querying one member.
@@ -274,6 +276,7 @@ fn judge(nodes: &[Observation], index: u64, id: String, told_by: NodeId) -> Clus
         restart: describe_restart(&rules, node.id.get(), index),
         is_healthy: rules.is_healthy(node.id.get()),
         problem: rules.is_stuck(node.id.get()).then_some(STUCK),
+        certificate_expires: node.description.tls.expires,
     };
     ClusterView {
         id,

@@ -1,7 +1,7 @@
-//! `PUT` and `DELETE` of `/api/key?key=…&revision=…`. The body of a put is the value.
+//! Edits: `PUT` and `DELETE` of `/api/key`, `DELETE` of `/api/keys`, and `POST` of `/api/undo`. The body of a put is the value.
 //!
-//! Every edit is a compare-and-swap: `revision` is the revision of the key that the visitor has seen, or 0 if it did
-//! not exist. If the key has changed since, the status is 409.
+//! Every edit is a compare-and-swap: `revision` is the revision that the visitor has seen, or 0 for a key that did not exist. If a
+//! key has changed since, the status is 409.
 
 use std::time::Duration;
 
@@ -21,7 +21,11 @@ use kv_types::{Condition, Growing, Response, Update, WireError, WriteOperation, 
 use serde_json::json;
 use tokio::time::timeout;
 
-use super::store::{Store, unexpected_response};
+use super::{
+    folder,
+    store::{Store, unexpected_response},
+    undo,
+};
 use crate::server::http::{
     HttpResponse, JSON, TEXT,
     console::{guard, query::Query},
@@ -32,16 +36,15 @@ use crate::server::http::{
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) async fn handle(
-    store: Store<'_>,
+    mut store: Store<'_>,
     request: Request<Incoming>,
 ) -> Result<HttpResponse, WireError> {
-    let Store { service, ctx, .. } = store;
     if !guard::is_same_origin(&request) {
         let reason = "an edit needs the console's own origin in the Origin header\n";
         return Ok(reply(StatusCode::FORBIDDEN, TEXT, reason));
     }
     if !store.may_edit() {
-        return Ok(match service.view().is_auth_enabled() {
+        return Ok(match store.service.view().is_auth_enabled() {
             true => reply(StatusCode::UNAUTHORIZED, TEXT, "log in to edit keys\n"),
             false => reply(
                 StatusCode::FORBIDDEN,
@@ -52,35 +55,56 @@ pub(super) async fn handle(
     }
     let (head, body) = request.into_parts();
     let query = Query::of(&head.uri);
+    let mut memory = Reservation::default();
+    let operation = match head.uri.path() {
+        "/api/keys" => WriteOperation::Transaction(folder::deletion(query)?),
+        "/api/undo" => WriteOperation::Transaction(undo::transaction(&mut store, query).await?),
+        _ => {
+            let value = (head.method == Method::PUT).then_some(body);
+            write_of_key(&store, query, value, &mut memory).await?
+        }
+    };
+    let response =
+        store.call(kv_types::Request::Write(WriteRequest { tag: None, operation })).await?;
+    #[expect(clippy::wildcard_enum_match_arm, reason = "these writes have no other responses")]
+    let written = match response {
+        Response::Written { revision, .. } | Response::Deleted { revision, .. } => Some(revision),
+        Response::Transaction { revision, result } => result.succeeded.then_some(revision),
+        Response::Refused { .. } => None,
+        _ => return Err(unexpected_response()),
+    };
+    Ok(match written {
+        Some(revision) => reply(StatusCode::OK, JSON, json!({ "revision": revision }).to_string()),
+        None => reply(StatusCode::CONFLICT, TEXT, "a key has changed since it was read\n"),
+    })
+}
+
+/// Returns the put of the value in `body`, or without one, the delete of the key.
+async fn write_of_key(
+    store: &Store<'_>,
+    query: Query<'_>,
+    body: Option<Incoming>,
+    memory: &mut Reservation,
+) -> Result<WriteOperation, WireError> {
+    let Store { service, ctx, .. } = *store;
     let key = query.bytes("key")?;
     let condition = match query.required_number("revision")? {
         0 => Condition::Absent,
         revision => Condition::Revision(revision),
     };
-    let mut memory = Reservation::default();
-    let operation = if head.method == Method::DELETE {
-        WriteOperation::Delete { key, condition, return_previous: false }
-    } else {
-        if body.size_hint().exact().is_none_or(|size| size > MemoryBudget::SMALL as u64) {
-            // Only those who may write get to use the memory budget.
-            service.authorize(ctx, Operation::Put, "put", Need::Write(Keys::One(&key)))?;
-        }
-        let value = timeout(UPLOAD_TIMEOUT, read_value(service, body, &mut memory))
-            .await
-            .unwrap_or(Err(WireError::Timeout { node: service.view().id().get() }))
-            .inspect_err(|error| service.reject(ctx, Operation::Put, error))?;
-        let update = Update { key, value, condition, keep_lease: true, ..Update::default() };
-        WriteOperation::Update(Growing(update))
+    let Some(body) = body else {
+        return Ok(WriteOperation::Delete { key, condition, return_previous: false });
     };
-    let response =
-        store.call(kv_types::Request::Write(WriteRequest { tag: None, operation })).await?;
-    if let Response::Written { revision, .. } | Response::Deleted { revision, .. } = response {
-        Ok(reply(StatusCode::OK, JSON, json!({ "revision": revision }).to_string()))
-    } else if let Response::Refused { .. } = response {
-        Ok(reply(StatusCode::CONFLICT, TEXT, "the key has changed since it was read\n"))
-    } else {
-        Err(unexpected_response())
+    if body.size_hint().exact().is_none_or(|size| size > MemoryBudget::SMALL as u64) {
+        // Only those who may write get to use the memory budget.
+        service.authorize(ctx, Operation::Put, "put", Need::Write(Keys::One(&key)))?;
     }
+    let value = timeout(UPLOAD_TIMEOUT, read_value(service, body, memory))
+        .await
+        .unwrap_or(Err(WireError::Timeout { node: service.view().id().get() }))
+        .inspect_err(|error| service.reject(ctx, Operation::Put, error))?;
+    let update = Update { key, value, condition, keep_lease: true, ..Update::default() };
+    Ok(WriteOperation::Update(Growing(update)))
 }
 
 /// Reads a body, and grows `memory` as its bytes arrive. The pipeline enforces `limits.value` afterwards.

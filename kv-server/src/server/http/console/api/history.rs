@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kv_types::{AdminRequest, AdminResponse, Change, KeyRange, KeyValue, WireError};
+use kv_types::{Change, KeyRange, KeyValue, WireError};
 use serde_json::{Value, json};
 
 use super::{
@@ -41,7 +41,7 @@ pub(super) async fn of_key(store: &mut Store<'_>, query: Query<'_>) -> Result<Va
 pub(super) async fn of_prefix(store: &mut Store<'_>, query: Query<'_>) -> Result<Value, WireError> {
     let ranges = store.readable_in(&query.bytes("prefix")?)?;
     let from = match (query.number("from")?, query.number("unix_ms")?) {
-        (None, Some(unix_ms)) => Some(revision_at(store, unix_ms).await?),
+        (None, Some(unix_ms)) => Some(store.revision_at(unix_ms).await?),
         (from, _) => from,
     };
     let mut walk = Walk::new(store, ranges, from, REVISIONS_MAX as u64).await?;
@@ -60,16 +60,6 @@ pub(super) async fn of_prefix(store: &mut Store<'_>, query: Query<'_>) -> Result
         }
     }
     walk.into_page(store, revisions).await
-}
-
-/// Returns the last revision at or before a time.
-async fn revision_at(store: &Store<'_>, unix_ms: u64) -> Result<u64, WireError> {
-    let response = store.admin(AdminRequest::RevisionAt { unix_ms }).await?;
-    let AdminResponse::RevisionAt { revision, .. } = response else {
-        return Err(unexpected_response());
-    };
-    let reason = "the history has no times that far back: choose a later time, or none";
-    revision.ok_or_else(|| WireError::BadInput { reason: reason.to_owned() })
 }
 
 /// A walk backward through history, which the store can only read forward.

@@ -59,9 +59,11 @@ pub(super) async fn tree(store: &mut Store<'_>, query: Query<'_>) -> Result<Valu
     Ok(json!({ "entries": entries, "next": null }))
 }
 
-/// Counts the keys with `prefix`.
+/// Counts the keys with `prefix`, and returns the revision of the count.
 pub(super) async fn count(store: &mut Store<'_>, query: Query<'_>) -> Result<Value, WireError> {
-    capped_count(store, &query.bytes("prefix")?, COUNT_MAX).await
+    let mut count = capped_count(store, &query.bytes("prefix")?, COUNT_MAX).await?;
+    count["revision"] = store.revision().into();
+    Ok(count)
 }
 
 async fn capped_count(store: &mut Store<'_>, prefix: &Bytes, cap: u64) -> Result<Value, WireError> {

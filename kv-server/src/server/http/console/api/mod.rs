@@ -4,12 +4,15 @@
 //! numbers cannot hold them. Every route does a bounded amount of work, and returns a position in `next` if there is
 //! more.
 
+mod admin;
 mod edit;
+mod folder;
 mod history;
 mod keys;
 mod leases;
 mod live;
 mod store;
+mod undo;
 
 use std::sync::Arc;
 
@@ -32,9 +35,18 @@ use crate::server::http::{
 /// The prefix of all paths.
 pub(super) const ROOT: &str = "/api/";
 
-/// Returns whether a request puts or deletes a key.
+/// The routes that serve this node's own copy while it has no leader.
+const STALE_ROUTES: [&str; 9] =
+    ["tree", "count", "keys", "search", "key", "history", "changes", "space", "export"];
+
+/// Returns whether a request changes keys.
 pub(crate) fn is_edit<B>(request: &Request<B>) -> bool {
-    [Method::PUT, Method::DELETE].contains(request.method()) && request.uri().path() == "/api/key"
+    matches!(
+        (request.method(), request.uri().path()),
+        (&Method::PUT | &Method::DELETE, "/api/key")
+            | (&Method::DELETE, "/api/keys")
+            | (&Method::POST, "/api/undo")
+    )
 }
 
 /// Serves an authenticated request.
@@ -63,7 +75,10 @@ async fn read(
     query: Query<'_>,
 ) -> Result<HttpResponse, WireError> {
     let (store, mut memory) = (&mut store, Charge::default());
-    let body = match path.strip_prefix(ROOT).unwrap_or_default() {
+    let route = path.strip_prefix(ROOT).unwrap_or_default();
+    let may_be_stale = STALE_ROUTES.contains(&route);
+    store.is_stale = may_be_stale && store.service.view().role().leader.is_none();
+    let mut body = match route {
         "session" => session(store),
         "tree" => keys::tree(store, query).await?,
         "count" => keys::count(store, query).await?,
@@ -76,12 +91,20 @@ async fn read(
         }
         "history" => history::of_key(store, query).await?,
         "changes" => history::of_prefix(store, query).await?,
+        "undo" => undo::preview(store, query).await?,
+        "space" => folder::space(store, query).await?,
+        "export" => folder::export(store, query).await?,
+        "backups" => admin::backups(store).await?,
+        "access" => admin::access(store).await?,
         "watch" => live::watch(store, query).await?,
         "leases" => leases::list(store, query).await?,
         "lease" => leases::get(store, query).await?,
         "locks" => leases::locks(store).await?,
         _ => return Ok(reply(StatusCode::NOT_FOUND, TEXT, "no such route: reload the page\n")),
     };
+    if may_be_stale {
+        body["is_stale"] = store.is_stale.into();
+    }
     let Store { service, ctx, .. } = *store;
     service.offload().run(memory.bytes(), || json_response(service, ctx, &body, memory)).await
 }
@@ -97,6 +120,7 @@ fn session(store: &Store<'_>) -> Value {
         "user": ctx.user().filter(|_| has_users),
         "accepts_passwords": ctx.conn().is_secure(),
         "may_operate": service.permits(ctx, Need::Operate),
+        "may_administer": service.permits(ctx, Need::Admin),
         "may_read": !store.readable().is_empty(),
         "may_read_all": service.may_read_all(ctx),
         "may_edit": may_write && store.may_edit(),

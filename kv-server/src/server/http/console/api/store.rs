@@ -22,10 +22,14 @@ pub(super) struct Store<'a> {
     pub(super) ctx: &'a RequestContext,
     /// The revision of the first read. That one is linearizable, so the others need no round trip to the leader.
     revision: Option<u64>,
+    /// The revision that ranges are read at, unless it is the latest.
+    pub(super) pinned: Option<u64>,
+    /// Whether reads return this node's own copy, without asking a leader.
+    pub(super) is_stale: bool,
 }
 
 /// The time and the user of a revision, where they are known.
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 pub(super) struct Stamp {
     unix_ms: Option<u64>,
     user: Option<String>,
@@ -33,7 +37,12 @@ pub(super) struct Stamp {
 
 impl<'a> Store<'a> {
     pub(super) const fn new(service: &'a Arc<Service>, ctx: &'a RequestContext) -> Self {
-        Self { service, ctx, revision: None }
+        Self { service, ctx, revision: None, pinned: None, is_stale: false }
+    }
+
+    /// Returns the revision of the first read of a range.
+    pub(super) const fn revision(&self) -> Option<u64> {
+        self.revision
     }
 
     /// Returns whether the console accepts edits from this visitor. Each also needs the permission for its key.
@@ -77,7 +86,10 @@ impl<'a> Store<'a> {
 
     /// Returns this node's position, once it has applied every acknowledged write.
     pub(super) async fn catch_up(&mut self) -> Result<Applied, WireError> {
-        let applied = self.service.barrier(TIMEOUT).await?;
+        let applied = match self.is_stale {
+            true => self.service.view().applied(),
+            false => self.service.barrier(TIMEOUT).await?,
+        };
         self.revision = Some(applied.revision);
         Ok(applied)
     }
@@ -124,8 +136,21 @@ impl<'a> Store<'a> {
         Ok((changes, revision))
     }
 
+    /// Returns the last revision at or before a time.
+    pub(super) async fn revision_at(&self, unix_ms: u64) -> Result<u64, WireError> {
+        let response = self.admin(AdminRequest::RevisionAt { unix_ms }).await?;
+        let AdminResponse::RevisionAt { revision, .. } = response else {
+            return Err(unexpected_response());
+        };
+        let reason = "the history has no times that far back: choose a later time";
+        revision.ok_or_else(|| WireError::BadInput { reason: reason.to_owned() })
+    }
+
     /// Returns the stamp of each revision, given a key that it changed.
     pub(super) async fn stamps(&self, changes: Vec<(u64, Bytes)>) -> Result<Vec<Stamp>, WireError> {
+        if self.is_stale {
+            return Ok(changes.iter().map(|_| Stamp::default()).collect());
+        }
         let AdminResponse::Stamps(stamps) = self.admin(AdminRequest::Stamps { changes }).await?
         else {
             return Err(unexpected_response());
@@ -143,9 +168,9 @@ impl<'a> Store<'a> {
         limit: u64,
         projection: Projection,
     ) -> Result<Response, WireError> {
-        let (limit, consistency) = (Some(limit), self.consistency());
+        let (limit, revision, consistency) = (Some(limit), self.pinned, self.consistency());
         let request =
-            RangeRequest { range, limit, reverse: false, projection, revision: None, consistency };
+            RangeRequest { range, limit, reverse: false, projection, revision, consistency };
         let response = self.call(Request::Range(request)).await?;
         if let Response::Page { revision, .. } | Response::Count { revision, .. } = response {
             self.revision.get_or_insert(revision);
@@ -153,7 +178,10 @@ impl<'a> Store<'a> {
         Ok(response)
     }
 
-    fn consistency(&self) -> Consistency {
+    pub(super) fn consistency(&self) -> Consistency {
+        if self.is_stale {
+            return Consistency::Stale { max_age_ms: None };
+        }
         self.revision.map_or(Consistency::Linearizable, Consistency::AtLeast)
     }
 }

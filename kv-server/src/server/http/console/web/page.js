@@ -1,5 +1,6 @@
 // The entry point: loads the session, and shows the section that the URL names.
 
+import { backupsPage, usersPage } from "./js/admin.js";
 import { keyBrowser } from "./js/browser.js";
 import { clusterPage } from "./js/cluster.js";
 import { byId, h } from "./js/dom.js";
@@ -12,7 +13,7 @@ import { followStatus } from "./js/status.js";
 import { emptyState, notice } from "./js/widgets.js";
 
 /** The pages outside the key browser, by route. */
-const PAGES = { cluster: clusterPage, leases: leasesPage, lease: leasePage, locks: locksPage };
+const PAGES = { cluster: clusterPage, leases: leasesPage, lease: leasePage, locks: locksPage, backups: backupsPage, users: usersPage };
 
 const deniedPage = () => emptyState("lock", "You do not have permission to see this page");
 
@@ -42,7 +43,7 @@ async function start() {
   byId("main").replaceChildren();
   await startSession();
   byId("account").append(...accountControls(), helpButton());
-  if (!session.may_operate && !session.may_read) {
+  if (!session.may_operate && !session.may_read && !session.may_administer) {
     const advice = "An administrator can grant a role with kvctl user grant.";
     byId("main").append(emptyState("lock", `${session.user} may not read any keys`, advice));
     return;
@@ -53,6 +54,8 @@ async function start() {
     ["keys", "Keys", session.may_read],
     ["leases", "Leases", true],
     ["locks", "Locks", session.may_read],
+    ["backups", "Backups", session.may_operate || session.may_read_all],
+    ["users", "Users", session.may_administer],
   ];
   sections = offered
     .filter(([, , isPermitted]) => isPermitted)

@@ -25,8 +25,8 @@ type Page = (signal: AbortSignal, argument: Bytes) => HTMLElement;
 
 type KeyChange = { key: Bytes; kind: Api.Kind };
 
-/** The load of the cluster at one poll: requests per second, and latencies in milliseconds. */
-type Sample = { writes: number; reads: number; p50: number; p99: number };
+/** The load of the cluster at one time: requests per second, and latencies in milliseconds. */
+type Sample = { at: number; writes: number; reads: number; p50: number; p99: number };
 
 /** The fields that the page uses of the JSON from `../api/` and `../overview.rs`. */
 declare namespace Api {
@@ -41,11 +41,16 @@ declare namespace Api {
   type Lease = { id: string; ttl_ms: number; left_ms: number; keys: Base64[]; has_more_keys: boolean };
   type LockClient = { key: Base64; preview: Base64; fence: number; lease: string | null };
   type ListedKey = { key: Base64; preview: Base64; size: number; revision: number; lease: string | null };
+  type Sizes = { keys: number; live_bytes: number; history_bytes: number; stored_bytes: number };
+  type Period = [writes: number, reads: number, p50_ms: number, p99_ms: number];
 
   /** The responses to `GET /api/ROUTE`. */
   interface Routes {
+    access: Access;
+    backups: { backups: Backup[] };
     changes: History<{ count: number; changes: Change[] }>;
-    count: Count;
+    count: Count & { revision?: number };
+    export: { lines: string; next: Base64 | null };
     history: History<{ kind: Kind; size: number | null }>;
     key: { item: Item | null; may_write: boolean };
     keys: { keys: ListedKey[]; next: Base64 | null };
@@ -54,8 +59,29 @@ declare namespace Api {
     locks: { locks: { name: Base64; kind: string; count: number; clients: LockClient[] }[]; total: number };
     search: { keys: Base64[]; searched: number; next: Base64 | null };
     session: Session;
+    space: { folders: { prefix: Base64; sizes: Sizes }[]; count: number; total: Sizes; quota: { used_bytes: number; limit_bytes: number } | null };
     tree: { entries: { name: Base64; folder?: Count }[]; next: Base64 | null };
+    undo: { after: number; upto: number; revision: number; steps: { key: Base64; action: string }[]; changed_later: number; leased: number };
     watch: { revision: number; changes: Change[] | null };
+  }
+
+  interface Access {
+    is_enabled: boolean;
+    requires_tls: boolean;
+    users: { name: string; roles: string[]; login: string }[];
+    roles: { name: string; permissions: string[] }[];
+    revocations: number;
+  }
+
+  interface Backup {
+    name: string;
+    mode: string;
+    until_ms: number;
+    lag_s: number;
+    held_bytes: number;
+    has_lost_hold: boolean;
+    gaps: number;
+    failure: string;
   }
 
   interface Session {
@@ -64,6 +90,7 @@ declare namespace Api {
     user: string | null;
     accepts_passwords: boolean;
     may_operate: boolean;
+    may_administer: boolean;
     may_read: boolean;
     may_read_all: boolean;
     may_edit: boolean;
@@ -106,6 +133,7 @@ declare namespace Api {
     restart: { is_safe: boolean; reason: string };
     is_healthy: boolean;
     problem: string | null;
+    certificate_expires: number | null;
   }
 
   interface NodeSummary {
@@ -136,6 +164,7 @@ declare namespace Api {
     busiest: [string, number] | null;
     latency: Latency;
     load: { users: Consumer[]; prefixes: Consumer[] };
+    last_hour: Period[];
   }
 
   interface Latency {

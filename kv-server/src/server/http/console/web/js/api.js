@@ -31,7 +31,7 @@ export function onUnauthorized(handler) {
 }
 
 /**
- * Sets the function that is called after a 503, such as during an election.
+ * Sets the function that is called after a 503 or a stale response, such as during an election.
  * @type {(handler: () => void) => void}
  */
 export function onUnavailable(handler) {
@@ -64,7 +64,10 @@ async function request(path, parameters, options) {
   for (;;) {
     await login;
     try {
-      return await send(query ? `${path}?${query}` : path, options);
+      const response = await send(query ? `${path}?${query}` : path, options);
+      if ("is_stale" in response) byId("stale").hidden = !response.is_stale;
+      if (response.is_stale) reportUnavailable?.();
+      return response;
     } catch (error) {
       if (error.status === 503) reportUnavailable?.();
       if (error.status !== 401 || !reauthenticate) throw error;
@@ -106,6 +109,20 @@ export async function compareAndSwap(key, seen, value) {
     const { item } = await getKey(key);
     // A browser repeats a request whose connection was closed, and the repetition conflicts with the original.
     return { isDone: (item?.value ?? null) === value, current: item };
+  }
+}
+
+/**
+ * Changes several keys at once. Resolves to false, without effect, if one of them has changed since `parameters.revision`.
+ * @type {(method: string, route: "keys" | "undo", parameters: Query) => Promise<boolean>}
+ */
+export async function editKeys(method, route, parameters) {
+  try {
+    await request(`api/${route}`, parameters, { method });
+    return true;
+  } catch (error) {
+    if (error.status !== 409) throw error;
+    return false;
   }
 }
 

@@ -2,14 +2,14 @@
 
 import { display, fromText } from "./bytes.js";
 import { fill, h } from "./dom.js";
-import { changesPage, folderPage } from "./folder.js";
+import { changesPage, folderPage, spacePage } from "./folder.js";
 import { keyPage } from "./key.js";
 import { navigate } from "./routes.js";
 import { searchPage } from "./search.js";
 import { keyTree } from "./tree.js";
 import { icon } from "./widgets.js";
 
-const PAGES = { key: keyPage, keys: folderPage, changes: changesPage, search: searchPage };
+const PAGES = { key: keyPage, keys: folderPage, changes: changesPage, space: spacePage, search: searchPage };
 
 /**
  * Returns the browser's `element`, and a function to `show` a route in it.

@@ -1,9 +1,12 @@
 // The cluster page: problems, load, data size, nodes, latency and slow requests.
 
 import { fromText } from "./bytes.js";
-import { h, morph, svg } from "./dom.js";
+import { chart } from "./chart.js";
+import { h, morph } from "./dom.js";
 import { capitalize, duration, millis, number, size } from "./format.js";
-import { SAMPLES_MAX, onStatus, problems, tolerance } from "./status.js";
+import { href } from "./routes.js";
+import { session } from "./session.js";
+import { onStatus, problems, tolerance } from "./status.js";
 import { badge, bytesText, facts, meter, notice, table } from "./widgets.js";
 
 /** The nodes are sampled at different times, so a smaller lag means nothing. */
@@ -40,7 +43,7 @@ export function clusterPage(signal) {
 /** @type {(cluster: Api.Cluster, samples: Sample[]) => Child} */
 function tiles(cluster, samples) {
   const tile = (label, value, extra) => h("div.card", h("dt", label), h("dd", h("strong", value), extra));
-  const charted = (label, name, format) => tile(label, format(samples.at(-1)[name]), chart(samples.map((it) => it[name])));
+  const charted = (label, name, format) => tile(label, format(samples.at(-1)[name]), chart(samples.map((it) => [it.at, it[name]]), format));
   const views = cluster.nodes.flatMap((node) => node.view ?? []);
   const [largest] = views.filter((view) => view.data_bytes !== null).sort((a, b) => b.data_bytes - a.data_bytes);
   const [busiest] = views.map((view) => view.figures.busiest).filter(Boolean).sort((a, b) => b[1] - a[1]);
@@ -52,44 +55,29 @@ function tiles(cluster, samples) {
     charted("Reads per second", "reads", number),
     charted("Latency, p50", "p50", millis),
     charted("Latency, p99", "p99", millis),
-    tile("Data size", largest ? size(largest.data_bytes) : "unknown", quota),
+    tile("Data size", largest ? size(largest.data_bytes) : "unknown", [quota, session.may_read_all && h("a", { href: href("space") }, "By prefix")]),
     tile("Revision", number(cluster.revision), busiest && h("small", `Busiest client: ${busiest[0]} (${number(busiest[1] * 100)}%)`)),
   ];
 }
 
-/** Draws the samples across the whole width, which therefore covers more time until there are `SAMPLES_MAX`. */
-function chart(values) {
-  const series = values.length > 1 ? values : [values[0], values[0]];
-  const highest = Math.max(1, ...series);
-  const line = series.map((value, index) => `${((index / (series.length - 1)) * SAMPLES_MAX).toFixed(1)},${(39 - (value / highest) * 36).toFixed(1)}`);
-  return svg(
-    "svg.chart",
-    { viewBox: `0 0 ${SAMPLES_MAX} 40`, preserveAspectRatio: "none", "aria-hidden": "true" },
-    svg("polygon", { points: `0,40 ${line.join(" ")} ${SAMPLES_MAX},40` }),
-    svg("polyline", { points: line.join(" ") }),
-  );
-}
-
 /** @type {(node: Api.Member, cluster: Api.Cluster) => HTMLElement} */
-function nodeCard({ id, address, is_up, is_voter, view, error, restart, problem }, cluster) {
+function nodeCard({ id, address, is_up, is_voter, view, error, restart, problem, certificate_expires }, cluster) {
   const role = view?.role ?? (is_up ? "up" : "down");
   const tone = { leader: "info", follower: "neutral", learner: "neutral", up: "neutral", down: "bad", halted: "bad" }[role] ?? "warn";
   const tenure = view?.leads_for_s ? ` for ${duration(view.leads_for_s)}` : "";
+  const verdict = restart.is_safe ? h("strong.good", "Safe to restart") : h("strong.warn", "Not safe to restart");
   return h(
     is_up ? "li.card" : "li.card.down",
     h("header", h("h3", `Node ${id}`), badge(tone, role + tenure + (is_voter || role === "learner" ? "" : ", no vote"))),
     h("p.quiet", h("span.mono", address), view && ` · ${view.release}`),
-    view ? nodeFacts(view, cluster, problem !== null) : h(is_up ? "p.reason.quiet" : "p.reason.bad", is_up ? `No details: ${error}` : capitalize(error)),
-    h(
-      "footer",
-      restart.is_safe ? h("strong.good", "Safe to restart") : h("strong.warn", "Not safe to restart"),
-      h("p.quiet", capitalize(restart.reason)),
-    ),
+    view ? nodeFacts(view, cluster, problem !== null, certificate_expires) : h(is_up ? "p.reason.quiet" : "p.reason.bad", is_up ? `No details: ${error}` : capitalize(error)),
+    is_up ? h("footer", verdict, h("p.quiet", capitalize(restart.reason))) : h("footer", h("strong.bad", "Start this node")),
   );
 }
 
-/** @type {(view: Api.NodeSummary, cluster: Api.Cluster, isStuck: boolean) => HTMLElement} */
-function nodeFacts(view, cluster, isStuck) {
+/** @type {(view: Api.NodeSummary, cluster: Api.Cluster, isStuck: boolean, expires: number | null) => HTMLElement} */
+function nodeFacts(view, cluster, isStuck, expires) {
+  const left = expires - Date.now() / 1000;
   const lag = Math.max(...cluster.nodes.map((other) => other.view?.last_index ?? 0)) - view.applied_index;
   const progress = lag > LAG_MIN ? `${number(lag)} entries behind` : "up to date";
   return facts([
@@ -98,6 +86,7 @@ function nodeFacts(view, cluster, isStuck) {
     view.data_bytes !== null && ["Data size", size(view.data_bytes)],
     view.disk_free !== null && ["Free disk space", size(view.disk_free)],
     ["Clients", number(view.connections)],
+    expires !== null && ["Certificate", left > 0 ? `expires in ${duration(left)}` : h("span.bad", "expired")],
   ]);
 }
 

@@ -70,3 +70,13 @@ function morphNode(old, node) {
   for (const { name, value } of node.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value);
   morphChildren(old, node);
 }
+
+/**
+ * Offers a file for download.
+ * @type {(content: Blob, name: string) => void}
+ */
+export function saveFile(content, name) {
+  const url = URL.createObjectURL(content);
+  h("a", { href: url, download: name }).click();
+  URL.revokeObjectURL(url);
+}

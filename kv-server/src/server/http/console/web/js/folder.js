@@ -1,18 +1,22 @@
-// The pages of a prefix: its keys, and its recent changes.
+// The pages of a prefix: its keys, its recent changes, and its space.
 
 import { get } from "./api.js";
 import { h, morph } from "./dom.js";
 import { createKey } from "./editor.js";
+import { deleteFolder, exportFolder, revertFolder, undoChanges } from "./folder_actions.js";
 import { number, plural, size } from "./format.js";
 import { historyEnd } from "./history.js";
 import { onChanges, throttled } from "./live.js";
 import { pager } from "./pager.js";
 import { foldersOf, href } from "./routes.js";
 import { session } from "./session.js";
+import { spaceTable } from "./space.js";
 import { badge, button, emptyState, keyLink, kindBadge, pathHeading, previewText, stampText, table } from "./widgets.js";
 
 /** The number of keys that a revision shows before it is expanded. */
 const KEYS_SHOWN = 4;
+/** A listing with a longer name gives most of its width to the names. */
+const SHORT_NAME_BYTES = 40;
 
 /** @type {Page} */
 export function folderPage(signal, prefix) {
@@ -31,19 +35,26 @@ export function folderPage(signal, prefix) {
     },
     show(keys) {
       const empty = () => emptyState("folder", prefix ? "No keys with this prefix" : "No keys yet", "Deleted keys are listed under Changes.");
+      list.className = keys.some(({ key }) => atob(key).length - prefix.length > SHORT_NAME_BYTES) ? "long-keys" : "";
       morph(list, keys.length ? table(columns, keys.map(row)) : empty());
     },
   });
-  return frame(signal, "keys", prefix, pages, list);
+  return frame("keys", prefix, current(signal, prefix, pages, list));
 }
 
 /** @type {Page} */
 export function changesPage(signal, prefix) {
-  const list = h("div");
+  // The rows are updated in place, so they can have no listeners of their own.
+  function onclick({ target }) {
+    const { first, last } = target.closest("button")?.dataset ?? {};
+    if (first) undoChanges(prefix, Number(first), Number(last));
+  }
+  const list = h("div", { onclick });
+  const undo = (label, first, last, title) => h("button.plain", { type: "button", "data-first": first, "data-last": last, title }, label);
   /** @type {HTMLInputElement} */
   const time = h("input", { type: "datetime-local", step: 1, onchange: () => pages.restart() });
   const change = ({ key, kind }) => h("div.change", kindBadge(kind), relativeLink(prefix, atob(key)));
-  const row = ({ revision, stamp, count, changes }) => [
+  const row = ({ revision, stamp, count, changes }, index, [newest]) => [
     number(revision),
     stampText(stamp),
     [
@@ -56,6 +67,10 @@ export function changesPage(signal, prefix) {
           count > changes.length && h("div.quiet", `and ${number(count - changes.length)} more`),
         ),
     ],
+    session.may_edit && [
+      undo("Undo", revision, revision, "Undo this change"),
+      index > 0 && undo("Undo from here", revision, newest.revision, "Undo this change and all that are listed above it"),
+    ],
   ];
   const pages = pager(signal, {
     async load(from) {
@@ -65,35 +80,47 @@ export function changesPage(signal, prefix) {
       return { ...page, items: page.revisions };
     },
     show(revisions, page) {
-      const columns = ["Revision.number.wide", "Time.when", "Keys.fill"];
+      const columns = ["Revision.number.wide", "Time.when", "Keys.fill", ".undo"];
       morph(list, revisions.length > 0 && table(columns, revisions.map(row)), historyEnd(revisions, page));
     },
     moreLabel: "Look for older changes",
     requests: 4,
     isInUse: () => list.querySelector("details[open]") !== null,
   });
-  return frame(signal, "changes", prefix, pages, list, h("label.until", "Up to", time));
+  return frame("changes", prefix, current(signal, prefix, pages, list), h("label.until", "Up to", time));
 }
+
+/** @type {Page} */
+export const spacePage = (signal, prefix) => frame("space", prefix, spaceTable(signal, prefix));
 
 /** Links to a key by its path below the folder of `prefix`. */
 const relativeLink = (prefix, key) => keyLink(key, key.slice(foldersOf(prefix).at(-1)?.length) || key);
 
-/** Adds the heading and the tabs to a list, and keeps it current. */
-function frame(signal, current, prefix, pages, list, controls) {
+/** Keeps a list current, and returns it with its footer. */
+function current(signal, prefix, pages, list) {
   const refresh = throttled(signal, pages.refresh);
   onChanges(signal, (someChange) => someChange(({ key }) => key.startsWith(prefix)) && refresh());
+  return [list, pages.footer];
+}
+
+/** Adds the heading and the tabs. */
+function frame(shown, prefix, content, controls) {
   const tab = (name, label, shortcut) =>
-    h("a", { href: href(name, prefix), "aria-current": name === current && "page", "data-shortcut": shortcut }, label);
-  const create = () => createKey(prefix);
+    h("a", { href: href(name, prefix), "aria-current": name === shown && "page", "data-shortcut": shortcut }, label);
+  const actions = [
+    button("Export", () => exportFolder(prefix), { symbol: "download" }),
+    session.may_edit && [
+      button("Revert…", () => revertFolder(prefix), { symbol: "undo" }),
+      prefix.endsWith("/") && button("Delete folder", () => deleteFolder(prefix), { symbol: "trash" }),
+      button("New key", () => createKey(prefix), { style: "primary", symbol: "plus", shortcut: "n" }),
+    ],
+  ];
+  const title = prefix ? pathHeading(prefix) : h("h1", session.may_read_all ? "All keys" : "Keys you may read");
+  const tabs = [tab("keys", "Keys"), tab("changes", "Changes", "h"), (prefix !== "" || session.may_read_all) && tab("space", "Space")];
   return h(
     "div.page",
-    h(
-      "header.heading",
-      prefix ? pathHeading(prefix) : h("h1", session.may_read_all ? "All keys" : "Keys you may read"),
-      h("div.actions", session.may_edit && button("New key", create, { style: "primary", symbol: "plus", shortcut: "n" })),
-    ),
-    h("div.tabs", h("nav", { "aria-label": "Views" }, tab("keys", "Keys"), tab("changes", "Changes", "h")), controls),
-    list,
-    pages.footer,
+    h("header.heading", title, h("div.actions", actions)),
+    h("div.tabs", h("nav", { "aria-label": "Views" }, tabs), controls),
+    content,
   );
 }

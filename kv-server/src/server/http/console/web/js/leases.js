@@ -2,28 +2,11 @@
 
 import { get } from "./api.js";
 import { toText } from "./bytes.js";
-import { h, morph } from "./dom.js";
+import { h } from "./dom.js";
 import { duration, localTime, number, plural } from "./format.js";
-import { poll } from "./live.js";
+import { polled } from "./polled.js";
 import { href } from "./routes.js";
-import { badge, bytesText, emptyState, facts, keyLink, leaseLink, meter, notice, previewText, table } from "./widgets.js";
-
-/**
- * Returns a page that shows the result of `render`, and keeps it current.
- * @type {(signal: AbortSignal, heading: HTMLElement, render: () => Promise<Child>) => HTMLElement}
- */
-function polled(signal, heading, render) {
-  const content = h("div", h("p.loading", "Loading…"));
-  poll(signal, async () => {
-    try {
-      morph(content, await render());
-    } catch (error) {
-      const isGone = error.status === 404;
-      morph(content, isGone ? emptyState("clock", "This lease has expired or was revoked") : notice("bad", error.message));
-    }
-  });
-  return h("div.page", h("header.heading", heading), content);
-}
+import { badge, bytesText, emptyState, facts, keyLink, leaseLink, meter, previewText, table } from "./widgets.js";
 
 /** @type {(lease: Api.Lease) => HTMLElement} */
 const remaining = ({ left_ms, ttl_ms }) => h("span.remaining", meter(left_ms, ttl_ms, "Remaining TTL"), duration(left_ms / 1000));
@@ -57,7 +40,8 @@ export const leasesPage = (signal, from) =>
 export function leasePage(signal, id) {
   const heading = h("div.path", h("a.root", { href: href("leases") }, "Leases"), h("h1.mono", bytesText(id)));
   return polled(signal, heading, async () => {
-    const lease = await get("lease", { id }, signal);
+    const lease = await get("lease", { id }, signal).catch((error) => (error.status === 404 ? null : Promise.reject(error)));
+    if (!lease) return emptyState("clock", "This lease has expired or was revoked");
     const keys = lease.keys.map((key) => [keyLink(atob(key))]);
     return [
       facts([["TTL", duration(lease.ttl_ms / 1000)], ["Expires in", remaining(lease)]]),

@@ -2,7 +2,7 @@
 
 import { percentDecode, percentEncode } from "./bytes.js";
 
-const ROUTE = /^\/(cluster|keys|key|changes|search|leases|lease|locks)(?:\/|$)(.*)/;
+const ROUTE = /^\/(cluster|keys|key|changes|space|search|leases|lease|locks|backups|users)(?:\/|$)(.*)/;
 
 /** @type {(name: string, argument?: Bytes) => string} */
 export const href = (name, argument = "") => `#/${name}${argument && `/${percentEncode(argument)}`}`;

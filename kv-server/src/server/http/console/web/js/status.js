@@ -8,14 +8,16 @@ import { href } from "./routes.js";
 
 /** @typedef {{ tone: Tone, title: string, text: string | false }} Problem */
 
-/** The number of samples in a chart. */
-export const SAMPLES_MAX = 300;
+/** The time that the charts cover, and the length of the periods that the nodes report for it. */
+const [CHARTED_MS, PERIOD_MS] = [3_600_000, 30_000];
+/** The time that the page's own samples cover, one for each poll. */
+const DETAILED_MS = 300_000;
 
 /**
- * The load of the cluster since the page was opened, oldest first.
- * @type {Sample[]}
+ * The load of the cluster at the latest polls, and in the last hour. Both are oldest first.
+ * @type {Sample[][]}
  */
-const samples = [];
+let [polls, samples] = [[], []];
 const listeners = new Set();
 let latest = null;
 
@@ -39,8 +41,7 @@ export function followStatus() {
       return setOffline(error);
     }
     setOffline(null);
-    samples.push(sample(latest));
-    if (samples.length > SAMPLES_MAX) samples.shift();
+    record(latest.nodes.flatMap((node) => node.view?.figures ?? []));
     const up = latest.nodes.filter((node) => node.is_up).length;
     const tone = problems(latest)[0]?.tone ?? "good";
     showSummary(tone, capitalize(latest.problem?.split(":")[0] ?? `${up} of ${latest.nodes.length} nodes up`));
@@ -53,12 +54,25 @@ function showSummary(tone, text) {
   document.title = `${tone === "bad" ? "✗" : "✓"} kv-server ${latest?.id.slice(0, 8) ?? ""}`;
 }
 
-/** @type {(cluster: Api.Cluster) => Sample} */
-function sample(cluster) {
-  const figures = cluster.nodes.flatMap((node) => node.view?.figures ?? []);
-  const sum = (name) => figures.reduce((sum, it) => sum + it[name], 0);
-  const max = (name) => Math.max(0, ...figures.map((it) => it[name]));
-  return { writes: sum("writes"), reads: sum("reads"), p50: max("p50_ms"), p99: max("p99_ms") };
+/** @type {(nodes: Api.Rates[]) => void} */
+function record(nodes) {
+  const now = Date.now();
+  // After a pause in a hidden tab, the nodes' periods fill the gap.
+  polls = now - polls.at(-1)?.at > PERIOD_MS ? [] : polls.filter(({ at }) => now - at < DETAILED_MS);
+  polls.push(sample(now, nodes.map((it) => [it.writes, it.reads, it.p50_ms, it.p99_ms])));
+  samples = [];
+  for (let back = CHARTED_MS / PERIOD_MS; back > 0 && now - back * PERIOD_MS < polls[0].at; back--) {
+    const periods = nodes.map((it) => it.last_hour.at(-back)).filter(Boolean);
+    if (periods.length) samples.push(sample(now - back * PERIOD_MS, periods));
+  }
+  samples.push(...polls);
+}
+
+/** @type {(at: number, nodes: Api.Period[]) => Sample} */
+function sample(at, nodes) {
+  const sum = (index) => nodes.reduce((sum, it) => sum + it[index], 0);
+  const max = (index) => Math.max(0, ...nodes.map((it) => it[index]));
+  return { at, writes: sum(0), reads: sum(1), p50: max(2), p99: max(3) };
 }
 
 /**
@@ -81,7 +95,7 @@ export function problems(cluster) {
   for (const { id, view, problem } of cluster.nodes) {
     const diskFullIn = view?.figures.disk_full_in_s;
     /** @type {Partial<Api.Alarm>[]} */
-    const filling = diskFullIn ? [{ text: `at the current rate, the disk will be full in about ${duration(diskFullIn)}` }] : [];
+    const filling = diskFullIn ? [{ text: `at the rate at which all programs write to it, the disk will be full in about ${duration(diskFullIn)}` }] : [];
     /** @type {Partial<Api.Alarm>[]} */
     const observed = problem ? [{ text: problem }] : [];
     for (const alarm of [...observed, ...(view?.alarms ?? []), ...filling]) {

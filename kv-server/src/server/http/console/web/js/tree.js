@@ -7,7 +7,7 @@ import { cappedCount } from "./format.js";
 import { onChanges, throttled } from "./live.js";
 import { foldersOf, href } from "./routes.js";
 import { session } from "./session.js";
-import { bytesText, icon } from "./widgets.js";
+import { elided, icon } from "./widgets.js";
 
 /** @typedef {{ children: HTMLCollectionOf<HTMLElement> } & HTMLDivElement} Tree */
 
@@ -141,7 +141,7 @@ export function keyTree(signal) {
       attributes,
       indent,
       parent && [h("span.toggle", isFolder && icon("chevron")), icon(isFolder ? "folder" : "key")],
-      parent ? h("span.label.mono", name ? bytesText(name) : h("i", "(this prefix)")) : h("span.label", rootLabel()),
+      parent ? h("span.label.mono", name ? elided(name) : h("i", "(this prefix)")) : h("span.label", rootLabel()),
       isFolder && total && h("span.count", cappedCount(total)),
     );
   }

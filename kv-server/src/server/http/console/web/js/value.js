@@ -2,7 +2,7 @@
 
 import { display, fromText, hexDump, toArray, toReadable } from "./bytes.js";
 import { copy } from "./dialog.js";
-import { fill, h } from "./dom.js";
+import { fill, h, saveFile } from "./dom.js";
 import { size } from "./format.js";
 import { format, isJson, tokens } from "./json.js";
 import { hasSecrets, objectText } from "./objects.js";
@@ -51,11 +51,7 @@ export function valueView(key) {
     render();
   }
 
-  function download() {
-    const url = URL.createObjectURL(new Blob([toArray(bytes)], { type: "application/octet-stream" }));
-    h("a", { href: url, download: display(key).split("/").at(-1) || "value" }).click();
-    URL.revokeObjectURL(url);
-  }
+  const download = () => saveFile(new Blob([toArray(bytes)], { type: "application/octet-stream" }), display(key).split("/").at(-1) || "value");
 
   const toolbar = h(
     "div.toolbar",

@@ -61,6 +61,16 @@ export const bytesText = (bytes) =>
   displayParts(bytes).map((part, index) => (index % 2 ? h("span.escape", part) : part || null));
 
 /**
+ * Shows bytes so that a lack of room cuts out their middle, since long keys tend to differ at the end.
+ * @type {(bytes: Bytes) => Child}
+ */
+export function elided(bytes) {
+  const END_BYTES = 10;
+  const start = trimPartial(bytes.slice(0, -END_BYTES));
+  return [h("span.start", bytesText(start)), h("span", bytesText(bytes.slice(start.length)))];
+}
+
+/**
  * Shows the beginning of a value on one line.
  * @type {(bytes: Bytes) => Child}
  */

@@ -1,0 +1,59 @@
+//! The backups on record, and the users and roles.
+
+use std::time::SystemTime;
+
+use kv_types::{
+    AdminRequest, AdminResponse, BackupRequest, WireError, revocation::Revocation, unix_ms,
+};
+use serde_json::{Value, json};
+
+use super::store::{Store, unexpected_response};
+
+pub(super) async fn backups(store: &Store<'_>) -> Result<Value, WireError> {
+    let AdminResponse::Backups(backups) =
+        store.admin(AdminRequest::Backup(BackupRequest::List)).await?
+    else {
+        return Err(unexpected_response());
+    };
+    let now_ms = unix_ms(SystemTime::now());
+    let listed = backups.list.iter().map(|backup| {
+        json!({
+            "name": backup.name,
+            "mode": backup.mode.name(),
+            "until_ms": backup.until_ms,
+            "lag_s": backup.lag(now_ms).as_secs(),
+            "held_bytes": backup.held_bytes,
+            "has_lost_hold": backup.has_lost_hold(),
+            "gaps": backup.gaps,
+            "failure": backup.failure,
+        })
+    });
+    Ok(json!({ "backups": Value::from_iter(listed) }))
+}
+
+pub(super) async fn access(store: &Store<'_>) -> Result<Value, WireError> {
+    let AdminResponse::Access(report) = store.admin(AdminRequest::Access).await? else {
+        return Err(unexpected_response());
+    };
+    let users = report.users.iter().map(|user| {
+        let login = match (user.is_anonymous(), user.has_secret) {
+            (true, _) => "none",
+            (false, true) => "password",
+            (false, false) => "certificate",
+        };
+        json!({ "name": user.name, "roles": user.roles, "login": login })
+    });
+    let (revocations, roles): (Vec<_>, Vec<_>) =
+        report.roles.iter().partition(|role| Revocation::of_role(&role.name).is_some());
+    let roles = roles.into_iter().map(|role| {
+        let permissions = Value::from_iter(role.permissions.iter().map(ToString::to_string));
+        json!({ "name": role.name, "permissions": permissions })
+    });
+    Ok(json!({
+        "is_enabled": report.enabled,
+        "requires_tls": report.requires_tls,
+        "users": Value::from_iter(users),
+        "roles": Value::from_iter(roles),
+        "revocations": revocations.len(),
+    }))
+}
