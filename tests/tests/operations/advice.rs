@@ -44,6 +44,8 @@ pub(crate) fn expect_none(world: &World<'_>) -> Outcome {
         if world.model.voters().len() == 2 {
             problems.retain(|(what, _)| !what.starts_with("there are two voters"));
         }
+        // Healing the cluster does not run the backup, which the faults may have left behind.
+        problems.retain(|(what, _)| !what.contains("the backup "));
         ensure(problems.is_empty(), || format!("{problems:?}"))
     })
 }
