@@ -421,6 +421,30 @@ pub struct AccessReport {
     pub roles: Vec<RoleReport>,
 }
 
+impl AccessReport {
+    /// Returns all roles, including the built-in ones that no added role replaces.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn all_roles(&self) -> Vec<(&str, Vec<Permission>)> {
+        let all = || KeyRange::prefix("");
+        let everything = vec![
+            Permission::Read(all()),
+            Permission::Write(all()),
+            Permission::Operate,
+            Permission::Admin,
+        ];
+        let built_in = [
+            (OPERATOR, vec![Permission::Operate]),
+            (READER, vec![Permission::Read(all())]),
+            (ROOT, everything),
+        ];
+        let own = || self.roles.iter().filter(|role| role.name != ROOT);
+        let built_in =
+            built_in.into_iter().filter(|(name, _)| own().all(|role| role.name != *name));
+        own().map(|role| (role.name.as_str(), role.permissions.clone())).chain(built_in).collect()
+    }
+}
+
 /// A user.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct UserReport {

@@ -6,11 +6,9 @@ use std::os::unix::ffi::OsStringExt as _;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
-use kv_client_core::{Access, Credentials, all, only, prefix};
+use kv_client_core::{Access, Credentials, only, prefix};
 use kv_jsonl::Object;
-use kv_types::{
-    AccessReport, KeyRange, OPERATOR, Permission, READER, ROOT, Secret, UserReport, show_name,
-};
+use kv_types::{AccessReport, KeyRange, Permission, ROOT, Secret, UserReport, show_name};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
 use super::{builder, client, connect};
@@ -258,29 +256,9 @@ fn permission(args: PermissionArgs) -> Result<Permission, Failure> {
     })
 }
 
-/// Returns all roles, including the built-in ones that no added role replaces.
-fn roles(report: &AccessReport) -> Vec<(&str, Vec<Permission>)> {
-    let built_in = [
-        (OPERATOR, vec![Permission::Operate]),
-        (READER, vec![Permission::Read(all())]),
-        (
-            ROOT,
-            vec![
-                Permission::Read(all()),
-                Permission::Write(all()),
-                Permission::Operate,
-                Permission::Admin,
-            ],
-        ),
-    ];
-    let own = || report.roles.iter().filter(|role| role.name != ROOT);
-    let built_in = built_in.into_iter().filter(|(name, _)| own().all(|role| role.name != *name));
-    own().map(|role| (role.name.as_str(), role.permissions.clone())).chain(built_in).collect()
-}
-
 fn list_roles(mut output: Output, report: &AccessReport) -> Result<(), Failure> {
     let mut rows = Vec::new();
-    for (name, permissions) in roles(report) {
+    for (name, permissions) in report.all_roles() {
         let texts: Vec<String> = permissions.iter().map(ToString::to_string).collect();
         let shown = show_name(name);
         match output.format() {
@@ -384,7 +362,7 @@ fn explain(
             Permission::Read(_) | Permission::Write(_) | Permission::Operate | Permission::Admin,
         ) => false,
     };
-    let roles = roles(report);
+    let roles = report.all_roles();
     let own = roles.iter().filter(|(role, _)| user.roles.iter().any(|own| own == role));
     let mut text = String::new();
     let reason =
@@ -415,7 +393,7 @@ mod tests {
         let mut report = AccessReport::default();
         let permissions = vec![Permission::Read(prefix("a/"))];
         report.roles.push(RoleReport { name: "builds".to_owned(), permissions });
-        let roles = vec!["builds".to_owned(), OPERATOR.to_owned()];
+        let roles = vec!["builds".to_owned(), kv_types::OPERATOR.to_owned()];
         let user = UserReport { name: "ci".to_owned(), roles, has_secret: true };
         let explained =
             |report: &AccessReport, what, key: &str| explain(report, &user, what, key.as_bytes());

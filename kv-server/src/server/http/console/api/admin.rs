@@ -44,10 +44,10 @@ pub(super) async fn access(store: &Store<'_>) -> Result<Value, WireError> {
         json!({ "name": user.name, "roles": user.roles, "login": login })
     });
     let (revocations, roles): (Vec<_>, Vec<_>) =
-        report.roles.iter().partition(|role| Revocation::of_role(&role.name).is_some());
-    let roles = roles.into_iter().map(|role| {
-        let permissions = Value::from_iter(role.permissions.iter().map(ToString::to_string));
-        json!({ "name": role.name, "permissions": permissions })
+        report.all_roles().into_iter().partition(|(name, _)| Revocation::of_role(name).is_some());
+    let roles = roles.into_iter().map(|(name, permissions)| {
+        let permissions = Value::from_iter(permissions.iter().map(ToString::to_string));
+        json!({ "name": name, "permissions": permissions })
     });
     Ok(json!({
         "is_enabled": report.enabled,
