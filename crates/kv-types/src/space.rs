@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Consistency, KeyRange};
 
+/// The number of single keys that are reported.
+const LARGEST_KEYS: usize = 3;
+
 /// Requests the sizes of the prefixes below one prefix.
 #[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -54,6 +57,13 @@ pub struct Sizes {
     pub stored_bytes: u64,
 }
 
+impl Sizes {
+    /// Orders the largest first.
+    const fn rank(self) -> Reverse<u64> {
+        Reverse(self.live_bytes.saturating_add(self.history_bytes))
+    }
+}
+
 impl AddAssign for Sizes {
     fn add_assign(&mut self, other: Self) {
         self.keys = self.keys.saturating_add(other.keys);
@@ -69,6 +79,8 @@ impl AddAssign for Sizes {
 pub struct SpacePage {
     /// The prefixes. Their stored sizes ignore the compression of small values.
     pub prefixes: Vec<(Bytes, Sizes)>,
+    /// The largest keys, with their history.
+    pub largest_keys: Vec<(Bytes, Sizes)>,
     /// The key at which to continue, or `None` on the last page.
     pub next: Option<Bytes>,
     /// The node's use of its quota, if the request covers the whole store.
@@ -89,6 +101,7 @@ pub struct QuotaUse {
 #[derive(Debug, Default)]
 pub struct SpaceSum {
     prefixes: BTreeMap<Bytes, Sizes>,
+    largest_keys: Vec<(Bytes, Sizes)>,
     quota: Option<QuotaUse>,
 }
 
@@ -99,16 +112,31 @@ pub struct SpaceReport {
     pub prefixes: Vec<(Bytes, Sizes)>,
     /// Their sum.
     pub total: Sizes,
+    /// The largest keys, largest first.
+    pub largest_keys: Vec<(Bytes, Sizes)>,
     /// The use of the quota. What it has beyond the stored total is indexes, metadata, and space that is not reclaimed yet.
     pub quota: Option<QuotaUse>,
 }
 
 impl SpaceSum {
-    /// Adds to the sizes of a prefix.
-    pub fn add(&mut self, prefix: &[u8], sizes: Sizes) {
+    /// Adds a key with all of its versions, unless none of them counts.
+    pub fn add(&mut self, request: &SpaceRequest, key: &[u8], sizes: Sizes) {
+        if sizes == Sizes::default() {
+            return;
+        }
+        let prefix = request.group(key);
         match self.prefixes.get_mut(prefix) {
             Some(sum) => *sum += sizes,
             None => drop(self.prefixes.insert(Bytes::copy_from_slice(prefix), sizes)),
+        }
+        self.rank_key(key, sizes);
+    }
+
+    fn rank_key(&mut self, key: &[u8], sizes: Sizes) {
+        let place = self.largest_keys.partition_point(|(_, it)| it.rank() <= sizes.rank());
+        if place < LARGEST_KEYS {
+            self.largest_keys.insert(place, (Bytes::copy_from_slice(key), sizes));
+            self.largest_keys.truncate(LARGEST_KEYS);
         }
     }
 
@@ -117,6 +145,7 @@ impl SpaceSum {
         for (prefix, sizes) in page.prefixes {
             *self.prefixes.entry(prefix).or_default() += sizes;
         }
+        page.largest_keys.iter().for_each(|(key, sizes)| self.rank_key(key, *sizes));
         self.quota = page.quota;
         page.next
     }
@@ -130,7 +159,8 @@ impl SpaceSum {
     /// Converts the sum into a page, in key order.
     #[must_use]
     pub fn into_page(self, next: Option<Bytes>) -> SpacePage {
-        SpacePage { prefixes: self.prefixes.into_iter().collect(), next, quota: self.quota }
+        let Self { prefixes, largest_keys, quota } = self;
+        SpacePage { prefixes: prefixes.into_iter().collect(), largest_keys, next, quota }
     }
 
     /// Sorts the prefixes, and scales their stored sizes down to fit what the node has measured.
@@ -147,8 +177,13 @@ impl SpaceSum {
             }
         }
         // The sort is stable, so prefixes of equal size stay in key order.
-        prefixes.sort_by_key(|(_, it)| Reverse(it.live_bytes.saturating_add(it.history_bytes)));
-        SpaceReport { total: total(&prefixes), prefixes, quota: self.quota }
+        prefixes.sort_by_key(|(_, it)| it.rank());
+        SpaceReport {
+            total: total(&prefixes),
+            prefixes,
+            largest_keys: self.largest_keys,
+            quota: self.quota,
+        }
     }
 }
 
@@ -188,8 +223,8 @@ mod tests {
                 let quota = Some(QuotaUse { used_bytes, limit_bytes: 0 });
                 sum.add_page(SpacePage {
                     prefixes: vec![(prefix.into(), sizes(bytes))],
-                    next: None,
                     quota,
+                    ..SpacePage::default()
                 });
             }
             let stored =

@@ -16,6 +16,7 @@ pub(super) fn page() -> Response {
     let sizes = Sizes { keys: 1, live_bytes: 2, history_bytes: 3, stored_bytes: 4 };
     Response::Admin(AdminResponse::Space(Growing(SpacePage {
         prefixes: vec![("app/".into(), sizes)],
+        largest_keys: vec![("app/a".into(), sizes)],
         next: Some("b".into()),
         quota: Some(QuotaUse { used_bytes: 5, limit_bytes: 6 }),
     })))

@@ -267,11 +267,12 @@ async fn space_tells_live_data_from_history_and_adds_up_to_the_quota() {
     let du = |arguments: &[&str]| {
         String::from_utf8(cluster.kvctl(&[node(1)], &[&["du"], arguments].concat()).stdout).unwrap()
     };
-    let expected = r#"{"prefix":"","keys":1,"bytes":8003,"history_bytes":16006}
-{"prefix":"gone/","keys":0,"bytes":0,"history_bytes":8012}
-{"prefix":"many/","keys":600,"bytes":6600,"history_bytes":0}
-"#;
-    assert_eq!(du(&["-o", "json"]), expected);
+    let sizes = || {
+        let lines = Vec::from_iter(du(&["-o", "json"]).lines().map(|it| it.parse().unwrap()));
+        json!(["/prefix", "/keys", "/bytes", "/history_bytes"].map(|it| fields(&lines, it)))
+    };
+    let expected = json!([["", "gone/", "many/"], [1, 0, 600], [8003, 0, 6600], [16006, 8012, 0]]);
+    assert_eq!(sizes(), expected);
     assert_eq!(du(&["many/"]).lines().count(), 600, "several pages");
     assert_eq!(du(&[]), "8003\t1\t\n6600\t600\tmany/\n", "as in release 0.4.0");
     let table = du(&["-o", "table"]);
@@ -282,11 +283,13 @@ async fn space_tells_live_data_from_history_and_adds_up_to_the_quota() {
 
     // In blob files, the sizes come from the references.
     assert!(cluster.kvctl(&[node(1)], &["defrag"]).status.success());
-    assert_eq!(du(&["-o", "json"]), expected);
+    assert_eq!(sizes(), expected);
     let space = visitor.get("space").await;
     let (stored, used) =
         (space["total"]["stored_bytes"].as_u64(), space["quota"]["used_bytes"].as_u64());
     assert!(Some(30_000) < stored && stored <= used, "{space}");
+    let largest = space["largest_keys"].as_array().unwrap().iter().map(|it| text(&it["key"]));
+    assert_eq!(Vec::from_iter(largest), ["hot", "gone/k", "many/000/k"]);
     assert_eq!(visitor.get("space?prefix=many/").await["quota"], Value::Null);
 
     kv.compact(visitor.get("session").await["revision"].as_u64().unwrap()).await.unwrap();

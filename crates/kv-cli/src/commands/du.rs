@@ -38,7 +38,9 @@ pub(crate) async fn du(global: &Global, args: Du) -> Result<(), Failure> {
             for (prefix, sizes) in &report.prefixes {
                 let object = Object::new().with_bytes("prefix", prefix).with("keys", sizes.keys);
                 let object = object.with("bytes", sizes.live_bytes);
-                output.line(&object.with("history_bytes", sizes.history_bytes).to_line())?;
+                let object = object.with("history_bytes", sizes.history_bytes);
+                let stored = report.quota.map(|_| sizes.stored_bytes);
+                output.line(&object.with("stored_bytes", stored).to_line())?;
             }
         }
         Format::Plain | Format::Raw => {
@@ -54,7 +56,16 @@ pub(crate) async fn du(global: &Global, args: Du) -> Result<(), Failure> {
                 narrate(&format!("the history takes another {history}: see `-o table`"));
             }
         }
-        Format::Table => print_table(&mut output, &report)?,
+        Format::Table => {
+            print_prefixes(&mut output, &report)?;
+            let keys = report.largest_keys.iter().map(|(key, it)| {
+                vec![size_text(it.live_bytes), size_text(it.history_bytes), cell(key)]
+            });
+            if !report.largest_keys.is_empty() {
+                output.line("")?;
+                output.table(&["live", "history", "largest keys"], keys.collect())?;
+            }
+        }
     }
     output.flush()
 }
@@ -82,7 +93,7 @@ async fn read_values(
     while let Some(found) = items.next().await {
         let found = found.map_err(Failure::Read)?;
         let live_bytes = (found.key.len() + found.value.len()) as u64;
-        sum.add(request.group(&found.key), Sizes { keys: 1, live_bytes, ..Sizes::default() });
+        sum.add(request, &found.key, Sizes { keys: 1, live_bytes, ..Sizes::default() });
         keys += 1;
         if keys.is_multiple_of(SHOWN_EVERY) {
             progress.show(0, keys, "keys");
@@ -92,7 +103,7 @@ async fn read_values(
     Ok(sum.finish())
 }
 
-fn print_table(output: &mut Output, report: &SpaceReport) -> Result<(), Failure> {
+fn print_prefixes(output: &mut Output, report: &SpaceReport) -> Result<(), Failure> {
     let row = |name: String, sizes: Sizes| {
         let [stored, live, history] =
             [sizes.stored_bytes, sizes.live_bytes, sizes.history_bytes].map(size_text);

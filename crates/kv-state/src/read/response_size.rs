@@ -88,9 +88,12 @@ pub fn memory_bytes(response: &Response) -> usize {
         }
         Response::Changes { changes, .. } => changes.len() * size_of::<Change>(),
         Response::Admin(AdminResponse::Leases(leases)) => leases.len() * size_of::<LeaseStatus>(),
-        Response::Admin(AdminResponse::Space(page)) => {
-            page.prefixes.iter().map(|item| item.0.len() + size_of_val(item)).sum()
-        }
+        Response::Admin(AdminResponse::Space(page)) => page
+            .prefixes
+            .iter()
+            .chain(&page.largest_keys)
+            .map(|item| item.0.len() + size_of_val(item))
+            .sum(),
         _ => 0,
     };
     lists + answer_bytes(response)

@@ -29,9 +29,10 @@ impl StateReader {
         let (lower, upper) = bounds(&range);
         let mut versions = view.versions(DATA, lower, upper).map_err(failed)?.sizes();
         let (mut sum, mut key, mut replaced_at) = (SpaceSum::default(), Vec::new(), None);
-        let mut steps = 0;
+        let (mut sizes, mut steps) = (Sizes::default(), 0);
         while let Some(version) = versions.next().map_err(failed)? {
             if version.key != key {
+                sum.add(request, &key, std::mem::take(&mut sizes));
                 if steps >= VERSIONS_MAX || sum.prefix_count() >= PREFIXES_MAX {
                     return Ok(sum.into_page(Some(Bytes::copy_from_slice(version.key))));
                 }
@@ -50,14 +51,14 @@ impl StateReader {
             };
             replaced_at = Some(revision);
             let stored = Sizes { stored_bytes: version.stored_bytes, ..Sizes::default() };
-            let sizes = match until {
+            sizes += match until {
                 None => Sizes { keys: 1, live_bytes: bytes, ..stored },
                 Some(until) if until > floor => Sizes { history_bytes: bytes, ..stored },
                 // Compacted, but not reclaimed yet.
-                Some(_) => continue,
+                Some(_) => Sizes::default(),
             };
-            sum.add(request.group(&key), sizes);
         }
+        sum.add(request, &key, sizes);
         Ok(sum.into_page(None))
     }
 }

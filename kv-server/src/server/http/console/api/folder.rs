@@ -38,8 +38,11 @@ pub(super) async fn space(store: &Store<'_>, query: Query<'_>) -> Result<Value, 
     let report = sum.finish();
     let listed = report.prefixes.iter().take(LISTED_MAX);
     let listed = listed.map(|(prefix, sizes)| json!({ "prefix": base64(prefix), "sizes": sizes }));
+    let keys = report.largest_keys.iter();
+    let keys = keys.map(|(key, sizes)| json!({ "key": base64(key), "sizes": sizes }));
     Ok(json!({
         "folders": Value::from_iter(listed),
+        "largest_keys": Value::from_iter(keys),
         "count": report.prefixes.len(),
         "total": report.total,
         "quota": report.quota,

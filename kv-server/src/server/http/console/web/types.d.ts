@@ -49,7 +49,7 @@ declare namespace Api {
     access: Access;
     backups: { backups: Backup[] };
     changes: History<{ count: number; changes: Change[] }>;
-    count: Count & { revision?: number };
+    count: Count & { revision?: number; is_stale?: boolean };
     export: { lines: string; next: Base64 | null };
     history: History<{ kind: Kind; size: number | null }>;
     key: { item: Item | null; may_write: boolean };
@@ -59,7 +59,7 @@ declare namespace Api {
     locks: { locks: { name: Base64; kind: string; count: number; clients: LockClient[] }[]; total: number };
     search: { keys: Base64[]; searched: number; next: Base64 | null };
     session: Session;
-    space: { folders: { prefix: Base64; sizes: Sizes }[]; count: number; total: Sizes; quota: { used_bytes: number; limit_bytes: number } | null };
+    space: { folders: { prefix: Base64; sizes: Sizes }[]; largest_keys: { key: Base64; sizes: Sizes }[]; count: number; total: Sizes; quota: { used_bytes: number; limit_bytes: number } | null };
     tree: { entries: { name: Base64; folder?: Count }[]; next: Base64 | null };
     undo: { after: number; upto: number; revision: number; steps: { key: Base64; action: string }[]; changed_later: number; leased: number };
     watch: { revision: number; changes: Change[] | null };

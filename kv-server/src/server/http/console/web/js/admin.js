@@ -33,7 +33,7 @@ export const backupsPage = (signal) =>
       number(backup.gaps),
       state(backup),
     ];
-    const columns = ["Destination.name", "Kind.wide", "Restores up to", "Held history.number.wide", "Gaps.number.wide", "State.fill"];
+    const columns = ["Destination.name", "Kind.wide", "Restores up to.when", "Held history.number.wide", "Gaps.number.wide", "State.fill"];
     return [table(columns, backups.map(row)), h("p.end", "kvctl backup verify proves that a backup can be restored.")];
   });
 

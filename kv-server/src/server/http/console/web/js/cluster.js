@@ -81,7 +81,7 @@ function nodeFacts(view, cluster, isStuck, expires) {
   const lag = Math.max(...cluster.nodes.map((other) => other.view?.last_index ?? 0)) - view.applied_index;
   const progress = lag > LAG_MIN ? `${number(lag)} entries behind` : "up to date";
   return facts([
-    ["Replication", isStuck ? "stuck" : progress],
+    ["Replication", isStuck ? "stuck" : cluster.leader ? progress : "no leader"],
     ["Log write, p99", millis(view.figures.log_write_p99_ms)],
     view.data_bytes !== null && ["Data size", size(view.data_bytes)],
     view.disk_free !== null && ["Free disk space", size(view.disk_free)],

@@ -90,7 +90,7 @@ export function undoChanges(prefix, first, last) {
 /** @type {(prefix: Bytes) => Promise<boolean>} */
 export function revertFolder(prefix) {
   const time = h("input", { type: "datetime-local", step: 1, max: localTime(Date.now()).replace(" ", "T") });
-  const options = { title: "Revert this folder", prefix, action: submitButton("Revert"), input: h("label.field", "To its state at", time) };
+  const options = { title: "Revert this folder", prefix, action: submitButton("Revert"), input: h("label.field", "To its state just before", time) };
   return previewed(options, async () =>
     time.value ? undoPreview(prefix, { unix_ms: Math.max(0, new Date(time.value).getTime()) }) : { content: null, run: null },
   );
@@ -102,6 +102,7 @@ async function describe(prefix, consequence) {
   if (!total.count) return { content: h("p", "There are no keys."), revision: null };
   const named = (await get("keys", { prefix })).keys.slice(0, NAMED_MAX);
   const content = [
+    total.is_stale && notice("warn", "This node has no leader, so its copy may be stale."),
     h("p", `${cappedCount(total)} ${total.count === 1 ? "key" : "keys"} will be ${consequence}`),
     h("div.steps", named.map(({ key }) => h("div.mono", bytesText(atob(key)))), total.count > named.length && "…"),
   ];
@@ -111,7 +112,7 @@ async function describe(prefix, consequence) {
 /** @type {(prefix: Bytes) => Promise<boolean>} */
 export const deleteFolder = (prefix) =>
   previewed({ title: "Delete this folder?", prefix, action: submitButton("Delete", "danger") }, async () => {
-    const { content, revision } = await describe(prefix, "deleted. Until the history is compacted, you can undo that under Changes.");
+    const { content, revision } = await describe(prefix, "deleted. Until the history is compacted, kvctl revert can undo that; so can Undo, for up to 1,000 keys without a lease.");
     async function run() {
       if (!(await editKeys("DELETE", "keys", { prefix, revision }))) return false;
       announce();

@@ -4,7 +4,7 @@ import { get } from "./api.js";
 import { fill, h } from "./dom.js";
 import { number, plural, size } from "./format.js";
 import { href } from "./routes.js";
-import { bytesText, meter, notice, table } from "./widgets.js";
+import { bytesText, keyLink, meter, notice, table } from "./widgets.js";
 
 /**
  * Measures once, since that reads the index of every key.
@@ -20,7 +20,7 @@ export function spaceTable(signal, prefix) {
 }
 
 /** @type {(prefix: Bytes, space: Api.Routes["space"]) => Child} */
-function render(prefix, { folders, count, total, quota }) {
+function render(prefix, { folders, largest_keys, count, total, quota }) {
   const bytes = (sizes) => sizes.live_bytes + sizes.history_bytes;
   const row = (name, sizes, share) => [name, share, number(sizes.keys), size(sizes.live_bytes), size(sizes.history_bytes), size(sizes.stored_bytes)];
   const rows = folders.map(({ prefix: encoded, sizes }) => {
@@ -32,9 +32,11 @@ function render(prefix, { folders, count, total, quota }) {
   const limit = quota?.limit_bytes > 0 && `${number((quota.used_bytes / quota.limit_bytes) * 100)}% of the quota of ${size(quota.limit_bytes)}`;
   rows.push(row(h("strong", "Total"), { ...total, stored_bytes: quota?.used_bytes ?? 0 }, limit));
   // The compression is known only for the whole store.
-  const columns = ["Folder.name", "Share.wide", "Keys.number", "Live.number", "History.number", "Stored.number"].slice(0, quota ? 6 : 5);
+  const columns = ["Folder.name", "Share.share.wide", "Keys.number.wide", "Live.number", "History.number", "Stored.number"].slice(0, quota ? 6 : 5);
+  const keys = largest_keys.map(({ key, sizes }) => [keyLink(atob(key)), size(sizes.live_bytes), size(sizes.history_bytes)]);
   return [
     table(columns, rows.map((cells) => cells.slice(0, columns.length))),
     count > folders.length && h("p.end", `The largest ${folders.length} of ${plural(count, "folder")}. The total includes all.`),
+    keys.length > 0 && [h("h2", "Largest keys"), table(["Key.fill", "Live.number", "History.number"], keys)],
   ];
 }
