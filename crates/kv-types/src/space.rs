@@ -16,7 +16,7 @@ const LARGEST_KEYS: usize = 3;
 pub struct SpaceRequest {
     /// Only keys that start with this are counted.
     pub prefix: Bytes,
-    /// The number of levels below `prefix` that are told apart, where `/` ends a level.
+    /// The number of levels below `prefix` to group by, where `/` ends a level.
     pub depth: u32,
     /// The [`SpacePage::next`] of the previous page; empty for the first.
     pub from: Bytes,
