@@ -3,6 +3,8 @@
 //! A client batches the requests on a connection. Each has its own timeout, and the responses come back in the same order.
 //! The order of enum variants and fields is the wire format, which the golden tests of `raft-rpc` pin.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -226,6 +228,16 @@ pub enum Consistency {
         /// The read fails if the node has not heard from a leader for more than this many milliseconds.
         max_age_ms: Option<u64>,
     },
+}
+
+impl Consistency {
+    /// Returns [`Stale`](Self::Stale). An age that is too large for the wire is as good as none.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn stale(max_age: Option<Duration>) -> Self {
+        let max_age_ms = max_age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
+        Self::Stale { max_age_ms }
+    }
 }
 
 /// A read of one key.

@@ -24,10 +24,7 @@ pub(crate) async fn du(global: &Global, args: Du) -> Result<(), Failure> {
         prefix: args.prefix.unwrap_or_default().into_vec().into(),
         depth: args.depth,
         from: Bytes::new(),
-        consistency: args.stale.stale.map_or(Consistency::Linearizable, |max_age| {
-            let max_age_ms = max_age.map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX));
-            Consistency::Stale { max_age_ms }
-        }),
+        consistency: args.stale.stale.map_or(Consistency::Linearizable, Consistency::stale),
     };
     let mut report = match measure(&kv, request.clone()).await? {
         Some(report) => report,

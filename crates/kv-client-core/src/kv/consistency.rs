@@ -74,9 +74,7 @@ impl SeenRevision {
                 kv_types::Consistency::AtLeast(self.revision.load(Ordering::Relaxed))
             }
             Consistency::AtLeast(revision) => kv_types::Consistency::AtLeast(revision),
-            Consistency::Stale { max_age } => kv_types::Consistency::Stale {
-                max_age_ms: max_age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
-            },
+            Consistency::Stale { max_age } => kv_types::Consistency::stale(max_age),
         }
     }
 }
