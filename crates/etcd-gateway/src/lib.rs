@@ -21,7 +21,8 @@ mod transport;
 
 use std::sync::Arc;
 
-use hyper::{Request, Response, body::Incoming, header::CONTENT_TYPE};
+use hyper::{Request, Response, header::CONTENT_TYPE};
+use kv_net::IncomingBody;
 use kv_node::service::{Protocol, RpcMetrics, Service};
 use kv_types::Login;
 use tonic::{Code, Status};
@@ -70,20 +71,20 @@ impl Gateway {
 
     /// Returns whether a request is for etcd's API.
     #[must_use]
-    pub fn handles(request: &Request<Incoming>) -> bool {
+    pub fn handles(request: &Request<IncomingBody>) -> bool {
         is_grpc(request) || json::method(request.uri().path()).is_some()
     }
 
     /// Returns the response that refuses a request because of its connection.
     #[must_use]
-    pub fn unauthenticated(request: &Request<Incoming>, reason: &str) -> Response<Body> {
+    pub fn unauthenticated(request: &Request<IncomingBody>, reason: &str) -> Response<Body> {
         error_response(is_grpc(request), Status::unauthenticated(reason))
     }
 
     /// Handles a request, given the credentials in its headers.
     pub async fn handle(
         self: Arc<Self>,
-        request: Request<Incoming>,
+        request: Request<IncomingBody>,
         connection: Arc<Connection>,
         credentials: Option<Login>,
     ) -> Response<Body> {
@@ -136,7 +137,7 @@ impl Gateway {
         &self,
         mut caller: Caller,
         permit: Arc<CallPermit>,
-        request: Request<Incoming>,
+        request: Request<IncomingBody>,
         credentials: Option<Login>,
     ) -> GrpcResult<Response<Body>> {
         let (service, path) = (&self.state.service, request.uri().path());
@@ -161,7 +162,7 @@ impl Gateway {
     }
 }
 
-fn is_grpc(request: &Request<Incoming>) -> bool {
+fn is_grpc(request: &Request<IncomingBody>) -> bool {
     let kind = request.headers().get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
     kind.is_some_and(|kind| kind.starts_with("application/grpc"))
 }

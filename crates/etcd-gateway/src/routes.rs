@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use futures::{FutureExt as _, future::BoxFuture};
-use hyper::{Request, Response, body::Incoming};
+use hyper::{Request, Response};
+use kv_net::IncomingBody;
 use kv_node::service::Operation;
 use tonic::{Status, body::Body};
 
@@ -118,7 +119,7 @@ macro_rules! methods {
         pub(crate) fn grpc(
             caller: Caller,
             permit: Arc<CallPermit>,
-            request: Request<Incoming>,
+            request: Request<IncomingBody>,
         ) -> BoxFuture<'static, GrpcResult<Response<Body>>> {
             match request.uri().path().strip_prefix('/').unwrap_or_default() {
                 $($name => async move {
@@ -131,7 +132,7 @@ macro_rules! methods {
         }
 
         /// Handles a JSON call.
-        pub(crate) async fn json(caller: Caller, permit: Arc<CallPermit>, request: Request<Incoming>) -> GrpcResult<Response<Body>> {
+        pub(crate) async fn json(caller: Caller, permit: Arc<CallPermit>, request: Request<IncomingBody>) -> GrpcResult<Response<Body>> {
             match json::method(request.uri().path()).unwrap_or_default() {
                 $($($path)|+ => {
                     let (request, _memory) = json::read_one(&caller, request, &permit).await?;
@@ -146,7 +147,7 @@ macro_rules! methods {
 async fn grpc_stream(
     caller: Caller,
     permit: Arc<CallPermit>,
-    request: Request<Incoming>,
+    request: Request<IncomingBody>,
 ) -> GrpcResult<Response<Body>> {
     let (head, body) = request.into_parts();
     Ok(match head.uri.path().strip_prefix('/').unwrap_or_default() {
@@ -184,7 +185,7 @@ async fn grpc_stream(
 async fn json_stream(
     caller: Caller,
     permit: Arc<CallPermit>,
-    request: Request<Incoming>,
+    request: Request<IncomingBody>,
 ) -> GrpcResult<Response<Body>> {
     Ok(match json::method(request.uri().path()).unwrap_or_default() {
         "watch" => {

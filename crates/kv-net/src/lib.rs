@@ -12,6 +12,8 @@
 pub mod buffers;
 mod connector;
 mod in_process;
+#[cfg(feature = "http")]
+mod incoming_body;
 mod port;
 mod request_memory;
 #[cfg(feature = "tls")]
@@ -22,6 +24,8 @@ pub use connector::{
     ByteStream, Connector, Io, TcpConnector, UNIX_ADDRESS, first_success, tcp_io, widen_backlog,
 };
 pub use in_process::{InProcessConnector, InProcessListener};
+#[cfg(feature = "http")]
+pub use incoming_body::{IncomingBody, UnreadBody};
 pub use port::Port;
 pub use request_memory::{MemoryGrant, RequestMemory, Reservation};
 pub use write_coalescing::{Gathered, Turns, gather};

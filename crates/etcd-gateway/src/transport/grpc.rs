@@ -17,10 +17,10 @@ use futures::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _, stream}
 use http_body_util::StreamBody;
 use hyper::{
     HeaderMap, Response,
-    body::{Frame, Incoming},
+    body::Frame,
     header::{CONTENT_TYPE, HeaderName, HeaderValue},
 };
-use kv_net::Reservation;
+use kv_net::{IncomingBody, Reservation};
 use kv_node::service::Operation;
 use prost::Message;
 use tokio::time::Instant;
@@ -48,7 +48,7 @@ static OK: LazyLock<HeaderMap> = LazyLock::new(|| {
 /// Reads the only message of a request. The caller must hold the reservation until the call ends.
 pub(crate) async fn read_one<Q: Message + Default>(
     caller: &Caller,
-    body: Incoming,
+    body: IncomingBody,
     permit: &Arc<CallPermit>,
 ) -> GrpcResult<(Q, Reservation)> {
     let (mut body, deadline) = (RequestBody::new(body, Arc::clone(permit)), deadline());
@@ -64,7 +64,7 @@ pub(crate) async fn read_one<Q: Message + Default>(
 /// Returns the messages of a request as they arrive.
 pub(crate) fn read_all<Q: Message + Default + 'static>(
     caller: Caller,
-    body: Incoming,
+    body: IncomingBody,
     permit: &Arc<CallPermit>,
 ) -> impl Stream<Item = GrpcResult<Q>> + Send + Unpin + use<Q> {
     let messages = stream::try_unfold(

@@ -7,10 +7,10 @@ use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use http_body_util::{Full, StreamBody};
 use hyper::{
     Method, Request, Response, StatusCode,
-    body::{Frame, Incoming},
+    body::Frame,
     header::{CONTENT_TYPE, HeaderValue, ORIGIN},
 };
-use kv_net::Reservation;
+use kv_net::{IncomingBody, Reservation};
 use prost::Message;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Deserializer, json};
@@ -34,7 +34,7 @@ pub(crate) fn method(path: &str) -> Option<&str> {
 
 async fn read_body(
     caller: &Caller,
-    request: Request<Incoming>,
+    request: Request<IncomingBody>,
     permit: &Arc<CallPermit>,
 ) -> GrpcResult<(Bytes, Reservation)> {
     // Guards against CSRF: any site can make a browser send such a request, but the browser always adds this header.
@@ -60,7 +60,7 @@ async fn read_body(
 /// ends.
 pub(crate) async fn read_one<Q: DeserializeOwned + Default>(
     caller: &Caller,
-    request: Request<Incoming>,
+    request: Request<IncomingBody>,
     permit: &Arc<CallPermit>,
 ) -> GrpcResult<(Q, Reservation)> {
     let (body, mut memory) = read_body(caller, request, permit).await?;
@@ -76,7 +76,7 @@ pub(crate) async fn read_one<Q: DeserializeOwned + Default>(
 /// Validates the concatenated objects in a request, and returns a stream that decodes them one at a time.
 pub(crate) async fn read_all<Q: DeserializeOwned + Send>(
     caller: &Caller,
-    request: Request<Incoming>,
+    request: Request<IncomingBody>,
     permit: &Arc<CallPermit>,
 ) -> GrpcResult<impl Stream<Item = GrpcResult<Q>> + Unpin + Send + use<Q>> {
     let (mut body, mut memory) = read_body(caller, request, permit).await?;

@@ -4,8 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
-use hyper::body::Incoming;
-use kv_net::Reservation;
+use kv_net::{IncomingBody, Reservation};
 use kv_node::service::MemoryUse;
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
@@ -27,7 +26,7 @@ const ITEMS_MAX: usize = 1 << 17;
 
 /// The part of a body that has been read but not consumed.
 pub(crate) struct RequestBody {
-    body: Incoming,
+    body: IncomingBody,
     permit: Arc<CallPermit>,
     /// Most messages arrive in one frame, which is then never copied.
     buffer: Bytes,
@@ -45,7 +44,7 @@ pub(crate) fn deadline() -> Instant {
 }
 
 impl RequestBody {
-    pub(crate) fn new(body: Incoming, permit: Arc<CallPermit>) -> Self {
+    pub(crate) fn new(body: IncomingBody, permit: Arc<CallPermit>) -> Self {
         Self { body, permit, buffer: Bytes::new(), memory: Reservation::default() }
     }
 

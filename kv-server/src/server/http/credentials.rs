@@ -6,9 +6,9 @@ use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::{
     HeaderMap, Request, StatusCode,
-    body::Incoming,
     header::{AUTHORIZATION, CONTENT_TYPE, COOKIE, HeaderValue, SET_COOKIE},
 };
+use kv_net::IncomingBody;
 use kv_node::service::{ConnInfo, Protocol, RequestContext, Service};
 use kv_types::{Login, WireError};
 use serde::Deserialize;
@@ -36,7 +36,7 @@ pub(crate) async fn authenticate(
 pub(crate) async fn log_in(
     service: &Service,
     conn: &Arc<ConnInfo>,
-    request: Request<Incoming>,
+    request: Request<IncomingBody>,
 ) -> HttpResponse {
     #[derive(Deserialize)]
     struct Form {

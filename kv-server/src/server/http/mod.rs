@@ -14,10 +14,9 @@ use futures::{FutureExt as _, future::BoxFuture};
 use http_body_util::Full;
 use hyper::{
     Method, Request, Response, StatusCode,
-    body::Incoming,
     header::{ACCEPT, ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS},
 };
-use kv_net::Io;
+use kv_net::{IncomingBody, Io};
 use kv_node::{
     service::{ConnInfo, ETCD_CLUSTER_VERSION, ETCD_VERSION, Format, Service},
     start::Node,
@@ -31,7 +30,7 @@ use crate::server::{
         credentials::{authenticate, error_response},
         origins::Screened,
     },
-    net::http_connection::{self, HttpOptions},
+    net::http_connection::{self, HttpOptions, is_grpc},
 };
 
 #[cfg(feature = "etcd")]
@@ -110,7 +109,7 @@ pub(crate) enum Protocols {
 
 impl Protocols {
     /// Returns the response to a request that belongs on another listener.
-    fn refuse(self, request: &Request<Incoming>) -> Option<HttpResponse> {
+    fn refuse(self, request: &Request<IncomingBody>) -> Option<HttpResponse> {
         let reason = match self {
             Self::Rpc if !is_grpc(request) => "this listener serves gRPC, and HTTP has its own\n",
             Self::Http if is_grpc(request) => "this listener serves HTTP, and gRPC has its own\n",
@@ -173,7 +172,7 @@ impl HttpService {
     ) -> hyper::Result<()> {
         let options = HttpOptions::for_clients(&self.service.view().settings().listen);
         let account = Arc::clone(client.conn.account());
-        let handle = move |mut request: Request<Incoming>| match origins::screen(
+        let handle = move |mut request: Request<IncomingBody>| match origins::screen(
             self.service.view(),
             &client.conn,
             &mut request,
@@ -201,7 +200,7 @@ impl HttpService {
 
     fn route(
         self: &Arc<Self>,
-        request: Request<Incoming>,
+        request: Request<IncomingBody>,
         client: &Arc<HttpClient>,
     ) -> BoxFuture<'static, Response<Body>> {
         if let Some(response) = client.protocols.refuse(&request) {
@@ -232,7 +231,7 @@ impl HttpService {
         response.boxed()
     }
 
-    async fn handle(&self, request: Request<Incoming>, client: &HttpClient) -> HttpResponse {
+    async fn handle(&self, request: Request<IncomingBody>, client: &HttpClient) -> HttpResponse {
         let conn = &client.conn;
         if client.trust == Trust::Sufficient && request.method() == Method::POST {
             match request.uri().path() {
@@ -265,7 +264,7 @@ impl HttpService {
     /// Handles a request on the port that serves only health checks and metrics.
     pub(crate) async fn handle_probe(
         &self,
-        request: &Request<Incoming>,
+        request: &Request<IncomingBody>,
         conn: &Arc<ConnInfo>,
     ) -> HttpResponse {
         if let Some(refused) = refuse_method(request.method()) {
@@ -277,7 +276,7 @@ impl HttpService {
     /// Handles the routes for supervisors and monitoring. Returns `None` for any other.
     async fn monitoring(
         &self,
-        request: &Request<Incoming>,
+        request: &Request<IncomingBody>,
         conn: &Arc<ConnInfo>,
     ) -> Option<HttpResponse> {
         let query = request.uri().query().unwrap_or_default();
@@ -293,7 +292,7 @@ impl HttpService {
 
     async fn metrics(
         &self,
-        request: &Request<Incoming>,
+        request: &Request<IncomingBody>,
         conn: &Arc<ConnInfo>,
     ) -> Result<HttpResponse, HttpResponse> {
         let is_open = self.service.view().settings().open_metrics;
@@ -320,12 +319,7 @@ impl HttpService {
     }
 }
 
-fn is_grpc<B>(request: &Request<B>) -> bool {
-    let content_type = request.headers().get(CONTENT_TYPE);
-    content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"))
-}
-
-fn is_probe(request: &Request<Incoming>) -> bool {
+fn is_probe(request: &Request<IncomingBody>) -> bool {
     probes::is_probe(request.uri().path())
 }
 

@@ -10,7 +10,8 @@ use hyper::{
 };
 use kv_node::service::{ConnInfo, NodeView};
 
-use super::{HttpResponse, TEXT, is_grpc, probes::is_probe, reply};
+use super::{HttpResponse, TEXT, probes::is_probe, reply};
+use crate::server::net::http_connection::is_grpc;
 
 /// The origin that a response may be shared with.
 pub(super) struct Cors(HeaderValue);

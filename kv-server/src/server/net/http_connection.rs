@@ -9,16 +9,16 @@ use std::{
     time::Duration,
 };
 
-use futures::FutureExt as _;
 use hyper::{
     Request, Response, Uri,
     body::{Body, Incoming},
+    header::{CONTENT_TYPE, EXPECT},
     server::conn::{http1, http2},
     service::service_fn,
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
 use kv_config::listen::ListenConfig;
-use kv_net::{Io, Turns, gather};
+use kv_net::{IncomingBody, Io, Turns, gather};
 use tokio::time::timeout;
 
 use crate::server::net::{authority, http2_streams::Streams, prefixed_io::replay};
@@ -74,7 +74,7 @@ pub(crate) async fn serve<F, B>(
     io: Io,
     options: HttpOptions,
     stop: impl Future<Output = ()>,
-    handler: impl Fn(Request<Incoming>) -> F,
+    handler: impl Fn(Request<IncomingBody>) -> F,
 ) -> hyper::Result<()>
 where
     F: Future<Output = Response<B>> + Send + 'static,
@@ -83,11 +83,21 @@ where
     let io = replay(first, io);
     let (io, turns) = gather(if first == HTTP2 { authority::tolerate(io) } else { io });
     let (io, streams) = (TokioIo::new(io), Streams::new());
-    let service = service_fn(|request| {
+    let service = service_fn(|request: Request<Incoming>| {
         if first == HTTP2 {
             log_target(request.uri());
         }
-        handler(request).map(Ok::<_, Infallible>)
+        let mut request = request.map(IncomingBody::new);
+        let unread = (!accepts_early_response(&request)).then(|| request.body_mut().unread());
+        let response = handler(request);
+        async move {
+            let response = response.await;
+            if let Some(unread) = unread {
+                // Boxed to keep the futures of gRPC calls small.
+                Box::pin(unread.discard()).await;
+            }
+            Ok::<_, Infallible>(response)
+        }
     });
     if first == HTTP2 {
         let connection = http2::Builder::new(streams.executor())
@@ -111,6 +121,16 @@ where
         .max_buf_size(HEAD_BYTES_MAX.into())
         .serve_connection(io, service);
     until_stopped(connection, turns, streams, stop, |it| it.graceful_shutdown()).await
+}
+
+pub(crate) fn is_grpc<B>(request: &Request<B>) -> bool {
+    let content_type = request.headers().get(CONTENT_TYPE);
+    content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"))
+}
+
+/// Returns whether the client is prepared for a response before the end of its body.
+fn accepts_early_response<B>(request: &Request<B>) -> bool {
+    is_grpc(request) || request.headers().contains_key(EXPECT)
 }
 
 /// Logs the target of a request, in the words of Go's `GODEBUG=http2debug=2`. Other headers may hold credentials.
@@ -145,6 +165,65 @@ async fn until_stopped<C: Future<Output = hyper::Result<()>>>(
             shut_down(connection.as_mut());
             let rest = poll_fn(|context| poll_once(connection.as_mut(), context));
             timeout(CLOSE_TIMEOUT, rest).await.unwrap_or(Ok(()))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use futures::{SinkExt as _, channel::mpsc, future::pending};
+    use http_body_util::{Empty, StreamBody};
+    use hyper::{body::Frame, client::conn::http2::handshake};
+    use hyper_util::rt::TokioExecutor;
+    use tokio::{
+        io::{AsyncReadExt as _, duplex},
+        time::{Instant, sleep},
+    };
+
+    use super::*;
+
+    const UPLOAD: Duration = Duration::from_millis(100);
+
+    /// Sends a request to a handler that ignores the body, which ends after `upload`. Returns the time to the response.
+    async fn response_time(header: (&str, &str), upload: Duration) -> Duration {
+        let (client, mut server) = duplex(1 << 16);
+        drop(tokio::spawn(async move {
+            let mut first = [0; 4];
+            server.read_exact(&mut first).await.unwrap();
+            let options = HttpOptions::for_probes();
+            let ignore = |_request| async { Response::new(Empty::<Bytes>::new()) };
+            serve(first, Box::new(server), options, pending(), ignore).await
+        }));
+        let (mut sender, connection) =
+            handshake(TokioExecutor::new(), TokioIo::new(client)).await.unwrap();
+        drop(tokio::spawn(connection));
+        let (mut frames, body) = mpsc::channel::<Result<_, Infallible>>(1);
+        drop(tokio::spawn(async move {
+            sleep(upload).await;
+            frames.send(Ok(Frame::data(Bytes::from_static(b"{}")))).await
+        }));
+        let request = Request::post("http://node/").header(header.0, header.1);
+        let start = Instant::now();
+        sender.send_request(request.body(StreamBody::new(body)).unwrap()).await.unwrap();
+        start.elapsed()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn refusal_waits_for_the_end_of_a_short_body() {
+        assert_eq!(response_time(("content-length", "2"), UPLOAD).await, UPLOAD);
+        assert_eq!(response_time(("accept", "*/*"), UPLOAD).await, UPLOAD);
+        assert_eq!(response_time(("accept", "*/*"), 100 * UPLOAD).await, Duration::from_secs(1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn refusal_of_other_requests_is_immediate() {
+        for header in [
+            ("content-length", "1000000"),
+            ("content-type", "application/grpc"),
+            ("expect", "100-continue"),
+        ] {
+            assert_eq!(response_time(header, UPLOAD).await, Duration::ZERO, "{header:?}");
         }
     }
 }

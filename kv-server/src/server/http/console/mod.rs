@@ -13,8 +13,8 @@ mod query;
 
 use std::sync::Arc;
 
-use hyper::{Request, StatusCode, body::Incoming};
-use kv_net::Connector;
+use hyper::{Request, StatusCode};
+use kv_net::{Connector, IncomingBody};
 use kv_node::service::{Charge, ConnInfo, Operation, RequestContext, Service};
 use kv_state::access::Need;
 use kv_types::WireError;
@@ -44,7 +44,7 @@ impl Console {
     /// Handles a request, or returns `None` if its path is not one of the console.
     pub(crate) async fn handle(
         &self,
-        request: Request<Incoming>,
+        request: Request<IncomingBody>,
         conn: &Arc<ConnInfo>,
     ) -> Option<HttpResponse> {
         let refuse_host = || guard::refuse_host(self.service.view(), &request);
@@ -70,7 +70,7 @@ impl Console {
     }
 
     /// Authenticates and serves a request for data.
-    async fn data(&self, request: Request<Incoming>, conn: &Arc<ConnInfo>) -> HttpResponse {
+    async fn data(&self, request: Request<IncomingBody>, conn: &Arc<ConnInfo>) -> HttpResponse {
         let ctx = match authenticate(&self.service, conn, request.headers()).await {
             Ok(ctx) => ctx,
             Err(refused) => return refused,

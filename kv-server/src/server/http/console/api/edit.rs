@@ -7,11 +7,8 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
-use hyper::{
-    Method, Request, StatusCode,
-    body::{Body as _, Incoming},
-};
-use kv_net::Reservation;
+use hyper::{Method, Request, StatusCode, body::Body as _};
+use kv_net::{IncomingBody, Reservation};
 use kv_node::service::{MemoryBudget, MemoryUse, Operation, Service};
 use kv_state::{
     access::{Keys, Need},
@@ -37,7 +34,7 @@ const UPLOAD_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) async fn handle(
     mut store: Store<'_>,
-    request: Request<Incoming>,
+    request: Request<IncomingBody>,
 ) -> Result<HttpResponse, WireError> {
     if !guard::is_same_origin(&request) {
         let reason = "an edit needs the console's own origin in the Origin header\n";
@@ -83,7 +80,7 @@ pub(super) async fn handle(
 async fn write_of_key(
     store: &Store<'_>,
     query: Query<'_>,
-    body: Option<Incoming>,
+    body: Option<IncomingBody>,
     memory: &mut Reservation,
 ) -> Result<WriteOperation, WireError> {
     let Store { service, ctx, .. } = *store;
@@ -110,7 +107,7 @@ async fn write_of_key(
 /// Reads a body, and grows `memory` as its bytes arrive. The pipeline enforces `limits.value` afterwards.
 async fn read_value(
     service: &Service,
-    mut body: Incoming,
+    mut body: IncomingBody,
     memory: &mut Reservation,
 ) -> Result<Bytes, WireError> {
     let mut value = BytesMut::new();

@@ -17,8 +17,9 @@ mod undo;
 use std::sync::Arc;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
-use hyper::{Method, Request, StatusCode, body::Incoming};
+use hyper::{Method, Request, StatusCode};
 use kv_kubernetes::Object;
+use kv_net::IncomingBody;
 use kv_node::service::{Charge, RequestContext, Service};
 use kv_state::access::Need;
 use kv_types::{Change, KeyValue, Permission, WireError};
@@ -53,7 +54,7 @@ pub(crate) fn is_edit<B>(request: &Request<B>) -> bool {
 pub(super) async fn handle(
     service: &Arc<Service>,
     ctx: &RequestContext,
-    request: Request<Incoming>,
+    request: Request<IncomingBody>,
 ) -> HttpResponse {
     let store = Store::new(service, ctx);
     let response = match is_edit(&request) {
