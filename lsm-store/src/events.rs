@@ -8,8 +8,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::types::PartitionId;
-use crate::types::Replaced;
+use lsm_table::types::PartitionId;
+
+use crate::store::Replaced;
 
 /// A receiver of store events.
 ///

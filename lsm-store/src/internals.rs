@@ -1,9 +1,8 @@
 //! Engine internals exposed for benchmarks. Not part of the public API; they may change at any time.
 
 use bytes::Bytes;
-
-use crate::memtable::{FreezePoint, MemSet, Start, Stretch};
-use crate::types::{Op, Position};
+use lsm_table::memtable::{FreezePoint, MemSet, Start, Stretch};
+use lsm_table::types::{Op, Position};
 
 /// The memtable of one partition.
 #[derive(Debug)]

@@ -214,11 +214,11 @@ impl Options {
 
     /// Validates the options and describes the first problem, if any.
     pub(crate) fn problem(&self) -> Option<String> {
-        if self.partitions.is_empty() || self.partitions.len() > crate::types::MAX_PARTITIONS {
+        if self.partitions.is_empty() || self.partitions.len() > lsm_table::types::MAX_PARTITIONS {
             return Some(format!(
                 "partitions: {} given, 1 to {} supported",
                 self.partitions.len(),
-                crate::types::MAX_PARTITIONS
+                lsm_table::types::MAX_PARTITIONS
             ));
         }
         if let Some(long) = self.partitions.iter().find(|p| p.name.len() > 255) {

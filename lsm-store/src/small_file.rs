@@ -17,9 +17,8 @@ use std::{
     sync::Arc,
 };
 
+use lsm_table::vfs::Vfs;
 use xxhash_rust::xxh3::xxh3_64;
-
-use crate::vfs::Vfs;
 
 /// The maximum file size, which is far more than 1,000 pinned peers need.
 const FILE_BYTES_MAX: u64 = 1 << 20;

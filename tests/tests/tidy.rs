@@ -29,9 +29,10 @@ const LONG_FILES: [(&str, usize); 1] = [
 ];
 
 /// The workspace's crates from the bottom up, each with those that it may depend on. Dev-dependencies are exempt.
-const ARROWS: [(&str, &[&str]); 25] = [
+const ARROWS: [(&str, &[&str]); 26] = [
     ("raft-core", &[]),
-    ("lsm-store", &[]),
+    ("crates/lsm-table", &[]),
+    ("lsm-store", &["lsm-table"]),
     ("crates/raft-log", &["lsm-store", "raft-core"]),
     ("crates/kv-units", &[]),
     ("crates/kv-types", &["raft-core"]),
@@ -108,7 +109,7 @@ const ARROWS: [(&str, &[&str]); 25] = [
             "raft-rpc",
         ],
     ),
-    ("crates/workspace-hack", &[]),
+    ("crates/workspace-hack", &["lsm-table"]),
     (
         "crates/kv-sim",
         &[

@@ -4,7 +4,7 @@
 //! a 1 MiB pool that compresses to about half. Verification reads the entire value, takes a few nanoseconds, and needs
 //! no other state.
 
-use crate::rng::SplitMix64;
+use lsm_table::rng::SplitMix64;
 
 /// Length of every key.
 pub const KEY_BYTES: usize = 16;

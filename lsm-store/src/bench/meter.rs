@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 
+use super::system;
 use crate::bench::Outcome;
-use crate::platform::system;
 
 /// The longest wait for background work.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);

@@ -4,10 +4,11 @@ use std::ops::Bound;
 use std::path::Path;
 use std::sync::Arc;
 
+use lsm_table::vfs::RealVfs;
+
 use crate::bench::Outcome;
 use crate::bench::data::Key;
 use crate::bench::engine::{Durability, Engine, Reader, Settings};
-use crate::vfs::RealVfs;
 use crate::wal;
 use crate::{
     Compression, Executor, Iter, Keep, Mode, Options, PartitionId, PartitionOptions, Store, View,

@@ -8,11 +8,12 @@ use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use lsm_table::rng::SplitMix64;
+
 use crate::bench::data::{Values, key, shuffled, skewed, uniform};
 use crate::bench::engine::{Durability, Engine, Reader};
 use crate::bench::meter::{Meter, Row, Samples, pause, rest};
 use crate::bench::{Config, KEY_BYTES, Key, Outcome, Workload};
-use crate::rng::SplitMix64;
 
 /// Keys in a batch of [`Workload::FillBatch`].
 const BATCH_KEYS: usize = 1000;

@@ -1,7 +1,8 @@
 //! Tests for the key and value generators, including the detection of wrong values.
 
+use lsm_table::rng::SplitMix64;
+
 use super::data::{Values, key, shuffled, skewed};
-use crate::rng::SplitMix64;
 
 #[test]
 fn keys_are_sixteen_digits() {

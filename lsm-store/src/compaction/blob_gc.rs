@@ -9,10 +9,11 @@
 
 use std::cmp::Reverse;
 
+use lsm_table::sstable::reader::Table;
+use lsm_table::types::FileNumber;
+
 use crate::manifest::blobs::{BlobFile, Blobs};
 use crate::manifest::version::Levels;
-use crate::sstable::reader::Table;
-use crate::types::FileNumber;
 
 /// The share of garbage from which a blob file is collected in the background. A value is then copied at most once per
 /// value that is discarded.

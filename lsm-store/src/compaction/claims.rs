@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::types::FileNumber;
+use lsm_table::types::FileNumber;
 
 /// The tables and output range of one job.
 #[derive(Clone, PartialEq, Eq, Debug)]

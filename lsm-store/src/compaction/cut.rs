@@ -7,7 +7,7 @@
 //!
 //! Cuts depend only on the entries, so they are deterministic.
 
-use crate::iter::level::Tables;
+use lsm_table::iter::level::Tables;
 
 /// An output or moved table overlaps at most this many tables of the level below it.
 pub(crate) const GRANDPARENTS_MAX: usize = 10;
@@ -95,7 +95,7 @@ impl Cutter {
 mod tests {
     use super::*;
 
-    const NONE: [std::sync::Arc<crate::sstable::reader::Table>; 0] = [];
+    const NONE: [std::sync::Arc<lsm_table::sstable::reader::Table>; 0] = [];
 
     fn aligned() -> Cutter {
         Cutter::aligned(1000, Tables::from(NONE))

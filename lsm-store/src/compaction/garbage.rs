@@ -5,16 +5,17 @@
 
 use std::ops::ControlFlow;
 
-use crate::checksum::hash_pair;
+use lsm_table::checksum::hash_pair;
+use lsm_table::error::Result;
+use lsm_table::internal_key::Kind;
+use lsm_table::sstable::block_iter::BlockIter;
+use lsm_table::sstable::filter::key_hash;
+use lsm_table::sstable::format::{BlockKind, Handle};
+use lsm_table::sstable::reader::Table;
+
 use crate::compaction::gc::{GcDecision, KeyGc};
 use crate::compaction::neighbours::Neighbours;
-use crate::error::Result;
-use crate::internal_key::Kind;
 use crate::manifest::blobs;
-use crate::sstable::block_iter::BlockIter;
-use crate::sstable::filter::key_hash;
-use crate::sstable::format::{BlockKind, Handle};
-use crate::sstable::reader::Table;
 
 /// The most blocks of a table from which the garbage among its references is estimated.
 const REFERRING_BLOCKS_MAX: usize = 256;

@@ -9,7 +9,7 @@
 //!
 //! Sequence numbers are never changed, and versions are never combined.
 
-use crate::internal_key::Kind;
+use lsm_table::internal_key::Kind;
 
 /// The decision for one version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

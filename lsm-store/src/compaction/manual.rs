@@ -126,9 +126,10 @@ fn max_job_bytes(picker: &Picker<'_, '_>) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use lsm_table::types::FileNumber;
+
     use super::*;
     use crate::compaction::shape::RunInfo;
-    use crate::types::FileNumber;
 
     const TABLE_BYTES: u64 = 100;
     const OPTIONS: PickOptions = PickOptions {

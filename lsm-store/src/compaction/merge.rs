@@ -3,21 +3,22 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use lsm_table::error::Result;
+use lsm_table::internal_key::{Kind, SEQUENCE_BELOW_ALL};
+use lsm_table::iter::InternalIter;
+use lsm_table::iter::level::Tables;
+use lsm_table::iter::merge::MergeIter;
+use lsm_table::sstable::builder::{TableBuilder, TableLayout};
+use lsm_table::sstable::{TableMeta, entry_digest};
+use lsm_table::types::FileNumber;
+use lsm_table::vfs::VfsFile;
+
 use crate::compaction::cut::Cutter;
 use crate::compaction::gc::{GcDecision, KeyGc};
 use crate::compaction::neighbours::Neighbours;
 use crate::compaction::separate::{BlobSpec, BlobWriter};
-use crate::error::Result;
-use crate::internal_key::{Kind, SEQUENCE_BELOW_ALL};
-use crate::iter::InternalIter;
-use crate::iter::level::Tables;
-use crate::iter::merge::MergeIter;
 use crate::manifest::blobs::{self, Blobs};
 use crate::manifest::version::covering;
-use crate::sstable::builder::{TableBuilder, TableLayout};
-use crate::sstable::{TableMeta, entry_digest};
-use crate::types::FileNumber;
-use crate::vfs::VfsFile;
 
 /// The per-entry overhead in addition to key and value.
 const ENTRY_BYTES: u64 = 8;

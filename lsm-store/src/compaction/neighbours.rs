@@ -5,14 +5,15 @@
 
 use std::sync::Arc;
 
+use lsm_table::error::Result;
+use lsm_table::internal_key::Kind;
+use lsm_table::iter::level::Tables;
+use lsm_table::sstable::filter::key_hash;
+use lsm_table::sstable::reader::Table;
+use lsm_table::types::FileNumber;
+
 use crate::compaction::gc::{GcDecision, KeyGc};
-use crate::error::Result;
-use crate::internal_key::Kind;
-use crate::iter::level::Tables;
 use crate::manifest::version::{Levels, covering};
-use crate::sstable::filter::key_hash;
-use crate::sstable::reader::Table;
-use crate::types::FileNumber;
 
 /// A table, its position, and the runs and levels around it.
 #[derive(Clone, Debug)]

@@ -26,11 +26,12 @@
 //! 3. It makes progress by moving entries down, reducing the number of runs or tables, or dropping garbage, so picking
 //!    terminates.
 
+use lsm_table::types::FileNumber;
+
 use crate::compaction::claims::{Claim, Claims};
 use crate::compaction::cut::GRANDPARENTS_MAX;
 use crate::compaction::shape::{Shape, TableInfo, columns, overlapping};
 use crate::options::LEVELS;
-use crate::types::FileNumber;
 
 /// The score at which a level is due for compaction. Scores are in thousandths.
 const SCORE_DUE: u64 = 1000;

@@ -2,17 +2,18 @@
 //!
 //! An entry that already is a reference passes through unread, unless the job is collecting its blob file.
 
-use crate::checksum::fold64;
+use lsm_table::checksum::fold64;
+use lsm_table::error::Result;
+use lsm_table::format_version::Formats;
+use lsm_table::internal_key::Kind;
+use lsm_table::sstable::TableMeta;
+use lsm_table::sstable::blob::Reference;
+use lsm_table::sstable::builder::{TableBuilder, TableLayout};
+use lsm_table::sstable::format::Codec;
+
 use crate::compaction::likeness::Likeness;
 use crate::compaction::merge::{OutputFile, Tally};
-use crate::error::Result;
-use crate::format_version::Formats;
-use crate::internal_key::Kind;
 use crate::options::Separation;
-use crate::sstable::TableMeta;
-use crate::sstable::blob::Reference;
-use crate::sstable::builder::{TableBuilder, TableLayout};
-use crate::sstable::format::Codec;
 
 /// The parameters of a job's blob files.
 #[derive(Clone, Copy, Debug)]

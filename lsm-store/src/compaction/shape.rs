@@ -2,9 +2,10 @@
 
 use std::cmp::Reverse;
 
+use lsm_table::types::FileNumber;
+
 use crate::compaction::picker::LEFTOVER_DIVISOR;
 use crate::options::LEVELS;
-use crate::types::FileNumber;
 
 /// The picker's view of a table.
 #[derive(Clone, PartialEq, Eq, Debug)]

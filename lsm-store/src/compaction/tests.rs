@@ -3,15 +3,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use lsm_table::internal_key::Kind;
+use lsm_table::rng::SplitMix64;
+use lsm_table::types::FileNumber;
+
 use crate::compaction::claims::{ClaimId, Claims};
 use crate::compaction::gc::{GcDecision, KeyGc};
 use crate::compaction::manual::{self, KeyRange, Manual};
 use crate::compaction::picker::{Method, Pick, PickOptions, depth, pick};
 use crate::compaction::shape::{RunInfo, Shape, TableInfo};
-use crate::internal_key::Kind;
 use crate::options::LEVELS;
-use crate::rng::SplitMix64;
-use crate::types::FileNumber;
 
 /// Versions of keys, newest first within a key.
 type Entries = Vec<(u8, u64, Kind)>;

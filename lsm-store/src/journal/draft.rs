@@ -4,11 +4,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use lsm_table::error::{Error, IoContext, Result};
+use lsm_table::vfs::{Vfs, VfsFile};
+
 use super::recovery::TMP_DIR;
 use super::segment::file_name;
 use super::syncer::sync_names;
-use crate::error::{Error, IoContext, Result};
-use crate::vfs::{Vfs, VfsFile};
 
 /// A segment file that has not been published yet.
 #[derive(Debug)]

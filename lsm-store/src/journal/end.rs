@@ -15,13 +15,14 @@
 
 use std::sync::Arc;
 
+use lsm_table::coding::Reader;
+use lsm_table::error::{Error, Result};
+
 use super::record::kind;
 use super::recovery::{OnDisk, TornTail};
 use super::scan::{Scanner, Step, Tail, settle_tail};
 use super::segment::{SEGMENT_HEADER_BYTES, Seal, SegmentHeader, file_name};
 use super::writer::LINK_BYTES;
-use crate::coding::Reader;
-use crate::error::{Error, Result};
 
 /// The end of a log, as determined by recovery.
 pub(super) struct LogEnd<'a> {

@@ -19,15 +19,15 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 
+use lsm_table::error::{Error, IoContext, Result};
+use lsm_table::format_version::Formats;
+use lsm_table::vfs::Vfs;
 use parking_lot::{Condvar, Mutex};
 
 use super::draft::{self, Draft};
 use super::recovery;
 use super::segment::{SEGMENT_HEADER_BYTES, Seal, SegmentHeader};
 use super::syncer::{Syncer, check_alive};
-use crate::error::{Error, IoContext, Result};
-use crate::format_version::Formats;
-use crate::vfs::Vfs;
 
 /// The task queue shared by the writer and the helper thread.
 #[derive(Debug)]

@@ -8,13 +8,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use lsm_table::error::{Error, IoContext, Result};
+use lsm_table::vfs::{Vfs, VfsFile};
 use parking_lot::{Mutex, RwLock};
 
 use super::record::{HEADER_BYTES, Place, RecordHeader};
 use super::syncer::Syncer;
 use super::{Record, RecordAddress};
-use crate::error::{Error, IoContext, Result};
-use crate::vfs::{Vfs, VfsFile};
 
 /// The size of the first read, which covers most records entirely.
 const FIRST_READ_BYTES: u64 = 4096;

@@ -16,8 +16,8 @@
 
 #![deny(clippy::indexing_slicing)]
 
-use crate::checksum::{bind, fold16, hash, hash_pair};
-use crate::coding::Reader;
+use lsm_table::checksum::{bind, fold16, hash, hash_pair};
+use lsm_table::coding::Reader;
 
 /// Bytes before the payload.
 pub const HEADER_BYTES: usize = 32;
@@ -105,7 +105,7 @@ impl RecordHeader {
             let sequence = reader.u64()?;
             let durable_to = reader.u64()?;
             let checksum = reader.u64()?;
-            Ok::<_, crate::coding::DecodeError>((
+            Ok::<_, lsm_table::coding::DecodeError>((
                 tag,
                 Self { payload_bytes, kind, sequence, durable_to, checksum },
             ))

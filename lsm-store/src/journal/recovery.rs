@@ -21,6 +21,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use lsm_table::error::{Error, IoContext, Result};
+use lsm_table::format_version::{Formats, newest_among};
+use lsm_table::rng::SplitMix64;
+use lsm_table::vfs::{Vfs, VfsFile, create_dir_durable};
 
 use super::draft::Draft;
 use super::end::{LogEnd, SegmentRange};
@@ -30,10 +34,6 @@ use super::scan::{Advance, Found, Scanner, Step};
 use super::segment::{SEGMENT_HEADER_BYTES, Seal, SegmentHeader, file_name, parse_file_name};
 use super::writer::draw_epoch;
 use super::{JournalOptions, Record, RecordAddress};
-use crate::error::{Error, IoContext, Result};
-use crate::format_version::{Formats, newest_among};
-use crate::rng::SplitMix64;
-use crate::vfs::{Vfs, VfsFile, create_dir_durable};
 
 /// The subdirectory of the journal in which segments are written before they are published.
 pub const TMP_DIR: &str = "tmp";

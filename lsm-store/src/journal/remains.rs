@@ -9,6 +9,7 @@ use std::ffi::OsStr;
 use std::path::Path;
 
 use bytes::Bytes;
+use lsm_table::vfs::Vfs;
 
 use super::Record;
 use super::end::scanner;
@@ -16,7 +17,6 @@ use super::record::{RecordHeader, kind};
 use super::recovery::{OnDisk, open_segment};
 use super::scan::{Advance, Scanner, Step};
 use super::segment::{SEGMENT_HEADER_BYTES, parse_file_name};
-use crate::vfs::Vfs;
 
 /// The segments of a damaged journal.
 #[derive(Debug)]
@@ -170,9 +170,10 @@ impl Ending {
 
 #[cfg(test)]
 mod tests {
+    use lsm_table::vfs::MemVfs;
+
     use super::super::tests::{append, open, options};
     use super::*;
-    use crate::vfs::MemVfs;
 
     const RECORDS: u64 = 60;
 

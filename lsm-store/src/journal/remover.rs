@@ -2,10 +2,11 @@
 
 use std::sync::{Arc, OnceLock};
 
+use lsm_table::error::Result;
+
 use super::maintenance::{Maintenance, Removal};
 use super::reader::Shared;
 use super::syncer::check_alive;
-use crate::error::Result;
 
 /// Removes segments of a journal. Cheap to clone.
 #[derive(Debug, Clone)]

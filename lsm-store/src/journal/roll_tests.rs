@@ -3,11 +3,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use lsm_table::error::{Error, Result};
+use lsm_table::vfs::{CrashPolicy, MemVfs, RealVfs, Vfs};
+
 use super::record::kind;
 use super::tests::{append, check_records, dir, open, options, reopen};
 use super::{Journal, JournalOptions};
-use crate::error::{Error, Result};
-use crate::vfs::{CrashPolicy, MemVfs, RealVfs, Vfs};
 
 fn segment(number: u64) -> std::path::PathBuf {
     dir().join(super::segment::file_name(number))

@@ -10,10 +10,11 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use lsm_table::checksum::fold16;
+use lsm_table::error::{Error, IoContext, Result};
+use lsm_table::vfs::VfsFile;
+
 use super::record::{ALIGNMENT_BYTES, HEADER_BYTES, Place, RecordHeader, kind};
-use crate::checksum::fold16;
-use crate::error::{Error, IoContext, Result};
-use crate::vfs::VfsFile;
 
 const WINDOW_BYTES: u64 = 256 << 10;
 

@@ -23,11 +23,11 @@
 
 use std::path::Path;
 
-use crate::checksum::{bound_hash, fold64};
-use crate::coding::{DecodeError, Reader};
-use crate::error::{Error, Result};
-use crate::format_version::{Formats, first_bytes};
-use crate::vfs::Vfs;
+use lsm_table::checksum::{bound_hash, fold64};
+use lsm_table::coding::{DecodeError, Reader};
+use lsm_table::error::{Error, Result};
+use lsm_table::format_version::{Formats, first_bytes};
+use lsm_table::vfs::Vfs;
 
 /// The size of one copy of the header.
 pub const COPY_BYTES: usize = 128;

@@ -1,8 +1,9 @@
 //! Tests of failed segment creation, concurrent syncs and zero-filling.
 
+use lsm_table::error::Error;
+use lsm_table::vfs::{CrashPolicy, Fault, FaultKind, FaultWhen, MemVfs, OpSet};
+
 use super::tests::{append, check_records, open, options, reopen};
-use crate::error::Error;
-use crate::vfs::{CrashPolicy, Fault, FaultKind, FaultWhen, MemVfs, OpSet};
 
 #[test]
 fn failed_segment_creation_does_not_poison() {

@@ -10,13 +10,13 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use lsm_table::error::{Error, IoContext, Result};
+use lsm_table::perf::{self, Count};
+use lsm_table::vfs::{Vfs, VfsFile};
 use parking_lot::Mutex;
 
 use super::record::{self, Meta, Place, kind, record_bytes};
 use super::recovery::TMP_DIR;
-use crate::error::{Error, IoContext, Result};
-use crate::perf::{self, Count};
-use crate::vfs::{Vfs, VfsFile};
 
 /// Syncs one segment's file.
 #[derive(Debug)]

@@ -3,11 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use lsm_table::error::{Error, Result};
+use lsm_table::rng::SplitMix64;
+use lsm_table::vfs::{CrashPolicy, Fault, FaultKind, FaultWhen, MemVfs, OpSet, Vfs};
+
 use super::record::kind;
 use super::{Journal, JournalOptions, Record, RecordAddress, Recovery};
-use crate::error::{Error, Result};
-use crate::rng::SplitMix64;
-use crate::vfs::{CrashPolicy, Fault, FaultKind, FaultWhen, MemVfs, OpSet, Vfs};
 
 const ENTRY: u8 = kind::APPLICATION;
 const STORE: u128 = 0xfeed_beef;

@@ -2,28 +2,29 @@
 
 use std::path::Path;
 
+use lsm_table::checksum::fold64;
+use lsm_table::coding::Unreadable;
+use lsm_table::error::{Error, IoContext, Result};
+use lsm_table::format_version::first_bytes;
+use lsm_table::internal_key::Kind;
+use lsm_table::sstable::TableMeta;
+use lsm_table::sstable::blob::{Reference, Role};
+use lsm_table::sstable::block_iter::BlockIter;
+use lsm_table::sstable::format::BlockKind;
+use lsm_table::sstable::reader::{Table, read_meta};
+use lsm_table::types::{FileNumber, Op};
+use lsm_table::vfs::Vfs;
+
 use super::{Outcome, Show, readable};
-use crate::checksum::fold64;
-use crate::coding::Unreadable;
-use crate::error::{Error, IoContext, Result};
-use crate::internal_key::Kind;
 use crate::journal::record::{HEADER_BYTES, kind};
 use crate::journal::scan::{Found, Scanner, Step, settle_tail};
 use crate::journal::segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::manifest::current::{Listing, manifest_path, parse_manifest, parse_table};
 use crate::manifest::edit::{self, Item};
-use crate::sstable::TableMeta;
-use crate::sstable::blob::{Reference, Role};
-use crate::sstable::block_iter::BlockIter;
-use crate::sstable::format::BlockKind;
-use crate::sstable::reader::{Table, read_meta};
-use crate::types::{FileNumber, Op};
-use crate::vfs::Vfs;
-use crate::wal::batch;
-use crate::{
-    format_version::first_bytes,
-    manifest::file::{FIRST_RECORD, Header, KIND_EDIT, KIND_SNAPSHOT_END, KIND_SNAPSHOT_PART},
+use crate::manifest::file::{
+    FIRST_RECORD, Header, KIND_EDIT, KIND_SNAPSHOT_END, KIND_SNAPSHOT_PART,
 };
+use crate::wal::batch;
 
 pub(super) fn run(vfs: &dyn Vfs, path: &Path, show: Show, limit: u64) -> Result<Outcome> {
     if parse_manifest(path).is_some() {

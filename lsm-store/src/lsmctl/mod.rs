@@ -22,13 +22,13 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use clap::{Parser, Subcommand, ValueEnum};
+use lsm_table::error::{Error, IoContext, Result};
+use lsm_table::vfs::{RealVfs, Vfs, VfsLock};
 
-use crate::error::{Error, IoContext, Result};
 use crate::manifest::current::{Listing, manifest_path};
 use crate::manifest::file::{self, Header};
 use crate::manifest::state::ManifestState;
 use crate::store::recovery::lock;
-use crate::vfs::{RealVfs, Vfs, VfsLock};
 
 /// Inspect, verify, benchmark and repair lsm-store databases
 #[derive(Debug, Parser)]

@@ -3,21 +3,19 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use lsm_table::error::{Error, IoContext, Result};
+use lsm_table::format_version::first_bytes;
+use lsm_table::vfs::Vfs;
 use serde_json::json;
 
 use super::{Format, Outcome, readable};
-use crate::error::{Error, IoContext, Result};
 use crate::journal::scan::{Scanner, Step};
 use crate::manifest::current::{Listing, manifest_path};
 use crate::manifest::edit::{self, Item};
+use crate::manifest::file::{FIRST_RECORD, Header};
 use crate::options::{Keep, Mode, Options, PartitionOptions};
 use crate::store::Store;
-use crate::vfs::Vfs;
 use crate::wal;
-use crate::{
-    format_version::first_bytes,
-    manifest::file::{FIRST_RECORD, Header},
-};
 
 pub(super) fn run(
     vfs: Arc<dyn Vfs>,

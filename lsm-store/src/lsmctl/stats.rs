@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use comfy_table::{CellAlignment, Table, presets};
+use lsm_table::error::Result;
+use lsm_table::vfs::Vfs;
 use serde_json::{Value, json};
 
 use super::{ClosedStore, Format, Outcome, names};
-use crate::error::Result;
 use crate::manifest::state::ManifestState;
 use crate::options::{BLOB_LEVEL, Keep};
-use crate::vfs::Vfs;
 use crate::wal;
 
 /// Totals over the tables of a level.

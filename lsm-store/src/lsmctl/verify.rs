@@ -4,22 +4,22 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use lsm_table::error::{Error, IoContext, Result};
+use lsm_table::format_version::first_bytes;
+use lsm_table::sstable::blob::Role;
+use lsm_table::sstable::reader::Table;
+use lsm_table::sstable::verify::verify_table;
+use lsm_table::types::FileNumber;
+use lsm_table::vfs::{FilePool, Vfs};
 use serde_json::json;
 
 use super::{ClosedStore, Format, Outcome, names};
-use crate::error::{Error, IoContext, Result};
-use crate::format_version::first_bytes;
 use crate::journal::end::link_seal;
 use crate::journal::scan::{Scanner, Step, settle_tail};
 use crate::journal::segment::{SEGMENT_HEADER_BYTES, Seal, SegmentHeader, parse_file_name};
 use crate::manifest::current::{parse_table, table_dir, table_path};
 use crate::manifest::version::Version;
-use crate::sstable::blob::Role;
-use crate::sstable::reader::Table;
-use crate::sstable::verify::verify_table;
 use crate::store::check_references;
-use crate::types::FileNumber;
-use crate::vfs::{FilePool, Vfs};
 use crate::wal;
 
 /// The maximum number of open table files.

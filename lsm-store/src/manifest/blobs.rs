@@ -11,11 +11,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-
-use crate::error::{Error, Result};
-use crate::sstable::TableMeta;
-use crate::sstable::blob::Reference;
-use crate::sstable::reader::Table;
+use lsm_table::error::{Error, Result};
+use lsm_table::sstable::TableMeta;
+use lsm_table::sstable::blob::Reference;
+use lsm_table::sstable::reader::Table;
 
 /// The file shown in errors about a reference, whose table is not known where it is resolved. References are validated
 /// when their block is read, so such an error means that memory was damaged, or that salvage found a blob file missing.

@@ -7,16 +7,17 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::checksum::{Digester, fold64};
-use crate::error::{Error, Result};
-use crate::format_version::Formats;
+use lsm_table::checksum::{Digester, fold64};
+use lsm_table::error::{Error, Result};
+use lsm_table::format_version::Formats;
+use lsm_table::types::FileNumber;
+use lsm_table::vfs::Vfs;
+
 use crate::manifest::current::{Listing, manifest_path, refuse_lost_marker, switch};
 use crate::manifest::edit::{self, Item};
 use crate::manifest::file::{self, Contents, Header, ManifestFile};
 use crate::manifest::state::ManifestState;
 use crate::options::{Executor, Options};
-use crate::types::FileNumber;
-use crate::vfs::Vfs;
 
 /// File numbers are reserved in the manifest in batches of this size, so that none is reused even if its file is lost
 /// in a crash.

@@ -7,9 +7,9 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::error::{Error, IoContext, Result};
-use crate::types::FileNumber;
-use crate::vfs::Vfs;
+use lsm_table::error::{Error, IoContext, Result};
+use lsm_table::types::FileNumber;
+use lsm_table::vfs::Vfs;
 
 /// Returns the path of the file that is locked while the store is open.
 pub(crate) fn lock_path(dir: &Path) -> PathBuf {

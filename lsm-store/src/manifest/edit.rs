@@ -6,13 +6,14 @@
 
 #![deny(clippy::indexing_slicing)]
 
-use crate::coding::{DecodeError, Reader, Unreadable, put_length_prefixed, put_varint};
-use crate::internal_key::InternalKey;
+use lsm_table::coding::{DecodeError, Reader, Unreadable, put_length_prefixed, put_varint};
+use lsm_table::internal_key::InternalKey;
+use lsm_table::sstable::blob::{BlobUses, Role};
+use lsm_table::sstable::properties::{put_internal_key, read_internal_key};
+use lsm_table::sstable::{QUANTILES, TableMeta};
+use lsm_table::types::{FileNumber, MAX_EXTRA_BYTES, Position};
+
 use crate::options::{BLOB_LEVEL, Keep, Separation};
-use crate::sstable::blob::{BlobUses, Role};
-use crate::sstable::properties::{put_internal_key, read_internal_key};
-use crate::sstable::{QUANTILES, TableMeta};
-use crate::types::{FileNumber, MAX_EXTRA_BYTES, Position};
 
 const TAG_ADD_TABLE: u64 = 1;
 const TAG_DELETE_TABLE: u64 = 2;
@@ -396,9 +397,9 @@ pub(crate) mod tests {
 
     fn all_items() -> Vec<Item> {
         let mut referring = sample_table(78);
-        let block = crate::sstable::format::Handle { offset: 0, len: 900 };
+        let block = lsm_table::sstable::format::Handle { offset: 0, len: 900 };
         let reference =
-            crate::sstable::blob::Reference { blob: 5, block, value_len: 2000, head: b"" };
+            lsm_table::sstable::blob::Reference { blob: 5, block, value_len: 2000, head: b"" };
         referring.meta.role = Role::Separated;
         referring.meta.blob_uses.add(&reference);
         vec![

@@ -8,15 +8,16 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::checksum::fold64;
-use crate::error::{Error, Result};
-use crate::iter::level::Tables;
+use lsm_table::checksum::fold64;
+use lsm_table::error::{Error, Result};
+use lsm_table::iter::level::Tables;
+use lsm_table::sstable::reader::Table;
+use lsm_table::types::FileNumber;
+
 use crate::manifest::edit::{Item, PlacedTable};
 use crate::manifest::state::ManifestState;
 use crate::manifest::version::{SortedRun, Version};
 use crate::options::BLOB_LEVEL;
-use crate::sstable::reader::Table;
-use crate::types::FileNumber;
 
 /// The id of a table list: partition, level, and the epoch of the run in level 0.
 type ListId = (usize, usize, Option<u64>);
@@ -253,11 +254,11 @@ fn append(out: &mut Vec<Arc<Table>>, tables: &[Arc<Table>]) -> std::result::Resu
 
 #[cfg(test)]
 mod tests {
+    use lsm_table::sstable::sample::sample;
     use proptest::prelude::*;
 
     use super::*;
     use crate::options::{Keep, LEVELS, PartitionOptions};
-    use crate::sstable::reader::tests::sample;
 
     const NAME: &str = "/manifest";
 

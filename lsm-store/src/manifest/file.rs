@@ -12,17 +12,18 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::checksum::{Digester, bound_hash, fold64};
-use crate::coding::{DecodeError, Reader};
-use crate::error::{Error, IoContext, Result};
-use crate::format_version::{Formats, first_bytes};
+use lsm_table::checksum::{Digester, bound_hash, fold64};
+use lsm_table::coding::{DecodeError, Reader};
+use lsm_table::error::{Error, IoContext, Result};
+use lsm_table::format_version::{Formats, first_bytes};
+use lsm_table::perf::{self, Count};
+use lsm_table::types::FileNumber;
+use lsm_table::vfs::{Vfs, VfsFile};
+
 use crate::journal::record::{self, Meta, Place};
 use crate::journal::scan::{Scanner, Step, settle_tail};
 use crate::manifest::edit::{self, Item};
 use crate::manifest::state::ManifestState;
-use crate::perf::{self, Count};
-use crate::types::FileNumber;
-use crate::vfs::{Vfs, VfsFile};
 
 const MAGIC: [u8; 8] = *b"LSMMAN\0\x01";
 const COPY_BYTES: usize = 128;

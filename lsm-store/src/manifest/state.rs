@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use lsm_table::sstable::blob::Role;
+use lsm_table::types::{FileNumber, Position};
+
 use crate::manifest::edit::{Item, PlacedTable};
 use crate::options::{BLOB_LEVEL, Keep, PartitionOptions, Separation};
-use crate::sstable::blob::Role;
-use crate::types::{FileNumber, Position};
 
 /// Smallest and largest user key.
 pub(crate) type KeySpan = (Vec<u8>, Vec<u8>);

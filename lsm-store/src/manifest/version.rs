@@ -8,16 +8,17 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
-use crate::error::{Error, Result};
-use crate::iter::level::{LevelIter, Tables};
-use crate::iter::merge::Source;
-use crate::iter::reading::Reading;
+use lsm_table::error::{Error, Result};
+use lsm_table::iter::level::{LevelIter, Tables};
+use lsm_table::iter::merge::Source;
+use lsm_table::iter::reading::Reading;
+use lsm_table::sstable::key_index::KeyIndex;
+use lsm_table::sstable::reader::{FoundEntry, LastBlock, Table};
+use lsm_table::types::FileNumber;
+
 use crate::manifest::blobs::Blobs;
 use crate::manifest::state::ManifestState;
 use crate::options::{BLOB_LEVEL, LEVELS};
-use crate::sstable::key_index::KeyIndex;
-use crate::sstable::reader::{FoundEntry, LastBlock, Table};
-use crate::types::FileNumber;
 
 /// A sorted run of level 0: the tables of one flush. (Not to be confused with the run of batches that a
 /// writer publishes.)

@@ -24,23 +24,25 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use arc_swap::ArcSwap;
+use lsm_table::cache::BlockCache;
+use lsm_table::error::{Error, IoContext, Result};
+use lsm_table::memtable::{FreezePoint, MemSet};
+use lsm_table::perf::{self, Count};
+use lsm_table::sstable::TableMeta;
+use lsm_table::sstable::damage::DamageReports;
+use lsm_table::sstable::reader::{ObsoleteFiles, Table};
+use lsm_table::types::{FileNumber, Position};
+use lsm_table::vfs::{FilePool, Vfs, VfsLock};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-use crate::cache::BlockCache;
 use crate::compaction::claims::Claims;
-use crate::error::{Error, IoContext, Result};
 use crate::events::Event;
 use crate::manifest::catalog::Catalog;
 use crate::manifest::current::{table_dir, table_path};
 use crate::manifest::edit::Item;
 use crate::manifest::state::ManifestState;
 use crate::manifest::version::Version;
-use crate::memtable::{FreezePoint, MemSet};
 use crate::options::{Executor, Options};
-use crate::perf::{self, Count};
-use crate::sstable::TableMeta;
-use crate::sstable::damage::DamageReports;
-use crate::sstable::reader::{ObsoleteFiles, Table};
 use crate::store::background::compaction::{l0_depth, total_debt};
 use crate::store::background::compaction_rate::CompactionRate;
 use crate::store::background::inline::InlineCompaction;
@@ -53,8 +55,6 @@ use crate::store::read::visible::VisibleCell;
 use crate::store::repair::scrub::Cursor;
 use crate::store::write::disk_space::Space;
 use crate::store::write::stall::Backlog;
-use crate::types::{FileNumber, Position};
-use crate::vfs::{FilePool, Vfs, VfsLock};
 use crate::wal::pruner::WalPruner;
 
 /// The fields protected by the `state` lock.

@@ -32,16 +32,16 @@ use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Instant;
 
+use lsm_table::error::{Error, Result};
+use lsm_table::format_version::Formats;
+use lsm_table::types::{Found, PartitionId, Position, SequenceNumber};
+use lsm_table::vfs::Vfs;
 use parking_lot::{Mutex, ReentrantMutex};
 
-use crate::error::{Error, Result};
-use crate::format_version::Formats;
 use crate::manifest::edit::Item;
 use crate::options::{Executor, Keep, Mode, Options};
 use crate::store::inner::{Inner, State};
 use crate::store::write::run::{check_extra, unknown};
-use crate::types::{Found, PartitionId, Position, SequenceNumber};
-use crate::vfs::Vfs;
 use crate::wal;
 
 pub use background::reclaim::Size;
@@ -52,6 +52,7 @@ pub(crate) use copy::description::Description;
 pub use copy::description::SnapshotTable;
 pub use copy::export::RangeDigest;
 pub(crate) use copy::files::read_whole;
+pub use copy::ingest::Replaced;
 pub use metrics::{BlobMetrics, LevelMetrics, Metrics, PartitionMetrics, WaitMetrics, Work};
 pub use read::entries::Entries;
 pub use read::iter::{Iter, IterOptions};

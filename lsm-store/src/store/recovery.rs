@@ -20,18 +20,19 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
+use lsm_table::cache::BlockCache;
+use lsm_table::error::{Error, IoContext, Result};
+use lsm_table::memtable::MemSet;
+use lsm_table::sstable::damage::DamageReports;
+use lsm_table::sstable::reader::ObsoleteFiles;
+use lsm_table::vfs::{FilePool, Vfs, VfsLock, create_dir_durable};
 use parking_lot::{Condvar, Mutex};
 
-use crate::cache::BlockCache;
 use crate::compaction::claims::Claims;
-use crate::error::{Error, IoContext, Result};
 use crate::manifest::catalog::Catalog;
 use crate::manifest::current::{Listing, lock_path, manifest_path, parse_table, table_dir};
 use crate::manifest::version::Version;
-use crate::memtable::MemSet;
 use crate::options::{Executor, Mode, Options};
-use crate::sstable::damage::DamageReports;
-use crate::sstable::reader::ObsoleteFiles;
 use crate::store::background::compaction_rate::CompactionRate;
 use crate::store::background::threads::Wakeups;
 use crate::store::copy::adopt::remove_adopted;
@@ -45,7 +46,6 @@ use crate::store::read::visible::{Visible, VisibleCell};
 use crate::store::repair::damage::{Opener, open_tables};
 use crate::store::write::disk_space::Space;
 use crate::store::write::stall::Backlog;
-use crate::vfs::{FilePool, Vfs, VfsLock, create_dir_durable};
 use crate::wal;
 
 /// Opens or creates the store in `dir`.

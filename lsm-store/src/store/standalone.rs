@@ -4,13 +4,14 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::path::Path;
 use std::sync::Arc;
 
+use lsm_table::error::{IoContext as _, Result};
+use lsm_table::format_version::first_bytes;
+use lsm_table::vfs::{RealVfs, Vfs};
+
 use super::Store;
-use crate::error::{IoContext as _, Result};
-use crate::format_version::first_bytes;
 use crate::manifest::current::{Listing, manifest_path};
 use crate::manifest::file::{FIRST_RECORD, Header};
 use crate::options::{Executor, Keep, Mode, Options, PartitionOptions};
-use crate::vfs::{RealVfs, Vfs};
 
 impl Store {
     /// Opens the store in `dir`, creating it if necessary. It has its own write-ahead log, background threads, and one

@@ -2,18 +2,17 @@
 
 use std::path::Path;
 
-use crate::error::{IoContext, Result};
-use crate::format_version::{Formats, newest_among};
+use lsm_table::error::{IoContext, Result};
+use lsm_table::format_version::first_bytes;
+use lsm_table::format_version::{Formats, newest_among};
+use lsm_table::sstable::format::Footer;
+use lsm_table::vfs::Vfs;
+
 use crate::journal::segment;
 use crate::manifest::current::{parse_manifest, parse_table, table_dir};
-use crate::sstable::format::Footer;
+use crate::manifest::file::{FIRST_RECORD, Header};
 use crate::store::{Description, read_whole};
-use crate::vfs::Vfs;
 use crate::wal;
-use crate::{
-    format_version::first_bytes,
-    manifest::file::{FIRST_RECORD, Header},
-};
 
 /// Returns the newest version among the files of the store, snapshot or log in `dir`, ignoring damaged files. Call this
 /// before discarding or replacing damaged files, because a newer build may have written them.

@@ -9,11 +9,11 @@
 
 #![deny(clippy::indexing_slicing)]
 
-use crate::coding::{
+use lsm_table::coding::{
     DecodeError, MAX_VARINT_BYTES, Reader, Unreadable, put_length_prefixed, put_varint,
 };
-use crate::error::{Error, Result};
-use crate::types::{
+use lsm_table::error::{Error, Result};
+use lsm_table::types::{
     MAX_KEY_BYTES, MAX_PARTITIONS, MAX_VALUE_BYTES, Op, PartitionId, SequenceNumber,
 };
 

@@ -20,10 +20,11 @@ use std::path::{Path, PathBuf};
 
 pub use batch::{MAX_BATCH_BYTES, SequenceNumbers, WriteBatch};
 
-use crate::error::{IoContext, Result};
+use lsm_table::error::{IoContext, Result};
+use lsm_table::vfs::Vfs;
+
 use crate::histogram::Distribution;
 use crate::journal::record::{RecordHeader, kind};
-use crate::vfs::Vfs;
 
 /// The durability that a batch must reach before its write returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

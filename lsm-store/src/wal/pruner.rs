@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use lsm_table::error::Result;
 use parking_lot::Mutex;
 
-use crate::error::Result;
 use crate::journal::SegmentRemover;
 
 /// Removes segments whose batches are all in tables, after every flush. Cheap to clone.

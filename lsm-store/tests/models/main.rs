@@ -21,10 +21,6 @@ mod store {
     }
 }
 
-mod error {
-    pub(crate) use lsm_store::{Error, Result};
-}
-
 mod options {
     pub(crate) use lsm_store::Keep;
 }
@@ -56,8 +52,4 @@ mod sync {
     pub(crate) mod atomic {
         pub(crate) use loom::sync::atomic::{AtomicU64, Ordering, fence};
     }
-}
-
-mod types {
-    pub(crate) use lsm_store::{MAX_EXTRA_BYTES, Position};
 }

@@ -4,10 +4,10 @@
 use loom::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use loom::sync::{Arc, Mutex};
 use loom::thread;
+use lsm_store::Position;
 
 use crate::options::Keep;
 use crate::retention::Retention;
-use crate::types::Position;
 use crate::visible::{Visible, VisibleCell};
 
 /// Returns the state of publish `n`. Every field is derived from `n`, so torn reads are detectable.

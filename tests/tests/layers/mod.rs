@@ -19,7 +19,7 @@ const CYCLES: [(&str, &str); 6] = [
          status types",
     ),
     // The cache holds the blocks that tables read through it, and one iterator merges tables and memtables.
-    ("lsm-store", "cache iter memtable platform sstable vfs"),
+    ("crates/lsm-table", "cache iter memtable platform sstable vfs"),
     // The parts of one exchange.
     ("raft-rpc", "extension handshake refusal"),
     // `Request` and `Response` contain the messages, which contain keys and operations.

@@ -1,7 +1,8 @@
 //! Clean shutdown of a journal: makes all records provably durable and removes leftovers.
 
+use lsm_table::error::{IoContext, Result};
+
 use super::{Journal, PAGE_BYTES, Tail};
-use crate::error::{IoContext, Result};
 use crate::journal::record::{kind, record_bytes};
 use crate::journal::recovery;
 use crate::journal::segment::{SEGMENT_HEADER_BYTES, Seal};

@@ -11,6 +11,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 
+use lsm_table::error::{Error, IoContext, Result};
+use lsm_table::format_version::Formats;
+use lsm_table::rng::SplitMix64;
+use lsm_table::vfs::Vfs;
+
 use super::counters::{Counters, JournalMetrics};
 use super::draft::no_space;
 use super::maintenance::{Maintenance, Plan, Prepared};
@@ -21,10 +26,6 @@ use super::remover::SegmentRemover;
 use super::segment::{SEGMENT_HEADER_BYTES, Seal, SegmentHeader, file_name};
 use super::syncer::{Handover, PendingSync, Syncer, check_alive};
 use super::{JournalOptions, RecordAddress};
-use crate::error::{Error, IoContext, Result};
-use crate::format_version::Formats;
-use crate::rng::SplitMix64;
-use crate::vfs::Vfs;
 
 /// The size at which the buffer is written out, without a sync.
 const BUFFER_BYTES: usize = 1 << 20;

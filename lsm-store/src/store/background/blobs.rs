@@ -6,15 +6,16 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use lsm_table::error::{Error, Result};
+use lsm_table::format_version::Formats;
+use lsm_table::sstable::blob::Role;
+use lsm_table::sstable::reader::Table;
+
 use crate::compaction::blob_gc::{GARBAGE_PERCENT, Plan, Planner};
 use crate::compaction::claims::Claims;
-use crate::error::{Error, Result};
-use crate::format_version::Formats;
 use crate::manifest::edit::Item;
 use crate::manifest::version::{Levels, Version};
 use crate::options::Separation;
-use crate::sstable::blob::Role;
-use crate::sstable::reader::Table;
 use crate::store::Store;
 use crate::store::background::compaction::Compaction;
 use crate::store::background::rewrite::{Claimed, Goal};

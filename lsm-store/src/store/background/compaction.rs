@@ -17,6 +17,13 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use lsm_table::error::{Error, Result};
+use lsm_table::iter::bounds::Bounds;
+use lsm_table::iter::level::{LevelIter, Tables};
+use lsm_table::iter::merge::{MergeIter, Source};
+use lsm_table::iter::reading::Reading;
+use lsm_table::sstable::reader::Table;
+use lsm_table::types::{FileNumber, PartitionId};
 use parking_lot::MutexGuard;
 
 use crate::compaction::blob_gc::{GARBAGE_PERCENT, portion_bytes};
@@ -29,23 +36,16 @@ use crate::compaction::picker::{
     Method, Pick, PickOptions, debt, depth, free_of_charge, has_many_small, may_be_due, pick,
 };
 use crate::compaction::shape::{RunInfo, Shape, TableInfo, overlapping};
-use crate::error::{Error, Result};
 use crate::events::Event;
-use crate::iter::bounds::Bounds;
-use crate::iter::level::{LevelIter, Tables};
-use crate::iter::merge::{MergeIter, Source};
-use crate::iter::reading::Reading;
 use crate::manifest::blobs::Blobs;
 use crate::manifest::edit::{Item, PlacedTable};
 use crate::manifest::version::{Levels, SortedRun, Version};
 use crate::options::{Compression, Executor, LEVELS};
-use crate::sstable::reader::Table;
 use crate::store::Store;
 use crate::store::background::flush::{COMPRESSED_FROM, STEP_BYTES};
 use crate::store::background::subcompaction::{Subcompaction, boundaries};
 use crate::store::inner::Inner;
 use crate::store::metrics::LevelWork;
-use crate::types::{FileNumber, PartitionId};
 
 /// The interval at which a thread waiting for a job rechecks its condition.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);

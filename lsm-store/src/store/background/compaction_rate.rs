@@ -114,7 +114,8 @@ mod tests {
     use std::path::Path;
     use std::sync::Arc;
 
-    use crate::vfs::MemVfs;
+    use lsm_table::vfs::MemVfs;
+
     use crate::{
         Compression, Executor, Keep, Op, Options, PartitionId, PartitionOptions, Position,
         SequenceNumber, Store,

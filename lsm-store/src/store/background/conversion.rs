@@ -7,16 +7,17 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use lsm_table::error::Result;
+use lsm_table::format_version::Formats;
+use lsm_table::sstable::TableMeta;
+use lsm_table::sstable::blob::Role;
+use lsm_table::sstable::key_block;
+use lsm_table::sstable::reader::Table;
+
 use crate::compaction::claims::Claims;
 use crate::compaction::neighbours::newest_first;
-use crate::error::Result;
-use crate::format_version::Formats;
 use crate::manifest::edit::Item;
 use crate::manifest::version::Levels;
-use crate::sstable::TableMeta;
-use crate::sstable::blob::Role;
-use crate::sstable::key_block;
-use crate::sstable::reader::Table;
 use crate::store::Store;
 use crate::store::background::compaction::Compaction;
 use crate::store::background::rewrite::Goal;

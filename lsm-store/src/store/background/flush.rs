@@ -5,26 +5,27 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
+use lsm_table::error::{Error, IoContext, Result};
+use lsm_table::format_version::Formats;
+use lsm_table::iter::mem::MemIter;
+use lsm_table::iter::merge::{MergeIter, Source};
+use lsm_table::iter::reading::Reading;
+use lsm_table::memtable::MemSet;
+use lsm_table::sstable::TableMeta;
+use lsm_table::sstable::blob::Role;
+use lsm_table::sstable::builder::TableLayout;
+use lsm_table::sstable::format::Codec;
+use lsm_table::sstable::reader::Table;
+
 use crate::compaction::cut::Cutter;
 use crate::compaction::merge::{Merge, MergeSpec, Merged, Older, OutputFile, Tally};
 use crate::compaction::separate::BlobSpec;
-use crate::error::{Error, IoContext, Result};
 use crate::events::Event;
-use crate::format_version::Formats;
-use crate::iter::mem::MemIter;
-use crate::iter::merge::{MergeIter, Source};
-use crate::iter::reading::Reading;
 use crate::manifest::current::table_path;
 use crate::manifest::edit::{Item, PlacedTable};
 use crate::manifest::state::ManifestState;
 use crate::manifest::version::Levels;
-use crate::memtable::MemSet;
 use crate::options::{BLOB_LEVEL, Compression, Options};
-use crate::sstable::TableMeta;
-use crate::sstable::blob::Role;
-use crate::sstable::builder::TableLayout;
-use crate::sstable::format::Codec;
-use crate::sstable::reader::Table;
 use crate::store::background::compaction::base;
 use crate::store::inner::Inner;
 

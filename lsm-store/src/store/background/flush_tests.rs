@@ -3,7 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::vfs::MemVfs;
+use lsm_table::vfs::MemVfs;
+
 use crate::{
     Error, Executor, Keep, Op, Options, PartitionId, PartitionOptions, Position, SequenceNumber,
     Store,

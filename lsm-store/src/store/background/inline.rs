@@ -3,7 +3,8 @@
 //! Each run compacts in proportion to the bytes written since the previous run, so no single write waits for an entire
 //! compaction. The work depends only on byte and call counts, never on a clock, which makes it deterministic.
 
-use crate::error::{Error, Result};
+use lsm_table::error::{Error, Result};
+
 use crate::store::background::compaction::Compaction;
 use crate::store::background::flush::STEP_BYTES;
 use crate::store::inner::Inner;

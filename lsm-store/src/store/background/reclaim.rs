@@ -7,14 +7,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use lsm_table::error::{Error, Result};
+use lsm_table::types::{FileNumber, PartitionId};
+
 use crate::compaction::gc::KeyGc;
 use crate::compaction::neighbours::{Neighbours, newest_first};
-use crate::error::{Error, Result};
 use crate::manifest::version::Levels;
 use crate::store::Store;
 use crate::store::background::rewrite::Goal;
 use crate::store::inner::Inner;
-use crate::types::{FileNumber, PartitionId};
 
 /// The number of samples expected to hit garbage in a table that is exactly at the threshold.
 const SAMPLES_AT_THRESHOLD: u64 = 8;

@@ -1,15 +1,16 @@
 //! Jobs that rewrite one table in place.
 
+use lsm_table::error::Result;
+use lsm_table::types::FileNumber;
+
 use crate::compaction::claims::Claims;
 use crate::compaction::neighbours::Neighbours;
 use crate::compaction::picker::{Method, Pick};
-use crate::error::Result;
 use crate::manifest::blobs::Blobs;
 use crate::manifest::version::Levels;
 use crate::options::Executor;
 use crate::store::background::compaction::{Compaction, Extras};
 use crate::store::inner::Inner;
-use crate::types::FileNumber;
 
 /// The purpose of a rewrite.
 #[derive(Clone, Copy, Debug)]

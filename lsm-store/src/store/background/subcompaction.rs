@@ -7,10 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::Builder;
 use std::time::Duration;
 
+use lsm_table::error::Result;
+use lsm_table::sstable::TableMeta;
+use lsm_table::sstable::reader::Table;
+
 use crate::compaction::merge::{Merge, Merged};
-use crate::error::Result;
-use crate::sstable::TableMeta;
-use crate::sstable::reader::Table;
 use crate::store::background::flush::STEP_BYTES;
 use crate::store::inner::Inner;
 
@@ -145,11 +146,12 @@ mod tests {
     use std::ops::Bound;
     use std::path::Path;
 
+    use lsm_table::sstable::sample::sample;
+    use lsm_table::types::FileNumber;
+    use lsm_table::vfs::{Fault, FaultKind, FaultWhen, MemVfs, OpSet};
+
     use super::*;
     use crate::compaction::manual::KeyRange;
-    use crate::sstable::reader::tests::sample;
-    use crate::types::FileNumber;
-    use crate::vfs::{Fault, FaultKind, FaultWhen, MemVfs, OpSet};
     use crate::{
         Executor, Keep, Op, Options, PartitionId, PartitionOptions, Position, SequenceNumber, Store,
     };

@@ -9,8 +9,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TrySendError, bounded};
+use lsm_table::error::{Error, Result};
 
-use crate::error::{Error, Result};
 use crate::store::background::obsolete_files;
 use crate::store::inner::Inner;
 use crate::store::repair::scrub;

@@ -22,8 +22,13 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::checksum::Digester;
-use crate::error::{Error, IoContext, Result};
+use lsm_table::checksum::Digester;
+use lsm_table::error::{Error, IoContext, Result};
+use lsm_table::sstable::TableMeta;
+use lsm_table::sstable::reader::Table;
+use lsm_table::types::{FileNumber, KeyRange, Position, SequenceNumber};
+use lsm_table::vfs::{Vfs, VfsFile, create_dir_durable};
+
 use crate::events::Event;
 use crate::manifest::catalog::Catalog;
 use crate::manifest::current::{Listing, manifest_path, parse_table, table_dir, table_path};
@@ -31,8 +36,6 @@ use crate::manifest::edit::{Item, PlacedTable};
 use crate::manifest::file::{self, Contents};
 use crate::manifest::state::ManifestState;
 use crate::options::{Executor, Options};
-use crate::sstable::TableMeta;
-use crate::sstable::reader::Table;
 use crate::store::Store;
 use crate::store::copy::checkpoint::{description_path, unknown_table};
 use crate::store::copy::description::Description;
@@ -41,8 +44,6 @@ use crate::store::copy::files::{
 };
 use crate::store::newest_in;
 use crate::store::recovery::lock;
-use crate::types::{FileNumber, KeyRange, Position, SequenceNumber};
-use crate::vfs::{Vfs, VfsFile, create_dir_durable};
 use crate::wal;
 
 /// Returns the directory for incoming copies.

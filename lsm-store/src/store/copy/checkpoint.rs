@@ -11,8 +11,13 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::checksum::fold64;
-use crate::error::{Error, IoContext, Result};
+use lsm_table::checksum::fold64;
+use lsm_table::error::{Error, IoContext, Result};
+use lsm_table::sstable::TableMeta;
+use lsm_table::sstable::verify::verify_table;
+use lsm_table::types::{FileNumber, KeyRange, PartitionId, Position, SequenceNumber};
+use lsm_table::vfs::{Advice, Vfs, create_dir_durable};
+
 use crate::events::Event;
 use crate::manifest::current::{
     Listing, lock_path, manifest_path, marker_path, parse_manifest, parse_table, switch, table_dir,
@@ -21,15 +26,11 @@ use crate::manifest::current::{
 use crate::manifest::edit::Item;
 use crate::manifest::file::{Header, ManifestFile};
 use crate::manifest::version::Version;
-use crate::sstable::TableMeta;
-use crate::sstable::verify::verify_table;
 use crate::store::Store;
 use crate::store::copy::description::{Description, SnapshotTable};
 use crate::store::copy::files::{check_digest, link_or_copy, read_whole, remove_dir, write_file};
 use crate::store::inner::Inner;
 use crate::store::recovery::lock;
-use crate::types::{FileNumber, KeyRange, PartitionId, Position, SequenceNumber};
-use crate::vfs::{Advice, Vfs, create_dir_durable};
 
 /// A copy of a store in a directory: either a checkpoint of the whole store, which can be opened as a store, or an
 /// export of a key range. It can be read table by table and sent to another store, which receives it with

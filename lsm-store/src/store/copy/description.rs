@@ -11,13 +11,14 @@
 
 use std::path::Path;
 
-use crate::checksum;
-use crate::coding::{DecodeError, Reader, Unreadable, put_length_prefixed, put_varint};
-use crate::error::{Error, Result};
-use crate::format_version::Formats;
+use lsm_table::checksum;
+use lsm_table::coding::{DecodeError, Reader, Unreadable, put_length_prefixed, put_varint};
+use lsm_table::error::{Error, Result};
+use lsm_table::format_version::Formats;
+use lsm_table::types::{KeyRange, PartitionId, SequenceNumber};
+
 use crate::manifest::edit;
 use crate::manifest::state::ManifestState;
-use crate::types::{KeyRange, PartitionId, SequenceNumber};
 
 const MAGIC: [u8; 8] = *b"LSMSNP\0\x01";
 const DIGEST_BYTES: usize = 16;
@@ -194,11 +195,12 @@ fn decode_range(bytes: &[u8]) -> std::result::Result<ExportedRange, Unreadable> 
 
 #[cfg(test)]
 mod tests {
+    use lsm_table::types::{FileNumber, Position};
+
     use super::*;
     use crate::manifest::edit::Item;
     use crate::manifest::edit::tests::sample_table;
     use crate::options::{Keep, PartitionOptions};
-    use crate::types::{FileNumber, Position};
 
     fn sample(exported: Option<ExportedRange>) -> Description {
         let partition = |name: &str| PartitionOptions { name: name.to_owned(), keep: Keep::All };

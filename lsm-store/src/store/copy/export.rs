@@ -9,23 +9,24 @@
 
 use std::path::Path;
 
+use lsm_table::error::{Error, IoContext, Result};
+use lsm_table::internal_key::{Kind, SEQUENCE_ABOVE_ALL};
+use lsm_table::iter::InternalIter;
+use lsm_table::iter::reading::Reading;
+use lsm_table::sstable::builder::TableBuilder;
+use lsm_table::sstable::{TableMeta, entry_digest};
+use lsm_table::types::{FileNumber, KeyRange, SequenceNumber};
+
 use crate::compaction::gc::{GcDecision, KeyGc};
-use crate::error::{Error, IoContext, Result};
-use crate::internal_key::{Kind, SEQUENCE_ABOVE_ALL};
-use crate::iter::InternalIter;
-use crate::iter::reading::Reading;
 use crate::manifest::blobs::Blobs;
 use crate::manifest::current::table_path;
 use crate::manifest::edit::{Item, PlacedTable};
 use crate::manifest::state::ManifestState;
 use crate::options::LEVELS;
-use crate::sstable::builder::TableBuilder;
-use crate::sstable::{TableMeta, entry_digest};
 use crate::store::Store;
 use crate::store::copy::checkpoint::{Checkpoint, complete, new_dir, remove_incomplete};
 use crate::store::copy::description::{Description, ExportedRange};
 use crate::store::inner::Inner;
-use crate::types::{FileNumber, KeyRange, SequenceNumber};
 
 /// A digest for checking that two copies of a store hold the same data in a key range.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -3,10 +3,10 @@
 use std::io;
 use std::path::Path;
 
-use crate::checksum::Digester;
-use crate::error::{Error, IoContext, Result};
-use crate::sstable::TableMeta;
-use crate::vfs::Vfs;
+use lsm_table::checksum::Digester;
+use lsm_table::error::{Error, IoContext, Result};
+use lsm_table::sstable::TableMeta;
+use lsm_table::vfs::Vfs;
 
 /// Bytes copied or read at once.
 const CHUNK_BYTES: u64 = 1 << 20;

@@ -14,27 +14,39 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
-use crate::error::{Error, IoContext, Result};
+use lsm_table::error::{Error, IoContext, Result};
+use lsm_table::internal_key::Kind;
+use lsm_table::sstable::TableMeta;
+use lsm_table::sstable::blob::Role;
+use lsm_table::sstable::builder::{TableBuilder, TableLayout};
+use lsm_table::sstable::pieces::blocks_outside;
+use lsm_table::sstable::reader::Table;
+use lsm_table::types::{FileNumber, KeyRange};
+
 use crate::events::Event;
-use crate::internal_key::Kind;
 use crate::manifest::blobs::{self, Blobs};
 use crate::manifest::current::table_path;
 use crate::manifest::edit::{Item, PlacedTable};
 use crate::manifest::version::Levels;
 use crate::options::{Executor, LEVELS};
-use crate::sstable::TableMeta;
-use crate::sstable::blob::Role;
-use crate::sstable::builder::{TableBuilder, TableLayout};
-use crate::sstable::pieces::blocks_outside;
-use crate::sstable::reader::Table;
 use crate::store::Store;
 use crate::store::copy::adopt::StagedSnapshot;
 use crate::store::copy::description::ExportedRange;
 use crate::store::copy::files::link_or_copy;
 use crate::store::inner::Inner;
 use crate::store::read::deleted::DeletedRanges;
-use crate::types::Replaced;
-use crate::types::{FileNumber, KeyRange};
+
+/// The result of [`Store::excise_and_ingest`](crate::Store::excise_and_ingest).
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct Replaced {
+    /// Tables removed, including those that were partly kept.
+    pub tables_removed: usize,
+    /// New tables written for the parts that were kept.
+    pub pieces: usize,
+    /// Tables ingested from the export.
+    pub tables_added: usize,
+}
 
 /// A guard that lets writers and background jobs resume when it is dropped.
 struct ExclusionGuard<'a>(&'a Inner);

@@ -6,16 +6,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use lsm_table::cache::CacheMetrics;
+use lsm_table::read_metrics::ReadMetrics;
+use lsm_table::sstable::TableMeta;
+use lsm_table::sstable::blob::Role;
+use lsm_table::sstable::reader::Table;
 use parking_lot::Mutex;
 
-use crate::cache::CacheMetrics;
 use crate::events::StallCause;
 use crate::histogram::{Distribution, Recorder};
 use crate::manifest::version::{Levels, Version};
-use crate::read_metrics::ReadMetrics;
-use crate::sstable::TableMeta;
-use crate::sstable::blob::Role;
-use crate::sstable::reader::Table;
 use crate::store::background::conversion;
 use crate::store::inner::Inner;
 use crate::wal::WalMetrics;

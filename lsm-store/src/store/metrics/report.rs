@@ -4,7 +4,8 @@
 
 use std::fmt;
 
-use crate::cache::CacheLookups;
+use lsm_table::cache::CacheLookups;
+
 use crate::histogram::Distribution;
 use crate::store::metrics::{BlobMetrics, LevelMetrics, Metrics, PartitionMetrics};
 

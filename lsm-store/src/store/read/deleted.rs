@@ -14,9 +14,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use lsm_table::types::Op;
 use parking_lot::Mutex;
-
-use crate::types::Op;
 
 /// An iterator looks for an empty range once per this many consecutive tombstones.
 const CHECK_INTERVAL: usize = 8;

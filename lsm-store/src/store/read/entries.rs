@@ -3,9 +3,9 @@
 use std::iter::FusedIterator;
 
 use bytes::Bytes;
+use lsm_table::error::Result;
 
 use super::iter::Iter;
-use crate::error::Result;
 
 /// The keys and values that follow the position of an [`Iter`], in ascending order. It ends after an error.
 ///

@@ -5,23 +5,23 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use lsm_table::cache::BlockCache;
+use lsm_table::error::{Error, Result};
+use lsm_table::internal_key::{Kind, SEQUENCE_ABOVE_ALL, SEQUENCE_BELOW_ALL};
+use lsm_table::iter::InternalIter;
+use lsm_table::iter::bounds::{Bounds, SharedBounds};
+use lsm_table::iter::merge::MergeIter;
+use lsm_table::iter::reading::{FillCache, Reading};
+use lsm_table::perf::{self, Count};
+use lsm_table::read_metrics::ReadCount;
+use lsm_table::sstable::iter::SHORT_SCAN_BYTES;
+use lsm_table::types::SequenceNumber;
 
-use crate::cache::BlockCache;
-use crate::error::{Error, Result};
-use crate::internal_key::{Kind, SEQUENCE_ABOVE_ALL, SEQUENCE_BELOW_ALL};
-use crate::iter::InternalIter;
-use crate::iter::bounds::{Bounds, SharedBounds};
-use crate::iter::merge::MergeIter;
-use crate::iter::reading::{FillCache, Reading};
 use crate::manifest::blobs::{self, Blobs};
-use crate::perf::{self, Count};
-use crate::read_metrics::ReadCount;
-use crate::sstable::iter::SHORT_SCAN_BYTES;
 use crate::store::read::deleted::Skipper;
 use crate::store::read::lazy::LazyIter;
 use crate::store::read::superversion::SuperVersion;
 use crate::store::read::view::View;
-use crate::types::SequenceNumber;
 
 /// After skipping this many versions, a seek is cheaper than more steps.
 const STEPS_BEFORE_SEEK: usize = 8;
@@ -396,11 +396,8 @@ impl Iter {
         if !self.is_reference() {
             return Ok(self.value_bytes());
         }
-        let fill = match self.options.fill_cache {
-            FillCache::WhileRoom => self.scanned < SHORT_SCAN_BYTES || self.cache.has_room(),
-            FillCache::Always => true,
-            FillCache::Never => false,
-        };
+        let has_room = || self.scanned < SHORT_SCAN_BYTES || self.cache.has_room();
+        let fill = self.options.fill_cache.fills(has_room);
         let none = Blobs::default();
         let blobs = self.blobs.as_deref().unwrap_or(&none);
         let value = blobs.load(self.stored(), self.sequence().0, fill)?;
@@ -557,11 +554,12 @@ fn invalid_after_error() -> Error {
 mod tests {
     use std::path::Path;
 
+    use lsm_table::types::{Op, PartitionId, Position};
+    use lsm_table::vfs::MemVfs;
+
     use super::*;
     use crate::options::{Executor, Keep, Options, PartitionOptions};
     use crate::store::Store;
-    use crate::types::{Op, PartitionId, Position};
-    use crate::vfs::MemVfs;
 
     #[test]
     fn refresh_releases_the_memtable() {

@@ -4,16 +4,16 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use lsm_table::error::Result;
+use lsm_table::iter::reading::FillCache;
+use lsm_table::sstable::blob::Reference;
+use lsm_table::sstable::format::Handle;
+use lsm_table::sstable::reader::Table;
+use lsm_table::types::SequenceNumber;
 
-use crate::error::Result;
-use crate::iter::reading::FillCache;
 use crate::manifest::blobs::Blobs;
-use crate::sstable::blob::Reference;
-use crate::sstable::format::Handle;
-use crate::sstable::reader::Table;
 use crate::store::read::iter::Iter;
 use crate::store::read::superversion::Lookup;
-use crate::types::SequenceNumber;
 
 /// The result of a lookup whose value may not have been read yet. It keeps the value's blob file on disk, so do not hold
 /// it for long.

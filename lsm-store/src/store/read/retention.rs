@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use crate::error::{Error, Result};
+use lsm_table::error::{Error, Result};
+
 use crate::options::Keep;
 use crate::store::read::visible::{Visible, VisibleCell};
 

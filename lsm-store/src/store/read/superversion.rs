@@ -4,24 +4,24 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use lsm_table::cache::BlockCache;
+use lsm_table::error::Result;
+use lsm_table::internal_key::{Kind, head};
+use lsm_table::iter::bounds::Bounds;
+use lsm_table::iter::mem::MemIter;
+use lsm_table::iter::merge::{MergeIter, Source};
+use lsm_table::iter::reading::Reading;
+use lsm_table::memtable::{MemFound, MemSet};
+use lsm_table::perf::{self, Count};
+use lsm_table::read_metrics::ReadCount;
+use lsm_table::sstable::TableMeta;
+use lsm_table::sstable::filter::key_hash;
+use lsm_table::sstable::reader::FoundEntry;
+use lsm_table::types::{Found, SequenceNumber};
 
-use crate::cache::BlockCache;
-use crate::error::Result;
-use crate::internal_key::{Kind, head};
-use crate::iter::bounds::Bounds;
-use crate::iter::mem::MemIter;
-use crate::iter::merge::{MergeIter, Source};
-use crate::iter::reading::Reading;
 use crate::manifest::blobs::Blobs;
 use crate::manifest::version::Version;
-use crate::memtable::{MemFound, MemSet};
-use crate::perf::{self, Count};
-use crate::read_metrics::ReadCount;
-use crate::sstable::TableMeta;
-use crate::sstable::filter::key_hash;
-use crate::sstable::reader::FoundEntry;
 use crate::store::read::deleted::{DeletedRanges, Skipper};
-use crate::types::{Found, SequenceNumber};
 
 /// The number of keys whose blocks are prefetched at once.
 const PREFETCH_KEYS: usize = 64;

@@ -5,17 +5,17 @@ use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use lsm_table::error::{Error, Result};
+use lsm_table::internal_key::{Kind, SEQUENCE_ABOVE_ALL, SEQUENCE_BELOW_ALL};
+use lsm_table::iter::InternalIter;
+use lsm_table::iter::bounds::{Bounds, SharedBounds};
+use lsm_table::iter::merge::MergeIter;
+use lsm_table::iter::reading::Reading;
+use lsm_table::types::SequenceNumber;
 
-use crate::error::{Error, Result};
-use crate::internal_key::{Kind, SEQUENCE_ABOVE_ALL, SEQUENCE_BELOW_ALL};
-use crate::iter::InternalIter;
-use crate::iter::bounds::{Bounds, SharedBounds};
-use crate::iter::merge::MergeIter;
-use crate::iter::reading::Reading;
 use crate::manifest::blobs::{self, Blobs};
 use crate::store::inner::Inner;
 use crate::store::read::superversion::SuperVersion;
-use crate::types::SequenceNumber;
 
 /// After skipping this many versions, a seek is cheaper than more steps.
 const STEPS_BEFORE_SEEK: usize = 8;

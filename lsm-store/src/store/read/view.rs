@@ -3,7 +3,9 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use crate::error::{Error, Result};
+use lsm_table::error::{Error, Result};
+use lsm_table::types::{Found, PartitionId, Position, SequenceNumber};
+
 use crate::store::inner::Inner;
 use crate::store::read::iter::{Iter, IterOptions};
 use crate::store::read::lazy::LazyValue;
@@ -11,7 +13,6 @@ use crate::store::read::superversion::SuperVersion;
 use crate::store::read::versions::Versions;
 use crate::store::read::visible::Visible;
 use crate::store::write::run::unknown;
-use crate::types::{Found, PartitionId, Position, SequenceNumber};
 
 /// A consistent read snapshot of all partitions. Cheap to clone. The versions it sees are retained while it is alive,
 /// so do not hold it for long. It does not itself pin any files or memtables.

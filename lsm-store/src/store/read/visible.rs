@@ -6,8 +6,9 @@
 //!
 //! Publishes never overlap, because only one run is open at a time.
 
+use lsm_table::types::{MAX_EXTRA_BYTES, Position};
+
 use crate::sync::atomic::{AtomicU64, Ordering, fence};
-use crate::types::{MAX_EXTRA_BYTES, Position};
 
 const WORD_BYTES: usize = 8;
 

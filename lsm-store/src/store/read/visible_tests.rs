@@ -1,7 +1,8 @@
 //! Tests for `visible.rs`, kept separate because the model checker also compiles that file (`tests/models/readers.rs`).
 
+use lsm_table::types::{MAX_EXTRA_BYTES, Position};
+
 use super::visible::{Visible, VisibleCell};
-use crate::types::{MAX_EXTRA_BYTES, Position};
 
 #[test]
 fn load_returns_the_last_publish() {

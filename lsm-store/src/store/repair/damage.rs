@@ -18,20 +18,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::Builder;
 
-use crate::cache::BlockCache;
-use crate::error::{Error, IoContext, Result};
+use lsm_table::cache::BlockCache;
+use lsm_table::error::{Error, IoContext, Result};
+use lsm_table::sstable::TableMeta;
+use lsm_table::sstable::damage::{DamageReports, extent};
+use lsm_table::sstable::reader::{ObsoleteFiles, Table};
+use lsm_table::sstable::verify::{locate_damage, verify_table};
+use lsm_table::types::{FileNumber, KeyRange, PartitionId};
+use lsm_table::vfs::FilePool;
+
 use crate::events::Event;
 use crate::manifest::current::table_path;
 use crate::manifest::edit::Item;
 use crate::manifest::state::ManifestState;
 use crate::options::{Executor, Options};
-use crate::sstable::TableMeta;
-use crate::sstable::damage::{DamageReports, extent};
-use crate::sstable::reader::{ObsoleteFiles, Table};
-use crate::sstable::verify::{locate_damage, verify_table};
 use crate::store::inner::Inner;
-use crate::types::{FileNumber, KeyRange, PartitionId};
-use crate::vfs::FilePool;
 
 /// Tables are opened by one thread for each `TABLES_PER_THREAD` of them, up to this many.
 const THREADS_MAX: usize = 8;

@@ -7,21 +7,21 @@ use std::ops::Bound::Included;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use lsm_table::error::{Error, Result};
+use lsm_table::internal_key::{Kind, SEQUENCE_ABOVE_ALL};
+use lsm_table::iter::InternalIter;
+use lsm_table::iter::bounds::Bounds;
+use lsm_table::iter::level::{LevelIter, Tables};
+use lsm_table::iter::merge::{MergeIter, Source};
+use lsm_table::iter::reading::Reading;
+use lsm_table::sstable::filter::key_hash;
+use lsm_table::sstable::reader::Table;
+use lsm_table::types::{FileNumber, PartitionId};
 
 use crate::compaction::neighbours::newest_first;
-use crate::error::{Error, Result};
-use crate::internal_key::{Kind, SEQUENCE_ABOVE_ALL};
-use crate::iter::InternalIter;
-use crate::iter::bounds::Bounds;
-use crate::iter::level::{LevelIter, Tables};
-use crate::iter::merge::{MergeIter, Source};
-use crate::iter::reading::Reading;
 use crate::manifest::version::{Levels, covering};
-use crate::sstable::filter::key_hash;
-use crate::sstable::reader::Table;
 use crate::store::Store;
 use crate::store::read::superversion::SuperVersion;
-use crate::types::{FileNumber, PartitionId};
 
 /// The cost of an entry in a page, in addition to its key and value.
 const ENTRY_OVERHEAD_BYTES: usize = 16;

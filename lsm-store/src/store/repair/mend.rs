@@ -12,24 +12,25 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use lsm_table::error::{Error, IoContext, Result};
+use lsm_table::internal_key::{Kind, compare};
+use lsm_table::iter::reading::Reading;
+use lsm_table::sstable::TableMeta;
+use lsm_table::sstable::blob::Role;
+use lsm_table::sstable::builder::{TableBuilder, TableLayout};
+use lsm_table::sstable::iter::TableIter;
+use lsm_table::sstable::pieces::readable;
+use lsm_table::sstable::reader::Table;
+use lsm_table::types::{FileNumber, PartitionId};
+
 use crate::compaction::claims::Claim;
 use crate::compaction::neighbours::{Neighbours, newest_first};
-use crate::error::{Error, IoContext, Result};
-use crate::internal_key::{Kind, compare};
-use crate::iter::reading::Reading;
 use crate::manifest::current::table_path;
 use crate::manifest::edit::{Item, PlacedTable};
-use crate::sstable::TableMeta;
-use crate::sstable::blob::Role;
-use crate::sstable::builder::{TableBuilder, TableLayout};
-use crate::sstable::iter::TableIter;
-use crate::sstable::pieces::readable;
-use crate::sstable::reader::Table;
 use crate::store::Store;
 use crate::store::inner::Inner;
 use crate::store::repair::damage::Damage;
 use crate::store::repair::patch::{Donor, Losses, Salvage, Subject};
-use crate::types::{FileNumber, PartitionId};
 
 impl Store {
     /// Returns whether a table or blob file is known to be damaged. Costs one atomic load if none is.

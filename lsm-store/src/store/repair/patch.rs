@@ -15,24 +15,24 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use lsm_table::error::{Error, IoContext, Result};
+use lsm_table::internal_key::{Kind, SEQUENCE_ABOVE_ALL, compare};
+use lsm_table::iter::InternalIter;
+use lsm_table::sstable::TableMeta;
+use lsm_table::sstable::blob::Role;
+use lsm_table::sstable::builder::{TableBuilder, TableLayout};
+use lsm_table::sstable::pieces::readable;
+use lsm_table::sstable::reader::Table;
+use lsm_table::types::{FileNumber, PartitionId};
 
-use crate::error::{Error, IoContext, Result};
-use crate::internal_key::{Kind, SEQUENCE_ABOVE_ALL, compare};
-use crate::iter::InternalIter;
 use crate::manifest::blobs::{self, Blobs};
 use crate::manifest::version::Levels;
 use crate::options::Keep;
-use crate::sstable::TableMeta;
-use crate::sstable::blob::Role;
-use crate::sstable::builder::{TableBuilder, TableLayout};
-use crate::sstable::pieces::readable;
-use crate::sstable::reader::Table;
 use crate::store::inner::Inner;
 use crate::store::read::lazy::LazyValue;
 use crate::store::read::superversion::SuperVersion;
 use crate::store::repair::damage::Damage;
 use crate::store::repair::donate::{Entry, Page, Region, VersionId};
-use crate::types::{FileNumber, PartitionId};
 
 /// The number of values that are requested at a time.
 const VALUES_MAX: usize = 256;

@@ -12,10 +12,21 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::cache::BlockCache;
-use crate::checksum;
-use crate::error::{Error, IoContext, Result};
-use crate::internal_key::Kind;
+use lsm_table::cache::BlockCache;
+use lsm_table::checksum;
+use lsm_table::error::{Error, IoContext, Result};
+use lsm_table::format_version::Formats;
+use lsm_table::internal_key::Kind;
+use lsm_table::sstable::TableMeta;
+use lsm_table::sstable::blob::Role;
+use lsm_table::sstable::builder::TableBuilder;
+use lsm_table::sstable::damage::DamageReports;
+use lsm_table::sstable::pieces::readable;
+use lsm_table::sstable::reader::{ObsoleteFiles, Table};
+use lsm_table::sstable::verify::verify_table;
+use lsm_table::types::PartitionId;
+use lsm_table::vfs::{FilePool, Vfs, create_dir_durable};
+
 use crate::manifest::blobs::Blobs;
 use crate::manifest::catalog::Catalog;
 use crate::manifest::current::{Listing, manifest_path, parse_table, table_dir, table_path};
@@ -23,25 +34,16 @@ use crate::manifest::edit::{Item, PlacedTable};
 use crate::manifest::file;
 use crate::manifest::state::ManifestState;
 use crate::options::{Executor, Options};
-use crate::sstable::TableMeta;
-use crate::sstable::blob::Role;
-use crate::sstable::builder::TableBuilder;
-use crate::sstable::damage::DamageReports;
-use crate::sstable::pieces::readable;
-use crate::sstable::reader::{ObsoleteFiles, Table};
-use crate::sstable::verify::verify_table;
 use crate::store::Store;
 use crate::store::background::flush::layout;
 use crate::store::copy::checkpoint::{complete, new_dir};
 use crate::store::copy::description::Description;
 use crate::store::copy::files::{link_or_copy, read_whole, write_file};
+use crate::store::newest_in;
 use crate::store::recovery::lock;
 use crate::store::repair::damage::{Damage, Opener, open_tables};
 use crate::store::repair::rebuild::rebuild;
-use crate::types::PartitionId;
-use crate::vfs::{FilePool, Vfs, create_dir_durable};
 use crate::wal;
-use crate::{format_version::Formats, store::newest_in};
 
 /// The result of [`Store::salvage`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

@@ -8,15 +8,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
+use lsm_table::checksum::Digester;
+use lsm_table::error::{Error, IoContext, Result, is_bad_sector};
+use lsm_table::sstable::reader::Table;
+use lsm_table::types::FileNumber;
+use lsm_table::vfs::Advice;
 
-use crate::checksum::Digester;
-use crate::error::{Error, IoContext, Result, is_bad_sector};
 use crate::events::Event;
-use crate::sstable::reader::Table;
 use crate::store::background::rate_limiter::RateLimiter;
 use crate::store::inner::Inner;
-use crate::types::FileNumber;
-use crate::vfs::Advice;
 
 /// Bytes read at once.
 const CHUNK_BYTES: u64 = 256 * 1024;

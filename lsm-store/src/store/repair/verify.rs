@@ -3,13 +3,14 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use crate::error::{Error, IoContext, Result};
-use crate::internal_key::Kind;
+use lsm_table::error::{Error, IoContext, Result};
+use lsm_table::internal_key::Kind;
+use lsm_table::sstable::blob::Role;
+use lsm_table::sstable::pieces::entries;
+use lsm_table::sstable::verify::verify_table;
+
 use crate::manifest::current::table_path;
 use crate::manifest::version::{Levels, Version};
-use crate::sstable::blob::Role;
-use crate::sstable::pieces::entries;
-use crate::sstable::verify::verify_table;
 use crate::store::inner::Inner;
 
 /// Statistics of a successful [`Store::verify`](crate::Store::verify).

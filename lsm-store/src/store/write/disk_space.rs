@@ -12,7 +12,8 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use crate::error::{Error, Result};
+use lsm_table::error::{Error, Result};
+
 use crate::events::Event;
 use crate::options::Options;
 use crate::store::inner::Inner;

@@ -20,12 +20,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use lsm_table::coding::Unreadable;
+use lsm_table::error::{Error, Result};
+use lsm_table::format_version::Formats;
 use parking_lot::Mutex;
 
-use crate::coding::Unreadable;
-use crate::error::{Error, Result};
 use crate::events::Event;
-use crate::format_version::Formats;
 use crate::histogram::Recorder;
 use crate::journal::record::{kind, record_bytes};
 use crate::journal::{Journal, JournalOptions};

@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use crate::coding::Unreadable;
-use crate::error::{Error, Result};
+use lsm_table::coding::Unreadable;
+use lsm_table::error::{Error, Result};
+use lsm_table::types::{Position, SequenceNumber};
+
 use crate::journal::record::{HEADER_BYTES, kind};
 use crate::journal::segment::file_name;
 use crate::journal::{BorrowedRecord, Recovery};
 use crate::store::Store;
 use crate::store::write::run::Run;
-use crate::types::{Position, SequenceNumber};
 use crate::wal::batch;
 
 /// The state of the log after replay.

@@ -4,11 +4,15 @@ use std::fmt;
 use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 
+use lsm_table::error::{Error, Result};
+use lsm_table::internal_key::SEQUENCE_ABOVE_ALL;
+use lsm_table::memtable::MemSet;
+use lsm_table::types::{
+    Found, MAX_EXTRA_BYTES, MAX_KEY_BYTES, MAX_VALUE_BYTES, Op, PartitionId, Position,
+    SequenceNumber,
+};
 use parking_lot::MutexGuard;
 
-use crate::error::{Error, Result};
-use crate::internal_key::SEQUENCE_ABOVE_ALL;
-use crate::memtable::MemSet;
 use crate::options::Executor;
 use crate::store::Store;
 use crate::store::inner::{Inner, State};
@@ -16,10 +20,6 @@ use crate::store::read::deleted::DeletedRanges;
 use crate::store::read::iter::{Iter, IterOptions};
 use crate::store::read::lazy::LazyValue;
 use crate::store::read::versions::Versions;
-use crate::types::{
-    Found, MAX_EXTRA_BYTES, MAX_KEY_BYTES, MAX_VALUE_BYTES, Op, PartitionId, Position,
-    SequenceNumber,
-};
 
 /// A sequence of batches that become visible atomically on [`publish`](Run::publish). One run is open at a time.
 ///

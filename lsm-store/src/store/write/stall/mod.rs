@@ -27,12 +27,12 @@ mod tests;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use lsm_table::error::Result;
+use lsm_table::perf::{self, Count};
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::error::Result;
 use crate::events::{Event, StallCause};
 use crate::options::{Executor, Options};
-use crate::perf::{self, Count};
 use crate::store::background::flush::STEP_BYTES;
 use crate::store::background::rate_limiter::{RateLimiter, Smoothed, rate};
 use crate::store::inner::{Inner, State};

@@ -3,10 +3,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use lsm_table::vfs::MemVfs;
+
 use super::*;
 use crate::events::{EventSink, Listener};
 use crate::store::Store;
-use crate::vfs::MemVfs;
 use crate::{Keep, Op, PartitionId, PartitionOptions, Position, SequenceNumber};
 
 const MEMTABLE: u64 = 64 << 20;

@@ -1,0 +1,55 @@
+//! Iterators over entries in internal-key order, and their composition.
+//!
+//! ```text
+//!   memtable ─┐
+//!   L0 table ─┤                          visibility (store::Iter)
+//!   L0 table ─┼── merging (MergeIter) ──► newest version at or below a sequence number
+//!   L1 level ─┤                     └──► flush and compaction (every version)
+//!   L2 level ─┘
+//! ```
+//!
+//! Rules:
+//! 1. A failed move returns the error and invalidates the iterator. An iterator that is invalid without an error has
+//!    reached the end, so an error is never mistaken for the end.
+//! 2. Keys and values are borrowed from the current block or memtable copy. A step does no allocation, reference
+//!    counting or dynamic dispatch.
+//! 3. Changing direction requires an absolute seek of every source: `next` follows a forward seek (`seek`,
+//!    `seek_to_first`), and `prev` follows a backward one (`seek_for_prev`, `seek_to_last`). Both require a valid
+//!    iterator.
+//! 4. The sources enforce the bounds, stopping at the upper bound going forward and at the lower bound going backward.
+//!    Bounds are compared once per block where that suffices, and tables outside them are not accessed.
+
+pub mod bounds;
+pub mod level;
+pub mod mem;
+pub mod merge;
+pub mod reading;
+#[cfg(test)]
+mod tests;
+
+use bytes::Bytes;
+
+use crate::error::Result;
+use crate::internal_key::Kind;
+
+/// A source of entries in internal-key order. `key`, `sequence`, `kind` and `value` are meaningful only while `valid`
+/// returns `true`.
+pub trait InternalIter {
+    fn valid(&self) -> bool;
+    fn key(&self) -> &[u8];
+    fn sequence(&self) -> u64;
+    fn kind(&self) -> Kind;
+    fn value(&self) -> &[u8];
+    /// Returns the value, sharing memory with the source.
+    fn value_bytes(&self) -> Bytes;
+    fn seek_to_first(&mut self) -> Result<()>;
+    fn seek_to_last(&mut self) -> Result<()>;
+    /// Moves to the first entry at or after `(key, sequence)`.
+    fn seek(&mut self, key: &[u8], sequence: u64) -> Result<()>;
+    /// Moves to the last entry at or before `(key, sequence)`.
+    fn seek_for_prev(&mut self, key: &[u8], sequence: u64) -> Result<()>;
+    /// Moves to the next entry. Requires a preceding forward seek.
+    fn next(&mut self) -> Result<()>;
+    /// Moves to the previous entry. Requires a preceding backward seek.
+    fn prev(&mut self) -> Result<()>;
+}

@@ -1,0 +1,71 @@
+//! Options that control how an iterator reads table blocks.
+
+/// The policy for adding the blocks that an iterator reads to the cache.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub enum FillCache {
+    /// Seeks and short scans fill the cache. Beyond 256 KiB of blob values, or a sixteenth of the cache from one
+    /// table, a scan fills it only while it has room.
+    #[default]
+    WhileRoom,
+    /// Always fill the cache. Suits scans that are soon repeated.
+    Always,
+    /// Never fill the cache.
+    Never,
+}
+
+impl FillCache {
+    /// Returns whether a block is added to the cache.
+    #[doc(hidden)]
+    pub fn fills(self, has_room: impl FnOnce() -> bool) -> bool {
+        match self {
+            Self::WhileRoom => has_room(),
+            Self::Always => true,
+            Self::Never => false,
+        }
+    }
+}
+
+/// The read options of an iterator.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Reading {
+    pub fill: FillCache,
+    /// Tables and index partitions that hold only entries below this sequence number are skipped. Such entries are
+    /// still returned from other partitions.
+    pub since: u64,
+    /// If set, only the newest version of each key at or below this sequence number is needed, and the others may be
+    /// omitted.
+    pub newest_at: Option<u64>,
+    /// If set, only this many bytes of each value are needed, and the rest may be omitted.
+    pub head_bytes: Option<usize>,
+    pub purpose: Purpose,
+}
+
+/// The kind of reader.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Purpose {
+    /// A foreground read, which waits for each block and may stop early.
+    Reader,
+    /// A background job that reads its whole input.
+    Compaction,
+}
+
+impl Reading {
+    pub const COMPACTION: Self = Self { purpose: Purpose::Compaction, ..Self::versions_since(0) };
+
+    /// Reads the newest versions at or below `sequence`.
+    pub const fn newest_at(sequence: u64, fill: FillCache) -> Self {
+        Self { fill, newest_at: Some(sequence), ..Self::versions_since(0) }
+    }
+
+    /// Reads all versions from `since` on.
+    pub const fn versions_since(since: u64) -> Self {
+        Self {
+            fill: FillCache::Never,
+            since,
+            newest_at: None,
+            head_bytes: None,
+            purpose: Purpose::Reader,
+        }
+    }
+}

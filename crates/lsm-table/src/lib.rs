@@ -1,0 +1,38 @@
+//! The layer of `lsm-store` that handles individual entries and bytes. It knows nothing of levels, logs or background work.
+//!
+//! * `sstable` writes and reads sorted files, through the block `cache`.
+//! * `memtable` holds the entries that are not in a file yet.
+//! * `iter` merges both.
+//! * [`vfs`] is the file system, real or with simulated crashes.
+//!
+//! This crate is internal, and its API may change in any release. `lsm-store` re-exports the stable items.
+
+#![allow(
+    rustdoc::private_intra_doc_links,
+    reason = "the hidden modules are documented for contributors"
+)]
+
+#[doc(hidden)]
+pub mod cache;
+pub mod checksum;
+pub mod coding;
+pub mod error;
+#[doc(hidden)]
+pub mod format_version;
+#[doc(hidden)]
+pub mod internal_key;
+#[doc(hidden)]
+pub mod iter;
+#[doc(hidden)]
+pub mod memtable;
+pub mod perf;
+#[doc(hidden)]
+pub mod read_metrics;
+pub mod rng;
+#[doc(hidden)]
+pub mod sstable;
+pub mod types;
+pub mod vfs;
+
+mod platform;
+mod sharded_counters;
