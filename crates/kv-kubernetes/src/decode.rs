@@ -6,6 +6,8 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
+use serde_json::Value as Json;
+
 use crate::{
     schema::Message,
     tree::Node,
@@ -35,10 +37,19 @@ pub(crate) fn object<'a>(
     Some(Node::Map(names.into_iter().chain(fields).collect()))
 }
 
+/// Like [`object`], for a Secret that is stored as JSON. Its data stays in Base64.
+pub(crate) fn json_secret(json: &Json) -> Option<Node<'_>> {
+    let Node::Map(mut fields) = (Decoder { fields_left: FIELDS_MAX }).json(json, 0)? else {
+        return None;
+    };
+    fields.iter_mut().for_each(|(name, node)| hide_secrets(name, node));
+    Some(Node::Map(fields))
+}
+
 /// Hides a field of a Secret unless it is known to be harmless. `kubectl apply` copies the data into an annotation.
 fn hide_secrets(name: &str, node: &mut Node<'_>) {
     match (name, node) {
-        ("type" | "immutable", _) => {}
+        ("apiVersion" | "kind" | "type" | "immutable", _) => {}
         ("metadata", Node::Map(fields)) => {
             fields.iter_mut().filter(|it| it.0 == "annotations").for_each(|it| it.1.hide());
         }
@@ -91,6 +102,20 @@ impl Decoder {
             fields.push((name, node));
         }
         Some(fields)
+    }
+
+    fn json<'a>(&mut self, json: &'a Json, depth: u32) -> Option<Node<'a>> {
+        self.fields_left = self.fields_left.checked_sub(1).filter(|_| depth < DEPTH_MAX)?;
+        let mut child = |json| self.json(json, depth + 1);
+        Some(match json {
+            Json::Null | Json::Bool(_) | Json::Number(_) => Node::Literal(json.to_string()),
+            Json::String(text) => Node::Text(text.as_bytes()),
+            Json::Array(items) => Node::List(items.iter().map(child).collect::<Option<_>>()?),
+            Json::Object(fields) => {
+                let fields = fields.iter().map(|(name, json)| Some((name.into(), child(json)?)));
+                Node::Map(fields.collect::<Option<_>>()?)
+            }
+        })
     }
 
     fn entry<'a>(

@@ -1,7 +1,7 @@
 //! Makes the objects that kube-apiserver stores readable, for `kvctl` and the web console.
 //!
 //! A stored object is `k8s\0`, followed by a protobuf envelope with its kind and its encoded fields. With encryption at rest, it
-//! starts with `k8s:enc:` instead. Custom resources are JSON, and need no help.
+//! starts with `k8s:enc:` instead. Objects that are stored as JSON need no help, except to mask a Secret.
 //!
 //! The results contain text from the store, which the caller must escape.
 //!
@@ -18,6 +18,8 @@ mod wire;
 
 use std::collections::BTreeMap;
 
+use serde_json::Value;
+
 use self::tree::Node;
 pub use self::tree::Secrets;
 
@@ -28,6 +30,7 @@ pub struct Object<'a>(Stored<'a>);
 #[derive(Clone, Copy, Debug)]
 enum Stored<'a> {
     Plain { api_version: &'a str, kind: &'a str, fields: &'a [u8] },
+    JsonSecret(&'a [u8]),
     Encrypted { provider: &'a str, key: &'a str, bytes: usize },
 }
 
@@ -53,6 +56,10 @@ impl<'a> Object<'a> {
                 .next()
                 .map(|_data| Self(Stored::Encrypted { provider, key, bytes: value.len() }));
         }
+        // With `--storage-media-type=application/json`. The apiserver always writes these two fields first.
+        if value.starts_with(br#"{"kind":"Secret","apiVersion":"v1","#) {
+            return Some(Self(Stored::JsonSecret(value)));
+        }
         let envelope = value.strip_prefix(b"k8s\0")?;
         let (names, fields) = (wire::bytes(envelope, 1)?, wire::bytes(envelope, 2)?);
         Some(Self(Stored::Plain {
@@ -65,27 +72,33 @@ impl<'a> Object<'a> {
     /// Returns the kind and the name, such as `Pod default/web`.
     #[must_use]
     pub fn summary(self) -> String {
-        match self.0 {
+        let json = self.json();
+        let (kind, names) = match self.0 {
             Stored::Encrypted { provider, key, bytes } => {
-                format!("encrypted by Kubernetes ({provider}, key {key}, {bytes} bytes)")
+                return format!("encrypted by Kubernetes ({provider}, key {key}, {bytes} bytes)");
             }
             Stored::Plain { kind, fields, .. } => {
                 let metadata = wire::bytes(fields, 1).unwrap_or_default();
-                match [3, 1].map(|number| wire::text(metadata, number).unwrap_or_default()) {
-                    ["", name] => format!("{kind} {name}"),
-                    [namespace, name] => format!("{kind} {namespace}/{name}"),
-                }
+                (kind, [3, 1].map(|number| wire::text(metadata, number)))
             }
+            Stored::JsonSecret(_) => {
+                let paths = ["/metadata/namespace", "/metadata/name"];
+                ("Secret", paths.map(|path| json.pointer(path)?.as_str()))
+            }
+        };
+        match names.map(Option::unwrap_or_default) {
+            ["", name] => format!("{kind} {name}"),
+            [namespace, name] => format!("{kind} {namespace}/{name}"),
         }
     }
 
     /// Returns all fields, laid out like YAML. Empty strings are left out, as Kubernetes does.
     #[must_use]
     pub fn text(self, secrets: Secrets) -> String {
-        match (self.tree(), self.0) {
+        match (self.tree(&self.json()), self.0) {
             (Some(tree), _) => tree.text(secrets),
             (None, Stored::Encrypted { .. }) => self.summary(),
-            (None, Stored::Plain { .. }) => {
+            (None, Stored::Plain { .. } | Stored::JsonSecret(_)) => {
                 format!("{}, which is damaged or too complex to show", self.summary())
             }
         }
@@ -94,7 +107,8 @@ impl<'a> Object<'a> {
     /// Returns the fields in which `new` differs, or `None` if either object cannot be read.
     #[must_use]
     pub fn differences(self, new: Self, secrets: Secrets) -> Option<Vec<Difference>> {
-        let trees = [self.tree()?, new.tree()?];
+        let (old_json, new_json) = (self.json(), new.json());
+        let trees = [self.tree(&old_json)?, new.tree(&new_json)?];
         let mut fields = BTreeMap::<String, [Option<&Node<'_>>; 2]>::new();
         let [old, new] = &trees;
         old.visit("", &mut |path, leaf| fields.entry(path).or_default()[0] = Some(leaf));
@@ -107,11 +121,20 @@ impl<'a> Object<'a> {
         Some(differences.collect())
     }
 
-    fn tree(self) -> Option<Node<'a>> {
+    /// Returns `Null` unless the object is valid JSON.
+    fn json(self) -> Value {
+        match self.0 {
+            Stored::JsonSecret(text) => serde_json::from_slice(text).unwrap_or_default(),
+            Stored::Plain { .. } | Stored::Encrypted { .. } => Value::Null,
+        }
+    }
+
+    fn tree(self, json: &'a Value) -> Option<Node<'a>> {
         match self.0 {
             Stored::Plain { api_version, kind, fields } => {
                 decode::object(api_version, kind, fields)
             }
+            Stored::JsonSecret(_) => decode::json_secret(json),
             Stored::Encrypted { .. } => None,
         }
     }

@@ -122,6 +122,25 @@ fn secrets_are_masked_everywhere() {
 }
 
 #[test]
+fn secrets_in_json_are_masked() {
+    let secret = |data: &str| {
+        let metadata = format!(r#"{{"name":"db","annotations":{{"applied":"{data}"}}}}"#);
+        format!(
+            r#"{{"kind":"Secret","apiVersion":"v1","metadata":{metadata},"data":{{"key":"{data}"}}}}"#
+        )
+    };
+    let (old, new) = (secret("aHVudGVyMQ=="), secret("aHVudGVyMg=="));
+    let [old_object, new_object] = [&old, &new].map(|it| Object::of(it.as_bytes()).unwrap());
+    assert_eq!(old_object.summary(), "Secret db");
+    let differences = old_object.differences(new_object, Secrets::Masked).unwrap();
+    assert_eq!(differences.len(), 2, "{differences:?}");
+    let cut = text(&old.as_bytes()[..old.len() - 1], Secrets::Masked);
+    let masked = format!("{}{differences:?}{cut}", old_object.text(Secrets::Masked));
+    assert!(!masked.contains("aHVu") && masked.contains("key: (12 bytes, masked)"), "{masked}");
+    assert_eq!(old_object.text(Secrets::Shown).matches("aHVudGVyMQ==").count(), 2);
+}
+
+#[test]
 fn encrypted_values_are_labelled() {
     let value = b"k8s:enc:aescbc:v1:key1:\xff:\0";
     assert_eq!(text(value, Secrets::Shown), "encrypted by Kubernetes (aescbc, key key1, 26 bytes)");
