@@ -10,7 +10,17 @@ use std::time::Duration;
 
 use lsm_table::types::PartitionId;
 
-use crate::store::Replaced;
+/// The result of [`Store::excise_and_ingest`](crate::Store::excise_and_ingest).
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct Replaced {
+    /// Tables removed, including those that were partly kept.
+    pub tables_removed: usize,
+    /// New tables written for the parts that were kept.
+    pub pieces: usize,
+    /// Tables ingested from the export.
+    pub tables_added: usize,
+}
 
 /// A receiver of store events.
 ///

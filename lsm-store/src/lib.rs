@@ -38,6 +38,8 @@ mod wal;
 #[doc(inline)]
 pub use lsm_table::{checksum, coding, error, rng, vfs};
 
+#[doc(inline)]
+pub use events::Replaced;
 pub use histogram::Distribution;
 pub use lsm_table::cache::{CacheLookups, CacheMetrics};
 pub use lsm_table::error::{Error, Result};
@@ -52,9 +54,9 @@ pub use options::{
 };
 pub use store::{
     BlobMetrics, Checkpoint, Damage, Entries, IncomingSnapshot, Iter, IterOptions, LazyIter,
-    LazyValue, LevelMetrics, Metrics, PartitionMetrics, Pressure, RangeDigest, Replaced, Run,
-    Salvaged, ScrubProgress, Size, SnapshotTable, StagedSnapshot, Store, VerifyReport, Versions,
-    View, WaitMetrics, Wanted, Work,
+    LazyValue, LevelMetrics, Metrics, PartitionMetrics, Pressure, RangeDigest, Run, Salvaged,
+    ScrubProgress, Size, SnapshotTable, StagedSnapshot, Store, VerifyReport, Versions, View,
+    WaitMetrics, Wanted, Work,
 };
 #[doc(hidden)]
 pub use store::{VersionSize, VersionSizes};

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 
-use super::system;
+use super::platform;
 use crate::bench::Outcome;
 
 /// The longest wait for background work.
@@ -167,13 +167,13 @@ struct Stopped {
 impl Meter {
     /// Starts the clock. `own_bytes` is the resident memory of the benchmark itself.
     pub(crate) fn start(workload: &'static str, own_bytes: u64) -> Self {
-        system::reset_peak_memory();
+        platform::reset_peak_memory();
         Self {
             workload,
             own_bytes,
-            cpu: system::cpu_time(),
-            written: system::bytes_written(),
-            busy: system::machine_busy(),
+            cpu: platform::cpu_time(),
+            written: platform::bytes_written(),
+            busy: platform::machine_busy(),
             started: Instant::now(),
             stopped: None,
         }
@@ -182,9 +182,9 @@ impl Meter {
     /// Stops the clock.
     pub(crate) fn stop(&mut self) {
         let took = self.started.elapsed();
-        let busy = system::machine_busy().saturating_sub(self.busy);
-        let own = system::cpu_time().saturating_sub(self.cpu);
-        let all = took * system::cores();
+        let busy = platform::machine_busy().saturating_sub(self.busy);
+        let own = platform::cpu_time().saturating_sub(self.cpu);
+        let all = took * platform::cores();
         // The system's CPU ticks are too coarse for short workloads.
         let other_cpu = if took < Duration::from_millis(200) {
             0.0
@@ -205,8 +205,8 @@ impl Meter {
         if self.stopped.is_none() {
             self.stop();
         }
-        let cpu = system::cpu_time().saturating_sub(self.cpu);
-        let written = system::bytes_written().saturating_sub(self.written);
+        let cpu = platform::cpu_time().saturating_sub(self.cpu);
+        let written = platform::bytes_written().saturating_sub(self.written);
         let (took, other_cpu) =
             self.stopped.map_or((Duration::ZERO, 0.0), |stopped| (stopped.took, stopped.other_cpu));
         let mut histogram = Histogram::<u64>::new(3)?;
@@ -235,8 +235,8 @@ impl Meter {
             } else {
                 written as f64 / user_bytes as f64
             },
-            disk_bytes: system::disk_bytes(dir),
-            peak_memory_bytes: system::peak_memory().saturating_sub(self.own_bytes),
+            disk_bytes: platform::disk_bytes(dir),
+            peak_memory_bytes: platform::peak_memory().saturating_sub(self.own_bytes),
             other_cpu,
             writes_per_second: 0.0,
             lost: 0,
@@ -248,9 +248,9 @@ impl Meter {
 pub fn rest() {
     let deadline = Instant::now() + IDLE_TIMEOUT;
     loop {
-        let before = system::cpu_time();
+        let before = platform::cpu_time();
         pause(IDLE_WINDOW);
-        let worked = system::cpu_time().saturating_sub(before);
+        let worked = platform::cpu_time().saturating_sub(before);
         if worked < IDLE_CPU_TIME || Instant::now() >= deadline {
             return;
         }

@@ -28,7 +28,7 @@ pub use meter::{Latencies, Row, pause, rest};
 pub use own::{LsmStore, StoreReader};
 pub use run::Bench;
 
-pub use system::peak_memory;
+pub use platform::peak_memory;
 
 /// The result type of benchmarks. Any engine error aborts the run.
 pub type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
@@ -148,6 +148,6 @@ impl Workload {
     }
 }
 
-mod system;
+mod platform;
 #[cfg(test)]
 mod tests;

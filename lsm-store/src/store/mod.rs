@@ -52,7 +52,6 @@ pub(crate) use copy::description::Description;
 pub use copy::description::SnapshotTable;
 pub use copy::export::RangeDigest;
 pub(crate) use copy::files::read_whole;
-pub use copy::ingest::Replaced;
 pub use metrics::{BlobMetrics, LevelMetrics, Metrics, PartitionMetrics, WaitMetrics, Work};
 pub use read::entries::Entries;
 pub use read::iter::{Iter, IterOptions};

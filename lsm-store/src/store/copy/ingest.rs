@@ -23,7 +23,7 @@ use lsm_table::sstable::pieces::blocks_outside;
 use lsm_table::sstable::reader::Table;
 use lsm_table::types::{FileNumber, KeyRange};
 
-use crate::events::Event;
+use crate::events::{Event, Replaced};
 use crate::manifest::blobs::{self, Blobs};
 use crate::manifest::current::table_path;
 use crate::manifest::edit::{Item, PlacedTable};
@@ -35,18 +35,6 @@ use crate::store::copy::description::ExportedRange;
 use crate::store::copy::files::link_or_copy;
 use crate::store::inner::Inner;
 use crate::store::read::deleted::DeletedRanges;
-
-/// The result of [`Store::excise_and_ingest`](crate::Store::excise_and_ingest).
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
-pub struct Replaced {
-    /// Tables removed, including those that were partly kept.
-    pub tables_removed: usize,
-    /// New tables written for the parts that were kept.
-    pub pieces: usize,
-    /// Tables ingested from the export.
-    pub tables_added: usize,
-}
 
 /// A guard that lets writers and background jobs resume when it is dropped.
 struct ExclusionGuard<'a>(&'a Inner);
