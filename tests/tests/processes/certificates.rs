@@ -222,6 +222,9 @@ async fn rotation_waits_for_each_step_and_fails_no_write() {
     site.issue("carol");
     site.copy("carol", "forgotten");
     site.kvctl("forgotten", "get a");
+    site.issue("dave");
+    site.revoke(&site.file("user-dave.pem"));
+    let revoked = fs::read(site.file("user-dave.pem")).unwrap();
     assert_contains(&site.rotate("", "no rotation"), "--begin");
     site.rotate(" --begin", "step 1 of 3");
     assert_contains(&site.rotate(" --begin", "step 2 of 3"), "user-carol.pem");
@@ -236,6 +239,7 @@ async fn rotation_waits_for_each_step_and_fails_no_write() {
     writer.await.unwrap();
 
     site.assert_refused("forgotten", "alert");
+    assert_eq!(fs::read(site.file("user-dave.pem")).unwrap(), revoked);
     site.succeed("bob", "put a 1");
     assert_eq!(fs::read_to_string(site.file("ca.pem")).unwrap().matches("BEGIN").count(), 1);
     site.rotate("", "no rotation");

@@ -131,11 +131,15 @@ impl Rotation {
         Ok(read(&self.directory.join(CA_KEY))? == read(&self.staged(CA_KEY))?)
     }
 
-    /// Lets the new CA sign, and replaces the certificates of nodes and users that the old one has issued. Returns their files.
+    /// Lets the new CA sign, and replaces the certificates of nodes and users that the old one has issued, except those that
+    /// `skip` selects. Returns their files.
     ///
     /// # Errors
     /// Fails if a certificate is unusable, or on an I/O error.
-    pub fn reissue(&self) -> Result<Vec<PathBuf>, TlsError> {
+    pub fn reissue(
+        &self,
+        mut skip: impl FnMut(&Path, &Certificate) -> bool,
+    ) -> Result<Vec<PathBuf>, TlsError> {
         write(&self.directory.join(CA_KEY), &read(&self.staged(CA_KEY))?, 0o600)?;
         let (authority, mut issued) = (Authority::open(&self.directory)?, Vec::new());
         let entries =
@@ -147,7 +151,7 @@ impl Rotation {
                 continue;
             };
             let old = Certificate::read(&file)?;
-            if self.is_old(&old.issuer) {
+            if self.is_old(&old.issuer) && !skip(&file, &old) {
                 if old.holder.is_none() && old.common_name.as_deref() != Some(name) {
                     return Err(unusable(&file, &"another tool has issued it: move it elsewhere"));
                 }

@@ -4,16 +4,17 @@
 //! 1. trust both CAs ─► 2. present the new CA's certificates ─► 3. trust only the new CA
 //! ```
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use kv_client_core::{ErrorKind, NodeReport};
 use kv_net::tls::{Rotation, TlsError};
-use kv_types::OwnCertificate;
+use kv_types::{OwnCertificate, revocation::Revocation};
 
 use super::{members, status};
 use crate::args::Global;
 use crate::ask;
+use crate::commands::client;
 use crate::failure::Failure;
 use crate::output::{Output, narrate};
 
@@ -102,7 +103,7 @@ async fn advance(global: &Global, directory: &Path, force: bool) -> Result<(), F
     }
     let copy_certificates =
         "copy each certificate and its key to its node or client, and run this again";
-    let issued = rotation.reissue().map_err(unusable)?;
+    let issued = reissue(global, &rotation).await?;
     if !issued.is_empty() {
         return announce(
             global,
@@ -141,6 +142,24 @@ async fn advance(global: &Global, directory: &Path, force: bool) -> Result<(), F
     let retired = rotation.finish().map_err(unusable)?;
     narrate(&format!("the rotation is complete; the old CA is kept in {}", retired.display()));
     Ok(())
+}
+
+/// Reissues the certificates that are not revoked. A revocation would not cover the new one.
+async fn reissue(global: &Global, rotation: &Rotation) -> Result<Vec<PathBuf>, Failure> {
+    let roles = client(global)?.access().report().await.map_err(Failure::Read)?.roles;
+    let revocations = Vec::from_iter(roles.iter().filter_map(|it| Revocation::of_role(&it.name)));
+    let mut revoked = Vec::new();
+    let issued = rotation.reissue(|file, certificate| {
+        let is_revoked = revocations.iter().any(|it| it.covers(&certificate.subject));
+        revoked.extend(is_revoked.then(|| file.display().to_string()));
+        is_revoked
+    });
+    let issued = issued.map_err(unusable)?;
+    if !issued.is_empty() && !revoked.is_empty() {
+        revoked.sort();
+        narrate(&format!("revoked, and therefore not reissued: {}", revoked.join(", ")));
+    }
+    Ok(issued)
 }
 
 /// Prints the files that a step has changed, and the instruction for them.
