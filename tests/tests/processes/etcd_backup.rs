@@ -26,6 +26,12 @@ async fn users_survive_a_round_trip_through_etcd() {
     let save =
         r#"etcdctl --endpoints $KVCTL_ENDPOINTS --user "alice:alice's" snapshot save back.db"#;
     shell(&cluster, save, 0);
+    assert_contains(&shell(&cluster, "kvctl snapshot verify back.db 2>&1", 0), "valid: ");
+    shell(&cluster, "head -c -1 back.db > cut.db; kvctl snapshot verify cut.db", 6);
+    assert_contains(
+        &shell(&cluster, "kvctl snapshot restore back.db 2>&1", 2),
+        "--from-etcd-snapshot",
+    );
     wipe(&mut cluster, &[]).await;
     shell(&cluster, "cat back.db | kvctl import --from-etcd-snapshot -", 0);
     assert_protected(&cluster).await;

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 use etcd_wire::{backend::Backend, bolt::Database};
@@ -54,6 +55,21 @@ pub(super) async fn verify(file: File, name: &str) -> Result<Verified, Failure> 
         Ok(Verified { name: owned_name, backend: Backend::read(database)? })
     });
     verified.await.map_err(io::Error::other).flatten().map_err(|error| unreadable(name, error))
+}
+
+/// Returns the file at `path` if it starts like a database.
+pub(crate) fn open(path: &Path) -> Option<File> {
+    // Opening a pipe would take its data.
+    let file = path.is_file().then(|| File::open(path).ok())??;
+    Database::open(file.try_clone().ok()?).ok().map(|_database| file)
+}
+
+/// Reads everything that an import would, and returns the revision.
+pub(crate) async fn check(file: File, name: &str) -> Result<u64, Failure> {
+    let backend = verify(file, name).await?.backend;
+    let read = tokio::task::spawn_blocking(move || backend.fingerprint()).await;
+    let read = read.map_err(io::Error::other).flatten();
+    read.map(|(revision, _hash)| revision).map_err(|error| unreadable(name, error))
 }
 
 /// Sets the marker, and copies the leases and the changes that the cluster does not have yet.

@@ -9,7 +9,7 @@
 
 mod compare;
 mod cut_over;
-mod database;
+pub(super) mod database;
 mod fence;
 mod follow;
 mod marker;

@@ -18,11 +18,13 @@ use kv_units::counted;
 
 pub(super) use self::restore_access::{AccessRestore, warn_if_exposed};
 pub(super) use self::save::{keep, may_replace, temp_file_beside};
-use super::seconds_text;
+use super::{etcd::database, seconds_text};
 use crate::args::{Format, Global, RestoreOptions, Snapshot};
 use crate::failure::Failure;
 use crate::output::{Output, narrate};
 use crate::progress::Terminal;
+
+const ETCD_HINT: &str = "`kvctl import --from-etcd-snapshot FILE` restores it";
 
 pub(crate) async fn snapshot(global: &Global, args: Snapshot) -> Result<(), Failure> {
     match args {
@@ -31,6 +33,10 @@ pub(crate) async fn snapshot(global: &Global, args: Snapshot) -> Result<(), Fail
         }
         Snapshot::Verify { file, identities } => verify(global, file, identities.keys()?).await,
         Snapshot::Restore { file, options } => {
+            if database::open(&file).is_some() {
+                let reason = format!("{} is a snapshot in etcd's format", file.display());
+                return Err(Failure::usage(reason, ETCD_HINT));
+            }
             let output = Output::new(global.output)?;
             let keys = options.identities.keys()?;
             restore(global, output, Input::open(file).await?.with_keys(keys), 0, options).await
@@ -56,6 +62,15 @@ pub(super) async fn restore(
 
 async fn verify(global: &Global, file: PathBuf, keys: Keys) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
+    if let Some(opened) = database::open(&file) {
+        let revision = database::check(opened, &file.display().to_string()).await?;
+        narrate(&format!("valid: a snapshot in etcd's format at revision {revision}; {ETCD_HINT}"));
+        if output.format() == Format::Json {
+            output
+                .line(&Object::new().with("revision", revision).with("format", "etcd").to_line())?;
+        }
+        return output.flush();
+    }
     let started = Instant::now();
     let Verified { head, totals, bytes, .. } =
         kv_backup::blocking(move || read_all(Reader::open(&file, &keys)?, &Terminal)).await?;
