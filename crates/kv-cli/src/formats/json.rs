@@ -117,7 +117,8 @@ fn entry(text: &[u8], place: Place, dialect: Dialect, sink: &mut Sink<'_>) -> Re
             return sink.entry(place, Err(Invalid::new("not UTF-8", "save the file as UTF-8")));
         }
         Err(reason) if place == Place::line(1) && !text.starts_with(b"{") => {
-            let fix = "convert the file to one of the formats in `kvctl import --help`";
+            let fix =
+                "pass --format, or convert the file to one of the formats in `kvctl import --help`";
             return sink.entry(place, Err(Invalid::new(reason, fix)));
         }
         Err(reason) => return sink.entry(place, Err(reason.into())),

@@ -165,6 +165,8 @@ impl<'a> Yaml<'a> {
             Err("has a tag")
         } else if style == TScalarStyle::Plain && ["~", "null", "Null", "NULL"].contains(&&*text) {
             Err("is null")
+        } else if style == TScalarStyle::Plain && text.is_empty() {
+            Err("is missing, or is a comment because it starts with #")
         } else {
             Ok(text)
         })

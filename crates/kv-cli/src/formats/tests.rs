@@ -277,15 +277,22 @@ fn endless_files_are_streamed() {
 
 #[test]
 fn rule_of_a_table_is_no_key() {
-    let trimmed = "spaces around cells are removed";
     for rule in ["|---|---|", "| :-- | --: |", "|-|-|", "|-----+-------|"] {
-        check("t.md", format!("| key | value |\r\n{rule}\r\n| a | 1 |\r\n"), &["a=1"], &[trimmed]);
+        check("t.md", format!("| key | value |\r\n{rule}\r\n| a | 1 |\r\n"), &["a=1"], &[]);
     }
     check("-", "key|value\n---|---\na|1\n---|---\n", &["a=1"], &["line 4: skipped a table's rule"]);
     check("- --no-header", "-|-\na|1\n", &["a=1"], &["line 1: skipped a table's rule"]);
     check("-", "key|value\n\"-\"|-\n", &["-=-"], &[]);
     check("-", "key,value\n---,---\n", &["---=---"], &[]);
     check("-", "|key|value|\n|-|-|\n|a|1\\|2|\n", &[], &["invalid line 3: `\\|` is not supported"]);
+}
+
+#[test]
+fn markdown_table_is_read_as_it_is_shown() {
+    let text = "# Flags\n\n| key | value |\n|---|---|\n| `a` | `1` |\n| b | \"2\" |\n| c | `x` or `y` |\n\n## Notes\n";
+    let pairs = ["a=1", "b=\"2\"", "c=`x` or `y`"];
+    check("t.md", text, &pairs, &["line 1: skipped", "line 9: skipped \"## Notes\""]);
+    check("-", "key|value\n`a`|1\n", &["`a`=1"], &[]);
 }
 
 #[test]
@@ -310,7 +317,7 @@ fn json_map_is_imported_whole_or_not_at_all() {
 
 #[test]
 fn yaml_values_are_stored_as_written() {
-    let text = "# settings\r\n---\r\na/b: no\r\nc: 1.10\r\nd: 'null'\r\ne:\r\nf: |\r\n  x\r\n  y\r\n---\r\n7: 007\r\n";
+    let text = "# settings\r\n---\r\na/b: no\r\nc: 1.10\r\nd: 'null'\r\ne: ''\r\nf: |\r\n  x\r\n  y\r\n---\r\n7: 007\r\n";
     let pairs = ["a/b=no", "c=1.10", "d=null", "e=", "f=x\ny\n", "7=007"];
     check("x.yaml", text, &pairs, &[]);
     check("- --format yaml", utf16(text, u16::to_le_bytes), &pairs, &[]);
@@ -319,6 +326,7 @@ fn yaml_values_are_stored_as_written() {
         (" *one", "is a map, a list or an alias"),
         (" !!binary aGk=", "has a tag"),
         (" ~", "is null"),
+        (" #fff", "is missing"),
     ] {
         let (text, message) = (format!("a: &one 1\nb:{value}\nd: 2"), format!("line 2…{problem}"));
         check("x.yml", &text, &[], &[&message]);

@@ -19,11 +19,19 @@ pub(super) struct Columns {
     lease: Option<usize>,
     /// True if the header has spaces around its names, as in `key, value`. The rows are then trimmed too.
     is_padded: bool,
+    /// True if a rule follows the header. Backticks then delimit a cell, and quotes after a space are text.
+    pub(super) is_markdown: bool,
 }
 
 impl Columns {
-    pub(super) const WITHOUT_HEADER: Self =
-        Self { names: Vec::new(), key: 0, value: 1, lease: None, is_padded: false };
+    pub(super) const WITHOUT_HEADER: Self = Self {
+        names: Vec::new(),
+        key: 0,
+        value: 1,
+        lease: None,
+        is_padded: false,
+        is_markdown: false,
+    };
 
     /// Returns the columns if `row` is a header.
     pub(super) fn from_header(row: &Row, options: &CsvOptions) -> Result<Option<Self>, Stop> {
@@ -45,7 +53,7 @@ impl Columns {
                 let lease = (0..names.len())
                     .find(|index| names[*index] == "lease" && ![key, value].contains(index));
                 let is_padded = [key, value].iter().any(|index| is_padded(&row.cells[*index]));
-                Ok(Some(Self { names, key, value, lease, is_padded }))
+                Ok(Some(Self { names, key, value, lease, is_padded, is_markdown: false }))
             }
             _ => Err(Stop::at(
                 row.line,
@@ -104,7 +112,8 @@ impl Columns {
             row.cells.get(index).ok_or_else(|| format!("the row has no cell for the {role}"))?;
         let is_trimmed = self.is_padded && !quoted[index];
         let cell = if is_trimmed { cell.trim_ascii() } else { cell };
-        if is_trimmed && cell.starts_with(b"\"") {
+        let cell = if self.is_markdown { code_span(cell).unwrap_or(cell) } else { cell };
+        if is_trimmed && !self.is_markdown && cell.starts_with(b"\"") {
             return Err(Invalid::new(
                 "a space precedes a quote",
                 "remove the spaces after delimiters",
@@ -132,7 +141,7 @@ impl Columns {
         for (index, cell) in row.cells.iter().enumerate() {
             let name = self.names.get(index).map_or("", String::as_str);
             if [self.key, self.value].contains(&index) {
-                if !quoted[index] && is_padded(cell) {
+                if !quoted[index] && is_padded(cell) && !(self.is_markdown && self.is_padded) {
                     sink.warn(place, if self.is_padded { TRIMMED } else { NOT_TRIMMED })?;
                 }
             } else if cell.trim_ascii().is_empty() || Some(index) == self.lease {
@@ -151,6 +160,11 @@ const TRIMMED: &str =
     "spaces around cells are removed, since the header has them too; quote a cell to keep them";
 const NOT_TRIMMED: &str =
     "spaces around cells are kept; remove them, or quote the cell if they are intended";
+
+/// Returns the text of a cell that is a single code span.
+fn code_span(cell: &[u8]) -> Option<&[u8]> {
+    cell.strip_prefix(b"`")?.strip_suffix(b"`").filter(|text| !text.contains(&b'`'))
+}
 
 fn is_padded(cell: &[u8]) -> bool {
     cell.trim_ascii().len() < cell.len()

@@ -43,11 +43,17 @@ pub(super) fn read(
                 sink.warn(place, "skipped a table's rule; quote its cells if they are data")?;
             }
             has_rule = true;
+            if let Some(columns) = columns.as_mut().filter(|_| !has_data && !options.no_header) {
+                columns.is_markdown = true;
+            }
             continue;
         }
         if let Some(columns) = &columns {
             has_data = true;
-            if has_rule && row.cells.iter().any(|cell| cell.ends_with(b"\\")) {
+            if columns.is_markdown && row.cells.len() == 1 {
+                let text = row.excerpt(delimiter);
+                sink.warn(place, &format!("skipped {text:?}, which is not in the table"))?;
+            } else if has_rule && row.cells.iter().any(|cell| cell.ends_with(b"\\")) {
                 let fix = "import this row from CSV or JSON";
                 sink.entry(place, Err(Invalid::new("`\\|` is not supported", fix)))?;
             } else {
