@@ -78,7 +78,7 @@ pub(crate) async fn log(global: &Global, args: &Log) -> Result<(), Failure> {
     if printer.finish()? {
         return Ok(());
     }
-    selection.suggest_prefix();
+    selection.suggest();
     Err(Failure::No)
 }
 

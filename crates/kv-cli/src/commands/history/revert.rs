@@ -40,7 +40,7 @@ pub(crate) async fn revert(global: &Global, args: &Revert) -> Result<(), Failure
     if plan.len() == 0 {
         let since = if args.to.is_some() { to } else { to + 1 };
         narrate(&format!("nothing to revert since revision {since}"));
-        selection.suggest_prefix();
+        selection.suggest();
         return Ok(());
     }
     let keys = counted(plan.len() as u64, "key");

@@ -52,8 +52,11 @@ impl Selection {
         by == stamp.user.as_deref().unwrap_or("-")
     }
 
-    /// Suggests `--prefix` after an empty result for a key that looks like a prefix.
-    pub(super) fn suggest_prefix(&self) {
+    /// Names the likely mistakes after an empty result.
+    pub(super) fn suggest(&self) {
+        if self.has_author() {
+            narrate("hint: check the name after --by; `kvctl log` with --since shows the users");
+        }
         if let Some(key) = self.range.single_key().filter(|key| key.ends_with(b"/")) {
             narrate(&format!("hint: for the keys below it, use --prefix {}", escape(key)));
         }
