@@ -175,7 +175,7 @@ fn explain_latency(input: &AdviceInput) -> Vec<String> {
         ));
     } else {
         all.extend(slow(|it| it.queue_ms, "request").map(|time| format!(
-            "queueing takes {time}: the node is overloaded, so give it more CPU time; `kvctl top` shows who causes the load"
+            "queueing takes {time}: the node is overloaded or throttled, so give it more CPU time; `kvctl top` shows who causes the load"
         )));
     }
     all.extend(slow(|it| it.apply_ms, "batch").map(|time| format!(

@@ -26,7 +26,7 @@ pub struct Parts {
     pub disk_ms: Option<f64>,
     /// The round trip to the leader or, on the leader, to the nearest majority.
     pub network_ms: Option<f64>,
-    /// Waiting for the consensus thread and for a reader thread.
+    /// Waiting for the process to run, for the consensus thread and for a reader thread.
     pub queue_ms: Option<f64>,
     /// Applying a batch of committed entries.
     pub apply_ms: Option<f64>,

@@ -6,13 +6,18 @@ use futures::future::BoxFuture;
 use kv_client::Client;
 use kv_server::{cli::probe::wait_until, require};
 use raft_rpc::{Connector, Io, tcp_io};
+use rustix::process::Signal;
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, node},
     mount::Mount,
-    process::run,
+    process::{run, signal_process},
     programs,
 };
-use tokio::{net::TcpSocket, task::JoinSet, time::interval};
+use tokio::{
+    net::TcpSocket,
+    task::JoinSet,
+    time::{interval, sleep},
+};
 
 use crate::{
     front_end::{FrontEnd, Op},
@@ -123,6 +128,25 @@ async fn doctor_reports_a_dominant_client() {
         });
     }
     await_findings(&cluster, &["client 127.0.0.2 makes", "kvctl top"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn doctor_names_a_throttled_node() {
+    let cluster = Cluster::started(programs!(), 1).await;
+    let kv = Client::builder().endpoints([cluster.endpoint(node(1))]).connect().await.unwrap();
+    let process = cluster.process(node(1)).id();
+    let mut tasks = JoinSet::new();
+    tasks.spawn(async move { while kv.put("key", "value").await.is_ok() {} });
+    tasks.spawn(async move {
+        for (signal, millis) in [(Signal::STOP, 200), (Signal::CONT, 50)].into_iter().cycle() {
+            signal_process(process, signal);
+            sleep(Duration::from_millis(millis)).await;
+        }
+    });
+    await_findings(&cluster, &["queueing takes", "throttled"]).await;
+    tasks.shutdown().await;
+    cluster.thaw(node(1));
 }
 
 const LIST: Op<'_> = Op::Range("app/jobs/");

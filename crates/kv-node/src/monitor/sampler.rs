@@ -21,7 +21,7 @@ use kv_telemetry::{
 };
 use raft_core::Micros;
 use rustix::time::{ClockId, clock_gettime};
-use tokio::time::MissedTickBehavior;
+use tokio::time::{Instant, MissedTickBehavior, sleep_until};
 
 use crate::{
     handle::work::Replica,
@@ -72,9 +72,23 @@ struct Last {
     elections: Elections,
     /// The log writes, queued calls and applied batches, for `latency`.
     steps: [Counts; 3],
+    /// See [`measure_pause`].
+    pause: Duration,
     latency: LatencyTracker,
     hour: LastHour,
     file_system: Option<FileSystem>,
+}
+
+/// Returns how long a request that arrives in this tick waits for the process to run.
+///
+/// While a node is throttled or its machine is paused, requests wait in their sockets, where no other measurement sees them.
+/// The moment varies, because a fixed one would fall into step with the throttling.
+async fn measure_pause(tick: u64) -> Duration {
+    /// The lateness of a timer on a busy machine.
+    const USUAL: Duration = Duration::from_millis(10);
+    let due = Instant::now() + Duration::from_millis(tick * 437 % 701);
+    sleep_until(due).await;
+    due.elapsed().saturating_sub(USUAL)
 }
 
 impl Sampler {
@@ -88,7 +102,7 @@ impl Sampler {
             tokio::select! {
                 biased;
                 () = self.monitor.local.lifecycle.winding_down() => return,
-                _tick = ticks.tick() => {}
+                pause = async { (measure_pause(tick).await, ticks.tick().await).0 } => last.pause = pause,
             }
             if tick % FILES_EVERY == 0
                 && let Ok((memory, files)) = tokio::task::spawn_blocking(resources).await
@@ -175,6 +189,7 @@ impl Sampler {
         let steps = [&metrics.log_write, &metrics.queue, &metrics.apply].map(Histogram::counts);
         let [disk, queue, apply] = [0, 1, 2].map(|at| steps[at].since(&last.steps[at]).mean());
         last.steps = steps;
+        let queue = queue.map(|queue| queue + last.pause.as_secs_f64());
         let (cluster, own) = (self.monitor.cluster.current(), self.monitor.local.id);
         let (partners, needed) = match self.monitor.consensus.role().leader {
             Some(leader) if leader != own => (vec![leader], 1),
