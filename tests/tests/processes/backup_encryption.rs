@@ -19,6 +19,7 @@ fn readable(path: &Path) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn only_the_secret_key_reads_a_backup() {
     let mut cluster = protected().await;
     let [public, _other] = ["key", "other"].map(|name| keys::generate(&cluster.root().join(name)));

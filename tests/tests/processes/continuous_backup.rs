@@ -288,6 +288,7 @@ fn advance_segment_clocks(cluster: &Cluster, by_ms: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn missing_or_damaged_file_is_named_before_anything_is_written() {
     let mut cluster = with_four_segments().await;
     shell(

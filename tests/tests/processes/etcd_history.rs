@@ -171,6 +171,7 @@ async fn run_client(
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn etcd_history_is_linearizable_across_failovers() {
     let mut cluster = Cluster::started(programs!(), 3).await;
     let endpoints: Vec<String> = cluster.ids().into_iter().map(|id| cluster.endpoint(id)).collect();

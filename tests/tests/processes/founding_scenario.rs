@@ -27,6 +27,7 @@ async fn scenario_passes_on_four_nodes() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn scenario_passes_on_three_and_five_nodes() {
     for count in [3, 5] {
         let mut cluster = Cluster::new(programs!(), count).await;

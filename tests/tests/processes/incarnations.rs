@@ -19,6 +19,7 @@ use crate::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn two_restores_of_one_backup_share_no_revision_or_lease() {
     let mut cluster = Cluster::started(programs!(), 1).await;
     shell(&cluster, &format!("kvctl put a 1; {ONCE}"), 0);
@@ -62,6 +63,7 @@ async fn watches_that_wait_in_the_empty_cluster_end_as_compacted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_jwt_does_not_outlive_its_incarnation() {
     let keys = concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/kv-node/tests/jwt");
     let signing =

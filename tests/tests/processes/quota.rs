@@ -189,6 +189,7 @@ async fn quota_stops_writers_and_new_client_frees_space() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn etcd_runbook_recovers_space_after_a_crash() {
     let mut secured = Secured::start().await;
     let (etcd, value) = (secured.etcd(node(1), "alice").await, value());

@@ -48,14 +48,14 @@ fn run_all(seeds: &[u64]) -> Coverage {
 #[test]
 fn invariants_hold() {
     let one = std::env::var("SEED").ok().map(|seed| seed.parse().expect("SEED is a number"));
-    run_all(&one.map_or_else(|| (SEEDS..SEEDS + 20).collect(), |seed| vec![seed]));
+    run_all(&one.map_or_else(|| (SEEDS..SEEDS + 10).collect(), |seed| vec![seed]));
 }
 
 /// Seeds that never hit some kind of fault, or do little work, would prove nothing.
 #[test]
 #[ignore = "slow"]
 fn invariants_hold_with_full_coverage() {
-    let coverage = run_all(&Vec::from_iter((0..SEEDS).chain(RARE)));
+    let coverage = run_all(&Vec::from_iter((0..SEEDS).chain(SEEDS + 10..SEEDS + 20).chain(RARE)));
     println!("{coverage}");
     assert_eq!(coverage.gaps(), [""; 0]);
 }
@@ -63,7 +63,16 @@ fn invariants_hold_with_full_coverage() {
 /// A fleet is much cheaper to simulate than the rest of a seed, so it gets more seeds. `FLEET_SEEDS=n` sets their number.
 #[test]
 fn fleet_survives_wiped_and_restored_disks() {
-    let count = std::env::var("FLEET_SEEDS").map_or(100, |it| it.parse().expect("a number"));
+    run_fleets(std::env::var("FLEET_SEEDS").map_or(30, |it| it.parse().expect("a number")));
+}
+
+#[test]
+#[ignore = "slow"]
+fn fleet_survives_more_seeds() {
+    run_fleets(100);
+}
+
+fn run_fleets(count: u64) {
     let mut counts = Counts::default();
     for seed in SEEDS..SEEDS + count {
         match sim::fleet::run(seed, &Options { lines: true, ..Options::default() }) {
