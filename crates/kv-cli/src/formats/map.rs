@@ -161,11 +161,12 @@ impl<'a> Yaml<'a> {
         let Event::Scalar(text, style, _anchor, tag) = event else {
             return Ok(Err("is a map, a list or an alias"));
         };
+        let is_plain = style == TScalarStyle::Plain && tag.is_none();
         Ok(if tag.is_some_and(|it| it.suffix != "str") {
             Err("has a tag")
-        } else if style == TScalarStyle::Plain && ["~", "null", "Null", "NULL"].contains(&&*text) {
+        } else if is_plain && ["~", "null", "Null", "NULL"].contains(&&*text) {
             Err("is null")
-        } else if style == TScalarStyle::Plain && text.is_empty() {
+        } else if is_plain && text.is_empty() {
             Err("is missing, or is a comment because it starts with #")
         } else {
             Ok(text)

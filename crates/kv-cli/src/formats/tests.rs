@@ -292,6 +292,12 @@ fn markdown_table_is_read_as_it_is_shown() {
     let text = "# Flags\n\n| key | value |\n|---|---|\n| `a` | `1` |\n| b | \"2\" |\n| c | `x` or `y` |\n\n## Notes\n";
     let pairs = ["a=1", "b=\"2\"", "c=`x` or `y`"];
     check("t.md", text, &pairs, &["line 1: skipped", "line 9: skipped \"## Notes\""]);
+    check("-", "|key|value|\n|-|-|\n| a | `1` |\n", &["a=1"], &[]);
+    check("-", "key|value\n-|-\na|1\nlost\n", &["a=1"], &["invalid line 4"]);
+    for rest in ["team|phone\n-|-\nops|5\n", "\"A note\n\nb|2\n"] {
+        let text = format!("key|value\n-|-\na|1\n\n{rest}");
+        check("-", text, &["a=1"], &["error line 5: the table has ended"]);
+    }
     check("-", "key|value\n`a`|1\n", &["`a`=1"], &[]);
 }
 
@@ -317,7 +323,7 @@ fn json_map_is_imported_whole_or_not_at_all() {
 
 #[test]
 fn yaml_values_are_stored_as_written() {
-    let text = "# settings\r\n---\r\na/b: no\r\nc: 1.10\r\nd: 'null'\r\ne: ''\r\nf: |\r\n  x\r\n  y\r\n---\r\n7: 007\r\n";
+    let text = "# settings\r\n---\r\na/b: no\r\nc: 1.10\r\nd: 'null'\r\ne: !!str\r\nf: |\r\n  x\r\n  y\r\n---\r\n7: 007\r\n";
     let pairs = ["a/b=no", "c=1.10", "d=null", "e=", "f=x\ny\n", "7=007"];
     check("x.yaml", text, &pairs, &[]);
     check("- --format yaml", utf16(text, u16::to_le_bytes), &pairs, &[]);

@@ -110,7 +110,7 @@ impl Columns {
     fn cell(&self, row: &Row, quoted: &[bool], index: usize, role: &str) -> Result<Bytes, Invalid> {
         let cell =
             row.cells.get(index).ok_or_else(|| format!("the row has no cell for the {role}"))?;
-        let is_trimmed = self.is_padded && !quoted[index];
+        let is_trimmed = (self.is_padded || self.is_markdown) && !quoted[index];
         let cell = if is_trimmed { cell.trim_ascii() } else { cell };
         let cell = if self.is_markdown { code_span(cell).unwrap_or(cell) } else { cell };
         if is_trimmed && !self.is_markdown && cell.starts_with(b"\"") {
@@ -141,7 +141,7 @@ impl Columns {
         for (index, cell) in row.cells.iter().enumerate() {
             let name = self.names.get(index).map_or("", String::as_str);
             if [self.key, self.value].contains(&index) {
-                if !quoted[index] && is_padded(cell) && !(self.is_markdown && self.is_padded) {
+                if !quoted[index] && is_padded(cell) && !self.is_markdown {
                     sink.warn(place, if self.is_padded { TRIMMED } else { NOT_TRIMMED })?;
                 }
             } else if cell.trim_ascii().is_empty() || Some(index) == self.lease {

@@ -33,7 +33,14 @@ pub(super) fn read(
     let mut columns = options.no_header.then_some(Columns::WITHOUT_HEADER);
     let mut rows = Rows::new(input.into_reader(), delimiter);
     let (mut has_rule, mut has_data) = (false, false);
+    let (mut last_line, mut has_ended) = (0, false);
     while let Some(row) = rows.next()? {
+        let follows_gap = row.line > std::mem::replace(&mut last_line, row.line) + 1;
+        has_ended |= follows_gap && columns.as_ref().is_some_and(|it| it.is_markdown);
+        if has_ended {
+            skip_text(&row, sink)?;
+            continue;
+        }
         if declared.is_some() && row.line == 1 {
             continue;
         }
@@ -50,10 +57,7 @@ pub(super) fn read(
         }
         if let Some(columns) = &columns {
             has_data = true;
-            if columns.is_markdown && row.cells.len() == 1 {
-                let text = row.excerpt(delimiter);
-                sink.warn(place, &format!("skipped {text:?}, which is not in the table"))?;
-            } else if has_rule && row.cells.iter().any(|cell| cell.ends_with(b"\\")) {
+            if has_rule && row.cells.iter().any(|cell| cell.ends_with(b"\\")) {
                 let fix = "import this row from CSV or JSON";
                 sink.entry(place, Err(Invalid::new("`\\|` is not supported", fix)))?;
             } else {
@@ -68,6 +72,16 @@ pub(super) fn read(
         }
     }
     Ok(())
+}
+
+/// Skips a line after a Markdown table, which ends at a blank line, unless it may be or hide data.
+fn skip_text(row: &Row, sink: &mut Sink<'_>) -> Result<(), Stop> {
+    if row.cells.len() > 1 || row.is_multiline() {
+        let fix = "keep one table in the file, without blank lines between its rows";
+        return Err(Stop::at(row.line, "the table has ended, but more rows may follow", fix));
+    }
+    let text = format!("skipped {:?}, which follows the table", row.excerpt(b'|'));
+    sink.warn(Place::line(row.line), &text)
 }
 
 /// Returns whether `head` has a header with the default column names.
