@@ -223,6 +223,7 @@ async fn rotation_waits_for_each_step_and_fails_no_write() {
     site.copy("carol", "forgotten");
     site.kvctl("forgotten", "get a");
     site.issue("dave");
+    site.kvctl("dave", "get a");
     site.revoke(&site.file("user-dave.pem"));
     let revoked = fs::read(site.file("user-dave.pem")).unwrap();
     assert_contains(&site.rotate("", "no rotation"), "--begin");
@@ -233,6 +234,7 @@ async fn rotation_waits_for_each_step_and_fails_no_write() {
         waiting.contains("carol at 127.0.0.1") && waiting.contains("bob at 127.0.0.1 (connected)"),
         "{waiting}"
     );
+    assert!(!waiting.contains("dave"), "{waiting}");
     site.rotate(" --force", "step 3 of 3");
     site.rotate("", "the rotation is complete");
     done.store(true, Ordering::Relaxed);

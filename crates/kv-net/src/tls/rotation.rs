@@ -138,7 +138,7 @@ impl Rotation {
     /// Fails if a certificate is unusable, or on an I/O error.
     pub fn reissue(
         &self,
-        mut skip: impl FnMut(&Path, &Certificate) -> bool,
+        mut skip: impl FnMut(&Certificate) -> bool,
     ) -> Result<Vec<PathBuf>, TlsError> {
         write(&self.directory.join(CA_KEY), &read(&self.staged(CA_KEY))?, 0o600)?;
         let (authority, mut issued) = (Authority::open(&self.directory)?, Vec::new());
@@ -151,7 +151,7 @@ impl Rotation {
                 continue;
             };
             let old = Certificate::read(&file)?;
-            if self.is_old(&old.issuer) && !skip(&file, &old) {
+            if self.is_old(&old.issuer) && !skip(&old) {
                 if old.holder.is_none() && old.common_name.as_deref() != Some(name) {
                     return Err(unusable(&file, &"another tool has issued it: move it elsewhere"));
                 }

@@ -4,12 +4,13 @@
 //! 1. trust both CAs ─► 2. present the new CA's certificates ─► 3. trust only the new CA
 //! ```
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use kv_client_core::{ErrorKind, NodeReport};
-use kv_net::tls::{Rotation, TlsError};
-use kv_types::{OwnCertificate, revocation::Revocation};
+use kv_net::tls::{Holder, Rotation, TlsError};
+use kv_types::{CertifiedClient, OwnCertificate, revocation::Revocation, show_name};
 
 use super::{members, status};
 use crate::args::Global;
@@ -103,8 +104,14 @@ async fn advance(global: &Global, directory: &Path, force: bool) -> Result<(), F
     }
     let copy_certificates =
         "copy each certificate and its key to its node or client, and run this again";
-    let issued = reissue(global, &rotation).await?;
+    let (issued, revoked) = reissue(global, &rotation).await?;
     if !issued.is_empty() {
+        for user in &revoked {
+            narrate(&format!(
+                "the certificate of {} is revoked, and was not reissued",
+                show_name(user)
+            ));
+        }
         return announce(
             global,
             &issued,
@@ -118,7 +125,9 @@ async fn advance(global: &Global, directory: &Path, force: bool) -> Result<(), F
 
     if rotation.trusts_old().map_err(unusable)? {
         let mut clients = status::clients(&nodes);
-        clients.retain(|it| rotation.is_old(&it.issuer));
+        // A revocation closes the connections, so one that is open uses another certificate.
+        let is_locked_out = |it: &CertifiedClient| it.idle_ms > 0 && revoked.contains(&it.name);
+        clients.retain(|it| rotation.is_old(&it.issuer) && !is_locked_out(it));
         if !clients.is_empty() && !force {
             let names = clients
                 .iter()
@@ -144,22 +153,22 @@ async fn advance(global: &Global, directory: &Path, force: bool) -> Result<(), F
     Ok(())
 }
 
-/// Reissues the certificates that are not revoked. A revocation would not cover the new one.
-async fn reissue(global: &Global, rotation: &Rotation) -> Result<Vec<PathBuf>, Failure> {
+/// Reissues the certificates, except the revoked ones of users: a revocation would not cover the new one. Returns the new
+/// files, and those users.
+async fn reissue(
+    global: &Global,
+    rotation: &Rotation,
+) -> Result<(Vec<PathBuf>, BTreeSet<String>), Failure> {
     let roles = client(global)?.access().report().await.map_err(Failure::Read)?.roles;
     let revocations = Vec::from_iter(roles.iter().filter_map(|it| Revocation::of_role(&it.name)));
-    let mut revoked = Vec::new();
-    let issued = rotation.reissue(|file, certificate| {
+    let mut revoked = BTreeSet::new();
+    let issued = rotation.reissue(|certificate| {
+        let Some(Holder::User(user)) = &certificate.holder else { return false };
         let is_revoked = revocations.iter().any(|it| it.covers(&certificate.subject));
-        revoked.extend(is_revoked.then(|| file.display().to_string()));
+        revoked.extend(is_revoked.then(|| user.to_string()));
         is_revoked
     });
-    let issued = issued.map_err(unusable)?;
-    if !issued.is_empty() && !revoked.is_empty() {
-        revoked.sort();
-        narrate(&format!("revoked, and therefore not reissued: {}", revoked.join(", ")));
-    }
-    Ok(issued)
+    Ok((issued.map_err(unusable)?, revoked))
 }
 
 /// Prints the files that a step has changed, and the instruction for them.
