@@ -29,7 +29,7 @@ const LONG_FILES: [(&str, usize); 1] = [
 ];
 
 /// The workspace's crates from the bottom up, each with those that it may depend on. Dev-dependencies are exempt.
-const ARROWS: [(&str, &[&str]); 26] = [
+const ARROWS: [(&str, &[&str]); 27] = [
     ("raft-core", &[]),
     ("crates/lsm-table", &[]),
     ("lsm-store", &["lsm-table"]),
@@ -69,10 +69,12 @@ const ARROWS: [(&str, &[&str]); 26] = [
         "crates/kv-telemetry",
         &["kv-config", "kv-net", "kv-replica", "kv-state", "kv-types", "kv-units", "raft-core"],
     ),
+    ("crates/kv-credentials", &["kv-config", "kv-state", "kv-types"]),
     (
         "crates/kv-node",
         &[
             "kv-config",
+            "kv-credentials",
             "kv-net",
             "kv-replica",
             "kv-state",
@@ -281,6 +283,25 @@ fn server_depends_on_client_only_for_cli_and_embed() {
             ["cli", "embed"].contains(&feature.as_str()),
             "feature {feature}"
         );
+    }
+}
+
+/// Counts neither comments nor tests.
+#[test]
+fn only_the_engine_is_a_large_crate() {
+    const CODE_LINES_MAX: usize = 14_000;
+    for (member, _) in ARROWS.iter().filter(|(member, _)| *member != "lsm-store") {
+        let mut files = rust_files();
+        files.retain(|it| it.starts_with(root().join(member).join("src")));
+        files.retain(|it| !shown(it).contains("test") && !it.ends_with("discovery/model.rs"));
+        let code_lines = |file| {
+            let text = fs::read_to_string(file).unwrap();
+            let code =
+                text.split("#[cfg(test)]\nmod tests {").next().unwrap().lines().map(str::trim);
+            code.filter(|line| !line.is_empty() && !line.starts_with("//")).count()
+        };
+        let lines: usize = files.iter().map(code_lines).sum();
+        assert!(lines <= CODE_LINES_MAX, "{member} has {lines} lines of code: split it");
     }
 }
 

@@ -8,6 +8,10 @@ use std::{
 };
 
 use kv_config::auth::TokenKind;
+use kv_credentials::{
+    jwt, refusal, secrets,
+    tokens::{self, SKEW, Token},
+};
 use kv_state::{
     access::{Access, Need, Rules, SUPERUSER},
     level::Level,
@@ -21,10 +25,8 @@ use tokio::{sync::Semaphore, time::timeout};
 use super::{
     Auth, AuthContext, Principal,
     context::Credential,
-    jwt, refusal, secrets,
     throttle::{Source, Throttle},
     token_uses::millis,
-    tokens::{self, SKEW, Token},
 };
 use crate::base::memory::{MemoryBudget, MemoryUse, overloaded};
 

@@ -5,13 +5,9 @@
 //! check if that epoch is not the latest.
 
 mod context;
-mod jwt;
 mod logins;
-pub mod refusal;
-mod secrets;
 mod throttle;
 mod token_uses;
-mod tokens;
 mod user_pass;
 
 use std::sync::Arc;
@@ -22,6 +18,8 @@ use tokio::sync::watch;
 
 use self::{logins::Passwords, token_uses::TokenUses};
 use crate::base::memory::MemoryBudget;
+
+pub use kv_credentials::refusal;
 
 pub(crate) use self::context::{AuthContext, Principal};
 pub use self::user_pass::UserPass;

@@ -5,12 +5,11 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use kv_credentials::tokens::SKEW;
 use kv_state::access::EXTENSIONS_MAX;
 use kv_types::TokenId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-
-use super::tokens::SKEW;
 
 /// The maximum number of extensions in one log entry.
 const BATCH_MAX: usize = 1_024;

@@ -7,12 +7,13 @@ use kv_config::auth::JwtConfig;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::refusal;
+use crate::refusal;
 
 /// The claims of a valid token.
 #[derive(PartialEq, Debug, Deserialize)]
-pub(super) struct Claims {
-    pub(super) username: String,
+pub struct Claims {
+    /// The user who logged in.
+    pub username: String,
     /// Some issuers write every number with a fraction or an exponent.
     revision: f64,
     /// The library skips a time that it cannot parse (CVE-2026-25537), so the optional ones are parsed here.
@@ -25,13 +26,16 @@ pub(super) struct Claims {
 impl Claims {
     /// Returns the auth revision at which the token was issued.
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it saturates")]
-    pub(super) const fn revision(&self) -> u64 {
+    pub const fn revision(&self) -> u64 {
         self.revision as u64
     }
 }
 
 /// Issues a token at time `now`.
-pub(super) fn sign(
+///
+/// # Errors
+/// Fails without a usable private key.
+pub fn sign(
     config: &JwtConfig,
     user: &str,
     revision: u64,
@@ -45,7 +49,10 @@ pub(super) fn sign(
 }
 
 /// Verifies a token. It must use the configured method, whatever its header says, and must have an expiry.
-pub(super) fn verify(config: &JwtConfig, token: &str) -> Result<Claims, &'static str> {
+///
+/// # Errors
+/// Returns the reason for refusing it.
+pub fn verify(config: &JwtConfig, token: &str) -> Result<Claims, &'static str> {
     let mut validation = Validation::new(config.algorithm);
     validation.set_required_spec_claims(&["exp"]);
     (validation.leeway, validation.validate_aud) = (0, false);
@@ -70,7 +77,7 @@ mod tests {
     use kv_config::auth::TokenKind;
 
     use super::*;
-    use crate::auth::tokens::now;
+    use crate::tokens::now;
 
     /// Throwaway keys, generated with OpenSSL.
     const KEYS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/jwt");

@@ -15,30 +15,36 @@ use kv_types::TokenId;
 use ring::hmac;
 
 /// The tolerated clock skew between nodes.
-pub(super) const SKEW: Duration = Duration::from_secs(60);
+pub const SKEW: Duration = Duration::from_secs(60);
 
-pub(super) const PREFIX: &str = "kvt_";
+/// The start of every token.
+pub const PREFIX: &str = "kvt_";
 const CONTENT_BYTES: usize = 4 + 4 + 8;
 
 /// The claims of a token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Token {
-    pub(crate) user: UserId,
-    pub(crate) generation: u32,
+pub struct Token {
+    /// The user who logged in.
+    pub user: UserId,
+    /// Changes when the user is signed out.
+    pub generation: u32,
     /// The expiry unless it is extended, as time since the Unix epoch.
-    pub(crate) expires: Duration,
+    pub expires: Duration,
 }
 
-pub(crate) fn now() -> Duration {
+/// Returns the time since the Unix epoch.
+pub fn now() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 impl Token {
-    pub(crate) const fn id(&self) -> TokenId {
+    /// Returns the name under which its extensions are stored.
+    pub const fn id(&self) -> TokenId {
         TokenId { user: self.user, expires: self.expires.as_secs() }
     }
 
-    pub(crate) fn write(&self, key: &[u8]) -> String {
+    /// Returns the text of the token, signed with `key`.
+    pub fn write(&self, key: &[u8]) -> String {
         let mut bytes = Vec::with_capacity(CONTENT_BYTES + 32);
         bytes.extend_from_slice(&self.user.to_le_bytes());
         bytes.extend_from_slice(&self.generation.to_le_bytes());
@@ -49,7 +55,10 @@ impl Token {
     }
 
     /// Parses a token, and verifies its signature.
-    pub(crate) fn read(text: &str, key: &[u8]) -> Result<Self, &'static str> {
+    ///
+    /// # Errors
+    /// Returns the reason for refusing it.
+    pub fn read(text: &str, key: &[u8]) -> Result<Self, &'static str> {
         const FORGED: &str =
             "the token is invalid: it is from another cluster, or the signing key was rotated";
         let bytes = text.strip_prefix(PREFIX).and_then(|text| BASE64.decode(text).ok());
