@@ -21,8 +21,8 @@ mod transport;
 
 use std::sync::Arc;
 
-use hyper::{Request, Response, header::CONTENT_TYPE};
-use kv_net::IncomingBody;
+use hyper::{Request, Response};
+use kv_net::{IncomingBody, is_grpc};
 use kv_node::service::{Protocol, RpcMetrics, Service};
 use kv_types::Login;
 use tonic::{Code, Status};
@@ -160,11 +160,6 @@ impl Gateway {
             false => Box::pin(routes::json(caller, permit, request)).await,
         }
     }
-}
-
-fn is_grpc(request: &Request<IncomingBody>) -> bool {
-    let kind = request.headers().get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
-    kind.is_some_and(|kind| kind.starts_with("application/grpc"))
 }
 
 fn error_response(is_grpc: bool, status: Status) -> Response<Body> {

@@ -11,7 +11,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::{
+    Request,
+    body::{Body, Frame, Incoming, SizeHint},
+    header::{CONTENT_TYPE, EXPECT},
+};
 use tokio::{sync::oneshot, time::timeout};
 
 /// A longer rest is not worth reading, and its sender should stop early.
@@ -31,18 +35,21 @@ pub struct IncomingBody {
 #[derive(Debug)]
 pub struct UnreadBody(oneshot::Receiver<Incoming>);
 
-impl IncomingBody {
-    /// Wraps a body whose rest may simply be dropped.
-    #[must_use]
-    pub const fn new(body: Incoming) -> Self {
-        Self { body: Some(body), on_drop: None }
-    }
+/// Returns whether a request is a gRPC call.
+pub fn is_grpc<B>(request: &Request<B>) -> bool {
+    let content_type = request.headers().get(CONTENT_TYPE);
+    content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"))
+}
 
-    /// Returns the receiver of whatever is left when this body is dropped.
-    pub fn unread(&mut self) -> UnreadBody {
-        let (sender, receiver) = oneshot::channel();
-        self.on_drop = Some(sender);
-        UnreadBody(receiver)
+impl IncomingBody {
+    /// Wraps the body of a request. Also returns the receiver of its unread rest, unless there is no body, or the client is
+    /// prepared for an early response.
+    pub fn wrap(request: Request<Incoming>) -> (Request<Self>, Option<UnreadBody>) {
+        let may_drop = is_grpc(&request)
+            || request.body().is_end_stream()
+            || request.headers().contains_key(EXPECT);
+        let (on_drop, receiver) = (!may_drop).then(oneshot::channel).unzip();
+        (request.map(|body| Self { body: Some(body), on_drop }), receiver.map(UnreadBody))
     }
 }
 

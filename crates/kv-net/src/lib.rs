@@ -25,7 +25,7 @@ pub use connector::{
 };
 pub use in_process::{InProcessConnector, InProcessListener};
 #[cfg(feature = "http")]
-pub use incoming_body::{IncomingBody, UnreadBody};
+pub use incoming_body::{IncomingBody, UnreadBody, is_grpc};
 pub use port::Port;
 pub use request_memory::{MemoryGrant, RequestMemory, Reservation};
 pub use write_coalescing::{Gathered, Turns, gather};

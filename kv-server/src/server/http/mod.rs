@@ -16,7 +16,7 @@ use hyper::{
     Method, Request, Response, StatusCode,
     header::{ACCEPT, ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS},
 };
-use kv_net::{IncomingBody, Io};
+use kv_net::{IncomingBody, Io, is_grpc};
 use kv_node::{
     service::{ConnInfo, ETCD_CLUSTER_VERSION, ETCD_VERSION, Format, Service},
     start::Node,
@@ -30,7 +30,7 @@ use crate::server::{
         credentials::{authenticate, error_response},
         origins::Screened,
     },
-    net::http_connection::{self, HttpOptions, is_grpc},
+    net::http_connection::{self, HttpOptions},
 };
 
 #[cfg(feature = "etcd")]

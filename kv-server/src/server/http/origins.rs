@@ -8,10 +8,10 @@ use hyper::{
     },
     http::uri::Authority,
 };
+use kv_net::is_grpc;
 use kv_node::service::{ConnInfo, NodeView};
 
 use super::{HttpResponse, TEXT, probes::is_probe, reply};
-use crate::server::net::http_connection::is_grpc;
 
 /// The origin that a response may be shared with.
 pub(super) struct Cors(HeaderValue);

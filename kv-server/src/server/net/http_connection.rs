@@ -12,7 +12,6 @@ use std::{
 use hyper::{
     Request, Response, Uri,
     body::{Body, Incoming},
-    header::{CONTENT_TYPE, EXPECT},
     server::conn::{http1, http2},
     service::service_fn,
 };
@@ -87,8 +86,7 @@ where
         if first == HTTP2 {
             log_target(request.uri());
         }
-        let mut request = request.map(IncomingBody::new);
-        let unread = (!accepts_early_response(&request)).then(|| request.body_mut().unread());
+        let (request, unread) = IncomingBody::wrap(request);
         let response = handler(request);
         async move {
             let response = response.await;
@@ -121,16 +119,6 @@ where
         .max_buf_size(HEAD_BYTES_MAX.into())
         .serve_connection(io, service);
     until_stopped(connection, turns, streams, stop, |it| it.graceful_shutdown()).await
-}
-
-pub(crate) fn is_grpc<B>(request: &Request<B>) -> bool {
-    let content_type = request.headers().get(CONTENT_TYPE);
-    content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"))
-}
-
-/// Returns whether the client is prepared for a response before the end of its body.
-fn accepts_early_response<B>(request: &Request<B>) -> bool {
-    is_grpc(request) || request.headers().contains_key(EXPECT)
 }
 
 /// Logs the target of a request, in the words of Go's `GODEBUG=http2debug=2`. Other headers may hold credentials.
