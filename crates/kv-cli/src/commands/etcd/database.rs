@@ -45,16 +45,26 @@ pub(super) struct Verified {
 
 /// Reads the whole database once.
 pub(super) async fn verify(file: File, name: &str) -> Result<Verified, Failure> {
-    let owned_name = name.to_owned();
-    let verified = tokio::task::spawn_blocking(move || {
-        let database = Database::open(file)?;
-        if !database.is_whole()? {
-            let reason = "its checksum is missing or wrong: save it with `etcdctl snapshot save`";
-            return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
-        }
-        Ok(Verified { name: owned_name, backend: Backend::read(database)? })
-    });
-    verified.await.map_err(io::Error::other).flatten().map_err(|error| unreadable(name, error))
+    let backend = read(name, move || read_backend(file)).await?;
+    Ok(Verified { name: name.to_owned(), backend })
+}
+
+fn read_backend(file: File) -> io::Result<Backend> {
+    let database = Database::open(file)?;
+    if !database.is_whole()? {
+        let reason = "its checksum is missing or wrong: save it with `etcdctl snapshot save`";
+        return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+    }
+    Backend::read(database)
+}
+
+/// Runs blocking `work` that reads the file `name`.
+async fn read<T: Send + 'static>(
+    name: &str,
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, Failure> {
+    let joined = tokio::task::spawn_blocking(work).await;
+    joined.map_err(io::Error::other).flatten().map_err(|error| unreadable(name, error))
 }
 
 /// Returns the file at `path` if it starts like a database.
@@ -66,10 +76,8 @@ pub(crate) fn open(path: &Path) -> Option<File> {
 
 /// Reads everything that an import would, and returns the revision.
 pub(crate) async fn check(file: File, name: &str) -> Result<u64, Failure> {
-    let backend = verify(file, name).await?.backend;
-    let read = tokio::task::spawn_blocking(move || backend.fingerprint()).await;
-    let read = read.map_err(io::Error::other).flatten();
-    read.map(|(revision, _hash)| revision).map_err(|error| unreadable(name, error))
+    let (revision, _hash) = read(name, move || read_backend(file)?.fingerprint()).await?;
+    Ok(revision)
 }
 
 /// Sets the marker, and copies the leases and the changes that the cluster does not have yet.
