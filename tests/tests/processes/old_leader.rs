@@ -162,6 +162,25 @@ async fn write_forwarded_to_frozen_leader_returns_after_failover() {
     cluster.wait_for_equal_states().await;
 }
 
+/// A follower connects to the leader for its first write, and a frozen leader lets that handshake time out.
+#[tokio::test]
+async fn first_write_through_a_follower_does_not_wait_for_a_frozen_leader() {
+    const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
+    // A busy machine may delay an election that long, but not every one.
+    for _attempt in 0..10 {
+        let mut cluster = Cluster::started(programs!(), 3).await;
+        let old = cluster.wait_for_agreement().await;
+        let client = cluster.client_of(cluster.others(old.node)[0]).await;
+        cluster.freeze(old.node);
+        let start = Instant::now();
+        client.put("first", "write").timeout(WAIT_LIMIT).await.unwrap();
+        if start.elapsed() < HANDSHAKE_TIMEOUT {
+            return;
+        }
+    }
+    panic!("every write waited for the handshake");
+}
+
 /// Returns the log lines about the roles of the old leader, without timestamps.
 fn role_lines(cluster: &Cluster, old: Lead) -> Vec<String> {
     let log = cluster.log(old.node);

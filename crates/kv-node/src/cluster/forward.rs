@@ -142,7 +142,12 @@ impl Lane {
     async fn run(mut self) {
         let mut jobs = Vec::new();
         while self.take(&mut jobs).await {
-            match self.dial().await {
+            // A frozen leader accepts the connection, and then lets the handshake time out.
+            let connection = tokio::select! {
+                connection = self.dial() => connection,
+                () = replaced(&self.cluster, self.peer) => None,
+            };
+            match connection {
                 Some(connection) => {
                     self.session(connection, &mut jobs).await;
                 }
@@ -195,8 +200,6 @@ impl Lane {
         let breaks_at = begun.changes + if begun.connected { 1 } else { 2 };
         let mut in_flight = FuturesUnordered::new();
         let mut calls = Vec::new();
-        let mut leadership = self.cluster.consensus.leadership.subscribe();
-        let peer = self.peer;
         loop {
             // A batch is answered as a whole, so cheap writes must not share one with those that the leader measures first.
             let mut measured = jobs.extract_if(.., |job| job.request.is_measured()).collect();
@@ -211,8 +214,7 @@ impl Lane {
                 Some(()) = in_flight.next(), if !in_flight.is_empty() => {}
                 _ended = &mut dispatch => break,
                 _broken = link.wait_for(|link| link.changes >= breaks_at) => break,
-                _replaced = leadership.wait_for(|known| known.leader.is_some_and(|leader| leader != peer)),
-                    if !in_flight.is_empty() => break,
+                () = replaced(&self.cluster, self.peer), if !in_flight.is_empty() => break,
                 count = self.queue.recv_many(&mut calls, QUEUE_CALLS), if in_flight.len() < IN_FLIGHT_MAX => {
                     if count == 0 {
                         break;
@@ -226,6 +228,12 @@ impl Lane {
         drop(dispatch);
         while in_flight.next().await.is_some() {}
     }
+}
+
+/// Completes when this node knows of another leader than `peer`, or stops.
+async fn replaced(cluster: &ClusterHandle, peer: NodeId) {
+    let mut leadership = cluster.consensus.leadership.subscribe();
+    drop(leadership.wait_for(|known| known.leader.is_some_and(|leader| leader != peer)).await);
 }
 
 /// Removes the next batch: as many writes as fit in `bytes_max` but at least one, or a single administrative request.
