@@ -502,6 +502,21 @@ async fn fails_over_from_frozen_leader() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
+async fn does_not_wait_for_the_handshakes_of_frozen_nodes() -> Result<()> {
+    let fake = Fake::new(1);
+    let connector = fake.connector().await;
+    let _unserved = [connector.listen("a:3330").await, connector.listen("b:3330").await];
+    let endpoints = ["a:3330", "b:3330", &fake.address(1)];
+    let kv = Client::builder().connector(connector).endpoints(endpoints).connect_lazily()?;
+    let start = Instant::now();
+    kv.get("key").consistency(Consistency::Stale { max_age: None }).await?;
+    kv.put("key", "1").await?;
+    assert!(start.elapsed() < Duration::from_millis(300), "took {:?}", start.elapsed());
+    assert_eq!(fake.applied(), 1);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
 async fn fails_over_from_node_that_only_answers_pings() -> Result<()> {
     // A follower that has forwarded its requests to a frozen leader behaves like this.
     let fake = Fake::new(2);

@@ -93,6 +93,8 @@ struct LinkShared {
     release: Mutex<String>,
     /// The protocol version of the connection, 0 if there is none.
     version: AtomicU16,
+    /// True while the transport connects, and during the handshake.
+    is_dialling: AtomicBool,
     /// True if the last connection was unfit for secrets.
     is_exposed: AtomicBool,
     failure: Mutex<Option<String>>,
@@ -164,6 +166,10 @@ impl Link {
 
     pub(crate) fn is_connected(&self) -> bool {
         self.shared.state.load(Ordering::Acquire) == CONNECTED
+    }
+
+    pub(crate) fn is_dialling(&self) -> bool {
+        self.shared.is_dialling.load(Ordering::Acquire)
     }
 
     pub(crate) fn is_exposed(&self) -> bool {
@@ -251,8 +257,10 @@ impl Task {
         while self.wait_for_work().await {
             let expected = self.cluster.get().copied();
             let dialer = self.transport.dialer();
+            self.shared.is_dialling.store(true, Ordering::Release);
             let connected =
                 connect_client(&*dialer.connector, &self.address, expected, &options).await;
+            self.shared.is_dialling.store(false, Ordering::Release);
             match connected {
                 Ok(mut connection) => {
                     if let Some(theirs) = connection.server.cluster {

@@ -22,7 +22,7 @@ use kv_types::{NodeStatus, first_release};
 use parking_lot::{Mutex, RwLock};
 use raft_rpc::{ClusterId, Hello, StorageId};
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::{Effect, Error, ErrorKind};
 use crate::net::connection::Link;
@@ -39,6 +39,10 @@ const LEADER_SEARCH: Duration = Duration::from_millis(50);
 const SLOW: Duration = Duration::from_millis(100);
 /// The interval between those checks, shared by all calls.
 const LEADER_POLL: Duration = Duration::from_millis(50);
+/// The time that a node gets to complete a handshake before the others are dialled too, as in RFC 8305.
+const HEAD_START: Duration = Duration::from_millis(250);
+/// How often a call then looks for a connection.
+const CONNECTION_POLL: Duration = Duration::from_millis(10);
 /// The position that stands for no endpoint.
 const NONE: usize = usize::MAX;
 
@@ -346,15 +350,37 @@ impl Directory {
             if leader != NONE && leader != position {
                 return;
             }
-            if self.is_due(&self.polled_ms, LEADER_POLL) {
-                for (at, endpoint) in self.endpoints().iter().enumerate() {
-                    if at != position && !endpoint.is_broken() && !endpoint.is_gone() {
-                        endpoint.link().request_status(StatusJob { reply: None });
-                    }
-                }
-            }
+            self.poll_others(position);
             // Check again in either case.
             drop(timeout(LEADER_POLL, changed).await);
+        }
+    }
+
+    /// Completes if another endpoint connects while `link`, of the one at `position`, is still dialling. All calls then
+    /// prefer the former. A hung node accepts connections, so a call would otherwise wait for the handshake to time out.
+    pub(crate) async fn outpaced(&self, position: usize, link: &Link) {
+        sleep(HEAD_START).await;
+        while link.is_dialling() {
+            let is_ready = |it: &Arc<Endpoint>| it.is_connected() && !it.is_gone();
+            if let Some(ready) = self.endpoints().iter().position(is_ready) {
+                self.no_leader(position);
+                self.preferred.store(ready, Ordering::Relaxed);
+                return;
+            }
+            self.poll_others(position);
+            sleep(CONNECTION_POLL).await;
+        }
+        std::future::pending().await
+    }
+
+    /// Queries all endpoints but the one at `position`, unless that was done recently.
+    fn poll_others(&self, position: usize) {
+        if self.is_due(&self.polled_ms, LEADER_POLL) {
+            for (at, endpoint) in self.endpoints().iter().enumerate() {
+                if at != position && !endpoint.is_broken() && !endpoint.is_gone() {
+                    endpoint.link().request_status(StatusJob { reply: None });
+                }
+            }
         }
     }
 

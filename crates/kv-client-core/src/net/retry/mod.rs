@@ -13,6 +13,7 @@
 //! |---------------------------------|-----------------------------|----------------------------------------|
 //! | a response                      | as reported                 | done                                   |
 //! | not sent                        | none                        | the next node at once, then with pauses|
+//! | no handshake, another connected | none                        | that node, at once                     |
 //! | connection lost after sending   | write: unknown              | the next node, same tag                |
 //! | no response, another node leads | write: unknown              | that node, same tag                    |
 //! | not the leader, with a hint     | none                        | the node named in the hint, at once    |
@@ -411,14 +412,20 @@ impl<'a> Call<'a> {
                 Err(_elapsed) => {}
             }
         }
-        let mut overtaken = pin!(self.directory.overtaken(position));
+        let may_be_outpaced = !link.is_connected() && self.directory.len() > 1;
+        let mut overtaken = pin!(async {
+            tokio::select! {
+                () = self.directory.overtaken(position), if may_be_overtaken => {}
+                () = self.directory.outpaced(position, link), if may_be_outpaced => {}
+            }
+        });
         loop {
             let limit = attempt_limit.map(|limit| since + limit);
             let until = limit.map_or(self.deadline.at, |limit| limit.min(self.deadline.at));
             let waited = tokio::select! {
                 biased;
                 waited = timeout_at(until, &mut completion) => waited,
-                () = &mut overtaken, if may_be_overtaken => {
+                () = &mut overtaken, if may_be_overtaken || may_be_outpaced => {
                     return Attempt::Overtaken { sent: ticket.cancel() == Stage::Sent };
                 }
             };
@@ -611,7 +618,7 @@ enum Attempt {
     Failed {
         sent: bool,
     },
-    /// Another node became the leader before there was a response.
+    /// Another node became the leader before there was a response, or connected sooner.
     Overtaken {
         sent: bool,
     },
