@@ -152,7 +152,7 @@ fn explain_latency(input: &AdviceInput) -> Vec<String> {
     };
     let mut all = Vec::new();
     all.extend(slow(|it| it.disk_ms, "sync").map(|time| format!(
-        "the disk takes {time}: every write waits for it, so move other I/O off that disk, or use a faster one"
+        "the disk takes {time}: requests to this node wait for it, as do writes that need it for a quorum, so move other I/O off that disk, or use a faster one"
     )));
     if let Some(time) = slow(|it| it.network_ms, "round trip").filter(|_| input.is_leader) {
         let peers = latency.round_trips_ms.iter().map(|(id, ms)| format!("node {id} {ms:.1} ms"));
