@@ -17,3 +17,4 @@ mod releases;
 mod scope;
 mod spans;
 mod spawn;
+mod unresponsive;

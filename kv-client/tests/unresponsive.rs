@@ -1,0 +1,111 @@
+//! The client against fake nodes that are frozen or slow: when it waits, and when it moves on. Tokio's clock is paused.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use kv_client::{Client, Consistency, Result};
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use crate::client::{builder, client};
+use crate::fake::{Act, Fake};
+
+#[tokio::test(start_paused = true)]
+async fn fails_over_from_frozen_leader() -> Result<()> {
+    let fake = Fake::new(3);
+    let kv = client(&fake, &[1, 2, 3]).await;
+    kv.put("key", "1").await?;
+    fake.freeze(1);
+    fake.lead(2);
+    let start = Instant::now();
+    // With this timeout, the failed pings trigger the retry long before the attempt times out.
+    kv.put("key", "2").timeout(Duration::from_secs(60)).await?;
+    assert!(start.elapsed() < Duration::from_secs(2), "took {:?}", start.elapsed());
+    assert_eq!(fake.value("key").as_deref(), Some(&b"2"[..]));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn does_not_wait_for_the_handshakes_of_frozen_nodes() -> Result<()> {
+    let fake = Fake::new(1);
+    let connector = fake.connector().await;
+    let _unserved = [connector.listen("a:3330").await, connector.listen("b:3330").await];
+    let endpoints = ["a:3330", "b:3330", &fake.address(1)];
+    let kv = Client::builder().connector(connector).endpoints(endpoints).connect_lazily()?;
+    let start = Instant::now();
+    kv.get("key").consistency(Consistency::Stale { max_age: None }).await?;
+    kv.put("key", "1").await?;
+    assert!(start.elapsed() < Duration::from_millis(300), "took {:?}", start.elapsed());
+    assert_eq!(fake.applied(), 1);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn fails_over_from_node_that_only_answers_pings() -> Result<()> {
+    // A follower that has forwarded its requests to a frozen leader behaves like this.
+    let fake = Fake::new(2);
+    fake.lead(0);
+    let kv = client(&fake, &[1, 2]).await;
+    kv.put("key", "1").await?;
+    fake.always(1, Some(Act::Never));
+    let start = Instant::now();
+    let calls = (0..2000).map(|number| kv.put(format!("key/{number}"), "2").into_future());
+    for result in join_all(calls).await {
+        result?;
+    }
+    assert!(start.elapsed() < Duration::from_secs(4), "took {:?}", start.elapsed());
+    assert_eq!(fake.applied(), 2001);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_waits_for_slow_leader() -> Result<()> {
+    let fake = Fake::new(3);
+    let kv = client(&fake, &[1, 2, 3]).await;
+    kv.put("key", "1").await?;
+    let disk = Arc::new(Semaphore::new(0));
+    fake.script(1, [Act::Hold(Arc::clone(&disk))]);
+    let mut write = kv.put("key", "2").into_future();
+    assert!(tokio::time::timeout(Duration::from_secs(4), &mut write).await.is_err());
+    disk.add_permits(1);
+    write.await?;
+    assert_eq!(fake.tags().len(), 2, "each write was sent once");
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn attempt_timeout_retries_with_same_tag() -> Result<()> {
+    let fake = Fake::new(2);
+    let limit = Duration::from_millis(300);
+    let kv = builder(&fake, &[1, 2]).await.attempt_timeout(limit).connect_lazily()?;
+    kv.put("key", "1").await?;
+    fake.script(1, [Act::Never]);
+    let start = Instant::now();
+    kv.put("key", "2").await?;
+    assert_eq!(start.elapsed(), limit);
+    let tags = fake.tags();
+    assert_eq!((tags[1].0, tags[2].0), (1, 2), "first the leader, then the other");
+    assert_eq!(tags[1].1.sequence, tags[2].1.sequence, "the same write");
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_moves_to_new_leader_promptly() {
+    let fake = Fake::new(3);
+    let kv = client(&fake, &[1, 2, 3]).await;
+    kv.put("k", "before").await.expect("written");
+    let begun = Instant::now();
+    fake.freeze(1);
+    let waiting = {
+        let kv = kv.clone();
+        tokio::spawn(async move { kv.put("k", "after").await })
+    };
+    tokio::time::sleep(Duration::from_millis(400)).await;
+    assert!(!waiting.is_finished(), "there is no new leader yet");
+    fake.lead(2);
+    waiting.await.expect("no panic").expect("written through the new leader");
+    let waited = begun.elapsed();
+    assert!(waited < Duration::from_millis(500), "after {waited:?}");
+    assert_eq!(fake.value("k").as_deref(), Some(&b"after"[..]));
+}
