@@ -2,12 +2,16 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
+use kv_types::LEASE_HOLD;
 use lsm_store::error::is_damage;
 use raft_core::{Body, Entry};
 
 use crate::{
-    apply::applier::Applier, apply_error::ApplyError, command, jobs::ApplyJob,
-    read::readable::perform_reads,
+    apply::applier::Applier,
+    apply_error::ApplyError,
+    command,
+    jobs::ApplyJob,
+    read::readable::{perform_reads, scan_attachments},
 };
 
 impl Applier {
@@ -60,12 +64,16 @@ impl Applier {
             return entries.len();
         }
         let view = self.store.view();
+        let is_intact = |read| !matches!(read, Err(ApplyError::Engine(error)) if is_damage(&error));
+        // Any write ends this lease.
+        if self.leases.exists(LEASE_HOLD) && !is_intact(scan_attachments(&view, LEASE_HOLD)) {
+            return 0;
+        }
         let is_readable = |entry: &&Entry| {
             let Body::Command(body) = &entry.body else { return true };
             // Applying the entry reports every other failure.
             let Ok((_stamp, command)) = command::decode_stamped(body.clone()) else { return true };
-            let read = perform_reads(&view, &command.operation);
-            !matches!(read, Err(ApplyError::Engine(error)) if is_damage(&error))
+            is_intact(perform_reads(&view, &command.operation))
         };
         entries.iter().take_while(is_readable).count()
     }

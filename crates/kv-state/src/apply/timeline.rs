@@ -3,7 +3,7 @@
 use std::ops::Bound;
 
 use kv_types::ROOT;
-use lsm_store::{Run, View};
+use lsm_store::{Error, Run, View, error::is_damage};
 
 use crate::{
     apply::applier::{Applier, Effect, outcome},
@@ -76,8 +76,17 @@ impl Timeline {
         if *self.kept_from >= end[..] {
             return Ok(());
         }
+        match self.take_expired(run, &end) {
+            // No reader needs these rows, so they can stay until the damage has been repaired.
+            Err(error) if is_damage(&error) => Ok(()),
+            deletes => Ok(write_rows(run, &deletes?)?),
+        }
+    }
+
+    /// Returns the deletes of the next rows before `end`.
+    fn take_expired(&mut self, run: &Run, end: &[u8]) -> Result<Vec<MetaRow>, Error> {
         let mut deletes: Vec<MetaRow> = Vec::new();
-        let mut rows = run.iter(META, Bound::Included(&self.kept_from), Bound::Excluded(&end))?;
+        let mut rows = run.iter(META, Bound::Included(&self.kept_from), Bound::Excluded(end))?;
         let mut has_row = rows.seek_to_first()?;
         while has_row && deletes.len() < DELETES_MAX {
             deletes.push((rows.key().to_vec(), None));
@@ -86,7 +95,7 @@ impl Timeline {
         let kept_from = if has_row { rows.key().to_vec() } else { end.to_vec() };
         drop(rows);
         self.kept_from = kept_from;
-        Ok(write_rows(run, &deletes)?)
+        Ok(deletes)
     }
 }
 

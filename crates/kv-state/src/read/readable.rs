@@ -8,8 +8,8 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use kv_types::{
-    BackupChange, CompareKeys, Condition, Incarnation, IncarnationOrigin, KeyRange, Projection,
-    Update, WireError,
+    AccessChange, BackupChange, CompareKeys, Condition, Incarnation, IncarnationOrigin, KeyRange,
+    LEASE_HOLD, Projection, RESTORE_MARKER, RestoreMode, Update, WireError,
 };
 use lsm_store::{FillCache, View};
 
@@ -20,6 +20,7 @@ use crate::{
         txn_view::{Mode, Part, RangeOp, Txn, TxnOp},
     },
     model::{
+        access::leases_used,
         lease::{attachment, attachments_end},
         partitions::META,
     },
@@ -54,6 +55,8 @@ pub(crate) const fn needs_value(operation: &Operation) -> bool {
 
 /// Reads everything that applying `operation` may read, apart from the previous values for watch events.
 pub(crate) fn perform_reads(view: &View, operation: &Operation) -> Result<(), ApplyError> {
+    // A revocation deletes the keys of its lease, and the permission to use a lease depends on them.
+    leases_used(operation).into_iter().try_for_each(|lease| scan_attachments(view, lease))?;
     if let Some((key, _condition)) = operation.on_one_key() {
         return look_up(view, key, needs_value(operation));
     }
@@ -63,7 +66,11 @@ pub(crate) fn perform_reads(view: &View, operation: &Operation) -> Result<(), Ap
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other commands read no keys")]
     match operation {
         Operation::DeleteRange { range } => scan(view, range, false),
-        Operation::RevokeLease { lease } => scan_attachments(view, *lease),
+        // The next write ends this lease.
+        Operation::GrantLeaseAs { lease: LEASE_HOLD, .. } => scan_attachments(view, LEASE_HOLD),
+        Operation::Access(AccessChange::Restore { mode: RestoreMode::Finish { .. }, .. }) => {
+            look_up(view, RESTORE_MARKER.as_bytes(), true)
+        }
         Operation::EndLeases { leases } => {
             leases.iter().try_for_each(|lease| scan_attachments(view, *lease))
         }
@@ -111,7 +118,7 @@ fn scan(view: &View, range: &KeyRange, with_values: bool) -> Result<(), ApplyErr
     compare::scan_parts(view, range, false, |_found| Ok(true))
 }
 
-fn scan_attachments(view: &View, lease: u64) -> Result<(), ApplyError> {
+pub(crate) fn scan_attachments(view: &View, lease: u64) -> Result<(), ApplyError> {
     let (first, end) = (attachment(lease, b""), attachments_end(lease));
     let mut attachments = view.iter(META, Bound::Included(&first), Bound::Excluded(&end))?;
     while attachments.next()? {}

@@ -12,19 +12,19 @@ use crate::{
 
 const NOON: u64 = 1_772_366_400_000;
 
-struct Log {
-    vfs: MemVfs,
-    applier: Applier,
-    entries: Vec<Entry>,
+pub(super) struct Log {
+    pub(super) vfs: MemVfs,
+    pub(super) applier: Applier,
+    pub(super) entries: Vec<Entry>,
 }
 
 impl Log {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let vfs = MemVfs::new(1);
         Self { applier: open(&vfs, 1, 4000), vfs, entries: Vec::new() }
     }
 
-    fn push(&mut self, stamp_ms: u64, command: &[u8]) {
+    pub(super) fn push(&mut self, stamp_ms: u64, command: &[u8]) {
         let mut body = BytesMut::new();
         command::stamp_into(stamp_ms, command, &mut body);
         let pos = LogPos { term: Term(1), index: LogIndex(self.entries.len() as u64 + 1) };
@@ -32,7 +32,7 @@ impl Log {
     }
 
     /// Applies the outstanding entries, and returns a reader.
-    fn apply(&mut self) -> StateReader {
+    pub(super) fn apply(&mut self) -> StateReader {
         let applied = usize::try_from(self.applier.applied().index.0).unwrap();
         self.applier.apply::<()>(&self.entries[applied..], &[]).unwrap();
         self.applier.reader()
@@ -46,11 +46,11 @@ impl Log {
     }
 }
 
-fn write(operation: WriteOperation) -> Bytes {
+pub(super) fn write(operation: WriteOperation) -> Bytes {
     command::encode(&WriteRequest { tag: None, operation })
 }
 
-fn put(key: &'static str) -> Bytes {
+pub(super) fn put(key: &'static str) -> Bytes {
     write(WriteOperation::Update(Growing(Update { key: key.into(), ..Update::default() })))
 }
 

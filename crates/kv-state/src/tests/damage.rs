@@ -1,0 +1,63 @@
+//! No entry stops the applier on damage that is already known: it would do so again after every restart.
+
+use kv_types::{AccessBackup, AccessChange, LEASE_HOLD, RESTORE_MARKER, RestoreMode};
+
+use super::timeline::{Log, put, write};
+use super::*;
+
+fn grant(lease: u64) -> Bytes {
+    write(WriteOperation::GrantLeaseAs { lease, ttl_ms: 60_000 })
+}
+
+fn attach(key: &'static str, lease: u64) -> Bytes {
+    write(WriteOperation::Update(Growing(Update { key: key.into(), lease, ..Update::default() })))
+}
+
+/// Returns a store with a history and a lease, then the command `last`, in which every table is known to be damaged.
+/// No table covers the key `~`.
+fn damaged_after(last: &[u8]) -> Log {
+    let mut log = Log::new();
+    log.push(0, &command::set_clock(1));
+    log.push(0, &grant(7));
+    log.push(0, &attach(RESTORE_MARKER, 7));
+    (0..200).for_each(|stamp_ms| log.push(stamp_ms, &put(RESTORE_MARKER)));
+    log.push(200, &attach("k", 7));
+    log.push(200, last);
+    let reader = log.apply();
+    log.applier.store.flush().unwrap();
+    for file in log.vfs.files().iter().filter(|it| it.extension().is_some_and(|it| it == "sst")) {
+        let len = log.vfs.content(file).unwrap().len();
+        log.vfs.replace(file, &vec![0xff; len]).unwrap();
+    }
+    reader.clear_caches();
+    reader.engine().scrub_step(u64::MAX).unwrap();
+    assert!(reader.is_damaged());
+    log
+}
+
+#[test]
+fn compaction_leaves_unreadable_times_behind() {
+    let mut log = damaged_after(&command::tick());
+    let revision = log.apply().applied().revision;
+    log.push(200, &command::compact(revision));
+    log.push(200, &command::tick());
+    assert_eq!(log.apply().applied().index.0, log.entries.len() as u64);
+}
+
+#[test]
+fn entries_wait_for_the_rows_that_they_read_indirectly() {
+    let mode = RestoreMode::Finish { claim: String::new() };
+    let finish = AccessChange::Restore { backup: AccessBackup::default(), mode };
+    for (name, last, next, readable) in [
+        ("an unrelated entry", command::tick(), command::tick(), 1),
+        ("the permission to use a lease", command::tick(), attach("~", 7), 0),
+        ("the marker of a restore", command::tick(), write(WriteOperation::Access(finish)), 0),
+        ("a hold, which the next write ends", grant(LEASE_HOLD), put("~"), 0),
+        ("a new hold", command::tick(), grant(LEASE_HOLD), 0),
+    ] {
+        let mut log = damaged_after(&last);
+        log.push(200, &next);
+        let next = &log.entries[log.entries.len() - 1..];
+        assert_eq!(log.applier.readable_prefix(next), readable, "{name}");
+    }
+}
