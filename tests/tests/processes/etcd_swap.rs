@@ -243,7 +243,9 @@ fn etcd_does_not_start_empty_on_a_directory_that_was_never_its_own() {
 #[ignore = "needs curl, etcd and etcdctl"]
 fn swap_does_not_lock_out_the_administrator() {
     let site = Site::new();
-    let etcd = ready(site.spawn(Path::new("etcd"), "", 0, &[0], "--bcrypt-cost 15"));
+    // etcd hashes while it applies the request, whose timeout grows with the election timeout.
+    let flags = "--bcrypt-cost 15 --election-timeout 20000";
+    let etcd = ready(site.spawn(Path::new("etcd"), "", 0, &[0], flags));
     site.sh("e 0 user add root:secret; e 0 role add root; e 0 user grant-role root root; e 0 auth enable; root 0 put a 1");
     stop(etcd);
     refuses(site.start(0, &[0], ""), "no administrator's password");
