@@ -135,7 +135,10 @@ impl World {
             world.members().iter().all(is_whole) && world.leader().is_some()
         };
         let rotten = members.iter().filter(|node| self.nodes[**node].is_rotten()).count();
-        let deadline = self.now + if must_recover { 4 * GRACE } else { GRACE };
+        // On a slow link, a snapshot waits behind the entries that the node has missed.
+        let limit =
+            if self.plan.slow_link.is_some() { super::slow_links::TIMEOUT } else { 4 * GRACE };
+        let deadline = self.now + if must_recover { limit } else { GRACE };
         // A node that is down finds its damage after its start, and a snapshot may pass damage on.
         while self.failure.is_none() && self.now < deadline {
             self.members().into_iter().for_each(|node| self.scrub(node));

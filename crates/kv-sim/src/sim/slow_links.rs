@@ -16,7 +16,7 @@ use super::world::World;
 const SECOND: u64 = 1_000_000;
 
 /// The time within which the member must catch up: several times what the largest store of a run needs.
-const TIMEOUT: u64 = 240 * SECOND;
+pub(super) const TIMEOUT: u64 = 240 * SECOND;
 
 /// The size of a value. With its message, it fits the smallest limit on unapplied entries.
 const VALUE_BYTES: usize = 1_000;
