@@ -64,6 +64,7 @@ func main() {
 			usage(fmt.Sprintf("unknown part %q", name))
 		}
 	}
+	allowSleepers()
 	printFloor()
 	var table results.Table
 	for range *rounds {

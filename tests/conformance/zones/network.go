@@ -2,12 +2,17 @@ package main
 
 import (
 	"net"
+	"runtime"
 	"slices"
 	"syscall"
 	"time"
 
 	"conformance/internal/must"
 )
+
+// allowSleepers gives Go's scheduler a processor for every goroutine in sleepUntil. A goroutine keeps its processor for up
+// to 10 ms of a system call, so with one per core, two sleepers would delay all clients and proxies.
+func allowSleepers() { runtime.GOMAXPROCS(runtime.NumCPU() + 16) }
 
 // sleepUntil spends the last milliseconds in the kernel, because Go's timers are too coarse.
 func sleepUntil(due time.Time) {

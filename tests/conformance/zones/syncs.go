@@ -68,6 +68,7 @@ func filterSyncs(command []string) {
 
 func delaySyncs([]string) {
 	const listener = 3
+	allowSleepers()
 	for {
 		var call notification
 		// It fails only if the caller was interrupted or has ended, and so does the verdict.
