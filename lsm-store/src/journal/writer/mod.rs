@@ -34,7 +34,8 @@ const BUFFER_BYTES: usize = 1 << 20;
 const PAGE_BYTES: u64 = 4096;
 
 /// The number of bytes that are zero-filled ahead of the written data.
-const FILL_BYTES: u64 = 256 << 10;
+const FILL_BYTES: usize = 256 << 10;
+static ZEROS: [u8; FILL_BYTES] = [0; FILL_BYTES];
 /// Syncs of at least this size skip zero-filling. They take longer than the extent map update that it saves, and the
 /// zeros would double their cost.
 const LARGE_SYNC_BYTES: u64 = 64 << 10;
@@ -487,10 +488,10 @@ impl Journal {
         if !should_fill || tail.filled > tail.written || tail.filled >= tail.len {
             return Ok(());
         }
-        let to = tail.len.min(tail.written.saturating_add(FILL_BYTES));
-        let zeros = vec![0; usize::try_from(to - tail.written).unwrap_or(0)];
+        let to = tail.len.min(tail.written.saturating_add(FILL_BYTES as u64));
+        let zeros = &ZEROS[..usize::try_from(to - tail.written).unwrap_or(0)];
         let Syncer { file, path, .. } = &*tail.syncer;
-        match file.write_all_at(&zeros, tail.written).context("write", path) {
+        match file.write_all_at(zeros, tail.written).context("write", path) {
             Err(error) if error.is_full_disk() => Ok(()),
             Err(error) => Err(error),
             Ok(()) => {
