@@ -95,7 +95,7 @@ fn is_map(head: &[u8]) -> bool {
         // Otherwise it may be the broken first one of several lines.
         Err(_) => !head.windows(2).any(|it| it == b"\n{"),
     };
-    has_fields && !is_entry && is_single
+    (has_fields || ended.is_ok()) && !is_entry && is_single
 }
 
 /// Returns whether `head` starts like etcd's response to a range request.

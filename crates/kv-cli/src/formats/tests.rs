@@ -305,6 +305,7 @@ fn markdown_table_is_read_as_it_is_shown() {
 fn json_map_is_imported_whole_or_not_at_all() {
     check("-", r#"{"a/b":"1","c":"\u00e9"}"#, &["a/b=1", "c=é"], &[]);
     check("-", "\u{feff}{\r\n  \"a\": \"1\",\r\n  \"b\": \"\"\r\n}\r\n", &["a=1", "b="], &[]);
+    check("-", "{}\n", &[], &[]);
     let nested = "{\"kind\":\"Pod\",\n\"spec\":{\"n\":1.10}}";
     check(
         "-",
