@@ -1,6 +1,6 @@
 //! `kvctl tls` without a running cluster.
 
-use std::fs;
+use std::{fs, process::Command};
 
 use kv_client::tls::Identity;
 use raft_rpc::tls::Holder;
@@ -41,6 +41,25 @@ fn init_works_offline_and_node_adds_addresses() {
         let file = made.lines().next().unwrap().strip_prefix(&pki.file("new/user-")).unwrap();
         let identity = read(&pki, &format!("new/user-{}", file.strip_suffix(".pem").unwrap()));
         assert_eq!(identity.holder, Some(Holder::User(name)));
+    }
+}
+
+#[test]
+fn files_that_the_options_name_can_be_created() {
+    let root = tempfile::tempdir().unwrap();
+    let kvctl = |line: &str| {
+        let options =
+            "--tls-ca certs/ca.pem --tls-cert certs/user-a.pem --tls-key certs/user-a.key";
+        let mut command = Command::new(&programs!().kvctl);
+        command.args(options.split(' ').chain(line.split(' '))).current_dir(&root);
+        words(&command.output().unwrap())
+    };
+    assert!(kvctl("tls status").contains("No such file"), "a command that connects needs them");
+    kvctl("tls init --host a.test");
+    kvctl("tls node 1 --address a.test");
+    let made = kvctl("tls user a");
+    for file in ["ca.pem", "node-1.pem", "user-a.pem", "user-a.key"] {
+        assert!(root.path().join("certs").join(file).exists(), "{file}: {made}");
     }
 }
 

@@ -50,19 +50,20 @@ use crate::login::{credentials, renew};
 use crate::output::escape;
 use crate::silence::report_outages;
 use crate::{
-    args::{Bounds, Cli, Command, Global, Snapshot, Stale},
+    args::{Bounds, Cli, Command, Global, Snapshot, Stale, Tls},
     time::When,
 };
 
 /// Runs the parsed command.
 pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
     let mut global = cli.global;
-    match endpoints::normalize(&mut global) {
-        _ if can_run_offline(&cli.command) => {}
-        parsed => endpoints::check_names(&global, &parsed?).await?,
+    let parsed = endpoints::normalize(&mut global);
+    if is_local(&cli.command) {
+        return perform(&global, cli.command).await;
     }
+    endpoints::check_names(&global, &parsed?).await?;
     global.connector = connector(&global)?;
-    if !matches!(cli.command, Command::Login { .. } | Command::Logout) {
+    if !matches!(cli.command, Command::Login { .. }) {
         global.credentials = credentials(&global)?;
     }
     let ended = perform(&global, cli.command).await;
@@ -72,14 +73,18 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
     ended
 }
 
-/// Returns whether a command can work without a cluster. Invalid endpoints are then reported only if it creates a client.
-fn can_run_offline(command: &Command) -> bool {
+/// Returns whether a command needs no cluster, and so ignores the endpoints, credentials and TLS files. It may be about to
+/// create those files.
+fn is_local(command: &Command) -> bool {
+    if let Command::Tls(Tls::Init { cluster, hosts, .. }) = command {
+        return !cluster.is_empty() || !hosts.is_empty();
+    }
     matches!(
         command,
         Command::Completions { .. }
             | Command::Logout
             | Command::Snapshot(Snapshot::Verify { .. })
-            | Command::Tls(_)
+            | Command::Tls(Tls::Node { .. } | Tls::User { .. })
     )
 }
 
