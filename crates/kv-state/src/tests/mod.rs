@@ -8,6 +8,7 @@ mod digest;
 mod envelope;
 mod events;
 mod generator;
+mod log;
 mod model;
 mod release_0_3;
 mod timeline;

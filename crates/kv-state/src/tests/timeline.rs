@@ -4,6 +4,7 @@ use std::ops::Bound;
 
 use kv_types::{AccessChange, AdminResponse, Secret, WireStamp};
 
+use super::log::{Log, put, write};
 use super::*;
 use crate::{
     Author,
@@ -11,48 +12,6 @@ use crate::{
 };
 
 const NOON: u64 = 1_772_366_400_000;
-
-pub(super) struct Log {
-    pub(super) vfs: MemVfs,
-    pub(super) applier: Applier,
-    pub(super) entries: Vec<Entry>,
-}
-
-impl Log {
-    pub(super) fn new() -> Self {
-        let vfs = MemVfs::new(1);
-        Self { applier: open(&vfs, 1, 4000), vfs, entries: Vec::new() }
-    }
-
-    pub(super) fn push(&mut self, stamp_ms: u64, command: &[u8]) {
-        let mut body = BytesMut::new();
-        command::stamp_into(stamp_ms, command, &mut body);
-        let pos = LogPos { term: Term(1), index: LogIndex(self.entries.len() as u64 + 1) };
-        self.entries.push(Entry { pos, body: Body::Command(body.freeze()) });
-    }
-
-    /// Applies the outstanding entries, and returns a reader.
-    pub(super) fn apply(&mut self) -> StateReader {
-        let applied = usize::try_from(self.applier.applied().index.0).unwrap();
-        self.applier.apply::<()>(&self.entries[applied..], &[]).unwrap();
-        self.applier.reader()
-    }
-
-    /// Restarts from the flushed state, so that the next [`apply`](Self::apply) replays the rest.
-    fn restart(self, boot: u64) -> Self {
-        let Self { vfs, applier, entries } = self;
-        drop(applier);
-        Self { applier: open(&vfs, boot, 4000), vfs, entries }
-    }
-}
-
-pub(super) fn write(operation: WriteOperation) -> Bytes {
-    command::encode(&WriteRequest { tag: None, operation })
-}
-
-pub(super) fn put(key: &'static str) -> Bytes {
-    write(WriteOperation::Update(Growing(Update { key: key.into(), ..Update::default() })))
-}
 
 fn stamp(reader: &StateReader, revision: u64, key: &'static str) -> (u64, String) {
     let Ok(Response::Admin(AdminResponse::Stamps(mut stamps))) =
