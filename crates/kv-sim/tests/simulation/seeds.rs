@@ -63,18 +63,9 @@ fn invariants_hold_with_full_coverage() {
 /// A fleet is much cheaper to simulate than the rest of a seed, so it gets more seeds. `FLEET_SEEDS=n` sets their number.
 #[test]
 fn fleet_survives_wiped_and_restored_disks() {
-    run_fleets(SEEDS, std::env::var("FLEET_SEEDS").map_or(30, |it| it.parse().expect("a number")));
-}
-
-#[test]
-#[ignore = "slow"]
-fn fleet_survives_more_seeds() {
-    run_fleets(SEEDS + 30, 70);
-}
-
-fn run_fleets(first: u64, count: u64) {
+    let count = std::env::var("FLEET_SEEDS").map_or(30, |it| it.parse().expect("a number"));
     let mut counts = Counts::default();
-    for seed in first..first + count {
+    for seed in SEEDS..SEEDS + count {
         match sim::fleet::run(seed, &Options { lines: true, ..Options::default() }) {
             Ok((more, _hash)) => counts = counts.plus(&more),
             Err(failure) => panic!("seed {seed}: {}\n{}", failure.what, failure.tail.join("\n")),
