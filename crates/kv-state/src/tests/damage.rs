@@ -71,7 +71,8 @@ fn entries_wait_for_the_rows_that_they_read_indirectly() {
     }
 }
 
-/// `perform_reads` repeats the applier's reads by hand, so a new read of the applier fails here until it is added there.
+/// `perform_reads` repeats the applier's reads by hand. This compares the two for the generator's commands, which lack imports,
+/// backups and changes of access.
 #[test]
 fn every_entry_that_is_judged_readable_can_be_applied() {
     let (mut applied, mut held) = (0, 0);
