@@ -40,6 +40,9 @@ const LOG_TARGET: &str = "kv_server::server::storage_threads";
 /// How long the log has to be idle before it records on disk how far it is durable.
 const LOG_IDLE: Duration = Duration::from_millis(100);
 
+/// How often the free space is measured during writes. It is below [`LOG_IDLE`], so a measurement follows the last write too.
+const SPACE_INTERVAL: Duration = Duration::from_millis(50);
+
 /// How often a full disk is measured again.
 const FULL_DISK: Duration = Duration::from_millis(500);
 
@@ -61,10 +64,10 @@ impl StorageThreads {
     /// Runs the log thread, which writes all queued jobs with one append and one sync.
     ///
     /// When idle and on exit, it records the durable position, so that later damage to the last records is not mistaken
-    /// for a torn tail. It also measures the free space with each write, and periodically while the disk is full.
+    /// for a torn tail. It also measures the free space, while it writes or the disk is full.
     pub(crate) fn run_log(&self, jobs: &Inbox<LogJob>, mut log: LogWriter, mut space: SpaceWatch) {
         let mut taken = Vec::new();
-        let (mut idle_at, mut purged) = (None, log.purged());
+        let (mut idle_at, mut measure_at, mut purged) = (None, Instant::now(), log.purged());
         // The disk may already be full at startup.
         check_space(self.local.node(), &self.consensus, &self.capacity, &mut space);
         loop {
@@ -73,7 +76,8 @@ impl StorageThreads {
             if jobs.take(&mut taken, until) == Taken::Closed {
                 break;
             }
-            if full_at.is_some() || !taken.is_empty() {
+            if full_at.is_some() || Instant::now() >= measure_at {
+                measure_at = Instant::now() + SPACE_INTERVAL;
                 check_space(self.local.node(), &self.consensus, &self.capacity, &mut space);
             }
             if taken.is_empty() && !log.lacks_room() {
