@@ -13,10 +13,11 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use kv_net::Connector;
+use futures::future::BoxFuture;
+use kv_net::{Connector, InlineTask};
 use kv_replica::{InForce, PeerProgram};
-use raft_core::{LogIndex, Membership, NodeId};
-use raft_rpc::{Link, LinkOptions, LinkOwner, LinkStatus, LinkTask, Refusal};
+use raft_core::{Envelope, LogIndex, Membership, NodeId};
+use raft_rpc::{Dropped, Link, LinkOptions, LinkOwner, LinkStatus, Refusal, wire_bytes};
 use tokio::runtime::Handle;
 
 use crate::{
@@ -30,6 +31,8 @@ use crate::{
 
 /// The maximum number of non-members that are dialled because they have connected to this node.
 const NON_MEMBERS_MAX: usize = 8;
+/// The largest batch that is written sooner than a network thread is woken.
+const INLINE_BYTES_MAX: usize = 16 << 10;
 
 /// A snapshot of this node's view of the cluster.
 #[derive(Clone, Debug)]
@@ -49,10 +52,21 @@ pub(crate) struct Peer {
     pub(crate) addresses: Vec<String>,
     /// Carries Raft messages.
     pub(crate) link: Link,
+    link_task: InlineTask,
     /// Carries client writes while the peer is the leader.
     pub(crate) forwarder: Forwarder,
     /// Carries diagnostic requests.
     pub(super) dialer: Arc<Dialer>,
+}
+
+impl Peer {
+    /// Sends Raft messages without blocking. If they are small and the link is idle, the calling thread writes them itself.
+    pub(crate) fn send(&self, batch: Vec<Envelope>) -> Result<(), Dropped> {
+        if batch.iter().map(wire_bytes).sum::<usize>() > INLINE_BYTES_MAX {
+            return self.link.send(batch);
+        }
+        self.link_task.poll_after(|| self.link.send(batch))
+    }
 }
 
 impl Cluster {
@@ -223,8 +237,8 @@ impl PeerKeeper {
                     Peer { addresses, ..peer }
                 }
                 None => {
-                    let (peer, link, forwarder) = self.connect(id, addresses);
-                    tasks.push((link, forwarder));
+                    let (peer, its_tasks) = self.connect(id, addresses);
+                    tasks.extend(its_tasks);
                     peer
                 }
             };
@@ -234,9 +248,8 @@ impl PeerKeeper {
         self.cluster = Arc::new(next);
         self.handle.current.send_replace(Arc::clone(&self.cluster));
         // Spawned after publishing, because their handshakes advertise this node's address from the new view.
-        for (link, forwarder) in tasks {
-            drop(self.runtime.spawn(link.run()));
-            drop(self.runtime.spawn(forwarder.run()));
+        for task in tasks {
+            drop(self.runtime.spawn(task));
         }
     }
 
@@ -247,7 +260,7 @@ impl PeerKeeper {
         membership.nodes().keys().flat_map(of).collect()
     }
 
-    fn connect(&self, id: NodeId, addresses: Vec<String>) -> (Peer, LinkTask, ForwardTask) {
+    fn connect(&self, id: NodeId, addresses: Vec<String>) -> (Peer, [BoxFuture<'static, ()>; 2]) {
         let (link, link_task) = Link::new(
             id,
             addresses.first().cloned().unwrap_or_default(),
@@ -260,6 +273,8 @@ impl PeerKeeper {
         let (handle, connector) = (Arc::clone(&self.handle), Arc::clone(&self.connector));
         let (forwarder, forward_task) = ForwardTask::new(handle, id, connector, self.frame_bytes);
         let dialer = Arc::new(Dialer::new(Arc::clone(&self.connector)));
-        (Peer { id, addresses, link, forwarder, dialer }, link_task, forward_task)
+        let (link_task, spawned) = InlineTask::new(self.runtime.clone(), link_task.run());
+        let peer = Peer { id, addresses, link, link_task, forwarder, dialer };
+        (peer, [Box::pin(spawned), Box::pin(forward_task.run())])
     }
 }

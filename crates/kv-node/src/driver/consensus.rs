@@ -401,6 +401,10 @@ impl ConsensusDriver {
 
     /// Dispatches the outputs. Returns `true` after a fatal failure.
     fn dispatch(&mut self) -> bool {
+        // Before sending, which may take a system call: a client may be waiting for these entries.
+        if !self.out.apply.is_empty() {
+            self.downstream.apply.push_all(self.out.apply.drain(..));
+        }
         self.send();
         let out = &mut self.out;
         // After sending, because one of the messages may notify a removed node.
@@ -409,9 +413,6 @@ impl ConsensusDriver {
         }
         if !out.log.is_empty() {
             self.downstream.log.push_all(out.log.drain(..));
-        }
-        if !out.apply.is_empty() {
-            self.downstream.apply.push_all(out.apply.drain(..));
         }
         if !out.fetch.is_empty() {
             self.downstream.fetch.push_all(out.fetch.drain(..));
@@ -471,7 +472,7 @@ impl ConsensusDriver {
         }
         for (peer, batch) in peers.iter().zip(&mut self.outgoing) {
             let messages = batch.len() as u64;
-            if messages > 0 && peer.link.send(std::mem::take(batch)).is_err() {
+            if messages > 0 && peer.send(std::mem::take(batch)).is_err() {
                 *self.telemetry.metrics.send_failures.lock().entry(peer.id).or_default() +=
                     messages;
                 self.consensus.handle(now, ConsensusInput::PeerUnreachable(peer.id));
