@@ -2,26 +2,36 @@
 //!
 //! HTTP/2 libraries write each message of a few hundred bytes separately. Every write costs a system call, a TCP
 //! segment and a wakeup at the receiver, which together take as long as the rest of a small call.
+//!
+//! It also bounds what a connection writes during one poll. A fast client of large responses would otherwise keep the thread from
+//! its other connections, including those of peers, for milliseconds.
 
 use std::{
     io,
-    pin::Pin,
+    pin::{Pin, pin},
     sync::Arc,
     task::{Context, Poll, ready},
 };
 
 use bytes::{Buf as _, BytesMut};
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    task::yield_now,
+};
 
 use crate::buffers::rewind;
 
-/// The buffer is written early at this size, so that the reader can start and the buffer stays small.
-const BUFFER_BYTES_MAX: usize = 64 << 10;
+/// The buffer is written early at this size, so that the reader can start and the buffer stays small. Linux passes at most
+/// 64 KiB to a device at once, including the headers of TCP and TLS, so a full 64 KiB would leave a second, tiny packet.
+const BUFFER_BYTES_MAX: usize = 63 << 10;
+/// What a connection may write during one poll.
+const TURN_BYTES_MAX: usize = 2 * BUFFER_BYTES_MAX;
 
 /// Wraps `io` in a buffering stream for a connection, and returns it with the driver that flushes it.
 pub fn gather<T>(io: T) -> (Gathered<T>, Turns<T>) {
-    let outbox = Outbox { io, written: BytesMut::new(), is_sent: true, failed: None };
+    let outbox =
+        Outbox { io, written: BytesMut::new(), turn_bytes: None, is_sent: true, failed: None };
     let outbox = Arc::new(Mutex::new(outbox));
     (Gathered(Arc::clone(&outbox)), Turns { outbox, has_yielded: false })
 }
@@ -41,6 +51,8 @@ pub struct Turns<T> {
 struct Outbox<T> {
     io: T,
     written: BytesMut,
+    /// The bytes accepted during the current [`Turns::poll`], if there is one.
+    turn_bytes: Option<usize>,
     /// Whether `io` has been flushed too. TLS holds data back when the remote end reads slowly.
     is_sent: bool,
     /// A write error, returned to the connection on its next write or flush.
@@ -76,8 +88,10 @@ impl<T: AsyncWrite + Unpin> Turns<T> {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
+        self.outbox.lock().turn_bytes = Some(0);
         let done = connection.poll(context);
         let mut outbox = self.outbox.lock();
+        outbox.turn_bytes = None;
         if !outbox.is_sent
             && let Poll::Ready(Err(error)) = outbox.poll_send(context)
         {
@@ -110,6 +124,10 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Gathered<T> {
         if let Some(error) = outbox.failed.take() {
             return Poll::Ready(Err(error));
         }
+        if outbox.turn_bytes >= Some(TURN_BYTES_MAX) {
+            // Unlike waking itself, this lets the runtime look for ready sockets before it polls the task again.
+            ready!(pin!(yield_now()).poll(context));
+        }
         if outbox.written.len() >= BUFFER_BYTES_MAX {
             ready!(outbox.poll_send(context))?;
         }
@@ -117,6 +135,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Gathered<T> {
             bytes.split_at(bytes.len().min(BUFFER_BYTES_MAX - outbox.written.len()));
         rewind(&mut outbox.written);
         outbox.written.extend_from_slice(bytes);
+        outbox.turn_bytes = outbox.turn_bytes.map(|before| before + bytes.len());
         outbox.is_sent = false;
         Poll::Ready(Ok(bytes.len()))
     }
@@ -135,7 +154,10 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Gathered<T> {
 
 #[cfg(test)]
 mod tests {
-    use std::{future::pending, pin::pin, task::Waker};
+    use std::{
+        future::{pending, poll_fn},
+        task::Waker,
+    };
 
     use tokio::io::AsyncWriteExt as _;
 
@@ -187,7 +209,7 @@ mod tests {
         let half = vec![7; BUFFER_BYTES_MAX / 2];
         for (parts, writes) in [
             (vec![b"head".to_vec(), b"data".to_vec(), b"end".to_vec()], vec![11]),
-            (vec![half; 5], vec![BUFFER_BYTES_MAX, BUFFER_BYTES_MAX, BUFFER_BYTES_MAX / 2]),
+            (vec![half; 3], vec![BUFFER_BYTES_MAX, BUFFER_BYTES_MAX / 2]),
         ] {
             let (io, mut turns) = gather(Writes::default());
             let mut connection = pin!(write(io, parts.clone()));
@@ -198,6 +220,20 @@ mod tests {
             assert_eq!(done.iter().map(Vec::len).collect::<Vec<_>>(), writes);
             assert_eq!(done.concat(), parts.concat());
         }
+    }
+
+    #[tokio::test]
+    async fn a_large_response_takes_several_polls() {
+        let response = vec![7; 2 * TURN_BYTES_MAX + 1];
+        let (mut io, mut turns) = gather(Writes::default());
+        let (mut connection, mut sent) = (pin!(io.write_all(&response)), Vec::new());
+        let served = poll_fn(|context| {
+            let polled = turns.poll(connection.as_mut(), false, context);
+            sent.push(std::mem::take(&mut turns.outbox.lock().io.done).concat().len());
+            polled
+        });
+        served.await.unwrap();
+        assert_eq!(sent, [TURN_BYTES_MAX, TURN_BYTES_MAX, 1]);
     }
 
     #[test]

@@ -32,7 +32,7 @@ use crate::{
     transport::{
         gzip,
         memory::{CallPermit, Cover, meter},
-        reply::{Encoded, Reply, yielding},
+        reply::{Encoded, Reply},
         request_body::{RequestBody, deadline, message_bytes_max, reserve_body, reserve_items},
         txn_items::{count_fields, count_txn_items},
     },
@@ -136,7 +136,7 @@ pub(crate) fn respond(caller: &Caller, reply: impl Reply) -> GrpcResult<Response
         Encoded::Chunks(chunks) => {
             let frames =
                 chunks.map(|chunk| chunk.map(Frame::data)).chain([Ok(Frame::trailers(OK.clone()))]);
-            response(Body::new(StreamBody::new(yielding(stream::iter(frames)))), caller.uses_gzip)
+            response(Body::new(StreamBody::new(stream::iter(frames))), caller.uses_gzip)
         }
     })
 }

@@ -22,7 +22,7 @@ use crate::{
     errors::{GrpcResult, rejected},
     transport::{
         memory::{CallPermit, Cover, meter},
-        reply::{Encoded, Reply, yielding},
+        reply::{Encoded, Reply},
         request_body::{RequestBody, deadline, message_bytes_max, reserve_items},
     },
 };
@@ -117,7 +117,7 @@ fn into_body(caller: &Caller, encoded: Encoded, chunk_bytes: usize) -> Body {
         let chunk = caller.service().offload().run(chunk_bytes, || chunks.next()).await?;
         Some((chunk.map(Frame::data), (caller, chunks)))
     });
-    Body::new(StreamBody::new(yielding(frames.boxed())))
+    Body::new(StreamBody::new(frames.boxed()))
 }
 
 /// Returns the response to a streaming call: one object per line, up to the first error.

@@ -7,7 +7,6 @@ use etcd_wire::{
     Prefix, append_frame,
     messages::{KeyValue, RangeResponse},
 };
-use futures::{Stream, StreamExt as _};
 use kv_node::service::{Account, Charge, MemoryBudget, overloaded};
 use parking_lot::Mutex;
 use prost::Message;
@@ -29,15 +28,6 @@ pub(crate) enum Encoded {
     Whole(Bytes),
     /// Chunks that are encoded lazily, as the connection becomes writable.
     Chunks(Box<dyn Iterator<Item = GrpcResult<Bytes>> + Send>),
-}
-
-/// Returns the frames of a large response as a stream that yields before each. A fast client would otherwise keep the network
-/// thread from its other connections, including those of peers, for milliseconds.
-pub(crate) fn yielding<T>(frames: impl Stream<Item = T>) -> impl Stream<Item = T> {
-    frames.then(async |frame| {
-        tokio::task::yield_now().await;
-        frame
-    })
 }
 
 /// The response to a unary call.
