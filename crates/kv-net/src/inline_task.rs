@@ -120,14 +120,15 @@ impl fmt::Debug for InlineTask {
 #[cfg(test)]
 mod tests {
     use std::{
-        sync::mpsc::{Receiver, channel},
+        collections::HashSet,
+        sync::mpsc::{Receiver, sync_channel},
         thread::{self, ThreadId},
         time::Duration,
     };
 
     use tokio::{
         runtime::{Builder, Runtime},
-        sync::mpsc::{UnboundedSender, unbounded_channel},
+        sync::mpsc::{Sender, channel},
         task::{JoinHandle, yield_now},
         time::{sleep, timeout},
     };
@@ -146,14 +147,14 @@ mod tests {
 
     struct Fixture {
         task: InlineTask,
-        jobs: UnboundedSender<Job>,
+        jobs: Sender<Job>,
         done: Receiver<ThreadId>,
         ended: JoinHandle<()>,
     }
 
     impl Fixture {
         fn spawn(runtime: &Runtime) -> Self {
-            let ((jobs, mut queue), (report, done)) = (unbounded_channel(), channel());
+            let ((jobs, mut queue), (report, done)) = (channel(2), sync_channel(2));
             let (task, spawned) = InlineTask::new(runtime.handle().clone(), async move {
                 while let Some(job) = queue.recv().await {
                     match job {
@@ -168,7 +169,7 @@ mod tests {
         }
 
         fn feed(&self, job: Job) -> usize {
-            self.task.poll_after(|| self.jobs.send(job)).unwrap();
+            self.task.poll_after(|| self.jobs.try_send(job)).unwrap();
             self.done.try_iter().count()
         }
 
@@ -189,7 +190,7 @@ mod tests {
         let fixture = Fixture::spawn(&runtime);
         assert_eq!((fixture.feed(Job::Nothing), fixture.run(&runtime)), (0, 1), "not yet started");
         assert_eq!(fixture.feed(Job::Nothing), 1);
-        fixture.jobs.send(Job::Nothing).unwrap();
+        fixture.jobs.try_send(Job::Nothing).unwrap();
         assert_eq!((fixture.feed(Job::Nothing), fixture.run(&runtime)), (0, 2), "already woken");
         assert_eq!(runtime.block_on(async { fixture.feed(Job::Nothing) }), 0);
         assert_eq!(fixture.run(&runtime), 1);
@@ -216,7 +217,7 @@ mod tests {
                 fixture.run(&runtime);
             }
             drop(runtime);
-            assert!(fixture.task.poll_after(|| fixture.jobs.send(Job::Sleep)).is_err());
+            assert!(fixture.task.poll_after(|| fixture.jobs.try_send(Job::Sleep)).is_err());
         }
     }
 
@@ -224,11 +225,11 @@ mod tests {
     fn racing_threads_lose_no_wake_up() {
         let runtime = Builder::new_multi_thread().worker_threads(1).build().unwrap();
         let Fixture { task, jobs, done, .. } = Fixture::spawn(&runtime);
-        let mut threads = std::collections::HashSet::new();
+        let mut threads = HashSet::new();
         for _ in 0..2_000 {
             thread::scope(|scope| {
-                scope.spawn(|| jobs.send(Job::Nothing).unwrap());
-                task.poll_after(|| jobs.send(Job::Nothing)).unwrap();
+                scope.spawn(|| jobs.try_send(Job::Nothing).unwrap());
+                task.poll_after(|| jobs.try_send(Job::Nothing)).unwrap();
             });
             threads.extend([(); 2].map(|()| done.recv_timeout(TIMEOUT).unwrap()));
         }

@@ -254,7 +254,7 @@ mod tests {
         let (mut io, mut turns) = gather(Writes { is_broken: true, ..Writes::default() });
         let mut connection = pin!(async {
             io.write_all(b"lost").await?;
-            tokio::task::yield_now().await;
+            yield_now().await;
             io.flush().await
         });
         assert!(turns.poll(connection.as_mut(), false, &mut context).is_pending());
