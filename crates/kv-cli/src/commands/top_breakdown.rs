@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 
 use crate::failure::Failure;
-use crate::output::{Emphasis, Output, escape};
+use crate::output::{Emphasis, Output, escape, sanitize};
 
 /// The number of users, and of prefixes, that are shown.
 const CONSUMERS_MAX: usize = 5;
@@ -52,10 +52,9 @@ pub(super) fn print(output: &mut Output, nodes: &[(u64, &Breakdown)]) -> Result<
         nodes.iter().filter_map(|(id, it)| Some(latency_row(*id, it.latency.as_ref()?)));
     let header = ["node", "disk ms", "network ms", "queue ms", "apply ms", "round trips, ms"];
     table(output, &header, latencies.collect())?;
-    let users = load_rows(nodes.iter().flat_map(|(_, it)| &it.load.users));
-    table(output, &["load by user", "requests/s", "CPU %"], users)?;
-    let prefixes = load_rows(nodes.iter().flat_map(|(_, it)| &it.load.prefixes));
-    table(output, &["load by prefix", "requests/s", "CPU %"], prefixes)
+    let loads = || nodes.iter().map(|(_, it)| &it.load);
+    table(output, &["load by user", "requests/s", "CPU %"], user_rows(loads()))?;
+    table(output, &["load by prefix", "requests/s", "CPU %"], prefix_rows(loads()))
 }
 
 fn table(output: &mut Output, header: &[&str], rows: Vec<Vec<String>>) -> Result<(), Failure> {
@@ -75,8 +74,20 @@ fn latency_row(id: u64, Latency { parts, round_trips_ms }: &Latency) -> Vec<Stri
     row
 }
 
+fn user_rows<'a>(loads: impl Iterator<Item = &'a Load>) -> Vec<Vec<String>> {
+    // A node quotes and escapes an unusual user name itself.
+    load_rows(loads.flat_map(|it| &it.users), |name| sanitize(name).into_owned())
+}
+
+fn prefix_rows<'a>(loads: impl Iterator<Item = &'a Load>) -> Vec<Vec<String>> {
+    load_rows(loads.flat_map(|it| &it.prefixes), |name| escape(name.as_bytes()))
+}
+
 /// Adds up the load of each name over all nodes, and returns the rows of the largest.
-fn load_rows<'a>(consumers: impl Iterator<Item = &'a Consumer>) -> Vec<Vec<String>> {
+fn load_rows<'a>(
+    consumers: impl Iterator<Item = &'a Consumer>,
+    show: fn(&str) -> String,
+) -> Vec<Vec<String>> {
     let mut sums = BTreeMap::<&str, (f64, f64)>::new();
     for Consumer { name, requests, cost_ms } in consumers {
         let sum = sums.entry(name).or_default();
@@ -85,7 +96,24 @@ fn load_rows<'a>(consumers: impl Iterator<Item = &'a Consumer>) -> Vec<Vec<Strin
     let mut sums = Vec::from_iter(sums);
     sums.sort_by(|(_, (_, a)), (_, (_, b))| b.total_cmp(a));
     let row = |(name, (requests, cost_ms)): (&str, (f64, f64))| {
-        vec![escape(name.as_bytes()), format!("{requests:.0}"), format!("{:.1}", cost_ms / 10.0)]
+        vec![show(name), format!("{requests:.0}"), format!("{:.1}", cost_ms / 10.0)]
     };
     sums.into_iter().take(CONSUMERS_MAX).map(row).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_types::show_name;
+
+    use super::*;
+
+    #[test]
+    fn names_are_escaped_once() {
+        let unusual = "corp\\ci\n\x1b";
+        let only = |name| vec![Consumer { name, requests: 1.0, cost_ms: 1.0 }];
+        let users = only(format!("user {}", show_name(unusual)));
+        let loads = [Load { users, prefixes: only(unusual.to_owned()) }];
+        assert_eq!(user_rows(loads.iter())[0][0], r#"user "corp\\ci\n\u{1b}""#);
+        assert_eq!(prefix_rows(loads.iter())[0][0], r"corp\\ci\n\x1b");
+    }
 }
