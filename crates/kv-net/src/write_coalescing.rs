@@ -10,7 +10,7 @@ use std::{
     io,
     pin::{Pin, pin},
     sync::Arc,
-    task::{Context, Poll, ready},
+    task::{Context, Poll, Waker, ready},
 };
 
 use bytes::{Buf as _, BytesMut};
@@ -30,8 +30,15 @@ const TURN_BYTES_MAX: usize = 2 * BUFFER_BYTES_MAX;
 
 /// Wraps `io` in a buffering stream for a connection, and returns it with the driver that flushes it.
 pub fn gather<T>(io: T) -> (Gathered<T>, Turns<T>) {
-    let outbox =
-        Outbox { io, written: BytesMut::new(), turn_bytes: None, is_sent: true, failed: None };
+    let outbox = Outbox {
+        io,
+        written: BytesMut::new(),
+        turn_bytes: None,
+        is_write_pending: false,
+        reader: None,
+        is_sent: true,
+        failed: None,
+    };
     let outbox = Arc::new(Mutex::new(outbox));
     (Gathered(Arc::clone(&outbox)), Turns { outbox, has_yielded: false })
 }
@@ -53,6 +60,9 @@ struct Outbox<T> {
     written: BytesMut,
     /// The bytes accepted during the current [`Turns::poll`], if there is one.
     turn_bytes: Option<usize>,
+    is_write_pending: bool,
+    /// The reader from which the end of the stream is withheld until the pending write proceeds.
+    reader: Option<Waker>,
     /// Whether `io` has been flushed too. TLS holds data back when the remote end reads slowly.
     is_sent: bool,
     /// A write error, returned to the connection on its next write or flush.
@@ -60,6 +70,26 @@ struct Outbox<T> {
 }
 
 impl<T: AsyncWrite + Unpin> Outbox<T> {
+    fn poll_write(&mut self, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        if let Some(error) = self.failed.take() {
+            return Poll::Ready(Err(error));
+        }
+        if self.turn_bytes >= Some(TURN_BYTES_MAX) {
+            // Unlike waking itself, this lets the runtime look for ready sockets before it polls the task again.
+            ready!(pin!(yield_now()).poll(context));
+        }
+        if self.written.len() >= BUFFER_BYTES_MAX {
+            ready!(self.poll_send(context))?;
+        }
+        let (bytes, _later) =
+            bytes.split_at(bytes.len().min(BUFFER_BYTES_MAX - self.written.len()));
+        rewind(&mut self.written);
+        self.written.extend_from_slice(bytes);
+        self.turn_bytes = self.turn_bytes.map(|before| before + bytes.len());
+        self.is_sent = false;
+        Poll::Ready(Ok(bytes.len()))
+    }
+
     fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.written.is_empty() {
             let sent = ready!(Pin::new(&mut self.io).poll_write(context, &self.written))?;
@@ -105,12 +135,25 @@ impl<T: AsyncWrite + Unpin> Turns<T> {
 }
 
 impl<T: AsyncRead + Unpin> AsyncRead for Gathered<T> {
+    /// Withholds the end of the stream while a write is pending. hyper would abandon its response, although a client that has
+    /// only closed its sending side still reads. If the client is gone, the write fails.
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0.lock().io).poll_read(context, buffer)
+        let (outbox, room) = (&mut *self.0.lock(), buffer.remaining());
+        let read = ready!(Pin::new(&mut outbox.io).poll_read(context, buffer));
+        let has_ended = match &read {
+            Ok(()) => room > 0 && buffer.remaining() == room,
+            // TLS without a `close_notify`.
+            Err(error) => error.kind() == io::ErrorKind::UnexpectedEof,
+        };
+        if has_ended && outbox.is_write_pending {
+            outbox.reader = Some(context.waker().clone());
+            return Poll::Pending;
+        }
+        Poll::Ready(read)
     }
 }
 
@@ -121,23 +164,12 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Gathered<T> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let outbox = &mut *self.0.lock();
-        if let Some(error) = outbox.failed.take() {
-            return Poll::Ready(Err(error));
+        let written = outbox.poll_write(context, bytes);
+        outbox.is_write_pending = written.is_pending();
+        if let Some(reader) = outbox.reader.take_if(|_| written.is_ready()) {
+            reader.wake();
         }
-        if outbox.turn_bytes >= Some(TURN_BYTES_MAX) {
-            // Unlike waking itself, this lets the runtime look for ready sockets before it polls the task again.
-            ready!(pin!(yield_now()).poll(context));
-        }
-        if outbox.written.len() >= BUFFER_BYTES_MAX {
-            ready!(outbox.poll_send(context))?;
-        }
-        let (bytes, _later) =
-            bytes.split_at(bytes.len().min(BUFFER_BYTES_MAX - outbox.written.len()));
-        rewind(&mut outbox.written);
-        outbox.written.extend_from_slice(bytes);
-        outbox.turn_bytes = outbox.turn_bytes.map(|before| before + bytes.len());
-        outbox.is_sent = false;
-        Poll::Ready(Ok(bytes.len()))
+        written
     }
 
     /// Only reports an earlier error: [`Turns::poll`] does the flushing.
@@ -154,12 +186,9 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Gathered<T> {
 
 #[cfg(test)]
 mod tests {
-    use std::{
-        future::{pending, poll_fn},
-        task::Waker,
-    };
+    use std::future::{pending, poll_fn};
 
-    use tokio::io::AsyncWriteExt as _;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
 
     use super::*;
 
@@ -234,6 +263,34 @@ mod tests {
         });
         served.await.unwrap();
         assert_eq!(sent, [TURN_BYTES_MAX, TURN_BYTES_MAX, 1]);
+    }
+
+    /// The connection acts like hyper's for HTTP/1, which gives up its response when the stream ends.
+    #[tokio::test]
+    async fn a_half_closed_client_gets_the_whole_response() {
+        let response = vec![7; 3 * TURN_BYTES_MAX];
+        for socket_bytes in [1 << 10, response.len()] {
+            let (mut client, server) = duplex(socket_bytes);
+            let (io, mut turns) = gather(server);
+            let (mut reader, mut writer) = tokio::io::split(io);
+            let mut connection = pin!(async {
+                tokio::select! {
+                    biased;
+                    read = reader.read_u8() => panic!("the response is abandoned: {read:?}"),
+                    written = writer.write_all(&response) => written.unwrap(),
+                }
+                assert_eq!(reader.read(&mut [0]).await.unwrap(), 0);
+                writer.shutdown().await.unwrap();
+            });
+            let served = poll_fn(|context| turns.poll(connection.as_mut(), false, context));
+            let received = async {
+                let mut received = vec![client.read_u8().await.unwrap()];
+                client.shutdown().await.unwrap();
+                client.read_to_end(&mut received).await.unwrap();
+                received
+            };
+            assert!(tokio::join!(served, received).1 == response);
+        }
     }
 
     #[test]
