@@ -88,8 +88,8 @@ impl InlineTask {
 
     /// Calls `feed`, and polls the task on this thread if that has woken it. This never blocks.
     ///
-    /// The runtime polls it instead if the task is running or was already woken, since it may have other work of any size. So it
-    /// does if this is one of its own threads, which needs no waking, and lets more work gather.
+    /// A task that is running or was already woken is left to the runtime, since it may have other work of any size. So is one
+    /// that a thread of the runtime feeds: that costs no wake-up, and lets more work gather.
     pub fn poll_after<T>(&self, feed: impl FnOnce() -> T) -> T {
         let Shared { future, signal, runtime } = &*self.0;
         if Handle::try_current().is_ok() {
