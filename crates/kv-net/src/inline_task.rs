@@ -37,7 +37,7 @@ struct Shared {
     runtime: Handle,
 }
 
-/// The future's waker, whoever polls it.
+/// The future's waker, for both inline polls and those of the runtime.
 struct Signal {
     state: AtomicU8,
     task: AtomicWaker,
@@ -137,7 +137,7 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_secs(60);
 
-    /// What the task does before it reports its thread.
+    /// A job for the task, which then reports its thread id.
     #[derive(Debug)]
     enum Job {
         Nothing,

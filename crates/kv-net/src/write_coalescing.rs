@@ -25,7 +25,7 @@ use crate::buffers::rewind;
 /// The buffer is written early at this size, so that the reader can start and the buffer stays small. Linux passes at most
 /// 64 KiB to a device at once, including the headers of TCP and TLS, so a full 64 KiB would leave a second, tiny packet.
 const BUFFER_BYTES_MAX: usize = 63 << 10;
-/// What a connection may write during one poll.
+/// A connection's write budget per poll.
 const TURN_BYTES_MAX: usize = 2 * BUFFER_BYTES_MAX;
 
 /// Wraps `io` in a buffering stream for a connection, and returns it with the driver that flushes it.

@@ -31,7 +31,7 @@ use crate::{
 
 /// The maximum number of non-members that are dialled because they have connected to this node.
 const NON_MEMBERS_MAX: usize = 8;
-/// The largest batch that is written sooner than a network thread is woken.
+/// The largest batch that is written inline. Above it, waking a network thread delays consensus less.
 const INLINE_BYTES_MAX: usize = 16 << 10;
 
 /// A snapshot of this node's view of the cluster.
