@@ -20,7 +20,7 @@ use kv_config::listen::ListenConfig;
 use kv_net::{IncomingBody, Io, Turns, gather};
 use tokio::time::timeout;
 
-use crate::server::net::{authority, http2_streams::Streams, prefixed_io::replay};
+use crate::server::net::{authority, bdp_pings, http2_streams::Streams, prefixed_io::replay};
 
 /// The first bytes of the HTTP/2 connection preface.
 pub(crate) const HTTP2: [u8; 4] = *b"PRI ";
@@ -80,7 +80,8 @@ where
     B: Body<Data: Send, Error: Into<Box<dyn Error + Send + Sync>>> + Send + 'static,
 {
     let io = replay(first, io);
-    let (io, turns) = gather(if first == HTTP2 { authority::tolerate(io) } else { io });
+    let io = if first == HTTP2 { bdp_pings::throttle(authority::tolerate(io)) } else { io };
+    let (io, turns) = gather(io);
     let (io, streams) = (TokioIo::new(io), Streams::new());
     let service = service_fn(|request: Request<Incoming>| {
         if first == HTTP2 {

@@ -1,6 +1,7 @@
 //! Connection limits and HTTP transport.
 
 mod authority;
+mod bdp_pings;
 pub(crate) mod connection_limit;
 pub(crate) mod handshake_limit;
 mod http2_streams;
