@@ -333,7 +333,7 @@ impl<W> Consensus<W> {
         }
         [
             self.tick_at(),
-            self.proposals.lingers_until,
+            self.proposals.deadline(),
             self.flush_policy.deadline(),
             self.purge_deadline(),
             self.leases.deadline(self.applied.index),

@@ -26,7 +26,9 @@ pub(super) struct Proposals<W> {
     /// In the log.
     pub(super) pending: Pending<W>,
     /// The time at which the queued ones stop waiting for a larger batch.
-    pub(super) lingers_until: Option<Micros>,
+    lingers_until: Option<Micros>,
+    /// Whether they wait for a backlog, rather than only for a sync.
+    has_backlog: bool,
     linger_max: Duration,
     len_max: usize,
 }
@@ -34,7 +36,22 @@ pub(super) struct Proposals<W> {
 impl<W> Proposals<W> {
     pub(super) fn new(len_max: usize, linger_max: Duration) -> Self {
         let (queued, submitted, pending) = (Vec::new(), VecDeque::new(), Pending::new());
-        Self { queued, submitted, pending, lingers_until: None, linger_max, len_max }
+        Self {
+            queued,
+            submitted,
+            pending,
+            lingers_until: None,
+            has_backlog: false,
+            linger_max,
+            len_max,
+        }
+    }
+
+    /// Returns when the queued proposals need a timer to end their wait.
+    ///
+    /// Behind a sync they need none, since that sync or a commit ends it. A timer would wake a thread twice for most batches.
+    pub(super) fn deadline(&self) -> Option<Micros> {
+        self.lingers_until.filter(|_| self.has_backlog)
     }
 
     pub(super) fn len(&self) -> usize {
@@ -132,7 +149,8 @@ impl<W> Consensus<W> {
         let bytes: usize =
             self.proposals.queued.iter().map(|proposal| proposal.command.len()).sum();
         let Status { role, commit, durable, last, .. } = self.raft.status();
-        let is_busy = durable.max(commit) < last.index || last.index.0 - commit.0 >= BACKLOG_MIN;
+        self.proposals.has_backlog = last.index.0 - commit.0 >= BACKLOG_MIN;
+        let is_busy = durable.max(commit) < last.index || self.proposals.has_backlog;
         let lingers = role == RoleKind::Leader && is_busy && bytes < BATCH_BYTES;
         self.proposals.lingers_until = lingers.then_some(until);
         lingers

@@ -24,12 +24,17 @@ fn proposals_linger_only_behind_a_sync_or_a_backlog() {
     cluster.cut.extend((1..=3).map(|peer| (leader, peer)));
     cluster.node(leader).stalls = true;
     assert_eq!(logged_after(&mut cluster, 1, 1), 1, "nothing is in flight");
+    let has_timer = |cluster: &mut Cluster| {
+        cluster.parts(leader).consensus.deadline() <= cluster.now().after(2 * delay)
+    };
     assert_eq!(logged_after(&mut cluster, 2, 1), 1, "these wait");
+    assert!(!has_timer(&mut cluster), "the sync ends the wait");
     cluster.node(leader).stalls = false;
     assert_eq!(logged_after(&mut cluster, 0, 1), 3, "until the first is synced");
     assert_eq!(logged_after(&mut cluster, 13, 1), 16, "a few uncommitted entries delay nothing");
 
     assert_eq!(logged_after(&mut cluster, 1, 10), 16, "a backlog does");
+    assert!(has_timer(&mut cluster));
     assert_eq!(logged_after(&mut cluster, 0, 1), 17, "the wait is bounded");
     assert_eq!(logged_after(&mut cluster, 64, 1), 81, "a full batch never waits");
 }
