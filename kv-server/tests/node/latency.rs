@@ -1,4 +1,4 @@
-//! A node's advice, which `kvctl doctor` prints, names the cause of high latency.
+//! Slow disks and networks: what a follower does about them, and the cause that `kvctl doctor` names.
 
 use std::{
     io,
@@ -11,7 +11,9 @@ use std::{
 
 use futures::future::BoxFuture;
 use kv_client::Client;
-use raft_rpc::{Connector, Io, TcpConnector};
+use raft_rpc::{
+    Connector, Io, Request, Response, SessionTag, TcpConnector, WriteOperation, WriteRequest,
+};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     sync::mpsc,
@@ -19,7 +21,7 @@ use tokio::{
 };
 
 use crate::{
-    cluster::{Cluster, TIMEOUT},
+    cluster::{Cluster, TIMEOUT, put, revision, until},
     gated_disk::GatedDisk,
 };
 
@@ -84,6 +86,36 @@ async fn write_until_blamed(kv: &Client, cause: &str, other: &str) {
         }
         assert!(Instant::now() < deadline, "{cause} is not the only cause in: {advice}");
     }
+}
+
+/// The leader defers its responses to a follower that is faster than they are, and must still send them.
+#[test]
+fn follower_whose_disk_stalls_falls_back_on_the_leader() {
+    let (disk, network) = (Arc::new(GatedDisk::default()), Arc::new(Network::default()));
+    let cluster = Cluster::start_through(3, disk.clone(), network.clone(), |config| {
+        config.raft.election = Duration::from_secs(2);
+    });
+    let id = cluster.leader(1, None) % 3 + 1;
+    let follower = cluster.client(id);
+    until("pair quorums are enabled", || cluster.level(&follower) >= 5);
+    let register = WriteRequest { tag: None, operation: WriteOperation::RegisterSession };
+    let Ok(Response::Session { id: session, .. }) =
+        cluster.one(&follower, Request::Write(register))
+    else {
+        panic!("no session");
+    };
+    let write = |sequence| {
+        let Request::Write(write) = put("key", "value") else { unreachable!() };
+        let tag = Some(SessionTag { session, sequence, lowest_unacknowledged: sequence });
+        revision(cluster.one(&follower, Request::Write(WriteRequest { tag, ..write })))
+    };
+    disk.simulate_syncs(Duration::ZERO);
+    network.is_slow.store(true, Ordering::Relaxed);
+    let last = (1..=20).map(write).max().unwrap();
+
+    let stall = disk.stall_syncs(&format!("node-{id:02}"));
+    assert_eq!([21, 22, 23].map(write), [last + 1, last + 2, last + 3]);
+    until("the follower's sync is blocked", || stall.has_blocked());
 }
 
 #[test]

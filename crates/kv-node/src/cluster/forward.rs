@@ -16,8 +16,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{StreamExt as _, stream::FuturesUnordered};
+use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use kv_net::Connector;
+use kv_replica::pipeline::Deferral;
 use kv_state::{Footprint, jobs::Answer};
 use kv_types::{AdminRequest, CLIENT_FRAME_BYTES, WireError, first_release};
 use raft_core::NodeId;
@@ -35,7 +36,9 @@ const LOG_TARGET: &str = "kv_server::server::forward";
 /// The number of calls that may be queued for one peer. Further ones are rejected as overloaded.
 const QUEUE_CALLS: usize = 1_024;
 /// The maximum number of calls in flight to one peer.
-const IN_FLIGHT_MAX: usize = 64;
+pub(crate) const IN_FLIGHT_MAX: usize = 64;
+/// The first protocol version whose leaders defer responses.
+const DEFERS_SINCE: u16 = 10;
 /// The time that the leader's response may take beyond the caller's deadline.
 const GRACE: Duration = Duration::from_millis(100);
 
@@ -191,7 +194,7 @@ impl Lane {
     /// Forwards jobs until the connection ends, or the peer loses leadership with calls in flight. The Raft link
     /// detects a dead peer first, so a break of that link ends this connection too.
     async fn session(&mut self, connection: Connection<ForwardClient>, jobs: &mut Vec<ForwardJob>) {
-        let Connection { client, mut dispatch, .. } = connection;
+        let Connection { client, mut dispatch, version, .. } = connection;
         let Some(mut link) = self.cluster.current().peer(self.peer).map(|it| it.link.watch())
         else {
             return;
@@ -199,19 +202,29 @@ impl Lane {
         let begun = link.borrow_and_update().clone();
         let breaks_at = begun.changes + if begun.connected { 1 } else { 2 };
         let mut in_flight = FuturesUnordered::new();
-        let mut calls = Vec::new();
+        let (mut calls, mut deferral) = (Vec::new(), Deferral::default());
         loop {
             // A batch is answered as a whole, so cheap writes must not share one with those that the leader measures first.
             let mut measured = jobs.extract_if(.., |job| job.request.is_measured()).collect();
             for jobs in [&mut *jobs, &mut measured] {
                 while let Some(batch) = next_batch(jobs, self.batch_bytes_max) {
+                    // Deferred calls must leave room for others.
+                    let may_defer = version >= DEFERS_SINCE && in_flight.len() < IN_FLIGHT_MAX / 2;
+                    let timeout = deferrable_timeout(&batch).filter(|_| may_defer);
+                    let is_deferred = timeout.is_some_and(|timeout| deferral.defers(timeout));
                     let cluster = Arc::clone(&self.cluster);
-                    in_flight.push(forward_batch(cluster, self.peer, client.clone(), batch));
+                    let call =
+                        forward_batch(cluster, self.peer, client.clone(), batch, is_deferred);
+                    in_flight.push(
+                        call.map(move |was_needed| timeout.map(|_| (is_deferred, was_needed))),
+                    );
                 }
             }
             tokio::select! {
                 biased;
-                Some(()) = in_flight.next(), if !in_flight.is_empty() => {}
+                Some(race) = in_flight.next(), if !in_flight.is_empty() => {
+                    race.inspect(|&(was_deferred, was_needed)| deferral.record(was_deferred, was_needed));
+                }
                 _ended = &mut dispatch => break,
                 _broken = link.wait_for(|link| link.changes >= breaks_at) => break,
                 () = replaced(&self.cluster, self.peer), if !in_flight.is_empty() => break,
@@ -255,12 +268,24 @@ fn next_batch(jobs: &mut Vec<ForwardJob>, bytes_max: usize) -> Option<Vec<Forwar
     (count > 0).then(|| jobs.drain(..count).collect())
 }
 
+/// Returns the shortest timeout of a batch, if it is small and this node can respond to all of it.
+fn deferrable_timeout(jobs: &[ForwardJob]) -> Option<Duration> {
+    let length = |job: &ForwardJob| match &job.request {
+        Forwarded::Write { command, .. } if job.slot.is_listed() => Some(command.len()),
+        Forwarded::Write { .. } | Forwarded::Admin(_) => None,
+    };
+    jobs.iter().map(length).sum::<Option<usize>>().filter(|bytes| *bytes <= Deferral::BYTES_MAX)?;
+    Some(jobs.iter().map(|job| job.deadline).min()?.saturating_duration_since(Instant::now()))
+}
+
+/// Makes one call. Returns whether any caller still needed its result.
 async fn forward_batch(
     cluster: Arc<ClusterHandle>,
     peer: NodeId,
     client: ForwardClient,
     jobs: Vec<ForwardJob>,
-) {
+    is_deferred: bool,
+) -> bool {
     let now = Instant::now();
     let mut longest = Duration::ZERO;
     let mut batch = Vec::with_capacity(jobs.len());
@@ -272,9 +297,11 @@ async fn forward_batch(
             continue;
         }
         longest = longest.max(left);
-        let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX).max(1);
+        let timeout_ms =
+            u32::try_from(left.as_millis()).unwrap_or(u32::MAX).clamp(1, !Deferral::FLAG);
         match job.request {
             Forwarded::Write { command, return_previous } => {
+                let timeout_ms = timeout_ms | if is_deferred { Deferral::FLAG } else { 0 };
                 batch.push(ForwardedCommand { timeout_ms, command, return_previous });
                 slots.push(job.slot);
             }
@@ -287,27 +314,26 @@ async fn forward_batch(
         }
     }
     if batch.is_empty() {
-        return;
+        return true;
     }
     cluster.telemetry.metrics.forwarded.add(batch.len() as u64);
     let answer = client.forward(context_for(longest + GRACE), batch).await;
-    fill(&cluster, peer, slots, answer);
+    fill(&cluster, peer, slots, answer)
 }
 
+/// Delivers the result of a call. Returns whether any caller still needed it.
 fn fill(
     cluster: &ClusterHandle,
     peer: NodeId,
     slots: Vec<Reply>,
     answer: Result<Vec<Answer>, RpcError>,
-) {
+) -> bool {
     let node = cluster.local.node();
     let unknown = |reason: String| WireError::OutcomeUnknown { node, reason };
     let error = match answer {
         Ok(answers) if answers.len() == slots.len() => {
-            for (slot, answer) in slots.into_iter().zip(answers) {
-                slot.fill(answer);
-            }
-            return;
+            let delivered = slots.into_iter().zip(answers).map(|(slot, answer)| slot.fill(answer));
+            return delivered.filter(|is_delivered| *is_delivered).count() > 0;
         }
         Ok(answers) => {
             unknown(format!("node {peer} gave {} answers to {} writes", answers.len(), slots.len()))
@@ -328,6 +354,7 @@ fn fill(
     for slot in slots {
         slot.fill(Err(error.clone()));
     }
+    true
 }
 
 /// Returns the error for a request that needs protocol version `since`, which `leader` does not support.

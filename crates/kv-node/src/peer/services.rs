@@ -9,6 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use kv_replica::pipeline::Deferral;
 use kv_state::{Withheld, jobs::Answer, limits::TRANSACTION_BYTES_MAX, response_size::total_bytes};
 use kv_telemetry::Telemetry;
 use kv_types::{AdminRequest, WireError};
@@ -27,6 +28,7 @@ use crate::{
         local::LocalNode,
         memory::overloaded,
     },
+    cluster::forward::IN_FLIGHT_MAX,
     dispatch::dispatcher::{Dispatcher, Job},
     handle::{ConsensusHandle, pending::Batch, work::Work},
     monitor::{Monitor, inspection},
@@ -124,6 +126,7 @@ impl ForwardService {
         &self,
         jobs: impl ExactSizeIterator<Item = Job>,
         timeout_ms: u32,
+        is_deferred: bool,
     ) -> Vec<Answer> {
         let (id, deadline) =
             (self.local.id, Instant::now() + Duration::from_millis(timeout_ms.into()));
@@ -131,6 +134,11 @@ impl ForwardService {
         let payer = Payer { account, percent: 100, shares_frame: true, prepaid: 0 };
         let batch = Batch::charged(id.get(), iter::repeat_n(payer, jobs.len()));
         let batch = self.dispatcher.dispatch_to(batch, jobs, deadline, Some(id));
+        // With a lower limit, deferred calls could cause others to be rejected.
+        if is_deferred && self.local.limits.requests_per_connection >= IN_FLIGHT_MAX {
+            let uptime = || Duration::from_micros(self.local.clock.now().0);
+            batch.wait_quietly(deadline, || Instant::now() + Deferral::until_tick(uptime())).await;
+        }
         let (results, mut total) = (batch.wait_until(deadline).await, 0);
         let responses = results.into_iter().zip(batch.take_bills()).map(|(result, bill)| {
             let response = result.unwrap_or_else(|| self.unknown())?;
@@ -156,20 +164,21 @@ impl ForwardService {
 
 impl Forward for ForwardService {
     async fn forward(self, _: Context, batch: Vec<ForwardedCommand>) -> Vec<Answer> {
-        let timeout_ms = batch.iter().map(|write| write.timeout_ms).max().unwrap_or(0);
+        let timeout_ms = batch.iter().map(|write| write.timeout_ms & !Deferral::FLAG).max();
+        let is_deferred = batch.iter().all(|write| write.timeout_ms & Deferral::FLAG != 0);
         let job = |write: ForwardedCommand| Job::Write {
             command: write.command,
             return_previous: write.return_previous,
         };
-        self.dispatch(batch.into_iter().map(job), timeout_ms).await
+        self.dispatch(batch.into_iter().map(job), timeout_ms.unwrap_or(0), is_deferred).await
     }
 
     async fn administer(self, _: Context, timeout_ms: u32, request: AdminRequest) -> Answer {
         if let Some(response) = inspection::serve_peer(&self.monitor, self.from, &request).await {
             return Ok(response);
         }
-        let response = self.dispatch([Job::Admin(request)].into_iter(), timeout_ms).await.pop();
-        response.unwrap_or_else(|| self.unknown())
+        let jobs = [Job::Admin(request)].into_iter();
+        self.dispatch(jobs, timeout_ms, false).await.pop().unwrap_or_else(|| self.unknown())
     }
 }
 

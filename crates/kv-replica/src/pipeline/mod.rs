@@ -2,11 +2,13 @@
 //!
 //! Time is an argument and nothing here waits, so a node and the simulation run the same code.
 
+mod deferral;
 mod held_writes;
 mod retry;
 mod session_pool;
 mod wait_list;
 
+pub use deferral::Deferral;
 pub use held_writes::HeldWrites;
 pub use retry::{Attempt, Decision, RequestKind, Retries};
 pub use session_pool::SessionPool;
