@@ -13,7 +13,7 @@
 //!    not the connection.
 //! 6. Responses that are not urgent may be delayed ([`AnswerDelay`]), so that several share a packet:
 //!    the response to `deliver` only means "queued". Those to probes are not, so that
-//!    the client can measure the round-trip time.
+//!    the client can reopen its window and measure the round-trip time.
 //! 7. A partly received request has a timeout that depends on its length, so that a stalled client
 //!    cannot hold memory.
 //! 8. A write buffer that large responses have grown is freed once they are sent.
@@ -46,15 +46,13 @@ pub struct AnswerDelay {
     pub time: Duration,
 }
 
-/// The delay for `deliver`: a third of a link's window, and a fifth of its timeout. Without it, every
+/// The delay for `deliver`: well within the window and the timeout of any release's links. Without it, every
 /// batch of messages would cost a response packet and a wake-up, which is most of an idle node's work.
 pub const DELIVER_ANSWER_DELAY: AnswerDelay =
     AnswerDelay { count: 12, time: Duration::from_millis(400) };
 
-/// Returns whether the response to a request is never delayed. A busy link flushes that often anyway.
-pub(crate) const fn is_probe(request_id: u64) -> bool {
-    request_id.is_multiple_of(DELIVER_ANSWER_DELAY.count as u64)
-}
+/// The bit of a request id that marks a probe, whose response flushes all that are delayed.
+pub(crate) const PROBE: u64 = 1 << 63;
 
 /// Serves one connection until the client closes it, or until `stop` completes and every request
 /// in flight has its response.
@@ -117,7 +115,7 @@ where
                 send(transport.as_mut(), RpcResponse { request_id, message })?;
                 has_grown |= transport.write_buffer().len() > KEPT_WRITE_BYTES;
                 unflushed.count += 1;
-                unflushed.has_probe |= is_probe(request_id);
+                unflushed.has_probe |= request_id & PROBE != 0;
                 (progressed, writable) = (true, false);
             }
             if writable && !stopping {

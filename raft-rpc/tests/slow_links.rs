@@ -53,11 +53,13 @@ async fn carry(
     bandwidth: Arc<AtomicU64>,
     delay: Duration,
     queue: Queue,
+    packets: Arc<AtomicU64>,
 ) {
     let (sender, mut buffer) = mpsc::channel(1 << 20);
     let send = async move {
         let mut packet = [0; 1_500];
         while let Ok(len @ 1..) = from.read(&mut packet).await {
+            packets.fetch_add(1, Ordering::Relaxed);
             let nanos = len as u64 * 1_000_000_000;
             let Some(nanos) = nanos.checked_div(bandwidth.load(Ordering::Relaxed)) else {
                 continue;
@@ -91,6 +93,9 @@ struct Remote {
     delivered: mpsc::Sender<Envelope>,
     /// The congestion reports of the dialler and of the listener.
     congestion: Arc<[AtomicU64; 2]>,
+    round_trips: Arc<Mutex<Vec<Duration>>>,
+    /// The packets towards the listener, and those back.
+    packets: [Arc<AtomicU64>; 2],
 }
 
 impl Connector for Remote {
@@ -98,8 +103,16 @@ impl Connector for Remote {
         let ((ours, near), (far, theirs)) = (tokio::io::duplex(MIB), tokio::io::duplex(MIB));
         let (near, far) = (tokio::io::split(near), tokio::io::split(far));
         let queue = || self.shared.clone().unwrap_or_else(|| Arc::new(Instant::now().into()));
-        tokio::spawn(carry(near.0, far.1, Arc::clone(&self.bandwidth), self.delay, queue()));
-        tokio::spawn(carry(far.0, near.1, Arc::clone(&self.bandwidth), self.delay, queue()));
+        let [sent, returned] = self.packets.clone();
+        tokio::spawn(carry(near.0, far.1, Arc::clone(&self.bandwidth), self.delay, queue(), sent));
+        tokio::spawn(carry(
+            far.0,
+            near.1,
+            Arc::clone(&self.bandwidth),
+            self.delay,
+            queue(),
+            returned,
+        ));
         tokio::spawn(self.clone().accept(Box::new(theirs)));
         Box::pin(async { Ok(Box::new(ours) as Io) })
     }
@@ -118,6 +131,8 @@ impl Remote {
                 shared: None,
                 term: Arc::default(),
                 congestion: Arc::default(),
+                round_trips: Arc::default(),
+                packets: Default::default(),
             },
             receiver,
         )
@@ -138,7 +153,9 @@ impl Remote {
         let transport = raft_server_transport(io, version, LIMIT, move || {
             congestion[1].fetch_add(1, Ordering::Relaxed);
         });
-        let delay = Some(DELIVER_ANSWER_DELAY);
+        // Like a node, which relies on the probes of a link that sends them.
+        let count = if version >= 10 { usize::MAX } else { DELIVER_ANSWER_DELAY.count };
+        let delay = Some(AnswerDelay { count, ..DELIVER_ANSWER_DELAY });
         drop(serve_with_delay(transport, Peer::serve(self), 64, |_| None, delay, never).await);
     }
 
@@ -191,6 +208,10 @@ impl LinkOwner for Remote {
 
     fn congested(&self, _peer: NodeId) {
         self.congestion[0].fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn round_trip(&self, _peer: NodeId, took: Duration) {
+        self.round_trips.lock().push(took);
     }
 
     fn is_past(&self, term: Term) -> bool {
@@ -289,6 +310,51 @@ async fn long_fast_link_is_not_held_back() {
     sleep(Duration::from_secs(5)).await;
     let (warm, _) = replicate(&link, &mut delivered, &[MIB; 4]).await;
     assert!(warm < ideal(4 * MIB, FAST) + Duration::from_millis(45), "after a pause: {warm:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn delayed_responses_never_close_the_window() {
+    for (version, interval_ms, measured) in
+        [(NEWEST_VERSION, 1, 9), (NEWEST_VERSION, 100, 8), (9, 1, 0)]
+    {
+        let (remote, mut delivered) = Remote::new(version, FAST, 20);
+        let (link, began) = (remote.link().await, Instant::now());
+        let mut calls = tokio::time::interval(Duration::from_millis(interval_ms));
+        while began.elapsed() < Duration::from_secs(3) {
+            tokio::select! {
+                _ = calls.tick() => link.send(vec![append(1, 0, began.elapsed())]).unwrap(),
+                Some(message) = delivered.recv() => {
+                    let Message::Append { sent_at, .. } = message.msg else { unreachable!() };
+                    let took = Micros(0).after(began.elapsed()).since(sent_at);
+                    assert!(took.as_millis() <= 22, "{took:?} at version {version}");
+                }
+            }
+        }
+        let round_trips = remote.round_trips.lock();
+        assert_eq!(round_trips.len(), measured, "every {interval_ms} ms");
+        assert!(
+            round_trips.iter().all(|it| (40..=44).contains(&it.as_millis())),
+            "{round_trips:?}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_messages_cause_few_acknowledgements_and_leave_room_for_a_large_one() {
+    // Heartbeats bypass the window, and entries wait for it.
+    for (bytes, returned_max) in [(0, 40), (500, 100)] {
+        let (remote, mut delivered) = Remote::new(NEWEST_VERSION, FAST, 1);
+        let link = remote.link().await;
+        for prev in 2..1_002 {
+            link.send(vec![append(prev, bytes, Duration::ZERO)]).unwrap();
+            delivered.recv().await.unwrap();
+        }
+        let returned = remote.packets[1].load(Ordering::Relaxed);
+        assert!(returned <= returned_max, "{returned} packets for messages of {bytes} bytes");
+        sleep(Duration::from_secs(1)).await;
+        let (took, _) = replicate(&link, &mut delivered, &[15 << 10]).await;
+        assert!(took <= Duration::from_millis(2), "it took {took:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

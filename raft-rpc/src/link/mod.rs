@@ -71,7 +71,7 @@ impl LinkOptions {
     pub fn new(max_frame_bytes: usize) -> Self {
         Self {
             queue_batches: 64,
-            in_flight_max: 32,
+            in_flight_max: 128,
             batch_bytes_max: max_frame_bytes / 2,
             answer_timeout: Duration::from_secs(2),
             backoff_min: Duration::from_millis(20),
@@ -105,7 +105,7 @@ pub trait LinkOwner: Send + Sync + 'static {
         let _unused = peer;
     }
 
-    /// Called with the round-trip time of about one call in twelve. It excludes the peer's handling of the messages.
+    /// Called with the round-trip time of up to three calls per second. It excludes the peer's handling of the messages.
     fn round_trip(&self, peer: NodeId, took: Duration) {
         let _unused = (peer, took);
     }

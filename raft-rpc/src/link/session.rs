@@ -21,9 +21,10 @@ use tokio_util::codec::{Encoder as _, FramedRead};
 use super::{
     End, LinkOptions, LinkOwner,
     backlog::{Backlog, next_batch},
+    wire_bytes,
 };
 use crate::{
-    ClientCodec, PeerRequest, PeerResponse, codec::pacing::Paced, context_for, serve::is_probe,
+    ClientCodec, PeerRequest, PeerResponse, codec::pacing::Paced, context_for, serve::PROBE,
 };
 
 /// The limit on a batch of several messages. The peer sees none of them until all have arrived.
@@ -35,7 +36,9 @@ const UNPACED_BYTES_PER_SECOND: u32 = 125_000;
 /// The first protocol version that responds to probes at once.
 const PROBES_SINCE: u16 = 10;
 /// A larger call would measure the bandwidth.
-const PROBE_BYTES_MAX: usize = 32 << 10;
+const MEASURED_BYTES_MAX: usize = 32 << 10;
+/// The interval between measurements of the round-trip time. On an idle link, they preempt the peer's timer for delayed responses.
+const MEASURE_INTERVAL: Duration = Duration::from_millis(334);
 
 /// The state of one connection of a link.
 pub(super) struct Session<'a> {
@@ -50,8 +53,10 @@ pub(super) struct Session<'a> {
     /// The id and size of each call without a response.
     calls: VecDeque<(u64, usize)>,
     last_call: u64,
-    /// The call that measures the round-trip time, and its start.
-    probe: Option<(u64, Instant)>,
+    /// The number of calls since the last probe.
+    unprobed: usize,
+    /// The last probe that measured the round-trip time, and its start.
+    measured: Option<(u64, Instant)>,
     /// The last call that carries a part of the backlog.
     bulk_call: u64,
     /// The last time that `calls` ceased to be empty.
@@ -82,7 +87,8 @@ impl<'a> Session<'a> {
             backlog: Backlog::default(),
             calls: VecDeque::new(),
             last_call: 0,
-            probe: None,
+            unprobed: 0,
+            measured: None,
             bulk_call: 0,
             waiting_since: now,
             timer: Box::pin(sleep_until(now)),
@@ -146,7 +152,6 @@ impl<'a> Session<'a> {
         {
             stream.discard_bulk();
             self.calls.retain(|(id, _)| *id != self.bulk_call);
-            self.probe = None;
         }
     }
 
@@ -157,34 +162,51 @@ impl<'a> Session<'a> {
         while !self.transport.get_ref().has_bulk()
             && let Some(batch) = self.backlog.next_batch(bytes_max)
         {
-            let frame = self.call(batch)?;
-            self.bulk_call = self.last_call;
+            let frame;
+            (self.bulk_call, frame) = self.call(batch)?;
             self.transport.get_mut().push_bulk(frame.freeze());
         }
         while let Some(batch) = next_batch(&mut self.urgent, bytes_max) {
-            let frame = self.call(batch)?;
+            let (_id, frame) = self.call(batch)?;
             self.transport.get_mut().push_urgent(&frame);
         }
         Ok(())
     }
 
-    /// Records a call, and returns its frame.
-    fn call(&mut self, batch: Vec<Envelope>) -> Result<BytesMut, String> {
-        self.last_call += 1;
-        let (id, context) = (self.last_call, context_for(self.options.answer_timeout));
+    /// Returns the id for a call of `batch`. It is a probe if a measurement is due, or a third of the window has been used.
+    fn next_id(&mut self, batch: &[Envelope], now: Instant) -> u64 {
+        (self.last_call, self.unprobed) = (self.last_call + 1, self.unprobed + 1);
+        let is_over = |(id, sent)| {
+            now >= sent + MEASURE_INTERVAL && self.calls.iter().all(|call| call.0 != id)
+        };
+        let measures = self.measured.is_none_or(is_over)
+            && batch.iter().map(wire_bytes).sum::<usize>() <= MEASURED_BYTES_MAX;
+        let is_probe = measures || self.unprobed >= self.options.in_flight_max / 3;
+        if !is_probe || self.version < PROBES_SINCE {
+            return self.last_call;
+        }
+        let id = self.last_call | PROBE;
+        self.unprobed = 0;
+        if measures {
+            self.measured = Some((id, now));
+        }
+        id
+    }
+
+    /// Records a call, and returns its id and its frame.
+    fn call(&mut self, batch: Vec<Envelope>) -> Result<(u64, BytesMut), String> {
+        let now = Instant::now();
+        let (id, context) = (self.next_id(&batch, now), context_for(self.options.answer_timeout));
         let request = Request { context, id, message: PeerRequest::Deliver { batch } };
         let codec = self.transport.decoder_mut();
         let encoded = codec.encode(ClientMessage::Request(request), &mut self.encoded);
         encoded.map_err(|error| error.to_string())?;
         if self.calls.is_empty() {
-            self.waiting_since = Instant::now();
+            self.waiting_since = now;
         }
         self.calls.push_back((id, self.encoded.len()));
-        if is_probe(id) && self.version >= PROBES_SINCE && self.encoded.len() <= PROBE_BYTES_MAX {
-            self.probe.get_or_insert_with(|| (id, Instant::now()));
-        }
         let is_large = self.encoded.len() > BATCH_BYTES_MAX;
-        Ok(if is_large { std::mem::take(&mut self.encoded) } else { self.encoded.split() })
+        Ok((id, if is_large { std::mem::take(&mut self.encoded) } else { self.encoded.split() }))
     }
 
     fn take_responses(&mut self, cx: &mut Context<'_>) -> Result<(), String> {
@@ -195,7 +217,7 @@ impl<'a> Session<'a> {
             if let Some(at) = self.calls.iter().position(|(id, _)| *id == response.request_id) {
                 self.calls.remove(at);
             }
-            if let Some((_, sent)) = self.probe.take_if(|(id, _)| *id == response.request_id) {
+            if let Some((_, sent)) = self.measured.filter(|(id, _)| *id == response.request_id) {
                 self.owner.round_trip(self.peer, sent.elapsed());
             }
         }

@@ -13,8 +13,8 @@ use kv_replica::{PeerPins, PeerRefused};
 use kv_telemetry::Telemetry;
 use raft_core::NodeId;
 use raft_rpc::{
-    DELIVER_ANSWER_DELAY, Forward as _, FrameError, Hello, Peer as _, Purpose, Refusal, Refused,
-    Repairs as _, Snapshots as _, serve, serve_with_delay, server_transport,
+    AnswerDelay, DELIVER_ANSWER_DELAY, Forward as _, FrameError, Hello, Peer as _, Purpose,
+    Refusal, Refused, Repairs as _, Snapshots as _, serve, serve_with_delay, server_transport,
 };
 
 use self::{
@@ -40,6 +40,8 @@ use crate::{
 
 /// The limit on batches in flight from one peer. It is never reached, because delivery does not wait.
 const DELIVERIES_MAX: usize = 1_024;
+/// The protocol version from which a link asks for its responses before its window is full.
+const PROBES_SINCE: u16 = 10;
 
 /// Admits and serves the connections of other nodes.
 #[derive(Debug)]
@@ -256,15 +258,12 @@ impl PeerPort {
         let congested = move || queue.push(input());
         let transport = raft_rpc::raft_server_transport(io, version, self.frames.peer, congested);
         let service = PeerService::new(self, from, process).serve();
-        let served = serve_with_delay(
-            transport,
-            service,
-            DELIVERIES_MAX,
-            overloaded_peer,
-            Some(DELIVER_ANSWER_DELAY),
-            stop,
-        )
-        .await;
+        let count =
+            if version >= PROBES_SINCE { DELIVERIES_MAX } else { DELIVER_ANSWER_DELAY.count };
+        let delay = Some(AnswerDelay { count, ..DELIVER_ANSWER_DELAY });
+        let served =
+            serve_with_delay(transport, service, DELIVERIES_MAX, overloaded_peer, delay, stop)
+                .await;
         // A stopping node closes its connections itself, which says nothing about the peer.
         if !self.local.lifecycle.is_winding_down() {
             self.consensus.queue.push(Work::Disconnected(from));

@@ -51,8 +51,8 @@ const KIND_ACK: u8 = 7;
 /// The largest written frame that counts as urgent.
 const URGENT_BYTES_MAX: usize = 1 << 10;
 const READ_BYTES: usize = 64 << 10;
-/// Without a ping, data is acknowledged after this time and amount, so that the sender sees progress even if its window
-/// is far too large.
+/// Without a ping, a partly received frame is acknowledged after this time and amount, so that the sender sees progress even
+/// if its window is far too large.
 const ACK_INTERVAL: Duration = Duration::from_millis(50);
 const ACK_BYTES_MIN: u64 = 1 << 10;
 /// Congestion is reported while frames are delayed by this much, at most once per [`ACK_INTERVAL`].
@@ -180,7 +180,9 @@ impl Paced {
         }
         let (now, received) = (self.read_at, self.incoming.received);
         let (acked, acked_at) = self.acked;
-        let is_due = received - acked >= ACK_BYTES_MIN && now - acked_at >= ACK_INTERVAL;
+        let is_due = self.incoming.is_within_frame()
+            && received - acked >= ACK_BYTES_MIN
+            && now - acked_at >= ACK_INTERVAL;
         if self.is_paced() && (is_pinged || is_due) {
             self.outgoing.acknowledge(received);
             self.acked = (received, now);

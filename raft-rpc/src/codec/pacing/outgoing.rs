@@ -63,9 +63,20 @@ impl Outgoing {
         rewind(&mut self.committed);
         self.committed.put_slice(frame);
         self.window.on_sent(frame.len());
+        // These frames use up the window too.
+        let now = Instant::now();
+        if self.is_paced
+            && self.window.unpinged() >= self.window.slack(now)
+            && self.window.unanswered_since().is_none()
+        {
+            self.ping(now);
+        }
     }
 
     pub(super) fn push_bulk(&mut self, frame: Bytes) {
+        if !self.has_bulk() {
+            self.window.on_backlog(Instant::now());
+        }
         self.bulk_bytes += frame.len();
         self.bulk.push_back(frame);
     }
@@ -116,6 +127,7 @@ impl Outgoing {
                 return;
             }
             self.commit_next(if self.is_paced { fragment_bytes } else { usize::MAX });
+            let step = if self.has_bulk() { step } else { step.max(self.window.slack(now)) };
             if self.is_paced && self.window.unpinged() >= step {
                 self.ping(now);
             }

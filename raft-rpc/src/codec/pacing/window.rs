@@ -49,6 +49,8 @@ pub(super) struct Window {
     /// An earlier window, and when it is forgotten.
     remembered: Option<(u64, Instant)>,
     congested_at: Option<Instant>,
+    /// The part of the slack that was in use when data last began to wait. It extends the window until the next acknowledgement.
+    used_slack: u64,
 }
 
 impl Window {
@@ -58,9 +60,19 @@ impl Window {
             // Data would delay the first acknowledgement, which measures the empty link.
             return 0;
         }
+        self.size_min(now)
+            + self.used_slack
+            + self.acked_within(now, self.horizon()).max(self.remembered(now))
+    }
+
+    fn size_min(&self, now: Instant) -> u64 {
         let is_congested = self.congested_at.is_some_and(|at| now - at < CONGESTION_MEMORY);
-        let least = if is_congested { CONGESTED_BYTES_MIN } else { BYTES_MIN };
-        least + self.acked_within(now, self.horizon()).max(self.remembered(now))
+        if is_congested { CONGESTED_BYTES_MIN } else { BYTES_MIN }
+    }
+
+    /// Returns the least distance between pings while no data waits. Each acknowledgement costs a packet and a wake-up.
+    pub(super) fn slack(&self, now: Instant) -> u64 {
+        self.size_min(now) / 2
     }
 
     /// Returns the distance between pings in a window of `size`.
@@ -86,6 +98,11 @@ impl Window {
         self.sent += bytes as u64;
     }
 
+    /// Records that data begins to wait, which the acknowledgements saved before it must not delay.
+    pub(super) fn on_backlog(&mut self, now: Instant) {
+        self.used_slack = self.unpinged().min(self.slack(now));
+    }
+
     pub(super) fn on_ping(&mut self, now: Instant) {
         self.pinged = self.sent;
         self.pings.push_back((self.sent, now));
@@ -95,6 +112,7 @@ impl Window {
     /// queued, if known.
     pub(super) fn on_ack(&mut self, now: Instant, offset: u64) -> Option<Duration> {
         let offset = offset.clamp(self.acked, self.sent);
+        self.used_slack = 0;
         let waited = self.unanswered_since().map(|sent_at| now - sent_at);
         while let Some((_, sent_at)) = self.pings.pop_front_if(|(at, _)| *at <= offset) {
             let round_trip = now - sent_at;
