@@ -14,6 +14,7 @@ use kv_state::level::Level;
 use raft_core::{Envelope, Micros, NodeId};
 use raft_rpc::{Hello, LinkStatus, Purpose, handshake};
 use tokio::{
+    io::BufReader,
     runtime::Handle,
     sync::watch,
     task::{AbortHandle, JoinSet},
@@ -220,7 +221,7 @@ impl Caller {
         theirs.check_answer(&ours, Some(peer)).map_err(io::Error::other)?;
         let checked = check_peer(&self.cluster, &self.pins, peer, &theirs).await;
         checked.map_err(io::Error::other)?.map_err(io::Error::other)?;
-        Ok(io)
+        Ok(Box::new(BufReader::new(io)))
     }
 
     async fn finish(&self, peer: NodeId, outcome: CallOutcome) -> Option<Duration> {

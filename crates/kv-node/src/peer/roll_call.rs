@@ -4,7 +4,7 @@ use std::{io, time::Duration};
 
 use kv_net::Io;
 use raft_core::NodeId;
-use tokio::time::timeout;
+use tokio::{io::BufReader, time::timeout};
 
 use super::PeerPort;
 use crate::{
@@ -17,7 +17,8 @@ const IDLE_MAX: Duration = Duration::from_secs(30);
 
 impl PeerPort {
     /// Responds to the calls of `from` until the connection ends, which the caller reports if it matters.
-    pub(super) async fn serve_roll_call(&self, mut io: Io, from: NodeId) {
+    pub(super) async fn serve_roll_call(&self, io: Io, from: NodeId) {
+        let mut io: Io = Box::new(BufReader::new(io));
         while matches!(timeout(IDLE_MAX, self.respond(&mut io, from)).await, Ok(Ok(()))) {}
     }
 

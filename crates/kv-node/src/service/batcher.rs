@@ -14,6 +14,8 @@ use super::{Op, Service, admit::Pending, call::Call, responses::Settled};
 const OPERATIONS_MAX: usize = 16;
 /// A batch of this size does not wait for more requests.
 const LARGE_ENOUGH: usize = 32;
+/// With fewer requests in flight, polling the sockets for more costs more time than it saves.
+const BUSY: u64 = 8;
 
 /// The items that have arrived since the last batch, with the channels for their results.
 #[derive(Debug)]
@@ -103,8 +105,8 @@ impl Service {
 
     async fn flush(self: Arc<Self>, lane: Lane) {
         let queue = &self.batcher.lanes[lane as usize];
-        // Other connections may have more requests. Skip the yield when no other request is in flight.
-        if self.telemetry.metrics.requests.in_flight.get() > 0
+        // Other connections may have more requests.
+        if self.telemetry.metrics.requests.in_flight.get() >= BUSY
             && queue.0.lock().len() < LARGE_ENOUGH
         {
             yield_now().await;
