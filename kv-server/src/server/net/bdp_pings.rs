@@ -2,7 +2,10 @@
 //!
 //! To estimate the bandwidth-delay product (BDP), that client sends a `PING` whenever it receives data and has none outstanding.
 //! With small responses, that doubles the packets and wake-ups of every call, and the estimate never changes. Such a ping has no
-//! timeout, so it is withheld from `h2` until the client could learn something from it. All other pings pass at once.
+//! timeout, so it is withheld from `h2` for up to a second. All other pings pass at once.
+//!
+//! A late acknowledgement inflates the client's round-trip time, which keeps its window from growing for the next few round trips.
+//! A connection that has recently carried a burst of data is therefore not throttled.
 
 use std::{
     io,
@@ -20,10 +23,13 @@ use tokio::{
 /// The whole frame. Its payload distinguishes it from a keepalive ping.
 const BDP_PING: &[u8] = b"\0\0\x08\x06\0\0\0\0\0\x02\x04\x10\x10\x09\x0e\x07\x07";
 
-/// A ping is due after this much output. The client only grows its window after receiving two thirds of it, 42 KiB at first.
-const DUE_BYTES: usize = 32 << 10;
-/// A ping is also due after this time.
-const DUE_TIME: Duration = Duration::from_secs(1);
+/// The interval between pings on a throttled connection.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// A burst is this much output within this time. The client's initial window is twice as large.
+const BURST_BYTES: usize = 32 << 10;
+const BURST_TIME: Duration = Duration::from_millis(100);
+/// The time for which all pings pass after a burst.
+const BURST_MEMORY: Duration = Duration::from_secs(10 * 60);
 /// The client averages its first ten round-trip times, so it would be slow to forget a long one among them.
 const PROMPT_PINGS: usize = 10;
 
@@ -36,12 +42,14 @@ const END_HEADERS: u8 = 0x04;
 /// Wraps an HTTP/2 connection, from the start of its preface.
 pub(super) fn throttle(io: Io) -> Io {
     let frames = Frames { head: Vec::new(), skip: PREFACE_BYTES, is_in_block: false };
+    let now = Instant::now();
     Box::new(Throttled {
         io,
         frames,
         passed: 0,
-        written: 0,
-        due_at: Instant::now(),
+        due_at: now,
+        period: (now, 0),
+        prompt_until: now,
         withheld: None,
     })
 }
@@ -51,9 +59,10 @@ struct Throttled {
     frames: Frames,
     /// The number of BDP pings that `h2` has received.
     passed: usize,
-    /// The output since the last of them.
-    written: usize,
     due_at: Instant,
+    /// The start of the current period of [`BURST_TIME`], and the output since.
+    period: (Instant, usize),
+    prompt_until: Instant,
     /// While a ping is withheld, the reader and a timer for `due_at`.
     withheld: Option<(Waker, Pin<Box<Sleep>>)>,
 }
@@ -62,10 +71,10 @@ impl Throttled {
     /// Lets a ping pass, if one is due.
     fn admit(&mut self) -> bool {
         let now = Instant::now();
-        let is_due = self.passed < PROMPT_PINGS || self.written >= DUE_BYTES || now >= self.due_at;
+        let is_due = self.passed < PROMPT_PINGS || now < self.prompt_until || now >= self.due_at;
         if is_due {
-            (self.passed, self.written) = (self.passed.saturating_add(1), 0);
-            self.due_at = now + DUE_TIME;
+            self.passed = self.passed.saturating_add(1);
+            self.due_at = now + INTERVAL;
         }
         is_due
     }
@@ -113,9 +122,14 @@ impl AsyncWrite for Throttled {
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
         let length = ready!(Pin::new(&mut self.io).poll_write(cx, buf))?;
-        self.written = self.written.saturating_add(length);
-        if let Some((reader, _)) = self.withheld.as_ref().filter(|_| self.written >= DUE_BYTES) {
-            reader.wake_by_ref();
+        let (now, (start, bytes)) = (Instant::now(), self.period);
+        self.period =
+            if now - start < BURST_TIME { (start, bytes + length) } else { (now, length) };
+        if self.period.1 >= BURST_BYTES {
+            self.prompt_until = now + BURST_MEMORY;
+            if let Some((reader, _timer)) = &self.withheld {
+                reader.wake_by_ref();
+            }
         }
         Poll::Ready(Ok(length))
     }
@@ -227,19 +241,19 @@ mod tests {
         let (data, keepalive) = (frame(DATA, 0, b"a"), frame(PING, 0, &[0; 8]));
         let sent = [&data, BDP_PING, &keepalive].concat();
         assert_eq!(exchange(&mut client, &mut server, &sent), [data, keepalive].concat());
-        assert_eq!(await_ping(server).await.unwrap(), DUE_TIME);
+        assert_eq!(await_ping(server).await.unwrap(), INTERVAL);
 
         let (mut client, mut server) = connect();
-        tokio::time::advance(DUE_TIME).await;
+        tokio::time::advance(INTERVAL).await;
         assert_eq!(exchange(&mut client, &mut server, BDP_PING), BDP_PING, "it needs no timer");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn large_output_releases_the_ping() {
+    async fn burst_releases_the_ping() {
         let (mut client, mut server) = connect();
-        server.write_all(&vec![0; DUE_BYTES]).await.unwrap();
-        assert_eq!(exchange(&mut client, &mut server, BDP_PING), BDP_PING);
-        server.write_all(&vec![0; DUE_BYTES - 1]).await.unwrap();
+        server.write_all(&vec![0; BURST_BYTES - 1]).await.unwrap();
+        tokio::time::advance(BURST_TIME).await;
+        server.write_all(&vec![0; BURST_BYTES - 1]).await.unwrap();
         assert_eq!(exchange(&mut client, &mut server, BDP_PING), b"");
 
         let (reader, mut writer) = tokio::io::split(server);
@@ -247,6 +261,18 @@ mod tests {
         tokio::task::yield_now().await;
         writer.write_all(&[0]).await.unwrap();
         assert_eq!(waited.await.unwrap(), Duration::ZERO);
+    }
+
+    /// Otherwise the window of a client that alternates small calls and lists never grows.
+    #[tokio::test(start_paused = true)]
+    async fn pings_pass_between_bursts() {
+        let (mut client, mut server) = connect();
+        server.write_all(&vec![0; BURST_BYTES]).await.unwrap();
+        for second in [BDP_PING, b""] {
+            tokio::time::advance(BURST_MEMORY * 2 / 3).await;
+            assert_eq!(exchange(&mut client, &mut server, BDP_PING), BDP_PING);
+            assert_eq!(exchange(&mut client, &mut server, BDP_PING), second);
+        }
     }
 
     #[tokio::test(start_paused = true)]
@@ -267,9 +293,9 @@ mod tests {
             let ((mut client, mut server), mut received) = (connect(), Vec::new());
             for piece in bytes.chunks(1 + below(80)) {
                 received.extend(exchange(&mut client, &mut server, piece));
-                tokio::time::advance(DUE_TIME * u32::from(below(4) == 0)).await;
+                tokio::time::advance(INTERVAL * u32::from(below(4) == 0)).await;
             }
-            tokio::time::advance(DUE_TIME).await;
+            tokio::time::advance(INTERVAL).await;
             received.extend(exchange(&mut client, &mut server, &[]));
 
             let (mut rest, mut found) = (&received[..], Vec::new());
