@@ -29,6 +29,8 @@ pub(super) struct Proposals<W> {
     lingers_until: Option<Micros>,
     /// Whether they wait for a backlog, rather than only for a sync.
     has_backlog: bool,
+    /// Whether the last wait reached its limit.
+    has_timed_out: bool,
     linger_max: Duration,
     len_max: usize,
 }
@@ -42,6 +44,7 @@ impl<W> Proposals<W> {
             pending,
             lingers_until: None,
             has_backlog: false,
+            has_timed_out: false,
             linger_max,
             len_max,
         }
@@ -49,9 +52,9 @@ impl<W> Proposals<W> {
 
     /// Returns when the queued proposals need a timer to end their wait.
     ///
-    /// Behind a sync they need none, since that sync or a commit ends it. A timer would wake a thread twice for most batches.
+    /// A sync usually ends it earlier, and a timer would wake a thread twice for most batches. So they only get one once that fails.
     pub(super) fn deadline(&self) -> Option<Micros> {
-        self.lingers_until.filter(|_| self.has_backlog)
+        self.lingers_until.filter(|_| self.has_backlog || self.has_timed_out)
     }
 
     pub(super) fn len(&self) -> usize {
@@ -81,10 +84,15 @@ impl<W> Consensus<W> {
     /// Stamps the queued proposals and passes them to the core in batches.
     pub(super) fn propose_queued(&mut self, now: Micros) {
         let internal = self.take_internal_commands(now);
-        if internal.is_empty() && (self.lingers(now) || self.proposals.queued.is_empty()) {
+        if internal.is_empty() && self.lingers(now) {
             return;
         }
-        self.proposals.lingers_until = None;
+        if let Some(until) = self.proposals.lingers_until.take() {
+            self.proposals.has_timed_out = now >= until;
+        }
+        if internal.is_empty() && self.proposals.queued.is_empty() {
+            return;
+        }
         self.reject_queued_if_full();
         let stamp_ms = self.clock.stamp(now).unwrap_or_else(|| self.logged_time_ms());
         for (command, waiter) in self.take_clock_command(now, stamp_ms).into_iter().chain(internal)
@@ -138,11 +146,8 @@ impl<W> Consensus<W> {
     ///
     /// They wait for the sync in progress, behind which they would queue anyway, and for a backlog to commit.
     fn lingers(&mut self, now: Micros) -> bool {
-        let until = self
-            .proposals
-            .lingers_until
-            .take()
-            .unwrap_or_else(|| now.after(self.proposals.linger_max));
+        let until =
+            self.proposals.lingers_until.unwrap_or_else(|| now.after(self.proposals.linger_max));
         if !(1..LINGERING_MAX).contains(&self.proposals.queued.len()) || now >= until {
             return false;
         }
@@ -152,7 +157,9 @@ impl<W> Consensus<W> {
         self.proposals.has_backlog = last.index.0 - commit.0 >= BACKLOG_MIN;
         let is_busy = durable.max(commit) < last.index || self.proposals.has_backlog;
         let lingers = role == RoleKind::Leader && is_busy && bytes < BATCH_BYTES;
-        self.proposals.lingers_until = lingers.then_some(until);
+        if lingers {
+            self.proposals.lingers_until = Some(until);
+        }
         lingers
     }
 }

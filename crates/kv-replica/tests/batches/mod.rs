@@ -31,7 +31,15 @@ fn proposals_linger_only_behind_a_sync_or_a_backlog() {
     assert!(!has_timer(&mut cluster), "the sync ends the wait");
     cluster.node(leader).stalls = false;
     assert_eq!(logged_after(&mut cluster, 0, 1), 3, "until the first is synced");
-    assert_eq!(logged_after(&mut cluster, 13, 1), 16, "a few uncommitted entries delay nothing");
+
+    cluster.node(leader).stalls = true;
+    assert_eq!(logged_after(&mut cluster, 1, 1), 4);
+    assert_eq!(logged_after(&mut cluster, 1, 11), 5, "a slow sync");
+    assert_eq!(logged_after(&mut cluster, 1, 1), 5);
+    assert!(has_timer(&mut cluster), "the next wait does not rely on it");
+    cluster.node(leader).stalls = false;
+    assert_eq!(logged_after(&mut cluster, 0, 1), 6);
+    assert_eq!(logged_after(&mut cluster, 10, 1), 16, "a few uncommitted entries delay nothing");
 
     assert_eq!(logged_after(&mut cluster, 1, 10), 16, "a backlog does");
     assert!(has_timer(&mut cluster));
