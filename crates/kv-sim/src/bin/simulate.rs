@@ -181,7 +181,7 @@ fn collect(
     for (seed, result) in received {
         match result {
             Ok(report) => {
-                coverage.add(&report);
+                coverage.add(seed, &report);
                 if count == 1 {
                     writeln!(out, "seed {seed}: trace hash {:016x}", report.trace_hash)?;
                 }

@@ -3,7 +3,7 @@
 //! A simulation that never loses an unsynced write proves nothing about losing one. So every kind of event is counted,
 //! and [`Coverage`] reports how often it occurred and in how many seeds.
 
-use std::fmt;
+use std::{collections::BTreeMap, fmt};
 
 use kv_types::Response;
 
@@ -350,13 +350,15 @@ pub struct Coverage {
     pub simulated: u64,
     /// For each kind of event: its label, its total, and the number of seeds with it.
     rows: Vec<(&'static str, u64, u64)>,
+    /// The lowest seed with each kind of event.
+    examples: BTreeMap<&'static str, u64>,
     /// Client operations of each seed.
     operations: Vec<u64>,
 }
 
 impl Coverage {
-    /// Adds a run.
-    pub fn add(&mut self, report: &Report) {
+    /// Adds the run of `seed`.
+    pub fn add(&mut self, seed: u64, report: &Report) {
         self.passed += 1;
         self.events += report.events;
         self.simulated += report.simulated;
@@ -365,9 +367,13 @@ impl Coverage {
         if self.rows.is_empty() {
             self.rows = named.iter().map(|(label, _)| (*label, 0, 0)).collect();
         }
-        for ((_, sum, seeds), (_, count)) in self.rows.iter_mut().zip(named) {
+        for ((label, sum, seeds), (_, count)) in self.rows.iter_mut().zip(named) {
             *sum += count;
             *seeds += u64::from(count > 0);
+            if count > 0 {
+                let example = self.examples.entry(label).or_insert(seed);
+                *example = seed.min(*example);
+            }
         }
     }
 
@@ -413,10 +419,15 @@ impl fmt::Display for Coverage {
             simulated / 1_000_000,
             self.median_operations()
         )?;
-        writeln!(f, "  {:<38}{:>12}{:>10}{:>8}", "what", "in all", "in seeds", "of all")?;
+        writeln!(
+            f,
+            "  {:<38}{:>12}{:>10}{:>8}{:>12}",
+            "what", "in all", "in seeds", "of all", "first seed"
+        )?;
         for (label, sum, seeds) in &self.rows {
             let percent = seeds * 100 / (*passed).max(1);
-            writeln!(f, "  {label:<38}{sum:>12}{seeds:>10}{percent:>7}%")?;
+            let example = self.examples.get(label).map(u64::to_string).unwrap_or_default();
+            writeln!(f, "  {label:<38}{sum:>12}{seeds:>10}{percent:>7}%{example:>12}")?;
         }
         Ok(())
     }

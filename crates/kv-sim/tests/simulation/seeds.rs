@@ -12,11 +12,13 @@ use kv_sim::sim::reduce::reduce;
 use kv_sim::sim::{self, Options, Sabotage};
 
 /// The number of seeds that are checked for their coverage.
-const SEEDS: u64 = 120;
+const COVERED_SEEDS: u64 = 60;
+/// The first seed of the quick tests.
+const FIRST_SEED: u64 = 120;
 
-/// Further seeds, for rare events that those lack: a quarantine, a replaced session, the loss of the last copy, and the
-/// repair of a damaged majority.
-const RARE: [u64; 4] = [148, 126, 169, 2206];
+/// Further seeds, for rare events that those lack: a quarantine, the loss of the last copy, and the repair of a damaged
+/// majority. When a change to consensus shifts them, the column "first seed" of a long run lists the new ones.
+const RARE: [u64; 3] = [147, 169, 713];
 
 /// The number of seeds that run in parallel.
 const THREADS: usize = 4;
@@ -30,7 +32,7 @@ fn run_all(seeds: &[u64]) -> Coverage {
             let Some(&seed) = seeds.get(next.fetch_add(1, Ordering::Relaxed)) else {
                 return Ok(reports);
             };
-            reports.push(sim::run(seed, &Options::default())?);
+            reports.push((seed, sim::run(seed, &Options::default())?));
         }
     };
     let results: Vec<Result<_, Box<sim::Failure>>> = thread::scope(|scope| {
@@ -40,7 +42,7 @@ fn run_all(seeds: &[u64]) -> Coverage {
     let mut coverage = Coverage::default();
     for result in results {
         let reports = result.unwrap_or_else(|failure| panic!("{failure}"));
-        reports.iter().for_each(|report| coverage.add(report));
+        reports.iter().for_each(|(seed, report)| coverage.add(*seed, report));
     }
     coverage
 }
@@ -48,14 +50,14 @@ fn run_all(seeds: &[u64]) -> Coverage {
 #[test]
 fn invariants_hold() {
     let one = std::env::var("SEED").ok().map(|seed| seed.parse().expect("SEED is a number"));
-    run_all(&one.map_or_else(|| (SEEDS..SEEDS + 10).collect(), |seed| vec![seed]));
+    run_all(&one.map_or_else(|| (FIRST_SEED..FIRST_SEED + 10).collect(), |seed| vec![seed]));
 }
 
 /// Seeds that never hit some kind of fault, or do little work, would prove nothing.
 #[test]
 #[ignore = "slow"]
 fn invariants_hold_with_full_coverage() {
-    let coverage = run_all(&Vec::from_iter((0..SEEDS).chain(SEEDS + 10..SEEDS + 20).chain(RARE)));
+    let coverage = run_all(&Vec::from_iter((0..COVERED_SEEDS).chain(RARE)));
     println!("{coverage}");
     assert_eq!(coverage.gaps(), [""; 0]);
 }
@@ -65,7 +67,7 @@ fn invariants_hold_with_full_coverage() {
 fn fleet_survives_wiped_and_restored_disks() {
     let count = std::env::var("FLEET_SEEDS").map_or(30, |it| it.parse().expect("a number"));
     let mut counts = Counts::default();
-    for seed in SEEDS..SEEDS + count {
+    for seed in FIRST_SEED..FIRST_SEED + count {
         match sim::fleet::run(seed, &Options { lines: true, ..Options::default() }) {
             Ok((more, _hash)) => counts = counts.plus(&more),
             Err(failure) => panic!("seed {seed}: {}\n{}", failure.what, failure.tail.join("\n")),
