@@ -20,6 +20,8 @@ use tokio::{
     time::{Instant, Sleep, sleep_until},
 };
 
+use super::http2_frame::{CONTINUATION, HEAD_BYTES, HEADERS, PREFACE_BYTES, payload_length};
+
 /// The whole frame. Its payload distinguishes it from a keepalive ping.
 const BDP_PING: &[u8] = b"\0\0\x08\x06\0\0\0\0\0\x02\x04\x10\x10\x09\x0e\x07\x07";
 
@@ -33,10 +35,6 @@ const BURST_MEMORY: Duration = Duration::from_secs(10 * 60);
 /// The client averages its first ten round-trip times, so it would be slow to forget a long one among them.
 const PROMPT_PINGS: usize = 10;
 
-const PREFACE_BYTES: usize = 24;
-const HEAD_BYTES: usize = 9;
-const HEADERS: u8 = 1;
-const CONTINUATION: u8 = 9;
 const END_HEADERS: u8 = 0x04;
 
 /// Wraps an HTTP/2 connection, from the start of its preface.
@@ -170,8 +168,8 @@ impl Frames {
             let head;
             (head, rest) = next.split_at(next.len().min(HEAD_BYTES - self.head.len()));
             self.head.extend_from_slice(head);
-            if let [high, middle, low, kind, flags, _, _, _, _] = self.head[..] {
-                self.skip = usize::from(high) << 16 | usize::from(middle) << 8 | usize::from(low);
+            if let [_, _, _, kind, flags, _, _, _, _] = self.head[..] {
+                self.skip = payload_length(&self.head);
                 self.is_in_block =
                     matches!(kind, HEADERS | CONTINUATION) && flags & END_HEADERS == 0;
                 self.head.clear();

@@ -4,6 +4,7 @@ mod authority;
 mod bdp_pings;
 pub(crate) mod connection_limit;
 pub(crate) mod handshake_limit;
+mod http2_frame;
 mod http2_streams;
 pub(crate) mod http_connection;
 pub(crate) mod prefixed_io;

@@ -1,13 +1,11 @@
 //! [`Filter`]: finds the `HEADERS` frames in a client's bytes. It leaves all validation to `h2`.
 
 use super::hpack;
+use crate::server::net::http2_frame::{HEAD_BYTES, HEADERS, PREFACE_BYTES, payload_length};
 
-const PREFACE_BYTES: usize = 24;
-const HEAD_BYTES: usize = 9;
 /// The default `SETTINGS_MAX_FRAME_SIZE`, above which `h2` closes the connection.
 const PAYLOAD_BYTES_MAX: usize = 16 << 10;
 
-const HEADERS: u8 = 1;
 const PADDED: u8 = 0x08;
 const PRIORITY: u8 = 0x20;
 const PRIORITY_BYTES: usize = 5;
@@ -70,7 +68,7 @@ impl Filter {
 
     /// Handles the buffer, which holds the head of a frame or a whole `HEADERS` frame. Returns the next state.
     fn examine(&mut self, output: &mut Vec<u8>) -> State {
-        let length = self.frame[..3].iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte));
+        let length = payload_length(&self.frame);
         let next = if self.frame[3] != HEADERS || length > PAYLOAD_BYTES_MAX {
             State::Passing(length)
         } else if self.frame.len() < HEAD_BYTES + length {
