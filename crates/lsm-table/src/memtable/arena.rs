@@ -229,9 +229,9 @@ impl Arena {
 
     /// Prefetches the first cache lines of records that are about to be copied. These loads run in parallel, whereas
     /// the loads of each copy would wait for the previous copy.
-    pub(super) fn touch(&self, records: &[RecordRef]) {
-        let touched = records.iter().fold(0, |all, at| {
-            let stored = &self.chunk(*at)[Self::offset(*at)..];
+    pub(super) fn touch(&self, records: impl Iterator<Item = RecordRef>) {
+        let touched = records.fold(0, |all, at| {
+            let stored = &self.chunk(at)[Self::offset(at)..];
             all ^ stored[0] ^ stored.get(LINE_BYTES).copied().unwrap_or(0)
         });
         black_box(touched);

@@ -54,9 +54,25 @@ impl Slots {
         self.refs[..self.len()].get(at).copied()
     }
 
-    /// Returns the records from `at` on.
-    pub(super) fn records(&self, at: usize) -> &[RecordRef] {
-        self.refs[..self.len()].get(at..).unwrap_or_default()
+    /// Returns the records from `at` on, in groups with equal heads. The versions of a key are in one group.
+    pub(super) fn ties(&self, at: usize) -> impl Iterator<Item = &[RecordRef]> + Clone {
+        self.heads[at..self.len()].chunk_by(u64::eq).scan(at, |end, heads| {
+            *end += heads.len();
+            Some(&self.refs[*end - heads.len()..*end])
+        })
+    }
+
+    /// Returns the index of the first slot after all versions of the key at `at`.
+    pub(super) fn after_key(&self, arena: &Arena, at: usize) -> usize {
+        let is_same = |other: &RecordRef| arena.key(*other) == arena.key(self.refs[at]);
+        // Each record that is read costs a cache miss, so try the likely answers before a search.
+        let versions = match self.ties(at).next().unwrap_or_default() {
+            [] | [_] => 1,
+            tied @ [.., last] if is_same(last) => tied.len(),
+            [_, second, ..] if !is_same(second) => 1,
+            tied => tied.partition_point(is_same),
+        };
+        at + versions
     }
 
     /// Returns the records before `at`.

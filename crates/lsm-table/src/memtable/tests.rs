@@ -290,12 +290,13 @@ proptest! {
 
     #[test]
     fn newest_at_copy_omits_superseded_versions(
-        steps in steps(), popular in proptest::collection::vec(keys(), 0..5), newest_at in 0..40_u64, max in 1..12_usize,
+        steps in steps(), popular in proptest::collection::vec((keys(), 11..200_u64), 0..8), newest_at in 0..220_u64, max in 1..12_usize,
     ) {
         let mut tree = Tree::default();
         build(&mut tree, &steps);
-        for key in popular {
-            (10..40).for_each(|sequence| insert(&mut tree, &key, sequence, Some(b"one of many")));
+        for (key, end) in popular {
+            // The most versions fill several leaves.
+            (10..end).for_each(|sequence| insert(&mut tree, &key, sequence, Some(b"one of many")));
         }
         let all = walk(&tree, Start::End, false, 1000);
         let mut superseded_by = None;

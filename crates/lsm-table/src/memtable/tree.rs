@@ -30,9 +30,6 @@ use super::stretch::{Cursor, Stretch};
 use super::{MemFound, MemIndex, Start};
 use crate::internal_key::{Kind, SEQUENCE_BELOW_ALL};
 
-/// After skipping this many versions of a key, a seek is cheaper than further steps.
-const STEPS_BEFORE_SEARCH: usize = 8;
-
 /// From this length on, a stretch shares a value with the arena, so that a scan of keys does not copy it.
 pub(super) const SHARED_BYTES: usize = 1024;
 
@@ -156,32 +153,29 @@ impl MemIndex for Tree {
         out.clear();
         let Some(mut place) = start else { return };
         while place.leaf != NONE && out.has_room(max) {
-            let leaf = &self.leaves[place.leaf];
-            let records = leaf.slots.records(place.at);
-            let records = &records[..records.len().min(max - out.len())];
-            self.arena.touch(records);
-            let mut skipped = 0;
-            for at in records {
-                if !out.has_room(max) || skipped == STEPS_BEFORE_SEARCH {
-                    break;
+            let Leaf { slots, next, .. } = &self.leaves[place.leaf];
+            if let Some(key) = newest.map(|at| self.arena.key(at))
+                && slots.get(place.at).is_some_and(|first| self.arena.key(first) == key)
+            {
+                place.at = slots.after_key(&self.arena, place.at);
+                if place.at == slots.len() {
+                    // Its versions may fill any number of leaves.
+                    let oldest = Target { key, sequence: SEQUENCE_BELOW_ALL };
+                    place = self.upper(oldest).unwrap_or(place);
+                    continue;
                 }
-                if newest.is_some_and(|newest| self.arena.key(newest) == self.arena.key(*at)) {
-                    skipped += 1;
-                } else {
-                    skipped = 0;
-                    self.copy(*at, place, out);
-                    newest = Some(*at).filter(|at| self.supersedes(*at, out));
-                }
-                place.at += 1;
             }
-            if let Some(newest) = newest.filter(|_| skipped == STEPS_BEFORE_SEARCH) {
-                let key = self.arena.key(newest);
-                let next = self.lower(Target { key, sequence: SEQUENCE_BELOW_ALL });
-                place = next.unwrap_or(place);
+            self.prefetch(slots, place.at, max - out.len(), out);
+            while let Some(at) = slots.get(place.at).filter(|_| out.has_room(max)) {
+                self.copy(at, place, out);
+                newest = Some(at).filter(|at| self.supersedes(*at, out));
+                place.at = match newest {
+                    Some(_) => slots.after_key(&self.arena, place.at),
+                    None => place.at + 1,
+                };
             }
-            let leaf = &self.leaves[place.leaf];
-            if place.at == leaf.slots.len() {
-                place = Place { leaf: leaf.next, at: 0 };
+            if place.at == slots.len() {
+                place = Place { leaf: *next, at: 0 };
             }
         }
         out.finish();
@@ -200,7 +194,7 @@ impl MemIndex for Tree {
             let leaf = &self.leaves[place.leaf];
             let records = leaf.slots.records_before(place.at);
             let records = &records[records.len().saturating_sub(max - out.len())..];
-            self.arena.touch(records);
+            self.arena.touch(records.iter().copied());
             place.at = place.at.min(leaf.slots.len());
             for at in records.iter().rev() {
                 if !out.has_room(max) {
@@ -308,6 +302,21 @@ impl Tree {
     /// Returns whether versions older than this record should be omitted from `out`.
     fn supersedes(&self, at: RecordRef, out: &Stretch) -> bool {
         out.newest_at.is_some_and(|newest_at| self.arena.record(at).sequence <= newest_at)
+    }
+
+    /// Prefetches the records that a forward copy of `max` entries reads, starting at slot `from`.
+    fn prefetch(&self, slots: &Slots, from: usize, max: usize, out: &Stretch) {
+        let ties = slots.ties(from).take(max);
+        self.arena.touch(ties.clone().flat_map(|tied| [tied[0], tied[tied.len() - 1]]));
+        for tied in ties {
+            if let [first, between @ .., last] = tied
+                && !between.is_empty()
+                && !(self.supersedes(*first, out)
+                    && self.arena.key(*first) == self.arena.key(*last))
+            {
+                self.arena.touch(between.iter().copied().take(max));
+            }
+        }
     }
 
     #[inline]

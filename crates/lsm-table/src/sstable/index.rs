@@ -163,7 +163,7 @@ impl IndexPartition {
             return at;
         }
         // A key's versions may fill any number of blocks, so bisect between one of them and an end of the partition.
-        let is_skipped = |other| self.is_superseded(other) && self.keys.are_equal(at, other);
+        let is_skipped = |other| self.keys.are_equal(at, other) && self.is_superseded(other);
         let (mut skipped, mut kept) = (at, if backward { 0 } else { self.len() });
         while skipped.abs_diff(kept) > 1 {
             let middle = skipped.midpoint(kept);

@@ -85,7 +85,7 @@ impl KeyIndex {
 
     /// Returns whether the keys at two indexes are equal.
     pub(crate) fn are_equal(&self, at: usize, other: usize) -> bool {
-        self.rest(at) == self.rest(other)
+        self.heads.get(at) == self.heads.get(other) && self.rest(at) == self.rest(other)
     }
 
     /// Counts the heads below `target`.
