@@ -295,6 +295,7 @@ impl ConsensusDriver {
             Work::RepairStatus(reply) => drop(reply.send(self.consensus.repair_status())),
             Work::Repair(report) => self.consensus.on_repair(now, report),
             Work::PurgeLog => self.consensus.purge_log(now),
+            Work::CpuSaturated(is_saturated) => self.consensus.set_cpu_saturated(is_saturated),
             Work::Stop => return true,
         }
         false

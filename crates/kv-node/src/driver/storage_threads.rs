@@ -16,7 +16,7 @@ use kv_state::{
     Applier, HistoryPin,
     jobs::{Applied, ApplyDone, ApplyJob},
 };
-use kv_telemetry::{Telemetry, audit::Record};
+use kv_telemetry::{Telemetry, audit::Record, platform::CpuProbe};
 use kv_types::ROOT;
 use raft_log::{FetchJob, LogDone, LogJob, LogReader, LogWriter};
 
@@ -66,7 +66,7 @@ impl StorageThreads {
     /// When idle and on exit, it records the durable position, so that later damage to the last records is not mistaken
     /// for a torn tail. It also measures the free space, while it writes or the disk is full.
     pub(crate) fn run_log(&self, jobs: &Inbox<LogJob>, mut log: LogWriter, mut space: SpaceWatch) {
-        let mut taken = Vec::new();
+        let (mut taken, mut cpu) = (Vec::new(), CpuProbe::default());
         let (mut idle_at, mut measure_at, mut purged) = (None, Instant::now(), log.purged());
         // The disk may already be full at startup.
         check_space(self.local.node(), &self.consensus, &self.capacity, &mut space);
@@ -106,6 +106,9 @@ impl StorageThreads {
             self.consensus.queue.push_inline(Work::Input(ConsensusInput::LogDone(done)));
             if failed {
                 return;
+            }
+            if let Some(is_saturated) = cpu.on_writes(entries) {
+                self.consensus.queue.push_lazily(Work::CpuSaturated(is_saturated));
             }
         }
         if let Err(error) = log.close() {

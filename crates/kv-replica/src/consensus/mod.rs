@@ -22,6 +22,7 @@ mod history;
 mod internal_commands;
 mod lease_requests;
 mod leases;
+mod linger;
 mod pending;
 mod proposals;
 mod purge;
@@ -333,7 +334,7 @@ impl<W> Consensus<W> {
         }
         [
             self.tick_at(),
-            self.proposals.deadline(),
+            self.proposals.linger.deadline(),
             self.flush_policy.deadline(),
             self.purge_deadline(),
             self.leases.deadline(self.applied.index),

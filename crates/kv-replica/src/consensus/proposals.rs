@@ -6,15 +6,15 @@ use bytes::BytesMut;
 use kv_state::{adds_data, command};
 use raft_core::{Input, Micros, RoleKind, Status, Ticket};
 
-use super::{Admission, Consensus, pending::Pending};
+use super::{
+    Admission, Consensus,
+    linger::{Linger, Load},
+    pending::Pending,
+};
 use crate::io::Proposal;
 
 /// The approximate size of a proposal batch. The core accepts or rejects a batch as a whole.
 const BATCH_BYTES: usize = 256 << 10;
-/// A batch of this many proposals has amortized its fixed cost.
-const LINGERING_MAX: usize = 64;
-/// This many uncommitted entries are a backlog, for which fewer batches matter more than the wait.
-const BACKLOG_MIN: u64 = 16;
 
 /// The writes from their arrival until they are handed to the applier, by stage.
 #[derive(Debug)]
@@ -25,36 +25,14 @@ pub(super) struct Proposals<W> {
     submitted: VecDeque<(Ticket, Vec<(bool, W)>)>,
     /// In the log.
     pub(super) pending: Pending<W>,
-    /// The time at which the queued ones stop waiting for a larger batch.
-    lingers_until: Option<Micros>,
-    /// Whether they wait for a backlog, rather than only for a sync.
-    has_backlog: bool,
-    /// Whether the last wait reached its limit.
-    has_timed_out: bool,
-    linger_max: Duration,
+    pub(super) linger: Linger,
     len_max: usize,
 }
 
 impl<W> Proposals<W> {
     pub(super) fn new(len_max: usize, linger_max: Duration) -> Self {
         let (queued, submitted, pending) = (Vec::new(), VecDeque::new(), Pending::new());
-        Self {
-            queued,
-            submitted,
-            pending,
-            lingers_until: None,
-            has_backlog: false,
-            has_timed_out: false,
-            linger_max,
-            len_max,
-        }
-    }
-
-    /// Returns when the queued proposals need a timer to end their wait.
-    ///
-    /// A sync usually ends it earlier, and a timer would wake a thread twice for most batches. So they only get one once that fails.
-    pub(super) fn deadline(&self) -> Option<Micros> {
-        self.lingers_until.filter(|_| self.has_backlog || self.has_timed_out)
+        Self { queued, submitted, pending, linger: Linger::new(linger_max), len_max }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -81,15 +59,19 @@ impl<W> Proposals<W> {
 }
 
 impl<W> Consensus<W> {
+    /// Sets whether the machine has no idle processor, in which case a leader makes larger batches.
+    #[doc(hidden)]
+    pub const fn set_cpu_saturated(&mut self, is_saturated: bool) {
+        self.proposals.linger.is_cpu_saturated = is_saturated;
+    }
+
     /// Stamps the queued proposals and passes them to the core in batches.
     pub(super) fn propose_queued(&mut self, now: Micros) {
         let internal = self.take_internal_commands(now);
         if internal.is_empty() && self.lingers(now) {
             return;
         }
-        if let Some(until) = self.proposals.lingers_until.take() {
-            self.proposals.has_timed_out = now >= until;
-        }
+        self.proposals.linger.release(now);
         if internal.is_empty() && self.proposals.queued.is_empty() {
             return;
         }
@@ -142,24 +124,20 @@ impl<W> Consensus<W> {
         }
     }
 
-    /// Returns whether the queued proposals wait for a larger batch, since each costs every node a sync, messages and wake-ups.
-    ///
-    /// They wait for the sync in progress, behind which they would queue anyway, and for a backlog to commit.
+    /// Returns whether the queued proposals wait for a larger batch.
     fn lingers(&mut self, now: Micros) -> bool {
-        let until =
-            self.proposals.lingers_until.unwrap_or_else(|| now.after(self.proposals.linger_max));
-        if !(1..LINGERING_MAX).contains(&self.proposals.queued.len()) || now >= until {
+        let queued = &self.proposals.queued;
+        if queued.is_empty() {
             return false;
         }
-        let bytes: usize =
-            self.proposals.queued.iter().map(|proposal| proposal.command.len()).sum();
+        let bytes: usize = queued.iter().map(|proposal| proposal.command.len()).sum();
         let Status { role, commit, durable, last, .. } = self.raft.status();
-        self.proposals.has_backlog = last.index.0 - commit.0 >= BACKLOG_MIN;
-        let is_busy = durable.max(commit) < last.index || self.proposals.has_backlog;
-        let lingers = role == RoleKind::Leader && is_busy && bytes < BATCH_BYTES;
-        if lingers {
-            self.proposals.lingers_until = Some(until);
-        }
-        lingers
+        let load = Load {
+            queued: queued.len(),
+            in_flight: self.proposals.len(),
+            uncommitted: last.index.0 - commit.0,
+            is_syncing: durable.max(commit) < last.index,
+        };
+        role == RoleKind::Leader && bytes < BATCH_BYTES && self.proposals.linger.holds(now, load)
     }
 }

@@ -46,3 +46,68 @@ fn proposals_linger_only_behind_a_sync_or_a_backlog() {
     assert_eq!(logged_after(&mut cluster, 0, 1), 17, "the wait is bounded");
     assert_eq!(logged_after(&mut cluster, 64, 1), 81, "a full batch never waits");
 }
+
+/// A leader with a linger delay of 4 ms, whose last batch had `writers` proposals.
+struct Crowded {
+    cluster: Cluster,
+    leader: u64,
+}
+
+impl Crowded {
+    fn new(writers: usize, is_saturated: bool) -> Self {
+        let delay = Duration::from_millis(2);
+        let mut cluster = Cluster::with(3, 1, |config| config.raft.commit_delay = delay);
+        let leader = cluster.await_leader();
+        written(cluster.write(leader, &put("settled", "")));
+        cluster.parts(leader).consensus.set_cpu_saturated(is_saturated);
+        let mut this = Self { cluster, leader };
+        assert_eq!(this.logs(writers, 10), writers);
+        this
+    }
+
+    /// Proposes, and returns the number of entries that are logged within `ms`.
+    fn logs(&mut self, proposals: usize, ms: u64) -> usize {
+        let before = self.cluster.status(self.leader).last_index.0;
+        for _ in 0..proposals {
+            self.cluster.propose(self.leader, &put("a", "1"));
+        }
+        self.cluster.run(ms);
+        usize::try_from(self.cluster.status(self.leader).last_index.0 - before).unwrap()
+    }
+}
+
+#[test]
+fn saturated_leader_gathers_its_writers() {
+    let mut leader = Crowded::new(100, true);
+    assert_eq!(leader.logs(1, 5), 0);
+    assert_eq!(leader.logs(98, 5), 0);
+    assert_eq!(leader.logs(1, 1), 100, "the last one ends the wait");
+
+    let mut leader = Crowded::new(500, true);
+    assert_eq!(leader.logs(127, 1), 0);
+    assert_eq!(leader.logs(1, 1), 128, "a larger batch would save little");
+}
+
+#[test]
+fn gathering_needs_saturation_and_many_recent_writers() {
+    assert_eq!(Crowded::new(100, false).logs(1, 1), 1, "a processor is idle");
+    assert_eq!(Crowded::new(63, true).logs(1, 1), 1, "few writers");
+    let mut leader = Crowded::new(100, true);
+    leader.logs(0, 100);
+    assert_eq!(leader.logs(1, 1), 1, "the writers have left");
+}
+
+#[test]
+fn gathering_is_bounded() {
+    let mut leader = Crowded::new(100, true);
+    let trickle = [(); 5].map(|()| leader.logs(1, 5));
+    assert_eq!(trickle, [0, 0, 0, 0, 5], "the whole wait");
+
+    let mut leader = Crowded::new(100, true);
+    let lone = [(); 5].map(|()| [leader.logs(1, 7), leader.logs(0, 3)]);
+    assert_eq!(
+        lone,
+        [[0, 1], [0, 1], [0, 1], [0, 1], [1, 0]],
+        "the pause, until the estimate has decayed"
+    );
+}
