@@ -53,7 +53,7 @@ struct Times {
 }
 
 impl Times {
-    /// Parses the format of proc_stat(5).
+    /// Parses the format of `proc_stat(5)`.
     fn parse(stat: &str) -> Option<Self> {
         let mut lines = stat.lines().map_while(|line| line.strip_prefix("cpu"));
         // The later fields are included in these.

@@ -61,7 +61,7 @@ impl Crowded {
         written(cluster.write(leader, &put("settled", "")));
         cluster.parts(leader).consensus.set_cpu_saturated(is_saturated);
         let mut this = Self { cluster, leader };
-        assert_eq!(this.logs(writers, 10), writers);
+        assert_eq!(this.logs(writers, 10), writers, "the first batch is not gathered");
         this
     }
 
