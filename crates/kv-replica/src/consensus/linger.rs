@@ -22,6 +22,11 @@ const PAUSE_DELAYS: u32 = 2;
 const GATHER_DELAYS: u32 = 6;
 /// The time without proposals after which the writers are forgotten.
 const WRITERS_MEMORY: Duration = Duration::from_millis(100);
+/// A batch with less than this fraction of the writers is a miss, as when a client follows each burst with serial writes.
+const MISS_DIVISOR: usize = 4;
+/// It takes this many other batches to make up for a miss. Two misses that are outstanding suspend gathering.
+const MISS_COST: u32 = 4;
+const SUSPENSION: Duration = Duration::from_millis(500);
 
 /// The work of a leader.
 #[derive(Clone, Copy, Debug)]
@@ -41,6 +46,9 @@ pub(super) struct Linger {
     /// The recent peak of the writes in flight, and when proposals were last queued.
     writers: usize,
     active_at: Micros,
+    /// The outstanding cost of misses.
+    debt: u32,
+    suspended_until: Micros,
     wait: Option<Wait>,
     /// Whether the last wait reached its limit.
     has_timed_out: bool,
@@ -53,7 +61,14 @@ struct Wait {
     /// The number of queued proposals, and when the last one arrived.
     queued: usize,
     arrived_at: Micros,
-    is_for_sync: bool,
+    reason: Reason,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Reason {
+    Sync,
+    Backlog,
+    Writers,
 }
 
 impl Linger {
@@ -63,6 +78,8 @@ impl Linger {
             is_cpu_saturated: false,
             writers: 0,
             active_at: Micros(0),
+            debt: 0,
+            suspended_until: Micros(0),
             wait: None,
             has_timed_out: false,
         }
@@ -72,7 +89,9 @@ impl Linger {
     ///
     /// A sync usually ends earlier, and a timer would wake a thread twice for most batches. So it only gets one once that fails.
     pub(super) fn deadline(&self) -> Option<Micros> {
-        self.wait.filter(|wait| !wait.is_for_sync || self.has_timed_out).map(|wait| wait.until)
+        self.wait
+            .filter(|wait| wait.reason != Reason::Sync || self.has_timed_out)
+            .map(|wait| wait.until)
     }
 
     /// Returns whether the queued proposals wait. If not, the caller must [`release`](Self::release) them.
@@ -84,25 +103,35 @@ impl Linger {
         self.writers = self.writers.max(in_flight).min(WRITERS_MAX);
         let since = self.wait.map_or(now, |wait| wait.since);
         let arrived_at = self.wait.filter(|it| it.queued >= queued).map_or(now, |it| it.arrived_at);
-        let gathers = self.is_cpu_saturated && self.writers >= WRITERS_MIN && queued < self.writers;
-        let until = if gathers {
-            arrived_at.after(PAUSE_DELAYS * self.delay).min(since.after(GATHER_DELAYS * self.delay))
+        let may_gather = self.is_cpu_saturated && now >= self.suspended_until;
+        let (reason, until) = if may_gather && self.writers >= WRITERS_MIN && queued < self.writers
+        {
+            let pause_ends = arrived_at.after(PAUSE_DELAYS * self.delay);
+            (Reason::Writers, pause_ends.min(since.after(GATHER_DELAYS * self.delay)))
+        } else if queued < BATCH_LEN && uncommitted >= BACKLOG_MIN {
+            (Reason::Backlog, since.after(self.delay))
+        } else if queued < BATCH_LEN && is_syncing {
+            (Reason::Sync, since.after(self.delay))
         } else {
-            since.after(self.delay)
+            return false;
         };
-        let has_backlog = uncommitted >= BACKLOG_MIN;
-        let holds = now < until && (gathers || queued < BATCH_LEN && (is_syncing || has_backlog));
-        if holds {
-            let is_for_sync = !gathers && !has_backlog;
-            self.wait = Some(Wait { since, until, queued, arrived_at, is_for_sync });
+        if now < until {
+            self.wait = Some(Wait { since, until, queued, arrived_at, reason });
         }
-        holds
+        now < until
     }
 
     /// Records that the queued proposals are passed on.
     pub(super) fn release(&mut self, now: Micros) {
         let Some(wait) = self.wait.take() else { return };
         self.has_timed_out = now >= wait.until;
+        if wait.reason == Reason::Writers {
+            let is_miss = self.has_timed_out && wait.queued < self.writers / MISS_DIVISOR;
+            self.debt = if is_miss { self.debt + MISS_COST } else { self.debt.saturating_sub(1) };
+            if self.debt >= 2 * MISS_COST {
+                (self.debt, self.suspended_until) = (0, now.after(SUSPENSION));
+            }
+        }
         if self.has_timed_out {
             // Some of the writers may be gone.
             self.writers -= self.writers / 8;

@@ -104,10 +104,31 @@ fn gathering_is_bounded() {
     assert_eq!(trickle, [0, 0, 0, 0, 5], "the whole wait");
 
     let mut leader = Crowded::new(100, true);
-    let lone = [(); 5].map(|()| [leader.logs(1, 7), leader.logs(0, 3)]);
-    assert_eq!(
-        lone,
-        [[0, 1], [0, 1], [0, 1], [0, 1], [1, 0]],
-        "the pause, until the estimate has decayed"
-    );
+    let fewer = [(); 3].map(|()| [leader.logs(80, 7), leader.logs(0, 10)]);
+    assert_eq!(fewer, [[0, 80], [0, 80], [80, 0]], "the pause, until the estimate has decayed");
+}
+
+#[test]
+fn serial_writes_between_bursts_rarely_wait() {
+    for serial in [1, 5] {
+        let mut leader = Crowded::new(100, true);
+        let (start, mut waits) = (leader.cluster.now(), 0);
+        while leader.cluster.now().since(start) < Duration::from_millis(450) {
+            for _ in 0..serial {
+                waits += 1 - leader.logs(1, 1);
+                leader.logs(0, 14);
+            }
+            leader.logs(50, 1);
+            leader.logs(50, 14);
+        }
+        assert!((2..=3).contains(&waits), "{waits} waits with {serial} per burst");
+    }
+}
+
+#[test]
+fn gathering_resumes_after_misses() {
+    let mut leader = Crowded::new(100, true);
+    assert_eq!([(); 3].map(|()| [leader.logs(1, 7), leader.logs(0, 7)]), [[0, 1], [0, 1], [1, 0]]);
+    leader.logs(0, 500);
+    assert_eq!([leader.logs(100, 10), leader.logs(1, 5), leader.logs(99, 1)], [100, 0, 100]);
 }
