@@ -1,4 +1,4 @@
-# Runs `.ci/run`. This file is checked with actionlint, but has not run on GitHub.
+# Runs `.ci/run`, in full on `main`. This file is checked with actionlint, but has not run on GitHub.
 name: CI
 
 on:
@@ -34,7 +34,7 @@ jobs:
           init-shell: none
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
-      - run: .ci/run
+      - run: .ci/run ${{ github.event_name == 'push' && '--full' || '' }}
 
   advisories:
     runs-on: ubuntu-latest

@@ -318,15 +318,23 @@ async fn started(programs: Programs) -> Cluster {
     cluster
 }
 
-/// `.ci/run` runs this early, to build the releases while other tests wait.
+fn assert_builds(release: Release) {
+    let version = run(&release.programs(&programs!()).node, &["--version"]).stdout;
+    let version = String::from_utf8_lossy(&version);
+    assert!(version.contains(release.number), "{version}");
+}
+
+/// `.ci/run` runs this and the next test early, to build the releases while other tests wait.
+#[test]
+#[ignore = "needs release 0.4.0"]
+fn release_builds_from_0_4_0() {
+    assert_builds(V0_4_0);
+}
+
 #[test]
 #[ignore = "needs earlier releases"]
-fn earlier_releases_build() {
-    for release in [V0_1_0, V0_3_0, V0_4_0] {
-        let version = run(&release.programs(&programs!()).node, &["--version"]).stdout;
-        let version = String::from_utf8_lossy(&version);
-        assert!(version.contains(release.number), "{version}");
-    }
+fn release_builds_from_0_1_0_and_0_3_0() {
+    [V0_1_0, V0_3_0].into_iter().for_each(assert_builds);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
