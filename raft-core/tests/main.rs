@@ -4,6 +4,7 @@
 mod cluster;
 mod commit_delay;
 mod failover;
+mod heartbeats;
 mod invariants;
 mod leases;
 mod membership;

@@ -30,6 +30,8 @@ use crate::{
 const RESTORE_SILENCE_MAX: u32 = 200;
 /// After this many election timeouts of silence, a peer does not delay an eager compaction.
 const EAGER_SILENCE_MAX: u32 = 4;
+/// A heartbeat is left out if that leaves a gap of at most this fraction more than the interval.
+const HEARTBEAT_SLACK_DIVISOR: u32 = 4;
 
 /// Leader state.
 #[derive(Debug)]
@@ -435,7 +437,11 @@ impl Leader {
             if heartbeat && let Some(had) = peer.quarantine_end() {
                 sender.send(common, peer.id, Message::Regressed { had });
             }
-            if heartbeat || (needs_round && !sent) {
+            // A message that the peer has just acknowledged has done the work of a heartbeat, except for repeating a read round.
+            let is_redundant = self.reads.len() == 0
+                && matches!(peer.flow, Flow::Replicate(_))
+                && peer.is_heard(common.now, common.config.heartbeat / HEARTBEAT_SLACK_DIVISOR);
+            if (heartbeat && !is_redundant) || (needs_round && !sent) {
                 // `prev` is acknowledged, so the peer can respond without waiting for its disk.
                 let prev = common.log.position(peer.matched);
                 sender.append(common, peer, prev, None);
