@@ -12,6 +12,7 @@ use kv_credentials::{
     jwt, refusal, secrets,
     tokens::{self, SKEW, Token},
 };
+use kv_replica::pipeline::{Source, Throttle};
 use kv_state::{
     access::{Access, Need, Rules, SUPERUSER},
     level::Level,
@@ -22,12 +23,7 @@ use kv_types::{
 use parking_lot::Mutex;
 use tokio::{sync::Semaphore, time::timeout};
 
-use super::{
-    Auth, AuthContext, Principal,
-    context::Credential,
-    throttle::{Source, Throttle},
-    token_uses::millis,
-};
+use super::{Auth, AuthContext, Principal, context::Credential, token_uses::millis};
 use crate::base::memory::{MemoryBudget, MemoryUse, overloaded};
 
 /// Each hash takes a whole core.

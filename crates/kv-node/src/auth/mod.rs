@@ -6,7 +6,6 @@
 
 mod context;
 mod logins;
-mod throttle;
 mod token_uses;
 mod user_pass;
 

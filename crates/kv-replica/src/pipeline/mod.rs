@@ -6,10 +6,12 @@ mod deferral;
 mod held_writes;
 mod retry;
 mod session_pool;
+mod throttle;
 mod wait_list;
 
 pub use deferral::Deferral;
 pub use held_writes::HeldWrites;
 pub use retry::{Attempt, Decision, RequestKind, Retries};
 pub use session_pool::SessionPool;
+pub use throttle::{Source, Throttle};
 pub use wait_list::{WaitList, WatchId, Woken, is_compacted};

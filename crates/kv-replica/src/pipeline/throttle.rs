@@ -12,14 +12,16 @@ const SOURCES_MAX: usize = 10_000;
 
 /// A user name, and the address that tries it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct Source {
-    pub(super) user: String,
-    pub(super) address: Arc<str>,
+pub struct Source {
+    /// The name, whether or not such a user exists.
+    pub user: String,
+    /// The client's address.
+    pub address: Arc<str>,
 }
 
 /// The recent failures of each source.
 #[derive(Debug, Default)]
-pub(super) struct Throttle(BTreeMap<Source, Failures>);
+pub struct Throttle(BTreeMap<Source, Failures>);
 
 #[derive(Debug)]
 struct Failures {
@@ -29,16 +31,19 @@ struct Failures {
 
 impl Throttle {
     /// Returns the time until the source may try again, if it has to wait.
-    pub(super) fn delay(&self, source: &Source, now: Instant) -> Option<Duration> {
+    #[must_use]
+    pub fn delay(&self, source: &Source, now: Instant) -> Option<Duration> {
         let delay = self.0.get(source)?.blocked_until.saturating_duration_since(now);
         (!delay.is_zero()).then_some(delay)
     }
 
-    pub(super) fn record_success(&mut self, source: &Source) {
+    /// Forgets the failures of a source.
+    pub fn record_success(&mut self, source: &Source) {
         self.0.remove(source);
     }
 
-    pub(super) fn record_failure(&mut self, source: Source, now: Instant) {
+    /// Counts a failure, which may block the source.
+    pub fn record_failure(&mut self, source: Source, now: Instant) {
         if self.0.len() >= SOURCES_MAX {
             self.0.retain(|_source, failures| failures.blocked_until > now);
         }
