@@ -1,6 +1,7 @@
 //! [`Node`]: opens a replica, assembles the layers around it, and starts their threads and tasks.
 
 use std::{
+    collections::VecDeque,
     io,
     net::SocketAddr,
     sync::Arc,
@@ -46,6 +47,7 @@ use crate::{
     discovery::{DiscoveryEnv, EtcdOrigin, Search},
     dispatch::{bootstrap::Bootstrap, dispatcher::Dispatcher, preflight::Preflight},
     driver::{
+        apply::ApplyDriver,
         capacity::{Capacity, Reclaimer, report_disk},
         consensus::{ConsensusDriver, Downstream},
         repair::{RepairService, RepairThread},
@@ -493,17 +495,26 @@ impl Threads {
             local: Arc::clone(local),
             consensus: Arc::clone(consensus),
             telemetry: Arc::clone(telemetry),
+            gate: Arc::clone(gate),
+            capacity: Arc::clone(capacity),
+        });
+        let applier = ApplyDriver {
+            local: Arc::clone(local),
+            consensus: Arc::clone(consensus),
+            telemetry: Arc::clone(telemetry),
             auth: Arc::clone(auth),
             gate: Arc::clone(gate),
             watchers: Arc::clone(watchers),
-            capacity: Arc::clone(capacity),
-        });
+            applier,
+            jobs: VecDeque::new(),
+            has_failed: false,
+        };
         // If a thread does not start, dropping this ends the ones before it.
         let downstream = Downstream::new(replica.set_aside, Arc::clone(&damage_reports));
         let (handles, jobs) = (Arc::clone(&storage), Arc::clone(&downstream.log));
         local.lifecycle.spawn("kv-log", move || handles.run_log(&jobs, log_writer, space))?;
-        let (handles, jobs) = (Arc::clone(&storage), Arc::clone(&downstream.apply));
-        local.lifecycle.spawn("kv-apply", move || handles.run_apply(&jobs, applier))?;
+        let jobs = Arc::clone(&downstream.apply);
+        local.lifecycle.spawn("kv-apply", move || applier.run(&jobs))?;
         let (handles, jobs) = (Arc::clone(&storage), Arc::clone(&downstream.fetch));
         local.lifecycle.spawn("kv-fetch", move || handles.run_fetch(&jobs, &log_reader))?;
         let (handles, apply) = (Arc::clone(&storage), Arc::clone(&downstream.apply));
@@ -570,7 +581,7 @@ impl Threads {
             bootstrap,
         );
         let queue = Arc::clone(&consensus.queue);
-        local.lifecycle.spawn("kv-consensus", move || queue.run(Box::new(driver)))?;
+        local.lifecycle.spawn("kv-consensus", move || drop(queue.run(Box::new(driver))))?;
         Ok(inbox)
     }
 

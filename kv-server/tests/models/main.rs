@@ -1,4 +1,4 @@
-//! Model-checks the consensus queue, in which a producer may run consensus while the consensus thread sleeps.
+//! Model-checks the queue of consensus and of the applier, in which a producer may run the driver while its thread sleeps.
 //!
 //! The sources are compiled again here, against the checker's locks and a manual clock. They use no other blocking
 //! primitives (see `crates/kv-node/src/base/sync.rs`).
@@ -10,7 +10,7 @@ mod server;
 use std::sync::Arc;
 
 use server::{
-    consensus_queue::{ConsensusQueue, Driver, Step},
+    driver_queue::{Driver, DriverQueue, Step},
     inbox::{Class, Load},
     sync::Instant,
 };
@@ -21,9 +21,11 @@ const EACH: u64 = 4;
 /// A time after every deadline.
 const LATE: Instant = Instant(1_000);
 
-/// A driver that sets a timer for every sixth item, and stops once all items have arrived and all timers have fired.
+/// A driver that sets a timer for every sixth item, and stops once all items have arrived and all timers have fired. It leaves
+/// every fifth item to its own thread.
 #[derive(Default)]
 struct Model {
+    kept: Vec<u64>,
     taken: Vec<u64>,
     due: Vec<Instant>,
 }
@@ -33,6 +35,7 @@ impl Driver for Model {
 
     fn step(&mut self, work: &mut Vec<u64>) -> Step {
         let now = Instant::now();
+        work.splice(..0, self.kept.drain(..));
         self.due.retain(|due| *due > now);
         let alarming = work.iter().filter(|item| **item % 6 == 0);
         self.due.extend(alarming.map(|_item| Instant(LATE.0.min(now.0 + 2))));
@@ -47,11 +50,20 @@ impl Driver for Model {
         }
         Step::Continue(self.due.iter().min().copied())
     }
+
+    fn try_step(&mut self, work: &mut Vec<u64>) -> Option<Step> {
+        assert!(self.kept.is_empty(), "a producer overtakes the driver's thread");
+        if work.iter().all(|item| item % 5 != 0) {
+            return Some(self.step(work));
+        }
+        self.kept.append(work);
+        None
+    }
 }
 
 fn schedule() {
     Instant(0).set();
-    let queue = Arc::new(ConsensusQueue::<Model>::new(Load::NONE, Load::NONE));
+    let queue = Arc::new(DriverQueue::<Model>::new(Load::NONE, Load::NONE));
     let producers: Vec<_> = (0..PRODUCERS)
         .map(|producer| {
             let queue = Arc::clone(&queue);
@@ -76,7 +88,7 @@ fn schedule() {
     });
     let own = thread::spawn({
         let queue = Arc::clone(&queue);
-        move || queue.run(Model::default())
+        move || drop(queue.run(Model::default()))
     });
     for thread in producers.into_iter().chain([clock]) {
         thread.join().expect("no panic");

@@ -1,8 +1,8 @@
 //! The sources under test, and replacements for the locks and the clock that they import.
 
 #[expect(dead_code, reason = "`is_asleep` is only used by unit tests")]
-#[path = "../../../crates/kv-node/src/base/consensus_queue.rs"]
-pub(crate) mod consensus_queue;
+#[path = "../../../crates/kv-node/src/base/driver_queue.rs"]
+pub(crate) mod driver_queue;
 #[path = "../../../crates/kv-node/src/base/inbox.rs"]
 pub(crate) mod inbox;
 

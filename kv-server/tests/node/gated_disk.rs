@@ -27,7 +27,7 @@ struct GatedFile {
 
 #[derive(Debug, Default)]
 struct Gate {
-    /// A part of the paths that are held up, and the number of calls that have been.
+    /// A part of the paths, or of the names of the readers, that are held up, and the number of calls that have been.
     state: Mutex<(Option<String>, usize)>,
     opened: Condvar,
     /// If set, a call is replaced by a pause of this length.
@@ -87,6 +87,11 @@ impl GatedDisk {
 
     /// Holds up the reads that serve clients.
     pub(crate) fn stall_reads(&self) -> Stall {
+        self.reads.close("kv-read")
+    }
+
+    /// Holds up the reads of every thread.
+    pub(crate) fn stall_all_reads(&self) -> Stall {
         self.reads.close("")
     }
 
@@ -146,9 +151,7 @@ impl VfsFile for GatedFile {
         self.sync(|file| file.sync_all())
     }
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
-        if thread::current().name().is_some_and(|name| name.starts_with("kv-read")) {
-            self.reads.pass(&self.path);
-        }
+        self.reads.pass(thread::current().name().unwrap_or_default());
         self.file.read_exact_at(buf, offset)
     }
     fn write_all_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {

@@ -130,6 +130,33 @@ fn stalled_scans_of_one_connection_delay_no_other_read() {
 }
 
 #[test]
+fn write_that_waits_for_a_table_blocks_neither_consensus_nor_the_network() {
+    let (mut cluster, disk) = start(3);
+    let written = Etcd::of(&cluster, 1).put("a");
+    let get = RangeRequest { key: "x".into(), ..Default::default() };
+    for etcd in [2, 3].map(|id| Etcd::of(&cluster, id)) {
+        etcd.finish(etcd.send::<RangeResponse>("KV/Range", get.clone())).unwrap();
+    }
+    (1..=3).for_each(|id| cluster.stop(id));
+    (1..=3).for_each(|id| cluster.restart(id));
+    let leader = cluster.leader(1, None);
+    let etcd = Etcd::of(&cluster, leader);
+    etcd.finish(etcd.send::<RangeResponse>("KV/Range", get)).unwrap();
+    let last = cluster.status(&cluster.client(leader)).commit_index;
+
+    let stall = disk.stall_all_reads();
+    let put = PutRequest { key: "a".into(), prev_kv: true, ..Default::default() };
+    let put = etcd.send::<PutResponse>("KV/Put", put);
+    until("the write reads the disk", || stall.has_blocked());
+    for client in [1, 2, 3].map(|id| cluster.client(id)) {
+        until("consensus reports the commit", || cluster.status(&client).commit_index > last);
+    }
+    assert!(!put.is_finished());
+    drop(stall);
+    assert_eq!(revision(etcd.finish(put).unwrap().header), written + 1);
+}
+
+#[test]
 fn historical_read_has_a_header_from_before_the_compaction() {
     for serializable in [false, true] {
         let get = RangeRequest { key: "a".into(), revision: 2, serializable, ..Default::default() };

@@ -225,6 +225,14 @@ impl Store {
         waits && inner.space.is_low()
     }
 
+    /// Returns whether [`begin_promised_run`](Store::begin_promised_run) would neither wait nor do I/O, and a small run would
+    /// not fill the memtables.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_headroom(&self) -> bool {
+        self.inner().has_headroom()
+    }
+
     /// Begins a run at the current position, for data that must be flushed together with that position. An example is
     /// state that the caller rebuilds from its log and persists only when a flush allows that log to be truncated. As
     /// in any run, sequence numbers must be above their partition's last.

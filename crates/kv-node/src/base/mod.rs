@@ -3,9 +3,9 @@
 pub(crate) mod account;
 pub(crate) mod client_gate;
 pub(crate) mod clock;
-pub(crate) mod consensus_queue;
+pub(crate) mod driver_queue;
 #[cfg(test)]
-mod consensus_queue_tests;
+mod driver_queue_tests;
 pub(crate) mod etcd_origin;
 pub(crate) mod fair_queue;
 pub(crate) mod inbox;

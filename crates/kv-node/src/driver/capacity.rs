@@ -21,13 +21,13 @@ use raft_core::LogIndex;
 use tokio::sync::watch;
 
 use crate::{
-    base::{inbox::Inbox, local::LocalNode},
+    base::local::LocalNode,
     dispatch::dispatcher::Dispatcher,
     driver::{
+        apply::ApplyQueue,
         idle::IdleCaches,
         urgency::{Urgency, is_over_quota},
     },
-    handle::pending::Waiter,
     read::gate::ReadGate,
 };
 
@@ -160,7 +160,7 @@ pub(crate) struct Reclaimer<'a> {
     local: &'a LocalNode,
     capacity: &'a Capacity,
     gate: &'a ReadGate,
-    apply: &'a Inbox<ApplyJob<Waiter>>,
+    apply: &'a ApplyQueue,
     /// The lowest urgency since the last pass began. A higher one starts a pass at once.
     urgency: Urgency,
     /// Whether the last pass failed, or a reader still needed compacted history.
@@ -175,7 +175,7 @@ impl<'a> Reclaimer<'a> {
         local: &'a LocalNode,
         capacity: &'a Capacity,
         gate: &'a ReadGate,
-        apply: &'a Inbox<ApplyJob<Waiter>>,
+        apply: &'a ApplyQueue,
         idle_timeout: Duration,
     ) {
         let (urgency, rests_until) = (Urgency::Routine, Instant::now());

@@ -9,6 +9,7 @@
 //! ```
 //!
 //! Every thread drains its inbox on each wake-up, so batches form under load without adding latency when idle.
+//! A quick apply job runs inline if the apply thread is asleep (`apply.rs`).
 //! Consensus never waits for another thread: its pushes always succeed, and the work in flight is bounded by its own
 //! windows (unapplied bytes, at most four apply batches, and messages and bytes per peer).
 //!
@@ -25,7 +26,7 @@ use std::{
 
 use kv_replica::{Consensus, ConsensusInput, Outputs, Plan, SetAside, pipeline::HeldWrites};
 use kv_state::{
-    jobs::{Answer, ApplyJob},
+    jobs::Answer,
     level::{self, Level},
 };
 use kv_telemetry::Telemetry;
@@ -39,7 +40,7 @@ use tokio::sync::oneshot;
 
 use crate::{
     base::{
-        consensus_queue::{Driver, Step},
+        driver_queue::{Driver, Step},
         inbox::{Inbox, Load},
         lifecycle::ServerFailure,
         local::LocalNode,
@@ -47,9 +48,9 @@ use crate::{
     cluster::peers::PeerKeeper,
     dispatch::bootstrap::Bootstrap,
     driver::{
-        capacity::Capacity, promotions::Promotions, roles, roll_call::RollCallDriver,
-        snapshots::SnapshotWork, storage_events, storage_ids::StorageIds,
-        storage_threads::StorageThreads,
+        apply::ApplyQueue, capacity::Capacity, promotions::Promotions, roles,
+        roll_call::RollCallDriver, snapshots::SnapshotWork, storage_events,
+        storage_ids::StorageIds, storage_threads::StorageThreads,
     },
     handle::{
         ConsensusHandle,
@@ -66,7 +67,7 @@ const RETRY_AFTER_MS: u32 = 50;
 #[derive(Debug)]
 pub(crate) struct Downstream {
     pub log: Arc<Inbox<LogJob>>,
-    pub apply: Arc<Inbox<ApplyJob<Waiter>>>,
+    pub apply: Arc<ApplyQueue>,
     pub fetch: Arc<Inbox<FetchJob>>,
     pub snapshots: Arc<Inbox<SnapshotWork>>,
     /// Wakes the repair thread.
@@ -81,7 +82,7 @@ impl Downstream {
         // No limits are needed, because the windows of consensus bound its output.
         Self {
             log: Arc::new(Inbox::new(Load::NONE, Load::NONE)),
-            apply: Arc::new(Inbox::new(Load::NONE, Load::NONE)),
+            apply: Arc::new(ApplyQueue::new(Load::NONE, Load::NONE)),
             fetch: Arc::new(Inbox::new(Load::NONE, Load::NONE)),
             snapshots: Arc::new(Inbox::new(Load::NONE, Load::NONE)),
             repair,
@@ -101,7 +102,7 @@ impl Drop for Downstream {
     }
 }
 
-/// Consensus and the destinations of its output. `base::consensus_queue` decides which thread runs it.
+/// Consensus and the destinations of its output. `base::driver_queue` decides which thread runs it.
 pub(crate) struct ConsensusDriver {
     local: Arc<LocalNode>,
     handle: Arc<ConsensusHandle>,
@@ -403,9 +404,7 @@ impl ConsensusDriver {
     /// Dispatches the outputs. Returns `true` after a fatal failure.
     fn dispatch(&mut self) -> bool {
         // Before sending, which may take a system call: a client may be waiting for these entries.
-        if !self.out.apply.is_empty() {
-            self.downstream.apply.push_all(self.out.apply.drain(..));
-        }
+        self.out.apply.drain(..).for_each(|job| self.downstream.apply.push_inline(job));
         self.send();
         let out = &mut self.out;
         // After sending, because one of the messages may notify a removed node.

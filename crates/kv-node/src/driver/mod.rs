@@ -1,5 +1,6 @@
 //! The threads that drive the replica.
 
+pub(crate) mod apply;
 pub(crate) mod capacity;
 pub(crate) mod consensus;
 mod idle;

@@ -35,8 +35,9 @@ use crate::{
         inbox::{Inbox, Taken},
         local::LocalNode,
     },
+    driver::apply::ApplyQueue,
     driver::capacity::Capacity,
-    handle::{ConsensusHandle, pending::Waiter, work::Work},
+    handle::{ConsensusHandle, work::Work},
 };
 
 const LOG_TARGET: &str = "kv_server::server::snapshots";
@@ -69,7 +70,7 @@ pub(crate) struct SnapshotThread {
     pub(crate) telemetry: Arc<Telemetry>,
     pub(crate) capacity: Arc<Capacity>,
     pub(crate) inbox: Arc<Inbox<SnapshotWork>>,
-    pub(crate) apply: Arc<Inbox<ApplyJob<Waiter>>>,
+    pub(crate) apply: Arc<ApplyQueue>,
     pub(crate) requests: mpsc::Sender<SnapshotQuestion>,
     pub(crate) source: SnapshotSource,
     pub(crate) receiver: SnapshotReceiver,

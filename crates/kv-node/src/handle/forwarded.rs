@@ -65,7 +65,7 @@ impl Drop for Reply {
         if let Some((writes, key)) = &self.listing {
             writes.listed.lock().remove(key);
         }
-        // The apply thread may hold the slot too, and must not keep the caller waiting.
+        // The applier may hold the slot too, and must not keep the caller waiting.
         drop(self.slot.take());
     }
 }

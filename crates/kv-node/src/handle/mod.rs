@@ -22,7 +22,7 @@ use self::{
 };
 use crate::base::{
     clock::Clock,
-    consensus_queue::{ConsensusQueue, Driver},
+    driver_queue::{Driver, DriverQueue},
     inbox::Load,
 };
 
@@ -32,7 +32,7 @@ const CLIENT_BYTES_MAX: usize = 64 << 20;
 const PEER_LOAD_MAX: Load = Load { items: 65_536, bytes: 64 << 20 };
 
 /// The queue of consensus. The driver is boxed because it belongs to a higher layer.
-pub(crate) type Queue = ConsensusQueue<Box<dyn Driver<Work = Work> + Send>>;
+pub(crate) type Queue = DriverQueue<Box<dyn Driver<Work = Work> + Send>>;
 
 /// The interface between consensus and the rest of the node. No method waits.
 #[derive(Debug)]

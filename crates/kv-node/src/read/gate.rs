@@ -10,7 +10,7 @@
 //! is woken before a read is ready, and the caller is woken once for all its reads. A single read of a key in memory is
 //! served inline, which is faster than waking a thread.
 //!
-//! Only the apply thread calls [`ReadGate::publish`]; the other methods can be called from any thread. The lock
+//! Only the applier calls [`ReadGate::publish`]; the other methods can be called from any thread. The lock
 //! protects the wait lists, and is held for a few map operations.
 
 use std::{
@@ -129,6 +129,11 @@ impl ReadGate {
     /// Returns the position that is visible to readers.
     pub(crate) fn applied(&self) -> Applied {
         self.waiting.lock().applied
+    }
+
+    /// Returns the number of reads that wait for [`publish`](Self::publish).
+    pub(crate) fn waiting_reads(&self) -> usize {
+        self.waiting.lock().count
     }
 
     /// Returns the visible revision, and the users and roles of the same state.
@@ -280,7 +285,7 @@ mod tests {
         gate.when_at_revision(u64::MAX, job(late));
         gate.when_at_revision(99, job(soon()));
         gate.when_applied(LogIndex(9), job(soon()));
-        assert_eq!(gate.waiting.lock().count, 2, "the late ones are gone");
+        assert_eq!(gate.waiting_reads(), 2, "the late ones are gone");
         gate.when_applied(LogIndex(9), job(soon()));
         let waiting = gate.waiting.lock();
         assert_eq!(waiting.count, 2, "no room");

@@ -72,15 +72,19 @@ impl Timeline {
         self.seal();
         write_rows(run, &self.unwritten)?;
         self.unwritten.clear();
-        let end = row_key(floor);
-        if *self.kept_from >= end[..] {
+        if !self.has_expired_rows(floor) {
             return Ok(());
         }
-        match self.take_expired(run, &end) {
+        match self.take_expired(run, &row_key(floor)) {
             // No reader needs these rows, so they can stay until the damage has been repaired.
             Err(error) if is_damage(&error) => Ok(()),
             deletes => Ok(write_rows(run, &deletes?)?),
         }
+    }
+
+    /// Returns whether there may be rows that lie entirely below `floor`.
+    pub(super) fn has_expired_rows(&self, floor: u64) -> bool {
+        *self.kept_from < row_key(floor)[..]
     }
 
     /// Returns the deletes of the next rows before `end`.

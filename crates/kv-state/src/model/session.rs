@@ -234,6 +234,12 @@ impl SessionTable {
         }
     }
 
+    /// Returns whether the reply to a write is stored.
+    pub(crate) fn has_reply(&self, tag: SessionTag) -> bool {
+        let reply = |it: &Session| *it.replies.get(reply_index(it, tag.sequence)?)?;
+        self.sessions.get(&tag.session).and_then(reply).is_some()
+    }
+
     /// Stores the reply to a write that was [`DedupResult::New`].
     pub(crate) fn remember(&mut self, tag: SessionTag, reply: Reply) {
         let Some(session) = self.sessions.get_mut(&tag.session) else { return };

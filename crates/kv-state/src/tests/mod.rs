@@ -10,6 +10,7 @@ mod events;
 mod generator;
 mod log;
 mod model;
+mod quick;
 mod release_0_3;
 mod timeline;
 mod withheld;
@@ -60,6 +61,16 @@ fn open_separated(vfs: &MemVfs, boot: u64, memtable_bytes: usize) -> Applier {
 }
 
 fn open_with(vfs: &MemVfs, boot: u64, memtable_bytes: usize, limits: &Limits) -> Applier {
+    open_on(Executor::Inline, vfs, boot, memtable_bytes, limits)
+}
+
+fn open_on(
+    executor: Executor,
+    vfs: &MemVfs,
+    boot: u64,
+    memtable_bytes: usize,
+    limits: &Limits,
+) -> Applier {
     let options = Options {
         uid_seed: boot,
         memtable_bytes,
@@ -69,7 +80,7 @@ fn open_with(vfs: &MemVfs, boot: u64, memtable_bytes: usize, limits: &Limits) ->
     let vfs: Arc<dyn Vfs> = Arc::new(vfs.clone());
     let identity = IdentityFile::for_tests(Arc::clone(&vfs), Path::new("/data"));
     let home = StoreHome::new(vfs, Path::new("/data/store"));
-    let store = home.open(options, Executor::Inline, LogPos::default()).unwrap();
+    let store = home.open(options, executor, LogPos::default()).unwrap();
     Applier::open(NODE, store, limits, identity).unwrap()
 }
 

@@ -53,6 +53,9 @@ const DEBT_MAX: u64 = 256;
 /// Debt never stops writers: at worst they are this many times slower than background work.
 const DEBT_SLOWEST: u64 = 4;
 
+/// Memtables count as nearly full within this fraction of their size.
+const HEADROOM_DIVISOR: usize = 32;
+
 /// How close the store is to stalling writers, by cause, each from 0 (no backlog) to 1 (writers are stopped).
 /// Above 0.5, writers are slower than background work. See [`Store::pressure`](crate::Store::pressure).
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
@@ -300,6 +303,14 @@ impl Inner {
             debt: backlog.debt_lag(options).pressure(),
             space: self.space.pressure(),
         }
+    }
+
+    /// See [`Store::has_headroom`](crate::Store::has_headroom).
+    pub(crate) fn has_headroom(&self) -> bool {
+        let (now, full) = (self.superversion.load(), self.options.memtable_bytes);
+        self.executor == Executor::Threads
+            && now.active.bytes() < full - full / HEADROOM_DIVISOR
+            && self.backlog.limit(&self.options, &now).is_none()
     }
 
     /// Charges the bytes written since the last call and returns the resulting delay, if any. Must not be called

@@ -1,9 +1,9 @@
-//! Tests a panic in a thread that runs consensus inline. Interleavings are tested in `kv-server/tests/models/`.
+//! Tests a panic in a thread that runs a driver inline. Interleavings are tested in `kv-server/tests/models/`.
 
 use std::{sync::Arc, thread};
 
 use crate::base::{
-    consensus_queue::{ConsensusQueue, Driver, Step},
+    driver_queue::{Driver, DriverQueue, Step},
     inbox::{Class, Load},
 };
 
@@ -20,8 +20,8 @@ impl Driver for PanickingDriver {
 }
 
 #[test]
-fn inline_panic_stops_consensus_thread() {
-    let queue = Arc::new(ConsensusQueue::new(Load::NONE, Load::NONE));
+fn inline_panic_stops_the_drivers_thread() {
+    let queue = Arc::new(DriverQueue::new(Load::NONE, Load::NONE));
     let own = thread::spawn({
         let queue = Arc::clone(&queue);
         move || queue.run(PanickingDriver)
@@ -33,6 +33,6 @@ fn inline_panic_stops_consensus_thread() {
         let queue = Arc::clone(&queue);
         move || queue.offer(Class::Client, Load::default(), 7)
     });
-    assert!(other.join().is_err(), "the producer ran consensus inline");
-    assert!(own.join().is_err(), "the consensus thread panics too");
+    assert!(other.join().is_err(), "the producer ran the driver inline");
+    assert!(own.join().is_err(), "the driver's thread panics too");
 }
