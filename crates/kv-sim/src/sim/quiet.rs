@@ -75,6 +75,8 @@ pub(super) fn converge(world: &mut World) {
     world.check_slow_link();
     world.run_drill();
     check_equal(world);
+    // The last entry may have caused a flush, or a compaction of the log. A job that stays is reported next.
+    world.run_until(TIMEOUT, |world| members_agree(world) && disks_are_idle(world));
     world.check_no_pending_requests();
     world.check_contents();
     world.check_claims();
@@ -237,6 +239,12 @@ fn members_agree(world: &World) -> bool {
                 && status.leader == first.leader
                 && status.membership == *membership
         })
+}
+
+fn disks_are_idle(world: &World) -> bool {
+    let members = world.members();
+    let mut machines = members.iter().filter_map(|&node| world.nodes[node].machine.as_ref());
+    machines.all(|machine| machine.log_queue.is_empty() && machine.apply_queue.is_empty())
 }
 
 fn elections(world: &World) -> Vec<u64> {
