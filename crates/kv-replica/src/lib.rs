@@ -40,6 +40,7 @@ mod testing;
 pub use capacity::{
     quota::{RESUME_PERCENT, Usage, WARN_PERCENT},
     space::{DiskReport, Space, SpaceWatch},
+    urgency::{Urgency, is_over_quota},
 };
 pub use config::*;
 pub use consensus::{Admission, Consensus, status::ReplicaStatus};

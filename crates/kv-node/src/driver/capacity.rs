@@ -13,7 +13,7 @@ use std::{
 };
 
 use kv_config::operations::LiveOperations;
-use kv_replica::{DiskReport, RESUME_PERCENT, Space, Usage, WARN_PERCENT};
+use kv_replica::{DiskReport, RESUME_PERCENT, Space, Urgency, Usage, WARN_PERCENT, is_over_quota};
 use kv_state::{DATA, FIRST_REVISION, StateReader, jobs::ApplyJob};
 use lsm_store::Store;
 use parking_lot::Mutex;
@@ -23,11 +23,7 @@ use tokio::sync::watch;
 use crate::{
     base::local::LocalNode,
     dispatch::dispatcher::Dispatcher,
-    driver::{
-        apply::ApplyQueue,
-        idle::IdleCaches,
-        urgency::{Urgency, is_over_quota},
-    },
+    driver::{apply::ApplyQueue, idle::IdleCaches},
     read::gate::ReadGate,
 };
 

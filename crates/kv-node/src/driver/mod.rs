@@ -14,4 +14,3 @@ pub(crate) mod snapshots;
 pub(crate) mod storage_events;
 pub(crate) mod storage_ids;
 pub(crate) mod storage_threads;
-mod urgency;

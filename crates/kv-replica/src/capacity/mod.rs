@@ -2,3 +2,4 @@
 
 pub(crate) mod quota;
 pub(crate) mod space;
+pub(crate) mod urgency;

@@ -3,17 +3,24 @@
 //! Rewriting a file of which a share `g` is garbage costs `1 / g` bytes per byte freed. A node therefore takes the cheapest
 //! garbage first, and stops as soon as it has enough space.
 
-use kv_replica::{RESUME_PERCENT, Space, Usage, WARN_PERCENT};
 use lsm_store::{Error, Store};
+
+use super::{
+    quota::{RESUME_PERCENT, Usage, WARN_PERCENT},
+    space::Space,
+};
 
 /// The share of the quota from which writes are about to be rejected.
 const CRITICAL_PERCENT: u64 = 98;
 
 /// The urgency of freeing space.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Urgency {
+pub enum Urgency {
+    /// There is enough space.
     Routine,
+    /// The quota or the disk has reached its warning level.
     NearlyFull,
+    /// Writes are about to be rejected.
     Critical,
     /// Writes are rejected.
     Full,
@@ -23,7 +30,8 @@ pub(super) enum Urgency {
 
 impl Urgency {
     /// Rates a node. `is_over_quota` is the result of [`is_over_quota`].
-    pub(super) fn of(usage: Usage, is_over_quota: bool, disk: Option<Space>) -> Self {
+    #[must_use]
+    pub fn of(usage: Usage, is_over_quota: bool, disk: Option<Space>) -> Self {
         if is_over_quota || disk.is_some_and(|disk| disk.is_full) {
             Self::Full
         } else if usage.exceeds(CRITICAL_PERCENT) {
@@ -50,7 +58,10 @@ impl Urgency {
     ///
     /// A step that fails does not end the pass, since a later one may free the space that it lacked. The last step that runs
     /// determines the result.
-    pub(super) fn reclaim(
+    ///
+    /// # Errors
+    /// As [`Store::reclaim`].
+    pub fn reclaim(
         self,
         store: &Store,
         current: impl Fn() -> Self,
@@ -75,7 +86,8 @@ impl Urgency {
 }
 
 /// Returns whether a leader with this usage rejects writes, given whether it did at the previous measurement.
-pub(super) const fn is_over_quota(usage: Usage, was_over_quota: bool) -> bool {
+#[must_use]
+pub const fn is_over_quota(usage: Usage, was_over_quota: bool) -> bool {
     usage.exceeds(if was_over_quota { RESUME_PERCENT } else { 100 })
 }
 
