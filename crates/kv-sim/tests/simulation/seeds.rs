@@ -16,9 +16,9 @@ const COVERED_SEEDS: u64 = 60;
 /// The first seed of the quick tests.
 const FIRST_SEED: u64 = 120;
 
-/// Further seeds, for rare events that those lack: a quarantine, the loss of the last copy, and the repair of a damaged
-/// majority. When a change to consensus shifts them, the column "first seed" of a long run lists the new ones.
-const RARE: [u64; 3] = [147, 169, 713];
+/// Further seeds, for rare events that those lack: the loss of the last copy, a quarantine, a replaced session, and the repair
+/// of a damaged majority. When a change to consensus shifts them, the column "first seed" of a long run lists the new ones.
+const RARE: [u64; 4] = [140, 148, 179, 1014];
 
 /// The number of seeds that run in parallel.
 const THREADS: usize = 4;
