@@ -25,11 +25,10 @@ impl Applier {
         if entries.len() > ENTRIES_MAX || self.has_deferred_work() || !self.store.has_headroom() {
             return false;
         }
-        let (view, mut budget) = (self.store.view(), BYTES_MAX);
-        entries.iter().all(|entry| {
-            let bytes = self.bytes_in_memory(&view, entry, budget);
-            bytes.and_then(|bytes| budget.checked_sub(bytes)).map(|rest| budget = rest).is_some()
-        })
+        let view = self.store.view();
+        let spend =
+            |budget: usize, entry| budget.checked_sub(self.bytes_in_memory(&view, entry, budget)?);
+        entries.iter().try_fold(BYTES_MAX, spend).is_some()
     }
 
     /// Returns whether any write would also read or change files.
