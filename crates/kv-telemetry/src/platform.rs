@@ -2,38 +2,63 @@
 
 use std::{
     fs,
+    path::PathBuf,
+    thread::{self, JoinHandle},
     time::{Duration, Instant},
 };
 
 /// The least time between samples, since the kernel counts in steps of 10 ms.
 const INTERVAL: Duration = Duration::from_millis(200);
-/// The least number of writes between samples, which take long on a machine with many processors.
-const WRITES_MIN: usize = 256;
+/// Fewer writes per interval have nothing to gain from a sample, which takes long on a machine with many processors.
+const WRITES_MIN: usize = 128;
 /// Saturation begins below the first idle time and ends at the second, in percent of one processor. They differ because the
 /// node's response to it frees some time.
 const IDLE_PERCENT: [u128; 2] = [33, 66];
 
-/// Samples the machine's CPU time during writes.
-#[derive(Debug, Default)]
+/// Samples the machine's CPU time during heavy writes.
+#[derive(Debug)]
 pub struct CpuProbe {
-    last: Option<(Instant, Option<Times>)>,
-    writes: usize,
+    path: PathBuf,
+    /// The start of the current interval, and its writes.
+    interval: (Instant, usize),
+    due_at: Instant,
+    /// The read in progress. In a container, lxcfs may serve the file, and it can hang.
+    sampling: Option<JoinHandle<Option<Times>>>,
+    last: Option<Times>,
     is_saturated: bool,
 }
 
 impl CpuProbe {
-    /// Counts writes. If a sample is due, returns whether the machine is saturated.
-    pub fn on_writes(&mut self, writes: usize) -> Option<bool> {
-        self.writes += writes;
-        if self.writes < WRITES_MIN || self.last.is_some_and(|(at, _)| at.elapsed() < INTERVAL) {
+    /// Creates a probe for this machine.
+    #[must_use]
+    pub fn new(now: Instant) -> Self {
+        Self {
+            path: "/proc/stat".into(),
+            interval: (now, 0),
+            due_at: now,
+            sampling: None,
+            last: None,
+            is_saturated: false,
+        }
+    }
+
+    /// Counts writes. If a sample has arrived, returns whether the machine is saturated. Never blocks.
+    pub fn on_writes(&mut self, now: Instant, writes: usize) -> Option<bool> {
+        if now - self.interval.0 > INTERVAL {
+            self.interval = (now, 0);
+        }
+        self.interval.1 += writes;
+        if self.interval.1 >= WRITES_MIN && now >= self.due_at && self.sampling.is_none() {
+            self.due_at = now + INTERVAL;
+            let path = self.path.clone();
+            let read = move || Times::parse(&fs::read_to_string(path).ok()?);
+            self.sampling = thread::Builder::new().name("kv-cpu".to_owned()).spawn(read).ok();
             return None;
         }
-        self.writes = 0;
-        let times = fs::read_to_string("/proc/stat").ok().and_then(|stat| Times::parse(&stat));
-        let before = self.last.replace((Instant::now(), times)).and_then(|(_, before)| before);
-        Some(
-            self.record(times.zip(before).and_then(|(now, before)| now.idle_percent_since(before))),
-        )
+        let times = self.sampling.take_if(|thread| thread.is_finished())?.join().ok()?;
+        let before = std::mem::replace(&mut self.last, times);
+        let idle = times.zip(before).and_then(|(times, before)| times.idle_percent_since(before));
+        Some(self.record(idle))
     }
 
     fn record(&mut self, idle_percent: Option<u128>) -> bool {
@@ -112,7 +137,7 @@ mod tests {
 
     #[test]
     fn saturation_ends_later_than_it_begins() {
-        let mut probe = CpuProbe::default();
+        let mut probe = CpuProbe::new(Instant::now());
         let verdicts = [33, 32, 65, 66, 65, 0].map(|idle| probe.record(Some(idle)));
         assert_eq!(verdicts, [false, true, true, false, false, true]);
         assert!(!probe.record(None));
@@ -125,14 +150,46 @@ mod tests {
         }
     }
 
+    /// Waits for the sample in progress, and returns the verdict.
+    fn finish(probe: &mut CpuProbe, now: Instant) -> Option<bool> {
+        while !probe.sampling.as_ref().unwrap().is_finished() {
+            thread::yield_now();
+        }
+        probe.on_writes(now, 0)
+    }
+
     #[test]
     #[cfg(target_os = "linux")]
-    fn this_machine_is_sampled_only_after_many_writes() {
-        let mut probe = CpuProbe::default();
-        probe.on_writes(WRITES_MIN - 1);
-        assert!(probe.last.is_none());
-        probe.on_writes(1);
-        let times = probe.last.unwrap().1.unwrap();
+    fn this_machine_is_sampled_only_during_heavy_writes() {
+        let mut now = Instant::now();
+        let mut probe = CpuProbe::new(now);
+        for _ in 0..3 {
+            now += 2 * INTERVAL;
+            probe.on_writes(now, WRITES_MIN - 1);
+        }
+        assert!(probe.sampling.is_none());
+        probe.on_writes(now, 1);
+        assert_eq!(finish(&mut probe, now), Some(false), "one sample proves nothing");
+        let times = probe.last.unwrap();
         assert!(times.processors > 0 && times.idle <= times.total, "{times:?}");
+        probe.on_writes(now, WRITES_MIN);
+        assert!(probe.sampling.is_none(), "it is too early for another");
+    }
+
+    #[test]
+    fn hung_file_blocks_only_one_thread() {
+        let (directory, mut now) = (tempfile::tempdir().unwrap(), Instant::now());
+        let path = directory.path().join("stat");
+        assert!(std::process::Command::new("mkfifo").arg(&path).status().unwrap().success());
+        let last = Times::parse("cpu 0 0 0 0 0");
+        let mut probe = CpuProbe { path: path.clone(), last, ..CpuProbe::new(now) };
+        let threads = [0; 3].map(|_| {
+            now += INTERVAL;
+            assert_eq!(probe.on_writes(now, WRITES_MIN), None);
+            probe.sampling.as_ref().unwrap().thread().id()
+        });
+        assert_eq!(threads, [threads[0]; 3]);
+        fs::write(path, "cpu 40 0 0 0 0").unwrap();
+        assert_eq!(finish(&mut probe, now), Some(true));
     }
 }

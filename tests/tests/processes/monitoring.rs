@@ -3,20 +3,25 @@
 use std::{
     collections::BTreeSet,
     fs, io,
+    os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
 
+use futures::future::try_join_all;
 use kv_server::{cli::probe::wait_until, require};
+use rustix::fs::OFlags;
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, free_ports, node},
-    process::Process,
+    process::{Process, run, wait_for},
     programs,
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
+    time::timeout,
 };
+use xxhash_rust::xxh3::xxh3_64;
 
 /// Sends an HTTP GET request and returns the response body.
 pub(crate) async fn fetch(address: &str, path: &str) -> io::Result<String> {
@@ -138,4 +143,40 @@ async fn slow_request_is_logged_with_its_key() {
     for part in ["city/Utrecht\\n", "took_ms=", "queue_ms=", "quorum_ms=", "from=\"127.0.0.1\""] {
         assert!(line.contains(part), "no {part} in {line}");
     }
+}
+
+/// In a container, lxcfs may serve these files, and it can hang. A FIFO that stays empty does the same.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces"]
+async fn hung_proc_files_stop_neither_writes_nor_alarms_nor_metrics() {
+    let mut cluster = Cluster::new(programs!(), 1).await;
+    cluster.set_extra_arguments(&["--quota-size", "1MiB"]);
+    let (id, root) = (node(1), cluster.root());
+    let program = cluster.programs().node.display().to_string();
+    let arguments = [vec!["--mount".to_owned(), program], cluster.arguments(id)].concat();
+    let can_isolate = run("unshare".as_ref(), &["--mount", "true"]).status.success();
+    require::that(can_isolate, "mount namespaces");
+    let process = Process::start("unshare".as_ref(), &arguments, &root.join("log"), Stdio::null());
+    let kv = cluster.client_of(id).await;
+    kv.put("ready", "yes").await.unwrap();
+    for name in ["stat", "meminfo"] {
+        let script = r#"mkfifo "$0/$1" && nsenter --mount -t "$2" mount --bind "$0/$1" "/proc/$1""#;
+        let arguments = ["-c", script, root.to_str().unwrap(), name, &process.id().to_string()];
+        let mounted = run("sh".as_ref(), &arguments);
+        assert!(mounted.status.success(), "{mounted:?}");
+    }
+    // This succeeds once the node has opened the other end.
+    let mut options = fs::File::options();
+    options.write(true).custom_flags(OFlags::NONBLOCK.bits().cast_signed());
+    let _writer = wait_for("the node reads its limit", || options.open(root.join("meminfo")).ok());
+
+    let puts = (0..500).map(|key| kv.put(format!("key/{key}"), "value").into_future());
+    try_join_all(puts).await.unwrap();
+    let noise = (0..105_000_u64).flat_map(|at| xxh3_64(&at.to_le_bytes()).to_le_bytes());
+    kv.put("large", Vec::from_iter(noise)).await.unwrap();
+    wait_for("the alarm is raised", || process.log().contains("quota_low").then_some(()));
+    let metrics = timeout(WAIT_LIMIT, fetch(&cluster.endpoint(id), "/metrics")).await;
+    assert!(metrics.unwrap().unwrap().contains("process_start_time_seconds 1"));
+    process.terminate();
+    assert!(process.wait().success());
 }

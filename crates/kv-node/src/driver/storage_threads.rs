@@ -47,7 +47,7 @@ impl StorageThreads {
     /// When idle and on exit, it records the durable position, so that later damage to the last records is not mistaken
     /// for a torn tail. It also measures the free space, while it writes or the disk is full.
     pub(crate) fn run_log(&self, jobs: &Inbox<LogJob>, mut log: LogWriter, mut space: SpaceWatch) {
-        let (mut taken, mut cpu) = (Vec::new(), CpuProbe::default());
+        let (mut taken, mut cpu) = (Vec::new(), CpuProbe::new(Instant::now()));
         let (mut idle_at, mut measure_at, mut purged) = (None, Instant::now(), log.purged());
         // The disk may already be full at startup.
         check_space(self.local.node(), &self.consensus, &self.capacity, &mut space);
@@ -88,7 +88,7 @@ impl StorageThreads {
             if failed {
                 return;
             }
-            if let Some(is_saturated) = cpu.on_writes(entries) {
+            if let Some(is_saturated) = cpu.on_writes(Instant::now(), entries) {
                 self.consensus.queue.push_lazily(Work::CpuSaturated(is_saturated));
             }
         }

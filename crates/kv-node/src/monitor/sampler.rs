@@ -21,7 +21,10 @@ use kv_telemetry::{
 };
 use raft_core::Micros;
 use rustix::time::{ClockId, clock_gettime};
-use tokio::time::{Instant, MissedTickBehavior, sleep_until};
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, MissedTickBehavior, sleep_until, timeout},
+};
 
 use crate::{
     handle::work::Replica,
@@ -35,6 +38,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// Counting open files can be slow, so it is done only once in this many ticks.
 const FILES_EVERY: u64 = 10;
+/// A tick waits only this long for that count and the memory limit. In a container, lxcfs may serve the limit, and it can hang.
+const FILES_WAIT: Duration = Duration::from_millis(100);
 
 /// The task that samples the health of the node.
 pub(crate) struct Sampler {
@@ -98,17 +103,21 @@ impl Sampler {
             Last { clock_offset: offset(self.monitor.local.clock.now()), ..Last::default() };
         let mut ticks = tokio::time::interval(INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut counting = None;
         for tick in 0_u64.. {
             tokio::select! {
                 biased;
                 () = self.monitor.local.lifecycle.winding_down() => return,
                 pause = async { (measure_pause(tick).await, ticks.tick().await).0 } => last.pause = pause,
             }
-            if tick % FILES_EVERY == 0
-                && let Ok((memory, files)) = tokio::task::spawn_blocking(resources).await
-            {
-                (last.memory, last.files) = (memory, files);
+            if tick % FILES_EVERY == 0 {
+                counting.get_or_insert_with(|| spawn_blocking(resources));
                 last.file_system = file_system(&self.monitor.local.data_dir);
+            }
+            if let Some(task) = &mut counting
+                && let Ok(result) = timeout(FILES_WAIT, task).await
+            {
+                (counting, (last.memory, last.files)) = (None, result.unwrap_or_default());
             }
             let mut sample = self.measure(&mut last).await;
             let holds = Holds {

@@ -27,10 +27,12 @@ impl Process {
 
     fn from_proc() -> Option<Self> {
         let stat = fs::read_to_string("/proc/self/stat").ok()?;
-        let machine = fs::read_to_string("/proc/stat").ok()?;
+        // This equals `btime` in `/proc/stat`, which hangs if lxcfs does.
+        let booted_at =
+            super::read(ClockId::Realtime).saturating_sub(super::since_boot()).as_secs();
         let ticks = rustix::param::clock_ticks_per_second();
         let page = rustix::param::page_size() as u64;
-        Some(parse(&stat, &machine, ticks, page)?.with_files("/proc/self/fd"))
+        Some(parse(&stat, booted_at, ticks, page)?.with_files("/proc/self/fd"))
     }
 
     fn portable() -> Self {
@@ -45,15 +47,14 @@ impl Process {
     }
 }
 
-fn parse(stat: &str, machine: &str, ticks_per_second: u64, page: u64) -> Option<Process> {
+fn parse(stat: &str, booted_at: u64, ticks_per_second: u64, page: u64) -> Option<Process> {
     // The parenthesized name may contain any character. It is followed by field 3, as numbered in proc_pid_stat(5).
     let (_, fields) = stat.rsplit_once(')')?;
     let fields: Vec<&str> = fields.split_ascii_whitespace().collect();
     let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
     let seconds = |ticks: u64| ticks as f64 / ticks_per_second as f64;
-    let boot = machine.lines().find_map(|line| line.strip_prefix("btime "))?;
     Some(Process {
-        started_at: Some(boot.parse::<f64>().ok()? + seconds(field(22)?)),
+        started_at: Some(booted_at as f64 + seconds(field(22)?)),
         cpu_seconds: seconds(field(14)? + field(15)?),
         resident_bytes: Some(field(24)? * page),
         ..Process::default()
@@ -78,7 +79,7 @@ mod tests {
     #[test]
     fn parses_stat_with_any_process_name() {
         let stat = "7 (a) b) (c) S 1 7 7 0 -1 4194560 1 2 3 4 150 50 0 0 20 0 9 0 1000 99 12 1";
-        let found = parse(stat, "cpu 1 2\nbtime 1700000000\n", 100, 4096);
+        let found = parse(stat, 1_700_000_000, 100, 4096);
         let expected = Process {
             started_at: Some(1_700_000_010.0),
             cpu_seconds: 2.0,
@@ -86,6 +87,6 @@ mod tests {
             ..Process::default()
         };
         assert_eq!(found, Some(expected));
-        assert_eq!(parse("7 (a) S 1", "btime 1\n", 100, 4096), None);
+        assert_eq!(parse("7 (a) S 1", 1, 100, 4096), None);
     }
 }
