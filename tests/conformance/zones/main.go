@@ -1,7 +1,7 @@
 // Command zones measures a store as most clusters run: in three availability zones, on network disks, and far below its
 // capacity. Both programs get the same etcd flags.
 //
-// Given two programs, it runs them in alternation, and prints their medians and how many times better the first is.
+// Given two programs, it lets them take turns, and prints their medians and how many times better the first is.
 package main
 
 import (
@@ -17,7 +17,7 @@ import (
 var (
 	roundTrip = flag.Duration("rtt", 2*time.Millisecond, "the round-trip time between nodes")
 	syncDelay = flag.Duration("fsync", 2*time.Millisecond, "the time added to every sync")
-	length    = flag.Duration("duration", 8*time.Second, "the length of each measurement")
+	length    = flag.Duration("duration", 8*time.Second, "the length of each measurement, in whole seconds")
 	valueSize = flag.Int("size", 500, "the size of a value in bytes")
 	rounds    = flag.Int("rounds", 1, "the number of runs of each store")
 	parts     = flag.String("parts", "idle,steady,watch,neighbor,freeze", "what to run")
@@ -25,8 +25,8 @@ var (
 	alone     = flag.Bool("alone", false, "skip etcd")
 )
 
-var scenarios = map[string]func(*run){
-	"idle": (*run).idle, "steady": (*run).steady, "watch": (*run).watch, "neighbor": (*run).neighbor, "freeze": (*run).freeze,
+var scenarios = map[string]func(round){
+	"idle": each((*run).idle), "steady": round.steady, "watch": round.watch, "neighbor": each((*run).neighbor), "freeze": each((*run).freeze),
 }
 
 // helpers are the roles in which this program runs as its own child. The first argument selects one.
@@ -68,13 +68,14 @@ func main() {
 	printFloor()
 	var table results.Table
 	for range *rounds {
+		var runs round
 		for side, program := range programs {
-			r := start(program, table.Recorder(side))
-			for _, name := range selected {
-				scenarios[name](r)
-			}
-			r.close()
+			runs = append(runs, start(program, 21000+100*side, table.Recorder(side)))
 		}
+		for _, name := range selected {
+			scenarios[name](runs)
+		}
+		each((*run).close)(runs)
 	}
 	table.Print()
 }

@@ -27,6 +27,8 @@ func (r *run) write(n int) error { return r.put(n, leaseKey(n), value(), request
 
 func (r *run) read(n int) error { return r.get(n, leaseKey(n)) }
 
+var writes, reads = load{300, (*run).write}, load{300, (*run).read}
+
 func (r *run) idle() {
 	time.Sleep(3 * time.Second)
 	before := r.CPU()
@@ -35,37 +37,45 @@ func (r *run) idle() {
 	r.record("idle rss-MB", r.Proc("status", "VmRSS")*1024/1e6)
 }
 
-func (r *run) steady() {
+func (runs round) steady() {
 	for _, rate := range []float64{50, 300, 1500} {
-		r.measure("put", rate, r.write)
+		runs.measure("put", load{rate, (*run).write})
 	}
-	r.measure("get", 300, r.read)
-	var writer sync.WaitGroup
-	writer.Go(func() { offer(300, r.write) })
-	r.measureLatency("get-beside-puts", 300, r.read)
-	writer.Wait()
+	runs.measure("get", reads)
+	runs.takeTurns("get-beside-puts", func(r *run, s *sample) {
+		var writer sync.WaitGroup
+		writer.Go(func() { writes.offer(r, &sample{}) })
+		reads.offer(r, s)
+		writer.Wait()
+	})
 }
 
 // watch measures the time from the start of a put to its event at the same node.
-func (r *run) watch() {
+func (runs round) watch() {
 	var waiting sync.Map
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	for i, client := range r.clients {
-		responses := client.Watch(ctx, fmt.Sprint("event/", i, "/"), clientv3.WithPrefix(), clientv3.WithCreatedNotify())
-		<-responses
-		go func() {
-			for response := range responses {
-				for _, event := range response.Events {
-					arrived, _ := waiting.LoadAndDelete(string(event.Kv.Key))
-					close(arrived.(chan struct{}))
-				}
-			}
-		}()
+	type event struct {
+		run *run
+		key string
 	}
-	r.measure("watch", 100, func(n int) error {
+	for _, r := range runs {
+		for i, client := range r.clients {
+			responses := client.Watch(ctx, fmt.Sprint("event/", i, "/"), clientv3.WithPrefix(), clientv3.WithCreatedNotify())
+			<-responses
+			go func() {
+				for response := range responses {
+					for _, change := range response.Events {
+						arrived, _ := waiting.LoadAndDelete(event{r, string(change.Kv.Key)})
+						close(arrived.(chan struct{}))
+					}
+				}
+			}()
+		}
+	}
+	runs.measure("watch", load{100, func(r *run, n int) error {
 		key, arrived := fmt.Sprint("event/", n%cluster.Size, "/", n), make(chan struct{})
-		waiting.Store(key, arrived)
+		waiting.Store(event{r, key}, arrived)
 		if err := r.put(n, key, value(), requestTimeout); err != nil {
 			return err
 		}
@@ -75,10 +85,11 @@ func (r *run) watch() {
 		case <-time.After(requestTimeout):
 			return context.DeadlineExceeded
 		}
-	})
+	}})
 }
 
-// neighbor measures small requests while another client lists 40 MB from the leader, without paging.
+// neighbor measures small requests while another client lists 40 MB from the leader, without paging. The lists would
+// outlast a turn, so each store runs alone.
 func (r *run) neighbor() {
 	var writers sync.WaitGroup
 	for writer := range 50 {
@@ -93,8 +104,8 @@ func (r *run) neighbor() {
 	lister := exec.Command("nice", "-n", "19", os.Args[0], "list-forever", r.Endpoint(r.leader()))
 	lister.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	must.Do(lister.Start())
-	r.measureLatency("put-beside-lists", 300, r.write)
-	r.measureLatency("get-beside-lists", 300, r.read)
+	round{r}.takeTurns("put-beside-lists", writes.offer)
+	round{r}.takeTurns("get-beside-lists", reads.offer)
 	must.Do(lister.Process.Kill())
 	_ = lister.Wait()
 	time.Sleep(2 * time.Second)

@@ -16,8 +16,8 @@ import (
 )
 
 // A seccomp filter hands each sync to a supervisor, which lets it continue after the delay. strace can inject a delay
-// too, but even with --seccomp-bpf it stops every system call of a thread until that thread's first sync. That penalizes
-// a program with dedicated network threads, and not one whose goroutines move between threads.
+// too, but even with --seccomp-bpf it stops every system call of a thread until that thread's first sync. Those stops
+// take a quarter to a third of either store's CPU time.
 
 // notification and verdict are the kernel's seccomp_notif and seccomp_notif_resp.
 type (
