@@ -287,6 +287,14 @@ impl Node {
         local.lifecycle.stop();
         local.lifecycle.wind_down();
         watchers.wake_all();
+        if local.lifecycle.failure().is_some() {
+            self.disconnect_peers();
+        }
+    }
+
+    /// Closes the connections that Raft's messages arrive on. Requests in flight need them, so this comes after the clients.
+    pub fn disconnect_peers(&self) {
+        self.lifecycle().drained.send_replace(true);
     }
 
     /// Stops the threads and waits for them. Requests that still wait for consensus fail with an unknown outcome.

@@ -18,12 +18,13 @@ mod start;
 
 use std::{fmt, net::SocketAddr, sync::Arc, time::Duration};
 
+use futures::future::join_all;
 use kv_net::{Connector, InProcessConnector, TcpConnector};
 use kv_node::{base::lifecycle::Lifecycle, discovery::EtcdSource, start::Node};
 use kv_replica::{Progress, StartReport};
 use kv_state::level::Level;
 use lsm_store::vfs::{RealVfs, Vfs};
-use tokio::{runtime::Runtime, sync::watch, task::JoinHandle};
+use tokio::{runtime::Runtime, sync::watch, task::JoinHandle, time::timeout};
 
 use self::listen::sockets::Sockets;
 use crate::config::{OperationsConfig, ServerConfig};
@@ -44,7 +45,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Server {
     node: Node,
     runtime: Option<Runtime>,
+    /// The tasks that serve clients, and the one that serves peers.
     acceptors: Vec<JoinHandle<()>>,
+    peer_acceptor: Option<JoinHandle<()>>,
     in_process: InProcessConnector,
     client_addr: SocketAddr,
     peer_addr: SocketAddr,
@@ -220,8 +223,14 @@ impl Server {
         let Some(runtime) = self.runtime.take() else { return };
         let drained = runtime.block_on(async {
             self.node.wind_down().await;
-            let acceptors = futures::future::join_all(self.acceptors.drain(..));
-            tokio::time::timeout(DRAIN_TIMEOUT, acceptors).await.is_ok()
+            let drain = async {
+                join_all(self.acceptors.drain(..)).await;
+                self.node.disconnect_peers();
+                join_all(self.peer_acceptor.take()).await;
+            };
+            let drained = timeout(DRAIN_TIMEOUT, drain).await.is_ok();
+            self.node.disconnect_peers();
+            drained
         });
         if !drained {
             tracing::warn!(

@@ -130,6 +130,7 @@ pub(crate) fn start(
         node,
         runtime: Some(runtime),
         acceptors: Vec::new(),
+        peer_acceptor: None,
         in_process: InProcessConnector::default(),
         client_addr,
         peer_addr,

@@ -1,10 +1,11 @@
 //! Node shutdown after a failed sync and under load, and in-process clients.
 
-use std::sync::Arc;
+use std::{net::TcpStream, sync::Arc};
 
+use futures::poll;
 use kv_server::{ServerFailure, replica::ReplicaFailure};
 use lsm_store::vfs::{Fault, FaultKind, FaultWhen, MemVfs, OpSet};
-use raft_rpc::{Consistency, WireError, context_for};
+use raft_rpc::{Consistency, TimedRequest, WireError, context_for};
 
 use crate::cluster::{Cluster, TIMEOUT, get, put, revision, until, value};
 
@@ -45,10 +46,7 @@ fn acknowledged_writes_survive_stop_under_load() {
             let (client, timeout_ms) = (client.clone(), 10_000);
             cluster.runtime.spawn(async move {
                 let batch = (0..16)
-                    .map(|m| raft_rpc::TimedRequest {
-                        timeout_ms,
-                        request: put(format!("{n}/{m}"), "x"),
-                    })
+                    .map(|m| TimedRequest { timeout_ms, request: put(format!("{n}/{m}"), "x") })
                     .collect();
                 (n, client.execute(context_for(TIMEOUT), batch).await)
             })
@@ -76,6 +74,32 @@ fn acknowledged_writes_survive_stop_under_load() {
         }
     }
     assert!(acknowledged > 0, "no write was acknowledged");
+}
+
+#[test]
+fn stopping_node_follows_the_leader_until_its_requests_are_done() {
+    for stops_leader in [false, true] {
+        let mut cluster = Cluster::start(3);
+        let leader = cluster.leader(1, None);
+        let stopping = if stops_leader { leader } else { leader % 3 + 1 };
+        let (client, other) = (cluster.client(stopping), stopping % 3 + 1);
+        let next = revision(cluster.one(&client, put("key", "old"))) + 1;
+        let request = get("key", Consistency::AtLeast(next));
+        let call = vec![TimedRequest { timeout_ms: 30_000, request }];
+        let mut reading = Box::pin(client.execute(context_for(TIMEOUT), call));
+        assert!(cluster.runtime.block_on(async { poll!(&mut reading) }).is_pending());
+        // Requests are read in order, so the node has the first read once this one returns.
+        value(cluster.one(&client, get("key", Consistency::Linearizable)));
+
+        let (node, other_client) = (cluster.take(stopping), cluster.client(other));
+        let stopped = std::thread::spawn(move || node.stop());
+        until("the node drains", || TcpStream::connect(cluster.addresses[&stopping].0).is_err());
+        cluster.leader(other, Some(stopping));
+        revision(cluster.one(&other_client, put("key", "new")));
+        let mut responses = cluster.runtime.block_on(reading).expect("the read completes");
+        assert_eq!(value(responses.remove(0)).as_deref(), Some(&b"new"[..]));
+        stopped.join().expect("no panic").expect("a graceful shutdown");
+    }
 }
 
 #[test]

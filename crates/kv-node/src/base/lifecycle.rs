@@ -41,6 +41,8 @@ impl ServerFailure {
 pub struct Lifecycle {
     /// `true` once connections must drain.
     stopping: watch::Sender<bool>,
+    /// `true` once no client's request can still depend on a peer.
+    pub(crate) drained: watch::Sender<bool>,
     state: Mutex<State>,
     changed: Condvar,
 }
@@ -57,7 +59,12 @@ impl Lifecycle {
     pub(crate) fn new() -> Arc<Self> {
         let (stopping, _receiver) = watch::channel(false);
         let state = Mutex::new(State::default());
-        Arc::new(Self { stopping, state, changed: Condvar::new() })
+        Arc::new(Self {
+            stopping,
+            drained: watch::Sender::new(false),
+            state,
+            changed: Condvar::new(),
+        })
     }
 
     /// Requests a shutdown.

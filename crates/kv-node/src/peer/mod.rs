@@ -171,6 +171,20 @@ impl PeerPort {
             && cluster.check_removed(node).is_ok()
     }
 
+    /// Completes when the node stops, and no longer needs its connections for `purpose`.
+    async fn stopping(&self, purpose: Purpose) {
+        self.local.lifecycle.winding_down().await;
+        if purpose == Purpose::Raft {
+            let mut drained = self.local.lifecycle.drained.subscribe();
+            let mut leadership = self.consensus.leadership.subscribe();
+            tokio::select! {
+                _drained = drained.wait_for(|is_drained| *is_drained) => {}
+                // It accepts no forwarded writes, so it must not keep its quorum.
+                _leads = leadership.wait_for(|it| it.leader == Some(self.local.id)) => {}
+            }
+        }
+    }
+
     /// Serves an admitted connection until it ends, the peer is removed, or this node stops.
     ///
     /// # Errors
@@ -179,7 +193,7 @@ impl PeerPort {
         let Some(from) = theirs.node else { return Ok(()) };
         let stop = async {
             tokio::select! {
-                () = self.local.lifecycle.winding_down() => {}
+                () = self.stopping(theirs.purpose) => {}
                 // It reconnects, and the handshake then tells it that it was removed.
                 () = self.cluster.removed(from) => {}
             }

@@ -115,10 +115,10 @@ impl Server {
     ) -> Result<(), StartError> {
         let Some(runtime) = &self.runtime else { return Ok(()) };
         let Sockets { client, peer, probes } = sockets;
-        for (sockets, port) in [(client, Port::Client), (peer, Port::Peer)] {
-            let incoming = Socket::incoming(&sockets, runtime.handle())?;
-            self.acceptors.push(runtime.spawn(Arc::clone(acceptor).run(incoming, port)));
-        }
+        let clients = Socket::incoming(&client, runtime.handle())?;
+        self.acceptors.push(runtime.spawn(Arc::clone(acceptor).run(clients, Port::Client)));
+        let peers = Socket::incoming(&peer, runtime.handle())?;
+        self.peer_acceptor = Some(runtime.spawn(Arc::clone(acceptor).run(peers, Port::Peer)));
         let probes = Socket::incoming(&probes, runtime.handle())?;
         self.acceptors.push(runtime.spawn(probe_port::run(probes, Arc::clone(acceptor), http)));
 
