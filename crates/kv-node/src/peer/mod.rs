@@ -171,7 +171,7 @@ impl PeerPort {
             && cluster.check_removed(node).is_ok()
     }
 
-    /// Completes when the node stops, and no longer needs its connections for `purpose`.
+    /// Completes when a shutdown closes the connections for `purpose`. Those of Raft stay open while clients drain.
     async fn stopping(&self, purpose: Purpose) {
         self.local.lifecycle.winding_down().await;
         if purpose == Purpose::Raft {
