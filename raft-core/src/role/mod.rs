@@ -23,6 +23,7 @@ mod candidate;
 mod follower;
 pub(crate) mod leader;
 pub(crate) mod pair;
+mod reads;
 mod reconfigure;
 mod stall;
 mod succession;
