@@ -18,6 +18,7 @@ use crate::{
     log::Log,
     outbox::Outbox,
     quarantine::Loss,
+    role::Trials,
     rollback::RollbackBounds,
     sizes::Sizes,
     snapshot::{Receiver, mark_interval},
@@ -72,6 +73,7 @@ pub(crate) struct Common {
     pub(crate) removed: Option<LogIndex>,
     pub(crate) apply: Apply,
     pub(crate) transfers_when_apply_stalls: bool,
+    pub(crate) trials: Trials,
     /// See [`Raft::enable_pair_quorums`](crate::Raft::enable_pair_quorums).
     pub(crate) has_pair_quorums: bool,
     /// See [`Raft::campaign_in_order`](crate::Raft::campaign_in_order).
@@ -132,6 +134,7 @@ impl Common {
             removed: None,
             apply: Apply::new(recovered.applied),
             transfers_when_apply_stalls: false,
+            trials: Trials::default(),
             has_pair_quorums: false,
             campaigns_in_order: false,
             unapplied: Unapplied::new(

@@ -26,7 +26,7 @@ use alloc::{collections::VecDeque, sync::Arc};
 use core::time::Duration;
 
 use crate::{
-    Entry, FetchId, FlowKind, LogIndex, Micros, NodeId, PeerStatus, ProbeId, ReadSeq,
+    Config, Entry, FetchId, FlowKind, LogIndex, Micros, NodeId, PeerStatus, ProbeId, ReadSeq,
     role::pair::Pair, snapshot::Offer,
 };
 
@@ -51,6 +51,14 @@ pub(crate) struct Progress {
     pub(crate) is_restoring: bool,
     /// The last time that the driver saw data reach the peer while its responses were delayed.
     pub(crate) receiving_at: Micros,
+    /// The time until which the peer drops new entries, because its disk is full.
+    pub(crate) full_until: Micros,
+    /// The latest round-trip time that did not include the peer's disk.
+    pub(crate) round_trip: Duration,
+    /// The recent time from sending entries until their acknowledgement. It rises at once, and falls gradually.
+    ack_time: Duration,
+    /// The latest message that the peer has responded to, among those that keep their order.
+    last_ordered: ProbeId,
     /// True once the peer has responded in this term.
     heard: bool,
     /// Set if the peer has lost acknowledged entries.
@@ -78,6 +86,9 @@ struct CatchUp {
     /// The number of consecutive short rounds.
     short_rounds: u8,
 }
+
+/// An acknowledgement may take this fraction of a heartbeat longer than twice the usual time.
+const JITTER_DIVISOR: u32 = 10;
 
 /// The number of consecutive short rounds after which a peer counts as caught up.
 const CAUGHT_UP_ROUNDS: u8 = 3;
@@ -160,6 +171,10 @@ impl Progress {
             fetch: Fetch::Idle,
             is_restoring: false,
             receiving_at: now,
+            full_until: Micros(0),
+            round_trip: Duration::ZERO,
+            ack_time: Duration::ZERO,
+            last_ordered: ProbeId(0),
             heard: false,
             loss: None,
             catch_up: CatchUp { upto: next.prev(), began: now, short_rounds: 0 },
@@ -176,6 +191,47 @@ impl Progress {
     /// Returns whether the peer has responded to a message sent within the last `span`.
     pub(crate) fn is_heard(&self, now: Micros, span: Duration) -> bool {
         self.heard && self.answered_at.after(span) >= now
+    }
+
+    /// Returns whether the peer is alive, has space, and is served from the log.
+    pub(crate) fn can_store(&self, now: Micros, config: &Config) -> bool {
+        let heard_at = self.answered_at.max(self.receiving_at);
+        self.heard
+            && heard_at.after(config.election_min) >= now
+            && self.full_until <= now
+            && !matches!(self.flow, Flow::Snapshot(_))
+    }
+
+    /// Returns whether the peer has been sent the log up to `index`, and acknowledges entries as promptly as usual.
+    pub(crate) fn keeps_up(&self, now: Micros, config: &Config, index: LogIndex) -> bool {
+        let Flow::Replicate(window) = &self.flow else { return false };
+        let allowance =
+            (2 * self.ack_time + config.heartbeat / JITTER_DIVISOR).min(config.election_min);
+        self.can_store(now, config)
+            && window.next > index
+            && window.inflight.front().is_none_or(|oldest| now.since(oldest.sent_at) <= allowance)
+    }
+
+    /// Returns the time before which all entries that were sent have reached the peer, even if they are not durable there.
+    /// Returns `None` if the peer takes no entries at present.
+    pub(crate) fn delivered_before(&self, now: Micros, config: &Config) -> Option<Micros> {
+        let Flow::Replicate(window) = &self.flow else { return None };
+        let in_transit = window.inflight.iter().find(|it| it.probe > self.last_ordered);
+        self.can_store(now, config).then(|| in_transit.map_or(now, |message| message.sent_at))
+    }
+
+    /// Measures the link and the disk with an acknowledgement up to `matched` of message `id`, sent at `echo`.
+    pub(crate) fn measure(&mut self, id: ProbeId, matched: LogIndex, echo: Micros, now: Micros) {
+        if !id.prev_was_acknowledged() {
+            self.last_ordered = self.last_ordered.max(id);
+        }
+        let took = now.since(echo);
+        self.round_trip = if matched > self.matched { self.round_trip.min(took) } else { took };
+        if let Flow::Replicate(window) = &self.flow
+            && let Some(oldest) = window.inflight.front().filter(|it| it.last <= matched)
+        {
+            self.ack_time = now.since(oldest.sent_at).max(self.ack_time * 7 / 8);
+        }
     }
 
     /// Returns whether the peer has recently replicated all entries within `span` of their append.

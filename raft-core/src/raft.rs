@@ -451,6 +451,12 @@ impl Raft {
                     follower.restart_timeout(now);
                     return;
                 }
+                let Common { trials, config, .. } = &self.common;
+                if follower.leader.is_some_and(|it| trials.gives_way(now, config, it.last_contact))
+                {
+                    follower.restart_timeout(now);
+                    return;
+                }
                 if can_campaign && !after_pause {
                     self.start_pre_election();
                     return;
@@ -506,7 +512,7 @@ impl Raft {
     }
 
     /// Rejects a request that only a leader can serve.
-    fn reject_as_not_leader(&mut self, ticket: Ticket) {
+    pub(crate) fn reject_as_not_leader(&mut self, ticket: Ticket) {
         let reason = match &self.role {
             Role::Halted => Reject::Halted,
             Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) => {
@@ -522,6 +528,9 @@ impl Raft {
             RoleChange { role: self.role.kind(), term: self.common.term(), leader: self.leader() };
         let role_changed = now != self.reported;
         if role_changed {
+            if let Some(former) = self.reported.leader {
+                self.common.trials.on_leader_gone(self.common.now, &self.common.config, former);
+            }
             self.reported = now;
             out.push(Effect::Role(now));
         }

@@ -7,7 +7,7 @@
 
 use alloc::collections::VecDeque;
 
-use crate::{LogIndex, NodeId, ReadSeq, Ticket};
+use crate::{LogIndex, Micros, NodeId, ReadSeq, Ticket};
 
 /// The maximum number of rounds in flight. Further reads are batched into the next round: they wait for at most a
 /// quarter of a round trip, and the message count stays low at any read rate.
@@ -18,6 +18,8 @@ const MAX_ROUNDS: u64 = 4;
 pub(crate) enum Requester {
     /// A caller on this node.
     Local(Ticket),
+    /// A caller on this node that can use an uncommitted index.
+    Confirmation(Ticket),
     /// A follower, with the id of its request.
     Follower(NodeId, Ticket),
 }
@@ -31,6 +33,7 @@ pub(crate) struct WaitingRead {
     /// An upper bound on what followers had committed on their own by then (`role/pair.rs`).
     pub(crate) announced: LogIndex,
     pub(crate) requester: Requester,
+    pub(crate) arrived_at: Micros,
 }
 
 /// The leader's pending reads, ordered by round.
@@ -44,11 +47,18 @@ pub(crate) struct ReadQueue {
 
 impl ReadQueue {
     /// Adds a read to the open round.
-    pub(crate) fn add(&mut self, requester: Requester, index: LogIndex, announced: LogIndex) {
+    pub(crate) fn add(
+        &mut self,
+        requester: Requester,
+        index: LogIndex,
+        announced: LogIndex,
+        now: Micros,
+    ) {
         if self.issued == self.announced {
             self.issued = ReadSeq(self.issued.0 + 1);
         }
-        self.waiting.push_back(WaitingRead { seq: self.issued, index, announced, requester });
+        let seq = self.issued;
+        self.waiting.push_back(WaitingRead { seq, index, announced, requester, arrived_at: now });
     }
 
     /// Returns the latest round, which may still be open to new reads.
@@ -91,6 +101,11 @@ impl ReadQueue {
         let index =
             self.waiting.front().filter(|it| it.seq <= self.confirmed).and_then(index_of)?;
         self.waiting.pop_front().map(|read| (read.requester, index))
+    }
+
+    /// Removes the confirmed reads for which `keeps` returns `false`.
+    pub(crate) fn retain_confirmed(&mut self, mut keeps: impl FnMut(&WaitingRead) -> bool) {
+        self.waiting.retain(|read| read.seq > self.confirmed || keeps(read));
     }
 
     /// Removes and returns all pending reads.

@@ -17,6 +17,7 @@ mod reads;
 mod rejections;
 mod repair;
 mod rollback;
+mod slow_leaders;
 mod slow_links;
 mod snapshots;
 mod succession;

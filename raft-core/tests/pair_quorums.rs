@@ -1,9 +1,11 @@
 //! Commits and reads in one round trip from a follower. The cluster's checks verify every read index (I16).
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use raft_core::{
-    Config, Envelope, Input, Leases, LogIndex, Message, NodeChange, NodeId, NodeInfo, Outcome,
-    Quarantine, Raft, Reject, Term, Ticket, VoteKind,
+    Config, Envelope, Input, Leases, LogIndex, Message, Micros, NodeChange, NodeId, NodeInfo,
+    Outcome, ProbeId, Quarantine, Raft, ReadSeq, Reject, Term, Ticket, VoteKind,
 };
 
 use crate::{
@@ -109,14 +111,17 @@ fn announcement_does_not_commit_an_entry_of_another_leader() {
     let leader = cluster.leaders()[0];
     cluster.propose(leader, vec![Bytes::from_static(b"x")]);
     cluster.persist(leader, usize::MAX);
-    let announcement = cluster.network.pop_back().unwrap();
-    assert!(matches!(announcement.msg, Message::AppendOk { .. }), "{announcement:?}");
+    // The leader itself announces nothing while node 3 is away, but an earlier announcement may be delayed.
+    let (term, matched) = (cluster.status(leader).ballot.term, cluster.status(leader).durable);
+    let (probe, echo, read, promise) = (ProbeId(1), Micros(0), ReadSeq(0), Duration::ZERO);
+    let msg = Message::AppendOk { matched, probe, echo, read, promise };
+    let announcement = Envelope { from: leader, to: n(3), term, msg };
     cluster.cut.clear();
     cluster.timeout(leader);
     let heartbeat = cluster.network.iter().rfind(|it| it.to == n(3)).cloned().unwrap();
     // Node 3 learns of the leader and its durable index, but receives none of its entries.
     cluster.input(n(3), Input::Message(heartbeat));
-    cluster.input(n(3), Input::Message(Envelope { to: n(3), ..announcement }));
+    cluster.input(n(3), Input::Message(announcement));
     let status = cluster.status(n(3));
     assert_eq!((status.leader, status.commit), (Some(leader), before));
 }
@@ -274,4 +279,77 @@ fn leader_with_a_lease_announces_nothing() {
     assert!(!is_announced(&cluster));
     let read = cluster.read(n(1));
     assert_eq!(end(&cluster, read), Some(End::Ready(committed)));
+}
+
+/// Runs for `millis` while the disk of node 3 completes no write.
+fn run_without_third_disk(cluster: &mut Cluster, millis: u64) {
+    let until = cluster.now.after(Duration::from_millis(millis));
+    while cluster.now < until {
+        let leader = cluster.leaders()[0];
+        cluster.timeout(leader);
+        deliver_all(cluster);
+    }
+}
+
+fn confirm_leadership(cluster: &mut Cluster) -> Ticket {
+    let (ticket, now) = (cluster.ticket(n(1), false), cluster.now);
+    cluster.nodes[0].raft.as_mut().unwrap().confirm_leadership(now, ticket);
+    cluster.flush(n(1));
+    ticket
+}
+
+#[test]
+fn reads_continue_with_one_follower_behind_and_one_silent() {
+    let faults: [fn(&mut Cluster); 2] = [
+        |cluster| {
+            append(cluster);
+            deliver_all(cluster);
+            cluster.persist(n(2), usize::MAX);
+            deliver_all(cluster);
+            cluster.now = cluster.now.after(Duration::from_millis(20));
+        },
+        |cluster| cluster.nodes[0].raft.as_mut().unwrap().report_peer_full(n(3), Micros(u64::MAX)),
+    ];
+    for hold_back_third_node in faults {
+        let mut cluster = three();
+        hold_back_third_node(&mut cluster);
+        let committed = cluster.status(n(1)).commit;
+        cluster.crash(n(2), 0);
+        append(&mut cluster);
+        let read = cluster.read(n(1));
+        deliver_all(&mut cluster);
+        assert_eq!(end(&cluster, read), Some(End::Ready(committed)));
+    }
+}
+
+#[test]
+fn blocked_read_fails_but_leadership_is_confirmed() {
+    let (mut cluster, index) = committed_at_follower();
+    cluster.crash(n(2), 0);
+    let (read, confirmation) = (cluster.read(n(1)), confirm_leadership(&mut cluster));
+    run_without_third_disk(&mut cluster, 100);
+    assert_eq!(end(&cluster, confirmation), Some(End::Ready(index)), "node 2 has committed it");
+    assert_eq!(end(&cluster, read), None);
+    run_without_third_disk(&mut cluster, 1_000);
+    assert_eq!(end(&cluster, read), Some(End::Reply(Outcome::Rejected(Reject::NoQuorum))));
+}
+
+#[test]
+fn new_leader_that_cannot_commit_serves_reads_only_if_its_log_is_committed() {
+    for has_uncommitted_entry in [false, true] {
+        let mut cluster = three();
+        let committed = cluster.status(n(2)).commit;
+        if has_uncommitted_entry {
+            cluster.propose(n(1), vec![Bytes::from_static(b"x")]);
+            sync_unheard(&mut cluster, n(2));
+            cluster.network.clear();
+        }
+        cluster.crash(n(1), 0);
+        cluster.drop_if =
+            |it| matches!(&it.msg, Message::Append { entries, .. } if !entries.is_empty());
+        run(&mut cluster, 1_000);
+        let read = cluster.read(cluster.leaders()[0]);
+        run(&mut cluster, 200);
+        assert_eq!(end(&cluster, read), (!has_uncommitted_entry).then_some(End::Ready(committed)));
+    }
 }

@@ -7,13 +7,16 @@
 //!    wait for its disk (thesis §10.2.1).
 //! 4. A leader stops sending altogether if only its own disk stalls, so that the others replace it (`stall.rs`).
 //!
-//! Membership changes are in `reconfigure.rs`, leadership transfers in `transfer.rs`, and the shortcuts of a
-//! quorum of two in `pair.rs`.
+//! Reads are in `reads.rs`, membership changes in `reconfigure.rs`, leadership transfers in `transfer.rs`, the handling
+//! of a slow leader in `resign.rs`, and the shortcuts of a quorum of two in `pair.rs`.
 
 use alloc::{sync::Arc, vec::Vec};
 use core::time::Duration;
 
-use super::{ElectionTimer, earliest, stall::ApplyStall, transfer::Transfer};
+use super::{
+    ElectionTimer, earliest, reads::min_read_index, resign::Slowness, stall::ApplyStall,
+    transfer::Transfer, uncommitted::Uncommitted,
+};
 use crate::{
     Body, Effect, Effects, Entry, Envelope, FetchFor, FetchId, LogIndex, LogPos, Message, Micros,
     NodeId, Outcome, ProbeId, ReadSeq, Reject, Term, Ticket,
@@ -37,9 +40,9 @@ const HEARTBEAT_SLACK_DIVISOR: u32 = 4;
 #[derive(Debug)]
 pub(crate) struct Leader {
     pub(super) term: Term,
-    /// The index of the first entry of this term, and the minimum read index: all entries committed in earlier terms
-    /// are known to be committed only once this entry is (Raft §8).
+    /// The index of the first entry of this term.
     pub(crate) term_start: LogIndex,
+    pub(super) min_read_index: LogIndex,
     /// All other nodes of the committed membership and of later ones, sorted by id.
     pub(crate) peers: Vec<Progress>,
     heartbeat_at: Micros,
@@ -51,6 +54,8 @@ pub(crate) struct Leader {
     /// True if the leader has stopped sending because its log is stalled.
     pub(super) is_silent: bool,
     pub(super) apply_stall: Option<ApplyStall>,
+    pub(super) slowness: Slowness,
+    pub(super) uncommitted: Uncommitted,
     pub(super) reads: ReadQueue,
     last_probe: ProbeId,
     /// The ticket of the membership change in progress.
@@ -60,7 +65,7 @@ pub(crate) struct Leader {
     pub(super) transfer: Option<Transfer>,
     /// True once `TimeoutNow` has been sent in this term. It may arrive, and depose this leader, at any time.
     pub(crate) has_sent_timeout_now: bool,
-    /// The deadline for stepping down, set when this node is not a voter in the committed membership.
+    /// The deadline for stepping down, set when this node resigns, or is not a voter in the committed membership.
     pub(super) step_down_by: Option<Micros>,
 }
 
@@ -98,6 +103,7 @@ impl Leader {
             term: common.term(),
             term_start,
             peers,
+            min_read_index: min_read_index(common.commit, term_start),
             heartbeat_at: now.after(common.config.heartbeat),
             heartbeat_due: false,
             commit_notice_at: None,
@@ -105,6 +111,8 @@ impl Leader {
             elected_at: now,
             is_silent: false,
             apply_stall: None,
+            slowness: Slowness::default(),
+            uncommitted: Uncommitted::default(),
             reads: ReadQueue::default(),
             last_probe: ProbeId(0),
             change: None,
@@ -154,6 +162,7 @@ impl Leader {
             common.reject(ticket, Reject::Overloaded);
             return;
         }
+        self.uncommitted.on_propose(bytes);
         let mut first = None;
         let mut last = LogIndex(0);
         for command in commands {
@@ -181,6 +190,7 @@ impl Leader {
             peer.promised_until = peer.promised_until.max(lease_expiry);
             peer.pair.reported_read = peer.pair.reported_read.max(response.read);
             let (base, last, now) = (common.log.base().index, common.log.last().index, common.now);
+            peer.measure(response.probe, matched, response.echo, now);
             peer.on_ok(matched, response.echo, base, now);
             peer.measure_round(last, now, common.config.election_min);
         }
@@ -306,8 +316,10 @@ impl Leader {
     pub(crate) fn on_timer(&mut self, common: &mut Common, after_pause: bool) -> bool {
         let now = common.now;
         if self.heartbeat_at <= now {
-            self.heartbeat_at = now.after(common.config.heartbeat);
+            let due =
+                core::mem::replace(&mut self.heartbeat_at, now.after(common.config.heartbeat));
             self.heartbeat_due = true;
+            self.expire_blocked_reads(common);
             self.queue_provisional_reads(common);
             if let Some(transfer) = &mut self.transfer {
                 // The `TimeoutNow` may have been lost.
@@ -316,6 +328,7 @@ impl Leader {
             if common.transfers_when_apply_stalls && !self.is_silent {
                 self.check_apply_stall(common);
             }
+            self.check_slowness(common, due);
         }
         self.expire_transfer(common);
         if self.quorum_check_at > now {
@@ -338,6 +351,7 @@ impl Leader {
             // The new membership has a different quorum, which may have replicated more.
             self.advance_commit(common);
         }
+        self.uncommitted.update(common);
         self.confirm_reads(common);
         self.drive_transfer(common)
     }
@@ -419,7 +433,9 @@ impl Leader {
         }
         for read in self.reads.take_all() {
             match read.requester {
-                Requester::Local(ticket) => common.reject(ticket, reason),
+                Requester::Local(ticket) | Requester::Confirmation(ticket) => {
+                    common.reject(ticket, reason)
+                }
                 // The follower sees the leader change, or its request times out.
                 Requester::Follower(_, _) => {}
             }
@@ -615,7 +631,7 @@ impl Raft {
         if let Role::Leader(leader) = &mut self.role
             && leader.advance(&mut self.common)
         {
-            self.become_follower(self.common.term(), None, ElectionTimer::Reset);
+            self.become_follower(self.common.term(), None, ElectionTimer::Abstain);
         }
     }
 }

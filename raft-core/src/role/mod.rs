@@ -25,9 +25,11 @@ pub(crate) mod leader;
 pub(crate) mod pair;
 mod reads;
 mod reconfigure;
+mod resign;
 mod stall;
 mod succession;
 mod transfer;
+mod uncommitted;
 mod vote;
 
 use alloc::boxed::Box;
@@ -35,6 +37,7 @@ use alloc::boxed::Box;
 pub(crate) use candidate::{Candidacy, PreCandidacy};
 pub(crate) use follower::{Append, Follower, KnownLeader};
 pub(crate) use leader::Leader;
+pub(crate) use resign::Trials;
 
 use crate::{Ballot, FatalError, LogIndex, Micros, NodeId, Reject, RoleKind, Term, raft::Raft};
 
@@ -65,6 +68,9 @@ impl Role {
 pub(crate) enum ElectionTimer {
     /// Restart with a full timeout, because there is a leader or this node has granted a vote.
     Reset,
+    /// Restart with a longer timeout, because this node has given up leadership. Its log is the longest, so it would
+    /// win the election back.
+    Abstain,
     /// Keep the timer running, because there is no reason to wait longer. A node that was not a follower has no timer,
     /// and uses the election retry delay.
     Keep,
@@ -89,6 +95,7 @@ impl Raft {
         };
         let election_at = match (timer, &self.role) {
             (ElectionTimer::Reset, _) => now.after(timeout),
+            (ElectionTimer::Abstain, _) => now.after(timeout + self.common.config.persist_stall),
             (ElectionTimer::Keep, Role::Follower(follower)) => follower.election_at,
             (
                 ElectionTimer::Keep,

@@ -14,6 +14,8 @@
 //! 3. A read index covers whatever a follower may have committed before the read began. The leader knows an upper
 //!    bound: what it has announced, or what the follower has since reported to have.
 //! 4. A follower that has lost entries makes no such report until the leader knows of the loss.
+//! 5. The leader announces an index only while the other follower keeps up. If the receiver then falls silent, reads
+//!    wait until the other one has stored the entry.
 
 use core::time::Duration;
 
@@ -92,7 +94,8 @@ impl Leader {
                 && peer.pair.announced < durable
                 && matches!(peer.flow, Flow::Replicate(_))
                 && peer.is_heard(common.now, common.config.election_min)
-                && self.pairs_with(common, peer.id);
+                && self.pairs_with(common, peer.id)
+                && self.others_keep_up(common, peer.id, durable);
             let Progress { id: to, pair, .. } = &mut self.peers[at];
             if advances {
                 pair.announced = durable;
@@ -108,6 +111,13 @@ impl Leader {
                 out.push(Effect::Send(Envelope { from: common.id, to: *to, term: self.term, msg }));
             }
         }
+    }
+
+    /// Returns whether the voters besides `follower` will soon have the log up to `index`.
+    fn others_keep_up(&self, common: &Common, follower: NodeId, index: LogIndex) -> bool {
+        let is_other =
+            |peer: &&Progress| peer.id != follower && common.membership().is_voter(peer.id);
+        self.peers.iter().filter(is_other).all(|it| it.keeps_up(common.now, &common.config, index))
     }
 
     /// Handles read request `id` of follower `from`, without a confirmation round if the two are a quorum.

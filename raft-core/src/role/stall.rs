@@ -57,7 +57,7 @@ impl Common {
     }
 }
 
-/// The followers' progress during one stall of the leader's state machine.
+/// The followers' progress while the leader's state machine works through the entries up to `target`.
 #[derive(Debug)]
 pub(super) struct ApplyStall {
     began_at: Micros,
@@ -102,27 +102,34 @@ impl Leader {
         self.is_silent
     }
 
-    /// Polls the followers while apply makes no progress, and transfers leadership to one that is clearly faster.
+    /// Polls the followers while apply lags, and gives way to one that is clearly faster.
     pub(super) fn check_apply_stall(&mut self, common: &mut Common) {
         let (now, limit) = (common.now, common.config.persist_stall);
-        let began_at = common.apply.waiting_since.map(|since| since.max(self.elected_at));
-        let Some(began_at) = began_at.filter(|at| at.after(limit / 2) <= now) else { return };
-        let current = self.apply_stall.take().filter(|stall| stall.began_at == began_at);
+        let current = self.apply_stall.take().filter(|stall| common.apply.applied < stall.target);
+        let Some(waiting_since) = common.apply.waiting_since else { return };
+        let began_at = waiting_since.max(self.elected_at);
         let mut stall = current.unwrap_or_else(|| ApplyStall {
             began_at,
-            target: common.apply.sent.max(common.apply.applied.next()),
+            target: common.commit.min(common.writer.durable_index()),
             reached_at: BTreeMap::new(),
             // On slow disks, a follower may have begun to apply a whole sync earlier.
             retry_at: began_at.after(common.writer.sync_time() * SLOWDOWN_MAX),
         });
-        for peer in &self.peers {
-            common.outbox.send(peer.id, self.term, Message::ReadIndex { id: Ticket(0) });
+        if stall.began_at.after(limit / 2) <= now {
+            for peer in &self.peers {
+                common.outbox.send(peer.id, self.term, Message::ReadIndex { id: Ticket(0) });
+            }
         }
         if self.transfer.is_none()
             && let Some(to) = self.best_successor(common, |id| stall.is_outpaced_by(common, id))
         {
-            self.begin_transfer(common, to, None);
-            stall.retry_at = now.after(common.transfer_timeout() + limit);
+            if began_at.after(limit) <= now {
+                self.begin_transfer(common, to, None);
+                stall.retry_at = now.after(common.transfer_timeout() + limit);
+            } else {
+                // Whichever node leads may lag under this load, so the attempts must back off.
+                self.resign(common, |common, id| stall.is_outpaced_by(common, id));
+            }
         }
         self.apply_stall = Some(stall);
     }

@@ -3,10 +3,10 @@
 //! During a transfer the leader appends nothing, so the end of its log is fixed. Once the target has the whole log on
 //! disk, it is sent `TimeoutNow` and campaigns immediately. It skips the pre-vote, and the others vote for it despite
 //! having a leader, since that leader initiated the election. This node remains the leader until it sees a higher term.
-//! If that takes longer than the minimum election timeout (more on slow disks), it aborts the transfer.
+//! If that takes longer than the minimum election timeout (more on slow disks and long links), it aborts the transfer.
 //!
-//! A leader that is no longer a voter does the same, but waits until all entries are committed, so that every caller
-//! gets a response, and then steps down unconditionally.
+//! A leader that resigns (`resign.rs`) or is no longer a voter does the same, but waits until all entries are committed,
+//! so that every caller gets a response, and then steps down unconditionally.
 
 use super::{Role, leader::Leader};
 use crate::{
@@ -80,7 +80,32 @@ impl Leader {
     }
 
     pub(super) fn begin_transfer(&mut self, common: &Common, to: NodeId, ticket: Option<Ticket>) {
-        let deadline = common.now.after(common.transfer_timeout());
+        // The last entries, `TimeoutNow` and the target's request for a vote travel one after another.
+        let round_trip = self.peer(to).map(|peer| peer.round_trip).unwrap_or_default();
+        let travel = 2 * round_trip.min(common.config.election_min);
+        self.transfer_until(
+            common,
+            to,
+            ticket,
+            common.now.after(common.transfer_timeout() + travel),
+        );
+    }
+
+    /// Starts transferring leadership to `to`, and steps down in any case.
+    pub(super) fn begin_resignation(&mut self, common: &Common, to: NodeId) {
+        let deadline =
+            common.now.after(common.config.persist_stall.max(common.config.election_min));
+        self.step_down_by.get_or_insert(deadline);
+        self.transfer_until(common, to, None, deadline);
+    }
+
+    fn transfer_until(
+        &mut self,
+        common: &Common,
+        to: NodeId,
+        ticket: Option<Ticket>,
+        deadline: Micros,
+    ) {
         let fence = common.log.last().index;
         self.transfer =
             Some(Transfer { to, ticket, fence, deadline, is_due: true, is_sent: false });

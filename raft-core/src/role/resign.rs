@@ -1,0 +1,170 @@
+//! Replacing a leader that is slow, although it still responds.
+//!
+//! | cause | evidence |
+//! |---|---|
+//! | its links | entries are late in reaching a quorum, whose heartbeats arrive (`uncommitted.rs`) |
+//! | its processor | its heartbeat timer keeps firing late |
+//! | its state machine | it makes progress, but a voter applies the same entries much faster (`stall.rs`) |
+//!
+//! No node can measure a link between two others without loading it, so the successor is a trial. The leader transfers
+//! leadership. If its backlog does not arrive in time, it steps down, and lets the others elect one of them.
+//!
+//! Two rules keep the trials from repeating when every node is slow:
+//! 1. A leader does not resign in favour of a node that has just been the leader, and a node that has just been slow
+//!    campaigns later than the others.
+//! 2. A node that has resigned, or has found no successor because of rule 1, backs off exponentially.
+
+use alloc::collections::BTreeMap;
+use core::time::Duration;
+
+use super::{Leader, Role, uncommitted::late_after};
+use crate::{Config, Micros, NodeId, common::Common, raft::Raft};
+
+/// A node has just been the leader for this many stall thresholds.
+const RECENT_STALLS: u32 = 10;
+/// The first and the longest backoff, in stall thresholds.
+const BACKOFF_STALLS_MIN: u32 = 60;
+const BACKOFF_STALLS_MAX: u32 = 16 * BACKOFF_STALLS_MIN;
+/// A node that has not been slow for this fraction of its backoff meets a new fault, and may resign at once.
+const CALM_DIVISOR: u32 = 8;
+
+/// A node's memory of earlier trials, which outlasts its roles.
+#[derive(Debug, Default)]
+pub(crate) struct Trials {
+    is_enabled: bool,
+    /// The nodes that have just been the leader, each with the end of its leadership.
+    former_leaders: BTreeMap<NodeId, Micros>,
+    backoff: Duration,
+    backoff_until: Micros,
+    /// The last time that this node was a slow leader.
+    slow_at: Micros,
+}
+
+impl Trials {
+    /// Records that `leader` is no longer known to lead.
+    pub(crate) fn on_leader_gone(&mut self, now: Micros, config: &Config, leader: NodeId) {
+        self.former_leaders.retain(|_, at| is_recent(now, config, *at));
+        self.former_leaders.insert(leader, now);
+    }
+
+    fn has_just_led(&self, now: Micros, config: &Config, id: NodeId) -> bool {
+        self.former_leaders.get(&id).is_some_and(|at| is_recent(now, config, *at))
+    }
+
+    /// Returns whether this node lets others campaign first, after its leader has been silent since `last_contact`.
+    pub(crate) fn gives_way(&self, now: Micros, config: &Config, last_contact: Micros) -> bool {
+        now < self.backoff_until
+            && is_recent(now, config, self.slow_at)
+            && now.since(last_contact) < 2 * config.election_min
+    }
+
+    /// Records that this node is a slow leader. Returns whether its backoff is over.
+    fn on_slow(&mut self, now: Micros, config: &Config) -> bool {
+        let calm = now.since(core::mem::replace(&mut self.slow_at, now));
+        if calm >= config.persist_stall * BACKOFF_STALLS_MAX * 2 {
+            self.backoff = Duration::ZERO;
+        }
+        if calm >= self.backoff / CALM_DIVISOR {
+            self.backoff_until = now;
+        }
+        self.backoff_until <= now
+    }
+
+    fn back_off(&mut self, now: Micros, config: &Config) {
+        let stall = config.persist_stall;
+        self.backoff =
+            (self.backoff * 2).clamp(stall * BACKOFF_STALLS_MIN, stall * BACKOFF_STALLS_MAX);
+        self.backoff_until = now.after(self.backoff);
+    }
+}
+
+fn is_recent(now: Micros, config: &Config, at: Micros) -> bool {
+    now.since(at) < config.persist_stall * RECENT_STALLS
+}
+
+/// A leader's evidence that its links or its processor are slow.
+#[derive(Debug, Default)]
+pub(super) struct Slowness {
+    /// The first and the last time of the evidence, which has had no gap as long as the stall threshold.
+    period: Option<(Micros, Micros)>,
+    /// The lateness of the heartbeat timer beyond what a busy machine causes.
+    starved: Duration,
+}
+
+impl Slowness {
+    /// Records a heartbeat whose timer was due at `due`. Returns whether the process is starved.
+    fn on_heartbeat(&mut self, now: Micros, config: &Config, due: Micros) -> bool {
+        let (usual, limit) = (config.heartbeat * 2 / 3, late_after(config));
+        self.starved = (self.starved + now.since(due)).saturating_sub(usual).min(limit);
+        self.starved > limit / 2
+    }
+
+    /// Records that the leader has been slow from `since` until now. Returns for how long it has been slow in all.
+    fn extend(&mut self, now: Micros, config: &Config, since: Micros) -> Duration {
+        let earlier = self.period.filter(|(_, last)| since <= last.after(config.persist_stall));
+        let first = earlier.map_or(since, |(first, _)| first.min(since));
+        self.period = Some((first, now));
+        now.since(first)
+    }
+}
+
+impl Leader {
+    /// Resigns if the links or the processor have been slow for long. Called with every heartbeat, whose timer was `due`.
+    pub(super) fn check_slowness(&mut self, common: &mut Common, due: Micros) {
+        let (now, config) = (common.now, &common.config);
+        let is_starved = self.slowness.on_heartbeat(now, config, due);
+        let Some(since) = self.check_delivery(common).or(is_starved.then_some(now)) else { return };
+        if self.slowness.extend(now, config, since) >= late_after(config) + config.persist_stall {
+            self.resign(common, |_, _| true);
+        }
+    }
+
+    /// Gives way to a voter that `is_faster`, if a quorum can do without this node and the rules on trials allow it.
+    pub(super) fn resign(
+        &mut self,
+        common: &mut Common,
+        is_faster: impl Fn(&Common, NodeId) -> bool,
+    ) {
+        let now = common.now;
+        if !common.trials.is_enabled
+            || !common.trials.on_slow(now, &common.config)
+            || self.transfer.is_some()
+            || self.is_silent
+        {
+            return;
+        }
+        let is_able = |id| self.peer(id).is_some_and(|peer| peer.can_store(now, &common.config));
+        let is_fit = |id| is_able(id) && is_faster(common, id);
+        if !common.membership().quorum_value(|voter| Some(is_able(voter)))
+            || self.best_successor(common, is_fit).is_none()
+        {
+            return;
+        }
+        let is_untried = |id| is_fit(id) && !common.trials.has_just_led(now, &common.config, id);
+        let successor = self.best_successor(common, is_untried);
+        common.trials.back_off(now, &common.config);
+        if let Some(to) = successor {
+            self.begin_resignation(common, to);
+        }
+    }
+}
+
+impl Raft {
+    /// Makes this node give up leadership when its links or its processor delay commits for more than
+    /// [`Config::persist_stall`], and a quorum of the other voters responds. If its successors do no better, the attempts
+    /// back off exponentially. Off by default, since it requires the driver to deliver
+    /// [`Input::Timer`](crate::Input::Timer) on time.
+    pub const fn resign_when_slow(&mut self) {
+        self.common.trials.is_enabled = true;
+    }
+
+    /// Reports that `peer` drops new entries until `until`, because its disk is full. A leader then relies on it neither as
+    /// a successor, nor to commit an entry that the other follower may have committed on its own.
+    pub fn report_peer_full(&mut self, peer: NodeId, until: Micros) {
+        if let Role::Leader(leader) = &mut self.role
+            && let Some(peer) = leader.peers.iter_mut().find(|it| it.id == peer)
+        {
+            peer.full_until = until;
+        }
+    }
+}

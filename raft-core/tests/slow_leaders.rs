@@ -1,0 +1,244 @@
+//! A leader whose links, processor or state machine are slow, although it responds.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use raft_core::{Config, Envelope, Input, Message, Micros, NodeId, Raft, RoleKind, Term};
+
+use crate::cluster::{Cluster, node_id as n, slot, voters};
+
+const TICK: Duration = Duration::from_millis(10);
+/// A slow link carries one command in this many ticks.
+const TICKS_PER_COMMAND: u64 = 10;
+
+/// A cluster under a steady load, whose slow nodes have a queue of outgoing entries. Other messages overtake them.
+struct Load {
+    cluster: Cluster,
+    slow_links: BTreeMap<NodeId, (u64, VecDeque<Envelope>)>,
+    /// The nodes whose log or state machine completes work only once in so many ticks.
+    slow_disks: BTreeMap<NodeId, u64>,
+    slow_apply: BTreeMap<NodeId, u64>,
+    /// The nodes whose timers fire only once in so many ticks.
+    slow_timers: BTreeMap<NodeId, u64>,
+    ticks: u64,
+    rejected: usize,
+}
+
+impl Load {
+    fn start(count: u64) -> Self {
+        let options = |raft: &mut Raft| {
+            raft.resign_when_slow();
+            raft.transfer_when_apply_stalls();
+            raft.enable_pair_quorums();
+        };
+        let mut cluster = Cluster::new(voters(count), &Config::default(), 5).with_options(options);
+        cluster.timeout(n(1));
+        cluster.run_until(cluster.now.after(Duration::from_millis(200)));
+        assert_eq!(cluster.leaders(), [n(1)], "node 1 leads");
+        let (slow_links, slow_disks, slow_apply, slow_timers) = Default::default();
+        Self { cluster, slow_links, slow_disks, slow_apply, slow_timers, ticks: 0, rejected: 0 }
+    }
+
+    fn with_slow_links(count: u64, slow: &[u64]) -> Self {
+        let slow_links = slow.iter().map(|id| (n(*id), Default::default())).collect();
+        Self { slow_links, ..Self::start(count) }
+    }
+
+    fn raft(&mut self, id: NodeId) -> &mut Raft {
+        self.cluster.nodes[slot(id)].raft.as_mut().expect("the node is up")
+    }
+
+    fn term(&self) -> Term {
+        self.cluster.status(n(3)).ballot.term
+    }
+
+    /// Runs for `seconds`, and offers a command once in `interval` ticks.
+    fn run(&mut self, seconds: u64, interval: u64) {
+        for _ in 0..seconds * 100 {
+            self.ticks += 1;
+            self.cluster.now = self.cluster.now.after(TICK);
+            for leader in self.cluster.leaders() {
+                match (self.ticks % interval, self.raft(leader).proposal_capacity()) {
+                    (0, Some(0)) => self.rejected += 1,
+                    (0, _) => _ = self.cluster.propose(leader, vec![Bytes::from_static(b"x")]),
+                    _ => {}
+                }
+            }
+            self.cluster.ids().into_iter().for_each(|id| self.run_node(id));
+            self.run_network();
+        }
+    }
+
+    fn run_node(&mut self, id: NodeId) {
+        let runs =
+            |slow: &BTreeMap<_, u64>| self.ticks.is_multiple_of(*slow.get(&id).unwrap_or(&1));
+        let is_due = self.cluster.node(id).due().is_some_and(|due| due <= self.cluster.now);
+        if is_due && runs(&self.slow_timers) {
+            self.cluster.input(id, Input::Timer);
+        }
+        if runs(&self.slow_disks) {
+            self.cluster.persist(id, usize::MAX);
+        }
+        if runs(&self.slow_apply) {
+            self.cluster.apply(id);
+        }
+        self.cluster.fetch(id);
+    }
+
+    fn run_network(&mut self) {
+        for (id, (credit, queue)) in &mut self.slow_links {
+            // As in the server, the entries of a former leader are dropped.
+            if self.cluster.status(*id).role != RoleKind::Leader {
+                queue.clear();
+            }
+            *credit = if queue.is_empty() { 0 } else { *credit + 1 };
+            while let Some(message) = queue.pop_front_if(|it| cost(it) <= *credit) {
+                *credit -= cost(&message);
+                self.cluster.deliver(message);
+            }
+        }
+        while let Some(message) = self.cluster.network.pop_front() {
+            match self.slow_links.get_mut(&message.from) {
+                Some((_, queue)) if message.msg.is_ordered() => queue.push_back(message),
+                Some(_) | None => self.cluster.deliver(message),
+            }
+        }
+    }
+
+    fn commits_in(&mut self, seconds: u64, interval: u64) -> u64 {
+        let before = self.cluster.status(n(3)).commit.0;
+        self.run(seconds, interval);
+        self.cluster.status(n(3)).commit.0 - before
+    }
+}
+
+fn cost(envelope: &Envelope) -> u64 {
+    let Message::Append { entries, .. } = &envelope.msg else { return 0 };
+    entries.len() as u64 * TICKS_PER_COMMAND
+}
+
+#[test]
+fn leader_with_a_slow_link_is_replaced_once() {
+    for (count, interval) in [(3, 10), (3, 2), (5, 10), (5, 2)] {
+        let mut load = Load::with_slow_links(count, &[1]);
+        let term = load.term();
+        load.run(4, interval);
+        assert_eq!(load.term().0, term.0 + 1, "{count} voters, interval {interval}");
+        assert!(load.commits_in(5, interval) >= 500 / interval - 1, "every write commits");
+        assert_eq!(load.term().0, term.0 + 1);
+    }
+}
+
+#[test]
+fn second_slow_leader_gives_way_to_the_third_voter() {
+    let mut load = Load::with_slow_links(3, &[1, 2]);
+    load.run(8, 10);
+    assert_eq!(load.cluster.leaders(), [n(3)]);
+}
+
+#[test]
+fn slow_links_everywhere_cause_few_elections_and_a_short_queue() {
+    let mut load = Load::with_slow_links(3, &[1, 2, 3]);
+    let term = load.term();
+    load.run(10, 5);
+    assert_eq!(load.term().0, term.0 + 2, "each voter is tried once");
+    for _ in 0..10 {
+        let rejected = load.rejected;
+        assert!(load.commits_in(5, 5) >= 15, "the link carries 25 commands for two followers");
+        assert!(load.rejected > rejected);
+        let (now, leader) = (load.cluster.now, load.cluster.leaders()[0]);
+        let age = load.raft(leader).uncommitted_since().map(|since| now.since(since));
+        assert!(age < Some(Duration::from_secs(2)), "{age:?}");
+    }
+    assert_eq!(load.term().0, term.0 + 2);
+}
+
+#[test]
+fn new_fault_ends_the_backoff() {
+    let mut load = Load::with_slow_links(3, &[1, 2, 3]);
+    load.run(15, 5);
+    let slow_links = std::mem::take(&mut load.slow_links);
+    load.run(12, 5);
+    let leader = load.cluster.leaders()[0];
+    assert_eq!(load.raft(leader).proposal_capacity(), None, "the limit is lifted");
+    load.slow_links.extend(
+        slow_links.into_keys().filter(|id| *id == leader).map(|id| (id, Default::default())),
+    );
+    load.run(4, 5);
+    assert_ne!(load.cluster.leaders(), [leader]);
+}
+
+#[test]
+fn slow_disks_of_followers_cause_neither_an_election_nor_a_rejection() {
+    let mut load = Load::start(3);
+    load.slow_disks.extend([(n(2), 300), (n(3), 300)]);
+    let term = load.term();
+    for interval in [1, 20] {
+        load.run(7, interval);
+    }
+    assert_eq!((load.term(), load.rejected), (term, 0));
+}
+
+#[test]
+fn slow_leader_stays_without_an_able_quorum_of_others() {
+    let faults: [fn(&mut Load); 2] = [
+        |load| load.cluster.crash(n(2), 0),
+        |load| load.raft(n(1)).report_peer_full(n(2), Micros(u64::MAX)),
+    ];
+    for fault in faults {
+        let mut load = Load::with_slow_links(3, &[1]);
+        fault(&mut load);
+        let term = load.term();
+        assert!(load.commits_in(10, 5) > 30);
+        assert_eq!((load.term(), load.cluster.leaders()), (term, vec![n(1)]));
+    }
+}
+
+#[test]
+fn starved_leader_is_replaced_but_a_busy_one_stays() {
+    for (ticks, stays) in [(7, true), (20, false)] {
+        let mut load = Load::start(3);
+        load.slow_timers.insert(n(1), ticks);
+        load.run(5, 10);
+        assert_eq!(load.cluster.leaders() == [n(1)], stays, "it runs once in {ticks} ticks");
+        assert_eq!(load.cluster.leaders().len(), 1);
+    }
+}
+
+#[test]
+fn leader_that_applies_ever_later_is_replaced() {
+    let mut load = Load::start(3);
+    load.slow_apply.insert(n(1), 80);
+    load.run(7, 10);
+    assert_eq!(load.cluster.leaders().len(), 1);
+    assert_ne!(load.cluster.leaders(), [n(1)]);
+}
+
+#[test]
+fn transfer_over_long_links_is_reported_as_done() {
+    let mut cluster = Load::start(3).cluster;
+    let mut in_flight: VecDeque<(Micros, Envelope)> = VecDeque::new();
+    let mut transfer = None;
+    for tick in 0..200 {
+        cluster.now = cluster.now.after(TICK);
+        if tick == 100 {
+            cluster.propose(n(1), vec![Bytes::from_static(b"x")]);
+            transfer = Some(cluster.transfer(n(1), Some(n(2))));
+        }
+        while let Some((_, message)) = in_flight.pop_front_if(|(at, _)| *at <= cluster.now) {
+            cluster.deliver(message);
+        }
+        for id in cluster.ids() {
+            cluster.input(id, Input::Timer);
+            cluster.persist(id, usize::MAX);
+            cluster.apply(id);
+        }
+        let arrival = cluster.now.after(Duration::from_millis(80));
+        in_flight.extend(cluster.network.drain(..).map(|message| (arrival, message)));
+    }
+    let done = crate::cluster::End::Reply(raft_core::Outcome::Done);
+    assert_eq!(crate::membership::end(&cluster, transfer.unwrap()), Some(done));
+}
