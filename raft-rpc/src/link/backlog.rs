@@ -60,6 +60,11 @@ impl Backlog {
         self.sending.last().map(|span| span.term)
     }
 
+    /// Drops the leading messages of terms for which `is_past` holds.
+    pub(super) fn drop_past(&mut self, is_past: impl Fn(Term) -> bool) {
+        while self.waiting.pop_front_if(|message| is_past(message.term)).is_some() {}
+    }
+
     pub(super) fn push(&mut self, envelope: Envelope) {
         if let Some(new) = Span::of(&envelope) {
             if new.entries > 0 && self.sending.contains(&new) {

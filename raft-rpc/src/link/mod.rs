@@ -110,7 +110,7 @@ pub trait LinkOwner: Send + Sync + 'static {
         let _unused = (peer, took);
     }
 
-    /// Returns whether this node has seen a term after `term`, so that its entries need not be sent any further.
+    /// Returns whether this node has stopped leading in `term`, so that its entries need not be sent any further.
     fn is_past(&self, term: Term) -> bool {
         let _unused = term;
         false

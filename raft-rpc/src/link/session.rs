@@ -145,13 +145,14 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Stops sending the entries of a past term. The peer would reject them, and they compete with the new leader's.
+    /// Stops sending the entries of a past term. They would delay the next election, and compete with the new leader's.
     fn abandon_stale_call(&mut self) {
         let stream = self.transport.get_mut();
         if stream.has_bulk() && self.backlog.sending_term().is_some_and(|it| self.owner.is_past(it))
         {
             stream.discard_bulk();
             self.calls.retain(|(id, _)| *id != self.bulk_call);
+            self.backlog.drop_past(|term| self.owner.is_past(term));
         }
     }
 

@@ -7,7 +7,7 @@ use std::{
 
 use futures::future::BoxFuture;
 use kv_replica::{ConsensusInput, PeerPins, ReplicaFailure};
-use raft_core::{Envelope, LogIndex, Message, NodeId, Term};
+use raft_core::{Envelope, LogIndex, Message, NodeId, RoleKind, Term};
 use raft_rpc::{Hello, LinkOwner, Purpose, Refusal, Refused};
 
 use crate::{
@@ -83,7 +83,9 @@ impl LinkOwner for Owner {
     }
 
     fn is_past(&self, term: Term) -> bool {
-        term < self.cluster.consensus.role().term
+        // A leader that resigns stays in its term. A new one may send before its role is published, but not as a follower.
+        let own = self.cluster.consensus.role();
+        term < own.term || term == own.term && own.role == RoleKind::Follower
     }
 
     /// Treats a refusal because this node was removed like a `Removed` message.
