@@ -1,8 +1,12 @@
 //! Lease operations, which respect the permissions on the attached keys. The state machine checks revocations.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
+use futures::future::join_all;
 use kv_state::{
     StateReader,
     access::{Keys, Need, Rules},
@@ -44,18 +48,37 @@ impl Service {
 
     async fn flush_renewals(self: Arc<Self>) {
         sleep(COALESCE_FOR).await;
-        let (leases, senders): (Vec<_>, Vec<_>) = self.batcher.renewals.take().into_iter().unzip();
-        let op = Op::new(Request::Admin(AdminRequest::KeepAlive { leases }), RENEWAL_TIMEOUT);
-        let response = self.call(&self.internal_context(), op).await;
-        for (index, sender) in senders.into_iter().enumerate() {
-            drop(sender.send(match &response {
-                Ok(Response::Admin(AdminResponse::KeptAlive { ttls_ms })) => {
-                    Ok(ttls_ms.get(index).copied().unwrap_or(0))
-                }
-                Ok(_) => Err(WireError::Timeout { node: self.local.node() }),
-                Err(error) => Err(error.clone()),
-            }));
-        }
+        let (renewals, deadline) = (self.batcher.renewals.take(), Instant::now() + RENEWAL_TIMEOUT);
+        let response =
+            self.renew(renewals.iter().map(|(lease, _)| *lease).collect(), deadline).await;
+        // The leader gives up early if it cannot decide on one of the leases, which must not hold up the others.
+        let splits =
+            matches!(response, Err(WireError::Timeout { .. })) && Instant::now() < deadline;
+        let (this, response) = (&self, &response);
+        let replies = renewals.into_iter().enumerate().map(|(index, (lease, sender))| async move {
+            let (index, response) = match splits {
+                true => (0, &this.renew(vec![lease], deadline).await),
+                false => (index, response),
+            };
+            let ttl_ms = response.as_ref().map(|ttls_ms| ttls_ms.get(index).copied().unwrap_or(0));
+            drop(sender.send(ttl_ms.map_err(WireError::clone)));
+        });
+        join_all(replies).await;
+    }
+
+    /// Renews leases in one request, and returns their TTLs.
+    async fn renew(
+        self: &Arc<Self>,
+        leases: Vec<u64>,
+        deadline: Instant,
+    ) -> Result<Vec<u64>, WireError> {
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let op = Op::new(Request::Admin(AdminRequest::KeepAlive { leases }), timeout);
+        let response = self.call(&self.internal_context(), op).await?;
+        let Response::Admin(AdminResponse::KeptAlive { ttls_ms }) = response else {
+            return Err(WireError::Timeout { node: self.local.node() });
+        };
+        Ok(ttls_ms)
     }
 
     /// Checks that a principal may write all keys that a renewal would keep alive.

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use kv_state::command::{self, Operation};
-use raft_core::{Body, Entry, LogIndex, LogPos, Term};
+use raft_core::{Body, Entry, LogIndex, LogPos};
 
 /// The limit on tracked changes. Beyond it, lease decisions wait for the state machine.
 const CHANGES_MAX: usize = 1 << 20;
@@ -16,8 +16,8 @@ const CHANGES_MAX: usize = 1 << 20;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum LeaseChange {
     Grant,
-    Revoke { term: Term },
-    Expire,
+    Revoke { index: LogIndex },
+    Expire { index: LogIndex },
     Extend { index: LogIndex, stamp_ms: u64 },
 }
 
@@ -51,14 +51,14 @@ impl Backlog {
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "`changes_leases` has selected the kinds")]
-    fn track(&mut self, LogPos { term, index }: LogPos, body: Bytes) {
+    fn track(&mut self, LogPos { index, .. }: LogPos, body: Bytes) {
         // The state machine reports a malformed command.
         let Ok((stamp_ms, command)) = command::decode_stamped(body) else { return };
         let (leases, change) = match command.operation {
             Operation::GrantLease { .. } => (vec![index.0], LeaseChange::Grant),
             Operation::GrantLeaseAs { lease, .. } => (vec![lease], LeaseChange::Grant),
-            Operation::RevokeLease { lease } => (vec![lease], LeaseChange::Revoke { term }),
-            Operation::EndLeases { leases } => (leases, LeaseChange::Expire),
+            Operation::RevokeLease { lease } => (vec![lease], LeaseChange::Revoke { index }),
+            Operation::EndLeases { leases } => (leases, LeaseChange::Expire { index }),
             Operation::ExtendLeases { leases } => (leases, LeaseChange::Extend { index, stamp_ms }),
             _ => return,
         };
@@ -123,13 +123,22 @@ impl Backlog {
         self.changes.range(all).map(|(_key, change)| *change)
     }
 
-    pub(crate) fn contains(&self, lease: u64, change: LeaseChange) -> bool {
-        self.changes(lease).any(|it| it == change)
+    /// Returns whether an unapplied entry grants `lease`.
+    pub(crate) fn grants(&self, lease: u64) -> bool {
+        self.changes(lease).any(|it| it == LeaseChange::Grant)
+    }
+
+    /// Returns the index of the unapplied expiry of `lease`.
+    pub(crate) fn expiry(&self, lease: u64) -> Option<LogIndex> {
+        self.changes(lease).find_map(|change| match change {
+            LeaseChange::Expire { index } => Some(index),
+            LeaseChange::Grant | LeaseChange::Revoke { .. } | LeaseChange::Extend { .. } => None,
+        })
     }
 
     /// Returns whether the id of an applied lease may belong to another lease at the end of the log.
     pub(crate) fn may_replace(&self, lease: u64) -> bool {
-        let ends = |it: &_| matches!(it, LeaseChange::Revoke { .. } | LeaseChange::Expire);
+        let ends = |it: &_| matches!(it, LeaseChange::Revoke { .. } | LeaseChange::Expire { .. });
         !self.is_complete()
             || self.changes(lease).skip_while(|it| !ends(it)).any(|it| it == LeaseChange::Grant)
     }
@@ -138,6 +147,7 @@ impl Backlog {
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
+    use raft_core::Term;
 
     use super::*;
 
@@ -157,7 +167,7 @@ mod tests {
         assert_eq!(backlog.latest_ms(), 300);
         backlog.truncate(LogIndex(3));
         assert_eq!(backlog.latest_ms(), 200);
-        let expiring = [7, 8, 9].map(|lease| backlog.contains(lease, LeaseChange::Expire));
+        let expiring = [7, 8, 9].map(|lease| backlog.expiry(lease).is_some());
         assert_eq!(expiring, [false, true, false]);
     }
 

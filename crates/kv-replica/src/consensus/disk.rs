@@ -24,7 +24,7 @@ const TRANSFER_INTERVAL: Duration = DiskReport::INTERVAL.saturating_mul(4);
 pub enum Admission {
     /// Writes are admitted.
     Open,
-    /// Writes in flight may exhaust the quota, which is known only once they are applied.
+    /// Writes in flight fill the links to the followers, or may exhaust the quota, which is known only once they are applied.
     BookedUp,
     /// Writes are rejected with this error.
     Full(WireError),
@@ -123,9 +123,12 @@ impl<W> Consensus<W> {
     pub(super) fn on_disk_report(&mut self, report: DiskReport) -> WireError {
         let DiskReport { node, free, needed } = report;
         if free < needed && node != self.node_id && self.membership.contains(node) {
-            self.disk.full_peers.insert(node, (self.now.after(DiskReport::LIFETIME), report));
+            let until = self.now.after(DiskReport::LIFETIME);
+            self.disk.full_peers.insert(node, (until, report));
+            self.raft.report_peer_full(node, until);
         } else {
             self.disk.full_peers.remove(&node);
+            self.raft.report_peer_full(node, self.now);
         }
         WireError::NoSpace { node: node.get(), free, needed }
     }
@@ -161,7 +164,9 @@ impl<W> Consensus<W> {
             (None, Some(_usage)) => {
                 WireError::NoSpace { node: self.node_id.get(), free: 0, needed: 0 }
             }
-            (None, None) if self.disk.quota.may_be_exhausted() => return Admission::BookedUp,
+            (None, None) if self.disk.quota.may_be_exhausted() || self.is_congested() => {
+                return Admission::BookedUp;
+            }
             (None, None) => return Admission::Open,
         };
         // The next leader may have space.

@@ -4,12 +4,12 @@ use std::{collections::BTreeMap, ops::RangeInclusive};
 
 use bytes::Bytes;
 use kv_state::command;
-use kv_types::{AdminResponse, Response};
+use kv_types::{AdminResponse, Response, WireError};
 use raft_core::{LogIndex, Micros, Ticket};
 
 use super::Consensus;
 use crate::{
-    consensus::leases::{LeaderView, LeaseKeeper},
+    consensus::leases::{LeaderView, LeaseKeeper, Promise, REVOCATION_WAIT},
     io::Outputs,
 };
 
@@ -30,7 +30,7 @@ pub(super) struct LeaseRequests<W> {
     pub(super) queued: Vec<LeaseRequest<W>>,
     /// Waiting for a quorum to confirm leadership.
     submitted: BTreeMap<Ticket, Vec<LeaseRequest<W>>>,
-    /// Confirmed, each with its read index.
+    /// Confirmed, each with an upper bound on what any node had committed when it arrived.
     confirmed: Vec<(LogIndex, LeaseRequest<W>)>,
 }
 
@@ -40,9 +40,7 @@ impl<W> LeaseRequests<W> {
     }
 
     pub(super) fn submit(&mut self, ticket: Ticket) {
-        if !self.queued.is_empty() {
-            self.submitted.insert(ticket, std::mem::take(&mut self.queued));
-        }
+        self.submitted.insert(ticket, std::mem::take(&mut self.queued));
     }
 
     pub(super) fn take_submitted(&mut self, ticket: Ticket) -> Vec<LeaseRequest<W>> {
@@ -84,7 +82,6 @@ impl<W> Consensus<W> {
         let view = LeaderView {
             now: self.now,
             leadership: self.clock.leadership()?,
-            term: self.role.term,
             commit: self.raft.status().commit,
             level: self.applied.level,
             backlog: &self.backlog,
@@ -134,7 +131,7 @@ impl<W> Consensus<W> {
         if self.lease_requests.confirmed.is_empty() {
             return;
         }
-        let applied = self.applied.index;
+        let (node, applied) = (self.node_id.get(), self.applied.index);
         let confirmed = std::mem::take(&mut self.lease_requests.confirmed);
         let Some((leases, view)) = self.leader_leases() else {
             let error = self.not_leader(self.role.leader);
@@ -146,20 +143,42 @@ impl<W> Consensus<W> {
             let response = match &request.leases {
                 Some(ids) => {
                     leases.renew(&view, ids);
-                    let ttls_ms: Option<_> = ids
-                        .iter()
-                        .map(|id| leases.promise(&view, *id, request.arrived_at))
-                        .collect();
-                    ttls_ms.map(|ttls_ms| AdminResponse::KeptAlive { ttls_ms })
+                    respond_to_renewal(node, leases, &view, ids, (request.arrived_at, index))
                 }
                 None => (index <= applied)
-                    .then(|| AdminResponse::Leases(leases.list(&view, request.listed.clone()))),
+                    .then(|| Ok(AdminResponse::Leases(leases.list(&view, request.listed.clone())))),
             };
             match response {
-                Some(response) => out.answers.push((request.waiter, Ok(Response::Admin(response)))),
+                Some(response) => out.answers.push((request.waiter, response.map(Response::Admin))),
                 None => waiting.push((index, request)),
             }
         }
         self.lease_requests.confirmed = waiting;
     }
+}
+
+/// Returns the response to a renewal of `ids`, or `None` if it has to wait.
+///
+/// A response cannot omit a lease. If only some are undecided, the request times out early, so that the caller can renew
+/// the others separately.
+fn respond_to_renewal(
+    node: u64,
+    leases: &LeaseKeeper,
+    view: &LeaderView<'_>,
+    ids: &[u64],
+    arrival: (Micros, LogIndex),
+) -> Option<Result<AdminResponse, WireError>> {
+    let mut ttls_ms = Vec::with_capacity(ids.len());
+    for id in ids {
+        match leases.promise(view, *id, arrival) {
+            Promise::Ttl(ttl_ms) => ttls_ms.push(ttl_ms),
+            Promise::Undecided => {}
+            Promise::NotYet => return None,
+        }
+    }
+    if ttls_ms.len() == ids.len() {
+        return Some(Ok(AdminResponse::KeptAlive { ttls_ms }));
+    }
+    let is_overdue = arrival.0.after(REVOCATION_WAIT) <= view.now;
+    (is_overdue && !ttls_ms.is_empty()).then_some(Err(WireError::Timeout { node }))
 }

@@ -14,6 +14,8 @@
 //! 1. A renewal counts from its arrival, and the lease does not expire while the response is pending.
 //! 2. A response promises only time that every possible successor will honour ([`Lease::safe_bound_ms`]).
 //! 3. An expiry is logged only if the id still belongs to the same lease at the end of the log.
+//! 4. A renewal fails if any node may have applied the end of its lease before it arrived, and only if that end is
+//!    committed.
 //!
 //! None of them depends on the progress of the state machine: the [`Backlog`] covers what it has not applied.
 
@@ -29,7 +31,7 @@ use kv_state::{
     level::Level,
 };
 use kv_types::{LEASE_HOLD, LeaseStatus};
-use raft_core::{LogIndex, Micros, Term};
+use raft_core::{LogIndex, Micros};
 
 use crate::consensus::{
     backlog::{Backlog, LeaseChange},
@@ -45,19 +47,28 @@ const RECHECK_AFTER: Duration = Duration::from_secs(1);
 /// The time for which extensions are collected into one entry.
 const EXTEND_AFTER: Duration = Duration::from_millis(100);
 
-/// The longest that a renewal waits for the outcome of a concurrent revocation, delaying the other leases in its
-/// request.
-const REVOCATION_WAIT: Duration = Duration::from_millis(100);
+/// The longest that a renewal waits for the outcome of a concurrent revocation, if it can be ordered before it.
+pub(super) const REVOCATION_WAIT: Duration = Duration::from_millis(100);
 
 /// The leader's time and log, on which lease decisions depend.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LeaderView<'a> {
     pub(crate) now: Micros,
     pub(crate) leadership: Leadership,
-    pub(crate) term: Term,
     pub(crate) commit: LogIndex,
     pub(crate) level: Level,
     pub(crate) backlog: &'a Backlog,
+}
+
+/// The response to the renewal of one lease.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Promise {
+    /// The TTL in milliseconds, or 0 if the lease has ended.
+    Ttl(u64),
+    /// An entry that concerns this lease has to be committed or applied first.
+    Undecided,
+    /// This leader cannot renew any lease yet.
+    NotYet,
 }
 
 #[derive(Debug)]
@@ -226,41 +237,45 @@ impl LeaseKeeper {
         }
     }
 
-    /// Returns the TTL in milliseconds to promise to a renewal that arrived at `arrived_at`: 0 if the lease has ended,
-    /// and `None` if the response has to wait until more is committed or applied.
+    /// Returns the response to a renewal that arrived at `arrived_at`, when no node had committed more than `index`.
     pub(crate) fn promise(
         &self,
         view: &LeaderView<'_>,
         id: u64,
-        arrived_at: Micros,
-    ) -> Option<u64> {
+        (arrived_at, index): (Micros, LogIndex),
+    ) -> Promise {
         let backlog = view.backlog;
-        if !self.is_settled(view.commit) || backlog.may_replace(id) {
-            return None;
+        if !self.is_settled(view.commit) || !backlog.is_complete() {
+            return Promise::NotYet;
         }
         let Some(lease) = self.leases.get(&id) else {
-            let is_granted = |id| backlog.contains(id, LeaseChange::Grant);
-            return (!is_granted(id) && !is_granted(grant_index(id))).then_some(0);
+            let is_granted = backlog.grants(id) || backlog.grants(grant_index(id));
+            return if is_granted { Promise::Undecided } else { Promise::Ttl(0) };
         };
-        if backlog.contains(id, LeaseChange::Expire) {
-            return Some(0);
+        if backlog.may_replace(id) {
+            return Promise::Undecided;
         }
-        // An earlier leader may have acknowledged its revocations. This one has not, so the renewal can be ordered first.
+        if let Some(at) = backlog.expiry(id) {
+            // A successor may lack an uncommitted expiry, and would renew the lease.
+            return if at <= view.commit { Promise::Ttl(0) } else { Promise::Undecided };
+        }
+        // Only the state machine knows whether a revocation takes effect, and a follower's may be ahead of this one.
         let is_overdue = arrived_at.after(REVOCATION_WAIT) <= view.now;
-        let awaits_revocation = backlog.changes(id).any(
-            |change| matches!(change, LeaseChange::Revoke { term } if term < view.term || !is_overdue),
-        );
+        let precedes = |change| matches!(change, LeaseChange::Revoke { index: at } if at <= index || !is_overdue);
         let is_safe = lease
             .safe_bound_ms(id, view)
             .is_none_or(|bound_ms| arrived_at.after(lease.ttl) <= view.leadership.when(bound_ms));
-        (is_safe && !awaits_revocation).then(|| millis(lease.ttl))
+        match is_safe && !backlog.changes(id).any(precedes) {
+            true => Promise::Ttl(millis(lease.ttl)),
+            false => Promise::Undecided,
+        }
     }
 
     pub(crate) fn list(&self, view: &LeaderView<'_>, ids: RangeInclusive<u64>) -> Vec<LeaseStatus> {
         let status = |(id, lease): (&u64, &Lease)| LeaseStatus {
             lease: *id,
             ttl_ms: millis(lease.ttl),
-            left_ms: match view.backlog.contains(*id, LeaseChange::Expire) {
+            left_ms: match view.backlog.expiry(*id).is_some() {
                 true => 0,
                 false => millis(lease.expires_at(view.leadership).since(view.now)),
             },
@@ -293,7 +308,7 @@ impl LeaseKeeper {
                 continue;
             }
             self.due.insert((view.now.after(RECHECK_AFTER), id));
-            if !view.backlog.contains(id, LeaseChange::Expire) && !view.backlog.may_replace(id) {
+            if view.backlog.expiry(id).is_none() && !view.backlog.may_replace(id) {
                 expired.push(id);
             }
         }
@@ -318,7 +333,7 @@ fn millis(duration: Duration) -> u64 {
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
-    use raft_core::{Body, Entry, LogPos};
+    use raft_core::{Body, Entry, LogPos, Term};
 
     use super::*;
     use kv_state::command;
@@ -331,11 +346,9 @@ mod tests {
     }
 
     fn at(seconds: u64, backlog: &Backlog) -> LeaderView<'_> {
-        let (now, term) = (second(seconds), Term(1));
         LeaderView {
-            now,
+            now: second(seconds),
             leadership: LEADERSHIP,
-            term,
             commit: APPLIED,
             level: Level::FOUR,
             backlog,
@@ -365,14 +378,30 @@ mod tests {
     fn a_lease_expires_one_ttl_after_its_last_renewal() {
         let (mut keeper, empty) = (leader(90_000), Backlog::default());
         keeper.renew(&at(11, &empty), &[1, 7]);
-        let promised = [1, 7].map(|id| keeper.promise(&at(11, &empty), id, second(11)));
-        assert_eq!(promised, [Some(2_000), Some(0)]);
+        let promised = [1, 7].map(|id| keeper.promise(&at(11, &empty), id, (second(11), APPLIED)));
+        assert_eq!(promised, [Promise::Ttl(2_000), Promise::Ttl(0)]);
         assert_eq!(keeper.list(&at(12, &empty), 0..=u64::MAX)[0].left_ms, 1_000);
         assert_eq!(keeper.take_expired(&at(12, &empty), APPLIED), [0; 0]);
         assert_eq!(keeper.take_expired(&at(13, &empty), APPLIED), [1]);
         assert_eq!(keeper.take_expired(&at(14, &empty), APPLIED), [1], "the proposal was rejected");
         let logged = backlog_of(&command::end_leases(&[1]), 14_000);
-        assert_eq!(keeper.promise(&at(14, &logged), 1, second(14)), Some(0));
+        let promise = |view| keeper.promise(&view, 1, (second(14), APPLIED));
+        assert_eq!(promise(at(14, &logged)), Promise::Undecided, "the expiry may be lost");
+        assert_eq!(
+            promise(LeaderView { commit: APPLIED.next(), ..at(14, &logged) }),
+            Promise::Ttl(0)
+        );
+    }
+
+    #[test]
+    fn a_renewal_precedes_only_a_revocation_that_no_node_has_committed() {
+        let operation = kv_types::WriteOperation::RevokeLease { lease: 1 };
+        let revocation = command::encode(&kv_types::WriteRequest { tag: None, operation });
+        let (keeper, logged) = (leader(90_000), backlog_of(&revocation, 11_000));
+        let promise = |now, index| keeper.promise(&at(now, &logged), 1, (second(11), index));
+        assert_eq!(promise(11, APPLIED), Promise::Undecided, "the outcome may be known soon");
+        assert_eq!(promise(12, APPLIED), Promise::Ttl(2_000));
+        assert_eq!(promise(12, APPLIED.next()), Promise::Undecided);
     }
 
     #[test]
@@ -403,7 +432,7 @@ mod tests {
         assert!(!keeper.wants_time());
         keeper.learn(second(10), LeaseNews::Bounds(vec![(1, 20_000)]));
         assert!(keeper.wants_time());
-        assert_eq!(keeper.promise(&at(10, &empty), 1, second(10)), None);
+        assert_eq!(keeper.promise(&at(10, &empty), 1, (second(10), APPLIED)), Promise::NotYet);
         assert_eq!(keeper.take_expired(&at(90, &empty), APPLIED), [0; 0]);
         keeper.logged(APPLIED);
         assert_eq!(keeper.take_expired(&at(90, &empty), APPLIED), [1]);
@@ -424,12 +453,18 @@ mod tests {
     #[test]
     fn an_uncommitted_extension_counts_only_if_it_was_timely_and_at_level_4() {
         let keeper = leader(15_000);
-        let promise = |view| keeper.promise(&view, 1, second(14));
+        let promise = |view| keeper.promise(&view, 1, (second(14), APPLIED));
         let [timely, late] =
             [13_000, 13_001].map(|ms| backlog_of(&command::extend_leases(&[1]), ms));
-        assert_eq!(promise(at(14, &timely)), Some(2_000));
-        assert_eq!(promise(LeaderView { level: Level::THREE, ..at(14, &timely) }), None);
-        assert_eq!(promise(at(14, &late)), None);
-        assert_eq!(promise(LeaderView { commit: APPLIED.next(), ..at(14, &late) }), Some(2_000));
+        assert_eq!(promise(at(14, &timely)), Promise::Ttl(2_000));
+        assert_eq!(
+            promise(LeaderView { level: Level::THREE, ..at(14, &timely) }),
+            Promise::Undecided
+        );
+        assert_eq!(promise(at(14, &late)), Promise::Undecided);
+        assert_eq!(
+            promise(LeaderView { commit: APPLIED.next(), ..at(14, &late) }),
+            Promise::Ttl(2_000)
+        );
     }
 }

@@ -379,6 +379,9 @@ impl<W> Consensus<W> {
         } else if let Some(report) = DiskReport::decode(&proposal.command) {
             Some(self.on_disk_report(report))
         } else if let Some(full) = self.space_error_for(&proposal.command) {
+            if matches!(full, WireError::Overloaded { .. }) && self.is_congested() {
+                self.proposals.shed_at = Some(self.now);
+            }
             Some(full)
         } else if self.proposals.is_full() || self.leads_without_state() {
             Some(self.overloaded())

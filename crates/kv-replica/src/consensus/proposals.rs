@@ -27,12 +27,14 @@ pub(super) struct Proposals<W> {
     pub(super) pending: Pending<W>,
     pub(super) linger: Linger,
     len_max: usize,
+    /// The last time that a write was rejected because the links were full.
+    pub(super) shed_at: Option<Micros>,
 }
 
 impl<W> Proposals<W> {
     pub(super) fn new(len_max: usize, linger_max: Duration) -> Self {
         let (queued, submitted, pending) = (Vec::new(), VecDeque::new(), Pending::new());
-        Self { queued, submitted, pending, linger: Linger::new(linger_max), len_max }
+        Self { queued, submitted, pending, linger: Linger::new(linger_max), len_max, shed_at: None }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -63,6 +65,12 @@ impl<W> Consensus<W> {
     #[doc(hidden)]
     pub const fn set_cpu_saturated(&mut self, is_saturated: bool) {
         self.proposals.linger.is_cpu_saturated = is_saturated;
+    }
+
+    /// Returns whether a further write would wait too long for the links to the followers.
+    pub(super) fn is_congested(&self) -> bool {
+        let queued = || self.proposals.queued.iter().map(|it| it.command.len()).sum::<usize>();
+        self.raft.proposal_capacity().is_some_and(|capacity| queued() >= capacity)
     }
 
     /// Stamps the queued proposals and passes them to the core in batches.

@@ -54,14 +54,18 @@ impl<W> Reads<W> {
 }
 
 impl<W> Consensus<W> {
-    /// Requests a single read index for all queued reads and lease requests.
+    /// Requests one read index for all queued reads, and one confirmation for all lease requests. They share a round.
     pub(super) fn read_queued(&mut self, now: Micros) {
-        if self.reads.queued.is_empty() && self.lease_requests.queued.is_empty() {
+        if !self.lease_requests.queued.is_empty() {
+            let ticket = self.ticket();
+            self.lease_requests.submit(ticket);
+            self.raft.confirm_leadership(now, ticket);
+        }
+        if self.reads.queued.is_empty() {
             return;
         }
         let ticket = self.ticket();
         self.reads.submit(ticket);
-        self.lease_requests.submit(ticket);
         self.raft.step(now, Input::Read { ticket });
     }
 }

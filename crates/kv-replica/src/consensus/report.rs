@@ -1,6 +1,6 @@
 //! Status reporting for [`Consensus`].
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use raft_core::{Raft, RoleKind};
 
@@ -43,6 +43,19 @@ impl<W> Consensus<W> {
                     .oldest_write_at
                     .is_some_and(|at| at.after(self.disk.persist_stall) < self.now),
         }
+    }
+
+    /// Returns the age of the oldest uncommitted entry while this node leads, and otherwise zero.
+    #[must_use]
+    pub fn uncommitted_age(&self) -> Duration {
+        self.raft.uncommitted_since().map(|since| self.now.since(since)).unwrap_or_default()
+    }
+
+    /// Returns whether this leader has just rejected a write, because its links cannot carry the load.
+    #[must_use]
+    pub fn is_shedding_writes(&self) -> bool {
+        let is_recent = |at| self.now.since(at) < 2 * self.disk.persist_stall;
+        self.raft.proposal_capacity().is_some() && self.proposals.shed_at.is_some_and(is_recent)
     }
 
     /// Returns the replication progress of each peer while this node leads.

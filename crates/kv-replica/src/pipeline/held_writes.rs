@@ -1,4 +1,5 @@
-//! [`HeldWrites`]: writes that wait briefly at the leader until it is known whether there is space for them.
+//! [`HeldWrites`]: writes that wait briefly at the leader until it is known whether there is space for them, or until
+//! its slow links have caught up.
 //!
 //! Without this, a put that directly follows a compaction would be rejected because the space is a few milliseconds from being
 //! free, and concurrent writers near the quota would be rejected on an estimate.
