@@ -98,7 +98,7 @@ pub enum ErrorKind {
     /// A condition failed that the caller required to hold
     /// ([`Conditional::applied`](crate::Conditional::applied)).
     ConditionFailed,
-    /// A stale read was refused: the node lost contact with the leader longer ago than allowed.
+    /// A stale read was refused: the node's data may be older than allowed.
     TooStale,
     /// The storage of a node failed.
     Storage,

@@ -32,6 +32,8 @@ pub struct AdviceInput {
     pub elections: usize,
     /// `raft.election`, as text.
     pub election: String,
+    /// The same as a duration.
+    pub election_timeout: Duration,
     /// The file system of the data directory, if it is unsuitable.
     pub file_system: Option<FileSystem>,
     /// The ports that other machines can reach without authentication.
@@ -156,8 +158,18 @@ fn explain_latency(input: &AdviceInput) -> Vec<String> {
     )));
     if let Some(time) = slow(|it| it.network_ms, "round trip").filter(|_| input.is_leader) {
         let peers = latency.round_trips_ms.iter().map(|(id, ms)| format!("node {id} {ms:.1} ms"));
+        // A follower waits for a heartbeat interval, and a leader for the round trip on top of it.
+        let is_near_timeout =
+            latency.parts.network_ms >= Some(input.election_timeout.as_secs_f64() * 1e3 / 3.0);
+        let timeout = match is_near_timeout {
+            true => format!(
+                ", and set `raft.election` ({}) to at least five round trips",
+                input.election
+            ),
+            false => String::new(),
+        };
         all.push(format!(
-            "the network takes {time} ({}): unless the voters are that far apart, check the links between them",
+            "the network takes {time} ({}): unless the voters are that far apart, check the links between them; otherwise move the leader near a majority with `kvctl transfer-leader`{timeout}",
             Vec::from_iter(peers).join(", ")
         ));
     }

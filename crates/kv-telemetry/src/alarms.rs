@@ -7,6 +7,7 @@
 //! | `disk_full` | below `storage.reserve`, or the data takes more than `quota.size` | an eighth more; 95 % of the quota |
 //! | `quota_low` | the data takes more than 80 % of `quota.size` | 75 % |
 //! | `disk_slow` | 1 % of the log writes took over 100 ms, for a minute; or a write or apply takes longer than `raft.disk-stall` | half of it, for a minute |
+//! | `commit_slow` | the leader's oldest uncommitted entry is older than `raft.disk-stall`, or it rejects writes because its links are full | 5 seconds later |
 //! | `memory` | the process uses 85 % of the memory of the machine or container | 80 % |
 //! | `files` | 80 % of the limit on open files is in use | 75 % |
 //! | `clock` | the time of day was changed by more than a second | 10 minutes later |
@@ -38,6 +39,7 @@ label_enum! {
         DiskFull = "disk_full",
         QuotaLow = "quota_low",
         DiskSlow = "disk_slow",
+        CommitSlow = "commit_slow",
         Memory = "memory",
         Files = "files",
         Clock = "clock",
@@ -65,6 +67,8 @@ pub struct Sample {
     pub is_stalled: bool,
     /// That was so in the previous sample.
     pub was_stalled: bool,
+    /// The reason why the leader's entries commit too slowly.
+    pub commit_problem: Option<String>,
     /// The memory usage of the process, and its limit.
     pub memory: Option<Utilization>,
     /// The open files and connections, and their limit.
@@ -251,6 +255,11 @@ fn evaluate(kind: Kind, sample: &Sample) -> Finding {
             quick if quick <= 0.05 && sample.was_stalled => Finding::Good { for_time: at_once },
             quick if quick <= 0.05 => Finding::Good { for_time: MINUTE },
             _ => Finding::Between,
+        },
+        Kind::CommitSlow => match while_present(sample.commit_problem.as_ref()) {
+            // Under a steady overload, the age hovers around the threshold.
+            Finding::Good { .. } => Finding::Good { for_time: 5 * SECOND },
+            found @ (Finding::Bad { .. } | Finding::Between) => found,
         },
         Kind::Memory => part(sample.memory, 85, 80, |percent| {
             format!(

@@ -101,14 +101,12 @@ pub enum WireError {
         /// A description of the problem.
         reason: String,
     },
-    /// A stale read was refused: the node has not heard from a leader for too long. No effect.
-    #[error(
-        "node {node} has not heard from a leader for {age_ms} ms, more than the {max_age_ms} ms allowed"
-    )]
+    /// A read was refused: the node's data may be older than the read allows. No effect.
+    #[error("node {node} cannot confirm that its data is at most {max_age_ms} ms old")]
     TooStale {
         /// The node that reports the error.
         node: u64,
-        /// The time since the last contact with a leader, in milliseconds.
+        /// An upper bound on the age of the data, in milliseconds. It saturates if the node knows of none.
         age_ms: u64,
         /// The limit from the request.
         max_age_ms: u64,

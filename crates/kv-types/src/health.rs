@@ -230,6 +230,9 @@ impl<'a> Cluster<'a> {
         let is_full = |member: &Member<'_>| member.storage() == Some(StorageState::Full);
         // A full disk also stops a member, and is the more useful diagnosis.
         let is_stuck = |member: &Member<'_>| self.is_stuck(member.id) && !is_full(member);
+        let takes_puts = |it: &Member<'_>| {
+            if is_full(it) { it.reports_no_fault() } else { !is_stalled(it) && !is_stuck(it) }
+        };
         if is_stalled(leader) || !self.has_quorum_of(|it| !is_stalled(it) && !is_stuck(it)) {
             Health::Stalled
         } else if self.is_diverged() {
@@ -238,8 +241,7 @@ impl<'a> Cluster<'a> {
             Health::Damaged
         } else if leader.description.is_restoring {
             Health::Restoring
-        } else if is_full(leader) || !self.has_quorum_of(|it| !is_full(it) || it.reports_no_fault())
-        {
+        } else if is_full(leader) || !self.has_quorum_of(takes_puts) {
             Health::Full
         } else {
             Health::Ok

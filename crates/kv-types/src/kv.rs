@@ -225,7 +225,7 @@ pub enum Consistency {
     AtLeast(u64),
     /// Sees the state that this node has applied, however old.
     Stale {
-        /// The read fails if the node has not heard from a leader for more than this many milliseconds.
+        /// The read fails unless it sees every write that was acknowledged at least this many milliseconds ago.
         max_age_ms: Option<u64>,
     },
 }

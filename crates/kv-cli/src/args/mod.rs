@@ -459,8 +459,8 @@ pub(crate) struct Du {
 
 #[derive(Args, Debug)]
 pub(crate) struct Stale {
-    /// Read a node's own copy, which may be out of date; with AGE, fail if the node lost contact with
-    /// the leader longer ago than that.
+    /// Read a node's own copy, which may be out of date; with AGE, fail if that copy may be
+    /// older than that.
     #[arg(
         long,
         value_name = "AGE",

@@ -34,8 +34,8 @@ pub enum Consistency {
     AtLeast(u64),
     /// Reads the node's own copy immediately, however old it is.
     Stale {
-        /// Fail with [`ErrorKind::TooStale`](crate::ErrorKind::TooStale) if the node lost contact with the leader longer ago
-        /// than this; `None` for no limit.
+        /// Fail with [`ErrorKind::TooStale`](crate::ErrorKind::TooStale) unless the read sees every write that was
+        /// acknowledged at least this long ago; `None` for no limit.
         max_age: Option<Duration>,
     },
 }

@@ -24,7 +24,9 @@ pub(crate) struct LocalNode {
     pub(crate) settings: LiveOperations,
     /// The settings that should be the same on all nodes, as text.
     pub(crate) comparable: Vec<(String, String)>,
+    pub(crate) heartbeat: Duration,
     pub(crate) election_timeout: Duration,
+    pub(crate) disk_stall: Duration,
     /// The newest feature level that this release applies.
     pub(crate) newest_level: Level,
     /// Whether the node started with an empty directory and did not join an existing cluster.

@@ -43,7 +43,7 @@ use crate::{
         pending::{Batch, Read, ReadJob, Slot, Waiter},
         work::Work,
     },
-    read::gate::{ReadGate, check_age},
+    read::gate::ReadGate,
 };
 
 /// One attempt at a request.
@@ -97,7 +97,7 @@ impl Dispatcher {
                 Job::Read(request, auth) => {
                     let (consistency, read) =
                         (request.consistency(), Read { index, request, auth });
-                    match self.check_local_read(consistency).map(|()| consistency) {
+                    match self.route_read(consistency) {
                         Ok(Consistency::Linearizable) => linearizable.push(read),
                         Ok(Consistency::AtLeast(revision)) => {
                             self.gate.when_at_revision(revision, read_job(vec![read]))
@@ -125,26 +125,41 @@ impl Dispatcher {
         batch
     }
 
-    /// Checks that the local state is good enough for a read that does not consult the leader.
-    fn check_local_read(&self, consistency: Consistency) -> Result<(), WireError> {
-        let node = self.local.node();
+    /// Returns the consistency level at which to serve a read, if this node can serve it at all.
+    fn route_read(&self, consistency: Consistency) -> Result<Consistency, WireError> {
+        let (node, age) = (self.local.node(), &self.consensus.data_age);
         match consistency {
-            Consistency::Linearizable => Ok(()),
+            Consistency::Linearizable => Ok(consistency),
             // A node that has never had any data cannot tell that a key is missing.
             Consistency::Stale { .. } | Consistency::AtLeast(_)
                 if self.gate.applied().index == LogIndex(0) =>
             {
                 Err(WireError::NoLeader { node })
             }
-            Consistency::AtLeast(_) => Ok(()),
             Consistency::Stale { .. } if !self.consensus.is_recovered() => {
                 let reason = "it is recovering its data from the other nodes".to_owned();
                 Err(WireError::Storage { node, reason })
             }
-            Consistency::Stale { max_age_ms } => {
-                check_age(node, self.consensus.leader_age(), max_age_ms)
+            Consistency::Stale { max_age_ms: Some(limit) }
+                if age.get().is_none_or(|age| age > Duration::from_millis(limit)) =>
+            {
+                // The bound is refreshed only a few times a second, so the data may be young enough.
+                let can_confirm = self.consensus.role().leader.is_some() && !age.is_behind();
+                if can_confirm {
+                    Ok(Consistency::Linearizable)
+                } else {
+                    Err(age.too_stale(node, limit))
+                }
             }
+            Consistency::Stale { .. } | Consistency::AtLeast(_) => Ok(consistency),
         }
+    }
+
+    /// Returns whether no quorum has confirmed this node's data for much longer than an election takes. A read should
+    /// then fail instead of waiting for a leader.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        let limit = (2 * self.local.disk_stall).max(5 * self.local.election_timeout);
+        self.consensus.data_age.get().is_some_and(|age| age > limit)
     }
 
     fn write(&self, writes: Vec<Proposal<Slot>>, deadline: Instant, leader: Option<NodeId>) {

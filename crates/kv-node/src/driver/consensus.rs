@@ -24,13 +24,16 @@ use std::{
     time::{Instant, UNIX_EPOCH},
 };
 
-use kv_replica::{Consensus, ConsensusInput, Outputs, Plan, SetAside, pipeline::HeldWrites};
+use kv_replica::{
+    Consensus, ConsensusInput, Outputs, Plan, SetAside,
+    pipeline::{Freshness, HeldWrites},
+};
 use kv_state::{
     jobs::Answer,
     level::{self, Level},
 };
 use kv_telemetry::Telemetry;
-use kv_types::{AdminRequest, AdminResponse, MemberChange, Response, WireError};
+use kv_types::{AdminRequest, AdminResponse, Consistency, MemberChange, Response, WireError};
 use raft_core::{
     Envelope, LogIndex, MembershipChange, Message, Micros, NodeId, RoleKind, SnapshotMeta, Term,
     VoteKind,
@@ -54,6 +57,7 @@ use crate::{
     },
     handle::{
         ConsensusHandle,
+        commit_delay::CommitDelay,
         pending::{Slot, Stage, Waiter},
         work::{Replica, Work, misdirected},
     },
@@ -117,6 +121,7 @@ pub(crate) struct ConsensusDriver {
     bootstrap: Bootstrap,
     promotions: Promotions,
     held: HeldWrites<Waiter>,
+    freshness: Freshness,
     out: Outputs<Waiter>,
     /// Outgoing messages by peer, reused.
     outgoing: Vec<Vec<Envelope>>,
@@ -147,6 +152,9 @@ impl Driver for ConsensusDriver {
         }
         let now = self.local.clock.now();
         self.handle.record_step(now);
+        if self.handle.role().leader.is_some() && self.freshness.begin_probe(now) {
+            self.reads.push(Waiter::Probe);
+        }
         if !self.reads.is_empty() {
             let reads = std::mem::take(&mut self.reads);
             self.consensus.handle(now, ConsensusInput::Read(reads));
@@ -159,6 +167,7 @@ impl Driver for ConsensusDriver {
             self.maintain_cluster(now);
         }
         self.ended |= self.flush();
+        self.publish_data_age(now);
         self.roll_call.save(now, &self.consensus, self.ended);
         if self.ended {
             return Step::Stop;
@@ -199,6 +208,7 @@ impl ConsensusDriver {
             bootstrap,
             promotions: Promotions::new(),
             held: HeldWrites::default(),
+            freshness: Freshness::new(handles.local.heartbeat, handles.local.disk_stall),
             out: Outputs::new(),
             outgoing: Vec::new(),
             reads: Vec::new(),
@@ -227,6 +237,25 @@ impl ConsensusDriver {
         }
     }
 
+    /// Publishes the age of the data. If the node is behind, fails the reads that wait for it, so that their clients try
+    /// another node.
+    fn publish_data_age(&mut self, now: Micros) {
+        let (node, age) = (self.local.node(), &self.handle.data_age);
+        let current_at = self.freshness.current_at(self.gate.applied().index);
+        let is_behind = self.freshness.is_behind(now, &self.consensus);
+        age.publish(current_at, is_behind);
+        if is_behind {
+            for job in self.gate.take_waiting_for_index() {
+                job.fail_each(|consistency| match consistency {
+                    Consistency::Stale { max_age_ms: Some(limit) } => age.too_stale(node, limit),
+                    Consistency::Stale { .. }
+                    | Consistency::Linearizable
+                    | Consistency::AtLeast(_) => age.too_stale(node, 0),
+                });
+            }
+        }
+    }
+
     /// Collects and dispatches the outputs. Returns `true` after a fatal failure.
     fn flush(&mut self) -> bool {
         let now = self.local.clock.now();
@@ -246,7 +275,7 @@ impl ConsensusDriver {
             Work::Messages(messages) => {
                 for message in messages {
                     if self.roll_call.admits(now, &message) {
-                        self.record_contact(&message);
+                        self.record_round_trip(&message);
                         count_election(&message, &mut self.last_election, &self.telemetry);
                         self.consensus.handle(now, ConsensusInput::Message(message));
                     }
@@ -290,7 +319,8 @@ impl ConsensusDriver {
             Work::Status(reply) => {
                 let status = self.consensus.status();
                 let (peers, leases) = (self.consensus.peers(), self.consensus.leases());
-                drop(reply.send(Replica { status, peers, leases }));
+                let commits = CommitDelay::of(&self.consensus, self.local.disk_stall);
+                drop(reply.send(Replica { status, peers, leases, commits }));
             }
             // The caller may have ended.
             Work::RepairStatus(reply) => drop(reply.send(self.consensus.repair_status())),
@@ -427,7 +457,12 @@ impl ConsensusDriver {
             roles::publish(self.local.node(), &self.handle, event);
         }
         for (waiter, answer) in out.answers.drain(..) {
-            waiter.answer(answer);
+            match waiter {
+                Waiter::Probe => self.freshness.finish_probe(self.local.clock.now(), None),
+                Waiter::Write(_) | Waiter::Forwarded(_) | Waiter::Read(_) | Waiter::Internal => {
+                    waiter.answer(answer)
+                }
+            }
         }
         for ready in out.reads_ready.drain(..) {
             for waiter in ready.waiters {
@@ -435,6 +470,9 @@ impl ConsensusDriver {
                     Waiter::Read(job) => {
                         job.reached(Stage::Agreed, Instant::now());
                         self.gate.when_applied(ready.index, job);
+                    }
+                    Waiter::Probe => {
+                        self.freshness.finish_probe(self.local.clock.now(), Some(ready.index))
                     }
                     Waiter::Write(slot) => drop(slot),
                     Waiter::Forwarded(_) | Waiter::Internal => {}
@@ -480,7 +518,7 @@ impl ConsensusDriver {
         }
     }
 
-    fn record_contact(&self, message: &Envelope) {
+    fn record_round_trip(&self, message: &Envelope) {
         // A leader's announcement of its durable index is not a response.
         if let Message::AppendOk { echo, .. } = &message.msg
             && self.handle.is_leader()
@@ -488,10 +526,6 @@ impl ConsensusDriver {
         {
             let took = self.local.clock.now().since(*echo);
             self.telemetry.metrics.record_round_trip(message.from, took);
-        }
-        if matches!(message.msg, Message::Append { .. }) && message.term >= self.handle.role().term
-        {
-            self.handle.record_contact(self.local.clock.now());
         }
     }
 }

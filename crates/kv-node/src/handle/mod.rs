@@ -1,5 +1,7 @@
 //! [`ConsensusHandle`]: the queue into consensus, and the state that consensus publishes.
 
+pub(crate) mod commit_delay;
+pub(crate) mod data_age;
 pub(crate) mod forwarded;
 pub(crate) mod pending;
 pub(crate) mod work;
@@ -17,6 +19,7 @@ use raft_core::{Micros, NodeId, RoleChange, RoleKind, Term};
 use tokio::sync::{oneshot, watch};
 
 use self::{
+    data_age::DataAge,
     forwarded::ForwardedWrites,
     work::{RollCallWork, Work},
 };
@@ -44,9 +47,9 @@ pub(crate) struct ConsensusHandle {
     pub(crate) level: watch::Sender<Level>,
     /// The forwarded writes that this node may apply before the leader responds.
     pub(crate) forwarded: Arc<ForwardedWrites>,
+    pub(crate) data_age: DataAge,
     clock: Clock,
     leads_since: AtomicU64,
-    last_contact: AtomicU64,
     last_step: AtomicU64,
     is_recovered: AtomicBool,
 }
@@ -72,9 +75,9 @@ impl ConsensusHandle {
             leadership: watch::Sender::new(no_leader),
             level: watch::Sender::new(level),
             forwarded: Arc::default(),
+            data_age: DataAge::new(clock),
             clock,
             leads_since: AtomicU64::new(0),
-            last_contact: AtomicU64::new(0),
             last_step: AtomicU64::new(0),
             is_recovered: AtomicBool::new(is_recovered),
         }
@@ -104,16 +107,6 @@ impl ConsensusHandle {
             return 0;
         }
         u64::try_from(self.since(&self.leads_since).as_millis()).map_or(u64::MAX, |ms| ms.max(1))
-    }
-
-    /// Records a message from the leader.
-    pub(crate) fn record_contact(&self, now: Micros) {
-        self.last_contact.store(now.0, Ordering::Relaxed);
-    }
-
-    /// Returns the time since the last message from a leader, or since the start. It is zero on the leader.
-    pub(crate) fn leader_age(&self) -> Duration {
-        if self.is_leader() { Duration::ZERO } else { self.since(&self.last_contact) }
     }
 
     /// Records that consensus has run.

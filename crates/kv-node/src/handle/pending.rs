@@ -20,7 +20,7 @@ use std::{
 
 use kv_replica::pipeline::Deferral;
 use kv_state::{Withheld, jobs::Answer, response_size::memory_bytes};
-use kv_types::WireError;
+use kv_types::{Consistency, WireError};
 use parking_lot::Mutex;
 
 use crate::{
@@ -381,6 +381,13 @@ impl ReadJob {
     pub(crate) fn fail(self, error: &WireError) {
         self.respond(&Err(error.clone()));
     }
+
+    /// Fails each read with the error for its consistency level.
+    pub(crate) fn fail_each(mut self, error_for: impl Fn(Consistency) -> WireError) {
+        for read in self.requests.drain(..) {
+            self.batch.fill(read.index, Err(error_for(read.request.consistency())));
+        }
+    }
 }
 
 impl Drop for ReadJob {
@@ -402,6 +409,8 @@ pub(crate) enum Waiter {
     Forwarded(SharedSlot),
     /// Reads that wait for a read index.
     Read(ReadJob),
+    /// A probe of the age of the node's data.
+    Probe,
     /// An internal request, whose response is discarded.
     Internal,
 }
@@ -412,7 +421,7 @@ impl Waiter {
         match self {
             Self::Write(slot) => slot.batch.iter().for_each(|batch| batch.reached(stage, now)),
             Self::Read(job) => job.reached(stage, now),
-            Self::Forwarded(_) | Self::Internal => {}
+            Self::Forwarded(_) | Self::Probe | Self::Internal => {}
         }
     }
 
@@ -421,7 +430,7 @@ impl Waiter {
         match self {
             Self::Write(slot) => slot.charge(answer),
             Self::Forwarded(slot) => slot.charge(answer),
-            Self::Read(_) | Self::Internal => answer,
+            Self::Read(_) | Self::Probe | Self::Internal => answer,
         }
     }
 
@@ -431,7 +440,7 @@ impl Waiter {
             (Self::Write(slot), answer) => slot.fill(answer),
             (Self::Forwarded(slot), answer) => slot.fill_if_ok(answer),
             (Self::Read(job), answer) => job.respond(&answer),
-            (Self::Internal, _) => {}
+            (Self::Probe | Self::Internal, _) => {}
         }
     }
 }

@@ -10,7 +10,10 @@ use kv_types::{AdminRequest, WireError};
 use raft_core::{Envelope, LogIndex, NodeId, SnapshotMeta};
 use tokio::sync::oneshot;
 
-use super::pending::{ReadJob, Slot, Waiter};
+use super::{
+    commit_delay::CommitDelay,
+    pending::{ReadJob, Slot, Waiter},
+};
 
 /// Everything that can wake the consensus thread.
 #[derive(Debug)]
@@ -87,6 +90,7 @@ pub(crate) struct Replica {
     /// The replication progress of the peers, if this node is the leader.
     pub(crate) peers: Vec<raft_core::PeerStatus>,
     pub(crate) leases: usize,
+    pub(crate) commits: CommitDelay,
 }
 
 /// Returns the error for a diagnostic request that has taken the ordinary route.

@@ -1,6 +1,7 @@
 //! The [`NodeDescription`] of this node, and the parts of a report that need no permission.
 
 use std::{
+    collections::BTreeSet,
     sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
@@ -21,6 +22,8 @@ const READ_TIMEOUT: Duration = Duration::from_millis(200);
 /// Describes this node.
 pub(crate) async fn describe(monitor: &Monitor) -> NodeDescription {
     let is_restoring = is_restoring(monitor).await;
+    let mut stuck = BTreeSet::from_iter(monitor.replica_status().await.blocking_voters());
+    stuck.extend(monitor.telemetry.progress.lock().stuck());
     let (plain_peers, plain_clients) = monitor.telemetry.plaintext.all();
     let members = Arc::clone(monitor.cluster.current().membership());
     let verdict = monitor.telemetry.divergence.lock().verdict(&members);
@@ -43,7 +46,7 @@ pub(crate) async fn describe(monitor: &Monitor) -> NodeDescription {
         client_addr_hint: monitor.telemetry.addresses.client_hint(),
         member_names: named.map(|(id, it)| (id.get(), it.name.clone())).collect(),
         backup_unix_ms: monitor.state.applied().backup_unix_ms,
-        stuck_members: monitor.telemetry.progress.lock().stuck().to_vec(),
+        stuck_members: stuck.into_iter().collect(),
         tls: describe_tls(monitor),
     }
 }

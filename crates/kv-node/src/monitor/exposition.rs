@@ -199,6 +199,11 @@ impl Exposition {
             status.commit_index.0,
         );
         families.gauge(
+            "kv_raft_uncommitted_age_seconds",
+            "Age of the oldest uncommitted entry, on the leader.",
+            replica.commits.age.as_secs_f64(),
+        );
+        families.gauge(
             "kv_raft_applied_index",
             "Last entry applied to the data.",
             status.applied.index.0,

@@ -16,6 +16,7 @@ use tokio::sync::Mutex;
 
 use crate::{
     base::read_request::ReadRequest,
+    handle::data_age::BEHIND,
     monitor::{Monitor, description::read_restoring},
 };
 
@@ -102,7 +103,7 @@ impl Health {
             Err(WireError::NoLeader { .. } | WireError::NotLeader { .. }) => {
                 Err("no leader".to_owned())
             }
-            Err(WireError::Timeout { .. })
+            Err(WireError::Timeout { .. } | WireError::TooStale { .. })
                 if self.monitor.replica_status().await.status.is_stalled =>
             {
                 Err("storage is stalled".to_owned())
@@ -110,6 +111,7 @@ impl Health {
             Err(WireError::Timeout { .. }) => {
                 Err(format!("no quorum has answered within {} s", READ_TIMEOUT.as_secs()))
             }
+            Err(WireError::TooStale { .. }) => Err(BEHIND.to_owned()),
             Err(other) => Err(other.to_string()),
         };
         *last = Some((Instant::now(), verdict.clone()));
@@ -119,9 +121,12 @@ impl Health {
     /// Checks that the node can serve reads from its own state.
     ///
     /// # Errors
-    /// The node is not live, or is still recovering its data.
+    /// The node is not live, is still recovering its data, or knows that it has fallen behind.
     pub async fn serves_stale_reads(&self) -> Verdict {
         self.is_live().await?;
+        if self.monitor.consensus.data_age.is_behind() {
+            return Err(BEHIND.to_owned());
+        }
         read_restoring(&self.monitor, READ_TIMEOUT)
             .await
             .map(drop)

@@ -71,7 +71,12 @@ impl Monitor {
             state: parts.state.clone(),
             tls: parts.tls.clone(),
             key_count: key_count::KeyCount::default(),
-            last_status: Mutex::new(Replica { status, peers: Vec::new(), leases: 0 }),
+            last_status: Mutex::new(Replica {
+                status,
+                peers: Vec::new(),
+                leases: 0,
+                commits: Default::default(),
+            }),
         }
     }
 

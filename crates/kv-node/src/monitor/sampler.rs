@@ -229,6 +229,7 @@ impl Sampler {
                 .elections
                 .count(now, self.monitor.telemetry.metrics.unplanned_elections.get()),
             election: election.map(|(_, value)| value.clone()).unwrap_or_default(),
+            election_timeout: self.monitor.local.election_timeout,
             file_system: last.file_system,
             open_ports: open_ports.map(|(port, _)| port.to_string()).collect(),
             requests: rates.reads + rates.writes,
@@ -242,7 +243,9 @@ impl Sampler {
     }
 
     async fn measure(&self, last: &mut Last) -> Sample {
-        let Replica { status: replica, peers, .. } = self.monitor.replica_status().await;
+        let replica = self.monitor.replica_status().await;
+        let commit_problem = replica.commit_problem();
+        let Replica { status: replica, peers, .. } = replica;
         let (own, now) = (replica.node_id, Duration::from_micros(self.monitor.local.clock.now().0));
         self.monitor.telemetry.progress.lock().sample(now, own, replica.last_index, &peers);
         let log_writes = self.monitor.telemetry.metrics.log_write.counts();
@@ -264,6 +267,7 @@ impl Sampler {
             reserve: self.reserve,
             log_write_p99,
             is_stalled,
+            commit_problem,
             was_stalled: std::mem::replace(&mut last.is_stalled, is_stalled),
             memory: last.memory,
             files: last.files,

@@ -87,6 +87,7 @@ impl Monitor {
         let mut alarms: Vec<String> = failure.iter().map(ToString::to_string).collect();
         alarms.extend(self.telemetry.addresses.problem());
         alarms.extend(storage_alarms(replica));
+        alarms.extend(self.last_status.lock().commit_problem());
         alarms.extend(self.auth.live.now().alarms().iter().map(ToString::to_string));
         let usage = self.capacity.usage();
         alarms.extend(replica.is_over_quota.then(|| quota_exceeded(usage)));

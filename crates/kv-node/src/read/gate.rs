@@ -3,7 +3,7 @@
 //! ```text
 //! linearizable   consensus gives a read index ──► wait until it is applied here ──┐
 //! at least R     wait until revision R is applied here ───────────────────────────┼──► reader thread ──► answer
-//! stale          heard from a leader lately? ─────────────────────────────────────┘
+//! stale          is the data young enough? ───────────────────────────────────────┘
 //! ```
 //!
 //! Reads never block a network thread on the disk: reader threads serve them from bounded queues (`queues.rs`). No reader
@@ -13,14 +13,9 @@
 //! Only the applier calls [`ReadGate::publish`]; the other methods can be called from any thread. The lock
 //! protects the wait lists, and is held for a few map operations.
 
-use std::{
-    collections::BTreeMap,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use kv_state::{StateReader, access::Access, jobs::Applied};
-use kv_types::WireError;
 use parking_lot::Mutex;
 use raft_core::LogIndex;
 
@@ -168,6 +163,14 @@ impl ReadGate {
         }
     }
 
+    /// Removes and returns the reads that wait for their read index to be applied.
+    pub(crate) fn take_waiting_for_index(&self) -> Vec<ReadJob> {
+        let mut waiting = self.waiting.lock();
+        let jobs = Vec::from_iter(std::mem::take(&mut waiting.for_index).into_values().flatten());
+        waiting.count -= jobs.iter().map(ReadJob::len).sum::<usize>();
+        jobs
+    }
+
     /// Fails all waiting reads with `ShuttingDown`, and stops the readers.
     pub(crate) fn close(&self) {
         self.queues.close();
@@ -202,26 +205,10 @@ impl Waiting {
     }
 }
 
-/// Checks the staleness bound of a read. `age` is the time since the last contact with a leader.
-///
-/// # Errors
-/// [`WireError::TooStale`] if `age` exceeds the bound.
-pub(crate) fn check_age(
-    node: u64,
-    age: Duration,
-    max_age_ms: Option<u64>,
-) -> Result<(), WireError> {
-    let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-    match max_age_ms {
-        Some(max_age_ms) if age_ms > max_age_ms => {
-            Err(WireError::TooStale { node, age_ms, max_age_ms })
-        }
-        Some(_) | None => Ok(()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use bytes::Bytes;
     use kv_types::{Consistency, GetRequest};
 
@@ -290,14 +277,5 @@ mod tests {
         let waiting = gate.waiting.lock();
         assert_eq!(waiting.count, 2, "no room");
         assert_eq!(waiting.for_index.values().map(Vec::len).sum::<usize>(), 1);
-    }
-
-    #[test]
-    fn stale_read_respects_max_age() {
-        let age = Duration::from_millis(500);
-        assert_eq!(check_age(1, age, None), Ok(()));
-        assert_eq!(check_age(1, age, Some(500)), Ok(()));
-        let refused = Err(WireError::TooStale { node: 1, age_ms: 500, max_age_ms: 499 });
-        assert_eq!(check_age(1, age, Some(499)), refused);
     }
 }

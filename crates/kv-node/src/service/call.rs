@@ -18,7 +18,7 @@ use kv_state::{
     level::Level,
 };
 use kv_telemetry::metrics::Held;
-use kv_types::{AdminResponse, QuotaUse, Response, WireError};
+use kv_types::{AdminResponse, Consistency, QuotaUse, Response, WireError};
 use raft_core::{NodeId, RoleChange};
 use tokio::time::timeout_at;
 
@@ -33,7 +33,10 @@ use crate::{
         read_request::ReadRequest,
     },
     dispatch::dispatcher::Job,
-    handle::pending::{Batch, Stage},
+    handle::{
+        data_age::BEHIND,
+        pending::{Batch, Stage},
+    },
 };
 
 /// The number of redirects in a row after which a call waits for this node to learn of a leader.
@@ -221,6 +224,17 @@ impl<'a> Call<'a> {
             }
             let (kind, server_retries) =
                 (pending.action.kind(), pending.ctx.protocol.server_retries());
+            let (mut has_time, mut result) = (has_time, result);
+            if let (Action::Read(read), Some(Err(error))) = (&pending.action, &mut result) {
+                has_time &= !service.dispatcher.is_cut_off();
+                // Native clients retry a storage error until their deadline, but `TooStale` only once on each node.
+                if let WireError::TooStale { node, .. } = *error
+                    && !server_retries
+                    && read.consistency() == Consistency::Linearizable
+                {
+                    *error = WireError::Storage { node, reason: BEHIND.to_owned() };
+                }
+            }
             let attempt = Attempt { node: service.local.id, level, kind, server_retries, has_time };
             match pending.retries.decide(&attempt, result) {
                 Decision::Respond(response) => {

@@ -3,6 +3,7 @@
 //! Time is an argument and nothing here waits, so a node and the simulation run the same code.
 
 mod deferral;
+mod freshness;
 mod held_writes;
 mod retry;
 mod session_pool;
@@ -10,6 +11,7 @@ mod throttle;
 mod wait_list;
 
 pub use deferral::Deferral;
+pub use freshness::Freshness;
 pub use held_writes::HeldWrites;
 pub use retry::{Attempt, Decision, RequestKind, Retries};
 pub use session_pool::SessionPool;

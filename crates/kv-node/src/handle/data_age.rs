@@ -1,0 +1,53 @@
+//! [`DataAge`]: publishes the [`Freshness`](kv_replica::pipeline::Freshness) of the node to the threads that admit reads.
+
+use std::{
+    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    time::Duration,
+};
+
+use kv_types::WireError;
+use raft_core::Micros;
+
+use crate::base::clock::Clock;
+
+/// The reason why a node that [is behind](DataAge::is_behind) serves no read.
+pub(crate) const BEHIND: &str = "it has fallen behind the other nodes";
+/// Stands for a time that is not known.
+const UNKNOWN: u64 = u64::MAX;
+
+/// An upper bound on the age of the node's data. Only consensus writes it.
+#[derive(Debug)]
+pub(crate) struct DataAge {
+    clock: Clock,
+    /// The last time at which the data is known to have been current.
+    current_at: AtomicU64,
+    is_behind: AtomicBool,
+}
+
+impl DataAge {
+    pub(super) const fn new(clock: Clock) -> Self {
+        Self { clock, current_at: AtomicU64::new(UNKNOWN), is_behind: AtomicBool::new(false) }
+    }
+
+    pub(crate) fn publish(&self, current_at: Option<Micros>, is_behind: bool) {
+        self.current_at.store(current_at.map_or(UNKNOWN, |at| at.0), Ordering::Release);
+        self.is_behind.store(is_behind, Ordering::Relaxed);
+    }
+
+    /// Returns the bound, or `None` if no quorum has confirmed the data since the start.
+    pub(crate) fn get(&self) -> Option<Duration> {
+        let at = self.current_at.load(Ordering::Acquire);
+        (at != UNKNOWN).then(|| self.clock.now().since(Micros(at)))
+    }
+
+    /// Returns whether the node has long lacked entries that the cluster has committed.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.is_behind.load(Ordering::Relaxed)
+    }
+
+    /// Returns the error for a read that accepts no data older than `max_age_ms`.
+    pub(crate) fn too_stale(&self, node: u64, max_age_ms: u64) -> WireError {
+        let age_ms = self.get().and_then(|age| age.as_millis().try_into().ok()).unwrap_or(u64::MAX);
+        WireError::TooStale { node, age_ms, max_age_ms }
+    }
+}
