@@ -34,17 +34,22 @@ use std::{
     time::Duration,
 };
 
-use futures::future::BoxFuture;
-use kv_net::{Connector, Io};
+use futures::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
+use kv_net::{Connector, Io, first_success};
 use kv_types::{Levels, UNNAMED_RELEASE};
 use raft_core::{Envelope, Message, NodeId, Term};
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 
 use self::session::Session;
 use crate::{
     ConnectError, ConnectOptions, Hello, Purpose, Refusal, Refused, codec::pacing::Paced,
     transport::connect_unpaced,
 };
+
+/// The limit on concurrent dials, of which each nudge starts one.
+const DIALS_MAX: usize = 4;
+/// The part of the backoff after a refusal that a nudge does not skip.
+const REFUSED_PAUSE: Duration = Duration::from_millis(100);
 
 /// Options for a [`Link`]. The defaults suit a local network.
 #[derive(Clone, Debug)]
@@ -157,7 +162,9 @@ struct Shared {
     addresses: watch::Sender<Vec<String>>,
     connected: AtomicBool,
     status: watch::Sender<LinkStatus>,
-    nudge: Notify,
+    nudge: watch::Sender<()>,
+    /// The start id of the peer's process that has last connected to this node.
+    process: watch::Sender<Option<u64>>,
 }
 
 impl Link {
@@ -184,7 +191,8 @@ impl Link {
             addresses: watch::Sender::new(vec![address.clone()]),
             connected: AtomicBool::new(false),
             status,
-            nudge: Notify::new(),
+            nudge: watch::Sender::new(()),
+            process: watch::Sender::new(None),
         });
         let task = LinkTask {
             peer,
@@ -210,13 +218,20 @@ impl Link {
         self.queue.try_send(batch).map_err(|_full_or_closed| Dropped)
     }
 
-    /// Skips the current backoff, if any. Call it when the peer shows signs of life.
+    /// Dials at once if the link is broken, without waiting for the backoff or for a dial that hangs. Call it when the peer
+    /// shows signs of life.
     pub fn nudge(&self) {
-        self.shared.nudge.notify_waiters();
+        self.shared.nudge.send_replace(());
     }
 
-    /// Sets the peer's candidate addresses, which are dialled in rotation. An established connection is kept, since its
-    /// remote end has already proven to be the peer.
+    /// Reconnects if the link leads to another process of the peer than the one with this [`Hello::start`]. A host that has
+    /// vanished closes no connection, so the link would otherwise wait for a timeout.
+    pub fn expect_process(&self, start: u64) {
+        self.shared.process.send_replace(Some(start));
+    }
+
+    /// Sets the peer's candidate addresses, which are dialled in this order. An established connection is kept, since
+    /// its remote end has already proven to be the peer.
     pub fn redirect(&self, addresses: Vec<String>) {
         let known = self.shared.addresses.send_replace(addresses);
         if self.shared.addresses.borrow().iter().any(|address| !known.contains(address)) {
@@ -263,13 +278,13 @@ impl LinkTask {
     /// Runs the link until every [`Link`] handle is dropped.
     pub async fn run(mut self) {
         let mut failures: u32 = 0;
-        let mut attempt = 0;
+        let mut nudges = self.shared.nudge.subscribe();
         let mut logged: Option<String> = None;
         while !self.queue.is_closed() {
-            self.select_address(attempt);
             let hello = self.owner.hello();
-            match self.dial(&hello).await {
-                Ok(connection) => {
+            match self.dial_when_nudged(&hello, &mut nudges).await {
+                Ok((address, connection)) => {
+                    self.set_address(address);
                     (failures, logged) = (0, None);
                     let end = self.session(connection, &hello).await;
                     let reason =
@@ -287,14 +302,16 @@ impl LinkTask {
                     }
                     self.owner.broken(self.peer);
                 }
-                Err(error) => {
-                    attempt += 1;
-                    if let Some(refusal) = error.refusal() {
-                        self.owner.refused(self.peer, refusal);
-                    }
-                    let reason = error.to_string();
+                Err(errors) => {
+                    let first = self.shared.addresses.borrow().first().cloned();
+                    self.set_address(first.unwrap_or_else(|| self.address.clone()));
+                    let is_refused = errors.iter().any(|error| error.refusal().is_some());
+                    let mut reasons: Vec<_> = errors.iter().map(ToString::to_string).collect();
+                    // The order of the failures varies, which must not make the reason look new.
+                    reasons.sort();
+                    let reason = reasons.join("; ");
                     if logged.as_ref() != Some(&reason) {
-                        if error.refusal().is_some() {
+                        if is_refused {
                             tracing::error!(peer = self.peer.get(), address = %self.address, %reason, "peer refused the connection or has an unexpected identity; redialling");
                         } else {
                             tracing::info!(peer = self.peer.get(), address = %self.address, %reason, "peer cannot be reached; redialling");
@@ -302,48 +319,86 @@ impl LinkTask {
                     }
                     logged = Some(reason.clone());
                     self.shared.status.send_modify(|status| status.last_error = Some(reason));
-                    failures = if error.refusal().is_some() {
-                        u32::MAX
-                    } else {
-                        failures.saturating_add(1)
-                    };
+                    failures = if is_refused { u32::MAX } else { failures.saturating_add(1) };
                 }
             }
             let wait = self.jitter.backoff(&self.options, failures);
+            // Members that dial each other's former addresses would otherwise nudge each other in a circle.
+            let pause = if failures == u32::MAX { REFUSED_PAUSE } else { Duration::ZERO };
+            let nudged = async {
+                tokio::time::sleep(pause).await;
+                nudges.changed().await
+            };
             tokio::select! {
                 () = tokio::time::sleep(wait) => {}
-                () = self.shared.nudge.notified() => {}
+                _nudged = nudged => {}
             }
         }
     }
 
-    /// Chooses the address of the next dial.
-    fn select_address(&mut self, attempt: usize) {
-        let address = {
-            let addresses = self.shared.addresses.borrow();
-            addresses.get(attempt % addresses.len().max(1)).cloned()
-        };
-        if let Some(address) = address.filter(|address| *address != self.address) {
+    fn set_address(&mut self, address: String) {
+        if address != self.address {
             self.shared.status.send_modify(|status| status.address.clone_from(&address));
             self.address = address;
         }
     }
 
-    async fn dial(&self, hello: &Hello) -> Result<(Io, Hello, u16), ConnectError> {
+    /// Dials the peer, and again in parallel after each nudge, since the peer may have turned up elsewhere.
+    async fn dial_when_nudged(
+        &self,
+        hello: &Hello,
+        nudges: &mut watch::Receiver<()>,
+    ) -> Result<(String, Dialled), Vec<ConnectError>> {
+        nudges.mark_unchanged();
+        let mut dials = FuturesUnordered::from_iter([self.dial_any(hello)]);
+        loop {
+            tokio::select! {
+                biased;
+                Some(dialled) = dials.next() => {
+                    if dialled.is_ok() || dials.is_empty() {
+                        return dialled;
+                    }
+                }
+                Ok(()) = nudges.changed(), if dials.len() < DIALS_MAX => dials.push(self.dial_any(hello)),
+            }
+        }
+    }
+
+    /// Returns a connection to the first candidate address at which the peer responds.
+    async fn dial_any(&self, hello: &Hello) -> Result<(String, Dialled), Vec<ConnectError>> {
+        let mut addresses = self.shared.addresses.borrow().clone();
+        if addresses.is_empty() {
+            addresses.push(self.address.clone());
+        }
+        let attempt = |address: String| async move {
+            let dialled = self.dial(&address, hello).await;
+            if let Some(refusal) = dialled.as_ref().err().and_then(ConnectError::refusal) {
+                self.owner.refused(self.peer, refusal);
+            }
+            Ok((address, dialled?))
+        };
+        first_success(addresses.into_iter().map(attempt).collect()).await
+    }
+
+    async fn dial(&self, address: &str, hello: &Hello) -> Result<Dialled, ConnectError> {
         let ours = Hello { purpose: Purpose::Raft, ..hello.clone() };
         let (connector, options) = (&*self.connector, &self.options.connect);
         let (io, server, version) =
-            connect_unpaced(connector, &self.address, &ours, Some(self.peer), options).await?;
+            connect_unpaced(connector, address, &ours, Some(self.peer), options).await?;
         self.owner.admit(&server).await.map_err(|refused| ConnectError::Handshake {
-            address: self.address.clone(),
+            address: address.to_owned(),
             source: refused.into(),
         })?;
         Ok((io, server, version))
     }
 
     /// Serves one connection, which was opened with the `Hello` in `sent_hello`.
-    async fn session(&mut self, connection: (Io, Hello, u16), sent_hello: &Hello) -> End {
+    async fn session(&mut self, connection: Dialled, sent_hello: &Hello) -> End {
         let (io, server, version) = connection;
+        let (start, mut process) = (server.start, self.shared.process.subscribe());
+        let replaced = async {
+            while process.changed().await.is_ok() && *process.borrow_and_update() == start {}
+        };
         self.shared.status.send_modify(|status| {
             status.release = server.release;
             status.levels = server.levels.unwrap_or(Levels::UNNAMED);
@@ -361,6 +416,7 @@ impl LinkTask {
             biased;
             end = poll_fn(|cx| session.poll(&mut self.queue, cx)) => end,
             () = self.owner.outdated(sent_hello) => End::Outdated,
+            () = replaced => End::Broken("the peer has restarted".to_owned()),
         }
     }
 
@@ -375,6 +431,9 @@ impl LinkTask {
         });
     }
 }
+
+/// A stream after its handshake, with the peer's `Hello` and the protocol version.
+type Dialled = (Io, Hello, u16);
 
 /// The reason that a connection ended.
 enum End {
