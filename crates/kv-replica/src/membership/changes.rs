@@ -6,7 +6,7 @@
 //! Invariant: a caller is tracked from its request until its single outcome. The core runs at most one change and one
 //! transfer at a time and rejects others immediately, so no backlog builds up across flushes.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use kv_types::{MemberChange, MemberStatus, WireError};
 use raft_core::{
@@ -148,6 +148,9 @@ pub fn plan_with_attributes(
     changes: &[MemberChange],
 ) -> Result<Plan, String> {
     let mut plan = Plan { change: MembershipChange(Vec::new()), attributes: Vec::new() };
+    // Members that move together may take each other's addresses.
+    let leaving: Vec<NodeId> = changes.iter().filter_map(moved_member).collect();
+    let mut moved = BTreeMap::new();
     for change in changes {
         match change {
             MemberChange::Add { peer_addr, client_addr } => {
@@ -162,14 +165,18 @@ pub fn plan_with_attributes(
                     continue;
                 }
                 let id = plan.next_id(membership)?;
-                let info = addresses(membership, id, peer_addr, client_addr)?;
+                let info = addresses(membership.nodes().iter(), id, peer_addr, client_addr)?;
                 plan.change.0.push(NodeChange::AddLearner { id, info });
             }
             MemberChange::AddByUrls(new) => plan.add(membership, new)?,
-            MemberChange::Update(update) => plan.update(membership, node_id(update.id)?, update)?,
+            MemberChange::Update(update) => {
+                plan.update(membership, node_id(update.id)?, update, &leaving)?
+            }
             MemberChange::Move { id, peer_addr, client_addr } => {
                 let id = node_id(*id)?;
-                let info = addresses(membership, id, peer_addr, client_addr)?;
+                let staying = membership.nodes().iter().filter(|(id, _)| !leaving.contains(id));
+                let info = addresses(staying.chain(&moved), id, peer_addr, client_addr)?;
+                moved.insert(id, info.clone());
                 let known = membership.nodes().get(&id);
                 let info = NodeInfo { storage_id: known.and_then(|it| it.storage_id), ..info };
                 if known != Some(&info) {
@@ -202,16 +209,26 @@ pub fn plan_with_attributes(
             }
         }
     }
+    plan.check_distinct(membership, &leaving)?;
     Ok(plan)
+}
+
+/// Returns the member whose peer address `change` replaces.
+fn moved_member(change: &MemberChange) -> Option<NodeId> {
+    if let MemberChange::Update(update) = change {
+        return NodeId::new(update.id).filter(|_| !update.peer_urls.is_empty());
+    }
+    let MemberChange::Move { id, .. } = change else { return None };
+    NodeId::new(*id)
 }
 
 fn node_id(id: u64) -> Result<NodeId, String> {
     NodeId::new(id).ok_or_else(|| "0 is not a node id".to_owned())
 }
 
-/// Validates the addresses of node `id`, which no other node may use.
-fn addresses(
-    membership: &Membership,
+/// Validates the addresses of node `id`, which no other of `nodes` may use.
+fn addresses<'a>(
+    nodes: impl Iterator<Item = (&'a NodeId, &'a NodeInfo)> + Clone,
     id: NodeId,
     peer_addr: &str,
     client_addr: &str,
@@ -223,7 +240,7 @@ fn addresses(
     }
     for address in [peer_addr, client_addr] {
         check_address(address)?;
-        let mut others = membership.nodes().iter().filter(|(other, _)| **other != id);
+        let mut others = nodes.clone().filter(|(other, _)| **other != id);
         let taken = others
             .find(|(_, info)| [&info.peer_addr, &info.client_addr].contains(&&address.to_owned()));
         if let Some((other, _)) = taken {

@@ -1,5 +1,7 @@
 //! Plans the membership changes that involve names and URLs.
 
+use std::collections::BTreeMap;
+
 use kv_types::{MemberUpdate, NewMember, cause::Cause};
 use raft_core::{
     Attributes, ChangeError, Membership, MembershipChange, NodeChange, NodeId, NodeInfo,
@@ -61,7 +63,7 @@ impl Plan {
             return Ok(());
         }
         let id = self.next_id(membership)?;
-        self.check_unused(membership, id, &new.peer_urls)?;
+        self.check_unused(membership, id, &new.peer_urls, &[])?;
         let is_manual =
             |id: &&NodeId| !membership.attributes().get(id).is_some_and(|it| it.promote_when_ready);
         let learners = membership.learners().iter().filter(is_manual).count() as u64;
@@ -80,6 +82,7 @@ impl Plan {
         membership: &Membership,
         id: NodeId,
         update: &MemberUpdate,
+        leaving: &[NodeId],
     ) -> Result<(), String> {
         let known = membership.nodes().get(&id);
         let known = known.ok_or_else(|| ChangeError::NotMember(id).to_string())?;
@@ -91,7 +94,7 @@ impl Plan {
         }
         if !update.peer_urls.is_empty() {
             info.peer_addr = main_address(&update.peer_urls)?;
-            self.check_unused(membership, id, &update.peer_urls)?;
+            self.check_unused(membership, id, &update.peer_urls, leaving)?;
             attributes.peer_urls.clone_from(&update.peer_urls);
         }
         // Members may share a client URL, such as that of a load balancer.
@@ -106,17 +109,45 @@ impl Plan {
         Ok(())
     }
 
-    /// Checks that no member other than `id` has the address of one of `urls`.
+    /// Checks that the members in `moved` end up at different peer addresses.
+    pub(crate) fn check_distinct(
+        &self,
+        membership: &Membership,
+        moved: &[NodeId],
+    ) -> Result<(), String> {
+        let planned = |id: NodeId| {
+            self.change.0.iter().rev().find_map(|change| {
+                let NodeChange::SetInfo { id: changed, info } = change else { return None };
+                (*changed == id).then_some(info)
+            })
+        };
+        let mut taken = BTreeMap::new();
+        for &id in moved {
+            let Some(info) = planned(id).or(membership.nodes().get(&id)) else { continue };
+            if let Some(other) = taken.insert(&info.peer_addr, id).filter(|other| *other != id) {
+                return Err(format!(
+                    "{PEER_URL_IN_USE}: {} is an address of node {other}",
+                    info.peer_addr
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that no member other than `id` and those that are `leaving` has the address of one of `urls`.
     fn check_unused(
         &self,
         membership: &Membership,
         id: NodeId,
         urls: &[String],
+        leaving: &[NodeId],
     ) -> Result<(), String> {
         for url in urls {
             let address = url_address(url)?;
             let has_it = |other: &NodeId| {
-                *other != id && peer_addresses(membership, *other).contains(&address)
+                *other != id
+                    && !leaving.contains(other)
+                    && peer_addresses(membership, *other).contains(&address)
             };
             let is_it = |url: &String| url_address(url).is_ok_and(|it| it == address);
             let planned = self.attributes.iter().find(|(_, it)| it.peer_urls.iter().any(is_it));
@@ -131,8 +162,6 @@ impl Plan {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use kv_types::{Growing, MemberChange};
     use raft_core::codec;
 
@@ -187,6 +216,33 @@ mod tests {
         let replaced =
             apply(&two, &[MemberChange::Remove { id: 2 }, add("https://b:1", true)]).unwrap();
         assert_eq!(replaced.attributes().keys().collect::<Vec<_>>(), [&id(3)]);
+    }
+
+    #[test]
+    fn members_may_swap_addresses_but_not_share_them() {
+        let two = apply(&alone(), &[add("http://b:1", false)]).unwrap();
+        let update = |id, host: &str| {
+            let (name, peer_urls) = (String::new(), vec![format!("http://{host}:1")]);
+            MemberChange::Update(Growing(MemberUpdate {
+                id,
+                name,
+                peer_urls,
+                client_urls: Vec::new(),
+            }))
+        };
+        let moving = |id, host: &str| MemberChange::Move {
+            id,
+            peer_addr: format!("{host}:1"),
+            client_addr: format!("{host}:2"),
+        };
+        for to in [update, moving] {
+            let swapped = apply(&two, &[to(1, "b"), to(2, "a")]).unwrap();
+            assert_eq!([1, 2].map(|it| &swapped.nodes()[&id(it)].peer_addr), ["b:1", "a:1"]);
+            for shared in [&[to(1, "b")][..], &[to(1, "b"), to(2, "b")], &[to(1, "c"), to(2, "c")]]
+            {
+                assert!(apply(&two, shared).unwrap_err().contains("is an address of node"));
+            }
+        }
     }
 
     #[test]
