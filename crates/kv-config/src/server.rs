@@ -23,7 +23,7 @@ pub struct ServerConfig {
     /// The listen address for peers. Port 0 selects a free port.
     pub listen_peer: SocketAddr,
     /// The initial members, including this node. The list must be the same on all of them, because the cluster id is
-    /// its hash. Empty for a node that joins.
+    /// its hash. With `join`, it is empty, or holds the new addresses of members that have moved.
     pub initial_cluster: BTreeMap<NodeId, NodeInfo>,
     /// The id of the cluster to join, if the node is not an initial member. The node waits for the leader to contact
     /// it, which happens once it has been added.

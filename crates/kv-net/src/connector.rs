@@ -53,6 +53,11 @@ pub trait Connector: fmt::Debug + Send + Sync + 'static {
         let _unresolved = address;
         Box::pin(async { Ok(Vec::new()) })
     }
+
+    /// Returns the address that a result of [`per_address`](Self::per_address) dials, if it is known.
+    fn socket_address(&self) -> Option<SocketAddr> {
+        None
+    }
 }
 
 /// The prefix of a Unix socket address.
@@ -99,6 +104,10 @@ impl Connector for Resolved {
     fn connect(&self, _name: &str) -> BoxFuture<'static, io::Result<Io>> {
         let address = self.0;
         Box::pin(async move { tcp_io(TcpStream::connect(address).await?) })
+    }
+
+    fn socket_address(&self) -> Option<SocketAddr> {
+        Some(self.0)
     }
 }
 

@@ -1,7 +1,7 @@
 //! [`Node`]: opens a replica, assembles the layers around it, and starts their threads and tasks.
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeMap, VecDeque},
     io,
     net::SocketAddr,
     sync::Arc,
@@ -39,6 +39,7 @@ use crate::{
     },
     cluster::{
         ClusterHandle,
+        introduction::Introducer,
         link_owner::Owner,
         peers::PeerKeeper,
         tls::{NodeTls, PeerConnector},
@@ -67,8 +68,9 @@ use crate::{
         work::Work,
     },
     monitor::{
-        Monitor, addresses::AddressMonitor, divergence::StateChecker, publish::publish,
-        removal::check_removal, sampler::Sampler,
+        Monitor, addresses::AddressMonitor, detour::lead_from_within_reach,
+        divergence::StateChecker, publish::publish, relocation::Relocator, removal::check_removal,
+        sampler::Sampler,
     },
     parts::NodeParts,
     peer::PeerPort,
@@ -316,8 +318,12 @@ fn local_node(
         Hello::of_node(config.node_id, cluster, identity.generation, storage, Purpose::Raft);
     let members = env.settings.load().members.clone();
     let is_founder = !replica.consensus.status().membership.nodes().is_empty();
-    LocalNode {
+    let has_list = config.join.is_some() && members.peers.is_empty();
+    let mut local = LocalNode {
         id: config.node_id,
+        listed: if has_list { config.initial_cluster.clone() } else { BTreeMap::new() },
+        destination: None,
+        peer_addr: env.peer_addr,
         hello: Hello { start: Some(entropy()), ..hello },
         limits: config.limits.clone(),
         members: members.with_ports(env.client_addr.port(), env.peer_addr.port()),
@@ -338,7 +344,12 @@ fn local_node(
         client_gate: ClientGate::new(&env.settings.load()),
         clock,
         lifecycle: Lifecycle::new(),
-    }
+    };
+    let registered = kv_replica::peer_addresses(&replica.consensus.status().membership, local.id);
+    local.destination = local.configured_address().filter(|address| {
+        !local.members.is_auto() && !registered.is_empty() && !registered.contains(address)
+    });
+    local
 }
 
 /// Builds the layers from the bottom up. Returns them, and the queue of the reader threads.
@@ -372,6 +383,7 @@ fn assemble(
         Arc::clone(&local),
         Arc::clone(&consensus),
         Arc::clone(&telemetry),
+        Arc::clone(&env.connector),
     ));
     let queues = ReadQueues::new(node, config.storage.reader_threads);
     let gate =
@@ -411,7 +423,7 @@ fn secure(env: &Environment, parts: &NodeParts) -> Arc<dyn Connector> {
     Arc::new(PeerConnector {
         tls: env.dialling_tls(),
         cluster: Arc::downgrade(&parts.cluster),
-        connector: Arc::clone(&env.connector),
+        connector: Arc::clone(&parts.cluster.locator) as _,
         access: Some(parts.auth.live.clone()),
         secured: Arc::default(),
     })
@@ -447,6 +459,8 @@ fn spawn_tasks(
     drop(runtime.spawn(checker.run()));
     drop(runtime.spawn(publish(Arc::clone(monitor), client_addr.port())));
     drop(runtime.spawn(addresses.run()));
+    drop(runtime.spawn(Relocator::new(Arc::clone(monitor)).run()));
+    drop(runtime.spawn(lead_from_within_reach(Arc::clone(monitor))));
     drop(runtime.spawn(sampler.run()));
     drop(runtime.spawn(report_disk(Arc::clone(&parts.capacity), Arc::clone(&parts.dispatcher))));
     drop(runtime.spawn(maintain_token_key(Arc::clone(service))));
@@ -578,6 +592,9 @@ impl Threads {
         let storage_ids =
             StorageIds::new(peer_pins.clone(), (local.id, replica.identity.storage_id));
         let owner = Arc::new(Owner { cluster: Arc::clone(cluster), pins: peer_pins });
+        let introducer =
+            Introducer { cluster: Arc::clone(cluster), connector: Arc::clone(&connector) };
+        drop(runtime.spawn(introducer.await_leader()));
         let peers =
             PeerKeeper::new(Arc::clone(cluster), connector, owner, runtime.clone(), frames.peer);
         let bootstrap = Bootstrap::new(local.may_bootstrap, local.first_level());

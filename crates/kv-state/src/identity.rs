@@ -83,7 +83,7 @@ pub enum IdentityError {
     },
     /// The directory belongs to another cluster.
     #[error(
-        "data directory {dir} belongs to cluster {found:032x}, node {node}, but --cluster or --cluster-id says {asked:032x}; if a node has moved, keep the original --cluster list and run `kvctl members move`"
+        "data directory {dir} belongs to cluster {found:032x}, node {node}, but --cluster or --cluster-id says {asked:032x}; if --cluster lists the new addresses of the directory's cluster, add `--cluster-id {found:032x}`, or keep the original --cluster list and run `kvctl members move`"
     )]
     OtherCluster {
         /// The directory.
@@ -409,8 +409,8 @@ mod tests {
         claim(&vfs, 0x9c1e, 3, 7).unwrap();
         let error = claim(&vfs, 0x41af, 3, 7).unwrap_err().to_string();
         let expected = format!(
-            "data directory /node-03 belongs to cluster {:032x}, node 3, but --cluster or --cluster-id says {:032x}; if a node has moved, keep the original --cluster list and run `kvctl members move`",
-            0x9c1e, 0x41af
+            "data directory /node-03 belongs to cluster {:032x}, node 3, but --cluster or --cluster-id says {:032x}; if --cluster lists the new addresses of the directory's cluster, add `--cluster-id {:032x}`, or keep the original --cluster list and run `kvctl members move`",
+            0x9c1e, 0x41af, 0x9c1e
         );
         assert_eq!(error, expected, "another cluster");
         let error = claim(&vfs, 0x9c1e, 4, 7).unwrap_err().to_string();

@@ -167,17 +167,17 @@ fn problems(draft: &Draft) -> Vec<(&'static str, String)> {
 }
 
 fn check_members(draft: &Draft, found: &mut Vec<(&'static str, String)>) {
-    if draft.join && draft.cluster.is_some() {
+    if draft.join && draft.cluster.is_some() && draft.cluster_id.is_none() {
         found.push((
             "node.cluster",
             "node.cluster and node.join cannot be combined: the first starts a new cluster, the second joins an \
              existing one"
                 .to_owned(),
         ));
-    } else if draft.cluster_id.is_some() && !draft.join {
+    } else if draft.cluster_id.is_some() && !draft.join && draft.cluster.is_none() {
         found.push((
             "node.cluster-id",
-            "node.cluster-id only goes with node.join; a new cluster gets its id from node.cluster"
+            "node.cluster-id only goes with node.join, or with the node.cluster of a cluster that has moved"
                 .to_owned(),
         ));
     } else if let (Some(id), Some(cluster)) = (draft.node_id, &draft.cluster)
@@ -226,8 +226,8 @@ fn finish(draft: Draft) -> Option<ServerConfig> {
     let is_named = !draft.operations.members.peers.is_empty();
     let (initial_cluster, join) = match draft.join {
         _ if is_named => (BTreeMap::new(), None),
-        true => (BTreeMap::new(), Some(draft.cluster_id?)),
-        false => (draft.cluster?, None),
+        true => (draft.cluster.unwrap_or_default(), Some(draft.cluster_id?)),
+        false => (draft.cluster?, draft.cluster_id),
     };
     Some(ServerConfig {
         node_id: draft.node_id.or(NodeId::new(1).filter(|_| is_named))?,
@@ -410,8 +410,13 @@ mod tests {
         let found = errors(vec![flag("node.join", "true")]);
         assert!(found[0].contains("cannot be combined"), "{found:?}");
         assert!(found[1].starts_with("node.cluster-id is missing"), "{found:?}");
-        let found = errors(vec![flag("node.cluster-id", ID)]);
-        assert!(found[0].contains("goes with node.join"), "{found:?}");
+        let mut given = node();
+        given.push(flag("node.cluster-id", ID));
+        let moved = resolve(given.clone(), Missing::Refused).unwrap().server.unwrap();
+        assert!(moved.join == server.join && !moved.initial_cluster.is_empty(), "{moved:?}");
+        given.remove(4);
+        let found = resolve(given, Missing::Refused).unwrap_err();
+        assert!(found.iter().any(|it| it.message.contains("goes with node.join")), "{found:?}");
     }
 
     #[test]

@@ -157,12 +157,13 @@ fn examine_health(status: &ClusterStatus) -> Option<Finding> {
         // If one node has moved, the silent ones may have moved with it.
         Health::NoQuorum if is_any_moved || running.count() >= status.rules().quorum_size() => {
             outage(
-                "start a majority of the voters at their registered addresses, then move them one at a time",
+                "restart each node with the new addresses of all nodes: in --peers or --initial-cluster, or in --cluster together \
+                 with --cluster-id; or start a majority of the voters at their registered addresses",
             )
         }
         Health::NoQuorum => outage(
-            "start the nodes that are down, and check the network between them; only if a majority is lost for good: \
-             kv-server recover --help",
+            "start the nodes that are down, and check the network between them; if they have moved, restart each with the new \
+             addresses of all; only if a majority is lost for good: kv-server recover --help",
         ),
         Health::NoLeader => outage("check the disks of the voters, and the network between them"),
         Health::Stalled => {

@@ -1,11 +1,11 @@
 //! [`LocalNode`]: the identity, settings and clock of this node.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use kv_config::{members::MembersConfig, operations::LiveOperations};
 use kv_state::{level::Level, limits::Limits};
 use lsm_store::vfs::Vfs;
-use raft_core::{LogIndex, NodeId};
+use raft_core::{LogIndex, NodeId, NodeInfo};
 use raft_rpc::Hello;
 
 use super::{client_gate::ClientGate, clock::Clock, etcd_origin::EtcdOrigin, lifecycle::Lifecycle};
@@ -19,6 +19,12 @@ pub(crate) struct LocalNode {
     pub(crate) limits: Limits,
     /// The node's name and URLs, with the ports that it listens on.
     pub(crate) members: MembersConfig,
+    /// The members in `node.cluster`, if `node.cluster-id` marks it as a list of current addresses.
+    pub(crate) listed: BTreeMap<NodeId, NodeInfo>,
+    /// The configured peer address, if the membership had another one at startup, and the node does not publish it itself.
+    pub(crate) destination: Option<String>,
+    /// The address of the peer listener.
+    pub(crate) peer_addr: SocketAddr,
     pub(crate) etcd_origin: EtcdOrigin,
     /// The settings that can be reloaded.
     pub(crate) settings: LiveOperations,
@@ -44,6 +50,12 @@ impl LocalNode {
     /// Returns the id as it appears on the wire.
     pub(crate) const fn node(&self) -> u64 {
         self.id.get()
+    }
+
+    /// Returns the peer address that the settings give this node.
+    pub(crate) fn configured_address(&self) -> Option<String> {
+        let listed = self.listed.get(&self.id).map(|info| info.peer_addr.clone());
+        listed.or_else(|| kv_replica::main_address(self.members.peer_urls()).ok())
     }
 
     /// Returns the feature level that a new cluster is raised to.

@@ -167,7 +167,7 @@ impl Lane {
     async fn dial(&self) -> Option<Connection<ForwardClient>> {
         let ours = self.cluster.hello(Purpose::Forward);
         let known = self.cluster.current().peer(self.peer).cloned();
-        for address in known.into_iter().flat_map(|peer| peer.addresses) {
+        for address in known.into_iter().flat_map(|peer| peer.candidates()) {
             let dialled =
                 connect_forward(&*self.connector, &address, &ours, self.peer, &self.options);
             match dialled.await {

@@ -3,12 +3,15 @@
 pub(crate) mod admission;
 mod dialer;
 pub(crate) mod forward;
+pub(crate) mod introduction;
 pub(crate) mod link_owner;
+pub(crate) mod locator;
 pub(crate) mod peers;
 pub mod tls;
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
+use kv_net::Connector;
 use kv_replica::{main_address, peer_addresses, url_address};
 use kv_state::level;
 use kv_telemetry::Telemetry;
@@ -19,6 +22,7 @@ use raft_rpc::{ConnectError, Connection, Hello, Purpose};
 use tokio::sync::watch;
 
 use self::{
+    locator::Locator,
     peers::{Cluster, Peer},
     tls::Expected,
 };
@@ -35,6 +39,10 @@ pub(crate) struct ClusterHandle {
     pub(crate) published: watch::Sender<bool>,
     /// The time of the last successful handshake of each outgoing link.
     established: Mutex<BTreeMap<NodeId, Instant>>,
+    /// The transport to the peers, below TLS.
+    pub(crate) locator: Arc<Locator>,
+    /// [`LocalNode::destination`], until it has been registered.
+    destination: Mutex<Option<String>>,
 }
 
 impl ClusterHandle {
@@ -42,8 +50,11 @@ impl ClusterHandle {
         local: Arc<LocalNode>,
         consensus: Arc<ConsensusHandle>,
         telemetry: Arc<Telemetry>,
+        connector: Arc<dyn Connector>,
     ) -> Self {
         Self {
+            locator: Arc::new(Locator::new(connector)),
+            destination: Mutex::new(local.destination.clone()),
             local,
             consensus,
             telemetry,
@@ -67,13 +78,34 @@ impl ClusterHandle {
         self.established.lock().get(&peer).copied().filter(|_| is_up)
     }
 
-    /// Returns the peer addresses of member `id`. If members move themselves, `node.peers` may be more recent than the log.
+    /// Returns the address that this node was restarted with, until the membership has it.
+    pub(crate) fn destination(&self) -> Option<String> {
+        self.destination.lock().clone()
+    }
+
+    /// Returns the addresses at which to dial member `id`. The settings may be more recent than the log if members move
+    /// themselves, or if this node has moved.
     pub(crate) fn addresses_in(&self, membership: &Membership, id: NodeId) -> Vec<String> {
-        let config = &self.local.members;
-        let attributes = membership.attributes().get(&id).filter(|_| config.is_auto());
-        let listed = attributes.and_then(|it| config.peers.get(&it.name)).into_iter().flatten();
-        let listed = listed.filter_map(|url| url_address(url).ok());
-        peer_addresses(membership, id).into_iter().chain(listed).collect()
+        let mut addresses = peer_addresses(membership, id);
+        if self.local.members.is_auto() || self.destination.lock().is_some() {
+            addresses.extend(self.listed_addresses(membership, id));
+        }
+        addresses
+    }
+
+    /// Returns the peer addresses that this node's settings give member `id`.
+    pub(crate) fn listed_addresses(&self, membership: &Membership, id: NodeId) -> Vec<String> {
+        let LocalNode { members, listed, .. } = &*self.local;
+        let attributes = membership.attributes().get(&id);
+        // A list that predates a switch to TLS must not undo it.
+        let is_secure = |url: &String| url.starts_with("https:");
+        let needs_tls =
+            !members.is_auto() && attributes.is_some_and(|it| it.peer_urls.iter().any(is_secure));
+        let urls = attributes.and_then(|it| members.peers.get(&it.name)).into_iter().flatten();
+        let urls = urls.filter(|url| !needs_tls || is_secure(url));
+        let by_id = listed.get(&id).filter(|_| membership.nodes().contains_key(&id));
+        let by_id = by_id.map(|info| info.peer_addr.clone());
+        urls.filter_map(|url| url_address(url).ok()).chain(by_id).collect()
     }
 
     /// Returns the address at which peers should dial this node. A node that moves itself knows it before the log does.
@@ -94,7 +126,7 @@ impl ClusterHandle {
     {
         let peer = self.current().peer(to).cloned();
         let mut failure = format!("the address of node {to} is not known");
-        for address in peer.into_iter().flat_map(|peer| peer.addresses) {
+        for address in peer.into_iter().flat_map(|peer| peer.candidates()) {
             match connect(address).await {
                 Ok(connection) => {
                     drop(tokio::spawn(connection.dispatch));
@@ -133,6 +165,12 @@ impl ClusterHandle {
     pub(crate) async fn removed(&self, peer: NodeId) {
         // `self` holds the sender, so this cannot fail.
         drop(self.subscribe().wait_for(|cluster| cluster.check_removed(peer).is_err()).await);
+    }
+
+    /// Returns whether `peer` responds at `address`.
+    pub(crate) async fn responds_at(&self, peer: &Peer, address: &str) -> bool {
+        let (hello, node) = (self.hello(Purpose::Forward), peer.id.get());
+        peer.dialer.call(&hello, peer.id, address, AdminRequest::Inspect { node }).await.is_ok()
     }
 
     /// Sends a diagnostic request to a peer. Returns `None` if the peer is too old for it.

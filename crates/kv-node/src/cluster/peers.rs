@@ -15,7 +15,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use futures::future::BoxFuture;
 use kv_net::{Connector, InlineTask};
-use kv_replica::{InForce, PeerProgram};
+use kv_replica::{InForce, PeerProgram, peer_addresses};
 use raft_core::{Envelope, LogIndex, Membership, NodeId};
 use raft_rpc::{Dropped, Link, LinkOptions, LinkOwner, LinkStatus, Refusal, wire_bytes};
 use tokio::runtime::Handle;
@@ -26,6 +26,7 @@ use crate::{
         ClusterHandle,
         dialer::Dialer,
         forward::{ForwardTask, Forwarder},
+        introduction::Introducer,
     },
 };
 
@@ -49,7 +50,11 @@ pub(crate) struct Cluster {
 pub(crate) struct Peer {
     pub(crate) id: NodeId,
     /// The candidate addresses, in order of preference.
-    pub(crate) addresses: Vec<String>,
+    addresses: Vec<String>,
+    /// Whether it has a link to this node.
+    pub(crate) is_incoming: bool,
+    /// The first and the latest address that it has advertised since it connected.
+    pub(crate) advertised: Vec<String>,
     /// Carries Raft messages.
     pub(crate) link: Link,
     link_task: InlineTask,
@@ -60,6 +65,14 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
+    /// Returns the addresses to dial, starting with the one at which the link is connected.
+    pub(crate) fn candidates(&self) -> Vec<String> {
+        let link = self.link.status();
+        let working = link.connected.then_some(link.address);
+        let others = self.addresses.iter().filter(|it| Some(*it) != working.as_ref());
+        working.iter().chain(others).cloned().collect()
+    }
+
     /// Sends Raft messages without blocking. If they are small and the link is idle, the calling thread writes them itself.
     pub(crate) fn send(&self, batch: Vec<Envelope>) -> Result<(), Dropped> {
         if batch.iter().map(wire_bytes).sum::<usize>() > INLINE_BYTES_MAX {
@@ -148,8 +161,8 @@ pub(crate) struct PeerKeeper {
     runtime: Handle,
     frame_bytes: usize,
     cluster: Arc<Cluster>,
-    /// The number of incoming connections from each node, and its advertised address.
-    inbound: BTreeMap<NodeId, (usize, Option<String>)>,
+    /// The number of incoming connections from each node, and the first and the latest address that it has advertised.
+    inbound: BTreeMap<NodeId, (usize, Vec<String>)>,
 }
 
 impl PeerKeeper {
@@ -177,6 +190,8 @@ impl PeerKeeper {
         next.in_force = Arc::clone(&update.membership);
         if update.is_committed {
             (next.committed, next.committed_at) = (Arc::clone(&update.membership), update.at);
+            let registered = peer_addresses(&update.membership, self.handle.local.id);
+            self.handle.destination.lock().take_if(|address| registered.contains(address));
         }
         self.publish(next);
     }
@@ -186,8 +201,9 @@ impl PeerKeeper {
         self.handle.telemetry.addresses.mark_reached();
         let (count, advertised) = self.inbound.entry(id).or_default();
         *count += 1;
-        if address.is_some() {
-            *advertised = address;
+        if let Some(address) = address {
+            advertised.truncate(1);
+            advertised.push(address);
         }
         self.publish(Cluster::clone(&self.cluster));
     }
@@ -209,10 +225,13 @@ impl PeerKeeper {
         let mut wanted: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
         let members = [&next.in_force, &next.committed].map(|it| self.addresses(it)).concat();
         let members = members.iter().map(|(id, address)| (*id, address));
-        let inbound = self.inbound.iter().filter_map(|(id, (_, at))| Some((*id, at.as_ref()?)));
+        let inbound =
+            self.inbound.iter().flat_map(|(id, (_, all))| all.iter().rev().map(|at| (*id, at)));
         let mut non_members = 0;
         for (id, address) in members.chain(inbound) {
-            if !next.in_force.nodes().contains_key(&id) && !next.committed.nodes().contains_key(&id)
+            if !wanted.contains_key(&id)
+                && !next.in_force.nodes().contains_key(&id)
+                && !next.committed.nodes().contains_key(&id)
             {
                 non_members += 1;
                 if non_members > NON_MEMBERS_MAX {
@@ -242,7 +261,9 @@ impl PeerKeeper {
                     peer
                 }
             };
-            next.peers.push(peer);
+            let advertised = self.inbound.get(&id).map(|(_count, all)| all.clone());
+            let (is_incoming, advertised) = (advertised.is_some(), advertised.unwrap_or_default());
+            next.peers.push(Peer { is_incoming, advertised, ..peer });
         }
         drop(known);
         self.cluster = Arc::new(next);
@@ -260,7 +281,7 @@ impl PeerKeeper {
         membership.nodes().keys().flat_map(of).collect()
     }
 
-    fn connect(&self, id: NodeId, addresses: Vec<String>) -> (Peer, [BoxFuture<'static, ()>; 2]) {
+    fn connect(&self, id: NodeId, addresses: Vec<String>) -> (Peer, [BoxFuture<'static, ()>; 3]) {
         let (link, link_task) = Link::new(
             id,
             addresses.first().cloned().unwrap_or_default(),
@@ -274,7 +295,14 @@ impl PeerKeeper {
         let (forwarder, forward_task) = ForwardTask::new(handle, id, connector, self.frame_bytes);
         let dialer = Arc::new(Dialer::new(Arc::clone(&self.connector)));
         let (link_task, spawned) = InlineTask::new(self.runtime.clone(), link_task.run());
-        let peer = Peer { id, addresses, link, link_task, forwarder, dialer };
-        (peer, [Box::pin(spawned), Box::pin(forward_task.run())])
+        let introducer = Introducer {
+            cluster: Arc::clone(&self.handle),
+            connector: Arc::clone(&self.connector),
+        };
+        let introductions = introducer.follow_link(id, link.watch());
+        let (is_incoming, advertised) = (false, Vec::new());
+        let peer =
+            Peer { id, addresses, is_incoming, advertised, link, link_task, forwarder, dialer };
+        (peer, [Box::pin(spawned), Box::pin(forward_task.run()), Box::pin(introductions)])
     }
 }

@@ -15,7 +15,10 @@ use kv_types::AdminRequest;
 use raft_core::NodeInfo;
 use tokio::{net::UdpSocket, time::sleep};
 
-use crate::{cluster::peers::Peer, monitor::Monitor};
+use crate::{
+    cluster::{locator::port_of_name, peers::Peer},
+    monitor::Monitor,
+};
 
 const LOG_TARGET: &str = "kv_server::server::addresses";
 
@@ -47,8 +50,10 @@ impl AddressMonitor {
             let connected: Vec<&Peer> =
                 cluster.peers().iter().filter(|peer| peer.link.status().connected).collect();
             // The peers of a new node may not have started yet.
-            let looks_moved =
-                !monitor.local.may_bootstrap && differs(self.peer_addr, &registered.peer_addr);
+            let advertised =
+                monitor.cluster.destination().or(monitor.cluster.own_address(&cluster));
+            let looks_moved = !monitor.local.may_bootstrap
+                && advertised.is_some_and(|it| differs(self.peer_addr, &it));
             let is_unreached =
                 !cluster.peers().is_empty() && !monitor.telemetry.addresses.was_reached();
             let is_suspect = is_unreached && (looks_moved || !connected.is_empty());
@@ -93,15 +98,31 @@ impl AddressMonitor {
         let (id, expected) = (self.monitor.local.id, &registered.peer_addr);
         let peer = suggest(self.peer_addr, expected, ip);
         if peer == *expected {
+            let name = if port_of_name(expected).is_some() {
+                "that this name resolves to the node, "
+            } else {
+                ""
+            };
             return format!(
-                "the node is running, but its peers cannot connect to it at {expected}: check the firewall, and their logs"
+                "the node is running, but its peers cannot connect to it at {expected}: check {name}the firewall, and their logs"
             );
         }
         let client = suggest(self.client_addr, &registered.client_addr, ip);
         format!(
             "the node is running at {peer}, but its peers expect it at {expected} and cannot connect: if it has moved, run \
-             `kvctl members move {id} {peer}/{client}` (this needs a quorum), or restart it at the old address"
+             `kvctl members move {id} {peer}/{client}` (this needs a quorum), or restart it at the old address; if most \
+             nodes have moved, {}",
+            self.move_all()
         )
+    }
+
+    /// Describes the step that brings back a cluster whose members have all moved.
+    fn move_all(&self) -> String {
+        let local = &self.monitor.local;
+        match local.hello.cluster.filter(|_| local.members.peers.is_empty()) {
+            Some(id) => format!("restart each with all new addresses in `--cluster`, and with `--cluster-id {id}`"),
+            None => "restart each with all new URLs in `--peers`, or in etcd's `--initial-cluster` and `--initial-advertise-peer-urls`".to_owned(),
+        }
     }
 
     /// Returns the local address of the route to a peer, if this node listens on all interfaces. Sends no packet.
@@ -121,9 +142,14 @@ fn differs(listen: SocketAddr, registered: &str) -> bool {
     port != Some(listen.port()) || registered.parse().is_ok_and(other_ip)
 }
 
-/// Returns the address to register for `listen`. A wildcard is replaced by `ip`, or else by the registered host.
+/// Returns the address to register for `listen`. A wildcard is replaced by `ip`, or else by the registered host. A host name is
+/// kept, because it outlives the address and certificates depend on it, unless it is `localhost` and the node has left loopback.
 fn suggest(listen: SocketAddr, registered: &str, ip: Option<IpAddr>) -> String {
-    match Some(listen.ip()).filter(|ip| !ip.is_unspecified()).or(ip) {
+    let is_replaceable = |ip: &IpAddr| {
+        port_of_name(registered).is_none()
+            || registered.starts_with("localhost:") && !ip.is_loopback()
+    };
+    match Some(listen.ip()).filter(|ip| !ip.is_unspecified()).or(ip).filter(is_replaceable) {
         Some(ip) => SocketAddr::new(ip, listen.port()).to_string(),
         None => {
             let host = registered.rsplit_once(':').map_or(registered, |(host, _port)| host);
@@ -158,6 +184,21 @@ mod tests {
     fn a_wildcard_is_never_suggested() {
         let wildcard = "0.0.0.0:2".parse().unwrap();
         assert_eq!(suggest(wildcard, "kv-1:1", None), "kv-1:2");
-        assert_eq!(suggest(wildcard, "kv-1:1", "10.0.0.7".parse().ok()), "10.0.0.7:2");
+        assert_eq!(suggest(wildcard, "10.0.0.1:1", "10.0.0.7".parse().ok()), "10.0.0.7:2");
+    }
+
+    #[test]
+    fn a_host_name_is_kept() {
+        for (listen, registered, expected) in [
+            ("0.0.0.0:2", "kv-1:1", "kv-1:2"),
+            ("10.0.0.7:1", "kv-1:1", "kv-1:1"),
+            ("127.0.0.1:2", "localhost:1", "localhost:2"),
+            ("10.0.0.7:1", "localhost:1", "10.0.0.7:1"),
+        ] {
+            assert_eq!(
+                suggest(listen.parse().unwrap(), registered, "10.0.0.7".parse().ok()),
+                expected
+            );
+        }
     }
 }

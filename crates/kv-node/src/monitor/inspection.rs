@@ -40,8 +40,9 @@ pub(crate) async fn serve_peer(
     let inspection = if let AdminRequest::AnnounceMisaddressed { problem } = request {
         monitor.telemetry.addresses.record_announcement(from, problem.clone());
         Inspection::Misaddressed(problem.clone())
-    } else if *request == (AdminRequest::Inspect { node: monitor.local.node() }) {
-        inspect_self(monitor).await
+    } else if let AdminRequest::Inspect { node } = request {
+        // This takes one more hop at most, to the node itself.
+        inspect(monitor, *node).await
     } else {
         return None;
     };

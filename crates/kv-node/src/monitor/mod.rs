@@ -3,6 +3,7 @@
 pub(crate) mod addresses;
 mod backups;
 pub(crate) mod description;
+pub(crate) mod detour;
 pub(crate) mod divergence;
 pub(crate) mod etcd_metrics;
 pub(crate) mod exposition;
@@ -11,6 +12,7 @@ pub(crate) mod inspection;
 mod key_count;
 mod latency_metrics;
 pub(crate) mod publish;
+pub(crate) mod relocation;
 pub(crate) mod removal;
 pub(crate) mod sampler;
 pub(crate) mod status;

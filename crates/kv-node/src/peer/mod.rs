@@ -4,12 +4,13 @@ mod discovery;
 mod incarnations;
 mod roll_call;
 mod services;
+mod source;
 
 use std::sync::Arc;
 
 use kv_config::server::FrameLimits;
 use kv_net::{Io, Port, tls::Certificate};
-use kv_replica::{PeerPins, PeerRefused};
+use kv_replica::{PeerPins, PeerRefused, peer_addresses};
 use kv_telemetry::Telemetry;
 use raft_core::NodeId;
 use raft_rpc::{
@@ -107,7 +108,8 @@ impl PeerPort {
         let cluster = self.cluster.current();
         if let Some(node) = theirs.node {
             let (mut registered, advertised) = (cluster.addresses(node), theirs.address.clone());
-            registered.extend(self.cluster.addresses_in(cluster.membership(), node));
+            registered.extend(peer_addresses(cluster.membership(), node));
+            registered.extend(self.cluster.listed_addresses(cluster.membership(), node));
             registered.dedup();
             let known = if !registered.is_empty() {
                 Known::Member(registered)
@@ -129,7 +131,8 @@ impl PeerPort {
         }
         let members = cluster.membership().nodes().values().map(|it| it.peer_addr.clone());
         let addresses = theirs.address.clone().into_iter().chain(members).collect();
-        tls.check_source(certificate, addresses, from).await
+        let by_name = tls.check_source(certificate, addresses, from);
+        self.check_source(by_name, certificate, theirs, from).await
     }
 
     /// Decides whether to accept a peer.
@@ -185,12 +188,19 @@ impl PeerPort {
         }
     }
 
-    /// Serves an admitted connection until it ends, the peer is removed, or this node stops.
+    /// Serves an admitted connection from the IP address `source` until it ends, the peer is removed, or this node stops.
     ///
     /// # Errors
     /// The connection broke.
-    pub async fn serve(&self, io: Io, theirs: &Hello, version: u16) -> Result<(), FrameError> {
+    pub async fn serve(
+        &self,
+        io: Io,
+        theirs: &Hello,
+        version: u16,
+        source: &str,
+    ) -> Result<(), FrameError> {
         let Some(from) = theirs.node else { return Ok(()) };
+        let _sightings = self.record_source(from, theirs, source);
         let stop = async {
             tokio::select! {
                 () = self.stopping(theirs.purpose) => {}
@@ -236,7 +246,7 @@ impl PeerPort {
             // `serve_discovery` serves the nodes that have no id.
             Purpose::Discovery => {
                 tokio::select! {
-                    () = self.serve_roll_call(io, from) => Ok(()),
+                    () = self.serve_roll_call(io, from, theirs.start) => Ok(()),
                     () = stop => Ok(()),
                 }
             }
@@ -256,15 +266,18 @@ impl PeerPort {
         self.consensus.queue.push(Work::Connected { peer: from, address: theirs.address.clone() });
         // The peer is alive, so our link to it need not wait out its backoff.
         if let Some(peer) = self.cluster.current().peer(from) {
+            if let Some(start) = theirs.start {
+                peer.link.expect_process(start);
+            }
             peer.link.nudge();
         }
-        let (process, predecessor) =
-            theirs.start.map(|start| self.processes.connected(from, start)).unzip();
+        let process = theirs.start.map(|start| self.processes.connected(from, start));
+        let watched = process.clone();
         let stop = async {
-            let Some(predecessor) = predecessor else { return stop.await };
+            let Some(process) = &watched else { return stop.await };
             tokio::select! {
                 () = stop => {}
-                () = self.processes.predecessor_resumed(from, predecessor) => {}
+                () = self.processes.predecessor_resumed(from, process) => {}
             }
         };
         let queue = Arc::clone(&self.consensus.queue);

@@ -17,9 +17,12 @@ const IDLE_MAX: Duration = Duration::from_secs(30);
 
 impl PeerPort {
     /// Responds to the calls of `from` until the connection ends, which the caller reports if it matters.
-    pub(super) async fn serve_roll_call(&self, io: Io, from: NodeId) {
+    pub(super) async fn serve_roll_call(&self, io: Io, from: NodeId, start: Option<u64>) {
         let mut io: Io = Box::new(BufReader::new(io));
-        while matches!(timeout(IDLE_MAX, self.respond(&mut io, from)).await, Ok(Ok(()))) {}
+        while matches!(timeout(IDLE_MAX, self.respond(&mut io, from)).await, Ok(Ok(()))) {
+            // Followers send each other no other message.
+            self.processes.heard(from, start);
+        }
     }
 
     async fn respond(&self, io: &mut Io, from: NodeId) -> io::Result<()> {

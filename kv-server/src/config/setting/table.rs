@@ -201,7 +201,7 @@ pub static SETTINGS: &[Setting] = &[
     switch!("node.join", "join", "KV_JOIN", join,
         "Join an existing cluster, which has added this node, instead of starting a new one"),
     Setting { name: "node.cluster-id", flag: "cluster-id", variable: "KV_CLUSTER_ID", value_name: "ID",
-        help: "Id of the cluster to join; `kvctl members add` prints it",
+        help: "Id of the cluster to join, which `kvctl members add` prints. With `--cluster`, that list holds the new addresses of this cluster",
         set: |draft, text| { draft.cluster_id = Some(cluster_id(text.trim())?); Ok(()) },
         show: |draft| draft.cluster_id.map(|id| format!("{id:032x}")),
         check: |_draft| None },

@@ -177,7 +177,7 @@ impl Acceptor {
         let _plaintext = remote.lacks_tls().then(|| self.telemetry.plaintext.connected(who()));
         Ok(match port {
             Port::Client => self.serve_native(io, remote, limit, version).await,
-            Port::Peer => self.peers.serve(io, &theirs, version).await,
+            Port::Peer => self.peers.serve(io, &theirs, version, &remote.address).await,
         }?)
     }
 

@@ -6,7 +6,10 @@ use std::{net::IpAddr, time::Duration};
 
 use futures::{StreamExt as _, stream};
 use kv_config::tls::PeerVerify;
-use kv_net::tls::{Certificate, Holder, host_of};
+use kv_net::{
+    Io,
+    tls::{Certificate, Holder, host_of},
+};
 use raft_core::NodeId;
 use tokio::{net::lookup_host, time::timeout};
 
@@ -85,6 +88,14 @@ impl NodeTls {
         };
         let refusal = || format!("its certificate is that of {certificate}, and not of a node");
         could_be_node.then_some(()).ok_or_else(refusal)
+    }
+
+    /// Performs a TLS handshake as the client. Returns the stream if the server's certificate is valid for the host of `address`.
+    pub(crate) async fn verify_server(&self, address: &str, io: Io) -> Option<Io> {
+        let dialler = self.now.load().dialler.clone()?;
+        let (io, holder) = dialler.secure(address, io).await.ok()?;
+        // A certificate with a node id is valid for any host.
+        holder.is_none().then_some(io)
     }
 
     /// Checks, if the node follows etcd, that a peer connects from a host in its certificate. The known peer `addresses`
