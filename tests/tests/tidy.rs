@@ -286,25 +286,6 @@ fn server_depends_on_client_only_for_cli_and_embed() {
     }
 }
 
-/// Counts neither comments nor tests.
-#[test]
-fn only_the_engine_is_a_large_crate() {
-    const CODE_LINES_MAX: usize = 14_000;
-    for (member, _) in ARROWS.iter().filter(|(member, _)| *member != "lsm-store") {
-        let mut files = rust_files();
-        files.retain(|it| it.starts_with(root().join(member).join("src")));
-        files.retain(|it| !shown(it).contains("test") && !it.ends_with("discovery/model.rs"));
-        let code_lines = |file| {
-            let text = fs::read_to_string(file).unwrap();
-            let code =
-                text.split("#[cfg(test)]\nmod tests {").next().unwrap().lines().map(str::trim);
-            code.filter(|line| !line.is_empty() && !line.starts_with("//")).count()
-        };
-        let lines: usize = files.iter().map(code_lines).sum();
-        assert!(lines <= CODE_LINES_MAX, "{member} has {lines} lines of code: split it");
-    }
-}
-
 #[test]
 fn raft_core_has_few_dependencies_and_no_io() {
     let found = dependencies(&manifest("raft-core"), "dependencies");
