@@ -55,6 +55,11 @@ pub(crate) struct Progress {
     pub(crate) full_until: Micros,
     /// The latest round-trip time that did not include the peer's disk.
     pub(crate) round_trip: Duration,
+    /// The shortest round-trip time, and the last time that one was not much longer.
+    round_trip_min: Duration,
+    unqueued_at: Micros,
+    /// The last time that the driver saw the writes that the peer forwards arrive slowly.
+    pub(crate) forwarding_slow_at: Option<Micros>,
     /// The recent time from sending entries until their acknowledgement. It rises at once, and falls gradually.
     ack_time: Duration,
     /// The latest message that the peer has responded to, among those that keep their order.
@@ -87,6 +92,8 @@ struct CatchUp {
     short_rounds: u8,
 }
 
+/// A round trip that takes this much longer than the shortest has waited in a queue.
+const QUEUEING_MAX: Duration = Duration::from_millis(20);
 /// An acknowledgement may take this fraction of a heartbeat longer than twice the usual time.
 const JITTER_DIVISOR: u32 = 10;
 
@@ -173,6 +180,9 @@ impl Progress {
             receiving_at: now,
             full_until: Micros(0),
             round_trip: Duration::ZERO,
+            round_trip_min: Duration::MAX,
+            unqueued_at: now,
+            forwarding_slow_at: None,
             ack_time: Duration::ZERO,
             last_ordered: ProbeId(0),
             heard: false,
@@ -220,12 +230,26 @@ impl Progress {
         self.can_store(now, config).then(|| in_transit.map_or(now, |message| message.sent_at))
     }
 
+    /// Returns whether the writes that the peer forwards have arrived slowly within the last `span`.
+    pub(crate) fn forwards_slowly(&self, now: Micros, span: Duration) -> bool {
+        self.forwarding_slow_at.is_some_and(|at| now.since(at) < span)
+    }
+
+    /// Returns whether every response within the last `span` has waited in a queue on its way.
+    pub(crate) fn is_queued(&self, now: Micros, span: Duration) -> bool {
+        now.since(self.unqueued_at) >= span
+    }
+
     /// Measures the link and the disk with an acknowledgement up to `matched` of message `id`, sent at `echo`.
     pub(crate) fn measure(&mut self, id: ProbeId, matched: LogIndex, echo: Micros, now: Micros) {
         if !id.prev_was_acknowledged() {
             self.last_ordered = self.last_ordered.max(id);
         }
         let took = now.since(echo);
+        self.round_trip_min = self.round_trip_min.min(took);
+        if took <= self.round_trip_min + QUEUEING_MAX {
+            self.unqueued_at = now;
+        }
         self.round_trip = if matched > self.matched { self.round_trip.min(took) } else { took };
         if let Flow::Replicate(window) = &self.flow
             && let Some(oldest) = window.inflight.front().filter(|it| it.last <= matched)

@@ -23,6 +23,9 @@ struct Load {
     slow_apply: BTreeMap<NodeId, u64>,
     /// The nodes whose timers fire only once in so many ticks.
     slow_timers: BTreeMap<NodeId, u64>,
+    /// The nodes whose messages to node 1 take a few ticks, and those messages with the tick of their arrival.
+    delayed: Vec<NodeId>,
+    in_flight: VecDeque<(u64, Envelope)>,
     ticks: u64,
     rejected: usize,
 }
@@ -39,7 +42,18 @@ impl Load {
         cluster.run_until(cluster.now.after(Duration::from_millis(200)));
         assert_eq!(cluster.leaders(), [n(1)], "node 1 leads");
         let (slow_links, slow_disks, slow_apply, slow_timers) = Default::default();
-        Self { cluster, slow_links, slow_disks, slow_apply, slow_timers, ticks: 0, rejected: 0 }
+        let (delayed, in_flight, ticks, rejected) = Default::default();
+        Self {
+            cluster,
+            slow_links,
+            slow_disks,
+            slow_apply,
+            slow_timers,
+            delayed,
+            in_flight,
+            ticks,
+            rejected,
+        }
     }
 
     fn with_slow_links(count: u64, slow: &[u64]) -> Self {
@@ -57,19 +71,21 @@ impl Load {
 
     /// Runs for `seconds`, and offers a command once in `interval` ticks.
     fn run(&mut self, seconds: u64, interval: u64) {
-        for _ in 0..seconds * 100 {
-            self.ticks += 1;
-            self.cluster.now = self.cluster.now.after(TICK);
-            for leader in self.cluster.leaders() {
-                match (self.ticks % interval, self.raft(leader).proposal_capacity()) {
-                    (0, Some(0)) => self.rejected += 1,
-                    (0, _) => _ = self.cluster.propose(leader, vec![Bytes::from_static(b"x")]),
-                    _ => {}
-                }
+        (0..seconds * 100).for_each(|_| self.tick(interval));
+    }
+
+    fn tick(&mut self, interval: u64) {
+        self.ticks += 1;
+        self.cluster.now = self.cluster.now.after(TICK);
+        for leader in self.cluster.leaders() {
+            match (self.ticks % interval, self.raft(leader).proposal_capacity()) {
+                (0, Some(0)) => self.rejected += 1,
+                (0, _) => _ = self.cluster.propose(leader, vec![Bytes::from_static(b"x")]),
+                _ => {}
             }
-            self.cluster.ids().into_iter().for_each(|id| self.run_node(id));
-            self.run_network();
         }
+        self.cluster.ids().into_iter().for_each(|id| self.run_node(id));
+        self.run_network();
     }
 
     fn run_node(&mut self, id: NodeId) {
@@ -100,9 +116,15 @@ impl Load {
                 self.cluster.deliver(message);
             }
         }
+        while let Some((_, message)) = self.in_flight.pop_front_if(|(at, _)| *at <= self.ticks) {
+            self.cluster.deliver(message);
+        }
         while let Some(message) = self.cluster.network.pop_front() {
             match self.slow_links.get_mut(&message.from) {
                 Some((_, queue)) if message.msg.is_ordered() => queue.push_back(message),
+                None if message.to == n(1) && self.delayed.contains(&message.from) => {
+                    self.in_flight.push_back((self.ticks + 4, message))
+                }
                 Some(_) | None => self.cluster.deliver(message),
             }
         }
@@ -204,6 +226,21 @@ fn starved_leader_is_replaced_but_a_busy_one_stays() {
         load.slow_timers.insert(n(1), ticks);
         load.run(5, 10);
         assert_eq!(load.cluster.leaders() == [n(1)], stays, "it runs once in {ticks} ticks");
+        assert_eq!(load.cluster.leaders().len(), 1);
+    }
+}
+
+#[test]
+fn slow_forwarding_replaces_the_leader_only_if_its_own_link_is_the_cause() {
+    for (delayed, stays) in [(vec![n(2)], true), (vec![n(2), n(3)], false)] {
+        let mut load = Load::start(3);
+        load.delayed = delayed;
+        for _ in 0..400 {
+            let now = load.cluster.now;
+            load.raft(n(1)).report_slow_forwarding(now, n(2));
+            load.tick(10);
+        }
+        assert_eq!(load.cluster.leaders() == [n(1)], stays);
         assert_eq!(load.cluster.leaders().len(), 1);
     }
 }

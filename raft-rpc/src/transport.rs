@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::{
     ClusterId, ForwardClient, FrameError, HandshakeError, Hello, KvClient, NoCommonVersion,
-    PeerClient, Purpose, Refusal, RepairsClient, SnapshotsClient, client_transport,
+    PeerClient, Purpose, Refusal, RepairsClient, SendBacklog, SnapshotsClient, client_transport,
     codec::pacing::{PACING_SINCE, Paced},
     handshake,
 };
@@ -188,11 +188,36 @@ pub async fn connect_forward(
     expected: NodeId,
     options: &ConnectOptions,
 ) -> Result<Connection<ForwardClient>, ConnectError> {
-    let ours = Hello { purpose: Purpose::Forward, ..ours.clone() };
-    let (io, server, version) = connect(connector, address, &ours, Some(expected), options).await?;
+    let connected = connect_forward_with_backlog(connector, address, ours, expected, options).await;
+    connected.map(|(connection, _backlog)| connection)
+}
+
+/// Like [`connect_forward`], and also returns the connection's backlog. It stays empty before protocol version 10.
+///
+/// # Errors
+/// Fails if the connection or the handshake fails.
+pub async fn connect_forward_with_backlog(
+    connector: &dyn Connector,
+    address: &str,
+    ours: &Hello,
+    expected: NodeId,
+    options: &ConnectOptions,
+) -> Result<(Connection<ForwardClient>, SendBacklog), ConnectError> {
+    let (ours, backlog) =
+        (Hello { purpose: Purpose::Forward, ..ours.clone() }, SendBacklog::default());
+    let (mut io, server, version) =
+        connect_unpaced(connector, address, &ours, Some(expected), options).await?;
+    if version >= PACING_SINCE {
+        io = Box::new(
+            Paced::dialler(io, version, options.max_frame_bytes).report_to(backlog.clone()),
+        );
+    }
     let new =
         ForwardClient::new(config(options), client_transport(io, version, options.max_frame_bytes));
-    Ok(Connection { client: new.client, server, version, dispatch: Box::pin(new.dispatch) })
+    Ok((
+        Connection { client: new.client, server, version, dispatch: Box::pin(new.dispatch) },
+        backlog,
+    ))
 }
 
 /// Connects to the peer port of node `expected` at `address` to fetch a snapshot.

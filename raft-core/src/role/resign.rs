@@ -2,7 +2,8 @@
 //!
 //! | cause | evidence |
 //! |---|---|
-//! | its links | entries are late in reaching a quorum, whose heartbeats arrive (`uncommitted.rs`) |
+//! | its outgoing link | entries are late in reaching a quorum, whose heartbeats arrive (`uncommitted.rs`) |
+//! | its incoming link | forwarded writes arrive slowly, and delay the responses of the other voters too |
 //! | its processor | its heartbeat timer keeps firing late |
 //! | its state machine | it makes progress, but a voter applies the same entries much faster (`stall.rs`) |
 //!
@@ -14,11 +15,11 @@
 //!    campaigns later than the others.
 //! 2. A node that has resigned, or has found no successor because of rule 1, backs off exponentially.
 
-use alloc::collections::BTreeMap;
+use alloc::{collections::BTreeMap, vec::Vec};
 use core::time::Duration;
 
 use super::{Leader, Role, uncommitted::late_after};
-use crate::{Config, Micros, NodeId, common::Common, raft::Raft};
+use crate::{Config, Micros, NodeId, common::Common, progress::Progress, raft::Raft};
 
 /// A node has just been the leader for this many stall thresholds.
 const RECENT_STALLS: u32 = 10;
@@ -113,10 +114,26 @@ impl Leader {
     pub(super) fn check_slowness(&mut self, common: &mut Common, due: Micros) {
         let (now, config) = (common.now, &common.config);
         let is_starved = self.slowness.on_heartbeat(now, config, due);
-        let Some(since) = self.check_delivery(common).or(is_starved.then_some(now)) else { return };
+        let is_slow = is_starved || self.is_intake_slow(common);
+        let Some(since) = self.check_delivery(common).or(is_slow.then_some(now)) else { return };
         if self.slowness.extend(now, config, since) >= late_after(config) + config.persist_stall {
-            self.resign(common, |_, _| true);
+            // The slow link may be at the other end, and would then hold up the whole cluster.
+            let span = config.persist_stall;
+            let suspects = Vec::from_iter(
+                self.peers.iter().filter(|it| it.forwards_slowly(now, span)).map(|it| it.id),
+            );
+            let is_alone = suspects.len() == 1;
+            self.resign(common, |_, id| !(is_alone && suspects.contains(&id)));
         }
+    }
+
+    /// Returns whether forwarded writes are held up at this node's end of their way, which all voters share.
+    fn is_intake_slow(&self, common: &Common) -> bool {
+        let (now, span) = (common.now, common.config.election_min);
+        let is_source = |peer: &Progress| peer.forwards_slowly(now, span);
+        let mut voters = self.peers.iter().filter(|peer| common.membership().is_voter(peer.id));
+        self.peers.iter().any(is_source)
+            && voters.all(|it| is_source(it) || it.is_queued(now, span))
     }
 
     /// Gives way to a voter that `is_faster`, if a quorum can do without this node and the rules on trials allow it.
@@ -161,10 +178,20 @@ impl Raft {
     /// Reports that `peer` drops new entries until `until`, because its disk is full. A leader then relies on it neither as
     /// a successor, nor to commit an entry that the other follower may have committed on its own.
     pub fn report_peer_full(&mut self, peer: NodeId, until: Micros) {
-        if let Role::Leader(leader) = &mut self.role
-            && let Some(peer) = leader.peers.iter_mut().find(|it| it.id == peer)
-        {
+        if let Some(peer) = self.progress_of(peer) {
             peer.full_until = until;
         }
+    }
+
+    /// Reports that the writes that `peer` forwards to this node take long to arrive. Repeat it while that lasts.
+    pub fn report_slow_forwarding(&mut self, now: Micros, peer: NodeId) {
+        if let Some(peer) = self.progress_of(peer) {
+            peer.forwarding_slow_at = Some(now);
+        }
+    }
+
+    fn progress_of(&mut self, id: NodeId) -> Option<&mut Progress> {
+        let Role::Leader(leader) = &mut self.role else { return None };
+        leader.peers.iter_mut().find(|peer| peer.id == id)
     }
 }

@@ -5,7 +5,7 @@
 //! connection, so that stalled writes cannot delay them.
 //!
 //! The caller gets one of three results:
-//! * The write was not sent (no connection, or a full queue). It had no effect, and can be retried elsewhere.
+//! * The write was not sent (no connection, a full queue, or a link that cannot carry the load). It had no effect, and can be retried elsewhere.
 //! * The write was sent, but the connection broke, the leader changed or the call timed out. Its outcome is unknown. A
 //!   deposed leader may be frozen and never respond.
 //! * The leader's response, or this node's own if it applies the write first (`handle/forwarded.rs`).
@@ -23,13 +23,13 @@ use kv_state::{Footprint, jobs::Answer};
 use kv_types::{AdminRequest, CLIENT_FRAME_BYTES, WireError, first_release};
 use raft_core::NodeId;
 use raft_rpc::{
-    ConnectOptions, Connection, ForwardClient, ForwardedCommand, FrameError, Purpose,
-    connect_forward, context_for,
+    ConnectOptions, Connection, ForwardClient, ForwardedCommand, FrameError, Purpose, SendBacklog,
+    connect_forward_with_backlog, context_for,
 };
 use tarpc::client::RpcError;
 use tokio::sync::mpsc;
 
-use crate::{cluster::ClusterHandle, handle::forwarded::Reply};
+use crate::{base::memory::overloaded, cluster::ClusterHandle, handle::forwarded::Reply};
 
 const LOG_TARGET: &str = "kv_server::server::forward";
 
@@ -39,6 +39,10 @@ const QUEUE_CALLS: usize = 1_024;
 pub(crate) const IN_FLIGHT_MAX: usize = 64;
 /// The first protocol version whose leaders defer responses.
 const DEFERS_SINCE: u16 = 10;
+/// A write is rejected if those ahead of it have waited for the link for this long, and for one part in so many of its
+/// timeout. The rest is needed for a queue that has grown since, for the leader's queue, and for the commit.
+const SHED_DELAY_MIN: Duration = Duration::from_millis(250);
+const SHED_TIMEOUT_PARTS: u32 = 8;
 /// The time that the leader's response may take beyond the caller's deadline.
 const GRACE: Duration = Duration::from_millis(100);
 
@@ -151,8 +155,8 @@ impl Lane {
                 () = replaced(&self.cluster, self.peer) => None,
             };
             match connection {
-                Some(connection) => {
-                    self.session(connection, &mut jobs).await;
+                Some((connection, backlog)) => {
+                    self.session(connection, &backlog, &mut jobs).await;
                 }
                 None => {
                     let error = WireError::NoLeader { node: self.cluster.local.node() };
@@ -164,12 +168,17 @@ impl Lane {
         }
     }
 
-    async fn dial(&self) -> Option<Connection<ForwardClient>> {
+    async fn dial(&self) -> Option<(Connection<ForwardClient>, SendBacklog)> {
         let ours = self.cluster.hello(Purpose::Forward);
         let known = self.cluster.current().peer(self.peer).cloned();
         for address in known.into_iter().flat_map(|peer| peer.candidates()) {
-            let dialled =
-                connect_forward(&*self.connector, &address, &ours, self.peer, &self.options);
+            let dialled = connect_forward_with_backlog(
+                &*self.connector,
+                &address,
+                &ours,
+                self.peer,
+                &self.options,
+            );
             match dialled.await {
                 Ok(connection) => return Some(connection),
                 Err(error) => {
@@ -193,7 +202,12 @@ impl Lane {
 
     /// Forwards jobs until the connection ends, or the peer loses leadership with calls in flight. The Raft link
     /// detects a dead peer first, so a break of that link ends this connection too.
-    async fn session(&mut self, connection: Connection<ForwardClient>, jobs: &mut Vec<ForwardJob>) {
+    async fn session(
+        &mut self,
+        connection: Connection<ForwardClient>,
+        backlog: &SendBacklog,
+        jobs: &mut Vec<ForwardJob>,
+    ) {
         let Connection { client, mut dispatch, version, .. } = connection;
         let Some(mut link) = self.cluster.current().peer(self.peer).map(|it| it.link.watch())
         else {
@@ -204,6 +218,7 @@ impl Lane {
         let mut in_flight = FuturesUnordered::new();
         let (mut calls, mut deferral) = (Vec::new(), Deferral::default());
         loop {
+            shed(jobs, backlog, self.cluster.local.node());
             // A batch is answered as a whole, so cheap writes must not share one with those that the leader measures first.
             let mut measured = jobs.extract_if(.., |job| job.request.is_measured()).collect();
             for jobs in [&mut *jobs, &mut measured] {
@@ -247,6 +262,22 @@ impl Lane {
 async fn replaced(cluster: &ClusterHandle, peer: NodeId) {
     let mut leadership = cluster.consensus.leadership.subscribe();
     drop(leadership.wait_for(|known| known.leader.is_some_and(|leader| leader != peer)).await);
+}
+
+/// Rejects the writes that would wait too long for the link. Otherwise, its queue would grow until every write times out.
+fn shed(jobs: &mut Vec<ForwardJob>, backlog: &SendBacklog, node: u64) {
+    let length = |job: &ForwardJob| match &job.request {
+        Forwarded::Write { command, .. } => command.len(),
+        Forwarded::Admin(_) => 0,
+    };
+    let delay = backlog.delay(jobs.iter().map(length).sum());
+    if delay < SHED_DELAY_MIN {
+        return;
+    }
+    let too_soon = Instant::now() + delay * SHED_TIMEOUT_PARTS;
+    for job in jobs.extract_if(.., |job| length(job) > 0 && job.deadline < too_soon) {
+        job.slot.fill(Err(overloaded(node)));
+    }
 }
 
 /// Removes the next batch: as many writes as fit in `bytes_max` but at least one, or a single administrative request.

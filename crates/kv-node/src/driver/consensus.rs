@@ -325,6 +325,7 @@ impl ConsensusDriver {
             // The caller may have ended.
             Work::RepairStatus(reply) => drop(reply.send(self.consensus.repair_status())),
             Work::Repair(report) => self.consensus.on_repair(now, report),
+            Work::SlowForwarding(peer) => self.consensus.report_slow_forwarding(now, peer),
             Work::PurgeLog => self.consensus.purge_log(now),
             Work::CpuSaturated(is_saturated) => self.consensus.set_cpu_saturated(is_saturated),
             Work::Stop => return true,

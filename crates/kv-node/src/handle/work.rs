@@ -49,6 +49,8 @@ pub(crate) enum Work {
     },
     /// An incoming peer connection has closed. This follows all its messages.
     Disconnected(NodeId),
+    /// A peer's forwarded writes take long to arrive.
+    SlowForwarding(NodeId),
     /// A step of the roll call with a peer.
     RollCall(NodeId, RollCallWork),
     /// A request for the status.

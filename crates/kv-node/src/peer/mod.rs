@@ -213,7 +213,14 @@ impl PeerPort {
             Purpose::Forward => {
                 let service = ForwardService::new(self, from, version);
                 let account = Arc::clone(&service.account);
-                let transport = server_transport(account.meter(io), version, self.frames.client);
+                let queue = Arc::clone(&self.consensus.queue);
+                let slow = move || queue.push(Work::SlowForwarding(from));
+                let transport = raft_rpc::forward_server_transport(
+                    account.meter(io),
+                    version,
+                    self.frames.client,
+                    slow,
+                );
                 let overloaded = |request: &_| overloaded_forward(self.local.node(), request);
                 let limit = self.local.limits.requests_per_connection;
                 tokio::select! {

@@ -34,9 +34,17 @@ pub struct HeldWrites<W> {
 struct Batch<W> {
     proposals: Vec<Proposal<W>>,
     until: Micros,
+    /// The end of its wait for the links, which leaves it time to commit over them.
+    shed_at: Micros,
 }
 
 impl<W> Batch<W> {
+    fn may_wait(&self, now: Micros, consensus: &Consensus<W>) -> bool {
+        // The next leader may have faster links.
+        let is_transferring = || consensus.core().status().transferring_to.is_some();
+        now < self.until && (now < self.shed_at || !consensus.is_congested() || is_transferring())
+    }
+
     fn bytes(&self) -> usize {
         self.proposals.iter().map(|proposal| proposal.command.len()).sum()
     }
@@ -58,8 +66,8 @@ impl<W> HeldWrites<W> {
         timeout: Duration,
         is_reclaiming: &impl Fn() -> bool,
     ) {
-        let until = now.after(HOLD_MAX.min(timeout / 2));
-        self.submit(now, consensus, Batch { proposals, until }, is_reclaiming);
+        let (until, shed_at) = (now.after(HOLD_MAX.min(timeout / 2)), now.after(timeout / 4));
+        self.submit(now, consensus, Batch { proposals, until, shed_at }, is_reclaiming);
     }
 
     /// Queues the batches that need not or cannot wait any longer.
@@ -74,7 +82,7 @@ impl<W> HeldWrites<W> {
         }
         let must_wait = is_undecided(consensus, is_reclaiming);
         for batch in std::mem::take(&mut self.batches) {
-            if must_wait && now < batch.until {
+            if must_wait && batch.may_wait(now, consensus) {
                 self.batches.push_back(batch);
             } else {
                 self.bytes -= batch.bytes();
@@ -96,12 +104,17 @@ impl<W> HeldWrites<W> {
         batch: Batch<W>,
         is_reclaiming: &impl Fn() -> bool,
     ) {
-        let Batch { proposals, until } = batch;
-        let may_hold = now < until && self.batches.len() < BATCHES_MAX && self.bytes < BYTES_MAX;
+        let may_wait = batch.may_wait(now, consensus);
+        let Batch { proposals, until, shed_at } = batch;
+        let may_hold = may_wait && self.batches.len() < BATCHES_MAX && self.bytes < BYTES_MAX;
         let mut rest = proposals.into_iter();
         while let Some(next) = rest.next() {
             if may_hold && is_undecided(consensus, is_reclaiming) && adds_data(&next.command) {
-                let held = Batch { proposals: std::iter::once(next).chain(rest).collect(), until };
+                let held = Batch {
+                    proposals: std::iter::once(next).chain(rest).collect(),
+                    until,
+                    shed_at,
+                };
                 self.bytes += held.bytes();
                 self.batches.push_back(held);
                 return;

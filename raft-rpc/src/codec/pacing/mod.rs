@@ -17,6 +17,7 @@
 //!
 //! Every operation drives both directions, so one task must own the whole stream.
 
+mod backlog;
 mod incoming;
 mod outgoing;
 mod window;
@@ -35,6 +36,7 @@ use tokio::{
     time::{Instant, Sleep, sleep_until},
 };
 
+pub use self::backlog::SendBacklog;
 use self::{
     incoming::{Arrival, Incoming},
     outgoing::Outgoing,
@@ -73,11 +75,14 @@ pub(crate) struct Paced {
     /// The time of the last byte received, and of the last complete frame.
     read_at: Instant,
     frame_at: Instant,
+    /// Whether the remote end may pause between frames, so that a frame's delay counts from its first byte.
+    has_pauses: bool,
     /// The last acknowledgement sent, and its time.
     acked: (u64, Instant),
     stall: Option<Pin<Box<Sleep>>>,
     on_congestion: Box<dyn Fn() + Send>,
     reported_at: Instant,
+    backlog: Option<SendBacklog>,
 }
 
 impl Paced {
@@ -93,10 +98,12 @@ impl Paced {
             read_end: None,
             read_at: now,
             frame_at: now,
+            has_pauses: false,
             acked: (0, now),
             stall: None,
             on_congestion: Box::new(|| {}),
             reported_at: now,
+            backlog: None,
         }
     }
 
@@ -113,6 +120,16 @@ impl Paced {
     /// slows down with a large window in flight.
     pub(crate) fn on_congestion(self, report: impl Fn() + Send + 'static) -> Self {
         Self { on_congestion: Box::new(report), ..self }
+    }
+
+    /// Keeps `backlog` up to date.
+    pub(crate) fn report_to(self, backlog: SendBacklog) -> Self {
+        Self { backlog: Some(backlog), ..self }
+    }
+
+    /// Declares that the remote end sends no heartbeats, so that a pause between frames is no sign of congestion.
+    pub(crate) fn with_pauses(self) -> Self {
+        Self { has_pauses: true, ..self }
     }
 
     /// Returns whether the remote end acknowledges the parts of a frame.
@@ -150,6 +167,9 @@ impl Paced {
         // Acknowledgements may be stuck behind data that the codec does not read until it can write.
         let expects_acks = self.read_end.is_none() && !self.incoming.is_full();
         self.outgoing.commit(expects_acks);
+        if let Some(backlog) = &self.backlog {
+            backlog.set(self.outgoing.waiting_since());
+        }
     }
 
     /// Reads all that is available.
@@ -196,6 +216,9 @@ impl Paced {
     fn parse(&mut self) -> io::Result<bool> {
         let now = Instant::now();
         self.read_at = now;
+        if self.has_pauses && !self.incoming.is_within_frame() {
+            self.frame_at = now;
+        }
         let mut is_pinged = false;
         while let Some(arrival) = self.incoming.parse()? {
             match arrival {

@@ -20,8 +20,8 @@ const WAITING_BYTES_MAX: usize = 4 << 20;
 pub(super) struct Outgoing {
     /// The bytes whose order is final.
     pub(super) committed: BytesMut,
-    /// The frames that wait for the window.
-    bulk: VecDeque<Bytes>,
+    /// The frames that wait for the window, each with the time at which it was queued.
+    bulk: VecDeque<(Bytes, Instant)>,
     bulk_bytes: usize,
     /// Whether a part of the first frame in `bulk` has been committed.
     is_fragmented: bool,
@@ -47,6 +47,11 @@ impl Outgoing {
         !self.bulk.is_empty()
     }
 
+    /// Returns when the oldest bulk frame was queued.
+    pub(super) fn waiting_since(&self) -> Option<Instant> {
+        self.bulk.front().map(|(_, queued_at)| *queued_at)
+    }
+
     /// Returns since when bulk data has been waiting for an acknowledgement.
     pub(super) fn blocked_since(&self) -> Option<Instant> {
         self.window.unanswered_since().filter(|_| self.has_bulk())
@@ -54,7 +59,7 @@ impl Outgoing {
 
     /// Returns whether the writer has to wait.
     pub(super) fn is_full(&self) -> bool {
-        let waiting = self.bulk_bytes - self.bulk.front().map_or(0, Bytes::len);
+        let waiting = self.bulk_bytes - self.bulk.front().map_or(0, |(frame, _)| frame.len());
         waiting >= WAITING_BYTES_MAX || self.committed.len() >= 4 * COMMITTED_BYTES
     }
 
@@ -74,11 +79,12 @@ impl Outgoing {
     }
 
     pub(super) fn push_bulk(&mut self, frame: Bytes) {
+        let now = Instant::now();
         if !self.has_bulk() {
-            self.window.on_backlog(Instant::now());
+            self.window.on_backlog(now);
         }
         self.bulk_bytes += frame.len();
-        self.bulk.push_back(frame);
+        self.bulk.push_back((frame, now));
     }
 
     /// Drops the bulk frames that have not been committed in full.
@@ -136,7 +142,7 @@ impl Outgoing {
 
     /// Commits the next bulk frame, or a fragment of it with at most `bytes_max` bytes.
     fn commit_next(&mut self, bytes_max: usize) {
-        let Some(mut frame) = self.bulk.pop_front() else { return };
+        let Some((mut frame, queued_at)) = self.bulk.pop_front() else { return };
         let len = frame.len().min(bytes_max);
         let piece = frame.split_to(len);
         if self.is_fragmented || frame.has_remaining() {
@@ -148,7 +154,7 @@ impl Outgoing {
         self.bulk_bytes -= len;
         self.is_fragmented = frame.has_remaining();
         if self.is_fragmented {
-            self.bulk.push_front(frame);
+            self.bulk.push_front((frame, queued_at));
         }
     }
 
