@@ -228,12 +228,11 @@ impl<'a> Cluster<'a> {
         };
         let is_stalled = |member: &Member<'_>| member.storage() == Some(StorageState::Stalled);
         let is_full = |member: &Member<'_>| member.storage() == Some(StorageState::Full);
-        // A full disk also stops a member, and is the more useful diagnosis.
-        let is_stuck = |member: &Member<'_>| self.is_stuck(member.id) && !is_full(member);
-        let takes_puts = |it: &Member<'_>| {
-            if is_full(it) { it.reports_no_fault() } else { !is_stalled(it) && !is_stuck(it) }
-        };
-        if is_stalled(leader) || !self.has_quorum_of(|it| !is_stalled(it) && !is_stuck(it)) {
+        // A full member that is also stuck does not even take the deletes that would free space.
+        let is_stuck = |member: &Member<'_>| self.is_stuck(member.id);
+        let works = |member: &Member<'_>| !is_stalled(member) && !is_stuck(member);
+        let takes_puts = |it: &Member<'_>| works(it) && (!is_full(it) || it.reports_no_fault());
+        if is_stalled(leader) || !self.has_quorum_of(works) {
             Health::Stalled
         } else if self.is_diverged() {
             Health::Diverged
@@ -425,6 +424,15 @@ mod tests {
             assert_eq!((cluster.is_healthy(4), cluster.keeps_up(4, INDEX)), (!is_stuck, !is_stuck));
             assert_eq!(cluster.voters_to_spare(), Some(1), "a learner has no vote");
         }
+    }
+
+    #[test]
+    fn full_voter_makes_up_for_a_stuck_one_only_while_it_takes_deletes() {
+        let full = |stuck| {
+            Reports::new().with(2, |node| node.storage = StorageState::Full).with_stuck(1, stuck)
+        };
+        assert_eq!(full(&[3]).cluster().health(), Health::Full);
+        assert_eq!(full(&[2, 3]).cluster().health(), Health::Stalled);
     }
 
     #[test]
