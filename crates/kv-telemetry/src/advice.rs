@@ -158,12 +158,11 @@ fn explain_latency(input: &AdviceInput) -> Vec<String> {
     )));
     if let Some(time) = slow(|it| it.network_ms, "round trip").filter(|_| input.is_leader) {
         let peers = latency.round_trips_ms.iter().map(|(id, ms)| format!("node {id} {ms:.1} ms"));
-        // A follower waits for a heartbeat interval, and a leader for the round trip on top of it.
         let is_near_timeout =
-            latency.parts.network_ms >= Some(input.election_timeout.as_secs_f64() * 1e3 / 3.0);
+            latency.parts.network_ms >= Some(input.election_timeout.as_secs_f64() * 1e3 / 10.0);
         let timeout = match is_near_timeout {
             true => format!(
-                ", and set `raft.election` ({}) to at least five round trips",
+                ", and set `raft.election` ({}) to at least ten round trips",
                 input.election
             ),
             false => String::new(),

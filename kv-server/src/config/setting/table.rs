@@ -261,7 +261,7 @@ pub static SETTINGS: &[Setting] = &[
     duration!("raft.election-jitter", "raft-election-jitter", "KV_RAFT_ELECTION_JITTER", raft.election_jitter, Duration::ZERO..=HOUR,
         "Maximum random delay of an election at startup, or after a failed one"),
     duration!("raft.disk-stall", "raft-disk-stall", "KV_RAFT_DISK_STALL", raft.disk_stall, Duration::ZERO..=HOUR,
-        "Time that writing or applying the log may take before a leader transfers leadership to a faster node"),
+        "Time that writing, replicating or applying the log may take before a leader gives way to a faster node"),
     switch!("raft.lease-reads", "raft-lease-reads", "KV_RAFT_LEASE_READS", raft.lease_reads,
         "Let the leader serve reads without contacting other nodes, assuming that clocks drift by less than 0.05 %"),
     size!("raft.append", "raft-append", "KV_RAFT_APPEND", raft.append_bytes_max, 4 * KIB..=3 * MIB,
