@@ -323,6 +323,19 @@ fn reads_continue_with_one_follower_behind_and_one_silent() {
 }
 
 #[test]
+fn read_of_a_follower_announces_nothing_while_the_other_one_is_full() {
+    let mut cluster = three();
+    let committed = cluster.status(n(1)).commit;
+    cluster.nodes[0].raft.as_mut().unwrap().report_peer_full(n(3), Micros(u64::MAX));
+    append(&mut cluster);
+    read_with_one_round_trip(&mut cluster, n(2));
+    cluster.crash(n(2), 0);
+    let read = cluster.read(n(1));
+    run_without_third_disk(&mut cluster, 100);
+    assert_eq!(end(&cluster, read), Some(End::Ready(committed)));
+}
+
+#[test]
 fn blocked_read_fails_but_leadership_is_confirmed() {
     let (mut cluster, index) = committed_at_follower();
     cluster.crash(n(2), 0);

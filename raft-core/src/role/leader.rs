@@ -623,7 +623,9 @@ impl Raft {
     /// Steps down after a failed quorum check, since another leader may have been elected (thesis §6.2).
     pub(crate) fn step_down_without_quorum(&mut self) {
         self.common.counters.quorum_lost += 1;
-        self.become_follower(self.common.term(), None, ElectionTimer::Reset);
+        let is_congested = self.proposal_capacity().is_some();
+        let timer = if is_congested { ElectionTimer::Abstain } else { ElectionTimer::Reset };
+        self.become_follower(self.common.term(), None, timer);
     }
 
     /// Runs the leader's part of [`Raft::flush`] that precedes the write.

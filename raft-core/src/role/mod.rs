@@ -68,7 +68,7 @@ impl Role {
 pub(crate) enum ElectionTimer {
     /// Restart with a full timeout, because there is a leader or this node has granted a vote.
     Reset,
-    /// Restart with a longer timeout, because this node has given up leadership. Its log is the longest, so it would
+    /// Restart with a longer timeout, because this node has resigned, or its links are slow. Its log is the longest, so it would
     /// win the election back.
     Abstain,
     /// Keep the timer running, because there is no reason to wait longer. A node that was not a follower has no timer,

@@ -123,6 +123,11 @@ impl Leader {
     /// Handles read request `id` of follower `from`, without a confirmation round if the two are a quorum.
     pub(crate) fn on_follower_read(&mut self, common: &mut Common, from: NodeId, id: Ticket) {
         let (is_confirmed, announced) = (self.pairs_with(common, from), self.announced());
+        // A provisional index is an announcement too.
+        let may_announce = announced <= common.commit
+            || self.peer(from).is_some_and(|peer| peer.pair.announced == announced)
+            || self.others_keep_up(common, from, announced);
+        let is_confirmed = is_confirmed && may_announce;
         match self.peers.iter_mut().find(|peer| is_confirmed && peer.id == from) {
             None => self.on_read(common, Requester::Follower(from, id)),
             Some(_) if announced <= common.commit => {
