@@ -203,13 +203,28 @@ impl Progress {
         self.heard && self.answered_at.after(span) >= now
     }
 
-    /// Returns whether the peer is alive, has space, and is served from the log.
+    /// Returns whether the peer is alive, has space and a working disk, and is served from the log.
     pub(crate) fn can_store(&self, now: Micros, config: &Config) -> bool {
         let heard_at = self.answered_at.max(self.receiving_at);
         self.heard
             && heard_at.after(config.election_min) >= now
             && self.full_until <= now
             && !matches!(self.flow, Flow::Snapshot(_))
+            && !self.is_disk_stalled(now, config)
+    }
+
+    /// Returns whether the peer has yet to sync an entry, although those sent a stall threshold later have reached it.
+    fn is_disk_stalled(&self, now: Micros, config: &Config) -> bool {
+        let Flow::Replicate(window) = &self.flow else { return false };
+        let is_old =
+            |it: &Inflight| it.sent_at.after(config.persist_stall) < self.delivered(window, now);
+        window.inflight.front().is_some_and(is_old)
+    }
+
+    /// Returns the time before which all entries of `window` have reached the peer.
+    fn delivered(&self, window: &Replicate, now: Micros) -> Micros {
+        let in_transit = window.inflight.iter().find(|it| it.probe > self.last_ordered);
+        in_transit.map_or(now, |message| message.sent_at)
     }
 
     /// Returns whether the peer has been sent the log up to `index`, and acknowledges entries as promptly as usual.
@@ -226,8 +241,7 @@ impl Progress {
     /// Returns `None` if the peer takes no entries at present.
     pub(crate) fn delivered_before(&self, now: Micros, config: &Config) -> Option<Micros> {
         let Flow::Replicate(window) = &self.flow else { return None };
-        let in_transit = window.inflight.iter().find(|it| it.probe > self.last_ordered);
-        self.can_store(now, config).then(|| in_transit.map_or(now, |message| message.sent_at))
+        self.can_store(now, config).then(|| self.delivered(window, now))
     }
 
     /// Returns whether the writes that the peer forwards have arrived slowly within the last `span`.

@@ -18,6 +18,8 @@ const TICKS_PER_COMMAND: u64 = 10;
 struct Load {
     cluster: Cluster,
     slow_links: BTreeMap<NodeId, (u64, VecDeque<Envelope>)>,
+    /// The node to which no link is slow.
+    spared: Option<NodeId>,
     /// The nodes whose log or state machine completes work only once in so many ticks.
     slow_disks: BTreeMap<NodeId, u64>,
     slow_apply: BTreeMap<NodeId, u64>,
@@ -49,6 +51,7 @@ impl Load {
             slow_disks,
             slow_apply,
             slow_timers,
+            spared: None,
             delayed,
             in_flight,
             ticks,
@@ -120,7 +123,8 @@ impl Load {
             self.cluster.deliver(message);
         }
         while let Some(message) = self.cluster.network.pop_front() {
-            match self.slow_links.get_mut(&message.from) {
+            match self.slow_links.get_mut(&message.from).filter(|_| self.spared != Some(message.to))
+            {
                 Some((_, queue)) if message.msg.is_ordered() => queue.push_back(message),
                 None if message.to == n(1) && self.delayed.contains(&message.from) => {
                     self.in_flight.push_back((self.ticks + 4, message))
@@ -202,6 +206,17 @@ fn slow_disks_of_followers_cause_neither_an_election_nor_a_rejection() {
         load.run(7, interval);
     }
     assert_eq!((load.term(), load.rejected), (term, 0));
+}
+
+#[test]
+fn follower_with_a_hung_disk_does_not_hide_the_slow_link_to_the_other() {
+    let mut load = Load::with_slow_links(3, &[1]);
+    load.spared = Some(n(2));
+    load.slow_disks.insert(n(2), u64::MAX);
+    load.run(15, 5);
+    let status = load.cluster.status(n(1));
+    let backlog = status.last.index.0 - status.commit.0;
+    assert!(load.rejected > 0 && backlog < 30, "{backlog} entries are uncommitted");
 }
 
 #[test]
