@@ -13,6 +13,8 @@ use crate::cluster::{Cluster, node_id as n, slot, voters};
 const TICK: Duration = Duration::from_millis(10);
 /// A slow link carries one command in this many ticks.
 const TICKS_PER_COMMAND: u64 = 10;
+/// Longer than the election timeout.
+const CONGESTED_TICKS: u64 = 40;
 
 /// A cluster under a steady load, whose slow nodes have a queue of outgoing entries. Other messages overtake them.
 struct Load {
@@ -20,13 +22,16 @@ struct Load {
     slow_links: BTreeMap<NodeId, (u64, VecDeque<Envelope>)>,
     /// The node to which no link is slow.
     spared: Option<NodeId>,
+    /// Whether slow links with a queue also delay other messages, by [`CONGESTED_TICKS`], and report that.
+    is_congested: bool,
     /// The nodes whose log or state machine completes work only once in so many ticks.
     slow_disks: BTreeMap<NodeId, u64>,
     slow_apply: BTreeMap<NodeId, u64>,
     /// The nodes whose timers fire only once in so many ticks.
     slow_timers: BTreeMap<NodeId, u64>,
-    /// The nodes whose messages to node 1 take a few ticks, and those messages with the tick of their arrival.
+    /// The nodes whose messages to node 1 take a few ticks.
     delayed: Vec<NodeId>,
+    /// The messages that are delayed, each with the tick of its arrival.
     in_flight: VecDeque<(u64, Envelope)>,
     ticks: u64,
     rejected: usize,
@@ -52,6 +57,7 @@ impl Load {
             slow_apply,
             slow_timers,
             spared: None,
+            is_congested: false,
             delayed,
             in_flight,
             ticks,
@@ -126,6 +132,12 @@ impl Load {
             match self.slow_links.get_mut(&message.from).filter(|_| self.spared != Some(message.to))
             {
                 Some((_, queue)) if message.msg.is_ordered() => queue.push_back(message),
+                Some((_, queue)) if self.is_congested && !queue.is_empty() => {
+                    let now = self.cluster.now;
+                    self.raft(message.from).link_congested(now, message.to);
+                    self.raft(message.to).link_congested(now, message.from);
+                    self.in_flight.push_back((self.ticks + CONGESTED_TICKS, message));
+                }
                 None if message.to == n(1) && self.delayed.contains(&message.from) => {
                     self.in_flight.push_back((self.ticks + 4, message))
                 }
@@ -156,6 +168,16 @@ fn leader_with_a_slow_link_is_replaced_once() {
         assert!(load.commits_in(5, interval) >= 500 / interval - 1, "every write commits");
         assert_eq!(load.term().0, term.0 + 1);
     }
+}
+
+#[test]
+fn leader_is_replaced_although_its_heartbeats_are_late_too() {
+    let mut load = Load::with_slow_links(3, &[1]);
+    load.is_congested = true;
+    let term = load.term();
+    load.run(5, 2);
+    assert_eq!(load.term().0, term.0 + 1);
+    assert!(load.commits_in(5, 2) >= 249, "every write commits");
 }
 
 #[test]

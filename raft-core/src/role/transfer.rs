@@ -73,8 +73,11 @@ impl Leader {
     ) -> Option<NodeId> {
         let (Voters::Uniform(voters) | Voters::Joint { new: voters, .. }) =
             common.membership().voters();
-        let heard =
-            self.peers.iter().filter(|peer| peer.is_heard(common.now, common.config.election_min));
+        // On a congested link, responses are late although entries still arrive.
+        let Common { now, config, .. } = common;
+        let heard = self.peers.iter().filter(|peer| {
+            peer.is_heard(*now, config.election_min) || peer.can_store(*now, config)
+        });
         let eligible = heard.filter(|peer| voters.contains(&peer.id) && is_eligible(peer.id));
         eligible.rev().max_by_key(|peer| peer.matched).map(|peer| peer.id)
     }
