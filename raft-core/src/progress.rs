@@ -64,6 +64,8 @@ pub(crate) struct Progress {
     ack_time: Duration,
     /// The latest message that the peer has responded to, among those that keep their order.
     last_ordered: ProbeId,
+    /// The oldest probe with entries that may still be on its way, and its send time.
+    probe_in_transit: Option<(ProbeId, Micros)>,
     /// True once the peer has responded in this term.
     heard: bool,
     /// Set if the peer has lost acknowledged entries.
@@ -185,6 +187,7 @@ impl Progress {
             forwarding_slow_at: None,
             ack_time: Duration::ZERO,
             last_ordered: ProbeId(0),
+            probe_in_transit: None,
             heard: false,
             loss: None,
             catch_up: CatchUp { upto: next.prev(), began: now, short_rounds: 0 },
@@ -240,8 +243,26 @@ impl Progress {
     /// Returns the time before which all entries that were sent have reached the peer, even if they are not durable there.
     /// Returns `None` if the peer takes no entries at present.
     pub(crate) fn delivered_before(&self, now: Micros, config: &Config) -> Option<Micros> {
-        let Flow::Replicate(window) = &self.flow else { return None };
-        self.can_store(now, config).then(|| self.delivered(window, now))
+        let delivered = match &self.flow {
+            Flow::Replicate(window) => self.delivered(window, now),
+            Flow::Probe(_) => self.probe_in_transit?.1,
+            Flow::Snapshot(_) => return None,
+        };
+        self.can_store(now, config).then_some(delivered)
+    }
+
+    /// Records that probe `id` has been sent with entries.
+    pub(crate) fn on_probe_sent(&mut self, id: ProbeId, now: Micros) {
+        self.probe_in_transit.get_or_insert((id, now));
+    }
+
+    /// Records that message `id` has arrived. If it keeps its order, no earlier entries are still on their way.
+    fn on_arrival(&mut self, id: ProbeId) {
+        if !id.prev_was_acknowledged() {
+            self.last_ordered = self.last_ordered.max(id);
+        }
+        let is_replicating = matches!(self.flow, Flow::Replicate(_));
+        self.probe_in_transit.take_if(|(probe, _)| is_replicating || *probe <= self.last_ordered);
     }
 
     /// Returns whether the writes that the peer forwards have arrived slowly within the last `span`.
@@ -256,9 +277,7 @@ impl Progress {
 
     /// Measures the link and the disk with an acknowledgement up to `matched` of message `id`, sent at `echo`.
     pub(crate) fn measure(&mut self, id: ProbeId, matched: LogIndex, echo: Micros, now: Micros) {
-        if !id.prev_was_acknowledged() {
-            self.last_ordered = self.last_ordered.max(id);
-        }
+        self.on_arrival(id);
         let took = now.since(echo);
         self.round_trip_min = self.round_trip_min.min(took);
         if took <= self.round_trip_min + QUEUEING_MAX {
@@ -362,6 +381,7 @@ impl Progress {
     /// Handles the rejection of message `id`, sent at `echo`. `next` is the first index at which the logs may differ,
     /// derived from the peer's hint and the leader's log.
     pub(crate) fn on_reject(&mut self, id: ProbeId, next: LogIndex, echo: Micros) {
+        self.on_arrival(id);
         let lowest = self.matched.next();
         match &mut self.flow {
             Flow::Probe(probe) => {

@@ -512,7 +512,11 @@ impl Sender<'_> {
             let entries = slice.map(|slice| slice.entries);
             common.counters.probes += 1;
             let prev = common.log.position(next.prev());
+            let has_entries = entries.is_some();
             let id = self.append(common, peer, prev, entries);
+            if has_entries {
+                peer.on_probe_sent(id, common.now);
+            }
             if let Flow::Probe(probe) = &mut peer.flow {
                 probe.awaited = Some((Some(id), common.now));
             }

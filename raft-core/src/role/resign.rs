@@ -100,10 +100,10 @@ impl Slowness {
         self.starved > limit / 2
     }
 
-    /// Records that the leader has been slow from `since` until now. Returns for how long it has been slow in all.
-    fn extend(&mut self, now: Micros, config: &Config, since: Micros) -> Duration {
-        let earlier = self.period.filter(|(_, last)| since <= last.after(config.persist_stall));
-        let first = earlier.map_or(since, |(first, _)| first.min(since));
+    /// Records that the leader is slow. Returns for how long it has been.
+    fn extend(&mut self, now: Micros, config: &Config) -> Duration {
+        let earlier = self.period.filter(|(_, last)| now.since(*last) < config.persist_stall);
+        let first = earlier.map_or(now, |(first, _)| first);
         self.period = Some((first, now));
         now.since(first)
     }
@@ -114,9 +114,13 @@ impl Leader {
     pub(super) fn check_slowness(&mut self, common: &mut Common, due: Micros) {
         let (now, config) = (common.now, &common.config);
         let is_starved = self.slowness.on_heartbeat(now, config, due);
-        let is_slow = is_starved || self.is_intake_slow(common);
-        let Some(since) = self.check_delivery(common).or(is_slow.then_some(now)) else { return };
-        if self.slowness.extend(now, config, since) >= late_after(config) + config.persist_stall {
+        let is_late = self.check_delivery(common);
+        if !is_late && !is_starved && !self.is_intake_slow(common) {
+            return;
+        }
+        // A late entry has already waited that long.
+        let waited = if is_late { late_after(config) } else { Duration::ZERO };
+        if waited + self.slowness.extend(now, config) >= late_after(config) + config.persist_stall {
             // The slow link may be at the other end, and would then hold up the whole cluster.
             let span = config.persist_stall;
             let suspects = Vec::from_iter(

@@ -71,21 +71,20 @@ impl Uncommitted {
         }
     }
 
-    /// Sets, lowers or lifts the limit, given that a quorum has received what was sent before `delivered`. Returns since
-    /// when the oldest entry has waited, if it is late.
-    fn check(&mut self, now: Micros, config: &Config, delivered: Option<Micros>) -> Option<Micros> {
+    /// Sets, lowers or lifts the limit, given that a quorum has received what was sent before `delivered`. Returns whether
+    /// the oldest entry is late.
+    fn check(&mut self, now: Micros, config: &Config, delivered: Option<Micros>) -> bool {
         self.limit.take_if(|limit| limit.until <= now);
-        let oldest = self.batches.front()?;
-        let since = delivered?.max(oldest.appended_at);
-        if now.since(since) < late_after(config) {
-            return None;
+        let Some((oldest, delivered)) = self.batches.front().zip(delivered) else { return false };
+        if now.since(delivered.max(oldest.appended_at)) < late_after(config) {
+            return false;
         }
         let bytes = oldest.throughput(now, config.persist_stall);
         self.limit = Some(Limit {
             bytes: self.limit.map_or(bytes, |limit| limit.bytes.min(bytes)),
             until: now.after(config.persist_stall * CALM_STALLS),
         });
-        Some(since)
+        true
     }
 }
 
@@ -95,8 +94,8 @@ pub(super) fn late_after(config: &Config) -> Duration {
 }
 
 impl Leader {
-    /// Updates the limit on uncommitted bytes. Returns since when an entry has been on its way to a quorum, if it is late.
-    pub(super) fn check_delivery(&mut self, common: &Common) -> Option<Micros> {
+    /// Updates the limit on uncommitted bytes. Returns whether an entry is late in reaching a quorum.
+    pub(super) fn check_delivery(&mut self, common: &Common) -> bool {
         let (now, config) = (common.now, &common.config);
         let delivered = common.membership().quorum_value(|voter| match self.peer(voter) {
             Some(peer) => Some(peer.delivered_before(now, config)),
