@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use kv_replica::Consensus;
+use kv_replica::{Admission, Consensus};
+use kv_types::WireError;
 
 use super::work::Replica;
 
@@ -14,12 +15,23 @@ pub(crate) struct CommitDelay {
     /// Whether that exceeds `raft.disk-stall`.
     is_overdue: bool,
     is_shedding_writes: bool,
+    /// Whether writes are rejected because a follower is full, and the voters with space do not all respond.
+    lacks_space: bool,
 }
 
 impl CommitDelay {
     pub(crate) fn of<W>(consensus: &Consensus<W>, stall: Duration) -> Self {
         let age = consensus.uncommitted_age();
-        Self { age, is_overdue: age > stall, is_shedding_writes: consensus.is_shedding_writes() }
+        let lacks_space = matches!(
+            consensus.admission(),
+            Admission::Full(WireError::NoSpace { node, .. }) if node != consensus.status().node_id.get()
+        );
+        Self {
+            age,
+            is_overdue: age > stall,
+            is_shedding_writes: consensus.is_shedding_writes(),
+            lacks_space,
+        }
     }
 
     const fn fails_writes(self) -> bool {
@@ -28,11 +40,14 @@ impl CommitDelay {
 }
 
 impl Replica {
-    /// Returns the voters that the oldest uncommitted entry waits for, if writes fail because of that.
+    /// Returns the voters that writes fail for want of: they lack the oldest uncommitted entry, or are silent while others are
+    /// full.
     pub(crate) fn blocking_voters(&self) -> impl Iterator<Item = u64> {
-        let (status, fails) = (&self.status, self.commits.fails_writes());
-        let lacking =
-            self.peers.iter().filter(move |it| fails && it.matched <= status.commit_index);
+        let (status, commits) = (&self.status, self.commits);
+        let lacking = self.peers.iter().filter(move |peer| {
+            commits.fails_writes() && peer.matched <= status.commit_index
+                || commits.lacks_space && !peer.is_heard
+        });
         lacking.filter(|peer| status.membership.is_voter(peer.id)).map(|peer| peer.id.get())
     }
 
