@@ -8,6 +8,7 @@ mod heartbeats;
 mod invariants;
 mod leases;
 mod membership;
+mod model;
 mod mutants;
 mod non_members;
 mod pair_quorums;
