@@ -19,7 +19,7 @@ use crate::{
     outbox::Outbox,
     quarantine::Loss,
     role::Trials,
-    rollback::RollbackBounds,
+    rollback::{DiscardGuard, RollbackBounds},
     sizes::Sizes,
     snapshot::{Receiver, mark_interval},
     unapplied::Unapplied,
@@ -55,6 +55,9 @@ pub(crate) struct Common {
     quarantine_unwritten: bool,
     pub(crate) loss: Loss,
     pub(crate) rollback: RollbackBounds,
+    pub(crate) guard: DiscardGuard,
+    /// The last leader that has announced its durable index, and the committed part of that.
+    pub(crate) leader_had: Option<(NodeId, LogIndex)>,
     /// The promise that backs the leader's lease.
     pub(crate) promise: Option<Promise>,
     /// The cap on the extra time that a candidate waits for votes when its own vote was slow to persist.
@@ -117,6 +120,8 @@ impl Common {
             quarantine_unwritten: false,
             loss: Loss::before(recovered.ballot.term),
             rollback: RollbackBounds::None,
+            guard: DiscardGuard::default(),
+            leader_had: None,
             promise: Promise::after_restart(&config, now),
             max_vote_delay: config.election_min,
             receiver: Receiver::default(),

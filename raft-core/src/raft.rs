@@ -184,6 +184,7 @@ impl Raft {
             self.advance_leader();
             if let Role::Follower(follower) = &self.role {
                 follower.commit_with_leader(&mut self.common);
+                follower.record_leader_progress(&mut self.common);
             }
             self.common.log.seal();
             self.common.flush_write(out);

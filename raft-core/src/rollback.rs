@@ -9,6 +9,10 @@
 //!    the driver can supply the end of the most up-to-date log of all voters, and the node votes for any log that reaches it.
 //!
 //! Only the quarantine is persisted, so a restart returns to the first step.
+//!
+//! If the rollback is noticed too late, a leader may lack committed entries. A node that has them halts if it can tell
+//! (`contradicts_commit`). It cannot tell if it did not learn of their commit, or if it is offered a later snapshot. The
+//! driver can therefore suspend both ways of discarding entries (`may_discard`).
 
 use crate::{
     Ballot, LogIndex, LogPos, Micros, NodeId, Quarantine, Term,
@@ -32,7 +36,30 @@ pub(crate) enum RollbackBounds {
     Log(LogPos),
 }
 
+/// The driver's control over truncations and snapshot installs.
+#[derive(Debug, Default)]
+pub(crate) struct DiscardGuard {
+    is_on: bool,
+    has_withheld: bool,
+}
+
 impl Common {
+    /// Returns whether a log that has an entry at `pos` must lack one that is committed here.
+    pub(crate) fn contradicts_commit(&self, pos: LogPos) -> bool {
+        if pos.index > self.commit {
+            return self.log.term_at(self.commit).is_some_and(|term| pos.term < term);
+        }
+        // Terms never fall along a log, which also bounds those of compacted entries.
+        self.log.term_at(pos.index).map_or(pos.term > self.log.base().term, |term| term != pos.term)
+    }
+
+    /// Returns whether the log may be truncated, or replaced by a snapshot. Every such change passes this check.
+    pub(crate) fn may_discard(&mut self) -> bool {
+        let is_withheld = self.guard.is_on && self.log.last().index > LogIndex(0);
+        self.guard.has_withheld |= is_withheld;
+        !is_withheld
+    }
+
     pub(crate) fn is_rolled_back(&self) -> bool {
         self.quarantine == Some(Quarantine::ROLLED_BACK)
     }
@@ -68,8 +95,8 @@ impl Raft {
 
     /// Bounds the loss of a node in [`Quarantine::ROLLED_BACK`], with what other voters have reported since the rollback.
     ///
-    /// `term` is the highest term among a majority of the voters without this node, or among all others. `last` is the
-    /// end of the most up-to-date log of any voter, and must be `None` unless all have reported.
+    /// `term` is the highest term among all other voters. A majority is not enough, because it may exclude a candidate
+    /// that has the lost vote and has not won yet. `last` is the end of the most up-to-date log of any voter, if known.
     pub fn bound_rollback(&mut self, now: Micros, term: Term, last: Option<LogPos>) {
         if matches!(self.role, Role::Halted) || !self.common.is_rolled_back() {
             return;
@@ -87,14 +114,35 @@ impl Raft {
         }
     }
 
+    /// Suspends or resumes the discarding of entries. While the guard is on, the node ignores an append that would truncate
+    /// its log and a snapshot that would replace it, as if they had been lost. Off by default.
+    ///
+    /// Turn it on while the leader may have been elected with the vote of a node whose storage was rolled back.
+    pub const fn guard_log(&mut self, is_on: bool) {
+        self.common.guard.is_on = is_on;
+    }
+
+    /// Returns whether [the guard](Self::guard_log) has kept the node from discarding entries since the last call.
+    pub fn take_withheld_discard(&mut self) -> bool {
+        core::mem::take(&mut self.common.guard.has_withheld)
+    }
+
+    /// Returns the highest index that is both committed and durable, which is safe to record as a commit hint at any later
+    /// time. Writes carry a hint too, but it cannot cover their own entries.
+    #[must_use]
+    pub fn durable_commit(&self) -> LogIndex {
+        self.common.commit.min(self.common.writer.durable_index())
+    }
+
     /// Returns the current term, if it is durable. Unless the storage is rolled back, the node never returns to an earlier one.
     #[must_use]
     pub fn durable_term(&self) -> Option<Term> {
         self.common.ballot_is_durable().then_some(self.common.term())
     }
 
-    /// Returns the last committed index that `peer` has acknowledged to this node, in its current or last term as leader.
-    /// Unless the peer loses data, its log never ends before that index.
+    /// Returns the last committed index that `peer` has acknowledged to this node, in its current or last term as leader,
+    /// or that it has announced as durable while it led this node. Unless the peer loses data, its log never ends
+    /// before that index.
     #[must_use]
     pub fn committed_on(&self, peer: NodeId) -> LogIndex {
         match &self.role {
@@ -102,7 +150,8 @@ impl Raft {
                 leader.peer(peer).map_or(LogIndex(0), |it| it.matched.min(self.common.commit))
             }
             Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) | Role::Halted => {
-                self.common.acknowledged_by(peer)
+                let announced = self.common.leader_had.filter(|(leader, _)| *leader == peer);
+                self.common.acknowledged_by(peer).max(announced.map_or(LogIndex(0), |it| it.1))
             }
         }
     }

@@ -67,6 +67,7 @@ pub(crate) struct Receiver {
 #[derive(Debug)]
 struct SnapshotFetch {
     id: FetchId,
+    from: NodeId,
     at_least: LogIndex,
     /// The last index that the snapshot covers, or 0 until the driver reports it.
     at: LogIndex,
@@ -91,20 +92,12 @@ impl Receiver {
 impl Common {
     /// Handles an offer from the leader `from`, whose log has base `at`.
     fn on_offer(&mut self, from: NodeId, at: LogPos) -> Result<(), FatalError> {
-        let local = self.log.position(at.index);
+        self.check_snapshot(from, at)?;
         if at.index <= self.commit {
             // Either the offer is stale, or the leader has yet to learn this node's progress from heartbeat responses.
-            return match local.filter(|local| *local != at) {
-                Some(_) => Err(FatalError::CommittedConflict {
-                    leader: from,
-                    term: self.term(),
-                    index: at.index,
-                    commit: self.commit,
-                }),
-                None => Ok(()),
-            };
+            return Ok(());
         }
-        if local == Some(at) {
+        if self.log.position(at.index) == Some(at) {
             // A leader compacts only committed entries, and this node has them.
             self.commit_to(at.index);
             return Ok(());
@@ -117,13 +110,27 @@ impl Common {
             fetch.at
         } else if self.is_adopting() {
             self.log.base().index
-        } else if self.begin_fetch(from, at.index, false) {
+        } else if self.may_discard() && self.begin_fetch(from, at.index, false) {
             LogIndex(0)
         } else {
             return Ok(());
         };
         self.outbox.send(from, self.term(), Message::SnapshotUnderWay { at: fetching_index });
         Ok(())
+    }
+
+    /// Checks that a snapshot of `from` that ends at `pos` can contain the entries that are committed here.
+    fn check_snapshot(&self, from: NodeId, pos: LogPos) -> Result<(), FatalError> {
+        if !self.contradicts_commit(pos) {
+            return Ok(());
+        }
+        let (term, commit) = (self.term(), self.commit);
+        Err(FatalError::CommittedConflict {
+            leader: from,
+            term,
+            index: pos.index.min(commit),
+            commit,
+        })
     }
 
     /// Starts a fetch that replaces the state machine (`repair.rs`). Returns `false` during the backoff after a failure.
@@ -137,7 +144,8 @@ impl Common {
         }
         self.next_fetch = FetchId(self.next_fetch.0 + 1);
         let id = self.next_fetch;
-        self.receiver.current = Some(SnapshotFetch { id, at_least, at: LogIndex(0), replaces });
+        self.receiver.current =
+            Some(SnapshotFetch { id, from, at_least, at: LogIndex(0), replaces });
         self.emit(Effect::FetchSnapshot { id, from, at_least });
         true
     }
@@ -263,8 +271,14 @@ impl Raft {
 
     /// Installs or discards a snapshot that is complete, verified and synced.
     pub(crate) fn on_snapshot_staged(&mut self, id: FetchId, meta: SnapshotMeta) {
+        let fetch = self.common.receiver.take(id);
+        if let Some(from) = fetch.as_ref().filter(|_| meta.is_well_formed()).map(|it| it.from)
+            && let Err(error) = self.common.check_snapshot(from, meta.pos)
+        {
+            self.halt_if_member(from, error);
+            return self.common.emit(Effect::DiscardSnapshot { id });
+        }
         let common = &mut self.common;
-        let fetch = common.receiver.take(id);
         let (is_awaited, replaces) = (fetch.is_some(), fetch.is_some_and(|it| it.replaces));
         if is_awaited && !meta.is_well_formed() {
             common.counters.invalid_messages += 1;
@@ -286,7 +300,7 @@ impl Raft {
         }
         if is_needed && is_in_log {
             common.commit_to(meta.pos.index);
-        } else if is_needed {
+        } else if is_needed && common.may_discard() {
             if meta.pos.term > common.term() {
                 self.become_follower(meta.pos.term, None, ElectionTimer::Keep);
             } else if !matches!(self.role, Role::Follower(_)) {

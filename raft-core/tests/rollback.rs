@@ -5,7 +5,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_core::{Config, Envelope, Input, LogIndex, LogPos, Message, Quarantine, Term, VoteKind};
+use raft_core::{
+    Body, Compaction, Config, Effect, Effects, Entry, Envelope, FatalError, Input, LogIndex,
+    LogPos, Message, Micros, ProbeId, Quarantine, Raft, ReadSeq, Recovered, SnapshotMeta, Term,
+    VoteKind,
+};
 
 use crate::cluster::{Cluster, node_id as n, slot, voters};
 
@@ -87,4 +91,107 @@ fn node_does_not_vote_in_a_term_that_it_may_have_been_in() {
     assert_eq!(cluster.status(n(2)).quarantine, None, "no voter has more");
     assert!(!grants(&mut cluster, 2, 5) && !grants(&mut cluster, 3, 5));
     assert!(grants(&mut cluster, 4, 5));
+}
+
+fn pos(term: u64, index: u64) -> LogPos {
+    LogPos { term: Term(term), index: LogIndex(index) }
+}
+
+/// Returns node 1 of three. Its log has the entries 11 to 20 of term 2, and it knows those up to 15 to be committed.
+fn survivor() -> Raft {
+    let recovered = Recovered {
+        ballot: raft_core::Ballot { term: Term(2), voted_for: None },
+        base: pos(2, 10),
+        terms: vec![pos(2, 11)],
+        last: pos(2, 20),
+        commit_hint: LogIndex(15),
+        applied: LogIndex(15),
+        ..Recovered::bootstrap(voters(3))
+    };
+    let config = Config { compaction: Some(Compaction::default()), ..Config::default() };
+    Raft::new(n(1), config, recovered, 1, Micros(0)).unwrap()
+}
+
+fn perform(raft: &mut Raft, input: Input) -> Vec<Effect> {
+    let mut effects = Effects::new();
+    raft.step(Micros(0), input);
+    raft.flush(Micros(0), &mut effects);
+    effects.into_iter().collect()
+}
+
+/// Delivers a message from node 2, which leads term 3.
+fn receive(raft: &mut Raft, msg: Message) -> Vec<Effect> {
+    perform(raft, Input::Message(Envelope { from: n(2), to: n(1), term: Term(3), msg }))
+}
+
+/// Returns an append with the first entry of term 3, at `index`.
+fn first_entry(index: u64) -> Message {
+    Message::Append {
+        prev: pos(2, index - 1),
+        entries: [Entry { pos: pos(3, index), body: Body::Noop }].into(),
+        commit: LogIndex(0),
+        probe: ProbeId(1),
+        sent_at: Micros(0),
+        read: ReadSeq(0),
+    }
+}
+
+/// Offers the node a snapshot. Returns the input that reports a fetched one, which ends at `at`.
+fn offer(raft: &mut Raft, at: LogPos) -> Option<Input> {
+    let meta = SnapshotMeta { pos: at, membership: voters(3), membership_at: LogIndex(0) };
+    receive(raft, Message::SnapshotOffer { at: pos(3, 30) }).into_iter().find_map(|effect| {
+        let Effect::FetchSnapshot { id, .. } = effect else { return None };
+        Some(Input::SnapshotStaged { id, meta: meta.clone() })
+    })
+}
+
+fn halts(effects: &[Effect]) -> bool {
+    effects.iter().any(|it| matches!(it, Effect::Fatal(FatalError::CommittedConflict { .. })))
+}
+
+#[test]
+fn node_halts_for_any_leader_that_must_lack_its_committed_entries() {
+    let offered = |at| Message::SnapshotOffer { at };
+    for msg in [first_entry(5), first_entry(15), offered(pos(3, 5)), offered(pos(1, 30))] {
+        assert!(halts(&receive(&mut survivor(), msg.clone())), "{msg:?}");
+    }
+    for msg in [first_entry(16), offered(pos(1, 5)), offered(pos(2, 30))] {
+        assert!(!halts(&receive(&mut survivor(), msg.clone())), "{msg:?}");
+    }
+    for at in [pos(3, 12), pos(1, 40)] {
+        let mut raft = survivor();
+        let staged = offer(&mut raft, at).unwrap();
+        assert!(halts(&perform(&mut raft, staged)), "{at:?}");
+    }
+}
+
+#[test]
+fn guarded_log_grows_but_loses_nothing() {
+    let mut raft = survivor();
+    let staged = offer(&mut raft, pos(3, 30)).unwrap();
+    raft.guard_log(true);
+    perform(&mut raft, staged);
+    assert!(raft.take_withheld_discard(), "a snapshot that was in flight");
+    assert!(offer(&mut raft, pos(3, 30)).is_none() && raft.take_withheld_discard());
+    receive(&mut raft, first_entry(18));
+    assert!(raft.take_withheld_discard() && raft.status().last == pos(2, 20));
+    receive(&mut raft, first_entry(21));
+    assert!(!raft.take_withheld_discard() && raft.status().last == pos(3, 21));
+
+    let mut raft = survivor();
+    receive(&mut raft, first_entry(18));
+    assert_eq!(raft.status().last, pos(3, 18), "without the guard");
+}
+
+#[test]
+fn follower_remembers_what_its_leader_had_on_disk() {
+    let mut raft = survivor();
+    raft.enable_pair_quorums();
+    receive(&mut raft, first_entry(21));
+    perform(&mut raft, Input::Persisted { upto: raft_core::PersistSeq(1) });
+    let (probe, echo, read, promise) = (ProbeId(1), Micros(0), ReadSeq(0), Duration::ZERO);
+    receive(&mut raft, Message::AppendOk { matched: LogIndex(22), probe, echo, read, promise });
+    let msg = Message::Vote { kind: VoteKind::Real, last: pos(3, 20) };
+    perform(&mut raft, Input::Message(Envelope { from: n(2), to: n(1), term: Term(4), msg }));
+    assert_eq!([2, 3].map(|id| raft.committed_on(n(id)).0), [21, 0]);
 }

@@ -15,7 +15,9 @@ use kv_config::{
     sizing::Sizing,
 };
 use kv_net::Connector;
-use kv_replica::{OpenError, Parts, Progress, Repairer, StartReport, roll_call::RollCall};
+use kv_replica::{
+    Halted, OpenError, Parts, PastRepairs, Progress, Repairer, StartReport, roll_call::RollCall,
+};
 use kv_state::level::Level;
 use kv_telemetry::{Telemetry, audit::Audit, metrics::MeteredConnector};
 use kv_types::AdminRequest;
@@ -188,6 +190,11 @@ impl Node {
             now: clock.now(),
             audit: Audit::scope_of(settings.audit_file.as_deref(), settings.audit_writes),
         };
+        Halted::check(&*env.vfs, &config.data_dir).map_err(|source| OpenError::Directory {
+            operation: "use",
+            dir: config.data_dir.clone(),
+            source,
+        })?;
         if settings.etcd_import.is_none() {
             kv_replica::refuse_unfinished_import(&*env.vfs, &config.data_dir)?;
         }
@@ -204,6 +211,7 @@ impl Node {
         audit.record_applied(replica.applier.take_audit(), replica.report.last.index.0);
 
         let local = local_node(config, env, &replica, replica_config.newest_level, clock);
+        replica.report.mended.iter().for_each(|repair| local.record_repair(repair));
         let parts = assemble(config, env, local, audit, &replica);
         let monitor = Arc::new(Monitor::new(&parts, replica.consensus.status()));
         let threads = Threads { parts: Arc::clone(&parts), is_joined: false };
@@ -341,6 +349,7 @@ fn local_node(
         log_end: replica.report.last.index,
         vfs: Arc::clone(&env.vfs),
         data_dir: config.data_dir.clone(),
+        repairs: PastRepairs::new(Arc::clone(&env.vfs), &config.data_dir),
         client_gate: ClientGate::new(&env.settings.load()),
         clock,
         lifecycle: Lifecycle::new(),

@@ -26,7 +26,9 @@ mod config;
 mod consensus;
 mod directories;
 pub mod fd_budget;
+mod halted;
 pub mod io;
+pub mod kept;
 mod membership;
 pub mod pipeline;
 mod progress;
@@ -45,6 +47,7 @@ pub use capacity::{
 pub use config::*;
 pub use consensus::{Admission, Consensus, status::ReplicaStatus};
 pub use directories::LOG_DIR;
+pub use halted::Halted;
 pub use io::*;
 pub use membership::{
     address::{MEMBERS_MAX, check_address},
@@ -56,7 +59,7 @@ pub use membership::{
 };
 pub use progress::Progress;
 pub use repair::{
-    NoResponse, RepairPeers, RepairReport, RepairSource, RepairStatus, Repairer,
+    NoResponse, RepairPeers, RepairReport, RepairSource, RepairStatus, Repairer, past::PastRepairs,
     set_aside::SetAside,
 };
 pub use snapshot::{SnapshotJob, SnapshotNews, SnapshotReceiver, SnapshotSource};

@@ -14,6 +14,7 @@
 //! | `certificate` | a certificate or its CA expires soon, or is unusable | it was replaced |
 //! | `plain_text` | the cluster requires TLS, and the node has no certificate | it has one |
 //! | `diverged` | the node's data differs from the majority, or no majority agrees | the data agrees |
+//! | `kept_data` | the node has kept data aside, or has voted as an outdated copy | the operator has deleted that directory |
 //! | `address` | no peer has been able to connect to the node since it started | one connects |
 //! | `backup` | the history that a backup [holds](crate::holds) is about to be given up, or was | that backup continues, or is dropped |
 //! | `no_quorum`, `peer_down`, `quarantined` | the condition has lasted 10 seconds | immediately |
@@ -49,6 +50,7 @@ label_enum! {
         Quarantined = "quarantined",
         PlainText = "plain_text",
         Diverged = "diverged",
+        KeptData = "kept_data",
         Address = "address",
         Backup = "backup",
     }
@@ -91,6 +93,8 @@ pub struct Sample {
     pub lacks_certificate: bool,
     /// The result of the divergence check.
     pub state: Verdict,
+    /// The data that the node has kept for the operator.
+    pub kept_data: Option<String>,
     /// The reason why peers cannot connect to this node.
     pub address_problem: Option<String>,
     /// The problem with the history that backups hold.
@@ -308,6 +312,7 @@ fn evaluate(kind: Kind, sample: &Sample) -> Finding {
                 for_time: GRACE_PERIOD,
             },
         },
+        Kind::KeptData => while_present(sample.kept_data.as_ref()),
         Kind::Address => while_present(sample.address_problem.as_ref()),
         Kind::Backup => while_present(sample.hold_problem.as_ref()),
         Kind::Quarantined => after_grace_period(sample.is_quarantined, || {

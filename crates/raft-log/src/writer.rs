@@ -191,6 +191,30 @@ impl LogWriter {
         self.journal.note_durable()
     }
 
+    /// Returns whether the log has entries that no commit hint covers.
+    #[must_use]
+    pub fn has_unhinted_entries(&self) -> bool {
+        self.state.commit_hint < self.state.last.index
+    }
+
+    /// Raises the commit hint to `commit`, a value of [`Raft::durable_commit`](raft_core::Raft::durable_commit). Does not sync,
+    /// so the hint survives a power loss only after the next [`LogWriter::handle`], which may pass no jobs.
+    ///
+    /// Returns whether a record was written. A full disk skips it.
+    ///
+    /// # Errors
+    /// Returns the journal's error, which is fatal as in [`LogWriter::handle`].
+    pub fn note_commit(&mut self, commit: LogIndex) -> Result<bool, Error> {
+        let is_news = self.state.commit_hint < commit && commit <= self.state.last.index;
+        if !is_news || self.lacks_room() || self.failed.is_some() {
+            return Ok(false);
+        }
+        match self.append_empty(None, commit) {
+            Err(Error::NoSpace { .. }) => Ok(false),
+            appended => appended.and_then(|()| self.journal.write_out_if_room()).map(|()| true),
+        }
+    }
+
     /// Durably records that the whole log is durable. Call it on a graceful shutdown.
     ///
     /// # Errors
@@ -206,17 +230,17 @@ impl LogWriter {
 
     /// Writes and syncs a record with no entries and, optionally, a ballot later than the log's.
     pub(super) fn adopt_ballot(&mut self, ballot: Option<Ballot>) -> Result<(), Error> {
-        self.append_empty(ballot)?;
+        self.append_empty(ballot, LogIndex(0))?;
         self.sync()
     }
 
-    fn append_empty(&mut self, ballot: Option<Ballot>) -> Result<(), Error> {
+    fn append_empty(&mut self, ballot: Option<Ballot>, commit_hint: LogIndex) -> Result<(), Error> {
         let write = WriteOp {
             seq: PersistSeq(0),
             ballot,
             truncate_from: None,
             append: Arc::from([]),
-            commit_hint: LogIndex(0),
+            commit_hint,
         };
         self.append(&write).map_err(|stopped| stopped.error)
     }
@@ -301,7 +325,7 @@ impl LogWriter {
             self.heads.on_segment_start(segment, state.last);
             self.rolled = Some((segment, state.last.index));
         }
-        rolled.and_then(|()| self.append_empty(None))
+        rolled.and_then(|()| self.append_empty(None, LogIndex(0)))
     }
 
     /// Schedules the removal of the segments that only hold entries up to `upto`.

@@ -15,7 +15,7 @@ use std::{
 
 use clap::ArgMatches;
 use kv_node::discovery::EtcdSource;
-use kv_replica::{Progress, ReplicaFailure, fd_budget};
+use kv_replica::{Halted, OpenError, Progress, ReplicaFailure, fd_budget};
 use parking_lot::Mutex;
 use tokio::{runtime, sync::oneshot};
 
@@ -34,7 +34,7 @@ use crate::{
         AfterRemoval, Given, Missing, OperationsConfig, ServerConfig, TlsConfig,
         variables::{self, UnknownVariable},
     },
-    server::{Control, Server, ServerFailure},
+    server::{Control, Server, ServerFailure, StartError},
 };
 
 /// Runs the node.
@@ -170,6 +170,13 @@ fn serve(
         let server = match Server::start_observed(&config, &operations, observer, etcd.take()) {
             Ok(server) => server,
             Err(_) if progress.is_cancelled() => return exit::DONE,
+            // The same code as when it halted, which tells a supervisor not to try again.
+            Err(StartError::Open(OpenError::Directory { source, .. }))
+                if Halted::is_cause_of(&source) =>
+            {
+                output::narrate(&format!("error: {source}"));
+                return exit::FAILED;
+            }
             Err(error) => return refuse(&error.to_string()),
         };
         shared.running(server.control());

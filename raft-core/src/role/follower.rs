@@ -116,6 +116,13 @@ impl Follower {
         }
     }
 
+    /// Records which committed entries the leader is known to have on disk. That knowledge outlives the role.
+    pub(crate) fn record_leader_progress(&self, common: &mut Common) {
+        if let Some(leader) = self.leader.filter(|_| self.leader_durable > LogIndex(0)) {
+            common.leader_had = Some((leader.id, self.leader_durable.min(common.commit)));
+        }
+    }
+
     pub(crate) fn deadline(&self) -> Micros {
         let expires_at = self.reads.requests.front().map(|request| request.expires_at);
         earliest([Some(self.election_at), expires_at])
@@ -308,15 +315,14 @@ impl Common {
         }
         let conflict =
             |index, commit| FatalError::CommittedConflict { leader: from, term, index, commit };
-        let local_prev_term = self.log.term_at(prev.index);
         if prev.index > self.commit {
-            if local_prev_term != Some(prev.term) {
+            if self.log.term_at(prev.index) != Some(prev.term) {
                 let hint = self.log.hint(prev);
                 let msg = Message::AppendReject { probe, hint, echo: sent_at, read };
                 self.outbox.send_after_ballot(from, term, msg);
                 return Ok(());
             }
-        } else if local_prev_term.is_some_and(|local| local != prev.term) {
+        } else if self.contradicts_commit(prev) {
             // Every later leader has the committed entries (Raft §5.4.3).
             return Err(conflict(prev.index, self.commit));
         }
@@ -330,10 +336,14 @@ impl Common {
                 Some(_) if entry.pos.index <= self.commit => {
                     return Err(conflict(entry.pos.index, self.commit));
                 }
+                Some(_) if !self.may_discard() => return Ok(()),
                 Some(_) => {
                     self.truncate(entry.pos.index);
                     new_from = at;
                     break;
+                }
+                None if entry.pos.index <= self.commit && self.contradicts_commit(entry.pos) => {
+                    return Err(conflict(entry.pos.index, self.commit));
                 }
                 // The entry precedes the log's base, so it is already committed and applied.
                 None if entry.pos.index <= self.commit => {}

@@ -97,6 +97,8 @@ async fn await_repair(cluster: &Cluster, id: NodeId) {
         .await;
     let found = cluster.client_of(id).await.get("balance").await.unwrap();
     assert_eq!(found.unwrap().value, "100");
+    await_output(cluster, &endpoint, "doctor", 6, "damaged/kept-1").await;
+    assert!(!cluster.directory(id).join("damaged/kept-2").exists(), "it has diverged again");
     for other in cluster.others(id) {
         assert!(!cluster.log(other).contains(REPAIRED), "node {other} was right");
     }

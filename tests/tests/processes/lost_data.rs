@@ -14,7 +14,7 @@ use tests::{
 
 use crate::named_members::{Fleet, text};
 
-const ROLLED_BACK: &str = "the data directory is an outdated copy";
+pub(crate) const ROLLED_BACK: &str = "the data directory is an outdated copy";
 
 /// The ways to configure a node.
 #[derive(Clone, Copy)]
@@ -50,43 +50,43 @@ impl Fleet {
         fleet
     }
 
-    fn put(&self, via: u16, pair: &str) {
+    pub(crate) fn put(&self, via: u16, pair: &str) {
         let put = || self.kvctl(via, &format!("put {pair}")).status.success().then_some(());
         wait_for("a write", put);
     }
 
-    fn wait_for_value(&self, at: u16, key: &str, value: &str) {
+    pub(crate) fn wait_for_value(&self, at: u16, key: &str, value: &str) {
         let has = || (text(&self.kvctl(at, &format!("get {key}"))).trim() == value).then_some(());
         wait_for(&format!("{key} = {value} at node {at}"), has);
     }
 
-    fn take_image(&self, at: u16) {
+    pub(crate) fn take_image(&self, at: u16) {
         let (dir, image) = (self.dir(at), self.dir(at).with_extension("image"));
         let arguments = ["-a", dir.to_str().unwrap(), image.to_str().unwrap()];
         assert!(run(Path::new("cp"), &arguments).status.success());
     }
 
     /// Kills a node, and replaces its directory with its image.
-    fn roll_back(&mut self, at: u16) {
+    pub(crate) fn roll_back(&mut self, at: u16) {
         self.kill(at);
         self.replace_with_image(at);
     }
 
-    fn replace_with_image(&self, at: u16) {
+    pub(crate) fn replace_with_image(&self, at: u16) {
         fs::remove_dir_all(self.dir(at)).unwrap();
         #[expect(clippy::disallowed_methods, reason = "an operator moves the directory")]
         fs::rename(self.dir(at).with_extension("image"), self.dir(at)).unwrap();
     }
 
     /// Returns the mark that `witness` has saved of the node `at`: its start, term and index.
-    fn mark(&self, witness: u16, at: u16) -> Option<String> {
+    pub(crate) fn mark(&self, witness: u16, at: u16) -> Option<String> {
         let marks = fs::read_to_string(self.dir(witness).join("MARKS")).ok()?;
         let prefix = format!("node_{} = ", at + 1);
         marks.lines().find_map(|line| line.strip_prefix(&prefix)).map(str::to_owned)
     }
 
     /// Waits until `witness` has saved the `number`th start of the node `at`.
-    fn wait_for_start(&self, witness: u16, at: u16, number: u64) {
+    pub(crate) fn wait_for_start(&self, witness: u16, at: u16, number: u64) {
         let is_saved = || self.mark(witness, at).filter(|it| it.starts_with(&format!("{number}:")));
         wait_for(&format!("node {witness} to see a start of {at}"), is_saved);
     }

@@ -46,6 +46,7 @@ mod host_names;
 mod import;
 mod incarnations;
 mod large_values;
+mod last_copy;
 mod lost_data;
 mod members;
 mod memory;

@@ -1,8 +1,15 @@
 //! [`LocalNode`]: the identity, settings and clock of this node.
 
-use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    path::PathBuf,
+    sync::Arc,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use kv_config::{members::MembersConfig, operations::LiveOperations};
+use kv_replica::PastRepairs;
 use kv_state::{level::Level, limits::Limits};
 use lsm_store::vfs::Vfs;
 use raft_core::{LogIndex, NodeId, NodeInfo};
@@ -41,6 +48,7 @@ pub(crate) struct LocalNode {
     pub(crate) log_end: LogIndex,
     pub(crate) vfs: Arc<dyn Vfs>,
     pub(crate) data_dir: PathBuf,
+    pub(crate) repairs: PastRepairs,
     pub(crate) client_gate: ClientGate,
     pub(crate) clock: Clock,
     pub(crate) lifecycle: Arc<Lifecycle>,
@@ -56,6 +64,11 @@ impl LocalNode {
     pub(crate) fn configured_address(&self) -> Option<String> {
         let listed = self.listed.get(&self.id).map(|info| info.peer_addr.clone());
         listed.or_else(|| kv_replica::main_address(self.members.peer_urls()).ok())
+    }
+
+    /// Records a repair for `kvctl doctor`. Blocks on disk I/O.
+    pub(crate) fn record_repair(&self, text: &str) {
+        self.repairs.add(UNIX_EPOCH.elapsed().unwrap_or_default(), text);
     }
 
     /// Returns the feature level that a new cluster is raised to.

@@ -166,6 +166,7 @@ impl Driver for ConsensusDriver {
         if role.role == RoleKind::Leader {
             self.maintain_cluster(now);
         }
+        self.roll_call.judge(now, &mut self.consensus);
         self.ended |= self.flush();
         self.publish_data_age(now);
         self.roll_call.save(now, &self.consensus, self.ended);
@@ -261,6 +262,7 @@ impl ConsensusDriver {
         let now = self.local.clock.now();
         self.consensus.set_wall_clock(now, UNIX_EPOCH.elapsed().unwrap_or_default());
         self.consensus.flush(now, &mut self.out);
+        self.handle.set_durable_commit(self.consensus.durable_commit());
         if !self.metas.is_empty() {
             self.describe_snapshots();
         }
@@ -274,7 +276,7 @@ impl ConsensusDriver {
             Work::Input(input) => self.consensus.handle(now, input),
             Work::Messages(messages) => {
                 for message in messages {
-                    if self.roll_call.admits(now, &message) {
+                    if self.roll_call.admits(now, &mut self.consensus, &message) {
                         self.record_round_trip(&message);
                         count_election(&message, &mut self.last_election, &self.telemetry);
                         self.consensus.handle(now, ConsensusInput::Message(message));
@@ -485,6 +487,7 @@ impl ConsensusDriver {
             storage_events::report_recovery(&self.local, is_recovered, &self.downstream.set_aside);
         }
         if let Some(failure) = out.fatal.take() {
+            self.roll_call.on_failure(&failure);
             self.local.lifecycle.fail(ServerFailure::Replica(failure));
             return true;
         }

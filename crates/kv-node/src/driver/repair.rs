@@ -53,7 +53,7 @@ pub(crate) struct RepairThread {
 impl RepairThread {
     /// Runs until `wakeups` is closed. It receives an item whenever the engine reports damage.
     pub(crate) fn run(&self, mut repairer: Repairer, wakeups: &Inbox<()>) {
-        let mut taken = Vec::new();
+        let (mut taken, mut was_intact) = (Vec::new(), true);
         loop {
             let (reply, status) = oneshot::channel();
             self.consensus.queue.push(Work::RepairStatus(reply));
@@ -61,7 +61,11 @@ impl RepairThread {
             let report =
                 repairer.round(&status, &mut Connections { thread: self, open: BTreeMap::new() });
             let until = Instant::now() + report.pause().unwrap_or(IDLE);
+            let is_repaired = !std::mem::replace(&mut was_intact, report.is_intact()) && was_intact;
             self.consensus.queue.push(Work::Repair(report));
+            if is_repaired {
+                self.local.record_repair("damaged tables were repaired from the other nodes");
+            }
             if wakeups.take(&mut taken, Some(until)) == Taken::Closed {
                 return;
             }

@@ -7,11 +7,12 @@ use std::{collections::BTreeMap, convert::Infallible, io, sync::Arc, time::Durat
 use crossbeam_channel::{Receiver, Sender};
 use kv_net::{Connector, Io, first_success};
 use kv_replica::{
-    Consensus, PeerPins,
-    roll_call::{CallOutcome, Marks, RollCall},
+    Consensus, Halted, PeerPins, ReplicaFailure,
+    kept::{self, Reason},
+    roll_call::{CallOutcome, Detection, Marks, RollCall, Verdict},
 };
 use kv_state::level::Level;
-use raft_core::{Envelope, Micros, NodeId};
+use raft_core::{Envelope, FatalError, LogPos, Micros, NodeId};
 use raft_rpc::{Hello, LinkStatus, Purpose, handshake};
 use tokio::{
     io::BufReader,
@@ -40,6 +41,7 @@ const FAILURES_REPORTED: u32 = 10;
 /// The part of the roll call that runs with consensus.
 pub(crate) struct RollCallDriver {
     roll_call: RollCall,
+    local: Arc<LocalNode>,
     /// The marks that wait for the writer. Newer ones replace them, through the receiver.
     unsaved: (Sender<Marks>, Receiver<Marks>),
 }
@@ -65,12 +67,76 @@ impl RollCallDriver {
             }
         })?;
         drop(runtime.spawn(Arc::new(caller).call_all()));
-        Ok(Self { roll_call, unsaved })
+        Ok(Self { roll_call, local: Arc::clone(local), unsaved })
     }
 
     /// Returns whether consensus may receive this message.
-    pub(crate) fn admits(&self, now: Micros, envelope: &Envelope) -> bool {
-        self.roll_call.admits(now, envelope)
+    pub(crate) fn admits(
+        &mut self,
+        now: Micros,
+        consensus: &mut Consensus<Waiter>,
+        envelope: &Envelope,
+    ) -> bool {
+        self.roll_call.admits(now, consensus, envelope)
+    }
+
+    /// Stops consensus if the roll call demands it. It then blocks on the disk, which no longer delays anything.
+    pub(crate) fn judge(&mut self, now: Micros, consensus: &mut Consensus<Waiter>) {
+        if let Some(detection) = self.roll_call.take_detection() {
+            self.record(detection);
+        }
+        let LocalNode { vfs, data_dir, election_timeout, .. } = &*self.local;
+        match self.roll_call.judge(now, consensus, *election_timeout) {
+            None => {}
+            Some(Verdict::Keep(reason)) => {
+                // Without the marker, the next start comes to the same verdict, and has discarded nothing either.
+                if let Err(error) = kept::request_copy(&**vfs, data_dir, &reason) {
+                    tracing::error!(target: LOG_TARGET, %error, "cannot arrange for a copy of the data");
+                }
+                let reason = format!("{}; the next start keeps a copy of the data", reason.text);
+                consensus.abort(ReplicaFailure::Damaged { reason });
+            }
+            Some(Verdict::Halt(halted)) => {
+                self.stay_stopped(&halted);
+                consensus.abort(ReplicaFailure::Apply { reason: halted.to_string() });
+            }
+        }
+    }
+
+    /// Keeps the node stopped if `failure` shows that the history has forked.
+    pub(crate) fn on_failure(&self, failure: &ReplicaFailure) {
+        if let ReplicaFailure::Consensus(
+            fork @ (FatalError::CommittedConflict { .. } | FatalError::TwoLeaders { .. }),
+        ) = failure
+        {
+            let halted = Halted(fork.to_string());
+            tracing::error!(target: LOG_TARGET, "{halted}");
+            self.stay_stopped(&halted);
+        }
+    }
+
+    fn stay_stopped(&self, halted: &Halted) {
+        if let Err(error) = halted.record(&*self.local.vfs, &self.local.data_dir) {
+            tracing::error!(target: LOG_TARGET, %error, "cannot record that this node must stay stopped: do not restart it");
+        }
+    }
+
+    /// Records that this node is an image, on another thread.
+    fn record(&self, detection: Detection) {
+        let local = Arc::clone(&self.local);
+        let spawned = self.local.lifecycle.spawn("kv-image", move || {
+            local.record_repair("the data directory was found to be an outdated copy");
+            let text = "this node was restored from an outdated copy and took part in an election, so acknowledged writes may be lost";
+            let reason = Reason { text: text.to_owned(), last: LogPos::default() };
+            if detection == Detection::Late
+                && let Err(error) = kept::record_incident(&*local.vfs, &local.data_dir, &reason)
+            {
+                tracing::error!(target: LOG_TARGET, %error, "cannot record that {text}");
+            }
+        });
+        if let Err(error) = spawned {
+            tracing::error!(target: LOG_TARGET, %error, "cannot spawn a thread to record the outdated copy");
+        }
     }
 
     /// Handles the work of a connection, which may have ended meanwhile.

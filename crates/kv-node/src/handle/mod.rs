@@ -15,7 +15,7 @@ use std::{
 };
 
 use kv_state::level::Level;
-use raft_core::{Micros, NodeId, RoleChange, RoleKind, Term};
+use raft_core::{LogIndex, Micros, NodeId, RoleChange, RoleKind, Term};
 use tokio::sync::{oneshot, watch};
 
 use self::{
@@ -52,6 +52,7 @@ pub(crate) struct ConsensusHandle {
     leads_since: AtomicU64,
     last_step: AtomicU64,
     is_recovered: AtomicBool,
+    durable_commit: AtomicU64,
 }
 
 impl ConsensusHandle {
@@ -64,6 +65,16 @@ impl ConsensusHandle {
         let (reply, result) = oneshot::channel();
         self.queue.push(Work::RollCall(peer, work(reply)));
         async { result.await.ok() }
+    }
+
+    /// Publishes the last index that is committed and durable.
+    pub(crate) fn set_durable_commit(&self, index: LogIndex) {
+        self.durable_commit.store(index.0, Ordering::Relaxed);
+    }
+
+    /// Returns the last index that is committed and durable.
+    pub(crate) fn durable_commit(&self) -> LogIndex {
+        LogIndex(self.durable_commit.load(Ordering::Relaxed))
     }
 
     /// Creates a handle whose queue takes up to `queue_max` client requests.
@@ -79,6 +90,7 @@ impl ConsensusHandle {
             clock,
             leads_since: AtomicU64::new(0),
             last_step: AtomicU64::new(0),
+            durable_commit: AtomicU64::new(0),
             is_recovered: AtomicBool::new(is_recovered),
         }
     }

@@ -8,6 +8,7 @@ pub(crate) mod divergence;
 pub(crate) mod etcd_metrics;
 pub(crate) mod exposition;
 pub(crate) mod health;
+mod incidents;
 pub(crate) mod inspection;
 mod key_count;
 mod latency_metrics;

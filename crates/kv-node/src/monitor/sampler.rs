@@ -28,7 +28,7 @@ use tokio::{
 
 use crate::{
     handle::work::Replica,
-    monitor::Monitor,
+    monitor::{Monitor, incidents::Incidents},
     platform::{Process, file_system_magic},
 };
 
@@ -103,7 +103,7 @@ impl Sampler {
             Last { clock_offset: offset(self.monitor.local.clock.now()), ..Last::default() };
         let mut ticks = tokio::time::interval(INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut counting = None;
+        let (mut counting, mut reading, mut incidents) = (None, None, Incidents::default());
         for tick in 0_u64.. {
             tokio::select! {
                 biased;
@@ -119,7 +119,14 @@ impl Sampler {
             {
                 (counting, (last.memory, last.files)) = (None, result.unwrap_or_default());
             }
+            let local = Arc::clone(&self.monitor.local);
+            let task =
+                reading.get_or_insert_with(|| spawn_blocking(move || Incidents::read(&local)));
+            if let Ok(result) = timeout(FILES_WAIT, task).await {
+                (reading, incidents) = (None, result.ok().flatten().unwrap_or(incidents));
+            }
             let mut sample = self.measure(&mut last).await;
+            sample.kept_data.clone_from(&incidents.alarm);
             let holds = Holds {
                 backups: &self.monitor.state.backups().list,
                 budget: self.monitor.local.settings.load().backup_hold_bytes,
@@ -138,7 +145,8 @@ impl Sampler {
                 }
             }
             let rates = self.rates(&mut last, &sample, now);
-            let advice = advice(&self.advice_input(&mut last, &rates, now));
+            let mut advice = advice(&self.advice_input(&mut last, &rates, now));
+            advice.extend_from_slice(&incidents.advice);
             self.monitor.telemetry.advice.store(Arc::new(advice));
             self.monitor.telemetry.rates.store(Arc::new(rates));
             let changes = self.monitor.telemetry.alarms.lock().update(now, &sample);
@@ -283,6 +291,7 @@ impl Sampler {
             state: self.monitor.telemetry.divergence.lock().verdict(cluster.membership()),
             address_problem: self.monitor.telemetry.addresses.problem(),
             hold_problem: None,
+            kept_data: None,
         }
     }
 }

@@ -2,10 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use raft_core::{Raft, RoleKind};
+use raft_core::{LogIndex, Raft, RoleKind};
 
 use super::Consensus;
-use crate::{consensus::status::ReplicaStatus, repair::Condition};
+use crate::{consensus::status::ReplicaStatus, io::ReplicaFailure, repair::Condition};
 
 impl<W> Consensus<W> {
     /// Returns the replica's status. Allocates, so avoid calling it per request.
@@ -62,6 +62,17 @@ impl<W> Consensus<W> {
     #[must_use]
     pub fn peers(&self) -> Vec<raft_core::PeerStatus> {
         self.raft.status().peers
+    }
+
+    /// Returns the argument of [`LogWriter::note_commit`](raft_log::LogWriter::note_commit).
+    #[must_use]
+    pub fn durable_commit(&self) -> LogIndex {
+        self.raft.durable_commit()
+    }
+
+    /// Stops consensus. The next flush fails the waiting callers, and reports `failure`.
+    pub fn abort(&mut self, failure: ReplicaFailure) {
+        self.fail(failure);
     }
 
     pub(crate) const fn core(&self) -> &Raft {

@@ -17,6 +17,7 @@
 //! 2. A damaged node is a source for the others, so nodes that are damaged in different places repair each other.
 
 mod donors;
+pub(crate) mod past;
 pub(crate) mod set_aside;
 mod source;
 
@@ -80,6 +81,12 @@ pub struct RepairReport {
 }
 
 impl RepairReport {
+    /// Returns whether the tables are intact.
+    #[must_use]
+    pub fn is_intact(&self) -> bool {
+        self.condition == Condition::Intact
+    }
+
     /// Returns the time until the next round, or `None` if it is needed only once the engine reports damage.
     #[must_use]
     pub const fn pause(&self) -> Option<Duration> {

@@ -13,7 +13,10 @@ use parking_lot::Mutex;
 use raft_core::LogPos;
 use raft_log::internals::SalvagedLog;
 
-use crate::directories::{DAMAGED_DIR, LOG_DIR, STORE_DIR, remove_tree};
+use crate::{
+    directories::{DAMAGED_DIR, LOG_DIR, STORE_DIR},
+    kept,
+};
 
 /// The damaged files that were set aside in a data directory.
 #[derive(Clone, Debug)]
@@ -48,7 +51,7 @@ impl SetAside {
 
     /// Returns whether any files may be set aside.
     pub(crate) fn exists(&self) -> bool {
-        self.vfs.exists(&self.data_dir.join(DAMAGED_DIR)).unwrap_or(true)
+        !kept::disposable(&*self.vfs, &self.data_dir).is_ok_and(|paths| paths.is_empty())
     }
 
     /// Returns the newest engine that was set aside, if it can be opened.
@@ -74,20 +77,15 @@ impl SetAside {
         names(&self.data_dir, name).take_while(|path| self.vfs.exists(path).unwrap_or(false)).last()
     }
 
-    /// Removes the files. Call it once the node has recovered. May block for a long time; leftovers are removed after
-    /// the next start.
+    /// Removes the files, except for data that is kept for the operator. Call it once the node has recovered. May block for
+    /// a long time; leftovers are removed after the next start.
     ///
     /// # Errors
     /// Returns the underlying I/O error.
     pub fn remove(&self) -> io::Result<()> {
         *self.contents.lock() =
             Contents { store_options: None, store: None, log_id: None, log: None };
-        let dir = self.data_dir.join(DAMAGED_DIR);
-        if !self.vfs.exists(&dir)? {
-            return Ok(());
-        }
-        remove_tree(&*self.vfs, &dir)?;
-        self.vfs.sync_dir(&self.data_dir)
+        kept::remove_disposable(&*self.vfs, &self.data_dir)
     }
 }
 

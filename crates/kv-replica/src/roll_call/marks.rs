@@ -1,6 +1,9 @@
 //! [`Marks`]: the starts of this node and the progress of its peers, in the file `MARKS`.
 //!
-//! The file is only evidence: a node can run without it, and releases before 0.5.0 ignore it.
+//! The file `UNCHECKED` adds the term and the last index that each start has found, until all voters have compared the node with
+//! their marks. An image may overtake those marks meanwhile, and a restart must not hide that it was behind them.
+//!
+//! The files are only evidence, and a node can run without them. They are separate because 0.5.0 rejects unknown fields.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -15,6 +18,8 @@ use raft_core::{LogIndex, NodeId, Term};
 use serde::{Deserialize, Serialize};
 
 pub(crate) const MARKS_FILE: &str = "MARKS";
+pub(crate) const UNCHECKED_FILE: &str = "UNCHECKED";
+const UNCHECKED_NAME: &str = "kv-server unchecked starts";
 const NAME: &str = "kv-server marks";
 const VERSION: u32 = 1;
 
@@ -47,6 +52,8 @@ pub struct Marks {
     starts: VecDeque<Start>,
     /// The latest mark of each peer.
     pub(super) peers: BTreeMap<NodeId, Mark>,
+    /// The state that each unchecked start has found, oldest first. Its index is the last one, committed or not.
+    pub(super) unchecked: Vec<Mark>,
 }
 
 impl Marks {
@@ -64,7 +71,7 @@ impl Marks {
             };
             peers.insert(node, mark);
         }
-        Ok(Self { starts, peers })
+        Ok(Self { starts, peers, unchecked: read_unchecked(vfs, dir) })
     }
 
     /// Replaces the file in `dir`. Blocks until it is durable.
@@ -74,13 +81,39 @@ impl Marks {
     pub fn write(&self, vfs: &dyn Vfs, dir: &Path) -> Result<(), SmallFileError> {
         let starts: Vec<String> = self.starts.iter().copied().map(show_start).collect();
         let names: Vec<String> = self.peers.keys().map(|id| format!("node_{id}")).collect();
-        let marks = self
-            .peers
-            .values()
-            .map(|it| format!("{} {} {}", show_start(it.start), it.term, it.index));
+        let marks = self.peers.values().map(show_mark);
         let mut fields = vec![("starts", starts.join(" "))];
         fields.extend(names.iter().map(String::as_str).zip(marks));
+        let unchecked = dir.join(UNCHECKED_FILE);
+        if self.unchecked.is_empty() && vfs.exists(&unchecked).unwrap_or(false) {
+            // A file that stays only makes the node more cautious, and the next write tries again.
+            drop(vfs.unlink(&unchecked));
+        }
         small_file::write(vfs, &dir.join(MARKS_FILE), NAME, VERSION, &fields)
+    }
+
+    /// Records that the latest start has found this term and last index. Blocks until that is durable.
+    pub(super) fn add_unchecked(
+        &mut self,
+        vfs: &dyn Vfs,
+        dir: &Path,
+        (term, index): (Term, LogIndex),
+    ) -> Result<(), SmallFileError> {
+        self.unchecked.retain(|it| self.starts.contains(&it.start));
+        self.unchecked.push(Mark { start: self.start(), term, index });
+        let found = self.unchecked.iter().map(show_mark).collect::<Vec<_>>().join(",");
+        let path = dir.join(UNCHECKED_FILE);
+        small_file::write(vfs, &path, UNCHECKED_NAME, VERSION, &[("found", found)])
+    }
+
+    /// Returns what the first unchecked start after `start` has found. If `start` happened to another copy of the directory,
+    /// that is the last one that can have followed the restore.
+    pub(super) fn found_after(&self, start: Start) -> Option<Mark> {
+        let mut found = self.unchecked.iter().copied();
+        if !self.lacks(start) {
+            return found.find(|it| it.start.number > start.number);
+        }
+        found.clone().rfind(|it| it.start.number <= start.number).or_else(|| found.next())
     }
 
     /// Returns the latest start.
@@ -109,6 +142,16 @@ impl Marks {
         }
         self
     }
+}
+
+fn read_unchecked(vfs: &dyn Vfs, dir: &Path) -> Vec<Mark> {
+    let fields = small_file::read(vfs, &dir.join(UNCHECKED_FILE), UNCHECKED_NAME, VERSION);
+    let parse = |text: &str| text.split(',').map(parse_mark).collect();
+    fields.ok().flatten().and_then(|mut it| it.take("found", parse).ok()).unwrap_or_default()
+}
+
+fn show_mark(mark: &Mark) -> String {
+    format!("{} {} {}", show_start(mark.start), mark.term, mark.index)
 }
 
 fn show_start(start: Start) -> String {

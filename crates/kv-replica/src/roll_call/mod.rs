@@ -11,9 +11,12 @@
 //! 2. A mark only holds what is durable at its node, so a crash never looks like a rollback.
 //! 3. A mark never falls until its node allows it, which it does only when it has lost nothing or has recovered. The
 //!    evidence thus survives any number of restarts of either node.
+//!
+//! `witness.rs` has the rules for the other side: a node whose peers turn out to be images.
 
 mod marks;
 mod survey;
+mod witness;
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
@@ -21,17 +24,27 @@ use lsm_store::vfs::Vfs;
 use raft_core::{Envelope, LogIndex, Message, Micros, NodeId, Quarantine, Term};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::marks::MARKS_FILE;
-pub use self::marks::{Mark, Marks, Start};
-use self::survey::{Standing, Survey};
-use crate::Consensus;
+pub(crate) use self::marks::{MARKS_FILE, UNCHECKED_FILE};
+pub use self::{
+    marks::{Mark, Marks, Start},
+    witness::Verdict,
+};
+use self::{
+    survey::{Standing, Survey},
+    witness::Witness,
+};
+use crate::{Consensus, kept};
 
 /// The interval between calls to a peer.
 const CALL_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval while the node waits for a bound on its loss, or for permission to replace a mark.
 const URGENT_INTERVAL: Duration = Duration::from_millis(50);
-/// The minimum time between two writes of the file, unless a peer has restarted.
+/// The average time between two writes of the file, unless a peer has restarted or entered a term.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
+/// The unused time that may be made up for, so that the marks follow an occasional write at once.
+const SAVE_BURST: Duration = Duration::from_secs(3);
+/// The time for which an image that has moved on shows its peers that it is outdated, before it recovers.
+const SHOW_TIME: Duration = CALL_INTERVAL.saturating_mul(3);
 /// The longest time after its start for which a node delays elections, because a member has not responded.
 const HOLD_MAX: Duration = Duration::from_secs(1);
 /// The limit on marks, far above the number of members.
@@ -68,8 +81,19 @@ pub enum CallOutcome {
 #[derive(Clone, Copy, Debug, Default)]
 struct Callee {
     has_responded: bool,
+    /// Whether its log is more up to date, so that its call may report entries as committed that this node lacks.
+    is_ahead: bool,
     /// The start in the peer's record, if this node has checked that mark and wants it replaced.
     outdated: Option<Start>,
+}
+
+/// The discovery that this node's directory is an image.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Detection {
+    /// It has not entered a term since it was restored.
+    InTime,
+    /// It has, so it may have helped to elect a leader that lacks acknowledged writes.
+    Late,
 }
 
 /// The marks of one node, and its calls to its peers.
@@ -84,12 +108,22 @@ pub struct RollCall {
     callees: BTreeMap<NodeId, Callee>,
     /// The start in each peer's last call.
     callers: BTreeMap<NodeId, Start>,
-    /// The end of the time without elections, while it lasts.
-    holds_until: Option<Micros>,
+    /// The latest end of the time without elections.
+    holds_until: Micros,
+    has_called_all: bool,
     survey: Survey,
+    /// The time at which the node found that it may have entered a term since it was restored.
+    moved_on_at: Option<Micros>,
+    /// A discovery that the driver has yet to take.
+    detection: Option<Detection>,
+    witness: Witness,
+    /// The committed index when the marks were last brought up to date.
+    committed: LogIndex,
     /// The time from which a change of `marks` is to be saved.
     save_at: Micros,
     is_saved: bool,
+    /// Whether a change has to be saved before that time.
+    is_urgent: bool,
 }
 
 impl RollCall {
@@ -109,10 +143,6 @@ impl RollCall {
         let (knows_starts, before) = (found.is_ok(), found.unwrap_or_default());
         let mut marks = before.clone();
         marks.add_start(start_id);
-        if let Err(error) = marks.write(vfs, dir) {
-            tracing::warn!(%error, "cannot record this start");
-            marks = before.or_unrecorded_start();
-        }
         let status = consensus.core().status();
         let opened = match status.quarantine {
             None => Some((status.ballot.term, status.last.index)),
@@ -120,6 +150,13 @@ impl RollCall {
             // The node knows that its log is short, and has kept its ballot.
             Some(_) => Some((status.ballot.term, LogIndex(u64::MAX))),
         };
+        let unchecked = opened.map_or(Ok(()), |found| marks.add_unchecked(vfs, dir, found));
+        if let Err(error) = unchecked.and_then(|()| marks.write(vfs, dir)) {
+            tracing::warn!(%error, "cannot record this start");
+            marks = before.or_unrecorded_start();
+        }
+        let copies = kept::list(vfs, dir).unwrap_or_default();
+        let has_copy = copies.iter().any(|it| it.has_data && it.reason.last == status.last);
         Self {
             id: status.id,
             marks,
@@ -127,22 +164,93 @@ impl RollCall {
             knows_starts,
             callees: BTreeMap::new(),
             callers: BTreeMap::new(),
-            holds_until: Some(now.after(HOLD_MAX)),
+            holds_until: now.after(HOLD_MAX),
+            has_called_all: false,
             survey: Survey::default(),
+            moved_on_at: None,
+            detection: None,
+            witness: Witness::new(has_copy, opened.is_none()),
+            committed: LogIndex(0),
             save_at: now,
             is_saved: true,
+            is_urgent: false,
         }
     }
 
-    /// Returns whether consensus may receive this message.
+    /// Returns whether `consensus` may receive this message, and prepares it for that.
     #[must_use]
-    pub fn admits(&self, now: Micros, envelope: &Envelope) -> bool {
-        let has_responded = || self.callees.get(&envelope.from).is_some_and(|it| it.has_responded);
-        if matches!(envelope.msg, Message::Vote { .. } | Message::VoteReply { .. }) {
-            return has_responded() && self.holds_until.is_none_or(|until| until <= now);
+    pub fn admits<W>(
+        &mut self,
+        now: Micros,
+        consensus: &mut Consensus<W>,
+        envelope: &Envelope,
+    ) -> bool {
+        let Envelope { from, term, msg, .. } = envelope;
+        if !self.callees.get(from).is_some_and(|it| it.has_responded) {
+            // No peer responds to a removed node.
+            return matches!(msg, Message::Removed { .. });
         }
-        // No peer responds to a removed node.
-        matches!(envelope.msg, Message::Removed { .. }) || has_responded()
+        match msg {
+            Message::Vote { last, .. } => {
+                // The core has other responses for an earlier term and for a removed node.
+                let own = consensus.core().status();
+                let is_refused = *term < own.ballot.term || own.membership.is_removed(*from);
+                !self.holds_elections(now) && (is_refused || last.index >= self.witness.committed())
+            }
+            Message::VoteReply { granted, .. } => {
+                let is_short = consensus.core().status().last.index < self.witness.committed();
+                !(self.holds_elections(now) || *granted && is_short)
+            }
+            Message::Append { .. } | Message::SnapshotOffer { .. } => {
+                let follows = self.witness.follows(now, *from);
+                self.update_guard(now, consensus);
+                follows
+            }
+            // The sender has accepted a message of this node, so it has called, and its ballot is durable.
+            Message::AppendOk { .. } => {
+                self.raise_mark(*from, *term, LogIndex(0));
+                true
+            }
+            Message::AppendReject { .. }
+            | Message::ReadIndex { .. }
+            | Message::ReadIndexReply { .. }
+            | Message::TimeoutNow { .. }
+            | Message::Removed { .. }
+            | Message::Regressed { .. }
+            | Message::SnapshotUnderWay { .. } => true,
+        }
+    }
+
+    fn holds_elections(&self, now: Micros) -> bool {
+        let is_awaited = |(id, it): (_, &Callee)| it.is_ahead && !self.callers.contains_key(id);
+        now < self.holds_until && (!self.has_called_all || self.callees.iter().any(is_awaited))
+    }
+
+    fn update_guard<W>(&mut self, now: Micros, consensus: &mut Consensus<W>) {
+        let is_on = self.witness.guards_log(now, &consensus.core().status());
+        consensus.core_mut().guard_log(is_on);
+    }
+
+    /// Returns the reason to stop the node, if there is one. Call it before every flush. `election` is the election timeout.
+    pub fn judge<W>(
+        &mut self,
+        now: Micros,
+        consensus: &mut Consensus<W>,
+        election: Duration,
+    ) -> Option<Verdict> {
+        if consensus.core_mut().take_withheld_discard() {
+            // A snapshot that repairs the state arrives without a message from a leader.
+            let verdict = self.witness.on_withheld_discard(now, &consensus.core().status());
+            self.update_guard(now, consensus);
+            return verdict;
+        }
+        let status = self.witness.knows_of_images().then(|| consensus.core().status())?;
+        self.witness.check_majority(now, &status, election)
+    }
+
+    /// Returns the discovery that this node is an image, once.
+    pub const fn take_detection(&mut self) -> Option<Detection> {
+        self.detection.take()
     }
 
     /// Returns the next call to `peer`.
@@ -181,9 +289,12 @@ impl RollCall {
         if let Some(mark) = mark.filter(|_| mark != known) {
             self.marks.peers.insert(peer, mark);
             self.is_saved = false;
-            if known.is_none_or(|known| known.start != mark.start) {
-                self.save_at = now;
+            if known.is_none_or(|known| (known.start, known.term) != (mark.start, mark.term)) {
+                self.is_urgent = true;
             }
+        }
+        if let Some(mark) = mark {
+            self.witness.on_call(now, peer, new.index, mark.start == new.start);
         }
         CallResponse { mark, standing: Standing::of(&consensus.core().status()) }
     }
@@ -202,32 +313,56 @@ impl RollCall {
             CallOutcome::Responded(CallResponse { mark, standing }) => {
                 callee.outdated =
                     mark.and_then(|it| self.check(now, consensus, peer, it, was_outdated));
-                callee.has_responded = true;
+                let own = consensus.core().status();
+                (callee.has_responded, callee.is_ahead) = (true, standing.last > own.last);
+                self.witness.on_response(&own, peer, Some(&standing));
                 self.survey.record(peer, Some(standing));
             }
             CallOutcome::Unsupported => {
                 callee.has_responded = true;
+                self.witness.on_response(&consensus.core().status(), peer, None);
                 self.survey.record(peer, None);
             }
-            CallOutcome::Failed => {}
+            CallOutcome::Failed => self.witness.on_failure(peer),
         }
         self.callees.insert(peer, callee);
+        self.update_guard(now, consensus);
         let status = consensus.core().status();
         let is_called = |id: &NodeId| *id == self.id || self.callees.contains_key(id);
-        if status.membership.nodes().keys().all(is_called) {
-            self.holds_until = None;
-        }
+        self.has_called_all |= status.membership.nodes().keys().all(is_called);
         if status.quarantine == Some(Quarantine::ROLLED_BACK) {
-            if let Some((term, last)) = self.survey.bounds(self.id, &Standing::of(&status)) {
+            let is_shown = self.moved_on_at.is_none_or(|at| now >= at.after(SHOW_TIME));
+            let own = Standing::of(&status);
+            let bounds = self.survey.bounds(self.id, &own, self.moved_on_at.is_some());
+            if let Some((term, last)) = bounds.filter(|_| is_shown) {
                 consensus.core_mut().bound_rollback(now, term, last);
+                self.moved_on_at = None;
+                self.forget_unchecked();
             }
             return URGENT_INTERVAL;
         }
+        let mut voters =
+            status.membership.nodes().keys().filter(|id| status.membership.is_voter(**id));
+        let has_checked = |id: &NodeId| self.callees.get(id).is_some_and(|it| it.has_responded);
+        if status.membership.contains(self.id) && voters.all(|id| *id == self.id || has_checked(id))
+        {
+            self.forget_unchecked();
+        }
+        // The peer's next response may show that it is outdated.
+        let mark = self.marks.peers.get(&peer).map(|it| it.start);
+        let is_unchecked = self.callers.get(&peer).is_some_and(|start| Some(*start) != mark);
         match (callee.outdated, was_outdated) {
             (Some(_), None) => Duration::ZERO,
             (Some(_), Some(_)) if status.quarantine.is_none() => URGENT_INTERVAL,
-            _ if !callee.has_responded => URGENT_INTERVAL,
+            _ if !callee.has_responded || is_unchecked => URGENT_INTERVAL,
             _ => CALL_INTERVAL,
+        }
+    }
+
+    /// Drops the record of earlier starts, which no voter has any more evidence against.
+    fn forget_unchecked(&mut self) {
+        if !std::mem::take(&mut self.marks.unchecked).is_empty() {
+            (self.is_saved, self.is_urgent) = (false, true);
         }
     }
 
@@ -242,49 +377,78 @@ impl RollCall {
         checked: Option<Start>,
     ) -> Option<Start> {
         let (status, is_current) = (consensus.core().status(), mark.start == self.marks.start());
+        let lacks_start = self.knows_starts && self.marks.lacks(mark.start);
+        let restored = self.marks.found_after(mark.start).filter(|found| {
+            !is_current && (lacks_start || found.term < mark.term || found.index < mark.index)
+        });
         let is_behind = if is_current {
             // The memory of a virtual machine can be restored along with its disk.
             let is_short = status.quarantine.is_none() && status.last.index < mark.index;
             status.ballot.term < mark.term || is_short
         } else {
             self.opened.is_some_and(|(term, last)| {
-                let lacks_start = self.knows_starts && self.marks.lacks(mark.start);
-                lacks_start || term < mark.term || last < mark.index
+                lacks_start || restored.is_some() || term < mark.term || last < mark.index
             })
         };
+        if let Some(restored) = restored.filter(|_| checked != Some(mark.start)) {
+            // A start that this directory lacks does not tell which of its own was the first after the restore.
+            let earliest =
+                self.marks.unchecked.first().filter(|_| lacks_start).unwrap_or(&restored);
+            if status.ballot.term > earliest.term {
+                self.moved_on_at.get_or_insert(now);
+            }
+            if status.ballot.term > restored.term {
+                self.detection = Some(Detection::Late);
+                self.witness.doubt(&status, self.id);
+            }
+        }
         if is_behind && checked != Some(mark.start) {
+            self.detection.get_or_insert(Detection::InTime);
             tracing::error!(
                 node = self.id.get(),
                 peer = peer.get(),
                 "the data directory is an outdated copy: a peer has seen a later state of this node. It does not vote \
-                 until it has recovered from the other voters, for which a majority of them must be reachable"
+                 until it has recovered from the other voters, all of which must be reachable"
             );
             (self.opened, self.survey) = (None, Survey::default());
+            self.witness.on_rollback(self.id);
             consensus.core_mut().report_rollback(now);
         }
         (is_behind || !is_current).then_some(mark.start)
     }
 
-    /// Raises the mark of `peer` to what it has acknowledged, which is more recent than its last call.
+    /// Raises the mark of `peer` to what it has acknowledged or announced, which is more recent than its last call.
     fn record_acknowledged<W>(&mut self, consensus: &Consensus<W>, peer: NodeId) {
-        let acknowledged = consensus.core().committed_on(peer);
+        self.raise_mark(peer, Term(0), consensus.core().committed_on(peer));
+    }
+
+    fn raise_mark(&mut self, peer: NodeId, term: Term, index: LogIndex) {
         // The mark of an earlier start must not include what the peer has done since.
         if let Some(mark) = self.marks.peers.get_mut(&peer)
+            && (mark.term < term || mark.index < index)
             && self.callers.get(&peer) == Some(&mark.start)
-            && mark.index < acknowledged
         {
-            mark.index = acknowledged;
+            if mark.term < term {
+                self.is_urgent = true;
+            }
+            (mark.term, mark.index) = (mark.term.max(term), mark.index.max(index));
             self.is_saved = false;
         }
     }
 
     /// Returns the marks if they are due to be written. Cheap enough to call after every flush.
     pub fn take_due<W>(&mut self, now: Micros, consensus: &Consensus<W>) -> Option<Marks> {
-        if now < self.save_at {
+        let committed = consensus.durable_commit();
+        if now < self.save_at && !self.is_urgent || self.is_saved && committed == self.committed {
             return None;
         }
-        self.save_at = now.after(SAVE_INTERVAL);
-        self.take_unsaved(consensus)
+        self.committed = committed;
+        let marks = self.take_unsaved(consensus)?;
+        if !std::mem::take(&mut self.is_urgent) {
+            let earliest = Micros(now.0.saturating_sub(Micros(0).after(SAVE_BURST).0));
+            self.save_at = self.save_at.max(earliest).after(SAVE_INTERVAL);
+        }
+        Some(marks)
     }
 
     /// Returns the marks if they have changed since they were last taken.
@@ -294,6 +458,7 @@ impl RollCall {
             self.marks.peers.retain(|id, _| !status.membership.is_removed(*id));
             self.callers.retain(|id, _| !status.membership.is_removed(*id));
             self.callees.retain(|id, _| !status.membership.is_removed(*id));
+            self.witness.retain(|id| !status.membership.is_removed(id));
         }
         for peer in status.membership.nodes().keys() {
             self.record_acknowledged(consensus, *peer);

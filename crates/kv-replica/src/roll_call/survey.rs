@@ -1,8 +1,11 @@
 //! [`Survey`]: bounds what a node has lost in a rollback, from the present state of its peers.
 //!
-//! Every quorum that the node was part of shares a member with any majority of the voters that excludes it, so the highest
-//! term in such a majority is at least as late as any that was won with its vote. If there is no such majority, all voters
-//! must report. The most up-to-date of their logs then has every committed entry that still exists.
+//! All other voters must report. A majority would reveal every term that was won with the lost vote, but not a candidate that
+//! holds that vote and has yet to win (`raft-core/model/image.pml`). The most up-to-date of their logs has every committed
+//! entry that still exists.
+//!
+//! That log contains all others only if the history has not forked. A node that has entered a term since it was restored
+//! therefore also needs a majority of intact voters. Without one, the operator has to choose a history.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,11 +15,11 @@ use serde::{Deserialize, Serialize};
 /// The present state of a node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Standing {
-    term: Term,
-    last: LogPos,
+    pub(super) term: Term,
+    pub(super) last: LogPos,
     /// The voters of its latest membership: two sets if that is joint, and none if it has no membership.
     voters: Vec<BTreeSet<NodeId>>,
-    is_rolled_back: bool,
+    pub(super) is_rolled_back: bool,
 }
 
 impl Standing {
@@ -41,17 +44,23 @@ impl Survey {
     }
 
     /// Returns the arguments of [`Raft::bound_rollback`](raft_core::Raft::bound_rollback) for the node `id`, once
-    /// enough peers have reported.
-    pub(super) fn bounds(&self, id: NodeId, own: &Standing) -> Option<(Term, Option<LogPos>)> {
+    /// all voters have reported. `has_moved_on` states that the node may have entered a term since it was restored.
+    pub(super) fn bounds(
+        &self,
+        id: NodeId,
+        own: &Standing,
+        has_moved_on: bool,
+    ) -> Option<(Term, Option<LogPos>)> {
         let all = || self.0.values().flatten().chain([own]);
         // The node's own membership may be as outdated as its log.
         let sets = &all().filter(|it| !it.voters.is_empty()).max_by_key(|it| it.last)?.voters;
-        let is_intact = |voter: &&NodeId| {
-            self.0.get(voter).is_some_and(|it| !it.as_ref().is_some_and(|it| it.is_rolled_back))
-        };
+        let is_rolled_back =
+            |voter: &NodeId| self.0.get(voter).into_iter().flatten().any(|it| it.is_rolled_back);
+        let is_intact = |voter: &&NodeId| self.0.contains_key(voter) && !is_rolled_back(voter);
         let is_covered = |set: &BTreeSet<NodeId>| {
-            2 * set.iter().filter(is_intact).count() > set.len()
-                || set.iter().all(|voter| *voter == id || self.0.contains_key(voter))
+            let has_intact_majority = 2 * set.iter().filter(is_intact).count() > set.len();
+            set.iter().all(|voter| *voter == id || self.0.contains_key(voter))
+                && (has_intact_majority || !has_moved_on || !set.iter().any(is_rolled_back))
         };
         if !sets.iter().all(is_covered) {
             return None;
@@ -84,20 +93,29 @@ mod tests {
     /// Returns the bounds of node 1, an image from a cluster of three, given the reports of the nodes from 2 on.
     fn bounds(reports: &[Option<Standing>]) -> Option<(u64, Option<u64>)> {
         let survey = Survey((2..).map(node).zip(reports.iter().cloned()).collect());
-        let (term, last) = survey.bounds(node(1), &standing(1, 3))?;
+        let (term, last) = survey.bounds(node(1), &standing(1, 3), false)?;
         Some((term.0, last.map(|it| it.index.0)))
     }
 
     #[test]
-    fn term_needs_a_majority_and_log_needs_all_voters() {
+    fn bounds_need_all_voters() {
         let of = |at, voters| Some(standing(at, voters));
         assert_eq!(bounds(&[of(4, 3)]), None);
         assert_eq!(bounds(&[of(4, 3), of(6, 3)]), Some((6, Some(6))));
         assert_eq!(bounds(&[of(4, 3), None]), Some((4, None)), "an older release");
         assert_eq!(bounds(&[of(4, 3), of(6, 5)]), None, "the cluster has grown");
-        assert_eq!(bounds(&[of(4, 3), of(6, 5), of(5, 5)]), Some((6, None)));
+        assert_eq!(bounds(&[of(4, 3), of(6, 5), of(5, 5)]), None, "the fifth may be a candidate");
         let image = Some(Standing { is_rolled_back: true, ..standing(2, 5) });
         assert_eq!(bounds(&[image.clone(), of(6, 5), of(5, 5)]), None, "another image");
         assert_eq!(bounds(&[image, of(6, 5), of(5, 5), of(7, 5)]), Some((7, Some(7))));
+    }
+
+    #[test]
+    fn image_that_has_moved_on_needs_an_intact_majority() {
+        for (is_rolled_back, expected) in [(false, true), (true, false)] {
+            let other = Standing { is_rolled_back, ..standing(2, 3) };
+            let survey = Survey([(node(2), Some(other)), (node(3), Some(standing(2, 3)))].into());
+            assert_eq!(survey.bounds(node(1), &standing(2, 3), true).is_some(), expected);
+        }
     }
 }

@@ -10,7 +10,7 @@
 //! DIR/raft-log/   the replicated log; the name `log` is left free for diagnostic logs
 //! DIR/store/      the engine; its `incoming` holds a snapshot that is being received
 //! DIR/snapshot/   a snapshot for peers to fetch; removed at every start
-//! DIR/damaged/    damaged files, kept until the node has recovered
+//! DIR/damaged/    damaged files, until the node has recovered, and data that is kept for the operator (`kept.rs`)
 //! ```
 //!
 //! 1. Lock the directory, then claim the identity.
@@ -53,13 +53,14 @@ use crate::{
     directories::{LOG_DIR, SNAPSHOT_DIR, STORE_DIR},
     fd_budget::Shares,
     io::ConsensusInput,
+    kept,
     membership::{is_only_voter, peer_pins::PeerPins},
     repair::{PATCH_FILE, RepairSource, Repairer, set_aside::SetAside},
     snapshot::{SnapshotReceiver, SnapshotSource},
     startup::{
         etcd_directory::refuse_etcd_directory,
         in_place::RECOVERED_DIR,
-        rebuild::{Damaged, check_diverged, finish_log_swap},
+        rebuild::{Damaged, check_diverged, failed, finish_log_swap},
         unassigned::BootstrapFile,
     },
 };
@@ -295,6 +296,7 @@ pub(crate) fn open_as<W>(
     let identity = IdentityFile::new(Arc::clone(&vfs), data_dir, identity, newest);
     let peer_pins = PeerPins::open(Arc::clone(&vfs), data_dir)?;
     finish_log_swap(&*vfs, data_dir)?;
+    kept::copy_if_requested(&*vfs, data_dir).map_err(failed("keep a copy of", data_dir))?;
     let (mut repaired, mut may_retry) = (Vec::new(), engine == Engine::Repairable);
     loop {
         let context = OpenContext { vfs: &vfs, data_dir, config, lock: &lock, options, engine };

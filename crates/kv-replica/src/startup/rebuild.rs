@@ -4,6 +4,7 @@
 //! unusable      condition                          repair
 //! engine        the log starts at index 1          new engine; the whole log is replayed
 //! engine        the log was compacted              new engine, until a snapshot from any member replaces it
+//! diverged      another voter exists               a copy of both is kept; new engine, and the committed entries go too
 //! log           the engine is intact, and the      new log with the intact entries after the engine's position
 //!               membership at its position known
 //! log           otherwise                          new engine and new log
@@ -38,12 +39,13 @@ use raft_core::{
 };
 use raft_log::{
     FetchError, LogDone, LogJob,
-    internals::{LogState, SalvagedLog, read_ballot, read_summary},
+    internals::{LogState, OpenedLog, SalvagedLog, read_ballot, read_summary},
 };
 
 use crate::{
     config::ReplicaConfig,
     directories::{DAMAGED_DIR, LOG_DIR, STORE_DIR, remove_tree},
+    kept::{self, Reason},
     membership::is_only_voter,
     repair::set_aside::names,
     startup::open::{OpenError, log_options, store_options},
@@ -132,7 +134,7 @@ impl Damaged<'_> {
             formats::newest_in(&**self.vfs, &self.dir.join(part))?;
         }
         if part == STORE_DIR {
-            match self.open_log() {
+            match self.open_log().map(|log| log.map(|it| it.state)) {
                 Ok(Some(log)) => return self.replace_engine(damage, &log),
                 Err(newer) if newer.is_newer() => return Err(newer.into()),
                 Ok(None) | Err(_) => {}
@@ -167,24 +169,57 @@ impl Damaged<'_> {
         }
     }
 
-    fn open_log(&self) -> Result<Option<LogState>, Error> {
+    fn open_log(&self) -> Result<Option<OpenedLog>, Error> {
         let options = log_options(self.config, self.identity, self.seed, None, false);
         let dir = self.dir.join(LOG_DIR);
-        let opened =
-            raft_log::internals::open(Arc::clone(self.vfs), &dir, options, Arc::clone(self.lock))?;
-        Ok(opened.map(|log| log.state))
+        raft_log::internals::open(Arc::clone(self.vfs), &dir, options, Arc::clone(self.lock))
     }
 
     /// Replaces the engine, given that the log is intact.
     fn replace_engine(&self, damage: OpenError, log: &LogState) -> Result<String, OpenError> {
-        if log.base.index == LogIndex(0) {
+        let membership = log.memberships.last().map(|(_at, membership)| &**membership);
+        let is_diverged = is_diverged(&**self.vfs, self.dir)?;
+        let has_peer = membership.is_some_and(|it| !is_only_voter(it, self.config.node_id));
+        if log.base.index == LogIndex(0) && !(is_diverged && has_peer) {
+            self.keep_if_diverged(log.last)?;
             self.set_engine_aside()?;
             return Ok(self.describe_repair(&damage, "the state is rebuilt from the log"));
         }
-        let membership = log.memberships.last().map(|(_at, membership)| membership);
-        let damage = self.require_other_voter(membership.map(|it| &**it), damage)?;
+        let damage = self.require_other_voter(membership, damage)?;
+        self.keep_if_diverged(log.last)?;
+        if is_diverged {
+            self.drop_committed_entries()?;
+        }
         self.set_engine_aside()?;
         Ok(self.describe_repair(&damage, "the data is recovered from the other nodes"))
+    }
+
+    /// Keeps a copy of diverged data. Nothing proves that the majority is right: it may have been restored from images.
+    fn keep_if_diverged(&self, last: LogPos) -> Result<(), OpenError> {
+        // After a crash, the engine may be gone although the marker is still there.
+        let has_engine = self.vfs.exists(&self.dir.join(STORE_DIR)).unwrap_or(true);
+        if !is_diverged(&**self.vfs, self.dir)? || !has_engine {
+            return Ok(());
+        }
+        let reason = Reason { text: "this node's data differed from the majority's".into(), last };
+        kept::copy(&**self.vfs, self.dir, &reason).map_err(failed("keep a copy of", self.dir))
+    }
+
+    /// Compacts the log up to its commit hint. The entries may be what has diverged, in which case a replay would diverge again.
+    fn drop_committed_entries(&self) -> Result<(), OpenError> {
+        let Some(OpenedLog { state, reader, writer, .. }) = self.open_log()? else { return Ok(()) };
+        let (commit, last) = (state.commit_hint, state.last.index);
+        let Some(first) = state.position(commit).and_then(|at| state.restarted_at(at)) else {
+            return Ok(());
+        };
+        let mut entries: Vec<Entry> = Vec::new();
+        let mut next = commit.next();
+        while next <= last {
+            entries.extend(reader.fetch(next, last, usize::MAX)?);
+            next = entries.last().map_or(next, |entry| entry.pos.index.next());
+        }
+        drop((reader, writer));
+        self.swap_log(first, entries, commit)
     }
 
     fn replace_log(&self, damage: OpenError) -> Result<String, OpenError> {
@@ -231,6 +266,7 @@ impl Damaged<'_> {
                 format!("everything after index {} is recovered from the other nodes", end.index);
             return Ok(self.describe_repair(&damage, &what));
         }
+        self.keep_if_diverged(end)?;
         self.set_engine_aside()?;
         self.swap_log(
             LogState { ballot, quarantine, ..self.initial_state() },

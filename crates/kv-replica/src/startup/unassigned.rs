@@ -28,8 +28,10 @@ use raft_core::{Membership, NodeId, codec};
 use raft_log::internals::SUMMARY_FILE;
 
 use crate::directories::{DAMAGED_DIR, LOG_DIR, SNAPSHOT_DIR, STORE_DIR, remove_tree};
-use crate::repair::PATCH_FILE;
-use crate::roll_call::MARKS_FILE;
+use crate::halted::HALTED_FILE;
+use crate::kept::{self, KEEP_FILE};
+use crate::repair::{PATCH_FILE, past::REPAIRS_FILE};
+use crate::roll_call::{MARKS_FILE, UNCHECKED_FILE};
 use crate::startup::{
     etcd_directory::refuse_etcd_directory,
     open::{OpenError, lock_directory, refuse_unclaimed_data},
@@ -245,7 +247,7 @@ impl UnassignedDir {
 }
 
 /// A node's files and directories, apart from its identity.
-pub const NODE_DATA: [&str; 11] = [
+pub const NODE_DATA: [&str; 15] = [
     LOG_DIR,
     NEW_LOG_DIR,
     STORE_DIR,
@@ -257,13 +259,18 @@ pub const NODE_DATA: [&str; 11] = [
     "BALLOT",
     "PEERS",
     MARKS_FILE,
+    UNCHECKED_FILE,
+    KEEP_FILE,
+    HALTED_FILE,
+    REPAIRS_FILE,
 ];
 
-/// Deletes a node's files. Others, such as the audit log, stay.
+/// Deletes a node's files. Others, such as the audit log and kept data, stay.
 pub(crate) fn remove_node_files(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
+    kept::remove_disposable(vfs, dir)?;
     // The identity goes last, because data without one is refused.
     for names in [&NODE_DATA[..], &[IDENTITY_FILE]] {
-        for path in names.iter().map(|name| dir.join(name)) {
+        for path in names.iter().filter(|name| **name != DAMAGED_DIR).map(|name| dir.join(name)) {
             if vfs.exists(&path)? && vfs.unlink(&path).is_err() {
                 remove_tree(vfs, &path)?;
             }

@@ -18,6 +18,7 @@ use crate::{
     written,
 };
 
+mod images;
 mod together;
 
 #[path = "../../../../lsm-store/tests/store/stamp.rs"]
@@ -26,6 +27,9 @@ mod stamp;
 /// The parts of a data directory that hold data.
 const LOG: &str = "raft-log";
 const STORE: &str = "store";
+
+/// The only recovery that leaves files in `damaged/`.
+const DIVERGED: &str = "after a divergence";
 
 fn tune(config: &mut ReplicaConfig) {
     config.raft.quarantine = true;
@@ -108,7 +112,8 @@ fn await_recovery(cluster: &mut Cluster, id: u64, context: &str) {
     let (node, other) = (cluster.status(id).applied, cluster.status(leader).applied);
     assert_eq!(node.state_hash, other.state_hash, "{context}: the state differs");
     assert_eq!(cluster.content(id), cluster.content(leader), "{context}: the content differs");
-    let aside = files_of(&cluster.nodes[&id].vfs, "damaged");
+    let mut aside = files_of(&cluster.nodes[&id].vfs, "damaged");
+    aside.retain(|file| context != DIVERGED || !file.starts_with("/data/damaged/kept-1"));
     assert_eq!(aside, Vec::<PathBuf>::new(), "{context}: the corrupted files were not removed");
 }
 
@@ -236,7 +241,15 @@ fn diverged_data_is_replaced() {
         let report = cluster.parts(id).report.mended.clone();
         assert!(report[0].contains("the data differ from those of the other nodes"), "{report:?}");
         assert!(!vfs.exists(&note).unwrap(), "the next start keeps the new data");
-        await_recovery(&mut cluster, id, "after the restart");
+        assert_eq!(cluster.parts(id).report.replayed, 0, "the log may be what has diverged");
+        await_recovery(&mut cluster, id, DIVERGED);
+        cluster.parts(id).set_aside.remove().unwrap();
+
+        let kept = kv_replica::kept::list(&vfs, Path::new(DIR)).unwrap();
+        assert_eq!(vfs.list(&Path::new(DIR).join("damaged")).unwrap(), [kept[0].dir.clone()]);
+        let vfs: std::sync::Arc<dyn Vfs> = std::sync::Arc::new(vfs);
+        let recovered = kv_replica::recover(&vfs, &kept[0].dir, Path::new("/new"), 1).unwrap();
+        assert!(recovered.revision >= 120, "the copy has the unflushed writes: {recovered:?}");
     }
 }
 

@@ -6,6 +6,7 @@
 //! * At most two segments are unsynced: the newest and its predecessor.
 
 mod closing;
+mod unsynced;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -338,38 +339,6 @@ impl Journal {
             let syncer = Arc::clone(&tail.syncer);
             (syncer.synced() < tail.written).then_some(PendingSync { syncer, upto: tail.written })
         }))
-    }
-
-    /// Writes all buffered records to the operating system without syncing. They then survive a process crash, though
-    /// not a power loss, and can be read by address.
-    ///
-    /// # Errors
-    /// The same as for [`Journal::sync`].
-    pub fn write_out(&mut self) -> Result<()> {
-        self.check_alive()?;
-        let written = self.write();
-        self.poison_on_error(written)
-    }
-
-    /// Writes an unsynced note of how far the journal is durable, unless the log already records it. Call this when
-    /// idle, so that corruption of the last synced records can be distinguished from a torn tail.
-    ///
-    /// # Errors
-    /// The same as for [`Journal::sync`].
-    pub fn note_durable(&mut self) -> Result<()> {
-        self.check_alive()?;
-        let sequence = match &self.tail {
-            Some(tail) if tail.unconfirmed && tail.end == tail.syncer.synced() => {
-                tail.last_sequence
-            }
-            Some(_) | None => return Ok(()),
-        };
-        self.encode(kind::SYNC_NOTE, sequence, &[])?;
-        match self.write() {
-            // The note stays buffered and is written with the next record.
-            Err(error) if error.is_full_disk() => Ok(()),
-            written => self.poison_on_error(written),
-        }
     }
 
     /// Returns a reader that any thread can use to read records by address.

@@ -44,6 +44,36 @@ $ stop 2; stop 3; rm -r node-2 node-3",
 
 #[test]
 #[ignore = "needs jq and namespaces"]
+fn restored_majority() {
+    resolve(
+        "$ for n in 2 3; do kvctl --endpoints 127.0.0.1:333$n get config/limit; done
+$ stop 2; stop 3; cp -a node-2 image-2; cp -a node-3 image-3; start 2; start 3
+$ until kvctl put orders/17 paid && kvctl --endpoints 127.0.0.1:3331 get orders/17; do :; done
+$ until [ $(grep -c '^node_[23] = 2:' node-1/MARKS) = 2 ]; do :; done
+$ stop 1; for n in 2 3; do stop $n; rm -r node-$n; mv image-$n node-$n; done; start 2; start 3
+$ until kvctl put orders/18 open && kvctl --endpoints 127.0.0.1:3332 get orders/18; do :; done
+$ start 1; wait ${pid[1]} # exit code 3",
+        "A node stays stopped",
+        "$ kvctl get orders/17
+paid",
+    );
+}
+
+#[test]
+#[ignore = "needs jq and namespaces"]
+fn kept_data() {
+    resolve(
+        "$ kvctl put orders/17 paid; kvctl --endpoints 127.0.0.1:3333 get orders/17
+$ stop 3; until kvctl put orders/17 shipped; do :; done
+$ touch node-3/CONDEMNED; start 3 # as the divergence check does
+$ until kvctl --endpoints 127.0.0.1:3333 get orders/17 && kvctl doctor | grep kept-1; do :; done",
+        "A node has kept data aside",
+        "$ until kvctl doctor; do :; done",
+    );
+}
+
+#[test]
+#[ignore = "needs jq and namespaces"]
 fn full_store() {
     resolve(
         "$ for n in 1 2 3; do stop $n; KV_QUOTA_SIZE=4MiB start $n; done

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use kv_node::Promotions;
 use kv_node::discovery::{Query, Reply, View, changes_for};
-use kv_replica::roll_call::{Call, CallOutcome, Marks, RollCall};
+use kv_replica::roll_call::{Call, CallOutcome, Marks, RollCall, Verdict};
 use kv_replica::{
     ConsensusInput, HistoryConfig, InForce, Outputs, Parts, Proposal, ReplicaConfig,
-    ReplicaFailure, ReplicaStatus, StorageConfig, plan_with_attributes,
+    ReplicaFailure, ReplicaStatus, StorageConfig, kept, plan_with_attributes,
 };
 use kv_state::command;
 use kv_state::jobs::ApplyJob;
@@ -123,7 +123,11 @@ impl Fleet {
         {
             consensus.handle(now, ConsensusInput::ChangeMembership { change, waiter: None });
         }
-        consensus.flush(now, &mut out);
+        match member.roll_call.judge(now, consensus, raft_core::Config::default().election_min) {
+            Some(Verdict::Keep(reason)) => return self.keep_copy(at, &reason),
+            Some(Verdict::Halt(halted)) => return self.fail(format!("F4: machine {at}: {halted}")),
+            None => consensus.flush(now, &mut out),
+        }
         let (marks, deadline) = (member.roll_call.take_due(now, consensus), consensus.deadline().0);
         if let Some(InForce { membership, at, is_committed: true }) = out.membership.take() {
             member.committed = (membership, at);
@@ -191,6 +195,15 @@ impl Fleet {
         }
     }
 
+    /// Restarts a member that keeps a copy of its data, since it cannot tell that its peer's rollback has lost nothing.
+    fn keep_copy(&mut self, at: usize, reason: &kept::Reason) {
+        self.log(|| format!("machine {at} keeps a copy: {}", reason.text));
+        let requested = kept::request_copy(&self.machines[at].disk, Path::new(DATA_DIR), reason);
+        self.check(requested.map_err(|error| error.to_string()));
+        self.stop(at);
+        self.deliver(self.pid(at), Event::Start { is_removed: false });
+    }
+
     fn restart_removed(&mut self, at: usize) {
         self.log(|| format!("machine {at} learns that its node was removed"));
         self.stop(at);
@@ -229,7 +242,7 @@ impl Fleet {
     pub(super) fn on_message(&mut self, at: usize, envelope: Envelope) {
         let now = Micros(self.now);
         let Some(member) = self.member_mut(at) else { return };
-        if member.roll_call.admits(now, &envelope) {
+        if member.roll_call.admits(now, &mut member.parts.consensus, &envelope) {
             member.parts.consensus.handle(now, ConsensusInput::Message(envelope));
             self.drive(at);
         }

@@ -1,0 +1,53 @@
+//! [`Incidents`]: what the data directory records about kept data and past repairs, as an alarm and as advice.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use kv_replica::kept::{self, Kept};
+
+use crate::base::local::LocalNode;
+
+/// The time for which a repair is reported.
+const REPAIR_AGE_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+
+/// The findings in the data directory. Each is a description, a colon, and the remedy.
+#[derive(Debug, Default)]
+pub(super) struct Incidents {
+    /// The text of the alarm `kept_data`.
+    pub(super) alarm: Option<String>,
+    pub(super) advice: Vec<String>,
+}
+
+impl Incidents {
+    /// Reads the data directory. Returns `None` if that fails, which says nothing about the alarm.
+    pub(super) fn read(local: &LocalNode) -> Option<Self> {
+        let kept = kept::list(&*local.vfs, &local.data_dir).ok()?;
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+        let advice = local.repairs.read().into_iter().filter_map(|(at, text)| {
+            let age = Some(now.saturating_sub(at)).filter(|age| *age < REPAIR_AGE_MAX)?;
+            let (age, text) = (show_age(age), text.replace(": ", ", "));
+            Some(format!("{age}, {text}: if this recurs, check the disk and how it is restored"))
+        });
+        let mut advice: Vec<String> = advice.collect();
+        advice.dedup();
+        Some(Self { alarm: kept.first().map(|first| describe(first, kept.len() - 1)), advice })
+    }
+}
+
+fn describe(Kept { dir, reason, has_data }: &Kept, others: usize) -> String {
+    let what = if *has_data { "its former data is kept in" } else { "this is recorded in" };
+    let others = if others > 0 { format!(" (and {others} more)") } else { String::new() };
+    format!(
+        "{}; {what} {}{others}: see \"A node has kept data aside\" in docs/emergencies.md",
+        reason.text,
+        dir.display()
+    )
+}
+
+fn show_age(age: Duration) -> String {
+    match age.as_secs() / 3600 {
+        0 => "within the last hour".to_owned(),
+        1 => "an hour ago".to_owned(),
+        hours @ 2..48 => format!("{hours} hours ago"),
+        hours => format!("{} days ago", hours / 24),
+    }
+}

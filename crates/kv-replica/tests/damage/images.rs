@@ -1,0 +1,80 @@
+//! Kept data under power loss, and the roll call's rules for a leader that has lost its last write.
+
+use std::{path::Path, sync::Arc};
+
+use kv_replica::{
+    kept::{self, Reason},
+    roll_call::{CallOutcome, RollCall},
+};
+use lsm_store::vfs::{CrashPolicy, Vfs};
+use raft_core::{Envelope, LogIndex, LogPos, Message, Term, VoteKind};
+
+use super::{fill, tune};
+use crate::harness::{Cluster, DIR, node_id};
+
+#[test]
+fn requested_copy_survives_a_power_loss_and_leaves_the_node_intact() {
+    let mut cluster = Cluster::with(3, 5, tune);
+    fill(&mut cluster, 0, 30);
+    let id = cluster.await_leader();
+    let revision = cluster.status(id).applied.revision;
+    let (vfs, dir) = (cluster.node(id).vfs.clone(), Path::new(DIR));
+    let reason = Reason { text: "a test".to_owned(), last: LogPos::default() };
+    kept::request_copy(&vfs, dir, &reason).unwrap();
+    for _ in 0..2 {
+        cluster.crash(id, CrashPolicy::LOSE_UNSYNCED);
+        cluster.start(id).unwrap();
+        assert!(cluster.status(id).is_whole);
+    }
+    let kept = kept::list(&vfs, dir).unwrap();
+    assert!(kept.len() == 1 && kept[0].reason == reason && kept[0].has_data, "{kept:?}");
+    let vfs: Arc<dyn Vfs> = Arc::new(vfs);
+    assert_eq!(
+        kv_replica::recover(&vfs, &kept[0].dir, Path::new("/new"), 1).unwrap().revision,
+        revision
+    );
+}
+
+#[test]
+fn noted_commit_index_survives_a_crash() {
+    let mut cluster = Cluster::with(3, 6, tune);
+    fill(&mut cluster, 0, 3);
+    let id = cluster.await_leader();
+    let parts = cluster.parts(id);
+    let commit = parts.consensus.durable_commit();
+    assert!(parts.log_writer.has_unhinted_entries());
+    assert!(parts.log_writer.note_commit(commit).unwrap());
+    assert!(!parts.log_writer.note_commit(commit).unwrap(), "it is written once");
+    cluster.crash(id, CrashPolicy::KEEP_ALL);
+    cluster.start(id).unwrap();
+    assert_eq!(cluster.status(id).commit_index, commit);
+}
+
+/// The mark of the former leader need not reveal its loss, but the follower's own report does.
+#[test]
+fn no_vote_for_a_log_that_lacks_what_a_peer_has_committed() {
+    let mut cluster = Cluster::with(3, 7, tune);
+    fill(&mut cluster, 0, 3);
+    cluster.run(500);
+    let (now, commit) = (cluster.now(), cluster.status(2).commit_index);
+    let [mut own, second, mut third] = [1, 2, 3].map(|id| {
+        let vfs = cluster.node(id).vfs.clone();
+        RollCall::open(&vfs, Path::new(DIR), &cluster.parts(id).consensus, id, now)
+    });
+    let call = second.call(&cluster.parts(2).consensus, node_id(1));
+    own.respond(now, &cluster.parts(1).consensus, node_id(2), call);
+    let call = own.call(&cluster.parts(1).consensus, node_id(3));
+    let response = third.respond(now, &cluster.parts(3).consensus, node_id(1), call);
+    let consensus = &mut cluster.parts(1).consensus;
+    own.finish_call(now, consensus, node_id(3), CallOutcome::Responded(response));
+    own.finish_call(now, consensus, node_id(2), CallOutcome::Failed);
+    let mut admits = |index| {
+        let msg = Message::Vote { kind: VoteKind::Pre, last: LogPos { term: Term(1), index } };
+        own.admits(
+            now,
+            consensus,
+            &Envelope { from: node_id(3), to: node_id(1), term: Term(9), msg },
+        )
+    };
+    assert!(admits(commit) && !admits(LogIndex(commit.0 - 1)));
+}
