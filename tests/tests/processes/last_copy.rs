@@ -171,8 +171,19 @@ fn fork_with_one_image() -> Fleet {
     let mut fleet = Fleet::with_short_logs(3);
     fleet.kill(1);
     fleet.put(0, "k w");
-    fleet.take_running_image(2);
-    fleet.pay(2..3);
+    // After an election, the image would reuse the term of the write, and only the divergence check would notice.
+    let term = |fleet: &Fleet| -> Option<String> {
+        fleet.mark(0, 2)?.split(' ').nth(1).map(str::to_owned)
+    };
+    loop {
+        let before = term(&fleet);
+        fleet.take_running_image(2);
+        fleet.pay(2..3);
+        if term(&fleet) == before {
+            break;
+        }
+        fs::remove_dir_all(fleet.dir(2).with_extension("image")).unwrap();
+    }
     fleet.kill(0);
     fleet.roll_back(2);
     fleet.start_each(1..3);
