@@ -35,14 +35,20 @@ fn without_leases(export: &str) -> String {
     Regex::new(",\"lease\":[0-9]+").unwrap().replace_all(export, "").into_owned()
 }
 
-/// Unpacks a data directory into `scratch`, and starts a node on it.
-async fn start_on(packed: &str, scratch: &Path) -> OneNode {
-    let (archive, directory) = (scratch.join("node.tar"), scratch.join("node"));
+/// Unpacks an archive into the new `directory`.
+fn unpack(packed: &str, directory: &Path) {
+    let archive = directory.with_extension("tar");
     let packed = fs::File::open(data(packed)).unwrap();
     fs::write(&archive, zstd::decode_all(packed).unwrap()).unwrap();
-    fs::create_dir(&directory).unwrap();
-    let unpacked = Command::new("tar").arg("-xf").arg(&archive).arg("-C").arg(&directory).status();
+    fs::create_dir(directory).unwrap();
+    let unpacked = Command::new("tar").arg("-xf").arg(&archive).arg("-C").arg(directory).status();
     assert!(unpacked.unwrap().success(), "tar");
+}
+
+/// Unpacks a data directory into `scratch`, and starts a node on it.
+async fn start_on(packed: &str, scratch: &Path) -> OneNode {
+    let directory = scratch.join("node");
+    unpack(packed, &directory);
     OneNode::start(&directory, scratch, CLUSTER).await
 }
 
@@ -74,6 +80,11 @@ async fn directory_of_0_3_0_opens_before_and_after_upgrade() {
 #[tokio::test(flavor = "multi_thread")]
 async fn directory_of_0_4_0_opens_before_and_after_upgrade() {
     replay_transcript("0.4.0").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn directory_of_0_5_0_opens_before_and_after_upgrade() {
+    replay_transcript("0.5.0").await;
 }
 
 /// Repeats the commands that a release ran on its data directory, and logs in as one of its users.
@@ -122,26 +133,45 @@ async fn restore(release: &str, command: &[&str]) -> (TestCluster, Client) {
     (fresh, kv)
 }
 
+/// The backups that have users: the release, the command that reads one, and its file.
+const BACKUPS: [(&str, &str, &str); 4] = [
+    ("0.4.0", "snapshot", "snapshot.zst"),
+    ("0.4.0", "backup", "backup"),
+    ("0.5.0", "snapshot", "snapshot.zst"),
+    ("0.5.0", "backup", "backup"),
+];
+
 #[tokio::test(flavor = "multi_thread")]
-async fn backups_of_0_4_0_restore_keys_and_leases() {
-    for (kind, name) in [("snapshot", "0.4.0/snapshot.zst"), ("backup", "0.4.0/backup")] {
-        let path = data(name).display().to_string();
-        let (fresh, kv) = restore("0.4.0", &[kind, "restore", &path, "--skip-users"]).await;
-        assert_eq!(kv.leases().await.unwrap().len(), 4, "{kind}");
+async fn backups_from_0_4_0_on_restore_keys_and_leases() {
+    for (release, kind, name) in BACKUPS {
+        let path = data(release).join(name).display().to_string();
+        let (fresh, kv) = restore(release, &[kind, "restore", &path, "--skip-users"]).await;
+        assert_eq!(kv.leases().await.unwrap().len(), 4, "{path}");
         kvctl(&fresh.endpoints()[0], &[kind, "verify", &path]);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn backups_of_0_4_0_restore_users() {
-    for (kind, name) in [("snapshot", "0.4.0/snapshot.zst"), ("backup", "0.4.0/backup")] {
+async fn backups_from_0_4_0_on_restore_users() {
+    for (release, kind, name) in BACKUPS {
         let fresh = TestCluster::start(1).await.unwrap();
-        let endpoint = &fresh.endpoints()[0];
-        kvctl(endpoint, &[kind, "restore", data(name).to_str().unwrap()]);
+        let (endpoint, path) = (&fresh.endpoints()[0], data(release).join(name));
+        kvctl(endpoint, &[kind, "restore", path.to_str().unwrap()]);
         let ci = Client::builder().endpoints([endpoint]).timeout(WAIT_LIMIT);
         let ci =
             ci.credentials(Credentials::password("ci", "ci-password")).connect().await.unwrap();
-        assert_eq!(ci.get("build/log").await.unwrap().unwrap().value, "1", "{kind}");
-        assert_eq!(ci.get("config/mode").await.unwrap_err().kind(), ErrorKind::Denied, "{kind}");
+        assert_eq!(ci.get("build/log").await.unwrap().unwrap().value, "1", "{path:?}");
+        assert_eq!(ci.get("config/mode").await.unwrap_err().kind(), ErrorKind::Denied, "{path:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn encrypted_and_merged_backup_of_0_5_0_restores() {
+    let scratch = TempDir::new().unwrap();
+    let (backup, key) = (scratch.path().join("backup"), data("0.5.0/backup.key"));
+    unpack("0.5.0/encrypted.tar.zst", &backup);
+    let [backup, key] = [&backup, &key].map(|path| path.to_str().unwrap());
+    let (fresh, _kv) =
+        restore("0.5.0", &["backup", "restore", backup, "--identity", key, "--skip-users"]).await;
+    kvctl(&fresh.endpoints()[0], &["backup", "verify", backup, "--identity", key]);
 }

@@ -1,5 +1,5 @@
-//! Checks that this build applies the logs of releases 0.1.0 and 0.4.0 exactly as they did. The data comes from killed
-//! nodes; `data/VERSION/README.md` describes how it was created.
+//! Checks that this build applies the logs of releases 0.1.0, 0.4.0 and 0.5.0 exactly as they did. The data comes from
+//! killed nodes; `data/VERSION/README.md` describes how it was created.
 
 use std::{collections::BTreeSet, fs, path::Path, sync::Arc};
 
@@ -124,13 +124,23 @@ fn kinds(command: &[u8]) -> Vec<u8> {
 
 #[test]
 fn log_of_0_4_0_applies_identically() {
-    let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/0.4.0");
+    assert_log_applies("0.4.0", Level::FOUR, &[]);
+}
+
+#[test]
+fn log_of_0_5_0_applies_identically() {
+    assert_log_applies("0.5.0", Level::FIVE, &[33, 34]);
+}
+
+/// Replays the log of a release, which has the kinds of commands of 0.4.0 and `later_kinds`.
+fn assert_log_applies(release: &str, level: Level, later_kinds: &[u8]) {
+    let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data").join(release);
     let log = entries(&open(&directory(&fs::read(data.join("node.tar.zst")).unwrap())));
     let found = log.iter().flat_map(|entry| match &entry.body {
         Body::Command(bytes) => kinds(&bytes[8..]),
         Body::Noop | Body::Config(_) => Vec::new(),
     });
-    let all = (1..=20).chain([23, 24, 26, 27, 28, 29, 32]);
+    let all = (1..=20).chain([23, 24, 26, 27, 28, 29, 32]).chain(later_kinds.iter().copied());
     assert_eq!(found.collect::<BTreeSet<u8>>(), all.collect(), "every kind of command is there");
     let states = states(&fs::read_to_string(data.join("states.txt")).unwrap());
     for length in [1, 7, log.len()] {
@@ -149,7 +159,7 @@ fn log_of_0_4_0_applies_identically() {
             let found = applied.iter().find(|found| found.0 == expected.0);
             assert!(found.is_none_or(|found| found == expected), "{found:?}, not {expected:?}");
         }
-        assert_eq!(applier.applied().level, Level::FOUR);
+        assert_eq!(applier.applied().level, level);
     }
 }
 
