@@ -85,6 +85,13 @@ pub const V0_4_0: Release = Release {
     align_features: None,
 };
 
+/// The first release with pair quorums, the roll call and incarnations.
+pub const V0_5_0: Release = Release {
+    number: "0.5.0",
+    commit: "a6c5ee21cad76c07db747c5cf4e8fbe862908f58",
+    align_features: None,
+};
+
 impl Release {
     /// Returns the release's binaries, building them in the target directory of `current` if necessary.
     ///

@@ -36,7 +36,7 @@ use tests::{
     cluster::{Cluster, WAIT_LIMIT, node},
     process::{Process, Programs, run, signal_process},
     programs,
-    releases::{Release, V0_1_0, V0_3_0, V0_4_0},
+    releases::{Release, V0_1_0, V0_3_0, V0_4_0, V0_5_0},
 };
 
 use crate::tls;
@@ -326,9 +326,9 @@ fn assert_builds(release: Release) {
 
 /// `.ci/run` runs this and the next test early, to build the releases while other tests wait.
 #[test]
-#[ignore = "needs release 0.4.0"]
-fn release_builds_from_0_4_0() {
-    assert_builds(V0_4_0);
+#[ignore = "needs releases 0.4.0 and 0.5.0"]
+fn release_builds_from_0_4_0_and_0_5_0() {
+    [V0_5_0, V0_4_0].into_iter().for_each(assert_builds);
 }
 
 #[test]
@@ -355,6 +355,12 @@ async fn upgrade_and_rollback_from_0_3_0_with_tls_users_and_etcd() {
 #[ignore = "needs earlier releases"]
 async fn upgrade_and_rollback_from_0_4_0_with_tls_users_and_etcd() {
     upgrade_and_roll_back_secured(V0_4_0, Level::FOUR).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs earlier releases"]
+async fn upgrade_and_rollback_from_0_5_0_with_tls_users_and_etcd() {
+    upgrade_and_roll_back_secured(V0_5_0, Level::FIVE).await;
 }
 
 /// Runs [`upgrade_and_roll_back`] with TLS, users, a quota and an etcd client. `level` is the newest of the release.
@@ -454,7 +460,7 @@ async fn upgrade_and_roll_back(
     let level = async || client.cluster().status().await.unwrap().level;
     assert_eq!(level().await, old_level.get(), "only the operator finishes an upgrade");
 
-    // Finishing the upgrade rules out a rollback, and a failed attempt leaves the data intact.
+    // A new level rules out a rollback, and a failed attempt leaves the data intact.
     let finished =
         cluster.kvctl(&cluster.ids(), &[login, &["upgrade", "finish", "--yes"]].concat());
     assert!(finished.status.success(), "{}", String::from_utf8_lossy(&finished.stderr));
@@ -466,10 +472,15 @@ async fn upgrade_and_roll_back(
     let before = cluster.log(id).len();
     cluster.set_programs(&old);
     cluster.start(id);
-    assert_eq!(cluster.wait_for_exit(id), Some(1));
-    let log = &cluster.log(id)[before..];
-    let advice = ["start the newer program", "or newer on this node; nothing was changed"];
-    assert!(advice.iter().any(|it| log.contains(it)), "node {id}:\n{log}");
+    if old_level == Level::NEWEST {
+        cluster.wait_for_equal_states().await;
+        assert_eq!(cluster.stop(id), Some(0));
+    } else {
+        assert_eq!(cluster.wait_for_exit(id), Some(1));
+        let log = &cluster.log(id)[before..];
+        let advice = ["start the newer program", "or newer on this node; nothing was changed"];
+        assert!(advice.iter().any(|it| log.contains(it)), "node {id}:\n{log}");
+    }
     cluster.set_programs(&new);
     cluster.start(id);
     cluster.wait_for_equal_states().await;
