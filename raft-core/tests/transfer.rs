@@ -9,7 +9,7 @@ use raft_core::{
 };
 
 use crate::{
-    cluster::{Cluster, End, node_id as n},
+    cluster::{Cluster, End, node_id as n, slot},
     membership::{end, learner, run, with_leader},
 };
 
@@ -210,4 +210,34 @@ fn joint_membership_is_not_left_during_a_transfer() {
     );
     let membership = cluster.status(n(2)).membership;
     assert!(!membership.is_joint() && membership.learners().contains(&n(3)));
+}
+
+#[test]
+fn leader_skips_to_a_later_term_without_losing_entries() {
+    const LATER: Term = Term(1_000_000_000);
+    let skip = |cluster: &mut Cluster, id| {
+        let now = cluster.node(id).clock(cluster.now);
+        cluster.nodes[slot(id)].raft.as_mut().unwrap().skip_to_term(now, LATER);
+        cluster.flush(id);
+    };
+    for size in [1, 3, 5] {
+        let mut cluster = with_leader(size);
+        let before = cluster.status(n(1)).ballot.term;
+        for follower in (2..=size).map(n) {
+            skip(&mut cluster, follower);
+            assert_eq!(cluster.status(follower).ballot.term, before);
+        }
+        write(&mut cluster, n(1));
+        let written = cluster.status(n(1)).last.index;
+        // The second call has no effect, and neither election waits for a timeout.
+        for _ in 0..2 {
+            skip(&mut cluster, n(1));
+            cluster.settle();
+            assert_eq!(cluster.leaders(), [n(1)]);
+            for id in cluster.ids() {
+                assert_eq!(cluster.status(id).ballot.term, LATER.next());
+            }
+            assert_eq!(cluster.status(n(1)).commit, written.next());
+        }
+    }
 }

@@ -13,7 +13,7 @@
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 use core::time::Duration;
 
-use super::{Leader, Role, succession::Turn};
+use super::{ElectionTimer, Leader, Role, succession::Turn};
 use crate::{Ballot, Membership, Message, Micros, NodeId, Term, VoteKind, raft::Raft};
 
 /// A pre-vote in progress.
@@ -114,6 +114,26 @@ impl Raft {
         let votes = BTreeMap::new();
         self.change_role(Role::Candidate(Candidacy { kind, votes, since, timeout, retry_at }));
         self.request_votes(kind, term);
+    }
+
+    /// Makes a leader below `term` step down and campaign at once in the term after it. Has no effect on any other node, or
+    /// on a leader that is handing over.
+    ///
+    /// This lets a cluster continue the terms of one that it replaces. To the other nodes, it looks as if the leader had
+    /// lost the elections in between. They ignore a term that is more than 2³² above their own, which is 0 on a new node.
+    pub fn skip_to_term(&mut self, now: Micros, term: Term) {
+        let Role::Leader(leader) = &self.role else { return };
+        if self.common.term() >= term
+            || leader.transferring_to().is_some()
+            || !self.common.membership().is_voter(self.common.id)
+        {
+            return;
+        }
+        self.common.now = self.common.now.max(now);
+        self.become_follower(term, None, ElectionTimer::Reset);
+        if self.can_campaign() {
+            self.start_election(VoteKind::Real);
+        }
     }
 
     /// Restarts the election timer once the ballot is durable, which is when a vote request or response is sent.
