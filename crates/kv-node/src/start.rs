@@ -388,6 +388,8 @@ fn assemble(
         applied.level,
         status.is_whole,
     ));
+    // Only an elected leader appends entries.
+    consensus.record_leader_term(replica.report.last.term);
     let cluster = Arc::new(ClusterHandle::new(
         Arc::clone(&local),
         Arc::clone(&consensus),

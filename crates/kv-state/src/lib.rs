@@ -25,6 +25,7 @@ mod apply_error;
 pub mod audit;
 pub mod command;
 mod compressed;
+mod counters;
 pub mod damage;
 pub mod identity;
 pub mod jobs;
@@ -42,6 +43,7 @@ mod validation;
 pub use apply::{applier::Applier, withheld::Withheld};
 pub use apply_error::ApplyError;
 pub use command::{first_key::first_key, growth::adds_data, transaction_codec::written_twice};
+pub use counters::CounterFloors;
 pub use keys::{matches, successor};
 pub use limits::{LONG_TTL_MS_MAX, OPERATIONS_MAX, TTL_MS_MAX, TTL_MS_MIN};
 pub use model::{

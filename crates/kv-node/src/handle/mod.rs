@@ -49,6 +49,7 @@ pub(crate) struct ConsensusHandle {
     pub(crate) forwarded: Arc<ForwardedWrites>,
     pub(crate) data_age: DataAge,
     clock: Clock,
+    leader_term: AtomicU64,
     leads_since: AtomicU64,
     last_step: AtomicU64,
     is_recovered: AtomicBool,
@@ -88,6 +89,7 @@ impl ConsensusHandle {
             forwarded: Arc::default(),
             data_age: DataAge::new(clock),
             clock,
+            leader_term: AtomicU64::new(0),
             leads_since: AtomicU64::new(0),
             last_step: AtomicU64::new(0),
             durable_commit: AtomicU64::new(0),
@@ -110,7 +112,20 @@ impl ConsensusHandle {
         {
             self.leads_since.store(self.clock.now().0, Ordering::Relaxed);
         }
+        if change.leader.is_some() {
+            self.record_leader_term(change.term);
+        }
         self.leadership.send_replace(change);
+    }
+
+    /// Records a term in which a leader was elected.
+    pub(crate) fn record_leader_term(&self, term: Term) {
+        self.leader_term.fetch_max(term.0, Ordering::Release);
+    }
+
+    /// Returns the latest term in which a leader is known to have been elected.
+    pub(crate) fn leader_term(&self) -> Term {
+        Term(self.leader_term.load(Ordering::Acquire))
     }
 
     /// Returns for how many milliseconds this node has been the leader: at least 1 if it is, and otherwise 0.

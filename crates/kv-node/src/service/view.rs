@@ -4,9 +4,9 @@ use std::{sync::Arc, time::Duration};
 
 use kv_config::operations::OperationsConfig;
 use kv_replica::Usage;
-use kv_state::{access::Access, audit::AuditScope, jobs::Applied};
+use kv_state::{CounterFloors, StateReader, access::Access, audit::AuditScope, jobs::Applied};
 use kv_telemetry::Telemetry;
-use raft_core::{Membership, NodeId, RoleChange};
+use raft_core::{Membership, NodeId, RoleChange, Term};
 use raft_rpc::ClusterId;
 use tokio::sync::watch;
 
@@ -33,6 +33,7 @@ pub struct NodeView {
     telemetry: Arc<Telemetry>,
     auth: Arc<Auth>,
     gate: Arc<ReadGate>,
+    state: StateReader,
     capacity: Arc<Capacity>,
     tls: Option<Arc<NodeTls>>,
 }
@@ -46,6 +47,7 @@ impl NodeView {
             telemetry: Arc::clone(&parts.telemetry),
             auth: Arc::clone(&parts.auth),
             gate: Arc::clone(&parts.gate),
+            state: parts.state.clone(),
             capacity: Arc::clone(&parts.capacity),
             tls: parts.tls.clone(),
         }
@@ -128,6 +130,21 @@ impl NodeView {
     #[must_use]
     pub fn role(&self) -> RoleChange {
         self.consensus.role()
+    }
+
+    /// Returns the term to show to clients: the latest in which this node knows that a leader was elected.
+    ///
+    /// A candidate's term would not do. If the candidate is cut off, the others stay in the previous term, and a client that
+    /// has seen the later one takes all of them for outdated.
+    #[must_use]
+    pub fn leader_term(&self) -> Term {
+        self.consensus.leader_term()
+    }
+
+    /// Returns the values from which the cluster's incarnation counts.
+    #[must_use]
+    pub fn counter_floors(&self) -> CounterFloors {
+        self.state.counter_floors()
     }
 
     /// Subscribes to changes of the [`role`](Self::role).

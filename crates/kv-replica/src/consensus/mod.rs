@@ -37,14 +37,14 @@ mod wall_clock;
 use std::{sync::Arc, time::Duration};
 
 use kv_state::{
-    command,
+    StateReader, command,
     jobs::{Applied, ApplyDone, ApplyJob},
     level::{self, Level},
 };
 use kv_types::WireError;
 use raft_core::{
     Effects, FetchFailed, Input, LogIndex, Membership, Micros, NodeId, Raft, RoleChange,
-    SnapshotMeta, Ticket,
+    SnapshotMeta, Term, Ticket,
 };
 use raft_log::{FetchDone, FetchError, LogDone};
 
@@ -94,6 +94,9 @@ pub struct Consensus<W> {
     role: RoleChange,
     role_changes: u64,
     applied: Applied,
+    state: StateReader,
+    /// The term below which this node does not lead, according to the applied state.
+    term_floor: Term,
     next_ticket: u64,
     proposals: Proposals<W>,
     reads: Reads<W>,
@@ -127,6 +130,7 @@ pub(crate) struct ConsensusParts {
     pub(crate) storage: StorageConfig,
     pub(crate) history: HistoryConfig,
     pub(crate) applied: Applied,
+    pub(crate) state: StateReader,
     /// The entries above the applied index.
     pub(crate) backlog: Backlog,
     /// Bytes of the log between the engine's durable position and the applied index.
@@ -170,6 +174,8 @@ impl<W> Consensus<W> {
             role,
             role_changes: 0,
             applied,
+            term_floor: parts.state.counter_floors().term,
+            state: parts.state,
             next_ticket: 0,
             proposals: Proposals::new(parts.waiting_proposals_max, parts.linger_max),
             reads: Reads::new(parts.waiting_reads_max),
@@ -245,6 +251,7 @@ impl<W> Consensus<W> {
                     upgrade::adopt_level(&mut self.raft, applied.level);
                 }
                 self.applied = applied;
+                self.term_floor = self.state.counter_floors().term;
                 self.flush_policy.on_durable(applied.durable);
                 self.history.observe(&applied);
                 // A snapshot carries stamps from entries that were never in this log.
@@ -290,6 +297,7 @@ impl<W> Consensus<W> {
     pub fn flush(&mut self, now: Micros, out: &mut Outputs<W>) {
         self.now = self.now.max(now);
         if self.failure.is_none() {
+            self.raft.skip_to_term(now, self.term_floor);
             self.propose_queued(now);
             self.read_queued(now);
             self.raft.set_restore_allowance(if self.disk.is_short {

@@ -444,6 +444,7 @@ impl OpenContext<'_> {
                 storage: config.storage.clone(),
                 history: config.history,
                 applied,
+                state: applier.reader(),
                 backlog,
                 replayed_bytes,
                 received: partial.map(|(_id, index)| index),

@@ -20,6 +20,7 @@ use raft_core::LogIndex;
 
 use crate::{
     command::txn_view::RangeOp,
+    counters::CounterFloors,
     damage,
     jobs::{Answer, Applied},
     keys::bounds,
@@ -136,6 +137,12 @@ impl StateReader {
     pub fn backups(&self) -> Backups {
         let state = visible_state(&self.store.now());
         self.backups.load().describe(&state)
+    }
+
+    /// Returns the values from which the incarnation counts. Does no I/O.
+    #[must_use]
+    pub fn counter_floors(&self) -> CounterFloors {
+        self.backups.load().incarnation.as_ref().map(CounterFloors::of).unwrap_or_default()
     }
 
     /// Returns the applied users and roles.

@@ -26,7 +26,10 @@ use etcd_wire::{
 };
 use kv_node::{discovery::EtcdOrigin, service::entropy};
 use kv_replica::{FinalState, IMPORTED_FILE, Retiring};
-use kv_state::identity::IDENTITY_FILE;
+use kv_state::{
+    identity::{IDENTITY_FILE, Identity},
+    level::Level,
+};
 use kv_types::bcrypt_cost;
 use kv_units::counted;
 use lsm_store::{
@@ -134,7 +137,8 @@ fn write_member(dir: &Path, wal_dir: &Path, last: &FinalState) -> io::Result<Str
     check_wal_dir(dir, wal_dir, is_id_known.then_some(own_id))?;
     create_dir_durable(&RealVfs, wal_dir)?;
     fence::set(dir)?;
-    let (cluster_id, keys) = write_database(&dir.join(NEW_DATABASE), last, &members)?;
+    let (digest, keys) = write_database(&dir.join(NEW_DATABASE), last, &members)?;
+    let cluster_id = next_cluster_id(dir, &digest)?;
     replace_files(
         &dir.join("member/snap"),
         &[".snap", ".snap.db"],
@@ -200,8 +204,12 @@ fn check_wal_dir(dir: &Path, wal_dir: &Path, member_id: Option<u64>) -> io::Resu
     Err(io::Error::other(format!("{} {problem}", wal_dir.display())))
 }
 
-/// Returns the cluster id, and the number of keys.
-fn write_database(path: &Path, last: &FinalState, members: &[Member]) -> io::Result<(u64, u64)> {
+/// Returns the digest of the database, and the number of keys.
+fn write_database(
+    path: &Path,
+    last: &FinalState,
+    members: &[Member],
+) -> io::Result<(Vec<u8>, u64)> {
     let export = last.state.export(record_bytes).map_err(io::Error::other)?;
     let access = last.state.access().now().backup();
     let mut hashes = access.users.iter().map(|it| it.hash.expose());
@@ -227,7 +235,16 @@ fn write_database(path: &Path, last: &FinalState, members: &[Member]) -> io::Res
         |chunk| file.write_all(&std::mem::replace(&mut digest, chunk)),
     )?;
     file.into_inner()?.sync_all()?;
-    Ok((digest.first_chunk().map_or(0, |it| u64::from_be_bytes(*it)), export.items.len() as u64))
+    Ok((digest, export.items.len() as u64))
+}
+
+/// Takes etcd's cluster id from the digest. etcd starts at term 1, so the id must differ from the one that clients know, which
+/// came from the same digest if nothing was written since an earlier `migrate back`.
+fn next_cluster_id(dir: &Path, digest: &[u8]) -> io::Result<u64> {
+    let identity = Identity::read(&RealVfs, dir, Level::NEWEST).map_err(io::Error::other)?;
+    let known = identity.map(|it| it.cluster_id & u128::from(u64::MAX));
+    let mut ids = digest.as_chunks().0.iter().map(|it| u64::from_be_bytes(*it));
+    Ok(ids.find(|it| Some(u128::from(*it)) != known).unwrap_or_default())
 }
 
 /// Replaces the files in `dir` whose names have one of the `suffixes`.

@@ -249,6 +249,7 @@ impl Report {
             "members",
             "they are listed with the ids 1, 2, …; commands also accept etcd's ids",
         );
+        print("differs", "members", "the Raft term and index jump ahead, so that neither falls");
         if status.version.starts_with("3.4.") {
             print(
                 "differs",

@@ -238,6 +238,11 @@ impl Importer {
             let incarnation = self.kv.new_incarnation(IncarnationOrigin::Import, 0).await;
             self.kv.change_backups(BackupChange::Begin { incarnation, revision: 0 }).await?;
         }
+        // The next entry admits clients, so every node that has it must be past etcd's term.
+        let view = self.service.view();
+        while view.leader_term() < view.counter_floors().term {
+            sleep(POLL_INTERVAL).await;
+        }
         let request =
             Request::Write(WriteRequest { tag: None, operation: restore_access(&backend) });
         let ctx = self.service.internal_context();
