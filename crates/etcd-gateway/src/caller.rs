@@ -8,7 +8,6 @@ use std::{
     time::Duration,
 };
 
-use etcd_wire::messages::ResponseHeader;
 use futures::{Stream, StreamExt as _, stream};
 use kv_node::service::{Account, Charge, NodeView, Op, Operation, RequestContext, Service};
 use kv_state::{
@@ -38,7 +37,7 @@ pub(crate) struct GatewayState {
     pub(crate) counts: CountCache,
     /// The highest revision sent in a response header. A follower reports the revision of a write before it has applied
     /// it, and must not report a lower one afterwards.
-    reported: AtomicU64,
+    pub(crate) reported: AtomicU64,
 }
 
 impl GatewayState {
@@ -205,19 +204,6 @@ impl Caller {
                 status = &mut end => Some((Err(status), None)),
                 response = responses.next() => Some((response?, Some((responses, end)))),
             }
-        })
-    }
-
-    /// Returns the header of a response. `revision` must stem from the state that the rest of the response describes.
-    pub(crate) fn header(&self, revision: u64) -> Option<ResponseHeader> {
-        let view = self.view();
-        self.gateway.reported.fetch_max(revision, Ordering::Relaxed);
-        Some(ResponseHeader {
-            #[expect(clippy::cast_possible_truncation, reason = "etcd's cluster id has 64 bits")]
-            cluster_id: view.cluster_id().map_or(0, |cluster| cluster.0) as u64,
-            member_id: view.id().get(),
-            revision: signed(revision),
-            raft_term: view.role().term.0,
         })
     }
 

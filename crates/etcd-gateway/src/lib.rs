@@ -14,6 +14,7 @@
 mod caller;
 mod count_cache;
 mod errors;
+mod header;
 mod kv;
 mod routes;
 mod services;

@@ -9,14 +9,14 @@ use crate::{
     etcd_restore::{POPULATE, READY, Site, logs, ready, refuses, stop},
 };
 
-const ALL: [u16; 3] = [0, 1, 2];
+pub(crate) const ALL: [u16; 3] = [0, 1, 2];
 
 impl Site {
-    fn real(&self, member: u16) -> Process {
+    pub(crate) fn real(&self, member: u16) -> Process {
         self.spawn(Path::new("etcd"), "", member, &ALL, "--strict-reconfig-check=false")
     }
 
-    fn ours(&self, member: u16) -> Process {
+    pub(crate) fn ours(&self, member: u16) -> Process {
         self.start(member, &ALL, "--strict-reconfig-check=false")
     }
 
@@ -27,7 +27,7 @@ impl Site {
         ))
     }
 
-    fn back(&self, member: u16) -> String {
+    pub(crate) fn back(&self, member: u16) -> String {
         self.sh(&format!("\"$SERVER\" migrate back --data-dir m{member} | cut -d';' -f1"))
     }
 }

@@ -27,6 +27,7 @@ mod doctor;
 mod etcd;
 mod etcd_auth;
 mod etcd_backup;
+mod etcd_counters;
 mod etcd_history;
 mod etcd_leader_lost;
 mod etcd_listeners;

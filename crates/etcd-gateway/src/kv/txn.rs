@@ -19,6 +19,7 @@ use tonic::Status;
 use crate::{
     caller::{Caller, signed, unsigned},
     errors::{self, GrpcResult, mismatch},
+    header::operation_header,
     kv::{
         range::{Keys, Order, RangeResult, projection},
         sorted_reads,
@@ -259,8 +260,6 @@ fn op_response(
     native: &mut vec::IntoIter<Response>,
 ) -> GrpcResult<messages::Outcome> {
     let mut next = || native.next().ok_or_else(missing_response);
-    let header =
-        |revision| Some(ResponseHeader { revision: signed(revision), ..ResponseHeader::default() });
     Ok(match &operation.request {
         Some(Operation::Range(request)) => {
             let order = Order::of(request)?;
@@ -268,13 +267,13 @@ fn op_response(
             if order.limit(request).is_some() {
                 found.count = RangeResult::from_response(next()?)?.count;
             }
-            let header = header(found.revision);
+            let header = operation_header(found.revision);
             messages::Outcome::Range(order.response(request, found, header))
         }
         Some(Operation::Put(_)) => {
             let (revision, _count, previous) = write_result(next()?)?;
             let prev_kv = previous.map(Into::into);
-            messages::Outcome::Put(PutResponse { header: header(revision), prev_kv })
+            messages::Outcome::Put(PutResponse { header: operation_header(revision), prev_kv })
         }
         Some(Operation::DeleteRange(delete)) => {
             let before = if delete.prev_kv {
@@ -284,7 +283,7 @@ fn op_response(
             };
             let (revision, count, _previous) = write_result(next()?)?;
             messages::Outcome::DeleteRange(DeleteRangeResponse {
-                header: header(revision),
+                header: operation_header(revision),
                 deleted: signed(count),
                 prev_kvs: before.into_iter().map(Into::into).collect(),
             })
@@ -296,7 +295,7 @@ fn op_response(
             };
             let succeeded = result.succeeded;
             let responses = branch_responses(nested, result.into_inner())?;
-            let header = Some(ResponseHeader::default());
+            let header = operation_header(0);
             messages::Outcome::Txn(TxnResponse { header, succeeded, responses })
         }
         None => return Err(errors::key_not_found()),

@@ -47,7 +47,7 @@ impl Caller {
             (AlarmAction::Activate | AlarmAction::Deactivate, _) => Vec::new(),
         };
         Ok(AlarmResponse {
-            header: self.header(self.revision()),
+            header: self.current_header(),
             alarms: alarms.into_iter().map(member).collect(),
         })
     }

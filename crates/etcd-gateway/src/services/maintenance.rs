@@ -41,14 +41,15 @@ impl Caller {
         errors.extend(self.service().restore_warning().await);
         let usage = self.view().usage();
         let size = signed(self.view().db_size());
+        let (header, floor) = (self.current_header(), self.view().counter_floors().index);
         Ok(FullStatusResponse {
-            header: self.header(status.revision),
+            raft_term: header.as_ref().map_or(0, |it| it.raft_term),
+            header,
             version: ETCD_VERSION.to_owned(),
             db_size: size,
             leader: status.leader.unwrap_or_default(),
-            raft_index: status.commit_index,
-            raft_term: status.term,
-            raft_applied_index: status.applied_index,
+            raft_index: floor + status.commit_index,
+            raft_applied_index: floor + status.applied_index,
             errors,
             db_size_in_use: size,
             is_learner: !status.voter,
@@ -69,7 +70,7 @@ impl Caller {
             matches!(parts.len(), 2 | 3) && parts.iter().all(|it| it.parse::<u64>().is_ok());
         match DowngradeAction::try_from(request.action) {
             Ok(DowngradeAction::Cancel) => Ok(DowngradeResponse {
-                header: self.header(self.revision()),
+                header: self.current_header(),
                 version: ETCD_CLUSTER_VERSION.trim_end_matches(".0").to_owned(),
             }),
             Ok(_) if is_version => Err(errors::invalid("invalid downgrade target version")),
@@ -81,7 +82,7 @@ impl Caller {
     /// Frees the space of all compacted history on this node. Reads and writes continue meanwhile.
     pub(crate) async fn defragment(&self, _request: Nothing) -> GrpcResult<HeaderResponse> {
         match self.service().defragment(&self.ctx).await {
-            Ok(_is_log_purged) => Ok(HeaderResponse::default()),
+            Ok(_is_log_purged) => Ok(HeaderResponse { header: self.current_header() }),
             Err(WireError::Storage { reason, .. }) => {
                 Err(errors::internal(format!("cannot defragment: {reason}")))
             }
@@ -184,7 +185,9 @@ impl Caller {
         let to = Some(self.view().node_of_member(request.target_id));
         let transfer = AdminRequest::TransferLeader { from: None, to };
         match self.call(Request::Admin(transfer)).await {
-            Ok(Response::Admin(AdminResponse::HandedOver { .. })) => Ok(HeaderResponse::default()),
+            Ok(Response::Admin(AdminResponse::HandedOver { .. })) => {
+                Ok(HeaderResponse { header: self.current_header() })
+            }
             Ok(other) => Err(mismatch(&other)),
             Err(refused)
                 if [Code::FailedPrecondition, Code::InvalidArgument].contains(&refused.code()) =>

@@ -60,7 +60,7 @@ async fn begin(
     drop(tokio::task::spawn_blocking(move || {
         let sent =
             state.export(record_bytes).map_err(|error| status_of(&error)).and_then(|export| {
-                send(&export, &access, |chunk| sender.blocking_send(Ok(chunk)).is_ok())
+                send(&caller, &export, &access, |chunk| sender.blocking_send(Ok(chunk)).is_ok())
             });
         match sent {
             // In the background, since a snapshot must not depend on a quorum.
@@ -74,6 +74,7 @@ async fn begin(
 }
 
 fn send(
+    caller: &Caller,
     export: &Export,
     access: &AccessBackup,
     mut emit: impl FnMut(SnapshotResponse) -> bool,
@@ -92,10 +93,10 @@ fn send(
                 return Ok(());
             }
             let response = SnapshotResponse {
+                header: caller.header(export.revision),
                 remaining_bytes: remaining,
                 blob: Bytes::from(std::mem::take(&mut buffer)),
                 version: ETCD_VERSION.to_owned(),
-                ..SnapshotResponse::default()
             };
             if emit(response) { Ok(()) } else { Err(std::io::ErrorKind::BrokenPipe.into()) }
         },

@@ -30,6 +30,9 @@ async fn post(
     let body = response.into_body().collect().await.unwrap().to_bytes();
     let mut body: serde_json::Value = serde_json::from_slice(&body).unwrap();
     if let Some(header) = body.get_mut("header").and_then(serde_json::Value::as_object_mut) {
+        for field in ["cluster_id", "member_id", "raft_term"] {
+            assert!(header.get(field).is_some_and(|it| it != "0"), "{path} lacks its {field}");
+        }
         header.retain(|name, _number| name == "revision");
     }
     (status, body)

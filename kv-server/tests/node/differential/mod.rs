@@ -259,6 +259,8 @@ pub(crate) struct Side {
     leases: BTreeMap<i64, i64>,
     /// Every lease id granted so far.
     lease_ids: Vec<i64>,
+    /// The last header from each node.
+    headers: BTreeMap<usize, ResponseHeader>,
     /// Whether a request has failed with [`UNAVAILABLE`].
     was_unavailable: bool,
     /// The revisions of transactions that put and deleted the same key. etcd reports both events, this store the last.
@@ -280,6 +282,7 @@ impl Side {
             next_node: 0,
             leases: BTreeMap::new(),
             lease_ids: Vec::new(),
+            headers: BTreeMap::new(),
             was_unavailable: false,
             rewritten: BTreeSet::new(),
         }
@@ -316,10 +319,26 @@ impl Side {
         self.next_node = (self.next_node + 1) % self.channels.len();
         let path = format!("etcdserverpb.{path}");
         let response = timeout(TIMEOUT, self.channels[self.next_node].ask(&path, message)).await;
-        response.expect("no response in time").map_err(|error| {
+        let response: A = response.expect("no response in time").map_err(|error| {
             self.was_unavailable |= error.code == Some(UNAVAILABLE);
             (error.code, error.message)
-        })
+        })?;
+        self.check_header(self.next_node, &response);
+        Ok(response)
+    }
+
+    /// Checks that a response of `node` has the cluster's id, that node's id, and a term that has not fallen.
+    fn check_header(&mut self, node: usize, response: &impl Message) {
+        // The header is the first field of every response.
+        let header = HeaderResponse::decode(&*response.encode_to_vec()).unwrap().header.unwrap();
+        let ResponseHeader { cluster_id, member_id, raft_term, .. } = header;
+        assert!(cluster_id != 0 && member_id != 0 && raft_term != 0, "{header:?}");
+        for (from, before) in &self.headers {
+            assert_eq!(cluster_id, before.cluster_id);
+            assert_eq!(member_id == before.member_id, *from == node, "{before:?}, {header:?}");
+            assert!(*from != node || raft_term >= before.raft_term, "{before:?}, {header:?}");
+        }
+        self.headers.insert(node, header);
     }
 
     /// Executes a request and formats the response, masking the fields that differ between any two clusters.
@@ -404,7 +423,8 @@ impl Side {
             let response = timeout(TIMEOUT, responses.next()).await.expect("no response in time");
             response.unwrap().expect("the stream has ended")
         };
-        let mut created = next().await;
+        let (node, mut created) = (self.next_node, next().await);
+        self.check_header(node, &created);
         // The header has the revision of the responding node, which may lag.
         created.header.as_mut().unwrap().revision = 0;
         let mut received = format!("{created:?}");
@@ -420,6 +440,7 @@ impl Side {
         let mut events = Vec::new();
         loop {
             let response = next().await;
+            self.check_header(node, &response);
             if response.canceled {
                 let WatchResponse { compact_revision, cancel_reason, .. } = response;
                 received += &format!("{compact_revision} {cancel_reason}");

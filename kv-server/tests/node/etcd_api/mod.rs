@@ -1,5 +1,6 @@
 //! The parts of etcd's API that etcd 3.4 cannot be compared with, and the behavior under `etcd.strict`.
 
+mod headers;
 mod http;
 mod maintenance;
 mod range_stream;

@@ -176,9 +176,9 @@ impl Group {
             let Some((id, _member)) = members.list.pop_first() else { break };
             ended.push(id);
             permit.send(Outgoing::One(match &end {
-                End::Compacted(oldest) => compacted(id, *oldest),
+                End::Compacted(oldest) => compacted(&self.caller, id, *oldest),
                 End::Refused(reason) => WatchResponse {
-                    header: self.caller.header(self.caller.revision()),
+                    header: self.caller.current_header(),
                     watch_id: id,
                     canceled: true,
                     cancel_reason: reason.clone(),
@@ -263,7 +263,7 @@ impl Group {
                 return Ok(true);
             };
             members.list.remove(&id);
-            permit.send(Outgoing::One(compacted(id, oldest)));
+            permit.send(Outgoing::One(compacted(&self.caller, id, oldest)));
         }
     }
 

@@ -12,9 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use etcd_wire::messages::{
-    ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse, Watching,
-};
+use etcd_wire::messages::{WatchCreateRequest, WatchRequest, WatchResponse, Watching};
 use futures::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _, stream};
 use kv_net::Reservation;
 use kv_node::service::{GaugeGuard, MemoryUse, Operation};
@@ -242,7 +240,8 @@ impl Watches {
                 send(&self.outbox, created(now)).await?;
                 if is_compacted {
                     self.record_end(id);
-                    return send(&self.outbox, Outgoing::One(compacted(id, oldest))).await;
+                    return send(&self.outbox, Outgoing::One(compacted(&self.caller, id, oldest)))
+                        .await;
                 }
                 let after = after.unwrap_or(now);
                 let parts = (self.caller.clone(), self.outbox.clone(), self.holdings.clone());
@@ -273,7 +272,7 @@ impl Watches {
 
     async fn reject(&mut self, reason: &str) -> Result<(), Disconnected> {
         let refused = WatchResponse {
-            header: self.caller.header(self.caller.revision()),
+            header: self.caller.current_header(),
             watch_id: NO_WATCH,
             created: true,
             canceled: true,
@@ -316,7 +315,7 @@ impl Watches {
         if !self.remove(id) && !self.ended.remove(&id) {
             return Ok(());
         }
-        let header = self.caller.header(self.caller.revision());
+        let header = self.caller.current_header();
         let canceled = WatchResponse { header, watch_id: id, canceled: true, ..Default::default() };
         send(&self.outbox, Outgoing::One(canceled)).await
     }
@@ -374,9 +373,10 @@ fn take_ready(
 }
 
 /// Returns the response that cancels a watch whose next revision has been compacted.
-fn compacted(id: i64, oldest: u64) -> WatchResponse {
+fn compacted(caller: &Caller, id: i64, oldest: u64) -> WatchResponse {
     WatchResponse {
-        header: Some(ResponseHeader::default()),
+        // As in etcd, the header has no revision, so no client resumes from it.
+        header: caller.header(0),
         watch_id: id,
         canceled: true,
         compact_revision: signed(oldest),
