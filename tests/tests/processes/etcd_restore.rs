@@ -174,6 +174,7 @@ fn snapshot_restores_on_three_nodes_and_back() {
     {
         assert!(site.sh(&format!("http 1 {request}")).ends_with(" 503"), "{request}");
     }
+    assert_contains(&site.sh("http 1 /v3beta/lease/keepalive -d '{}'"), r#""code":14"#);
     site.sh("! etcdctl --endpoints $(client 1) --command-timeout 1s get a --consistency s");
     assert_eq!(site.sh(files), untouched);
     let third = site.start(3, &[3], "--initial-cluster-state existing");

@@ -10,6 +10,7 @@ use kv_net::{Io, Port};
 use kv_node::cluster::tls::NodeTls;
 use kv_replica::Progress;
 use raft_rpc::{Hello, Refusal, Refused, handshake};
+use serde_json::json;
 use tokio::{
     runtime::{Handle, Runtime},
     sync::{Notify, watch},
@@ -27,6 +28,9 @@ use crate::server::{
     },
     net::http_connection::{self, HEADER_TIMEOUT, HTTP2, HttpOptions},
 };
+
+/// The status code with which etcd tells a client to try another node.
+const GRPC_UNAVAILABLE: u8 = 14;
 
 /// A temporary accept loop that runs until it is dropped. Connections accepted by then still get a response.
 #[derive(Debug)]
@@ -126,7 +130,12 @@ pub(super) async fn serve_http(
             }
             (None, "/version") => version(),
             (None, "/health") => etcd_health(&Err(activity())),
-            // etcd's clients treat this as an unavailable node and try another.
+            // Patroni retries only an error with this code, and demotes its primary after any other.
+            (None, path) if path.starts_with("/v3/") || path.starts_with("/v3beta/") => {
+                let text = activity();
+                let error = json!({ "error": text, "code": GRPC_UNAVAILABLE, "message": text });
+                reply(StatusCode::SERVICE_UNAVAILABLE, http::JSON, error.to_string())
+            }
             _ => reply(StatusCode::SERVICE_UNAVAILABLE, http::TEXT, activity() + "\n"),
         })
     };
