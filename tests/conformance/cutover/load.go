@@ -42,8 +42,8 @@ type load struct {
 	events [watchers][]int64
 }
 
-func connect() *clientv3.Client {
-	return must.Get(clientv3.New(clientv3.Config{Endpoints: []string{proxy}, Logger: zap.NewNop()}))
+func connect(endpoints ...string) *clientv3.Client {
+	return must.Get(clientv3.New(clientv3.Config{Endpoints: endpoints, Logger: zap.NewNop()}))
 }
 
 // fill stores incompressible values of 3 kB.
@@ -63,7 +63,7 @@ func fill(client *clientv3.Client) {
 func startLoad() *load {
 	l := &load{began: time.Now()}
 	for i := range watchers {
-		events := connect().Watch(background, prefix, clientv3.WithPrefix(), clientv3.WithCreatedNotify())
+		events := connect(proxy).Watch(background, prefix, clientv3.WithPrefix(), clientv3.WithCreatedNotify())
 		<-events
 		go func() {
 			for response := range events {
@@ -84,7 +84,7 @@ func startLoad() *load {
 
 // write attaches its keys to leases that it keeps alive, and takes a new lease now and then.
 func (l *load) write(writer int) {
-	client, lease := connect(), clientv3.NoLease
+	client, lease := connect(proxy), clientv3.NoLease
 	interval := time.Second * writers / time.Duration(*rate)
 	time.Sleep(interval * time.Duration(writer) / writers)
 	for n, pace := writer, time.Tick(interval); !l.stop.Load(); n++ {

@@ -29,6 +29,7 @@ var (
 	megabytes = flag.Int("megabytes", 20, "the size of etcd's data")
 	maxPause  = flag.Duration("pause", 2*time.Second, "the longest acceptable pause of a writer")
 	patroni   = flag.Bool("patroni", false, "also run Patroni with two PostgreSQL servers")
+	inPlace   = flag.Bool("swap", false, "instead, swap etcd's binary under a running Patroni")
 )
 
 func main() {
@@ -40,7 +41,13 @@ func main() {
 	time.AfterFunc(30*time.Minute, func() { log.Fatal("timed out") })
 	dir := must.Get(os.MkdirTemp("", "cutover"))
 	log.Print("logs are in ", dir)
-	etcd := cluster.New(flag.Arg(1), 23800, cluster.Options{})
+	etcd := cluster.New(flag.Arg(1), 23800, cluster.Options{AsEtcd: true})
+	if *inPlace {
+		swap(dir, flag.Arg(0), etcd)
+		etcd.Close()
+		os.RemoveAll(dir)
+		return
+	}
 	store := cluster.New(flag.Arg(0), 23900, cluster.Options{AsEtcd: true})
 	fill(etcd.Client(0))
 
@@ -61,7 +68,7 @@ func main() {
 	startProxy(dir, etcd, store)
 	checkPatroni := func() {}
 	if *patroni {
-		checkPatroni = startPatroni(dir)
+		checkPatroni = startPatroni(dir, proxy, 20)
 	}
 	load := startLoad()
 	expect("ready to cut over")

@@ -172,6 +172,8 @@ func (c *Cluster) Stop() {
 	}
 	for _, node := range c.Nodes {
 		must.Do(node.Process.Signal(syscall.SIGTERM))
+	}
+	for _, node := range c.Nodes {
 		_ = node.Wait()
 	}
 }
