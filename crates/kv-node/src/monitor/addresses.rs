@@ -78,7 +78,13 @@ impl AddressMonitor {
         let NodeInfo { peer_addr, client_addr, .. } = registered;
         // A node with `node.peers` publishes its own client address.
         let is_fixed = self.monitor.local.members.peers.is_empty() && !client_addr.is_empty();
-        let hint = (is_fixed && differs(self.client_addr, client_addr)).then(|| {
+        let local = &self.monitor.local;
+        let is_moving = local.destination.is_some()
+            && local
+                .listed
+                .get(&local.id)
+                .is_some_and(|it| !differs(self.client_addr, &it.client_addr));
+        let hint = (is_fixed && !is_moving && differs(self.client_addr, client_addr)).then(|| {
             let (id, listen) = (self.monitor.local.id, self.client_addr);
             let client = suggest(listen, client_addr, None);
             let peer = if is_alone { &suggest(self.peer_addr, peer_addr, None) } else { peer_addr };

@@ -26,6 +26,8 @@ const LOG_TARGET: &str = "kv_server::server::addresses";
 
 const TICK: Duration = Duration::from_millis(500);
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// The number of refusals at which they are logged. A few are normal until all members of a swap have connected.
+const REFUSALS_REPORTED: u32 = 10;
 
 /// The task that registers new addresses.
 pub(crate) struct Relocator {
@@ -49,13 +51,17 @@ impl Relocator {
     pub(crate) async fn run(mut self) {
         let lifecycle = Arc::clone(&self.monitor.local.lifecycle);
         let ticks = async {
-            let mut logged = None;
+            let mut refusals = 0_u32;
             loop {
                 sleep(TICK).await;
-                if let Err(error @ WireError::ChangeRefused { retry_after_ms: 0, .. }) =
+                let Err(error @ WireError::ChangeRefused { retry_after_ms: 0, .. }) =
                     self.tick().await
-                    && logged.replace(error.clone()).as_ref() != Some(&error)
-                {
+                else {
+                    refusals = 0;
+                    continue;
+                };
+                refusals = refusals.saturating_add(1);
+                if refusals == REFUSALS_REPORTED {
                     tracing::warn!(target: LOG_TARGET, %error, "cannot register the new addresses of members; retrying");
                 }
             }
