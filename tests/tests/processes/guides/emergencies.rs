@@ -74,6 +74,17 @@ $ until kvctl --endpoints 127.0.0.1:3333 get orders/17 && kvctl doctor | grep ke
 
 #[test]
 #[ignore = "needs jq and namespaces"]
+fn all_addresses_changed() {
+    resolve(
+        "$ for n in 1 2 3; do stop $n; done",
+        "All addresses have changed",
+        "$ for n in 1 2 3; do stop $n; sed -i '/^cluster = /d; s/^cluster-id = /join = true\\n&/' node-$n.toml; done
+$ for n in 1 2 3; do start $n; done; kvctl status --wait 60s",
+    );
+}
+
+#[test]
+#[ignore = "needs jq and namespaces"]
 fn full_store() {
     resolve(
         "$ for n in 1 2 3; do stop $n; KV_QUOTA_SIZE=4MiB start $n; done
