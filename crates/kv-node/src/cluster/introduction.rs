@@ -22,7 +22,7 @@ use tokio::{
 
 use super::{ClusterHandle, locator::port_of_name};
 
-/// The time that a peer gets to connect by itself, after this node has connected to it.
+/// The time that the peer gets to register this node's link, whose connection keeps the introduction alive.
 const GRACE: Duration = Duration::from_millis(50);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -66,10 +66,9 @@ impl Introducer {
             if let Some(configured) = self.cluster.destination().filter(|_| !is_new) {
                 self.introduce(Some(peer), address, Purpose::Raft, configured).await;
             }
+            // A peer that has connected needs it too, in case its resolver fails before its next connection.
             let own = self.cluster.own_address(&self.cluster.current());
-            if let Some(listen) = own.and_then(|own| self.listen_address(&own))
-                && !is_reached()
-            {
+            if let Some(listen) = own.and_then(|own| self.listen_address(&own)) {
                 self.introduce(Some(peer), address, Purpose::Forward, listen.to_string()).await;
             }
             sleep(RETRY_PAUSE).await;
