@@ -17,7 +17,7 @@ use tests::{
     programs,
 };
 
-use crate::{named_members::text, pki::Pki};
+use crate::{named_members::text, pki::Pki, stuck_members::SHORT_LOG};
 
 const ALL: [u16; 3] = [1, 2, 3];
 const UNSHARE: [&str; 2] = ["--map-root-user", "--mount"];
@@ -271,6 +271,31 @@ fn empty_member_joins_under_a_stale_name() {
     fs::remove_dir_all(pods.file("data-3")).unwrap();
     wait_for("the removal", || pods.kvctl(1, "members remove 3").status.success().then_some(()));
     pods.start_at(3, "127.0.0.23");
+    pods.assert_recovered();
+}
+
+#[test]
+#[ignore = "needs namespaces"]
+fn snapshot_is_fetched_from_a_member_that_has_moved() {
+    let mut pods = Pods::start_all(Flags::Ids);
+    ALL.into_iter().for_each(|pod| pods.stop(pod));
+    for pod in [2, 3] {
+        pods.at.insert(pod, ip(&format!("127.0.0.2{pod}")));
+    }
+    for pod in [2, 3] {
+        pods.refresh(pod);
+        pods.start(pod, &SHORT_LOG.join(" "));
+    }
+    pods.wait_for_write(2);
+    let script = format!(
+        "for key in $(seq 12); do head -c 500000 /dev/urandom | {} --endpoints {} --timeout 30s put $key - || exit; done",
+        programs!().kvctl.display(),
+        pods.client(2)
+    );
+    let written = run("sh".as_ref(), &["-c", &script]);
+    assert!(written.status.success(), "{}", text(&written));
+    pods.start(1, "");
+    pods.wait_for_log(1, "snapshot installed");
     pods.assert_recovered();
 }
 

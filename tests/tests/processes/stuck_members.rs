@@ -17,7 +17,7 @@ use crate::{
 
 /// Settings that make a new node fetch a snapshot.
 #[rustfmt::skip]
-const SHORT_LOG: [&str; 10] = [
+pub(crate) const SHORT_LOG: [&str; 10] = [
     "--storage-log-segment", "1MiB", "--storage-memtable", "1MiB", "--storage-log-trailing-entries", "1",
     "--storage-log-trailing", "1KiB", "--storage-log-lag", "1MiB",
 ];
