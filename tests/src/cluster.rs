@@ -217,10 +217,17 @@ impl Cluster {
     /// # Panics
     /// If the node is already running.
     pub fn start(&mut self, id: NodeId) {
-        let arguments = self.arguments(id);
+        self.start_as(id, &self.programs.node.clone(), &self.arguments(id));
+    }
+
+    /// Starts a node with another command line, without waiting for it.
+    ///
+    /// # Panics
+    /// If the node is already running.
+    pub fn start_as(&mut self, id: NodeId, program: &Path, arguments: &[String]) {
         let node = self.nodes.get_mut(&id).unwrap();
         assert!(node.process.is_none(), "node {id} is already running");
-        let process = Process::start(&self.programs.node, &arguments, &node.log, Stdio::null());
+        let process = Process::start(program, arguments, &node.log, Stdio::null());
         node.process = Some(process);
     }
 

@@ -3,8 +3,10 @@
 pub mod cluster;
 pub mod keys;
 pub mod mount;
+pub mod network;
 pub mod process;
 pub mod releases;
+pub mod shim;
 
 /// Compiles the Rust example in the repository's README.
 #[cfg(doctest)]

@@ -48,6 +48,7 @@ mod import;
 mod incarnations;
 mod large_values;
 mod last_copy;
+mod lasting_faults;
 mod lost_data;
 mod members;
 mod memory;
