@@ -73,7 +73,7 @@ spec:
                   matchLabels: {app.kubernetes.io/name: kv}
       containers:
         - name: kv
-          image: kv-server:0.5.0
+          image: kv-server:0.6.0
           env:
             - name: POD
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
@@ -122,7 +122,7 @@ spec:
             - {name: tls, mountPath: /tls, readOnly: true}
         # One pod writes the backup, and the others stand by.
         - name: backup
-          image: kv-server:0.5.0
+          image: kv-server:0.6.0
           command: [/bin/kvctl, backup, run]
           args:
             - $(DESTINATION)
