@@ -328,6 +328,11 @@ impl ReadJob {
         self.requests.iter().any(|read| read.request.is_scan())
     }
 
+    /// Returns whether the caller reads the members in order to wait until this node has caught up.
+    pub(crate) fn is_barrier(&self) -> bool {
+        self.requests.iter().all(|read| matches!(read.request, ReadRequest::Members))
+    }
+
     /// Returns the user and the connection of the first read. The node's own reads count as one connection.
     pub(crate) fn client(&self) -> Client {
         let Some(Read { index, auth, .. }) = self.requests.first() else {

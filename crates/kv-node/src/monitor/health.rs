@@ -103,15 +103,17 @@ impl Health {
             Err(WireError::NoLeader { .. } | WireError::NotLeader { .. }) => {
                 Err("no leader".to_owned())
             }
-            Err(WireError::Timeout { .. } | WireError::TooStale { .. })
+            Err(WireError::Timeout { .. })
                 if self.monitor.replica_status().await.status.is_stalled =>
             {
                 Err("storage is stalled".to_owned())
             }
+            Err(WireError::Timeout { .. }) if self.monitor.consensus.data_age.is_behind() => {
+                Err(BEHIND.to_owned())
+            }
             Err(WireError::Timeout { .. }) => {
                 Err(format!("no quorum has answered within {} s", READ_TIMEOUT.as_secs()))
             }
-            Err(WireError::TooStale { .. }) => Err(BEHIND.to_owned()),
             Err(other) => Err(other.to_string()),
         };
         *last = Some((Instant::now(), verdict.clone()));

@@ -163,10 +163,15 @@ impl ReadGate {
         }
     }
 
-    /// Removes and returns the reads that wait for their read index to be applied.
+    /// Removes and returns the reads that wait for their read index to be applied. Barriers stay, since their purpose is
+    /// to wait, and some are part of a write that a client would not send to another node.
     pub(crate) fn take_waiting_for_index(&self) -> Vec<ReadJob> {
         let mut waiting = self.waiting.lock();
-        let jobs = Vec::from_iter(std::mem::take(&mut waiting.for_index).into_values().flatten());
+        let mut jobs = Vec::new();
+        waiting.for_index.retain(|_index, list| {
+            jobs.extend(list.extract_if(.., |job| !job.is_barrier()));
+            !list.is_empty()
+        });
         waiting.count -= jobs.iter().map(ReadJob::len).sum::<usize>();
         jobs
     }
