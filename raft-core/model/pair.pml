@@ -101,11 +101,11 @@
 #else
 #define RENEWAL_BOUND MAX(rindex, rannounced)
 #endif
-/* A new leader's commit index may be behind that of an earlier leader. */
+/* min_read_index: a new leader's commit index may be behind that of an earlier leader, unless it covers the whole log. */
 #ifdef BUG_IGNORE_EARLIER_TERMS
 #define KNOWN_COMMIT(l) COMMIT(l)
 #else
-#define KNOWN_COMMIT(l) MAX(COMMIT(l), start[term[l]])
+#define KNOWN_COMMIT(l) (COMMIT(l) + 1 >= start[term[l]] -> COMMIT(l) : start[term[l]])
 #endif
 #define IS_END(e) (end_index > 0 && TERM(e) == end_term)
 
@@ -166,6 +166,7 @@ inline elect(n, t, q) {
   for (i : 0 .. N - 1) { if :: HAS(q,i) -> enter(i, s) :: else fi }
   assert(length[n] >= nchosen && LOG(n,nchosen) == chosen[nchosen] || s < TERM(chosen[nchosen]));
   for (j : 1 .. length[n]) { TLOG(s,j) = LOG(n,j) }
+  if :: LAST(n) == chosen[length[n]] -> tcommit[s] = length[n] :: else fi;  /* it may know that its log is committed */
   leader[s] = n + 1; append(n, CONF(LAST(n))); start[s] = length[n]
 }
 
@@ -238,7 +239,7 @@ end: do
   :: d_step { RENEWALS && rstate == 2 && rnode == n && QUORUM(rechoed, CONF(LAST(n))) ->
        assert(!rneed || (IS_END(LOG(n,end_index)) && end_index <= RENEWAL_BOUND)); end_read() }
   /* Leader::confirm_reads */
-  :: d_step { !RENEWALS && rstate == 2 && rnode == n && COMMIT(n) >= start[term[n]] && QUORUM(rechoed, CONF(LAST(n))) ->
+  :: d_step { !RENEWALS && rstate == 2 && rnode == n && QUORUM(rechoed, CONF(LAST(n))) ->
        k = 0;
        for (j : 0 .. N - 1) { k = MAX(k, (report[j] -> MIN(ann[AT(rterm,j)], report[j] - 1) : ann[AT(rterm,j)])) }
 #ifdef BUG_READ_IGNORES_ANNOUNCED
