@@ -235,7 +235,7 @@ fn leader_skips_to_a_later_term_without_losing_entries() {
             cluster.settle();
             assert_eq!(cluster.leaders(), [n(1)]);
             for id in cluster.ids() {
-                assert_eq!(cluster.status(id).ballot.term, LATER.next());
+                assert_eq!(cluster.status(id).ballot.term, Term(LATER.0 + 1));
             }
             assert_eq!(cluster.status(n(1)).commit, written.next());
         }
