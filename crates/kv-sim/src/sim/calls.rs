@@ -30,7 +30,9 @@ pub(super) enum Caller {
     Admin,
     /// The user with these permissions.
     Guest,
-    /// The divergence check, which ignores responses.
+    /// The sender of a numbered request that measures availability.
+    Sampler(usize),
+    /// A node's own command, such as those of the divergence check. The response is ignored.
     Auditor,
     /// The caller of [`World::post`].
     Probe,
@@ -236,6 +238,12 @@ impl World {
             self.fail(format!("I26: {token:?} at node {node} is answered twice: {answer:?}"));
             return;
         };
+        if let Request::Admin(AdminRequest::KeepAlive { leases }) = &waiting.call.request
+            && let Ok(Response::Admin(AdminResponse::KeptAlive { ttls_ms })) = &answer
+        {
+            let checked = self.checkers.renewed(leases, ttls_ms, waiting.call.floor);
+            self.check(checked);
+        }
         if let Err(WireError::Overloaded { .. }) = &answer {
             self.counts.overloaded += 1;
         }

@@ -356,6 +356,7 @@ impl World {
             Caller::Watcher(number) => return self.watcher_reply(number, call.attempt, &reply),
             Caller::Admin => return self.admin_reply(call.attempt, &reply),
             Caller::Guest => return self.guest_reply(call.attempt, &reply),
+            Caller::Sampler(number) => return self.samples.record(self.now, number, &reply),
             Caller::Probe if call.attempt == self.probe_attempt => {
                 self.probe = Some(reply);
                 return;

@@ -273,6 +273,12 @@ counts! {
     quota_drills: "drills: quota",
     /// Members that caught up over a slow link.
     slow_link_drills: "drills: slow link",
+    /// Runs in which a healthy quorum served everything while faults lasted.
+    served_by_quorum: "lasting faults: a healthy quorum",
+    /// Runs in which a leader served reads and renewals without a healthy quorum.
+    served_without_commits: "lasting faults: reads only",
+    /// Runs in which all links stayed slow.
+    served_over_slow_links: "lasting faults: all links slow",
     /// Tags that nodes took from their session pools.
     pooled_writes: "writes tagged from a session pool",
     /// Attempts that a node retried for an etcd client after a pause.

@@ -501,6 +501,9 @@ impl World {
         let boot = self.nodes[node].boot;
         let Some(machine) = &mut self.nodes[node].machine else { return };
         let news = machine.space.measure();
+        if let Some(space) = news {
+            machine.full_disk = space.is_full.then_some(space);
+        }
         let waits = machine.space.is_full() || machine.log_writer.lacks_room();
         if waits && !std::mem::replace(&mut machine.is_recheck_scheduled, true) {
             self.schedule(FULL_DISK, Event::DiskFull { node, boot });

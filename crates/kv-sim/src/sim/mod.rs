@@ -40,7 +40,8 @@
 //!                                   └── every step ─► checkers, model, trace, coverage
 //! ```
 //!
-//! Each seed then runs a [`fleet`] of machines that start empty, and whose disks are wiped or rolled back to an image.
+//! Each seed then runs a [`fleet`] of machines that start empty, and whose disks are wiped or rolled back to an image, and
+//! a cluster with [`lasting`] faults, which must keep serving what it can.
 //!
 //! A seed determines its run, down to the hash of the trace. A failing seed is minimized ([`reduce`]) by withholding
 //! its [`decisions`], and the smaller run replays too. [`Sabotage`] breaks the driver or the clients on purpose, and
@@ -59,6 +60,7 @@ mod etcd;
 mod faults;
 pub mod fleet;
 mod guests;
+pub mod lasting;
 pub mod mutation;
 pub mod network;
 pub mod node;
@@ -258,11 +260,13 @@ fn run_once(seed: u64, options: &Options) -> Result<Report, Box<Failure>> {
         world.fail(format!("panic: {}", panic_text(&*payload)));
     }
     let finished = finish(world).and_then(|mut report| {
-        // No sabotage reaches the fleet.
+        // Sabotage is meant for the main run.
         if options.sabotage == Sabotage::None {
-            let (counts, hash) = fleet::run(seed, options)?;
-            report.counts = report.counts.plus(&counts);
-            report.trace_hash = trace::mix(report.trace_hash, hash);
+            for run in [fleet::run, lasting::run] {
+                let (counts, hash) = run(seed, options)?;
+                report.counts = report.counts.plus(&counts);
+                report.trace_hash = trace::mix(report.trace_hash, hash);
+            }
         }
         Ok(report)
     });

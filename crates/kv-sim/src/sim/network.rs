@@ -158,10 +158,15 @@ impl Network {
     /// Limits all links from and to `node` to `bandwidth` bytes per second each, or lifts the limit.
     pub fn set_bandwidth(&mut self, node: usize, bandwidth: Option<u64>) {
         for other in 0..self.nodes {
-            for at in [node * self.nodes + other, other * self.nodes + node] {
-                (self.links[at].bandwidth, self.links[at].busy_until) = (bandwidth, 0);
-            }
+            self.limit(node, other, bandwidth);
+            self.limit(other, node, bandwidth);
         }
+    }
+
+    /// Limits the link from one node to another to `bandwidth` bytes per second, or lifts the limit.
+    pub fn limit(&mut self, from: usize, to: usize, bandwidth: Option<u64>) {
+        let link = &mut self.links[from * self.nodes + to];
+        (link.bandwidth, link.busy_until) = (bandwidth, 0);
     }
 
     /// Returns the bandwidth of a link in bytes per second, if it is limited.

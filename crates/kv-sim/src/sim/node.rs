@@ -10,7 +10,7 @@ use std::sync::Arc;
 use kv_replica::pipeline::HeldWrites;
 use kv_replica::{
     Consensus, ConsensusInput, OpenError, OpenOptions, Outputs, Parts, Repairer, ReplicaConfig,
-    SetAside, SnapshotReceiver, SnapshotSource, SpaceWatch, StorageConfig, open_repairable,
+    SetAside, SnapshotReceiver, SnapshotSource, Space, SpaceWatch, StorageConfig, open_repairable,
 };
 use kv_state::jobs::ApplyJob;
 use kv_state::level::Level;
@@ -126,6 +126,8 @@ pub(super) struct Machine {
     pub(super) snapshot_source: SnapshotSource,
     pub(super) snapshot_receiver: SnapshotReceiver,
     pub(super) space: SpaceWatch,
+    /// The last measurement, if the disk was full.
+    pub(super) full_disk: Option<Space>,
     /// Whether another measurement of a full disk is scheduled.
     pub(super) is_recheck_scheduled: bool,
     /// The damaged files, kept until the node has recovered.
@@ -357,6 +359,7 @@ impl Node {
             snapshot_source,
             snapshot_receiver,
             space,
+            full_disk: None,
             is_recheck_scheduled: false,
             set_aside,
             repairer,

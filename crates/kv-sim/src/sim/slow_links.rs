@@ -92,10 +92,13 @@ impl World {
         false
     }
 
-    /// Writes a value that compresses badly.
+    /// Returns a value that compresses badly.
+    pub(super) fn noise(&mut self, bytes: usize) -> String {
+        (0..bytes / 16).map(|_| format!("{:016x}", self.random.any())).collect()
+    }
+
     fn write_noise(&mut self, leader: usize, number: u64) {
-        let words = (0..VALUE_BYTES / 16).map(|_| format!("{:016x}", self.random.any()));
-        let request = put(&format!("slow-{}", number % MISSED_WRITES), &words.collect::<String>());
+        let request = put(&format!("slow-{}", number % MISSED_WRITES), &self.noise(VALUE_BYTES));
         if self.execute(leader, &request, 15 * SECOND).is_none() {
             self.fail(format!("L15: node {leader} takes no write while a member is behind"));
         }

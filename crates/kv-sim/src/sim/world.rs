@@ -24,6 +24,7 @@ use super::clients::Client;
 use super::coverage::Counts;
 use super::decisions::Withheld;
 use super::guests::Guests;
+use super::lasting::Samples;
 use super::network::Network;
 use super::node::{Clock, Lifecycle, Node, Opened, Token, bootstrap, node_id};
 use super::operator::Operator;
@@ -233,6 +234,7 @@ pub struct World {
     pub(super) watchers: Vec<Watcher>,
     pub(super) event_order: EventOrder,
     pub(super) guests: Option<Guests>,
+    pub(super) samples: Samples,
     pub(super) operator: Operator,
     pub(super) waiting: BTreeMap<Token, Waiting>,
     /// The waiting writes that add data and reached a leader over its quota.
@@ -301,6 +303,7 @@ impl World {
             watchers: Vec::new(),
             event_order: EventOrder::default(),
             guests: None,
+            samples: Samples::default(),
             operator: Operator::default(),
             waiting: BTreeMap::new(),
             over_quota: BTreeSet::new(),

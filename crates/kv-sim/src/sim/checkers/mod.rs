@@ -29,6 +29,7 @@
 //! | I24 a node that lost acknowledged entries votes for no candidate that may lack them | [`Checkers::send`] |
 //! | I27 a lease lives for its promised TTL, by the clock of the leader that expires it | [`Checkers::promised`] |
 //! | I32 a lease that is renewed in time does not expire, nor does one that the expiry was not meant for | [`Checkers::renewal_arrived`], [`Checkers::decided`] |
+//! | I37 the response to a renewal was true at some time during the request | [`Checkers::renewed`] |
 //!
 //! The world checks the rest: I17 (read leases end before another leader commits), further bounds of I22, I25
 //! (determinism), I26 (every request gets one response) and I28 (a former lock holder never writes the guarded key).
@@ -46,6 +47,7 @@ mod disk;
 mod leases;
 mod members;
 mod messages;
+mod renewals;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -63,6 +65,7 @@ use raft_core::{Body, Entry, Membership, RoleKind};
 use self::leases::{End, LeaseTimes};
 use self::members::PendingRequest;
 pub use self::members::{OperatorRequest, decides};
+use self::renewals::Renewals;
 use self::view::{Marks, View};
 use crate::model::{Expected, Model};
 use crate::sim::coverage::Counts;
@@ -95,6 +98,7 @@ pub struct Checkers {
     /// The number of truncations of a conflicting log suffix.
     pub truncations: u64,
     leases: LeaseTimes,
+    renewals: Renewals,
     /// The commands that were applied, and their effects.
     pub counts: Counts,
     /// By index: the oldest revision that an ordered transaction reads explicitly.
@@ -134,6 +138,7 @@ impl Checkers {
             modeled: Vec::new(),
             truncations: 0,
             leases: LeaseTimes::default(),
+            renewals: Renewals::default(),
             counts: Counts::default(),
             oldest_read: BTreeMap::new(),
             unapplied_bytes_max: unapplied_bytes_max as u64,
@@ -237,7 +242,7 @@ impl Checkers {
             }
         };
         self.modeled.push(modeled);
-        Ok(())
+        self.renewals.follow(&self.model)
     }
 
     fn learn_command(
@@ -270,6 +275,7 @@ impl Checkers {
         if let Some(Expected::Response(Response::Lease { lease, ttl_ms })) = modeled
             && self.model.leases() > leases
         {
+            self.renewals.grant(lease, index);
             match self.leases.grant(lease, index, ttl_ms) {
                 Some(End::Expired) => counts.regrants_after_expiry += 1,
                 Some(End::Revoked) => counts.regrants_after_revocation += 1,
