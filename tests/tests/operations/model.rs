@@ -98,8 +98,6 @@ impl State {
 pub(crate) enum Quorum {
     /// Writes must succeed.
     Available,
-    /// A quorum has space, but a node of 0.4.0 is full. If it leads, it may stay in office and reject writes.
-    Doubtful,
     /// The quorum depends on full disks, which may still have room for small entries.
     Full,
     /// No write may succeed.
@@ -113,8 +111,8 @@ pub(crate) struct Model {
     pub(crate) cluster_id: Option<String>,
     /// The ids that it had before it was forced to become a new cluster.
     pub(crate) former_cluster_ids: Vec<String>,
-    /// Whether the cluster is still at the feature level of the old release. The faults that this release is known not
-    /// to survive wait until the upgrade is finished.
+    /// Whether nodes may still run the old release. The steps that this release is known to fail wait until the upgrade
+    /// is finished.
     pub(crate) is_upgrading: bool,
     /// Whether the cluster may have discarded history that the backup needed.
     pub(crate) backup_may_have_gaps: bool,
@@ -142,9 +140,8 @@ impl Model {
     }
 
     pub(crate) fn quorum(&self) -> Quorum {
-        let may_block = |it: &State| it.is_serving() && it.is_full && it.has_old_release;
         if self.count(State::is_healthy) >= self.majority() {
-            if self.count(may_block) == 0 { Quorum::Available } else { Quorum::Doubtful }
+            Quorum::Available
         } else if self.count(State::is_serving) >= self.majority() {
             Quorum::Full
         } else {
@@ -182,6 +179,11 @@ impl Model {
         are_others_intact
             && has_stopped_peer
             && self.hosts(State::is_serving).iter().any(is_witness)
+    }
+
+    /// Returns whether a voter is down. It might hold a vote that an image has forgotten, so no image may vote.
+    pub(crate) fn has_absent_voter(&self) -> bool {
+        self.count(|it| it.is_voter && !it.is_running) > 0
     }
 
     /// Returns whether a copy of the data outlives that of `host`. Without one, only a backup would help.

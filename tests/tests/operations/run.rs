@@ -9,7 +9,7 @@ use std::{
 };
 
 use kv_server::require;
-use tests::{process::Programs, programs, releases::V0_4_0};
+use tests::{process::Programs, programs, releases::V0_5_0};
 
 use crate::{
     actions::{ACTIONS, Action, CONFIGURE, FILL_DISK, INTERRUPT, SET_CLOCK},
@@ -50,7 +50,7 @@ impl Environment {
 
     pub(crate) fn programs(&self, is_old: bool) -> &Programs {
         let old =
-            || programs_from("OPERATIONS_OLD").unwrap_or_else(|| V0_4_0.programs(&programs!()));
+            || programs_from("OPERATIONS_OLD").unwrap_or_else(|| V0_5_0.programs(&programs!()));
         if is_old { self.old.get_or_init(old) } else { &self.new }
     }
 

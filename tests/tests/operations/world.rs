@@ -97,10 +97,6 @@ impl<'a> World<'a> {
 
     /// Starts a node with `more` flags than usual, and waits until it listens or exits.
     pub(crate) fn start_with(&mut self, host: Host, more: &str) -> Outcome {
-        if self.model[host].has_old_release && std::mem::take(&mut self.model[host].is_full) {
-            // Release 0.4.0 may fail to start on a full disk.
-            self[host].disk.free();
-        }
         let (program, arguments) = (self.server(host), deployment::arguments(self, host));
         let faketime = self.equipment.adjustable_clocks.then(|| self.environment.faketime());
         self[host].spawn(program, &format!("{arguments} {more}"), faketime);

@@ -20,7 +20,7 @@ use crate::{
     world::{World, text},
 };
 
-/// Returns the destination. A recovery at the old feature level cannot continue a backup, so each gets a new one.
+/// Returns the destination. Each forced recovery gets a new one, since its survivor may be behind the backup.
 fn destination(world: &World<'_>) -> String {
     format!("{}/backup-{}", world.root.display(), world.model.former_cluster_ids.len())
 }
@@ -39,9 +39,7 @@ fn catch_up(world: &mut World<'_>) -> Outcome<u64> {
     let (to, key) = (destination(world), world.root.join("key"));
     let recipient = world.recipient.get_or_insert_with(|| keys::generate(&key));
     let mut run = format!("backup run {to} --once --patience 15s --encrypt-to {recipient}");
-    if world.model.is_upgrading {
-        world.model.backup_may_have_gaps = true;
-    } else if let Some(id) = world.kvctl("backup list")?["incarnation"]["id"].as_str() {
+    if let Some(id) = world.kvctl("backup list")?["incarnation"]["id"].as_str() {
         run = format!("{run} --incarnation {id}");
     }
     let written = world.write()?;

@@ -26,8 +26,6 @@ fn is_start_covered(world: &World<'_>, host: Host) -> bool {
     match model[host].data {
         Data::Intact => true,
         Data::Empty if !model.is_formed() || world.deployment == Deployment::Named => true,
-        // In 0.4.0, an emptied node with `--join` is refused, but keeps running.
-        Data::Empty if model[host].has_old_release => false,
         Data::RolledBack if model.can_detect_rollback(host) => true,
         // Only a node that has seen its later state can tell that it has lost something. A working quorum has one.
         Data::Empty | Data::DamagedLog | Data::RolledBack | Data::Obsolete | Data::Foreign => {
@@ -72,7 +70,7 @@ fn wait_for_witnesses(world: &World<'_>, host: Host) -> Outcome<Vec<(Host, u32)>
     /// A peer may be about to save an earlier report, and another one may be in flight.
     const SAVES: usize = 3;
     let model = &world.model;
-    if !model.is_available() || !model[host].is_healthy() || model.is_upgrading {
+    if !model.is_available() || !model[host].is_healthy() {
         return Ok(Vec::new());
     }
     let marks = |peer: Host| fs::read(world[peer].disk.data().join("MARKS")).ok();

@@ -21,11 +21,10 @@ pub(super) fn values(world: &mut World<'_>, script: &mut Script) -> Outcome {
         let number = if script.pick(["table", "blob"])? == "blob" { 20 } else { 21 };
         targets.push((host, folder, number));
     }
-    for (host, folder, _) in &targets {
+    for (_, folder, _) in &targets {
         // A damaged block of a table takes the references to its blobs with it.
         let is_spared = |other| !targets.iter().any(|it| (it.0, it.1) == (other, *folder));
         only_if(healthy.iter().any(|it| is_spared(*it) && model[*it].is_reliable()))?;
-        only_if(!model.is_upgrading || (targets.len() == 1 && model.is_available_without(*host)))?;
     }
     for (host, folder, number) in targets {
         damage_value(world, host, &value_of(&initial_key(folder, number)))?;
@@ -43,10 +42,7 @@ fn damage_value(world: &World<'_>, host: Host, value: &[u8]) -> Outcome {
 /// manual's way out must work: delete the key, and compact.
 pub(super) fn all_copies(world: &mut World<'_>, _: &mut Script) -> Outcome {
     let (model, voters) = (&world.model, world.model.voters());
-    only_if(
-        !model.is_upgrading
-            && model.count(|it| it.is_healthy() && it.is_reliable()) == voters.len(),
-    )?;
+    only_if(model.count(|it| it.is_healthy() && it.is_reliable()) == voters.len())?;
     let key = format!("doomed/{}", world.write()?);
     let (client, value) = (world.client(&voters), noise(&key, 4 << 10));
     eventually("a write", || {
@@ -82,7 +78,7 @@ pub(super) fn all_copies(world: &mut World<'_>, _: &mut Script) -> Outcome {
 /// Damages any byte of a table or a blob file. It may be in history, which only a compaction or a snapshot reads.
 pub(super) fn table(world: &mut World<'_>, script: &mut Script) -> Outcome {
     let model = &world.model;
-    only_if(!model.is_upgrading && model.count(|it| it.has_latent_damage) == 0)?;
+    only_if(model.count(|it| it.has_latent_damage) == 0)?;
     let healthy = model.hosts(State::is_healthy).into_iter();
     let host = script.pick(healthy.filter(|host| model.is_available_without(*host)))?;
     let (which, percent) = (script.pick(0..100)?, script.pick(0..=100)?);

@@ -71,7 +71,7 @@ pub(super) fn free_disk(world: &mut World<'_>, script: &mut Script) -> Outcome {
 
 /// Limits the link to a machine, in Mbit/s. That only slows the cluster down, so the model does not change.
 pub(super) fn limit_link(world: &mut World<'_>, script: &mut Script) -> Outcome {
-    only_if(world.model.is_formed() && !world.model.is_upgrading)?;
+    only_if(world.model.is_formed())?;
     let host = script.pick(world.model.voters())?;
     world[host].link.limit(Some(script.pick([2, 2, 8, 25])?));
     Ok(())

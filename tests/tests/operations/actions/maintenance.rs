@@ -1,7 +1,7 @@
 //! Routine work of operators: stops, upgrades, certificates and history.
 
 use crate::{
-    model::{Host, Quorum, State},
+    model::{Host, State},
     outcome::{Outcome, ensure, eventually, only_if},
     script::Script,
     world::{World, text},
@@ -21,9 +21,6 @@ fn check_restart(world: &World<'_>, host: Host) -> Outcome {
         return world.kvctl(&command).map(drop);
     }
     let output = world.try_kvctl(&command);
-    if world.model.with(host, |it| it.is_running = false).quorum() == Quorum::Doubtful {
-        return Ok(());
-    }
     Ok(ensure(!output.status.success(), || format!("the quorum needs {host}: {}", text(&output)))?)
 }
 

@@ -67,7 +67,7 @@ pub(super) fn force_new_cluster(world: &mut World<'_>, script: &mut Script) -> O
     let others = world.model.with(survivor, |it| it.is_voter = false).voters();
     procedures::force_new_cluster(world, survivor)?;
     let is_listed = world.founders.contains(&survivor);
-    if world.deployment == Deployment::Etcd && !world.model.is_upgrading && is_listed {
+    if world.deployment == Deployment::Etcd && is_listed {
         // Their supervisors restart the emptied members with unchanged flags. They can only notice a survivor that those list.
         others.iter().try_for_each(|host| world.start(*host))?;
         checks::settle(world)?;

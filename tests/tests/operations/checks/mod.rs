@@ -26,7 +26,7 @@ pub(crate) fn settle(world: &mut World<'_>) -> Outcome {
     }
     match world.model.quorum() {
         Quorum::Available => converge(world)?,
-        Quorum::Doubtful | Quorum::Full => {}
+        Quorum::Full => {}
         Quorum::Lost => check_no_write_succeeds(world)?,
     }
     check_one_cluster(world)?;
@@ -55,7 +55,10 @@ pub(crate) fn finish(world: &mut World<'_>) -> Outcome {
 /// Waits until every running node has joined or left, and has all acknowledged writes.
 fn converge(world: &mut World<'_>) -> Outcome {
     let mut revision = world.write()?;
-    for host in world.model.hosts(|it| it.is_running && it.data != Data::Intact) {
+    let mut returning = world.model.hosts(|it| it.is_running && it.data != Data::Intact);
+    // The fate of an image depends on which of the others stay.
+    returning.sort_by_key(|host| world.model[*host].data == Data::RolledBack);
+    for host in returning {
         rejoin(world, host, revision)?;
         revision = world.write()?;
     }
@@ -69,6 +72,11 @@ fn converge(world: &mut World<'_>) -> Outcome {
 
 /// Waits for the fate of a node that was started without the data of its member.
 fn rejoin(world: &mut World<'_>, host: Host, revision: u64) -> Outcome {
+    let is_image = matches!(world.model[host].data, Data::RolledBack | Data::Obsolete);
+    if is_image && world.model.has_absent_voter() && is_waiting(world, host, revision)? {
+        world.model[host].data = Data::RolledBack;
+        return Ok(());
+    }
     match world.model[host].data {
         Data::Empty if world.deployment != Deployment::Named => check_refusal(world, host),
         Data::Empty | Data::DamagedLog | Data::RolledBack | Data::Intact => {
@@ -98,6 +106,20 @@ fn rejoin(world: &mut World<'_>, host: Host, revision: u64) -> Outcome {
             Ok(())
         }
     }
+}
+
+/// Returns whether an image of a current member waits for an absent voter. It may have met that voter earlier, or have
+/// lost nothing that a peer knows of.
+fn is_waiting(world: &mut World<'_>, host: Host, revision: u64) -> Outcome<bool> {
+    eventually(&format!("{host}, which is an image, to wait, catch up or exit"), || {
+        if world[host].exit_status().is_some() || caught_up(world, host, revision).is_ok() {
+            return Ok(false);
+        }
+        let status = world[host].status()?;
+        let is_member = world.model[host].id == Some(status.id);
+        let is_waiting = is_member && status.storage == StorageState::Quarantined;
+        ensure(is_waiting, || format!("{status:?}")).map(|()| true)
+    })
 }
 
 /// Checks that a node exits with one of the documented codes, and not by a panic or a signal.

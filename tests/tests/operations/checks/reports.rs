@@ -42,7 +42,6 @@ fn check_status(world: &World<'_>, status: &Value) -> Result<(), String> {
             expect("cluster_id", &status["cluster_id"], model.cluster_id.clone().into())?;
             expect("the number of nodes", &nodes.len().into(), model.voters().len().into())?;
         }
-        Quorum::Doubtful => {}
         Quorum::Full => ensure(status["condition"] != "ok", || "the condition is ok".to_owned())?,
         // The nodes that are up may not know the latest membership.
         Quorum::Lost => return expect("healthy", &status["healthy"], false.into()),
