@@ -14,6 +14,13 @@ pub(crate) enum Deployment {
     Etcd,
 }
 
+impl Deployment {
+    /// Returns whether the members are registered by host name. etcd, to which a cluster may migrate, cannot resolve those.
+    pub(crate) fn has_host_names(self) -> bool {
+        self != Self::Etcd
+    }
+}
+
 impl fmt::Display for Deployment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&format!("{self:?}").to_lowercase())
@@ -40,10 +47,15 @@ pub(crate) fn arguments(world: &World<'_>, host: Host) -> String {
     let list = |hosts: &[Host], entry: &dyn Fn(Host) -> String| {
         hosts.iter().copied().map(entry).collect::<Vec<_>>().join(",")
     };
-    let url = |it: Host| format!("{it}=https://{}", world[it].peer_address());
+    let url = |it: Host| format!("{it}=https://{}", world.peer_address(it));
     let voters = world.model.with(host, |it| it.is_voter = true).voters();
     match (world.deployment, &machine.enrollment) {
-        (Deployment::Named, _) => format!("{run} --name {host} --peers {}", list(&voters, &url)),
+        (Deployment::Named, _) => {
+            format!(
+                "{run} --name {host} --advertise-client https://{client} --peers {}",
+                list(&voters, &url)
+            )
+        }
         (Deployment::Ids, Enrollment::Founder) => {
             let member = |it: Host| format!("{}={}", it.0 + 1, world.addresses(it));
             format!("{run} --id {} --cluster {}", host.0 + 1, list(&world.founders, &member))
@@ -62,7 +74,7 @@ pub(crate) fn arguments(world: &World<'_>, host: Host) -> String {
                  --listen-peer-urls https://{peer} --initial-advertise-peer-urls https://{} \
                  --cert-file {cert} --key-file {key} --peer-cert-file {cert} --peer-key-file {key} \
                  --peer-trusted-ca-file {ca} --peer-client-cert-auth",
-                machine.peer_address()
+                world.peer_address(host)
             )
         }
     }

@@ -77,6 +77,11 @@ impl Ledger {
         self.restored.extend(mem::take(&mut self.acknowledged).into_values());
     }
 
+    /// Returns a number that changes whenever the cluster may have lost writes.
+    pub(crate) const fn epoch(&self) -> u32 {
+        self.epoch
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.acknowledged.len()
     }

@@ -1,21 +1,25 @@
-//! A machine: its addresses, disk, clock and link, and the node's process while it runs.
+//! A machine: its addresses, disk, clock, link and resolver, and the node's process while it runs.
 
 use std::{
+    env,
     fs::{self, File},
     io::{self, Write as _},
+    net::{Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
     process::{ExitStatus, Stdio},
-    sync::Arc,
 };
 
 use kv_server::cli::probe::Probe;
 use raft_rpc::NodeStatus;
-use tests::process::Process;
+use tests::{
+    network::{self, Link, Network, Relay},
+    process::Process,
+    shim::Shim,
+};
 
 use crate::{
     deployment::Enrollment,
     disk::Disk,
-    link::Link,
     model::{HOSTS, Host},
     outcome::block_on,
 };
@@ -52,7 +56,7 @@ pub(crate) struct Image {
 
 pub(crate) struct Machine {
     pub(crate) disk: Disk,
-    pub(crate) link: Arc<Link>,
+    pub(crate) shim: Shim,
     pub(crate) enrollment: Enrollment,
     pub(crate) images: Vec<Image>,
     pub(crate) process: Option<Process>,
@@ -61,6 +65,12 @@ pub(crate) struct Machine {
     clock: PathBuf,
     client_port: u16,
     probe: Probe,
+    host: Host,
+    network: Network,
+    /// Listens at the address that peers dial.
+    relay: Relay,
+    /// Whether that is the machine's alternate address.
+    has_moved: bool,
 }
 
 impl Machine {
@@ -68,23 +78,29 @@ impl Machine {
     pub(crate) fn new(
         host: Host,
         root: &Path,
+        network: &Network,
         first_port: u16,
         can_fill: bool,
     ) -> io::Result<Self> {
         let client_port = first_port + u16::try_from(host.0).unwrap();
-        let link = Link::open(peer_port(client_port), relayed_port(client_port))?;
+        let relay = open_relay(network, network::address(host.0, false), client_port)?;
         let disk = Disk::new(root.join(host.to_string()), can_fill);
         let machine = Self {
             probe: Probe::new(admin_socket(&disk)),
             disk,
-            link,
+            shim: Shim::new(root.join(format!("{host}.shim"))),
             enrollment: Enrollment::Founder,
             images: Vec::new(),
             process: None,
             log: root.join(format!("{host}.log")),
             clock: root.join(format!("{host}.clock")),
             client_port,
+            host,
+            network: network.clone(),
+            relay,
+            has_moved: false,
         };
+        machine.shim.set_address(machine.ip());
         machine.set_clock(0);
         Ok(machine)
     }
@@ -93,9 +109,24 @@ impl Machine {
         format!("127.0.0.1:{}", self.client_port)
     }
 
-    /// Returns the address that peers dial, which is that of the link.
-    pub(crate) fn peer_address(&self) -> String {
-        format!("127.0.0.1:{}", peer_port(self.client_port))
+    /// Returns the address at which peers reach the machine, and from which it dials them.
+    pub(crate) fn ip(&self) -> Ipv4Addr {
+        network::address(self.host.0, self.has_moved)
+    }
+
+    pub(crate) const fn peer_port(&self) -> u16 {
+        peer_port(self.client_port)
+    }
+
+    pub(crate) fn link(&self) -> &Link {
+        self.network.link(self.host.0)
+    }
+
+    /// Moves the machine to its other address. No resolver learns of that.
+    pub(crate) fn change_address(&mut self) {
+        self.has_moved = !self.has_moved;
+        self.relay = open_relay(&self.network, self.ip(), self.client_port).unwrap();
+        self.shim.set_address(self.ip());
     }
 
     pub(crate) fn peer_listener(&self) -> String {
@@ -106,13 +137,15 @@ impl Machine {
         admin_socket(&self.disk)
     }
 
-    /// Starts the node. With `faketime`, the path of that library, it follows [`set_clock`](Self::set_clock).
-    pub(crate) fn spawn(&mut self, program: &Path, arguments: &str, faketime: Option<&Path>) {
+    /// Starts the node. It follows the settings of the shim and [`set_clock`](Self::set_clock) if `libraries` has the shim and
+    /// libfaketime, respectively.
+    pub(crate) fn spawn(&mut self, program: &Path, arguments: &str, libraries: &[&Path]) {
         assert!(self.process.is_none(), "the node is already running");
         let mut words = SETTINGS.map(str::to_owned).to_vec();
-        if let Some(library) = faketime {
+        if !libraries.is_empty() {
             words.extend([
-                format!("LD_PRELOAD={}", library.display()),
+                format!("LD_PRELOAD={}", env::join_paths(libraries).unwrap().display()),
+                self.shim.variable(),
                 format!("FAKETIME_TIMESTAMP_FILE={}", self.clock.display()),
                 "FAKETIME_CACHE_DURATION=1".to_owned(),
                 "FAKETIME_DONT_FAKE_MONOTONIC=1".to_owned(),
@@ -167,6 +200,11 @@ impl Drop for Machine {
     fn drop(&mut self) {
         self.kill();
     }
+}
+
+fn open_relay(network: &Network, ip: Ipv4Addr, client_port: u16) -> io::Result<Relay> {
+    let node = SocketAddr::from((Ipv4Addr::LOCALHOST, relayed_port(client_port)));
+    network.relay((ip, peer_port(client_port)).into(), node)
 }
 
 const fn peer_port(client_port: u16) -> u16 {

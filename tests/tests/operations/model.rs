@@ -16,6 +16,11 @@ impl Host {
     pub(crate) fn all() -> impl Iterator<Item = Self> {
         (0..HOSTS).map(Self)
     }
+
+    /// Returns its host name, which only the shim resolves.
+    pub(crate) fn domain_name(self) -> String {
+        format!("{self}.test")
+    }
 }
 
 impl fmt::Display for Host {
@@ -56,6 +61,7 @@ pub(crate) struct State {
     /// After a rollback, the disk on which each peer has recorded a later state of this member.
     pub(crate) witnesses: [Option<u32>; HOSTS],
     pub(crate) is_full: bool,
+    pub(crate) has_slow_link: bool,
     pub(crate) has_old_release: bool,
     /// Whether its tables may have damage that no read has found yet.
     pub(crate) has_latent_damage: bool,

@@ -40,7 +40,13 @@ pub(crate) fn ensure(condition: bool, problem: impl FnOnce() -> String) -> Resul
 }
 
 /// Repeats `attempt` until it succeeds, for at most [`RECOVERY_LIMIT`].
-pub(crate) fn eventually<T>(
+pub(crate) fn eventually<T>(what: &str, attempt: impl FnMut() -> Result<T, String>) -> Outcome<T> {
+    within(RECOVERY_LIMIT, what, attempt)
+}
+
+/// Repeats `attempt` until it succeeds, for at most `limit`.
+pub(crate) fn within<T>(
+    limit: Duration,
     what: &str,
     mut attempt: impl FnMut() -> Result<T, String>,
 ) -> Outcome<T> {
@@ -50,8 +56,8 @@ pub(crate) fn eventually<T>(
             Ok(found) => return Ok(found),
             Err(last) => last,
         };
-        if started.elapsed() > RECOVERY_LIMIT {
-            return Err(format!("waited {RECOVERY_LIMIT:?} for {what}: {last}").into());
+        if started.elapsed() > limit {
+            return Err(format!("waited {limit:?} for {what}: {last}").into());
         }
         thread::park_timeout((started.elapsed() / 4).clamp(POLL_MIN, POLL_MAX));
     }

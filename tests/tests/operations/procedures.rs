@@ -9,6 +9,7 @@ use tests::process;
 use crate::{
     advice, checks,
     deployment::{Deployment, Enrollment},
+    leases,
     ledger::PREFIX,
     model::{Data, Host, State},
     outcome::{Outcome, block_on, ensure, eventually},
@@ -46,6 +47,9 @@ pub(crate) fn set_up(world: &mut World<'_>) -> Outcome {
     result.map_err(|error| format!("cannot set up the cluster: {error}"))?;
     world.overwrite(0..2)?;
     world.load.start();
+    if !world.model.is_upgrading {
+        leases::start(&world.load);
+    }
     Ok(())
 }
 
@@ -53,7 +57,7 @@ pub(crate) fn set_up(world: &mut World<'_>) -> Outcome {
 fn member_at(world: &World<'_>, host: Host) -> Outcome<Option<Value>> {
     let list = world.kvctl("members list")?;
     let mut members = list["members"].as_array().into_iter().flatten();
-    Ok(members.find(|it| it["peer_addr"] == world[host].peer_address()).cloned())
+    Ok(members.find(|it| it["peer_addr"] == world.peer_address(host)).cloned())
 }
 
 /// Adds a learner with an empty directory, and starts it. Returns its id.
@@ -160,10 +164,10 @@ pub(crate) fn heal(world: &mut World<'_>) -> Outcome {
     let voters = world.model.voters();
     for host in Host::all() {
         world[host].disk.free();
-        world[host].link.limit(None);
+        world[host].link().restore();
         world[host].set_clock(0);
         let state = &mut world.model[host];
-        *state = State { is_full: false, clock_offset_hours: 0, ..*state };
+        *state = State { is_full: false, has_slow_link: false, clock_offset_hours: 0, ..*state };
     }
     if world.model.can_heal() {
         let stopped = world.model.hosts(|it| it.is_intact() && !it.is_running);

@@ -9,7 +9,8 @@ use std::{
 };
 
 use kv_server::require;
-use tests::{process::Programs, programs, releases::V0_5_0};
+use tempfile::TempDir;
+use tests::{process::Programs, programs, releases::V0_5_0, shim};
 
 use crate::{
     actions::{ACTIONS, Action, CONFIGURE, FILL_DISK, INTERRUPT, SET_CLOCK},
@@ -32,6 +33,8 @@ pub(crate) struct Environment {
     /// Built on first use.
     old: OnceLock<Programs>,
     faketime: PathBuf,
+    shim: PathBuf,
+    _scratch: TempDir,
 }
 
 impl Environment {
@@ -41,10 +44,13 @@ impl Environment {
         let mut libraries = architectures.map(|it| it.path().join("faketime/libfaketimeMT.so.1"));
         let faketime = libraries.find(|it| it.exists());
         require::that(faketime.is_some(), "libfaketime (Debian: faketime)");
+        let scratch = TempDir::new().unwrap();
         Self {
             new: programs_from("OPERATIONS_NEW").unwrap_or_else(|| programs!()),
             old: OnceLock::new(),
             faketime: faketime.unwrap_or_default(),
+            shim: shim::build(scratch.path()),
+            _scratch: scratch,
         }
     }
 
@@ -54,8 +60,10 @@ impl Environment {
         if is_old { self.old.get_or_init(old) } else { &self.new }
     }
 
-    pub(crate) fn faketime(&self) -> &Path {
-        &self.faketime
+    /// Returns the libraries that the nodes preload.
+    pub(crate) fn libraries(&self, equipment: Equipment) -> Vec<&Path> {
+        let faketime = equipment.adjustable_clocks.then_some(self.faketime.as_path());
+        faketime.into_iter().chain([self.shim.as_path()]).collect()
     }
 }
 

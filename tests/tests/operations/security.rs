@@ -16,6 +16,8 @@ use raft_rpc::{
     },
     tls::Authority,
 };
+use tests::network;
+use tokio::time::timeout;
 
 use crate::model::Host;
 
@@ -44,7 +46,9 @@ impl Security {
     /// Replaces the certificate and the key of `host`.
     pub(crate) fn issue(&self, host: Host) {
         let authority = Authority::open(&self.0).unwrap();
-        authority.sign_hosts(&host.to_string(), &["127.0.0.1".to_owned()]).unwrap();
+        let ip = network::address(host.0, false).to_string();
+        let names = ["127.0.0.1".to_owned(), ip, host.domain_name()];
+        authority.sign_hosts(&host.to_string(), &names).unwrap();
     }
 
     pub(crate) fn ca(&self) -> PathBuf {
@@ -73,6 +77,10 @@ impl Security {
 
     /// Connects and logs in with etcd's protocol.
     pub(crate) async fn etcd(&self, endpoint: &str) -> Option<Channel> {
+        timeout(REQUEST_TIMEOUT, self.log_in(endpoint)).await.ok()?
+    }
+
+    async fn log_in(&self, endpoint: &str) -> Option<Channel> {
         let connector = TlsConnector::to_etcd(&self.ca(), None).unwrap();
         let channel = Channel::over(connector.connect(endpoint).await.ok()?).await.ok()?;
         let request = AuthenticateRequest { name: APP.to_owned(), password: APP.to_owned() };

@@ -12,14 +12,14 @@ use std::{
 use futures::future::try_join_all;
 use kv_client::Client;
 use serde_json::Value;
-use tests::{cluster::free_ports, process};
+use tests::{cluster::free_ports, network::Network, process};
 
 use crate::{
     deployment::{self, Deployment},
     ledger::noise,
     load::Load,
     machine::{Machine, PORTS},
-    model::{Data, Host, Model, State},
+    model::{Data, HOSTS, Host, Model, State},
     outcome::{Outcome, block_on, ensure, eventually},
     run::Environment,
     security::{ADMIN, Security},
@@ -53,17 +53,18 @@ pub(crate) struct World<'a> {
 impl<'a> World<'a> {
     /// Prepares the machines, without starting any.
     pub(crate) fn new(environment: &'a Environment, root: &'a Path, equipment: Equipment) -> Self {
+        let network = Network::new(HOSTS);
         let machines = eventually("free ports", || {
             let ports = free_ports(PORTS);
-            let machines =
-                Host::all().map(|it| Machine::new(it, root, ports, equipment.small_disks));
+            let machines = Host::all()
+                .map(|it| Machine::new(it, root, &network, ports, equipment.small_disks));
             machines.collect::<Result<_, _>>().map_err(|error| error.to_string())
         });
         let security = Security::create(&root.join("certs"));
         let mut model = Model::default();
         // A node that is short of space gives up its holds.
         model.backup_may_have_gaps = equipment.small_disks;
-        Self {
+        let world = Self {
             model,
             recipient: None,
             deployment: Deployment::Named,
@@ -74,12 +75,29 @@ impl<'a> World<'a> {
             root,
             machines: machines.unwrap(),
             equipment,
-        }
+        };
+        Host::all().for_each(|host| world.publish_address(host));
+        world
+    }
+
+    /// Makes every resolver return the current address of `host`.
+    pub(crate) fn publish_address(&self, host: Host) {
+        Host::all().for_each(|it| self[it].shim.resolve(&host.domain_name(), self[host].ip()));
+    }
+
+    /// Returns the address under which `host` is registered.
+    pub(crate) fn peer_address(&self, host: Host) -> String {
+        let name = if self.deployment.has_host_names() {
+            host.domain_name()
+        } else {
+            self[host].ip().to_string()
+        };
+        format!("{name}:{}", self[host].peer_port())
     }
 
     /// Returns the addresses of `host` in the form `PEER/CLIENT`.
     pub(crate) fn addresses(&self, host: Host) -> String {
-        format!("{}/{}", self[host].peer_address(), self[host].client_address())
+        format!("{}/{}", self.peer_address(host), self[host].client_address())
     }
 
     pub(crate) fn endpoints(&self, hosts: &[Host]) -> Vec<String> {
@@ -98,8 +116,8 @@ impl<'a> World<'a> {
     /// Starts a node with `more` flags than usual, and waits until it listens or exits.
     pub(crate) fn start_with(&mut self, host: Host, more: &str) -> Outcome {
         let (program, arguments) = (self.server(host), deployment::arguments(self, host));
-        let faketime = self.equipment.adjustable_clocks.then(|| self.environment.faketime());
-        self[host].spawn(program, &format!("{arguments} {more}"), faketime);
+        let libraries = self.environment.libraries(self.equipment);
+        self[host].spawn(program, &format!("{arguments} {more}"), &libraries);
         self.set_running(host, true);
         let code = eventually(&format!("{host} to listen"), || match self[host].exit_status() {
             Some(status) => Ok(status.code()),
@@ -140,10 +158,11 @@ impl<'a> World<'a> {
         self.kill(host);
         self[host].disk.replace(image);
         let state = &mut self.model[host];
-        let State { is_voter, has_old_release, clock_offset_hours, id, .. } = *state;
+        let State { is_voter, has_slow_link, has_old_release, clock_offset_hours, id, .. } = *state;
         let disk_number = state.disk_number + 1;
         *state = State {
             is_voter,
+            has_slow_link,
             has_old_release,
             clock_offset_hours,
             id,
@@ -187,15 +206,22 @@ impl<'a> World<'a> {
 
     /// Runs `kvctl` once, as the administrator, with JSON output.
     pub(crate) fn try_kvctl(&self, command: &str) -> Output {
-        let endpoints = self.endpoints(&self.model.hosts(State::is_serving)).join(",");
+        self.kvctl_runner()(&self.endpoints(&self.model.hosts(State::is_serving)), command)
+    }
+
+    /// Returns a function that does the same with the given endpoints, on any thread.
+    pub(crate) fn kvctl_runner(&self) -> impl Fn(&[String], &str) -> Output + Sync {
         let (ca, password) = (self.security.ca(), self.security.password_file());
-        let line = format!(
-            "--endpoints {endpoints} --tls-ca {} --user {ADMIN} --password-file {} --timeout 5s -o json {command}",
-            ca.display(),
-            password.display()
-        );
         let program = &self.environment.programs(false).kvctl;
-        process::run(program, &line.split_whitespace().collect::<Vec<_>>())
+        move |endpoints, command| {
+            let line = format!(
+                "--endpoints {} --tls-ca {} --user {ADMIN} --password-file {} --timeout 5s -o json {command}",
+                endpoints.join(","),
+                ca.display(),
+                password.display()
+            );
+            process::run(program, &line.split_whitespace().collect::<Vec<_>>())
+        }
     }
 
     /// Repeats a `kvctl` command until it succeeds, and returns its output.

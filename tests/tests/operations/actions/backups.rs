@@ -137,6 +137,10 @@ pub(super) fn restore(world: &mut World<'_>, _: &mut Script) -> Outcome {
     founders.iter().try_for_each(|host| checks::wait_for_voter(world, *host, 0))?;
     restore_through(world, &world[first].admin_socket())?;
     world.load.ledger.lock().restore(revision);
+    if world.equipment.adjustable_clocks {
+        // The term continues from a clock that may have been set back.
+        world.load.history.lock().forgive_terms();
+    }
     world.model.backup_may_have_gaps = true;
     Ok(())
 }

@@ -2,6 +2,8 @@
 
 use std::{thread, time::Duration};
 
+use tests::network::Rate;
+
 use crate::{
     model::{Data, State},
     outcome::{Outcome, only_if},
@@ -69,11 +71,14 @@ pub(super) fn free_disk(world: &mut World<'_>, script: &mut Script) -> Outcome {
     Ok(())
 }
 
-/// Limits the link to a machine, in Mbit/s. That only slows the cluster down, so the model does not change.
+/// Limits the link to a machine, in Mbit/s. That only slows the cluster down, so the quorum does not change.
 pub(super) fn limit_link(world: &mut World<'_>, script: &mut Script) -> Outcome {
     only_if(world.model.is_formed())?;
     let host = script.pick(world.model.voters())?;
-    world[host].link.limit(Some(script.pick([2, 2, 8, 25])?));
+    let rate = Rate::Megabits(script.pick([2, 2, 8, 25])?);
+    world[host].link().incoming.set(rate);
+    world[host].link().outgoing.set(rate);
+    world.model[host].has_slow_link = true;
     Ok(())
 }
 

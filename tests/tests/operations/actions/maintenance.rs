@@ -1,6 +1,7 @@
 //! Routine work of operators: stops, upgrades, certificates and history.
 
 use crate::{
+    leases,
     model::{Host, State},
     outcome::{Outcome, ensure, eventually, only_if},
     script::Script,
@@ -51,6 +52,8 @@ pub(super) fn finish_upgrade(world: &mut World<'_>, _: &mut Script) -> Outcome {
     only_if(world.model.is_upgrading && blockers == 0)?;
     world.kvctl("upgrade finish --yes")?;
     world.model.is_upgrading = false;
+    // Release 0.5.0 may renew a revoked lease.
+    leases::start(&world.load);
     Host::all().for_each(|host| world.model[host].has_old_release = false);
     Ok(())
 }

@@ -8,6 +8,7 @@ use std::{
 };
 
 use kv_server::require;
+use raft_rpc::etcd::messages::ResponseHeader;
 use serde_json::Value;
 use tests::process::{self, Process};
 
@@ -98,7 +99,7 @@ fn write_to_etcd(world: &mut World<'_>, behind: Host) -> Outcome {
     let mut running = world.founders.clone();
     for host in &running {
         let line = deployment::arguments(world, *host);
-        world[*host].spawn(Path::new("etcd"), line.trim_start_matches("etcd"), None);
+        world[*host].spawn(Path::new("etcd"), line.trim_start_matches("etcd"), &[]);
     }
     running.iter().try_for_each(|host| write(world, *host))?;
     running.retain(|host| *host != behind);
@@ -114,13 +115,12 @@ fn write_to_etcd(world: &mut World<'_>, behind: Host) -> Outcome {
 fn write(world: &World<'_>, host: Host) -> Outcome {
     eventually(&format!("a write to etcd on {host}"), || {
         let attempt = world.load.ledger.lock().attempt("migration");
+        let floors = world.load.history.lock().floors();
         let response =
             etcdctl(world, host, "root", &format!("put {}", attempt.key), &value_of(&attempt.key))?;
-        world
-            .load
-            .ledger
-            .lock()
-            .acknowledge(attempt, response["header"]["revision"].as_u64().unwrap());
+        let header: ResponseHeader = serde_json::from_value(response["header"].clone()).unwrap();
+        world.load.history.lock().observe(&floors, "a put to etcd", &header);
+        world.load.ledger.lock().acknowledge(attempt, header.revision.cast_unsigned());
         Ok(())
     })
 }

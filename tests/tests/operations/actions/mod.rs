@@ -7,6 +7,7 @@ mod backups;
 mod boot;
 mod damage;
 mod faults;
+mod hold;
 mod maintenance;
 mod members;
 mod migration;
@@ -63,6 +64,7 @@ pub(crate) const ACTIONS: &[Action] = &[
     optional(FILL_DISK, 5, faults::fill_disk),
     basic("free-disk", 8, faults::free_disk),
     optional("limit-link", 5, faults::limit_link),
+    basic("hold", 6, hold::hold),
     optional(SET_CLOCK, 5, faults::set_clock),
     optional("damage-values", 8, damage::values),
     optional("lose-value", 2, damage::all_copies),

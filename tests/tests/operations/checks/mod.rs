@@ -1,5 +1,6 @@
 //! The comparison of the cluster with the model, after every step.
 
+pub(crate) mod lasting;
 mod reports;
 
 use futures::{TryStreamExt as _, future::join_all};
@@ -31,6 +32,7 @@ pub(crate) fn settle(world: &mut World<'_>) -> Outcome {
     }
     check_one_cluster(world)?;
     check_no_exit(world)?;
+    world.load.history.lock().verify()?;
     reports::check(world)
 }
 
@@ -40,6 +42,11 @@ pub(crate) fn finish(world: &mut World<'_>) -> Outcome {
     for writer in WRITERS {
         eventually(&format!("a write by the {writer} client"), || {
             ensure(world.load.ledger.lock().has_write_after(writer, revision), || "none".to_owned())
+        })?;
+    }
+    if !world.model.is_upgrading {
+        eventually("the renewal of a revoked lease to be refused", || {
+            ensure(world.load.history.lock().has_refused_renewal(), || "none was".to_owned())
         })?;
     }
     world.load.endpoints.lock().clear();
