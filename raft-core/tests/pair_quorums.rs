@@ -293,7 +293,7 @@ fn run_without_third_disk(cluster: &mut Cluster, millis: u64) {
 
 fn confirm_leadership(cluster: &mut Cluster) -> Ticket {
     let (ticket, now) = (cluster.ticket(n(1), false), cluster.now);
-    cluster.nodes[0].raft.as_mut().unwrap().confirm_leadership(now, ticket);
+    cluster.nodes[0].raft.as_mut().expect("the leader is up").confirm_leadership(now, ticket);
     cluster.flush(n(1));
     ticket
 }

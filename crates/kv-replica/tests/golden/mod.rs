@@ -159,7 +159,7 @@ fn assert_log_applies(release: &str, level: Level, later_kinds: &[u8]) {
             let found = applied.iter().find(|found| found.0 == expected.0);
             assert!(found.is_none_or(|found| found == expected), "{found:?}, not {expected:?}");
         }
-        assert_eq!(applier.applied().level, level);
+        assert_eq!(applier.applied().level, level, "the log ends at the level of its release");
     }
 }
 

@@ -334,7 +334,7 @@ impl Side {
         let ResponseHeader { cluster_id, member_id, raft_term, .. } = header;
         assert!(cluster_id != 0 && member_id != 0 && raft_term != 0, "{header:?}");
         for (from, before) in &self.headers {
-            assert_eq!(cluster_id, before.cluster_id);
+            assert_eq!(cluster_id, before.cluster_id, "the cluster id has changed");
             assert_eq!(member_id == before.member_id, *from == node, "{before:?}, {header:?}");
             assert!(*from != node || raft_term >= before.raft_term, "{before:?}, {header:?}");
         }
