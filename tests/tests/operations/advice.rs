@@ -46,6 +46,10 @@ pub(crate) fn expect_none(world: &World<'_>) -> Outcome {
         }
         // Healing the cluster does not run the backup, which the faults may have left behind.
         problems.retain(|(what, _)| !what.contains("the backup "));
+        // This problem outlasts a disk that was slow or hung.
+        if world.model.had_slow_disk {
+            problems.retain(|(what, _)| !what.ends_with("the disk is slow"));
+        }
         ensure(problems.is_empty(), || format!("{problems:?}"))
     })
 }

@@ -19,8 +19,9 @@ use crate::{
 
 /// No lease expires during a run.
 const TTL_SECONDS: i64 = 86_400;
-const LEASE_INTERVAL: Duration = Duration::from_millis(400);
-const LEASES_PER_SESSION: usize = 6;
+/// A lease takes eight requests, and the runs share few cores.
+const LEASE_INTERVAL: Duration = Duration::from_secs(1);
+const LEASES_PER_SESSION: usize = 4;
 /// A key that nothing writes or damages.
 const ABSENT_KEY: &str = "absent";
 

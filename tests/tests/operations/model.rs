@@ -122,6 +122,7 @@ pub(crate) struct Model {
     pub(crate) is_upgrading: bool,
     /// Whether the cluster may have discarded history that the backup needed.
     pub(crate) backup_may_have_gaps: bool,
+    pub(crate) had_slow_disk: bool,
 }
 
 impl Model {

@@ -33,14 +33,13 @@ pub(super) fn hold(world: &mut World<'_>, script: &mut Script) -> Outcome {
         })?;
     }
     let clients = Clients::connect(world, faults.sound(&world.model))?;
-    let partial = faults.only(|it| it.impairs_disk() || it.slows_link());
-    impose(world, &partial)?;
+    impose(world, &faults.only(Fault::slows_link))?;
     let leader = if faults.allow_writes(&world.model) {
         let leader = leader(world, &faults, |_| true)?;
-        impose(world, &faults.only(Fault::silences))?;
+        impose(world, &faults.only(|it| it.impairs_disk() || it.silences()))?;
         leader
     } else {
-        end_writes(world, &faults, &partial)?
+        end_writes(world, &faults)?
     };
     let promise = faults.promise(&world.model, leader);
     let checked = lasting::check(world, &clients, &faults, promise);
@@ -48,6 +47,7 @@ pub(super) fn hold(world: &mut World<'_>, script: &mut Script) -> Outcome {
         .for_each(|it| world[it].note(&format!("{leader} led; the promise was {promise:?}")));
     checked?;
     lift(world, &faults);
+    world.model.had_slow_disk |= faults.any(|it| matches!(it, Fault::SlowDisk | Fault::HungDisk));
     Ok(())
 }
 
@@ -76,23 +76,33 @@ fn choose(world: &World<'_>, script: &mut Script) -> Outcome<Faults> {
     Ok(faults)
 }
 
-/// Silences nodes once the cluster has adapted to the `partial` faults, and returns the leader at that time.
+/// Impairs one disk after another, then silences nodes between two writes. Returns the leader at that time.
 ///
-/// The manual promises no reads if two nodes fail during one write, or during an election that then cannot finish.
-fn end_writes(world: &mut World<'_>, faults: &Faults, partial: &Faults) -> Outcome<Host> {
-    for (host, _) in partial.only(|it| it == Fault::FullDisk).0 {
-        within(BOUND, &format!("{host} to notice its full disk"), || {
-            let status = world[host].status()?;
-            ensure(status.storage == StorageState::Full, || format!("{status:?}"))
-        })?;
-    }
-    let can_write = partial.allow_writes(&world.model);
-    let leader = leader(world, faults, |it| !can_write || !partial.has(it, Fault::impairs_disk))?;
-    if can_write {
-        lasting::expect_writes(world, &faults.sound(&world.model))?;
+/// No reads are promised if two nodes fail during one write, and no renewals under a leader that has yet to commit. The
+/// cluster therefore gets to adapt to each disk.
+fn end_writes(world: &mut World<'_>, faults: &Faults) -> Outcome<Host> {
+    let (sound, mut imposed) = (faults.sound(&world.model), Faults::default());
+    for (host, fault) in faults.only(Fault::impairs_disk).0 {
+        if !imposed.allow_writes(&world.model) {
+            // A failed write shows the leader that the previous disk is of no use to a successor either.
+            lasting::write_fails(world, &sound);
+        }
+        impose(world, &Faults(vec![(host, fault)]))?;
+        imposed.0.push((host, fault));
+        if fault == Fault::FullDisk {
+            within(BOUND, &format!("{host} to notice its full disk"), || {
+                let status = world[host].status()?;
+                ensure(status.storage == StorageState::Full, || format!("{status:?}"))
+            })?;
+        }
+        if imposed.allow_writes(&world.model) {
+            leader(world, faults, |it| !imposed.has(it, Fault::impairs_disk))?;
+            lasting::expect_writes(world, &sound)?;
+        }
     }
     let load = Arc::clone(&world.load);
-    let _paused = block_on(load.pause());
+    let _paused = faults.any(Fault::silences).then(|| block_on(load.pause()));
+    let leader = leader(world, faults, |_| true)?;
     impose(world, &faults.only(Fault::silences))?;
     Ok(leader)
 }

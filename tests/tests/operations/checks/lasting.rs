@@ -111,15 +111,16 @@ fn expect_bandwidth(world: &World<'_>, hosts: &[Host]) -> Outcome {
     })
 }
 
+/// Tries one write through `hosts`.
+pub(crate) fn write_fails(world: &World<'_>, hosts: &[Host]) -> bool {
+    let attempt = world.load.ledger.lock().attempt("check");
+    block_on(world.load.write(&world.client(hosts), attempt)).is_err()
+}
+
 /// Checks that neither `status` nor `doctor` reports health between two failed writes.
 fn check_reports(world: &World<'_>, hosts: &[Host], faults: &Faults) -> Outcome {
-    let client = world.client(hosts);
-    let write_fails = || {
-        let attempt = world.load.ledger.lock().attempt("check");
-        block_on(world.load.write(&client, attempt)).is_err()
-    };
     // A full disk may have room for a few more entries.
-    if !(0..STREAK).any(|_| write_fails()) {
+    if !(0..STREAK).any(|_| write_fails(world, hosts)) {
         return Ok(());
     }
     let (endpoints, kvctl) = (world.endpoints(hosts), world.kvctl_runner());
@@ -141,7 +142,7 @@ fn check_reports(world: &World<'_>, hosts: &[Host], faults: &Faults) -> Outcome 
         .and(ensure(!doctor.status.success(), || {
             format!("`doctor` finds no problem while writes fail: {}", text(&doctor))
         }));
-    if verdict.is_err() && !write_fails() {
+    if verdict.is_err() && !write_fails(world, hosts) {
         return Ok(());
     }
     Ok(verdict?)
