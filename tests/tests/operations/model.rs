@@ -123,6 +123,8 @@ pub(crate) struct Model {
     /// Whether the cluster may have discarded history that the backup needed.
     pub(crate) backup_may_have_gaps: bool,
     pub(crate) had_slow_disk: bool,
+    /// The machine of each slow link that was held.
+    pub(crate) slowed: Vec<Host>,
 }
 
 impl Model {

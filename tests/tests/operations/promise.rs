@@ -11,6 +11,8 @@ pub(crate) enum Fault {
     SlowOut,
     /// What they send to it is slow.
     SlowIn,
+    /// Both are slow.
+    SlowLink,
     /// Nothing that it sends to them arrives.
     Mute,
     /// Nothing that they send to it arrives.
@@ -24,9 +26,10 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
-    pub(crate) const ALL: [Self; 9] = [
+    pub(crate) const ALL: [Self; 10] = [
         Self::SlowOut,
         Self::SlowIn,
+        Self::SlowLink,
         Self::Mute,
         Self::Deaf,
         Self::Frozen,
@@ -37,7 +40,7 @@ impl Fault {
     ];
 
     pub(crate) const fn slows_link(self) -> bool {
-        matches!(self, Self::SlowOut | Self::SlowIn)
+        matches!(self, Self::SlowOut | Self::SlowIn | Self::SlowLink)
     }
 
     /// Returns whether the node's peers get no responses from it.
@@ -56,6 +59,7 @@ impl fmt::Display for Fault {
         f.write_str(match self {
             Self::SlowOut => "slow-out",
             Self::SlowIn => "slow-in",
+            Self::SlowLink => "slow-link",
             Self::Mute => "mute",
             Self::Deaf => "deaf",
             Self::Frozen => "frozen",

@@ -75,9 +75,7 @@ pub(super) fn free_disk(world: &mut World<'_>, script: &mut Script) -> Outcome {
 pub(super) fn limit_link(world: &mut World<'_>, script: &mut Script) -> Outcome {
     only_if(world.model.is_formed())?;
     let host = script.pick(world.model.voters())?;
-    let rate = Rate::Megabits(script.pick([2, 2, 8, 25])?);
-    world[host].link().incoming.set(rate);
-    world[host].link().outgoing.set(rate);
+    world[host].link().incoming.set(Rate::Megabits(script.pick([2, 2, 8, 25])?));
     world.model[host].has_slow_link = true;
     Ok(())
 }

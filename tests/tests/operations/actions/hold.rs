@@ -17,10 +17,13 @@ use crate::{
     world::World,
 };
 
+const SLOW: Rate = Rate::Megabits(SLOW_MEGABITS);
 /// The time that a slow disk takes for a sync. It exceeds `raft.disk-stall` and the timeout of a request.
 const SLOW_SYNC: Duration = Duration::from_secs(3);
 /// A slow leader does not give way to a node that has led within this time.
 const RECENT_LEADERSHIP: Duration = Duration::from_secs(10);
+/// A node that has given way this often backs off for longer than [`RECENT_LEADERSHIP`].
+const SLOW_SPELLS_MAX: usize = 2;
 
 pub(super) fn hold(world: &mut World<'_>, script: &mut Script) -> Outcome {
     let faults = choose(world, script)?;
@@ -47,6 +50,7 @@ pub(super) fn hold(world: &mut World<'_>, script: &mut Script) -> Outcome {
         .for_each(|it| world[it].note(&format!("{leader} led; the promise was {promise:?}")));
     checked?;
     lift(world, &faults);
+    world.model.slowed.extend(faults.only(Fault::slows_link).0.iter().map(|(host, _)| *host));
     world.model.had_slow_disk |= faults.any(|it| matches!(it, Fault::SlowDisk | Fault::HungDisk));
     Ok(())
 }
@@ -61,8 +65,10 @@ fn choose(world: &World<'_>, script: &mut Script) -> Outcome<Faults> {
     for _ in 0..script.pick([1, 2, 2, 3, 3].into_iter().filter(|it| *it < hosts.len()))? {
         let host = script.pick(hosts.clone())?;
         hosts.retain(|it| *it != host);
+        let spells = model.slowed.iter().filter(|it| **it == host).count();
         let is_possible = |fault: &Fault| match fault {
-            Fault::SlowOut | Fault::SlowIn | Fault::Mute | Fault::Deaf => {
+            _ if fault.slows_link() && spells >= SLOW_SPELLS_MAX => false,
+            Fault::SlowOut | Fault::SlowIn | Fault::SlowLink | Fault::Mute | Fault::Deaf => {
                 !model[host].has_slow_link
             }
             Fault::FullDisk => world.equipment.small_disks,
@@ -122,8 +128,12 @@ fn impose(world: &mut World<'_>, faults: &Faults) -> Outcome {
         let machine = &world[host];
         machine.note(&format!("{fault} begins"));
         match fault {
-            Fault::SlowOut => machine.link().outgoing.set(Rate::Megabits(SLOW_MEGABITS)),
-            Fault::SlowIn => machine.link().incoming.set(Rate::Megabits(SLOW_MEGABITS)),
+            Fault::SlowOut => machine.link().outgoing.set(SLOW),
+            Fault::SlowIn => machine.link().incoming.set(SLOW),
+            Fault::SlowLink => {
+                machine.link().outgoing.set(SLOW);
+                machine.link().incoming.set(SLOW);
+            }
             Fault::Mute => machine.link().outgoing.set(Rate::Blocked),
             Fault::Deaf => machine.link().incoming.set(Rate::Blocked),
             Fault::Frozen => machine.process.as_ref().unwrap().freeze(),
@@ -144,7 +154,9 @@ fn lift(world: &World<'_>, faults: &Faults) {
     for &(host, fault) in &faults.0 {
         let machine = &world[host];
         match fault {
-            Fault::SlowOut | Fault::SlowIn | Fault::Mute | Fault::Deaf => machine.link().restore(),
+            Fault::SlowOut | Fault::SlowIn | Fault::SlowLink | Fault::Mute | Fault::Deaf => {
+                machine.link().restore()
+            }
             Fault::Frozen => machine.process.as_ref().unwrap().thaw(),
             Fault::FullDisk => machine.disk.free(),
             Fault::SlowDisk | Fault::HungDisk => machine.shim.restore_disk(),
