@@ -72,8 +72,9 @@ pub(super) fn revert(world: &mut World<'_>, _: &mut Script) -> Outcome {
     world.kvctl(&format!("del --prefix {folder} --yes"))?;
     let until = world.write()?;
     world.kvctl(&format!("put {folder}b later"))?;
-    catch_up(world)?;
-    world.kvctl(&format!("compact {}", world.write()?))?;
+    // The cluster's history must start where the backup ends, since `revert` does not read across a gap.
+    let saved = catch_up(world)?;
+    world.kvctl(&format!("compact {saved}"))?;
     let source = format!("--backup {} {}", destination(world), identity(world));
     world.kvctl(&format!(
         "revert --prefix {folder} --since {since} --until {until} {source} --yes"
