@@ -113,20 +113,24 @@ impl Faults {
         self.iter().find(|it| it.0 == node).map(|it| it.1)
     }
 
-    fn are_everywhere(&self) -> bool {
-        self.list.len() == self.nodes
+    fn healthy(&self) -> Vec<usize> {
+        (0..self.nodes).filter(|node| self.of(*node).is_none()).collect()
     }
 
-    /// Returns the nodes to which a client would turn: those without a fault, if there are any.
-    pub(super) fn healthy(&self) -> Vec<usize> {
-        let is_healthy = |node: &usize| self.are_everywhere() || self.of(*node).is_none();
-        (0..self.nodes).filter(is_healthy).collect()
+    /// Returns the nodes that must serve. A cut link may leave either of its ends outside the working quorum.
+    pub(super) fn serving(&self) -> Vec<usize> {
+        let is_reachable = |node: &usize| self.iter().all(|it| it.1 != Fault::CutTo(*node));
+        match self.forecast() {
+            Forecast::Everything => self.healthy().into_iter().filter(is_reachable).collect(),
+            Forecast::ReadsAt(_) | Forecast::Nothing => self.healthy(),
+            Forecast::SomeWrites => (0..self.nodes).collect(),
+        }
     }
 
     pub(super) fn forecast(&self) -> Forecast {
         let is_quorum = |count: usize| count > self.nodes / 2;
         let responds = |node: &usize| self.of(*node).is_none_or(|it| it.responds_to(self.leader));
-        if self.are_everywhere() {
+        if self.healthy().is_empty() {
             Forecast::SomeWrites
         } else if is_quorum(self.healthy().len()) {
             Forecast::Everything

@@ -3,7 +3,7 @@
 //! The rest of the simulation requires progress only once its faults have healed. Here, a healthy cluster gets a few faults
 //! that stay, while reads, renewals and writes arrive at a steady rate. `faults.rs` works out what the cluster can still
 //! provide, and after a grace period every such request must succeed promptly, at its first attempt:
-//! * L16: if the nodes without a fault are a quorum, each of them serves reads, renewals and writes.
+//! * L16: if the nodes without a fault are a quorum, they serve reads, renewals and writes.
 //! * L17: if the leader has no fault and a quorum responds, it serves reads and renewals, even if nothing can commit.
 //! * L18: if all links are slow, some writes succeed, and each voter is tried as the leader at most once.
 //!
@@ -94,7 +94,7 @@ impl World {
         let (leader, lease) = self.prepare().ok_or("L1: a cluster without faults does not form")?;
         let faults = Faults::draw(random, self.nodes.len(), leader);
         self.add_clients();
-        self.samples = Samples::new(lease, faults.healthy());
+        self.samples = Samples::new(lease, faults.serving());
         let pauses = Vec::from_iter(faults.iter().map(|_| STAGGER.draw(random)));
         let end = self.now + pauses.iter().sum::<u64>() + GRACE + WINDOW + TIMEOUT;
         let terms = self.checkers.terms_led();
