@@ -12,7 +12,6 @@ pub mod latency;
 pub mod load;
 pub mod metrics;
 pub mod plaintext;
-pub mod platform;
 pub mod progress;
 pub mod rates;
 pub mod recent;

@@ -329,7 +329,6 @@ impl ConsensusDriver {
             Work::Repair(report) => self.consensus.on_repair(now, report),
             Work::SlowForwarding(peer) => self.consensus.report_slow_forwarding(now, peer),
             Work::PurgeLog => self.consensus.purge_log(now),
-            Work::CpuSaturated(is_saturated) => self.consensus.set_cpu_saturated(is_saturated),
             Work::Stop => return true,
         }
         false

@@ -8,7 +8,7 @@ use std::{
 };
 
 use kv_replica::{ConsensusInput, SpaceWatch};
-use kv_telemetry::{Telemetry, platform::CpuProbe};
+use kv_telemetry::Telemetry;
 use raft_core::LogIndex;
 use raft_log::{FetchJob, LogDone, LogJob, LogReader, LogWriter};
 
@@ -105,7 +105,7 @@ impl StorageThreads {
     /// When idle and on exit, it records the commit index, and the durable position, so that later damage to the last records
     /// is not mistaken for a torn tail. It also measures the free space, while it writes or the disk is full.
     pub(crate) fn run_log(&self, jobs: &Inbox<LogJob>, mut log: LogWriter, mut space: SpaceWatch) {
-        let (mut taken, mut cpu) = (Vec::new(), CpuProbe::new(Instant::now()));
+        let mut taken = Vec::new();
         let (mut measure_at, mut purged) = (Instant::now(), log.purged());
         let mut chores = Chores { commit_at: Some(Instant::now()), ..Chores::default() };
         // The disk may already be full at startup.
@@ -143,9 +143,6 @@ impl StorageThreads {
             self.consensus.queue.push_inline(Work::Input(ConsensusInput::LogDone(done)));
             if failed {
                 return;
-            }
-            if let Some(is_saturated) = cpu.on_writes(Instant::now(), entries) {
-                self.consensus.queue.push_lazily(Work::CpuSaturated(is_saturated));
             }
         }
         if let Err(error) =

@@ -70,8 +70,6 @@ pub(crate) enum Work {
     Repair(RepairReport),
     /// A request to remove all current entries from the log.
     PurgeLog,
-    /// Whether the machine has no idle processor.
-    CpuSaturated(bool),
 }
 
 /// A step of the roll call, with the destination of its result.

@@ -61,12 +61,6 @@ impl<W> Proposals<W> {
 }
 
 impl<W> Consensus<W> {
-    /// Sets whether the machine has no idle processor, in which case a leader makes larger batches.
-    #[doc(hidden)]
-    pub const fn set_cpu_saturated(&mut self, is_saturated: bool) {
-        self.proposals.linger.is_cpu_saturated = is_saturated;
-    }
-
     /// Reports that the writes that `peer` forwards take long to arrive. See [`raft_core::Raft::report_slow_forwarding`].
     pub fn report_slow_forwarding(&mut self, now: Micros, peer: NodeId) {
         self.raft.report_slow_forwarding(now, peer);
@@ -147,7 +141,6 @@ impl<W> Consensus<W> {
         let Status { role, commit, durable, last, .. } = self.raft.status();
         let load = Load {
             queued: queued.len(),
-            in_flight: self.proposals.len(),
             uncommitted: last.index.0 - commit.0,
             is_syncing: durable.max(commit) < last.index,
         };
