@@ -1,4 +1,4 @@
-//! The binaries of earlier releases, built from the repository's history.
+//! The binaries and the API descriptions of earlier releases, built from the repository's history.
 //!
 //! They are built once per target directory, in the `dev` profile, reusing the dependencies that were compiled for the
 //! tests. Their own crates are not optimised, because the tests do not need the speed. Set `KV_RELEASES=DIR` to use
@@ -110,11 +110,7 @@ impl Release {
         }
         // TARGET/PROFILE/PROGRAM
         let target = current.node.ancestors().nth(2).expect("cargo has put the program there");
-        let directory = target.join("releases").join(self.number);
-        fs::create_dir_all(&directory).unwrap();
-        // Concurrent callers wait here, and then find the binaries built.
-        let lock = File::create(directory.join("lock")).unwrap();
-        lock.lock().unwrap();
+        let (directory, _lock) = lock_directory(target, self.number);
         let programs = in_directory(&directory.join("build/debug"));
         if !(programs.node.exists() && programs.kvctl.exists()) {
             eprintln!("building the programs of release {}", self.number);
@@ -131,10 +127,9 @@ impl Release {
             fs::remove_dir_all(source).unwrap();
         }
         fs::create_dir_all(source).unwrap();
-        let repository = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
         let archive = source.with_extension("tar");
         let written = Command::new("git")
-            .current_dir(repository)
+            .current_dir(repository())
             .args(["archive", "--format=tar", "-o"])
             .args([archive.as_os_str(), self.commit.as_ref()])
             .output()
@@ -162,46 +157,78 @@ impl Release {
     }
 
     fn build(&self, source: &Path, target: &Path, binaries: &Path) {
-        let mut build = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+        let mut build = cargo(source, target);
         // Not `--locked`: with our features, some packages in its `Cargo.lock` are unused. The locked versions still
         // apply.
         build.args(["build", "--workspace", "--bin", "kv-server", "--bin", "kvctl"]);
         // Dev-dependencies affect feature resolution, and building an example activates them. All registry dependencies
         // then match those of the tests.
         build.args(["--example", "four_nodes_in_memory"]);
-        for setting in profile() {
-            build.arg("--config").arg(setting);
-        }
         for name in CRATES {
             for setting in ["opt-level=0", "debug=false"] {
                 build.arg("--config").arg(format!("profile.dev.package.{name}.{setting}"));
             }
         }
-        // Cargo has set these for this test. `ring` watches them, so it would be compiled again, here and then for the tests.
-        for (name, _) in env::vars_os() {
-            let name = name.to_string_lossy();
-            if name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") {
-                build.env_remove(&*name);
-            }
+        for setting in profile() {
+            build.arg("--config").arg(setting);
         }
-        let built = build
-            .current_dir(source)
-            .arg("--target-dir")
-            .arg(binaries)
-            // Reuse the tests' compiled dependencies.
-            .env("CARGO_BUILD_BUILD_DIR", target)
-            .env("CARGO_INCREMENTAL", "0")
-            .stdin(Stdio::null())
-            .output()
-            .unwrap();
-        assert!(
-            built.status.success(),
-            "release {} cannot be built in {}:\n{}",
-            self.number,
-            source.display(),
-            errors(&built)
-        );
+        run(build.arg("--target-dir").arg(binaries));
     }
+}
+
+/// Returns a directory with rustdoc's JSON for each crate of `release`, or of the working tree.
+///
+/// # Panics
+/// If rustdoc fails.
+#[must_use]
+pub fn describe(release: Option<Release>, target: &Path) -> PathBuf {
+    let (directory, _lock) = lock_directory(target, release.map_or("current", |it| it.number));
+    let (mut source, output) = (repository().to_owned(), directory.join("api"));
+    if let Some(release) = release {
+        source = directory.join("source");
+        if !source.exists() {
+            release.unpack(&source);
+        }
+    }
+    let mut document = cargo(&source, target);
+    document.args(["doc", "--workspace", "--lib", "--no-deps", "--target-dir"]).arg(&output);
+    for setting in profile() {
+        document.arg("--config").arg(setting);
+    }
+    run(document.env("RUSTDOC", repository().join("tests/src/rustdoc-json")));
+    output.join("doc")
+}
+
+fn repository() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
+}
+
+/// Returns the directory of a release, and its lock. Concurrent callers wait here, and then find the work done.
+fn lock_directory(target: &Path, release: &str) -> (PathBuf, File) {
+    let directory = target.join("releases").join(release);
+    fs::create_dir_all(&directory).unwrap();
+    let lock = File::create(directory.join("lock")).unwrap();
+    lock.lock().unwrap();
+    (directory, lock)
+}
+
+/// Returns a Cargo command for the workspace in `source`, which reuses the compiled dependencies in `target`.
+fn cargo(source: &Path, target: &Path) -> Command {
+    let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    // Cargo has set these for this test. `ring` watches them, so it would be compiled again, here and then for the tests.
+    for (name, _) in env::vars_os() {
+        let name = name.to_string_lossy();
+        if name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") {
+            cargo.env_remove(&*name);
+        }
+    }
+    cargo.current_dir(source).env("CARGO_BUILD_BUILD_DIR", target).env("CARGO_INCREMENTAL", "0");
+    cargo
+}
+
+fn run(cargo: &mut Command) {
+    let output = cargo.stdin(Stdio::null()).output().unwrap();
+    assert!(output.status.success(), "{cargo:?} fails:\n{}", errors(&output));
 }
 
 fn align_features_of_0_1(source: &Path) {
@@ -236,7 +263,7 @@ fn profile() -> Vec<String> {
             flatten(&format!("{at}.\"{key}\""), value, settings);
         }
     }
-    let manifest = Path::new(env!("CARGO_MANIFEST_DIR")).join("../Cargo.toml");
+    let manifest = repository().join("Cargo.toml");
     let manifest: toml::Table = fs::read_to_string(manifest).unwrap().parse().unwrap();
     let mut settings = Vec::new();
     flatten("profile.dev", &manifest["profile"]["dev"], &mut settings);
