@@ -240,11 +240,18 @@ fn crates_depend_only_on_lower_layers() {
 }
 
 #[test]
-fn internal_crates_say_so() {
+fn internal_crates_say_so_and_are_required_exactly() {
+    let workspace = &manifest(".")["workspace"]["dependencies"];
     for (member, _) in ARROWS {
         if member.starts_with("crates/") && member != "crates/raft-log" {
             let header = fs::read_to_string(root().join(member).join("src/lib.rs")).unwrap();
             assert!(header.contains("This crate is internal"), "{member}");
+            let required = workspace.get(member.trim_start_matches("crates/"));
+            let version = required.and_then(|it| it.get("version")?.as_str());
+            assert!(
+                version.is_none_or(|it| it.starts_with('=')),
+                "{member} is not required exactly"
+            );
         }
     }
 }
