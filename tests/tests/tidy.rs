@@ -29,7 +29,7 @@ const LONG_FILES: [(&str, usize); 1] = [
 ];
 
 /// The workspace's crates from the bottom up, each with those that it may depend on. Dev-dependencies are exempt.
-const ARROWS: [(&str, &[&str]); 27] = [
+const ARROWS: [(&str, &[&str]); 26] = [
     ("raft-core", &[]),
     ("crates/lsm-table", &[]),
     ("lsm-store", &["lsm-table"]),
@@ -69,12 +69,10 @@ const ARROWS: [(&str, &[&str]); 27] = [
         "crates/kv-telemetry",
         &["kv-config", "kv-net", "kv-replica", "kv-state", "kv-types", "kv-units", "raft-core"],
     ),
-    ("crates/kv-credentials", &["kv-config", "kv-state", "kv-types"]),
     (
         "crates/kv-node",
         &[
             "kv-config",
-            "kv-credentials",
             "kv-net",
             "kv-replica",
             "kv-state",

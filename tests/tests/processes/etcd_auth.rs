@@ -170,7 +170,7 @@ async fn use_on_one_node_extends_a_token_on_all_and_across_restarts() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_jwt_goes_stale_and_a_verify_only_node_takes_no_passwords() {
-    let keys = concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/kv-credentials/tests/jwt");
+    let keys = concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/kv-node/tests/jwt");
     let verifying = format!("jwt,sign-method=RS256,pub-key={keys}/rsa.crt");
     let signing = format!("{verifying},priv-key={keys}/rsa.key,ttl=1h");
     let mut cluster = protected(1, &["--auth-token", &signing]).await;

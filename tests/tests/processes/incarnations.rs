@@ -65,7 +65,7 @@ async fn watches_that_wait_in_the_empty_cluster_end_as_compacted() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn a_jwt_does_not_outlive_its_incarnation() {
-    let keys = concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/kv-credentials/tests/jwt");
+    let keys = concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/kv-node/tests/jwt");
     let signing =
         format!("jwt,sign-method=RS256,pub-key={keys}/rsa.crt,priv-key={keys}/rsa.key,ttl=1h");
     let mut cluster = protected().await;

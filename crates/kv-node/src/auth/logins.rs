@@ -7,11 +7,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kv_config::auth::TokenKind;
-use kv_credentials::{
+use crate::auth::{
     jwt, refusal, secrets,
     tokens::{self, SKEW, Token},
 };
+use kv_config::auth::TokenKind;
 use kv_replica::pipeline::{Source, Throttle};
 use kv_state::{
     access::{Access, Need, Rules, SUPERUSER},

@@ -5,8 +5,12 @@
 //! check if that epoch is not the latest.
 
 mod context;
+mod jwt;
 mod logins;
+pub mod refusal;
+mod secrets;
 mod token_uses;
+mod tokens;
 mod user_pass;
 
 use std::sync::Arc;
@@ -17,8 +21,6 @@ use tokio::sync::watch;
 
 use self::{logins::Passwords, token_uses::TokenUses};
 use crate::base::memory::MemoryBudget;
-
-pub use kv_credentials::refusal;
 
 pub(crate) use self::context::{AuthContext, Principal};
 pub use self::user_pass::UserPass;

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use kv_credentials::tokens::SKEW;
+use crate::auth::tokens::SKEW;
 use kv_state::access::EXTENSIONS_MAX;
 use kv_types::TokenId;
 use parking_lot::Mutex;

@@ -7,13 +7,13 @@ use kv_config::auth::JwtConfig;
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::refusal;
+use crate::auth::refusal;
 
 /// The claims of a valid token.
 #[derive(PartialEq, Debug, Deserialize)]
-pub struct Claims {
+pub(super) struct Claims {
     /// The user who logged in.
-    pub username: String,
+    pub(super) username: String,
     /// Some issuers write every number with a fraction or an exponent.
     revision: f64,
     /// The library skips a time that it cannot parse (CVE-2026-25537), so the optional ones are parsed here.
@@ -26,7 +26,7 @@ pub struct Claims {
 impl Claims {
     /// Returns the auth revision at which the token was issued.
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it saturates")]
-    pub const fn revision(&self) -> u64 {
+    pub(super) const fn revision(&self) -> u64 {
         self.revision as u64
     }
 }
@@ -35,7 +35,7 @@ impl Claims {
 ///
 /// # Errors
 /// Fails without a usable private key.
-pub fn sign(
+pub(super) fn sign(
     config: &JwtConfig,
     user: &str,
     revision: u64,
@@ -52,7 +52,7 @@ pub fn sign(
 ///
 /// # Errors
 /// Returns the reason for refusing it.
-pub fn verify(config: &JwtConfig, token: &str) -> Result<Claims, &'static str> {
+pub(super) fn verify(config: &JwtConfig, token: &str) -> Result<Claims, &'static str> {
     let mut validation = Validation::new(config.algorithm);
     validation.set_required_spec_claims(&["exp"]);
     (validation.leeway, validation.validate_aud) = (0, false);
@@ -77,7 +77,7 @@ mod tests {
     use kv_config::auth::TokenKind;
 
     use super::*;
-    use crate::tokens::now;
+    use crate::auth::tokens::now;
 
     /// Throwaway keys, generated with OpenSSL.
     const KEYS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/jwt");

@@ -15,36 +15,36 @@ use kv_types::TokenId;
 use ring::hmac;
 
 /// The tolerated clock skew between nodes.
-pub const SKEW: Duration = Duration::from_secs(60);
+pub(super) const SKEW: Duration = Duration::from_secs(60);
 
 /// The start of every token.
-pub const PREFIX: &str = "kvt_";
+pub(super) const PREFIX: &str = "kvt_";
 const CONTENT_BYTES: usize = 4 + 4 + 8;
 
 /// The claims of a token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Token {
+pub(super) struct Token {
     /// The user who logged in.
-    pub user: UserId,
+    pub(super) user: UserId,
     /// Changes when the user is signed out.
-    pub generation: u32,
+    pub(super) generation: u32,
     /// The expiry unless it is extended, as time since the Unix epoch.
-    pub expires: Duration,
+    pub(super) expires: Duration,
 }
 
 /// Returns the time since the Unix epoch.
-pub fn now() -> Duration {
+pub(super) fn now() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 impl Token {
     /// Returns the name under which its extensions are stored.
-    pub const fn id(&self) -> TokenId {
+    pub(super) const fn id(&self) -> TokenId {
         TokenId { user: self.user, expires: self.expires.as_secs() }
     }
 
     /// Returns the text of the token, signed with `key`.
-    pub fn write(&self, key: &[u8]) -> String {
+    pub(super) fn write(&self, key: &[u8]) -> String {
         let mut bytes = Vec::with_capacity(CONTENT_BYTES + 32);
         bytes.extend_from_slice(&self.user.to_le_bytes());
         bytes.extend_from_slice(&self.generation.to_le_bytes());
@@ -58,7 +58,7 @@ impl Token {
     ///
     /// # Errors
     /// Returns the reason for refusing it.
-    pub fn read(text: &str, key: &[u8]) -> Result<Self, &'static str> {
+    pub(super) fn read(text: &str, key: &[u8]) -> Result<Self, &'static str> {
         const FORGED: &str =
             "the token is invalid: it is from another cluster, or the signing key was rotated";
         let bytes = text.strip_prefix(PREFIX).and_then(|text| BASE64.decode(text).ok());

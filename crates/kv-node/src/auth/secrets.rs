@@ -24,35 +24,35 @@ fn random<const BYTES: usize>() -> [u8; BYTES] {
 }
 
 /// Returns a random key for signing tokens.
-pub fn new_token_key() -> Redacted<Vec<u8>> {
+pub(super) fn new_token_key() -> Redacted<Vec<u8>> {
     Redacted::new(random::<32>().to_vec())
 }
 
 /// Hashes a password with a new salt. This takes about 20 ms of CPU time.
-pub fn hash_password(password: &str) -> String {
+pub(super) fn hash_password(password: &str) -> String {
     let salt: [u8; 16] = random();
     let hash = argon2id(password, &salt);
     format!("{PASSWORD}{}${}", BASE64.encode(salt), BASE64.encode(hash))
 }
 
 /// Hashes a password as etcd does. Returns `None` if it is longer than 72 bytes, since bcrypt would ignore the rest.
-pub fn hash_with_bcrypt(password: &str, cost: u32) -> Option<String> {
+pub(super) fn hash_with_bcrypt(password: &str, cost: u32) -> Option<String> {
     let hash = (password.len() <= 72).then(|| bcrypt::hash_with_salt(password, cost, random()))?;
     Some(hash.ok()?.format_for_version(bcrypt::Version::TwoA))
 }
 
 /// Returns a bcrypt hash that no password matches, so that checking an unknown user takes as long as a known one.
-pub fn decoy(cost: u32) -> String {
+pub(super) fn decoy(cost: u32) -> String {
     format!("$2a${cost:02}${}", ".".repeat(53))
 }
 
 /// Hashes a random key.
-pub fn hash_key(key: &str) -> String {
+pub(super) fn hash_key(key: &str) -> String {
     format!("{KEY}{}", BASE64.encode(digest::digest(&digest::SHA256, key.as_bytes())))
 }
 
 /// Returns whether `stored` is the hash of a random key, which is cheap to verify.
-pub fn is_key_hash(stored: &str) -> bool {
+pub(super) fn is_key_hash(stored: &str) -> bool {
     stored.starts_with(KEY)
 }
 
@@ -66,7 +66,7 @@ fn argon2id(password: &str, salt: &[u8]) -> [u8; 32] {
 }
 
 /// Returns whether `stored` is the hash of `given`. A missing hash takes as long to check as a password.
-pub fn verify(stored: &str, given: &str) -> bool {
+pub(super) fn verify(stored: &str, given: &str) -> bool {
     // Release 0.3.0 stored the hash of the empty password when a client sent `hashedPassword`.
     if given.is_empty() {
         return false;
