@@ -92,6 +92,11 @@ impl Backlog {
         self.forget_changes(index);
     }
 
+    /// Records that the state is lost, and that the log begins after `base`. Any lease may stem from before that.
+    pub(crate) fn on_state_lost(&mut self, base: LogIndex) {
+        self.untracked = self.untracked.max(Some(base));
+    }
+
     /// Records that the entries up to `upto` can no longer be truncated.
     pub(crate) fn on_committed(&mut self, upto: LogIndex) {
         while let Some((_, stamp_ms)) = self.stamps.pop_front_if(|(index, _)| *index <= upto) {

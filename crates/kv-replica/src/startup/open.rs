@@ -409,7 +409,7 @@ impl OpenContext<'_> {
         let applied = applier.applied();
         let partial = partial_snapshot(&home, applied.index)?;
         let logged_after = applied.index.max(base.index);
-        let (backlog, unapplied_bytes) =
+        let (mut backlog, unapplied_bytes) =
             read_backlog(&reader, logged_after, state.last.index, config)?;
         let recovered = state.clone().into_recovered(logged_after, unapplied_bytes, bytes);
         let raft_seed = boot_seed(seed, node_id, "election timeouts");
@@ -419,6 +419,7 @@ impl OpenContext<'_> {
         raft.campaign_in_order();
         if is_state_lost {
             raft.mark_state_lost();
+            backlog.on_state_lost(base.index);
         }
         let report = StartReport {
             formatted,
