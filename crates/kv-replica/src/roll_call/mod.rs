@@ -114,6 +114,8 @@ pub struct RollCall {
     survey: Survey,
     /// The time at which the node found that it may have entered a term since it was restored.
     moved_on_at: Option<Micros>,
+    /// The term in which the node found that it is an image. It casts no vote in those that it learns of in quarantine.
+    detected_in: Option<Term>,
     /// A discovery that the driver has yet to take.
     detection: Option<Detection>,
     witness: Witness,
@@ -168,6 +170,7 @@ impl RollCall {
             has_called_all: false,
             survey: Survey::default(),
             moved_on_at: None,
+            detected_in: None,
             detection: None,
             witness: Witness::new(has_copy, opened.is_none()),
             committed: LogIndex(0),
@@ -336,7 +339,7 @@ impl RollCall {
             let bounds = self.survey.bounds(self.id, &own, self.moved_on_at.is_some());
             if let Some((term, last)) = bounds.filter(|_| is_shown) {
                 consensus.core_mut().bound_rollback(now, term, last);
-                self.moved_on_at = None;
+                (self.moved_on_at, self.detected_in) = (None, None);
                 self.forget_unchecked();
             }
             return URGENT_INTERVAL;
@@ -394,10 +397,11 @@ impl RollCall {
             // A start that this directory lacks does not tell which of its own was the first after the restore.
             let earliest =
                 self.marks.unchecked.first().filter(|_| lacks_start).unwrap_or(&restored);
-            if status.ballot.term > earliest.term {
+            let entered = self.detected_in.unwrap_or(status.ballot.term);
+            if entered > earliest.term {
                 self.moved_on_at.get_or_insert(now);
             }
-            if status.ballot.term > restored.term {
+            if entered > restored.term {
                 self.detection = Some(Detection::Late);
                 self.witness.doubt(&status, self.id);
             }
@@ -410,6 +414,7 @@ impl RollCall {
                 "the data directory is an outdated copy: a peer has seen a later state of this node. It does not vote \
                  until it has recovered from the other voters, all of which must be reachable"
             );
+            self.detected_in.get_or_insert(status.ballot.term);
             (self.opened, self.survey) = (None, Survey::default());
             self.witness.on_rollback(self.id);
             consensus.core_mut().report_rollback(now);

@@ -27,7 +27,7 @@ pub(crate) fn settle(world: &mut World<'_>) -> Outcome {
     }
     match world.model.quorum() {
         Quorum::Available => converge(world)?,
-        Quorum::Full => {}
+        Quorum::Full => await_images(world)?,
         Quorum::Lost => check_no_write_succeeds(world)?,
     }
     check_one_cluster(world)?;
@@ -73,6 +73,18 @@ fn converge(world: &mut World<'_>) -> Outcome {
         eventually(&format!("{host} to catch up"), || caught_up(world, host, revision))?;
         verify_data(world, host, revision)?;
         world.model[host].revision = revision;
+    }
+    Ok(())
+}
+
+/// Waits for the images that can recover, which takes no new write.
+fn await_images(world: &mut World<'_>) -> Outcome {
+    let can_recover = |it: &State| it.is_running && it.data == Data::RolledBack && !it.is_full;
+    for host in world.model.hosts(can_recover) {
+        let revision = world.model[host].revision;
+        if !world.model.has_absent_voter() {
+            wait_for_voter(world, host, revision)?;
+        }
     }
     Ok(())
 }
