@@ -19,7 +19,7 @@ use kv_state::level::Level;
 use kv_state::limits::Limits;
 use kv_types::WireError;
 use lsm_store::vfs::CrashPolicy;
-use raft_core::{Body, Entry, Envelope, RoleKind, Term};
+use raft_core::{Body, Entry, Envelope, Message, RoleKind, Term};
 use raft_log::{FetchJob, LogDone, LogJob};
 
 use super::Sabotage;
@@ -142,6 +142,9 @@ impl World {
                 format!("node {node} is {:?} in term {}", change.role, change.term)
             });
             self.counts.elections += u64::from(change.role == RoleKind::Candidate);
+            if change.role != RoleKind::Leader && self.checkers.leads(node) {
+                self.network.drop_queued(node);
+            }
             let checked = self.checkers.role(node, change.role, change.term.0);
             self.check(checked);
         }
@@ -388,6 +391,15 @@ impl World {
     }
 
     pub(super) fn receive(&mut self, node: usize, envelope: Envelope) {
+        // The server drops the entries that are queued for a slow link when their leader steps down.
+        let from = position(envelope.from);
+        if matches!(envelope.msg, Message::Append { .. })
+            && from < self.nodes.len()
+            && self.network.bandwidth(from, node).is_some()
+            && !self.checkers.leads(from)
+        {
+            return;
+        }
         if let Some(machine) = &mut self.nodes[node].machine {
             machine.inbox.push_back(ConsensusInput::Message(envelope));
             self.wake_soon(node);

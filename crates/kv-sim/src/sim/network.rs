@@ -169,6 +169,11 @@ impl Network {
         (link.bandwidth, link.busy_until) = (bandwidth, 0);
     }
 
+    /// Frees the links of `node` of the bulk data that waits for them.
+    pub fn drop_queued(&mut self, node: usize) {
+        self.links[node * self.nodes..][..self.nodes].iter_mut().for_each(|it| it.busy_until = 0);
+    }
+
     /// Returns the bandwidth of a link in bytes per second, if it is limited.
     #[must_use]
     pub fn bandwidth(&self, from: usize, to: usize) -> Option<u64> {

@@ -125,7 +125,7 @@ impl Fleet {
         }
         match member.roll_call.judge(now, consensus, raft_core::Config::default().election_min) {
             Some(Verdict::Keep(reason)) => return self.keep_copy(at, &reason),
-            Some(Verdict::Halt(halted)) => return self.fail(format!("F4: machine {at}: {halted}")),
+            Some(Verdict::Halt(halted)) => return self.halt(at, &halted),
             None => consensus.flush(now, &mut out),
         }
         let (marks, deadline) = (member.roll_call.take_due(now, consensus), consensus.deadline().0);
@@ -193,6 +193,15 @@ impl Fleet {
             None if has_jobs => self.drive(at),
             None => {}
         }
+    }
+
+    /// Ends the run. An image that has recovered can look outdated again, to a peer that is restored later.
+    fn halt(&mut self, at: usize, halted: &kv_replica::Halted) {
+        let images = self.machines.iter().filter(|it| it.was_rolled_back).count();
+        if images <= self.listed / 2 {
+            self.fail(format!("F4: machine {at}: {halted}"));
+        }
+        self.has_halted = true;
     }
 
     /// Restarts a member that keeps a copy of its data, since it cannot tell that its peer's rollback has lost nothing.

@@ -10,7 +10,7 @@
 //! | F1 once a cluster has committed an entry, no machine enters another | `Ledger::assigned` |
 //! | F2 an empty directory never takes an id that has been used | `Ledger::assigned` |
 //! | F3 one leader per term, and one entry per committed index | `Ledger::leads`, `Ledger::applied` |
-//! | F4 no node halts, except for its removal | `member.rs` |
+//! | F4 no node halts, except for its removal, or after a majority was rolled back | `member.rs` |
 //! | F5 only a machine that was rolled back finds that it was | `member.rs` |
 //! | F6 a stray never gets an assignment | `seeking.rs` |
 //! | F7 after healing, every machine is a voter and has every acknowledged write | `Fleet::settle` |
@@ -112,6 +112,8 @@ struct Fleet {
     counts: Counts,
     trace: Trace,
     failure: Option<String>,
+    /// Whether a node has halted for good reason. Only an operator can continue from there, so the run ends.
+    has_halted: bool,
 }
 
 /// Runs the fleet of a seed. Returns its counters and the hash of its trace.
@@ -163,7 +165,12 @@ impl Fleet {
             counts: Counts::default(),
             trace: Trace::new(options.lines, options.print),
             failure: None,
+            has_halted: false,
         }
+    }
+
+    const fn is_running(&self) -> bool {
+        self.failure.is_none() && !self.has_halted
     }
 
     fn run_with_faults(&mut self) {
@@ -173,7 +180,7 @@ impl Fleet {
         }
         let faults = self.draw_faults();
         let rate = *self.random.pick(&[20, 40, 80]);
-        while self.now < FAULT_TIME && self.failure.is_none() {
+        while self.now < FAULT_TIME && self.is_running() {
             if self.random.chance(rate) {
                 let fault = *self.random.pick(&faults);
                 self.inject(fault);
@@ -204,7 +211,7 @@ impl Fleet {
             (0..fleet.listed).all(is_complete)
         };
         let deadline = self.now + SETTLE_TIME;
-        while self.failure.is_none() && !is_settled(self) {
+        while self.is_running() && !is_settled(self) {
             if self.now >= deadline {
                 let states: Vec<String> = (0..self.listed).map(|at| self.describe(at)).collect();
                 self.fail(format!("F7: after healing, the fleet does not recover: {states:#?}"));
@@ -221,8 +228,8 @@ impl Fleet {
         }
         self.update_budget();
         let end = self.now + TICK;
-        while let Some(next) = self.queue.first_entry().filter(|it| it.key().0 <= end)
-            && self.failure.is_none()
+        while self.is_running()
+            && let Some(next) = self.queue.first_entry().filter(|it| it.key().0 <= end)
         {
             let ((due, serial), (pid, event)) = next.remove_entry();
             self.now = due;

@@ -130,13 +130,16 @@ impl Faults {
     pub(super) fn forecast(&self) -> Forecast {
         let is_quorum = |count: usize| count > self.nodes / 2;
         let responds = |node: &usize| self.of(*node).is_none_or(|it| it.responds_to(self.leader));
+        let responding = (0..self.nodes).filter(responds).count();
+        // A leader cannot tell at which end a link is slow, and tries a successor if the others are a quorum.
+        let is_slow =
+            |it: &(_, Fault)| matches!(it.1, Fault::SlowEgress(_) | Fault::SlowIngress(_));
+        let may_resign = self.iter().any(is_slow) && is_quorum(responding.saturating_sub(1));
         if self.healthy().is_empty() {
             Forecast::SomeWrites
         } else if is_quorum(self.healthy().len()) {
             Forecast::Everything
-        } else if self.of(self.leader).is_none()
-            && is_quorum((0..self.nodes).filter(responds).count())
-        {
+        } else if self.of(self.leader).is_none() && is_quorum(responding) && !may_resign {
             Forecast::ReadsAt(self.leader)
         } else {
             Forecast::Nothing

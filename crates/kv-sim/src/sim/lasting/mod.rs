@@ -5,7 +5,7 @@
 //! provide, and after a grace period every such request must succeed promptly, at its first attempt:
 //! * L16: if the nodes without a fault are a quorum, they serve reads, renewals and writes.
 //! * L17: if the leader has no fault and a quorum responds, it serves reads and renewals, even if nothing can commit.
-//! * L18: if all links are slow, some writes succeed, and each voter is tried as the leader at most once.
+//! * L18: if all links are slow, some writes succeed, and each voter gives up leadership at most once.
 //!
 //! The invariants are checked meanwhile, and other clients grant, renew and revoke leases.
 
@@ -36,6 +36,9 @@ const STAGGER: Span = Span { min: SECOND / 2, max: 2 * SECOND };
 
 /// The time in which the cluster must adapt to the last fault. It covers a successor that turns out to be slow too.
 const GRACE: u64 = 8 * SECOND;
+
+/// The time that each voter may take to find that it is a slow leader, if all are.
+const TRIAL: u64 = 5 * SECOND;
 
 /// The time for which service is checked.
 const WINDOW: u64 = 3 * SECOND;
@@ -80,7 +83,9 @@ fn draw_plan(random: &mut Random) -> Plan {
     (plan.clients, plan.watchers, plan.operations) = (0, 0, u64::MAX);
     plan.mix.chosen_leases = true;
     plan.releases = vec![Level::NEWEST];
-    plan.tasks = vec![PlannedTask { at: SECOND, kind: TaskKind::Finish, seed: random.any() }];
+    // An impatient operator may give up before it has found the leader.
+    let finish = |at| PlannedTask { at: at * SECOND, kind: TaskKind::Finish, seed: random.any() };
+    plan.tasks = (1..=3).map(finish).collect();
     plan.fault_time = GRACE;
     plan.attempt_timeout = Span { min: SECOND, max: TIMEOUT };
     plan.breaks_noticed = *random.pick(&[0, 1_000]);
@@ -96,13 +101,15 @@ impl World {
         self.add_clients();
         self.samples = Samples::new(lease, faults.serving());
         let pauses = Vec::from_iter(faults.iter().map(|_| STAGGER.draw(random)));
-        let end = self.now + pauses.iter().sum::<u64>() + GRACE + WINDOW + TIMEOUT;
+        let is_all_slow = faults.forecast() == Forecast::SomeWrites;
+        let grace = if is_all_slow { TRIAL * self.nodes.len() as u64 } else { GRACE };
+        let end = self.now + pauses.iter().sum::<u64>() + grace + WINDOW + TIMEOUT;
         let terms = self.checkers.terms_led();
         for (&(node, fault), pause) in faults.iter().zip(pauses) {
             self.sample_for(pause);
             self.inject(node, fault, end);
         }
-        self.sample_for(GRACE);
+        self.sample_for(grace);
         let first = self.samples.sent().len();
         self.sample_for(WINDOW);
         let window = first..self.samples.sent().len();
@@ -154,7 +161,7 @@ impl World {
                 self.counts.served_over_slow_links += 1;
                 let is_written = |it: &&Sample| it.kind == Kind::Write && it.took(TIMEOUT);
                 let written = window.iter().filter(is_written).count();
-                if written == 0 || elections >= self.nodes.len() as u64 {
+                if written == 0 || elections > self.nodes.len() as u64 {
                     return Err(format!(
                         "L18: {written} writes succeed, after {elections} elections"
                     ));
