@@ -15,7 +15,7 @@
 //!    campaigns later than the others.
 //! 2. A node that has resigned, or has found no successor because of rule 1, backs off exponentially.
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::{collections::BTreeSet, vec::Vec};
 use core::time::Duration;
 
 use super::{Leader, Role, uncommitted::late_after};
@@ -33,8 +33,10 @@ const CALM_DIVISOR: u32 = 8;
 #[derive(Debug, Default)]
 pub(crate) struct Trials {
     is_enabled: bool,
-    /// The nodes that have just been the leader, each with the end of its leadership.
-    former_leaders: BTreeMap<NodeId, Micros>,
+    /// The nodes that have been the leader in quick succession, and the end of the last one's leadership. They are forgotten
+    /// together, since a round of trials takes longer with every voter.
+    former_leaders: BTreeSet<NodeId>,
+    leader_gone_at: Micros,
     backoff: Duration,
     backoff_until: Micros,
     /// The last time that this node was a slow leader.
@@ -44,12 +46,14 @@ pub(crate) struct Trials {
 impl Trials {
     /// Records that `leader` is no longer known to lead.
     pub(crate) fn on_leader_gone(&mut self, now: Micros, config: &Config, leader: NodeId) {
-        self.former_leaders.retain(|_, at| is_recent(now, config, *at));
-        self.former_leaders.insert(leader, now);
+        if !is_recent(now, config, core::mem::replace(&mut self.leader_gone_at, now)) {
+            self.former_leaders.clear();
+        }
+        self.former_leaders.insert(leader);
     }
 
     fn has_just_led(&self, now: Micros, config: &Config, id: NodeId) -> bool {
-        self.former_leaders.get(&id).is_some_and(|at| is_recent(now, config, *at))
+        self.former_leaders.contains(&id) && is_recent(now, config, self.leader_gone_at)
     }
 
     /// Returns whether this node lets others campaign first, after its leader has been silent since `last_contact`.
