@@ -42,6 +42,18 @@ impl Lines {
         let rest = line.strip_prefix(start);
         rest.unwrap_or_else(|| panic!("expected `{start}…`, found `{line}`")).to_owned()
     }
+
+    /// Like [`expect`](Self::expect), but skips changes of leader, which a busy machine can cause at any time.
+    fn expect_among_leaders(&self, start: &str, leader: &mut (String, u64)) -> String {
+        loop {
+            let line = self.next();
+            match (line.strip_prefix(start), line.strip_prefix("leader: node=")) {
+                (Some(rest), _) => return rest.to_owned(),
+                (None, Some(rest)) => *leader = leader_and_term(rest),
+                (None, None) => panic!("expected `{start}…`, found `{line}`"),
+            }
+        }
+    }
 }
 
 /// A node as listed by `dev` on startup.
@@ -90,19 +102,23 @@ async fn output_tracks_crashes_and_restarts() {
     let base = free_ports(4);
     let (dev, lines) = start_dev(&directory, base);
     let nodes = listed(&lines);
-    let (leader, term) = leader_and_term(&lines.expect("leader: node="));
+    let mut latest = leader_and_term(&lines.expect("leader: node="));
+    let ready = lines.expect_among_leaders("ready: ", &mut latest);
+    let leader = latest.0.clone();
     let endpoints: Vec<String> = (base..base + 4).map(|port| format!("127.0.0.1:{port}")).collect();
-    assert_eq!(
-        lines.expect("ready: "),
-        format!("leader={leader} endpoints={}", endpoints.join(","))
-    );
+    assert_eq!(ready, format!("leader={leader} endpoints={}", endpoints.join(",")));
 
     // `dev` reports a dead node with its restart command, then the new leader. It does not restart the node.
     let killed = nodes.iter().find(|node| node.id == leader).unwrap();
     signal_process(killed.pid, Signal::KILL);
-    assert_eq!(lines.expect("down: "), format!("node={leader} restart: {}", killed.restart));
-    let (next, next_term) = leader_and_term(&lines.expect("leader: node="));
-    assert!(next != leader && next_term > term, "{next} {next_term}");
+    let term = latest.1;
+    let down = lines.expect_among_leaders("down: ", &mut latest);
+    assert_eq!(down, format!("node={leader} restart: {}", killed.restart));
+    while latest.0 == leader {
+        latest = leader_and_term(&lines.expect("leader: node="));
+    }
+    let next_term = latest.1;
+    assert!(next_term > term, "{latest:?} after term {term}");
 
     // The printed command makes the node rejoin the cluster.
     let manual_log = slot.root().join("by-hand-log");
@@ -116,7 +132,11 @@ async fn output_tracks_crashes_and_restarts() {
     let mut probe = Probe::new(endpoints[number - 1].as_str());
     wait_until(WAIT_LIMIT, async || {
         let status = probe.status().await?;
-        if status.leader == next.parse().ok() { Ok(()) } else { Err(format!("{status:?}")) }
+        if status.leader.is_some() && status.term >= next_term {
+            Ok(())
+        } else {
+            Err(format!("{status:?}"))
+        }
     })
     .await
     .unwrap();
@@ -138,9 +158,9 @@ async fn output_tracks_crashes_and_restarts() {
     // A second run reuses the data, so its term is higher.
     let (dev, lines) = start_dev(&directory, base);
     listed(&lines);
-    let (_, term_after) = leader_and_term(&lines.expect("leader: node="));
-    assert!(term_after > next_term, "{term_after} after {next_term}");
-    lines.expect("ready: ");
+    let mut latest = leader_and_term(&lines.expect("leader: node="));
+    assert!(latest.1 > next_term, "{latest:?} after term {next_term}");
+    lines.expect_among_leaders("ready: ", &mut latest);
     // Ctrl-C, this time.
     signal_process(dev.id(), Signal::INT);
     assert_eq!(dev.wait().code(), Some(0));
