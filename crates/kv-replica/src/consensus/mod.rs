@@ -34,7 +34,7 @@ pub(crate) mod status;
 mod upgrade;
 mod wall_clock;
 
-use std::{sync::Arc, time::Duration};
+use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use kv_state::{
     StateReader, command,
@@ -94,7 +94,8 @@ pub struct Consensus<W> {
     role: RoleChange,
     role_changes: u64,
     applied: Applied,
-    state: StateReader,
+    /// Only read, so a panic leaves it intact. The wrapper keeps `Consensus` unwind safe, as it was released.
+    state: AssertUnwindSafe<StateReader>,
     /// The term below which this node does not lead, according to the applied state.
     term_floor: Term,
     next_ticket: u64,
@@ -175,7 +176,7 @@ impl<W> Consensus<W> {
             role_changes: 0,
             applied,
             term_floor: parts.state.counter_floors().term,
-            state: parts.state,
+            state: AssertUnwindSafe(parts.state),
             next_ticket: 0,
             proposals: Proposals::new(parts.waiting_proposals_max, parts.linger_max),
             reads: Reads::new(parts.waiting_reads_max),
