@@ -66,7 +66,7 @@ fn kept_data() {
         "$ kvctl put orders/17 paid; kvctl --endpoints 127.0.0.1:3333 get orders/17
 $ stop 3; until kvctl put orders/17 shipped; do :; done
 $ touch node-3/CONDEMNED; start 3 # as the divergence check does
-$ until kvctl --endpoints 127.0.0.1:3333 get orders/17 && kvctl doctor | grep kept-1; do :; done",
+$ until kvctl --endpoints 127.0.0.1:3333 get orders/17 && grep kept-1 <(kvctl doctor); do :; done",
         "A node has kept data aside",
         "$ until kvctl doctor; do :; done",
     );
