@@ -157,10 +157,10 @@ impl Release {
     }
 
     fn build(&self, source: &Path, target: &Path, binaries: &Path) {
-        let mut build = cargo(source, target);
+        let mut build = cargo("build", source, target);
         // Not `--locked`: with our features, some packages in its `Cargo.lock` are unused. The locked versions still
         // apply.
-        build.args(["build", "--workspace", "--bin", "kv-server", "--bin", "kvctl"]);
+        build.args(["--workspace", "--bin", "kv-server", "--bin", "kvctl"]);
         // Dev-dependencies affect feature resolution, and building an example activates them. All registry dependencies
         // then match those of the tests.
         build.args(["--example", "four_nodes_in_memory"]);
@@ -168,9 +168,6 @@ impl Release {
             for setting in ["opt-level=0", "debug=false"] {
                 build.arg("--config").arg(format!("profile.dev.package.{name}.{setting}"));
             }
-        }
-        for setting in profile() {
-            build.arg("--config").arg(setting);
         }
         run(build.arg("--target-dir").arg(binaries));
     }
@@ -190,11 +187,8 @@ pub fn describe(release: Option<Release>, target: &Path) -> PathBuf {
             release.unpack(&source);
         }
     }
-    let mut document = cargo(&source, target);
-    document.args(["doc", "--workspace", "--lib", "--no-deps", "--target-dir"]).arg(&output);
-    for setting in profile() {
-        document.arg("--config").arg(setting);
-    }
+    let mut document = cargo("doc", &source, target);
+    document.args(["--workspace", "--lib", "--no-deps", "--target-dir"]).arg(&output);
     run(document.env("RUSTDOC", repository().join("tests/src/rustdoc-json")));
     output.join("doc")
 }
@@ -213,8 +207,12 @@ fn lock_directory(target: &Path, release: &str) -> (PathBuf, File) {
 }
 
 /// Returns a Cargo command for the workspace in `source`, which reuses the compiled dependencies in `target`.
-fn cargo(source: &Path, target: &Path) -> Command {
+fn cargo(command: &str, source: &Path, target: &Path) -> Command {
     let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    cargo.arg(command);
+    for setting in profile() {
+        cargo.arg("--config").arg(setting);
+    }
     // Cargo has set these for this test. `ring` watches them, so it would be compiled again, here and then for the tests.
     for (name, _) in env::vars_os() {
         let name = name.to_string_lossy();
