@@ -57,5 +57,7 @@ fn check_finds_the_types_that_0_5_0_broke() {
     ] {
         assert!(breaks.contains(&&*format!("{path} is exhaustive")), "{path}: {breaks:#?}");
     }
-    assert!(new.exhaustive_types_since(&old).contains(&"raft_rpc::RepairRequest"));
+    let added = new.exhaustive_types_since(&old);
+    assert!(added.contains(&"raft_rpc::Backups"), "{added:#?}");
+    assert!(!added.contains(&"raft_rpc::RepairRequest"), "it is non-exhaustive");
 }
