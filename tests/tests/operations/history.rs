@@ -1,4 +1,4 @@
-//! What responses have said about counters and leases, which no later response may contradict. It does no I/O.
+//! Checks that revisions and terms are monotonic, and that renewals agree with the state of their lease. It does no I/O.
 
 use std::{
     collections::BTreeMap,
@@ -18,7 +18,7 @@ struct Counters {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Floors(BTreeMap<u64, Counters>);
 
-/// What the client knew about a lease when it began a renewal.
+/// The known state of a lease at the start of a renewal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Lease {
     /// No revocation has been sent, and the TTL outlasts the run.

@@ -1,4 +1,4 @@
-//! What the manual promises while a combination of faults lasts. It does no I/O.
+//! The availability guarantees under a combination of lasting faults. It does no I/O.
 
 use std::fmt;
 
@@ -7,15 +7,15 @@ use crate::model::{Host, Model, State};
 /// A fault of a machine whose node keeps running.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Fault {
-    /// What it sends to its peers is slow.
+    /// Its outgoing link is slow.
     SlowOut,
-    /// What they send to it is slow.
+    /// Its incoming link is slow.
     SlowIn,
     /// Both are slow.
     SlowLink,
-    /// Nothing that it sends to them arrives.
+    /// Its outgoing link is blocked.
     Mute,
-    /// Nothing that they send to it arrives.
+    /// Its incoming link is blocked.
     Deaf,
     Frozen,
     FullDisk,
