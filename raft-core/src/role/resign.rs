@@ -63,13 +63,14 @@ impl Trials {
             && now.since(last_contact) < 2 * config.election_min
     }
 
-    /// Records that this node is a slow leader. Returns whether its backoff is over.
-    fn on_slow(&mut self, now: Micros, config: &Config) -> bool {
+    /// Records that this node, `id`, is a slow leader. Returns whether its backoff is over.
+    fn on_slow(&mut self, now: Micros, config: &Config, id: NodeId) -> bool {
         let calm = now.since(core::mem::replace(&mut self.slow_at, now));
         if calm >= config.persist_stall * BACKOFF_STALLS_MAX * 2 {
             self.backoff = Duration::ZERO;
         }
-        if calm >= self.backoff / CALM_DIVISOR {
+        // The time that the others have spent on their trials does not show that the fault was gone.
+        if calm >= self.backoff / CALM_DIVISOR && !self.has_just_led(now, config, id) {
             self.backoff_until = now;
         }
         self.backoff_until <= now
@@ -152,7 +153,7 @@ impl Leader {
     ) {
         let now = common.now;
         if !common.trials.is_enabled
-            || !common.trials.on_slow(now, &common.config)
+            || !common.trials.on_slow(now, &common.config, common.id)
             || self.transfer.is_some()
             || self.is_silent
         {

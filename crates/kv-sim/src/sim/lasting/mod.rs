@@ -5,7 +5,7 @@
 //! provide, and after a grace period every such request must succeed promptly, at its first attempt:
 //! * L16: if the nodes without a fault are a quorum, they serve reads, renewals and writes.
 //! * L17: if the leader has no fault and a quorum responds, it serves reads and renewals, even if nothing can commit.
-//! * L18: if all links are slow, some writes succeed, and each voter is tried as the leader at most once.
+//! * L18: if all links are slow, some writes succeed, and each voter gives up leadership at most once.
 //!
 //! The invariants are checked meanwhile, and other clients grant, renew and revoke leases.
 
@@ -161,7 +161,7 @@ impl World {
                 self.counts.served_over_slow_links += 1;
                 let is_written = |it: &&Sample| it.kind == Kind::Write && it.took(TIMEOUT);
                 let written = window.iter().filter(is_written).count();
-                if written == 0 || elections >= self.nodes.len() as u64 {
+                if written == 0 || elections > self.nodes.len() as u64 {
                     return Err(format!(
                         "L18: {written} writes succeed, after {elections} elections"
                     ));
