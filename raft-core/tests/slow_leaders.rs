@@ -6,13 +6,15 @@ use std::{
 };
 
 use bytes::Bytes;
-use raft_core::{Config, Envelope, Input, Message, Micros, NodeId, Raft, RoleKind, Term};
+use raft_core::{
+    Body, Config, Entry, Envelope, Input, Message, Micros, NodeId, Raft, RoleKind, Term,
+};
 
 use crate::cluster::{Cluster, node_id as n, slot, voters};
 
 const TICK: Duration = Duration::from_millis(10);
-/// A slow link carries one command in this many ticks.
-const TICKS_PER_COMMAND: u64 = 10;
+/// A slow link carries one byte of a command in this many ticks.
+const TICKS_PER_BYTE: u64 = 10;
 /// Longer than the election timeout.
 const CONGESTED_TICKS: u64 = 40;
 
@@ -155,7 +157,25 @@ impl Load {
 
 fn cost(envelope: &Envelope) -> u64 {
     let Message::Append { entries, .. } = &envelope.msg else { return 0 };
-    entries.len() as u64 * TICKS_PER_COMMAND
+    let bytes = |entry: &Entry| match &entry.body {
+        Body::Command(command) => command.len() as u64,
+        Body::Noop | Body::Config(_) => 1,
+    };
+    entries.iter().map(bytes).sum::<u64>() * TICKS_PER_BYTE
+}
+
+#[test]
+fn one_large_write_causes_no_election_unless_it_takes_too_long_or_recurs() {
+    let write = |load: &mut Load, bytes: usize, seconds: u64| {
+        load.cluster.propose(n(1), vec![vec![0; bytes].into()]);
+        load.run(seconds, u64::MAX);
+        load.cluster.leaders() == [n(1)]
+    };
+    let mut load = Load::with_slow_links(3, &[1]);
+    assert!(write(&mut load, 50, 25), "five seconds for each follower");
+    assert!(write(&mut load, 50, 11), "the first write is forgotten");
+    assert!(!write(&mut load, 50, 3), "the second of a series is late too");
+    assert!(!write(&mut Load::with_slow_links(3, &[1]), 500, 13), "it would take 50 seconds");
 }
 
 #[test]

@@ -19,10 +19,12 @@ use alloc::{collections::BTreeSet, vec::Vec};
 use core::time::Duration;
 
 use super::{Leader, Role, uncommitted::late_after};
-use crate::{Config, Micros, NodeId, common::Common, progress::Progress, raft::Raft};
+use crate::{Config, LogIndex, Micros, NodeId, common::Common, progress::Progress, raft::Raft};
 
 /// A node has just been the leader for this many stall thresholds.
 const RECENT_STALLS: u32 = 10;
+/// A single write may be late for this many stall thresholds, rather than one.
+const SINGLE_WRITE_STALLS: u32 = 10;
 /// The first and the longest backoff, in stall thresholds.
 const BACKOFF_STALLS_MIN: u32 = 60;
 const BACKOFF_STALLS_MAX: u32 = 16 * BACKOFF_STALLS_MIN;
@@ -93,6 +95,8 @@ fn is_recent(now: Micros, config: &Config, at: Micros) -> bool {
 pub(super) struct Slowness {
     /// The first and the last time of the evidence, which has had no gap as long as the stall threshold.
     period: Option<(Micros, Micros)>,
+    /// The first entry that the recent evidence concerns.
+    first_delayed: LogIndex,
     /// The lateness of the heartbeat timer beyond what a busy machine causes.
     starved: Duration,
 }
@@ -106,7 +110,11 @@ impl Slowness {
     }
 
     /// Records that the leader is slow. Returns for how long it has been.
-    fn extend(&mut self, now: Micros, config: &Config) -> Duration {
+    fn extend(&mut self, common: &Common) -> Duration {
+        let (now, config) = (common.now, &common.config);
+        if !self.period.is_some_and(|(_, last)| is_recent(now, config, last)) {
+            self.first_delayed = common.commit.next();
+        }
         let earlier = self.period.filter(|(_, last)| now.since(*last) < config.persist_stall);
         let first = earlier.map_or(now, |(first, _)| first);
         self.period = Some((first, now));
@@ -125,7 +133,11 @@ impl Leader {
         }
         // A late entry has already waited that long.
         let waited = if is_late { late_after(config) } else { Duration::ZERO };
-        if waited + self.slowness.extend(now, config) >= late_after(config) + config.persist_stall {
+        let slow_for = waited + self.slowness.extend(common);
+        // A single write may just be large. It delays no other, and would start over under a successor.
+        let is_single = !is_starved && common.log.last().index <= self.slowness.first_delayed;
+        let stalls = if is_single { SINGLE_WRITE_STALLS } else { 1 };
+        if slow_for >= late_after(config) + config.persist_stall * stalls {
             // The slow link may be at the other end, and would then hold up the whole cluster.
             let span = config.persist_stall;
             let suspects = Vec::from_iter(
