@@ -1,10 +1,11 @@
-//! Kept data under power loss, and the roll call's rules for a leader that has lost its last write.
+//! Kept data under power loss, and the roll call's rules for images and lost writes.
 
 use std::{path::Path, sync::Arc};
 
 use kv_replica::{
+    ConsensusInput,
     kept::{self, Reason},
-    roll_call::{CallOutcome, RollCall},
+    roll_call::{CallOutcome, Detection, RollCall},
 };
 use lsm_store::vfs::{CrashPolicy, Vfs};
 use raft_core::{Envelope, LogIndex, LogPos, Message, Term, VoteKind};
@@ -77,4 +78,46 @@ fn no_vote_for_a_log_that_lacks_what_a_peer_has_committed() {
         )
     };
     assert!(admits(commit) && !admits(LogIndex(commit.0 - 1)));
+}
+
+#[test]
+fn image_that_is_found_in_time_may_hear_of_a_later_term() {
+    fn open(cluster: &mut Cluster, id: u64, start_id: u64) -> RollCall {
+        let (vfs, now) = (cluster.node(id).vfs.clone(), cluster.now());
+        RollCall::open(&vfs, Path::new(DIR), &cluster.parts(id).consensus, start_id, now)
+    }
+    /// Lets node 1 call node `id`.
+    fn call(cluster: &mut Cluster, own: &mut RollCall, (id, peer): &mut (u64, RollCall)) {
+        let (now, call) = (cluster.now(), own.call(&cluster.parts(1).consensus, node_id(*id)));
+        let response = peer.respond(now, &cluster.parts(*id).consensus, node_id(1), call);
+        let outcome = CallOutcome::Responded(response);
+        own.finish_call(now, &mut cluster.parts(1).consensus, node_id(*id), outcome);
+    }
+    let mut cluster = Cluster::with(3, 7, tune);
+    fill(&mut cluster, 0, 3);
+    let mut own = open(&mut cluster, 1, 1);
+    let mut peers = [2, 3].map(|id| (id, open(&mut cluster, id, id)));
+    let (image, term) = (cluster.node(1).vfs.fork(), cluster.status(1).term);
+    fill(&mut cluster, 1, 3);
+    cluster.run(500);
+    peers.iter_mut().for_each(|peer| call(&mut cluster, &mut own, peer));
+
+    cluster.crash(1, CrashPolicy::KEEP_ALL);
+    let leader = cluster.await_leader();
+    cluster.transfer(leader, Some(5 - leader)).unwrap();
+    image.crash(CrashPolicy::KEEP_ALL, 0);
+    cluster.node(1).vfs = image;
+    cluster.start(1).unwrap();
+    let mut own = open(&mut cluster, 1, 4);
+    call(&mut cluster, &mut own, &mut peers[0]);
+    assert_eq!(own.take_detection(), Some(Detection::InTime));
+    // The response to a pre-vote that it has sent before.
+    let (later, asked) = (cluster.status(2).term, Term(term.0 + 1));
+    let msg = Message::VoteReply { kind: VoteKind::Pre, granted: false, asked };
+    let envelope = Envelope { from: node_id(2), to: node_id(1), term: later, msg };
+    cluster.input(1, ConsensusInput::Message(envelope));
+    cluster.run(10);
+    assert!(cluster.status(1).term > term);
+    call(&mut cluster, &mut own, &mut peers[1]);
+    assert_ne!(own.take_detection(), Some(Detection::Late));
 }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use kv_replica::{ConsensusInput, OpenError, ReplicaConfig, ReplicaFailure};
-use kv_types::{KeyValue, WireError};
+use kv_types::{KeyValue, Response, WireError, WriteOperation, WriteRequest};
 use lsm_store::{
     rng::SplitMix64,
     vfs::{CrashPolicy, MemVfs, Vfs},
@@ -210,6 +210,36 @@ fn corrupt_table_fails_reads_until_repaired() {
     let report = cluster.parts(id).report.mended.clone();
     assert!(report.iter().any(|repaired| repaired.contains(".sst")), "{report:?}");
     await_recovery(&mut cluster, id, "after the restart");
+}
+
+#[test]
+fn leader_without_its_tables_denies_no_lease() {
+    let mut cluster = Cluster::with(3, 5, tune_short);
+    let leader = cluster.await_leader();
+    let (id, behind) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let operation = WriteOperation::GrantLease { ttl_ms: 60_000 };
+    let granted = cluster.write(leader, &WriteRequest { tag: None, operation });
+    let Ok(Response::Lease { lease, .. }) = granted else { panic!("{granted:?}") };
+    fill(&mut cluster, 0, 200);
+    cluster.run(500);
+    cluster.crash(behind, CrashPolicy::KEEP_ALL);
+    fill(&mut cluster, 1, 1);
+    for node in [leader, id] {
+        cluster.crash(node, CrashPolicy::KEEP_ALL);
+    }
+    flip_tables(&cluster.node(id).vfs);
+    cluster.snapshot_interval_ms = u64::MAX;
+    for node in [id, behind] {
+        cluster.start(node).unwrap();
+    }
+    assert!(cluster.run_until(20_000, |cluster| cluster.leader() == Some(id)));
+    assert!(!cluster.status(id).is_whole);
+
+    let waiter = cluster.token();
+    cluster.input(id, ConsensusInput::KeepAlive { leases: Some(vec![lease]), waiter });
+    cluster.run(3_000);
+    let response = cluster.responses.get(&waiter);
+    assert!(response.is_none_or(Result::is_err), "{response:?}");
 }
 
 #[test]
