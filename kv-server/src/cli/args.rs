@@ -16,7 +16,8 @@ pub(super) fn command() -> Command {
         .about("A strongly consistent, replicated key-value store")
         .after_help(
             "Exit codes: 0 clean shutdown; 1 failed to start; 2 usage or configuration error; \
-             3 stopped after a storage failure, or because it was removed from the cluster.",
+             3 stopped after a storage failure, because it was removed from the cluster, or because \
+             most other nodes were restored from outdated copies.",
         )
         .subcommand_required(true)
         .arg_required_else_help(true)

@@ -12,7 +12,7 @@ pub const DONE: Code = Code(0);
 pub const REFUSED: Code = Code(1);
 /// The usage or the configuration is invalid.
 pub const USAGE: Code = Code(2);
-/// The node stopped after a storage failure, or because it was removed from the cluster.
+/// The node stopped after a storage failure, because it was removed from the cluster, or because a majority is outdated.
 pub const FAILED: Code = Code(3);
 
 impl From<Code> for ExitCode {
