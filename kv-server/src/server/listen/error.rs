@@ -29,6 +29,8 @@ impl ConnectionError {
     /// disconnect.
     pub(crate) fn kind<'a>(&self, reason: &'a str) -> Option<&'a str> {
         match self {
+            // A peer dials all addresses of a name at once, and drops the slower connections.
+            Self::Tls(error) if is_disconnect(error) => None,
             Self::Socket(_)
             | Self::Http(_)
             | Self::Frame(FrameError::Io(_))
@@ -75,4 +77,9 @@ impl ConnectionError {
             Self::Pins(_) => "storage",
         }
     }
+}
+
+fn is_disconnect(error: &io::Error) -> bool {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+    matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)
 }
