@@ -7,6 +7,7 @@ use raft_rpc::{
     ClientCodec, ForwardRequest, ForwardResponse, Hello, KvRequest, KvResponse, NEWEST_VERSION,
     PeerRequest, PeerResponse, RepairsRequest, RepairsResponse, ServerCodec, Since,
     SnapshotsRequest, SnapshotsResponse,
+    nodes::{LeaderRequest, LeaderResponse, ReplicationRequest, ReplicationResponse},
 };
 use serde::{Serialize, de::DeserializeOwned};
 use tokio_util::codec::{Decoder, Encoder};
@@ -19,6 +20,8 @@ pub fn native_frames(input: &[u8]) -> bool {
     let frames = exchange::<KvRequest, KvResponse>(input)
         + exchange::<PeerRequest, PeerResponse>(input)
         + exchange::<ForwardRequest, ForwardResponse>(input)
+        + exchange::<ReplicationRequest, ReplicationResponse>(input)
+        + exchange::<LeaderRequest, LeaderResponse>(input)
         + exchange::<SnapshotsRequest, SnapshotsResponse>(input)
         + exchange::<RepairsRequest, RepairsResponse>(input);
     is_hello || frames > 0

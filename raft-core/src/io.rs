@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use crate::{
     Ballot, ChangeError, Entry, Envelope, FetchId, LogIndex, LogPos, Membership, MembershipChange,
-    NodeId, PersistSeq, Quarantine, SnapshotMeta, Term, Ticket,
+    NodeId, PersistSeq, Quarantine, SnapshotMeta, Term, Ticket, peer::Packet,
 };
 
 /// An event passed to [`Raft::step`](crate::Raft::step), together with the current time.
@@ -237,39 +237,63 @@ pub enum Effect {
 /// A reusable buffer for the effects of one or more calls to [`Raft::flush`](crate::Raft::flush). Draining it keeps the
 /// allocation.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Effects(Vec<Effect>);
+pub struct Effects {
+    effects: Vec<Effect>,
+    /// The messages, if the driver takes them as packets rather than as [`Effect::Send`].
+    packets: Option<Vec<Packet>>,
+}
 
 impl Effects {
     /// Creates an empty buffer.
     #[must_use]
     pub const fn new() -> Self {
-        Self(Vec::new())
+        Self { effects: Vec::new(), packets: None }
+    }
+
+    /// Creates an empty buffer that keeps messages apart, for [`drain_packets`](Self::drain_packets).
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn with_packets() -> Self {
+        Self { effects: Vec::new(), packets: Some(Vec::new()) }
+    }
+
+    /// Removes and yields the messages that were kept apart.
+    #[doc(hidden)]
+    pub fn drain_packets(&mut self) -> impl Iterator<Item = Packet> {
+        self.packets.iter_mut().flat_map(|packets| packets.drain(..))
     }
 
     /// Returns whether the buffer is empty.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.effects.is_empty()
     }
 
     /// Returns the number of effects.
     #[must_use]
     pub const fn len(&self) -> usize {
-        self.0.len()
+        self.effects.len()
     }
 
     /// Removes and yields the effects in order.
     pub fn drain(&mut self) -> alloc::vec::Drain<'_, Effect> {
-        self.0.drain(..)
+        self.effects.drain(..)
     }
 
     /// Iterates over the effects in order.
     pub fn iter(&self) -> core::slice::Iter<'_, Effect> {
-        self.0.iter()
+        self.effects.iter()
     }
 
     pub(crate) fn push(&mut self, effect: Effect) {
-        self.0.push(effect);
+        self.effects.push(effect);
+    }
+
+    pub(crate) fn send(&mut self, packet: Packet) {
+        match &mut self.packets {
+            Some(packets) => packets.push(packet),
+            None => self.push(Effect::Send(packet.into())),
+        }
     }
 }
 
@@ -278,7 +302,7 @@ impl IntoIterator for Effects {
     type IntoIter = alloc::vec::IntoIter<Effect>;
 
     fn into_iter(self) -> Self::IntoIter {
-        self.0.into_iter()
+        self.effects.into_iter()
     }
 }
 

@@ -1,4 +1,4 @@
-//! Messages between nodes. Data only; the handlers are in `raft.rs` and `role/`.
+//! Messages between nodes, as they were released. The core works with those of `peer.rs`.
 //!
 //! Messages are one-way, not RPCs: each travels in its own envelope, and the protocol tolerates loss, duplication and
 //! reordering.
@@ -138,7 +138,7 @@ impl Message {
     #[must_use]
     pub fn is_ordered(&self) -> bool {
         matches!(self, Self::Append { entries, probe, .. }
-            if !entries.is_empty() || !probe.prev_was_acknowledged())
+            if crate::peer::is_ordered(entries, *probe))
     }
 }
 

@@ -24,7 +24,7 @@
 use alloc::vec::Vec;
 
 use crate::{
-    LogIndex, LogPos, Message, NodeId, Term, Ticket, common::Common, raft::Raft, role::Role,
+    LogIndex, LogPos, NodeId, Term, Ticket, common::Common, peer::Message, raft::Raft, role::Role,
 };
 
 /// The condition that ends the voting restriction of a node that has lost part of its log.
@@ -116,8 +116,8 @@ impl Common {
     /// Requests the leader's last index. Called on every heartbeat until the leader responds.
     pub(crate) fn request_log_end(&mut self, leader: NodeId) {
         if self.quarantine.is_some() && !self.loss.has_log_end {
-            let had = LogIndex(self.log_end_request().0);
-            self.outbox.send(leader, self.term(), Message::Regressed { had });
+            let id = self.log_end_request();
+            self.outbox.send(leader, self.term(), Message::LogEnd { id });
         }
     }
 
@@ -156,36 +156,32 @@ impl Common {
 }
 
 impl Raft {
-    /// Handles [`Message::Regressed`]. From the leader, `had` bounds the entries that this node has lost. From a
-    /// follower, the message requests the leader's last index, and `had` is the request id.
+    /// Handles the request of a follower that has lost entries.
+    pub(crate) fn report_log_end(&mut self, to: NodeId, id: Ticket) {
+        let common = &mut self.common;
+        if let Role::Leader(leader) = &mut self.role
+            && common.is_known_member(to)
+        {
+            leader.on_reported_loss(to);
+            let response = Message::LogEndReply { id, index: common.log.last().index };
+            common.outbox.send(to, common.term(), response);
+        }
+    }
+
+    /// Handles the leader's notice that this node has lost entries up to `had`.
     pub(crate) fn on_regressed(&mut self, from: NodeId, had: LogIndex) {
         let common = &mut self.common;
-        let term = common.term();
-        match &mut self.role {
-            Role::Leader(leader) if common.is_known_member(from) => {
-                leader.on_reported_loss(from);
-                let response =
-                    Message::ReadIndexReply { id: Ticket(had.0), index: common.log.last().index };
-                common.outbox.send(from, term, response);
-            }
-            Role::Follower(follower)
-                if follower.follows(from)
-                    && common.config.quarantine
-                    && had > common.recovered() =>
-            {
-                common.loss.term = term;
-                common.set_quarantine(match common.quarantine {
-                    None => Some(Quarantine::Until(had)),
-                    Some(Quarantine::Until(before)) => Some(Quarantine::Until(before.max(had))),
-                    // The message may refer to an earlier loss, unlike the response to this boot's own request.
-                    Some(Quarantine::After(term)) => Some(Quarantine::After(term)),
-                });
-            }
-            Role::Follower(_)
-            | Role::PreCandidate(_)
-            | Role::Candidate(_)
-            | Role::Leader(_)
-            | Role::Halted => {}
+        if matches!(&self.role, Role::Follower(follower) if follower.follows(from))
+            && common.config.quarantine
+            && had > common.recovered()
+        {
+            common.loss.term = common.term();
+            common.set_quarantine(match common.quarantine {
+                None => Some(Quarantine::Until(had)),
+                Some(Quarantine::Until(before)) => Some(Quarantine::Until(before.max(had))),
+                // The message may refer to an earlier loss, unlike the response to this boot's own request.
+                Some(Quarantine::After(term)) => Some(Quarantine::After(term)),
+            });
         }
     }
 }

@@ -11,10 +11,11 @@ use core::time::Duration;
 use alloc::{sync::Arc, vec::Vec};
 
 use crate::{
-    Attributes, Config, Effect, Effects, Entry, Envelope, FatalError, FetchFailed, FetchId, Input,
-    Membership, MembershipChange, Message, Micros, NodeId, ProbeId, Recovered, Reject, RoleChange,
-    RoleKind, StartError, Status, Term, Ticket,
+    Attributes, Config, Effect, Effects, Entry, FatalError, FetchFailed, FetchId, Input,
+    Membership, MembershipChange, Micros, NodeId, Recovered, Reject, RoleChange, RoleKind,
+    StartError, Status, Term, Ticket,
     common::Common,
+    peer::{Message, Packet},
     read_index::Requester,
     role::{ElectionTimer, Follower, Role, leader::AppendResponse},
 };
@@ -87,7 +88,7 @@ impl Raft {
     pub fn step(&mut self, now: Micros, input: Input) {
         self.common.now = self.common.now.max(now);
         match input {
-            Input::Message(envelope) => self.on_message(envelope),
+            Input::Message(envelope) => self.on_message(self.interpret(envelope.into())),
             Input::Propose { ticket, commands } => match &mut self.role {
                 Role::Leader(leader) => leader.on_propose(&mut self.common, ticket, commands),
                 Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) | Role::Halted => {
@@ -285,8 +286,15 @@ impl Raft {
         }
     }
 
-    fn on_message(&mut self, envelope: Envelope) {
-        let Envelope { from, to, term, msg } = envelope;
+    /// Like [`step`](Self::step) with [`Input::Message`].
+    #[doc(hidden)]
+    pub fn receive(&mut self, now: Micros, packet: Packet) {
+        self.common.now = self.common.now.max(now);
+        self.on_message(packet);
+    }
+
+    fn on_message(&mut self, packet: Packet) {
+        let Packet { from, to, term, msg } = packet;
         if matches!(self.role, Role::Halted) {
             return;
         }
@@ -318,11 +326,13 @@ impl Raft {
                 if let Role::Leader(leader) = &mut self.role {
                     let response = AppendResponse { from, probe, echo, read };
                     leader.on_ok(&mut self.common, response, matched, promise);
-                } else if let Role::Follower(follower) = &mut self.role
+                }
+            }
+            Message::Durable { index, read } => {
+                if let Role::Follower(follower) = &mut self.role
                     && follower.follows(from)
-                    && probe == ProbeId::NONE
                 {
-                    follower.on_announcement(&self.common, matched, Ticket(read.0));
+                    follower.on_announcement(&self.common, index, read);
                 }
             }
             Message::AppendReject { probe, hint, echo, read } => {
@@ -340,21 +350,27 @@ impl Raft {
                     && self.common.membership().contains(from)
                 {
                     leader.on_follower_read(&mut self.common, from, id);
-                } else {
-                    self.report_applied(from, id);
                 }
             }
             Message::ReadIndexReply { id, index } => {
-                if let Role::Leader(leader) = &mut self.role {
-                    leader.on_peer_applied(self.common.now, from, index);
-                } else if let Role::Follower(follower) = &mut self.role
+                if let Role::Follower(follower) = &mut self.role
                     && follower.follows(from)
                 {
-                    if id == self.common.log_end_request() {
-                        self.common.on_log_end(index);
-                    } else {
-                        follower.on_read_index(&mut self.common, id, index);
-                    }
+                    follower.on_read_index(&mut self.common, id, index);
+                }
+            }
+            Message::Applied => self.report_applied(from),
+            Message::AppliedReply { index } => {
+                if let Role::Leader(leader) = &mut self.role {
+                    leader.on_peer_applied(self.common.now, from, index);
+                }
+            }
+            Message::LogEnd { id } => self.report_log_end(from, id),
+            Message::LogEndReply { id, index } => {
+                if matches!(&self.role, Role::Follower(follower) if follower.follows(from))
+                    && id == self.common.log_end_request()
+                {
+                    self.common.on_log_end(index);
                 }
             }
             Message::TimeoutNow { at } => self.on_timeout_now(from, at),
@@ -394,6 +410,11 @@ impl Raft {
             | Message::ReadIndexReply { .. }
             | Message::TimeoutNow { .. }
             | Message::Regressed { .. }
+            | Message::Durable { .. }
+            | Message::Applied
+            | Message::AppliedReply { .. }
+            | Message::LogEnd { .. }
+            | Message::LogEndReply { .. }
             | Message::SnapshotUnderWay { .. } => term == own,
             // A stale leader or candidate must learn the new term, and a removal is valid in every term.
             Message::Append { .. }

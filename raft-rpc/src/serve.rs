@@ -30,7 +30,7 @@ use std::{
 
 use bytes::BytesMut;
 use futures::{Sink as _, Stream as _, StreamExt as _, stream::FuturesUnordered};
-use kv_types::Since;
+use kv_types::{Since, legacy};
 use serde::{Serialize, de::DeserializeOwned};
 use tarpc::{ClientMessage, RequestName, Response as RpcResponse, ServerError, server::Serve};
 
@@ -50,9 +50,6 @@ pub struct AnswerDelay {
 /// batch of messages would cost a response packet and a wake-up, which is most of an idle node's work.
 pub const DELIVER_ANSWER_DELAY: AnswerDelay =
     AnswerDelay { count: 12, time: Duration::from_millis(400) };
-
-/// The bit of a request id that marks a probe, whose response flushes all that are delayed.
-pub(crate) const PROBE: u64 = 1 << 63;
 
 /// Serves one connection until the client closes it, or until `stop` completes and every request
 /// in flight has its response.
@@ -94,6 +91,25 @@ where
     Resp: Serialize + Since,
     S: Serve<Req = Req, Resp = Resp> + Clone,
 {
+    let is_probe = |id, _request: &Req| legacy::is_probe(id);
+    serve_probed(transport, handler, in_flight_max, overloaded, delay, is_probe, stop).await
+}
+
+/// Like [`serve_with_delay`]. `is_probe` tells from a request and its id whether its response flushes all that are delayed.
+pub(crate) async fn serve_probed<Req, Resp, S>(
+    transport: ServerTransport<Req, Resp>,
+    handler: S,
+    in_flight_max: usize,
+    overloaded: impl Fn(&Req) -> Option<Resp>,
+    delay: Option<AnswerDelay>,
+    is_probe: impl Fn(u64, &Req) -> bool,
+    stop: impl Future<Output = ()>,
+) -> Result<(), FrameError>
+where
+    Req: DeserializeOwned + RequestName,
+    Resp: Serialize + Since,
+    S: Serve<Req = Req, Resp = Resp> + Clone,
+{
     let mut transport = pin!(transport);
     let mut stop = pin!(stop);
     let mut stopping = false;
@@ -109,13 +125,13 @@ where
             while let Poll::Ready(ready) = transport.as_mut().poll_ready(cx) {
                 ready?;
                 writable = true;
-                let Poll::Ready(Some((request_id, message))) = running.poll_next_unpin(cx) else {
+                let Poll::Ready(Some((request_id, was_probe, message))) = running.poll_next_unpin(cx) else {
                     break;
                 };
                 send(transport.as_mut(), RpcResponse { request_id, message })?;
                 has_grown |= transport.write_buffer().len() > KEPT_WRITE_BYTES;
                 unflushed.count += 1;
-                unflushed.has_probe |= request_id & PROBE != 0;
+                unflushed.has_probe |= was_probe;
                 (progressed, writable) = (true, false);
             }
             if writable && !stopping {
@@ -132,11 +148,12 @@ where
                             send(transport.as_mut(), response)?;
                             unflushed.count += 1;
                         } else {
+                            let was_probe = is_probe(request.id, &request.message);
                             let answer = handler.clone().serve(request.context, request.message);
                             running.push(async move {
                                 let answer = answer.await;
                                 drop(room);
-                                (request.id, answer)
+                                (request.id, was_probe, answer)
                             });
                         }
                     }

@@ -14,8 +14,8 @@ use tokio::time::timeout;
 
 use crate::{
     ClusterId, ForwardClient, FrameError, HandshakeError, Hello, KvClient, NoCommonVersion,
-    PeerClient, Purpose, Refusal, RepairsClient, SendBacklog, SnapshotsClient, client_transport,
-    codec::pacing::{PACING_SINCE, Paced},
+    PeerClient, Purpose, Refusal, RepairsClient, SnapshotsClient, client_transport,
+    codec::pacing::{PACING_SINCE, Paced, SendBacklog},
     handshake,
 };
 
@@ -188,36 +188,11 @@ pub async fn connect_forward(
     expected: NodeId,
     options: &ConnectOptions,
 ) -> Result<Connection<ForwardClient>, ConnectError> {
-    let connected = connect_forward_with_backlog(connector, address, ours, expected, options).await;
-    connected.map(|(connection, _backlog)| connection)
-}
-
-/// Like [`connect_forward`], and also returns the connection's backlog. It stays empty before protocol version 10.
-///
-/// # Errors
-/// Fails if the connection or the handshake fails.
-pub async fn connect_forward_with_backlog(
-    connector: &dyn Connector,
-    address: &str,
-    ours: &Hello,
-    expected: NodeId,
-    options: &ConnectOptions,
-) -> Result<(Connection<ForwardClient>, SendBacklog), ConnectError> {
-    let (ours, backlog) =
-        (Hello { purpose: Purpose::Forward, ..ours.clone() }, SendBacklog::default());
-    let (mut io, server, version) =
-        connect_unpaced(connector, address, &ours, Some(expected), options).await?;
-    if version >= PACING_SINCE {
-        io = Box::new(
-            Paced::dialler(io, version, options.max_frame_bytes).report_to(backlog.clone()),
-        );
-    }
+    let ours = Hello { purpose: Purpose::Forward, ..ours.clone() };
+    let (io, server, version) = connect(connector, address, &ours, Some(expected), options).await?;
     let new =
         ForwardClient::new(config(options), client_transport(io, version, options.max_frame_bytes));
-    Ok((
-        Connection { client: new.client, server, version, dispatch: Box::pin(new.dispatch) },
-        backlog,
-    ))
+    Ok(Connection { client: new.client, server, version, dispatch: Box::pin(new.dispatch) })
 }
 
 /// Connects to the peer port of node `expected` at `address` to fetch a snapshot.
@@ -258,14 +233,13 @@ pub async fn connect_repairs(
     Ok(Connection { client: new.client, server, version, dispatch: Box::pin(new.dispatch) })
 }
 
-fn config(options: &ConnectOptions) -> tarpc::client::Config {
+pub(crate) fn config(options: &ConnectOptions) -> tarpc::client::Config {
     let mut config = tarpc::client::Config::default();
     config.max_in_flight_requests = options.in_flight_max;
     config.pending_request_buffer = options.waiting_max;
     config
 }
 
-/// Like [`connect_unpaced`], but paces a connection between nodes if its version allows.
 async fn connect(
     connector: &dyn Connector,
     address: &str,
@@ -273,10 +247,24 @@ async fn connect(
     expected: Option<NodeId>,
     options: &ConnectOptions,
 ) -> Result<(Io, Hello, u16), ConnectError> {
+    connect_paced(connector, address, ours, expected, options, None).await
+}
+
+/// Like [`connect_unpaced`], but paces a connection between nodes if its version allows.
+pub(crate) async fn connect_paced(
+    connector: &dyn Connector,
+    address: &str,
+    ours: &Hello,
+    expected: Option<NodeId>,
+    options: &ConnectOptions,
+    backlog: Option<&SendBacklog>,
+) -> Result<(Io, Hello, u16), ConnectError> {
     let (mut io, server, version) =
         connect_unpaced(connector, address, ours, expected, options).await?;
     if ours.purpose != Purpose::Client && version >= PACING_SINCE {
-        io = Box::new(Paced::dialler(io, version, options.max_frame_bytes));
+        io = Box::new(
+            Paced::dialler(io, version, options.max_frame_bytes).report_to(backlog.cloned()),
+        );
     }
     Ok((io, server, version))
 }

@@ -2,8 +2,7 @@
 //! that its version introduced. Any difference breaks compatibility with released programs.
 //!
 //! The protocol grows by appending an enum variant, a service method, or a field to a struct wrapped in `Growing`; see
-//! `PROTOCOL.md`. `BLESS=overwrite cargo test -p raft-rpc --test protocol` rewrites the file of the newest version while that
-//! is unreleased. Earlier files are never rewritten.
+//! `PROTOCOL.md`. These files are never rewritten. `nodes.rs` covers version 11.
 //!
 //! `v6.txt` holds each `Hello` as release 0.1.0 sent it, and a separate test checks that the current encoding starts
 //! with the same bytes. `v7.txt` holds it with its extension.
@@ -34,9 +33,6 @@ fn messages_match_golden_bytes() {
         };
         for sample in samples.iter().filter(written) {
             writeln!(found, "{}\n  {}", sample.name, hex(&sample.bytes)).expect("a string grows");
-        }
-        if version == NEWEST_VERSION && std::env::var_os("BLESS").is_some() {
-            std::fs::write(&path, &found).expect("the golden file can be written");
         }
         let mut expected = std::fs::read_to_string(&path).expect("the golden file is there");
         for name in GROWN.iter().filter(|_| version < NEWEST_VERSION) {

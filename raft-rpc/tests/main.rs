@@ -4,5 +4,6 @@ mod connections;
 mod golden;
 mod messages;
 mod mutation;
+mod nodes;
 mod slow_links;
 mod versions;

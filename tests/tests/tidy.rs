@@ -362,6 +362,33 @@ fn s3_client_is_built_only_where_it_is_used() {
     assert!(with.contains("object_store") && with.contains("reqwest"), "the names are real ones");
 }
 
+/// Old nodes and clients rely on these conventions, so a second place that knows them would be a second protocol.
+#[test]
+fn only_the_legacy_module_knows_tags_and_borrowed_bits() {
+    let conventions =
+        ["needed: 0", "needed: needed @", "waits for memory:", "\"answer\"", "1 << 31"];
+    let parsers = ["starts_with(", "contains(", "strip_prefix(", "split_once("];
+    let layers = "kv-types raft-rpc kv-state kv-replica kv-node etcd-gateway kv-client-core";
+    let is_checked = |name: &str| {
+        layers.split(' ').any(|layer| name.contains(&format!("{layer}/src/")))
+            && !name.contains("/legacy/")
+            && !name.contains("tests")
+    };
+    let mut wrong = Vec::new();
+    for path in rust_files().iter().filter(|path| is_checked(&shown(path))) {
+        let text = fs::read_to_string(path).unwrap();
+        for line in text.lines().take_while(|line| *line != "mod tests {") {
+            let parses = |field| parsers.iter().any(|it| line.contains(&format!("{field}.{it}")));
+            if conventions.iter().any(|it| line.contains(it))
+                || ["reason", "advice", "alarm"].into_iter().any(parses)
+            {
+                wrong.push(format!("{}: {}", shown(path), line.trim()));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
 #[test]
 fn every_file_has_a_module_header() {
     let without: Vec<String> = rust_files()

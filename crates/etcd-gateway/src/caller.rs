@@ -10,12 +10,9 @@ use std::{
 
 use futures::{Stream, StreamExt as _, stream};
 use kv_node::service::{Account, Charge, NodeView, Op, Operation, RequestContext, Service};
-use kv_state::{
-    access::Need,
-    jobs::{Answer, Applied},
-};
+use kv_state::{access::Need, jobs::Applied};
 use kv_types::{
-    Consistency, GetRequest, Request, Response, TransactionResult, WireError, WriteOperation,
+    Consistency, Fault, GetRequest, Outcome, Request, Response, Success, WriteOperation,
     WriteRequest,
 };
 use tonic::Status;
@@ -90,7 +87,7 @@ impl Caller {
     }
 
     /// Like [`call`](Self::call), but leaves the error untranslated.
-    pub(crate) fn call_native(&self, request: Request) -> impl Future<Output = Answer> {
+    pub(crate) fn call_native(&self, request: Request) -> impl Future<Output = Outcome<Response>> {
         self.service().call(&self.ctx, Op::new(request, self.timeout))
     }
 
@@ -104,14 +101,15 @@ impl Caller {
         &self,
         operation: WriteOperation,
     ) -> GrpcResult<(u64, bool, Response)> {
-        match self.write(operation).await? {
-            Response::Transaction { revision, result } => {
-                let TransactionResult { succeeded, mut results } = result.into_inner();
-                let response = results.pop().ok_or_else(|| errors::internal("empty response"))?;
-                Ok((revision, succeeded, response))
+        let op = self.op(Request::Write(WriteRequest { tag: None, operation }));
+        let result = self.service().call_in_full(&self.ctx, op).await;
+        match result.map_err(|error| self.status(&error))?.0 {
+            Success::AtRevision { response, revision, has_effect } => {
+                Ok((revision, has_effect, response))
             }
             // Neither a retry nor a leader of release 0.4.0 reports the revision. A later one still includes the write.
-            response => {
+            success @ (Success::Response(_) | Success::Withheld(_)) => {
+                let response = success.into_response().map_err(|error| self.status(&error))?;
                 self.service().catch_up().await;
                 Ok((self.revision(), true, response))
             }
@@ -119,15 +117,15 @@ impl Caller {
     }
 
     /// Translates an error of the node.
-    pub(crate) fn status(&self, error: &WireError) -> Status {
+    pub(crate) fn status(&self, error: &Fault) -> Status {
         match error {
-            WireError::Denied { .. } if self.ctx.is_anonymous() => errors::unauthenticated(),
+            Fault::Denied { .. } if self.ctx.is_anonymous() => errors::unauthenticated(),
             error => status_of(error),
         }
     }
 
     /// Records a rejection by the gateway, and translates it.
-    pub(crate) fn reject(&self, error: &WireError) -> Status {
+    pub(crate) fn reject(&self, error: &Fault) -> Status {
         self.service().reject(&self.ctx, self.operation, error);
         self.status(error)
     }
@@ -136,7 +134,7 @@ impl Caller {
     pub(crate) fn reject_size(&self, size: usize, limit: usize, setting: &str) -> Status {
         let (node, what, setting) =
             (self.view().id().get(), "request".to_owned(), setting.to_owned());
-        self.reject(&WireError::TooLarge {
+        self.reject(&Fault::TooLarge {
             node,
             what,
             size: size as u64,

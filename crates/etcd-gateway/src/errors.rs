@@ -6,12 +6,8 @@ use std::{
     sync::Arc,
 };
 
-use kv_state::response_size::RESPONSE;
-use kv_types::{Response, WireError, cause::Cause};
+use kv_types::{Fault, LoginRefusal, Response};
 use tonic::{Code, Status};
-
-/// The setting for the memory budget.
-pub(crate) const CLIENT_MEMORY: &str = "limits.client-memory";
 
 /// The result of a gRPC method.
 pub(crate) type GrpcResult<T> = Result<T, Status>;
@@ -49,9 +45,9 @@ pub(crate) fn invalid(text: &str) -> Status {
 }
 
 /// Returns the error to record for a [`rejected`] request.
-pub(crate) fn unrecorded(status: &Status) -> Option<WireError> {
+pub(crate) fn unrecorded(status: &Status) -> Option<Fault> {
     let is_unrecorded = status.source()?.is::<Unrecorded>();
-    is_unrecorded.then(|| WireError::BadInput { reason: status.message().to_owned() })
+    is_unrecorded.then(|| Fault::BadInput { reason: status.message().to_owned() })
 }
 
 /// Returns an internal error, such as a failure to encode or decode a message.
@@ -113,6 +109,11 @@ pub(crate) fn response_lost(reason: &str) -> Status {
     error(Code::Internal, &format!("the write was {reason}"))
 }
 
+fn response_too_large(limit: u64, advice: &str) -> Status {
+    let message = format!("the response is larger than {} MiB: {advice}", limit >> 20);
+    error(Code::ResourceExhausted, &message)
+}
+
 pub(crate) fn no_leader() -> Status {
     error(Code::Unavailable, "no leader")
 }
@@ -131,51 +132,43 @@ pub(crate) fn cancel_reason(status: &Status) -> String {
 }
 
 /// Translates a native error into its etcd equivalent.
-pub(crate) fn status_of(native: &WireError) -> Status {
+pub(crate) fn status_of(native: &Fault) -> Status {
     match native {
-        WireError::NotLeader { .. } | WireError::NoLeader { .. } => no_leader(),
-        WireError::Overloaded { .. } => error(Code::ResourceExhausted, "too many requests"),
-        WireError::OutcomeUnknown { reason, .. }
-            if Cause::of(native) == Some(Cause::ResponseLost) =>
-        {
-            response_lost(reason)
+        Fault::NotLeader { .. } | Fault::NoLeader { .. } => no_leader(),
+        Fault::Overloaded { .. } => error(Code::ResourceExhausted, "too many requests"),
+        Fault::ResponseLost { revision, reason, .. } => {
+            response_lost(&format!("applied at revision {revision}, but {reason}"))
         }
-        WireError::Timeout { .. }
-        | WireError::OutcomeUnknown { .. }
-        | WireError::TooStale { .. } => timed_out(),
-        WireError::TooLarge { what, limit, setting, .. } if what == RESPONSE => {
-            let advice = match setting.as_str() {
-                CLIENT_MEMORY => {
-                    "request fewer keys at a time, with a limit, or raise `limits.client-memory`"
-                }
-                _ => {
-                    "request fewer keys at a time, with a limit or a smaller range; nothing was written"
-                }
-            };
-            error(
-                Code::ResourceExhausted,
-                &format!("the response is larger than {} MiB: {advice}", limit >> 20),
-            )
+        Fault::Timeout { .. } | Fault::OutcomeUnknown { .. } | Fault::TooStale { .. } => {
+            timed_out()
         }
-        WireError::TooLarge { .. } => too_large(),
-        WireError::BadInput { reason } => bad_input(reason),
-        WireError::Compacted { .. } => compacted(),
-        WireError::FutureRevision { .. } => future_revision(),
-        WireError::ShuttingDown { .. } => stopped(),
-        WireError::Storage { .. } => error(Code::DataLoss, "corrupt cluster"),
-        WireError::NoSpace { .. } => {
+        Fault::ResponseTooLarge { limit, .. } => response_too_large(
+            *limit,
+            "request fewer keys at a time, with a limit or a smaller range; nothing was written",
+        ),
+        Fault::ResponseExceedsMemory { limit, .. } => response_too_large(
+            *limit,
+            "request fewer keys at a time, with a limit, or raise `limits.client-memory`",
+        ),
+        Fault::TooLarge { .. } => too_large(),
+        Fault::BadInput { reason } => bad_input(reason),
+        Fault::Compacted { .. } => compacted(),
+        Fault::FutureRevision { .. } => future_revision(),
+        Fault::ShuttingDown { .. } => stopped(),
+        Fault::Storage { .. } => error(Code::DataLoss, "corrupt cluster"),
+        Fault::DiskFull { .. } | Fault::QuotaExceeded { .. } => {
             error(Code::ResourceExhausted, "mvcc: database space exceeded")
         }
-        WireError::LeaseNotFound { .. } => error(Code::NotFound, "requested lease not found"),
-        WireError::Denied { .. } => error(Code::PermissionDenied, "permission denied"),
-        WireError::LoginRefused { .. } if Cause::of(native) == Some(Cause::StaleToken) => {
+        Fault::LeaseNotFound { .. } => error(Code::NotFound, "requested lease not found"),
+        Fault::Denied { .. } => error(Code::PermissionDenied, "permission denied"),
+        Fault::LoginRefused { reason: LoginRefusal::StaleToken, .. } => {
             bad_input("revision of auth store is old")
         }
-        WireError::LoginRefused { .. } => error(Code::Unauthenticated, "invalid auth token"),
-        WireError::ChangeRefused { reason, .. } => error(Code::FailedPrecondition, reason),
-        WireError::Unsupported { reason, advice, .. } => {
+        Fault::LoginRefused { .. } => error(Code::Unauthenticated, "invalid auth token"),
+        Fault::ChangeRefused { reason, .. } => error(Code::FailedPrecondition, &reason.to_string()),
+        Fault::Unsupported { reason, advice, .. } => {
             Status::failed_precondition(format!("{reason}: {advice}"))
         }
-        WireError::SessionExpired { .. } | WireError::BadSequence { .. } => internal(native),
+        Fault::SessionExpired { .. } | Fault::BadSequence { .. } => internal(native),
     }
 }

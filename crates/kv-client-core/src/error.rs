@@ -10,7 +10,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use kv_types::WireError;
+use kv_types::{Fault, WireError};
 
 /// The result of a call.
 ///
@@ -302,108 +302,84 @@ impl Error {
 
     /// Converts a node's final error. `effect` is that of the earlier attempts of the same call.
     pub(crate) fn from_wire(error: &WireError, effect: Effect) -> Self {
-        let (kind, hint, retry_after) = match error {
-            WireError::Unsupported { advice, .. } => {
-                (ErrorKind::Unsupported, advice.as_str(), None)
-            }
-            WireError::Denied { advice, .. } => (ErrorKind::Denied, advice.as_str(), None),
-            WireError::LoginRefused { retry_after_ms, .. } => {
+        let fault = Fault::from(error.clone());
+        let (kind, hint, retry_after) = match &fault {
+            Fault::Unsupported { advice, .. } => (ErrorKind::Unsupported, advice.as_str(), None),
+            Fault::Denied { advice, .. } => (ErrorKind::Denied, advice.as_str(), None),
+            Fault::LoginRefused { retry_after_ms, .. } => {
                 let wait = Duration::from_millis((*retry_after_ms).into());
                 (ErrorKind::Denied, LOGIN_HINT, Some(wait).filter(|wait| !wait.is_zero()))
             }
-            WireError::NotLeader { .. } | WireError::NoLeader { .. } => (
+            Fault::NotLeader { .. } | Fault::NoLeader { .. } => (
                 ErrorKind::NoLeader,
                 "`kvctl status` shows which nodes are down; stale reads still work",
                 None,
             ),
-            WireError::Overloaded { retry_after_ms, .. } => (
+            Fault::Overloaded { retry_after_ms, .. } => (
                 ErrorKind::Overloaded,
                 "retry later, or send fewer requests at once",
                 Some(Duration::from_millis(u64::from(*retry_after_ms))),
             ),
-            WireError::Timeout { .. } => {
+            Fault::Timeout { .. } => {
                 (ErrorKind::Timeout, "raise the timeout, or reduce the load", None)
             }
-            WireError::OutcomeUnknown { .. } => (ErrorKind::OutcomeUnknown, UNKNOWN_HINT, None),
-            WireError::TooLarge { .. } => {
+            Fault::OutcomeUnknown { .. } | Fault::ResponseLost { .. } => {
+                (ErrorKind::OutcomeUnknown, UNKNOWN_HINT, None)
+            }
+            Fault::TooLarge { .. }
+            | Fault::ResponseTooLarge { .. }
+            | Fault::ResponseExceedsMemory { .. } => {
                 (ErrorKind::TooLarge, "split it, or raise the limit on every node", None)
             }
-            WireError::BadInput { .. } => (ErrorKind::BadInput, "correct the request", None),
-            WireError::Compacted { .. } => {
+            Fault::BadInput { .. } => (ErrorKind::BadInput, "correct the request", None),
+            Fault::Compacted { .. } => {
                 (ErrorKind::Compacted, "use that revision or a newer one", None)
             }
-            WireError::FutureRevision { .. } => (
+            Fault::FutureRevision { .. } => (
                 ErrorKind::FutureRevision,
                 "check the number; a node that lags behind may not have that revision yet",
                 None,
             ),
-            WireError::SessionExpired { .. } => (ErrorKind::OutcomeUnknown, UNKNOWN_HINT, None),
-            WireError::BadSequence { .. } => {
+            Fault::SessionExpired { .. } => (ErrorKind::OutcomeUnknown, UNKNOWN_HINT, None),
+            Fault::BadSequence { .. } => {
                 (ErrorKind::Protocol, "create a new client, and report this as a bug", None)
             }
-            WireError::TooStale { .. } => {
+            Fault::TooStale { .. } => {
                 (ErrorKind::TooStale, "allow older data, or ask another node", None)
             }
-            WireError::ShuttingDown { .. } => {
+            Fault::ShuttingDown { .. } => {
                 (ErrorKind::Unavailable, "ask another node, or wait until this one is back", None)
             }
-            WireError::Storage { .. } => {
+            Fault::Storage { .. } => {
                 (ErrorKind::Storage, "see the node's log and the alarms in kvctl status", None)
             }
-            WireError::ChangeRefused { .. } => (
+            Fault::ChangeRefused { .. } => (
                 ErrorKind::Refused,
                 "`kvctl members list` shows the members, `kvctl status` which of them are up",
                 None,
             ),
-            // No disk space is needed if the limit is the quota.
-            WireError::NoSpace { needed: 0, .. } => (
+            Fault::QuotaExceeded { .. } => (
                 ErrorKind::NoSpace,
                 "delete keys and compact their history (`kvctl del`, `kvctl compact`), or raise `quota.size`",
                 None,
             ),
-            WireError::NoSpace { .. } => (
+            Fault::DiskFull { .. } => (
                 ErrorKind::NoSpace,
                 "free some disk space; writes then resume by themselves, reads still work",
                 None,
             ),
-            WireError::LeaseNotFound { .. } => {
+            Fault::LeaseNotFound { .. } => {
                 (ErrorKind::LeaseNotFound, "create a new lease, and write its keys again", None)
             }
         };
-        let message = match error {
-            WireError::TooLarge { node, what, size, limit, setting } => {
-                format!(
-                    "{what} is {}, limit is {} ({setting} on node {node})",
-                    bytes_text(*size),
-                    bytes_text(*limit)
-                )
-            }
-            WireError::NoSpace { node, free, needed: needed @ 1.. } => {
-                format!(
-                    "the disk of node {node} is full: {} free, {} needed",
-                    bytes_text(*free),
-                    bytes_text(*needed)
-                )
-            }
-            WireError::NoSpace { needed: 0, .. }
-            | WireError::NotLeader { .. }
-            | WireError::NoLeader { .. }
-            | WireError::Overloaded { .. }
-            | WireError::Timeout { .. }
-            | WireError::OutcomeUnknown { .. }
-            | WireError::BadInput { .. }
-            | WireError::Compacted { .. }
-            | WireError::FutureRevision { .. }
-            | WireError::SessionExpired { .. }
-            | WireError::BadSequence { .. }
-            | WireError::TooStale { .. }
-            | WireError::ShuttingDown { .. }
-            | WireError::Storage { .. }
-            | WireError::LeaseNotFound { .. }
-            | WireError::Unsupported { .. }
-            | WireError::Denied { .. }
-            | WireError::LoginRefused { .. }
-            | WireError::ChangeRefused { .. } => error.to_string(),
+        let message = if let WireError::TooLarge { node, what, size, limit, setting } = error {
+            let (size, limit) = (bytes_text(*size), bytes_text(*limit));
+            format!("{what} is {size}, limit is {limit} ({setting} on node {node})")
+        } else if let Fault::DiskFull { node, free, needed } = fault {
+            let (free, needed) = (bytes_text(free), bytes_text(needed));
+            format!("the disk of node {node} is full: {free} free, {needed} needed")
+        } else {
+            error.to_string()
         };
         let mut made = Self::new(kind, effect, message, hint);
         made.inner.retry_after = retry_after;

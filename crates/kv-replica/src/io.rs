@@ -16,12 +16,16 @@ use kv_state::{
     LeaseNews,
     jobs::{Answer, ApplyDone, ApplyJob},
 };
-use raft_core::{Envelope, FatalError, LogIndex, MembershipChange, NodeId, RoleChange};
+use kv_types::Outcome;
+use raft_core::{
+    Envelope, FatalError, LogIndex, MembershipChange, NodeId, RoleChange, peer::Packet,
+};
 use raft_log::{FetchDone, FetchJob, LogDone, LogJob};
 
 use crate::{
     capacity::space::Space,
-    membership::{changes::InForce, levels::PeerProgram},
+    membership::{changes::InForce, levels::PeerProgram, named::Plan},
+    repair::RepairReport,
     snapshot::{MadeSnapshot, SnapshotJob, SnapshotNews},
 };
 
@@ -103,6 +107,57 @@ pub enum ConsensusInput<W> {
     LinkCongested(NodeId),
     /// This node has made a snapshot, whose receivers will need the log that follows it.
     SnapshotMade(MadeSnapshot),
+}
+
+/// An input that a node's own drivers give to [`Consensus`](crate::Consensus). Unlike the released enum, it may grow.
+#[derive(Debug)]
+pub enum ReplicaInput<W> {
+    /// One of the released inputs.
+    Released(ConsensusInput<W>),
+    /// A message from a peer whose identity has been verified.
+    Packet(Packet),
+    /// A request for the status of one lease, which only the leader can serve.
+    LookUpLease {
+        /// The id of the lease.
+        lease: u64,
+        /// The caller waiting for the response.
+        waiter: W,
+    },
+    /// Like [`ConsensusInput::ChangeMembership`], with names and URLs.
+    ChangeMembership {
+        /// The changes.
+        plan: Plan,
+        /// The caller waiting for the response.
+        waiter: W,
+    },
+    /// The result of [`Repairer::round`](crate::Repairer::round).
+    Repair(RepairReport),
+    /// Starts to remove all current entries from the disk. A leader keeps them until its reachable followers have them.
+    /// [`LogWriter::purged`](raft_log::LogWriter::purged) shows the result.
+    PurgeLog,
+    /// The writes that a peer forwards take long to arrive. See [`raft_core::Raft::report_slow_forwarding`].
+    SlowForwarding(NodeId),
+}
+
+impl<W> From<ConsensusInput<W>> for ReplicaInput<W> {
+    fn from(input: ConsensusInput<W>) -> Self {
+        Self::Released(input)
+    }
+}
+
+/// The messages and the results of a flush. [`Outputs::send`] and [`Outputs::answers`] are their released forms.
+#[derive(Debug)]
+pub struct Outbox<W> {
+    /// Messages for peers. They may be sent immediately, reordered or dropped.
+    pub packets: Vec<Packet>,
+    /// Results for callers, mostly errors: overload, no leader, lost leadership.
+    pub outcomes: Vec<(W, Outcome)>,
+}
+
+impl<W> Default for Outbox<W> {
+    fn default() -> Self {
+        Self { packets: Vec::new(), outcomes: Vec::new() }
+    }
 }
 
 /// The work requested by [`Consensus`](crate::Consensus). The driver drains and reuses it between calls.

@@ -40,7 +40,7 @@ mod txn;
 mod user;
 mod validation;
 
-pub use apply::{applier::Applier, withheld::Withheld};
+pub use apply::{applier::Applier, withheld};
 pub use apply_error::ApplyError;
 pub use command::{first_key::first_key, growth::adds_data, transaction_codec::written_twice};
 pub use counters::CounterFloors;

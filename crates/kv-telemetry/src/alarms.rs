@@ -21,7 +21,7 @@
 //!
 //! [`Alarms::update`] does no I/O and reads no clock.
 
-use kv_types::cause::QUOTA_TAG;
+use kv_types::legacy::{QUOTA_ALARM, connection_alarm};
 use std::{fmt, time::Duration};
 
 use kv_replica::{RESUME_PERCENT, Usage, WARN_PERCENT};
@@ -289,10 +289,7 @@ fn evaluate(kind: Kind, sample: &Sample) -> Finding {
         }),
         Kind::PeerDown => after_grace_period(!sample.peers_down.is_empty(), || {
             let down: Vec<String> = sample.peers_down.iter().map(ToString::to_string).collect();
-            format!(
-                "no connection to node {}: see whether it runs and can be reached",
-                down.join(", ")
-            )
+            connection_alarm(down.join(", "), "see whether it runs and can be reached")
         }),
         Kind::PlainText if sample.lacks_certificate => Finding::Bad {
             text: "the cluster requires TLS, but this node has no certificate and takes connections without: see `kvctl tls node`"
@@ -330,7 +327,7 @@ pub fn quota_exceeded(usage: Usage) -> String {
 fn quota_text(usage: Usage, consequence: &str) -> String {
     let [used, quota] = [usage.used, usage.quota].map(|bytes| bytes as f64 / f64::from(1 << 20));
     format!(
-        "the data takes {used:.1} MiB, and {QUOTA_TAG} {quota:.1} MiB; {consequence}: delete keys and discard their history (`kvctl compact`), or raise the quota"
+        "the data takes {used:.1} MiB, and {QUOTA_ALARM} {quota:.1} MiB; {consequence}: delete keys and discard their history (`kvctl compact`), or raise the quota"
     )
 }
 

@@ -13,8 +13,10 @@ use serde::{Deserialize, Serialize};
 
 /// The oldest protocol version that this release supports. Until release 2.0, it is that of release 0.1.0.
 pub const OLDEST_VERSION: u16 = 6;
-/// The newest protocol version that this release supports.
+/// The newest protocol version of the public services. Nodes use a later one among themselves.
 pub const NEWEST_VERSION: u16 = 10;
+/// The protocol version in which nodes exchange [`Outcome`](crate::Outcome)s and packets, rather than the released types.
+pub const TYPED_VERSION: u16 = 11;
 
 /// The release to assume for a peer that does not report one.
 pub const UNNAMED_RELEASE: &str = "0.1.0";
@@ -27,10 +29,11 @@ pub const fn first_release(version: u16) -> &'static str {
         7 => "0.2.0",
         8 => "0.3.0",
         9 => "0.4.0",
-        _ => "0.5.0",
+        10 => "0.5.0",
+        _ => "0.6.0",
     }
 }
-const _: () = assert!(NEWEST_VERSION == 10, "name the release of a new version above");
+const _: () = assert!(TYPED_VERSION == 11, "name the release of a new version above");
 
 /// The protocol versions that one end of a connection supports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -42,7 +45,7 @@ pub struct Versions {
 }
 
 impl Versions {
-    /// The versions of this release.
+    /// The versions of the public services of this release.
     pub const OURS: Self = Self { lowest: OLDEST_VERSION, highest: NEWEST_VERSION };
     /// The versions of release 0.1.0, which does not report any.
     pub const UNNAMED: Self = Self { lowest: 6, highest: 6 };

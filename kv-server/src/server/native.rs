@@ -7,7 +7,9 @@ use kv_node::service::{
     ConnInfo, Format, Operation, Protocol, RequestContext, Service, overloaded,
 };
 use kv_state::{jobs::Answer, response_size::fit_frame};
-use kv_types::{Growing, LoggedIn, Login, NodeDescription, NodeStatus, TimedRequest, WireError};
+use kv_types::{
+    Growing, LoggedIn, Login, NodeDescription, NodeStatus, TimedRequest, WireError, legacy,
+};
 use raft_rpc::{Kv, KvRequest, KvResponse};
 use tarpc::context::Context;
 
@@ -22,7 +24,8 @@ pub(crate) struct NativeConnection {
 
 impl Kv for NativeConnection {
     async fn execute(self, _: Context, batch: Vec<TimedRequest>) -> Vec<Answer> {
-        let (mut responses, memory) = self.service.execute(&self.context(), batch).await;
+        let (outcomes, memory) = self.service.execute(&self.context(), batch).await;
+        let mut responses = Vec::from_iter(outcomes.into_iter().map(legacy::answer));
         fit_frame(self.service.view().id().get(), &mut responses);
         self.conn.account().hold_until_flushed(memory);
         responses
@@ -50,7 +53,7 @@ impl Kv for NativeConnection {
 
     async fn metrics(self, _: Context, open_metrics: bool) -> Result<String, WireError> {
         let format = if open_metrics { Format::OpenMetrics } else { Format::Text };
-        self.service.metrics(&self.context(), format).await
+        Ok(self.service.metrics(&self.context(), format).await?)
     }
 }
 
@@ -86,6 +89,6 @@ impl NativeConnection {
         for timed in batch {
             self.service.reject(&ctx, Operation::of(&timed.request), &error);
         }
-        Some(KvResponse::Execute(vec![Err(error); batch.len()]))
+        Some(KvResponse::Execute(vec![Err(error.into()); batch.len()]))
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! * **Reads.** A follower's [`Message::ReadIndex`] is sent in the leader's term after the read began, so it is the
 //!   confirmation that a round would ask for.
-//! * **Commits.** The leader announces its durable index with a [`Message::AppendOk`]. A follower that has the same
+//! * **Commits.** The leader announces its durable index with a [`Message::Durable`]. A follower that has the same
 //!   entries on disk draws the conclusion that the leader would draw from its acknowledgement, half a round trip earlier.
 //!
 //! `docs/internals/raft.md` has the safety argument.
@@ -17,12 +17,11 @@
 //! 5. The leader announces an index only while the other follower keeps up. If the receiver then falls silent, reads
 //!    wait until the other one has stored the entry.
 
-use core::time::Duration;
-
 use super::{Follower, Leader};
 use crate::{
-    Effect, Effects, Envelope, LogIndex, Message, Micros, NodeId, ProbeId, ReadSeq, Ticket,
+    Effects, LogIndex, NodeId, ReadSeq, Ticket,
     common::Common,
+    peer::{Message, Packet},
     progress::{Flow, Progress},
     raft::Raft,
     read_index::Requester,
@@ -101,14 +100,8 @@ impl Leader {
                 pair.announced = durable;
             }
             if core::mem::take(&mut pair.is_due) || advances {
-                let msg = Message::AppendOk {
-                    matched: pair.announced,
-                    probe: ProbeId::NONE,
-                    echo: Micros(0),
-                    read: ReadSeq(pair.provisional_read.map_or(0, |id| id.0)),
-                    promise: Duration::ZERO,
-                };
-                out.push(Effect::Send(Envelope { from: common.id, to: *to, term: self.term, msg }));
+                let msg = Message::Durable { index: pair.announced, read: pair.provisional_read };
+                out.send(Packet { from: common.id, to: *to, term: self.term, msg });
             }
         }
     }
@@ -163,10 +156,15 @@ impl Leader {
 impl Follower {
     /// Handles the announcement that the leader's log is durable up to `durable`, which is also the read index of the
     /// requests up to `read`.
-    pub(crate) fn on_announcement(&mut self, common: &Common, durable: LogIndex, read: Ticket) {
+    pub(crate) fn on_announcement(
+        &mut self,
+        common: &Common,
+        durable: LogIndex,
+        read: Option<Ticket>,
+    ) {
         if common.has_pair_quorums {
             self.leader_durable = self.leader_durable.max(durable);
-            if read <= common.last_request {
+            if let Some(read) = read.filter(|read| *read <= common.last_request) {
                 self.await_commit(read, durable);
             }
         }

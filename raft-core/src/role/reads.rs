@@ -6,8 +6,9 @@
 
 use super::{Leader, Role};
 use crate::{
-    LogIndex, Message, Micros, Reject, Ticket,
+    LogIndex, Micros, Reject, Ticket,
     common::Common,
+    peer::Message,
     progress::Progress,
     raft::Raft,
     read_index::{Requester, WaitingRead},

@@ -8,15 +8,16 @@
 //! | a log write | a quorum without the leader has the entries on disk | stop sending, so that the followers elect another leader |
 //! | apply | a voter has applied the entries | transfer leadership to that voter |
 //!
-//! The leader polls a follower's applied index with a [`Message::ReadIndex`], which releases before 0.4.0 ignore.
+//! The leader polls a follower's applied index with a [`Message::Applied`], which releases before 0.4.0 ignore.
 
 use alloc::collections::BTreeMap;
 use core::time::Duration;
 
 use super::{Role, leader::Leader};
 use crate::{
-    Config, LogIndex, Message, Micros, NodeId, Ticket,
+    Config, LogIndex, Micros, NodeId,
     common::Common,
+    peer::Message,
     progress::{Fetch, Flow, Progress},
     raft::Raft,
 };
@@ -117,7 +118,7 @@ impl Leader {
         });
         if stall.began_at.after(limit / 2) <= now {
             for peer in &self.peers {
-                common.outbox.send(peer.id, self.term, Message::ReadIndex { id: Ticket(0) });
+                common.outbox.send(peer.id, self.term, Message::Applied);
             }
         }
         if self.transfer.is_none()
@@ -135,12 +136,12 @@ impl Leader {
     }
 
     /// Records the applied index that a follower has reported.
-    pub(crate) fn on_peer_applied(&mut self, now: Micros, from: NodeId, applied: LogIndex) {
+    pub(crate) fn on_peer_applied(&mut self, now: Micros, from: NodeId, applied: Option<LogIndex>) {
         if self.peer(from).is_some()
             && let Some(stall) = &mut self.apply_stall
         {
             let reached_at = stall.reached_at.entry(from).or_default();
-            *reached_at = (applied >= stall.target).then(|| reached_at.unwrap_or(now));
+            *reached_at = (applied >= Some(stall.target)).then(|| reached_at.unwrap_or(now));
         }
     }
 }
@@ -161,12 +162,12 @@ impl Raft {
     }
 
     /// Responds to the leader's poll with the applied index.
-    pub(crate) fn report_applied(&mut self, to: NodeId, id: Ticket) {
+    pub(crate) fn report_applied(&mut self, to: NodeId) {
         if matches!(&self.role, Role::Follower(follower) if follower.follows(to)) {
             // A node that cannot be elected, or is stalled itself, must not attract a transfer.
             let is_fit = self.can_campaign() && !self.is_apply_stalled();
-            let index = if is_fit { self.common.apply.applied } else { LogIndex(0) };
-            self.common.outbox.send(to, self.common.term(), Message::ReadIndexReply { id, index });
+            let index = is_fit.then_some(self.common.apply.applied);
+            self.common.outbox.send(to, self.common.term(), Message::AppliedReply { index });
         }
     }
 }

@@ -36,7 +36,6 @@ use serde::{Serialize, de::DeserializeOwned};
 use tarpc::{ClientMessage, Request as RpcRequest, Response as RpcResponse, ServerError};
 use tokio_util::codec::{Decoder, Encoder, Framed};
 
-pub use self::pacing::SendBacklog;
 use self::pacing::{PACING_SINCE, Paced};
 use crate::{KvRequest, KvResponse, PeerRequest, PeerResponse};
 
@@ -177,18 +176,14 @@ pub fn raft_server_transport(
     on_congestion: impl Fn() + Send + 'static,
 ) -> ServerTransport<PeerRequest, PeerResponse> {
     let io = Paced::listener(io, max_frame_bytes).on_congestion(on_congestion);
-    framed(Box::new(io), ServerCodec::new(version, max_frame_bytes))
+    paced_server_transport(io, version, max_frame_bytes)
 }
 
-/// Like [`server_transport`], for forwarded requests. Calls `on_slow_request` periodically while one takes long to arrive.
-#[must_use]
-pub fn forward_server_transport(
-    io: Io,
+pub(crate) fn paced_server_transport<Req: DeserializeOwned, Resp>(
+    io: Paced,
     version: u16,
     max_frame_bytes: usize,
-    on_slow_request: impl Fn() + Send + 'static,
-) -> ServerTransport<crate::ForwardRequest, crate::ForwardResponse> {
-    let io = Paced::listener(io, max_frame_bytes).on_congestion(on_slow_request).with_pauses();
+) -> ServerTransport<Req, Resp> {
     framed(Box::new(io), ServerCodec::new(version, max_frame_bytes))
 }
 

@@ -37,7 +37,10 @@ use std::{
 use futures::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use kv_net::{Connector, Io, first_success};
 use kv_types::{Levels, UNNAMED_RELEASE};
-use raft_core::{Envelope, Message, NodeId, Term};
+use raft_core::{
+    Envelope, NodeId, Term,
+    peer::{Message, Packet},
+};
 use tokio::sync::{mpsc, watch};
 
 use self::session::Session;
@@ -152,7 +155,7 @@ pub struct Dropped;
 /// The sending end of a link. Clones share it, and the link's task ends when the last one is dropped.
 #[derive(Clone, Debug)]
 pub struct Link {
-    queue: mpsc::Sender<Vec<Envelope>>,
+    queue: mpsc::Sender<Vec<Packet>>,
     shared: Arc<Shared>,
 }
 
@@ -212,6 +215,12 @@ impl Link {
     /// # Errors
     /// Returns [`Dropped`] if the link is broken or its queue is full.
     pub fn send(&self, batch: Vec<Envelope>) -> Result<(), Dropped> {
+        self.send_packets(batch.into_iter().map(Packet::from).collect())
+    }
+
+    /// Like [`send`](Self::send).
+    #[doc(hidden)]
+    pub fn send_packets(&self, batch: Vec<Packet>) -> Result<(), Dropped> {
         if !self.shared.connected.load(Ordering::Acquire) {
             return Err(Dropped);
         }
@@ -260,7 +269,7 @@ pub struct LinkTask {
     connector: Arc<dyn Connector>,
     owner: Arc<dyn LinkOwner>,
     options: LinkOptions,
-    queue: mpsc::Receiver<Vec<Envelope>>,
+    queue: mpsc::Receiver<Vec<Packet>>,
     shared: Arc<Shared>,
     jitter: Jitter,
 }
@@ -447,24 +456,16 @@ enum End {
 /// Returns an upper bound on a message's encoded size, ignoring memberships, which are small.
 #[must_use]
 pub fn wire_bytes(envelope: &Envelope) -> usize {
+    packet_bytes(&envelope.clone().into())
+}
+
+/// Like [`wire_bytes`].
+#[must_use]
+pub fn packet_bytes(packet: &Packet) -> usize {
     /// The size of an append's fields if each takes the longest varint.
     const FIXED_BYTES: usize = 128;
-    match &envelope.msg {
-        Message::Append { entries, .. } => {
-            FIXED_BYTES + entries.iter().map(raft_core::codec::encoded_len).sum::<usize>()
-        }
-        Message::AppendOk { .. }
-        | Message::AppendReject { .. }
-        | Message::Vote { .. }
-        | Message::VoteReply { .. }
-        | Message::ReadIndex { .. }
-        | Message::ReadIndexReply { .. }
-        | Message::TimeoutNow { .. }
-        | Message::Removed { .. }
-        | Message::Regressed { .. }
-        | Message::SnapshotOffer { .. }
-        | Message::SnapshotUnderWay { .. } => FIXED_BYTES,
-    }
+    let Message::Append { entries, .. } = &packet.msg else { return FIXED_BYTES };
+    FIXED_BYTES + entries.iter().map(raft_core::codec::encoded_len).sum::<usize>()
 }
 
 /// A small random number generator for backoff. It only has to differ between nodes.

@@ -9,8 +9,9 @@ use std::{
 
 use bytes::BytesMut;
 use futures::StreamExt as _;
-use kv_types::{NEWEST_VERSION, Since as _};
-use raft_core::{Envelope, NodeId};
+use kv_types::{Since, TYPED_VERSION, legacy};
+use raft_core::{NodeId, peer::Packet};
+use serde::Serialize;
 use tarpc::{ClientMessage, Request};
 use tokio::{
     sync::mpsc,
@@ -21,10 +22,11 @@ use tokio_util::codec::{Encoder as _, FramedRead};
 use super::{
     End, LinkOptions, LinkOwner,
     backlog::{Backlog, next_batch},
-    wire_bytes,
+    packet_bytes,
 };
 use crate::{
-    ClientCodec, PeerRequest, PeerResponse, codec::pacing::Paced, context_for, serve::PROBE,
+    ClientCodec, FrameError, PeerResponse, codec::pacing::Paced, context_for,
+    nodes::ReplicationRequest,
 };
 
 /// The limit on a batch of several messages. The peer sees none of them until all have arrived.
@@ -33,8 +35,6 @@ const BATCH_BYTES_MAX: usize = 256 << 10;
 /// The slowest rate at which a call may travel to a release that does not acknowledge parts of it: 1 Mbit/s.
 const UNPACED_BYTES_PER_SECOND: u32 = 125_000;
 
-/// The first protocol version that responds to probes at once.
-const PROBES_SINCE: u16 = 10;
 /// A larger call would measure the bandwidth.
 const MEASURED_BYTES_MAX: usize = 32 << 10;
 /// The interval between measurements of the round-trip time. On an idle link, they preempt the peer's timer for delayed responses.
@@ -46,9 +46,10 @@ pub(super) struct Session<'a> {
     owner: &'a dyn LinkOwner,
     peer: NodeId,
     version: u16,
-    transport: FramedRead<Paced, ClientCodec<PeerRequest, PeerResponse>>,
+    /// The response to a call is the same in every version.
+    transport: FramedRead<Paced, ClientCodec<(), PeerResponse>>,
     encoded: BytesMut,
-    urgent: VecDeque<Envelope>,
+    urgent: VecDeque<Packet>,
     backlog: Backlog,
     /// The id and size of each call without a response.
     calls: VecDeque<(u64, usize)>,
@@ -99,7 +100,7 @@ impl<'a> Session<'a> {
     /// Sends the batches of `queue` until the connection ends.
     pub(super) fn poll(
         &mut self,
-        queue: &mut mpsc::Receiver<Vec<Envelope>>,
+        queue: &mut mpsc::Receiver<Vec<Packet>>,
         cx: &mut Context<'_>,
     ) -> Poll<End> {
         loop {
@@ -127,13 +128,13 @@ impl<'a> Session<'a> {
             && !self.backlog.is_full()
     }
 
-    fn take_batches(&mut self, queue: &mut mpsc::Receiver<Vec<Envelope>>, cx: &mut Context<'_>) {
+    fn take_batches(&mut self, queue: &mut mpsc::Receiver<Vec<Packet>>, cx: &mut Context<'_>) {
         while self.accepts_batches()
             && let Poll::Ready(batch) = queue.poll_recv(cx)
         {
             self.is_released = batch.is_none();
             for message in batch.into_iter().flatten() {
-                if self.version < NEWEST_VERSION && message.msg.since() > self.version {
+                if !crate::legacy::is_supported(&message, self.version) {
                     continue;
                 }
                 if message.msg.is_ordered() {
@@ -174,33 +175,42 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// Returns the id for a call of `batch`. It is a probe if a measurement is due, or a third of the window has been used.
-    fn next_id(&mut self, batch: &[Envelope], now: Instant) -> u64 {
+    /// Returns the id for a call of `batch`, and whether it is a probe: if a measurement is due, or a third of the window has
+    /// been used.
+    fn next_id(&mut self, batch: &[Packet], now: Instant) -> (u64, bool) {
         (self.last_call, self.unprobed) = (self.last_call + 1, self.unprobed + 1);
         let is_over = |(id, sent)| {
             now >= sent + MEASURE_INTERVAL && self.calls.iter().all(|call| call.0 != id)
         };
         let measures = self.measured.is_none_or(is_over)
-            && batch.iter().map(wire_bytes).sum::<usize>() <= MEASURED_BYTES_MAX;
+            && batch.iter().map(packet_bytes).sum::<usize>() <= MEASURED_BYTES_MAX;
         let is_probe = measures || self.unprobed >= self.options.in_flight_max / 3;
-        if !is_probe || self.version < PROBES_SINCE {
-            return self.last_call;
+        if !is_probe || self.version < legacy::PROBES_SINCE {
+            return (self.last_call, false);
         }
-        let id = self.last_call | PROBE;
+        let is_typed = self.version >= TYPED_VERSION;
+        let id = if is_typed { self.last_call } else { legacy::probe_id(self.last_call) };
         self.unprobed = 0;
         if measures {
             self.measured = Some((id, now));
         }
-        id
+        (id, true)
+    }
+
+    fn encode(&mut self, id: u64, message: impl Serialize + Since) -> Result<(), FrameError> {
+        let request = Request { context: context_for(self.options.answer_timeout), id, message };
+        ClientCodec::<_, ()>::new(self.version, self.options.connect.max_frame_bytes)
+            .encode(ClientMessage::Request(request), &mut self.encoded)
     }
 
     /// Records a call, and returns its id and its frame.
-    fn call(&mut self, batch: Vec<Envelope>) -> Result<(u64, BytesMut), String> {
+    fn call(&mut self, batch: Vec<Packet>) -> Result<(u64, BytesMut), String> {
         let now = Instant::now();
-        let (id, context) = (self.next_id(&batch, now), context_for(self.options.answer_timeout));
-        let request = Request { context, id, message: PeerRequest::Deliver { batch } };
-        let codec = self.transport.decoder_mut();
-        let encoded = codec.encode(ClientMessage::Request(request), &mut self.encoded);
+        let (id, is_probe) = self.next_id(&batch, now);
+        let encoded = match self.version {
+            TYPED_VERSION.. => self.encode(id, ReplicationRequest::Deliver { batch, is_probe }),
+            _ => self.encode(id, crate::legacy::deliver(batch)),
+        };
         encoded.map_err(|error| error.to_string())?;
         if self.calls.is_empty() {
             self.waiting_since = now;

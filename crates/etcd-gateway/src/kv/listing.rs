@@ -5,14 +5,10 @@
 
 use kv_net::Reservation;
 use kv_node::service::{Charge, MemoryBudget, MemoryUse, Op, overloaded};
-use kv_state::response_size::RESPONSE;
-use kv_types::{Request, Response, WireError};
+use kv_types::{Fault, Request, Response};
 use tokio::time::timeout;
 
-use crate::{
-    caller::Caller,
-    errors::{CLIENT_MEMORY, GrpcResult},
-};
+use crate::{caller::Caller, errors::GrpcResult};
 
 /// The memory that is left free for reading the next page, which reserves its own.
 const PAGE_BYTES: usize = 8 << 20;
@@ -35,7 +31,7 @@ impl<'a> ListingMemory<'a> {
         let (caller, holds_memory) = (self.caller, !self.may_wait && self.held.is_shared());
         let op = Op { holds_memory, ..caller.op(request) };
         match caller.service().call_charged(&caller.ctx, op).await {
-            Err(WireError::Overloaded { .. }) if holds_memory => Ok(None),
+            Err(Fault::Overloaded { .. }) if holds_memory => Ok(None),
             result => result.map(Some).map_err(|error| caller.status(&error)),
         }
     }
@@ -54,14 +50,10 @@ impl<'a> ListingMemory<'a> {
         let budget = self.caller.service().memory();
         let limit = budget.total().capacity().min(RESPONSE_BYTES_MAX);
         if bytes > limit {
-            let (node, what, setting) =
-                (self.caller.view().id().get(), RESPONSE.to_owned(), CLIENT_MEMORY.to_owned());
-            return Err(self.caller.reject(&WireError::TooLarge {
-                node,
-                what,
+            return Err(self.caller.reject(&Fault::ResponseExceedsMemory {
+                node: self.caller.view().id().get(),
                 size: bytes as u64,
                 limit: limit as u64,
-                setting,
             }));
         }
         let share = budget.share(MemoryUse::Responses);

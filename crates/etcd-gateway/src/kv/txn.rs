@@ -10,9 +10,9 @@ use etcd_wire::messages::{
 use kv_node::service::{Charge, Op};
 use kv_state::matches;
 use kv_types::{
-    Check, Compare, CompareKeys, KeyRange, Nested, OrderedOperation, OrderedRead,
-    OrderedTransaction, Projection, Relation, Request, Response, TransactionResult, WireError,
-    WriteOperation, WriteRequest,
+    Check, Compare, CompareKeys, Fault, KeyRange, Nested, OrderedOperation, OrderedRead,
+    OrderedTransaction, Projection, Relation, Request, Response, TransactionResult, WriteOperation,
+    WriteRequest,
 };
 use tonic::Status;
 
@@ -29,7 +29,7 @@ use crate::{
     transport::reply::Charged,
 };
 
-type NativeResult = Result<(Response, Charge), WireError>;
+type NativeResult = Result<(Response, Charge), Fault>;
 
 impl Caller {
     pub(crate) async fn transact(&self, request: TxnRequest) -> GrpcResult<Charged<TxnResponse>> {
@@ -51,7 +51,7 @@ impl Caller {
         check_writes(&request)?;
         self.check_size(&request)?;
         let result = self.execute_txn(&request).await?;
-        if let Err(WireError::TooLarge { .. }) = result
+        if result.as_ref().is_err_and(Fault::is_too_large)
             && let Some(counting) = sorted_reads::with_counts(&request)
         {
             let begun = Instant::now();

@@ -18,9 +18,9 @@ use kv_state::{
     level::Level,
 };
 use kv_types::{
-    AccessChange, AccessReport, AdminRequest, KeyRange, LOCKED_HASH, Login, OPERATOR, Permission,
-    READER, ROOT, Request, RoleReport, Secret, UserReport, WireError, WriteOperation, bcrypt_cost,
-    cause::Cause,
+    AccessChange, AccessReport, AdminRequest, Fault, KeyRange, LOCKED_HASH, Login, LoginRefusal,
+    OPERATOR, Permission, READER, ROOT, Request, RoleReport, Secret, UserReport, WriteOperation,
+    bcrypt_cost,
 };
 use tonic::{Code, Status};
 
@@ -78,22 +78,24 @@ fn invalid_management() -> Status {
 }
 
 /// Translates the failure of a password login.
-fn login_status(error: &WireError) -> Status {
-    let WireError::LoginRefused { reason, retry_after_ms, .. } = error else {
+fn login_status(error: &Fault) -> Status {
+    let Fault::LoginRefused { reason, retry_after_ms, .. } = error else {
         return status_of(error);
     };
-    match Cause::of(error) {
-        _ if *retry_after_ms > 0 => Status::resource_exhausted(reason),
-        Some(Cause::Plaintext) => {
+    match reason {
+        _ if *retry_after_ms > 0 => Status::resource_exhausted(reason.to_string()),
+        LoginRefusal::Plaintext => {
             Status::failed_precondition("passwords are not taken over a connection without TLS")
         }
-        Some(Cause::NoPassword) => {
+        LoginRefusal::NoPassword => {
             Status::unknown("auth: authentication failed, password was given for no password user")
         }
-        Some(Cause::VerifyOnly) => {
+        LoginRefusal::VerifyOnly => {
             Status::unknown("auth: token signing attempted with verify-only key")
         }
-        _ => errors::bad_input("authentication failed, invalid user ID or password"),
+        LoginRefusal::StaleToken | LoginRefusal::Other(_) => {
+            errors::bad_input("authentication failed, invalid user ID or password")
+        }
     }
 }
 

@@ -51,7 +51,7 @@ impl Caller {
         let ttl_ms = request.ttl.max(TTL_MIN).cast_unsigned().saturating_mul(1_000);
         if ttl_ms > LONG_TTL_MS_MAX {
             let reason = "too large lease TTL";
-            drop(self.reject(&kv_types::WireError::BadInput { reason: reason.to_owned() }));
+            drop(self.reject(&kv_types::Fault::BadInput { reason: reason.to_owned() }));
             return Err(errors::error(Code::OutOfRange, reason));
         }
         // This node's revision stands in if the grant reports none, and must not be older than one that the client has seen

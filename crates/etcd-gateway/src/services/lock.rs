@@ -12,8 +12,8 @@ use etcd_wire::messages::{
 use futures::{Stream, TryStreamExt as _, stream};
 use kv_node::service::Charge;
 use kv_types::{
-    Change, Check, Compare, CompareKeys, Condition, KeyRange, KeyValue, Relation, Response,
-    Transaction, TransactionOperation, WatchRequest, WireError, WriteOperation, only,
+    Change, Check, Compare, CompareKeys, Condition, Fault, KeyRange, KeyValue, Relation, Response,
+    Transaction, TransactionOperation, WatchRequest, WriteOperation, only,
 };
 use tonic::Status;
 
@@ -227,7 +227,7 @@ impl Caller {
                 }
                 Ok((Response::Changes { changes, .. }, memory)) => return Ok((changes, memory)),
                 Ok((other, _)) => return Err(mismatch(&other)),
-                Err(WireError::Compacted { .. }) => return Ok(Default::default()),
+                Err(Fault::Compacted { .. }) => return Ok(Default::default()),
                 Err(error) => return Err(self.status(&error)),
             }
         }

@@ -11,7 +11,7 @@ use kv_state::{
     access::{Need, Rules},
     successor,
 };
-use kv_types::{AdminRequest, AdminResponse, KeyRange, Projection, Request, Response, WireError};
+use kv_types::{AdminRequest, AdminResponse, Fault, KeyRange, Projection, Request, Response};
 use tonic::Code;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -83,7 +83,7 @@ impl Caller {
     pub(crate) async fn defragment(&self, _request: Nothing) -> GrpcResult<HeaderResponse> {
         match self.service().defragment(&self.ctx).await {
             Ok(_is_log_purged) => Ok(HeaderResponse { header: self.current_header() }),
-            Err(WireError::Storage { reason, .. }) => {
+            Err(Fault::Storage { reason, .. }) => {
                 Err(errors::internal(format!("cannot defragment: {reason}")))
             }
             Err(error) => Err(self.status(&error)),

@@ -58,10 +58,11 @@ async fn begin(
     });
     // The task ends when the receiver is dropped.
     drop(tokio::task::spawn_blocking(move || {
-        let sent =
-            state.export(record_bytes).map_err(|error| status_of(&error)).and_then(|export| {
+        let sent = state.export(record_bytes).map_err(|error| status_of(&error.into())).and_then(
+            |export| {
                 send(&caller, &export, &access, |chunk| sender.blocking_send(Ok(chunk)).is_ok())
-            });
+            },
+        );
         match sent {
             // In the background, since a snapshot must not depend on a quorum.
             Ok(()) => drop(tokio::spawn(async move {

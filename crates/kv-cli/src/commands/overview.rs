@@ -183,10 +183,11 @@ pub(super) fn root_problems(status: &ClusterStatus, report: &NodeReport) -> Vec<
         status.nodes.iter().any(|it| it.id == Some(id) && (!it.is_up() || is_misaddressed(it)))
     };
     let peers = report.status.iter().flat_map(|node| &node.peers).map(|peer| peer.id);
-    let implied: Vec<String> =
-        peers.filter(|id| is_down(*id)).map(|id| format!("no connection to node {id}:")).collect();
+    let down = Vec::from_iter(peers.filter(|id| is_down(*id)));
     let mut problems = problems(status, report);
-    problems.retain(|problem| !implied.iter().any(|implied| problem.starts_with(implied)));
+    problems.retain(|problem| {
+        !down.iter().any(|id| kv_types::legacy::is_connection_alarm(problem, *id))
+    });
     problems
 }
 

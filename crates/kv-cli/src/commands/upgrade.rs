@@ -2,7 +2,7 @@
 
 use kv_client_core::{ClusterStatus, NodeReport, internals::first_release};
 use kv_jsonl::Object;
-use kv_types::cause::nears_quota;
+use kv_types::legacy::nears_quota;
 use serde_json::Value;
 
 use super::builder;

@@ -7,10 +7,9 @@ use kv_state::{
     access::{self, Access, Author, Keys, LiveAccess, NOBODY, Need, Rules, SUPERUSER, UserId},
     command,
 };
-use kv_types::{AdminRequest, KeyRange, Permission, Redacted, TokenId, WireError};
+use kv_types::{AdminRequest, Fault, KeyRange, LoginRefusal, Permission, Redacted, TokenId};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::refusal;
 use crate::base::read_request::ReadRequest;
 
 /// The authenticated identity of a client.
@@ -221,29 +220,29 @@ impl AuthContext {
             .collect()
     }
 
-    pub(crate) fn check(&self, need: Need<'_>) -> Result<(), WireError> {
+    pub(crate) fn check(&self, need: Need<'_>) -> Result<(), Fault> {
         self.check_all([need])
     }
 
     pub(crate) fn check_all<'a>(
         &self,
         needs: impl IntoIterator<Item = Need<'a>>,
-    ) -> Result<(), WireError> {
+    ) -> Result<(), Fault> {
         let (node, access) = (self.node, &*self.access);
         if !access.is_enabled() {
             return Ok(());
         }
         let Some(user) = self.current_user() else {
-            let reason = format!("the login of {} has ended", self.principal);
-            return Err(WireError::LoginRefused { node, reason, retry_after_ms: 0 });
+            let reason = LoginRefusal::Other(format!("the login of {} has ended", self.principal));
+            return Err(Fault::LoginRefused { node, reason, retry_after_ms: 0 });
         };
         for need in needs.into_iter().map(|need| need.under(self.rules)) {
             if self.is_stale(need) {
-                let reason = refusal::STALE.to_owned();
-                return Err(WireError::LoginRefused { node, reason, retry_after_ms: 0 });
+                let reason = LoginRefusal::StaleToken;
+                return Err(Fault::LoginRefused { node, reason, retry_after_ms: 0 });
             }
             if !self.user_has(user, need) {
-                return Err(access.denied(node, user, need));
+                return Err(access.denied(node, user, need).into());
             }
         }
         Ok(())
@@ -254,7 +253,7 @@ impl AuthContext {
         &self,
         command: &Bytes,
         return_previous: bool,
-    ) -> Result<(), WireError> {
+    ) -> Result<(), Fault> {
         if !self.is_enabled() {
             return Ok(());
         }
@@ -265,7 +264,7 @@ impl AuthContext {
         self.check_all(access::needs(&command.operation).into_iter().chain(previous))
     }
 
-    pub(crate) fn check_read(&self, request: &ReadRequest) -> Result<(), WireError> {
+    pub(crate) fn check_read(&self, request: &ReadRequest) -> Result<(), Fault> {
         match request {
             _ if !self.is_enabled() => Ok(()),
             ReadRequest::Get(get) => self.check(Need::Read(Keys::One(&get.key))),
@@ -287,21 +286,21 @@ impl AuthContext {
         }
     }
 
-    fn check_stamps(&self, changes: &[(u64, Bytes)]) -> Result<(), WireError> {
+    fn check_stamps(&self, changes: &[(u64, Bytes)]) -> Result<(), Fault> {
         let keys =
             changes.iter().map(|(_, key)| if key.is_empty() { Keys::ALL } else { Keys::One(key) });
         self.check_all(keys.map(Need::Read))
     }
 
     /// Authorizes a read again after it has run, if users or roles have changed since this snapshot.
-    pub(crate) fn recheck_read(&self, request: &ReadRequest) -> Result<(), WireError> {
+    pub(crate) fn recheck_read(&self, request: &ReadRequest) -> Result<(), Fault> {
         if self.live.epoch() == self.access.epoch() {
             return Ok(());
         }
         Self { access: self.live.now(), ..self.clone() }.check_read(request)
     }
 
-    pub(crate) fn check_admin(&self, request: &AdminRequest) -> Result<(), WireError> {
+    pub(crate) fn check_admin(&self, request: &AdminRequest) -> Result<(), Fault> {
         match request {
             AdminRequest::Members | AdminRequest::Leases | AdminRequest::Lease { .. } => {
                 self.check(Need::Something)

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use jsonwebtoken::{Header, Validation, errors::ErrorKind, get_current_timestamp};
 use kv_config::auth::JwtConfig;
+use kv_types::LoginRefusal;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -40,12 +41,12 @@ pub(super) fn sign(
     user: &str,
     revision: u64,
     now: Duration,
-) -> Result<String, &'static str> {
-    let key = config.signing_key.as_ref().ok_or(refusal::VERIFY_ONLY)?;
+) -> Result<String, LoginRefusal> {
+    let key = config.signing_key.as_ref().ok_or(LoginRefusal::VerifyOnly)?;
     let exp = now.saturating_add(config.ttl).as_secs();
     let claims = json!({ "username": user, "revision": revision, "exp": exp });
     jsonwebtoken::encode(&Header::new(config.algorithm), &claims, key)
-        .map_err(|_failed| "cannot sign a token")
+        .map_err(|_failed| "cannot sign a token".into())
 }
 
 /// Verifies a token. It must use the configured method, whatever its header says, and must have an expiry.
@@ -106,7 +107,7 @@ mod tests {
                 let claims = verify(config, &token).unwrap();
                 assert_eq!((&*claims.username, claims.revision()), ("ci", 7), "{method}");
             }
-            assert_eq!(sign(&verifier, "ci", 7, now()), Err(refusal::VERIFY_ONLY));
+            assert_eq!(sign(&verifier, "ci", 7, now()), Err(LoginRefusal::VerifyOnly));
         }
     }
 

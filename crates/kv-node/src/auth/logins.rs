@@ -18,7 +18,8 @@ use kv_state::{
     level::Level,
 };
 use kv_types::{
-    AccessChange, BCRYPT_COST_MAX, LoggedIn, Login, Secret, TokenId, WireError, bcrypt_cost,
+    AccessChange, BCRYPT_COST_MAX, Fault, LoggedIn, Login, LoginRefusal, Secret, TokenId,
+    bcrypt_cost,
 };
 use parking_lot::Mutex;
 use tokio::{sync::Semaphore, time::timeout};
@@ -57,8 +58,8 @@ impl Passwords {
     async fn hash<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, WireError> {
-        let stopping = || WireError::ShuttingDown { node: self.node };
+    ) -> Result<T, Fault> {
+        let stopping = || Fault::ShuttingDown { node: self.node };
         let _queued = self.queue.try_acquire().map_err(|_full| overloaded(self.node))?;
         let thread =
             Arc::clone(&self.threads).acquire_owned().await.map_err(|_closed| stopping())?;
@@ -73,16 +74,20 @@ impl Passwords {
         tokio::task::spawn_blocking(work).await.map_err(|_cancelled| stopping())
     }
 
-    fn check_throttle(&self, source: &Source) -> Result<(), WireError> {
+    fn check_throttle(&self, source: &Source) -> Result<(), Fault> {
         let Some(delay) = self.throttle.lock().delay(source, Instant::now()) else { return Ok(()) };
         let retry_after_ms = u32::try_from(delay.as_millis()).unwrap_or(u32::MAX).max(1);
         let reason = format!("too many failures: try again in {} s", delay.as_secs() + 1);
-        Err(WireError::LoginRefused { node: self.node, reason, retry_after_ms })
+        Err(Fault::LoginRefused {
+            node: self.node,
+            reason: LoginRefusal::Other(reason),
+            retry_after_ms,
+        })
     }
 
     /// Checks the throttle, verifies and counts in one step, so that neither parallel nor cancelled attempts get past it.
     /// Without a `source`, nothing is throttled.
-    fn verify(&self, source: Option<Source>, stored: &str, given: &str) -> Result<(), WireError> {
+    fn verify(&self, source: Option<Source>, stored: &str, given: &str) -> Result<(), Fault> {
         source.iter().try_for_each(|source| self.check_throttle(source))?;
         let is_right = secrets::verify(stored, given);
         match source {
@@ -94,8 +99,8 @@ impl Passwords {
     }
 }
 
-fn refused(node: u64, reason: &str) -> WireError {
-    WireError::LoginRefused { node, reason: reason.to_owned(), retry_after_ms: 0 }
+fn refused(node: u64, reason: impl Into<LoginRefusal>) -> Fault {
+    Fault::LoginRefused { node, reason: reason.into(), retry_after_ms: 0 }
 }
 
 impl Auth {
@@ -105,7 +110,7 @@ impl Auth {
         login: Login,
         address: &Arc<str>,
         rules: Rules,
-    ) -> Result<Principal, WireError> {
+    ) -> Result<Principal, Fault> {
         // etcd never delays the right password, and a throttle that lets it through would not slow down guessing.
         let source = (rules == Rules::Native)
             .then(|| Source { user: login.user.clone(), address: Arc::clone(address) });
@@ -115,7 +120,7 @@ impl Auth {
         let mut stored =
             access.user(&login.user).map(|user| user.secret.expose().clone()).unwrap_or_default();
         if stored.is_empty() && rules == Rules::Etcd && principal != Principal::Anonymous {
-            return Err(refused(self.node, refusal::NO_PASSWORD));
+            return Err(refused(self.node, LoginRefusal::NoPassword));
         }
         // An unknown user takes as long as one with a password.
         if let Some(cost) = self.bcrypt_cost().filter(|_| stored.is_empty()) {
@@ -131,20 +136,20 @@ impl Auth {
             return Err(refused(self.node, refusal::NO_TOKENS));
         }
         if matches!(&settings.auth.token, TokenKind::Jwt(jwt) if jwt.signing_key.is_none()) {
-            return Err(refused(self.node, refusal::VERIFY_ONLY));
+            return Err(refused(self.node, LoginRefusal::VerifyOnly));
         }
         Ok(principal)
     }
 
     /// Verifies a token, and extends it unless it is a JWT.
-    pub(crate) fn verify_token(&self, text: &str) -> Result<Principal, WireError> {
+    pub(crate) fn verify_token(&self, text: &str) -> Result<Principal, Fault> {
         let (access, refused) = (self.live.now(), |reason| refused(self.node, reason));
         if let TokenKind::Jwt(config) = &self.settings.load().auth.token
             && !text.starts_with(tokens::PREFIX)
         {
             let claims = jwt::verify(config, text).map_err(refused)?;
             if access.has_superseded(claims.revision()) {
-                return Err(refused(refusal::STALE));
+                return Err(self::refused(self.node, LoginRefusal::StaleToken));
             }
             let credential = Credential::Jwt { revision: claims.revision() };
             let principal = Principal::named(&claims.username, &access).by(credential);
@@ -222,7 +227,7 @@ impl Auth {
         principal: &Principal,
         presented: String,
         is_etcd: bool,
-    ) -> Result<LoggedIn, WireError> {
+    ) -> Result<LoggedIn, Fault> {
         let Principal::User { id, generation, name, credential } = principal else {
             return Ok(LoggedIn::default());
         };
@@ -274,13 +279,13 @@ impl Auth {
         configured.or(settings.policies().auth.hashes_with_bcrypt.then_some(ETCD_BCRYPT_COST))
     }
 
-    async fn hash_password(&self, password: String, level: Level) -> Result<String, WireError> {
+    async fn hash_password(&self, password: String, level: Level) -> Result<String, Fault> {
         // Nodes below level 4 cannot verify bcrypt.
         let Some(cost) = self.bcrypt_cost().filter(|_| level >= Level::FOUR) else {
             return self.passwords.hash(move || secrets::hash_password(&password)).await;
         };
         let hash = self.passwords.hash(move || secrets::hash_with_bcrypt(&password, cost)).await?;
-        hash.ok_or_else(|| WireError::BadInput {
+        hash.ok_or_else(|| Fault::BadInput {
             reason: "bcrypt: password length exceeds 72 bytes".to_owned(),
         })
     }
@@ -297,7 +302,7 @@ impl Auth {
         auth: &AuthContext,
         change: &mut AccessChange,
         level: Level,
-    ) -> Result<(), WireError> {
+    ) -> Result<(), Fault> {
         let (secret, need) = match change {
             AccessChange::AddUser { secret, .. } => (secret, Need::Admin),
             AccessChange::SetSecret { secret, .. }
@@ -338,7 +343,7 @@ impl Auth {
             Secret::Key(key) => Secret::Hash(secrets::hash_key(&key)),
             Secret::Hash(hash) if bcrypt_cost(&hash) > Some(BCRYPT_COST_MAX) => {
                 let reason = format!("the cost of a bcrypt hash must be at most {BCRYPT_COST_MAX}");
-                return Err(WireError::BadInput { reason });
+                return Err(Fault::BadInput { reason });
             }
             other @ (Secret::None | Secret::Hash(_)) => other,
         };

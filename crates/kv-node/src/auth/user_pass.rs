@@ -35,7 +35,7 @@ impl UserPass {
     /// # Errors
     /// The read is denied.
     pub fn check_read(&self, request: &GetRequest) -> Result<(), WireError> {
-        self.0.check_read(&ReadRequest::Get(request.clone()))
+        Ok(self.0.check_read(&ReadRequest::Get(request.clone()))?)
     }
 
     /// Authorizes a read again after it has run.
@@ -43,6 +43,6 @@ impl UserPass {
     /// # Errors
     /// The permission has been withdrawn.
     pub fn check_answer(&self, request: &GetRequest) -> Result<(), WireError> {
-        self.0.recheck_read(&ReadRequest::Get(request.clone()))
+        Ok(self.0.recheck_read(&ReadRequest::Get(request.clone()))?)
     }
 }

@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use kv_net::{RequestMemory, Reservation};
-use kv_types::WireError;
+use kv_types::Fault;
 use tokio::sync::{Mutex, MutexGuard};
 
 /// The budget is at most this fraction of the memory that the process may use; the engine and the log need the rest.
@@ -91,7 +91,7 @@ impl MemoryBudget {
     ///
     /// # Errors
     /// `Overloaded` if they are not free.
-    pub fn try_reserve(&self, usage: MemoryUse, bytes: usize) -> Result<Reservation, WireError> {
+    pub fn try_reserve(&self, usage: MemoryUse, bytes: usize) -> Result<Reservation, Fault> {
         self.share(usage).try_reserve(bytes).ok_or(overloaded(self.node))
     }
 
@@ -133,8 +133,8 @@ impl MemoryBudget {
 }
 
 /// Returns the error for a request that the node has no capacity for at the moment.
-pub const fn overloaded(node: u64) -> WireError {
-    WireError::Overloaded { node, retry_after_ms: 20 }
+pub const fn overloaded(node: u64) -> Fault {
+    Fault::Overloaded { node, retry_after_ms: 20 }
 }
 
 #[cfg(test)]

@@ -19,12 +19,12 @@ use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use kv_net::Connector;
 use kv_replica::pipeline::Deferral;
-use kv_state::{Footprint, jobs::Answer};
-use kv_types::{AdminRequest, CLIENT_FRAME_BYTES, WireError, first_release};
+use kv_state::{Footprint, command::reports_revision};
+use kv_types::{AdminRequest, CLIENT_FRAME_BYTES, Fault, Outcome, first_release};
 use raft_core::NodeId;
 use raft_rpc::{
-    ConnectOptions, Connection, ForwardClient, ForwardedCommand, FrameError, Purpose, SendBacklog,
-    connect_forward_with_backlog, context_for,
+    ConnectOptions, Connection, FrameError, Purpose, context_for,
+    nodes::{AnyLeader, SendBacklog, Write, connect_leader},
 };
 use tarpc::client::RpcError;
 use tokio::sync::mpsc;
@@ -37,8 +37,6 @@ const LOG_TARGET: &str = "kv_server::server::forward";
 const QUEUE_CALLS: usize = 1_024;
 /// The maximum number of calls in flight to one peer.
 pub(crate) const IN_FLIGHT_MAX: usize = 64;
-/// The first protocol version whose leaders defer responses.
-const DEFERS_SINCE: u16 = 10;
 /// A write is rejected if those ahead of it have waited for the link for this long, and for one part in so many of its
 /// timeout. The rest is needed for a queue that has grown since, for the leader's queue, and for the commit.
 const SHED_DELAY_MIN: Duration = Duration::from_millis(250);
@@ -159,7 +157,7 @@ impl Lane {
                     self.session(connection, &backlog, &mut jobs).await;
                 }
                 None => {
-                    let error = WireError::NoLeader { node: self.cluster.local.node() };
+                    let error = Fault::NoLeader { node: self.cluster.local.node() };
                     for job in jobs.drain(..) {
                         job.slot.fill(Err(error.clone()));
                     }
@@ -168,17 +166,12 @@ impl Lane {
         }
     }
 
-    async fn dial(&self) -> Option<(Connection<ForwardClient>, SendBacklog)> {
+    async fn dial(&self) -> Option<(Connection<AnyLeader>, SendBacklog)> {
         let ours = self.cluster.hello(Purpose::Forward);
         let known = self.cluster.current().peer(self.peer).cloned();
         for address in known.into_iter().flat_map(|peer| peer.candidates()) {
-            let dialled = connect_forward_with_backlog(
-                &*self.connector,
-                &address,
-                &ours,
-                self.peer,
-                &self.options,
-            );
+            let dialled =
+                connect_leader(&*self.connector, &address, &ours, self.peer, &self.options);
             match dialled.await {
                 Ok(connection) => return Some(connection),
                 Err(error) => {
@@ -204,11 +197,11 @@ impl Lane {
     /// detects a dead peer first, so a break of that link ends this connection too.
     async fn session(
         &mut self,
-        connection: Connection<ForwardClient>,
+        connection: Connection<AnyLeader>,
         backlog: &SendBacklog,
         jobs: &mut Vec<ForwardJob>,
     ) {
-        let Connection { client, mut dispatch, version, .. } = connection;
+        let Connection { client, mut dispatch, .. } = connection;
         let Some(mut link) = self.cluster.current().peer(self.peer).map(|it| it.link.watch())
         else {
             return;
@@ -224,7 +217,7 @@ impl Lane {
             for jobs in [&mut *jobs, &mut measured] {
                 while let Some(batch) = next_batch(jobs, self.batch_bytes_max) {
                     // Deferred calls must leave room for others.
-                    let may_defer = version >= DEFERS_SINCE && in_flight.len() < IN_FLIGHT_MAX / 2;
+                    let may_defer = in_flight.len() < IN_FLIGHT_MAX / 2;
                     let timeout = deferrable_timeout(&batch).filter(|_| may_defer);
                     let is_deferred = timeout.is_some_and(|timeout| deferral.defers(timeout));
                     let cluster = Arc::clone(&self.cluster);
@@ -313,33 +306,31 @@ fn deferrable_timeout(jobs: &[ForwardJob]) -> Option<Duration> {
 async fn forward_batch(
     cluster: Arc<ClusterHandle>,
     peer: NodeId,
-    client: ForwardClient,
+    client: AnyLeader,
     jobs: Vec<ForwardJob>,
     is_deferred: bool,
 ) -> bool {
     let now = Instant::now();
+    let millis = |left: Duration| u32::try_from(left.as_millis()).unwrap_or(u32::MAX).max(1);
     let mut longest = Duration::ZERO;
     let mut batch = Vec::with_capacity(jobs.len());
     let mut slots = Vec::with_capacity(jobs.len());
     for job in jobs {
         let left = job.deadline.saturating_duration_since(now);
         if left.is_zero() {
-            job.slot.fill(Err(WireError::Timeout { node: cluster.local.node() }));
+            job.slot.fill(Err(Fault::Timeout { node: cluster.local.node() }));
             continue;
         }
         longest = longest.max(left);
-        let timeout_ms =
-            u32::try_from(left.as_millis()).unwrap_or(u32::MAX).clamp(1, !Deferral::FLAG);
         match job.request {
             Forwarded::Write { command, return_previous } => {
-                let timeout_ms = timeout_ms | if is_deferred { Deferral::FLAG } else { 0 };
-                batch.push(ForwardedCommand { timeout_ms, command, return_previous });
+                batch.push(Write { command, return_previous });
                 slots.push(job.slot);
             }
             Forwarded::Admin(request) => {
                 cluster.telemetry.metrics.forwarded.add(1);
-                let context = context_for(left + GRACE);
-                let answer = client.administer(context, timeout_ms, request).await;
+                let answer =
+                    client.administer(context_for(left + GRACE), request, millis(left)).await;
                 return fill(&cluster, peer, vec![job.slot], answer.map(|answer| vec![answer]));
             }
         }
@@ -348,7 +339,8 @@ async fn forward_batch(
         return true;
     }
     cluster.telemetry.metrics.forwarded.add(batch.len() as u64);
-    let answer = client.forward(context_for(longest + GRACE), batch).await;
+    let (context, timeout_ms) = (context_for(longest + GRACE), millis(longest));
+    let answer = client.write(context, batch, timeout_ms, is_deferred, reports_revision).await;
     fill(&cluster, peer, slots, answer)
 }
 
@@ -357,10 +349,10 @@ fn fill(
     cluster: &ClusterHandle,
     peer: NodeId,
     slots: Vec<Reply>,
-    answer: Result<Vec<Answer>, RpcError>,
+    answer: Result<Vec<Outcome>, RpcError>,
 ) -> bool {
     let node = cluster.local.node();
-    let unknown = |reason: String| WireError::OutcomeUnknown { node, reason };
+    let unknown = |reason: String| Fault::OutcomeUnknown { node, reason };
     let error = match answer {
         Ok(answers) if answers.len() == slots.len() => {
             let delivered = slots.into_iter().zip(answers).map(|(slot, answer)| slot.fill(answer));
@@ -372,7 +364,7 @@ fn fill(
         // Not sent: the leader does not support the message, or it exceeds the frame limit.
         Err(RpcError::Send(error)) => match error.downcast_ref() {
             Some(FrameError::TooNew { since, .. }) => leader_too_old(cluster, peer, *since),
-            Some(_) | None => WireError::BadInput {
+            Some(_) | None => Fault::BadInput {
                 reason: format!("the write cannot be handed to node {peer}: {error}"),
             },
         },
@@ -389,10 +381,10 @@ fn fill(
 }
 
 /// Returns the error for a request that needs protocol version `since`, which `leader` does not support.
-fn leader_too_old(cluster: &ClusterHandle, leader: NodeId, since: u16) -> WireError {
+fn leader_too_old(cluster: &ClusterHandle, leader: NodeId, since: u16) -> Fault {
     let known = cluster.current();
     let release = known.peer(leader).map(|peer| peer.link.status().release).unwrap_or_default();
-    WireError::Unsupported {
+    Fault::Unsupported {
         node: cluster.local.node(),
         reason: format!("node {leader} leads and runs release {release}, which cannot do this"),
         advice: format!("install release {} or newer on node {leader}", first_release(since)),

@@ -7,7 +7,10 @@ use std::{
 
 use futures::future::BoxFuture;
 use kv_replica::{ConsensusInput, PeerPins, ReplicaFailure};
-use raft_core::{Envelope, LogIndex, Message, NodeId, RoleKind, Term};
+use raft_core::{
+    LogIndex, NodeId, RoleKind, Term,
+    peer::{Message, Packet},
+};
 use raft_rpc::{Hello, LinkOwner, Purpose, Refusal, Refused};
 
 use crate::{
@@ -71,11 +74,11 @@ impl LinkOwner for Owner {
     }
 
     fn broken(&self, peer: NodeId) {
-        self.cluster.consensus.queue.push(Work::Input(ConsensusInput::PeerUnreachable(peer)));
+        self.cluster.consensus.queue.push(ConsensusInput::PeerUnreachable(peer).into());
     }
 
     fn congested(&self, peer: NodeId) {
-        self.cluster.consensus.queue.push(Work::Input(ConsensusInput::LinkCongested(peer)));
+        self.cluster.consensus.queue.push(ConsensusInput::LinkCongested(peer).into());
     }
 
     fn round_trip(&self, peer: NodeId, took: Duration) {
@@ -127,8 +130,11 @@ impl LinkOwner for Owner {
             && node == self.cluster.local.node()
         {
             let msg = Message::Removed { at: LogIndex(at) };
-            let envelope = Envelope { from: peer, to: self.cluster.local.id, term: Term(0), msg };
-            self.cluster.consensus.queue.push(Work::Messages(vec![envelope]));
+            let packet = Packet { from: peer, to: self.cluster.local.id, term: Term(0), msg };
+            self.cluster
+                .consensus
+                .queue
+                .push(Work::Messages { batch: vec![packet], is_legacy: false });
         }
     }
 }

@@ -16,8 +16,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use futures::future::BoxFuture;
 use kv_net::{Connector, InlineTask};
 use kv_replica::{InForce, PeerProgram, peer_addresses};
-use raft_core::{Envelope, LogIndex, Membership, NodeId};
-use raft_rpc::{Dropped, Link, LinkOptions, LinkOwner, LinkStatus, Refusal, wire_bytes};
+use raft_core::{LogIndex, Membership, NodeId, peer::Packet};
+use raft_rpc::{Dropped, Link, LinkOptions, LinkOwner, LinkStatus, Refusal, nodes::packet_bytes};
 use tokio::runtime::Handle;
 
 use crate::{
@@ -74,11 +74,11 @@ impl Peer {
     }
 
     /// Sends Raft messages without blocking. If they are small and the link is idle, the calling thread writes them itself.
-    pub(crate) fn send(&self, batch: Vec<Envelope>) -> Result<(), Dropped> {
-        if batch.iter().map(wire_bytes).sum::<usize>() > INLINE_BYTES_MAX {
-            return self.link.send(batch);
+    pub(crate) fn send(&self, batch: Vec<Packet>) -> Result<(), Dropped> {
+        if batch.iter().map(packet_bytes).sum::<usize>() > INLINE_BYTES_MAX {
+            return self.link.send_packets(batch);
         }
-        self.link_task.poll_after(|| self.link.send(batch))
+        self.link_task.poll_after(|| self.link.send_packets(batch))
     }
 }
 

@@ -17,11 +17,8 @@ use std::{
 
 use bytes::Bytes;
 use kv_replica::Proposal;
-use kv_state::{
-    jobs::Answer,
-    level::{self, Level},
-};
-use kv_types::{AdminRequest, Consistency, WireError};
+use kv_state::level::{self, Level};
+use kv_types::{AdminRequest, Consistency, Fault, Outcome, Response};
 use raft_core::{LogIndex, NodeId};
 use tokio::time::timeout;
 
@@ -126,7 +123,7 @@ impl Dispatcher {
     }
 
     /// Returns the consistency level at which to serve a read, if this node can serve it at all.
-    fn route_read(&self, consistency: Consistency) -> Result<Consistency, WireError> {
+    fn route_read(&self, consistency: Consistency) -> Result<Consistency, Fault> {
         let (node, age) = (self.local.node(), &self.consensus.data_age);
         match consistency {
             Consistency::Linearizable => Ok(consistency),
@@ -134,11 +131,11 @@ impl Dispatcher {
             Consistency::Stale { .. } | Consistency::AtLeast(_)
                 if self.gate.applied().index == LogIndex(0) =>
             {
-                Err(WireError::NoLeader { node })
+                Err(Fault::NoLeader { node })
             }
             Consistency::Stale { .. } if !self.consensus.is_recovered() => {
                 let reason = "it is recovering its data from the other nodes".to_owned();
-                Err(WireError::Storage { node, reason })
+                Err(Fault::Storage { node, reason })
             }
             Consistency::Stale { max_age_ms: Some(limit) }
                 if age.get().is_none_or(|age| age > Duration::from_millis(limit)) =>
@@ -213,7 +210,7 @@ impl Dispatcher {
         let (node, cluster) = (self.local.node(), self.cluster.current());
         let (rejected, error) = match leader.and_then(|leader| cluster.peer(leader)) {
             Some(peer) => (peer.forwarder.send(jobs).err().unwrap_or_default(), overloaded(node)),
-            None => (jobs, WireError::NoLeader { node }),
+            None => (jobs, Fault::NoLeader { node }),
         };
         for job in rejected {
             job.slot.fill(Err(error.clone()));
@@ -226,24 +223,28 @@ impl Dispatcher {
     }
 
     /// Makes one attempt at a read of this node's own.
-    pub(crate) async fn read_internal(&self, request: ReadRequest, deadline: Instant) -> Answer {
+    pub(crate) async fn read_internal(
+        &self,
+        request: ReadRequest,
+        deadline: Instant,
+    ) -> Outcome<Response> {
         let job = Job::Read(
             request,
             self.auth.context(Principal::Superuser, kv_state::access::Rules::Native),
         );
         let batch = self.dispatch([job].into_iter(), deadline, None);
         let response = batch.wait_until(deadline).await.pop().flatten();
-        response.unwrap_or(Err(WireError::Timeout { node: self.local.node() }))
+        response.unwrap_or(Err(Fault::Timeout { node: self.local.node() }))?.into_response()
     }
 
     /// Checks that the cluster is at the feature level that a request needs.
-    pub(crate) fn check_level(&self, needed: Level) -> Result<(), WireError> {
+    pub(crate) fn check_level(&self, needed: Level) -> Result<(), Fault> {
         let node = self.local.node();
         match needed {
             Level::ONE => Ok(()),
             // The client retries this error.
-            _ if self.is_about_to_reach(needed) => Err(WireError::NoLeader { node }),
-            _ => level::check(node, needed, self.gate.applied().level),
+            _ if self.is_about_to_reach(needed) => Err(Fault::NoLeader { node }),
+            _ => Ok(level::check(node, needed, self.gate.applied().level)?),
         }
     }
 

@@ -14,7 +14,7 @@ use std::{
 use bytes::Bytes;
 use kv_replica::Proposal;
 use kv_state::{Budget, Footprint, StateReader};
-use kv_types::WireError;
+use kv_types::Fault;
 use tokio::{
     sync::Semaphore,
     time::{sleep, timeout_at},
@@ -113,7 +113,7 @@ impl Preflight {
         command: &Bytes,
         footprint: Option<Footprint>,
         deadline: Instant,
-    ) -> Result<(), WireError> {
+    ) -> Result<(), Fault> {
         let node = self.local.node();
         let bytes = u32::try_from(command.len() + TASK_BYTES).unwrap_or(u32::MAX);
         let Ok(_queued) = self.queue.try_acquire_many(bytes) else { return Err(overloaded(node)) };
@@ -128,23 +128,23 @@ impl Preflight {
             let checked = tokio::task::spawn_blocking(move || {
                 let until = deadline.min(Instant::now() + time);
                 let is_late = || Instant::now() >= until || this.local.lifecycle.is_winding_down();
-                footprint.check(&this.state, Budget::default(), &is_late)
+                footprint.check(&this.state, Budget::default(), &is_late).map_err(Fault::from)
             });
             match checked.await {
-                Ok(Err(WireError::Timeout { .. })) => {}
+                Ok(Err(Fault::Timeout { .. })) => {}
                 // The measurement has found new damage.
-                Ok(Err(WireError::Storage { .. })) => {
+                Ok(Err(Fault::Storage { .. })) => {
                     return self.await_readable(command, deadline).await;
                 }
                 Ok(verdict) => return verdict,
-                Err(_cancelled) => return Err(WireError::ShuttingDown { node }),
+                Err(_cancelled) => return Err(Fault::ShuttingDown { node }),
             }
         }
-        Err(WireError::Timeout { node })
+        Err(Fault::Timeout { node })
     }
 
     /// Waits briefly until this node can read everything that a command needs.
-    async fn await_readable(&self, command: &Bytes, deadline: Instant) -> Result<(), WireError> {
+    async fn await_readable(&self, command: &Bytes, deadline: Instant) -> Result<(), Fault> {
         let (node, deadline) = (self.local.node(), deadline.min(Instant::now() + REPAIR_TIME));
         while self.state.is_damaged() {
             let (state, command) = (self.state.clone(), command.clone());
@@ -155,8 +155,8 @@ impl Preflight {
                 Ok(Err(_damaged)) if Instant::now() + REPAIR_POLL < deadline => {
                     sleep(REPAIR_POLL).await
                 }
-                Ok(verdict) => return verdict,
-                Err(_cancelled) => return Err(WireError::ShuttingDown { node }),
+                Ok(verdict) => return Ok(verdict?),
+                Err(_cancelled) => return Err(Fault::ShuttingDown { node }),
             }
         }
         Ok(())

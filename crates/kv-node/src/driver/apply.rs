@@ -31,7 +31,6 @@ use crate::{
     handle::{
         ConsensusHandle,
         pending::{Stage, Waiter},
-        work::Work,
     },
     read::{gate::ReadGate, watchers::Watchers},
 };
@@ -91,8 +90,7 @@ impl Driver for ApplyDriver {
 
 impl ApplyDriver {
     /// Runs the apply thread. On exit it flushes the applied state, so that the next start replays little.
-    pub(crate) fn run(mut self, queue: &ApplyQueue) {
-        self.applier.report_revisions();
+    pub(crate) fn run(self, queue: &ApplyQueue) {
         let Self { local, applier, has_failed, .. } = queue.run(self);
         // The log holds the entries that are still waiting.
         if !has_failed
@@ -128,14 +126,14 @@ impl ApplyDriver {
         let news = self.applier.take_lease_news();
         let is_urgent = self.has_failed || !is_single || !news.is_empty();
         if !news.is_empty() {
-            self.consensus.queue.push(Work::Input(ConsensusInput::Leases(news)));
+            self.consensus.queue.push(ConsensusInput::Leases(news).into());
         }
         for (waiter, answer) in answers {
             waiter.answer(answer);
         }
         // Report each job at once: the next one may hang. A single report need not wake consensus, which dispatches
         // several batches at a time and so never waits for the report of one.
-        let done = Work::Input(ConsensusInput::ApplyDone(result));
+        let done = ConsensusInput::ApplyDone(result).into();
         if is_urgent {
             self.consensus.queue.push(done);
         } else {

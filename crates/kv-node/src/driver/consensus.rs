@@ -25,18 +25,15 @@ use std::{
 };
 
 use kv_replica::{
-    Consensus, ConsensusInput, Outputs, Plan, SetAside,
+    Consensus, ConsensusInput, Outbox, Outputs, Plan, ReplicaInput, SetAside,
     pipeline::{Freshness, HeldWrites},
 };
-use kv_state::{
-    jobs::Answer,
-    level::{self, Level},
-};
+use kv_state::level::{self, Level};
 use kv_telemetry::Telemetry;
-use kv_types::{AdminRequest, AdminResponse, Consistency, MemberChange, Response, WireError};
+use kv_types::{AdminRequest, AdminResponse, Consistency, Fault, MemberChange, Outcome, Response};
 use raft_core::{
-    Envelope, LogIndex, MembershipChange, Message, Micros, NodeId, RoleKind, SnapshotMeta, Term,
-    VoteKind,
+    LogIndex, MembershipChange, Micros, NodeId, RoleKind, SnapshotMeta, Term, VoteKind,
+    peer::{Message, Packet},
 };
 use raft_log::{FetchJob, LogJob};
 use tokio::sync::oneshot;
@@ -123,8 +120,9 @@ pub(crate) struct ConsensusDriver {
     held: HeldWrites<Waiter>,
     freshness: Freshness,
     out: Outputs<Waiter>,
+    outbox: Outbox<Waiter>,
     /// Outgoing messages by peer, reused.
-    outgoing: Vec<Vec<Envelope>>,
+    outgoing: Vec<Vec<Packet>>,
     reads: Vec<Waiter>,
     /// Requests for the metadata of a snapshot at an index.
     metas: Vec<(LogIndex, oneshot::Sender<Option<SnapshotMeta>>)>,
@@ -211,6 +209,7 @@ impl ConsensusDriver {
             held: HeldWrites::default(),
             freshness: Freshness::new(handles.local.heartbeat, handles.local.disk_stall),
             out: Outputs::new(),
+            outbox: Outbox::default(),
             outgoing: Vec::new(),
             reads: Vec::new(),
             metas: Vec::new(),
@@ -261,7 +260,7 @@ impl ConsensusDriver {
     fn flush(&mut self) -> bool {
         let now = self.local.clock.now();
         self.consensus.set_wall_clock(now, UNIX_EPOCH.elapsed().unwrap_or_default());
-        self.consensus.flush(now, &mut self.out);
+        self.consensus.flush_into(now, &mut self.out, &mut self.outbox);
         self.handle.set_durable_commit(self.consensus.durable_commit());
         if !self.metas.is_empty() {
             self.describe_snapshots();
@@ -273,19 +272,22 @@ impl ConsensusDriver {
     fn handle(&mut self, item: Work) -> bool {
         let (now, node) = (self.local.clock.now(), self.local.node());
         match item {
-            Work::Input(input) => self.consensus.handle(now, input),
-            Work::Messages(messages) => {
-                for message in messages {
+            Work::Input(input) => self.consensus.input(now, input),
+            Work::Messages { batch, is_legacy } => {
+                for mut message in batch {
+                    if is_legacy {
+                        message = self.consensus.interpret(message);
+                    }
                     if self.roll_call.admits(now, &mut self.consensus, &message) {
                         self.record_round_trip(&message);
                         count_election(&message, &mut self.last_election, &self.telemetry);
-                        self.consensus.handle(now, ConsensusInput::Message(message));
+                        self.consensus.input(now, ReplicaInput::Packet(message));
                     }
                 }
             }
             Work::Propose { proposals, deadline } if Instant::now() >= deadline => {
                 for proposal in proposals {
-                    proposal.waiter.answer(Err(WireError::Timeout { node }));
+                    proposal.waiter.answer(Err(Fault::Timeout { node }));
                 }
             }
             Work::Propose { proposals, deadline } => {
@@ -299,7 +301,7 @@ impl ConsensusDriver {
                 self.held.propose(now, &mut self.consensus, proposals, timeout, &is_reclaiming);
             }
             Work::Administer { slot, deadline, .. } if Instant::now() >= deadline => {
-                slot.fill(Err(WireError::Timeout { node }));
+                slot.fill(Err(Fault::Timeout { node }));
             }
             Work::Administer { request, slot, deadline: _ } => self.administer(request, slot),
             // One read index serves all reads that wait now.
@@ -326,9 +328,6 @@ impl ConsensusDriver {
             }
             // The caller may have ended.
             Work::RepairStatus(reply) => drop(reply.send(self.consensus.repair_status())),
-            Work::Repair(report) => self.consensus.on_repair(now, report),
-            Work::SlowForwarding(peer) => self.consensus.report_slow_forwarding(now, peer),
-            Work::PurgeLog => self.consensus.purge_log(now),
             Work::Stop => return true,
         }
         false
@@ -357,13 +356,13 @@ impl ConsensusDriver {
                 ControlFlow::Continue(plan) => {
                     return self.consensus.change_membership(self.local.clock.now(), plan, waiter);
                 }
-                ControlFlow::Break(answer) => return waiter.answer(answer),
+                ControlFlow::Break(answer) => return waiter.answer(answer.map(Into::into)),
             },
             AdminRequest::TransferLeader { from: Some(from), to: None }
                 if leads && from != node =>
             {
                 let response = AdminResponse::HandedOver { leader: Some(node), term: role.term.0 };
-                return waiter.answer(Ok(Response::Admin(response)));
+                return waiter.answer(Ok(Response::Admin(response).into()));
             }
             AdminRequest::TransferLeader { from: _, to } => {
                 ConsensusInput::TransferLeader { to: to.and_then(NodeId::new), waiter }
@@ -372,7 +371,7 @@ impl ConsensusDriver {
                 let level = self.gate.applied().level.get();
                 if to <= level {
                     let response = AdminResponse::LevelRaised { level };
-                    return waiter.answer(Ok(Response::Admin(response)));
+                    return waiter.answer(Ok(Response::Admin(response).into()));
                 }
                 let programs = self.peers.cluster().programs();
                 ConsensusInput::RaiseLevel { to, programs, waiter }
@@ -398,17 +397,17 @@ impl ConsensusDriver {
             | AdminRequest::Space(_)
             | AdminRequest::Defragment => {
                 let reason = "this request cannot be forwarded".to_owned();
-                return waiter.answer(Err(WireError::BadInput { reason }));
+                return waiter.answer(Err(Fault::BadInput { reason }));
             }
         };
         self.consensus.handle(self.local.clock.now(), input);
     }
 
     /// Returns the membership change to propose, or the response if there is nothing to propose.
-    fn plan(&self, changes: &[MemberChange]) -> ControlFlow<Answer, Plan> {
+    fn plan(&self, changes: &[MemberChange]) -> ControlFlow<Outcome<Response>, Plan> {
         let refused = |reason, retry_after_ms| {
             let node = self.local.node();
-            ControlFlow::Break(Err(WireError::ChangeRefused { node, reason, retry_after_ms }))
+            ControlFlow::Break(Err(Fault::ChangeRefused { node, reason, retry_after_ms }))
         };
         let cluster = self.peers.cluster();
         match kv_replica::plan_with_attributes(cluster.membership(), changes) {
@@ -419,12 +418,12 @@ impl ConsensusDriver {
             {
                 match level::check(self.local.node(), Level::FOUR, self.gate.applied().level) {
                     Ok(()) => ControlFlow::Continue(plan),
-                    Err(error) => ControlFlow::Break(Err(error)),
+                    Err(error) => ControlFlow::Break(Err(error.into())),
                 }
             }
             Ok(plan) if !plan.change.0.is_empty() => ControlFlow::Continue(plan),
             Ok(_) if !cluster.is_settled() => {
-                refused("that change is still under way".to_owned(), RETRY_AFTER_MS)
+                refused("that change is still under way".to_owned().into(), RETRY_AFTER_MS)
             }
             Ok(_) => ControlFlow::Break(Ok(Response::Admin(AdminResponse::Members {
                 revision: self.gate.applied().revision,
@@ -458,7 +457,7 @@ impl ConsensusDriver {
             }
             roles::publish(self.local.node(), &self.handle, event);
         }
-        for (waiter, answer) in out.answers.drain(..) {
+        for (waiter, answer) in self.outbox.outcomes.drain(..) {
             match waiter {
                 Waiter::Probe => self.freshness.finish_probe(self.local.clock.now(), None),
                 Waiter::Write(_) | Waiter::Forwarded(_) | Waiter::Read(_) | Waiter::Internal => {
@@ -495,18 +494,18 @@ impl ConsensusDriver {
 
     /// Sends one batch per peer. If a link rejects its batch, the peer is reported as unreachable.
     fn send(&mut self) {
-        if self.out.send.is_empty() {
+        if self.outbox.packets.is_empty() {
             return;
         }
         let now = self.local.clock.now();
         let peers = self.peers.cluster().peers();
         self.outgoing.resize_with(peers.len(), Vec::new);
-        for envelope in self.out.send.drain(..) {
-            count_election(&envelope, &mut self.last_election, &self.telemetry);
-            let to = envelope.to;
+        for packet in self.outbox.packets.drain(..) {
+            count_election(&packet, &mut self.last_election, &self.telemetry);
+            let to = packet.to;
             let position = peers.binary_search_by_key(&to, |peer| peer.id).ok();
             match position.and_then(|position| self.outgoing.get_mut(position)) {
-                Some(batch) => batch.push(envelope),
+                Some(batch) => batch.push(packet),
                 // The peer was just added, or has been removed.
                 None => self.consensus.handle(now, ConsensusInput::PeerUnreachable(to)),
             }
@@ -521,8 +520,7 @@ impl ConsensusDriver {
         }
     }
 
-    fn record_round_trip(&self, message: &Envelope) {
-        // A leader's announcement of its durable index is not a response.
+    fn record_round_trip(&self, message: &Packet) {
         if let Message::AppendOk { echo, .. } = &message.msg
             && self.handle.is_leader()
             && message.term == self.handle.role().term
@@ -534,7 +532,7 @@ impl ConsensusDriver {
 }
 
 /// Counts the election that `message` belongs to, unless it is a leadership transfer or has been counted.
-fn count_election(message: &Envelope, last: &mut Term, telemetry: &Telemetry) {
+fn count_election(message: &Packet, last: &mut Term, telemetry: &Telemetry) {
     if matches!(message.msg, Message::Vote { kind: VoteKind::Real, .. }) && message.term > *last {
         *last = message.term;
         telemetry.metrics.unplanned_elections.add(1);

@@ -8,7 +8,7 @@ use std::{
 
 use crossbeam_channel::RecvTimeoutError;
 use kv_net::Connector;
-use kv_replica::{NoResponse, RepairPeers, RepairSource, Repairer};
+use kv_replica::{NoResponse, RepairPeers, RepairSource, Repairer, ReplicaInput};
 use kv_state::level::Level;
 use kv_types::{RepairRequest, RepairResponse};
 use raft_core::NodeId;
@@ -62,7 +62,7 @@ impl RepairThread {
                 repairer.round(&status, &mut Connections { thread: self, open: BTreeMap::new() });
             let until = Instant::now() + report.pause().unwrap_or(IDLE);
             let is_repaired = !std::mem::replace(&mut was_intact, report.is_intact()) && was_intact;
-            self.consensus.queue.push(Work::Repair(report));
+            self.consensus.queue.push(ReplicaInput::Repair(report).into());
             if is_repaired {
                 self.local.record_repair("damaged tables were repaired from the other nodes");
             }

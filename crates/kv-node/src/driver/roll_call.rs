@@ -12,7 +12,7 @@ use kv_replica::{
     roll_call::{CallOutcome, Detection, Marks, RollCall, Verdict},
 };
 use kv_state::level::Level;
-use raft_core::{Envelope, FatalError, LogPos, Micros, NodeId};
+use raft_core::{FatalError, LogPos, Micros, NodeId, peer::Packet};
 use raft_rpc::{Hello, LinkStatus, Purpose, handshake};
 use tokio::{
     io::BufReader,
@@ -75,9 +75,9 @@ impl RollCallDriver {
         &mut self,
         now: Micros,
         consensus: &mut Consensus<Waiter>,
-        envelope: &Envelope,
+        packet: &Packet,
     ) -> bool {
-        self.roll_call.admits(now, consensus, envelope)
+        self.roll_call.admits(now, consensus, packet)
     }
 
     /// Stops consensus if the roll call demands it. It then blocks on the disk, which no longer delays anything.

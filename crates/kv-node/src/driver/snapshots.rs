@@ -152,7 +152,7 @@ impl SnapshotThread {
             inbox.push(Work::SnapshotMeta { index, reply });
             answer.blocking_recv().ok().flatten()
         })?;
-        inbox.push(Work::Input(ConsensusInput::SnapshotMade(made)));
+        inbox.push(ConsensusInput::SnapshotMade(made).into());
         tracing::info!(target: LOG_TARGET, index = made.index.0,
             tables = made.tables,
             bytes = made.bytes,
@@ -197,7 +197,7 @@ impl SnapshotThread {
                 }
             }
         }
-        self.consensus.queue.push(Work::Input(ConsensusInput::Snapshot(news)));
+        self.consensus.queue.push(ConsensusInput::Snapshot(news).into());
     }
 }
 

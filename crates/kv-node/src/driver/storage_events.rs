@@ -14,7 +14,7 @@ use crate::{
         local::LocalNode,
     },
     driver::capacity::Capacity,
-    handle::{ConsensusHandle, work::Work},
+    handle::ConsensusHandle,
 };
 
 const LOG_TARGET: &str = "kv_server::server::storage_events";
@@ -76,7 +76,7 @@ pub(crate) fn check_space(
         tracing::info!(target: LOG_TARGET, node, free, "there is enough free disk space again");
     }
     capacity.disk.send_replace(Some(space));
-    consensus.queue.push(Work::Input(ConsensusInput::Space(space)));
+    consensus.queue.push(ConsensusInput::Space(space).into());
 }
 
 /// Logs that the node has lost data, or that it has recovered everything; then removes the damaged files.

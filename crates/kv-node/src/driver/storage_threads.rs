@@ -18,7 +18,7 @@ use crate::{
         local::LocalNode,
     },
     driver::{capacity::Capacity, storage_events::check_space},
-    handle::{ConsensusHandle, work::Work},
+    handle::ConsensusHandle,
     read::gate::ReadGate,
 };
 
@@ -124,7 +124,7 @@ impl StorageThreads {
             if taken.is_empty() && !log.lacks_room() {
                 if let Err(reason) = chores.run(&mut log, self.consensus.durable_commit()) {
                     let failed = LogDone::Failed { reason };
-                    self.consensus.queue.push(Work::Input(ConsensusInput::LogDone(failed)));
+                    self.consensus.queue.push(ConsensusInput::LogDone(failed).into());
                     return;
                 }
                 continue;
@@ -140,7 +140,7 @@ impl StorageThreads {
             }
             chores.on_write(Instant::now());
             let failed = matches!(done, LogDone::Failed { .. });
-            self.consensus.queue.push_inline(Work::Input(ConsensusInput::LogDone(done)));
+            self.consensus.queue.push_inline(ConsensusInput::LogDone(done).into());
             if failed {
                 return;
             }
@@ -158,7 +158,7 @@ impl StorageThreads {
         while jobs.take(&mut taken, None) == Taken::Open {
             for job in taken.drain(..) {
                 let done = reader.handle(job);
-                self.consensus.queue.push(Work::Input(ConsensusInput::Fetched(done)));
+                self.consensus.queue.push(ConsensusInput::Fetched(done).into());
             }
         }
     }

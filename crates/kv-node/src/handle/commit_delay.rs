@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kv_replica::{Admission, Consensus};
-use kv_types::WireError;
+use kv_types::Fault;
 
 use super::work::Replica;
 
@@ -24,7 +24,7 @@ impl CommitDelay {
         let age = consensus.uncommitted_age();
         let lacks_space = matches!(
             consensus.admission(),
-            Admission::Full(WireError::NoSpace { node, .. }) if node != consensus.status().node_id.get()
+            Admission::Full(Fault::DiskFull { node, .. }) if node != consensus.status().node_id.get()
         );
         Self {
             age,

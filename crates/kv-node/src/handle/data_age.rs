@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use kv_types::WireError;
+use kv_types::Fault;
 use raft_core::Micros;
 
 use crate::base::clock::Clock;
@@ -46,8 +46,8 @@ impl DataAge {
     }
 
     /// Returns the error for a read that accepts no data older than `max_age_ms`.
-    pub(crate) fn too_stale(&self, node: u64, max_age_ms: u64) -> WireError {
+    pub(crate) fn too_stale(&self, node: u64, max_age_ms: u64) -> Fault {
         let age_ms = self.get().and_then(|age| age.as_millis().try_into().ok()).unwrap_or(u64::MAX);
-        WireError::TooStale { node, age_ms, max_age_ms }
+        Fault::TooStale { node, age_ms, max_age_ms }
     }
 }

@@ -15,8 +15,9 @@ use std::{
 use bytes::Bytes;
 use kv_state::{
     command::{self, STAMP_BYTES},
-    jobs::{Answer, ApplyWaiter},
+    jobs::ApplyWaiter,
 };
+use kv_types::Outcome;
 use parking_lot::Mutex;
 use raft_core::{Body, Entry};
 
@@ -44,7 +45,7 @@ pub(crate) struct Reply {
 
 impl Reply {
     /// Delivers the response, unless the local apply was faster. Returns whether it was delivered.
-    pub(crate) fn fill(self, answer: Answer) -> bool {
+    pub(crate) fn fill(self, answer: Outcome) -> bool {
         self.slot.take().map(|slot| slot.fill(answer)).is_some()
     }
 
@@ -115,7 +116,7 @@ mod tests {
     use std::time::Instant;
 
     use bytes::BytesMut;
-    use kv_types::{Condition, Response, SessionTag, WireError, WriteOperation, WriteRequest};
+    use kv_types::{Condition, Fault, Response, SessionTag, WriteOperation, WriteRequest};
     use raft_core::{LogIndex, LogPos, Term};
 
     use super::*;
@@ -139,8 +140,8 @@ mod tests {
         writes.waiters(&(1..).zip(commands).map(entry).collect::<Vec<_>>(), |slot| slot)
     }
 
-    fn written(revision: u64) -> Answer {
-        Ok(Response::Written { revision, previous: None })
+    fn written(revision: u64) -> Outcome {
+        Ok(Response::Written { revision, previous: None }.into())
     }
 
     #[test]
@@ -164,7 +165,7 @@ mod tests {
         let log = [1, 2, 3, 4].map(|sequence| put(Some(sequence), "a"));
         let [first, second, third, fourth] =
             [0, 1, 2, 3].map(|at| writes.list(&log[at], false, batch.slot(at)));
-        let (local, timeout) = (waiters(&writes, &log), Err(WireError::Timeout { node: 2 }));
+        let (local, timeout) = (waiters(&writes, &log), Err(Fault::Timeout { node: 2 }));
         local[0].waiter.fill_if_ok(written(1));
         first.fill(timeout.clone());
         local[1].waiter.fill_if_ok(timeout.clone());
@@ -174,6 +175,6 @@ mod tests {
         drop(fourth);
         let answers = batch.wait_until(Instant::now()).await;
         assert_eq!(answers[..3], [written(1), written(2), timeout].map(Some));
-        assert!(matches!(answers[3], Some(Err(WireError::OutcomeUnknown { .. }))));
+        assert!(matches!(answers[3], Some(Err(Fault::OutcomeUnknown { .. }))));
     }
 }

@@ -6,7 +6,7 @@
 //! 1. A slot is filled exactly once: by [`Slot::fill`], or with `OutcomeUnknown` when it is dropped.
 //! 2. Filling a slot never blocks.
 //! 3. A slot with a [`Payer`] holds no response that is not charged. A read that finds no memory yields `Overloaded`, and a write
-//!    yields [`Withheld`].
+//!    yields [`Success::Withheld`].
 
 use std::{
     future::poll_fn,
@@ -19,8 +19,8 @@ use std::{
 };
 
 use kv_replica::pipeline::Deferral;
-use kv_state::{Withheld, jobs::Answer, response_size::memory_bytes};
-use kv_types::{Consistency, WireError};
+use kv_state::{response_size::memory_bytes, withheld::withhold};
+use kv_types::{Consistency, Fault, Outcome, Response, Success};
 use parking_lot::Mutex;
 
 use crate::{
@@ -57,7 +57,7 @@ pub(crate) struct Batch {
 
 #[derive(Debug)]
 struct BatchState {
-    answers: Vec<Option<Answer>>,
+    answers: Vec<Option<Outcome>>,
     missing: usize,
     waker: Option<Waker>,
     /// Whether completion wakes the caller only for an [urgent](is_urgent) response.
@@ -130,7 +130,7 @@ impl Batch {
     }
 
     /// Waits until all slots are filled or `deadline` passes. Unfilled slots yield `None`.
-    pub(crate) async fn wait_until(&self, deadline: Instant) -> Vec<Option<Answer>> {
+    pub(crate) async fn wait_until(&self, deadline: Instant) -> Vec<Option<Outcome>> {
         // After a timeout, the responses that have arrived are still returned.
         self.is_filled_by(deadline).await;
         std::mem::take(&mut self.state.lock().answers)
@@ -162,26 +162,27 @@ impl Batch {
         std::mem::take(&mut self.state.lock().bills)
     }
 
-    /// Charges the response to a request, unless that has been done. Without memory, returns the error that stands in for it.
-    fn charge(&self, index: usize, answer: Answer, is_read: bool) -> Answer {
-        let (response, node) = (answer?, self.node);
-        let bytes = memory_bytes(&response);
+    /// Charges the response to a request, unless that has been done. Without memory, returns what stands in for it.
+    fn charge(&self, index: usize, outcome: Outcome, is_read: bool) -> Outcome {
+        let (success, node) = (outcome?, self.node);
+        let Some(response) = success.response() else { return Ok(success) };
+        let bytes = memory_bytes(response);
         if bytes == 0 {
-            return Ok(response);
+            return Ok(success);
         }
         if let Some(bill) = self.state.lock().bills.get_mut(index) {
             let Some(charge) = bill.payer.try_charge(bytes) else {
-                let withheld = Withheld::of(&response).filter(|_| !is_read);
+                let withheld = withhold(node, response).filter(|_| !is_read);
                 bill.unpaid = Some(bytes).filter(|_| withheld.is_none());
-                return Err(withheld.map_or(overloaded(node), |it| it.into_error(node)));
+                return withheld.map(Success::Withheld).ok_or(overloaded(node));
             };
             bill.charge.merge(charge);
             bill.payer.prepaid = bill.payer.cost(bytes);
         }
-        Ok(response)
+        Ok(success)
     }
 
-    fn fill(&self, index: usize, answer: Answer) {
+    fn fill(&self, index: usize, answer: Outcome) {
         let mut state = self.state.lock();
         // After a timeout the caller is gone, and the list is empty.
         if let Some(slot) = state.answers.get_mut(index) {
@@ -199,9 +200,14 @@ impl Batch {
     }
 }
 
-/// Returns whether a response is an error, or holds too much memory to wait.
-fn is_urgent(answer: &Answer) -> bool {
-    !answer.as_ref().is_ok_and(|response| memory_bytes(response) <= Deferral::BYTES_MAX)
+/// Returns whether a response is missing, or holds too much memory to wait.
+fn is_urgent(answer: &Outcome) -> bool {
+    response_of(answer).is_none_or(|response| memory_bytes(response) > Deferral::BYTES_MAX)
+}
+
+/// Returns the response in `outcome`, unless it is a failure or withheld.
+pub(crate) fn response_of(outcome: &Outcome) -> Option<&Response> {
+    outcome.as_ref().ok()?.response()
 }
 
 fn micros(time: Duration) -> u32 {
@@ -216,8 +222,8 @@ pub(crate) struct Slot {
 }
 
 impl Slot {
-    /// Charges the response to a write ahead of its delivery, or replaces it with [`Withheld`].
-    fn charge(&self, answer: Answer) -> Answer {
+    /// Charges the response to a write ahead of its delivery, or replaces it with [`Success::Withheld`].
+    fn charge(&self, answer: Outcome) -> Outcome {
         match &self.batch {
             Some(batch) => batch.charge(self.index, answer, false),
             None => answer,
@@ -225,7 +231,7 @@ impl Slot {
     }
 
     /// Delivers the response.
-    pub(crate) fn fill(mut self, answer: Answer) {
+    pub(crate) fn fill(mut self, answer: Outcome) {
         if let Some(batch) = self.batch.take() {
             batch.fill(self.index, batch.charge(self.index, answer, false));
         }
@@ -236,7 +242,7 @@ impl Drop for Slot {
     fn drop(&mut self) {
         if let Some(batch) = self.batch.take() {
             let reason = "the node stopped while the write was in flight".to_owned();
-            batch.fill(self.index, Err(WireError::OutcomeUnknown { node: batch.node, reason }));
+            batch.fill(self.index, Err(Fault::OutcomeUnknown { node: batch.node, reason }));
         }
     }
 }
@@ -256,14 +262,14 @@ impl SharedSlot {
     }
 
     /// Like [`Slot::charge`]. A response that comes too late is dropped at once, since nothing accounts for its memory.
-    fn charge(&self, answer: Answer) -> Answer {
+    fn charge(&self, answer: Outcome) -> Outcome {
         let slot = self.0.lock();
-        slot.as_ref().map_or(Err(WireError::Timeout { node: 0 }), |slot| slot.charge(answer))
+        slot.as_ref().map_or(Err(Fault::Timeout { node: 0 }), |slot| slot.charge(answer))
     }
 
     /// Delivers a successful response, unless another was faster.
-    pub(super) fn fill_if_ok(&self, answer: Answer) {
-        if answer.is_ok()
+    pub(super) fn fill_if_ok(&self, answer: Outcome) {
+        if response_of(&answer).is_some()
             && let Some(slot) = self.take()
         {
             slot.fill(answer);
@@ -350,7 +356,7 @@ impl ReadJob {
     }
 
     /// Gives every read the same response.
-    pub(crate) fn respond(mut self, response: &Answer) {
+    pub(crate) fn respond(mut self, response: &Outcome) {
         for read in self.requests.drain(..) {
             self.batch.fill(read.index, response.clone());
         }
@@ -360,12 +366,12 @@ impl ReadJob {
     /// permission has been withdrawn meanwhile, or if there is no memory for it.
     pub(crate) fn execute(
         mut self,
-        mut execute: impl FnMut(&ReadRequest) -> Option<Answer>,
+        mut execute: impl FnMut(&ReadRequest) -> Option<Outcome<Response>>,
     ) -> Option<Self> {
         let batch = &self.batch;
         self.requests.retain(|Read { index, request, auth }| {
             let Some(result) = execute(request) else { return true };
-            let result = auth.recheck_read(request).and(result);
+            let result = auth.recheck_read(request).and(result).map(Success::from);
             batch.fill(*index, batch.charge(*index, result, true));
             false
         });
@@ -383,12 +389,12 @@ impl ReadJob {
     }
 
     /// Fails all reads with the same error.
-    pub(crate) fn fail(self, error: &WireError) {
+    pub(crate) fn fail(self, error: &Fault) {
         self.respond(&Err(error.clone()));
     }
 
     /// Fails each read with the error for its consistency level.
-    pub(crate) fn fail_each(mut self, error_for: impl Fn(Consistency) -> WireError) {
+    pub(crate) fn fail_each(mut self, error_for: impl Fn(Consistency) -> Fault) {
         for read in self.requests.drain(..) {
             self.batch.fill(read.index, Err(error_for(read.request.consistency())));
         }
@@ -399,7 +405,7 @@ impl Drop for ReadJob {
     fn drop(&mut self) {
         let node = self.batch.node;
         for read in self.requests.drain(..) {
-            self.batch.fill(read.index, Err(WireError::ShuttingDown { node }));
+            self.batch.fill(read.index, Err(Fault::ShuttingDown { node }));
         }
     }
 }
@@ -430,8 +436,8 @@ impl Waiter {
         }
     }
 
-    /// Charges the response to a write ahead of its delivery, or replaces it with [`Withheld`].
-    pub(crate) fn charge(&self, answer: Answer) -> Answer {
+    /// Charges the response to a write ahead of its delivery, or replaces it with [`Success::Withheld`].
+    pub(crate) fn charge(&self, answer: Outcome) -> Outcome {
         match self {
             Self::Write(slot) => slot.charge(answer),
             Self::Forwarded(slot) => slot.charge(answer),
@@ -440,7 +446,7 @@ impl Waiter {
     }
 
     /// Delivers the replica's response.
-    pub(crate) fn answer(self, answer: Answer) {
+    pub(crate) fn answer(self, answer: Outcome) {
         match (self, answer) {
             (Self::Write(slot), answer) => slot.fill(answer),
             (Self::Forwarded(slot), answer) => slot.fill_if_ok(answer),
@@ -455,7 +461,7 @@ mod tests {
     use std::cell::Cell;
 
     use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
-    use kv_types::{KeyValue, Response};
+    use kv_types::KeyValue;
 
     use super::*;
 
@@ -465,8 +471,8 @@ mod tests {
         runtime.block_on(future)
     }
 
-    fn written(revision: u64) -> Answer {
-        Ok(Response::Written { revision, previous: None })
+    fn written(revision: u64) -> Outcome {
+        Ok(Response::Written { revision, previous: None }.into())
     }
 
     #[test]
@@ -484,7 +490,7 @@ mod tests {
         let answers = block_on(batch.wait_until(Instant::now() + Duration::from_secs(60)));
         filler.join().expect("no panic");
         assert_eq!(answers[0], Some(written(0)));
-        assert!(matches!(answers[1], Some(Err(WireError::OutcomeUnknown { node: 3, .. }))));
+        assert!(matches!(answers[1], Some(Err(Fault::OutcomeUnknown { node: 3, .. }))));
         assert_eq!(answers[2], Some(written(2)));
     }
 
@@ -493,7 +499,7 @@ mod tests {
         let (key, value) = ("k".into(), vec![0; Deferral::BYTES_MAX].into());
         let item =
             KeyValue { key, value, create_revision: 1, mod_revision: 1, version: 1, lease: 0 };
-        let large = Ok(Response::Written { revision: 2, previous: Some(item) });
+        let large = Ok(Response::Written { revision: 2, previous: Some(item) }.into());
         let never = Instant::now() + Duration::from_secs(3_600);
         for (answer, wakes) in [(written(1), false), (Err(overloaded(3)), true), (large, true)] {
             let batch = Batch::new(3, 2);

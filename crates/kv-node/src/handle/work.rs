@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use kv_replica::{
-    ConsensusInput, Proposal, RepairReport, RepairStatus, ReplicaStatus,
+    Proposal, RepairStatus, ReplicaInput, ReplicaStatus,
     roll_call::{Call, CallOutcome, CallResponse},
 };
-use kv_types::{AdminRequest, WireError};
-use raft_core::{Envelope, LogIndex, NodeId, SnapshotMeta};
+use kv_types::{AdminRequest, Fault};
+use raft_core::{LogIndex, NodeId, SnapshotMeta, peer::Packet};
 use tokio::sync::oneshot;
 
 use super::{
@@ -19,9 +19,14 @@ use super::{
 #[derive(Debug)]
 pub(crate) enum Work {
     /// Input that is passed to the replica unchanged.
-    Input(ConsensusInput<Waiter>),
+    Input(ReplicaInput<Waiter>),
     /// A batch of messages whose sender has been verified.
-    Messages(Vec<Envelope>),
+    Messages {
+        /// The messages.
+        batch: Vec<Packet>,
+        /// Whether they have arrived in their released form, and have yet to be interpreted.
+        is_legacy: bool,
+    },
     /// The writes of one call.
     Propose {
         /// The writes.
@@ -49,8 +54,6 @@ pub(crate) enum Work {
     },
     /// An incoming peer connection has closed. This follows all its messages.
     Disconnected(NodeId),
-    /// A peer's forwarded writes take long to arrive.
-    SlowForwarding(NodeId),
     /// A step of the roll call with a peer.
     RollCall(NodeId, RollCallWork),
     /// A request for the status.
@@ -66,10 +69,12 @@ pub(crate) enum Work {
     Stop,
     /// A request for the input of a round of repair.
     RepairStatus(oneshot::Sender<RepairStatus>),
-    /// The result of a round of repair.
-    Repair(RepairReport),
-    /// A request to remove all current entries from the log.
-    PurgeLog,
+}
+
+impl<I: Into<ReplicaInput<Waiter>>> From<I> for Work {
+    fn from(input: I) -> Self {
+        Self::Input(input.into())
+    }
 }
 
 /// A step of the roll call, with the destination of its result.
@@ -94,7 +99,7 @@ pub(crate) struct Replica {
 }
 
 /// Returns the error for a diagnostic request that has taken the ordinary route.
-pub(crate) fn misdirected() -> WireError {
+pub(crate) fn misdirected() -> Fault {
     let reason = "an inspection must be sent alone, and only nodes announce their addresses";
-    WireError::BadInput { reason: reason.to_owned() }
+    Fault::BadInput { reason: reason.to_owned() }
 }

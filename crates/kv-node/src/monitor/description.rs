@@ -10,8 +10,8 @@ use bytes::Bytes;
 use kv_state::level::RELEASE;
 use kv_telemetry::divergence::Verdict;
 use kv_types::{
-    CertifiedClient, Consistency, GetRequest, Growing, Inspection, NodeDescription, NodeStatus,
-    RESTORE_MARKER, Response, SelfReport, TlsReport, WireError,
+    CertifiedClient, Consistency, Fault, GetRequest, Growing, Inspection, NodeDescription,
+    NodeStatus, RESTORE_MARKER, Response, SelfReport, TlsReport,
 };
 
 use crate::{base::read_request::ReadRequest, monitor::Monitor};
@@ -66,10 +66,7 @@ pub(crate) async fn is_restoring(monitor: &Monitor) -> bool {
 }
 
 /// Like [`is_restoring`], but fails if the local state cannot be read in time.
-pub(crate) async fn read_restoring(
-    monitor: &Monitor,
-    timeout: Duration,
-) -> Result<bool, WireError> {
+pub(crate) async fn read_restoring(monitor: &Monitor, timeout: Duration) -> Result<bool, Fault> {
     if monitor.state.access().now().is_importing() {
         return Ok(true);
     }

@@ -19,7 +19,7 @@ use crate::{
     base::local::LocalNode,
     cluster::ClusterHandle,
     dispatch::dispatcher::{Dispatcher, Job},
-    handle::{ConsensusHandle, work::Work},
+    handle::ConsensusHandle,
     read::gate::ReadGate,
 };
 
@@ -112,7 +112,7 @@ impl StateChecker {
         match spawn_blocking(move || condemn_store(&*vfs, &dir)).await {
             Ok(Ok(())) => {
                 let reason = "this node's data has diverged from the majority".to_owned();
-                self.consensus.queue.push(Work::Input(ConsensusInput::Damaged(reason)));
+                self.consensus.queue.push(ConsensusInput::Damaged(reason).into());
                 self.local.lifecycle.winding_down().await;
             }
             Ok(Err(error)) => {

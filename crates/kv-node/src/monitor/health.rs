@@ -11,7 +11,7 @@ use std::{
 };
 
 use kv_state::access::Access;
-use kv_types::{STANDBY_MARKER, WireError};
+use kv_types::{Fault, STANDBY_MARKER};
 use tokio::sync::Mutex;
 
 use crate::{
@@ -100,18 +100,14 @@ impl Health {
             .await
         {
             Ok(_members) => Ok(()),
-            Err(WireError::NoLeader { .. } | WireError::NotLeader { .. }) => {
-                Err("no leader".to_owned())
-            }
-            Err(WireError::Timeout { .. })
-                if self.monitor.replica_status().await.status.is_stalled =>
-            {
+            Err(Fault::NoLeader { .. } | Fault::NotLeader { .. }) => Err("no leader".to_owned()),
+            Err(Fault::Timeout { .. }) if self.monitor.replica_status().await.status.is_stalled => {
                 Err("storage is stalled".to_owned())
             }
-            Err(WireError::Timeout { .. }) if self.monitor.consensus.data_age.is_behind() => {
+            Err(Fault::Timeout { .. }) if self.monitor.consensus.data_age.is_behind() => {
                 Err(BEHIND.to_owned())
             }
-            Err(WireError::Timeout { .. }) => {
+            Err(Fault::Timeout { .. }) => {
                 Err(format!("no quorum has answered within {} s", READ_TIMEOUT.as_secs()))
             }
             Err(other) => Err(other.to_string()),

@@ -7,7 +7,7 @@ use std::{
 
 use kv_config::members::MembersConfig;
 use kv_state::level::Level;
-use kv_types::{AdminRequest, Growing, MemberChange, MemberUpdate, WireError};
+use kv_types::{AdminRequest, Fault, Growing, MemberChange, MemberUpdate};
 use raft_core::{Membership, NodeId};
 use tokio::time::{sleep, timeout};
 
@@ -28,7 +28,7 @@ pub(crate) async fn publish(monitor: Arc<Monitor>, client_port: u16) {
         while let Err(error) = attempt(&monitor, client_port).await {
             let is_refused = matches!(
                 error,
-                WireError::ChangeRefused { retry_after_ms: 0, .. } | WireError::Unsupported { .. }
+                Fault::ChangeRefused { retry_after_ms: 0, .. } | Fault::Unsupported { .. }
             );
             if is_refused && logged.replace(error.clone()).as_ref() != Some(&error) {
                 tracing::warn!(target: LOG_TARGET, %error, "cannot publish this node's name and URLs; retrying");
@@ -48,9 +48,9 @@ pub(crate) async fn publish(monitor: Arc<Monitor>, client_port: u16) {
     }
 }
 
-async fn attempt(monitor: &Monitor, client_port: u16) -> Result<(), WireError> {
+async fn attempt(monitor: &Monitor, client_port: u16) -> Result<(), Fault> {
     let Monitor { local, consensus, cluster, dispatcher, .. } = monitor;
-    let timed_out = || WireError::Timeout { node: local.node() };
+    let timed_out = || Fault::Timeout { node: local.node() };
     let mut roles = consensus.leadership.subscribe();
     let has_leader = timeout(TIMEOUT, roles.wait_for(|role| role.leader.is_some())).await.is_ok();
     if !has_leader {

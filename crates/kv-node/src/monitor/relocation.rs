@@ -12,7 +12,7 @@ use std::{
 
 use futures::future::join_all;
 use kv_replica::{peer_addresses, url_address};
-use kv_types::{AdminRequest, Growing, MemberChange, MemberUpdate, WireError};
+use kv_types::{AdminRequest, Fault, Growing, MemberChange, MemberUpdate};
 use raft_core::{Membership, NodeId};
 use tokio::time::sleep;
 
@@ -54,8 +54,7 @@ impl Relocator {
             let mut refusals = 0_u32;
             loop {
                 sleep(TICK).await;
-                let Err(error @ WireError::ChangeRefused { retry_after_ms: 0, .. }) =
-                    self.tick().await
+                let Err(error @ Fault::ChangeRefused { retry_after_ms: 0, .. }) = self.tick().await
                 else {
                     refusals = 0;
                     continue;
@@ -73,7 +72,7 @@ impl Relocator {
         }
     }
 
-    async fn tick(&mut self) -> Result<(), WireError> {
+    async fn tick(&mut self) -> Result<(), Fault> {
         let cluster = self.monitor.cluster.current();
         let suspects = self.suspects(&cluster);
         if self.monitor.consensus.role().leader.is_none() {
@@ -95,7 +94,7 @@ impl Relocator {
             (Job::Admin(AdminRequest::ChangeMembers { changes }), Instant::now() + TIMEOUT);
         let batch = monitor.dispatcher.dispatch([job].into_iter(), deadline, None);
         let outcome = batch.wait_until(deadline).await.pop().flatten();
-        outcome.ok_or(WireError::Timeout { node: monitor.local.node() })??;
+        outcome.ok_or(Fault::Timeout { node: monitor.local.node() })??;
         for (id, address) in moved {
             tracing::info!(target: LOG_TARGET, member = id.get(), address, "registered the new address of a member");
         }

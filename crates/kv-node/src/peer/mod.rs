@@ -10,20 +10,24 @@ use std::sync::Arc;
 
 use kv_config::server::FrameLimits;
 use kv_net::{Io, Port, tls::Certificate};
-use kv_replica::{PeerPins, PeerRefused, peer_addresses};
+use kv_replica::{ConsensusInput, PeerPins, PeerRefused, ReplicaInput, peer_addresses};
 use kv_telemetry::Telemetry;
 use raft_core::NodeId;
 use raft_rpc::{
-    AnswerDelay, DELIVER_ANSWER_DELAY, Forward as _, FrameError, Hello, Peer as _, Purpose,
-    Refusal, Refused, Repairs as _, Snapshots as _, serve, serve_with_delay, server_transport,
+    FrameError, Hello, Purpose, Refusal, Refused, Repairs as _, Snapshots as _,
+    nodes::{Accepted, serve_leader, serve_replication},
+    serve, server_transport,
 };
 
 use self::{
     incarnations::PeerProcesses,
-    services::{ForwardService, PeerService, overloaded_forward, overloaded_peer},
+    services::{ForwardService, PeerService},
 };
 use crate::{
-    base::{local::LocalNode, memory::MemoryBudget},
+    base::{
+        local::LocalNode,
+        memory::{MemoryBudget, overloaded},
+    },
     cluster::{
         ClusterHandle,
         admission::check_peer,
@@ -38,11 +42,6 @@ use crate::{
     monitor::Monitor,
     parts::NodeParts,
 };
-
-/// The limit on batches in flight from one peer. It is never reached, because delivery does not wait.
-const DELIVERIES_MAX: usize = 1_024;
-/// The protocol version from which a link asks for its responses before its window is full.
-const PROBES_SINCE: u16 = 10;
 
 /// Admits and serves the connections of other nodes.
 #[derive(Debug)]
@@ -214,17 +213,16 @@ impl PeerPort {
                 let service = ForwardService::new(self, from, version);
                 let account = Arc::clone(&service.account);
                 let queue = Arc::clone(&self.consensus.queue);
-                let slow = move || queue.push(Work::SlowForwarding(from));
-                let transport = raft_rpc::forward_server_transport(
-                    account.meter(io),
+                let accepted = Accepted {
+                    io: account.meter(io),
                     version,
-                    self.frames.client,
-                    slow,
-                );
-                let overloaded = |request: &_| overloaded_forward(self.local.node(), request);
-                let limit = self.local.limits.requests_per_connection;
+                    max_frame_bytes: self.frames.client,
+                    on_congestion: move || queue.push(ReplicaInput::SlowForwarding(from).into()),
+                };
+                let (limit, overloaded) =
+                    (self.local.limits.requests_per_connection, overloaded(self.local.node()));
                 tokio::select! {
-                    served = serve(transport, service.serve(), limit, overloaded, stop) => served,
+                    served = serve_leader(accepted, service, limit, overloaded, stop) => served,
                     () = account.stalled() => Ok(()),
                 }
             }
@@ -288,16 +286,10 @@ impl PeerPort {
             }
         };
         let queue = Arc::clone(&self.consensus.queue);
-        let input = move || Work::Input(kv_replica::ConsensusInput::LinkCongested(from));
-        let congested = move || queue.push(input());
-        let transport = raft_rpc::raft_server_transport(io, version, self.frames.peer, congested);
-        let service = PeerService::new(self, from, process).serve();
-        let count =
-            if version >= PROBES_SINCE { DELIVERIES_MAX } else { DELIVER_ANSWER_DELAY.count };
-        let delay = Some(AnswerDelay { count, ..DELIVER_ANSWER_DELAY });
-        let served =
-            serve_with_delay(transport, service, DELIVERIES_MAX, overloaded_peer, delay, stop)
-                .await;
+        let on_congestion = move || queue.push(ConsensusInput::LinkCongested(from).into());
+        let accepted = Accepted { io, version, max_frame_bytes: self.frames.peer, on_congestion };
+        let service = PeerService::new(self, from, version, process);
+        let served = serve_replication(accepted, service, stop).await;
         // A stopping node closes its connections itself, which says nothing about the peer.
         if !self.local.lifecycle.is_winding_down() {
             self.consensus.queue.push(Work::Disconnected(from));

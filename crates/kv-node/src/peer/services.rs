@@ -10,14 +10,11 @@ use std::{
 };
 
 use kv_replica::pipeline::Deferral;
-use kv_state::{Withheld, jobs::Answer, limits::TRANSACTION_BYTES_MAX, response_size::total_bytes};
+use kv_state::{limits::TRANSACTION_BYTES_MAX, response_size::total_bytes, withheld::withhold};
 use kv_telemetry::Telemetry;
-use kv_types::{AdminRequest, WireError};
-use raft_core::{Envelope, NodeId};
-use raft_rpc::{
-    Forward, ForwardRequest, ForwardResponse, ForwardedCommand, Peer, PeerRequest, PeerResponse,
-    wire_bytes,
-};
+use kv_types::{AdminRequest, Fault, Outcome, Success, TYPED_VERSION};
+use raft_core::{NodeId, peer::Packet};
+use raft_rpc::nodes::{Leader, Replication, Write, packet_bytes};
 use tarpc::context::Context;
 
 use super::PeerPort;
@@ -26,7 +23,6 @@ use crate::{
         account::{Account, Payer},
         inbox::{Class, Load},
         local::LocalNode,
-        memory::overloaded,
     },
     cluster::forward::IN_FLIGHT_MAX,
     dispatch::dispatcher::{Dispatcher, Job},
@@ -37,7 +33,7 @@ use crate::{
 
 const LOG_TARGET: &str = "kv_server::server::peer_service";
 
-/// The protocol version from which a follower builds a [`Withheld`] response itself. An older one retries the write.
+/// The protocol version from which a follower builds a withheld response itself. An older one retries the write.
 const REBUILDS_SINCE: u16 = 10;
 /// The size of the responses to a batch beyond which they are left to such a follower. It must read a frame before it can charge it.
 const FORWARDED_BYTES_MAX: usize = 2 << 20;
@@ -49,24 +45,31 @@ pub(crate) struct PeerService {
     consensus: Arc<ConsensusHandle>,
     telemetry: Arc<Telemetry>,
     from: NodeId,
+    version: u16,
     process: Option<ProcessConnection>,
 }
 
 impl PeerService {
     /// Creates the service for a connection from the peer `from`.
-    pub(crate) fn new(port: &PeerPort, from: NodeId, process: Option<ProcessConnection>) -> Self {
+    pub(crate) fn new(
+        port: &PeerPort,
+        from: NodeId,
+        version: u16,
+        process: Option<ProcessConnection>,
+    ) -> Self {
         Self {
             local: Arc::clone(&port.local),
             consensus: Arc::clone(&port.consensus),
             telemetry: Arc::clone(&port.telemetry),
             from,
+            version,
             process,
         }
     }
 }
 
-impl Peer for PeerService {
-    async fn deliver(self, _: Context, mut batch: Vec<Envelope>) {
+impl Replication for PeerService {
+    async fn deliver(self, _: Context, mut batch: Vec<Packet>, _is_probe: bool) {
         if let Some(process) = &self.process {
             process.on_message();
         }
@@ -80,17 +83,12 @@ impl Peer for PeerService {
                 "messages that name another sender or receiver are dropped"
             );
         }
-        let load = Load { items: batch.len(), bytes: batch.iter().map(wire_bytes).sum() };
-        if self.consensus.queue.offer(Class::Peer, load, Work::Messages(batch)).is_err() {
+        let load = Load { items: batch.len(), bytes: batch.iter().map(packet_bytes).sum() };
+        let work = Work::Messages { batch, is_legacy: self.version < TYPED_VERSION };
+        if self.consensus.queue.offer(Class::Peer, load, work).is_err() {
             self.telemetry.metrics.dropped_batches.add(1);
         }
     }
-}
-
-/// Returns the response to a batch beyond the connection's limit, which is never reached because `deliver` does not
-/// wait.
-pub(crate) const fn overloaded_peer(_request: &PeerRequest) -> Option<PeerResponse> {
-    Some(PeerResponse::Deliver(()))
 }
 
 /// The service for requests that followers forward. They enter the pipeline at dispatch, because the follower
@@ -127,7 +125,7 @@ impl ForwardService {
         jobs: impl ExactSizeIterator<Item = Job>,
         timeout_ms: u32,
         is_deferred: bool,
-    ) -> Vec<Answer> {
+    ) -> Vec<Outcome> {
         let (id, deadline) =
             (self.local.id, Instant::now() + Duration::from_millis(timeout_ms.into()));
         let account = Arc::clone(&self.account);
@@ -141,55 +139,45 @@ impl ForwardService {
         }
         let (results, mut total) = (batch.wait_until(deadline).await, 0);
         let responses = results.into_iter().zip(batch.take_bills()).map(|(result, bill)| {
-            let response = result.unwrap_or_else(|| self.unknown())?;
-            let bytes = total_bytes(&response);
+            let success = result.unwrap_or_else(|| self.unknown())?;
+            let Some(response) = success.response() else { return Ok(success) };
+            let bytes = total_bytes(response);
             if total > 0
                 && total + bytes > self.bytes_max
-                && let Some(withheld) = Withheld::of(&response)
+                && let Some(withheld) = withhold(id.get(), response)
             {
-                return Err(withheld.into_error(id.get()));
+                return Ok(Success::Withheld(withheld));
             }
             total += bytes;
             self.account.hold_until_flushed(bill.charge);
-            Ok(response)
+            Ok(success)
         });
         responses.collect()
     }
 
-    fn unknown(&self) -> Answer {
+    fn unknown(&self) -> Outcome {
         let reason = "no answer within the deadline".to_owned();
-        Err(WireError::OutcomeUnknown { node: self.local.node(), reason })
+        Err(Fault::OutcomeUnknown { node: self.local.node(), reason })
     }
 }
 
-impl Forward for ForwardService {
-    async fn forward(self, _: Context, batch: Vec<ForwardedCommand>) -> Vec<Answer> {
-        let timeout_ms = batch.iter().map(|write| write.timeout_ms & !Deferral::FLAG).max();
-        let is_deferred = batch.iter().all(|write| write.timeout_ms & Deferral::FLAG != 0);
-        let job = |write: ForwardedCommand| Job::Write {
-            command: write.command,
-            return_previous: write.return_previous,
-        };
-        self.dispatch(batch.into_iter().map(job), timeout_ms.unwrap_or(0), is_deferred).await
+impl Leader for ForwardService {
+    async fn write(
+        self,
+        _: Context,
+        batch: Vec<Write>,
+        timeout_ms: u32,
+        may_defer: bool,
+    ) -> Vec<Outcome> {
+        let job = |Write { command, return_previous }| Job::Write { command, return_previous };
+        self.dispatch(batch.into_iter().map(job), timeout_ms, may_defer).await
     }
 
-    async fn administer(self, _: Context, timeout_ms: u32, request: AdminRequest) -> Answer {
+    async fn administer(self, _: Context, request: AdminRequest, timeout_ms: u32) -> Outcome {
         if let Some(response) = inspection::serve_peer(&self.monitor, self.from, &request).await {
-            return Ok(response);
+            return Ok(response.into());
         }
         let jobs = [Job::Admin(request)].into_iter();
         self.dispatch(jobs, timeout_ms, false).await.pop().unwrap_or_else(|| self.unknown())
     }
-}
-
-/// Returns the response to a forwarded call beyond the connection's limit.
-#[expect(clippy::unnecessary_wraps, reason = "the request loop requires this signature")]
-pub(crate) fn overloaded_forward(node: u64, request: &ForwardRequest) -> Option<ForwardResponse> {
-    let error = overloaded(node);
-    Some(match request {
-        ForwardRequest::Forward { batch } => {
-            ForwardResponse::Forward(batch.iter().map(|_write| Err(error.clone())).collect())
-        }
-        ForwardRequest::Administer { .. } => ForwardResponse::Administer(Err(error)),
-    })
 }

@@ -105,7 +105,7 @@ impl ReadGate {
     fn answer_from_memory(&self, job: ReadJob) -> Option<ReadJob> {
         let Some(state) = self.state.as_ref().filter(|_| job.len() == 1) else { return Some(job) };
         job.execute(|request| match request {
-            ReadRequest::Get(get) => state.get_in_memory(get),
+            ReadRequest::Get(get) => state.get_in_memory(get).map(|it| Ok(it?)),
             ReadRequest::Range(_)
             | ReadRequest::Transaction(..)
             | ReadRequest::Members

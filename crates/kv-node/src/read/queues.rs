@@ -8,7 +8,7 @@
 //! | long reads | scans that exceeded their time slice | the same, on one thread |
 
 use crossbeam_channel::{Receiver, Sender, TrySendError};
-use kv_types::WireError;
+use kv_types::Fault;
 use parking_lot::RwLock;
 
 use crate::{
@@ -74,7 +74,7 @@ impl ReadQueues {
         match pushed {
             Ok(()) => {}
             Err(Shed::Full(job)) => job.fail(&overloaded(self.node)),
-            Err(Shed::Closed(job)) => job.fail(&WireError::ShuttingDown { node: self.node }),
+            Err(Shed::Closed(job)) => job.fail(&Fault::ShuttingDown { node: self.node }),
         }
     }
 

@@ -7,7 +7,7 @@ use std::{
 
 use kv_state::{StateReader, answer_bytes, jobs::Answer};
 use kv_telemetry::Telemetry;
-use kv_types::{AdminResponse, Growing, Response, WireError};
+use kv_types::{AdminResponse, Fault, Growing, Response};
 
 use crate::{
     base::read_request::ReadRequest, cluster::ClusterHandle, handle::pending::ReadJob,
@@ -55,20 +55,20 @@ impl Reader {
         let (node, begun) = (self.node, Instant::now());
         job.dequeued(begun);
         if job.is_expired(begun) {
-            return job.fail(&WireError::Timeout { node });
+            return job.fail(&Fault::Timeout { node });
         }
         let until = slice.map_or(job.deadline(), |slice| job.deadline().min(begun + slice));
         let (mut bytes, shares_frame) = (0_usize, job.shares_frame());
         let (charge, mut charged_until) = (job.meter(), begun);
         let rest = job.execute(|request| {
             if shares_frame && bytes > self.answer_bytes_max {
-                return Some(Err(WireError::Overloaded { node, retry_after_ms: 0 }));
+                return Some(Err(Fault::Overloaded { node, retry_after_ms: 0 }));
             }
-            let answer = self.read(request, until);
+            let answer = self.read(request, until).map_err(Fault::from);
             // Before the response wakes the caller, who accounts for it.
             let now = Instant::now();
             charge(now - std::mem::replace(&mut charged_until, now));
-            if slice.is_some() && matches!(answer, Err(WireError::Timeout { .. })) {
+            if slice.is_some() && matches!(answer, Err(Fault::Timeout { .. })) {
                 return None;
             }
             bytes = bytes.saturating_add(answer.as_ref().map_or(0, answer_bytes));

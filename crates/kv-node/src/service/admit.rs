@@ -16,9 +16,8 @@ use kv_state::{
 };
 use kv_telemetry::audit::ResponseRecord;
 use kv_types::{
-    AccessChange, AdminRequest, BackupRequest, Condition, Consistency, MemberChange,
-    OrderedOperation, Permission, Request, WireError, WriteOperation, WriteRequest,
-    revocation::Revocation,
+    AccessChange, AdminRequest, BackupRequest, Condition, Consistency, Fault, MemberChange,
+    OrderedOperation, Permission, Request, WriteOperation, WriteRequest, revocation::Revocation,
 };
 
 use super::{
@@ -95,7 +94,7 @@ impl Action {
         Self::Write { command, return_previous: false, returns_data: false, changes_access: false }
     }
 
-    fn of(request: Request, is_serializable: bool, is_etcd: bool, level: Level) -> Self {
+    fn of(request: Request, is_serializable: bool, level: Level) -> Self {
         Self::Read(match request {
             // It changes nothing, so it need not be logged.
             Request::Write(WriteRequest {
@@ -109,19 +108,12 @@ impl Action {
                 ReadRequest::Transaction(Arc::new(transaction), consistency)
             }
             Request::Write(write) => {
-                // etcd's responses need the revision. See `Applier::report_revisions`.
-                let lacks_revision = matches!(
-                    write.operation,
-                    WriteOperation::Compact { .. }
-                        | WriteOperation::GrantLease { .. }
-                        | WriteOperation::GrantLeaseAs { .. }
-                );
                 return Self::Write {
                     command: match level >= Level::FOUR {
                         true => command::encode_compressed(&write),
                         false => command::encode(&write),
                     },
-                    return_previous: command::returns_previous(&write) || is_etcd && lacks_revision,
+                    return_previous: command::returns_previous(&write),
                     returns_data: returns_data(&write),
                     changes_access: matches!(write.operation, WriteOperation::Access(_)),
                 };
@@ -169,7 +161,7 @@ impl Service {
         ctx: &RequestContext,
         auth: &Arc<AuthContext>,
         op: Op,
-    ) -> Result<Pending, WireError> {
+    ) -> Result<Pending, Fault> {
         let (arrived, operation, timeout) = (Instant::now(), op.label(), op.timeout);
         let (audit, holds_memory) = (ResponseRecord::of(&op.request), op.holds_memory);
         match self.check(ctx, auth, op).await {
@@ -203,12 +195,12 @@ impl Service {
         ctx: &RequestContext,
         auth: &Arc<AuthContext>,
         op: Op,
-    ) -> Result<(Action, Arc<AuthContext>), WireError> {
+    ) -> Result<(Action, Arc<AuthContext>), Fault> {
         let operation = op.label();
         let Op { mut request, timeout, is_serializable, .. } = op;
         let (node, level) = (self.local.node(), level::needed(&request));
         if timeout.is_zero() {
-            return Err(WireError::Timeout { node });
+            return Err(Fault::Timeout { node });
         }
         if is_diagnostic(&request) {
             return Err(misdirected());
@@ -242,10 +234,10 @@ impl Service {
         let lock = joined_queue(&request);
         // In its own statement, so that the lock is not held while a value is compressed.
         let level = *self.dispatcher.consensus.level.borrow();
-        let action = Action::of(request, is_serializable, ctx.protocol.is_etcd(), level);
+        let action = Action::of(request, is_serializable, level);
         let auth = match self.check_action(auth, &action).await {
             // etcd's clients rotate among the nodes, so a permission may just have been granted through another one.
-            Err(WireError::Denied { .. }) if ctx.protocol.is_etcd() => {
+            Err(Fault::Denied { .. }) if ctx.protocol.is_etcd() => {
                 Box::pin(self.catch_up()).await;
                 let auth = self.auth_of(ctx);
                 self.check_action(&auth, &action).await.map(|()| auth)
@@ -268,7 +260,7 @@ impl Service {
         Ok((action, auth))
     }
 
-    async fn check_action(&self, auth: &AuthContext, action: &Action) -> Result<(), WireError> {
+    async fn check_action(&self, auth: &AuthContext, action: &Action) -> Result<(), Fault> {
         match action {
             Action::Write { command, return_previous, .. } => {
                 auth.check_command(command, *return_previous)
@@ -295,7 +287,7 @@ impl Service {
         &self,
         auth: &AuthContext,
         request: &AdminRequest,
-    ) -> Result<(), WireError> {
+    ) -> Result<(), Fault> {
         auth.check_admin(request)?;
         if let AdminRequest::KeepAlive { leases } = request {
             self.check_renewal(auth, leases).await?;
@@ -323,7 +315,7 @@ impl Service {
         operation: Operation,
         action: &str,
         need: Need<'_>,
-    ) -> Result<(), WireError> {
+    ) -> Result<(), Fault> {
         let checked = self.auth_of(ctx).check(need);
         checked.inspect_err(|error| self.deny(ctx, operation, action, error))
     }
@@ -356,7 +348,7 @@ fn returns_data(write: &WriteRequest) -> bool {
 }
 
 /// Restricts the names that native clients create, which scripts rely on. etcd clients and restores may use any.
-fn check_native_name(change: &AccessChange) -> Result<(), WireError> {
+fn check_native_name(change: &AccessChange) -> Result<(), Fault> {
     let (AccessChange::AddUser { user: name, .. } | AccessChange::AddRole { role: name }) = change
     else {
         return Ok(());
@@ -369,5 +361,5 @@ fn check_native_name(change: &AccessChange) -> Result<(), WireError> {
         return Ok(());
     }
     let reason = "a user or role name must have 1 to 64 letters, digits or characters of .-_@+:";
-    Err(WireError::BadInput { reason: reason.to_owned() })
+    Err(Fault::BadInput { reason: reason.to_owned() })
 }

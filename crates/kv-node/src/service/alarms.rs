@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, time::Duration};
 use bytes::Bytes;
 use kv_state::adds_data;
 use kv_types::{
-    AccessChange, AlarmKind, ClusterAlarm, Request, WireError, WriteOperation, WriteRequest,
+    AccessChange, AlarmKind, ClusterAlarm, Fault, Request, WriteOperation, WriteRequest,
 };
 
 use super::{Op, Operation, Service};
@@ -29,20 +29,16 @@ impl Service {
     }
 
     /// Rejects a write that an alarm blocks.
-    pub(super) fn check_alarms(
-        &self,
-        operation: Operation,
-        command: &Bytes,
-    ) -> Result<(), WireError> {
+    pub(super) fn check_alarms(&self, operation: Operation, command: &Bytes) -> Result<(), Fault> {
         let changes_data = || !matches!(operation, Operation::Admin | Operation::Session);
         for alarm in self.auth.live.now().alarms() {
             let node = alarm.member;
             match alarm.kind {
                 AlarmKind::NoSpace if adds_data(command) => {
-                    return Err(WireError::NoSpace { node, free: 0, needed: 0 });
+                    return Err(Fault::QuotaExceeded { node });
                 }
                 AlarmKind::Corrupt if changes_data() => {
-                    return Err(WireError::Storage { node, reason: alarm.to_string() });
+                    return Err(Fault::Storage { node, reason: alarm.to_string() });
                 }
                 AlarmKind::NoSpace | AlarmKind::Corrupt => {}
             }

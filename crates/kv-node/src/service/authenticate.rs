@@ -4,11 +4,13 @@ use std::{sync::Arc, time::Duration};
 
 use kv_net::tls::{Certificate, Holder};
 use kv_state::{access::Rules, level::Level};
-use kv_types::{LoggedIn, Login, NAME_BYTES_MAX, Request, WireError, WriteOperation, WriteRequest};
+use kv_types::{
+    Fault, LoggedIn, Login, LoginRefusal, NAME_BYTES_MAX, Request, WriteOperation, WriteRequest,
+};
 
 use super::{ConnInfo, Op, Protocol, RequestContext, Service, Transport};
 use crate::{
-    auth::{AuthContext, Principal, refusal},
+    auth::{AuthContext, Principal},
     dispatch::bootstrap::CLIENT_LEVEL,
 };
 
@@ -58,7 +60,7 @@ impl Service {
         &self,
         mut ctx: RequestContext,
         credentials: Option<Login>,
-    ) -> Result<RequestContext, WireError> {
+    ) -> Result<RequestContext, Fault> {
         let Some(login) = credentials.filter(|_| self.view.is_auth_enabled()) else {
             return Ok(ctx);
         };
@@ -78,7 +80,7 @@ impl Service {
         &self,
         ctx: &RequestContext,
         login: Login,
-    ) -> Result<(RequestContext, LoggedIn), WireError> {
+    ) -> Result<(RequestContext, LoggedIn), Fault> {
         let presented = login.token.clone();
         let principal = self.verify(ctx, login).await?;
         let logged_in = self.auth.issue_token(&principal, presented, ctx.protocol.is_etcd()).await;
@@ -90,17 +92,17 @@ impl Service {
     ///
     /// # Errors
     /// The cluster cannot log that.
-    pub async fn logout(self: &Arc<Self>, ctx: &RequestContext) -> Result<(), WireError> {
+    pub async fn logout(self: &Arc<Self>, ctx: &RequestContext) -> Result<(), Fault> {
         let Some(change) = self.auth.logout_of(&ctx.principal) else { return Ok(()) };
         let write = WriteRequest { tag: None, operation: WriteOperation::Access(change) };
         match self.call(ctx, Op::new(Request::Write(write), LOGOUT_TIMEOUT)).await {
-            Ok(_) | Err(WireError::Unsupported { .. }) => Ok(()),
+            Ok(_) | Err(Fault::Unsupported { .. }) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
     /// Verifies credentials, and records a failure.
-    async fn verify(&self, ctx: &RequestContext, mut login: Login) -> Result<Principal, WireError> {
+    async fn verify(&self, ctx: &RequestContext, mut login: Login) -> Result<Principal, Fault> {
         // A longer name is not worth memory or space in the audit log. What remains of it is still too long for a user.
         let user = login.user[..login.user.ceil_char_boundary(NAME_BYTES_MAX + 1)].to_owned();
         login.user = user.clone();
@@ -114,10 +116,10 @@ impl Service {
         &self,
         ctx: &RequestContext,
         login: Login,
-    ) -> Result<Principal, WireError> {
+    ) -> Result<Principal, Fault> {
         if !self.accepts_secrets(ctx) {
-            let (node, reason) = (self.local.node(), refusal::PLAINTEXT.to_owned());
-            return Err(WireError::LoginRefused { node, reason, retry_after_ms: 0 });
+            let (node, reason) = (self.local.node(), LoginRefusal::Plaintext);
+            return Err(Fault::LoginRefused { node, reason, retry_after_ms: 0 });
         }
         if login.token.is_empty() {
             // A node that is joining or being rebuilt knows no users yet. It would reject the right password, and then

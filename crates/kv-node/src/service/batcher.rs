@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use kv_types::{Consistency, OrderedOperation, Request, WireError, WriteOperation, WriteRequest};
+use kv_types::{Consistency, Fault, OrderedOperation, Request, WriteOperation, WriteRequest};
 use parking_lot::Mutex;
 use tokio::{sync::oneshot, task::yield_now};
 
@@ -57,7 +57,7 @@ pub(super) enum Lane {
 pub(super) struct Batcher {
     lanes: [Queue<Pending, Settled>; 2],
     /// Authorized lease renewals, which result in the remaining milliseconds.
-    pub(super) renewals: Queue<u64, Result<u64, WireError>>,
+    pub(super) renewals: Queue<u64, Result<u64, Fault>>,
 }
 
 /// Returns the lane of a request, unless it could delay the rest of a batch.
@@ -98,9 +98,7 @@ impl Service {
         let schedule = || drop(tokio::spawn(Arc::clone(self).flush(lane)));
         let response = self.batcher.lanes[lane as usize].push(pending, schedule);
         let node = self.local.node();
-        async move {
-            response.await.unwrap_or_else(|_dropped| Err(WireError::ShuttingDown { node }).into())
-        }
+        async move { response.await.unwrap_or_else(|_dropped| Err(Fault::ShuttingDown { node }).into()) }
     }
 
     async fn flush(self: Arc<Self>, lane: Lane) {

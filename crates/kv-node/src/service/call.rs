@@ -10,15 +10,13 @@ use kv_replica::{
     pipeline::{Attempt, Decision},
 };
 use kv_state::{
-    Withheld,
     access::{Keys, Need, Rules},
     audit::AuditScope,
     command::{self, Origin},
-    jobs::Answer,
     level::Level,
 };
 use kv_telemetry::metrics::Held;
-use kv_types::{AdminResponse, Consistency, QuotaUse, Response, WireError};
+use kv_types::{AdminResponse, Consistency, Fault, Outcome, QuotaUse, Response, Success};
 use raft_core::{NodeId, RoleChange};
 use tokio::time::timeout_at;
 
@@ -72,7 +70,7 @@ impl<'a> Call<'a> {
     }
 
     /// Adds the next request, or the error that rejected it.
-    pub(super) fn push(&mut self, admitted: Result<Pending, WireError>) {
+    pub(super) fn push(&mut self, admitted: Result<Pending, Fault>) {
         match admitted {
             Ok(pending) => {
                 self.open.push((self.responses.len(), pending));
@@ -83,7 +81,7 @@ impl<'a> Call<'a> {
     }
 
     /// Responds to all requests with an error, without dispatching them.
-    pub(super) fn reject(mut self, error: &WireError) {
+    pub(super) fn reject(mut self, error: &Fault) {
         for (_, pending) in self.open.drain(..) {
             self.service.record_response(pending, Some(error), None);
         }
@@ -107,7 +105,7 @@ impl<'a> Call<'a> {
                 );
             }
         }
-        let timeout = || Err(WireError::Timeout { node: service.local.node() }).into();
+        let timeout = || Err(Fault::Timeout { node: service.local.node() }).into();
         self.responses.drain(..).map(|response| response.unwrap_or_else(timeout)).collect()
     }
 
@@ -128,21 +126,24 @@ impl<'a> Call<'a> {
             let batch = service.dispatcher.dispatch_to(batch, jobs, deadline, redirect);
             let mut results = batch.wait_until(deadline).await;
             for ((_, pending), result) in self.open.iter().zip(&mut results) {
-                if let Some(Ok(Response::Admin(AdminResponse::Leases(leases)))) = result
-                    && let Err(denied) =
-                        Box::pin(service.restrict_leases(&pending.auth, leases)).await
-                {
-                    *result = Some(Err(denied));
-                }
-                if let Some(Ok(Response::Admin(AdminResponse::Space(page)))) = result
+                let Some(Ok(Success::Response(Response::Admin(response)))) = result else {
+                    continue;
+                };
+                if let AdminResponse::Space(page) = response
                     && matches!(&pending.action, Action::Read(ReadRequest::Space(it)) if it.prefix.is_empty())
                 {
                     let Usage { used, quota, .. } = service.view().usage();
                     page.0.quota = Some(QuotaUse { used_bytes: used, limit_bytes: quota });
                 }
-                if let Some(Ok(Response::Admin(AdminResponse::LockKeys(keys)))) = result {
+                if let AdminResponse::LockKeys(keys) = response {
                     let auth = service.auth_of(&pending.ctx);
                     keys.retain(|it| auth.permits(Need::Read(Keys::One(&it.key))));
+                }
+                if let AdminResponse::Leases(leases) = response
+                    && let Err(denied) =
+                        Box::pin(service.restrict_leases(&pending.auth, leases)).await
+                {
+                    *result = Some(Err(denied));
                 }
             }
             let retry = self.settle(&batch, results, retry_until);
@@ -186,7 +187,7 @@ impl<'a> Call<'a> {
     fn settle(
         &mut self,
         batch: &Batch,
-        results: Vec<Option<Answer>>,
+        results: Vec<Option<Outcome>>,
         retry_until: Instant,
     ) -> Retry {
         let service = self.service;
@@ -203,36 +204,31 @@ impl<'a> Call<'a> {
         let (has_time, level) =
             (Instant::now() < retry_until, *service.dispatcher.consensus.level.borrow());
         let mut retry = Retry::default();
-        for (((index, mut pending), result), bill) in
+        for (((index, mut pending), mut result), bill) in
             std::mem::take(&mut self.open).into_iter().zip(results).zip(batch.take_bills())
         {
             if let Some(bytes) = bill.unpaid {
                 self.responses[index] = Some(Settled::unread(service.local.node(), pending, bytes));
                 continue;
             }
-            if let Some(Err(error)) = &result
-                && Withheld::from_error(error).is_some()
-                && pending.pin.is_some()
-            {
-                let settled = Settled::new(&pending, Err(error.clone()), bill.charge);
-                service.record_response(pending, None, Some(batch));
-                self.responses[index] = Some(settled);
-                continue;
+            // Without the history, only a retry can obtain the response.
+            if let (Some(Ok(Success::Withheld(withheld))), None) = (&result, &pending.pin) {
+                result = Some(Err(withheld.retry()));
             }
             if let Some((tag, result)) = pending.tag.as_ref().zip(result.as_ref()) {
                 tag.observe(service.local.clock, result);
             }
             let (kind, server_retries) =
                 (pending.action.kind(), pending.ctx.protocol.server_retries());
-            let (mut has_time, mut result) = (has_time, result);
+            let mut has_time = has_time;
             if let (Action::Read(read), Some(Err(error))) = (&pending.action, &mut result) {
                 has_time &= !service.dispatcher.is_cut_off();
                 // Native clients retry a storage error until their deadline, but `TooStale` only once on each node.
-                if let WireError::TooStale { node, .. } = *error
+                if let Fault::TooStale { node, .. } = *error
                     && !server_retries
                     && read.consistency() == Consistency::Linearizable
                 {
-                    *error = WireError::Storage { node, reason: BEHIND.to_owned() };
+                    *error = Fault::Storage { node, reason: BEHIND.to_owned() };
                 }
             }
             let attempt = Attempt { node: service.local.id, level, kind, server_retries, has_time };
@@ -255,7 +251,7 @@ impl<'a> Call<'a> {
         &mut self,
         index: usize,
         pending: Pending,
-        (response, charge): (Answer, Charge),
+        (response, charge): (Outcome, Charge),
         batch: Option<&Batch>,
     ) {
         let settled = Settled::new(&pending, response, charge);
@@ -292,7 +288,7 @@ impl Service {
         call.run()
             .await
             .pop()
-            .unwrap_or_else(|| Err(WireError::Timeout { node: self.local.node() }).into())
+            .unwrap_or_else(|| Err(Fault::Timeout { node: self.local.node() }).into())
     }
 
     /// Builds one attempt at a request. A write gets its user, and its origin if it will be audited.

@@ -5,7 +5,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kv_replica::pipeline::{Attempt, Decision, RequestKind, Retries};
+use kv_replica::{
+    ReplicaInput,
+    pipeline::{Attempt, Decision, RequestKind, Retries},
+};
 use kv_state::{
     StateReader,
     access::{Keys, Need, Rules},
@@ -13,13 +16,12 @@ use kv_state::{
     level::Level,
 };
 use kv_telemetry::audit::{Record, ResponseRecord};
-use kv_types::{AccessBackup, Inspection, NodeDescription, NodeStatus, Response, WireError};
+use kv_types::{AccessBackup, Fault, Inspection, NodeDescription, NodeStatus, Response};
 use raft_core::{LogIndex, NodeId, RoleKind};
 use rustix::process::{Resource, getrlimit};
 use tokio::time::{sleep, timeout};
 
 use super::{Format, NodeSummary, Operation, RequestContext, Service};
-use crate::handle::work::Work;
 use crate::{
     base::read_request::ReadRequest,
     monitor::{
@@ -102,7 +104,7 @@ impl Service {
     ///
     /// # Errors
     /// The principal is not an operator.
-    pub async fn summary(&self, ctx: &RequestContext) -> Result<NodeSummary, WireError> {
+    pub async fn summary(&self, ctx: &RequestContext) -> Result<NodeSummary, Fault> {
         self.authorize(ctx, Operation::Admin, "status", Need::Operate)?;
         let (status, description) = (self.monitor.status().await, describe(&self.monitor).await);
         let mut summary = NodeSummary::new(&self.monitor, &status, &description);
@@ -116,17 +118,17 @@ impl Service {
     ///
     /// # Errors
     /// The principal is not an operator, or the node is stopping.
-    pub async fn metrics(&self, ctx: &RequestContext, format: Format) -> Result<String, WireError> {
+    pub async fn metrics(&self, ctx: &RequestContext, format: Format) -> Result<String, Fault> {
         self.authorize(ctx, Operation::Admin, "metrics", Need::Operate)?;
         let text = Exposition { monitor: Arc::clone(&self.monitor) }.text(format).await;
-        text.ok_or(WireError::ShuttingDown { node: self.local.node() })
+        text.ok_or(Fault::ShuttingDown { node: self.local.node() })
     }
 
     /// Returns the variables of etcd's `/debug/vars` that do not describe the Go runtime, as JSON.
     ///
     /// # Errors
     /// The principal is not an operator.
-    pub async fn debug_vars(&self, ctx: &RequestContext) -> Result<String, WireError> {
+    pub async fn debug_vars(&self, ctx: &RequestContext) -> Result<String, Fault> {
         self.authorize(ctx, Operation::Admin, "debug_vars", Need::Operate)?;
         let status = self.monitor.replica_status().await.status;
         let state = match status.role {
@@ -154,7 +156,7 @@ impl Service {
     ///
     /// # Errors
     /// There was no leader or quorum in time.
-    pub async fn barrier(&self, timeout: Duration) -> Result<Applied, WireError> {
+    pub async fn barrier(&self, timeout: Duration) -> Result<Applied, Fault> {
         let (begun, mut retries) = (Instant::now(), Retries::default());
         loop {
             let result = self.dispatcher.read_internal(ReadRequest::Members, begun + timeout).await;
@@ -165,7 +167,7 @@ impl Service {
                 server_retries: true,
                 has_time: begun.elapsed() < timeout / 2,
             };
-            match retries.decide(&attempt, Some(result)) {
+            match retries.decide(&attempt, Some(result.map(Into::into))) {
                 Decision::Respond(response) => return response.map(|_| self.view.applied()),
                 Decision::Retry { .. } | Decision::NewSession => sleep(BARRIER_PAUSE).await,
             }
@@ -181,7 +183,7 @@ impl Service {
         &self,
         ctx: &RequestContext,
         timeout: Duration,
-    ) -> Result<(StateReader, AccessBackup), WireError> {
+    ) -> Result<(StateReader, AccessBackup), Fault> {
         let catch_up = async {
             let has_leader = self.view.role().leader.is_some();
             let wait = if has_leader { timeout } else { timeout.min(self.view.leaderless_max()) };
@@ -193,8 +195,8 @@ impl Service {
         };
         self.maintain(ctx, "snapshot", catch_up).await?;
         if read_restoring(&self.monitor, timeout).await? {
-            let (node, reason) = (self.local.node(), INCOMPLETE.to_owned());
-            return Err(WireError::ChangeRefused { node, reason, retry_after_ms: 0 });
+            let (node, reason) = (self.local.node(), INCOMPLETE.to_owned().into());
+            return Err(Fault::ChangeRefused { node, reason, retry_after_ms: 0 });
         }
         Ok((self.state.clone(), self.auth.live.now().backup()))
     }
@@ -204,7 +206,7 @@ impl Service {
     ///
     /// # Errors
     /// The principal is not an administrator, or the space cannot be reclaimed.
-    pub async fn defragment(&self, ctx: &RequestContext) -> Result<bool, WireError> {
+    pub async fn defragment(&self, ctx: &RequestContext) -> Result<bool, Fault> {
         let node = self.local.node();
         self.maintain(ctx, "defragment", async {
             // The compaction may have gone through another node. Without a leader, the local state has to do.
@@ -214,12 +216,12 @@ impl Service {
                 self.capacity
                     .defragment()
                     .await
-                    .map_err(|reason| WireError::Storage { node, reason })?;
+                    .map_err(|reason| Fault::Storage { node, reason })?;
                 // Second, because it needs some free space.
                 Ok(self.purge_log(index).await)
             };
             tokio::select! {
-                () = self.view.stopping() => Err(WireError::ShuttingDown { node }),
+                () = self.view.stopping() => Err(Fault::ShuttingDown { node }),
                 result = defragment => result,
             }
         })
@@ -227,22 +229,22 @@ impl Service {
     }
 
     /// Like [`defragment`](Self::defragment), but fails if the log remains. etcd's request succeeds without other nodes.
-    pub(super) async fn erase_history(&self, ctx: &RequestContext) -> Result<Response, WireError> {
+    pub(super) async fn erase_history(&self, ctx: &RequestContext) -> Result<Response, Fault> {
         if self.defragment(ctx).await? {
             return Ok(Response::Written {
                 revision: self.view.applied().revision,
                 previous: None,
             });
         }
-        let (node, reason) = (self.local.node(), NOT_PURGED.to_owned());
-        Err(WireError::ChangeRefused { node, reason, retry_after_ms: 0 })
+        let (node, reason) = (self.local.node(), NOT_PURGED.to_owned().into());
+        Err(Fault::ChangeRefused { node, reason, retry_after_ms: 0 })
     }
 
     /// Removes the entries up to `index` from the log. Returns whether that has happened in time.
     async fn purge_log(&self, index: LogIndex) -> bool {
         let mut purged = self.capacity.purged.subscribe();
         if *purged.borrow() < index {
-            self.dispatcher.consensus.queue.push(Work::PurgeLog);
+            self.dispatcher.consensus.queue.push(ReplicaInput::PurgeLog.into());
         }
         let is_purged = timeout(PURGE_TIMEOUT, purged.wait_for(|it| *it >= index)).await.is_ok();
         if !is_purged {
@@ -256,8 +258,8 @@ impl Service {
         &self,
         ctx: &RequestContext,
         action: &str,
-        task: impl Future<Output = Result<T, WireError>>,
-    ) -> Result<T, WireError> {
+        task: impl Future<Output = Result<T, Fault>>,
+    ) -> Result<T, Fault> {
         let checked = self.auth_of(ctx).check(Need::Admin);
         // Recorded when it starts, since the client may disconnect before it ends.
         self.record(

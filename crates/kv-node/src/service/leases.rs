@@ -11,7 +11,7 @@ use kv_state::{
     StateReader,
     access::{Keys, Need, Rules},
 };
-use kv_types::{AdminRequest, AdminResponse, LeaseStatus, Request, Response, WireError};
+use kv_types::{AdminRequest, AdminResponse, Fault, LeaseStatus, Request, Response};
 use tokio::{task::spawn_blocking, time::sleep};
 
 use super::{Op, Operation, RequestContext, Service, renewal_check::Renewer};
@@ -30,7 +30,7 @@ impl Service {
         self: &Arc<Self>,
         ctx: &RequestContext,
         lease: u64,
-    ) -> Result<u64, WireError> {
+    ) -> Result<u64, Fault> {
         self.check_standby(ctx).await?;
         let auth = self.auth_of(ctx);
         if auth.is_enabled() {
@@ -43,7 +43,7 @@ impl Service {
             .batcher
             .renewals
             .push(lease, || drop(tokio::spawn(Arc::clone(self).flush_renewals())));
-        ttl.await.unwrap_or(Err(WireError::ShuttingDown { node: self.local.node() }))
+        ttl.await.unwrap_or(Err(Fault::ShuttingDown { node: self.local.node() }))
     }
 
     async fn flush_renewals(self: Arc<Self>) {
@@ -52,8 +52,7 @@ impl Service {
         let response =
             self.renew(renewals.iter().map(|(lease, _)| *lease).collect(), deadline).await;
         // The leader gives up early if it cannot decide on one of the leases, which must not hold up the others.
-        let splits =
-            matches!(response, Err(WireError::Timeout { .. })) && Instant::now() < deadline;
+        let splits = matches!(response, Err(Fault::Timeout { .. })) && Instant::now() < deadline;
         let (this, response) = (&self, &response);
         let replies = renewals.into_iter().enumerate().map(|(index, (lease, sender))| async move {
             let (index, response) = match splits {
@@ -61,7 +60,7 @@ impl Service {
                 false => (index, response),
             };
             let ttl_ms = response.as_ref().map(|ttls_ms| ttls_ms.get(index).copied().unwrap_or(0));
-            drop(sender.send(ttl_ms.map_err(WireError::clone)));
+            drop(sender.send(ttl_ms.map_err(Fault::clone)));
         });
         join_all(replies).await;
     }
@@ -71,12 +70,12 @@ impl Service {
         self: &Arc<Self>,
         leases: Vec<u64>,
         deadline: Instant,
-    ) -> Result<Vec<u64>, WireError> {
+    ) -> Result<Vec<u64>, Fault> {
         let timeout = deadline.saturating_duration_since(Instant::now());
         let op = Op::new(Request::Admin(AdminRequest::KeepAlive { leases }), timeout);
         let response = self.call(&self.internal_context(), op).await?;
         let Response::Admin(AdminResponse::KeptAlive { ttls_ms }) = response else {
-            return Err(WireError::Timeout { node: self.local.node() });
+            return Err(Fault::Timeout { node: self.local.node() });
         };
         Ok(ttls_ms)
     }
@@ -86,7 +85,7 @@ impl Service {
         &self,
         auth: &AuthContext,
         leases: &[u64],
-    ) -> Result<(), WireError> {
+    ) -> Result<(), Fault> {
         if auth.permits(Need::Write(Keys::ALL)) {
             return Ok(());
         }
@@ -100,7 +99,7 @@ impl Service {
         &self,
         auth: &Arc<AuthContext>,
         leases: &mut Vec<LeaseStatus>,
-    ) -> Result<(), WireError> {
+    ) -> Result<(), Fault> {
         if auth.permits(Need::Operate) || auth.permits(Need::Read(Keys::ALL)) {
             return Ok(());
         }
@@ -137,9 +136,10 @@ impl Service {
         lease: u64,
         with_keys: bool,
         timeout: Duration,
-    ) -> Result<(u64, Option<Vec<Bytes>>), WireError> {
+    ) -> Result<(u64, Option<Vec<Bytes>>), Fault> {
         let limit = if with_keys { usize::MAX } else { 0 };
-        let (revision, keys) = self.read_state(timeout, move |it| it.lease(lease, limit)).await?;
+        let (revision, keys) =
+            self.read_state(timeout, move |it| Ok(it.lease(lease, limit)?)).await?;
         let needs = keys.iter().flatten().map(|key| Need::Read(Keys::One(key)));
         let checked = self.auth_of(ctx).check_all(needs);
         checked.inspect_err(|error| self.deny(ctx, Operation::Lease, "inspect_lease", error))?;
@@ -150,19 +150,19 @@ impl Service {
     ///
     /// # Errors
     /// There is no leader.
-    pub async fn lease_ids(&self, timeout: Duration) -> Result<(u64, Vec<u64>), WireError> {
-        self.read_state(timeout, StateReader::lease_ids).await
+    pub async fn lease_ids(&self, timeout: Duration) -> Result<(u64, Vec<u64>), Fault> {
+        self.read_state(timeout, |it| Ok(it.lease_ids()?)).await
     }
 
     async fn read_state<T: Send + 'static>(
         &self,
         timeout: Duration,
-        read: impl FnOnce(&StateReader) -> Result<T, WireError> + Send + 'static,
-    ) -> Result<T, WireError> {
+        read: impl FnOnce(&StateReader) -> Result<T, Fault> + Send + 'static,
+    ) -> Result<T, Fault> {
         self.barrier(timeout).await?;
         let state = self.state.clone();
         let result = spawn_blocking(move || read(&state)).await;
-        result.map_err(|_cancelled| WireError::ShuttingDown { node: self.local.node() })?
+        result.map_err(|_cancelled| Fault::ShuttingDown { node: self.local.node() })?
     }
 
     /// Returns the first `limit` keys of each lease from the local state, without those that the principal may not read.
@@ -174,7 +174,7 @@ impl Service {
         ctx: &RequestContext,
         leases: Vec<u64>,
         limit: usize,
-    ) -> Result<Vec<Vec<Bytes>>, WireError> {
+    ) -> Result<Vec<Vec<Bytes>>, Fault> {
         let (state, auth) = (self.state.clone(), self.auth_of(ctx));
         let sample = move |lease| {
             let mut keys = state.first_keys_of_lease(lease, limit)?;
@@ -182,23 +182,23 @@ impl Service {
             Ok(keys)
         };
         let samples = spawn_blocking(move || leases.into_iter().map(sample).collect()).await;
-        samples.map_err(|_cancelled| WireError::ShuttingDown { node: self.local.node() })?
+        samples.map_err(|_cancelled| Fault::ShuttingDown { node: self.local.node() })?
     }
 }
 
 impl Renewer for (StateReader, AuthContext) {
-    fn keys(&self, lease: u64) -> Result<Vec<Bytes>, WireError> {
-        self.0.keys_of_lease(lease)
+    fn keys(&self, lease: u64) -> Result<Vec<Bytes>, Fault> {
+        Ok(self.0.keys_of_lease(lease)?)
     }
 
     fn may_write(&self, keys: Keys<'_>) -> bool {
         self.1.permits(Need::Write(keys))
     }
 
-    fn check_write(&self, key: &[u8]) -> Result<(), WireError> {
+    fn check_write(&self, key: &[u8]) -> Result<(), Fault> {
         let mut result = self.1.check(Need::Write(Keys::One(key)));
         // The user has named only the lease, and may have no right to know its keys.
-        if let Err(WireError::Denied { reason, .. }) = &mut result
+        if let Err(Fault::Denied { reason, .. }) = &mut result
             && !self.1.permits(Need::Read(Keys::One(key)))
         {
             *reason = "renewing a lease needs permission to write all its keys".to_owned();

@@ -29,9 +29,11 @@ mod watch;
 
 use std::{sync::Arc, time::Duration};
 
-use kv_state::{StateReader, jobs::Answer};
+use kv_state::StateReader;
 use kv_telemetry::Telemetry;
-use kv_types::{AdminRequest, AdminResponse, Request, Response, TimedRequest, WireError};
+use kv_types::{
+    AdminRequest, AdminResponse, Fault, Outcome, Request, Response, Success, TimedRequest,
+};
 use tokio::sync::Semaphore;
 
 use self::{
@@ -162,13 +164,13 @@ impl Service {
         &self,
         ctx: &RequestContext,
         mut batch: Vec<TimedRequest>,
-    ) -> (Vec<Answer>, Charge) {
+    ) -> (Vec<Outcome>, Charge) {
         if let [TimedRequest { request: Request::Watch(_), .. }] = &*batch
             && let Some(Op { request: Request::Watch(request), timeout, .. }) =
                 batch.pop().map(Op::from)
         {
             return match Box::pin(self.watch_once(ctx, request, timeout)).await {
-                Ok((response, memory)) => (vec![Ok(response)], memory),
+                Ok((response, memory)) => (vec![Ok(response.into())], memory),
                 Err(error) => (vec![Err(error)], Charge::default()),
             };
         }
@@ -177,10 +179,11 @@ impl Service {
         {
             let inspection = Box::pin(self.inspect(ctx, node)).await;
             let response = Response::Admin(AdminResponse::Inspected(inspection));
-            return (vec![Ok(response)], Charge::default());
+            return (vec![Ok(response.into())], Charge::default());
         }
         if let [TimedRequest { request: Request::Admin(AdminRequest::Defragment), .. }] = *batch {
-            return (vec![Box::pin(self.erase_history(ctx)).await], Charge::default());
+            let outcome = Box::pin(self.erase_history(ctx)).await.map(Into::into);
+            return (vec![outcome], Charge::default());
         }
         let auth = self.auth_of(ctx);
         let mut call = Call::new(self, batch.len());
@@ -204,7 +207,7 @@ impl Service {
     ///
     /// # Errors
     /// The request was rejected, or has failed.
-    pub async fn call(self: &Arc<Self>, ctx: &RequestContext, op: Op) -> Answer {
+    pub async fn call(self: &Arc<Self>, ctx: &RequestContext, op: Op) -> Outcome<Response> {
         self.call_charged(ctx, op).await.map(|(response, _memory)| response)
     }
 
@@ -216,7 +219,20 @@ impl Service {
         self: &Arc<Self>,
         ctx: &RequestContext,
         op: Op,
-    ) -> Result<(Response, Charge), WireError> {
+    ) -> Outcome<(Response, Charge)> {
+        let (success, charge) = self.call_in_full(ctx, op).await?;
+        Ok((success.into_response()?, charge))
+    }
+
+    /// Like [`call_charged`](Self::call_charged), with all that is known about a success.
+    ///
+    /// # Errors
+    /// The request was rejected, or has failed.
+    pub async fn call_in_full(
+        self: &Arc<Self>,
+        ctx: &RequestContext,
+        op: Op,
+    ) -> Outcome<(Success, Charge)> {
         let lane = batcher::lane(&op);
         let pending = self.admit(ctx, &self.auth_of(ctx), op).await?;
         let mut settled = match lane {
@@ -228,8 +244,8 @@ impl Service {
             Box::pin(self.wait_for_memory(ctx, std::slice::from_mut(&mut settled))).await;
         }
         let Settled { answer: response, charge, .. } = settled;
-        // Only a full disk needs a number of bytes. Its error ends by itself, in this mode too.
-        if let Err(WireError::NoSpace { node, needed: 0, .. }) = response
+        // The error of a full disk ends by itself, in this mode too.
+        if let Err(Fault::QuotaExceeded { node }) = response
             && self.local.settings.load().policies().latches_alarms
         {
             Box::pin(self.raise_quota_alarm(node)).await;

@@ -3,12 +3,12 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use kv_state::{answer_bytes, jobs::Answer};
+use kv_state::answer_bytes;
 use kv_telemetry::{
     audit::{Record, ResponseRecord},
     slow_requests::CompletedRequest,
 };
-use kv_types::WireError;
+use kv_types::{Fault, Outcome};
 
 use super::{
     EtcdMetrics, Operation, RequestContext, RpcMetrics, Service,
@@ -16,12 +16,12 @@ use super::{
 };
 use crate::{
     auth::Principal,
-    handle::pending::{Batch, Stage},
+    handle::pending::{Batch, Stage, response_of},
 };
 
 impl Service {
     /// Records a request that a front end has rejected while decoding it.
-    pub fn reject(&self, ctx: &RequestContext, operation: Operation, error: &WireError) {
+    pub fn reject(&self, ctx: &RequestContext, operation: Operation, error: &Fault) {
         self.record(ctx, operation, ResponseRecord::IfDenied(None), Some(error), Duration::ZERO);
     }
 
@@ -43,7 +43,7 @@ impl Service {
         ctx: &RequestContext,
         operation: Operation,
         action: &str,
-        error: &WireError,
+        error: &Fault,
     ) {
         self.record(ctx, operation, ResponseRecord::if_denied(action), Some(error), Duration::ZERO);
     }
@@ -54,13 +54,12 @@ impl Service {
         ctx: &RequestContext,
         operation: Operation,
         record: ResponseRecord,
-        error: Option<&WireError>,
+        error: Option<&Fault>,
         took: Duration,
     ) {
         ctx.conn.requests.add(1);
         self.telemetry.metrics.requests.record(operation, error, took);
-        let is_denied =
-            matches!(error, Some(WireError::Denied { .. } | WireError::LoginRefused { .. }));
+        let is_denied = matches!(error, Some(Fault::Denied { .. } | Fault::LoginRefused { .. }));
         if is_denied || matches!(record, ResponseRecord::Always(_)) {
             let record =
                 || record.into_record().unwrap_or_else(|| Record::action(operation.as_str()));
@@ -68,7 +67,7 @@ impl Service {
         }
     }
 
-    pub(super) fn record_login(&self, ctx: &RequestContext, user: &str, error: Option<&WireError>) {
+    pub(super) fn record_login(&self, ctx: &RequestContext, user: &str, error: Option<&Fault>) {
         self.telemetry.metrics.logins.count(error.is_none());
         self.audit(ctx, user, || Record::action("login"), error);
     }
@@ -79,16 +78,16 @@ impl Service {
     }
 
     /// Returns the outcome to record for a request whose client has left.
-    pub(super) fn disconnected(&self) -> WireError {
+    pub(super) fn disconnected(&self) -> Fault {
         let reason = "the client has disconnected".to_owned();
-        WireError::OutcomeUnknown { node: self.local.node(), reason }
+        Fault::OutcomeUnknown { node: self.local.node(), reason }
     }
 
     /// Records a request that was dispatched. `batch` is its last attempt.
     pub(super) fn record_response(
         &self,
         pending: Pending,
-        error: Option<&WireError>,
+        error: Option<&Fault>,
         batch: Option<&Batch>,
     ) {
         let Pending { ctx, operation, action, arrived, audit, .. } = pending;
@@ -113,7 +112,7 @@ impl Service {
     /// Charges an attempt at some requests to their users and keys. They share the time of the reader threads equally.
     pub(super) fn record_load<'a>(
         &self,
-        attempts: impl ExactSizeIterator<Item = (&'a Pending, &'a Option<Answer>)>,
+        attempts: impl ExactSizeIterator<Item = (&'a Pending, &'a Option<Outcome>)>,
         batch: &Batch,
     ) {
         let reading = batch.reader_time().div_f64(attempts.len().max(1) as f64);
@@ -123,7 +122,7 @@ impl Service {
                 Action::Read(_) => 0,
                 Action::Admin(_) => continue,
             };
-            let sent = result.iter().flatten().map(answer_bytes).sum::<usize>();
+            let sent = result.iter().filter_map(response_of).map(answer_bytes).sum::<usize>();
             self.record_cost(ctx, received + sent, reading, || action.first_key());
         }
     }
@@ -151,12 +150,12 @@ impl Service {
         ctx: &RequestContext,
         user: &str,
         record: impl FnOnce() -> Record,
-        error: Option<&WireError>,
+        error: Option<&Fault>,
     ) {
         self.telemetry.audit.record(|| {
             let outcome = match error {
                 None => "ok".to_owned(),
-                Some(WireError::Denied { reason, .. }) => reason.clone(),
+                Some(Fault::Denied { reason, .. }) => reason.clone(),
                 Some(error) => error.to_string(),
             };
             let record = record().with("user", user).with("outcome", outcome);

@@ -16,7 +16,7 @@ use kv_state::{
     access::{Keys, UserId},
     successor,
 };
-use kv_types::{KeyRange, WireError};
+use kv_types::{Fault, KeyRange};
 use parking_lot::Mutex;
 use tokio::{task::spawn_blocking, time::timeout};
 
@@ -32,13 +32,13 @@ const OVERHEAD_BYTES: usize = 96;
 /// The inputs of a check.
 pub(super) trait Renewer: Send + 'static {
     /// Reads the keys of a lease in ascending order. This may block.
-    fn keys(&self, lease: u64) -> Result<Vec<Bytes>, WireError>;
+    fn keys(&self, lease: u64) -> Result<Vec<Bytes>, Fault>;
 
     /// Returns whether the user may write `keys`.
     fn may_write(&self, keys: Keys<'_>) -> bool;
 
     /// Like [`may_write`](Self::may_write), but explains a denial.
-    fn check_write(&self, key: &[u8]) -> Result<(), WireError>;
+    fn check_write(&self, key: &[u8]) -> Result<(), Fault>;
 }
 
 /// The results of the latest successful checks on one node.
@@ -69,7 +69,7 @@ impl RenewalCheck {
         user: UserId,
         renewer: impl Renewer,
         leases: &[u64],
-    ) -> Result<(), WireError> {
+    ) -> Result<(), Fault> {
         let (mut unread, mut has_fallback) = (Vec::new(), true);
         for lease in leases {
             let mut entries = self.0.lock();
@@ -98,23 +98,23 @@ impl RenewalCheck {
             result
         });
         match timeout(if has_fallback { SLOW_READ } else { READ_TIMEOUT }, read).await {
-            Ok(result) => result.unwrap_or(Err(WireError::ShuttingDown { node })),
+            Ok(result) => result.unwrap_or(Err(Fault::ShuttingDown { node })),
             Err(_elapsed) if has_fallback => {
                 let mut entries = self.0.lock();
                 for lease in unread {
                     // The read may have denied this lease, and be stuck at another.
-                    let entry = entries.get((lease, user)).ok_or(WireError::Timeout { node })?;
+                    let entry = entries.get((lease, user)).ok_or(Fault::Timeout { node })?;
                     entry.slow_read = Weak::clone(&slow_read);
                 }
                 Ok(())
             }
-            Err(_elapsed) => Err(WireError::Timeout { node }),
+            Err(_elapsed) => Err(Fault::Timeout { node }),
         }
     }
 }
 
 /// Returns the fewest writable ranges that contain the keys of a lease, or the denial of a key.
-fn writable_ranges(renewer: &impl Renewer, lease: u64) -> Result<Vec<KeyRange>, WireError> {
+fn writable_ranges(renewer: &impl Renewer, lease: u64) -> Result<Vec<KeyRange>, Fault> {
     let mut ranges: Vec<KeyRange> = Vec::new();
     for key in renewer.keys(lease)? {
         let end = Some(successor(&key));
@@ -162,7 +162,7 @@ mod tests {
 
     use super::*;
 
-    type Read = Result<Vec<Bytes>, WireError>;
+    type Read = Result<Vec<Bytes>, Fault>;
 
     /// A user who may write some prefixes, on a disk whose read returns when the test sends its result.
     struct Fake {
@@ -172,7 +172,7 @@ mod tests {
 
     impl Renewer for Fake {
         fn keys(&self, _lease: u64) -> Read {
-            self.disk.recv().unwrap_or(Err(WireError::ShuttingDown { node: 1 }))
+            self.disk.recv().unwrap_or(Err(Fault::ShuttingDown { node: 1 }))
         }
 
         fn may_write(&self, keys: Keys<'_>) -> bool {
@@ -184,13 +184,13 @@ mod tests {
             self.prefixes.iter().any(|prefix| covers(prefix.as_bytes()))
         }
 
-        fn check_write(&self, key: &[u8]) -> Result<(), WireError> {
+        fn check_write(&self, key: &[u8]) -> Result<(), Fault> {
             self.may_write(Keys::One(key)).then_some(()).ok_or_else(denied)
         }
     }
 
-    fn denied() -> WireError {
-        WireError::BadInput { reason: "denied".to_owned() }
+    fn denied() -> Fault {
+        Fault::BadInput { reason: "denied".to_owned() }
     }
 
     fn keys(keys: &[&'static str]) -> Read {
@@ -201,7 +201,7 @@ mod tests {
         check: &RenewalCheck,
         user: UserId,
         prefixes: &'static [&'static str],
-    ) -> (mpsc::Sender<Read>, impl Future<Output = Result<(), WireError>>) {
+    ) -> (mpsc::Sender<Read>, impl Future<Output = Result<(), Fault>>) {
         let (sender, disk) = mpsc::channel();
         (sender, check.check(1, user, Fake { prefixes, disk }, &[7]))
     }
@@ -242,8 +242,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_late_denial_or_read_error_removes_the_fallback() {
-        for read in [keys(&["a1", "b1"]), Err(WireError::Storage { node: 1, reason: "EIO".into() })]
-        {
+        for read in [keys(&["a1", "b1"]), Err(Fault::Storage { node: 1, reason: "EIO".into() })] {
             let check = renewed().await;
             let (disk, renewal) = renew(&check, 1, &["a", "c"]);
             renewal.await.unwrap();

@@ -15,9 +15,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kv_state::{
-    HistoryPin, Withheld, jobs::Answer, limits::TRANSACTION_BYTES_MAX, response_size::total_bytes,
+    HistoryPin,
+    limits::TRANSACTION_BYTES_MAX,
+    response_size::total_bytes,
+    withheld::{rebuild, withhold},
 };
-use kv_types::{Consistency, GetRequest, WireError};
+use kv_types::{Consistency, Fault, GetRequest, Outcome, Success, Withheld};
 use tokio::{task::spawn_blocking, time::timeout_at};
 
 use super::{
@@ -26,7 +29,7 @@ use super::{
     call::Call,
     overloaded,
 };
-use crate::base::read_request::ReadRequest;
+use crate::{base::read_request::ReadRequest, handle::pending::response_of};
 
 /// The number of threads that estimate and rebuild responses.
 pub(super) const THREADS: usize = 2;
@@ -37,7 +40,7 @@ const APPLIED_TIMEOUT: Duration = Duration::from_secs(120);
 /// The result of a request that needs no further attempt, unless it [lacks memory](Self::lacks_memory).
 #[derive(Debug)]
 pub(super) struct Settled {
-    pub(super) answer: Answer,
+    pub(super) answer: Outcome,
     pub(super) charge: Charge,
     source: Option<Box<Source>>,
 }
@@ -58,17 +61,17 @@ struct AppliedWrite {
     deadline: Instant,
 }
 
-impl From<Answer> for Settled {
-    fn from(answer: Answer) -> Self {
+impl From<Outcome> for Settled {
+    fn from(answer: Outcome) -> Self {
         Self { answer, charge: Charge::default(), source: None }
     }
 }
 
 impl Settled {
     /// Creates the result of `pending`.
-    pub(super) fn new(pending: &Pending, answer: Answer, charge: Charge) -> Self {
+    pub(super) fn new(pending: &Pending, answer: Outcome, charge: Charge) -> Self {
         let mut source = None;
-        if (answer.is_err() || charge.bytes() > 0)
+        if (matches!(answer, Ok(Success::Withheld(_))) || charge.bytes() > 0)
             && let (Action::Write { command, .. }, Some(pin)) = (&pending.action, &pending.pin)
         {
             let timeout = if pending.ctx.protocol.server_retries() {
@@ -95,24 +98,26 @@ impl Settled {
 
     fn withheld(&self) -> Option<(Withheld, &AppliedWrite)> {
         let Source::Write(write) = self.source.as_deref()? else { return None };
-        Some((Withheld::from_error(self.answer.as_ref().err()?)?, write))
+        let Ok(Success::Withheld(withheld)) = self.answer else { return None };
+        Some((withheld, write))
     }
 
     /// Returns the size of the response, whether it is present or not.
     fn bytes(&self) -> usize {
         match (&self.answer, self.source.as_deref()) {
-            (Ok(response), _) => total_bytes(response),
+            (Ok(Success::Withheld(withheld)), _) => withheld.bytes,
+            (Ok(success), _) => success.response().map_or(0, total_bytes),
             (Err(_), Some(Source::Read(_, bytes))) => *bytes,
-            (Err(_), _) => self.withheld().map_or(0, |(withheld, _write)| withheld.bytes),
+            (Err(_), _) => 0,
         }
     }
 
-    /// Replaces a charged response with an error that makes a native client retry, and frees its memory.
+    /// Replaces a charged response with what makes a native client retry, and frees its memory.
     fn release(&mut self, node: u64) {
-        if let Ok(response) = &self.answer {
-            let withheld = Withheld::of(response).filter(|_| self.source.is_some());
-            let retry = WireError::Overloaded { node, retry_after_ms: 0 };
-            self.answer = Err(withheld.map_or(retry, |it| it.into_error(node)));
+        if let Some(response) = response_of(&self.answer) {
+            let withheld = withhold(node, response).filter(|_| self.source.is_some());
+            let retry = Fault::Overloaded { node, retry_after_ms: 0 };
+            self.answer = withheld.map(Success::Withheld).ok_or(retry);
         }
         self.charge = Charge::default();
     }
@@ -134,7 +139,7 @@ impl Service {
     }
 
     /// Forgoes building a response again. A read is recorded as failed with `error`.
-    pub(super) fn give_up(&self, settled: &mut Settled, error: &WireError) {
+    pub(super) fn give_up(&self, settled: &mut Settled, error: &Fault) {
         if let Some(Source::Read(pending, _bytes)) = settled.source.take().map(|source| *source) {
             self.record_response(pending, Some(error), None);
         }
@@ -170,7 +175,7 @@ impl Service {
                     *settled = Err(withheld.lost(node, &cause)).into();
                 }
             }
-            // The error that stands in for each response makes the client retry.
+            // A withheld response makes the client retry.
             Err(_cause) => {}
         }
     }
@@ -180,7 +185,7 @@ impl Service {
         &self,
         ctx: &RequestContext,
         writes: Vec<(Withheld, AppliedWrite)>,
-    ) -> Result<(Vec<Answer>, Charge), WireError> {
+    ) -> Result<(Vec<Outcome>, Charge), Fault> {
         let deadline = writes.iter().map(|it| it.1.deadline).max().unwrap_or_else(Instant::now);
         let revision = writes.iter().map(|it| it.0.revision).max().unwrap_or_default();
         if self.view.applied().revision < revision {
@@ -194,7 +199,9 @@ impl Service {
         let charge = charge.map_err(|_elapsed| overloaded(self.local.node()))?;
         let state = self.state.clone();
         self.run_blocking(move || {
-            let answers = writes.into_iter().map(|(it, to)| it.rebuild(to.command, &state, to.pin));
+            let answers = writes
+                .into_iter()
+                .map(|(it, to)| rebuild(it, to.command, &state, to.pin).map(Success::from));
             (answers.collect(), charge)
         })
         .await
@@ -246,7 +253,7 @@ impl Service {
         command: Bytes,
         return_previous: bool,
         timeout: Duration,
-    ) -> Result<(), WireError> {
+    ) -> Result<(), Fault> {
         let (state, limit) = (self.state.clone(), MemoryBudget::SMALL);
         let turn = async {
             if self
@@ -265,9 +272,9 @@ impl Service {
     async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, WireError> {
+    ) -> Result<T, Fault> {
         let _permit = self.response_threads.acquire().await;
         let node = self.local.node();
-        spawn_blocking(work).await.map_err(|_cancelled| WireError::ShuttingDown { node })
+        spawn_blocking(work).await.map_err(|_cancelled| Fault::ShuttingDown { node })
     }
 }

@@ -5,8 +5,8 @@
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use kv_replica::pipeline::SessionPool;
-use kv_state::{NOBODY, UserId, command, jobs::Answer};
-use kv_types::{Request, Response, SessionTag, WireError, WriteOperation, WriteRequest};
+use kv_state::{NOBODY, UserId, command};
+use kv_types::{Fault, Outcome, Request, Response, SessionTag, WriteOperation, WriteRequest};
 use parking_lot::Mutex;
 use tokio::time::timeout_at;
 
@@ -35,7 +35,7 @@ pub(super) struct PooledTag {
 }
 
 impl PooledTag {
-    pub(super) fn observe(&self, clock: Clock, result: &Answer) {
+    pub(super) fn observe(&self, clock: Clock, result: &Outcome) {
         self.pool.sessions.lock().observe(clock.now(), self.tag, result);
     }
 }
@@ -81,18 +81,14 @@ impl Service {
     }
 
     /// Tags a write, registering a session first if necessary.
-    pub(super) async fn tag(
-        &self,
-        pending: &mut Pending,
-        deadline: Instant,
-    ) -> Result<(), WireError> {
+    pub(super) async fn tag(&self, pending: &mut Pending, deadline: Instant) -> Result<(), Fault> {
         if self.try_tag(pending) {
             return Ok(());
         }
         let (node, pool) =
             (self.local.node(), self.sessions.of(pending.auth.user(), self.local.clock));
         let registration = timeout_at(deadline.into(), pool.registration.lock()).await;
-        let _registration = registration.map_err(|_elapsed| WireError::Timeout { node })?;
+        let _registration = registration.map_err(|_elapsed| Fault::Timeout { node })?;
         while !self.try_tag(pending) {
             if pool.sessions.lock().is_full() {
                 return Err(overloaded(node));
@@ -102,10 +98,10 @@ impl Service {
                     pool.sessions.lock().insert(self.local.clock.now(), id)
                 }
                 // A full 0.3.0 leader registers no session but accepts deletes.
-                Err(WireError::NoSpace { .. }) => return Ok(()),
+                Err(Fault::DiskFull { .. } | Fault::QuotaExceeded { .. }) => return Ok(()),
                 // The write itself was never sent.
-                Err(WireError::OutcomeUnknown { .. }) | Ok(_) => {
-                    return Err(WireError::Timeout { node });
+                Err(Fault::OutcomeUnknown { .. } | Fault::ResponseLost { .. }) | Ok(_) => {
+                    return Err(Fault::Timeout { node });
                 }
                 Err(error) => return Err(error),
             }
@@ -118,14 +114,17 @@ impl Service {
         &'a self,
         pending: &'a Pending,
         deadline: Instant,
-    ) -> futures::future::BoxFuture<'a, Answer> {
+    ) -> futures::future::BoxFuture<'a, Outcome<Response>> {
         Box::pin(async move {
             let request = Request::Write(WriteRequest {
                 tag: None,
                 operation: WriteOperation::RegisterSession,
             });
             let op = Op::new(request, deadline.saturating_duration_since(Instant::now()));
-            self.call_alone(self.admit(&pending.ctx, &pending.auth, op).await?).await.answer
+            self.call_alone(self.admit(&pending.ctx, &pending.auth, op).await?)
+                .await
+                .answer?
+                .into_response()
         })
     }
 }

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use kv_types::{
-    AccessChange, AdminRequest, CompareKeys, Request, STANDBY_MARKER, WireError, WriteOperation,
+    AccessChange, AdminRequest, CompareKeys, Fault, Request, STANDBY_MARKER, WriteOperation,
     WriteRequest,
 };
 
@@ -43,7 +43,7 @@ pub(super) fn is_exempt(ctx: &RequestContext, request: &Request) -> bool {
 
 impl Service {
     /// Rejects a client while the cluster is on standby.
-    pub(super) async fn check_standby(&self, ctx: &RequestContext) -> Result<(), WireError> {
+    pub(super) async fn check_standby(&self, ctx: &RequestContext) -> Result<(), Fault> {
         if !is_on_standby(&self.auth.live.now()) {
             return Ok(());
         }
@@ -55,8 +55,8 @@ impl Service {
         let node = self.local.node();
         Err(match ctx.protocol.is_etcd() {
             // etcd's clients try another endpoint after this error.
-            true => WireError::NoLeader { node },
-            false => WireError::Denied {
+            true => Fault::NoLeader { node },
+            false => Fault::Denied {
                 node,
                 reason: format!("this cluster is {ON_STANDBY}"),
                 advice: "write to etcd until `kvctl import --cut-over` has finished".to_owned(),

@@ -12,7 +12,7 @@ use futures::future::{FusedFuture as _, FutureExt as _};
 use kv_net::Reservation;
 use kv_state::{answer_bytes, limits::Limits, response_size::memory_bytes};
 use kv_telemetry::audit::ResponseRecord;
-use kv_types::{Response, WatchRequest, WireError};
+use kv_types::{Fault, Response, Success, WatchRequest};
 use tokio::time::timeout_at;
 
 use super::{Charge, MemoryUse, Operation, RequestContext, Service, overloaded};
@@ -37,13 +37,14 @@ impl Service {
         ctx: &RequestContext,
         request: &WatchRequest,
         bytes: usize,
-    ) -> Result<Reservation, WireError> {
+    ) -> Result<Reservation, Fault> {
         self.auth.extend_token_of(&ctx.principal);
         let ranges = request
             .ranges
             .iter()
             .map(|it| RANGE_BYTES + it.start.len() + it.end.as_ref().map_or(0, |end| end.len()));
         Limits::check_watch(self.local.node(), request)
+            .map_err(Fault::from)
             .and_then(|()| {
                 self.auth_of(ctx).check_read(&ReadRequest::Changes(request.clone(), None))
             })
@@ -62,7 +63,7 @@ impl Service {
         ctx: &RequestContext,
         mut request: WatchRequest,
         timeout: Duration,
-    ) -> Result<(Response, Charge), WireError> {
+    ) -> Result<(Response, Charge), Fault> {
         let _memory = self.admit_watch(ctx, &request, REQUEST_BYTES)?;
         request.wait_ms =
             request.wait_ms.min(u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX));
@@ -81,7 +82,7 @@ impl Service {
         ctx: &RequestContext,
         request: WatchRequest,
         interrupt: impl Future<Output = ()>,
-    ) -> Result<(Response, Charge), WireError> {
+    ) -> Result<(Response, Charge), Fault> {
         let result = self.next_changes(ctx, request, interrupt).await;
         if let Ok((Response::Changes { changes, .. }, _)) = &result {
             self.telemetry.metrics.watch_events.add(changes.len() as u64);
@@ -101,7 +102,7 @@ impl Service {
         ctx: &RequestContext,
         mut request: WatchRequest,
         interrupt: impl Future<Output = ()>,
-    ) -> Result<(Response, Charge), WireError> {
+    ) -> Result<(Response, Charge), Fault> {
         let auth = Arc::new(Arc::unwrap_or_clone(self.auth_of(ctx)).for_open_watch());
         let (watchers, node) = (&self.watchers, self.local.node());
         let permission = ReadRequest::Changes(request.clone(), None);
@@ -143,8 +144,9 @@ impl Service {
                     let batch = Batch::charged(node, iter::once(payer.clone()));
                     let batch = self.dispatcher.dispatch_to(batch, jobs, deadline, None);
                     let result = batch.wait_until(deadline).await.pop().flatten();
-                    let bill = batch.take_bills().pop().ok_or(WireError::Timeout { node })?;
-                    let result = result.ok_or(WireError::Timeout { node })?;
+                    let bill = batch.take_bills().pop().ok_or(Fault::Timeout { node })?;
+                    let result =
+                        result.ok_or(Fault::Timeout { node })?.and_then(Success::into_response);
                     record_cost(result.as_ref().map_or(0, answer_bytes), batch.reader_time());
                     Break(match (bill.unpaid, result) {
                         (Some(bytes), _) => Err(bytes),

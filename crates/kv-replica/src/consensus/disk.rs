@@ -4,8 +4,11 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use kv_state::{adds_data, command::STAMP_BYTES};
-use kv_types::WireError;
-use raft_core::{Body, Entry, Envelope, Input, Message, Micros, NodeId, RoleKind, codec};
+use kv_types::Fault;
+use raft_core::{
+    Body, Entry, Input, Micros, NodeId, RoleKind, codec,
+    peer::{Message, Packet},
+};
 
 use super::Consensus;
 use crate::capacity::{
@@ -27,7 +30,7 @@ pub enum Admission {
     /// Writes in flight fill the links to the followers, or may exhaust the quota, which is known only once they are applied.
     BookedUp,
     /// Writes are rejected with this error.
-    Full(WireError),
+    Full(Fault),
 }
 
 /// The disk state of this node and of its followers.
@@ -120,7 +123,7 @@ impl<W> Consensus<W> {
     }
 
     /// Records a report, and returns the response to it.
-    pub(super) fn on_disk_report(&mut self, report: DiskReport) -> WireError {
+    pub(super) fn on_disk_report(&mut self, report: DiskReport) -> Fault {
         let DiskReport { node, free, needed } = report;
         if free < needed && node != self.node_id && self.membership.contains(node) {
             let until = self.now.after(DiskReport::LIFETIME);
@@ -130,7 +133,7 @@ impl<W> Consensus<W> {
             self.disk.full_peers.remove(&node);
             self.raft.report_peer_full(node, self.now);
         }
-        WireError::NoSpace { node: node.get(), free, needed }
+        Fault::DiskFull { node: node.get(), free, needed }
     }
 
     /// Returns a voter with a full disk, if the reachable voters with space do not form a quorum.
@@ -157,13 +160,9 @@ impl<W> Consensus<W> {
             .map(|space| DiskReport::new(self.node_id, space));
         let error = match (own.or_else(|| self.full_peer_in_quorum()), self.disk.quota.exceeded()) {
             (Some(DiskReport { node, free, needed }), _) => {
-                WireError::NoSpace { node: node.get(), free, needed }
+                Fault::DiskFull { node: node.get(), free, needed }
             }
-            // A full disk always needs some space, so clients recognize the quota by `needed: 0`. A new variant would
-            // break programs that match on the error exhaustively.
-            (None, Some(_usage)) => {
-                WireError::NoSpace { node: self.node_id.get(), free: 0, needed: 0 }
-            }
+            (None, Some(_usage)) => Fault::QuotaExceeded { node: self.node_id.get() },
             (None, None) if self.disk.quota.may_be_exhausted() || self.is_congested() => {
                 return Admission::BookedUp;
             }
@@ -178,7 +177,7 @@ impl<W> Consensus<W> {
     }
 
     /// Returns the error for `command` if there is no space for it.
-    pub(super) fn space_error_for(&self, command: &Bytes) -> Option<WireError> {
+    pub(super) fn space_error_for(&self, command: &Bytes) -> Option<Fault> {
         let error = match self.admission() {
             Admission::Open => return None,
             Admission::BookedUp => self.overloaded(),
@@ -190,9 +189,9 @@ impl<W> Consensus<W> {
 
     /// Returns whether to accept a message. A nearly full node drops messages that would bring in much new data, as if
     /// the network had lost them; the leader retries with its heartbeats.
-    pub(super) fn has_space_for(&self, envelope: &Envelope) -> bool {
+    pub(super) fn has_space_for(&self, packet: &Packet) -> bool {
         let Some(space) = self.disk.space.filter(|space| !space.has_half()) else { return true };
-        match &envelope.msg {
+        match &packet.msg {
             Message::Append { prev, entries, .. } => {
                 let bytes: usize = entries.iter().map(codec::encoded_len).sum();
                 let is_small = bytes == 0 || bytes <= SMALL_BYTES && space.has_quarter();
@@ -210,6 +209,11 @@ impl<W> Consensus<W> {
             | Message::TimeoutNow { .. }
             | Message::Removed { .. }
             | Message::Regressed { .. }
+            | Message::Durable { .. }
+            | Message::Applied
+            | Message::AppliedReply { .. }
+            | Message::LogEnd { .. }
+            | Message::LogEndReply { .. }
             | Message::SnapshotUnderWay { .. } => true,
         }
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kv_state::{command, jobs::ApplyJob};
-use kv_types::{AdminResponse, Response};
+use kv_types::AdminResponse;
 use raft_core::{
     Body, Effect, Entry, LogIndex, LogPos, Micros, NodeId, Outcome, RoleChange, RoleKind, Ticket,
     codec,
@@ -28,7 +28,7 @@ impl<W> Consensus<W> {
                 self.backlog.on_committed(write.commit_hint);
                 out.log.push(LogJob::Write(write));
             }
-            Effect::Send(envelope) => out.send.push(envelope),
+            Effect::Send(_) => unreachable!("the buffer keeps packets apart"),
             Effect::Apply(entries) => self.apply(now, entries, out),
             Effect::FetchLog { id, purpose, lo, hi, max_bytes } => {
                 out.fetch.push(FetchJob { id, purpose, lo, hi, max_bytes });
@@ -40,7 +40,7 @@ impl<W> Consensus<W> {
                     out.reads_ready.push(ReadsReady { index, waiters });
                 }
             }
-            Effect::Reply { ticket, outcome } => self.on_outcome(ticket, outcome, out),
+            Effect::Reply { ticket, outcome } => self.on_outcome(ticket, outcome),
             Effect::Role(change) => self.on_role(now, change, out),
             Effect::MembershipEffective(membership) => {
                 self.membership = membership;
@@ -107,7 +107,7 @@ impl<W> Consensus<W> {
         }
     }
 
-    fn on_outcome(&mut self, ticket: Ticket, outcome: Outcome, out: &mut Outputs<W>) {
+    fn on_outcome(&mut self, ticket: Ticket, outcome: Outcome) {
         match outcome {
             Outcome::Appended { first, count } => {
                 let Some(waiters) = self.proposals.take_submitted(ticket) else { return };
@@ -176,7 +176,7 @@ impl<W> Consensus<W> {
                         term: status.ballot.term.0,
                     },
                 };
-                out.answers.push((requested.waiter, Ok(Response::Admin(response))));
+                self.served.push((requested.waiter, Ok(response)));
             }
         }
     }

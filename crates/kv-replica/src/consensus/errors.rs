@@ -1,48 +1,46 @@
 //! Error responses for waiting callers.
 
 use kv_state::jobs::ApplyJob;
-use kv_types::WireError;
+use kv_types::Fault;
 use raft_core::{NodeId, Reject, RoleKind, Term};
 
 use super::{Consensus, RETRY_AFTER_MS};
 use crate::io::Outputs;
 
 impl<W> Consensus<W> {
-    pub(super) fn overloaded(&self) -> WireError {
-        WireError::Overloaded { node: self.node_id.get(), retry_after_ms: RETRY_AFTER_MS }
+    pub(super) fn overloaded(&self) -> Fault {
+        Fault::Overloaded { node: self.node_id.get(), retry_after_ms: RETRY_AFTER_MS }
     }
 
-    pub(super) fn outcome_unknown(&self) -> WireError {
-        WireError::OutcomeUnknown {
+    pub(super) fn outcome_unknown(&self) -> Fault {
+        Fault::OutcomeUnknown {
             node: self.node_id.get(),
             reason: "leadership was lost before the entry was known to be committed".to_owned(),
         }
     }
 
-    pub(super) fn not_leader(&self, hint: Option<NodeId>) -> WireError {
+    pub(super) fn not_leader(&self, hint: Option<NodeId>) -> Fault {
         let node = self.node_id.get();
         let Some(hint) = hint.filter(|hint| *hint != self.node_id) else {
-            return WireError::NoLeader { node };
+            return Fault::NoLeader { node };
         };
         let hint_addr = self.membership.nodes().get(&hint).map(|info| info.client_addr.clone());
         let hint_addr = hint_addr.filter(|address| !address.is_empty());
-        WireError::NotLeader { node, hint: Some(hint.get()), hint_addr }
+        Fault::NotLeader { node, hint: Some(hint.get()), hint_addr }
     }
 
-    pub(super) fn rejection(&self, reject: Reject) -> WireError {
+    pub(super) fn rejection(&self, reject: Reject) -> Fault {
         let node = self.node_id.get();
         match reject {
             Reject::NotLeader { hint } => self.not_leader(hint),
             Reject::Overloaded => self.overloaded(),
             // The next leader is not known yet.
-            Reject::NoQuorum | Reject::Transferring { .. } => WireError::NoLeader { node },
-            Reject::Empty => WireError::BadInput { reason: "an empty batch".to_owned() },
-            Reject::Halted => {
-                WireError::Storage { node, reason: "the node has stopped".to_owned() }
-            }
+            Reject::NoQuorum | Reject::Transferring { .. } => Fault::NoLeader { node },
+            Reject::Empty => Fault::BadInput { reason: "an empty batch".to_owned() },
+            Reject::Halted => Fault::Storage { node, reason: "the node has stopped".to_owned() },
             // Only changes and transfers are rejected this way; see `changes::refusal`.
-            Reject::Change(error) => WireError::BadInput { reason: error.to_string() },
-            Reject::Transfer(error) => WireError::BadInput { reason: error.to_string() },
+            Reject::Change(error) => Fault::BadInput { reason: error.to_string() },
+            Reject::Transfer(error) => Fault::BadInput { reason: error.to_string() },
         }
     }
 
@@ -81,7 +79,7 @@ impl<W> Consensus<W> {
                 self.rejected.extend(waiters.into_iter().map(|w| (w.waiter, unknown.clone())));
             }
         }
-        let unknown = WireError::Storage { node: self.node_id.get(), reason: failure.to_string() };
+        let unknown = Fault::Storage { node: self.node_id.get(), reason: failure.to_string() };
         let mut waiting = self.proposals.take_all();
         waiting.extend(self.levels.raises.drain(..).map(|raise| raise.waiter));
         waiting.extend(self.reads.take_all());

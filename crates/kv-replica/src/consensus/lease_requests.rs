@@ -4,14 +4,11 @@ use std::{collections::BTreeMap, ops::RangeInclusive};
 
 use bytes::Bytes;
 use kv_state::command;
-use kv_types::{AdminResponse, Response, WireError};
+use kv_types::{AdminResponse, Fault};
 use raft_core::{LogIndex, Micros, Ticket};
 
 use super::Consensus;
-use crate::{
-    consensus::leases::{LeaderView, LeaseKeeper, Promise, REVOCATION_WAIT},
-    io::Outputs,
-};
+use crate::consensus::leases::{LeaderView, LeaseKeeper, Promise, REVOCATION_WAIT};
 
 /// A request to renew leases, or to list them.
 #[derive(Debug)]
@@ -66,17 +63,6 @@ impl<W> LeaseRequests<W> {
 }
 
 impl<W> Consensus<W> {
-    /// Lists one lease. Call it like [`handle`](Self::handle), whose inputs cannot gain a variant.
-    pub fn look_up_lease(&mut self, now: Micros, lease: u64, waiter: W) {
-        self.now = self.now.max(now);
-        self.queue_lease_request(LeaseRequest {
-            leases: None,
-            listed: lease..=lease,
-            arrived_at: now,
-            waiter,
-        });
-    }
-
     /// Returns the lease timers and the state that they depend on, if this node leads.
     fn leader_leases(&mut self) -> Option<(&mut LeaseKeeper, LeaderView<'_>)> {
         let view = LeaderView {
@@ -127,7 +113,7 @@ impl<W> Consensus<W> {
     }
 
     /// Responds to the requests for which leadership is confirmed. Only a listing waits for its read index to be applied.
-    pub(super) fn respond_to_lease_requests(&mut self, out: &mut Outputs<W>) {
+    pub(super) fn respond_to_lease_requests(&mut self) {
         if self.lease_requests.confirmed.is_empty() {
             return;
         }
@@ -138,7 +124,7 @@ impl<W> Consensus<W> {
             self.rejected.extend(confirmed.into_iter().map(|(_, it)| (it.waiter, error.clone())));
             return;
         };
-        let mut waiting = Vec::new();
+        let (mut served, mut waiting) = (Vec::new(), Vec::new());
         for (index, request) in confirmed {
             let response = match &request.leases {
                 Some(ids) => {
@@ -149,10 +135,11 @@ impl<W> Consensus<W> {
                     .then(|| Ok(AdminResponse::Leases(leases.list(&view, request.listed.clone())))),
             };
             match response {
-                Some(response) => out.answers.push((request.waiter, response.map(Response::Admin))),
+                Some(response) => served.push((request.waiter, response)),
                 None => waiting.push((index, request)),
             }
         }
+        self.served.append(&mut served);
         self.lease_requests.confirmed = waiting;
     }
 }
@@ -167,7 +154,7 @@ fn respond_to_renewal(
     view: &LeaderView<'_>,
     ids: &[u64],
     arrival: (Micros, LogIndex),
-) -> Option<Result<AdminResponse, WireError>> {
+) -> Option<Result<AdminResponse, Fault>> {
     let mut ttls_ms = Vec::with_capacity(ids.len());
     for id in ids {
         match leases.promise(view, *id, arrival) {
@@ -180,5 +167,5 @@ fn respond_to_renewal(
         return Some(Ok(AdminResponse::KeptAlive { ttls_ms }));
     }
     let is_overdue = arrival.0.after(REVOCATION_WAIT) <= view.now;
-    (is_overdue && !ttls_ms.is_empty()).then_some(Err(WireError::Timeout { node }))
+    (is_overdue && !ttls_ms.is_empty()).then_some(Err(Fault::Timeout { node }))
 }

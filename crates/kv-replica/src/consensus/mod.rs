@@ -7,7 +7,7 @@
 //! `lease_requests`, `upgrade`, `disk`, `purge` and `repair`. `effects` performs what the core asks for.
 //!
 //! Invariants:
-//! 1. Every waiter is returned exactly once: in `answers`, in `reads_ready`, or with its entry in an [`ApplyJob`].
+//! 1. Every waiter is returned exactly once: with an outcome, in `reads_ready`, or with its entry in an [`ApplyJob`].
 //! 2. Queues are bounded: waiters by count, and their bytes by the core. Messages are never retained.
 //! 3. The proposals and the reads that arrived since the last flush form one batch each, so a thousand puts cost
 //!    one allocation for their entries, one log write and one message per follower.
@@ -27,7 +27,7 @@ mod pending;
 mod proposals;
 mod purge;
 mod reads;
-mod reconfigure;
+mod released;
 mod repair;
 mod report;
 pub(crate) mod status;
@@ -41,10 +41,10 @@ use kv_state::{
     jobs::{Applied, ApplyDone, ApplyJob},
     level::{self, Level},
 };
-use kv_types::WireError;
+use kv_types::{AdminResponse, Fault, Outcome, Response};
 use raft_core::{
     Effects, FetchFailed, Input, LogIndex, Membership, Micros, NodeId, Raft, RoleChange,
-    SnapshotMeta, Term, Ticket,
+    SnapshotMeta, Term, Ticket, peer::Packet,
 };
 use raft_log::{FetchDone, FetchError, LogDone};
 
@@ -66,7 +66,7 @@ use self::{
 use crate::{
     capacity::space::DiskReport,
     config::{HistoryConfig, StorageConfig},
-    io::{ConsensusInput, Outputs, Proposal, ReplicaFailure},
+    io::{ConsensusInput, Outbox, Outputs, Proposal, ReplicaFailure, ReplicaInput},
     membership::{changes::Changes, named::Plan},
     snapshot::{SnapshotJob, SnapshotNews},
 };
@@ -110,8 +110,10 @@ pub struct Consensus<W> {
     purge: Option<Purge>,
     /// The latest time passed in.
     now: Micros,
+    /// Administrative requests that the current flush has served.
+    served: Vec<(W, Outcome<AdminResponse>)>,
     /// Callers to fail at the next flush.
-    rejected: Vec<(W, WireError)>,
+    rejected: Vec<(W, Fault)>,
     /// The index of a snapshot that has files on disk but is not installed.
     received: Option<LogIndex>,
     /// The additional log to retain for the receivers of a snapshot, unless disk space is low.
@@ -164,7 +166,7 @@ impl<W> Consensus<W> {
             node_id,
             cluster_id,
             raft,
-            effects: Effects::new(),
+            effects: Effects::with_packets(),
             clock: ClusterClock::new(),
             wall_clock: WallClock::default(),
             backlog: parts.backlog,
@@ -192,6 +194,7 @@ impl<W> Consensus<W> {
             repair: Repair::new(quarantine, parts.is_recovered),
             purge: None,
             now,
+            served: Vec::new(),
             rejected: Vec::new(),
             received: parts.received,
             restore_allowance: 0,
@@ -200,17 +203,45 @@ impl<W> Consensus<W> {
         }
     }
 
-    /// Processes one input. Never blocks, and produces no output until the next flush.
-    ///
-    /// `now` must be monotonic. Pass in all queued inputs first, since a heartbeat may be among them, then
-    /// [`ConsensusInput::Timer`] if [`Consensus::deadline`] has passed. Then call [`Consensus::flush`].
-    pub fn handle(&mut self, now: Micros, input: ConsensusInput<W>) {
+    /// Like [`handle`](Self::handle), for all inputs.
+    #[doc(hidden)]
+    pub fn input(&mut self, now: Micros, input: ReplicaInput<W>) {
         self.now = self.now.max(now);
         match input {
-            ConsensusInput::Message(envelope) => {
-                if self.has_space_for(&envelope) {
-                    self.step(now, Input::Message(envelope));
+            ReplicaInput::Released(input) => self.on_released(now, input),
+            ReplicaInput::Packet(packet) => {
+                if self.failure.is_none() && self.has_space_for(&packet) {
+                    self.raft.receive(now, packet);
                 }
+            }
+            ReplicaInput::LookUpLease { lease, waiter } => {
+                let (leases, listed) = (None, lease..=lease);
+                self.queue_lease_request(LeaseRequest { leases, listed, arrived_at: now, waiter });
+            }
+            ReplicaInput::ChangeMembership { plan, waiter } => {
+                let ticket = self.ticket();
+                self.changes.push(ticket, Some(plan.change.clone()), waiter);
+                if self.failure.is_none() {
+                    self.raft.change_membership(now, ticket, &plan.change, plan.attributes);
+                }
+            }
+            ReplicaInput::Repair(report) => self.apply_remedies(now, report),
+            ReplicaInput::PurgeLog => self.begin_purge(now),
+            ReplicaInput::SlowForwarding(peer) => self.raft.report_slow_forwarding(now, peer),
+        }
+    }
+
+    /// Returns what a message from a node before protocol version 11 means. See [`Raft::interpret`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn interpret(&self, packet: Packet) -> Packet {
+        self.raft.interpret(packet)
+    }
+
+    fn on_released(&mut self, now: Micros, input: ConsensusInput<W>) {
+        match input {
+            ConsensusInput::Message(envelope) => {
+                self.input(now, ReplicaInput::Packet(self.interpret(envelope.into())));
             }
             ConsensusInput::Propose(proposals) => {
                 for proposal in proposals {
@@ -294,8 +325,9 @@ impl<W> Consensus<W> {
         }
     }
 
-    /// Batches the pending work and appends the resulting outputs to `out`.
-    pub fn flush(&mut self, now: Micros, out: &mut Outputs<W>) {
+    /// Like [`flush`](Self::flush), but leaves the messages and the results in `outbox`.
+    #[doc(hidden)]
+    pub fn flush_into(&mut self, now: Micros, out: &mut Outputs<W>, outbox: &mut Outbox<W>) {
         self.now = self.now.max(now);
         if self.failure.is_none() {
             self.raft.skip_to_term(now, self.term_floor);
@@ -314,11 +346,12 @@ impl<W> Consensus<W> {
             for effect in effects.drain() {
                 self.perform(now, effect, out);
             }
+            outbox.packets.extend(effects.drain_packets());
             self.effects = effects;
             if self.proposals.queued.is_empty() {
                 self.settle_quota();
             }
-            self.respond_to_lease_requests(out);
+            self.respond_to_lease_requests();
             self.report_membership(out);
             self.report_recovered(out);
             self.fail_lost_proposals(out);
@@ -330,9 +363,12 @@ impl<W> Consensus<W> {
             }
         }
         if self.failure.is_some() {
+            outbox.packets.clear();
             self.stop(out);
         }
-        out.answers.extend(self.rejected.drain(..).map(|(waiter, error)| (waiter, Err(error))));
+        let served = self.served.drain(..).map(|(waiter, it)| (waiter, it.map(Response::Admin)));
+        outbox.outcomes.extend(served.map(|(waiter, it)| (waiter, it.map(Into::into))));
+        outbox.outcomes.extend(self.rejected.drain(..).map(|(waiter, error)| (waiter, Err(error))));
     }
 
     /// Returns when [`ConsensusInput::Timer`] is due.
@@ -388,7 +424,7 @@ impl<W> Consensus<W> {
         } else if let Some(report) = DiskReport::decode(&proposal.command) {
             Some(self.on_disk_report(report))
         } else if let Some(full) = self.space_error_for(&proposal.command) {
-            if matches!(full, WireError::Overloaded { .. }) && self.is_congested() {
+            if matches!(full, Fault::Overloaded { .. }) && self.is_congested() {
                 self.proposals.shed_at = Some(self.now);
             }
             Some(full)
@@ -396,8 +432,10 @@ impl<W> Consensus<W> {
             Some(self.overloaded())
         } else {
             match command::validate(proposal.command.clone()) {
-                Ok(level) => level::check(self.node_id.get(), level, self.applied.level).err(),
-                Err(error) => Some(WireError::BadInput { reason: error.to_string() }),
+                Ok(level) => level::check(self.node_id.get(), level, self.applied.level)
+                    .err()
+                    .map(Fault::from),
+                Err(error) => Some(Fault::BadInput { reason: error.to_string() }),
             }
         };
         match refusal {

@@ -4,7 +4,7 @@ use std::{collections::VecDeque, time::Duration};
 
 use bytes::BytesMut;
 use kv_state::{adds_data, command};
-use raft_core::{Input, Micros, NodeId, RoleKind, Status, Ticket};
+use raft_core::{Input, Micros, RoleKind, Status, Ticket};
 
 use super::{
     Admission, Consensus,
@@ -61,11 +61,6 @@ impl<W> Proposals<W> {
 }
 
 impl<W> Consensus<W> {
-    /// Reports that the writes that `peer` forwards take long to arrive. See [`raft_core::Raft::report_slow_forwarding`].
-    pub fn report_slow_forwarding(&mut self, now: Micros, peer: NodeId) {
-        self.raft.report_slow_forwarding(now, peer);
-    }
-
     /// Returns whether a further write would wait too long for the links to the followers.
     pub(crate) fn is_congested(&self) -> bool {
         let queued = || self.proposals.queued.iter().map(|it| it.command.len()).sum::<usize>();

@@ -26,11 +26,8 @@ pub(super) struct Purge {
 }
 
 impl<W> Consensus<W> {
-    /// Starts to remove all current entries from the disk. A leader keeps them until its reachable followers have them.
-    ///
-    /// [`LogWriter::purged`](raft_log::LogWriter::purged) shows the result.
-    #[doc(hidden)]
-    pub fn purge_log(&mut self, now: Micros) {
+    /// Handles [`ReplicaInput::PurgeLog`](crate::ReplicaInput::PurgeLog).
+    pub(super) fn begin_purge(&mut self, now: Micros) {
         let upto = self.raft.status().last.index;
         self.raft.compact_eagerly(upto);
         self.purge = Some(Purge { upto, is_rolled: false, flush_at: now, pause: FIRST_PAUSE });

@@ -47,9 +47,7 @@ impl<W> Consensus<W> {
         }
     }
 
-    /// Processes the result of [`Repairer::round`](crate::Repairer::round), like an input.
-    pub fn on_repair(&mut self, now: Micros, report: RepairReport) {
-        self.now = self.now.max(now);
+    pub(super) fn apply_remedies(&mut self, now: Micros, report: RepairReport) {
         self.repair.condition = report.condition;
         for remedy in report.remedies {
             match remedy {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kv_state::level::Level;
-use kv_types::WireError;
+use kv_types::Fault;
 use raft_core::{NodeId, Raft, RoleKind};
 
 use super::Consensus;
@@ -56,7 +56,8 @@ impl<W> Consensus<W> {
                 }
                 Err(reason) => {
                     let node = self.node_id.get();
-                    let error = WireError::ChangeRefused { node, reason, retry_after_ms: 0 };
+                    let error =
+                        Fault::ChangeRefused { node, reason: reason.into(), retry_after_ms: 0 };
                     self.rejected.push((waiter, error));
                 }
             }

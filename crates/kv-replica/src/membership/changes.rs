@@ -8,7 +8,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use kv_types::{MemberChange, MemberStatus, WireError};
+use kv_types::{ChangeRefusal, Fault, MemberChange, MemberStatus};
 use raft_core::{
     ChangeError, LogIndex, Membership, MembershipChange, NodeChange, NodeId, NodeInfo, Reject,
     Status, Ticket, Voters,
@@ -68,7 +68,7 @@ pub(crate) fn refusal(
     change: Option<&MembershipChange>,
     reject: Reject,
     status: &Status<'_>,
-) -> Option<WireError> {
+) -> Option<Fault> {
     let (reason, retry_after_ms) = match reject {
         Reject::Change(error @ (ChangeError::TooEarly | ChangeError::Pending { .. })) => {
             (error.to_string(), RETRY_AFTER_MS)
@@ -88,7 +88,7 @@ pub(crate) fn refusal(
         | Reject::NoQuorum
         | Reject::Halted => return None,
     };
-    Some(WireError::ChangeRefused { node: status.id.get(), reason, retry_after_ms })
+    Some(Fault::ChangeRefused { node: status.id.get(), reason: reason.into(), retry_after_ms })
 }
 
 /// Returns an explanation if the healthy voters would not be a majority after `change`.
@@ -136,7 +136,7 @@ pub fn members(membership: &Membership) -> Vec<MemberStatus> {
 /// # Errors
 /// Returns the reason if a change is invalid in a way that the core does not check.
 pub fn plan(membership: &Membership, changes: &[MemberChange]) -> Result<MembershipChange, String> {
-    plan_with_attributes(membership, changes).map(|plan| plan.change)
+    plan_with_attributes(membership, changes).map(|plan| plan.change).map_err(|it| it.to_string())
 }
 
 /// Like [`plan`], and also returns the names and URLs that change.
@@ -146,7 +146,7 @@ pub fn plan(membership: &Membership, changes: &[MemberChange]) -> Result<Members
 pub fn plan_with_attributes(
     membership: &Membership,
     changes: &[MemberChange],
-) -> Result<Plan, String> {
+) -> Result<Plan, ChangeRefusal> {
     let mut plan = Plan { change: MembershipChange(Vec::new()), attributes: Vec::new() };
     // Members that move together may take each other's addresses.
     let leaving: Vec<NodeId> = changes.iter().filter_map(moved_member).collect();

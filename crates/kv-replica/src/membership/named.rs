@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kv_types::{MemberUpdate, NewMember, cause::Cause};
+use kv_types::{ChangeRefusal, MemberUpdate, NewMember};
 use raft_core::{
     Attributes, ChangeError, Membership, MembershipChange, NodeChange, NodeId, NodeInfo,
 };
@@ -11,9 +11,6 @@ use crate::membership::{
     address::MEMBERS_MAX,
     urls::{check_name, main_address, peer_addresses, url_address},
 };
-
-const PEER_URL_IN_USE: &str = Cause::PeerUrlInUse.tag();
-const TOO_MANY_LEARNERS: &str = Cause::TooManyLearners.tag();
 
 /// A membership change, and the attributes that are replaced with it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -42,7 +39,11 @@ impl Plan {
         ids.filter(|id| !self.change.0.contains(&NodeChange::Remove(*id)))
     }
 
-    pub(crate) fn add(&mut self, membership: &Membership, new: &NewMember) -> Result<(), String> {
+    pub(crate) fn add(
+        &mut self,
+        membership: &Membership,
+        new: &NewMember,
+    ) -> Result<(), ChangeRefusal> {
         let peer_addr = main_address(&new.peer_urls)?;
         if !new.name.is_empty() {
             check_name(&new.name)?;
@@ -70,7 +71,7 @@ impl Plan {
         if let Some(max) =
             new.learners_max.filter(|max| !new.promote_when_ready && learners >= *max)
         {
-            return Err(format!("{TOO_MANY_LEARNERS}: the limit is {max}"));
+            return Err(ChangeRefusal::TooManyLearners { limit: max });
         }
         self.change.0.push(NodeChange::AddLearner { id, info });
         self.attributes.push((id, attributes));
@@ -83,7 +84,7 @@ impl Plan {
         id: NodeId,
         update: &MemberUpdate,
         leaving: &[NodeId],
-    ) -> Result<(), String> {
+    ) -> Result<(), ChangeRefusal> {
         let known = membership.nodes().get(&id);
         let known = known.ok_or_else(|| ChangeError::NotMember(id).to_string())?;
         let before = membership.attributes().get(&id).cloned().unwrap_or_default();
@@ -114,7 +115,7 @@ impl Plan {
         &self,
         membership: &Membership,
         moved: &[NodeId],
-    ) -> Result<(), String> {
+    ) -> Result<(), ChangeRefusal> {
         let planned = |id: NodeId| {
             self.change.0.iter().rev().find_map(|change| {
                 let NodeChange::SetInfo { id: changed, info } = change else { return None };
@@ -125,10 +126,10 @@ impl Plan {
         for &id in moved {
             let Some(info) = planned(id).or(membership.nodes().get(&id)) else { continue };
             if let Some(other) = taken.insert(&info.peer_addr, id).filter(|other| *other != id) {
-                return Err(format!(
-                    "{PEER_URL_IN_USE}: {} is an address of node {other}",
-                    info.peer_addr
-                ));
+                return Err(ChangeRefusal::PeerUrlInUse {
+                    url: info.peer_addr.clone(),
+                    owner: other.get(),
+                });
             }
         }
         Ok(())
@@ -141,7 +142,7 @@ impl Plan {
         id: NodeId,
         urls: &[String],
         leaving: &[NodeId],
-    ) -> Result<(), String> {
+    ) -> Result<(), ChangeRefusal> {
         for url in urls {
             let address = url_address(url)?;
             let has_it = |other: &NodeId| {
@@ -153,7 +154,7 @@ impl Plan {
             let planned = self.attributes.iter().find(|(_, it)| it.peer_urls.iter().any(is_it));
             if let Some(other) = self.remaining(membership).find(has_it).or(planned.map(|it| it.0))
             {
-                return Err(format!("{PEER_URL_IN_USE}: {url} is an address of node {other}"));
+                return Err(ChangeRefusal::PeerUrlInUse { url: url.clone(), owner: other.get() });
             }
         }
         Ok(())
@@ -189,7 +190,7 @@ mod tests {
     }
 
     /// Applies `changes`, and passes the result through the codec.
-    fn apply(before: &Membership, changes: &[MemberChange]) -> Result<Membership, String> {
+    fn apply(before: &Membership, changes: &[MemberChange]) -> Result<Membership, ChangeRefusal> {
         let Plan { change, attributes } = plan_with_attributes(before, changes)?;
         if change.0.is_empty() {
             return Ok(before.clone());
@@ -207,12 +208,12 @@ mod tests {
         let two = apply(&alone(), &[add("https://b:1", false)]).unwrap();
         assert_eq!(two.nodes()[&id(2)].client_addr, "");
         assert_eq!(apply(&two, &[add("https://b:1", false)]).unwrap(), two);
-        assert!(apply(&two, &[add("http://a:1", true)]).unwrap_err().starts_with(PEER_URL_IN_USE));
-        assert!(
-            apply(&two, &[add("http://c:1", false)]).unwrap_err().starts_with(TOO_MANY_LEARNERS)
-        );
+        let in_use = |url: &str, owner| Err(ChangeRefusal::PeerUrlInUse { url: url.into(), owner });
+        assert_eq!(apply(&two, &[add("http://a:1", true)]), in_use("http://a:1", 1));
+        let too_many = Err(ChangeRefusal::TooManyLearners { limit: 1 });
+        assert_eq!(apply(&two, &[add("http://c:1", false)]), too_many);
         let twice = [add("http://c:1", true), add("https://c:1", true)];
-        assert!(apply(&two, &twice).unwrap_err().starts_with(PEER_URL_IN_USE));
+        assert_eq!(apply(&two, &twice), in_use("https://c:1", 3));
         let replaced =
             apply(&two, &[MemberChange::Remove { id: 2 }, add("https://b:1", true)]).unwrap();
         assert_eq!(replaced.attributes().keys().collect::<Vec<_>>(), [&id(3)]);
@@ -240,7 +241,9 @@ mod tests {
             assert_eq!([1, 2].map(|it| &swapped.nodes()[&id(it)].peer_addr), ["b:1", "a:1"]);
             for shared in [&[to(1, "b")][..], &[to(1, "b"), to(2, "b")], &[to(1, "c"), to(2, "c")]]
             {
-                assert!(apply(&two, shared).unwrap_err().contains("is an address of node"));
+                assert!(
+                    apply(&two, shared).unwrap_err().to_string().contains("is an address of node")
+                );
             }
         }
     }

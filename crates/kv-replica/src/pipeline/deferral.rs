@@ -25,8 +25,6 @@ impl Deferral {
     pub const TICK: Duration = Duration::from_millis(50);
     /// The size of the largest call, and of the largest response, that is deferred. Both stay in memory meanwhile.
     pub const BYTES_MAX: usize = 32 << 10;
-    /// The bit of a forwarded command's timeout that marks it as deferred.
-    pub const FLAG: u32 = 1 << 31;
 
     /// Returns whether to defer the next call. The follower must be able to respond to all its writes, within `timeout`.
     pub fn defers(&mut self, timeout: Duration) -> bool {

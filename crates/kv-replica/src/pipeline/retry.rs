@@ -9,8 +9,8 @@
 //! | anything else, or no time left | respond |
 
 use bytes::Bytes;
-use kv_state::{command, jobs::Answer, level::Level};
-use kv_types::{AdminRequest, WireError, cause::Cause};
+use kv_state::{command, level::Level};
+use kv_types::{AdminRequest, Fault, Outcome};
 use raft_core::NodeId;
 
 /// The properties of a request that matter for a retry.
@@ -43,7 +43,7 @@ pub struct Attempt<'a> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Decision {
     /// Send this response to the client.
-    Respond(Answer),
+    Respond(Outcome),
     /// Dispatch the request again.
     Retry {
         /// The leader that another node has named. Without one, wait for an election or a short pause.
@@ -62,15 +62,15 @@ pub struct Retries {
 
 impl Retries {
     /// Decides on the result of an attempt. `None` stands for no result by the deadline.
-    pub fn decide(&mut self, attempt: &Attempt<'_>, result: Option<Answer>) -> Decision {
+    pub fn decide(&mut self, attempt: &Attempt<'_>, result: Option<Outcome>) -> Decision {
         let node = attempt.node.get();
         let error = match (result, attempt.kind) {
             (Some(Ok(response)), _) => return Decision::Respond(Ok(response)),
             (Some(Err(error)), _) => error,
-            (None, RequestKind::Read) => WireError::Timeout { node },
+            (None, RequestKind::Read) => Fault::Timeout { node },
             (None, RequestKind::Write(_) | RequestKind::Admin(_)) => {
                 let reason = "no answer within the deadline".to_owned();
-                WireError::OutcomeUnknown { node, reason }
+                Fault::OutcomeUnknown { node, reason }
             }
         };
         match self.retry(attempt, &error).filter(|_| attempt.has_time) {
@@ -78,32 +78,32 @@ impl Retries {
             // That this attempt had no effect says nothing about the earlier ones.
             None if self.is_indeterminate && claims_no_effect(&error) => {
                 let reason = error.to_string();
-                Decision::Respond(Err(WireError::OutcomeUnknown { node, reason }))
+                Decision::Respond(Err(Fault::OutcomeUnknown { node, reason }))
             }
             None => Decision::Respond(Err(error)),
         }
     }
 
-    fn retry(&mut self, attempt: &Attempt<'_>, error: &WireError) -> Option<Decision> {
+    fn retry(&mut self, attempt: &Attempt<'_>, error: &Fault) -> Option<Decision> {
         let should_retry = match (error, attempt.kind) {
-            (WireError::NotLeader { node, hint, .. }, _) => {
+            (Fault::NotLeader { node, hint, .. }, _) => {
                 // The dispatcher already knows the leader that this node would name.
                 let redirect = hint.filter(|hint| *node != attempt.node.get() && hint != node);
                 return Some(Decision::Retry { redirect: redirect.and_then(NodeId::new) });
             }
-            (WireError::NoLeader { .. }, _) => true,
+            (Fault::NoLeader { .. }, _) => true,
             // The leader has yet to apply a level that this node has applied.
-            (WireError::Unsupported { .. }, RequestKind::Write(command)) => {
+            (Fault::Unsupported { .. }, RequestKind::Write(command)) => {
                 command::validate(command.clone()).is_ok_and(|needed| needed <= attempt.level)
             }
             _ if !attempt.server_retries => false,
-            (WireError::Overloaded { .. }, RequestKind::Read) => true,
-            (WireError::SessionExpired { .. } | WireError::BadSequence { .. }, _) => {
+            (Fault::Overloaded { .. }, RequestKind::Read) => true,
+            (Fault::SessionExpired { .. } | Fault::BadSequence { .. }, _) => {
                 return (!self.is_indeterminate).then_some(Decision::NewSession);
             }
-            (WireError::OutcomeUnknown { .. } | WireError::Storage { .. }, kind) => {
+            (Fault::OutcomeUnknown { .. } | Fault::Storage { .. }, kind) => {
                 self.is_indeterminate = true;
-                Cause::of(error) != Some(Cause::ResponseLost) && is_idempotent(kind)
+                is_idempotent(kind)
             }
             _ => false,
         };
@@ -125,21 +125,21 @@ fn is_idempotent(kind: RequestKind<'_>) -> bool {
     }
 }
 
-const fn claims_no_effect(error: &WireError) -> bool {
+const fn claims_no_effect(error: &Fault) -> bool {
     matches!(
         error,
-        WireError::NotLeader { .. }
-            | WireError::NoLeader { .. }
-            | WireError::Overloaded { .. }
-            | WireError::NoSpace { .. }
-            | WireError::Timeout { .. }
-            | WireError::ShuttingDown { .. }
-            | WireError::TooLarge { .. }
-            | WireError::BadInput { .. }
-            | WireError::Unsupported { .. }
-            | WireError::SessionExpired { .. }
-            | WireError::BadSequence { .. }
-    )
+        Fault::NotLeader { .. }
+            | Fault::NoLeader { .. }
+            | Fault::Overloaded { .. }
+            | Fault::DiskFull { .. }
+            | Fault::QuotaExceeded { .. }
+            | Fault::Timeout { .. }
+            | Fault::ShuttingDown { .. }
+            | Fault::BadInput { .. }
+            | Fault::Unsupported { .. }
+            | Fault::SessionExpired { .. }
+            | Fault::BadSequence { .. }
+    ) || error.is_too_large()
 }
 
 #[cfg(test)]
@@ -150,8 +150,8 @@ mod tests {
     use super::*;
 
     const TAG: SessionTag = SessionTag { session: 5, sequence: 1, lowest_unacknowledged: 1 };
-    const UNKNOWN: WireError = WireError::OutcomeUnknown { node: 2, reason: String::new() };
-    const EXPIRED: WireError = WireError::SessionExpired { session: 5 };
+    const UNKNOWN: Fault = Fault::OutcomeUnknown { node: 2, reason: String::new() };
+    const EXPIRED: Fault = Fault::SessionExpired { session: 5 };
     const RETRY: Decision = Decision::Retry { redirect: None };
 
     fn write(tag: Option<SessionTag>) -> Bytes {
@@ -167,7 +167,7 @@ mod tests {
         Attempt { node, level: Level::THREE, kind, server_retries: true, has_time: true }
     }
 
-    fn first(attempt: &Attempt<'_>, error: WireError) -> Decision {
+    fn first(attempt: &Attempt<'_>, error: Fault) -> Decision {
         Retries::default().decide(attempt, Some(Err(error)))
     }
 
@@ -182,15 +182,14 @@ mod tests {
 
     #[test]
     fn a_lost_response_is_not_retried() {
-        let reason = "applied at revision 7, but what was there before is compacted".to_owned();
-        let lost = WireError::OutcomeUnknown { node: 2, reason };
+        let reason = "what was there before is compacted".to_owned();
+        let lost = Fault::ResponseLost { node: 2, revision: 7, reason };
         assert_eq!(first(&attempt(&write(Some(TAG))), lost.clone()), Decision::Respond(Err(lost)));
     }
 
     #[test]
     fn a_write_waits_for_the_leader_to_reach_the_local_level() {
-        let error =
-            WireError::Unsupported { node: 2, reason: String::new(), advice: String::new() };
+        let error = Fault::Unsupported { node: 2, reason: String::new(), advice: String::new() };
         let command = write(None);
         assert_eq!(first(&attempt(&command), error.clone()), RETRY);
         let older = Attempt { level: Level::ONE, ..attempt(&command) };
@@ -203,9 +202,9 @@ mod tests {
         let last = Attempt { has_time: false, ..attempt(&command) };
         assert_eq!(first(&attempt(&command), EXPIRED), Decision::NewSession);
         for (attempt, error) in [
-            (last, WireError::NoLeader { node: 1 }),
+            (last, Fault::NoLeader { node: 1 }),
             (attempt(&command), EXPIRED),
-            (attempt(&command), WireError::ShuttingDown { node: 2 }),
+            (attempt(&command), Fault::ShuttingDown { node: 2 }),
         ] {
             let mut retries = Retries::default();
             assert_eq!(
@@ -215,7 +214,7 @@ mod tests {
             let decision = retries.decide(&attempt, Some(Err(error)));
             assert!(matches!(
                 decision,
-                Decision::Respond(Err(WireError::OutcomeUnknown { node: 1, .. }))
+                Decision::Respond(Err(Fault::OutcomeUnknown { node: 1, .. }))
             ));
         }
     }

@@ -9,8 +9,8 @@ use std::{
     time::Duration,
 };
 
-use kv_state::{IDLE_MAX_MS, OUTSTANDING_MAX, jobs::Answer};
-use kv_types::{SessionTag, WireError};
+use kv_state::{IDLE_MAX_MS, OUTSTANDING_MAX};
+use kv_types::{Fault, Outcome, SessionTag};
 use raft_core::Micros;
 
 /// The limit per user and node; a cluster has 100,000 sessions in all.
@@ -66,8 +66,8 @@ impl SessionPool {
     }
 
     /// Updates a session from the result of an attempt with one of its tags.
-    pub fn observe(&mut self, now: Micros, tag: SessionTag, result: &Answer) {
-        if let Err(WireError::SessionExpired { .. } | WireError::BadSequence { .. }) = result {
+    pub fn observe(&mut self, now: Micros, tag: SessionTag, result: &Outcome) {
+        if let Err(Fault::SessionExpired { .. } | Fault::BadSequence { .. }) = result {
             self.sessions.remove(&tag.session);
         } else if let Some(session) = self.sessions.get_mut(&tag.session)
             // A rejected write may never have reached the log, and then did not keep the session alive.
@@ -117,15 +117,15 @@ mod tests {
     fn an_expired_session_is_not_reused() {
         let mut pool = pool();
         let tag = pool.acquire(START).unwrap();
-        pool.observe(START, tag, &Err(WireError::SessionExpired { session: 7 }));
+        pool.observe(START, tag, &Err(Fault::SessionExpired { session: 7 }));
         pool.release(tag);
         assert_eq!(pool.acquire(START), None);
     }
 
     #[test]
     fn only_a_successful_write_keeps_a_session_alive() {
-        let written = Ok(Response::Written { revision: 2, previous: None });
-        for (result, is_alive) in [(written, true), (Err(WireError::NoLeader { node: 1 }), false)] {
+        let written = Ok(Response::Written { revision: 2, previous: None }.into());
+        for (result, is_alive) in [(written, true), (Err(Fault::NoLeader { node: 1 }), false)] {
             let mut pool = pool();
             let tag = pool.acquire(START).unwrap();
             pool.observe(START.after(IDLE_MAX / 2), tag, &result);

@@ -21,7 +21,10 @@ mod witness;
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use lsm_store::vfs::Vfs;
-use raft_core::{Envelope, LogIndex, Message, Micros, NodeId, Quarantine, Term};
+use raft_core::{
+    LogIndex, Micros, NodeId, Quarantine, Term,
+    peer::{Message, Packet},
+};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::marks::{MARKS_FILE, UNCHECKED_FILE};
@@ -186,9 +189,9 @@ impl RollCall {
         &mut self,
         now: Micros,
         consensus: &mut Consensus<W>,
-        envelope: &Envelope,
+        packet: &Packet,
     ) -> bool {
-        let Envelope { from, term, msg, .. } = envelope;
+        let Packet { from, term, msg, .. } = packet;
         if !self.callees.get(from).is_some_and(|it| it.has_responded) {
             // No peer responds to a removed node.
             return matches!(msg, Message::Removed { .. });
@@ -210,7 +213,7 @@ impl RollCall {
                 follows
             }
             // The sender has accepted a message of this node, so it has called, and its ballot is durable.
-            Message::AppendOk { .. } => {
+            Message::AppendOk { .. } | Message::Durable { .. } => {
                 self.raise_mark(*from, *term, LogIndex(0));
                 true
             }
@@ -220,6 +223,10 @@ impl RollCall {
             | Message::TimeoutNow { .. }
             | Message::Removed { .. }
             | Message::Regressed { .. }
+            | Message::Applied
+            | Message::AppliedReply { .. }
+            | Message::LogEnd { .. }
+            | Message::LogEndReply { .. }
             | Message::SnapshotUnderWay { .. } => true,
         }
     }

@@ -74,7 +74,7 @@ fn no_vote_for_a_log_that_lacks_what_a_peer_has_committed() {
         own.admits(
             now,
             consensus,
-            &Envelope { from: node_id(3), to: node_id(1), term: Term(9), msg },
+            &Envelope { from: node_id(3), to: node_id(1), term: Term(9), msg }.into(),
         )
     };
     assert!(admits(commit) && !admits(LogIndex(commit.0 - 1)));

@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 use kv_replica::pipeline::{Attempt, Decision, RequestKind, Retries, SessionPool};
 use kv_state::command;
 use kv_state::jobs::Answer;
-use kv_types::{Request, Response, SessionTag, WireError, WriteOperation, WriteRequest};
+use kv_types::{
+    Fault, Request, Response, SessionTag, WireError, WriteOperation, WriteRequest, legacy,
+};
 use raft_core::NodeId;
 
 use super::Sabotage;
@@ -174,6 +176,7 @@ impl World {
             Some(_) => Some(Err(WireError::NoLeader { node: id.get() })),
             None => None,
         };
+        let result = result.map(legacy::outcome);
         if let (Some(tag), Some(result), Some(gateway)) = (pending.tag, &result, self.gateway(node))
         {
             gateway.sessions.observe(local, tag, result);
@@ -181,7 +184,7 @@ impl World {
         if self.sabotage == Sabotage::RetriesForgotten {
             pending.retries = Retries::default();
         }
-        let is_unknown = matches!(result, None | Some(Err(WireError::OutcomeUnknown { .. })));
+        let is_unknown = matches!(result, None | Some(Err(Fault::OutcomeUnknown { .. })));
         let has_time = self.now < pending.retry_until;
         let attempt = Attempt { node: id, level, kind, server_retries: true, has_time };
         pending.is_in_flight = false;
@@ -195,12 +198,12 @@ impl World {
         });
         match decision {
             Decision::Respond(answer) if pending.registration.is_some() => {
-                self.registered(node, pending, answer);
+                self.registered(node, pending, legacy::answer(answer));
             }
             Decision::Respond(answer) => {
-                let is_masked = matches!(answer, Err(WireError::OutcomeUnknown { .. }));
+                let is_masked = matches!(answer, Err(Fault::OutcomeUnknown { .. }));
                 self.counts.rejections_masked += u64::from(is_masked && !is_unknown);
-                self.respond_etcd(node, pending, answer);
+                self.respond_etcd(node, pending, legacy::answer(answer));
             }
             Decision::Retry { redirect: Some(leader) } if pending.redirects < REDIRECTS_MAX => {
                 self.counts.node_redirects += 1;

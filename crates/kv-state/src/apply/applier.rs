@@ -16,7 +16,7 @@
 
 use std::sync::Arc;
 
-use kv_types::WireError;
+use kv_types::{Fault, Outcome, legacy};
 use lsm_store::{Error, Position, Run, Store, error::is_damage, formats::Formats};
 use raft_core::{Entry, LogIndex, LogPos};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -120,8 +120,6 @@ pub struct Applier {
     identity: IdentityFile,
     /// The failure that stopped the applier, which every later job reports.
     failed: Option<ApplyDone>,
-    /// See [`report_revisions`](Self::report_revisions).
-    pub(crate) reports_revisions: bool,
     /// A reusable buffer for the row being written.
     pub(crate) row: Vec<u8>,
 }
@@ -182,7 +180,6 @@ impl Applier {
             changes: None,
             identity,
             failed: None,
-            reports_revisions: false,
             row: Vec::new(),
         };
         this.raise_formats()?;
@@ -205,7 +202,8 @@ impl Applier {
     ///
     /// After the first [`ApplyDone::Failed`] every later job fails too.
     pub fn handle<W>(&mut self, job: ApplyJob<W>) -> (ApplyDone, Vec<(W, Answer)>) {
-        self.handle_with(job, &|_waiter, response| response)
+        let (done, outcomes) = self.handle_with(job, &|_waiter, outcome| outcome);
+        (done, outcomes.into_iter().map(|(waiter, it)| (waiter, legacy::answer(it))).collect())
     }
 
     /// Like [`handle`](Self::handle), but passes each response through `filter` before it builds the next one. Together, the
@@ -214,8 +212,8 @@ impl Applier {
     pub fn handle_with<W>(
         &mut self,
         job: ApplyJob<W>,
-        filter: &dyn Fn(&W, Answer) -> Answer,
-    ) -> (ApplyDone, Vec<(W, Answer)>) {
+        filter: &dyn Fn(&W, Outcome) -> Outcome,
+    ) -> (ApplyDone, Vec<(W, Outcome)>) {
         let (entries, waiters) = match job {
             ApplyJob::Entries { entries, waiters } => (entries, waiters),
             ApplyJob::Flush => {
@@ -300,8 +298,8 @@ impl Applier {
         failure
     }
 
-    fn fail_waiters<W>(&self, waiters: Vec<ApplyWaiter<W>>, reason: &str) -> Vec<(W, Answer)> {
-        let error = WireError::Storage { node: self.node, reason: reason.to_owned() };
+    fn fail_waiters<W>(&self, waiters: Vec<ApplyWaiter<W>>, reason: &str) -> Vec<(W, Outcome)> {
+        let error = Fault::Storage { node: self.node, reason: reason.to_owned() };
         waiters.into_iter().map(|waiting| (waiting.waiter, Err(error.clone()))).collect()
     }
 
@@ -376,15 +374,16 @@ impl Applier {
         entries: &[Entry],
         waiters: &[ApplyWaiter<W>],
     ) -> Result<Vec<Answer>, ApplyError> {
-        self.apply_run(entries, waiters, &|_waiter, response| response)
+        let outcomes = self.apply_run(entries, waiters, &|_waiter, outcome| outcome)?;
+        Ok(outcomes.into_iter().map(legacy::answer).collect())
     }
 
     pub(crate) fn apply_run<W>(
         &mut self,
         entries: &[Entry],
         waiters: &[ApplyWaiter<W>],
-        filter: &dyn Fn(&W, Answer) -> Answer,
-    ) -> Result<Vec<Answer>, ApplyError> {
+        filter: &dyn Fn(&W, Outcome) -> Outcome,
+    ) -> Result<Vec<Outcome>, ApplyError> {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
             return Ok(Vec::new());
         };

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use kv_types::Outcome;
 use lsm_store::Error;
 use raft_core::Entry;
 
@@ -9,7 +10,7 @@ use crate::{
     apply::applier::Applier,
     apply_error::ApplyError,
     command::row_scan_of,
-    jobs::{Answer, ApplyWaiter},
+    jobs::ApplyWaiter,
     read::digest::{Checked, Slice},
 };
 
@@ -36,8 +37,8 @@ impl Applier {
         &mut self,
         entries: &[Entry],
         mut waiters: &[ApplyWaiter<W>],
-        filter: &dyn Fn(&W, Answer) -> Answer,
-    ) -> Result<Vec<Answer>, ApplyError> {
+        filter: &dyn Fn(&W, Outcome) -> Outcome,
+    ) -> Result<Vec<Outcome>, ApplyError> {
         let is_scan = |entry: &Entry| row_scan_of(entry).is_some();
         if !entries.iter().any(is_scan) {
             return self.apply_run(entries, waiters, filter);

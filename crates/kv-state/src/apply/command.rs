@@ -70,7 +70,7 @@ impl Applier {
         };
         if let Some(denied) = unauthorized {
             self.fold_outcome(logged, outcome::DENIED);
-            return Ok(wants_previous.map(|_| PendingResponse::Now(Err(denied))));
+            return Ok(wants_previous.map(|_| PendingResponse::Now(Err(denied.into()))));
         }
         let (previous_revision, previous_floor) = (self.state.revision, self.state.floor());
         self.auditor.begin(logged, &self.access);
@@ -113,7 +113,7 @@ impl Applier {
             Skipped::SessionUnknown => WireError::SessionExpired { session },
             Skipped::OutOfOrder(reason) => bad_sequence(reason),
         };
-        PendingResponse::Now(Err(error))
+        PendingResponse::Now(Err(error.into()))
     }
 
     /// Adds a command that has changed nothing to the state hash.

@@ -16,5 +16,5 @@ mod quick;
 pub(crate) mod response;
 mod schedule;
 mod timeline;
-pub(crate) mod withheld;
+pub mod withheld;
 mod writes;

@@ -1,9 +1,7 @@
 //! Builds the responses to commands: immediately, or from history after the run is published.
 
 use bytes::Bytes;
-use kv_types::{
-    AdminResponse, KeyValue, Nested, Response, TransactionResult, WireError, cause::Cause,
-};
+use kv_types::{AdminResponse, Fault, KeyValue, Outcome, Response, Success};
 
 use crate::{
     apply::{
@@ -11,7 +9,6 @@ use crate::{
         chunk::LoggedCommand,
     },
     command::{Operation, txn_view::Txn},
-    jobs::Answer,
     limits::TRANSACTION_BYTES_MAX,
     model::{access::Rejection, session::Reply, state::FIRST_REVISION},
     read::response_size,
@@ -20,7 +17,7 @@ use crate::{
 
 /// A response, or the inputs for building it after the run.
 pub(crate) enum PendingResponse {
-    Now(Answer),
+    Now(Outcome),
     /// The response to a transaction or a retry, or one with a value, which is read from history.
     FromHistory {
         reply: Reply,
@@ -30,19 +27,7 @@ pub(crate) enum PendingResponse {
     },
 }
 
-/// The start of the reason of an `OutcomeUnknown` that no retry can resolve.
-pub(crate) const APPLIED: &str = Cause::ResponseLost.tag();
-
 impl Applier {
-    /// Lets a waiter request the revision of a compaction or a lease grant, by setting `return_previous`.
-    ///
-    /// The response is then the only result of a transaction, which has not succeeded if the revision was compacted already. The
-    /// response to a retry is never wrapped.
-    #[doc(hidden)]
-    pub const fn report_revisions(&mut self) {
-        self.reports_revisions = true;
-    }
-
     /// Returns the response to a command that has just been executed. `floor` is the oldest readable revision before it.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the exceptions are listed")]
     pub(crate) fn first_response(
@@ -54,12 +39,12 @@ impl Applier {
     ) -> PendingResponse {
         let operation = &logged.command.operation;
         let Some(reply) = effect.reply else {
-            return PendingResponse::Now(Ok(match operation {
+            return PendingResponse::Now(Ok(Success::from(match operation {
                 Operation::RaiseLevel { .. } => {
                     Response::Admin(AdminResponse::LevelRaised { level: self.state.level.get() })
                 }
                 _ => Response::Session { id: logged.index.0 },
-            }));
+            })));
         };
         let has_value =
             effect.before.is_some() && (return_previous || matches!(reply, Reply::Refused { .. }));
@@ -68,26 +53,25 @@ impl Applier {
             return PendingResponse::FromHistory { reply, operation, return_previous, trace };
         }
         let response = self.response_from_reply(reply, operation, None);
-        let wants_revision = return_previous && self.reports_revisions;
-        let succeeded = match reply {
-            Reply::Leased { .. } if wants_revision => true,
-            Reply::Compacted { oldest } if wants_revision => {
-                oldest > floor || oldest == FIRST_REVISION
-            }
-            _ => return PendingResponse::Now(response),
+        let has_effect = match reply {
+            Reply::Leased { .. } => true,
+            Reply::Compacted { oldest } => oldest > floor || oldest == FIRST_REVISION,
+            _ => return PendingResponse::Now(response.map(Success::from)),
         };
-        PendingResponse::Now(response.map(|response| Response::Transaction {
-            revision: self.state.revision,
-            result: Nested::new(TransactionResult { succeeded, results: vec![response] }),
+        let revision = self.state.revision;
+        PendingResponse::Now(response.map(|response| Success::AtRevision {
+            response,
+            revision,
+            has_effect,
         }))
     }
 
-    pub(crate) fn response(&self, pending: PendingResponse) -> Answer {
+    pub(crate) fn response(&self, pending: PendingResponse) -> Outcome {
         match pending {
             PendingResponse::Now(response) => response,
-            PendingResponse::FromHistory { reply, operation, return_previous, trace } => {
-                self.response_from_history(reply, &operation, return_previous, &trace)
-            }
+            PendingResponse::FromHistory { reply, operation, return_previous, trace } => self
+                .response_from_history(reply, &operation, return_previous, &trace)
+                .map(Success::from),
         }
     }
 
@@ -98,11 +82,12 @@ impl Applier {
         operation: &Operation,
         return_previous: bool,
         trace: &TxnTrace,
-    ) -> Answer {
+    ) -> Outcome<Response> {
         let reader = &self.reader;
         if let Reply::Transacted { revision, wrote } = reply {
             let lost = |error| {
-                let is_rejected = !wrote && matches!(error, WireError::TooLarge { .. });
+                let error = Fault::from(error);
+                let is_rejected = !wrote && error.is_too_large();
                 if is_rejected { error } else { self.lost_response(revision, error) }
             };
             if let Some(txn) = Txn::of(operation) {
@@ -129,7 +114,7 @@ impl Applier {
             | Reply::ResponseTooLarge { .. } => None,
         };
         let previous = match at {
-            Some(at) => self.reader.get_at(&key_of(operation), at),
+            Some(at) => self.reader.get_at(&key_of(operation), at).map_err(Fault::from),
             None => Ok(None),
         };
         match (previous, reply) {
@@ -142,19 +127,15 @@ impl Applier {
     }
 
     /// Converts the error for a write that took effect, but whose response cannot be built.
-    fn lost_response(&self, revision: u64, error: WireError) -> WireError {
-        let reason = if let WireError::Compacted { oldest, .. } = error {
-            format!(
-                "{APPLIED} {revision}, but what was there before is compacted; oldest readable is {oldest}"
-            )
-        } else if let WireError::TooLarge { size, limit, .. } = error {
-            format!(
-                "{APPLIED} {revision}, but its answer has {size} bytes, and at most {limit} can be sent"
-            )
+    fn lost_response(&self, revision: u64, error: Fault) -> Fault {
+        let reason = if let Fault::Compacted { oldest, .. } = error {
+            format!("what was there before is compacted; oldest readable is {oldest}")
+        } else if let Fault::ResponseTooLarge { size, limit, .. } = error {
+            format!("its answer has {size} bytes, and at most {limit} can be sent")
         } else {
             return error;
         };
-        WireError::OutcomeUnknown { node: self.node, reason }
+        Fault::ResponseLost { node: self.node, revision, reason }
     }
 
     pub(crate) fn response_from_reply(
@@ -162,7 +143,7 @@ impl Applier {
         reply: Reply,
         operation: &Operation,
         previous: Option<KeyValue>,
-    ) -> Answer {
+    ) -> Outcome<Response> {
         Ok(match reply {
             Reply::Written { revision } => Response::Written { revision, previous },
             Reply::Deleted { revision, count } => Response::Deleted { revision, count, previous },
@@ -176,27 +157,27 @@ impl Applier {
                 Response::Lease { lease, ttl_ms: *ttl_ms }
             }
             Reply::Compacted { oldest } => Response::Compacted { oldest },
-            Reply::NoLease { lease } => return Err(WireError::LeaseNotFound { lease }),
+            Reply::NoLease { lease } => return Err(Fault::LeaseNotFound { lease }),
             Reply::Unchanged { why } => {
                 let known = Rejection::from_number(why);
                 let reason = match (known, operation) {
                     (Some(unchanged), Operation::Access(change)) => unchanged.reason(change),
                     _ => "users and roles were not changed".to_owned(),
                 };
-                return Err(WireError::ChangeRefused {
+                return Err(Fault::ChangeRefused {
                     node: self.node,
-                    reason,
+                    reason: reason.into(),
                     retry_after_ms: 0,
                 });
             }
             Reply::Future { requested, current } => {
-                return Err(WireError::FutureRevision { node: self.node, requested, current });
+                return Err(Fault::FutureRevision { node: self.node, requested, current });
             }
             Reply::Past { requested, oldest } => {
-                return Err(WireError::Compacted { requested, oldest });
+                return Err(Fault::Compacted { requested, oldest });
             }
             Reply::TooLarge { bytes } => {
-                return Err(WireError::TooLarge {
+                return Err(Fault::TooLarge {
                     node: self.node,
                     what: "transaction, with the values that it keeps,".to_owned(),
                     size: bytes,
@@ -208,8 +189,8 @@ impl Applier {
                 return Err(response_size::too_large(self.node, bytes));
             }
             Reply::Transacted { revision, .. } => {
-                let reason = format!("{APPLIED} {revision} as another operation");
-                return Err(WireError::OutcomeUnknown { node: self.node, reason });
+                let reason = "as another operation".to_owned();
+                return Err(Fault::ResponseLost { node: self.node, revision, reason });
             }
         })
     }

@@ -1,10 +1,11 @@
 //! Classification of encoded commands, for code that routes or admits them without applying them.
 
 use super::{
-    HEADER_BYTES, KIND_BACKUP, KIND_CHECK, KIND_COMPRESSED_UPDATE, KIND_DELETE, KIND_DELETE_RANGE,
-    KIND_END_LEASES, KIND_EXTEND_LEASES, KIND_GRANT_LEASE, KIND_GRANT_LEASE_AS, KIND_ORDERED,
-    KIND_PUT, KIND_RECORD_BACKUP, KIND_REGISTER, KIND_REVOKE_LEASE, KIND_SCAN_ROWS, KIND_SET_CLOCK,
-    KIND_TICK, KIND_TRANSACTION, KIND_UPDATE, STAMP_BYTES, TAG_BYTES, envelope::unwrapped,
+    HEADER_BYTES, KIND_BACKUP, KIND_CHECK, KIND_COMPACT, KIND_COMPRESSED_UPDATE, KIND_DELETE,
+    KIND_DELETE_RANGE, KIND_END_LEASES, KIND_EXTEND_LEASES, KIND_GRANT_LEASE, KIND_GRANT_LEASE_AS,
+    KIND_ORDERED, KIND_PUT, KIND_RECORD_BACKUP, KIND_REGISTER, KIND_REVOKE_LEASE, KIND_SCAN_ROWS,
+    KIND_SET_CLOCK, KIND_TICK, KIND_TRANSACTION, KIND_UPDATE, STAMP_BYTES, TAG_BYTES,
+    envelope::unwrapped,
 };
 
 /// Returns the timestamp of an entry's body, unless the body is too short.
@@ -52,6 +53,12 @@ pub fn data_write_id(command: &[u8]) -> Option<(u64, u64)> {
             | KIND_REVOKE_LEASE
     );
     (is_data && id != (0, 0)).then_some(id)
+}
+
+/// Returns whether a command is a compaction or a lease grant, whose response lacks the revision.
+#[inline]
+pub fn reports_revision(command: &[u8]) -> bool {
+    [KIND_COMPACT, KIND_GRANT_LEASE, KIND_GRANT_LEASE_AS].contains(&kind_of(command))
 }
 
 /// Returns whether a command is of a kind that may delete keys without naming them.

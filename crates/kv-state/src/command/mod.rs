@@ -74,7 +74,8 @@ pub(crate) use self::checks::row_scan_of;
 pub use self::checks::{RowScan, StateCheck, check_state, scan_rows};
 pub use self::classify::stamp_of;
 pub use self::classify::{
-    changes_leases, data_write_id, is_retry_safe, is_tick, may_delete_ranges, version_of_body,
+    changes_leases, data_write_id, is_retry_safe, is_tick, may_delete_ranges, reports_revision,
+    version_of_body,
 };
 pub use self::envelope::{Origin, set_tag, sign, sign_under, with_origin};
 pub(crate) use self::envelope::{origin_of, rules_of};

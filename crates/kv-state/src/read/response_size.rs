@@ -4,16 +4,13 @@
 //! from feature level 4 on, before it writes. That check must be deterministic, so it leaves out reads of the past, which a node
 //! may have compacted when it replays its log, and pages, whose size is a setting. `WRITTEN_BYTES_MAX` leaves room for those.
 
-use kv_types::{AdminResponse, Change, KeyValue, LeaseStatus, Response, WireError};
+use kv_types::{AdminResponse, Change, Fault, KeyValue, LeaseStatus, Response, WireError};
 
 use crate::{
     jobs::Answer,
     limits::TRANSACTION_BYTES_MAX,
     read::reader::{ITEM_OVERHEAD_BYTES, answer_bytes},
 };
-
-/// The `what` of [`WireError::TooLarge`] for a response.
-pub const RESPONSE: &str = "answer";
 
 /// The largest response to a transaction that has already written. It fits the smallest client frame.
 const WRITTEN_BYTES_MAX: usize = kv_types::CLIENT_FRAME_BYTES - (4 << 20);
@@ -23,15 +20,14 @@ pub(crate) const fn item_bytes(key: &[u8], value: &[u8]) -> usize {
     key.len() + value.len() + ITEM_OVERHEAD_BYTES
 }
 
-pub(crate) fn too_large(node: u64, size: u64) -> WireError {
-    let (what, setting) = (RESPONSE.to_owned(), "fixed".to_owned());
-    WireError::TooLarge { node, what, size, limit: TRANSACTION_BYTES_MAX as u64, setting }
+pub(crate) fn too_large(node: u64, size: u64) -> Fault {
+    Fault::ResponseTooLarge { node, size, limit: TRANSACTION_BYTES_MAX as u64 }
 }
 
 /// Checks the size of a transaction's response while it is built.
 pub(crate) fn check(node: u64, bytes: usize, wrote: bool) -> Result<(), WireError> {
     let limit = if wrote { WRITTEN_BYTES_MAX } else { TRANSACTION_BYTES_MAX };
-    if bytes <= limit { Ok(()) } else { Err(too_large(node, bytes as u64)) }
+    if bytes <= limit { Ok(()) } else { Err(too_large(node, bytes as u64).into()) }
 }
 
 /// Makes the responses to a batch fit one frame, by replacing the surplus with an error that the caller retries. A retried write

@@ -5,7 +5,7 @@ use crate::{
     level::Level,
     read::cost::{Budget, Footprint},
 };
-use kv_types::cause::Cause;
+use kv_types::Fault;
 
 const BUDGET: Budget = Budget {
     read_entries: 100,
@@ -185,7 +185,7 @@ fn below_level_4_a_logged_transaction_is_applied_whatever_its_response() {
     node.fill(17, 1 << 20, 0);
     let drain = [read(all(), Projection::KeyValues, None), OrderedOperation::Delete(all())];
     let error = node.write(ordered(drain)).map(drop).unwrap_err();
-    assert!(Cause::of(&error) == Some(Cause::ResponseLost), "{error}");
+    assert!(matches!(error.clone().into(), Fault::ResponseLost { revision: 3, .. }), "{error}");
     assert_eq!(node.0.state.revision, 3);
 }
 

@@ -1,8 +1,8 @@
 //! A response that is withheld can be built later, by any node.
 
 use super::*;
-use crate::Withheld;
-use kv_types::cause::Cause;
+use crate::withheld::{rebuild, withhold};
+use kv_types::Fault;
 
 fn write(operation: WriteOperation) -> Logged {
     Logged { stamp_ms: 0, request: Some(WriteRequest { tag: None, operation }) }
@@ -22,12 +22,11 @@ fn follower_rebuilds_every_response_after_a_compaction() {
         apply(&mut follower, &log, 1, 301).unwrap();
 
         for ((index, response), logged) in responses.into_iter().zip(&log) {
-            let Some(withheld) = response.as_ref().ok().and_then(Withheld::of) else { continue };
-            let error = withheld.into_error(NODE);
-            assert!(Cause::of(&error) != Some(Cause::ResponseLost), "an older follower must retry");
-            assert_eq!(Withheld::from_error(&error), Some(withheld));
+            let Some(withheld) = response.as_ref().ok().and_then(|it| withhold(NODE, it)) else {
+                continue;
+            };
             let command = command::encode(logged.request.as_ref().unwrap());
-            let found = withheld.rebuild(command, &reader, pin.clone());
+            let found = rebuild(withheld, command, &reader, pin.clone()).map_err(WireError::from);
             assert_eq!(found, response, "seed {seed}, entry {index}: {logged:?}");
             rebuilt += 1;
         }
@@ -49,8 +48,8 @@ fn missing_history_is_reported_as_an_applied_write() {
     };
     let log = [put(), put(), write(WriteOperation::Compact { revision: 3 })];
     let responses = apply(&mut applier, &log, 1, 3).unwrap();
-    let withheld = Withheld::of(responses[1].1.as_ref().unwrap()).unwrap();
+    let withheld = withhold(NODE, responses[1].1.as_ref().unwrap()).unwrap();
     let (reader, command) = (applier.reader(), command::encode(log[1].request.as_ref().unwrap()));
-    let error = withheld.rebuild(command, &reader, reader.pin_history()).unwrap_err();
-    assert!(Cause::of(&error) == Some(Cause::ResponseLost), "{error}");
+    let error = rebuild(withheld, command, &reader, reader.pin_history()).unwrap_err();
+    assert!(matches!(error, Fault::ResponseLost { revision: 3, .. }), "{error}");
 }

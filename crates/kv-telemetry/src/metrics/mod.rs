@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use kv_types::{Projection, RangeRequest, Request, WireError, WriteOperation, WriteRequest};
+use kv_types::{Fault, Projection, RangeRequest, Request, WriteOperation, WriteRequest};
 use parking_lot::Mutex;
 use raft_core::NodeId;
 
@@ -316,28 +316,30 @@ impl Operation {
 }
 
 impl Outcome {
-    const fn of(error: Option<&WireError>) -> Self {
+    const fn of(error: Option<&Fault>) -> Self {
         match error {
             None => Self::Ok,
             Some(error) => match error {
-                WireError::Denied { .. } | WireError::LoginRefused { .. } => Self::Denied,
-                WireError::NotLeader { .. } | WireError::NoLeader { .. } => Self::NoLeader,
-                WireError::Overloaded { .. } => Self::Overloaded,
-                WireError::Timeout { .. } => Self::Timeout,
-                WireError::OutcomeUnknown { .. } => Self::Unknown,
-                WireError::TooLarge { .. }
-                | WireError::BadInput { .. }
-                | WireError::Compacted { .. }
-                | WireError::FutureRevision { .. }
-                | WireError::SessionExpired { .. }
-                | WireError::BadSequence { .. }
-                | WireError::TooStale { .. }
-                | WireError::ChangeRefused { .. }
-                | WireError::LeaseNotFound { .. }
-                | WireError::Unsupported { .. } => Self::Refused,
-                WireError::ShuttingDown { .. } => Self::Stopping,
-                WireError::Storage { .. } => Self::Storage,
-                WireError::NoSpace { .. } => Self::NoSpace,
+                Fault::Denied { .. } | Fault::LoginRefused { .. } => Self::Denied,
+                Fault::NotLeader { .. } | Fault::NoLeader { .. } => Self::NoLeader,
+                Fault::Overloaded { .. } => Self::Overloaded,
+                Fault::Timeout { .. } => Self::Timeout,
+                Fault::OutcomeUnknown { .. } | Fault::ResponseLost { .. } => Self::Unknown,
+                Fault::TooLarge { .. }
+                | Fault::ResponseTooLarge { .. }
+                | Fault::ResponseExceedsMemory { .. }
+                | Fault::BadInput { .. }
+                | Fault::Compacted { .. }
+                | Fault::FutureRevision { .. }
+                | Fault::SessionExpired { .. }
+                | Fault::BadSequence { .. }
+                | Fault::TooStale { .. }
+                | Fault::ChangeRefused { .. }
+                | Fault::LeaseNotFound { .. }
+                | Fault::Unsupported { .. } => Self::Refused,
+                Fault::ShuttingDown { .. } => Self::Stopping,
+                Fault::Storage { .. } => Self::Storage,
+                Fault::DiskFull { .. } | Fault::QuotaExceeded { .. } => Self::NoSpace,
             },
         }
     }
@@ -356,7 +358,7 @@ pub struct Requests {
 
 impl Requests {
     /// Records a request that completed `after` its arrival.
-    pub fn record(&self, operation: Operation, error: Option<&WireError>, after: Duration) {
+    pub fn record(&self, operation: Operation, error: Option<&Fault>, after: Duration) {
         self.outcomes[operation as usize][Outcome::of(error) as usize].add(1);
         if operation != Operation::Watch {
             self.durations[operation as usize].record(after);
@@ -420,7 +422,7 @@ mod tests {
     #[test]
     fn counts_requests_by_operation_and_outcome() {
         let requests = Requests::default();
-        let refused = WireError::BadInput { reason: "on purpose".to_owned() };
+        let refused = Fault::BadInput { reason: "on purpose".to_owned() };
         requests.record(Operation::Put, None, Duration::from_millis(1));
         requests.record(Operation::Put, None, Duration::from_millis(1));
         requests.record(Operation::Admin, Some(&refused), Duration::ZERO);
@@ -434,7 +436,7 @@ mod tests {
         assert_eq!(found, expected);
         let timed: Vec<Operation> = requests.durations().map(|(operation, _)| operation).collect();
         assert_eq!(timed, [Operation::Put, Operation::Admin], "watches wait on purpose");
-        requests.record(Operation::Put, Some(&WireError::NoLeader { node: 1 }), Duration::ZERO);
+        requests.record(Operation::Put, Some(&Fault::NoLeader { node: 1 }), Duration::ZERO);
         assert_eq!((requests.reads_and_writes(), requests.failed_writes()), ((0, 2), 1));
     }
 

@@ -10,7 +10,7 @@ use hyper::{
 };
 use kv_net::IncomingBody;
 use kv_node::service::{ConnInfo, Protocol, RequestContext, Service};
-use kv_types::{Login, WireError};
+use kv_types::{Fault, Login};
 use serde::Deserialize;
 
 use crate::server::http::{HttpResponse, JSON, TEXT, reply};
@@ -117,32 +117,37 @@ pub(crate) fn from_headers(headers: &HeaderMap) -> Option<Login> {
 }
 
 /// Returns the response to a failed request.
-pub(crate) fn error_response(ctx: &RequestContext, error: &WireError) -> HttpResponse {
+pub(crate) fn error_response(ctx: &RequestContext, error: &Fault) -> HttpResponse {
     let status = match error {
-        WireError::LoginRefused { retry_after_ms: 0, .. } => StatusCode::UNAUTHORIZED,
-        WireError::LoginRefused { .. } => StatusCode::TOO_MANY_REQUESTS,
-        WireError::Denied { .. } if ctx.is_anonymous() => StatusCode::UNAUTHORIZED,
-        WireError::Denied { .. } => StatusCode::FORBIDDEN,
-        WireError::BadInput { .. } | WireError::TooLarge { .. } => StatusCode::BAD_REQUEST,
-        WireError::NotLeader { .. }
-        | WireError::NoLeader { .. }
-        | WireError::Overloaded { .. }
-        | WireError::Timeout { .. }
-        | WireError::OutcomeUnknown { .. }
-        | WireError::Compacted { .. }
-        | WireError::FutureRevision { .. }
-        | WireError::SessionExpired { .. }
-        | WireError::BadSequence { .. }
-        | WireError::TooStale { .. }
-        | WireError::ShuttingDown { .. }
-        | WireError::Storage { .. }
-        | WireError::ChangeRefused { .. }
-        | WireError::NoSpace { .. }
-        | WireError::LeaseNotFound { .. }
-        | WireError::Unsupported { .. } => StatusCode::SERVICE_UNAVAILABLE,
+        Fault::LoginRefused { retry_after_ms: 0, .. } => StatusCode::UNAUTHORIZED,
+        Fault::LoginRefused { .. } => StatusCode::TOO_MANY_REQUESTS,
+        Fault::Denied { .. } if ctx.is_anonymous() => StatusCode::UNAUTHORIZED,
+        Fault::Denied { .. } => StatusCode::FORBIDDEN,
+        Fault::BadInput { .. }
+        | Fault::TooLarge { .. }
+        | Fault::ResponseTooLarge { .. }
+        | Fault::ResponseExceedsMemory { .. } => StatusCode::BAD_REQUEST,
+        Fault::NotLeader { .. }
+        | Fault::NoLeader { .. }
+        | Fault::Overloaded { .. }
+        | Fault::Timeout { .. }
+        | Fault::OutcomeUnknown { .. }
+        | Fault::Compacted { .. }
+        | Fault::FutureRevision { .. }
+        | Fault::SessionExpired { .. }
+        | Fault::BadSequence { .. }
+        | Fault::TooStale { .. }
+        | Fault::ShuttingDown { .. }
+        | Fault::Storage { .. }
+        | Fault::ChangeRefused { .. }
+        | Fault::DiskFull { .. }
+        | Fault::QuotaExceeded { .. }
+        | Fault::ResponseLost { .. }
+        | Fault::LeaseNotFound { .. }
+        | Fault::Unsupported { .. } => StatusCode::SERVICE_UNAVAILABLE,
     };
-    let text = if let WireError::Denied { reason, advice, .. }
-    | WireError::Unsupported { reason, advice, .. } = error
+    let text = if let Fault::Denied { reason, advice, .. }
+    | Fault::Unsupported { reason, advice, .. } = error
     {
         format!("{reason}: {advice}\n")
     } else {

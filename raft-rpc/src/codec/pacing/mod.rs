@@ -123,8 +123,8 @@ impl Paced {
     }
 
     /// Keeps `backlog` up to date.
-    pub(crate) fn report_to(self, backlog: SendBacklog) -> Self {
-        Self { backlog: Some(backlog), ..self }
+    pub(crate) fn report_to(self, backlog: Option<SendBacklog>) -> Self {
+        Self { backlog, ..self }
     }
 
     /// Declares that the remote end sends no heartbeats, so that a pause between frames is no sign of congestion.

@@ -14,8 +14,8 @@ use etcd_wire::messages::{
 use kv_node::service::{main_address, peer_addresses, url_address};
 use kv_state::{access::Need, level::Level};
 use kv_types::{
-    AdminRequest, AdminResponse, Growing, MemberChange, MemberStatus, MemberUpdate, NewMember,
-    Request, Response, WireError, cause::Cause,
+    AdminRequest, AdminResponse, ChangeRefusal, Fault, Growing, MemberChange, MemberStatus,
+    MemberUpdate, NewMember, Request, Response,
 };
 use raft_core::{Membership, NodeId};
 use tokio::time::{sleep, timeout};
@@ -80,15 +80,19 @@ impl Caller {
             match self.call_native(Request::Admin(request.clone())).await {
                 Ok(Response::Admin(AdminResponse::Members { members, .. })) => return Ok(members),
                 Ok(other) => return Err(mismatch(&other)),
-                Err(WireError::ChangeRefused { retry_after_ms: pause_ms @ 1.., .. })
+                Err(Fault::ChangeRefused { retry_after_ms: pause_ms @ 1.., .. })
                     if Instant::now() < deadline =>
                 {
                     sleep(Duration::from_millis(pause_ms.into())).await;
                 }
-                Err(refused) if Cause::of(&refused) == Some(Cause::PeerUrlInUse) => {
+                Err(Fault::ChangeRefused {
+                    reason: ChangeRefusal::PeerUrlInUse { .. }, ..
+                }) => {
                     return Err(peer_url_exists());
                 }
-                Err(refused) if Cause::of(&refused) == Some(Cause::TooManyLearners) => {
+                Err(Fault::ChangeRefused {
+                    reason: ChangeRefusal::TooManyLearners { .. }, ..
+                }) => {
                     return Err(error(
                         Code::FailedPrecondition,
                         "too many learner members in cluster",

@@ -11,7 +11,7 @@ use etcd_wire::messages::{
 };
 use kv_net::Reservation;
 use kv_node::service::Charge;
-use kv_types::{Change, KeyRange, Response, WireError};
+use kv_types::{Change, Fault, KeyRange, Response};
 use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::watch;
@@ -220,16 +220,16 @@ impl Group {
                 Ok((Response::Changes { revision, changes }, memory)) => {
                     (revision, changes, memory)
                 }
-                Ok(_) | Err(WireError::ShuttingDown { .. }) => return End::Disconnected,
-                Err(WireError::Compacted { oldest, .. }) => match self.skip_to(oldest).await {
+                Ok(_) | Err(Fault::ShuttingDown { .. }) => return End::Disconnected,
+                Err(Fault::Compacted { oldest, .. }) => match self.skip_to(oldest).await {
                     Ok(true) => (oldest - 1, Vec::new(), Charge::default()),
                     Ok(false) => return End::Compacted(oldest),
                     Err(Disconnected) => return End::Disconnected,
                 },
-                Err(error @ (WireError::Denied { .. } | WireError::LoginRefused { .. })) => {
+                Err(error @ (Fault::Denied { .. } | Fault::LoginRefused { .. })) => {
                     return End::Refused(errors::cancel_reason(&self.caller.status(&error)));
                 }
-                Err(error @ WireError::TooLarge { .. }) => return End::Refused(error.to_string()),
+                Err(error) if error.is_too_large() => return End::Refused(error.to_string()),
                 Err(_transient) => {
                     tokio::time::sleep(RETRY_DELAY).await;
                     continue;

@@ -16,7 +16,7 @@ use etcd_wire::messages::{WatchCreateRequest, WatchRequest, WatchResponse, Watch
 use futures::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _, stream};
 use kv_net::Reservation;
 use kv_node::service::{GaugeGuard, MemoryUse, Operation};
-use kv_types::{KeyRange, WireError};
+use kv_types::{Fault, KeyRange};
 use prost::Message as _;
 use tokio::{
     sync::mpsc,
@@ -261,9 +261,9 @@ impl Watches {
         Ok(())
     }
 
-    async fn reject_with(&mut self, error: &WireError) -> Result<(), Disconnected> {
+    async fn reject_with(&mut self, error: &Fault) -> Result<(), Disconnected> {
         match error {
-            WireError::Overloaded { .. } => {
+            Fault::Overloaded { .. } => {
                 self.reject("etcdserver: too many watches for `limits.client-memory`").await
             }
             error => self.reject(&errors::cancel_reason(&self.caller.status(error))).await,

@@ -251,8 +251,9 @@ impl Fleet {
     pub(super) fn on_message(&mut self, at: usize, envelope: Envelope) {
         let now = Micros(self.now);
         let Some(member) = self.member_mut(at) else { return };
-        if member.roll_call.admits(now, &mut member.parts.consensus, &envelope) {
-            member.parts.consensus.handle(now, ConsensusInput::Message(envelope));
+        let packet = member.parts.consensus.interpret(envelope.into());
+        if member.roll_call.admits(now, &mut member.parts.consensus, &packet) {
+            member.parts.consensus.input(now, kv_replica::ReplicaInput::Packet(packet));
             self.drive(at);
         }
     }
@@ -358,8 +359,9 @@ impl Fleet {
                 etcd_origin: Default::default(),
             }));
         };
-        let plan = changes_for(&status.membership, application, is_running)
-            .and_then(|changes| plan_with_attributes(&status.membership, &changes));
+        let plan = changes_for(&status.membership, application, is_running).and_then(|changes| {
+            plan_with_attributes(&status.membership, &changes).map_err(|it| it.to_string())
+        });
         let outcome = plan.map(|plan| {
             if let Some(member) = self.member_mut(at).filter(|_| !plan.change.0.is_empty()) {
                 member.parts.consensus.change_membership(now, plan, None);

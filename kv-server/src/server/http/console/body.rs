@@ -2,7 +2,7 @@
 
 use hyper::StatusCode;
 use kv_node::service::{Charge, RequestContext, Service, overloaded};
-use kv_types::WireError;
+use kv_types::Fault;
 use serde::Serialize;
 
 use crate::server::http::{HttpResponse, JSON, TEXT, reply};
@@ -13,7 +13,7 @@ pub(super) fn json_response(
     ctx: &RequestContext,
     body: &impl Serialize,
     mut memory: Charge,
-) -> Result<HttpResponse, WireError> {
+) -> Result<HttpResponse, Fault> {
     let text = match serde_json::to_vec(body) {
         Ok(text) => text,
         Err(error) => {

@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use kv_node::service::{Op, RequestContext, Service};
 use kv_types::{
-    Consistency, KeyRange, KeyValue, Projection, RangeRequest, Request, Response, WatchRequest,
-    WireError,
+    Consistency, Fault, KeyRange, KeyValue, Projection, RangeRequest, Request, Response,
+    WatchRequest,
 };
 use serde_json::{Value, json};
 
@@ -21,7 +21,7 @@ pub(crate) async fn list(
     ctx: &RequestContext,
     prefix: &[u8],
     from: &[u8],
-) -> Result<Value, WireError> {
+) -> Result<Value, Fault> {
     let start = Bytes::copy_from_slice(prefix.max(from));
     let request = Request::Range(RangeRequest {
         range: KeyRange { start, end: KeyRange::prefix(prefix.to_vec()).end },
@@ -33,7 +33,7 @@ pub(crate) async fn list(
     });
     let Response::Page { items, more, .. } = service.call(ctx, Op::new(request, TIMEOUT)).await?
     else {
-        return Err(WireError::BadInput { reason: "unexpected response to a range".to_owned() });
+        return Err(Fault::BadInput { reason: "unexpected response to a range".to_owned() });
     };
     let next = items.last().filter(|_| more).map(|last| hex(&[&last.key, &b"\0"[..]].concat()));
     Ok(json!({ "keys": items.iter().map(describe).collect::<Vec<_>>(), "next": next }))
@@ -44,7 +44,7 @@ pub(crate) async fn history(
     service: &Arc<Service>,
     ctx: &RequestContext,
     key: &[u8],
-) -> Result<Value, WireError> {
+) -> Result<Value, Fault> {
     service.catch_up().await;
     let oldest = service.view().applied().oldest_revision;
     let request = Request::Watch(WatchRequest {
@@ -55,7 +55,7 @@ pub(crate) async fn history(
     });
     let Response::Changes { changes, .. } = service.call(ctx, Op::new(request, TIMEOUT)).await?
     else {
-        return Err(WireError::BadInput { reason: "unexpected response to a watch".to_owned() });
+        return Err(Fault::BadInput { reason: "unexpected response to a watch".to_owned() });
     };
     let changes = changes.iter().rev().map(
         |change| json!({ "revision": change.revision, "now": change.now.as_ref().map(describe) }),

@@ -17,7 +17,7 @@ use hyper::{Request, StatusCode};
 use kv_net::{Connector, IncomingBody};
 use kv_node::service::{Charge, ConnInfo, Operation, RequestContext, Service};
 use kv_state::access::Need;
-use kv_types::WireError;
+use kv_types::Fault;
 use serde::Serialize;
 
 use self::{overview::Overview, query::Query};
@@ -88,7 +88,7 @@ impl Console {
         ctx: &RequestContext,
         path: &str,
         query: Query<'_>,
-    ) -> Result<HttpResponse, WireError> {
+    ) -> Result<HttpResponse, Fault> {
         let service = &self.service;
         let bytes = |name| legacy::unhex(query.raw(name).unwrap_or_default());
         match (path, bytes("prefix").zip(bytes("from")), bytes("key")) {
@@ -116,6 +116,6 @@ fn json(
     service: &Service,
     ctx: &RequestContext,
     value: &impl Serialize,
-) -> Result<HttpResponse, WireError> {
+) -> Result<HttpResponse, Fault> {
     body::json_response(service, ctx, value, Charge::default())
 }

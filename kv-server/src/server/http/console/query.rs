@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use hyper::Uri;
-use kv_types::WireError;
+use kv_types::Fault;
 
 /// The query of a URL. A `+` stands for itself.
 #[derive(Clone, Copy, Debug)]
@@ -20,23 +20,23 @@ impl<'a> Query<'a> {
     }
 
     /// Returns the decoded value of a parameter, which is empty if it is missing.
-    pub(super) fn bytes(self, name: &str) -> Result<Bytes, WireError> {
+    pub(super) fn bytes(self, name: &str) -> Result<Bytes, Fault> {
         percent_decode(self.raw(name).unwrap_or_default())
             .ok_or_else(|| invalid(name, "has a % that is not followed by two hexadecimal digits"))
     }
 
-    pub(super) fn number(self, name: &str) -> Result<Option<u64>, WireError> {
+    pub(super) fn number(self, name: &str) -> Result<Option<u64>, Fault> {
         let parse = |text: &str| text.parse().map_err(|_invalid| invalid(name, "is not a number"));
         self.raw(name).map(parse).transpose()
     }
 
-    pub(super) fn required_number(self, name: &str) -> Result<u64, WireError> {
+    pub(super) fn required_number(self, name: &str) -> Result<u64, Fault> {
         self.number(name)?.ok_or_else(|| invalid(name, "is missing"))
     }
 }
 
-fn invalid(name: &str, problem: &str) -> WireError {
-    WireError::BadInput { reason: format!("the parameter `{name}` {problem}") }
+fn invalid(name: &str, problem: &str) -> Fault {
+    Fault::BadInput { reason: format!("the parameter `{name}` {problem}") }
 }
 
 fn percent_decode(text: &str) -> Option<Bytes> {

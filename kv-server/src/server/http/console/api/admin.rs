@@ -3,13 +3,13 @@
 use std::time::SystemTime;
 
 use kv_types::{
-    AdminRequest, AdminResponse, BackupRequest, WireError, revocation::Revocation, unix_ms,
+    AdminRequest, AdminResponse, BackupRequest, Fault, revocation::Revocation, unix_ms,
 };
 use serde_json::{Value, json};
 
 use super::store::{Store, unexpected_response};
 
-pub(super) async fn backups(store: &Store<'_>) -> Result<Value, WireError> {
+pub(super) async fn backups(store: &Store<'_>) -> Result<Value, Fault> {
     let AdminResponse::Backups(backups) =
         store.admin(AdminRequest::Backup(BackupRequest::List)).await?
     else {
@@ -31,7 +31,7 @@ pub(super) async fn backups(store: &Store<'_>) -> Result<Value, WireError> {
     Ok(json!({ "backups": Value::from_iter(listed) }))
 }
 
-pub(super) async fn access(store: &Store<'_>) -> Result<Value, WireError> {
+pub(super) async fn access(store: &Store<'_>) -> Result<Value, Fault> {
     let AdminResponse::Access(report) = store.admin(AdminRequest::Access).await? else {
         return Err(unexpected_response());
     };

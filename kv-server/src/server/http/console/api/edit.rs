@@ -14,7 +14,7 @@ use kv_state::{
     access::{Keys, Need},
     limits::VALUE_BYTES_MAX,
 };
-use kv_types::{Condition, Growing, Response, Update, WireError, WriteOperation, WriteRequest};
+use kv_types::{Condition, Fault, Growing, Response, Update, WriteOperation, WriteRequest};
 use serde_json::json;
 use tokio::time::timeout;
 
@@ -35,7 +35,7 @@ const UPLOAD_TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) async fn handle(
     mut store: Store<'_>,
     request: Request<IncomingBody>,
-) -> Result<HttpResponse, WireError> {
+) -> Result<HttpResponse, Fault> {
     if !guard::is_same_origin(&request) {
         let reason = "an edit needs the console's own origin in the Origin header\n";
         return Ok(reply(StatusCode::FORBIDDEN, TEXT, reason));
@@ -82,7 +82,7 @@ async fn write_of_key(
     query: Query<'_>,
     body: Option<IncomingBody>,
     memory: &mut Reservation,
-) -> Result<WriteOperation, WireError> {
+) -> Result<WriteOperation, Fault> {
     let Store { service, ctx, .. } = *store;
     let key = query.bytes("key")?;
     let condition = match query.required_number("revision")? {
@@ -98,7 +98,7 @@ async fn write_of_key(
     }
     let value = timeout(UPLOAD_TIMEOUT, read_value(service, body, memory))
         .await
-        .unwrap_or(Err(WireError::Timeout { node: service.view().id().get() }))
+        .unwrap_or(Err(Fault::Timeout { node: service.view().id().get() }))
         .inspect_err(|error| service.reject(ctx, Operation::Put, error))?;
     let update = Update { key, value, condition, keep_lease: true, ..Update::default() };
     Ok(WriteOperation::Update(Growing(update)))
@@ -109,12 +109,12 @@ async fn read_value(
     service: &Service,
     mut body: IncomingBody,
     memory: &mut Reservation,
-) -> Result<Bytes, WireError> {
+) -> Result<Bytes, Fault> {
     let mut value = BytesMut::new();
     loop {
         let size = body.size_hint().lower().saturating_add(value.len() as u64);
         if size > VALUE_BYTES_MAX as u64 {
-            return Err(WireError::TooLarge {
+            return Err(Fault::TooLarge {
                 node: service.view().id().get(),
                 what: "value".to_owned(),
                 size,
@@ -123,7 +123,7 @@ async fn read_value(
             });
         }
         let Some(frame) = body.frame().await else { return Ok(value.freeze()) };
-        let frame = frame.map_err(|error| WireError::BadInput {
+        let frame = frame.map_err(|error| Fault::BadInput {
             reason: format!("the value is incomplete: {error}"),
         })?;
         let Ok(data) = frame.into_data() else { continue };

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use kv_types::{
-    AdminRequest, AdminResponse, Check, Compare, CompareKeys, Growing, KeyRange, KeyValue,
-    Projection, Relation, SpaceRequest, SpaceSum, Transaction, TransactionOperation, WireError,
+    AdminRequest, AdminResponse, Check, Compare, CompareKeys, Fault, Growing, KeyRange, KeyValue,
+    Projection, Relation, SpaceRequest, SpaceSum, Transaction, TransactionOperation,
 };
 use serde_json::{Map, Value, json};
 
@@ -20,13 +20,13 @@ const MEASURED_MAX: usize = 10_000;
 const EXPORTED_MAX: usize = 1_000;
 
 /// Returns the space of the largest folders directly below `prefix`.
-pub(super) async fn space(store: &Store<'_>, query: Query<'_>) -> Result<Value, WireError> {
+pub(super) async fn space(store: &Store<'_>, query: Query<'_>) -> Result<Value, Fault> {
     let (prefix, consistency) = (query.bytes("prefix")?, store.consistency());
     let (mut sum, mut next) = (SpaceSum::default(), Some(Bytes::new()));
     while let Some(from) = next {
         if sum.prefix_count() > MEASURED_MAX {
             let reason = format!("there are more than {MEASURED_MAX} folders here: use `kvctl du`");
-            return Err(WireError::BadInput { reason });
+            return Err(Fault::BadInput { reason });
         }
         let request = SpaceRequest { prefix: prefix.clone(), depth: 1, from, consistency };
         let AdminResponse::Space(page) = store.admin(AdminRequest::Space(Growing(request))).await?
@@ -50,7 +50,7 @@ pub(super) async fn space(store: &Store<'_>, query: Query<'_>) -> Result<Value, 
 }
 
 /// Returns a page of the keys with `prefix` at `revision`, in the format of `kvctl export`.
-pub(super) async fn export(store: &mut Store<'_>, query: Query<'_>) -> Result<Value, WireError> {
+pub(super) async fn export(store: &mut Store<'_>, query: Query<'_>) -> Result<Value, Fault> {
     let prefix = query.bytes("prefix")?;
     store.pinned = Some(query.required_number("revision")?);
     let mut cursor = Cursor::new(store, &prefix, &query.bytes("from")?)?;
@@ -71,12 +71,12 @@ fn exported(item: &KeyValue) -> Value {
 }
 
 /// Returns the transaction that deletes the keys with `prefix`, unless one was written after `revision`.
-pub(super) fn deletion(query: Query<'_>) -> Result<Transaction, WireError> {
+pub(super) fn deletion(query: Query<'_>) -> Result<Transaction, Fault> {
     let prefix = query.bytes("prefix")?;
     // Otherwise deleting `test` would also delete `test2/`.
     if !prefix.ends_with(b"/") {
         let reason = "only a folder can be deleted, and its path ends with a slash".to_owned();
-        return Err(WireError::BadInput { reason });
+        return Err(Fault::BadInput { reason });
     }
     let (range, seen) = (KeyRange::prefix(prefix), query.required_number("revision")?);
     let check = Check::ModRevision(Relation::Less, seen.saturating_add(1));

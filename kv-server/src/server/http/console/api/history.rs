@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kv_types::{Change, KeyRange, KeyValue, WireError};
+use kv_types::{Change, Fault, KeyRange, KeyValue};
 use serde_json::{Value, json};
 
 use super::{
@@ -23,7 +23,7 @@ const TIME_MAX: Duration = Duration::from_secs(1);
 const SPAN_MAX: u64 = 10_000;
 
 /// Returns the versions and deletions of `key`.
-pub(super) async fn of_key(store: &mut Store<'_>, query: Query<'_>) -> Result<Value, WireError> {
+pub(super) async fn of_key(store: &mut Store<'_>, query: Query<'_>) -> Result<Value, Fault> {
     let key = query.bytes("key")?;
     let ranges = vec![kv_types::only(&key)];
     let mut walk = Walk::new(store, ranges, query.number("from")?, SPAN_MAX).await?;
@@ -38,7 +38,7 @@ pub(super) async fn of_key(store: &mut Store<'_>, query: Query<'_>) -> Result<Va
 }
 
 /// Returns the revisions that changed keys with `prefix`. With `unix_ms`, the page starts at that time.
-pub(super) async fn of_prefix(store: &mut Store<'_>, query: Query<'_>) -> Result<Value, WireError> {
+pub(super) async fn of_prefix(store: &mut Store<'_>, query: Query<'_>) -> Result<Value, Fault> {
     let ranges = store.readable_in(&query.bytes("prefix")?)?;
     let from = match (query.number("from")?, query.number("unix_ms")?) {
         (None, Some(unix_ms)) => Some(store.revision_at(unix_ms).await?),
@@ -81,7 +81,7 @@ impl Walk {
         ranges: Vec<KeyRange>,
         from: Option<u64>,
         span: u64,
-    ) -> Result<Self, WireError> {
+    ) -> Result<Self, Fault> {
         let applied = store.catch_up().await?;
         let at = applied.revision.min(from.unwrap_or(u64::MAX));
         let oldest = applied.oldest_revision.max(1);
@@ -103,7 +103,7 @@ impl Walk {
         &mut self,
         store: &Store<'_>,
         key: &Bytes,
-    ) -> Result<Option<(u64, Option<KeyValue>)>, WireError> {
+    ) -> Result<Option<(u64, Option<KeyValue>)>, Fault> {
         self.steps += 1;
         let found = match store.get(key, Some(self.at)).await.map(|(item, _memory)| item) {
             // A version names its own revision, however far back that is. A deletion has to be searched for.
@@ -115,7 +115,7 @@ impl Walk {
     }
 
     /// Steps back by at least one revision, and returns the changes that it passed, oldest first.
-    async fn previous_span(&mut self, store: &Store<'_>) -> Result<Vec<Change>, WireError> {
+    async fn previous_span(&mut self, store: &Store<'_>) -> Result<Vec<Change>, Fault> {
         loop {
             self.steps += 1;
             let after = self.at.saturating_sub(self.span).max(self.oldest - 1);
@@ -137,8 +137,8 @@ impl Walk {
     }
 
     /// Ends the walk if a compaction has overtaken it. The next page then starts from the new floor.
-    fn finish_if_compacted<T: Default>(&mut self, error: WireError) -> Result<T, WireError> {
-        let WireError::Compacted { oldest, .. } = error else { return Err(error) };
+    fn finish_if_compacted<T: Default>(&mut self, error: Fault) -> Result<T, Fault> {
+        let Fault::Compacted { oldest, .. } = error else { return Err(error) };
         (self.oldest, self.steps) = (oldest.max(self.oldest), STEPS_MAX);
         Ok(T::default())
     }
@@ -148,7 +148,7 @@ impl Walk {
         self,
         store: &Store<'_>,
         entries: Vec<(u64, Bytes, Value)>,
-    ) -> Result<Value, WireError> {
+    ) -> Result<Value, Fault> {
         let (changes, mut entries): (Vec<_>, Vec<_>) =
             entries.into_iter().map(|(revision, key, entry)| ((revision, key), entry)).unzip();
         for (entry, stamp) in entries.iter_mut().zip(store.stamps(changes).await?) {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kv_kubernetes::{Object, Secrets};
 use kv_node::service::Charge;
 use kv_state::access::{Keys, Need};
-use kv_types::{KeyRange, Projection, WireError};
+use kv_types::{Fault, KeyRange, Projection};
 use serde_json::{Value, json};
 
 use super::{
@@ -29,7 +29,7 @@ const SEARCH_READS: usize = 10;
 const SEARCH_KEYS_PER_READ: usize = 5_000;
 
 /// Lists the keys and folders directly below `prefix`. It seeks past each folder, so their size does not matter.
-pub(super) async fn tree(store: &mut Store<'_>, query: Query<'_>) -> Result<Value, WireError> {
+pub(super) async fn tree(store: &mut Store<'_>, query: Query<'_>) -> Result<Value, Fault> {
     let prefix = query.bytes("prefix")?;
     let mut cursor = Cursor::new(store, &prefix, &query.bytes("from")?)?;
     let (mut entries, mut folder) = (Vec::new(), None::<KeyRange>);
@@ -60,19 +60,19 @@ pub(super) async fn tree(store: &mut Store<'_>, query: Query<'_>) -> Result<Valu
 }
 
 /// Counts the keys with `prefix`, and returns the revision of the count.
-pub(super) async fn count(store: &mut Store<'_>, query: Query<'_>) -> Result<Value, WireError> {
+pub(super) async fn count(store: &mut Store<'_>, query: Query<'_>) -> Result<Value, Fault> {
     let mut count = capped_count(store, &query.bytes("prefix")?, COUNT_MAX).await?;
     count["revision"] = store.revision().into();
     Ok(count)
 }
 
-async fn capped_count(store: &mut Store<'_>, prefix: &Bytes, cap: u64) -> Result<Value, WireError> {
+async fn capped_count(store: &mut Store<'_>, prefix: &Bytes, cap: u64) -> Result<Value, Fault> {
     let count = store.count(prefix, cap + 1).await?;
     Ok(json!({ "count": count.min(cap), "is_capped": count > cap }))
 }
 
 /// Lists the keys with `prefix`, each with the beginning of its value.
-pub(super) async fn list(store: &mut Store<'_>, query: Query<'_>) -> Result<Value, WireError> {
+pub(super) async fn list(store: &mut Store<'_>, query: Query<'_>) -> Result<Value, Fault> {
     let prefix = query.bytes("prefix")?;
     let mut cursor = Cursor::new(store, &prefix, &query.bytes("from")?)?;
     let mut keys = Vec::new();
@@ -95,7 +95,7 @@ pub(super) async fn list(store: &mut Store<'_>, query: Query<'_>) -> Result<Valu
 }
 
 /// Finds the keys that contain `text`, ignoring case.
-pub(super) async fn search(store: &mut Store<'_>, query: Query<'_>) -> Result<Value, WireError> {
+pub(super) async fn search(store: &mut Store<'_>, query: Query<'_>) -> Result<Value, Fault> {
     let fold = |bytes: &[u8]| String::from_utf8_lossy(bytes).to_lowercase();
     let text = fold(&query.bytes("text")?);
     let mut cursor = Cursor::new(store, &Bytes::new(), &query.bytes("from")?)?;
@@ -116,7 +116,7 @@ pub(super) async fn search(store: &mut Store<'_>, query: Query<'_>) -> Result<Va
 }
 
 /// Returns a key with its whole value, now or as of `revision`, and the memory for sending it.
-pub(super) async fn get(store: &Store<'_>, query: Query<'_>) -> Result<(Value, Charge), WireError> {
+pub(super) async fn get(store: &Store<'_>, query: Query<'_>) -> Result<(Value, Charge), Fault> {
     let key = query.bytes("key")?;
     let may_write =
         store.may_edit() && store.service.permits(store.ctx, Need::Write(Keys::One(&key)));

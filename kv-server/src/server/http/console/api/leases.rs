@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use kv_state::level::Level;
 use kv_types::{
-    AdminRequest, AdminResponse, KeyValue, LeaseStatus, NATIVE_LOCKS, WireError, lock_queue,
+    AdminRequest, AdminResponse, Fault, KeyValue, LeaseStatus, NATIVE_LOCKS, lock_queue,
 };
 use serde_json::{Value, json};
 
@@ -24,7 +24,7 @@ const LOCKS_MAX: usize = 200;
 const CLIENTS_MAX: usize = 10;
 
 /// Lists the leases, starting at the id `from`.
-pub(super) async fn list(store: &Store<'_>, query: Query<'_>) -> Result<Value, WireError> {
+pub(super) async fn list(store: &Store<'_>, query: Query<'_>) -> Result<Value, Fault> {
     let from = query.number("from")?.unwrap_or(0);
     let all = leases(store, AdminRequest::Leases).await?;
     let rest = &all[all.partition_point(|it| it.lease < from)..];
@@ -37,17 +37,17 @@ pub(super) async fn list(store: &Store<'_>, query: Query<'_>) -> Result<Value, W
 }
 
 /// Returns the lease `id`.
-pub(super) async fn get(store: &Store<'_>, query: Query<'_>) -> Result<Value, WireError> {
+pub(super) async fn get(store: &Store<'_>, query: Query<'_>) -> Result<Value, Fault> {
     let lease = query.required_number("id")?;
     // Below level 4, the leader may be too old to look up one lease.
     let is_current = store.service.view().applied().level >= Level::FOUR;
     let request = if is_current { AdminRequest::Lease { lease } } else { AdminRequest::Leases };
     let mut found = leases(store, request).await?;
     found.retain(|it| it.lease == lease);
-    describe(store, &found, KEYS_MAX).await?.pop().ok_or(WireError::LeaseNotFound { lease })
+    describe(store, &found, KEYS_MAX).await?.pop().ok_or(Fault::LeaseNotFound { lease })
 }
 
-async fn leases(store: &Store<'_>, request: AdminRequest) -> Result<Vec<LeaseStatus>, WireError> {
+async fn leases(store: &Store<'_>, request: AdminRequest) -> Result<Vec<LeaseStatus>, Fault> {
     let AdminResponse::Leases(leases) = store.admin(request).await? else {
         return Err(unexpected_response());
     };
@@ -58,7 +58,7 @@ async fn describe(
     store: &Store<'_>,
     leases: &[LeaseStatus],
     keys_max: usize,
-) -> Result<Vec<Value>, WireError> {
+) -> Result<Vec<Value>, Fault> {
     let ids = leases.iter().map(|it| it.lease).collect();
     let keys = store.service.sample_lease_keys(store.ctx, ids, keys_max + 1).await?;
     let described = leases.iter().zip(keys).map(|(lease, keys)| {
@@ -74,7 +74,7 @@ async fn describe(
 }
 
 /// Lists the native locks and those of etcd's clients. The first client of each holds it.
-pub(super) async fn locks(store: &Store<'_>) -> Result<Value, WireError> {
+pub(super) async fn locks(store: &Store<'_>) -> Result<Value, Fault> {
     let AdminResponse::LockKeys(mut keys) =
         store.admin(AdminRequest::LockKeys { queue: None }).await?
     else {

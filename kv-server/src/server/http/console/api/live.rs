@@ -3,7 +3,7 @@
 use std::future::pending;
 
 use bytes::Bytes;
-use kv_types::{Response, WatchRequest, WireError};
+use kv_types::{Fault, Response, WatchRequest};
 use serde_json::{Value, json};
 
 use super::{
@@ -20,7 +20,7 @@ const CHANGES_MAX: usize = 500;
 const REQUEST_BYTES: usize = 16 << 10;
 
 /// Waits for changes after the revision `after`. In the response, `changes` is null if any key may have changed.
-pub(super) async fn watch(store: &Store<'_>, query: Query<'_>) -> Result<Value, WireError> {
+pub(super) async fn watch(store: &Store<'_>, query: Query<'_>) -> Result<Value, Fault> {
     let Store { service, ctx, .. } = *store;
     let (ranges, after) = (store.readable_in(&Bytes::new())?, query.required_number("after")?);
     let current = || service.view().applied().revision;
@@ -37,7 +37,9 @@ pub(super) async fn watch(store: &Store<'_>, query: Query<'_>) -> Result<Value, 
             Ok(json!({ "revision": revision, "changes": changes }))
         }
         Ok((Response::Changes { .. }, _))
-        | Err(WireError::Compacted { .. } | WireError::TooLarge { .. }) => reload_all(),
+        | Err(Fault::Compacted { .. } | Fault::TooLarge { .. } | Fault::ResponseTooLarge { .. }) => {
+            reload_all()
+        }
         Ok(_) => Err(unexpected_response()),
         Err(error) => Err(error),
     }

@@ -22,7 +22,7 @@ use kv_kubernetes::Object;
 use kv_net::IncomingBody;
 use kv_node::service::{Charge, RequestContext, Service};
 use kv_state::access::Need;
-use kv_types::{Change, KeyValue, Permission, WireError};
+use kv_types::{Change, Fault, KeyValue, Permission};
 use serde_json::{Value, json};
 
 use self::store::Store;
@@ -70,11 +70,7 @@ pub(super) async fn handle(
     })
 }
 
-async fn read(
-    mut store: Store<'_>,
-    path: &str,
-    query: Query<'_>,
-) -> Result<HttpResponse, WireError> {
+async fn read(mut store: Store<'_>, path: &str, query: Query<'_>) -> Result<HttpResponse, Fault> {
     let (store, mut memory) = (&mut store, Charge::default());
     let route = path.strip_prefix(ROOT).unwrap_or_default();
     let may_be_stale = STALE_ROUTES.contains(&route);
@@ -130,14 +126,14 @@ fn session(store: &Store<'_>) -> Value {
 
 /// Returns the status of the errors that a retry cannot resolve, and that other routes report as 400 or 503.
 #[expect(clippy::wildcard_enum_match_arm, reason = "`error_response` covers every error")]
-const fn specific_status(error: &WireError) -> Option<StatusCode> {
+const fn specific_status(error: &Fault) -> Option<StatusCode> {
     match error {
-        WireError::Compacted { .. } => Some(StatusCode::GONE),
-        WireError::FutureRevision { .. } | WireError::LeaseNotFound { .. } => {
-            Some(StatusCode::NOT_FOUND)
+        Fault::Compacted { .. } => Some(StatusCode::GONE),
+        Fault::FutureRevision { .. } | Fault::LeaseNotFound { .. } => Some(StatusCode::NOT_FOUND),
+        _ if error.is_too_large() => Some(StatusCode::PAYLOAD_TOO_LARGE),
+        Fault::DiskFull { .. } | Fault::QuotaExceeded { .. } => {
+            Some(StatusCode::INSUFFICIENT_STORAGE)
         }
-        WireError::TooLarge { .. } => Some(StatusCode::PAYLOAD_TOO_LARGE),
-        WireError::NoSpace { .. } => Some(StatusCode::INSUFFICIENT_STORAGE),
         _ => None,
     }
 }

@@ -9,8 +9,8 @@ use kv_state::{
     jobs::Applied,
 };
 use kv_types::{
-    AdminRequest, AdminResponse, Change, Consistency, GetRequest, KeyRange, KeyValue, Permission,
-    Projection, RangeRequest, Request, Response, WatchRequest, WireError,
+    AdminRequest, AdminResponse, Change, Consistency, Fault, GetRequest, KeyRange, KeyValue,
+    Permission, Projection, RangeRequest, Request, Response, WatchRequest,
 };
 use serde::Serialize;
 
@@ -62,7 +62,7 @@ impl<'a> Store<'a> {
     }
 
     /// Returns the parts of a prefix that the visitor may read, or the denial if there are none.
-    pub(super) fn readable_in(&self, prefix: &Bytes) -> Result<Vec<KeyRange>, WireError> {
+    pub(super) fn readable_in(&self, prefix: &Bytes) -> Result<Vec<KeyRange>, Fault> {
         let range = KeyRange::prefix(prefix.clone());
         let parts = self.readable().into_iter().map(|readable| intersect(&readable, &range));
         let parts: Vec<_> = parts.filter(|part| !part.is_empty()).collect();
@@ -73,11 +73,11 @@ impl<'a> Store<'a> {
         Ok(parts)
     }
 
-    pub(super) async fn call(&self, request: Request) -> Result<Response, WireError> {
+    pub(super) async fn call(&self, request: Request) -> Result<Response, Fault> {
         self.service.call(self.ctx, Op::new(request, TIMEOUT)).await
     }
 
-    pub(super) async fn admin(&self, request: AdminRequest) -> Result<AdminResponse, WireError> {
+    pub(super) async fn admin(&self, request: AdminRequest) -> Result<AdminResponse, Fault> {
         let Response::Admin(response) = self.call(Request::Admin(request)).await? else {
             return Err(unexpected_response());
         };
@@ -85,7 +85,7 @@ impl<'a> Store<'a> {
     }
 
     /// Returns this node's position, once it has applied every acknowledged write.
-    pub(super) async fn catch_up(&mut self) -> Result<Applied, WireError> {
+    pub(super) async fn catch_up(&mut self) -> Result<Applied, Fault> {
         let applied = match self.is_stale {
             true => self.service.view().applied(),
             false => self.service.barrier(TIMEOUT).await?,
@@ -99,7 +99,7 @@ impl<'a> Store<'a> {
         &self,
         key: &Bytes,
         revision: Option<u64>,
-    ) -> Result<(Option<KeyValue>, Charge), WireError> {
+    ) -> Result<(Option<KeyValue>, Charge), Fault> {
         let request = GetRequest { key: key.clone(), revision, consistency: self.consistency() };
         let read = self.service.call_charged(self.ctx, Op::new(Request::Get(request), TIMEOUT));
         let (Response::Value { found, .. }, memory) = read.await? else {
@@ -109,7 +109,7 @@ impl<'a> Store<'a> {
     }
 
     /// Counts the readable keys with a prefix, and stops at `limit`.
-    pub(super) async fn count(&mut self, prefix: &Bytes, limit: u64) -> Result<u64, WireError> {
+    pub(super) async fn count(&mut self, prefix: &Bytes, limit: u64) -> Result<u64, Fault> {
         let mut total = 0;
         for part in self.readable_in(prefix)? {
             let response = self.range(part, limit - total, Projection::Count).await?;
@@ -127,7 +127,7 @@ impl<'a> Store<'a> {
         &self,
         ranges: &[KeyRange],
         after: u64,
-    ) -> Result<(Vec<Change>, u64), WireError> {
+    ) -> Result<(Vec<Change>, u64), Fault> {
         let request = WatchRequest { ranges: ranges.to_vec(), after, previous: false, wait_ms: 0 };
         let Response::Changes { changes, revision } = self.call(Request::Watch(request)).await?
         else {
@@ -137,17 +137,17 @@ impl<'a> Store<'a> {
     }
 
     /// Returns the last revision at or before a time.
-    pub(super) async fn revision_at(&self, unix_ms: u64) -> Result<u64, WireError> {
+    pub(super) async fn revision_at(&self, unix_ms: u64) -> Result<u64, Fault> {
         let response = self.admin(AdminRequest::RevisionAt { unix_ms }).await?;
         let AdminResponse::RevisionAt { revision, .. } = response else {
             return Err(unexpected_response());
         };
         let reason = "the history has no times that far back: choose a later time";
-        revision.ok_or_else(|| WireError::BadInput { reason: reason.to_owned() })
+        revision.ok_or_else(|| Fault::BadInput { reason: reason.to_owned() })
     }
 
     /// Returns the stamp of each revision, given a key that it changed.
-    pub(super) async fn stamps(&self, changes: Vec<(u64, Bytes)>) -> Result<Vec<Stamp>, WireError> {
+    pub(super) async fn stamps(&self, changes: Vec<(u64, Bytes)>) -> Result<Vec<Stamp>, Fault> {
         if self.is_stale {
             return Ok(changes.iter().map(|_| Stamp::default()).collect());
         }
@@ -167,7 +167,7 @@ impl<'a> Store<'a> {
         range: KeyRange,
         limit: u64,
         projection: Projection,
-    ) -> Result<Response, WireError> {
+    ) -> Result<Response, Fault> {
         let (limit, revision, consistency) = (Some(limit), self.pinned, self.consistency());
         let request =
             RangeRequest { range, limit, reverse: false, projection, revision, consistency };
@@ -194,7 +194,7 @@ pub(super) struct Cursor {
 
 impl Cursor {
     /// Starts at the first key whose part after `prefix` is at least `from`.
-    pub(super) fn new(store: &Store<'_>, prefix: &Bytes, from: &[u8]) -> Result<Self, WireError> {
+    pub(super) fn new(store: &Store<'_>, prefix: &Bytes, from: &[u8]) -> Result<Self, Fault> {
         let mut cursor = Self { rest: store.readable_in(prefix)?.into() };
         cursor.seek(&[prefix, from].concat().into());
         Ok(cursor)
@@ -221,7 +221,7 @@ impl Cursor {
         store: &mut Store<'_>,
         limit: usize,
         projection: Projection,
-    ) -> Result<Option<Vec<KeyValue>>, WireError> {
+    ) -> Result<Option<Vec<KeyValue>>, Fault> {
         let Some(range) = self.rest.front().cloned() else { return Ok(None) };
         let Response::Page { items, more, .. } =
             store.range(range, limit as u64, projection).await?
@@ -236,8 +236,8 @@ impl Cursor {
     }
 }
 
-pub(super) fn unexpected_response() -> WireError {
-    WireError::BadInput { reason: "unexpected response from the store".to_owned() }
+pub(super) fn unexpected_response() -> Fault {
+    Fault::BadInput { reason: "unexpected response from the store".to_owned() }
 }
 
 /// Sorts ranges, and joins those that overlap or touch.

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use kv_types::{
-    Check, Compare, CompareKeys, KeyValue, Relation, Transaction, TransactionOperation, WireError,
+    Check, Compare, CompareKeys, Fault, KeyValue, Relation, Transaction, TransactionOperation,
 };
 use serde_json::{Value, json};
 
@@ -38,7 +38,7 @@ struct Step {
 }
 
 /// Lists the writes. The period may instead start at `unix_ms`, and by default ends now.
-pub(super) async fn preview(store: &mut Store<'_>, query: Query<'_>) -> Result<Value, WireError> {
+pub(super) async fn preview(store: &mut Store<'_>, query: Query<'_>) -> Result<Value, Fault> {
     let after = match query.number("unix_ms")? {
         Some(unix_ms) => store.revision_at(unix_ms).await?,
         None => query.required_number("after")?,
@@ -68,7 +68,7 @@ pub(super) async fn preview(store: &mut Store<'_>, query: Query<'_>) -> Result<V
 pub(super) async fn transaction(
     store: &mut Store<'_>,
     query: Query<'_>,
-) -> Result<Transaction, WireError> {
+) -> Result<Transaction, Fault> {
     let period = [query.required_number("after")?, query.required_number("upto")?];
     let (prefix, revision) = (query.bytes("prefix")?, query.required_number("revision")?);
     store.catch_up().await?;
@@ -95,7 +95,7 @@ impl Plan {
         prefix: &Bytes,
         [after, upto]: [u64; 2],
         revision: u64,
-    ) -> Result<Self, WireError> {
+    ) -> Result<Self, Fault> {
         let (mut plan, mut bytes) = (Self::default(), 0);
         let revision_of = |item: &Option<KeyValue>| item.as_ref().map_or(0, |it| it.mod_revision);
         for key in changed_keys(store, prefix, after, upto.min(revision)).await? {
@@ -129,7 +129,7 @@ async fn changed_keys(
     prefix: &Bytes,
     mut after: u64,
     upto: u64,
-) -> Result<BTreeSet<Bytes>, WireError> {
+) -> Result<BTreeSet<Bytes>, Fault> {
     let (ranges, mut keys) = (store.readable_in(prefix)?, BTreeSet::new());
     for _ in 0..READS_MAX {
         if after >= upto || keys.len() > KEYS_MAX {
@@ -144,10 +144,10 @@ async fn changed_keys(
     if after < upto || keys.len() > KEYS_MAX { Err(too_large()) } else { Ok(keys) }
 }
 
-fn too_large() -> WireError {
+fn too_large() -> Fault {
     let reason = format!(
         "this is too much for the console, which undoes up to {KEYS_MAX} keys and {} MiB: use `kvctl revert`",
         BYTES_MAX >> 20
     );
-    WireError::BadInput { reason }
+    Fault::BadInput { reason }
 }

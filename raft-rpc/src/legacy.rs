@@ -1,0 +1,74 @@
+//! The released services between nodes, as adapters of those in `nodes.rs`. [`kv_types::legacy`] has their conventions.
+
+use kv_types::{AdminRequest, Fault, NEWEST_VERSION, Response, Since as _, WireError, legacy};
+use raft_core::{Envelope, peer::Packet};
+use tarpc::context::Context;
+
+use crate::{
+    Forward, ForwardRequest, ForwardResponse, ForwardedCommand, Peer, PeerRequest,
+    nodes::{Leader, Replication, Write},
+};
+
+type Answer = Result<Response, WireError>;
+
+/// Serves a node that lacks protocol version 11.
+#[derive(Clone)]
+pub(crate) struct Adapter<S>(pub(crate) S);
+
+impl<S: Replication> Peer for Adapter<S> {
+    async fn deliver(self, context: Context, batch: Vec<Envelope>) {
+        // The request loop has already recognized a probe.
+        self.0.deliver(context, batch.into_iter().map(Packet::from).collect(), false).await;
+    }
+}
+
+impl<S: Leader> Forward for Adapter<S> {
+    async fn forward(self, context: Context, batch: Vec<ForwardedCommand>) -> Vec<Answer> {
+        let timeouts = || batch.iter().map(|it| legacy::unpack_timeout(it.timeout_ms));
+        let timeout_ms = timeouts().map(|it| it.0).max().unwrap_or(0);
+        let may_defer = timeouts().all(|it| it.1);
+        let flags = Vec::from_iter(batch.iter().map(|it| it.return_previous));
+        let write =
+            |ForwardedCommand { command, return_previous, .. }| Write { command, return_previous };
+        let batch = batch.into_iter().map(write).collect();
+        let outcomes = self.0.write(context, batch, timeout_ms, may_defer).await;
+        outcomes.into_iter().zip(flags).map(|it| legacy::forwarded_answer(it.0, it.1)).collect()
+    }
+
+    async fn administer(self, context: Context, timeout_ms: u32, request: AdminRequest) -> Answer {
+        legacy::answer(self.0.administer(context, request, timeout_ms).await)
+    }
+}
+
+/// Returns whether protocol `version` can represent `packet`.
+pub(crate) fn is_supported(packet: &Packet, version: u16) -> bool {
+    version >= NEWEST_VERSION || Envelope::from(packet.clone()).msg.since() <= version
+}
+
+/// Returns the call that carries `batch`.
+pub(crate) fn deliver(batch: Vec<Packet>) -> PeerRequest {
+    PeerRequest::Deliver { batch: batch.into_iter().map(Envelope::from).collect() }
+}
+
+/// Converts the writes of a call. `timeout_ms` is already [packed](legacy::pack_timeout).
+pub(crate) fn commands(
+    batch: Vec<Write>,
+    timeout_ms: u32,
+    reports_revision: fn(&[u8]) -> bool,
+) -> Vec<ForwardedCommand> {
+    let convert = |Write { command, return_previous }| ForwardedCommand {
+        timeout_ms,
+        return_previous: return_previous || reports_revision(&command),
+        command,
+    };
+    batch.into_iter().map(convert).collect()
+}
+
+/// Returns the response that fails all of `request`.
+pub(crate) fn reject(request: &ForwardRequest, fault: Fault) -> ForwardResponse {
+    let answer = Err(fault.into());
+    match request {
+        ForwardRequest::Forward { batch } => ForwardResponse::Forward(vec![answer; batch.len()]),
+        ForwardRequest::Administer { .. } => ForwardResponse::Administer(answer),
+    }
+}

@@ -1,0 +1,212 @@
+//! The services between nodes from protocol version 11, which carry the types that can grow. Not part of the stable API.
+//!
+//! They take the place of [`Peer`](crate::Peer) and [`Forward`](crate::Forward), on connections of the same purposes. The
+//! functions here accept any version, so a node implements and calls only these services.
+
+use std::future::Future;
+
+use bytes::Bytes;
+use kv_net::{Connector, Io};
+use kv_types::{AdminRequest, Fault, Outcome, Since, TYPED_VERSION, legacy};
+use raft_core::{NodeId, peer::Packet};
+use serde::{Deserialize, Serialize};
+use tarpc::{client::RpcError, context::Context};
+
+use crate::{
+    AnswerDelay, ConnectError, ConnectOptions, Connection, DELIVER_ANSWER_DELAY, ForwardClient,
+    FrameError, Hello, Purpose, client_transport,
+    codec::{paced_server_transport, pacing::Paced},
+    legacy::{self as adapters, Adapter},
+    serve,
+    serve::serve_probed,
+    serve_with_delay,
+    transport::{config, connect_paced},
+};
+pub use crate::{codec::pacing::SendBacklog, link::packet_bytes};
+
+/// The limit on batches in flight from one peer. It is never reached, because delivery does not wait.
+const DELIVERIES_MAX: usize = 1_024;
+
+/// Consensus messages (handshake purpose `Raft`).
+#[tarpc::service]
+pub trait Replication {
+    /// Like [`Peer::deliver`](crate::Peer::deliver). The response to a probe is sent at once, with all that are delayed.
+    async fn deliver(batch: Vec<Packet>, is_probe: bool);
+}
+
+/// The requests that a follower forwards (handshake purpose `Forward`). They are never forwarded again.
+#[tarpc::service]
+pub trait Leader {
+    /// Proposes commands, and responds once all are applied. With `may_defer`, the follower expects to apply them before
+    /// the response arrives, so a small, successful one is not urgent.
+    async fn write(batch: Vec<Write>, timeout_ms: u32, may_defer: bool) -> Vec<Outcome>;
+    /// Executes an administrative request, and responds on completion.
+    async fn administer(request: AdminRequest, timeout_ms: u32) -> Outcome;
+}
+
+/// A client's write, encoded by the node that received it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Write {
+    /// The command, in the state machine's encoding.
+    pub command: Bytes,
+    /// Whether to return the previous value. This does not affect the state, so it is not part of the command.
+    pub return_previous: bool,
+}
+
+macro_rules! since_typed_version {
+    ($($message:ty),*) => {$(
+        impl Since for $message {
+            fn since(&self) -> u16 {
+                TYPED_VERSION
+            }
+        }
+    )*};
+}
+since_typed_version!(ReplicationRequest, ReplicationResponse, LeaderRequest, LeaderResponse);
+
+/// An accepted connection.
+#[expect(missing_debug_implementations, reason = "it only groups arguments")]
+pub struct Accepted<F> {
+    /// The stream, after the handshake.
+    pub io: Io,
+    /// The negotiated protocol version.
+    pub version: u16,
+    /// The largest frame, in both directions.
+    pub max_frame_bytes: usize,
+    /// Called periodically while frames are late, although their data is arriving.
+    pub on_congestion: F,
+}
+
+/// Serves a `Raft` connection like [`serve()`]. Before [`TYPED_VERSION`], the packets have yet to be
+/// [interpreted](raft_core::Raft::interpret).
+///
+/// # Errors
+/// Returns the error that broke the connection.
+pub async fn serve_replication(
+    Accepted { io, version, max_frame_bytes, on_congestion }: Accepted<impl Fn() + Send + 'static>,
+    service: impl Replication + Clone,
+    stop: impl Future<Output = ()>,
+) -> Result<(), FrameError> {
+    let io = Paced::listener(io, max_frame_bytes).on_congestion(on_congestion);
+    // A link that sends no probes needs its responses before its window is full.
+    let has_probes = version >= legacy::PROBES_SINCE;
+    let count = if has_probes { DELIVERIES_MAX } else { DELIVER_ANSWER_DELAY.count };
+    let delay = Some(AnswerDelay { count, ..DELIVER_ANSWER_DELAY });
+    if version < TYPED_VERSION {
+        let (transport, service) =
+            (paced_server_transport(io, version, max_frame_bytes), Adapter(service));
+        let service = crate::Peer::serve(service);
+        return serve_with_delay(transport, service, DELIVERIES_MAX, |_| None, delay, stop).await;
+    }
+    let transport = paced_server_transport(io, version, max_frame_bytes);
+    let is_probe = |_id, &ReplicationRequest::Deliver { is_probe, .. }: &_| is_probe;
+    serve_probed(transport, service.serve(), DELIVERIES_MAX, |_| None, delay, is_probe, stop).await
+}
+
+/// Serves a `Forward` connection like [`serve()`]. The requests beyond `in_flight_max` fail with `overloaded`.
+///
+/// # Errors
+/// Returns the error that broke the connection.
+pub async fn serve_leader(
+    Accepted { io, version, max_frame_bytes, on_congestion }: Accepted<impl Fn() + Send + 'static>,
+    service: impl Leader + Clone,
+    in_flight_max: usize,
+    overloaded: Fault,
+    stop: impl Future<Output = ()>,
+) -> Result<(), FrameError> {
+    let io = Paced::listener(io, max_frame_bytes).on_congestion(on_congestion).with_pauses();
+    if version < TYPED_VERSION {
+        let transport = paced_server_transport(io, version, max_frame_bytes);
+        let reject = |request: &_| Some(adapters::reject(request, overloaded.clone()));
+        let service = crate::Forward::serve(Adapter(service));
+        return serve(transport, service, in_flight_max, reject, stop).await;
+    }
+    let reject = |request: &_| {
+        let outcome = Err(overloaded.clone());
+        Some(match request {
+            LeaderRequest::Write { batch, .. } => LeaderResponse::Write(vec![outcome; batch.len()]),
+            LeaderRequest::Administer { .. } => LeaderResponse::Administer(outcome),
+        })
+    };
+    let transport = paced_server_transport(io, version, max_frame_bytes);
+    serve(transport, service.serve(), in_flight_max, reject, stop).await
+}
+
+/// The client of a leader of any release.
+#[derive(Clone, Debug)]
+pub struct AnyLeader(Client);
+
+#[derive(Clone, Debug)]
+enum Client {
+    Typed(LeaderClient),
+    Released { client: ForwardClient, version: u16 },
+}
+
+/// Connects to the peer port of node `expected` at `address` to forward requests. The backlog stays empty before protocol
+/// version 10.
+///
+/// # Errors
+/// Fails if the connection or the handshake fails.
+pub async fn connect_leader(
+    connector: &dyn Connector,
+    address: &str,
+    ours: &Hello,
+    expected: NodeId,
+    options: &ConnectOptions,
+) -> Result<(Connection<AnyLeader>, SendBacklog), ConnectError> {
+    let ours = Hello { purpose: Purpose::Forward, ..ours.clone() };
+    let (backlog, limit) = (SendBacklog::default(), options.max_frame_bytes);
+    let (io, server, version) =
+        connect_paced(connector, address, &ours, Some(expected), options, Some(&backlog)).await?;
+    let (client, dispatch) = if version < TYPED_VERSION {
+        let new = ForwardClient::new(config(options), client_transport(io, version, limit));
+        (Client::Released { client: new.client, version }, Box::pin(new.dispatch) as _)
+    } else {
+        let new = LeaderClient::new(config(options), client_transport(io, version, limit));
+        (Client::Typed(new.client), Box::pin(new.dispatch) as _)
+    };
+    Ok((Connection { client: AnyLeader(client), server, version, dispatch }, backlog))
+}
+
+impl AnyLeader {
+    /// Calls [`Leader::write`]. An older leader must be told which commands `report_revision`: compactions and lease grants.
+    ///
+    /// # Errors
+    /// The call has failed as a whole.
+    pub async fn write(
+        &self,
+        context: Context,
+        batch: Vec<Write>,
+        timeout_ms: u32,
+        may_defer: bool,
+        reports_revision: fn(&[u8]) -> bool,
+    ) -> Result<Vec<Outcome>, RpcError> {
+        match &self.0 {
+            Client::Typed(client) => client.write(context, batch, timeout_ms, may_defer).await,
+            Client::Released { client, version } => {
+                let timeout = legacy::pack_timeout(timeout_ms, may_defer, *version);
+                let batch = adapters::commands(batch, timeout, reports_revision);
+                let answers = client.forward(context, batch).await?;
+                Ok(answers.into_iter().map(legacy::outcome).collect())
+            }
+        }
+    }
+
+    /// Calls [`Leader::administer`].
+    ///
+    /// # Errors
+    /// The call has failed, rather than the request.
+    pub async fn administer(
+        &self,
+        context: Context,
+        request: AdminRequest,
+        timeout_ms: u32,
+    ) -> Result<Outcome, RpcError> {
+        match &self.0 {
+            Client::Typed(client) => client.administer(context, request, timeout_ms).await,
+            Client::Released { client, .. } => {
+                client.administer(context, timeout_ms, request).await.map(legacy::outcome)
+            }
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! Protocol version 11: its wire format, and the same calls to a node of an earlier release.
+
+use std::{fmt::Write as _, future::pending, path::Path, time::Duration};
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use kv_types::{ChangeRefusal, Fault, LoginRefusal, Outcome, Success, Withheld, WriteKind};
+use raft_core::{
+    Envelope, LogIndex, Term, Ticket,
+    peer::{Message, Packet},
+};
+use raft_rpc::{nodes::*, *};
+use tarpc::context::Context;
+use tokio::sync::mpsc;
+
+fn node(id: u64) -> NodeId {
+    NodeId::new(id).unwrap()
+}
+
+fn hello(id: u64, highest: u16, purpose: Purpose) -> Hello {
+    let hello = Hello::of_node(node(id), ClusterId(7), 0, StorageId(id.into()), purpose);
+    Hello { versions: Versions { lowest: OLDEST_VERSION, highest }, ..hello }
+}
+
+/// Returns one of each outcome that the released types have no variant for.
+fn outcomes() -> Vec<Outcome> {
+    let (node, revision, retry_after_ms) = (2, 7, 0);
+    let kind = WriteKind::Transacted { wrote: true };
+    let in_use = ChangeRefusal::PeerUrlInUse { url: "http://a:1".to_owned(), owner: 1 };
+    let learners = ChangeRefusal::TooManyLearners { limit: 1 };
+    let response = Response::Compacted { oldest: 5 };
+    vec![
+        Ok(Success::AtRevision { response, revision, has_effect: false }),
+        Ok(Response::Written { revision, previous: None }.into()),
+        Ok(Success::Withheld(Withheld { node, kind, revision, bytes: 50 })),
+        Err(Fault::ChangeRefused { node, reason: in_use, retry_after_ms }),
+        Err(Fault::ChangeRefused { node, reason: learners, retry_after_ms }),
+        Err(Fault::LoginRefused { node, reason: LoginRefusal::VerifyOnly, retry_after_ms }),
+        Err(Fault::DiskFull { node, free: 3, needed: 4 }),
+        Err(Fault::QuotaExceeded { node }),
+        Err(Fault::ResponseLost { node, revision, reason: "it is gone".to_owned() }),
+        Err(Fault::ResponseTooLarge { node, size: 9, limit: 8 }),
+        Err(Fault::ResponseExceedsMemory { node, size: 9, limit: 8 }),
+    ]
+}
+
+/// Returns one of each message that the released type has no variant for.
+fn packets() -> Vec<Packet> {
+    let (index, id) = (LogIndex(5), Ticket(6));
+    let messages = [
+        Message::Durable { index, read: Some(id) },
+        Message::Applied,
+        Message::AppliedReply { index: Some(index) },
+        Message::LogEnd { id },
+        Message::LogEndReply { id, index },
+    ];
+    messages.map(|msg| Packet { from: node(1), to: node(2), term: Term(3), msg }).into()
+}
+
+fn write(command: usize) -> Write {
+    Write { command: Bytes::from(command.to_string()), return_previous: false }
+}
+
+/// `BLESS=overwrite` rewrites the file while the version is unreleased.
+#[test]
+fn messages_match_golden_bytes() {
+    fn add(file: &mut String, message: impl serde::Serialize + std::fmt::Debug) {
+        let bytes = postcard::to_allocvec(&message).unwrap();
+        let hex = String::from_iter(bytes.iter().map(|byte| format!("{byte:02x}")));
+        writeln!(file, "{message:?}\n  {hex}").unwrap();
+    }
+    let mut found = String::new();
+    for packet in packets() {
+        add(&mut found, ReplicationRequest::Deliver { batch: vec![packet], is_probe: true });
+    }
+    add(&mut found, ReplicationResponse::Deliver(()));
+    add(&mut found, LeaderRequest::Write { batch: vec![write(1)], timeout_ms: 9, may_defer: true });
+    add(&mut found, LeaderRequest::Administer { request: AdminRequest::Leases, timeout_ms: 9 });
+    add(&mut found, LeaderResponse::Administer(Err(Fault::NoLeader { node: 2 })));
+    outcomes().into_iter().for_each(|it| add(&mut found, LeaderResponse::Write(vec![it])));
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/v11.txt");
+    if std::env::var_os("BLESS").is_some() {
+        std::fs::write(&path, &found).unwrap();
+    }
+    assert_eq!(found, std::fs::read_to_string(path).unwrap());
+}
+
+/// Responds to the command `n` with outcome `n`, and passes on the messages that it receives.
+#[derive(Clone)]
+struct Service(mpsc::Sender<Vec<Packet>>);
+
+impl Leader for Service {
+    async fn write(
+        self,
+        _: Context,
+        batch: Vec<Write>,
+        timeout: u32,
+        defers: bool,
+    ) -> Vec<Outcome> {
+        assert_eq!((timeout, defers), (900, true));
+        let number = |it: &Write| std::str::from_utf8(&it.command).unwrap().parse::<usize>();
+        batch.iter().map(|it| outcomes().remove(number(it).unwrap())).collect()
+    }
+
+    async fn administer(self, _: Context, _: AdminRequest, _: u32) -> Outcome {
+        outcomes().remove(3)
+    }
+}
+
+impl Replication for Service {
+    async fn deliver(self, _: Context, batch: Vec<Packet>, _: bool) {
+        self.0.send(batch).await.unwrap();
+    }
+}
+
+/// Serves one connection as node 2, and returns the network and the messages that arrive.
+async fn serve_one(highest: u16) -> (InProcessConnector, mpsc::Receiver<Vec<Packet>>) {
+    let (network, (sender, received)) = (InProcessConnector::default(), mpsc::channel(8));
+    let mut listener = network.listen("two").await;
+    tokio::spawn(async move {
+        let (mut io, ours) = (listener.accept().await.unwrap(), hello(2, highest, Purpose::Raft));
+        let (theirs, version) = handshake::receive(&mut io, &ours, Port::Peer).await.unwrap();
+        handshake::answer(&mut io, &Hello { purpose: theirs.purpose, ..ours }).await.unwrap();
+        let accepted = Accepted { io, version, max_frame_bytes: 1 << 16, on_congestion: || {} };
+        let (service, overloaded) = (Service(sender), Fault::NoLeader { node: 2 });
+        match theirs.purpose == Purpose::Raft {
+            true => serve_replication(accepted, service, pending()).await,
+            false => serve_leader(accepted, service, 8, overloaded, pending()).await,
+        }
+    });
+    (network, received)
+}
+
+#[tokio::test(start_paused = true)]
+async fn outcomes_arrive_intact_in_both_versions() {
+    for version in [10, 11] {
+        let (network, _) = serve_one(version).await;
+        let (ours, options) = (hello(1, 11, Purpose::Forward), ConnectOptions::default());
+        let (leader, _) = connect_leader(&network, "two", &ours, node(2), &options).await.unwrap();
+        assert_eq!(leader.version, version);
+        tokio::spawn(leader.dispatch);
+        let context = context_for(Duration::from_secs(5));
+        let batch = (0..outcomes().len()).map(write).collect();
+        let found = leader.client.write(context, batch, 900, true, |command| command == b"0").await;
+        assert_eq!(found.unwrap(), outcomes(), "version {version}");
+        let found = leader.client.administer(context, AdminRequest::Leases, 900).await;
+        assert_eq!(found.unwrap(), outcomes().remove(3), "version {version}");
+    }
+}
+
+struct Owner;
+
+impl LinkOwner for Owner {
+    fn hello(&self) -> Hello {
+        hello(1, 11, Purpose::Raft)
+    }
+
+    fn admit<'a>(&'a self, _answer: &'a Hello) -> BoxFuture<'a, Result<(), Refused>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    fn broken(&self, _peer: NodeId) {}
+
+    fn refused(&self, _peer: NodeId, _refusal: Refusal) {}
+}
+
+#[tokio::test(start_paused = true)]
+async fn link_sends_the_released_form_only_to_an_older_node() {
+    let released = packets().into_iter().map(|packet| Envelope::from(packet).into()).collect();
+    for (version, expected) in [(10, released), (11, packets())] {
+        let (network, mut received) = serve_one(version).await;
+        let (network, owner) = (std::sync::Arc::new(network), std::sync::Arc::new(Owner));
+        let options = LinkOptions::new(1 << 16);
+        let (link, task) = Link::new(node(2), "two".to_owned(), network, owner, options, 1);
+        tokio::spawn(task.run());
+        link.watch().wait_for(|status| status.connected).await.unwrap();
+        link.send_packets(packets()).unwrap();
+        assert_eq!(received.recv().await.unwrap(), expected, "version {version}");
+    }
+}
