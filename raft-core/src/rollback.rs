@@ -114,6 +114,18 @@ impl Raft {
         }
     }
 
+    /// Returns whether a log that ends at `pos` holds only entries that are committed here, or `None` if this node has
+    /// compacted too much to tell.
+    #[must_use]
+    pub fn has_committed(&self, pos: LogPos) -> Option<bool> {
+        let Common { log, commit, .. } = &self.common;
+        if pos.index > *commit || self.common.contradicts_commit(pos) {
+            return Some(false);
+        }
+        // One leader wrote both entries if they have the same term.
+        (pos.index >= log.base().index || pos.term == log.base().term).then_some(true)
+    }
+
     /// Suspends or resumes the discarding of entries. While the guard is on, the node ignores an append that would truncate
     /// its log and a snapshot that would replace it, as if they had been lost. Off by default.
     ///

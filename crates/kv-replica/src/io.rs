@@ -269,7 +269,7 @@ pub enum ReplicaFailure {
     },
     /// The node was permanently removed from the cluster.
     #[error(
-        "this node was removed from the cluster by the entry at log index {at}: start a new node with a new id and an empty directory instead"
+        "this node was removed from the cluster by the entry at log index {at}: start a new node with a new id and an empty directory instead. If other nodes were restored from old copies, keep this directory: it may have the only copy of acknowledged writes"
     )]
     Removed {
         /// The index of the entry that removed it.

@@ -67,6 +67,7 @@ pub use startup::{
     etcd_directory::{
         IMPORTED_FILE, IMPORTING_FILE, refuse_etcd_directory, refuse_unfinished_import,
     },
+    former::FormerLog,
     in_place::{finish_recovery_in_place, recover_in_place},
     open::{OpenError, OpenOptions, Parts, StartReport, open, open_repairable, open_with},
     rebuild::condemn_store,

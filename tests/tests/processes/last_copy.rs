@@ -151,6 +151,29 @@ fn survivor_among_five_voters_stays_stopped() {
 }
 
 #[test]
+fn survivor_that_the_images_have_removed_keeps_its_data() {
+    for outgrows in [false, true] {
+        let mut fleet = Fleet::with_short_logs(3);
+        (1..3).for_each(|at| fleet.take_running_image(at));
+        fleet.pay(1..3);
+        fleet.kill(0);
+        (1..3).for_each(|at| fleet.roll_back(at));
+        fleet.start_each(1..3);
+        fleet.put(1, "other value");
+        fleet.kvctl(1, "members remove kv-0");
+        fleet.wait_for_voters(1, &[1, 2]);
+        if outgrows {
+            fleet.outgrow_log(1..3);
+        }
+        fleet.start_each(0..1);
+        fleet.wait_for_value(0, "other", "value");
+        let kept = fleet.dir(0).join("damaged/kept-1");
+        fleet.wait_for_finding(0, kept.to_str().unwrap(), true);
+        fleet.assert_recovers_write(&kept);
+    }
+}
+
+#[test]
 fn images_that_have_not_moved_on_recover_from_the_survivor() {
     let mut fleet = Fleet::with_short_logs(3);
     (1..3).for_each(|at| fleet.take_running_image(at));

@@ -231,6 +231,7 @@ fn scales_up_and_down_and_reuses_old_volumes() {
     (3..5).for_each(|at| fleet.start(at, ""));
     assert_eq!(fleet.wait_for_voters(0, &[0, 1, 2, 3, 4])[3..].iter().sum::<u64>(), 6 + 7);
     fleet.assert_has_data(4);
+    assert!((3..5).all(|at| !fleet.dir(at).join("damaged").exists()), "the cluster had it all");
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::io;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use kv_net::Io;
 use kv_types::EtcdImport;
-use raft_core::{LogIndex, Membership, NodeId, codec};
+use raft_core::{LogIndex, LogPos, Membership, NodeId, codec};
 use ring::digest::{SHA256, digest};
 use serde::{
     Deserialize, Deserializer, Serialize, Serializer, de::DeserializeOwned, de::Error as _,
@@ -31,6 +31,16 @@ pub struct Query {
     /// The id of the cluster that a sender with `--cluster` is about to bootstrap.
     #[serde(default)]
     pub(crate) cluster_id: Option<u128>,
+    /// Asks whether the cluster has committed the log of a removed node. Older releases reply with their view.
+    #[serde(default)]
+    pub(crate) former_log: Option<LogEnd>,
+}
+
+/// The end of a log in a cluster.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct LogEnd {
+    pub(crate) cluster_id: u128,
+    pub(crate) last: LogPos,
 }
 
 /// A node's request to become a member.
@@ -62,6 +72,8 @@ pub enum Reply {
     Member(View),
     /// The outcome of an application.
     Admitted(Result<(), String>),
+    /// Whether the cluster has committed a removed node's log, if the member can tell.
+    Committed(Option<bool>),
 }
 
 /// A member's view of its cluster.

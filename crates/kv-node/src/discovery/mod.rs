@@ -26,7 +26,8 @@ use std::{
 use futures::future::join_all;
 use kv_net::{Connector, Io, Port, first_success};
 use kv_replica::{
-    Assignment, Directory, LOG_DIR, OpenError, Progress, UnassignedDir, check_name, url_address,
+    Assignment, Directory, FormerLog, LOG_DIR, OpenError, Progress, UnassignedDir, check_name,
+    url_address,
 };
 use kv_state::identity::IDENTITY_FILE;
 use lsm_store::vfs::Vfs;
@@ -234,6 +235,11 @@ impl Search {
     /// The settings or the cluster rule out an assignment, the search was cancelled, or the directory cannot be written.
     pub async fn run(&self, unassigned: UnassignedDir) -> Result<(u128, NodeId), OpenError> {
         let assignment = self.unless_cancelled(self.find_assignment()).await?;
+        if let Some(log) = unassigned.former_log()
+            && !log.is_redundant(&self.verdicts_on(log, assignment.cluster_id).await)
+        {
+            unassigned.keep_former_data(log)?;
+        }
         unassigned.take(&assignment)?;
         let (name, node, cluster) = (
             &self.config.name,
@@ -249,6 +255,18 @@ impl Search {
             }
         }
         Ok((assignment.cluster_id, assignment.node_id))
+    }
+
+    /// Asks the peers whether the cluster has committed all of `log`. Returns the verdicts of those that can tell.
+    async fn verdicts_on(&self, log: FormerLog, cluster_id: u128) -> Vec<bool> {
+        let Some(last) = log.end else { return Vec::new() };
+        let query =
+            Query { former_log: Some(message::LogEnd { cluster_id, last }), ..Query::default() };
+        let verdict = |response: Response| {
+            let Ok(Reply::Committed(verdict)) = response.reply else { return None };
+            verdict
+        };
+        self.query_all(&query).await.into_iter().filter_map(verdict).collect()
     }
 
     async fn find_assignment(&self) -> Result<Assignment, String> {
@@ -269,7 +287,7 @@ impl Search {
                     Ok(Reply::Admitted(Err(reason))) | Err(reason) => {
                         format!("waiting for the leader at {url} to add this node: {reason}")
                     }
-                    Ok(Reply::Vacant { .. } | Reply::Member(_)) => {
+                    Ok(Reply::Vacant { .. } | Reply::Member(_) | Reply::Committed(_)) => {
                         format!("{url} is no longer the leader")
                     }
                 },

@@ -52,7 +52,7 @@ impl Response {
     pub(super) const fn view(&self) -> Option<&View> {
         match &self.reply {
             Ok(Reply::Member(view)) => Some(view),
-            Ok(Reply::Vacant { .. } | Reply::Admitted(_)) | Err(_) => None,
+            Ok(Reply::Vacant { .. } | Reply::Admitted(_) | Reply::Committed(_)) | Err(_) => None,
         }
     }
 }
@@ -163,12 +163,7 @@ impl Discovery {
     pub fn begin_round(&mut self) -> Query {
         self.is_round_void = false;
         let fingerprint = initial_members::fingerprint(&self.config);
-        Query {
-            fingerprint,
-            is_confirmation: self.census.is_some(),
-            application: None,
-            cluster_id: None,
-        }
+        Query { fingerprint, is_confirmation: self.census.is_some(), ..Query::default() }
     }
 
     /// Ends a round. `responses` has an item for every other listed node.
@@ -348,7 +343,7 @@ impl Discovery {
         }
         let (fingerprint, application) =
             (initial_members::fingerprint(&self.config), Some(application));
-        let query = Query { fingerprint, is_confirmation: false, application, cluster_id: None };
+        let query = Query { fingerprint, application, ..Query::default() };
         Step::Apply(leader.url.clone(), query)
     }
 
@@ -364,7 +359,7 @@ impl Discovery {
                     (found.get_or_insert(view).cluster_id == view.cluster_id).then_some(())?;
                 }
                 Reply::Vacant { .. } => {}
-                Reply::Member(_) | Reply::Admitted(_) => return None,
+                Reply::Member(_) | Reply::Admitted(_) | Reply::Committed(_) => return None,
             }
         }
         let View { cluster_id, membership, .. } = found?;
@@ -453,7 +448,9 @@ fn describe(responses: &[Response]) -> String {
                 format!("is empty, but {objection}")
             }
             Ok(Reply::Vacant { .. }) => "is empty".to_owned(),
-            Ok(Reply::Member(_) | Reply::Admitted(_)) => "is a member".to_owned(),
+            Ok(Reply::Member(_) | Reply::Admitted(_) | Reply::Committed(_)) => {
+                "is a member".to_owned()
+            }
         };
         format!("{} at {} {state}", it.name.as_deref().unwrap_or("the leader"), it.url)
     };

@@ -328,6 +328,7 @@ impl ConsensusDriver {
             }
             // The caller may have ended.
             Work::RepairStatus(reply) => drop(reply.send(self.consensus.repair_status())),
+            Work::HasCommitted(pos, reply) => _ = reply.send(self.consensus.has_committed(pos)),
             Work::Stop => return true,
         }
         false

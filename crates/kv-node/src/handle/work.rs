@@ -7,7 +7,7 @@ use kv_replica::{
     roll_call::{Call, CallOutcome, CallResponse},
 };
 use kv_types::{AdminRequest, Fault};
-use raft_core::{LogIndex, NodeId, SnapshotMeta, peer::Packet};
+use raft_core::{LogIndex, LogPos, NodeId, SnapshotMeta, peer::Packet};
 use tokio::sync::oneshot;
 
 use super::{
@@ -65,6 +65,8 @@ pub(crate) enum Work {
         /// The destination of the response.
         reply: oneshot::Sender<Option<SnapshotMeta>>,
     },
+    /// A removed node's question about the end of its log.
+    HasCommitted(LogPos, oneshot::Sender<Option<bool>>),
     /// A request to stop the thread.
     Stop,
     /// A request for the input of a round of repair.

@@ -7,16 +7,18 @@ use kv_telemetry::audit::ResponseRecord;
 use kv_types::AdminRequest;
 use raft_core::{NodeId, Term};
 use raft_rpc::Refusal;
-use tokio::time::timeout;
+use tokio::{sync::oneshot, time::timeout};
 
 use super::PeerPort;
 use crate::{
+    base::inbox::{Class, Load},
     discovery::{
         APPLICATION_TIMEOUT, QUERY_TIMEOUT,
         admission::changes_for,
-        message::{self, Application, QUERY_BYTES_MAX, Query, Reply, View, token_digest},
+        message::{self, Application, LogEnd, QUERY_BYTES_MAX, Query, Reply, View, token_digest},
     },
     dispatch::dispatcher::Job,
+    handle::work::Work,
 };
 
 const LOG_TARGET: &str = "kv_server::server::discovery";
@@ -35,8 +37,9 @@ impl PeerPort {
     ) -> io::Result<()> {
         let query: Query =
             timeout(QUERY_TIMEOUT, message::receive(&mut io, QUERY_BYTES_MAX)).await??;
-        let reply = match query.application {
-            None => {
+        let reply = match (query.application, query.former_log) {
+            (None, Some(log)) => Reply::Committed(self.has_committed(log).await),
+            (None, None) => {
                 let view = self.view();
                 if let Some(found) = query.cluster_id.filter(|it| *it != view.cluster_id)
                     && self.telemetry.refusals.is_new(from, "cluster id")
@@ -46,13 +49,21 @@ impl PeerPort {
                 }
                 Reply::Member(view)
             }
-            Some(application) => {
+            (Some(application), _) => {
                 let outcome = self.add(&application, may_claim).await;
                 self.record(&application, from, &outcome);
                 Reply::Admitted(outcome.map(drop))
             }
         };
         timeout(QUERY_TIMEOUT, message::send(&mut io, &reply)).await?
+    }
+
+    async fn has_committed(&self, log: LogEnd) -> Option<bool> {
+        self.local.hello.cluster.filter(|it| it.0 == log.cluster_id)?;
+        let (reply, verdict) = oneshot::channel();
+        let work = Work::HasCommitted(log.last, reply);
+        self.consensus.queue.offer(Class::Client, Load { items: 1, bytes: 0 }, work).ok()?;
+        verdict.await.ok()?
     }
 
     fn view(&self) -> View {

@@ -70,6 +70,13 @@ impl<W> Consensus<W> {
         self.raft.durable_commit()
     }
 
+    /// See [`Raft::has_committed`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_committed(&self, pos: raft_core::LogPos) -> Option<bool> {
+        self.raft.has_committed(pos)
+    }
+
     /// Stops consensus. The next flush fails the waiting callers, and reports `failure`.
     pub fn abort(&mut self, failure: ReplicaFailure) {
         self.fail(failure);

@@ -1,6 +1,7 @@
 //! Opening a data directory, repairing damage in it, and recovering a cluster from it.
 
 pub(crate) mod etcd_directory;
+pub(crate) mod former;
 pub(crate) mod in_place;
 pub(crate) mod open;
 pub(crate) mod rebuild;

@@ -29,11 +29,12 @@ use raft_log::internals::SUMMARY_FILE;
 
 use crate::directories::{DAMAGED_DIR, LOG_DIR, SNAPSHOT_DIR, STORE_DIR, remove_tree};
 use crate::halted::HALTED_FILE;
-use crate::kept::{self, KEEP_FILE};
+use crate::kept::{self, KEEP_FILE, Reason};
 use crate::repair::{PATCH_FILE, past::REPAIRS_FILE};
 use crate::roll_call::{MARKS_FILE, UNCHECKED_FILE};
 use crate::startup::{
     etcd_directory::refuse_etcd_directory,
+    former::FormerLog,
     open::{OpenError, lock_directory, refuse_unclaimed_data},
     rebuild::{DIVERGED_MARKER, NEW_LOG_DIR},
 };
@@ -156,7 +157,7 @@ pub struct UnassignedDir {
     dir: PathBuf,
     storage_id: u128,
     former_cluster: Option<u128>,
-    _lock: Arc<dyn VfsLock>,
+    lock: Arc<dyn VfsLock>,
 }
 
 impl Directory {
@@ -174,7 +175,7 @@ impl Directory {
         is_removed: bool,
     ) -> Result<Self, OpenError> {
         refuse_etcd_directory(&*vfs, dir)?;
-        let _lock = lock_directory(&*vfs, dir)?;
+        let lock = lock_directory(&*vfs, dir)?;
         refuse_unclaimed_data(&*vfs, dir)?;
         let identity = Identity::read(&*vfs, dir, Level::NEWEST)?;
         let mut file = BootstrapFile::read(&*vfs, dir)?;
@@ -195,7 +196,7 @@ impl Directory {
         let BootstrapFile { storage_id, former_cluster, assignment } = file;
         let (dir, assignment) = (dir.to_owned(), storage_id.and(assignment));
         let storage_id = storage_id.filter(|_| assignment.is_some()).unwrap_or(fresh_id);
-        let unassigned = UnassignedDir { vfs, dir, storage_id, former_cluster, _lock };
+        let unassigned = UnassignedDir { vfs, dir, storage_id, former_cluster, lock };
         if let Some(assignment) = assignment {
             unassigned.take(&assignment)?;
             return Ok(Self::Taken(assignment.cluster_id, assignment.node_id));
@@ -216,6 +217,27 @@ impl UnassignedDir {
     #[must_use]
     pub const fn former_cluster(&self) -> Option<u128> {
         self.former_cluster
+    }
+
+    /// Reads the log of the removed node, if there was one. Blocks on disk I/O.
+    #[must_use]
+    pub fn former_log(&self) -> Option<FormerLog> {
+        self.former_cluster?;
+        Some(FormerLog::read(&self.vfs, &self.dir, &self.lock).unwrap_or_default())
+    }
+
+    /// Keeps a copy of the data that [`take`](Self::take) deletes.
+    ///
+    /// # Errors
+    /// The directory cannot be written.
+    pub fn keep_former_data(&self, log: FormerLog) -> Result<(), OpenError> {
+        let text = "this node was removed, and could not prove that the cluster has all its writes";
+        let reason = Reason { text: text.to_owned(), last: log.end.unwrap_or_default() };
+        kept::copy(&*self.vfs, &self.dir, &reason).map_err(|source| OpenError::Directory {
+            operation: "keep the data of",
+            dir: self.dir.clone(),
+            source,
+        })
     }
 
     /// Records `assignment`, deletes the data of a removed node, and unlocks the directory so that it can be opened.
