@@ -37,14 +37,6 @@ pub enum Health {
     Ok,
 }
 
-impl Health {
-    /// Returns whether the cluster counts as healthy. A full one does: it serves reads, and the deletes that free space.
-    #[must_use]
-    pub const fn is_healthy(self) -> bool {
-        matches!(self, Self::Ok | Self::Full)
-    }
-}
-
 /// The verdict on restarting a node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Restart {
@@ -218,6 +210,15 @@ impl<'a> Cluster<'a> {
     #[must_use]
     pub fn keeps_up(&self, id: u64, index: u64) -> bool {
         self.is_replicating(id) && self.member(id).is_some_and(|member| member.lacks(index) == 0)
+    }
+
+    /// Returns whether the cluster counts as healthy. One at its quota does, since it works as configured: it serves reads, and
+    /// the deletes that free space. Full disks are a fault.
+    #[must_use]
+    pub fn is_working(&self) -> bool {
+        let has_space = self.leader().is_some_and(|(leader, _term)| leader.reports_no_fault())
+            && self.has_quorum_of(Member::reports_no_fault);
+        self.health() == Health::Ok || self.health() == Health::Full && has_space
     }
 
     /// Returns the condition of the cluster.

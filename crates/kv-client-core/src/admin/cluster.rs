@@ -72,7 +72,8 @@ pub struct ClusterStatus {
     /// The cluster's id, 32 hexadecimal digits; `None` if no node responded.
     pub cluster_id: Option<String>,
     /// True if the cluster has a leader and a quorum, is not stalled, diverged or partly restored, and a quorum has
-    /// intact data. A full cluster counts as healthy: it serves reads, and the deletes that free space.
+    /// intact data. A cluster at its quota counts as healthy: it serves reads, and the deletes that free space. One whose disks
+    /// are full does not.
     pub healthy: bool,
     /// All known members, by id, followed by endpoints that could not be matched to a member.
     pub nodes: Vec<NodeReport>,
@@ -471,7 +472,7 @@ fn merge(survey: &Survey) -> ClusterStatus {
         level_possible,
         level_blocked,
     };
-    status.healthy = status.health().is_healthy();
+    status.healthy = status.rules().is_working();
     status
 }
 
@@ -543,8 +544,8 @@ mod tests {
             ([Stalled, Ok, Ok, Ok], (Health::Stalled, false, None)),
             ([Ok, Stalled, Stalled, Ok], (Health::Stalled, false, None)),
             ([Ok, Stalled, Ok, Ok], (Health::Ok, true, Some(0))),
-            ([Full; 4], (Health::Full, true, Some(0))),
-            ([Ok, Full, Full, Ok], (Health::Full, true, Some(0))),
+            ([Full; 4], (Health::Full, false, Some(0))),
+            ([Ok, Full, Full, Ok], (Health::Full, false, Some(0))),
         ] {
             let nodes = (1..).zip(storages).map(|(id, storage)| {
                 let role = if id == 1 { Role::Leader } else { Role::Follower };
