@@ -134,7 +134,8 @@ pub(crate) fn cancel_reason(status: &Status) -> String {
 /// Translates a native error into its etcd equivalent.
 pub(crate) fn status_of(native: &Fault) -> Status {
     match native {
-        Fault::NotLeader { .. } | Fault::NoLeader { .. } => no_leader(),
+        // Clients take this error to another node.
+        Fault::NotLeader { .. } | Fault::NoLeader { .. } | Fault::Recovering { .. } => no_leader(),
         Fault::Overloaded { .. } => error(Code::ResourceExhausted, "too many requests"),
         Fault::ResponseLost { revision, reason, .. } => {
             response_lost(&format!("applied at revision {revision}, but {reason}"))

@@ -350,7 +350,7 @@ impl Error {
             Fault::ShuttingDown { .. } => {
                 (ErrorKind::Unavailable, "ask another node, or wait until this one is back", None)
             }
-            Fault::Storage { .. } => {
+            Fault::Storage { .. } | Fault::Recovering { .. } => {
                 (ErrorKind::Storage, "see the node's log and the alarms in kvctl status", None)
             }
             Fault::ChangeRefused { .. } => (

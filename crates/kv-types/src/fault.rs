@@ -122,6 +122,10 @@ pub enum Fault {
         size: u64,
         limit: u64,
     },
+    /// The node serves no read until it has recovered its data from the others. No effect.
+    Recovering {
+        node: u64,
+    },
 }
 
 impl Fault {

@@ -153,6 +153,11 @@ fn image_of_an_earlier_start_does_not_vote_until_it_has_recovered() {
         fleet.wait_for_start(1, 2, 2);
         fleet.lose_acknowledgement(mode);
         fleet.wait_for_log(2, ROLLED_BACK);
+        wait_for("an error that sends etcd's clients to another node", || {
+            let read = fleet.http(2, "/v3/kv/range", r#"{"key":"aw==","serializable":true}"#);
+            assert!(!read.contains("corrupt cluster"), "{read}");
+            read.contains("etcdserver: no leader").then_some(())
+        });
         fleet.assert_write_survives(mode);
         fleet.wait_for_log(2, "all lost data has been recovered");
         fleet.kill(0);

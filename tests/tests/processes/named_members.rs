@@ -122,7 +122,7 @@ impl Fleet {
     }
 
     /// Calls etcd's JSON gateway, or a probe if there is no `body`. Returns the whole response.
-    fn http(&self, at: u16, path: &str, body: &str) -> String {
+    pub(crate) fn http(&self, at: u16, path: &str, body: &str) -> String {
         let mut stream = wait_for("the client port", || TcpStream::connect(self.client(at)).ok());
         let (method, length) = (if body.is_empty() { "GET" } else { "POST" }, body.len());
         let headers =

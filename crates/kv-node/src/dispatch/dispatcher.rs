@@ -134,8 +134,7 @@ impl Dispatcher {
                 Err(Fault::NoLeader { node })
             }
             Consistency::Stale { .. } if !self.consensus.is_recovered() => {
-                let reason = "it is recovering its data from the other nodes".to_owned();
-                Err(Fault::Storage { node, reason })
+                Err(Fault::Recovering { node })
             }
             Consistency::Stale { max_age_ms: Some(limit) }
                 if age.get().is_none_or(|age| age > Duration::from_millis(limit)) =>

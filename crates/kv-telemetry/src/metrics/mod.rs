@@ -338,7 +338,7 @@ impl Outcome {
                 | Fault::LeaseNotFound { .. }
                 | Fault::Unsupported { .. } => Self::Refused,
                 Fault::ShuttingDown { .. } => Self::Stopping,
-                Fault::Storage { .. } => Self::Storage,
+                Fault::Storage { .. } | Fault::Recovering { .. } => Self::Storage,
                 Fault::DiskFull { .. } | Fault::QuotaExceeded { .. } => Self::NoSpace,
             },
         }

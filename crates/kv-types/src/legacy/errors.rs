@@ -67,6 +67,10 @@ impl From<Fault> for WireError {
             Fault::ResponseExceedsMemory { node, size, limit } => {
                 too_large(node, size, limit, CLIENT_MEMORY)
             }
+            Fault::Recovering { node } => {
+                let reason = "it is recovering its data from the other nodes".to_owned();
+                Self::Storage { node, reason }
+            }
             Fault::DiskFull { node, free, needed } => Self::NoSpace { node, free, needed },
             // A full disk always needs some space.
             Fault::QuotaExceeded { node } => Self::NoSpace { node, free: 0, needed: 0 },

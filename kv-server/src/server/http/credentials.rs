@@ -139,6 +139,7 @@ pub(crate) fn error_response(ctx: &RequestContext, error: &Fault) -> HttpRespons
         | Fault::TooStale { .. }
         | Fault::ShuttingDown { .. }
         | Fault::Storage { .. }
+        | Fault::Recovering { .. }
         | Fault::ChangeRefused { .. }
         | Fault::DiskFull { .. }
         | Fault::QuotaExceeded { .. }
