@@ -29,7 +29,7 @@ const LONG_FILES: [(&str, usize); 1] = [
 ];
 
 /// The workspace's crates from the bottom up, each with those that it may depend on. Dev-dependencies are exempt.
-const ARROWS: [(&str, &[&str]); 26] = [
+const ARROWS: [(&str, &[&str]); 27] = [
     ("raft-core", &[]),
     ("crates/lsm-table", &[]),
     ("lsm-store", &["lsm-table"]),
@@ -89,13 +89,17 @@ const ARROWS: [(&str, &[&str]); 26] = [
         &["etcd-wire", "kv-net", "kv-node", "kv-state", "kv-types", "raft-core"],
     ),
     (
+        "crates/kv-console",
+        &["kv-kubernetes", "kv-net", "kv-node", "kv-state", "kv-types", "raft-core"],
+    ),
+    (
         "kv-server",
         &[
             "etcd-gateway",
             "etcd-wire",
             "kv-client-core",
             "kv-config",
-            "kv-kubernetes",
+            "kv-console",
             "kv-net",
             "kv-node",
             "kv-replica",

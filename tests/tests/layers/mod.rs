@@ -119,11 +119,8 @@ fn cycle_check_finds_nested_imports_and_cycles() {
 
 #[test]
 fn front_ends_use_only_the_service() {
-    let front_ends = [
-        "crates/etcd-gateway/src",
-        "kv-server/src/server/native.rs",
-        "kv-server/src/server/http/console",
-    ];
+    let front_ends =
+        ["crates/etcd-gateway/src", "kv-server/src/server/native.rs", "crates/kv-console/src"];
     let mut files = rust_files();
     files.retain(|file| front_ends.iter().any(|it| file.starts_with(root().join(it))));
     let mut paths: Vec<_> =

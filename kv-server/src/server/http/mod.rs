@@ -2,19 +2,19 @@
 //!
 //! The first bytes of a connection distinguish HTTP from the native protocol, so both share the client port.
 
-mod console;
-mod credentials;
 mod origins;
 mod probes;
 
 use std::sync::{Arc, OnceLock};
 
-use bytes::Bytes;
 use futures::{FutureExt as _, future::BoxFuture};
-use http_body_util::Full;
 use hyper::{
     Method, Request, Response, StatusCode,
-    header::{ACCEPT, ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS},
+    header::{ACCEPT, ALLOW, HeaderValue},
+};
+use kv_console::{
+    Console,
+    credentials::{self, authenticate, error_response},
 };
 use kv_net::{IncomingBody, Io, is_grpc};
 use kv_node::{
@@ -25,11 +25,7 @@ use kv_telemetry::plaintext::{Plain, PlainText, RemoteEnd};
 use tokio::sync::Notify;
 
 use crate::server::{
-    http::{
-        console::Console,
-        credentials::{authenticate, error_response},
-        origins::Screened,
-    },
+    http::origins::Screened,
     net::http_connection::{self, HttpOptions},
 };
 
@@ -37,9 +33,7 @@ use crate::server::{
 use etcd_gateway::{Body, Connection, Gateway};
 
 pub(crate) use self::probes::etcd_health;
-
-pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
-pub(crate) const JSON: &str = "application/json";
+pub(crate) use kv_console::response::{HttpResponse, JSON, TEXT, reply};
 
 /// Returns whether the first bytes of a connection are HTTP, whose methods are uppercase. A native `Hello` starts with
 /// its length, which is at most 4,096.
@@ -147,9 +141,7 @@ impl Trust {
 }
 
 #[cfg(not(feature = "etcd"))]
-type Body = Full<Bytes>;
-
-pub(crate) type HttpResponse = Response<Full<Bytes>>;
+type Body = http_body_util::Full<bytes::Bytes>;
 
 impl HttpService {
     pub(crate) fn new(node: &Node) -> Self {
@@ -237,7 +229,7 @@ impl HttpService {
             match request.uri().path() {
                 "/login" => return credentials::log_in(&self.service, conn, request).await,
                 "/logout" => {
-                    return match console::refuse_other_origin(&request) {
+                    return match kv_console::refuse_other_origin(&request) {
                         Some(refused) => refused,
                         None => credentials::log_out(&self.service, conn, request.headers()).await,
                     };
@@ -245,7 +237,7 @@ impl HttpService {
                 _ => {}
             }
         }
-        if !console::is_edit(&request)
+        if !kv_console::is_edit(&request)
             && let Some(refused) = refuse_method(request.method())
         {
             return refused;
@@ -344,20 +336,6 @@ fn not_found(more: &str) -> HttpResponse {
     let paths =
         format!("not found; there are {more}/livez, /readyz, /health, /version and /metrics\n");
     reply(StatusCode::NOT_FOUND, TEXT, paths)
-}
-
-pub(crate) fn reply(
-    status: StatusCode,
-    content_type: &'static str,
-    body: impl Into<Bytes>,
-) -> HttpResponse {
-    let mut response = Response::new(Full::new(body.into()));
-    *response.status_mut() = status;
-    let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
-    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    response
 }
 
 #[cfg(test)]

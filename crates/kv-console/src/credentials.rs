@@ -13,14 +13,17 @@ use kv_node::service::{ConnInfo, Protocol, RequestContext, Service};
 use kv_types::{Fault, Login};
 use serde::Deserialize;
 
-use crate::server::http::{HttpResponse, JSON, TEXT, reply};
+use crate::response::{HttpResponse, JSON, TEXT, reply};
 
 const COOKIE_NAME: &str = "kv-token";
 /// The maximum size of the body of a login request.
 const LOGIN_BYTES_MAX: usize = 4 << 10;
 
 /// Authenticates a request, or returns the response that refuses it.
-pub(crate) async fn authenticate(
+///
+/// # Errors
+/// The credentials are refused.
+pub async fn authenticate(
     service: &Service,
     conn: &Arc<ConnInfo>,
     headers: &HeaderMap,
@@ -33,7 +36,7 @@ pub(crate) async fn authenticate(
 }
 
 /// Handles the console's login form: `{"user":…,"secret":…}`.
-pub(crate) async fn log_in(
+pub async fn log_in(
     service: &Service,
     conn: &Arc<ConnInfo>,
     request: Request<IncomingBody>,
@@ -58,7 +61,7 @@ pub(crate) async fn log_in(
 }
 
 /// Ends the login, and clears its cookie. The cookie stays if the token does, so that the user can try again.
-pub(crate) async fn log_out(
+pub async fn log_out(
     service: &Arc<Service>,
     conn: &Arc<ConnInfo>,
     headers: &HeaderMap,
@@ -87,7 +90,7 @@ fn set_cookie(conn: &ConnInfo, token: Option<&str>) -> HttpResponse {
 }
 
 /// Returns the credentials in the headers of a request.
-pub(crate) fn from_headers(headers: &HeaderMap) -> Option<Login> {
+pub fn from_headers(headers: &HeaderMap) -> Option<Login> {
     let token = |token: &str| Login { token: token.to_owned(), ..Login::default() };
     if let Some(header) =
         headers.get(AUTHORIZATION).or_else(|| headers.get("grpc-metadata-authorization"))
@@ -117,7 +120,7 @@ pub(crate) fn from_headers(headers: &HeaderMap) -> Option<Login> {
 }
 
 /// Returns the response to a failed request.
-pub(crate) fn error_response(ctx: &RequestContext, error: &Fault) -> HttpResponse {
+pub fn error_response(ctx: &RequestContext, error: &Fault) -> HttpResponse {
     let status = match error {
         Fault::LoginRefused { retry_after_ms: 0, .. } => StatusCode::UNAUTHORIZED,
         Fault::LoginRefused { .. } => StatusCode::TOO_MANY_REQUESTS,

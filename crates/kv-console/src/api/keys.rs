@@ -13,7 +13,7 @@ use super::{
     base64, lease_id, preview,
     store::{Cursor, Store},
 };
-use crate::server::http::console::query::Query;
+use crate::query::Query;
 
 /// The number of entries in a page of the tree.
 const ENTRIES_MAX: usize = 100;

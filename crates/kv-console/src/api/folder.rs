@@ -11,7 +11,7 @@ use super::{
     base64,
     store::{Cursor, Store, unexpected_response},
 };
-use crate::server::http::console::query::Query;
+use crate::query::Query;
 
 /// The number of folders that are listed, and that are measured at most.
 const LISTED_MAX: usize = 100;

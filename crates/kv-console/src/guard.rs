@@ -11,7 +11,7 @@ use hyper::{
 };
 use kv_node::service::NodeView;
 
-use crate::server::http::{HttpResponse, TEXT, reply};
+use crate::response::{HttpResponse, TEXT, reply};
 
 /// Allows only the console's own files, forbids framing, and makes the browser reject strings in HTML sinks.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -40,7 +40,7 @@ pub(super) fn refuse_host<B>(view: &NodeView, request: &Request<B>) -> Option<Ht
 }
 
 /// Refuses a request that a page of another origin has started.
-pub(crate) fn refuse_other_origin<B>(request: &Request<B>) -> Option<HttpResponse> {
+pub fn refuse_other_origin<B>(request: &Request<B>) -> Option<HttpResponse> {
     let reason = "cross-origin request refused: open the console at the address that this request was sent to\n";
     (initiator(request) == Initiator::OtherOrigin)
         .then(|| reply(StatusCode::FORBIDDEN, TEXT, reason))

@@ -12,7 +12,7 @@ use kv_types::{
 use serde_json::{Value, json};
 
 use super::{base64, store::Store};
-use crate::server::http::console::query::Query;
+use crate::query::Query;
 
 const KEYS_MAX: usize = 1_000;
 const BYTES_MAX: usize = 4 << 20;

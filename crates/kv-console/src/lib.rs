@@ -1,15 +1,19 @@
 //! The web console, which every node serves at `/`.
 //!
 //! The page in `web/` is plain HTML, CSS and ES modules, compiled into the program. It shows the cluster from
-//! [`overview`], and reads and edits keys through [`api`]. [`guard`] keeps other websites out.
+//! `overview`, and reads and edits keys through `api`. `guard` keeps other websites out.
+//!
+//! This crate is internal, and its API may change in any release.
 
 mod api;
 mod assets;
 mod body;
+pub mod credentials;
 mod guard;
 mod legacy;
 mod overview;
 mod query;
+pub mod response;
 
 use std::sync::Arc;
 
@@ -21,28 +25,29 @@ use kv_types::Fault;
 use serde::Serialize;
 
 use self::{overview::Overview, query::Query};
-use crate::server::http::{
-    HttpResponse, TEXT,
+use crate::{
     credentials::{authenticate, error_response},
-    reply,
+    response::{HttpResponse, TEXT, reply},
 };
 
-pub(super) use self::{api::is_edit, guard::refuse_other_origin};
+pub use self::{api::is_edit, guard::refuse_other_origin};
 
 /// The routes of the web console.
 #[derive(Debug)]
-pub(crate) struct Console {
+pub struct Console {
     service: Arc<Service>,
     overview: Overview,
 }
 
 impl Console {
-    pub(crate) fn new(service: Arc<Service>, connector: Arc<dyn Connector>) -> Self {
+    /// Creates the console of a node, which reaches its peers through `connector`.
+    #[must_use]
+    pub fn new(service: Arc<Service>, connector: Arc<dyn Connector>) -> Self {
         Self { overview: Overview::new(Arc::clone(&service), connector), service }
     }
 
     /// Handles a request, or returns `None` if its path is not one of the console.
-    pub(crate) async fn handle(
+    pub async fn handle(
         &self,
         request: Request<IncomingBody>,
         conn: &Arc<ConnInfo>,

@@ -2,7 +2,7 @@
 
 use hyper::StatusCode;
 
-use crate::server::http::{HttpResponse, reply};
+use crate::response::{HttpResponse, reply};
 
 /// Pairs the path of each file in `web/` with its content.
 macro_rules! files {

@@ -10,7 +10,7 @@ use super::{
     describe_change, kind,
     store::{Store, unexpected_response},
 };
-use crate::server::http::console::query::Query;
+use crate::query::Query;
 
 /// The number of revisions in a page.
 const REVISIONS_MAX: usize = 25;

@@ -23,10 +23,10 @@ use super::{
     store::{Store, unexpected_response},
     undo,
 };
-use crate::server::http::{
-    HttpResponse, JSON, TEXT,
-    console::{guard, query::Query},
-    reply,
+use crate::{
+    guard,
+    query::Query,
+    response::{HttpResponse, JSON, TEXT, reply},
 };
 
 /// A stalled upload must not hold its memory forever.

@@ -10,7 +10,7 @@ use super::{
     describe_change,
     store::{Store, unexpected_response},
 };
-use crate::server::http::console::query::Query;
+use crate::query::Query;
 
 /// Below the idle timeout of common proxies.
 const WAIT_MS: u32 = 20_000;

@@ -5,7 +5,7 @@ use kv_node::service::{Charge, RequestContext, Service, overloaded};
 use kv_types::Fault;
 use serde::Serialize;
 
-use crate::server::http::{HttpResponse, JSON, TEXT, reply};
+use crate::response::{HttpResponse, JSON, TEXT, reply};
 
 /// Encodes the response to a read. It is rejected if `memory` does not cover it, and no more is free.
 pub(super) fn json_response(

@@ -12,7 +12,7 @@ use super::{
     base64, lease_id, preview,
     store::{Store, unexpected_response},
 };
-use crate::server::http::console::query::Query;
+use crate::query::Query;
 
 /// The number of leases in a page, and of keys that are listed for each.
 const LEASES_MAX: usize = 100;

@@ -26,11 +26,11 @@ use kv_types::{Change, Fault, KeyValue, Permission};
 use serde_json::{Value, json};
 
 use self::store::Store;
-use crate::server::http::{
-    HttpResponse, TEXT,
-    console::{body::json_response, query::Query},
+use crate::{
+    body::json_response,
     credentials::error_response,
-    reply,
+    query::Query,
+    response::{HttpResponse, TEXT, reply},
 };
 
 /// The prefix of all paths.
@@ -41,7 +41,7 @@ const STALE_ROUTES: [&str; 9] =
     ["tree", "count", "keys", "search", "key", "history", "changes", "space", "export"];
 
 /// Returns whether a request changes keys.
-pub(crate) fn is_edit<B>(request: &Request<B>) -> bool {
+pub fn is_edit<B>(request: &Request<B>) -> bool {
     matches!(
         (request.method(), request.uri().path()),
         (&Method::PUT | &Method::DELETE, "/api/key")
