@@ -29,7 +29,7 @@ const LONG_FILES: [(&str, usize); 1] = [
 ];
 
 /// The workspace's crates from the bottom up, each with those that it may depend on. Dev-dependencies are exempt.
-const ARROWS: [(&str, &[&str]); 27] = [
+const ARROWS: [(&str, &[&str]); 28] = [
     ("raft-core", &[]),
     ("crates/lsm-table", &[]),
     ("lsm-store", &["lsm-table"]),
@@ -66,6 +66,10 @@ const ARROWS: [(&str, &[&str]); 27] = [
         &["kv-net", "kv-replica", "kv-state", "kv-types", "kv-units", "raft-core", "raft-rpc"],
     ),
     (
+        "crates/kv-settings",
+        &["kv-config", "kv-net", "kv-replica", "kv-state", "kv-types", "kv-units", "raft-core"],
+    ),
+    (
         "crates/kv-telemetry",
         &["kv-config", "kv-net", "kv-replica", "kv-state", "kv-types", "kv-units", "raft-core"],
     ),
@@ -100,6 +104,7 @@ const ARROWS: [(&str, &[&str]); 27] = [
             "kv-client-core",
             "kv-config",
             "kv-console",
+            "kv-settings",
             "kv-net",
             "kv-node",
             "kv-replica",

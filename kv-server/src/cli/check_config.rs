@@ -9,12 +9,10 @@ use arc_swap::ArcSwap;
 use clap::ArgMatches;
 use kv_node::cluster::tls::NodeTls;
 use kv_replica::refuse_etcd_directory;
+use kv_settings::configure::{Configured, configure};
 use lsm_store::vfs::RealVfs;
 
-use super::{
-    configure::{Configured, configure, report},
-    etcd, exit, output,
-};
+use super::{etcd, exit, output};
 use crate::config::{ConfigError, Missing, Origin, Resolved, variables::Variables};
 
 /// Checks the file on its own. A missing required setting is only a note, since a flag or variable may supply it.
@@ -41,7 +39,7 @@ pub(super) fn run(matches: &ArgMatches) -> exit::Code {
             exit::DONE
         }
         Err(errors) => {
-            report(&errors);
+            output::report(&errors);
             exit::USAGE
         }
     }

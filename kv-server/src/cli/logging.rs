@@ -7,20 +7,11 @@ use std::{
     panic, process,
 };
 
-use tracing_subscriber::EnvFilter;
 
 use super::output;
 use crate::config::{LogConfig, LogFormat};
 
-/// Parses a log filter.
-///
-/// # Errors
-/// Returns a message if the filter is invalid.
-pub(super) fn filter(text: &str) -> Result<EnvFilter, String> {
-    EnvFilter::builder().parse(text).map_err(|error| {
-        format!("invalid log filter `{text}`: expected one such as `info` or `kv_server=debug,tarpc=warn` ({error})")
-    })
-}
+pub(super) use kv_settings::configure::log_filter as filter;
 
 /// A callback that replaces the log filter.
 pub(super) type ChangeFilter = Box<dyn Fn(&str) -> Result<(), String> + Send>;

@@ -19,7 +19,6 @@
 
 mod args;
 mod check_config;
-mod configure;
 mod dev;
 mod etcd;
 pub mod exit;

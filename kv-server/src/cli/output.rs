@@ -10,6 +10,7 @@ use std::{
 };
 
 use super::line_queue::LineQueue;
+use crate::config::ConfigError;
 
 /// The longest wait for a message to be written. Waiting keeps the two streams in order on a terminal.
 const MESSAGE_TIMEOUT: Duration = Duration::from_millis(100);
@@ -53,6 +54,13 @@ pub(super) fn out(line: &str) {
 /// Writes a line for people.
 pub(super) fn narrate(line: &str) {
     write_line(&STDERR, io::stderr(), line);
+}
+
+/// Prints one error per line.
+pub(super) fn report(errors: &[ConfigError]) {
+    for error in errors {
+        narrate(&format!("error: {error}"));
+    }
 }
 
 fn write_line(queue: &OnceLock<Arc<LineQueue>>, mut stream: impl Write, line: &str) {

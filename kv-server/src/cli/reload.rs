@@ -3,11 +3,13 @@
 
 use std::{env, path::PathBuf};
 
-use super::{
+use kv_settings::{
     configure::{Configured, configure},
-    logging::ChangeFilter,
+    needing_restart,
 };
-use crate::config::{Given, Missing, OperationsConfig, ServerConfig, needing_restart, variables};
+
+use super::logging::ChangeFilter;
+use crate::config::{Given, Missing, OperationsConfig, ServerConfig, variables};
 
 /// The state needed to reload the configuration.
 pub(super) struct Reload {

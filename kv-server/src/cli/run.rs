@@ -16,12 +16,12 @@ use std::{
 use clap::ArgMatches;
 use kv_node::discovery::EtcdSource;
 use kv_replica::{Halted, OpenError, Progress, ReplicaFailure, fd_budget};
+use kv_settings::configure::{Configured, configure};
 use parking_lot::Mutex;
 use tokio::{runtime, sync::oneshot};
 
 use super::{
     args::settings_from_flags,
-    configure::{Configured, configure, report},
     exit,
     logging::{self, ChangeFilter},
     output,
@@ -44,7 +44,7 @@ pub(super) fn run(matches: &ArgMatches) -> exit::Code {
     let (variables, flags) = (variables::read(env::vars_os()), settings_from_flags(matches));
     let configured = configure(file.as_deref(), variables, flags.clone(), Missing::Refused);
     let process = configured.map_err(|errors| {
-        report(&errors);
+        output::report(&errors);
         exit::USAGE
     });
     match process.and_then(Process::prepare) {

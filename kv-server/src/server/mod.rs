@@ -30,7 +30,6 @@ use self::listen::sockets::Sockets;
 use crate::config::{OperationsConfig, ServerConfig};
 
 #[cfg(feature = "cli")]
-pub(crate) use self::net::http_connection::HEADER_TARGET;
 pub(crate) use self::start::keep_private;
 pub use self::{error::StartError, listen::sockets::Listeners};
 pub(crate) use kv_node::control::Control;

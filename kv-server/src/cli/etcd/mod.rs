@@ -25,10 +25,9 @@ use self::{
     log_outputs::LogOutputs,
     translation::{Translated, Translation},
 };
-use super::{
-    configure::{Configured, configure, report},
-    exit, output, run,
-};
+use kv_settings::configure::{Configured, configure};
+
+use super::{exit, output, run};
 use crate::config::{ConfigError, Missing, variables};
 
 type Environment = [(OsString, OsString)];
@@ -61,7 +60,7 @@ pub(super) fn run(arguments: Vec<OsString>) -> exit::Code {
         Ok(Invocation::Version) => return print(help::version()),
         Ok(Invocation::Run(flags)) => flags,
         Err(error) => {
-            report(&[error]);
+            output::report(&[error]);
             return exit::USAGE;
         }
     };
@@ -73,7 +72,7 @@ pub(super) fn run(arguments: Vec<OsString>) -> exit::Code {
     match plan {
         Ok((outputs, plan)) => super::with_detached_output(outputs, || start(plan)),
         Err(errors) => {
-            report(&errors);
+            output::report(&errors);
             exit::REFUSED
         }
     }

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use kv_settings::HEADER_TARGET;
 use kv_state::limits::{OPERATIONS_MAX, VALUE_BYTES_MAX};
 
 use super::translation::Translation;
-use crate::{config::units::show_duration, server::HEADER_TARGET};
+use crate::config::units::show_duration;
 
 /// etcd's quota if none is given.
 const QUOTA_BYTES: i64 = 2 << 30;

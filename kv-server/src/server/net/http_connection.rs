@@ -18,6 +18,7 @@ use hyper::{
 use hyper_util::rt::{TokioIo, TokioTimer};
 use kv_config::listen::ListenConfig;
 use kv_net::{IncomingBody, Io, Turns, gather};
+use kv_settings::HEADER_TARGET;
 use tokio::time::timeout;
 
 use crate::server::net::{authority, bdp_pings, http2_streams::Streams, prefixed_io::replay};
@@ -37,9 +38,6 @@ const CONNECTION_WINDOW: u32 = 64 * STREAM_WINDOW;
 pub(crate) const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time that a closing connection gets to finish its requests in flight.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(8);
-
-/// The log target of the headers of HTTP/2 requests.
-pub(crate) const HEADER_TARGET: &str = "http2";
 
 /// The limits of a connection.
 #[derive(Clone, Copy, Debug)]

@@ -15,13 +15,18 @@
 //! * [`variables`]: the environment. Only an exact name is a setting.
 //! * `given`: raw values and their origins.
 //! * `resolve`: precedence, and constraints between settings.
+//! * `configure`: all of this, for a program.
 //!
 //! Invariants
 //! 1. Each setting's flag, variable and key are defined only in [`setting::SETTINGS`].
 //! 2. Reading a configuration never stops at the first error.
 //! 3. Nothing here reads the process's environment or the clock; the binary passes them in.
+//!
+//! This crate is internal: only the items that `kv-server` re-exports are stable.
 
 pub mod cluster;
+#[cfg(feature = "program")]
+pub mod configure;
 pub mod file;
 mod given;
 mod listeners;
@@ -36,7 +41,6 @@ pub mod units;
 pub mod variables;
 
 pub use given::{ConfigError, Given, Origin};
-pub(crate) use kv_config::operations::LiveOperations;
 pub use kv_config::{
     listen::{ListenAddress, ListenConfig, ListenSocket, Scheme},
     members::{AfterRemoval, ClusterState, MembersConfig},
@@ -45,8 +49,8 @@ pub use kv_config::{
     tls::PeerVerify,
 };
 pub use kv_replica::{HistoryConfig, StorageSettings};
-pub use log::{DEFAULT_LOG_FILTER, LogConfig, LogFormat};
+pub use log::{DEFAULT_LOG_FILTER, HEADER_TARGET, LogConfig, LogFormat};
+pub use resolve::needing_restart;
 pub use resolve::{Missing, Resolved, from_variables, resolve, resolve_all};
-pub(crate) use resolve::{needing_restart, resolve_for};
 
 pub use kv_state::limits::Limits;

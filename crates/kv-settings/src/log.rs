@@ -6,6 +6,8 @@ use super::Origin;
 
 /// The default log filter. It restricts `tarpc`, whose info-level span for each call costs more than the call.
 pub const DEFAULT_LOG_FILTER: &str = "info,tarpc=warn";
+/// The log target of the headers of HTTP/2 requests.
+pub const HEADER_TARGET: &str = "http2";
 
 /// The format of log output.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -252,7 +252,7 @@ mod tests {
 
     /// Returns the path of a page of the manual.
     fn page(name: &str) -> PathBuf {
-        PathBuf::from(format!("{}/../docs/{name}", env!("CARGO_MANIFEST_DIR")))
+        PathBuf::from(format!("{}/../../docs/{name}", env!("CARGO_MANIFEST_DIR")))
     }
 
     /// Formats a setting as a row of the reference.

@@ -10,7 +10,7 @@ use kv_state::{
 };
 
 use super::Setting;
-use crate::config::{
+use crate::{
     ListenAddress, LogFormat, cluster, members, tls,
     units::{parse_duration, parse_size, show_duration, show_size},
 };

@@ -2,27 +2,31 @@
 
 use std::{fs, io, path::Path};
 
-use super::{logging, output};
-use crate::config::{
-    self, ConfigError, Given, LogConfig, MembersConfig, Missing, OperationsConfig, Resolved,
+use tracing_subscriber::EnvFilter;
+
+use crate::{
+    ConfigError, Given, LogConfig, MembersConfig, Missing, OperationsConfig, Resolved,
     variables::{UnknownVariable, Variables},
 };
 
 /// A merged and validated configuration.
-pub(super) struct Configured {
-    pub(super) resolved: Resolved,
-    pub(super) operations: OperationsConfig,
+#[derive(Debug)]
+pub struct Configured {
+    /// The settings that a node starts from.
+    pub resolved: Resolved,
+    /// Those that are not part of the released structs.
+    pub operations: OperationsConfig,
     /// The raw settings that it was built from.
-    pub(super) given: Vec<Given>,
+    pub given: Vec<Given>,
     /// Variables that have the prefix of settings but match none.
-    pub(super) unknown: Vec<UnknownVariable>,
+    pub unknown: Vec<UnknownVariable>,
 }
 
 /// Reads the file, then merges and validates all sources.
 ///
 /// # Errors
 /// Returns every error found.
-pub(super) fn configure(
+pub fn configure(
     file: Option<&Path>,
     variables: Variables,
     flags: Vec<Given>,
@@ -36,7 +40,7 @@ pub(super) fn configure(
     given.extend(variables.given);
     errors.extend(variables.errors);
     given.extend(flags);
-    match config::resolve_for(kv_config::sizing::Sizing::detect(), given.clone(), missing) {
+    match crate::resolve::resolve_for(kv_config::sizing::Sizing::detect(), given.clone(), missing) {
         Ok((resolved, mut operations)) => {
             name_after_host(
                 &mut operations.members,
@@ -61,18 +65,11 @@ fn name_after_host(members: &mut MembersConfig, host: &str) {
     }
 }
 
-/// Prints one error per line.
-pub(super) fn report(errors: &[ConfigError]) {
-    for error in errors {
-        output::narrate(&format!("error: {error}"));
-    }
-}
-
 /// Returns the settings and errors in a file. An unreadable file yields a single error.
 fn read_file(path: &Path) -> (Vec<Given>, Vec<ConfigError>) {
     match fs::read_to_string(path) {
         Ok(text) => {
-            let file = config::file::parse(path, &text);
+            let file = crate::file::parse(path, &text);
             (file.given, file.errors)
         }
         Err(error) => {
@@ -87,9 +84,19 @@ fn read_file(path: &Path) -> (Vec<Given>, Vec<ConfigError>) {
     }
 }
 
+/// Parses a log filter.
+///
+/// # Errors
+/// Returns the message for an invalid one.
+pub fn log_filter(text: &str) -> Result<EnvFilter, String> {
+    EnvFilter::builder().parse(text).map_err(|error| {
+        format!("invalid log filter `{text}`: expected one such as `info` or `kv_server=debug,tarpc=warn` ({error})")
+    })
+}
+
 /// Validates the log filter, which only the logger can parse.
 fn check_filter(log: &LogConfig) -> Option<ConfigError> {
-    let message = logging::filter(&log.filter).err()?;
+    let message = log_filter(&log.filter).err()?;
     Some(ConfigError { origin: log.filter_origin.clone(), message })
 }
 

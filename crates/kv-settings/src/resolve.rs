@@ -125,7 +125,8 @@ pub(crate) fn resolve_for(
 }
 
 /// Returns the settings that differ between two configurations and require a restart.
-pub(crate) fn needing_restart(before: &[Given], after: &[Given]) -> Vec<&'static Setting> {
+#[must_use]
+pub fn needing_restart(before: &[Given], after: &[Given]) -> Vec<&'static Setting> {
     let draft = |given: &[Given]| {
         let mut draft = Draft::default();
         for Given { setting, text, .. } in given {
