@@ -29,7 +29,7 @@ const LONG_FILES: [(&str, usize); 1] = [
 ];
 
 /// The workspace's crates from the bottom up, each with those that it may depend on. Dev-dependencies are exempt.
-const ARROWS: [(&str, &[&str]); 28] = [
+const ARROWS: [(&str, &[&str]); 29] = [
     ("raft-core", &[]),
     ("crates/lsm-table", &[]),
     ("lsm-store", &["lsm-table"]),
@@ -97,10 +97,27 @@ const ARROWS: [(&str, &[&str]); 28] = [
         &["kv-kubernetes", "kv-net", "kv-node", "kv-state", "kv-types", "raft-core"],
     ),
     (
+        "crates/etcd-compat",
+        &[
+            "etcd-wire",
+            "kv-client-core",
+            "kv-config",
+            "kv-net",
+            "kv-node",
+            "kv-replica",
+            "kv-settings",
+            "kv-state",
+            "kv-types",
+            "kv-units",
+            "lsm-store",
+            "raft-core",
+        ],
+    ),
+    (
         "kv-server",
         &[
+            "etcd-compat",
             "etcd-gateway",
-            "etcd-wire",
             "kv-client-core",
             "kv-config",
             "kv-console",

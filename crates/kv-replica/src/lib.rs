@@ -71,7 +71,7 @@ pub use startup::{
     in_place::{finish_recovery_in_place, recover_in_place},
     open::{OpenError, OpenOptions, Parts, StartReport, open, open_repairable, open_with},
     rebuild::condemn_store,
-    recover::{RecoverError, Recovery, recover, recover_at},
+    recover::{RecoverError, Recovery, describe_recovery, recover, recover_at},
     retire::{FinalState, Retiring},
     salvage::recover_readable,
     seed::{SEED_VERSION, SeedOptions, Survey, seed},

@@ -25,7 +25,7 @@ pub(super) fn command() -> Command {
         .subcommand(Command::new("etcd").about(
             "Run one node with etcd's flags; the default if the program is invoked as `etcd`",
         ))
-        .subcommand(super::etcd::migrate::command())
+        .subcommand(etcd_compat::migrate::command())
         .subcommand(dev_command())
         .subcommand(recover_command())
         .subcommand(

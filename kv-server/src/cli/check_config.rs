@@ -12,7 +12,7 @@ use kv_replica::refuse_etcd_directory;
 use kv_settings::configure::{Configured, configure};
 use lsm_store::vfs::RealVfs;
 
-use super::{etcd, exit, output};
+use super::{exit, output};
 use crate::config::{ConfigError, Missing, Origin, Resolved, variables::Variables};
 
 /// Checks the file on its own. A missing required setting is only a note, since a flag or variable may supply it.
@@ -46,10 +46,11 @@ pub(super) fn run(matches: &ArgMatches) -> exit::Code {
 }
 
 fn check(path: &Path) -> Result<Resolved, Vec<ConfigError>> {
-    if let Some(checked) = etcd::check_file(path) {
-        let (configured, has_all_files) = checked.map_err(by_line)?;
-        let error = has_all_files.then(|| check_tls(&configured)).flatten();
-        return error.map_or(Ok(configured.resolved), |error| Err(vec![error]));
+    if let Some(checked) = etcd_compat::plan_file(path) {
+        let plan = checked.map_err(by_line)?;
+        plan.warnings.iter().for_each(|text| output::narrate(&format!("warning: {text}")));
+        let error = plan.has_all_files().then(|| check_tls(&plan.configured)).flatten();
+        return error.map_or(Ok(plan.configured.resolved), |error| Err(vec![error]));
     }
     let checked = configure(Some(path), Variables::default(), Vec::new(), Missing::Allowed);
     let configured = checked.map_err(by_line)?;

@@ -7,7 +7,6 @@ use std::{
     panic, process,
 };
 
-
 use super::output;
 use crate::config::{LogConfig, LogFormat};
 

@@ -6,7 +6,7 @@
 //!
 //! * `args`: the command line, generated from the settings table
 //! * `run`: runs one node until it is stopped
-//! * `etcd`: translates etcd's flags for `run`, and moves data from and to etcd
+//! * `etcd`: runs one node from etcd's flags
 //! * `recover`: creates a new cluster from one node's data after the majority is lost
 //! * `check_config`: validates a configuration file
 //! * `dev`: runs a local cluster as child processes
@@ -60,7 +60,8 @@ pub fn main() -> ExitCode {
         Some(("run", matches)) => with_detached_output(io::stderr(), || run::run(matches)),
         Some(("dev", matches)) => with_detached_output(io::stderr(), || dev::run(matches)),
         Some(("recover", matches)) => recover::run(matches),
-        Some(("migrate", matches)) => etcd::migrate::run(matches),
+        Some(("migrate", matches)) if etcd_compat::migrate::run(matches) => exit::DONE,
+        Some(("migrate", _)) => exit::REFUSED,
         Some(("check-config", matches)) => check_config::run(matches),
         Some(("man-pages", matches)) => write_man_pages(matches),
         Some(_) | None => exit::USAGE,

@@ -9,7 +9,9 @@ use std::{
 
 use clap::ArgMatches;
 use kv_client_core::join_command;
-use kv_replica::{OpenError, RecoverError, Recovery, recover_at, recover_readable};
+use kv_replica::{
+    OpenError, RecoverError, Recovery, describe_recovery, recover_at, recover_readable,
+};
 use kv_state::damage::name_keys;
 use lsm_store::vfs::{RealVfs, Vfs};
 
@@ -51,7 +53,7 @@ pub(super) fn run(matches: &ArgMatches) -> exit::Code {
             to.display()
         ));
     }
-    output::narrate(&describe(&recovery));
+    output::narrate(&describe_recovery(&recovery));
     for range in lost.chunks(1) {
         let keys = name_keys(range);
         output::narrate(&format!(
@@ -67,22 +69,6 @@ pub(super) fn run(matches: &ArgMatches) -> exit::Code {
         "start the node with this command, then add new nodes: kvctl members add PEER_ADDR/CLIENT_ADDR",
     );
     exit::DONE
-}
-
-pub(super) fn describe(recovery: &Recovery) -> String {
-    let Recovery { last, uncertain, revision, was_whole, .. } = recovery;
-    let mut text = format!(
-        "recovered all data up to revision {revision}: the log ends in term {} at index {}",
-        last.term, last.index
-    );
-    if *uncertain > 0 {
-        text +=
-            &format!("; its last {uncertain} entries may not have been committed, and are kept");
-    }
-    if !was_whole {
-        text.push_str("; this node had lost data before, so another one may have more");
-    }
-    text
 }
 
 fn start_command(recovery: &Recovery, dir: &Path) -> Result<String, shlex::QuoteError> {

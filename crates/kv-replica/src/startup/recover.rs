@@ -72,6 +72,24 @@ pub struct Recovery {
     pub was_whole: bool,
 }
 
+/// Describes a recovery for the operator.
+#[must_use]
+pub fn describe_recovery(recovery: &Recovery) -> String {
+    let Recovery { last, uncertain, revision, was_whole, .. } = recovery;
+    let mut text = format!(
+        "recovered all data up to revision {revision}: the log ends in term {} at index {}",
+        last.term, last.index
+    );
+    if *uncertain > 0 {
+        text +=
+            &format!("; its last {uncertain} entries may not have been committed, and are kept");
+    }
+    if !was_whole {
+        text.push_str("; this node had lost data before, so another one may have more");
+    }
+    text
+}
+
 /// An error from [`recover`]. The old directory is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {

@@ -5,9 +5,10 @@ use std::{
     env,
     ffi::OsString,
     fmt::Display,
-    fs::{self, File},
+    fs::{self, File, Permissions},
     io,
     net::UdpSocket,
+    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, Instant},
@@ -24,6 +25,7 @@ use etcd_wire::{
 use kv_config::listen::{ListenConfig, ListenSocket};
 use kv_node::cluster::tls::NodeTls;
 use kv_replica::{Assignment, Progress, StorageConfig, check_name, main_address};
+use kv_settings::{OperationsConfig, ServerConfig};
 use kv_state::identity::IDENTITY_FILE;
 use kv_types::ChangeLog as _;
 use kv_units::{counted, replace_controls};
@@ -35,17 +37,11 @@ use super::{
     manifest::Container,
 };
 use crate::{
-    cli::{
-        etcd::{
-            Plan,
-            flags::{Flags, Invocation},
-            plan,
-            restore::{START_OVER, occupied_names, source::Contents},
-            tls::SelfSigned,
-        },
-        exit, output,
-    },
-    config::{OperationsConfig, ServerConfig},
+    Plan,
+    flags::{Flags, Invocation},
+    output, plan,
+    restore::{START_OVER, occupied_names, source::Contents},
+    tls::SelfSigned,
 };
 
 /// The findings, which are printed as they are made.
@@ -63,7 +59,7 @@ fn megabytes(bytes: u64) -> String {
     format!("{} MB", bytes.div_ceil(1_000_000))
 }
 
-pub(super) fn run(matches: &ArgMatches) -> exit::Code {
+pub(super) fn run(matches: &ArgMatches) -> bool {
     let mut report = Report::default();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let rehearsed =
@@ -73,10 +69,10 @@ pub(super) fn run(matches: &ArgMatches) -> exit::Code {
     }
     if report.problems == 0 {
         output::out("this member is ready for the swap");
-        return exit::DONE;
+        return true;
     }
     output::out(&format!("this member is not ready: {}", counted(report.problems, "problem")));
-    exit::REFUSED
+    false
 }
 
 impl Report {
@@ -137,8 +133,8 @@ impl Report {
         let own = members.iter().find(|it| Some(it.id) == own_id);
         self.certificates(settings, &plan.self_signed, own.filter(|_| members.len() > 1))?;
 
-        let scratch = tempfile::tempdir()?;
-        crate::server::keep_private(scratch.path())?;
+        let scratch =
+            tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir()?;
         let snapshot = etcd.snapshot(scratch.path()).await.map_err(advise)?;
         let Some(conversion) = self.data(snapshot, scratch.path(), config)? else { return Ok(()) };
         self.space(tree_bytes(scratch.path())?, config, settings.quota_bytes);

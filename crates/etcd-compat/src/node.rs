@@ -6,7 +6,7 @@ use kv_settings::HEADER_TARGET;
 use kv_state::limits::{OPERATIONS_MAX, VALUE_BYTES_MAX};
 
 use super::translation::Translation;
-use crate::config::units::show_duration;
+use kv_settings::units::show_duration;
 
 /// etcd's quota if none is given.
 const QUOTA_BYTES: i64 = 2 << 30;

@@ -38,10 +38,9 @@ use lsm_store::{
 };
 use raft_core::{Attributes, NodeId};
 
-use crate::cli::{
-    etcd::restore::{self, IMPORT_FILES, fence, force},
-    exit, output,
-    run::refuse,
+use crate::{
+    output,
+    restore::{self, IMPORT_FILES, fence, force},
 };
 
 /// The directory that receives the node's files. It exists from step 1 until the end of step 3.
@@ -50,13 +49,14 @@ const RETIRING_DIR: &str = "retiring";
 const RESULT_FILE: &str = "RESULT";
 const NEW_DATABASE: &str = "member/snap/db.new";
 
-pub(super) fn run(matches: &ArgMatches) -> exit::Code {
+pub(super) fn run(matches: &ArgMatches) -> bool {
     let path = |name| matches.get_one::<PathBuf>(name).cloned();
-    let Some(dir) = path("data-dir") else { return exit::USAGE };
-    match migrate(&dir, &path("wal-dir").unwrap_or_else(|| dir.join("member/wal"))) {
-        Ok(()) => exit::DONE,
-        Err(error) => refuse(&format!("cannot prepare {} for etcd: {error}", dir.display())),
+    let Some(dir) = path("data-dir") else { return false };
+    let migrated = migrate(&dir, &path("wal-dir").unwrap_or_else(|| dir.join("member/wal")));
+    if let Err(error) = &migrated {
+        output::narrate(&format!("error: cannot prepare {} for etcd: {error}", dir.display()));
     }
+    migrated.is_ok()
 }
 
 fn migrate(dir: &Path, wal_dir: &Path) -> io::Result<()> {

@@ -23,7 +23,9 @@ use lsm_store::{
 };
 
 use super::record::{Record, Stamp};
-use crate::config::ServerConfig;
+use kv_settings::ServerConfig;
+
+const LOG_TARGET: &str = "kv_server::cli::etcd::restore::source";
 
 /// Keys in messages are truncated to this length.
 const KEY_BYTES_SHOWN: usize = 100;
@@ -129,7 +131,7 @@ impl EtcdSource for Source {
 
     fn convert(&self, assignment: &Assignment, progress: &Progress) -> io::Result<()> {
         let import = EtcdImport { stage: ImportStage::Agreed, ..self.database.import.clone() };
-        tracing::info!(revision = import.revision, "importing etcd's database");
+        tracing::info!(target: LOG_TARGET, revision = import.revision, "importing etcd's database");
         let dir = &self.config.data_dir;
         Record { import, stamp: self.stamp, end_index: 0 }.write(dir)?;
         self.contents.convert(dir, &self.config, assignment, progress)

@@ -11,14 +11,15 @@ use std::{
     time::UNIX_EPOCH,
 };
 
-use kv_replica::recover_in_place;
+use kv_replica::{describe_recovery, recover_in_place};
 use lsm_store::{
     small_file,
     vfs::{RealVfs, Vfs, create_dir_durable},
 };
 
 use super::record::remove;
-use crate::cli::recover::describe;
+
+const LOG_TARGET: &str = "kv_server::cli::etcd::restore::force";
 
 pub(crate) const MARKER: &str = "FORCED";
 
@@ -29,7 +30,7 @@ pub(super) fn apply(dir: &Path, is_forced: bool, is_formatted: bool) -> io::Resu
         return remove(dir, MARKER);
     }
     if is_formatted && marker.try_exists()? {
-        tracing::warn!(
+        tracing::warn!(target: LOG_TARGET,
             "ignoring --force-new-cluster, which has already taken effect: remove the flag; to force a new cluster again, \
              delete {}",
             marker.display()
@@ -40,8 +41,8 @@ pub(super) fn apply(dir: &Path, is_forced: bool, is_formatted: bool) -> io::Resu
         let vfs: Arc<dyn Vfs> = Arc::new(RealVfs);
         let now = UNIX_EPOCH.elapsed().unwrap_or_default();
         let recovery = recover_in_place(&vfs, dir, RandomState::new().hash_one(0), now);
-        let recovery = describe(&recovery.map_err(io::Error::other)?);
-        tracing::warn!("forced a new cluster with this node as its only member; {recovery}");
+        let recovery = describe_recovery(&recovery.map_err(io::Error::other)?);
+        tracing::warn!(target: LOG_TARGET, "forced a new cluster with this node as its only member; {recovery}");
     }
     create_dir_durable(&RealVfs, dir)?;
     small_file::replace(&RealVfs, &marker, b"").map_err(io::Error::other)

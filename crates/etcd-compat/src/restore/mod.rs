@@ -16,16 +16,23 @@ pub(super) mod source;
 use std::{
     collections::BTreeMap,
     fs, io,
+    net::SocketAddr,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
 
 use etcd_wire::member::{DATABASE_PATH, Member, MemberDirectory};
+use futures::future::BoxFuture;
 use kv_client_core::Client;
 use kv_config::members::{ClusterState, MembersConfig};
-use kv_node::discovery::{EtcdDatabase, EtcdOrigin, EtcdSource};
+use kv_net::Connector;
+use kv_node::{
+    discovery::{EtcdDatabase, EtcdOrigin, EtcdSource},
+    service::Service,
+};
 use kv_replica::{IMPORTED_FILE, IMPORTING_FILE, NODE_DATA, finish_recovery_in_place};
+use kv_settings::{OperationsConfig, ServerConfig};
 use kv_state::identity::IDENTITY_FILE;
 use kv_types::{EtcdImport, ImportStage};
 use lsm_store::vfs::RealVfs;
@@ -36,10 +43,8 @@ use self::{
     source::{Contents, Source},
 };
 use super::translation::Translation;
-use crate::{
-    config::{OperationsConfig, ServerConfig},
-    server::Server,
-};
+
+const LOG_TARGET: &str = "kv_server::cli::etcd::restore";
 
 /// The timeout of each command of an import.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
@@ -51,7 +56,7 @@ pub(super) const START_OVER: &str = "stop all members, move everything but membe
 
 /// The flags that concern existing data.
 #[derive(Clone, Debug)]
-pub(super) struct Restore {
+pub struct Restore {
     pub(super) is_forced: bool,
     /// Where etcd kept its log. This store keeps its own in the data directory.
     pub(super) wal_dir: Option<PathBuf>,
@@ -75,7 +80,10 @@ impl Restore {
     }
 
     /// Examines the data directory before the node starts, and adapts the settings to it. Returns the database to import.
-    pub(super) fn prepare(
+    ///
+    /// # Errors
+    /// The directory is in a state that the node must not start from.
+    pub fn prepare(
         &self,
         config: &ServerConfig,
         settings: &mut OperationsConfig,
@@ -130,13 +138,16 @@ impl Restore {
             return Err(io::Error::other(problem));
         }
         let (revision, hash) = (contents.survey.revision, contents.survey.hash.clone());
-        tracing::info!(
+        tracing::info!(target: LOG_TARGET,
             revision,
             hash,
             auth = contents.backend.access.backup.enabled,
             "found etcd's database"
         );
-        contents.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
+        contents
+            .warnings()
+            .iter()
+            .for_each(|warning| tracing::warn!(target: LOG_TARGET, "{warning}"));
         let import = EtcdImport { revision, hash, stage: ImportStage::Comparing };
         remove(dir, IMPORTED_FILE)?;
         Record { import: import.clone(), stamp, end_index: 0 }.write(dir)?;
@@ -190,25 +201,30 @@ impl Restore {
         Ok(ids)
     }
 
-    /// Starts the task that opens the node to clients.
-    pub(super) fn attach(dir: &Path, server: &Server) {
-        let (service, dir) = (Arc::clone(server.service()), dir.to_owned());
+    /// Returns the task that opens the node to clients. It reaches the node through `connector`, at `address`.
+    pub fn finish(
+        dir: PathBuf,
+        service: Arc<Service>,
+        address: SocketAddr,
+        connector: Arc<dyn Connector>,
+    ) -> BoxFuture<'static, ()> {
         if service.view().settings().etcd_import.is_none() {
-            return server
-                .spawn(async move { importer::admit_once_replicated(&service, dir).await });
+            return Box::pin(async move { importer::admit_once_replicated(&service, dir).await });
         }
         let kv = Client::builder()
-            .endpoints([server.client_addr().to_string()])
-            .connector(server.in_process())
+            .endpoints([address.to_string()])
+            .connector(connector)
             .discover(false)
             .timeout(COMMAND_TIMEOUT)
             .attempt_timeout(COMMAND_TIMEOUT);
-        server.spawn(async move {
+        Box::pin(async move {
             match kv.connect_lazily() {
                 Ok(kv) => Importer { service, kv, dir }.run().await,
-                Err(error) => tracing::error!(%error, "cannot import etcd's database"),
+                Err(error) => {
+                    tracing::error!(target: LOG_TARGET, %error, "cannot import etcd's database")
+                }
             }
-        });
+        })
     }
 }
 

@@ -23,7 +23,7 @@ use kv_net::{
 use kv_units::Endpoint;
 use tokio::{net::lookup_host, time::timeout};
 
-use crate::config::TlsConfig;
+use kv_settings::TlsConfig;
 
 const ETCD_PORT: u16 = 2379;
 /// The time for which a member may be silent.

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, ffi::OsString};
 
 use super::table::{FLAGS, Flag, Kind};
-use crate::config::{ConfigError, Origin, setting::nearest};
+use kv_settings::{ConfigError, Origin, setting::nearest};
 
 /// The value of a flag, and its source.
 #[derive(Clone, Debug)]
@@ -16,7 +16,7 @@ pub(super) struct Value {
 
 /// The flags that were given, by name.
 #[derive(Debug, Default)]
-pub(super) struct Flags {
+pub struct Flags {
     pub(super) values: BTreeMap<&'static str, Value>,
     /// Variables and file keys that match no flag. etcd accepts them, and images define many of their own.
     pub(super) unknown: Vec<String>,
@@ -26,17 +26,21 @@ pub(super) struct Flags {
 
 /// The action that a command line selects.
 #[derive(Debug)]
-pub(super) enum Invocation {
+pub enum Invocation {
+    /// Print the flags.
     Help,
+    /// Print the version.
     Version,
+    /// Run a node.
     Run(Flags),
 }
 
 impl Flags {
     /// Parses the arguments. A flag has one or two dashes, and its value follows `=` or, except for a switch, a space.
-    pub(super) fn parse(
-        arguments: impl IntoIterator<Item = OsString>,
-    ) -> Result<Invocation, ConfigError> {
+    ///
+    /// # Errors
+    /// The command line is malformed.
+    pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Invocation, ConfigError> {
         let error = |message| ConfigError { origin: None, message };
         let mut arguments = arguments.into_iter().map(|argument| {
             argument.into_string().map_err(|argument| error(format!("{argument:?} is not UTF-8")))

@@ -6,7 +6,7 @@ use super::{
     table::{FLAGS, Kind, Treatment},
     *,
 };
-use crate::config::{ListenAddress, OperationsConfig, ServerConfig};
+use kv_settings::{ListenAddress, OperationsConfig, ServerConfig};
 
 fn try_plan(arguments: &str, variables: &[(&str, &str)]) -> Result<Plan, String> {
     let arguments = arguments.split_whitespace().map(OsString::from);
@@ -212,7 +212,7 @@ fn check_recognizes_the_format_of_a_file() {
         ("kv.toml", "[node", None),
     ] {
         fs::write(dir.path().join(name), text).unwrap();
-        assert_eq!(check_file(&dir.path().join(name)).map(|it| it.is_ok()), is_valid, "{name}");
+        assert_eq!(plan_file(&dir.path().join(name)).map(|it| it.is_ok()), is_valid, "{name}");
     }
 }
 

@@ -9,13 +9,13 @@ use std::{ffi::OsString, path::PathBuf};
 
 use clap::{Arg, ArgMatches, Command, value_parser};
 
-use crate::cli::exit;
-
 fn path(name: &'static str, value_name: &'static str, help: &'static str) -> Arg {
     Arg::new(name).long(name).value_name(value_name).value_parser(value_parser!(PathBuf)).help(help)
 }
 
-pub(crate) fn command() -> Command {
+/// Returns the definition of the command line.
+#[must_use]
+pub fn command() -> Command {
     let endpoints = "Client URLs of etcd [default: the member's --advertise-client-urls]";
     let check = Command::new("check")
         .about("Rehearse the swap of one etcd member while it still serves")
@@ -51,10 +51,12 @@ pub(crate) fn command() -> Command {
         .subcommands([check, back])
 }
 
-pub(crate) fn run(matches: &ArgMatches) -> exit::Code {
+/// Runs the command. Returns whether it has succeeded, and has printed the reason otherwise.
+#[must_use]
+pub fn run(matches: &ArgMatches) -> bool {
     match matches.subcommand() {
         Some(("check", matches)) => check::run(matches),
         Some(("back", matches)) => back::run(matches),
-        Some(_) | None => exit::USAGE,
+        Some(_) | None => false,
     }
 }

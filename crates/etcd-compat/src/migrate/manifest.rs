@@ -4,7 +4,7 @@ use std::{ffi::OsString, path::Path, time::Duration};
 
 use yaml_rust2::{Event, Yaml, YamlLoader, parser::Parser};
 
-use crate::cli::etcd::file;
+use crate::file;
 
 /// The way in which a member is started.
 #[derive(PartialEq, Eq, Debug)]

@@ -31,6 +31,8 @@ use super::{
     source::restore_access,
 };
 
+const LOG_TARGET: &str = "kv_server::cli::etcd::restore::importer";
+
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const LEVEL_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -69,7 +71,7 @@ pub(super) async fn admit_once_replicated(service: &Service, dir: PathBuf) {
         None => fence::set(&dir),
     });
     if let Err(error) = fenced.await.map_err(io::Error::other).flatten() {
-        tracing::warn!(%error, "cannot keep etcd from starting on this data directory");
+        tracing::warn!(target: LOG_TARGET, %error, "cannot keep etcd from starting on this data directory");
     }
 }
 
@@ -100,7 +102,7 @@ impl Importer {
         while let Err(error) = self.advance().await {
             let activity = format!("unable to import etcd's database, and retrying: {error}");
             gate.close(&activity);
-            tracing::error!("{activity}");
+            tracing::error!(target: LOG_TARGET, "{activity}");
             sleep(RETRY_INTERVAL).await;
         }
         gate.open();
@@ -119,7 +121,7 @@ impl Importer {
                 Some(_) | None => Ok(()),
             });
             if let Err(error) = fenced.await {
-                tracing::warn!(%error, "etcd could start on the outdated member/: move it aside");
+                tracing::warn!(target: LOG_TARGET, %error, "etcd could start on the outdated member/: move it aside");
             }
         } else {
             view.client_gate().close("importing etcd's database");
@@ -136,7 +138,7 @@ impl Importer {
             }
             let done = record.clone();
             self.on_disk(move |dir| done.write(&dir)).await?;
-            tracing::info!(revision = view.applied().revision, "imported etcd's database");
+            tracing::info!(target: LOG_TARGET, revision = view.applied().revision, "imported etcd's database");
         }
         // After a restart, the state may be behind the record.
         while view.applied().index.0 < record.end_index {
@@ -183,7 +185,7 @@ impl Importer {
         let mut roles = view.roles();
         if record.import.stage == ImportStage::Comparing {
             if !is_converted(record) {
-                tracing::warn!(
+                tracing::warn!(target: LOG_TARGET,
                     "an earlier release began this import; if no member completes it, {START_OVER}"
                 );
             }
@@ -214,7 +216,7 @@ impl Importer {
             && let Some(None | Some(ImportStage::Comparing)) = stage_of(&self.service, leader).await
             && let Err(error) = self.kv.cluster().transfer_leadership(Some(view.id().get())).await
         {
-            tracing::info!(%error, "cannot take over from a leader without etcd's database; retrying");
+            tracing::info!(target: LOG_TARGET, %error, "cannot take over from a leader without etcd's database; retrying");
         }
     }
 
@@ -230,7 +232,7 @@ impl Importer {
         let backend = self.on_disk(open).await?;
         if !is_converted(record) {
             let after = self.service.view().applied().revision;
-            tracing::info!(after, revision = record.import.revision, "importing etcd's database");
+            tracing::info!(target: LOG_TARGET, after, revision = record.import.revision, "importing etcd's database");
             let access = backend.access.backup.clone();
             return Ok(import_once(&self.kv, Arc::new(backend), access).await?);
         }

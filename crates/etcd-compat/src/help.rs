@@ -19,7 +19,8 @@ docs/etcd.md lists the differences from etcd.
 ";
 
 /// Returns the version. Scripts parse its first line.
-pub(super) fn version() -> String {
+#[must_use]
+pub fn version() -> String {
     format!(
         "etcd Version: {ETCD_VERSION}\nkv-server Version: {RELEASE}\nOS/Arch: {}/{}",
         consts::OS,
@@ -28,7 +29,8 @@ pub(super) fn version() -> String {
 }
 
 /// Returns the help. Test harnesses search it for lines that start with a flag.
-pub(super) fn help() -> String {
+#[must_use]
+pub fn help() -> String {
     let mut help = USAGE.to_owned();
     let mut section = |title: &str, is_listed: fn(Treatment) -> bool| {
         // Writing into a string cannot fail.

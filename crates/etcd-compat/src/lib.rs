@@ -1,7 +1,10 @@
-//! `kv-server etcd`: runs a node from etcd's flags, variables or configuration file.
+//! Takes the place of an etcd member: its flags, variables or configuration file, and its data directory.
 //!
-//! This is only a translation: the result is a list of ordinary settings, and `run` starts the node from them. A flag
+//! This is only a translation: the result is a list of ordinary settings, from which `kv-server` starts the node. A flag
 //! that no translation reads is refused unless the table lists it as harmless, so no restriction is ever ignored.
+//! [`Restore`] imports etcd's data, and [`migrate`] rehearses that, and prepares the way back.
+//!
+//! This crate is internal, and its API may change in any release.
 
 mod auth;
 mod file;
@@ -9,8 +12,9 @@ mod flags;
 mod help;
 mod log_outputs;
 mod members;
-pub(super) mod migrate;
+pub mod migrate;
 mod node;
+mod output;
 mod restore;
 mod table;
 #[cfg(test)]
@@ -18,104 +22,76 @@ mod tests;
 mod tls;
 mod translation;
 
-use std::{env, ffi::OsString, fs, path::Path};
+use std::{ffi::OsString, fs, io::Write, path::Path};
 
-use self::{
+use kv_settings::{
+    ConfigError, Missing,
+    configure::{Configured, configure},
+    variables,
+};
+
+pub use self::{
     flags::{Flags, Invocation},
+    help::{help, version},
+    restore::Restore,
+};
+use self::{
     log_outputs::LogOutputs,
     translation::{Translated, Translation},
 };
-use kv_settings::configure::{Configured, configure};
 
-use super::{exit, output, run};
-use crate::config::{ConfigError, Missing, variables};
-
-type Environment = [(OsString, OsString)];
+/// The variables of the process.
+pub type Environment = [(OsString, OsString)];
 
 /// A validated configuration, and the flags that are not settings.
-struct Plan {
-    configured: Configured,
-    restore: restore::Restore,
+#[derive(Debug)]
+pub struct Plan {
+    /// The settings.
+    pub configured: Configured,
+    /// What to do with existing data.
+    pub restore: Restore,
+    /// The flags that have no effect here.
+    pub ignored: Vec<&'static str>,
+    /// The flags that have another effect than in etcd, each with a description.
+    pub warnings: Vec<String>,
     log_outputs: String,
     self_signed: Vec<tls::SelfSigned>,
-    ignored: Vec<&'static str>,
-    warnings: Vec<String>,
 }
 
-/// Returns the arguments for this command, if the program is named `etcd` or its first argument is.
-pub(super) fn arguments() -> Option<Vec<OsString>> {
-    let mut arguments = env::args_os();
-    let is_named = Path::new(&arguments.next()?).file_name()? == "etcd";
-    (is_named || arguments.next()? == "etcd").then(|| arguments.collect())
-}
+impl Plan {
+    /// Returns whether all TLS files are expected to exist before the first start.
+    #[must_use]
+    pub fn has_all_files(&self) -> bool {
+        self.self_signed.is_empty()
+    }
 
-/// Runs the node. As with etcd, the exit code is 2 for a malformed command line and 1 for an invalid configuration.
-pub(super) fn run(arguments: Vec<OsString>) -> exit::Code {
-    let print = |text: String| {
-        output::out(&text);
-        exit::DONE
-    };
-    let flags = match Flags::parse(arguments) {
-        Ok(Invocation::Help) => return print(help::help()),
-        Ok(Invocation::Version) => return print(help::version()),
-        Ok(Invocation::Run(flags)) => flags,
-        Err(error) => {
-            output::report(&[error]);
-            return exit::USAGE;
-        }
-    };
-    let plan = plan(flags, &env::vars_os().collect::<Vec<_>>()).and_then(|plan| {
-        let created = plan.self_signed.iter().try_for_each(tls::SelfSigned::create);
-        let outputs = created.and_then(|()| LogOutputs::open(&plan.log_outputs));
-        Ok((outputs.map_err(|message| vec![ConfigError { origin: None, message }])?, plan))
-    });
-    match plan {
-        Ok((outputs, plan)) => super::with_detached_output(outputs, || start(plan)),
-        Err(errors) => {
-            output::report(&errors);
-            exit::REFUSED
-        }
+    /// Creates the self-signed certificates, and opens the outputs of the log.
+    ///
+    /// # Errors
+    /// A file cannot be written.
+    pub fn create_files(&self) -> Result<impl Write + Send + use<>, ConfigError> {
+        let created = self.self_signed.iter().try_for_each(tls::SelfSigned::create);
+        let outputs = created.and_then(|()| LogOutputs::open(&self.log_outputs));
+        outputs.map_err(|message| ConfigError { origin: None, message })
     }
 }
 
-fn start(Plan { configured, restore, ignored, warnings, .. }: Plan) -> exit::Code {
-    let mut process = match run::Process::prepare(configured) {
-        Ok(process) => process,
-        Err(code) => return code,
-    };
-    if !ignored.is_empty() {
-        tracing::info!(flags = ignored.join(", "), "these flags of etcd have no effect here");
-    }
-    for warning in warnings {
-        tracing::warn!("{warning}");
-    }
-    let dir = process.settings.0.data_dir.clone();
-    process.etcd = match restore.prepare(&process.settings.0, &mut process.settings.1) {
-        Ok(source) => source,
-        Err(error) => {
-            return run::refuse(&format!("cannot use data directory {}: {error}", dir.display()));
-        }
-    };
-    process.serve(None, false, &|server| restore::Restore::attach(&dir, server))
-}
-
-/// Validates a configuration file if it is in etcd's format, and prints its warnings. Also returns whether all TLS files are
-/// expected to exist before the first start.
-pub(super) fn check_file(path: &Path) -> Option<Result<(Configured, bool), Vec<ConfigError>>> {
+/// Like [`plan`], for a configuration file. Returns `None` unless it is in etcd's format.
+#[must_use]
+pub fn plan_file(path: &Path) -> Option<Result<Plan, Vec<ConfigError>>> {
     let (flags, extension) = (file::read(path), path.extension().unwrap_or_default());
     let is_etcd = ["yaml", "yml", "json"].iter().any(|it| extension.eq_ignore_ascii_case(it))
         || flags.as_ref().is_ok_and(|it| !it.values.is_empty());
     // `run` reads TOML from a file of any name.
     let is_toml = || fs::read_to_string(path).is_ok_and(|it| it.parse::<toml::Table>().is_ok());
-    (is_etcd && !is_toml()).then(|| {
-        let plan = plan(flags.map_err(|error| vec![error])?, &[])?;
-        plan.warnings.iter().for_each(|text| output::narrate(&format!("warning: {text}")));
-        Ok((plan.configured, plan.self_signed.is_empty()))
-    })
+    (is_etcd && !is_toml()).then(|| plan(flags.map_err(|error| vec![error])?, &[]))
 }
 
 /// Merges etcd's sources, translates them, and validates the result.
-fn plan(flags: Flags, environment: &Environment) -> Result<Plan, Vec<ConfigError>> {
+///
+/// # Errors
+/// Returns every invalid flag.
+pub fn plan(flags: Flags, environment: &Environment) -> Result<Plan, Vec<ConfigError>> {
     let mut to = Translation::new(merge(flags, environment).map_err(|error| vec![error])?);
     node::translate(&mut to);
     node::translate_log(&mut to, variable(environment, "GODEBUG").unwrap_or_default());
@@ -123,7 +99,7 @@ fn plan(flags: Flags, environment: &Environment) -> Result<Plan, Vec<ConfigError
     auth::translate(&mut to);
     let data_dir = node::data_dir(&mut to);
     let self_signed = tls::translate(&mut to, Path::new(&data_dir));
-    let restore = restore::Restore::translate(&mut to, Path::new(&data_dir));
+    let restore = Restore::translate(&mut to, Path::new(&data_dir));
     let log_outputs = to.text("log-outputs");
     let Translated { defaults, given, ignored, warnings, errors } = to.finish();
     if !errors.is_empty() {

@@ -193,7 +193,7 @@ mod tests {
     use kv_config::tls::PeerVerify;
     use kv_net::Port;
 
-    use crate::cli::etcd::tests::{assert_refused, configs};
+    use crate::tests::{assert_refused, configs};
 
     const PEER: &str = "--peer-cert-file p.crt --peer-key-file p.key --peer-trusted-ca-file ca.crt";
 
