@@ -29,7 +29,7 @@ const LONG_FILES: [(&str, usize); 1] = [
 ];
 
 /// The workspace's crates from the bottom up, each with those that it may depend on. Dev-dependencies are exempt.
-const ARROWS: [(&str, &[&str]); 29] = [
+const ARROWS: [(&str, &[&str]); 30] = [
     ("raft-core", &[]),
     ("crates/lsm-table", &[]),
     ("lsm-store", &["lsm-table"]),
@@ -89,12 +89,26 @@ const ARROWS: [(&str, &[&str]); 29] = [
         ],
     ),
     (
+        "crates/kv-service",
+        &[
+            "kv-config",
+            "kv-net",
+            "kv-node",
+            "kv-replica",
+            "kv-state",
+            "kv-telemetry",
+            "kv-types",
+            "raft-core",
+            "raft-rpc",
+        ],
+    ),
+    (
         "crates/etcd-gateway",
-        &["etcd-wire", "kv-net", "kv-node", "kv-state", "kv-types", "raft-core"],
+        &["etcd-wire", "kv-net", "kv-service", "kv-state", "kv-types", "raft-core"],
     ),
     (
         "crates/kv-console",
-        &["kv-kubernetes", "kv-net", "kv-node", "kv-state", "kv-types", "raft-core"],
+        &["kv-kubernetes", "kv-net", "kv-service", "kv-state", "kv-types", "raft-core"],
     ),
     (
         "crates/etcd-compat",
@@ -105,6 +119,7 @@ const ARROWS: [(&str, &[&str]); 29] = [
             "kv-net",
             "kv-node",
             "kv-replica",
+            "kv-service",
             "kv-settings",
             "kv-state",
             "kv-types",
@@ -121,6 +136,7 @@ const ARROWS: [(&str, &[&str]); 29] = [
             "kv-client-core",
             "kv-config",
             "kv-console",
+            "kv-service",
             "kv-settings",
             "kv-net",
             "kv-node",
@@ -394,7 +410,7 @@ fn only_the_legacy_module_knows_tags_and_borrowed_bits() {
     let conventions =
         ["needed: 0", "needed: needed @", "waits for memory:", "\"answer\"", "1 << 31"];
     let parsers = ["starts_with(", "contains(", "strip_prefix(", "split_once("];
-    let layers = "kv-types raft-rpc kv-state kv-replica kv-node etcd-gateway kv-client-core";
+    let layers = "kv-types raft-rpc kv-state kv-replica kv-node kv-service etcd-gateway kv-console kv-client-core";
     let is_checked = |name: &str| {
         layers.split(' ').any(|layer| name.contains(&format!("{layer}/src/")))
             && !name.contains("/legacy/")

@@ -2,7 +2,7 @@
 
 use std::{env::consts, fmt::Write as _};
 
-use kv_node::service::ETCD_VERSION;
+use kv_service::ETCD_VERSION;
 use kv_state::level::RELEASE;
 
 use super::table::{FLAGS, Treatment};

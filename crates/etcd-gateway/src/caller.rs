@@ -9,7 +9,7 @@ use std::{
 };
 
 use futures::{Stream, StreamExt as _, stream};
-use kv_node::service::{Account, Charge, NodeView, Op, Operation, RequestContext, Service};
+use kv_service::{Account, Charge, NodeView, Op, Operation, RequestContext, Service};
 use kv_state::{access::Need, jobs::Applied};
 use kv_types::{
     Consistency, Fault, GetRequest, Outcome, Request, Response, Success, WriteOperation,
@@ -103,7 +103,8 @@ impl Caller {
     ) -> GrpcResult<(u64, bool, Response)> {
         let op = self.op(Request::Write(WriteRequest { tag: None, operation }));
         let result = self.service().call_in_full(&self.ctx, op).await;
-        match result.map_err(|error| self.status(&error))?.0 {
+        let (success, _memory) = result.map_err(|error| self.status(&error))?;
+        match success {
             Success::AtRevision { response, revision, has_effect } => {
                 Ok((revision, has_effect, response))
             }

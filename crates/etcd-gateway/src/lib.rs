@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 use hyper::{Request, Response};
 use kv_net::{IncomingBody, is_grpc};
-use kv_node::service::{Protocol, RpcMetrics, Service};
+use kv_service::{Protocol, RpcMetrics, Service};
 use kv_types::Login;
 use tonic::{Code, Status};
 

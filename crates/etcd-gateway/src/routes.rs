@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::{FutureExt as _, future::BoxFuture};
 use hyper::{Request, Response};
 use kv_net::IncomingBody;
-use kv_node::service::Operation;
+use kv_service::Operation;
 use tonic::{Status, body::Body};
 
 use crate::{

@@ -1,7 +1,7 @@
 //! JSON responses that count against the memory budget until they have been sent.
 
 use hyper::StatusCode;
-use kv_node::service::{Charge, RequestContext, Service, overloaded};
+use kv_service::{Charge, RequestContext, Service, overloaded};
 use kv_types::Fault;
 use serde::Serialize;
 

@@ -9,7 +9,7 @@ use hyper::{
     header::{AUTHORIZATION, CONTENT_TYPE, COOKIE, HeaderValue, SET_COOKIE},
 };
 use kv_net::IncomingBody;
-use kv_node::service::{ConnInfo, Protocol, RequestContext, Service};
+use kv_service::{ConnInfo, Protocol, RequestContext, Service};
 use kv_types::{Fault, Login};
 use serde::Deserialize;
 

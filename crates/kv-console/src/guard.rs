@@ -9,7 +9,7 @@ use hyper::{
     HeaderMap, Request, StatusCode,
     header::{CONTENT_SECURITY_POLICY, HOST, HeaderValue, ORIGIN, REFERRER_POLICY},
 };
-use kv_node::service::NodeView;
+use kv_service::NodeView;
 
 use crate::response::{HttpResponse, TEXT, reply};
 

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use kv_node::service::{Op, RequestContext, Service};
+use kv_service::{Op, RequestContext, Service};
 use kv_types::{
     Consistency, Fault, KeyRange, KeyValue, Projection, RangeRequest, Request, Response,
     WatchRequest,

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use hyper::{Request, StatusCode};
 use kv_net::{Connector, IncomingBody};
-use kv_node::service::{Charge, ConnInfo, Operation, RequestContext, Service};
+use kv_service::{Charge, ConnInfo, Operation, RequestContext, Service};
 use kv_state::access::Need;
 use kv_types::Fault;
 use serde::Serialize;

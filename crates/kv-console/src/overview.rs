@@ -20,7 +20,7 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use kv_net::Connector;
-use kv_node::service::{NodeSummary, Service};
+use kv_service::{NodeSummary, Service};
 use kv_types::{
     Inspection, NodeDescription, NodeStatus, Role, SelfReport, StorageState,
     health::{self, CATCH_UP_TIME, Health, STUCK},

@@ -1,7 +1,7 @@
 //! A running node of the key-value store, without its listeners.
 //!
 //! [`start::Node`] opens a replica and runs its threads and tasks. Front ends pass decoded client requests to
-//! [`service::Service`], and peer connections to [`peer::PeerPort`]. To embed a node in a program, use `kv-server`.
+//! `kv-service`, and peer connections to [`peer::PeerPort`]. To embed a node in a program, use `kv-server`.
 //!
 //! This crate is internal: only the items that `kv-server` re-exports are stable.
 //!
@@ -14,16 +14,15 @@
 //! | `platform` | the calls that differ between operating systems |
 //! | [`base`] | queues, the clock, the memory budget and the lifecycle |
 //! | [`auth`] | authentication and authorization |
-//! | `handle` | the queue into consensus, its published state, and pending responses |
+//! | [`handle`] | the queue into consensus, its published state, and pending responses |
 //! | [`cluster`] | the membership, outgoing peer connections, forwarding and TLS |
 //! | [`discovery`] | how a node without an id bootstraps or joins its cluster |
-//! | `read` | the read gate, the reader threads and waiting watches |
-//! | `dispatch` | the routing of authorized requests to consensus, the leader or the readers |
-//! | `driver` | the threads that drive the replica: consensus, log, apply, snapshots and space reclamation |
-//! | `parts` | the components above, for the constructors of those below |
-//! | `monitor` | status reports, health checks and periodic self-checks |
+//! | [`read`] | the read gate, the reader threads and waiting watches |
+//! | [`dispatch`] | the routing of authorized requests to consensus, the leader or the readers |
+//! | [`driver`] | the threads that drive the replica: consensus, log, apply, snapshots and space reclamation |
+//! | [`parts`] | the components above, for the constructors of those below |
+//! | [`monitor`] | status reports, health checks and periodic self-checks |
 //! | [`peer`] | the services for other nodes |
-//! | [`service`] | the request pipeline that all front ends share |
 //! | [`control`] | the handle through which the host process reconfigures and stops a node |
 //! | [`start`] | the assembly, startup and shutdown of a node |
 
@@ -32,15 +31,14 @@ pub mod base;
 pub mod cluster;
 pub mod control;
 pub mod discovery;
-pub(crate) mod dispatch;
-pub(crate) mod driver;
-pub(crate) mod handle;
-pub(crate) mod monitor;
-pub(crate) mod parts;
+pub mod dispatch;
+pub mod driver;
+pub mod handle;
+pub mod monitor;
+pub mod parts;
 pub mod peer;
 pub(crate) mod platform;
-pub(crate) mod read;
-pub mod service;
+pub mod read;
 pub mod start;
 
 pub use driver::promotions::Promotions;

@@ -17,17 +17,18 @@ use crate::{
 
 /// The components of a node. Constructors take the ones that they need, so nothing reaches another layer through this.
 #[derive(Debug)]
-pub(crate) struct NodeParts {
-    pub(crate) local: Arc<LocalNode>,
-    pub(crate) consensus: Arc<ConsensusHandle>,
-    pub(crate) cluster: Arc<ClusterHandle>,
-    pub(crate) telemetry: Arc<Telemetry>,
-    pub(crate) auth: Arc<Auth>,
-    pub(crate) gate: Arc<ReadGate>,
-    pub(crate) watchers: Arc<Watchers>,
-    pub(crate) capacity: Arc<Capacity>,
-    pub(crate) memory: Arc<MemoryBudget>,
-    pub(crate) dispatcher: Arc<Dispatcher>,
-    pub(crate) state: StateReader,
-    pub(crate) tls: Option<Arc<NodeTls>>,
+#[expect(missing_docs, reason = "the type of each field describes it")]
+pub struct NodeParts {
+    pub local: Arc<LocalNode>,
+    pub consensus: Arc<ConsensusHandle>,
+    pub cluster: Arc<ClusterHandle>,
+    pub telemetry: Arc<Telemetry>,
+    pub auth: Arc<Auth>,
+    pub gate: Arc<ReadGate>,
+    pub watchers: Arc<Watchers>,
+    pub capacity: Arc<Capacity>,
+    pub memory: Arc<MemoryBudget>,
+    pub dispatcher: Arc<Dispatcher>,
+    pub state: StateReader,
+    pub tls: Option<Arc<NodeTls>>,
 }

@@ -77,11 +77,6 @@ use crate::{
     parts::NodeParts,
     peer::PeerPort,
     read::{gate::ReadGate, queues::ReadQueues, reader::Reader, watchers::Watchers},
-    service::{
-        Service,
-        standby::clean_up_after_cut_over,
-        tokens::{extend_tokens, maintain_token_key},
-    },
 };
 
 const LOG_TARGET: &str = "kv_server::server";
@@ -150,8 +145,8 @@ pub enum NodeError {
 /// A running node without its listeners. Dropping it stops its threads, and waits for them.
 #[derive(Debug)]
 pub struct Node {
-    /// The pipeline for clients.
-    pub service: Arc<Service>,
+    /// The reports on the node's state.
+    pub monitor: Arc<Monitor>,
     /// The services for other nodes.
     pub peers: Arc<PeerPort>,
     /// A connector to other nodes, with TLS if this node has a certificate.
@@ -235,10 +230,14 @@ impl Node {
         };
         let peers =
             Arc::new(PeerPort::new(&parts, Arc::clone(&monitor), pins, snapshots, repairs, frames));
-        let service =
-            Arc::new(Service::new(&parts, Arc::clone(&monitor), config.network_threads.max(1)));
-        spawn_tasks(config, env, &parts, &monitor, &service);
-        Ok(Self { service, peers, connector, report, is_joining, rate_limiter, threads })
+        spawn_tasks(config, env, &parts, &monitor);
+        Ok(Self { monitor, peers, connector, report, is_joining, rate_limiter, threads })
+    }
+
+    /// Returns the components that the request pipeline is built from.
+    #[must_use]
+    pub fn parts(&self) -> &NodeParts {
+        &self.threads.parts
     }
 
     /// Returns the lifecycle, through which the node is asked to stop and reports failures.
@@ -446,7 +445,6 @@ fn spawn_tasks(
     env: &Environment,
     parts: &NodeParts,
     monitor: &Arc<Monitor>,
-    service: &Arc<Service>,
 ) {
     let Environment { runtime, client_addr, peer_addr, .. } = env;
     let checker = StateChecker {
@@ -475,9 +473,6 @@ fn spawn_tasks(
     drop(runtime.spawn(lead_from_within_reach(Arc::clone(monitor))));
     drop(runtime.spawn(sampler.run()));
     drop(runtime.spawn(report_disk(Arc::clone(&parts.capacity), Arc::clone(&parts.dispatcher))));
-    drop(runtime.spawn(maintain_token_key(Arc::clone(service))));
-    drop(runtime.spawn(clean_up_after_cut_over(Arc::clone(service))));
-    drop(runtime.spawn(extend_tokens(Arc::clone(service))));
     let NodeParts { local, cluster, .. } = parts;
     if !local.members.peers.is_empty() {
         let search = Search::of_member(local.members.clone(), &local.data_dir, env.discovery_env());

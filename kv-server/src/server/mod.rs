@@ -22,6 +22,7 @@ use futures::future::join_all;
 use kv_net::{Connector, InProcessConnector, TcpConnector};
 use kv_node::{base::lifecycle::Lifecycle, discovery::EtcdSource, start::Node};
 use kv_replica::{Progress, StartReport};
+use kv_service::Service;
 use kv_state::level::Level;
 use lsm_store::vfs::{RealVfs, Vfs};
 use tokio::{runtime::Runtime, sync::watch, task::JoinHandle, time::timeout};
@@ -42,6 +43,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 ///
 /// Starting, waiting, stopping and dropping all block, so they must not happen in an asynchronous task.
 pub struct Server {
+    service: Arc<Service>,
     node: Node,
     runtime: Option<Runtime>,
     /// The tasks that serve clients, and the one that serves peers.
@@ -176,8 +178,8 @@ impl Server {
     }
 
     /// Returns the request pipeline.
-    pub(crate) const fn service(&self) -> &Arc<kv_node::service::Service> {
-        &self.node.service
+    pub(crate) const fn service(&self) -> &Arc<Service> {
+        &self.service
     }
 
     /// Runs a task until it ends or the node stops.
@@ -238,7 +240,7 @@ impl Server {
         }
         self.node.join();
         runtime.shutdown_timeout(Duration::from_secs(1));
-        tracing::info!(node = self.node.service.view().id().get(), "stopped");
+        tracing::info!(node = self.service.view().id().get(), "stopped");
     }
 }
 
@@ -251,7 +253,7 @@ impl Drop for Server {
 impl fmt::Debug for Server {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Server")
-            .field("node", &self.node.service.view().id())
+            .field("node", &self.service.view().id())
             .field("client_addr", &self.client_addr)
             .field("peer_addr", &self.peer_addr)
             .finish_non_exhaustive()

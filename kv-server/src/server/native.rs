@@ -3,9 +3,7 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use kv_node::service::{
-    ConnInfo, Format, Operation, Protocol, RequestContext, Service, overloaded,
-};
+use kv_service::{ConnInfo, Format, Operation, Protocol, RequestContext, Service, overloaded};
 use kv_state::{jobs::Answer, response_size::fit_frame};
 use kv_types::{
     Growing, LoggedIn, Login, NodeDescription, NodeStatus, TimedRequest, WireError, legacy,

@@ -24,6 +24,7 @@ use kv_replica::{
     Progress,
     fd_budget::{HTTP_MAX, Shares},
 };
+use kv_service::Service;
 use lsm_store::vfs::{RealVfs, Vfs, create_dir_durable};
 use tokio::runtime::{self, Runtime};
 
@@ -121,12 +122,19 @@ pub(crate) fn start(
         NodeError::Audit(source) => cannot_serve(config, source),
         NodeError::Threads(source) => StartError::Threads { source },
     })?;
-    let http = Arc::new(HttpService::new(&node));
-    let acceptor =
-        Arc::new(acceptor(config, &node, operations.http.then(|| Arc::clone(&http)), tls));
+    let service = Service::start(&node, &env.runtime, config.network_threads.max(1));
+    let http = Arc::new(HttpService::new(&node, Arc::clone(&service)));
+    let acceptor = Arc::new(acceptor(
+        config,
+        &node,
+        &service,
+        operations.http.then(|| Arc::clone(&http)),
+        tls,
+    ));
     drop(responders);
 
     let mut server = Server {
+        service,
         node,
         runtime: Some(runtime),
         acceptors: Vec::new(),
@@ -175,6 +183,7 @@ fn network_runtime(config: &ServerConfig) -> Result<Runtime, StartError> {
 fn acceptor(
     config: &ServerConfig,
     node: &Node,
+    service: &Arc<Service>,
     http: Option<Arc<HttpService>>,
     tls: Option<Arc<NodeTls>>,
 ) -> Acceptor {
@@ -187,7 +196,7 @@ fn acceptor(
         );
     }
     Acceptor {
-        service: Arc::clone(&node.service),
+        service: Arc::clone(service),
         peers: Arc::clone(&node.peers),
         telemetry: Arc::clone(node.telemetry()),
         http,
@@ -217,7 +226,7 @@ impl Server {
     }
 
     fn log_start(&self, config: &ServerConfig) {
-        let (view, report) = (self.node.service.view(), &self.node.report);
+        let (view, report) = (self.service.view(), &self.node.report);
         let node = view.id().get();
         for repaired in &report.mended {
             tracing::error!(node, "{repaired}");

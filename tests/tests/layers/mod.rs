@@ -125,9 +125,9 @@ fn front_ends_use_only_the_service() {
     files.retain(|file| front_ends.iter().any(|it| file.starts_with(root().join(it))));
     let mut paths: Vec<_> =
         files.iter().flat_map(|file| paths(&fs::read_to_string(file).unwrap())).collect();
-    paths.retain(|path| path.starts_with("kv_node::"));
+    paths.retain(|path| path.starts_with("kv_node::") || path.starts_with("kv_service::"));
     assert!(paths.len() > 20, "{paths:?}");
-    paths.retain(|path| !path.starts_with("kv_node::service::"));
+    paths.retain(|path| !path.starts_with("kv_service::"));
     assert_eq!(paths, [""; 0]);
 }
 

@@ -24,8 +24,9 @@ use etcd_wire::{
     member::{DATABASE_PATH, Member, founding, wal_owner},
     records::place,
 };
-use kv_node::{discovery::EtcdOrigin, service::entropy};
+use kv_node::discovery::EtcdOrigin;
 use kv_replica::{FinalState, IMPORTED_FILE, Retiring};
+use kv_service::entropy;
 use kv_state::{
     identity::{IDENTITY_FILE, Identity},
     level::Level,

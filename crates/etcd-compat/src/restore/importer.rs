@@ -15,8 +15,8 @@ use std::{
 use etcd_wire::{backend::Backend, bolt::Database, member::DATABASE_PATH};
 use futures::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use kv_client_core::{Client, import_once};
-use kv_node::service::{Op, Service};
 use kv_replica::SEED_VERSION;
+use kv_service::{Op, Service};
 use kv_state::{FIRST_REVISION, level::Level};
 use kv_types::{BackupChange, ImportStage, IncarnationOrigin, Inspection, Request, WriteRequest};
 use raft_core::{LogIndex, Membership, NodeId};

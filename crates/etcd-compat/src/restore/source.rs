@@ -3,11 +3,9 @@
 use std::{collections::BTreeMap, io, path::Path, sync::Arc};
 
 use etcd_wire::backend::Backend;
-use kv_node::{
-    discovery::{EtcdDatabase, EtcdSource},
-    service::entropy,
-};
+use kv_node::discovery::{EtcdDatabase, EtcdSource};
 use kv_replica::{Assignment, Progress, SeedOptions, StorageConfig, Survey, seed};
+use kv_service::entropy;
 use kv_state::{
     command,
     limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX},

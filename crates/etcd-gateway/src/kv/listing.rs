@@ -4,7 +4,7 @@
 //! fails, it releases its reservation and restarts as the only listing that may wait.
 
 use kv_net::Reservation;
-use kv_node::service::{Charge, MemoryBudget, MemoryUse, Op, overloaded};
+use kv_service::{Charge, MemoryBudget, MemoryUse, Op, overloaded};
 use kv_types::{Fault, Request, Response};
 use tokio::time::timeout;
 

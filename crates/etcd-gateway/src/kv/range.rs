@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use etcd_wire::messages::{self, SortOrder, SortTarget};
-use kv_node::service::Charge;
+use kv_service::Charge;
 use kv_state::successor;
 use kv_types::{
     Consistency, GetRequest, KeyRange, KeyValue, Projection, RangeRequest, Request, Response,

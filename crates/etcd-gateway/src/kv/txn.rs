@@ -7,7 +7,7 @@ use etcd_wire::messages::{
     self, CompareResult, CompareTarget, DeleteRangeResponse, Operand, Operation, PutResponse,
     RangeRequest, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
-use kv_node::service::{Charge, Op};
+use kv_service::{Charge, Op};
 use kv_state::matches;
 use kv_types::{
     Check, Compare, CompareKeys, Fault, KeyRange, Nested, OrderedOperation, OrderedRead,

@@ -4,7 +4,7 @@ use etcd_wire::messages::{
     self, CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, HeaderResponse, Operation,
     PutRequest, PutResponse,
 };
-use kv_node::service::Charge;
+use kv_service::Charge;
 use kv_state::access::Need;
 use kv_types::{
     Condition, Growing, KeyValue, Request, Response, Update, WriteOperation, WriteRequest,

@@ -7,7 +7,7 @@ use etcd_wire::messages::{
     LeaseLeasesResponse, LeaseRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, Nothing,
 };
 use futures::{Stream, StreamExt as _};
-use kv_node::service::entropy;
+use kv_service::entropy;
 use kv_state::{LONG_TTL_MS_MAX, TTL_MS_MAX, access::Need, level::Level};
 use kv_types::{AdminRequest, AdminResponse, LeaseStatus, Request, Response, WriteOperation};
 use tonic::Code;

@@ -10,7 +10,7 @@ use etcd_wire::messages::{
     LockRequest, LockResponse, ProclaimRequest, ResignRequest, UnlockRequest,
 };
 use futures::{Stream, TryStreamExt as _, stream};
-use kv_node::service::Charge;
+use kv_service::Charge;
 use kv_types::{
     Change, Check, Compare, CompareKeys, Condition, Fault, KeyRange, KeyValue, Relation, Response,
     Transaction, TransactionOperation, WatchRequest, WriteOperation, only,

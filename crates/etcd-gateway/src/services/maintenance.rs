@@ -6,7 +6,7 @@ use etcd_wire::messages::{
     DowngradeAction, DowngradeInfo, DowngradeRequest, DowngradeResponse, FullStatusResponse,
     HashKvRequest, HashKvResponse, HashResponse, HeaderResponse, MoveLeaderRequest, Nothing,
 };
-use kv_node::service::{ETCD_CLUSTER_VERSION, ETCD_VERSION};
+use kv_service::{ETCD_CLUSTER_VERSION, ETCD_VERSION};
 use kv_state::{
     access::{Need, Rules},
     successor,

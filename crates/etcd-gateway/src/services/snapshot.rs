@@ -13,7 +13,7 @@ use etcd_wire::{
     records::place,
 };
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
-use kv_node::service::ETCD_VERSION;
+use kv_service::ETCD_VERSION;
 use kv_state::Export;
 use kv_types::{AccessBackup, AdminRequest, Request, unix_ms};
 use tokio::sync::mpsc;

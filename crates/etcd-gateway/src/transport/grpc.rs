@@ -21,7 +21,7 @@ use hyper::{
     header::{CONTENT_TYPE, HeaderName, HeaderValue},
 };
 use kv_net::{IncomingBody, Reservation};
-use kv_node::service::Operation;
+use kv_service::Operation;
 use prost::Message;
 use tokio::time::Instant;
 use tonic::{Code, Status, body::Body};

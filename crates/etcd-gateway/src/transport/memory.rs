@@ -7,7 +7,7 @@ use std::sync::{
 
 use futures::{Stream, StreamExt as _, stream};
 use kv_net::Reservation;
-use kv_node::service::{Account, Charge, ConnInfo, MemoryBudget, MemoryUse, RpcCall};
+use kv_service::{Account, Charge, ConnInfo, MemoryBudget, MemoryUse, RpcCall};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, watch},
     time::timeout,

@@ -7,7 +7,7 @@ use etcd_wire::{
     Prefix, append_frame,
     messages::{KeyValue, RangeResponse},
 };
-use kv_node::service::{Account, Charge, MemoryBudget, overloaded};
+use kv_service::{Account, Charge, MemoryBudget, overloaded};
 use parking_lot::Mutex;
 use prost::Message;
 use serde::Serialize;

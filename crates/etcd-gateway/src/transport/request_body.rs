@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use kv_net::{IncomingBody, Reservation};
-use kv_node::service::MemoryUse;
+use kv_service::MemoryUse;
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 

@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use hyper::{Method, Request, StatusCode, body::Body as _};
 use kv_net::{IncomingBody, Reservation};
-use kv_node::service::{MemoryBudget, MemoryUse, Operation, Service};
+use kv_service::{MemoryBudget, MemoryUse, Operation, Service};
 use kv_state::{
     access::{Keys, Need},
     limits::VALUE_BYTES_MAX,

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use kv_kubernetes::{Object, Secrets};
-use kv_node::service::Charge;
+use kv_service::Charge;
 use kv_state::access::{Keys, Need};
 use kv_types::{Fault, KeyRange, Projection};
 use serde_json::{Value, json};

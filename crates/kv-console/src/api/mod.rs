@@ -20,7 +20,7 @@ use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
 use hyper::{Method, Request, StatusCode};
 use kv_kubernetes::Object;
 use kv_net::IncomingBody;
-use kv_node::service::{Charge, RequestContext, Service};
+use kv_service::{Charge, RequestContext, Service};
 use kv_state::access::Need;
 use kv_types::{Change, Fault, KeyValue, Permission};
 use serde_json::{Value, json};

@@ -3,7 +3,7 @@
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use kv_node::service::{Charge, Op, Operation, RequestContext, Service};
+use kv_service::{Charge, Op, Operation, RequestContext, Service};
 use kv_state::{
     access::{Keys, Need},
     jobs::Applied,

@@ -14,13 +14,18 @@ use crate::base::read_request::ReadRequest;
 
 /// The authenticated identity of a client.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Principal {
+pub enum Principal {
+    /// A client without credentials.
     Anonymous,
+    /// A user of the store.
     User {
+        /// The id of the user.
         id: UserId,
         /// Changes when the user is signed out or gets a new secret.
         generation: u32,
+        /// The name of the user.
         name: Arc<str>,
+        /// How the user has authenticated.
         credential: Credential,
     },
     /// The common name of a certificate, if no user has that name. etcd treats it as a user without roles.
@@ -31,14 +36,17 @@ pub(crate) enum Principal {
 
 /// How a user has authenticated.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Credential {
+pub enum Credential {
     /// With a password, a key or a certificate.
     Direct,
+    /// With a token of this store.
     Token {
+        /// The id of the token.
         id: TokenId,
         /// A fingerprint of the signing key. Rotating the key ends the login.
         key: Redacted<u64>,
     },
+    /// With a JSON web token.
     Jwt {
         /// The auth revision at which it was issued.
         revision: u64,
@@ -53,7 +61,8 @@ impl Credential {
 }
 
 impl Principal {
-    pub(crate) fn named(name: &str, access: &Access) -> Self {
+    /// Returns the user with this name, or `Anonymous` if there is none.
+    pub fn named(name: &str, access: &Access) -> Self {
         access.user(name).filter(|user| user.id != NOBODY).map_or(Self::Anonymous, |user| {
             Self::User {
                 id: user.id,
@@ -73,7 +82,7 @@ impl Principal {
     }
 
     /// Returns the id of the user, or `None` if the login has ended.
-    pub(crate) fn user(&self, access: &Access) -> Option<UserId> {
+    pub fn user(&self, access: &Access) -> Option<UserId> {
         match self {
             Self::Anonymous | Self::Unregistered(_) => Some(NOBODY),
             Self::User { id, generation, credential, .. } => {
@@ -90,7 +99,8 @@ impl Principal {
         }
     }
 
-    pub(crate) fn name(&self) -> &str {
+    /// Returns the name for the audit log.
+    pub fn name(&self) -> &str {
         match self {
             Self::Anonymous => kv_types::ANONYMOUS,
             Self::User { name, .. } | Self::Unregistered(name) => name,
@@ -107,7 +117,7 @@ impl fmt::Display for Principal {
 
 /// A principal and a snapshot of its permissions.
 #[derive(Clone, Debug)]
-pub(crate) struct AuthContext {
+pub struct AuthContext {
     node: u64,
     live: LiveAccess,
     principal: Principal,
@@ -135,11 +145,12 @@ impl AuthContext {
 
     /// Adapts the context to a watch that has been admitted. Its JWT does not go stale, and under etcd's rules it outlasts a
     /// change of password. It still ends with its user or permission.
-    pub(crate) fn for_open_watch(self) -> Self {
+    pub fn for_open_watch(self) -> Self {
         Self { is_open_watch: true, ..self }
     }
 
-    pub(crate) const fn rules(&self) -> Rules {
+    /// Returns whose rules apply: those of this store, or those of etcd.
+    pub const fn rules(&self) -> Rules {
         self.rules
     }
 
@@ -171,12 +182,12 @@ impl AuthContext {
     }
 
     /// Returns whether authentication is enabled.
-    pub(crate) fn is_enabled(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
         self.access.is_enabled()
     }
 
     /// Returns the user that its commands are attributed to.
-    pub(crate) fn user(&self) -> UserId {
+    pub fn user(&self) -> UserId {
         match self.access.epoch() {
             // No user has ever existed.
             0 => NOBODY,
@@ -185,7 +196,7 @@ impl AuthContext {
     }
 
     /// Attaches the user and the epoch to a command.
-    pub(crate) fn attribute(&self, command: Bytes) -> Bytes {
+    pub fn attribute(&self, command: Bytes) -> Bytes {
         match self.access.epoch() {
             0 => command,
             epoch => command::sign(&command, Author { user: self.user(), epoch }),
@@ -193,7 +204,7 @@ impl AuthContext {
     }
 
     /// Like [`attribute`](Self::attribute), and attaches the rules if they can matter. Requires feature level 4.
-    pub(crate) fn attribute_with_rules(&self, command: Bytes, changes_access: bool) -> Bytes {
+    pub fn attribute_with_rules(&self, command: Bytes, changes_access: bool) -> Bytes {
         match self.access.epoch() {
             0 if !changes_access => command,
             epoch => command::sign_under(self.rules, &command, Author { user: self.user(), epoch }),
@@ -201,13 +212,13 @@ impl AuthContext {
     }
 
     /// Returns whether a permission is granted. This is cheaper than a [`check`](Self::check) that fails.
-    pub(crate) fn permits(&self, need: Need<'_>) -> bool {
+    pub fn permits(&self, need: Need<'_>) -> bool {
         !self.is_enabled()
             || self.current_user().is_some_and(|user| self.user_has(user, need.under(self.rules)))
     }
 
     /// Returns the permissions of the principal's roles.
-    pub(crate) fn permissions(&self) -> Vec<Permission> {
+    pub fn permissions(&self) -> Vec<Permission> {
         if !self.is_enabled() || self.principal == Principal::Superuser {
             let all = KeyRange::prefix("");
             let (read, write) = (Permission::Read(all.clone()), Permission::Write(all));
@@ -220,14 +231,19 @@ impl AuthContext {
             .collect()
     }
 
-    pub(crate) fn check(&self, need: Need<'_>) -> Result<(), Fault> {
+    /// Checks one permission.
+    ///
+    /// # Errors
+    /// It is denied, or the login has ended.
+    pub fn check(&self, need: Need<'_>) -> Result<(), Fault> {
         self.check_all([need])
     }
 
-    pub(crate) fn check_all<'a>(
-        &self,
-        needs: impl IntoIterator<Item = Need<'a>>,
-    ) -> Result<(), Fault> {
+    /// Checks several permissions.
+    ///
+    /// # Errors
+    /// One is denied, or the login has ended.
+    pub fn check_all<'a>(&self, needs: impl IntoIterator<Item = Need<'a>>) -> Result<(), Fault> {
         let (node, access) = (self.node, &*self.access);
         if !access.is_enabled() {
             return Ok(());
@@ -249,11 +265,10 @@ impl AuthContext {
     }
 
     /// Authorizes a command, except for its use of leases, which the state machine checks.
-    pub(crate) fn check_command(
-        &self,
-        command: &Bytes,
-        return_previous: bool,
-    ) -> Result<(), Fault> {
+    ///
+    /// # Errors
+    /// The write is denied.
+    pub fn check_command(&self, command: &Bytes, return_previous: bool) -> Result<(), Fault> {
         if !self.is_enabled() {
             return Ok(());
         }
@@ -264,7 +279,11 @@ impl AuthContext {
         self.check_all(access::needs(&command.operation).into_iter().chain(previous))
     }
 
-    pub(crate) fn check_read(&self, request: &ReadRequest) -> Result<(), Fault> {
+    /// Authorizes a read.
+    ///
+    /// # Errors
+    /// It is denied.
+    pub fn check_read(&self, request: &ReadRequest) -> Result<(), Fault> {
         match request {
             _ if !self.is_enabled() => Ok(()),
             ReadRequest::Get(get) => self.check(Need::Read(Keys::One(&get.key))),
@@ -293,14 +312,21 @@ impl AuthContext {
     }
 
     /// Authorizes a read again after it has run, if users or roles have changed since this snapshot.
-    pub(crate) fn recheck_read(&self, request: &ReadRequest) -> Result<(), Fault> {
+    ///
+    /// # Errors
+    /// The permission has been withdrawn.
+    pub fn recheck_read(&self, request: &ReadRequest) -> Result<(), Fault> {
         if self.live.epoch() == self.access.epoch() {
             return Ok(());
         }
         Self { access: self.live.now(), ..self.clone() }.check_read(request)
     }
 
-    pub(crate) fn check_admin(&self, request: &AdminRequest) -> Result<(), Fault> {
+    /// Authorizes an administrative request.
+    ///
+    /// # Errors
+    /// It is denied.
+    pub fn check_admin(&self, request: &AdminRequest) -> Result<(), Fault> {
         match request {
             AdminRequest::Members | AdminRequest::Leases | AdminRequest::Lease { .. } => {
                 self.check(Need::Something)

@@ -105,7 +105,10 @@ fn refused(node: u64, reason: impl Into<LoginRefusal>) -> Fault {
 
 impl Auth {
     /// Verifies the password or key of a client at `address`.
-    pub(crate) async fn verify_secret(
+    ///
+    /// # Errors
+    /// The secret is wrong, or the client has failed too often.
+    pub async fn verify_secret(
         &self,
         login: Login,
         address: &Arc<str>,
@@ -142,7 +145,10 @@ impl Auth {
     }
 
     /// Verifies a token, and extends it unless it is a JWT.
-    pub(crate) fn verify_token(&self, text: &str) -> Result<Principal, Fault> {
+    ///
+    /// # Errors
+    /// The token is invalid, or its login has ended.
+    pub fn verify_token(&self, text: &str) -> Result<Principal, Fault> {
         let (access, refused) = (self.live.now(), |reason| refused(self.node, reason));
         if let TokenKind::Jwt(config) = &self.settings.load().auth.token
             && !text.starts_with(tokens::PREFIX)
@@ -182,14 +188,14 @@ impl Auth {
     }
 
     /// Extends the token that a stream was opened with, because the stream has received a request.
-    pub(crate) fn extend_token_of(&self, principal: &Principal) {
+    pub fn extend_token_of(&self, principal: &Principal) {
         if let Principal::User { credential: Credential::Token { id, .. }, .. } = principal {
             self.use_token(*id);
         }
     }
 
     /// Returns the change that ends the login of a principal, if that has used a token.
-    pub(crate) fn logout_of(&self, principal: &Principal) -> Option<AccessChange> {
+    pub fn logout_of(&self, principal: &Principal) -> Option<AccessChange> {
         let Principal::User { credential: Credential::Token { id, .. }, .. } = principal else {
             return None;
         };
@@ -203,7 +209,7 @@ impl Auth {
     }
 
     /// Waits for extensions that are not logged yet. Returns the current time in milliseconds, and a batch of them.
-    pub(crate) async fn next_extensions(&self) -> (u64, Vec<(TokenId, u64)>) {
+    pub async fn next_extensions(&self) -> (u64, Vec<(TokenId, u64)>) {
         loop {
             let now = tokens::now();
             let batch = self.token_uses.batch(now);
@@ -216,13 +222,16 @@ impl Auth {
     }
 
     /// Notes that a batch of extensions has been applied.
-    pub(crate) fn confirm_extensions(&self, batch: &[(TokenId, u64)]) {
+    pub fn confirm_extensions(&self, batch: &[(TokenId, u64)]) {
         self.token_uses.confirm(batch, self.settings.load().auth.token_ttl);
     }
 
     /// Issues a token for a principal: a JWT if they are configured and the client `is_etcd`. `presented` is returned again
     /// if it is valid for long enough. The token is empty if there is no signing key.
-    pub(crate) async fn issue_token(
+    ///
+    /// # Errors
+    /// The node cannot sign a token.
+    pub async fn issue_token(
         &self,
         principal: &Principal,
         presented: String,
@@ -291,13 +300,16 @@ impl Auth {
     }
 
     /// Returns a token that authenticates this node to another one, if there is a signing key.
-    pub(crate) fn node_token(&self) -> Option<String> {
+    pub fn node_token(&self) -> Option<String> {
         let expires = tokens::now() + NODE_TOKEN_LIFETIME;
         sign(&Token { user: SUPERUSER, generation: 0, expires }, &self.live.now())
     }
 
     /// Replaces the secrets in a change by their hashes, and generates a signing key where one is needed.
-    pub(crate) async fn prepare(
+    ///
+    /// # Errors
+    /// A secret is invalid, or there is no memory to hash it.
+    pub async fn prepare(
         &self,
         auth: &AuthContext,
         change: &mut AccessChange,

@@ -22,16 +22,17 @@ use tokio::sync::watch;
 use self::{logins::Passwords, token_uses::TokenUses};
 use crate::base::memory::MemoryBudget;
 
-pub(crate) use self::context::{AuthContext, Principal};
+pub use self::context::{AuthContext, Credential, Principal};
 pub use self::user_pass::UserPass;
 
 /// The users and roles of the cluster, as far as this node has applied them.
 #[derive(Debug)]
-pub(crate) struct Auth {
+pub struct Auth {
     node: u64,
-    pub(crate) live: LiveAccess,
+    /// The users and roles as of the applied state.
+    pub live: LiveAccess,
     /// The log index of their last change.
-    pub(crate) epoch: watch::Sender<u64>,
+    pub epoch: watch::Sender<u64>,
     settings: LiveOperations,
     passwords: Arc<Passwords>,
     token_uses: TokenUses,
@@ -50,7 +51,7 @@ impl Auth {
     }
 
     /// Takes a snapshot of a principal's permissions.
-    pub(crate) fn context(&self, principal: Principal, rules: Rules) -> Arc<AuthContext> {
+    pub fn context(&self, principal: Principal, rules: Rules) -> Arc<AuthContext> {
         Arc::new(AuthContext::new(self.node, &self.live, principal).under(rules))
     }
 

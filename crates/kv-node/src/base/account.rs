@@ -177,24 +177,25 @@ impl Account {
 
 /// The terms on which one response is charged.
 #[derive(Clone, Debug)]
-pub(crate) struct Payer {
-    pub(crate) account: Arc<Account>,
+pub struct Payer {
+    /// The account of the connection.
+    pub account: Arc<Account>,
     /// The memory that the front end needs, relative to the size of the response.
-    pub(crate) percent: usize,
+    pub percent: usize,
     /// Whether all responses of the batch are sent in one frame.
-    pub(crate) shares_frame: bool,
+    pub shares_frame: bool,
     /// The bytes that the caller has reserved already.
-    pub(crate) prepaid: usize,
+    pub prepaid: usize,
 }
 
 impl Payer {
     /// Returns the memory to reserve for a response of `bytes`.
-    pub(crate) const fn cost(&self, bytes: usize) -> usize {
+    pub const fn cost(&self, bytes: usize) -> usize {
         bytes.saturating_mul(self.percent) / 100
     }
 
     /// Reserves what a response of `bytes` costs beyond the prepaid amount, if that is free now.
-    pub(crate) fn try_charge(&self, bytes: usize) -> Option<Charge> {
+    pub fn try_charge(&self, bytes: usize) -> Option<Charge> {
         match self.cost(bytes).saturating_sub(self.prepaid) {
             ..=FREE_BYTES => Some(Charge::default()),
             missing => self.account.try_charge(missing),

@@ -12,7 +12,7 @@ use crate::platform::since_boot;
 /// Monotonic time since the node started. It includes time spent in suspend, because the other nodes keep running and
 /// their promises to this one expire meanwhile.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Clock {
+pub struct Clock {
     start: Duration,
 }
 
@@ -23,7 +23,7 @@ impl Clock {
     }
 
     /// Returns the current time.
-    pub(crate) fn now(self) -> Micros {
+    pub fn now(self) -> Micros {
         let elapsed = since_boot().saturating_sub(self.start);
         Micros(u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX))
     }

@@ -121,12 +121,12 @@ impl Lifecycle {
     }
 
     /// Returns whether connections are draining.
-    pub(crate) fn is_winding_down(&self) -> bool {
+    pub fn is_winding_down(&self) -> bool {
         *self.stopping.borrow()
     }
 
     /// Completes when connections must drain.
-    pub(crate) async fn winding_down(&self) {
+    pub async fn winding_down(&self) {
         let mut stopping = self.stopping.subscribe();
         // `self` holds the sender, so this cannot fail.
         drop(stopping.wait_for(|stopping| *stopping).await);

@@ -19,11 +19,13 @@ use super::{client_gate::ClientGate, clock::Clock, etcd_origin::EtcdOrigin, life
 
 /// The identity, settings and clock of this node, available to every layer.
 #[derive(Debug)]
-pub(crate) struct LocalNode {
-    pub(crate) id: NodeId,
+pub struct LocalNode {
+    /// The id of the node.
+    pub id: NodeId,
     /// The handshake, without the purpose and the feature levels.
-    pub(crate) hello: Hello,
-    pub(crate) limits: Limits,
+    pub hello: Hello,
+    /// The limits on requests.
+    pub limits: Limits,
     /// The node's name and URLs, with the ports that it listens on.
     pub(crate) members: MembersConfig,
     /// The members in `node.cluster`, if `node.cluster-id` marks it as a list of current addresses.
@@ -32,31 +34,36 @@ pub(crate) struct LocalNode {
     pub(crate) destination: Option<String>,
     /// The address of the peer listener.
     pub(crate) peer_addr: SocketAddr,
-    pub(crate) etcd_origin: EtcdOrigin,
+    /// The etcd cluster that this one has replaced, if any.
+    pub etcd_origin: EtcdOrigin,
     /// The settings that can be reloaded.
-    pub(crate) settings: LiveOperations,
+    pub settings: LiveOperations,
     /// The settings that should be the same on all nodes, as text.
     pub(crate) comparable: Vec<(String, String)>,
     pub(crate) heartbeat: Duration,
-    pub(crate) election_timeout: Duration,
+    /// The shortest election timeout.
+    pub election_timeout: Duration,
     pub(crate) disk_stall: Duration,
     /// The newest feature level that this release applies.
     pub(crate) newest_level: Level,
     /// Whether the node started with an empty directory and did not join an existing cluster.
-    pub(crate) may_bootstrap: bool,
+    pub may_bootstrap: bool,
     /// The last log index at startup.
-    pub(crate) log_end: LogIndex,
+    pub log_end: LogIndex,
     pub(crate) vfs: Arc<dyn Vfs>,
     pub(crate) data_dir: PathBuf,
     pub(crate) repairs: PastRepairs,
-    pub(crate) client_gate: ClientGate,
-    pub(crate) clock: Clock,
-    pub(crate) lifecycle: Arc<Lifecycle>,
+    /// Keeps clients out during an import.
+    pub client_gate: ClientGate,
+    /// The monotonic clock.
+    pub clock: Clock,
+    /// Whether the node runs, stops or has failed.
+    pub lifecycle: Arc<Lifecycle>,
 }
 
 impl LocalNode {
     /// Returns the id as it appears on the wire.
-    pub(crate) const fn node(&self) -> u64 {
+    pub const fn node(&self) -> u64 {
         self.id.get()
     }
 

@@ -116,7 +116,7 @@ impl MemoryBudget {
     }
 
     /// Returns whether a response waits for memory.
-    pub(crate) fn is_contended(&self) -> bool {
+    pub fn is_contended(&self) -> bool {
         self.waiting.load(Ordering::Relaxed) > 0
     }
 

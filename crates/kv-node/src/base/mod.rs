@@ -1,8 +1,8 @@
 //! Queues, clocks and the lifecycle of a node.
 
-pub(crate) mod account;
-pub(crate) mod client_gate;
-pub(crate) mod clock;
+pub mod account;
+pub mod client_gate;
+pub mod clock;
 pub(crate) mod driver_queue;
 #[cfg(test)]
 mod driver_queue_tests;
@@ -12,8 +12,8 @@ pub(crate) mod inbox;
 #[cfg(test)]
 mod inbox_tests;
 pub mod lifecycle;
-pub(crate) mod local;
-pub(crate) mod memory;
-pub(crate) mod offload;
-pub(crate) mod read_request;
+pub mod local;
+pub mod memory;
+pub mod offload;
+pub mod read_request;
 pub(crate) mod sync;

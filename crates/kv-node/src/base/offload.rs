@@ -13,7 +13,8 @@ pub struct Offload {
 }
 
 impl Offload {
-    pub(crate) fn new(threads: usize) -> Self {
+    /// Creates a pool that runs up to `threads` conversions at once.
+    pub fn new(threads: usize) -> Self {
         Self { threads: Semaphore::new(threads) }
     }
 

@@ -11,7 +11,7 @@ use kv_types::{
 
 /// A read of the applied state.
 #[derive(Clone, Debug)]
-pub(crate) enum ReadRequest {
+pub enum ReadRequest {
     /// A read-only transaction.
     Transaction(Arc<OrderedTransaction>, Consistency),
     /// One key.
@@ -56,7 +56,8 @@ impl ReadRequest {
         }
     }
 
-    pub(crate) const fn consistency(&self) -> Consistency {
+    /// Returns how recent the data must be.
+    pub const fn consistency(&self) -> Consistency {
         match self {
             Self::Get(GetRequest { consistency, .. })
             | Self::Range(RangeRequest { consistency, .. })

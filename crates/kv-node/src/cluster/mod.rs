@@ -6,7 +6,7 @@ pub(crate) mod forward;
 pub(crate) mod introduction;
 pub(crate) mod link_owner;
 pub(crate) mod locator;
-pub(crate) mod peers;
+pub mod peers;
 pub mod tls;
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
@@ -30,13 +30,13 @@ use crate::{base::local::LocalNode, handle::ConsensusHandle};
 
 /// The latest [`Cluster`], and this node's side of a handshake.
 #[derive(Debug)]
-pub(crate) struct ClusterHandle {
+pub struct ClusterHandle {
     local: Arc<LocalNode>,
     consensus: Arc<ConsensusHandle>,
     telemetry: Arc<Telemetry>,
     current: watch::Sender<Arc<Cluster>>,
     /// Whether the leader has accepted or refused this node's name and URLs, or there is nothing to publish.
-    pub(crate) published: watch::Sender<bool>,
+    pub published: watch::Sender<bool>,
     /// The time of the last successful handshake of each outgoing link.
     established: Mutex<BTreeMap<NodeId, Instant>>,
     /// The transport to the peers, below TLS.
@@ -64,16 +64,18 @@ impl ClusterHandle {
         }
     }
 
-    pub(crate) fn current(&self) -> Arc<Cluster> {
+    /// Returns the latest view.
+    pub fn current(&self) -> Arc<Cluster> {
         Arc::clone(&self.current.borrow())
     }
 
-    pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<Cluster>> {
+    /// Subscribes to changes of the view.
+    pub fn subscribe(&self) -> watch::Receiver<Arc<Cluster>> {
         self.current.subscribe()
     }
 
     /// Returns the time since which the link to `peer` has been up, or `None` if it is down.
-    pub(crate) fn connected_since(&self, peer: NodeId) -> Option<Instant> {
+    pub fn connected_since(&self, peer: NodeId) -> Option<Instant> {
         let is_up = self.current().peer(peer)?.link.status().connected;
         self.established.lock().get(&peer).copied().filter(|_| is_up)
     }

@@ -37,7 +37,7 @@ const INLINE_BYTES_MAX: usize = 16 << 10;
 
 /// A snapshot of this node's view of the cluster.
 #[derive(Clone, Debug)]
-pub(crate) struct Cluster {
+pub struct Cluster {
     in_force: Arc<Membership>,
     committed: Arc<Membership>,
     committed_at: LogIndex,
@@ -100,7 +100,7 @@ impl Cluster {
     }
 
     /// Returns the current membership, which may be uncommitted.
-    pub(crate) const fn membership(&self) -> &Arc<Membership> {
+    pub const fn membership(&self) -> &Arc<Membership> {
         &self.in_force
     }
 

@@ -21,7 +21,7 @@ const AGE_TOLERANCE_MS: u64 = 1_000;
 /// The level that clients wait for in a new cluster. Later levels change nothing that a client can request.
 ///
 /// It is also the level of the first release with named members, so a majority of those reaches it without the rest.
-pub(crate) const CLIENT_LEVEL: Level = Level::FOUR;
+pub const CLIENT_LEVEL: Level = Level::FOUR;
 
 /// The schedule for raising the feature level of a new cluster.
 #[derive(Debug)]

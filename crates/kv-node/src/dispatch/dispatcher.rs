@@ -45,17 +45,26 @@ use crate::{
 
 /// One attempt at a request.
 #[derive(Debug)]
-pub(crate) enum Job {
-    Write { command: Bytes, return_previous: bool },
+pub enum Job {
+    /// A write, for the leader.
+    Write {
+        /// The encoded command.
+        command: Bytes,
+        /// Whether the response includes the previous value.
+        return_previous: bool,
+    },
+    /// A read, with the permissions to check again before the response.
     Read(ReadRequest, Arc<AuthContext>),
+    /// An administrative request, for the leader.
     Admin(AdminRequest),
 }
 
 /// The routes from this node to consensus, the leader and the readers.
 #[derive(Debug)]
-pub(crate) struct Dispatcher {
+pub struct Dispatcher {
     pub(crate) local: Arc<LocalNode>,
-    pub(crate) consensus: Arc<ConsensusHandle>,
+    /// The handle to this node's consensus.
+    pub consensus: Arc<ConsensusHandle>,
     pub(crate) cluster: Arc<ClusterHandle>,
     pub(crate) auth: Arc<Auth>,
     pub(crate) gate: Arc<ReadGate>,
@@ -64,7 +73,7 @@ pub(crate) struct Dispatcher {
 
 impl Dispatcher {
     /// Dispatches jobs, and returns the batch that collects their results. `leader` overrides the leader that this node knows.
-    pub(crate) fn dispatch(
+    pub fn dispatch(
         &self,
         jobs: impl ExactSizeIterator<Item = Job>,
         deadline: Instant,
@@ -74,7 +83,7 @@ impl Dispatcher {
     }
 
     /// Like [`dispatch`](Self::dispatch), with a batch that has a slot for each job.
-    pub(crate) fn dispatch_to(
+    pub fn dispatch_to(
         &self,
         batch: Arc<Batch>,
         jobs: impl Iterator<Item = Job>,
@@ -153,7 +162,7 @@ impl Dispatcher {
 
     /// Returns whether no quorum has confirmed this node's data for much longer than an election takes. A read should
     /// then fail instead of waiting for a leader.
-    pub(crate) fn is_cut_off(&self) -> bool {
+    pub fn is_cut_off(&self) -> bool {
         let limit = (2 * self.local.disk_stall).max(5 * self.local.election_timeout);
         self.consensus.data_age.get().is_some_and(|age| age > limit)
     }
@@ -222,7 +231,10 @@ impl Dispatcher {
     }
 
     /// Makes one attempt at a read of this node's own.
-    pub(crate) async fn read_internal(
+    ///
+    /// # Errors
+    /// The read has failed or timed out.
+    pub async fn read_internal(
         &self,
         request: ReadRequest,
         deadline: Instant,
@@ -237,7 +249,10 @@ impl Dispatcher {
     }
 
     /// Checks that the cluster is at the feature level that a request needs.
-    pub(crate) fn check_level(&self, needed: Level) -> Result<(), Fault> {
+    ///
+    /// # Errors
+    /// It is at a lower level.
+    pub fn check_level(&self, needed: Level) -> Result<(), Fault> {
         let node = self.local.node();
         match needed {
             Level::ONE => Ok(()),
@@ -248,7 +263,7 @@ impl Dispatcher {
     }
 
     /// Returns whether a new cluster is about to reach a feature level.
-    pub(crate) fn is_about_to_reach(&self, level: Level) -> bool {
+    pub fn is_about_to_reach(&self, level: Level) -> bool {
         *self.consensus.level.borrow() < level
             && bootstrap::is_in_progress(
                 level,
@@ -259,7 +274,7 @@ impl Dispatcher {
     }
 
     /// Waits while a new cluster is about to reach the feature level `wanted`, or its first level if that is lower.
-    pub(crate) async fn wait_for_first_level(&self, wanted: Level, wait_max: Duration) {
+    pub async fn wait_for_first_level(&self, wanted: Level, wait_max: Duration) {
         let target = self.local.first_level().min(wanted);
         let mut level = self.consensus.level.subscribe();
         if self.is_about_to_reach(target) {

@@ -1,5 +1,5 @@
 //! The routing of authorized requests.
 
-pub(crate) mod bootstrap;
-pub(crate) mod dispatcher;
+pub mod bootstrap;
+pub mod dispatcher;
 pub(crate) mod preflight;

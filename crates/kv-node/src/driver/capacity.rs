@@ -44,13 +44,13 @@ const MEMTABLE_BYTES_MIN: u64 = 64 << 10;
 
 /// The state that the reclaiming thread shares with the rest of the node.
 #[derive(Debug)]
-pub(crate) struct Capacity {
+pub struct Capacity {
     state: StateReader,
     operations: LiveOperations,
     /// The last significant measurement of the disk.
     pub(crate) disk: watch::Sender<Option<Space>>,
     /// The log has no entries on disk up to this index, as of its last purge.
-    pub(crate) purged: watch::Sender<LogIndex>,
+    pub purged: watch::Sender<LogIndex>,
     reclaimed: Mutex<Reclaimed>,
     /// The size of the tombstones at the compaction revision, as of the last pass. They are exempt from the quota: only a
     /// compaction at a later revision frees them, and a store that rejects writes may never reach one.
@@ -111,7 +111,7 @@ impl Capacity {
     }
 
     /// Measures the data. Takes no lock and does no I/O.
-    pub(crate) fn usage(&self) -> Usage {
+    pub fn usage(&self) -> Usage {
         let size = self.state.engine().size();
         // Freeing space must not itself fill the quota.
         let exempt = self.kept_deletes.load(Ordering::Acquire) + size.relocated;
@@ -134,7 +134,10 @@ impl Capacity {
     }
 
     /// Frees the space of all compacted history, and waits for that. Never completes once the node is stopping.
-    pub(crate) async fn defragment(&self) -> Result<(), String> {
+    ///
+    /// # Errors
+    /// Returns why the engine has failed.
+    pub async fn defragment(&self) -> Result<(), String> {
         let request = self.requests.fetch_add(1, Ordering::AcqRel) + 1;
         let mut results = self.defragmented.subscribe();
         let done = results.wait_for(|done| done.request >= request).await;

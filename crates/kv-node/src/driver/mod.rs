@@ -1,7 +1,7 @@
 //! The threads that drive the replica.
 
 pub(crate) mod apply;
-pub(crate) mod capacity;
+pub mod capacity;
 pub(crate) mod consensus;
 mod idle;
 pub(crate) mod promotions;

@@ -11,7 +11,7 @@ use raft_core::Micros;
 use crate::base::clock::Clock;
 
 /// The reason why a node that [is behind](DataAge::is_behind) serves no read.
-pub(crate) const BEHIND: &str = "it has fallen behind the other nodes";
+pub const BEHIND: &str = "it has fallen behind the other nodes";
 /// Stands for a time that is not known.
 const UNKNOWN: u64 = u64::MAX;
 

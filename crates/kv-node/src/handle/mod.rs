@@ -1,10 +1,10 @@
 //! [`ConsensusHandle`]: the queue into consensus, and the state that consensus publishes.
 
 pub(crate) mod commit_delay;
-pub(crate) mod data_age;
+pub mod data_age;
 pub(crate) mod forwarded;
-pub(crate) mod pending;
-pub(crate) mod work;
+pub mod pending;
+pub mod work;
 
 use std::{
     sync::{
@@ -39,12 +39,12 @@ pub(crate) type Queue = DriverQueue<Box<dyn Driver<Work = Work> + Send>>;
 
 /// The interface between consensus and the rest of the node. No method waits.
 #[derive(Debug)]
-pub(crate) struct ConsensusHandle {
+pub struct ConsensusHandle {
     pub(crate) queue: Arc<Queue>,
     /// The role of this node, and the leader that it knows of.
-    pub(crate) leadership: watch::Sender<RoleChange>,
+    pub leadership: watch::Sender<RoleChange>,
     /// The applied feature level.
-    pub(crate) level: watch::Sender<Level>,
+    pub level: watch::Sender<Level>,
     /// The forwarded writes that this node may apply before the leader responds.
     pub(crate) forwarded: Arc<ForwardedWrites>,
     pub(crate) data_age: DataAge,
@@ -57,6 +57,11 @@ pub(crate) struct ConsensusHandle {
 }
 
 impl ConsensusHandle {
+    /// Starts to remove all current entries from the log.
+    pub fn purge_log(&self) {
+        self.queue.push(kv_replica::ReplicaInput::PurgeLog.into());
+    }
+
     /// Runs a step of the roll call with `peer`. Returns `None` if consensus has stopped.
     pub(crate) fn roll_call<T>(
         &self,
@@ -97,11 +102,13 @@ impl ConsensusHandle {
         }
     }
 
-    pub(crate) fn role(&self) -> RoleChange {
+    /// Returns the role, the term and the known leader.
+    pub fn role(&self) -> RoleChange {
         *self.leadership.borrow()
     }
 
-    pub(crate) fn is_leader(&self) -> bool {
+    /// Returns whether this node is the leader.
+    pub fn is_leader(&self) -> bool {
         self.role().role == RoleKind::Leader
     }
 
@@ -124,7 +131,7 @@ impl ConsensusHandle {
     }
 
     /// Returns the latest term in which a leader is known to have been elected.
-    pub(crate) fn leader_term(&self) -> Term {
+    pub fn leader_term(&self) -> Term {
         Term(self.leader_term.load(Ordering::Acquire))
     }
 
@@ -148,7 +155,7 @@ impl ConsensusHandle {
 
     /// Returns whether the node has recovered all data that it lost. Until then, its state may be older than its earlier
     /// responses.
-    pub(crate) fn is_recovered(&self) -> bool {
+    pub fn is_recovered(&self) -> bool {
         self.is_recovered.load(Ordering::Acquire)
     }
 

@@ -35,7 +35,7 @@ use crate::{
 
 /// The stages that a call passes, in order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Stage {
+pub enum Stage {
     /// Consensus has dequeued the call.
     Dequeued,
     /// A quorum has the write, or has confirmed the leader for a read.
@@ -44,7 +44,7 @@ pub(crate) enum Stage {
 
 /// The responses of one call.
 #[derive(Debug)]
-pub(crate) struct Batch {
+pub struct Batch {
     node: u64,
     begun: Instant,
     /// The time of each [`Stage`] in microseconds since `begun`, or 0 if it was not reached.
@@ -68,11 +68,12 @@ struct BatchState {
 
 /// The memory of one response.
 #[derive(Debug)]
-pub(crate) struct Bill {
+pub struct Bill {
     payer: Payer,
-    pub(crate) charge: Charge,
+    /// The memory that the response holds.
+    pub charge: Charge,
     /// The size of the response, if it was dropped for lack of memory.
-    pub(crate) unpaid: Option<usize>,
+    pub unpaid: Option<usize>,
 }
 
 impl Batch {
@@ -82,7 +83,7 @@ impl Batch {
     }
 
     /// Creates the batch for a call with one request for each payer.
-    pub(crate) fn charged(node: u64, payers: impl Iterator<Item = Payer>) -> Arc<Self> {
+    pub fn charged(node: u64, payers: impl Iterator<Item = Payer>) -> Arc<Self> {
         let bill = |payer| Bill { payer, charge: Charge::default(), unpaid: None };
         let bills = Vec::from_iter(payers.map(bill));
         Self::with_bills(node, bills.len(), bills)
@@ -97,7 +98,7 @@ impl Batch {
     }
 
     /// Returns the time since the call began.
-    pub(crate) fn age(&self) -> Duration {
+    pub fn age(&self) -> Duration {
         self.begun.elapsed()
     }
 
@@ -107,20 +108,20 @@ impl Batch {
     }
 
     /// Returns the time that the call took to reach a stage on this node, if it did.
-    pub(crate) fn when(&self, stage: Stage) -> Option<Duration> {
+    pub fn when(&self, stage: Stage) -> Option<Duration> {
         let after = self.stages[stage as usize].load(Ordering::Relaxed);
         (after > 0).then(|| Duration::from_micros(after.into()))
     }
 
     /// Returns the time that the call has spent in queues, unless it has passed none.
-    pub(crate) fn queued(&self) -> Option<Duration> {
+    pub fn queued(&self) -> Option<Duration> {
         let for_readers = Duration::from_micros(self.reader_wait.load(Ordering::Relaxed).into());
         let queued = self.when(Stage::Dequeued).unwrap_or_default() + for_readers;
         (!queued.is_zero()).then_some(queued)
     }
 
     /// Returns the time that reader threads have spent on the call.
-    pub(crate) fn reader_time(&self) -> Duration {
+    pub fn reader_time(&self) -> Duration {
         Duration::from_micros(self.reader_time.load(Ordering::Relaxed).into())
     }
 
@@ -130,7 +131,7 @@ impl Batch {
     }
 
     /// Waits until all slots are filled or `deadline` passes. Unfilled slots yield `None`.
-    pub(crate) async fn wait_until(&self, deadline: Instant) -> Vec<Option<Outcome>> {
+    pub async fn wait_until(&self, deadline: Instant) -> Vec<Option<Outcome>> {
         // After a timeout, the responses that have arrived are still returned.
         self.is_filled_by(deadline).await;
         std::mem::take(&mut self.state.lock().answers)
@@ -158,7 +159,7 @@ impl Batch {
     }
 
     /// Takes the memory of the responses, in the order of the requests.
-    pub(crate) fn take_bills(&self) -> Vec<Bill> {
+    pub fn take_bills(&self) -> Vec<Bill> {
         std::mem::take(&mut self.state.lock().bills)
     }
 
@@ -206,7 +207,7 @@ fn is_urgent(answer: &Outcome) -> bool {
 }
 
 /// Returns the response in `outcome`, unless it is a failure or withheld.
-pub(crate) fn response_of(outcome: &Outcome) -> Option<&Response> {
+pub fn response_of(outcome: &Outcome) -> Option<&Response> {
     outcome.as_ref().ok()?.response()
 }
 
@@ -216,7 +217,7 @@ fn micros(time: Duration) -> u32 {
 
 /// The destination of one response.
 #[derive(Debug)]
-pub(crate) struct Slot {
+pub struct Slot {
     batch: Option<Arc<Batch>>,
     index: usize,
 }
@@ -249,7 +250,7 @@ impl Drop for Slot {
 
 /// A slot that the first of two responses fills.
 #[derive(Clone, Debug)]
-pub(crate) struct SharedSlot(Arc<Mutex<Option<Slot>>>);
+pub struct SharedSlot(Arc<Mutex<Option<Slot>>>);
 
 impl SharedSlot {
     pub(super) fn new(slot: Slot) -> Self {
@@ -279,7 +280,7 @@ impl SharedSlot {
 
 /// The reads of one call that have the same consistency level, and are served together.
 #[derive(Debug)]
-pub(crate) struct ReadJob {
+pub struct ReadJob {
     batch: Arc<Batch>,
     requests: Vec<Read>,
     deadline: Instant,
@@ -413,7 +414,7 @@ impl Drop for ReadJob {
 /// A caller that waits for the replica. [`Consensus`](kv_replica::Consensus) and [`Applier`](kv_state::Applier) carry
 /// it along with its request.
 #[derive(Debug)]
-pub(crate) enum Waiter {
+pub enum Waiter {
     /// A write or an administrative request.
     Write(Slot),
     /// A write that this node has forwarded to the leader.

@@ -92,8 +92,9 @@ pub(crate) enum RollCallWork {
 
 /// The status that consensus reports.
 #[derive(Clone, Debug)]
-pub(crate) struct Replica {
-    pub(crate) status: ReplicaStatus,
+pub struct Replica {
+    /// The state of the replica.
+    pub status: ReplicaStatus,
     /// The replication progress of the peers, if this node is the leader.
     pub(crate) peers: Vec<raft_core::PeerStatus>,
     pub(crate) leases: usize,
@@ -101,7 +102,7 @@ pub(crate) struct Replica {
 }
 
 /// Returns the error for a diagnostic request that has taken the ordinary route.
-pub(crate) fn misdirected() -> Fault {
+pub fn misdirected() -> Fault {
     let reason = "an inspection must be sent alone, and only nodes announce their addresses";
     Fault::BadInput { reason: reason.to_owned() }
 }

@@ -20,7 +20,7 @@ use crate::{base::read_request::ReadRequest, monitor::Monitor};
 const READ_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Describes this node.
-pub(crate) async fn describe(monitor: &Monitor) -> NodeDescription {
+pub async fn describe(monitor: &Monitor) -> NodeDescription {
     let is_restoring = is_restoring(monitor).await;
     let mut stuck = BTreeSet::from_iter(monitor.replica_status().await.blocking_voters());
     stuck.extend(monitor.telemetry.progress.lock().stuck());
@@ -61,12 +61,15 @@ fn describe_tls(monitor: &Monitor) -> TlsReport {
 }
 
 /// Returns whether a restore or an import from etcd is known to be incomplete.
-pub(crate) async fn is_restoring(monitor: &Monitor) -> bool {
+pub async fn is_restoring(monitor: &Monitor) -> bool {
     read_restoring(monitor, READ_TIMEOUT).await.unwrap_or(false)
 }
 
 /// Like [`is_restoring`], but fails if the local state cannot be read in time.
-pub(crate) async fn read_restoring(monitor: &Monitor, timeout: Duration) -> Result<bool, Fault> {
+///
+/// # Errors
+/// The read has failed or timed out.
+pub async fn read_restoring(monitor: &Monitor, timeout: Duration) -> Result<bool, Fault> {
     if monitor.state.access().now().is_importing() {
         return Ok(true);
     }
@@ -80,7 +83,7 @@ pub(crate) async fn read_restoring(monitor: &Monitor, timeout: Duration) -> Resu
 }
 
 /// A report with details that only operators may see.
-pub(crate) trait Redact {
+pub trait Redact {
     /// Keeps only the fields that any client needs to find the leader, check the health of the cluster, and read its clock.
     fn redact(self) -> Self;
 }

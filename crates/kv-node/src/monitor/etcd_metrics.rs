@@ -38,7 +38,7 @@ const OPERATIONS: [(&str, &str, &[Operation]); 4] = [
 const OPERATIONS_HELP: &str = "Successful requests of this kind from the clients of this node.";
 
 /// Returns the size of the data as etcd's tools expect it.
-pub(crate) fn db_size(usage: Usage) -> u64 {
+pub fn db_size(usage: Usage) -> u64 {
     usage.used.max(SIZE_MIN)
 }
 

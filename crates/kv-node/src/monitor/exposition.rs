@@ -22,13 +22,14 @@ use crate::{
 
 /// The collector of a node's metrics.
 #[derive(Debug)]
-pub(crate) struct Exposition {
-    pub(crate) monitor: Arc<Monitor>,
+pub struct Exposition {
+    /// The source of the values.
+    pub monitor: Arc<Monitor>,
 }
 
 impl Exposition {
     /// Collects and encodes all metrics. Returns `None` if the node is shutting down.
-    pub(crate) async fn text(self, format: Format) -> Option<String> {
+    pub async fn text(self, format: Format) -> Option<String> {
         let replica = self.monitor.replica_status().await;
         let is_restoring = is_restoring(&self.monitor).await;
         if self.monitor.local.settings.load().policies().has_debugging_metrics {

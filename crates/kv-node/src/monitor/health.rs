@@ -28,10 +28,10 @@ const READ_TIMEOUT: Duration = Duration::from_secs(1);
 const READ_CACHE_TTL: Duration = Duration::from_secs(1);
 
 /// The reason why a cluster on standby serves no clients.
-pub(crate) const ON_STANDBY: &str = "waiting for the cut-over from etcd";
+pub const ON_STANDBY: &str = "waiting for the cut-over from etcd";
 
 /// Returns whether the cluster mirrors an etcd that still serves the clients.
-pub(crate) fn is_on_standby(access: &Access) -> bool {
+pub fn is_on_standby(access: &Access) -> bool {
     access.is_importing() && access.report().roles.iter().any(|role| role.name == STANDBY_MARKER)
 }
 
@@ -46,7 +46,8 @@ pub struct Health {
 }
 
 impl Health {
-    pub(crate) fn new(monitor: Arc<Monitor>) -> Self {
+    /// Creates the checks of the node that `monitor` observes.
+    pub fn new(monitor: Arc<Monitor>) -> Self {
         Self { monitor, last_read: Mutex::new(None) }
     }
 

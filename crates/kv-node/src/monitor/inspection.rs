@@ -9,7 +9,7 @@ use raft_core::NodeId;
 use crate::monitor::{Monitor, description::describe, summary::NodeSummary};
 
 /// Returns the status of `node`, which may be this one.
-pub(crate) async fn inspect(monitor: &Monitor, node: u64) -> Inspection {
+pub async fn inspect(monitor: &Monitor, node: u64) -> Inspection {
     if node == monitor.local.node() {
         return inspect_self(monitor).await;
     }
@@ -50,7 +50,7 @@ pub(crate) async fn serve_peer(
 }
 
 /// Returns whether a request must not be forwarded to the leader, which would take it for the forwarder's own.
-pub(crate) const fn is_diagnostic(request: &Request) -> bool {
+pub const fn is_diagnostic(request: &Request) -> bool {
     matches!(
         request,
         Request::Admin(AdminRequest::Inspect { .. } | AdminRequest::AnnounceMisaddressed { .. })

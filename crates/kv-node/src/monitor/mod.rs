@@ -2,14 +2,14 @@
 
 pub(crate) mod addresses;
 mod backups;
-pub(crate) mod description;
+pub mod description;
 pub(crate) mod detour;
 pub(crate) mod divergence;
-pub(crate) mod etcd_metrics;
-pub(crate) mod exposition;
-pub(crate) mod health;
+pub mod etcd_metrics;
+pub mod exposition;
+pub mod health;
 mod incidents;
-pub(crate) mod inspection;
+pub mod inspection;
 mod key_count;
 mod latency_metrics;
 pub(crate) mod publish;
@@ -17,7 +17,7 @@ pub(crate) mod relocation;
 pub(crate) mod removal;
 pub(crate) mod sampler;
 pub(crate) mod status;
-pub(crate) mod summary;
+pub mod summary;
 
 use std::sync::Arc;
 
@@ -40,7 +40,7 @@ use crate::{
 
 /// Reports about the node as a whole. Only this folder can reach the other layers through it.
 #[derive(Debug)]
-pub(crate) struct Monitor {
+pub struct Monitor {
     local: Arc<LocalNode>,
     consensus: Arc<ConsensusHandle>,
     cluster: Arc<ClusterHandle>,

@@ -32,12 +32,12 @@ impl Monitor {
     }
 
     /// Returns the current status. This also works without a leader, and after the replica has stopped.
-    pub(crate) async fn status(&self) -> NodeStatus {
+    pub async fn status(&self) -> NodeStatus {
         self.describe(&self.replica_status().await.status)
     }
 
     /// Queries consensus for its status, and falls back to the last known one.
-    pub(crate) async fn replica_status(&self) -> Replica {
+    pub async fn replica_status(&self) -> Replica {
         // Read before the query, so that it is neither older than a response that the client has already received, nor
         // newer than the commit index.
         let applied = self.gate.applied();
@@ -63,7 +63,7 @@ impl Monitor {
     }
 
     /// Returns the replicated alarms, and those that the storage of this node warrants.
-    pub(crate) async fn cluster_alarms(&self) -> BTreeSet<ClusterAlarm> {
+    pub async fn cluster_alarms(&self) -> BTreeSet<ClusterAlarm> {
         let own = match self.status().await.storage {
             // As in etcd, the quota's alarm is raised by a rejected write, and disarming it must clear it.
             StorageState::Full
@@ -82,7 +82,7 @@ impl Monitor {
     }
 
     /// Describes the problems of this node, as opposed to those of its peers.
-    pub(crate) fn own_alarms(&self, replica: &ReplicaStatus) -> Vec<String> {
+    pub fn own_alarms(&self, replica: &ReplicaStatus) -> Vec<String> {
         let failure = self.local.lifecycle.failure();
         let mut alarms: Vec<String> = failure.iter().map(ToString::to_string).collect();
         alarms.extend(self.telemetry.addresses.problem());
@@ -116,7 +116,8 @@ impl Monitor {
         alarms
     }
 
-    pub(crate) fn describe(&self, replica: &ReplicaStatus) -> NodeStatus {
+    /// Returns the status that clients see.
+    pub fn describe(&self, replica: &ReplicaStatus) -> NodeStatus {
         let failure = self.local.lifecycle.failure();
         let membership = &replica.membership;
         let voter = membership.is_voter(self.local.id);
@@ -144,7 +145,7 @@ impl Monitor {
         let mut alarms = self.own_alarms(replica);
         for link in links.iter().filter(|link| !link.connected) {
             if let Some(error) = &link.last_error {
-                alarms.push(kv_types::legacy::connection_alarm(link.peer, &error));
+                alarms.push(kv_types::legacy::connection_alarm(link.peer, error));
             }
         }
         let dropped = self.telemetry.metrics.dropped_batches.get();

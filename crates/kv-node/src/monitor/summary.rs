@@ -72,11 +72,7 @@ pub struct AlarmView {
 
 impl NodeSummary {
     /// Creates the view of this node.
-    pub(crate) fn new(
-        monitor: &Monitor,
-        status: &NodeStatus,
-        description: &NodeDescription,
-    ) -> Self {
+    pub fn new(monitor: &Monitor, status: &NodeStatus, description: &NodeDescription) -> Self {
         let now = Duration::from_micros(monitor.local.clock.now().0);
         let view = |alarm: &Alarm| AlarmView {
             name: alarm.kind.as_str().to_owned(),

@@ -27,7 +27,7 @@ use crate::{
 
 /// Holds reads back until the state they need is applied.
 #[derive(Debug)]
-pub(crate) struct ReadGate {
+pub struct ReadGate {
     node: u64,
     /// The maximum number of requests in the wait lists.
     waiting_max: usize,
@@ -122,7 +122,7 @@ impl ReadGate {
     }
 
     /// Returns the position that is visible to readers.
-    pub(crate) fn applied(&self) -> Applied {
+    pub fn applied(&self) -> Applied {
         self.waiting.lock().applied
     }
 
@@ -132,7 +132,7 @@ impl ReadGate {
     }
 
     /// Returns the visible revision, and the users and roles of the same state.
-    pub(crate) fn access(&self) -> (u64, Arc<Access>) {
+    pub fn access(&self) -> (u64, Arc<Access>) {
         let waiting = self.waiting.lock();
         (waiting.applied.revision, Arc::clone(&waiting.access))
     }

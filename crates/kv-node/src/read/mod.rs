@@ -1,6 +1,6 @@
 //! Reads and waiting watches.
 
-pub(crate) mod gate;
+pub mod gate;
 pub(crate) mod queues;
 pub(crate) mod reader;
-pub(crate) mod watchers;
+pub mod watchers;

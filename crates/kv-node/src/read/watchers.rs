@@ -21,7 +21,7 @@ use tokio::sync::{Notify, oneshot};
 
 /// All waiting watch requests of a node.
 #[derive(Debug)]
-pub(crate) struct Watchers {
+pub struct Watchers {
     state: StateReader,
     published: Mutex<Published>,
     /// The number of requests that wait, or are about to.
@@ -41,16 +41,16 @@ struct Published {
 
 /// The point from which a woken request continues.
 #[derive(Debug, Default)]
-pub(crate) struct Wakeup {
+pub struct Wakeup {
     /// Its ranges have not changed up to this revision.
-    pub(crate) unchanged_until: u64,
+    pub unchanged_until: u64,
     /// Keeps the later events readable if they did not fit in the cache and have been compacted already.
-    pub(crate) pin: Option<HistoryPin>,
+    pub pin: Option<HistoryPin>,
 }
 
 /// The result of [`Watchers::poll`].
 #[derive(Debug)]
-pub(crate) enum Polled<'a> {
+pub enum Polled<'a> {
     /// Changes, and the revision up to which they are complete.
     Ready(Vec<Change>, u64),
     /// There are no changes yet.
@@ -61,7 +61,7 @@ pub(crate) enum Polled<'a> {
 
 /// A waiting request. Dropping it removes it from the list.
 #[derive(Debug)]
-pub(crate) struct Watcher<'a> {
+pub struct Watcher<'a> {
     watchers: &'a Watchers,
     id: WatchId,
     woken: oneshot::Receiver<Wakeup>,
@@ -84,7 +84,7 @@ impl Watchers {
     }
 
     /// Serves a request from the cache, or registers it as waiting. The client has seen everything up to `client_after`.
-    pub(crate) fn poll(&self, request: &WatchRequest, client_after: u64) -> Polled<'_> {
+    pub fn poll(&self, request: &WatchRequest, client_after: u64) -> Polled<'_> {
         self.count.fetch_add(1, Ordering::SeqCst);
         let polled = loop {
             let Some((changes, revision)) = self.state.recent_changes(request) else {
@@ -105,12 +105,12 @@ impl Watchers {
     }
 
     /// Returns the newest published revision.
-    pub(crate) fn revision(&self) -> u64 {
+    pub fn revision(&self) -> u64 {
         self.published.lock().revision
     }
 
     /// Returns whether a client at this position could not resume on another node.
-    pub(crate) fn is_compacted(&self, after: u64) -> bool {
+    pub fn is_compacted(&self, after: u64) -> bool {
         is_compacted(after, self.published.lock().oldest)
     }
 
@@ -161,9 +161,11 @@ fn wake(woken: Vec<Woken<oneshot::Sender<Wakeup>>>, pin: Option<&HistoryPin>) {
 }
 
 impl Watcher<'_> {
-    /// Waits until the request is woken. If `interrupt` completes first, returns `Err` with the revision up to which its ranges
-    /// are unchanged.
-    pub(crate) async fn wait(mut self, interrupt: impl Future) -> Result<Wakeup, u64> {
+    /// Waits until the request is woken.
+    ///
+    /// # Errors
+    /// `interrupt` has completed first. The error is the revision up to which the ranges are unchanged.
+    pub async fn wait(mut self, interrupt: impl Future) -> Result<Wakeup, u64> {
         tokio::select! {
             biased;
             Ok(wakeup) = &mut self.woken => return Ok(wakeup),

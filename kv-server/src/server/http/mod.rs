@@ -17,10 +17,8 @@ use kv_console::{
     credentials::{self, authenticate, error_response},
 };
 use kv_net::{IncomingBody, Io, is_grpc};
-use kv_node::{
-    service::{ConnInfo, ETCD_CLUSTER_VERSION, ETCD_VERSION, Format, Service},
-    start::Node,
-};
+use kv_node::start::Node;
+use kv_service::{ConnInfo, ETCD_CLUSTER_VERSION, ETCD_VERSION, Format, Service};
 use kv_telemetry::plaintext::{Plain, PlainText, RemoteEnd};
 use tokio::sync::Notify;
 
@@ -144,8 +142,7 @@ impl Trust {
 type Body = http_body_util::Full<bytes::Bytes>;
 
 impl HttpService {
-    pub(crate) fn new(node: &Node) -> Self {
-        let service = Arc::clone(&node.service);
+    pub(crate) fn new(node: &Node, service: Arc<Service>) -> Self {
         Self {
             plaintext: Arc::clone(&node.telemetry().plaintext),
             console: Console::new(Arc::clone(&service), Arc::clone(&node.connector)),

@@ -9,7 +9,7 @@ use hyper::{
     http::uri::Authority,
 };
 use kv_net::is_grpc;
-use kv_node::service::{ConnInfo, NodeView};
+use kv_service::{ConnInfo, NodeView};
 
 use super::{HttpResponse, TEXT, probes::is_probe, reply};
 

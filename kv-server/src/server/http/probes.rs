@@ -3,7 +3,7 @@
 //! Supervisors read the status code. With `etcd.strict`, the bodies are etcd's too, and `/readyz` runs all of its checks.
 
 use hyper::StatusCode;
-use kv_node::service::{Service, Verdict};
+use kv_service::{Service, Verdict};
 use kv_state::level::RELEASE;
 use kv_types::AlarmKind;
 

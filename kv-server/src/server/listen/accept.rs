@@ -4,11 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use futures::StreamExt as _;
 use kv_net::{Io, Port};
-use kv_node::{
-    cluster::tls::NodeTls,
-    peer::PeerPort,
-    service::{MemoryUse, Service},
-};
+use kv_node::{cluster::tls::NodeTls, peer::PeerPort};
+use kv_service::{MemoryUse, Service};
 use kv_telemetry::{Telemetry, plaintext::RemoteEnd};
 use raft_rpc::{
     FrameError, HandshakeError, Hello, Kv as _, Purpose, Refusal, handshake, kv_transport_within,

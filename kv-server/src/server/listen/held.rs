@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 
 use kv_net::Io;
-use kv_node::service::ClientGate;
+use kv_service::ClientGate;
 
 use crate::server::{
     listen::{accept::Acceptor, socket::Remote, starting},

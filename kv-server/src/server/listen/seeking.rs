@@ -7,10 +7,10 @@ use kv_net::{Io, Port};
 use kv_node::{
     cluster::tls::NodeTls,
     discovery::{EtcdSource, Search, Start, cancelled},
-    service::Transport,
     start::Environment,
 };
 use kv_replica::{OpenError, url_address};
+use kv_service::Transport;
 use kv_state::identity::cluster_id;
 use raft_core::Membership;
 use raft_rpc::{Hello, Refusal, Refused, handshake};

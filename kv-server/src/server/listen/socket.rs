@@ -19,7 +19,8 @@ use futures::{
 };
 use kv_config::listen::{ListenAddress, ListenSocket, Scheme};
 use kv_net::{Io, Port, tcp_io, widen_backlog};
-use kv_node::{cluster::tls::NodeTls, service::Transport};
+use kv_node::cluster::tls::NodeTls;
+use kv_service::Transport;
 use raft_rpc::handshake;
 use socket2::{Domain, Type};
 

@@ -4,7 +4,7 @@ use std::{future::pending, sync::Arc};
 
 use kv_config::listen::Scheme;
 use kv_net::{Port, tls::Holder};
-use kv_node::service::Transport;
+use kv_service::Transport;
 use kv_types::CertifiedClient;
 use raft_rpc::{Hello, Refusal, Refused};
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use etcd_wire::messages::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberRequest, MembersResponse,
 };
-use kv_node::service::{main_address, peer_addresses, url_address};
+use kv_service::{main_address, peer_addresses, url_address};
 use kv_state::{access::Need, level::Level};
 use kv_types::{
     AdminRequest, AdminResponse, ChangeRefusal, Fault, Growing, MemberChange, MemberStatus,

@@ -10,7 +10,7 @@ use etcd_wire::messages::{
     Event, EventType, FilterType, KeyValue, ResponseHeader, WatchCreateRequest, WatchResponse,
 };
 use kv_net::Reservation;
-use kv_node::service::Charge;
+use kv_service::Charge;
 use kv_types::{Change, Fault, KeyRange, Response};
 use parking_lot::Mutex;
 use prost::Message as _;

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use etcd_wire::messages::{WatchCreateRequest, WatchRequest, WatchResponse, Watching};
 use futures::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _, stream};
 use kv_net::Reservation;
-use kv_node::service::{GaugeGuard, MemoryUse, Operation};
+use kv_service::{GaugeGuard, MemoryUse, Operation};
 use kv_types::{Fault, KeyRange};
 use prost::Message as _;
 use tokio::{

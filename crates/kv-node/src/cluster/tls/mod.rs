@@ -193,7 +193,7 @@ impl NodeTls {
     }
 
     /// Returns whether this node's settings refuse connections without TLS.
-    pub(crate) fn is_required(&self) -> bool {
+    pub fn is_required(&self) -> bool {
         self.operations.load().tls.as_ref().is_some_and(|tls| tls.required)
     }
 

@@ -8,7 +8,7 @@ use kv_types::{
 };
 
 use super::{Op, RequestContext, Service};
-use crate::monitor::health::{ON_STANDBY, is_on_standby};
+use kv_node::monitor::health::{ON_STANDBY, is_on_standby};
 
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);

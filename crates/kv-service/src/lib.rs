@@ -8,6 +8,8 @@
 //! A front end decodes a request, calls the service and encodes the response. It holds nothing else of the node, so it cannot
 //! forget a permission check, a limit, a counter or an audit record. Every outcome reaches `record`: a rejection at any stage,
 //! and a request whose client disconnects.
+//!
+//! This crate is internal, and its API may change in any release.
 
 mod admit;
 mod alarms;
@@ -22,8 +24,8 @@ mod record;
 mod renewal_check;
 mod responses;
 mod sessions;
-pub(crate) mod standby;
-pub(crate) mod tokens;
+mod standby;
+mod tokens;
 mod view;
 mod watch;
 
@@ -34,15 +36,16 @@ use kv_telemetry::Telemetry;
 use kv_types::{
     AdminRequest, AdminResponse, Fault, Outcome, Request, Response, Success, TimedRequest,
 };
-use tokio::sync::Semaphore;
+use tokio::{runtime::Handle, sync::Semaphore};
 
 use self::{
     batcher::Batcher, call::Call, renewal_check::RenewalCheck, responses::Settled,
     sessions::Sessions,
 };
-use crate::{
+use kv_node::{
     auth::Auth, base::local::LocalNode, cluster::tls::NodeTls, dispatch::dispatcher::Dispatcher,
     driver::capacity::Capacity, monitor::Monitor, parts::NodeParts, read::watchers::Watchers,
+    start::Node,
 };
 
 pub use kv_replica::{main_address, peer_addresses, url_address};
@@ -59,7 +62,7 @@ pub use self::{
     context::{ConnInfo, Protocol, RequestContext, Transport},
     view::NodeView,
 };
-pub use crate::{
+pub use kv_node::{
     base::{
         account::{Account, Charge},
         client_gate::ClientGate,
@@ -133,7 +136,17 @@ pub struct Service {
 }
 
 impl Service {
-    pub(crate) fn new(parts: &NodeParts, monitor: Arc<Monitor>, network_threads: usize) -> Self {
+    /// Creates the pipeline of `node`, and spawns the tasks that make requests of their own.
+    #[must_use]
+    pub fn start(node: &Node, runtime: &Handle, network_threads: usize) -> Arc<Self> {
+        let service = Arc::new(Self::new(node.parts(), Arc::clone(&node.monitor), network_threads));
+        drop(runtime.spawn(tokens::maintain_token_key(Arc::clone(&service))));
+        drop(runtime.spawn(standby::clean_up_after_cut_over(Arc::clone(&service))));
+        drop(runtime.spawn(tokens::extend_tokens(Arc::clone(&service))));
+        service
+    }
+
+    fn new(parts: &NodeParts, monitor: Arc<Monitor>, network_threads: usize) -> Self {
         Self {
             local: Arc::clone(&parts.local),
             auth: Arc::clone(&parts.auth),

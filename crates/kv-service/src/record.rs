@@ -14,7 +14,7 @@ use super::{
     EtcdMetrics, Operation, RequestContext, RpcMetrics, Service,
     admit::{Action, Pending},
 };
-use crate::{
+use kv_node::{
     auth::Principal,
     handle::pending::{Batch, Stage, response_of},
 };

@@ -10,7 +10,7 @@ use raft_core::{Membership, NodeId, RoleChange, Term};
 use raft_rpc::ClusterId;
 use tokio::sync::watch;
 
-use crate::{
+use kv_node::{
     auth::Auth,
     base::local::LocalNode,
     cluster::{ClusterHandle, tls::NodeTls},

@@ -16,7 +16,7 @@ use kv_types::{Fault, Response, Success, WatchRequest};
 use tokio::time::timeout_at;
 
 use super::{Charge, MemoryUse, Operation, RequestContext, Service, overloaded};
-use crate::{
+use kv_node::{
     base::read_request::ReadRequest, dispatch::dispatcher::Job, handle::pending::Batch,
     read::watchers::Polled,
 };

@@ -5,10 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kv_replica::{
-    ReplicaInput,
-    pipeline::{Attempt, Decision, RequestKind, Retries},
-};
+use kv_replica::pipeline::{Attempt, Decision, RequestKind, Retries};
 use kv_state::{
     StateReader,
     access::{Keys, Need, Rules},
@@ -22,7 +19,7 @@ use rustix::process::{Resource, getrlimit};
 use tokio::time::{sleep, timeout};
 
 use super::{Format, NodeSummary, Operation, RequestContext, Service};
-use crate::{
+use kv_node::{
     base::read_request::ReadRequest,
     monitor::{
         description::{Redact, describe, is_restoring, read_restoring},
@@ -244,7 +241,7 @@ impl Service {
     async fn purge_log(&self, index: LogIndex) -> bool {
         let mut purged = self.capacity.purged.subscribe();
         if *purged.borrow() < index {
-            self.dispatcher.consensus.queue.push(ReplicaInput::PurgeLog.into());
+            self.dispatcher.consensus.purge_log();
         }
         let is_purged = timeout(PURGE_TIMEOUT, purged.wait_for(|it| *it >= index)).await.is_ok();
         if !is_purged {

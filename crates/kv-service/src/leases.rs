@@ -15,7 +15,7 @@ use kv_types::{AdminRequest, AdminResponse, Fault, LeaseStatus, Request, Respons
 use tokio::{task::spawn_blocking, time::sleep};
 
 use super::{Op, Operation, RequestContext, Service, renewal_check::Renewer};
-use crate::auth::AuthContext;
+use kv_node::auth::AuthContext;
 
 /// How long renewals are collected for one request. Each request costs a quorum round, and no renewal is urgent.
 const COALESCE_FOR: Duration = Duration::from_millis(10);

@@ -25,7 +25,7 @@ use super::{
     admit::{Action, Pending},
     responses::Settled,
 };
-use crate::{
+use kv_node::{
     base::{
         account::{Charge, Payer},
         read_request::ReadRequest,

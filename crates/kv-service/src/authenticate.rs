@@ -9,7 +9,7 @@ use kv_types::{
 };
 
 use super::{ConnInfo, Op, Protocol, RequestContext, Service, Transport};
-use crate::{
+use kv_node::{
     auth::{AuthContext, Principal},
     dispatch::bootstrap::CLIENT_LEVEL,
 };

@@ -23,7 +23,7 @@ use kv_types::{
 use super::{
     Op, Operation, RequestContext, Service, locks::joined_queue, sessions::PooledTag, standby,
 };
-use crate::{
+use kv_node::{
     auth::AuthContext, base::read_request::ReadRequest, dispatch::bootstrap::CLIENT_LEVEL,
     handle::work::misdirected, monitor::inspection::is_diagnostic,
 };

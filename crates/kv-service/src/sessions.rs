@@ -14,7 +14,7 @@ use super::{
     Op, Operation, Service,
     admit::{Action, Pending},
 };
-use crate::base::{clock::Clock, memory::overloaded};
+use kv_node::base::{clock::Clock, memory::overloaded};
 
 /// The pools of all users.
 #[derive(Debug, Default)]

@@ -6,7 +6,7 @@ use kv_net::tls::Certificate;
 use kv_telemetry::metrics::Counter;
 
 use super::Service;
-use crate::{
+use kv_node::{
     auth::Principal,
     base::account::{Account, Payer},
 };

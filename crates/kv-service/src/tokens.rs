@@ -9,7 +9,7 @@ use kv_state::{command, level::Level};
 use kv_types::{AccessChange, Redacted, Request, WriteOperation, WriteRequest};
 
 use super::{Op, Service};
-use crate::dispatch::dispatcher::Job;
+use kv_node::dispatch::dispatcher::Job;
 
 const LOG_TARGET: &str = "kv_server::server::access::token_key";
 

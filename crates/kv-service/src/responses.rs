@@ -29,7 +29,7 @@ use super::{
     call::Call,
     overloaded,
 };
-use crate::{base::read_request::ReadRequest, handle::pending::response_of};
+use kv_node::{base::read_request::ReadRequest, handle::pending::response_of};
 
 /// The number of threads that estimate and rebuild responses.
 pub(super) const THREADS: usize = 2;
