@@ -26,6 +26,7 @@ mod ordered;
 mod outcome;
 mod redacted;
 mod repair;
+pub mod revert;
 #[doc(hidden)]
 pub mod revocation;
 pub mod shared_bytes;

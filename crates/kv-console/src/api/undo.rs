@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use kv_types::{
     Check, Compare, CompareKeys, Fault, KeyValue, Relation, Transaction, TransactionOperation,
+    revert::{self, Action, Verdict},
 };
 use serde_json::{Value, json};
 
@@ -31,6 +32,7 @@ struct Plan {
 
 struct Step {
     key: Bytes,
+    action: Action,
     /// The key's revision, or 0 if it does not exist.
     seen: u64,
     /// The value to restore, or `None` to delete the key.
@@ -46,14 +48,8 @@ pub(super) async fn preview(store: &mut Store<'_>, query: Query<'_>) -> Result<V
     let revision = store.catch_up().await?.revision;
     let upto = query.number("upto")?.unwrap_or(revision);
     let plan = Plan::new(store, &query.bytes("prefix")?, [after, upto], revision).await?;
-    let steps = plan.steps.iter().map(|step| {
-        let action = match (step.seen, &step.value) {
-            (_, None) => "delete",
-            (0, Some(_)) => "create",
-            (_, Some(_)) => "update",
-        };
-        json!({ "key": base64(&step.key), "action": action })
-    });
+    let describe = |step: &Step| json!({ "key": base64(&step.key), "action": step.action.name() });
+    let steps = plan.steps.iter().map(describe);
     Ok(json!({
         "after": after,
         "upto": upto,
@@ -74,7 +70,7 @@ pub(super) async fn transaction(
     store.catch_up().await?;
     let steps = Plan::new(store, &prefix, period, revision).await?.steps.into_iter();
     let (when, then) = steps
-        .map(|Step { key, seen, value }| {
+        .map(|Step { key, seen, value, .. }| {
             let check = Check::ModRevision(Relation::Equal, seen);
             let compare = Compare { keys: CompareKeys::One(key.clone()), check };
             let write = match value {
@@ -106,19 +102,21 @@ impl Plan {
                 continue;
             }
             let then = at(after).await?;
-            if now.as_ref().map(|it| &it.value) == then.as_ref().map(|it| &it.value) {
-                continue;
-            }
-            if now.iter().chain(&then).any(|it| it.lease != 0) {
-                plan.leased += 1;
-                continue;
-            }
+            let is_leased = now.iter().chain(&then).any(|it| it.lease != 0);
+            let action = match revert::plan(&key, now.as_ref(), then.as_ref(), |_lease| false) {
+                Verdict::Unchanged => continue,
+                Verdict::Write { action, .. } if !is_leased => action,
+                Verdict::Write { .. } | Verdict::Lock | Verdict::Expired => {
+                    plan.leased += 1;
+                    continue;
+                }
+            };
             let value = then.map(|it| it.value);
             bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
             if bytes > BYTES_MAX {
                 return Err(too_large());
             }
-            plan.steps.push(Step { key, seen: revision_of(&now), value });
+            plan.steps.push(Step { key, action, seen: revision_of(&now), value });
         }
         Ok(plan)
     }

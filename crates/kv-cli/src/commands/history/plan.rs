@@ -11,7 +11,10 @@ use kv_backup::{continuous::Values, lease_ttls};
 use kv_client_core::{Client, ErrorKind, Stamp, transaction as txn};
 use kv_jsonl::{Object, item};
 use kv_kubernetes::Secrets;
-use kv_types::{Change, KeyValue, lock_queue};
+use kv_types::{
+    Change, KeyValue,
+    revert::{self, Verdict},
+};
 use kv_units::counted;
 
 use super::selection::Selection;
@@ -221,34 +224,19 @@ impl Planner<'_> {
         now: Option<KeyValue>,
         then: Option<KeyValue>,
     ) -> Result<Option<u64>, Failure> {
-        if now.iter().chain(&then).any(|it| lock_queue(key, it.lease).is_some()) {
-            self.exceptions.locks += 1;
-            return Ok(None);
-        }
-        let old_lease = then.as_ref().map_or(0, |then| then.lease);
-        let lease = match (self.leases.get(&old_lease), &now) {
-            (Some(Lease::Missing), Some(now)) => now.lease,
-            (Some(Lease::Missing), None) => {
-                self.exceptions.expired += 1;
-                return Ok(None);
-            }
-            _ => old_lease,
-        };
-        let target = then.as_ref().map(|then| (&then.value, lease));
-        if target == now.as_ref().map(|now| (&now.value, now.lease)) {
-            return Ok(None);
-        }
+        let has_ended = |lease| self.leases.get(&lease) == Some(&Lease::Missing);
+        let verdict = revert::plan(key, now.as_ref(), then.as_ref(), has_ended);
+        self.exceptions.locks += u64::from(verdict == Verdict::Lock);
+        self.exceptions.expired += u64::from(verdict == Verdict::Expired);
+        let Verdict::Write { action, lease } = verdict else { return Ok(None) };
         if lease != 0 && !self.may_use(lease, key).await {
             self.exceptions.foreign += 1;
             return Ok(None);
         }
-        self.exceptions.detached += u64::from(old_lease != 0 && lease == 0);
-        let action = match (&now, target) {
-            (None, _) => "create",
-            (_, None) => "delete",
-            (Some(_), Some(_)) => "update",
-        };
-        self.print(action, key, now.as_ref(), target)?;
+        let had_lease = then.as_ref().is_some_and(|then| then.lease != 0);
+        self.exceptions.detached += u64::from(had_lease && lease == 0);
+        let target = then.as_ref().map(|then| (&then.value, lease));
+        self.print(action.name(), key, now.as_ref(), target)?;
         Ok(Some(lease))
     }
 

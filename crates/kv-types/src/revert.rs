@@ -1,0 +1,73 @@
+//! The rules for reverting a key, which `kvctl` and the web console share. Each finds the keys in its own way.
+
+use crate::{KeyValue, lock_queue};
+
+/// What a revert does to one key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Verdict {
+    /// It is as it was.
+    Unchanged,
+    /// It belongs to a lock, which a revert would break or hand to a client that has gone.
+    Lock,
+    /// It has gone with its lease, and would come back without one.
+    Expired,
+    /// It is written.
+    Write {
+        /// The kind of write.
+        action: Action,
+        /// The lease to attach it to, or 0.
+        lease: u64,
+    },
+}
+
+/// The write that reverts a key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Action {
+    /// The key was deleted.
+    Create,
+    /// The key was changed.
+    Update,
+    /// The key was created.
+    Delete,
+}
+
+impl Action {
+    /// Returns the name in a plan.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Create => "create",
+            Self::Update => "update",
+            Self::Delete => "delete",
+        }
+    }
+}
+
+/// Decides how `key` returns from what it is `now` to what it was `then`. `has_ended` tells whether a lease is gone.
+#[must_use]
+pub fn plan(
+    key: &[u8],
+    now: Option<&KeyValue>,
+    then: Option<&KeyValue>,
+    has_ended: impl FnOnce(u64) -> bool,
+) -> Verdict {
+    if now.iter().chain(&then).any(|it| lock_queue(key, it.lease).is_some()) {
+        return Verdict::Lock;
+    }
+    let old_lease = then.map_or(0, |then| then.lease);
+    let lease = match (old_lease != 0 && has_ended(old_lease), now) {
+        (false, _) => old_lease,
+        (true, Some(now)) => now.lease,
+        (true, None) => return Verdict::Expired,
+    };
+    let action = match (now, then) {
+        (None, None) => return Verdict::Unchanged,
+        (Some(now), Some(then)) if (&now.value, now.lease) == (&then.value, lease) => {
+            return Verdict::Unchanged;
+        }
+        (None, Some(_)) => Action::Create,
+        (Some(_), Some(_)) => Action::Update,
+        (Some(_), None) => Action::Delete,
+    };
+    Verdict::Write { action, lease }
+}
