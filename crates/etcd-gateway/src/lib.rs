@@ -22,6 +22,7 @@ mod transport;
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use hyper::{Request, Response};
 use kv_net::{IncomingBody, is_grpc};
 use kv_service::{Protocol, RpcMetrics, Service};
@@ -83,7 +84,18 @@ impl Gateway {
     }
 
     /// Handles a request, given the credentials in its headers.
-    pub async fn handle(
+    ///
+    /// The future is boxed here, so that it is compiled with this crate, rather than with the last one of the build.
+    pub fn handle(
+        self: Arc<Self>,
+        request: Request<IncomingBody>,
+        connection: Arc<Connection>,
+        credentials: Option<Login>,
+    ) -> BoxFuture<'static, Response<Body>> {
+        Box::pin(self.respond(request, connection, credentials))
+    }
+
+    async fn respond(
         self: Arc<Self>,
         request: Request<IncomingBody>,
         connection: Arc<Connection>,

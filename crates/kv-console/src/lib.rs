@@ -17,6 +17,7 @@ pub mod response;
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use hyper::{Request, StatusCode};
 use kv_net::{Connector, IncomingBody};
 use kv_service::{Charge, ConnInfo, Operation, RequestContext, Service};
@@ -47,7 +48,17 @@ impl Console {
     }
 
     /// Handles a request, or returns `None` if its path is not one of the console.
-    pub async fn handle(
+    ///
+    /// The future is boxed here, so that it is compiled with this crate, rather than with the last one of the build.
+    pub fn handle<'a>(
+        &'a self,
+        request: Request<IncomingBody>,
+        conn: &'a Arc<ConnInfo>,
+    ) -> BoxFuture<'a, Option<HttpResponse>> {
+        Box::pin(self.route(request, conn))
+    }
+
+    async fn route(
         &self,
         request: Request<IncomingBody>,
         conn: &Arc<ConnInfo>,

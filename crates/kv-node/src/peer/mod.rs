@@ -8,6 +8,7 @@ mod source;
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use kv_config::server::FrameLimits;
 use kv_net::{Io, Port, tls::Certificate};
 use kv_replica::{ConsensusInput, PeerPins, PeerRefused, ReplicaInput, peer_addresses};
@@ -191,7 +192,18 @@ impl PeerPort {
     ///
     /// # Errors
     /// The connection broke.
-    pub async fn serve(
+    pub fn serve<'a>(
+        &'a self,
+        io: Io,
+        theirs: &'a Hello,
+        version: u16,
+        source: &'a str,
+    ) -> BoxFuture<'a, Result<(), FrameError>> {
+        // Boxed here, so that it is compiled with this crate, rather than with the last one of the build.
+        Box::pin(self.serve_purpose(io, theirs, version, source))
+    }
+
+    async fn serve_purpose(
         &self,
         io: Io,
         theirs: &Hello,

@@ -209,9 +209,7 @@ impl HttpService {
                 return std::future::ready(Gateway::unauthenticated(&request, reason)).boxed();
             }
             let credentials = credentials::from_headers(request.headers());
-            return Arc::clone(gateway)
-                .handle(request, Arc::clone(&client.etcd), credentials)
-                .boxed();
+            return Arc::clone(gateway).handle(request, Arc::clone(&client.etcd), credentials);
         }
         let (this, client) = (Arc::clone(self), Arc::clone(client));
         let response = async move { this.handle(request, &client).await };
