@@ -306,7 +306,7 @@ pub mod kvctl {
     pub use kv_cli::main;
 }
 
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-minimal")]
 #[doc(inline)]
 pub use kv_client_core::tls;
 #[cfg(feature = "typed")]

@@ -18,7 +18,7 @@ mod incoming_body;
 mod inline_task;
 mod port;
 mod request_memory;
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-minimal")]
 pub mod tls;
 mod write_coalescing;
 

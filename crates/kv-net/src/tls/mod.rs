@@ -14,7 +14,12 @@
 mod authority;
 mod certificate;
 mod connector;
+#[cfg(feature = "tls")]
 mod ecdsa_sha512;
+#[cfg(not(feature = "tls"))]
+mod ecdsa_sha512 {
+    pub(super) const ALGORITHMS: [&dyn rustls::pki_types::SignatureVerificationAlgorithm; 0] = [];
+}
 mod extensions;
 mod files;
 mod protocols;
