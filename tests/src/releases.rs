@@ -165,7 +165,7 @@ impl Release {
         // then match those of the tests.
         build.args(["--example", "four_nodes_in_memory"]);
         for name in CRATES {
-            for setting in ["opt-level=0", "debug=false"] {
+            for setting in ["opt-level=0", "debug=false", "debug-assertions=false"] {
                 build.arg("--config").arg(format!("profile.dev.package.{name}.{setting}"));
             }
         }
@@ -213,6 +213,8 @@ fn cargo(command: &str, source: &Path, target: &Path) -> Command {
     for setting in profile() {
         cargo.arg("--config").arg(setting);
     }
+    // As for this test, whose dependencies it reuses.
+    cargo.arg("--config").arg(format!("profile.dev.debug-assertions={}", cfg!(debug_assertions)));
     // Cargo has set these for this test. `ring` watches them, so it would be compiled again, here and then for the tests.
     for (name, _) in env::vars_os() {
         let name = name.to_string_lossy();
