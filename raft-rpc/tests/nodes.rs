@@ -1,5 +1,7 @@
 //! Protocol version 11: its wire format, and the same calls to a node of an earlier release.
 
+#![cfg(test)]
+
 use std::{fmt::Write as _, future::pending, path::Path, time::Duration};
 
 use bytes::Bytes;
