@@ -3,9 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use kv_net::Connector;
-use kv_types::{AdminRequest, Response, Since as _};
+use kv_types::{AdminRequest, Response, Since as _, Success};
 use raft_core::NodeId;
-use raft_rpc::{ConnectOptions, Connection, Hello, connect_forward, context_for};
+use raft_rpc::{ConnectOptions, Connection, Hello, context_for, nodes::connect_leader};
 use tokio::{sync::Semaphore, time::timeout};
 
 const TIMEOUT_MS: u32 = 1_200;
@@ -37,8 +37,8 @@ impl Dialer {
             let Self { connector, permits } = self;
             let _permit = permits.acquire().await;
             let options = ConnectOptions::default();
-            let Connection { client, dispatch, version, .. } =
-                connect_forward(&**connector, address, hello, peer, &options)
+            let (Connection { client, dispatch, version, .. }, _backlog) =
+                connect_leader(&**connector, address, hello, peer, &options)
                     .await
                     .map_err(|error| error.to_string())?;
             if version < request.since() {
@@ -46,9 +46,9 @@ impl Dialer {
             }
             tokio::select! {
                 biased;
-                response = client.administer(context_for(TIMEOUT), TIMEOUT_MS, request) => {
+                response = client.administer(context_for(TIMEOUT), request, TIMEOUT_MS) => {
                     let response = response.map_err(|error| error.to_string())?;
-                    response.map(Some).map_err(|error| error.to_string())
+                    response.and_then(Success::into_response).map(Some).map_err(|error| error.to_string())
                 }
                 _closed = dispatch => Err("the connection was closed".to_owned()),
             }
