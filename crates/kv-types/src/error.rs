@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Fault, Since};
+use crate::Since;
 
 /// The error that a node returns instead of a [`Response`](crate::Response).
 ///
@@ -224,10 +224,10 @@ impl WireError {
 }
 
 fn no_space(node: u64, free: u64, needed: u64) -> String {
-    if let Fault::QuotaExceeded { .. } = (WireError::NoSpace { node, free, needed }).into() {
-        return format!("the store is full: node {node} has reached its quota (`quota.size`)");
+    match needed {
+        0 => format!("the store is full: node {node} has reached its quota (`quota.size`)"),
+        _ => format!("the disk of node {node} is full: {free} bytes free, {needed} needed"),
     }
-    format!("the disk of node {node} is full: {free} bytes free, {needed} needed")
 }
 
 #[cfg(test)]
