@@ -138,8 +138,12 @@ impl Message {
     #[must_use]
     pub fn is_ordered(&self) -> bool {
         matches!(self, Self::Append { entries, probe, .. }
-            if crate::peer::is_ordered(entries, *probe))
+            if is_ordered(entries, *probe))
     }
+}
+
+pub(crate) fn is_ordered(entries: &[Entry], probe: ProbeId) -> bool {
+    !entries.is_empty() || !probe.prev_was_acknowledged()
 }
 
 /// The kind of a vote request.

@@ -8,7 +8,10 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Entry, LogIndex, LogPos, Micros, NodeId, ProbeId, ReadSeq, Term, Ticket, VoteKind};
+use crate::{
+    Entry, LogIndex, LogPos, Micros, NodeId, ProbeId, ReadSeq, Term, Ticket, VoteKind,
+    message::is_ordered,
+};
 
 /// A message with its sender, its receiver and the sender's term.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -110,8 +113,4 @@ impl Message {
     pub fn is_ordered(&self) -> bool {
         matches!(self, Self::Append { entries, probe, .. } if is_ordered(entries, *probe))
     }
-}
-
-pub(crate) fn is_ordered(entries: &[Entry], probe: ProbeId) -> bool {
-    !entries.is_empty() || !probe.prev_was_acknowledged()
 }

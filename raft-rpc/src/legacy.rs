@@ -1,4 +1,4 @@
-//! The released services between nodes, as adapters of those in `nodes.rs`. [`kv_types::legacy`] has their conventions.
+//! The released services between nodes, as adapters of those in `typed.rs`. [`kv_types::legacy`] has their conventions.
 
 use kv_types::{AdminRequest, Fault, NEWEST_VERSION, Response, Since as _, WireError, legacy};
 use raft_core::{Envelope, peer::Packet};
@@ -6,7 +6,7 @@ use tarpc::context::Context;
 
 use crate::{
     Forward, ForwardRequest, ForwardResponse, ForwardedCommand, Peer, PeerRequest,
-    nodes::{Leader, Replication, Write},
+    typed::{Leader, Replication, Write},
 };
 
 type Answer = Result<Response, WireError>;

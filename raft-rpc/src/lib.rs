@@ -65,6 +65,7 @@ mod refusal;
 mod serve;
 mod since;
 mod transport;
+mod typed;
 
 pub use codec::*;
 pub use handshake::{

@@ -1,15 +1,11 @@
-//! The services between nodes from protocol version 11, which carry the types that can grow. Not part of the stable API.
-//!
-//! They take the place of [`Peer`](crate::Peer) and [`Forward`](crate::Forward), on connections of the same purposes. The
-//! functions here accept any version, so a node implements and calls only these services.
+//! Connections between nodes of any release. A node implements and calls only the services of protocol version 11, and the
+//! functions here translate them for an older peer. Not part of the stable API.
 
 use std::future::Future;
 
-use bytes::Bytes;
 use kv_net::{Connector, Io};
-use kv_types::{AdminRequest, Fault, Outcome, Since, TYPED_VERSION, legacy};
-use raft_core::{NodeId, peer::Packet};
-use serde::{Deserialize, Serialize};
+use kv_types::{AdminRequest, Fault, Outcome, TYPED_VERSION, legacy};
+use raft_core::NodeId;
 use tarpc::{client::RpcError, context::Context};
 
 use crate::{
@@ -22,47 +18,10 @@ use crate::{
     serve_with_delay,
     transport::{config, connect_paced},
 };
-pub use crate::{codec::pacing::SendBacklog, link::packet_bytes};
+pub use crate::{codec::pacing::SendBacklog, link::packet_bytes, typed::*};
 
 /// The limit on batches in flight from one peer. It is never reached, because delivery does not wait.
 const DELIVERIES_MAX: usize = 1_024;
-
-/// Consensus messages (handshake purpose `Raft`).
-#[tarpc::service]
-pub trait Replication {
-    /// Like [`Peer::deliver`](crate::Peer::deliver). The response to a probe is sent at once, with all that are delayed.
-    async fn deliver(batch: Vec<Packet>, is_probe: bool);
-}
-
-/// The requests that a follower forwards (handshake purpose `Forward`). They are never forwarded again.
-#[tarpc::service]
-pub trait Leader {
-    /// Proposes commands, and responds once all are applied. With `may_defer`, the follower expects to apply them before
-    /// the response arrives, so a small, successful one is not urgent.
-    async fn write(batch: Vec<Write>, timeout_ms: u32, may_defer: bool) -> Vec<Outcome>;
-    /// Executes an administrative request, and responds on completion.
-    async fn administer(request: AdminRequest, timeout_ms: u32) -> Outcome;
-}
-
-/// A client's write, encoded by the node that received it.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Write {
-    /// The command, in the state machine's encoding.
-    pub command: Bytes,
-    /// Whether to return the previous value. This does not affect the state, so it is not part of the command.
-    pub return_previous: bool,
-}
-
-macro_rules! since_typed_version {
-    ($($message:ty),*) => {$(
-        impl Since for $message {
-            fn since(&self) -> u16 {
-                TYPED_VERSION
-            }
-        }
-    )*};
-}
-since_typed_version!(ReplicationRequest, ReplicationResponse, LeaderRequest, LeaderResponse);
 
 /// An accepted connection.
 #[expect(missing_debug_implementations, reason = "it only groups arguments")]

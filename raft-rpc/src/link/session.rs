@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     ClientCodec, FrameError, PeerResponse, codec::pacing::Paced, context_for,
-    nodes::ReplicationRequest,
+    typed::ReplicationRequest,
 };
 
 /// The limit on a batch of several messages. The peer sees none of them until all have arrived.
