@@ -10,7 +10,7 @@ use rustls::{
 };
 use x509_parser::{
     certificate::X509Certificate,
-    extensions::{GeneralName, ParsedExtension},
+    extensions::{GeneralName, ParsedExtension, X509Extension},
 };
 
 use super::{
@@ -198,13 +198,17 @@ pub(super) fn authority_id(ca: &X509Certificate<'_>) -> String {
 
 /// Returns the [`authority_id`] of the issuer, or its distinguished name if the certificate lacks the key identifier.
 fn issuer_id(certificate: &X509Certificate<'_>) -> String {
-    let key_id = certificate.extensions().iter().find_map(|it| {
+    authority_key_id(certificate.extensions()).unwrap_or_else(|| certificate.issuer().to_string())
+}
+
+/// Returns the identifier of the key that has signed a certificate or a revocation list.
+pub(super) fn authority_key_id(extensions: &[X509Extension<'_>]) -> Option<String> {
+    extensions.iter().find_map(|it| {
         let ParsedExtension::AuthorityKeyIdentifier(id) = it.parsed_extension() else {
             return None;
         };
         Some(hex(id.key_identifier.as_ref()?.0))
-    });
-    key_id.unwrap_or_else(|| certificate.issuer().to_string())
+    })
 }
 
 fn hex(bytes: &[u8]) -> String {

@@ -11,6 +11,7 @@ use super::{
     files::{parse_certificates, unusable},
     host_of,
     reload::{Build, Reload},
+    roots::Side,
     verifier::{ServerVerifier, established},
 };
 use crate::{Connector, Io, TcpConnector, buffers::read_ahead};
@@ -165,7 +166,8 @@ impl TlsConnector {
         let connector = tokio_rustls::TlsConnector::from(config);
         let stream = connector.connect(name, read_ahead(io)).await.map_err(explain)?;
         let chain = stream.get_ref().1.peer_certificates().map(<[_]>::to_vec);
-        let (io, certificate) = established(Box::new(stream), chain, verifier.as_ref())?;
+        let (io, certificate) =
+            established(Box::new(stream), chain, Side::Server, verifier.as_ref())?;
         Ok((io, certificate.and_then(|it| it.holder.clone())))
     }
 }

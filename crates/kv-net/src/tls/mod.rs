@@ -13,6 +13,7 @@
 #[cfg(feature = "authority")]
 mod authority;
 mod certificate;
+mod connections;
 mod connector;
 #[cfg(feature = "tls")]
 mod ecdsa_sha512;
@@ -31,6 +32,7 @@ mod rotation;
 mod server;
 #[cfg(test)]
 mod tests;
+mod trusted;
 mod verifier;
 
 use std::{fmt, io, str::FromStr, time::Duration};
@@ -46,6 +48,8 @@ pub use self::authority::{Authority, self_sign};
 #[cfg(feature = "authority")]
 #[doc(hidden)]
 pub use self::rotation::Rotation;
+#[doc(hidden)]
+pub use self::trusted::TrustedCas;
 pub use self::{
     certificate::{Certificate, Validity, host_of},
     connector::TlsConnector,

@@ -8,6 +8,7 @@ use super::{
     Certificate, Holder, Identity, Protocols, TlsError, Verifier, Version, explain,
     files::unusable,
     is_disconnect,
+    roots::Side,
     verifier::{ClientVerifier, established},
 };
 use crate::{Io, Port, buffers::read_ahead};
@@ -69,7 +70,7 @@ impl TlsAcceptor {
                 false => explain(error),
             })?;
         let chain = stream.get_ref().1.peer_certificates().map(<[_]>::to_vec);
-        established(Box::new(stream), chain, self.verifier.as_ref())
+        established(Box::new(stream), chain, Side::Client, self.verifier.as_ref())
     }
 }
 

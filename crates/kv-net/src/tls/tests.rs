@@ -353,6 +353,35 @@ async fn revocation_refuses_new_connections_and_ends_open_ones() {
 }
 
 #[tokio::test]
+async fn revocation_list_applies_only_to_its_issuer() {
+    // Both have the same name.
+    let [old, new] = [Ca::new(), Ca::new()];
+    let mut params = with_serial(valid("a"), 2);
+    params.use_authority_key_identifier_extension = true;
+    let mut verifier = Verifier::new(&old.write("ca.pem", old.root.clone() + &new.root)).unwrap();
+    let list = old.write("crl", old.list(&[2]).der());
+    verifier.revocations = Some(Revocations::read(&list).unwrap());
+    assert_eq!(verdict(&old.issue(&params), &verifier).await, REVOKED);
+    assert_eq!(verdict(&new.issue(&params), &verifier).await, "accepted");
+}
+
+#[tokio::test]
+async fn removing_a_ca_ends_its_connections() {
+    let [old, new] = [Ca::new(), Ca::new()];
+    let [distrusted, other] = [&old, &new].map(|ca| ca.issue(&valid("a")));
+    let mut both = Verifier::new(&old.write("ca.pem", old.root.clone() + &new.root)).unwrap();
+    let trusted = both.trusted.insert(Arc::default()).clone();
+    let (ended, _client) = present(&distrusted, &both, &Protocols::default()).await;
+    let (kept, _client) = present(&other, &both, &Protocols::default()).await;
+
+    assert_eq!(trusted.replace(&new.verifier()), 1);
+    let error = ended.unwrap().0.read_u8().await.unwrap_err();
+    assert_eq!(error.to_string(), trusted::DISTRUSTED);
+    kept.unwrap().0.write_u8(1).await.unwrap();
+    assert_eq!(verdict(&distrusted, &both).await, trusted::DISTRUSTED, "a handshake in progress");
+}
+
+#[tokio::test]
 async fn versions_and_cipher_suites_restrict_the_handshake() {
     let only = |suite: &str| Protocols {
         max: Version::Tls12,

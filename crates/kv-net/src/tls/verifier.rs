@@ -11,22 +11,26 @@ use rustls::{
 };
 
 use super::{
-    Certificate, Holder, Revocations, TlsError, Validity,
+    Certificate, Holder, REVOKED, Revocations, TlsError, TrustedCas, Validity,
     certificate::parse,
     extensions::relax,
     provider,
     roots::{Roots, Side, unix_time},
+    trusted::DISTRUSTED,
 };
 use crate::Io;
 
 /// The CAs and the rules by which the certificate of the other end is accepted.
 #[derive(Clone, Debug)]
 pub struct Verifier {
-    roots: Arc<Roots>,
+    pub(super) roots: Arc<Roots>,
     /// The time for which an expired certificate is still accepted, so that one missed renewal does not stop a cluster.
     pub grace: Duration,
     /// The certificates that are refused.
     pub revocations: Option<Arc<Revocations>>,
+    /// The CAs that replace those of this verifier for its open connections.
+    #[doc(hidden)]
+    pub trusted: Option<Arc<TrustedCas>>,
     /// Unless empty, a certificate must have one of these common names.
     pub allowed_common_names: Vec<String>,
     /// Unless empty, a certificate must be valid for one of these hosts.
@@ -51,6 +55,7 @@ impl Verifier {
             roots: Arc::new(Roots::new(ca, certificates)?),
             grace: Duration::ZERO,
             revocations: None,
+            trusted: None,
             allowed_common_names: Vec::new(),
             allowed_hosts: Vec::new(),
         })
@@ -117,20 +122,31 @@ impl Verifier {
     }
 }
 
-/// Finishes a handshake: parses the certificate of the other end, and ties the connection to its revocation.
+/// Finishes a handshake: parses the certificate of the other end, which is on `side`, and ties the connection to it.
 pub(super) fn established(
-    io: Io,
+    mut io: Io,
     chain: Option<Vec<CertificateDer<'static>>>,
+    side: Side,
     verifier: Option<&Verifier>,
 ) -> io::Result<(Io, Option<Arc<Certificate>>)> {
     // An unverified certificate proves nothing.
     let (Some(chain), Some(verifier)) = (chain, verifier) else { return Ok((io, None)) };
     let certificate = Certificate::new(&chain);
     let certificate = Arc::new(certificate.map_err(|error| io::Error::other(Error::from(error)))?);
-    let io = match &verifier.revocations {
-        Some(revocations) => revocations.guard(io, Arc::clone(&certificate)),
-        None => io,
-    };
+    // Each is checked again once the connection is on record, since it may have changed during the handshake.
+    let aborted = |reason| io::Error::new(io::ErrorKind::ConnectionAborted, reason);
+    if let Some(revocations) = &verifier.revocations {
+        io = revocations.connections.guard(io, Arc::clone(&certificate), side);
+        if verifier.is_revoked(&certificate) {
+            return Err(aborted(REVOKED));
+        }
+    }
+    if let Some(trusted) = &verifier.trusted {
+        io = trusted.connections.guard(io, Arc::clone(&certificate), side);
+        if !trusted.still_accepts(verifier, &certificate, side) {
+            return Err(aborted(DISTRUSTED));
+        }
+    }
     Ok((io, Some(certificate)))
 }
 

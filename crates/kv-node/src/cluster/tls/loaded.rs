@@ -9,8 +9,8 @@ use kv_config::{
 use kv_net::{
     Port,
     tls::{
-        Certificate, Holder, Identity, Revocations, TlsAcceptor, TlsConnector, TlsError, Validity,
-        Verifier,
+        Certificate, Holder, Identity, Revocations, TlsAcceptor, TlsConnector, TlsError,
+        TrustedCas, Validity, Verifier,
     },
 };
 use kv_types::OwnCertificate;
@@ -28,6 +28,8 @@ pub(super) struct Loaded {
     /// The CAs behind each item of `own`.
     pub(super) authorities: Vec<OwnCertificate>,
     own: Vec<Own>,
+    /// The verifier of each port that has a CA.
+    verifiers: Vec<Verifier>,
     /// Every certificate that the node depends on, with its description.
     lifetimes: Vec<(String, Validity)>,
 }
@@ -79,15 +81,16 @@ pub(crate) struct Expected {
 }
 
 impl Loaded {
-    /// Reads the files. `revocations` are those of the client port and of the peer port.
+    /// Reads the files. Both arrays have an item for the client port, and one for the peer port.
     pub(super) fn read(
         config: &TlsConfig,
         policy: TlsPolicy,
         [for_clients, for_peers]: [Option<Arc<Revocations>>; 2],
+        trusted: &[Arc<TrustedCas>; 2],
     ) -> Result<Self, TlsError> {
         let mut this = Self::default();
         if let Some(port) = config.port(Port::Client, policy) {
-            let verifier = this.verifier(&port, for_clients)?;
+            let verifier = this.verifier(&port, for_clients, &trusted[0])?;
             let own = this.identity(Usage::AcceptingClients, &port, verifier.as_ref())?;
             let acceptor = TlsAcceptor::new(
                 &own,
@@ -98,7 +101,7 @@ impl Loaded {
             this.clients = Some(acceptor);
         }
         if let Some(port) = config.port(Port::Peer, policy) {
-            let verifier = this.verifier(&port, for_peers)?;
+            let verifier = this.verifier(&port, for_peers, &trusted[1])?;
             let own = this.identity(Usage::AcceptingPeers, &port, verifier.as_ref())?;
             let of_diallers =
                 verifier.as_ref().filter(|_| config.peer_verify != PeerVerify::Server);
@@ -114,15 +117,23 @@ impl Loaded {
         &mut self,
         port: &PortConfig<'_>,
         revocations: Option<Arc<Revocations>>,
+        trusted: &Arc<TrustedCas>,
     ) -> Result<Option<Verifier>, TlsError> {
         let Some(ca) = port.ca else { return Ok(None) };
         let mut verifier = Verifier::new(ca)?;
         (verifier.grace, verifier.revocations) = (port.grace, revocations);
+        verifier.trusted = Some(Arc::clone(trusted));
         verifier.allowed_common_names = port.allowed_cn.to_vec();
         verifier.allowed_hosts = port.allowed_hosts.to_vec();
         self.lifetimes
             .extend(verifier.validity().map(|it| (format!("the CA in {}", ca.display()), it)));
+        self.verifiers.push(verifier.clone());
         Ok(Some(verifier))
+    }
+
+    /// Ends the open connections that these CAs do not vouch for, and returns their number.
+    pub(super) fn end_distrusted(&self) -> usize {
+        self.verifiers.iter().filter_map(|it| Some(it.trusted.as_ref()?.replace(it))).sum()
     }
 
     fn identity(

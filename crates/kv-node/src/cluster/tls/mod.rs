@@ -20,7 +20,7 @@ use kv_config::{
 };
 use kv_net::{
     Connector, Io, Port,
-    tls::{Certificate, Revocations, TlsConnector},
+    tls::{Certificate, Revocations, TlsConnector, TrustedCas},
 };
 use parking_lot::Mutex;
 use raft_core::NodeId;
@@ -49,6 +49,7 @@ pub struct NodeTls {
     now: ArcSwap<Loaded>,
     /// For the client port and for the peer port.
     revocations: [Option<Arc<Revocations>>; 2],
+    trusted: [Arc<TrustedCas>; 2],
     /// The two revocation lists, and all other files.
     watched: [Mutex<Watched>; 3],
     configured_peers: Mutex<Vec<String>>,
@@ -89,8 +90,9 @@ impl NodeTls {
         let [for_clients, for_peers] =
             lists.map(|file| file.map(Revocations::read).transpose().map_err(io::Error::other));
         let revocations = [for_clients?, for_peers?];
-        let loaded =
-            Loaded::read(&config, policy, revocations.clone()).map_err(io::Error::other)?;
+        let trusted = Default::default();
+        let loaded = Loaded::read(&config, policy, revocations.clone(), &trusted);
+        let loaded = loaded.map_err(io::Error::other)?;
         let this = Self {
             host_rule: HostRule::new(&config, policy, loaded.for_peers()),
             config,
@@ -98,6 +100,7 @@ impl NodeTls {
             operations,
             now: ArcSwap::from_pointee(loaded),
             revocations,
+            trusted,
             watched: watched.map(Mutex::new),
             configured_peers: Mutex::default(),
             anonymous: OnceLock::new(),

@@ -66,7 +66,7 @@ impl NodeTls {
             Watched::new(self.config.files()),
             "certificate",
             || {
-                let loaded = Loaded::read(&self.config, self.policy, self.revocations.clone());
+                let loaded = Loaded::read(&self.config, self.policy, self.revocations.clone(), &self.trusted);
                 let (loaded, now) = (loaded.map_err(|error| error.to_string())?, unix_now());
                 let before = self.now.load().problems(self.host_rule, expected, now);
                 let mut problems = loaded.problems(self.host_rule, expected, now).into_iter();
@@ -77,6 +77,10 @@ impl NodeTls {
                 }
                 self.now.store(Arc::new(loaded));
                 tracing::info!(target: LOG_TARGET, "new connections use the new certificate");
+                let closed = self.now.load().end_distrusted();
+                if closed > 0 {
+                    tracing::warn!(target: LOG_TARGET, closed, "closed the connections whose CA is no longer trusted");
+                }
                 Ok(())
             },
         );
