@@ -11,8 +11,8 @@ use std::{
 
 use bytes::Bytes;
 use kv_types::{
-    ANONYMOUS, AccessBackup, BCRYPT_COST_MAX, KeyRange, LOCKED_HASH, OPERATOR, Permission, READER,
-    ROOT, Redacted, RoleReport, UserBackup, bcrypt_cost, is_valid_name,
+    ANONYMOUS, AccessBackup, BACKUP, BCRYPT_COST_MAX, KeyRange, LOCKED_HASH, OPERATOR, Permission,
+    READER, ROOT, Redacted, RoleReport, UserBackup, bcrypt_cost, is_valid_name,
 };
 use prost::Message;
 
@@ -134,8 +134,13 @@ pub fn buckets(backup: &AccessBackup) -> io::Result<BTreeMap<&'static str, Rows>
         users.insert(name.clone().into(), User { name, hash, roles, options }.encode_to_vec());
     }
     let read_all = Permission::Read(KeyRange { start: Bytes::new(), end: None });
-    let built_in = [(ROOT, vec![]), (OPERATOR, vec![]), (READER, vec![read_all])]
-        .map(|(name, permissions)| RoleReport { name: name.to_owned(), permissions });
+    let built_in = [
+        (ROOT, vec![]),
+        (OPERATOR, vec![]),
+        (READER, vec![read_all.clone()]),
+        (BACKUP, vec![read_all]),
+    ]
+    .map(|(name, permissions)| RoleReport { name: name.to_owned(), permissions });
     let is_granted =
         |role: &&RoleReport| backup.users.iter().any(|user| user.roles.contains(&role.name));
     let roles = built_in.iter().filter(is_granted).chain(&backup.roles).map(|role| {

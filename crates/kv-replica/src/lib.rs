@@ -46,7 +46,7 @@ pub use capacity::{
 };
 pub use config::*;
 pub use consensus::{Admission, Consensus, status::ReplicaStatus};
-pub use directories::LOG_DIR;
+pub use directories::{LOG_DIR, other_copies};
 pub use halted::Halted;
 pub use io::*;
 pub use membership::{

@@ -7,6 +7,7 @@
 //! | 3 | 0.3.0 | command version 5: users and roles, divergence checks, ordered transactions, imports |
 //! | 4 | 0.4.0 | command version 6: row scans, origins, restores of users, key rotation, token extensions, etcd's auth rules and alarms; stricter access checks; member names and URLs; blob files; compressed values; times and authors of revisions; records of backups |
 //! | 5 | 0.5.0 | protocol version 10 between all members; command version 7: incarnations, holds of backups, logouts; key blocks |
+//! | 6 | 0.6.0 | the role `backup`; holds that outlast a recovery, and whose sizes are recorded |
 //!
 //! The level is part of the replicated state. Once every member supports the next one, an operator raises it with a command
 //! in the log, which takes effect from the next entry on. It can never be lowered.
@@ -43,8 +44,10 @@ impl Level {
     pub const FOUR: Self = Self(4);
     /// Release 0.5.0.
     pub const FIVE: Self = Self(5);
+    /// Release 0.6.0.
+    pub const SIX: Self = Self(6);
     /// The highest level that this release supports.
-    pub const NEWEST: Self = Self::FIVE;
+    pub const NEWEST: Self = Self::SIX;
 
     /// Returns the level with this number, or `None` for 0.
     #[must_use]
@@ -73,6 +76,7 @@ impl Level {
             3 => "0.3.0",
             4 => "0.4.0",
             5 => "0.5.0",
+            6 => "0.6.0",
             _ => "a later release",
         }
     }
@@ -109,7 +113,7 @@ impl Level {
         match self.0 {
             ..=3 => Formats::OLDEST,
             4 => Formats::BLOBS,
-            5 => Formats::KEY_BLOCKS,
+            5 | 6 => Formats::KEY_BLOCKS,
             // Tests use a level above the newest to exercise the next change.
             _ => Formats::PRETENDED,
         }

@@ -1,7 +1,7 @@
 //! Users, roles and permissions, which are enforced once authentication is enabled.
 //!
 //! A user has roles, and a role has permissions. An unauthenticated client is the user [`ANONYMOUS`]. The roles [`ROOT`],
-//! [`OPERATOR`] and [`READER`] are built in.
+//! [`OPERATOR`], [`READER`] and [`BACKUP`] are built in.
 
 use std::{borrow::Cow, fmt};
 
@@ -17,6 +17,8 @@ pub const ROOT: &str = "root";
 pub const OPERATOR: &str = "operator";
 /// The built-in role for reading all keys.
 pub const READER: &str = "reader";
+/// The built-in role for backups, which reads all keys, users and roles. It needs feature level 6.
+pub const BACKUP: &str = "backup";
 
 /// The key that marks a store whose restore from a snapshot is incomplete.
 pub const RESTORE_MARKER: &str = "__restore";
@@ -374,7 +376,7 @@ pub struct AccessBackup {
     pub requires_tls: bool,
     /// The users, sorted by name. [`ANONYMOUS`] is included only if it has a role.
     pub users: Vec<UserBackup>,
-    /// The roles that were added, sorted by name. One named [`OPERATOR`] or [`READER`] replaces the built-in role, while
+    /// The roles that were added, sorted by name. One with the name of a built-in role replaces that, except that
     /// [`ROOT`] always has all permissions.
     pub roles: Vec<RoleReport>,
 }
@@ -416,7 +418,7 @@ pub struct AccessReport {
     pub requires_tls: bool,
     /// The users, sorted by name, always including [`ANONYMOUS`].
     pub users: Vec<UserReport>,
-    /// The roles that were added, sorted by name. One named [`OPERATOR`] or [`READER`] replaces the built-in role, while
+    /// The roles that were added, sorted by name. One with the name of a built-in role replaces that, except that
     /// [`ROOT`] always has all permissions.
     pub roles: Vec<RoleReport>,
 }
@@ -434,6 +436,7 @@ impl AccessReport {
             Permission::Admin,
         ];
         let built_in = [
+            (BACKUP, vec![Permission::Read(all())]),
             (OPERATOR, vec![Permission::Operate]),
             (READER, vec![Permission::Read(all())]),
             (ROOT, everything),

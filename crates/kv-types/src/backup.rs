@@ -186,11 +186,11 @@ pub struct Incarnation {
 }
 
 impl Incarnation {
-    /// Returns a number above all that earlier incarnations have used, of which `reached` is known. `now` is the time since the
-    /// Unix epoch.
+    /// Returns a [`base`](Self::base) above all that earlier incarnations have used, of which `reached` is known. `now` is the
+    /// time since the Unix epoch.
     ///
-    /// Two restores of one backup know nothing of each other, so only a clock can order them. No cluster writes a million
-    /// revisions a second, and so none overtakes the time in microseconds. If the clock is evidently wrong, a random number
+    /// Two restores of one backup know nothing of each other, so only a clock can order them. No cluster logs a million
+    /// entries a second, and so none overtakes the time in microseconds. If the clock is evidently wrong, a random number
     /// keeps them apart instead.
     #[must_use]
     pub fn base_after(reached: u64, now: Duration, random: u64) -> u64 {

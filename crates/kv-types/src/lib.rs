@@ -28,6 +28,8 @@ mod redacted;
 mod repair;
 pub mod revert;
 #[doc(hidden)]
+pub mod revision_clock;
+#[doc(hidden)]
 pub mod revocation;
 pub mod shared_bytes;
 pub mod since;

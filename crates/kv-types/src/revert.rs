@@ -11,6 +11,8 @@ pub enum Verdict {
     Lock,
     /// It has gone with its lease, and would come back without one.
     Expired,
+    /// Another lease owns it now, such as that of a new leader.
+    Owned,
     /// It is written.
     Write {
         /// The kind of write.
@@ -55,6 +57,11 @@ pub fn plan(
         return Verdict::Lock;
     }
     let old_lease = then.map_or(0, |then| then.lease);
+    // A key is deleted with its lease, so that lease is alive.
+    if now.is_some_and(|now| ![0, old_lease].contains(&now.lease)) {
+        let is_same = now.map(|it| &it.value) == then.map(|it| &it.value);
+        return if is_same { Verdict::Unchanged } else { Verdict::Owned };
+    }
     let lease = match (old_lease != 0 && has_ended(old_lease), now) {
         (false, _) => old_lease,
         (true, Some(now)) => now.lease,

@@ -18,9 +18,9 @@ use kv_state::{
     level::Level,
 };
 use kv_types::{
-    AccessChange, AccessReport, AdminRequest, Fault, KeyRange, LOCKED_HASH, Login, LoginRefusal,
-    OPERATOR, Permission, READER, ROOT, Request, RoleReport, Secret, UserReport, WriteOperation,
-    bcrypt_cost,
+    AccessChange, AccessReport, AdminRequest, BACKUP, Fault, KeyRange, LOCKED_HASH, Login,
+    LoginRefusal, OPERATOR, Permission, READER, ROOT, Request, RoleReport, Secret, UserReport,
+    WriteOperation, bcrypt_cost,
 };
 use tonic::{Code, Status};
 
@@ -64,7 +64,8 @@ impl Directory {
     /// Returns whether a role exists without having been added.
     fn is_built_in(&self, role: &str) -> bool {
         !self.has_etcd_rules
-            && (role == ROOT || [READER, OPERATOR].contains(&role) && self.role(role).is_err())
+            && (role == ROOT
+                || [READER, OPERATOR, BACKUP].contains(&role) && self.role(role).is_err())
     }
 
     /// Rejects a change to the root user or role while authentication is enabled: it could lock out all administrators.

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use kv_state::{
     access::{self, Access, Author, Keys, LiveAccess, NOBODY, Need, Rules, SUPERUSER, UserId},
     command,
+    command::Operation,
 };
 use kv_types::{AdminRequest, Fault, KeyRange, LoginRefusal, Permission, Redacted, TokenId};
 use xxhash_rust::xxh3::xxh3_64;
@@ -276,7 +277,24 @@ impl AuthContext {
         let Ok(command) = command::decode(command.clone()) else { return Ok(()) };
         let previous = command.operation.on_one_key().filter(|_| return_previous);
         let previous = previous.map(|(key, _condition)| Need::Read(Keys::One(key)));
-        self.check_all(access::needs(&command.operation).into_iter().chain(previous))
+        // Any other role may hold leases.
+        let lease = matches!(
+            command.operation,
+            Operation::GrantLease { .. }
+                | Operation::GrantLeaseAs { .. }
+                | Operation::RevokeLease { .. }
+        ) && self.access.only_takes_backups(self.user());
+        let lease = lease.then_some(Need::Write(Keys::ALL));
+        self.check_all(access::needs(&command.operation).into_iter().chain(previous).chain(lease))
+    }
+
+    /// Authorizes a read of all users and roles, with their password hashes.
+    ///
+    /// # Errors
+    /// The user is neither an administrator, nor has the role `backup`.
+    pub fn check_export(&self) -> Result<(), Fault> {
+        let takes_backups = self.access.takes_backups(self.user());
+        self.check(if takes_backups { Need::Read(Keys::ALL) } else { Need::Admin })
     }
 
     /// Authorizes a read.
@@ -294,7 +312,7 @@ impl AuthContext {
             }
             ReadRequest::Stamps(changes) => self.check_stamps(changes),
             ReadRequest::Members | ReadRequest::RevisionAt(_) => self.check(Need::Something),
-            ReadRequest::Access | ReadRequest::AccessBackup => self.check(Need::Admin),
+            ReadRequest::Access | ReadRequest::AccessBackup => self.check_export(),
             ReadRequest::Backups if self.permits(Need::Operate) => self.check(Need::Operate),
             ReadRequest::Backups | ReadRequest::Held(_) => self.check(Need::Read(Keys::ALL)),
             // The response is filtered.
@@ -333,12 +351,15 @@ impl AuthContext {
             }
             AdminRequest::ChangeMembers { .. }
             | AdminRequest::TransferLeader { .. }
-            | AdminRequest::Inspect { .. }
             | AdminRequest::AnnounceMisaddressed { .. }
             | AdminRequest::RaiseLevel { .. } => self.check(Need::Operate),
-            AdminRequest::Access | AdminRequest::AccessBackup | AdminRequest::Defragment => {
-                self.check(Need::Admin)
+            // A backup reads the clocks of the members. The report is redacted unless the user is an operator.
+            AdminRequest::Inspect { .. } if self.permits(Need::Read(Keys::ALL)) => {
+                self.check(Need::Read(Keys::ALL))
             }
+            AdminRequest::Inspect { .. } => self.check(Need::Operate),
+            AdminRequest::Access | AdminRequest::AccessBackup => self.check_export(),
+            AdminRequest::Defragment => self.check(Need::Admin),
             AdminRequest::LockKeys { .. } | AdminRequest::RevisionAt { .. } => {
                 self.check(Need::Something)
             }

@@ -199,13 +199,17 @@ impl Auth {
         let Principal::User { credential: Credential::Token { id, .. }, .. } = principal else {
             return None;
         };
+        Some(self.end_token(*id))
+    }
+
+    fn end_token(&self, id: TokenId) -> AccessChange {
         let (now, ttl) = (tokens::now(), self.settings.load().auth.token_ttl);
         // Another node may have extended it without logging that yet.
         let expires_ms = millis(now + ttl).max(id.expires.saturating_mul(1_000));
-        let expires_ms = expires_ms.max(self.live.token_expiry_ms(*id).unwrap_or(0));
+        let expires_ms = expires_ms.max(self.live.token_expiry_ms(id).unwrap_or(0));
         // The grace period, and the skew between nodes.
         let until_ms = expires_ms.saturating_add(millis(2 * SKEW));
-        Some(AccessChange::EndToken { token: *id, now_ms: millis(now), until_ms })
+        AccessChange::EndToken { token: id, now_ms: millis(now), until_ms }
     }
 
     /// Waits for extensions that are not logged yet. Returns the current time in milliseconds, and a batch of them.
@@ -332,6 +336,11 @@ impl Auth {
                 *token_key = secrets::new_token_key();
                 return Ok(());
             }
+            // A client knows neither the token's extensions nor this node's time.
+            AccessChange::EndToken { token, .. } => {
+                *change = self.end_token(*token);
+                return Ok(());
+            }
             AccessChange::RemoveUser { .. }
             | AccessChange::SignOut { .. }
             | AccessChange::Grant { .. }
@@ -342,7 +351,6 @@ impl Auth {
             | AccessChange::Deny { .. }
             | AccessChange::SetPermission { .. }
             | AccessChange::ExtendTokens { .. }
-            | AccessChange::EndToken { .. }
             | AccessChange::SetAlarm { .. }
             | AccessChange::Restore { .. }
             | AccessChange::Disable

@@ -62,6 +62,14 @@ pub struct LocalNode {
 }
 
 impl LocalNode {
+    /// Lists the copies of the data that a defragmentation leaves alone. Blocks.
+    ///
+    /// # Errors
+    /// The data directory cannot be listed.
+    pub fn other_copies(&self) -> std::io::Result<Vec<PathBuf>> {
+        kv_replica::other_copies(&*self.vfs, &self.data_dir)
+    }
+
     /// Returns the id as it appears on the wire.
     pub const fn node(&self) -> u64 {
         self.id.get()

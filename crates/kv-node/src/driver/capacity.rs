@@ -32,6 +32,8 @@ const LOG_TARGET: &str = "kv_server::server::capacity";
 const POLL: Duration = Duration::from_millis(200);
 const FLUSH_POLL: Duration = Duration::from_millis(20);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a defragmentation waits for the readers of compacted history.
+const READER_WAIT: Duration = Duration::from_secs(1);
 /// Between passes that are not urgent, the thread rests this many times as long as the last pass took, and at least `REST_MIN`.
 const REST_FACTOR: u32 = 10;
 const REST_MIN: Duration = Duration::from_secs(2);
@@ -74,6 +76,8 @@ struct Reclaimed {
 struct Defragmented {
     request: u64,
     error: Option<String>,
+    /// The compacted revision that a reader still needed.
+    pinned: Option<u64>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -133,15 +137,17 @@ impl Capacity {
         revision > reclaimed.revision || reclaimed.at.is_some_and(|at| at.elapsed() < SETTLING)
     }
 
-    /// Frees the space of all compacted history, and waits for that. Never completes once the node is stopping.
+    /// Frees the space of all compacted history, and waits for that. Never completes once the node is stopping. Returns the
+    /// revision from which a reader has kept the history, if one has.
     ///
     /// # Errors
     /// Returns why the engine has failed.
-    pub async fn defragment(&self) -> Result<(), String> {
+    pub async fn defragment(&self) -> Result<Option<u64>, String> {
         let request = self.requests.fetch_add(1, Ordering::AcqRel) + 1;
         let mut results = self.defragmented.subscribe();
         let done = results.wait_for(|done| done.request >= request).await;
-        done.map_err(|closed| closed.to_string())?.error.clone().map_or(Ok(()), Err)
+        let done = done.map_err(|closed| closed.to_string())?;
+        done.error.clone().map_or(Ok(done.pinned), Err)
     }
 
     fn urgency(&self) -> Urgency {
@@ -224,7 +230,15 @@ impl<'a> Reclaimer<'a> {
         let flushed =
             if is_requested || is_wanted || is_bloated { self.flush(&store) } else { Ok(()) };
         let flushed_at = Instant::now();
-        let is_pinned = oldest_needed(&store) < revision;
+        let find_reader = || Some(oldest_needed(&store)).filter(|oldest| *oldest < revision);
+        let mut pinned = find_reader();
+        while is_requested
+            && pinned.is_some()
+            && flushed_at.elapsed() < READER_WAIT
+            && !self.local.lifecycle.has_ended_within(FLUSH_POLL)
+        {
+            pinned = find_reader();
+        }
         // Remembered, because the urgency may fall again before the pass has returned.
         let was_cancelled = Cell::new(false);
         let is_cancelled = || {
@@ -247,14 +261,14 @@ impl<'a> Reclaimer<'a> {
         let result = result.and(measured.map_err(ReclaimError::Engine));
         self.log(&result, size.saturating_sub(store.size().total()), urgency);
         (self.urgency, self.has_failed) = (urgency.min(Urgency::Full), result.is_err());
-        self.must_retry = is_pinned || self.has_failed;
+        self.must_retry = pinned.is_some() || self.has_failed;
         self.rests_until = Instant::now() + REST_MIN.max(flushed_at.elapsed() * REST_FACTOR);
         if is_compacted {
             *capacity.reclaimed.lock() = Reclaimed { revision, at: Some(Instant::now()) };
         }
         if is_requested {
             let error = result.err().map(|error| error.to_string());
-            capacity.defragmented.send_replace(Defragmented { request, error });
+            capacity.defragmented.send_replace(Defragmented { request, error, pinned });
         }
     }
 

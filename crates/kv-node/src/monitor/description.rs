@@ -13,8 +13,12 @@ use kv_types::{
     CertifiedClient, Consistency, Fault, GetRequest, Growing, Inspection, NodeDescription,
     NodeStatus, RESTORE_MARKER, Response, SelfReport, TlsReport,
 };
+use serde_json::json;
 
-use crate::{base::read_request::ReadRequest, monitor::Monitor};
+use crate::{
+    base::read_request::ReadRequest,
+    monitor::{Monitor, summary::NodeSummary},
+};
 
 /// A node must describe itself even if its disk hangs.
 const READ_TIMEOUT: Duration = Duration::from_millis(200);
@@ -116,11 +120,12 @@ impl Redact for Inspection {
     fn redact(self) -> Self {
         match self {
             Self::Report(report) => {
-                let SelfReport { status, description, .. } = report.into_inner();
+                let SelfReport { status, description, node_json } = report.into_inner();
+                let summary: NodeSummary = serde_json::from_str(&node_json).unwrap_or_default();
                 Self::Report(Box::new(Growing(SelfReport {
                     status: status.redact(),
                     description: Growing(description.into_inner().redact()),
-                    node_json: String::new(),
+                    node_json: json!({ "cluster_time_ms": summary.cluster_time_ms }).to_string(),
                 })))
             }
             Self::Connected { .. } => self,

@@ -31,6 +31,8 @@ pub struct NodeSummary {
     pub last_index: u64,
     /// The index of the last applied entry.
     pub applied_index: u64,
+    /// The cluster time of that entry, in milliseconds. Unknown before release 0.6.0.
+    pub cluster_time_ms: Option<u64>,
     /// Whether the node is a healthy member that can replicate.
     #[serde(rename = "is_sound")]
     pub is_healthy: bool,
@@ -94,6 +96,7 @@ impl NodeSummary {
             revision: status.revision,
             last_index: status.last_index,
             applied_index: status.applied_index,
+            cluster_time_ms: Some(monitor.state.applied().cluster_time_ms),
             is_healthy: member.reports_no_fault() && !is_candidate,
             is_full: status.storage == StorageState::Full,
             is_stalled: status.storage == StorageState::Stalled,

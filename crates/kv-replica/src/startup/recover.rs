@@ -28,7 +28,10 @@ use kv_state::{
     level::Level,
     limits::Limits,
 };
-use kv_types::{BackupChange, Incarnation, IncarnationId, IncarnationOrigin};
+use kv_types::{
+    BackupChange, Incarnation, IncarnationId, IncarnationOrigin,
+    revision_clock::{SKEW_MAX_MS, first_revision},
+};
 use lsm_store::{Executor, vfs::Vfs};
 use raft_core::{
     Ballot, Body, Entry, FetchId, LogIndex, LogPos, Membership, MembershipError, Micros, NodeId,
@@ -49,6 +52,9 @@ use crate::{
 
 /// The name, or name suffix, of the new directory until it is complete.
 const STAGING: &str = ".incomplete";
+
+/// This machine's clock is trusted if it is at most a week after the end of the log.
+const OUTAGE_MAX_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
 
 /// The number of bytes of entries copied per batch.
 const CHUNK_BYTES: usize = 4 << 20;
@@ -442,8 +448,9 @@ fn begin_incarnation(new: &mut Parts<()>, random: u64, now: Duration) -> Result<
         parent_revision: applied.revision,
         base: Incarnation::base_after(reached, now, random),
     };
-    let begin =
-        command::change_backups(&BackupChange::Begin { incarnation, revision: incarnation.base });
+    let logged_ms = new.applier.reader().applied_unix_ms();
+    let revision = revision_after(applied.revision, logged_ms, now, random);
+    let begin = command::change_backups(&BackupChange::Begin { incarnation, revision });
     let begin = command::sign(&begin, Author { user: SUPERUSER, epoch: 0 });
     command::validate(begin.clone()).map_err(copy_failed)?;
     let mut body = BytesMut::new();
@@ -458,10 +465,45 @@ fn begin_incarnation(new: &mut Parts<()>, random: u64, now: Duration) -> Result<
     )
 }
 
+/// Returns the first revision of a cluster whose log ends with `revision`, at the time `logged_ms` of its leader.
+fn revision_after(revision: u64, logged_ms: Option<u64>, now: Duration, random: u64) -> u64 {
+    let now_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
+    let logged_ms = logged_ms.unwrap_or(now_ms);
+    let by_clock = |now_ms| first_revision(&[(revision, logged_ms)], Some(now_ms), random);
+    let plausible = logged_ms.saturating_sub(SKEW_MAX_MS)..logged_ms.saturating_add(OUTAGE_MAX_MS);
+    if plausible.contains(&now_ms) {
+        return by_clock(now_ms);
+    }
+    // Either clock may be wrong, and the later one would move the revisions for good.
+    first_revision(&[(by_clock(now_ms.min(logged_ms)), 0)], None, random)
+}
+
 pub(crate) fn write(new: &mut Parts<()>, job: LogJob) -> Result<(), RecoverError> {
     match new.log_writer.handle(vec![job]) {
         LogDone::Persisted { .. } if !new.log_writer.lacks_room() => Ok(()),
         LogDone::Persisted { .. } => Err(copy_failed("the disk is full")),
         LogDone::Failed { reason } => Err(copy_failed(reason)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_types::REVISION_MARGIN;
+
+    use super::*;
+
+    #[test]
+    fn one_wrong_clock_does_not_move_the_revisions_far() {
+        const NOW_MS: u64 = 1_798_761_600_000;
+        const YEAR_MS: u64 = 365 * 86_400_000;
+        let after = |logged_ms, now_ms| {
+            revision_after(812, Some(logged_ms), Duration::from_millis(now_ms), 7)
+        };
+        let right = after(NOW_MS - 1_000, NOW_MS);
+        assert_eq!(right, 3_153_600_000_000);
+        for wrong in [after(NOW_MS, NOW_MS + YEAR_MS), after(NOW_MS + YEAR_MS, NOW_MS)] {
+            assert_eq!(wrong, right + REVISION_MARGIN + 7);
+        }
+        assert!(after(NOW_MS, 0) > 812 + REVISION_MARGIN);
     }
 }

@@ -123,7 +123,7 @@ fn crash_while_raising(to: Level) {
         cluster.start(1).unwrap();
         let level = cluster.status(1).applied.level;
         let named = |level: &Level| cluster.identity(1).contains(&format!("\nlevel = {level}\n"));
-        let named = [NEXT, Level::FIVE, Level::FOUR, Level::THREE, Level::TWO]
+        let named = [NEXT, Level::SIX, Level::FIVE, Level::FOUR, Level::THREE, Level::TWO]
             .into_iter()
             .find(named)
             .unwrap_or_default();
@@ -236,7 +236,7 @@ fn raise_is_refused_until_all_nodes_upgrade() {
 
 #[test]
 fn identity_is_raised_before_snapshot_arrives() {
-    for level in [Level::TWO, Level::THREE, Level::FOUR, Level::FIVE, NEXT] {
+    for level in [Level::TWO, Level::THREE, Level::FOUR, Level::FIVE, Level::SIX, NEXT] {
         receive_snapshot(level);
     }
 }

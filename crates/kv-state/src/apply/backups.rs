@@ -8,6 +8,7 @@ use lsm_store::Run;
 use crate::{
     apply::applier::{Applier, Effect, outcome},
     apply_error::ApplyError,
+    level::Level,
     model::{access::Need, partitions::write_rows, session::Reply, state::StateChange},
     user::NOBODY,
 };
@@ -87,9 +88,17 @@ impl Applier {
             IncarnationOrigin::Import => {}
             _ if revision <= self.state.revision => return Ok(false),
             IncarnationOrigin::Restore if Self::has_keys(run)? => return Ok(false),
-            IncarnationOrigin::Restore => self.skip_to(run, revision)?,
+            IncarnationOrigin::Restore => {
+                self.skip_to(run, revision)?;
+                self.end_holds(run)?;
+            }
             IncarnationOrigin::Recovery => {
                 self.skip_to(run, revision)?;
+                // The history is the recovered cluster's own, and a backup may not have saved its end.
+                match self.state.level >= Level::SIX {
+                    true => self.record_hold_sizes(run)?,
+                    false => self.end_holds(run)?,
+                }
                 // The entries that are lost may have ended logins.
                 self.discard_token_key(run, index)?;
             }
@@ -102,20 +111,28 @@ impl Applier {
         Ok(true)
     }
 
-    /// Compacts the history before `revision` for everyone, because it is another store's.
-    pub(super) fn discard_history(
-        &mut self,
-        run: &mut Run,
-        revision: u64,
-    ) -> Result<(), ApplyError> {
+    /// Compacts the history before `revision`, also for the watchers and the retries that could still use it.
+    pub(super) fn hide_history(&mut self, revision: u64) {
         self.state.compacted = self.state.compacted.max(revision);
         // Send watchers to history, which reports the compaction. The cache would report no changes.
         self.changes = None;
         self.reader.invalidate_pins_before(revision);
+    }
+
+    /// Gives up all holds, because their history is another store's.
+    pub(super) fn end_holds(&mut self, run: &mut Run) -> Result<(), ApplyError> {
         if self.state.held == 0 {
             return Ok(());
         }
         self.backups.reset_positions();
+        self.store_backups(run)
+    }
+
+    pub(super) fn record_hold_sizes(&mut self, run: &mut Run) -> Result<(), ApplyError> {
+        if self.state.level < Level::SIX || self.state.held == 0 {
+            return Ok(());
+        }
+        self.backups.record_sizes(&self.state);
         self.store_backups(run)
     }
 
@@ -133,6 +150,6 @@ impl Applier {
             self.state.written = 0;
         }
         self.reader.publish_backups(&self.backups);
-        Ok(write_rows(run, &[self.backups.row()])?)
+        Ok(write_rows(run, &self.backups.rows(self.state.level))?)
     }
 }

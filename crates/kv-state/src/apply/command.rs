@@ -168,7 +168,9 @@ impl Applier {
             Operation::ExtendLeases { leases } => self.extend_leases(run, leases)?,
             Operation::Compact { revision } => {
                 self.expire_snapshot_holds(run)?;
-                self.compact(*revision)
+                let effect = self.compact(*revision);
+                self.record_hold_sizes(run)?;
+                effect
             }
             Operation::Backup(change) => self.change_backups(run, logged.index.0, change)?,
             Operation::RaiseRevision { revision } => self.raise(run, *revision)?,

@@ -45,7 +45,8 @@ impl Applier {
         let revision = self.state.revision;
         let oldest = import.oldest.min(revision);
         if oldest > self.state.floor() {
-            self.discard_history(run, oldest)?;
+            self.hide_history(oldest);
+            self.end_holds(run)?;
         }
         self.state.compacted = self.state.compacted.max(oldest);
         let count = import.changes.len() as u64;

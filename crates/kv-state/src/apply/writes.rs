@@ -258,6 +258,7 @@ impl Applier {
             return Ok(self.refused(None));
         }
         self.skip_to(run, revision)?;
+        self.end_holds(run)?;
         let change = StateChange { outcome: outcome::RAISED, revision, ..StateChange::default() };
         Ok(Effect::of(change, Some(Reply::Written { revision })))
     }
@@ -271,12 +272,13 @@ impl Applier {
         Ok(has_keys)
     }
 
-    /// Raises the revision, and discards the history before it.
+    /// Raises the revision, and compacts the history before it.
     pub(super) fn skip_to(&mut self, run: &mut Run, revision: u64) -> Result<(), ApplyError> {
         // The revision is the engine's sequence number, which an empty batch advances too.
         run.apply(DATA, SequenceNumber(revision), &[])?;
         self.state.revision = revision;
-        self.discard_history(run, revision)
+        self.hide_history(revision);
+        Ok(())
     }
 
     /// Encodes a put into `self.row` and audits it. Returns the rows that change the key's lease attachment.

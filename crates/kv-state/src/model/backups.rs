@@ -2,6 +2,7 @@
 //!
 //! A slot *holds* the history from its position on. A compaction still hides that history from clients, but the engine keeps it.
 //! The whole table is the row `"b"` in the `meta` partition: a format byte (1), followed by the struct in `postcard` encoding.
+//! From level 6, the row `"bh"` lists the size of each slot's hold in the same way.
 
 use kv_types::{
     BACKUPS_MAX, BackupMode, BackupReport, BackupStatus, Backups, Growing, Incarnation,
@@ -11,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     apply_error::ApplyError,
+    level::Level,
     model::{
         partitions::{META, MetaRow},
         row::{decode_struct, encode_struct},
@@ -20,6 +22,7 @@ use crate::{
 };
 
 const KEY: &[u8] = b"b";
+const SIZES_KEY: &[u8] = b"bh";
 
 /// The cluster time after which the slot of a snapshot expires, unless it is renewed.
 const SNAPSHOT_IDLE_MAX_MS: u64 = 60_000;
@@ -50,6 +53,9 @@ pub(crate) struct Slot {
     chain: u64,
     gaps: u64,
     failure: String,
+    /// The size of the hold when the position or the compaction revision last changed; 0 if that was not recorded.
+    #[serde(skip)]
+    held_bytes: u64,
 }
 
 impl Slot {
@@ -73,20 +79,48 @@ impl Slot {
             true => self.written + self.written_until(position, state),
             false => state.written,
         };
-        (self.position, self.is_holding) = (position, true);
+        if (self.position, self.is_holding) != (position, true) {
+            (self.position, self.is_holding, self.held_bytes) = (position, true, 0);
+            self.record_size(state);
+        }
+    }
+
+    /// Estimates the size of the history that is compacted but held. Later writes change the estimate, in either direction.
+    fn estimate_size(&self, state: &State) -> u64 {
+        let is_behind = self.is_holding && self.position < state.floor();
+        if is_behind { self.written_until(state.floor(), state).max(1) } else { 0 }
+    }
+
+    fn record_size(&mut self, state: &State) {
+        if state.level >= Level::SIX {
+            self.held_bytes = self.held_bytes.max(self.estimate_size(state));
+        }
     }
 }
 
 impl BackupTable {
     pub(crate) fn load(view: &View) -> Result<Self, ApplyError> {
+        let malformed = |source| ApplyError::Row { what: "the backups", source };
         let table = view.get(META, KEY)?.map(|row| decode_struct(&row.value)).transpose();
-        Ok(table
-            .map_err(|source| ApplyError::Row { what: "the backups", source })?
-            .unwrap_or_default())
+        let mut table: Self = table.map_err(malformed)?.unwrap_or_default();
+        let sizes = view.get(META, SIZES_KEY)?.map(|row| decode_struct(&row.value)).transpose();
+        let sizes: Vec<u64> = sizes.map_err(malformed)?.unwrap_or_default();
+        table.slots.iter_mut().zip(sizes).for_each(|(slot, bytes)| slot.held_bytes = bytes);
+        Ok(table)
     }
 
-    pub(crate) fn row(&self) -> MetaRow {
-        (KEY.to_vec(), Some(encode_struct(self)))
+    pub(crate) fn rows(&self, level: Level) -> Vec<MetaRow> {
+        let mut rows = vec![(KEY.to_vec(), Some(encode_struct(self)))];
+        if level >= Level::SIX {
+            let sizes = Vec::from_iter(self.slots.iter().map(|it| it.held_bytes));
+            rows.push((SIZES_KEY.to_vec(), Some(encode_struct(&sizes))));
+        }
+        rows
+    }
+
+    /// Records the size of each hold after a compaction.
+    pub(crate) fn record_sizes(&mut self, state: &State) {
+        self.slots.iter_mut().for_each(|slot| slot.record_size(state));
     }
 
     /// Returns the number from which lease ids count.
@@ -162,16 +196,14 @@ impl BackupTable {
 
     pub(crate) fn describe(&self, state: &State) -> Backups {
         let list = self.slots.iter().map(|slot| {
-            let is_behind = slot.is_holding && slot.position < state.floor();
             Growing(BackupStatus {
                 name: slot.name.clone(),
                 mode: slot.mode,
                 position: slot.position,
                 is_holding: slot.is_holding,
-                held_bytes: if is_behind {
-                    slot.written_until(state.floor(), state).max(1)
-                } else {
-                    0
+                held_bytes: match slot.held_bytes {
+                    recorded @ 1.. if slot.is_holding => recorded,
+                    _ => slot.estimate_size(state),
                 },
                 until_ms: slot.until_ms,
                 since_ms: slot.since_ms,

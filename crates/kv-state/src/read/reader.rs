@@ -139,6 +139,14 @@ impl StateReader {
         self.backups.load().describe(&state)
     }
 
+    /// Returns the Unix time of the last applied entry in milliseconds, according to the leader's clock, if that was logged.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn applied_unix_ms(&self) -> Option<u64> {
+        let state = visible_state(&self.store.now());
+        state.clock.unix_ms(state.cluster_time_ms)
+    }
+
     /// Returns the values from which the incarnation counts. Does no I/O.
     #[must_use]
     pub fn counter_floors(&self) -> CounterFloors {

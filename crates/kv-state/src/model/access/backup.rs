@@ -3,7 +3,7 @@
 use kv_types::{AccessBackup, AccessChange, IMPORT_MARKER, Secret, UserBackup};
 
 use super::{Access, PERMISSIONS_MAX, Rejection, Rules};
-use crate::model::partitions::MetaRow;
+use crate::{level::Level, model::partitions::MetaRow};
 
 impl Access {
     /// Returns whether an import from etcd is running or was interrupted.
@@ -28,7 +28,11 @@ impl Access {
     }
 
     /// Adds the missing users and roles. Existing ones are kept, so a restore cannot lock out the administrator who runs it.
-    pub(super) fn restore(&mut self, backup: &AccessBackup) -> Result<Vec<MetaRow>, Rejection> {
+    pub(super) fn restore(
+        &mut self,
+        backup: &AccessBackup,
+        level: Level,
+    ) -> Result<Vec<MetaRow>, Rejection> {
         let mut rows = Vec::new();
         for role in &backup.roles {
             if self.roles.contains_key(&role.name) {
@@ -37,8 +41,10 @@ impl Access {
             if role.permissions.len() > PERMISSIONS_MAX {
                 return Err(Rejection::TooMany);
             }
-            self.change(&AccessChange::AddRole { role: role.name.clone() }, Rules::Etcd)?;
-            self.custom_role(&role.name, Rules::Etcd)?.permissions.clone_from(&role.permissions);
+            self.change(&AccessChange::AddRole { role: role.name.clone() }, level, Rules::Etcd)?;
+            self.custom_role(&role.name, level, Rules::Etcd)?
+                .permissions
+                .clone_from(&role.permissions);
             rows.push(self.role_row(&role.name));
         }
         for user @ UserBackup { name, hash, roles } in &backup.users {
@@ -47,11 +53,16 @@ impl Access {
             }
             if !user.is_anonymous() {
                 let secret = Secret::Hash(hash.expose().clone());
-                self.change(&AccessChange::AddUser { user: name.clone(), secret }, Rules::Etcd)?;
+                self.change(
+                    &AccessChange::AddUser { user: name.clone(), secret },
+                    level,
+                    Rules::Etcd,
+                )?;
             }
             for role in roles {
                 self.change(
                     &AccessChange::Grant { user: name.clone(), role: role.clone() },
+                    level,
                     Rules::Native,
                 )?;
             }
@@ -61,6 +72,7 @@ impl Access {
         if self.is_importing() {
             rows.extend(self.change(
                 &AccessChange::RemoveRole { role: IMPORT_MARKER.to_owned() },
+                level,
                 Rules::Native,
             )?);
         }

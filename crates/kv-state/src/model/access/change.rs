@@ -1,6 +1,6 @@
 //! The effect of each change to users, roles and the auth state.
 
-use kv_types::{ANONYMOUS, AccessChange, LOCKED_HASH, Permission, ROOT, Redacted, Secret};
+use kv_types::{ANONYMOUS, AccessChange, BACKUP, LOCKED_HASH, Permission, ROOT, Redacted, Secret};
 
 use super::{
     ACCESS_PREFIX, Access, NOBODY, PERMISSIONS_MAX, REVISION, ROLES_MAX, ROLES_OF_USER_MAX,
@@ -18,9 +18,9 @@ impl Access {
         rules: Rules,
     ) -> Result<(Self, Vec<MetaRow>), Rejection> {
         let mut next = self.clone();
-        let mut rows = next.change(change, rules)?;
+        let mut rows = next.change(change, level, rules)?;
         if level >= Level::FOUR {
-            self.check_effective(change)?;
+            self.check_effective(change, level)?;
             let revision = self.revision() + u64::from(self.advances_revision(change));
             next.revision = Some(revision);
             rows.push((vec![ACCESS_PREFIX, REVISION], Some(encode(&revision))));
@@ -75,12 +75,14 @@ impl Access {
 
     /// Rejects a change that would succeed without doing what the operator meant. Repeating a grant is not such a change.
     #[expect(clippy::wildcard_enum_match_arm, reason = "other changes take effect or fail")]
-    fn check_effective(&self, change: &AccessChange) -> Result<(), Rejection> {
+    fn check_effective(&self, change: &AccessChange, level: Level) -> Result<(), Rejection> {
         let has_permission = |role, permission| {
             self.roles.get(role).is_some_and(|it| it.permissions.contains(permission))
         };
         Err(match change {
-            AccessChange::Revoke { role, .. } if !self.role_exists(role) => Rejection::NoRole,
+            AccessChange::Revoke { role, .. } if !self.role_exists(role, level) => {
+                Rejection::NoRole
+            }
             AccessChange::Revoke { user, role } if !self.has_role(user, role) => {
                 Rejection::RoleNotGranted
             }
@@ -101,8 +103,8 @@ impl Access {
         })
     }
 
-    fn role_exists(&self, role: &str) -> bool {
-        built_in(role).is_some() || self.roles.contains_key(role)
+    fn role_exists(&self, role: &str, level: Level) -> bool {
+        is_built_in(role, level) || self.roles.contains_key(role)
     }
 
     /// Discards the token signing key, and returns the settings row to write.
@@ -120,6 +122,7 @@ impl Access {
     pub(super) fn change(
         &mut self,
         change: &AccessChange,
+        level: Level,
         rules: Rules,
     ) -> Result<Vec<MetaRow>, Rejection> {
         match change {
@@ -164,7 +167,7 @@ impl Access {
             AccessChange::Grant { user, role } => {
                 // An etcd client does not know the built-in names, and must not open keys by using one.
                 let is_known = match rules {
-                    Rules::Native => self.role_exists(role),
+                    Rules::Native => self.role_exists(role, level),
                     Rules::Etcd if self.is_anonymous(user) => return Err(Rejection::NoUser),
                     Rules::Etcd => role == ROOT || self.roles.contains_key(role),
                 };
@@ -188,8 +191,10 @@ impl Access {
             AccessChange::AddRole { role } => {
                 // Replacing a built-in role must not change what its users may do.
                 let is_granted = || self.users.values().any(|user| user.roles.contains(role));
-                let is_free = rules == Rules::Etcd && (role == ROOT || !is_granted());
-                if self.roles.contains_key(role) || built_in(role).is_some() && !is_free {
+                // Scripts that predate the role `backup` may add their own.
+                let is_free =
+                    (rules == Rules::Etcd || role == BACKUP) && (role == ROOT || !is_granted());
+                if self.roles.contains_key(role) || is_built_in(role, level) && !is_free {
                     return Err(Rejection::RoleExists);
                 }
                 if self.roles.len() >= ROLES_MAX {
@@ -199,7 +204,7 @@ impl Access {
                 Ok(vec![self.role_row(role)])
             }
             AccessChange::RemoveRole { role } => {
-                self.custom_role(role, rules)?;
+                self.custom_role(role, level, rules)?;
                 self.roles.remove(role);
                 let mut rows = vec![self.role_row(role)];
                 for (name, user) in &mut self.users {
@@ -211,7 +216,7 @@ impl Access {
                 Ok(rows)
             }
             AccessChange::Allow { role, permission } => {
-                let permissions = &mut self.custom_role(role, rules)?.permissions;
+                let permissions = &mut self.custom_role(role, level, rules)?.permissions;
                 if !permissions.contains(permission) {
                     if permissions.len() >= PERMISSIONS_MAX {
                         return Err(Rejection::TooMany);
@@ -221,11 +226,11 @@ impl Access {
                 Ok(vec![self.role_row(role)])
             }
             AccessChange::Deny { role, permission } => {
-                self.custom_role(role, rules)?.permissions.retain(|own| own != permission);
+                self.custom_role(role, level, rules)?.permissions.retain(|own| own != permission);
                 Ok(vec![self.role_row(role)])
             }
             AccessChange::SetPermission { role, range, read, write } => {
-                let permissions = &mut self.custom_role(role, rules)?.permissions;
+                let permissions = &mut self.custom_role(role, level, rules)?.permissions;
                 let both = [
                     (Permission::Read(range.clone()), *read),
                     (Permission::Write(range.clone()), *write),
@@ -245,7 +250,7 @@ impl Access {
             // The applier keeps extensions apart, so that they do not begin an epoch.
             AccessChange::ExtendTokens { .. } => Ok(Vec::new()),
             AccessChange::EndToken { token, now_ms, until_ms } => {
-                self.end_token(*token, *now_ms, *until_ms)
+                self.end_token(*token, *now_ms, *until_ms, level)
             }
             AccessChange::Enable { token_key } => {
                 self.settings.enabled = true;
@@ -262,7 +267,7 @@ impl Access {
                 self.settings.token_key.clone_from(token_key);
                 Ok(Vec::new())
             }
-            AccessChange::Restore { backup, .. } => self.restore(backup),
+            AccessChange::Restore { backup, .. } => self.restore(backup, level),
             AccessChange::Disable => {
                 self.settings.enabled = false;
                 Ok(Vec::new())
@@ -276,14 +281,22 @@ impl Access {
     }
 
     /// Returns a role that was added. etcd lets its clients edit `root`, without any effect.
-    pub(super) fn custom_role(&mut self, role: &str, rules: Rules) -> Result<&mut Role, Rejection> {
-        let is_built_in =
-            role == ROOT || built_in(role).is_some() && !self.roles.contains_key(role);
-        if is_built_in && rules == Rules::Native {
+    pub(super) fn custom_role(
+        &mut self,
+        role: &str,
+        level: Level,
+        rules: Rules,
+    ) -> Result<&mut Role, Rejection> {
+        let is_fixed = role == ROOT || is_built_in(role, level) && !self.roles.contains_key(role);
+        if is_fixed && rules == Rules::Native {
             return Err(Rejection::BuiltIn);
         }
         self.roles.get_mut(role).ok_or(Rejection::NoRole)
     }
+}
+
+fn is_built_in(role: &str, level: Level) -> bool {
+    built_in(role).is_some() && (role != BACKUP || level >= Level::SIX)
 }
 
 /// Returns the hash to store. [`check_change`](super::check_change) ensures that no plaintext secret is logged.

@@ -3,7 +3,7 @@
 use kv_types::{AccessChange, TokenId};
 
 use super::{ACCESS_PREFIX, Access, ENDED, Rejection, Rules, encode};
-use crate::model::partitions::MetaRow;
+use crate::{level::Level, model::partitions::MetaRow};
 
 /// Beyond this number of ended tokens, their user is signed out everywhere, which needs no record of each.
 const ENDED_OF_USER_MAX: usize = 100;
@@ -21,6 +21,7 @@ impl Access {
         token: TokenId,
         now_ms: u64,
         until_ms: u64,
+        level: Level,
     ) -> Result<Vec<MetaRow>, Rejection> {
         let user = self.names.get(&token.user).ok_or(Rejection::NoUser)?.clone();
         let row = |token: &TokenId, until_ms: Option<&u64>| {
@@ -31,7 +32,7 @@ impl Access {
         let own = self.ended.iter().filter(|(it, _)| it.user == token.user);
         let is_full = own.filter(|(_, until_ms)| **until_ms >= now_ms).count() > ENDED_OF_USER_MAX;
         let mut rows = if is_full {
-            self.change(&AccessChange::SignOut { user }, Rules::Native)?
+            self.change(&AccessChange::SignOut { user }, level, Rules::Native)?
         } else {
             Vec::new()
         };

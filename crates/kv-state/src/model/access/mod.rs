@@ -32,8 +32,8 @@ use std::{
 
 use bytes::Bytes;
 use kv_types::{
-    ANONYMOUS, AccessReport, ClusterAlarm, KeyRange, OPERATOR, Permission, READER, ROOT, Redacted,
-    RoleReport, TokenId, UserReport, WireError,
+    ANONYMOUS, AccessReport, BACKUP, ClusterAlarm, KeyRange, OPERATOR, Permission, READER, ROOT,
+    Redacted, RoleReport, TokenId, UserReport, WireError,
     revocation::{ROLE_PREFIX, Revocation},
     show_name,
 };
@@ -253,6 +253,17 @@ impl Access {
         }
     }
 
+    /// Returns whether a user has the built-in role [`BACKUP`], and so may export the users and roles.
+    pub fn takes_backups(&self, user: UserId) -> bool {
+        let roles = self.user_by_id(user).map_or(&[][..], |(_name, user)| &user.roles);
+        !self.roles.contains_key(BACKUP) && roles.iter().any(|role| role == BACKUP)
+    }
+
+    /// Returns whether that is the user's only role.
+    pub fn only_takes_backups(&self, user: UserId) -> bool {
+        self.takes_backups(user) && self.user_by_id(user).is_some_and(|it| it.1.roles.len() == 1)
+    }
+
     /// Returns the furthest-reaching range with `key` that a user may write.
     pub(crate) fn writable_range(&self, user: UserId, key: &[u8]) -> Option<&KeyRange> {
         let ranges = self.permissions(user).filter_map(|permission| match permission {
@@ -415,7 +426,7 @@ fn built_in(role: &str) -> Option<&'static [Permission]> {
     match role {
         ROOT => Some(&ROOT_PERMISSIONS),
         OPERATOR => Some(&OPERATOR_PERMISSIONS),
-        READER => Some(&READER_PERMISSIONS),
+        READER | BACKUP => Some(&READER_PERMISSIONS),
         _ => None,
     }
 }
