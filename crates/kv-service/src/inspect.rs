@@ -1,4 +1,4 @@
-//! Reports about the node, and maintenance. None of these go through the log.
+//! Reports about the node, and exports. None of these go through the log.
 
 use std::{
     sync::Arc,
@@ -13,10 +13,10 @@ use kv_state::{
     level::Level,
 };
 use kv_telemetry::audit::{Record, ResponseRecord};
-use kv_types::{AccessBackup, Fault, Inspection, NodeDescription, NodeStatus, Response};
-use raft_core::{LogIndex, NodeId, RoleKind};
+use kv_types::{AccessBackup, Fault, Inspection, NodeDescription, NodeStatus};
+use raft_core::{NodeId, RoleKind};
 use rustix::process::{Resource, getrlimit};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::{Format, NodeSummary, Operation, RequestContext, Service};
 use kv_node::{
@@ -32,9 +32,6 @@ const LOG_TARGET: &str = "kv_server::server::etcd::snapshot";
 
 /// How long a description waits for the first feature level of a new cluster.
 const FIRST_LEVEL_TIMEOUT: Duration = Duration::from_secs(1);
-/// etcdctl gives up after 5 s.
-const PURGE_TIMEOUT: Duration = Duration::from_secs(3);
-const NOT_PURGED: &str = "the log may still hold deleted values, because a follower lags, there is no leader or the disk is full";
 const BARRIER_PAUSE: Duration = Duration::from_millis(20);
 const INCOMPLETE: &str =
     "a restore or an import is incomplete, so keys may be missing: wait for it, or run it again";
@@ -171,26 +168,23 @@ impl Service {
         }
     }
 
-    /// Gives an administrator the whole state, with password hashes, for a backup. Without a quorum, that is the local
+    /// Returns the whole state, with password hashes, for a backup. Without a quorum, that is the local
     /// state, since disaster recovery begins with a snapshot of a survivor.
     ///
     /// # Errors
-    /// The principal is not an administrator, the node is recovering its data, or a restore is incomplete.
+    /// The principal may not export it, the node is recovering its data, or a restore is incomplete.
     pub async fn export(
         &self,
         ctx: &RequestContext,
         timeout: Duration,
     ) -> Result<(StateReader, AccessBackup), Fault> {
-        let catch_up = async {
-            let has_leader = self.view.role().leader.is_some();
-            let wait = if has_leader { timeout } else { timeout.min(self.view.leaderless_max()) };
-            // Half of the client's time is left for the transfer.
-            if let Err(error) = self.barrier(wait / 2).await {
-                tracing::warn!(target: LOG_TARGET, %error, "no quorum confirms the snapshot, so it may lack the latest writes");
-            }
-            Ok(())
-        };
-        self.maintain(ctx, "snapshot", catch_up).await?;
+        self.maintain(ctx, "snapshot", self.auth_of(ctx).check_export())?;
+        let has_leader = self.view.role().leader.is_some();
+        let wait = if has_leader { timeout } else { timeout.min(self.view.leaderless_max()) };
+        // Half of the client's time is left for the transfer.
+        if let Err(error) = self.barrier(wait / 2).await {
+            tracing::warn!(target: LOG_TARGET, %error, "no quorum confirms the snapshot, so it may lack the latest writes");
+        }
         if read_restoring(&self.monitor, timeout).await? {
             let (node, reason) = (self.local.node(), INCOMPLETE.to_owned().into());
             return Err(Fault::ChangeRefused { node, reason, retry_after_ms: 0 });
@@ -198,75 +192,15 @@ impl Service {
         Ok((self.state.clone(), self.auth.live.now().backup()))
     }
 
-    /// Removes all compacted history from the files of this node, including its log. Reads and writes continue meanwhile.
-    /// Returns whether that has succeeded for the log too, which depends on other nodes.
-    ///
-    /// # Errors
-    /// The principal is not an administrator, or the space cannot be reclaimed.
-    pub async fn defragment(&self, ctx: &RequestContext) -> Result<bool, Fault> {
-        let node = self.local.node();
-        self.maintain(ctx, "defragment", async {
-            // The compaction may have gone through another node. Without a leader, the local state has to do.
-            drop(self.barrier(self.view.leaderless_max()).await);
-            let defragment = async {
-                let index = self.view.applied().index;
-                self.capacity
-                    .defragment()
-                    .await
-                    .map_err(|reason| Fault::Storage { node, reason })?;
-                // Second, because it needs some free space.
-                Ok(self.purge_log(index).await)
-            };
-            tokio::select! {
-                () = self.view.stopping() => Err(Fault::ShuttingDown { node }),
-                result = defragment => result,
-            }
-        })
-        .await
-    }
-
-    /// Like [`defragment`](Self::defragment), but fails if the log remains. etcd's request succeeds without other nodes.
-    pub(super) async fn erase_history(&self, ctx: &RequestContext) -> Result<Response, Fault> {
-        if self.defragment(ctx).await? {
-            return Ok(Response::Written {
-                revision: self.view.applied().revision,
-                previous: None,
-            });
-        }
-        let (node, reason) = (self.local.node(), NOT_PURGED.to_owned().into());
-        Err(Fault::ChangeRefused { node, reason, retry_after_ms: 0 })
-    }
-
-    /// Removes the entries up to `index` from the log. Returns whether that has happened in time.
-    async fn purge_log(&self, index: LogIndex) -> bool {
-        let mut purged = self.capacity.purged.subscribe();
-        if *purged.borrow() < index {
-            self.dispatcher.consensus.purge_log();
-        }
-        let is_purged = timeout(PURGE_TIMEOUT, purged.wait_for(|it| *it >= index)).await.is_ok();
-        if !is_purged {
-            tracing::warn!(target: LOG_TARGET, "{NOT_PURGED}: defragment again later");
-        }
-        is_purged
-    }
-
-    /// Authorizes, runs and records a task that only an administrator may request.
-    async fn maintain<T>(
+    /// Records the start of a long task, or its denial. The client may disconnect before the task ends.
+    pub(super) fn maintain(
         &self,
         ctx: &RequestContext,
         action: &str,
-        task: impl Future<Output = Result<T, Fault>>,
-    ) -> Result<T, Fault> {
-        let checked = self.auth_of(ctx).check(Need::Admin);
-        // Recorded when it starts, since the client may disconnect before it ends.
-        self.record(
-            ctx,
-            Operation::Admin,
-            ResponseRecord::Always(Record::action(action)),
-            checked.as_ref().err(),
-            Duration::ZERO,
-        );
-        checked?;
-        task.await
+        checked: Result<(), Fault>,
+    ) -> Result<(), Fault> {
+        let record = ResponseRecord::Always(Record::action(action));
+        self.record(ctx, Operation::Admin, record, checked.as_ref().err(), Duration::ZERO);
+        checked
     }
 }

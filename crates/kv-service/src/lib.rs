@@ -17,6 +17,7 @@ mod authenticate;
 mod batcher;
 mod call;
 mod context;
+mod defragment;
 mod inspect;
 mod leases;
 mod locks;

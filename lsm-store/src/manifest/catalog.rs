@@ -202,7 +202,7 @@ impl Catalog {
     /// # Errors
     /// After a disk-full error, nothing has changed except that a file number is used up. After any other error, it is
     /// unknown which manifest is current.
-    fn roll(&mut self) -> Result<()> {
+    pub(crate) fn roll(&mut self) -> Result<()> {
         let number = self.next;
         self.next = FileNumber(number.0 + 1);
         let reserved = self.state.next_file;

@@ -82,7 +82,7 @@ impl Caller {
     /// Frees the space of all compacted history on this node. Reads and writes continue meanwhile.
     pub(crate) async fn defragment(&self, _request: Nothing) -> GrpcResult<HeaderResponse> {
         match self.service().defragment(&self.ctx).await {
-            Ok(_is_log_purged) => Ok(HeaderResponse { header: self.current_header() }),
+            Ok(_remains) => Ok(HeaderResponse { header: self.current_header() }),
             Err(Fault::Storage { reason, .. }) => {
                 Err(errors::internal(format!("cannot defragment: {reason}")))
             }

@@ -1,10 +1,15 @@
 //! `defrag`: erases compacted history from the files of every node.
 
+use kv_client_core::ErrorKind;
+
 use super::client;
 use crate::args::Global;
 use crate::failure::Failure;
 use crate::output::narrate;
 use crate::progress::waiting;
+
+const REMAINS_HINT: &str = "the space was freed; to erase the rest, delete the copies that you no longer need, wait for readers and \
+    transfers, and run this again";
 
 /// Defragments one node at a time, so that a quorum never has busy disks.
 pub(super) async fn defrag(global: &Global) -> Result<(), Failure> {
@@ -23,7 +28,9 @@ pub(super) async fn defrag(global: &Global) -> Result<(), Failure> {
         match waiting("defragmenting", cluster.defragment(&node)).await {
             Ok(()) => narrate(&format!("defragmented node {id}")),
             Err(error) => {
-                narrate(&format!("error: node {id}: {error}\nhint: {}", error.hint()));
+                let hint =
+                    if error.kind() == ErrorKind::Refused { REMAINS_HINT } else { error.hint() };
+                narrate(&format!("error: node {id}: {error}\nhint: {hint}"));
                 result = Err(Failure::Problem);
             }
         }

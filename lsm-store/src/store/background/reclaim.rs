@@ -92,7 +92,7 @@ impl Store {
 
     /// Rewrites every table and blob file of which about `garbage_percent` (up to 100) or more is invisible to all views and to all
     /// reads at or above the floor, and deletes the old files. A table's garbage includes the large values that it refers
-    /// to. The share is estimated from samples, except that 0 checks every entry and leaves no garbage.
+    /// to. The share is estimated from samples, except that 0 checks every entry and leaves no garbage, not even a key in the manifest.
     ///
     /// Unlike [`compact`](Store::compact), this leaves other tables alone and works on a nearly full disk: it needs
     /// space for the live part of one table, and may take that from the reserve. Only flushed writes count, so
@@ -141,12 +141,26 @@ impl Store {
         for partition in (0_u8..).take(inner.options.partitions.len()) {
             lacking = inner.collect_blobs(partition, percent, &is_cancelled)?.or(lacking);
         }
+        if percent == 0 && damage.is_none() && lacking.is_none() {
+            inner.rewrite_manifest()?;
+        }
         let free = inner.space.free().unwrap_or_default();
         damage.or(lacking.map(|needed| Error::NoSpace { free, needed })).map_or(Ok(()), Err)
     }
 }
 
 impl Inner {
+    /// Starts a new manifest, because the edits in the current one name the first and last keys of tables that are gone.
+    fn rewrite_manifest(&self) -> Result<()> {
+        let mut catalog = self.catalog.lock();
+        self.state.lock().check_writable()?;
+        let rolled = catalog.roll();
+        drop(catalog);
+        rolled.inspect_err(|error| self.on_edit_failure(error))?;
+        self.emit_manifest_rolled();
+        Ok(())
+    }
+
     pub(super) fn size(&self) -> Size {
         let current = self.superversion.load();
         let memtables = current.frozen.iter().chain([&current.active]);
