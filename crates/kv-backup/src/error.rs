@@ -44,12 +44,22 @@ pub enum BackupError {
 }
 
 impl BackupError {
+    /// Returns whether a directory or a bucket has failed, rather than the cluster or the content of a file.
+    pub(crate) const fn is_of_destination(&self) -> bool {
+        matches!(self, Self::Io { .. } | Self::Bucket { .. })
+    }
+
     pub(crate) fn usage(message: impl Into<String>, hint: impl Into<String>) -> Self {
         Self::Usage { message: message.into(), hint: hint.into() }
     }
 
     pub(crate) fn refused(message: impl Into<String>, hint: impl Into<String>) -> Self {
         Self::Write(Error::new(ErrorKind::Refused, Effect::None, message, hint))
+    }
+
+    /// Returns the error for a cluster whose history is not the one that was read a moment ago.
+    pub(crate) fn replaced() -> Self {
+        Self::refused("the cluster may have been recreated or rolled back", "run the command again")
     }
 
     pub(crate) fn io(what: impl Into<String>, error: io::Error) -> Self {

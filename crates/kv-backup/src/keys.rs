@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::fs::File;
-use std::io::{self, BufRead, Read, Write};
+use std::io::{self, BufRead, Cursor, Read, Write};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -14,6 +14,11 @@ use crate::error::BackupError;
 
 /// The first bytes of an encrypted file.
 pub(crate) const MAGIC: [u8; 4] = *b"age-";
+
+/// The first bytes of one in the ASCII form, which `age --armor` writes.
+pub(crate) const ARMORED_MAGIC: [u8; 4] = *b"----";
+/// Enough for 30 post-quantum recipients, or 500 others. The time to parse a header grows with the square of its size.
+const HEADER_BYTES_MAX: usize = 48 << 10;
 
 /// Far more than a file of keys needs.
 const IDENTITY_BYTES_MAX: u64 = 1 << 20;
@@ -46,9 +51,15 @@ impl Keys {
         let keys =
             Self { recipients, digest: xxh3_64(texts.join(" ").as_bytes()), ..Self::default() };
         // Post-quantum recipients cannot be mixed with others.
-        keys.encrypt(io::sink()).map_err(|error| {
+        let empty = keys.encrypt(Vec::new()).and_then(Encrypting::finish).map_err(|error| {
             BackupError::usage(format!("--encrypt-to: {error}"), "use recipients of one kind")
         })?;
+        if empty.len() > HEADER_BYTES_MAX {
+            return Err(BackupError::usage(
+                "--encrypt-to names too many recipients",
+                "let some of them share a key",
+            ));
+        }
         Ok(keys)
     }
 
@@ -109,8 +120,16 @@ impl Keys {
     pub(crate) fn decrypt<R: BufRead>(
         &self,
         name: &str,
-        file: R,
+        mut file: R,
     ) -> Result<impl Read + use<R>, BackupError> {
+        let header = read_header(&mut file).map_err(|error| BackupError::io(name, error))?;
+        let file = Cursor::new(header.ok_or_else(|| BackupError::BadFile {
+            message: format!(
+                "{name} is damaged: its age header exceeds {} KiB",
+                HEADER_BYTES_MAX >> 10
+            ),
+        })?)
+        .chain(file);
         let identities = self.identities.iter().map(|it| &**it as &dyn Identity);
         Decryptor::new_buffered(file).and_then(|it| it.decrypt(identities)).map_err(|error| {
             if let DecryptError::NoMatchingKeys = error {
@@ -128,6 +147,17 @@ impl Keys {
             format!("{name} {what}"),
             "pass its secret key with --identity FILE; repeat the option if the key has changed",
         )
+    }
+}
+
+/// Reads up to the line that ends an age header, or to the end of the file. Returns `None` if that exceeds the limit.
+fn read_header(file: &mut impl BufRead) -> io::Result<Option<Vec<u8>>> {
+    let (mut file, mut header) = (file.take(HEADER_BYTES_MAX as u64 + 1), Vec::new());
+    loop {
+        let start = header.len();
+        if file.read_until(b'\n', &mut header)? == 0 || header[start..].starts_with(b"--- ") {
+            return Ok((header.len() <= HEADER_BYTES_MAX).then_some(header));
+        }
     }
 }
 

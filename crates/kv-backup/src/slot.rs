@@ -8,7 +8,7 @@ use kv_client_core::Client;
 use kv_types::{BACKUP_TEXT_BYTES_MAX, BackupChange, BackupMode, BackupReport, Growing, Response};
 use tokio::time::{sleep, timeout};
 
-use crate::error::BackupError;
+use crate::{error::BackupError, redacted::redacted};
 
 /// A report that fails shows as lag, and must not delay the backup for long.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -19,7 +19,7 @@ const RENEW_EVERY: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug)]
 pub struct Slot {
     kv: Client,
-    name: String,
+    pub(crate) name: String,
     pub(crate) mode: BackupMode,
 }
 
@@ -86,10 +86,10 @@ impl Slot {
 #[must_use]
 pub fn slot_name(destination: &Path) -> String {
     let text = destination.to_string_lossy();
-    one_line(&if text.contains("://") {
+    one_line(&if text.contains("://") || redacted(&text) != text {
         let endpoint = env::var("AWS_ENDPOINT_URL").or_else(|_| env::var("AWS_ENDPOINT"));
-        let server = endpoint.map(|it| format!(" at {it}")).unwrap_or_default();
-        format!("{}{server}", text.trim_end_matches('/'))
+        let server = endpoint.map(|it| format!(" at {}", redacted(&it))).unwrap_or_default();
+        format!("{}{server}", redacted(text.trim_end_matches('/')))
     } else {
         let path = path::absolute(destination).unwrap_or_else(|_| destination.to_owned());
         let (host, path) = (rustix::system::uname(), path.components().as_path().display());

@@ -158,7 +158,9 @@ pub use kv_net::{Connector, Io, TcpConnector};
 #[doc(hidden)]
 pub mod internals {
     pub use crate::{
-        admin::{cluster::from_statuses, health::Contact, upgrade::first_release},
+        admin::{
+            clocks::VoterClocks, cluster::from_statuses, health::Contact, upgrade::first_release,
+        },
         coordination::lock_kind::{Kind, conflict, native_lock_of, queues},
         environment::{DEFAULT_ENDPOINTS, TOKEN, TlsFiles, read_password},
         error::{LOGIN_HINT, bytes_text},

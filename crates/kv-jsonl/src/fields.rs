@@ -15,6 +15,7 @@ pub struct Fields(Map<String, Value>);
 impl Fields {
     /// Parses a JSON object. Fails for any other input.
     pub fn parse(text: &[u8]) -> Result<Self, String> {
+        check_size(text)?;
         let parsed: Value = serde_json::from_slice(strip_bom(text)).map_err(|error| {
             format!("not JSON: {}", error.to_string().replace("line 1 column", "column"))
         })?;
@@ -174,6 +175,36 @@ fn type_of(value: &Value) -> &'static str {
     }
 }
 
+/// Fails if a JSON text has so many elements that their tree could exhaust the memory.
+///
+/// # Errors
+/// Describes the limit.
+pub fn check_size(text: &[u8]) -> Result<(), String> {
+    /// An element takes 32 bytes in the tree, and an object at least 600, although their text can be as short as 2 and 6.
+    const ELEMENTS_MAX: usize = 10_000_000;
+    const OBJECT_ELEMENTS: usize = 20;
+    if text.len() < ELEMENTS_MAX / OBJECT_ELEMENTS {
+        return Ok(());
+    }
+    let (mut elements, mut is_quoted, mut bytes) = (0, false, text.iter());
+    while let Some(byte) = bytes.next() {
+        match (byte, is_quoted) {
+            (b'"', _) => is_quoted = !is_quoted,
+            (b'\\', true) => drop(bytes.next()),
+            (b',' | b':', false) => elements += 1,
+            (b'[', false) => elements += 4,
+            (b'{', false) => elements += OBJECT_ELEMENTS,
+            _ => {}
+        }
+    }
+    if elements > ELEMENTS_MAX {
+        return Err(
+            "the JSON has too many elements: store a document of this size as a string".to_owned()
+        );
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -221,5 +252,13 @@ mod tests {
         );
         assert_eq!(range(r#"{"from":"a"}"#), Ok(Some(KeyRange { start: "a".into(), end: None })));
         assert!(range(r#"{"prefix":"a","to":"c"}"#).is_err());
+    }
+
+    #[test]
+    fn huge_tree_is_refused_but_not_a_string_that_looks_like_one() {
+        let list = "{},".repeat(500_000);
+        let error = Fields::parse(format!(r#"{{"a":[{list}0]}}"#).as_bytes()).unwrap_err();
+        assert!(error.contains("too many elements"), "{error}");
+        assert_eq!(check_size(format!(r#"{{"a":"\"{list}"}}"#).as_bytes()), Ok(()));
     }
 }

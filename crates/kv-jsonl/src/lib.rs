@@ -13,5 +13,5 @@ mod fields;
 pub mod lines;
 mod object;
 
-pub use fields::Fields;
+pub use fields::{Fields, check_size};
 pub use object::{Object, exported, item};

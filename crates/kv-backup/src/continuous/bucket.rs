@@ -6,12 +6,13 @@ use object_store::ObjectStore;
 
 use crate::error::BackupError;
 
-/// Two clients for one destination. The timeout of a request includes its body, so no single value both notices a dead
-/// server and suits a slow link.
+/// Two clients for one destination. Each gives up a request that makes no progress, however long the whole takes.
 #[derive(Clone, Debug)]
 pub(super) struct Clients {
-    pub(super) quick: Arc<dyn ObjectStore>,
-    pub(super) bulk: Arc<dyn ObjectStore>,
+    /// For requests that send little.
+    pub(super) general: Arc<dyn ObjectStore>,
+    /// For those that send a file. A timeout for reading would also run while it is being sent.
+    pub(super) uploads: Arc<dyn ObjectStore>,
 }
 
 /// Opens `BUCKET/PREFIX`, without making a request.
@@ -22,12 +23,17 @@ pub(super) fn open(location: &str) -> Result<Clients, BackupError> {
     use object_store::prefix::PrefixStore;
     use object_store::{ClientConfigKey, RetryConfig};
 
-    /// Enough for two parts and a large segment at 200 kbit/s.
-    const BULK_TIMEOUT: &str = "20m";
+    use super::uploads::WatchedUploads;
+    use crate::redacted::redacted;
+
+    /// The longest silence of a server that is expected to send.
+    const READ_TIMEOUT: &str = "30s";
+    /// The last resort, and enough for two parts and a large segment at 200 kbit/s.
+    const TOTAL_TIMEOUT: &str = "20m";
 
     let invalid = |reason: String| {
         let hint = "name s3://BUCKET/PREFIX, and check the AWS_* variables";
-        BackupError::usage(format!("s3://{}: {reason}", redacted(location)), hint)
+        BackupError::usage(format!("{}: {reason}", redacted(&format!("s3://{location}"))), hint)
     };
     let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
@@ -51,7 +57,7 @@ pub(super) fn open(location: &str) -> Result<Clients, BackupError> {
         match url.as_ref().map(reqwest::Url::scheme) {
             Some("http") if allows_http.is_none_or(|it| it == "false") => {
                 return Err(BackupError::usage(
-                    format!("the S3 endpoint {endpoint} is not encrypted"),
+                    format!("the S3 endpoint {} is not encrypted", redacted(&endpoint)),
                     "use https://, or set AWS_ALLOW_HTTP=true on a trusted network",
                 ));
             }
@@ -71,18 +77,17 @@ pub(super) fn open(location: &str) -> Result<Clients, BackupError> {
         let bucket = builder.build().map_err(|error| invalid(error.to_string()))?;
         Ok(Arc::new(PrefixStore::new(bucket, prefix.clone())))
     };
-    let timeout = Key::Client(ClientConfigKey::Timeout);
-    let bulk = match std::env::var_os("AWS_TIMEOUT") {
-        Some(_) => builder.clone(),
-        None => builder.clone().with_config(timeout, BULK_TIMEOUT),
-    };
-    Ok(Clients { quick: build(builder)?, bulk: build(bulk)? })
-}
-
-/// Hides the credentials in a URL without its scheme. They end at the last `@`, since a secret key may contain `/`.
-#[cfg(feature = "s3")]
-fn redacted(location: &str) -> String {
-    location.rsplit_once('@').map_or_else(|| location.to_owned(), |(_, rest)| format!("***@{rest}"))
+    if std::env::var_os("AWS_TIMEOUT").is_some() {
+        let client = build(builder)?;
+        return Ok(Clients { general: Arc::clone(&client), uploads: client });
+    }
+    let builder = builder.with_config(Key::Client(ClientConfigKey::Timeout), TOTAL_TIMEOUT);
+    let general =
+        builder.clone().with_config(Key::Client(ClientConfigKey::ReadTimeout), READ_TIMEOUT);
+    Ok(Clients {
+        general: build(general)?,
+        uploads: build(builder.with_http_connector(WatchedUploads))?,
+    })
 }
 
 #[cfg(not(feature = "s3"))]

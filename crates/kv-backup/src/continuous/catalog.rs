@@ -1,48 +1,13 @@
 //! [`Catalog`]: what a backup consists of, according to its [`Index`] and to a listing.
-//!
-//! The index is the only file that is ever replaced. It is written after the files that it names, so it may lag behind the
-//! listing, and a backup can be restored without it.
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
-
 use super::destination::Destination;
+use super::index::Index;
 use super::packs::{self, Fetcher, PackId};
-use super::sealed::{Unsealed, Version, seal};
 use super::segment::{self, Segment};
 use super::snapshots::{self, SnapshotId};
 use crate::error::BackupError;
-
-const INDEX: &str = "index.zst";
-
-/// The files that must exist.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Index {
-    /// The newest segment.
-    pub(super) segment: u64,
-    pub(super) revision: u64,
-    /// There was no later change until this time. It advances while the store is idle, without a new segment.
-    pub(super) until_ms: u64,
-    /// The snapshots, oldest first. Older files have expired, and may be partly deleted.
-    pub(super) snapshots: Vec<SnapshotId>,
-    /// The retention period, unless it was lost with an earlier index.
-    pub(super) retain_ms: Option<u64>,
-}
-
-impl Index {
-    pub(super) async fn read(from: &Destination) -> Result<Self, BackupError> {
-        Ok(Unsealed::open(from.name_of(INDEX), &from.get(INDEX).await?)?.0)
-    }
-
-    pub(super) async fn write(
-        &self,
-        to: &Destination,
-        version: Version,
-    ) -> Result<(), BackupError> {
-        to.replace(INDEX, seal(version, self, &[])?.0).await
-    }
-}
 
 /// The result of reading a file that may be missing or damaged. The error is a message that names the file.
 pub(super) type Checked<T> = Result<T, String>;
@@ -53,6 +18,20 @@ pub(super) fn checked<T>(result: Result<T, BackupError>) -> Result<Checked<T>, B
         Ok(value) => Ok(Ok(value)),
         Err(BackupError::BadFile { message }) => Ok(Err(message)),
         Err(failure) => Err(failure),
+    }
+}
+
+/// Like [`checked`], for a snapshot that an older one can stand in for, whatever keeps it from being read.
+pub(super) fn readable<T>(
+    result: Result<T, BackupError>,
+) -> Result<Result<T, BackupError>, BackupError> {
+    match result {
+        Err(failure)
+            if !failure.is_of_destination() && !matches!(failure, BackupError::BadFile { .. }) =>
+        {
+            Err(failure)
+        }
+        result => Ok(result),
     }
 }
 
@@ -71,10 +50,16 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    /// Returns the highest revision that the backed-up cluster is known to have reached.
-    pub async fn revision_reached(&self, from: &Destination) -> Result<u64, BackupError> {
-        let newest = self.newest_intact(from).await?.map_or(0, |segment| segment.header.revision);
-        Ok(newest.max(self.index.as_ref().map_or(0, |index| index.revision)))
+    /// Returns the highest revision that the backed-up cluster is known to have reached, and the latest time at which it was there.
+    pub(super) fn end(&self, newest: Option<&Segment>) -> (u64, u64) {
+        let saved = newest.map(|it| (it.header.revision, it.header.until_ms));
+        let indexed = self.index.as_ref().ok().map(|it| (it.revision, it.until_ms));
+        saved.max(indexed).unwrap_or_default()
+    }
+
+    /// Returns the snapshots whose files exist, in order.
+    pub(super) fn existing_snapshots(&self) -> impl DoubleEndedIterator<Item = SnapshotId> {
+        self.snapshots.iter().filter_map(|(id, bytes)| bytes.map(|_| *id))
     }
 
     pub(super) async fn read(from: &Destination) -> Result<Self, BackupError> {

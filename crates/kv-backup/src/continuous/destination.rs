@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, atomic::AtomicU64};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path as Location;
 use object_store::{Error, ObjectStoreExt as _, PutMode, WriteMultipart};
 use rustix::fs::Mode;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::bucket::{self, Clients};
 use crate::error::BackupError;
@@ -20,17 +21,19 @@ use crate::observer::Observer;
 use crate::{
     files::{blocking, directory},
     keys::Keys,
+    redacted::redacted,
     snapshot::Input,
 };
 
 /// Large files are transferred in parts of this size. S3 allows 10,000 parts.
 const PART_BYTES: usize = 8 << 20;
-/// A larger file may need more than the usual timeout on a slow link.
-const QUICK_BYTES_MAX: usize = 128 << 10;
+/// The largest segment or index, each of which is read into memory.
+pub(super) const FILE_BYTES_MAX: u64 = 1 << 30;
 /// The maximum number of parts in flight.
 const PARTS_IN_FLIGHT: usize = 2;
-/// The file with which a writer tests a bucket.
+/// The file with which a writer tests a bucket, and tells a destination from its copies.
 const PROBE: &str = "probe";
+const PROBE_CONTENT: Bytes = Bytes::from_static(b"A test of conditional writes.\n");
 /// The age at which the temporary file of an upload to a directory counts as abandoned.
 const ABANDONED_AFTER: Duration = Duration::from_secs(60 * 60);
 
@@ -43,6 +46,8 @@ pub struct Destination {
     is_directory: bool,
     observer: Arc<dyn Observer>,
     keys: Keys,
+    /// The lowest number of an index in the last listing.
+    pub(super) oldest_index: Arc<AtomicU64>,
 }
 
 impl Destination {
@@ -59,7 +64,7 @@ impl Destination {
             }
             None if is_mistyped_url(name) => {
                 return Err(BackupError::usage(
-                    format!("{} is not a valid URL", name.display()),
+                    format!("{} is not a valid URL", redacted(&name.to_string_lossy())),
                     "write s3://BUCKET/PREFIX; for a directory of this name, start with ./",
                 ));
             }
@@ -68,7 +73,7 @@ impl Destination {
                 fs::read_dir(name).map_err(failed)?;
                 let store = LocalFileSystem::new_with_prefix(name);
                 let store = Arc::new(store.map_err(|error| failed(error.into()))?.with_fsync(true));
-                Clients { quick: store.clone(), bulk: store }
+                Clients { general: store.clone(), uploads: store }
             }
         };
         Ok(Self {
@@ -77,6 +82,7 @@ impl Destination {
             is_directory: url.is_none(),
             observer,
             keys: Keys::default(),
+            oldest_index: Arc::default(),
         })
     }
 
@@ -95,6 +101,10 @@ impl Destination {
     #[must_use]
     pub fn with_keys(self, keys: Keys) -> Self {
         Self { keys, ..self }
+    }
+
+    pub(super) const fn is_directory(&self) -> bool {
+        self.is_directory
     }
 
     pub(super) const fn keys(&self) -> &Keys {
@@ -121,12 +131,12 @@ impl Destination {
     }
 
     pub(super) fn name(&self) -> String {
-        self.name.display().to_string()
+        redacted(&self.name.to_string_lossy())
     }
 
     /// Returns the full name of a file, for messages.
     pub(super) fn name_of(&self, file: &str) -> String {
-        self.name.join(file).display().to_string()
+        Path::new(&self.name()).join(file).display().to_string()
     }
 
     /// Returns the failure for a file that is missing or damaged. `what` completes the sentence that starts with its name.
@@ -156,40 +166,61 @@ impl Destination {
         failure
     }
 
-    fn read_failed(&self, file: &str, error: Error) -> BackupError {
-        if let Error::NotFound { .. } = error {
-            self.missing(file)
-        } else {
-            self.failed(file, error)
+    async fn read_failed(&self, file: &str, error: Error) -> BackupError {
+        // A server may deny a request for a missing file, if the permission to list is limited to a prefix.
+        let is_missing = matches!(error, Error::NotFound { .. })
+            || matches!(error, Error::PermissionDenied { .. }) && self.is_unlisted(file).await;
+        if is_missing { self.missing(file) } else { self.failed(file, error) }
+    }
+
+    /// Returns whether a listing shows that a file does not exist.
+    async fn is_unlisted(&self, file: &str) -> bool {
+        let folder = file.rsplit_once('/').map(|(folder, _name)| Location::from(folder));
+        let before = Location::from(&file[..file.len() - 1]);
+        let next = self.clients.general.list_with_offset(folder.as_ref(), &before).try_next().await;
+        !self.is_directory && next.is_ok_and(|it| it.is_none_or(|it| it.location.as_ref() != file))
+    }
+
+    /// Reads a segment or an index. Fails with [`BackupError::BadFile`] if it is missing, as do the other reads.
+    pub(super) async fn get(&self, file: &str) -> Result<Bytes, BackupError> {
+        let read = match self.clients.general.get(&Location::from(file)).await {
+            Ok(found) if found.meta.size > FILE_BYTES_MAX => {
+                let [size, max] = [found.meta.size, FILE_BYTES_MAX].map(kv_units::show_size);
+                return Err(
+                    self.bad(file, &format!("is damaged: it has {size}, and the limit is {max}"))
+                );
+            }
+            Ok(found) => found.bytes().await,
+            Err(error) => Err(error),
+        };
+        match read {
+            Ok(content) => Ok(content),
+            Err(error) => Err(self.read_failed(file, error).await),
         }
     }
 
-    /// Reads a small file. Fails with [`BackupError::BadFile`] if it is missing, as do the other reads.
-    pub(super) async fn get(&self, file: &str) -> Result<Bytes, BackupError> {
-        let read = async { self.clients.quick.get(&Location::from(file)).await?.bytes().await };
-        read.await.map_err(|error| self.read_failed(file, error))
-    }
-
     pub(super) async fn size(&self, file: &str) -> Result<u64, BackupError> {
-        let found = self.clients.quick.head(&Location::from(file)).await;
-        found.map(|it| it.size).map_err(|error| self.read_failed(file, error))
+        match self.clients.general.head(&Location::from(file)).await {
+            Ok(found) => Ok(found.size),
+            Err(error) => Err(self.read_failed(file, error).await),
+        }
     }
 
-    /// Copies a file of any size to a temporary file, in parts, since the timeout of a request includes its body.
+    /// Copies a file of any size to a temporary file, in parts.
     pub(super) async fn download(&self, file: &str) -> Result<Input, BackupError> {
         let (location, size) = (Location::from(file), self.size(file).await?);
         let copy = self.temporary(file)?;
         let mut out = copy.rewound().map_err(|error| copy.write_failed(error))?;
         for start in (0..size).step_by(PART_BYTES) {
             let range = start..size.min(start + PART_BYTES as u64);
-            let part = match self.clients.bulk.get_range(&location, range).await {
+            let part = match self.clients.general.get_range(&location, range).await {
                 Ok(part) => part,
                 // The credentials sufficed for its size, so the fault is this file's, and another one may do.
                 Err(error @ Error::PermissionDenied { .. }) => {
                     let what = format!("cannot be read, perhaps because it is archived: {error}");
                     return Err(self.bad(file, &what));
                 }
-                Err(error) => return Err(self.read_failed(file, error)),
+                Err(error) => return Err(self.read_failed(file, error).await),
             };
             out.write_all(&part).map_err(|error| copy.write_failed(error))?;
         }
@@ -205,8 +236,10 @@ impl Destination {
         parse: impl Fn(&str) -> Option<T>,
     ) -> Result<Vec<(T, u64)>, BackupError> {
         let mut files = match after {
-            Some(after) => self.clients.quick.list_with_offset(Some(&folder.into()), &after.into()),
-            None => self.clients.quick.list(Some(&folder.into())),
+            Some(after) => {
+                self.clients.general.list_with_offset(Some(&folder.into()), &after.into())
+            }
+            None => self.clients.general.list(Some(&folder.into())),
         };
         let mut found = Vec::new();
         while let Some(file) = files.try_next().await.map_err(|error| self.failed(folder, error))? {
@@ -216,22 +249,42 @@ impl Destination {
     }
 
     pub(super) async fn replace(&self, file: &str, content: Bytes) -> Result<(), BackupError> {
-        let written = self.clients.quick.put(&file.into(), content.into()).await;
+        let written = self.clients.uploads.put(&file.into(), content.into()).await;
         written.map_err(|error| self.failed(file, error))?;
         self.give_to_owner(file);
         Ok(())
     }
 
+    /// Prepares for writing. Returns a number that is the same under any name of this destination, but not for a copy of it.
+    pub(super) async fn identify(&self, backup_id: u64) -> Result<u64, BackupError> {
+        // Only the storage assigns these, so no copy can preserve them.
+        let stamp = if self.is_directory {
+            let stat = |file| fs::metadata(self.name.join(file));
+            if stat(PROBE).is_err() {
+                self.create(PROBE, PROBE_CONTENT).await?;
+            }
+            let found = stat("").and_then(|directory| Ok((directory, stat(PROBE)?)));
+            let (directory, probe) =
+                found.map_err(|it| BackupError::io(self.name_of(PROBE), it))?;
+            format!("{} {} {}.{}", directory.ino(), probe.ino(), probe.ctime(), probe.ctime_nsec())
+        } else {
+            self.check_conditional_writes().await?;
+            let probe = self.clients.general.head(&PROBE.into()).await;
+            let probe = probe.map_err(|error| self.failed(PROBE, error))?;
+            format!("{} {:?}", probe.last_modified.timestamp(), probe.version)
+        };
+        Ok(xxh3_64_with_seed(stamp.as_bytes(), backup_id).max(1))
+    }
+
     /// Fails unless the server refuses to create a file twice, which is all that keeps two writers from forking the chain.
-    pub(super) async fn check_conditional_writes(&self) -> Result<(), BackupError> {
-        if self.is_directory {
-            return Ok(());
-        }
+    async fn check_conditional_writes(&self) -> Result<(), BackupError> {
         for _attempt in 0..2 {
-            let content = Bytes::from_static(b"A test of conditional writes.\n");
             let location = PROBE.into();
-            let put =
-                self.clients.quick.put_opts(&location, content.into(), PutMode::Create.into());
+            let put = self.clients.uploads.put_opts(
+                &location,
+                PROBE_CONTENT.into(),
+                PutMode::Create.into(),
+            );
             match put.await {
                 Ok(_created) => {}
                 Err(Error::AlreadyExists { .. }) => return Ok(()),
@@ -264,9 +317,7 @@ impl Destination {
     /// Creates a file. Returns false if another process has created it first.
     pub(super) async fn create(&self, file: &str, content: Bytes) -> Result<bool, BackupError> {
         let mode = PutMode::Create.into();
-        let Clients { quick, bulk } = &self.clients;
-        let client = if content.len() > QUICK_BYTES_MAX { bulk } else { quick };
-        match client.put_opts(&file.into(), content.clone().into(), mode).await {
+        match self.clients.uploads.put_opts(&file.into(), content.clone().into(), mode).await {
             Ok(_created) => {
                 self.give_to_owner(file);
                 Ok(true)
@@ -287,7 +338,7 @@ impl Destination {
         let failed = |error| self.failed(file, error);
         let unreadable = |error| BackupError::io(content.name.clone(), error);
         let content = content.rewound().map_err(unreadable)?;
-        let upload = self.clients.bulk.put_multipart(&file.into()).await.map_err(failed)?;
+        let upload = self.clients.uploads.put_multipart(&file.into()).await.map_err(failed)?;
         let mut parts = WriteMultipart::new_with_chunk_size(upload, PART_BYTES);
         let sent = async {
             loop {
@@ -317,7 +368,7 @@ impl Destination {
         files: impl Iterator<Item = String> + Send + 'static,
     ) -> Result<(), BackupError> {
         let locations = stream::iter(files).map(|file| Ok(file.into())).boxed();
-        let mut results = self.clients.quick.delete_stream(locations);
+        let mut results = self.clients.general.delete_stream(locations);
         while let Some(result) = results.next().await {
             match result {
                 Ok(_) | Err(Error::NotFound { .. }) => {}

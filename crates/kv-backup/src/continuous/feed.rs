@@ -14,6 +14,7 @@ use super::segment::{Changes, Entry, Fingerprint};
 use super::unix_ms;
 use crate::error::BackupError;
 use crate::lease_ttls::lease_ttls;
+use crate::snapshot::written_at;
 
 /// A segment ends with the page that takes it to this size, before compression.
 const SEGMENT_BYTES: usize = 8 << 20;
@@ -30,23 +31,27 @@ pub(super) struct Feed<'a> {
 
 impl Feed<'_> {
     /// Reads the revisions after `after`, up to `target` or until a segment is full. Returns `None` if the first of them was
-    /// compacted.
+    /// compacted. Fails if they do not continue the history that ends with `last`.
     pub(super) async fn read(
         self,
-        after: u64,
+        (after, last): (u64, Option<Fingerprint>),
         target: u64,
     ) -> Result<Option<Changes>, BackupError> {
         let mut changes = Changes::after(after)?;
         while changes.revision < target && changes.bytes < SEGMENT_BYTES {
             match self.page(all(), changes.revision, target).await {
                 Ok((entries, revision)) => {
+                    // Afterwards, because a client's retries outlast the replacement of a store.
+                    self.check_continues(changes.fingerprint.or(last)).await?;
                     entries.iter().try_for_each(|entry| changes.push(entry))?;
                     changes.revision = revision;
                 }
                 // Save what was read. The next call meets the error again.
                 Err(_) if changes.revision > after => break,
                 Err(error) if may_be_too_large(&error) => {
-                    return unless_compacted(self.read_in_parts(after + 1).await);
+                    let changes = unless_compacted(self.read_in_parts(after + 1).await)?;
+                    self.check_continues(last).await?;
+                    return Ok(changes);
                 }
                 Err(error) => return unless_compacted(Err(BackupError::Read(error))),
             }
@@ -88,7 +93,24 @@ impl Feed<'_> {
         if revision <= 1 {
             return Ok(None);
         }
-        Ok(self.read(revision - 1, revision).await?.and_then(|changes| changes.fingerprint))
+        Ok(Box::pin(self.read((revision - 1, None), revision))
+            .await?
+            .and_then(|changes| changes.fingerprint))
+    }
+
+    /// Fails if the cluster's history no longer has the revision `last`. Its time is enough to tell, and cheap to look up.
+    pub(super) async fn check_continues(
+        self,
+        last: Option<Fingerprint>,
+    ) -> Result<(), BackupError> {
+        let Some(last) = last else { return Ok(()) };
+        let is_same =
+            last.time_ms.is_some() && written_at(self.kv, last.revision).await? == last.time_ms;
+        if is_same || !self.contradicts(&last).await? {
+            Ok(())
+        } else {
+            Err(BackupError::replaced())
+        }
     }
 
     /// Returns whether the cluster's history is known to lack the `expected` revision.

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use kv_client_core::Stamp;
 use kv_types::{Change, IncarnationId, unix_ms};
 
-use super::catalog::{Catalog, checked};
+use super::catalog::{Catalog, readable};
 use super::destination::Destination;
 use super::replay::{Replay, Target};
 use super::segment::Header;
@@ -101,11 +101,11 @@ impl History {
         };
         let (first, mut unusable) = (Target::Revision(first), None);
         for id in first.bases(&self.catalog) {
-            let mut values = match checked(self.look_up(id, keys).await)? {
+            let mut values = match readable(self.look_up(id, keys).await)? {
                 Ok(values) => values,
                 Err(problem) => {
                     self.from.note(&format!("warning: {problem}; looking for an older snapshot"));
-                    unusable.get_or_insert(BackupError::BadFile { message: problem });
+                    unusable.get_or_insert(problem);
                     continue;
                 }
             };

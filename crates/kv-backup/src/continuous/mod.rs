@@ -7,25 +7,31 @@
 //! index.zst                                       7     what must exist, so that the loss of the newest files is noticed
 //! ```
 //!
-//! * Storage: `destination` holds the files, in a directory or a `bucket`, and in the formats of `sealed`, `segment`,
-//!   `packs` and `snapshots`. `catalog` lists them.
-//! * Writing: `run` retries and stands by, `recorder` appends what `feed` reads, `clocks` dates it, and `retention` deletes.
+//! * Storage: `destination` holds the files, in a directory or a `bucket` with its `uploads`, and in the formats of `sealed`,
+//!   `segment`, `packs`, `snapshots`, `index` and `restores`. `catalog` lists them.
+//! * Writing: `run` retries and stands by, `recorder` appends what `feed` reads, `clocks` dates it, and `retention` deletes
+//!   by `ages`.
 //! * Reading: [`verify()`] checks all files. `replay` follows the changes up to a point. [`rebuild()`] collects them in an
-//!   `overlay`, which turns them into an ordinary snapshot, and [`History`] serves `kvctl log` and `revert`.
+//!   `overlay`, which turns them into an ordinary snapshot that keeps `locked_out` users out. [`History`] serves `kvctl log` and
+//!   `revert`.
 //!
 //! Times are in milliseconds since the Unix epoch.
 
+mod ages;
 mod bucket;
 mod catalog;
 mod clocks;
 mod destination;
 mod feed;
 mod history;
+mod index;
+mod locked_out;
 mod overlay;
 mod packs;
 mod rebuild;
 mod recorder;
 mod replay;
+mod restores;
 mod retention;
 mod run;
 mod sealed;
@@ -33,6 +39,8 @@ mod segment;
 mod snapshots;
 #[cfg(test)]
 mod tests;
+#[cfg(feature = "s3")]
+mod uploads;
 mod values;
 mod verify;
 
@@ -49,6 +57,8 @@ pub use self::{
     rebuild::{Rebuilt, rebuild},
     recorder::RecordOptions,
     replay::Target,
+    restores::Restores,
+    retention::prune,
     run::{record, record_once},
     values::Values,
     verify::{Period, Report, verify},

@@ -17,7 +17,7 @@ use futures::{StreamExt as _, stream};
 use tokio::sync::Mutex;
 
 use super::catalog::{Checked, checked};
-use super::destination::Destination;
+use super::destination::{Destination, FILE_BYTES_MAX};
 use super::sealed::Unsealed;
 use super::segment::{self, Header};
 use crate::error::BackupError;
@@ -76,8 +76,8 @@ impl Pack {
             && file.read_exact_at(&mut frame, offset).is_ok()
             && let Some(length) =
                 frame.strip_prefix(&LENGTH_FRAME).and_then(|it| it.try_into().ok())
-            && let Some(length) =
-                Some(u64::from_le_bytes(length)).filter(|it| *it <= size - offset - 16)
+            && let Some(length) = Some(u64::from_le_bytes(length))
+                .filter(|it| *it <= FILE_BYTES_MAX.min(size - offset - 16))
         {
             places.push((offset + 16, usize::try_from(length).unwrap_or_default()));
             offset += 16 + length;

@@ -6,8 +6,9 @@ use std::pin::pin;
 
 use futures::StreamExt as _;
 
-use super::catalog::{Catalog, Checked, checked};
+use super::catalog::{Catalog, checked, readable};
 use super::destination::Destination;
+use super::locked_out::keep_locked_out;
 use super::overlay::Overlay;
 use super::replay::{Replay, Target};
 use super::segment::Segment;
@@ -32,33 +33,32 @@ pub struct Rebuilt {
     pub time_ms: u64,
 }
 
-/// Rebuilds the state from the newest snapshot before `target`, or from an older one if that is missing or damaged.
+/// Rebuilds the state from the newest snapshot before `target`, or from an older one if that cannot be read.
 pub async fn rebuild(
     from: &Destination,
     catalog: &Catalog,
     target: Target,
 ) -> Result<Rebuilt, BackupError> {
-    let mut unusable: Option<String> = None;
+    let mut unusable = None;
     for id in target.bases(catalog) {
-        let problem = match rebuild_from(from, catalog, id, target).await? {
+        let failure = match rebuild_from(from, catalog, id, target).await? {
             Ok(rebuilt) => return Ok(rebuilt),
-            Err(problem) => problem,
+            Err(failure) => failure,
         };
-        from.note(&format!("warning: {problem}; looking for an older snapshot"));
-        unusable.get_or_insert(problem);
+        from.note(&format!("warning: {failure}; looking for an older snapshot"));
+        unusable.get_or_insert(failure);
     }
-    Err(unusable
-        .map_or_else(|| target.too_old(catalog), |message| BackupError::BadFile { message }))
+    Err(unusable.unwrap_or_else(|| target.too_old(catalog)))
 }
 
-/// Rebuilds the state from one snapshot. The inner error is damage to that snapshot.
+/// Rebuilds the state from one snapshot. The inner error is a failure to read that snapshot.
 async fn rebuild_from(
     from: &Destination,
     catalog: &Catalog,
     id: SnapshotId,
     target: Target,
-) -> Result<Checked<Rebuilt>, BackupError> {
-    let (base, head) = match checked(id.download(from).await)? {
+) -> Result<Result<Rebuilt, BackupError>, BackupError> {
+    let (base, head) = match readable(id.download(from).await)? {
         Ok(downloaded) => downloaded,
         Err(problem) => return Ok(Err(problem)),
     };
@@ -73,12 +73,15 @@ async fn rebuild_from(
             return Err(error);
         }
         // The replay has trusted the snapshot's first line, which only the end of the file proves to be intact.
-        return checked(id.verify(from).await)?
+        return readable(id.verify(from).await)?
             .map_or_else(|problem| Ok(Err(problem)), |_| Err(error));
     }
     replay.warn_about_access();
-    let Replay { head, time_ms, .. } = replay;
-    checked(blocking(move || merge(&base, &overlay, head, time_ms)).await)
+    let Replay { mut head, time_ms, .. } = replay;
+    if !matches!(target, Target::Latest) {
+        keep_locked_out(from, catalog, id.segment, &mut head.access).await?;
+    }
+    readable(blocking(move || merge(&base, &overlay, head, time_ms)).await)
 }
 
 /// Merges the changes with their base. Blocks.

@@ -3,10 +3,15 @@
 //! A snapshot expires by leaving the index. Files are deleted only afterwards, and readers ignore whatever precedes the index's
 //! oldest snapshot, so a crash at any point leaves a complete backup.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use super::catalog::Catalog;
+use kv_types::unix_ms;
+
+use super::ages::Ages;
+use super::catalog::{Catalog, checked};
 use super::destination::Destination;
+use super::index::Index;
+use super::sealed::Version;
 use super::snapshots::{self, SnapshotId};
 use super::{millis, packs, segment};
 use crate::error::BackupError;
@@ -21,12 +26,65 @@ pub(super) fn period_ms(requested: Option<Duration>, catalog: &Catalog) -> Optio
     requested.map(millis).or(stored).or(default)
 }
 
-/// Returns the oldest snapshot that restores from `cutoff_ms` on need, if older ones can go. `snapshots` are in order.
-pub(super) fn oldest_needed(
+/// Returns the snapshots that can be the oldest one at `now_ms`, the newest first. `snapshots` are in order.
+pub(super) fn old_enough(
     snapshots: impl DoubleEndedIterator<Item = SnapshotId>,
-    cutoff_ms: u64,
-) -> Option<SnapshotId> {
-    snapshots.rev().find(|id| id.time_ms <= cutoff_ms)
+    ages: &Ages,
+    now_ms: u64,
+    retain_ms: u64,
+) -> impl Iterator<Item = SnapshotId> {
+    snapshots.rev().filter(move |id| ages.of(*id, now_ms) >= retain_ms)
+}
+
+/// Deletes the files that are not needed for the period `retain`, or for the backup's own, before its end. It needs no cluster and
+/// no free space. Returns the number of snapshots that have expired.
+///
+/// # Errors
+/// The destination fails, holds no backup, or has lost its retention period.
+pub async fn prune(from: &Destination, retain: Option<Duration>) -> Result<usize, BackupError> {
+    let catalog = Catalog::read_existing(from).await?;
+    let retain_ms = period_ms(retain, &catalog).ok_or_else(|| {
+        BackupError::usage(
+            format!("the retention period of {} is unknown", from.name()),
+            "pass --retain",
+        )
+    })?;
+    let newest = catalog.newest_intact(from).await?;
+    let (revision, until_ms) = catalog.end(newest.as_ref());
+    let stored = catalog.index.clone().unwrap_or_default();
+    let snapshots = catalog.snapshots.keys().copied().collect();
+    let index = Index { segment: catalog.last, revision, until_ms, snapshots, ..stored };
+    let is_encrypted = newest.is_some_and(|it| it.header.encryption.is_some());
+    let version = Version::of(is_encrypted || !catalog.packs.is_empty());
+    let now_ms = until_ms.min(unix_ms(SystemTime::now()));
+    let candidates =
+        old_enough(catalog.existing_snapshots(), &index.ages, now_ms, retain_ms).collect();
+    expire(from, index, version, candidates).await
+}
+
+/// Makes the first of `candidates` that is intact the oldest snapshot. Returns the number of those that have expired.
+pub(super) async fn expire(
+    from: &Destination,
+    mut index: Index,
+    version: Version,
+    candidates: Vec<SnapshotId>,
+) -> Result<usize, BackupError> {
+    for oldest in candidates {
+        let count = index.snapshots.partition_point(|id| *id < oldest);
+        if count > 0
+            && let Err(problem) = checked(oldest.verify(from).await)?
+        {
+            from.note(&format!("warning: {problem}; keeping the snapshot before it"));
+            continue;
+        }
+        index.snapshots.drain(..count);
+        // A full destination refuses this. A crash then only leaves an index that names expired files.
+        drop(index.write(from, version).await);
+        delete_before(from, oldest).await?;
+        index.write(from, version).await?;
+        return Ok(count);
+    }
+    Ok(0)
 }
 
 /// Deletes all files that precede `oldest`.
@@ -61,10 +119,12 @@ mod tests {
             time_ms,
             checksum: None,
         });
-        let oldest = |cutoff_ms| oldest_needed(ids.into_iter(), cutoff_ms).map(|id| id.time_ms);
-        assert_eq!(oldest(99), None, "all are within the period");
-        assert_eq!(oldest(199), Some(100));
-        assert_eq!(oldest(200), Some(200));
+        let ages = Ages::default();
+        let oldest =
+            |now_ms| old_enough(ids.into_iter(), &ages, now_ms, 50).next().map(|id| id.time_ms);
+        assert_eq!(oldest(149), None, "all are within the period");
+        assert_eq!(oldest(249), Some(100));
+        assert_eq!(oldest(250), Some(200));
         assert_eq!(oldest(u64::MAX), Some(300), "the newest never expires");
     }
 }

@@ -7,8 +7,8 @@ use kv_types::BackupReport;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
-use super::catalog::Index;
 use super::destination::Destination;
+use super::index::Index;
 use super::recorder::{HEARTBEAT, RecordOptions, Recorder, Stop};
 use crate::error::BackupError;
 use crate::slot::Slot;
@@ -47,20 +47,28 @@ pub async fn record_once(
     slot: &Slot,
 ) -> Result<(u64, u64), BackupError> {
     let kv = &kv.with_held_history();
-    let completed = async {
+    let attempt = async || {
         let mut recorder = Recorder::resume(kv, destination, options, slot).await?;
-        recorder.complete().await.map(|()| recorder.position())
-    };
-    match completed.await {
-        Ok(position) => Ok(position),
-        Err(Stop::Refused(failure) | Stop::Failed(failure)) => {
-            slot.report_failure(&failure).await;
-            Err(failure)
+        match recorder.complete().await {
+            Ok(()) => Ok(recorder.position()),
+            Err(stop) => Err(recorder.make_room(stop).await),
         }
-        Err(Stop::Superseded) => Err(BackupError::refused(
-            format!("another process is writing to {}", destination.name()),
-            "`kvctl backup verify` shows how far it has come",
-        )),
+    };
+    loop {
+        match attempt().await {
+            Ok(position) => return Ok(position),
+            Err(Stop::Pruned) => {}
+            Err(Stop::Refused(failure) | Stop::Failed(failure)) => {
+                slot.report_failure(&failure).await;
+                return Err(failure);
+            }
+            Err(Stop::Superseded) => {
+                return Err(BackupError::refused(
+                    format!("another process is writing to {}", destination.name()),
+                    "`kvctl backup verify` shows how far it has come",
+                ));
+            }
+        }
     }
 }
 
@@ -83,6 +91,7 @@ impl Runner {
             }
             let stalled = match result {
                 Ok(()) => return Ok(()),
+                Err(Stop::Pruned) => continue,
                 Err(Stop::Superseded) => None,
                 Err(Stop::Failed(failure)) if self.is_transient(&failure) => {
                     self.destination
@@ -122,12 +131,21 @@ impl Runner {
     async fn record(&mut self) -> Result<(), Stop> {
         let mut recorder =
             Recorder::resume(&self.kv, &self.destination, &self.options, &self.slot).await?;
+        let mut result = recorder.round().await;
+        if result.is_ok() {
+            self.has_written = true;
+            self.backoff.reset();
+            result = self.follow(&mut recorder).await;
+        }
+        let Err(stop) = result else { return Ok(()) };
+        Err(recorder.make_room(stop).await)
+    }
+
+    /// Runs the rounds after the first.
+    async fn follow(&self, recorder: &mut Recorder<'_>) -> Result<(), Stop> {
         let mut rounds = interval(self.options.interval);
         rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
         rounds.tick().await;
-        recorder.round().await?;
-        self.has_written = true;
-        self.backoff.reset();
         let (name, (revision, _)) = (self.destination.name(), recorder.position());
         self.destination.note(&format!("backing up to {name}, at revision {revision}"));
         loop {

@@ -37,6 +37,12 @@ pub(super) enum Version {
     Extended = 2,
 }
 
+impl Version {
+    pub(super) const fn of(is_extended: bool) -> Self {
+        if is_extended { Self::Extended } else { Self::Plain }
+    }
+}
+
 #[derive(Serialize, Deserialize)]
 struct FirstLine<T> {
     format: String,
@@ -105,6 +111,7 @@ impl Unsealed {
         let lines = lines.map_err(|error| damaged(&name, &error.to_string()))?;
         let mut this = Self { name, checksum, content, lines, buffer: Vec::new() };
         let first = this.next(|line| {
+            kv_jsonl::check_size(line)?;
             serde_json::from_slice::<FirstLine<serde_json::Value>>(line)
                 .map_err(|it| it.to_string())
         })?;

@@ -19,7 +19,7 @@ use kv_types::{IncarnationId, KeyValue};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::destination::Destination;
+use super::destination::{Destination, FILE_BYTES_MAX};
 use super::packs::{Fetcher, PackId};
 use super::sealed::{Unsealed, Version, compress, encoding_failed, encrypt, seal};
 use crate::error::BackupError;
@@ -54,6 +54,10 @@ pub(super) struct Header {
     pub(super) number: u64,
     /// The first segment after the latest gap. Only a snapshot from there on can be the base for this segment.
     pub(super) since: u64,
+    /// The first segment after the latest loss of changes. A chain that starts with another incarnation need not follow one.
+    /// Releases before 0.6.0 do not record it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) last_loss: Option<u64>,
     /// The checksum of the previous segment.
     pub(super) previous: u64,
     /// The segment has all changes after this revision, up to and including `revision`.
@@ -209,6 +213,11 @@ impl Changes {
         let line = entry.to_line();
         self.bytes += line.len();
         self.out.write_all(line.as_bytes()).map_err(encoding_failed)
+    }
+
+    /// Returns whether a reader would accept the file. Half of the limit is left for users and roles.
+    pub(super) fn fits(&self) -> bool {
+        self.out.get_ref().get_ref().len() as u64 <= FILE_BYTES_MAX / 2
     }
 
     /// Returns the file and its checksum. `access` is [`SavedAccess::Unknown`] if it has not changed.

@@ -70,12 +70,17 @@ impl SnapshotId {
     }
 
     /// Reads the whole snapshot. Fails with [`BackupError::BadFile`] if it is missing or damaged. Returns its first line, unless
-    /// it is encrypted and there are no identities.
+    /// it is encrypted and no identity fits.
     pub(super) async fn verify(self, from: &Destination) -> Result<Option<Head>, BackupError> {
         if self.checksum.is_some() && !from.keys().has_identities() {
             return self.download_intact(from).await.map(|_input| None);
         }
-        let (input, _head) = self.download(from).await?;
+        let input = match self.download(from).await {
+            Ok((input, _head)) => input,
+            // Its checksum was verified first.
+            Err(BackupError::Usage { .. }) if self.checksum.is_some() => return Ok(None),
+            Err(failure) => return Err(failure),
+        };
         let observer = Arc::clone(from.observer());
         blocking(move || Ok(Some(read_all(Reader::rewind(&input)?, &*observer)?.head))).await
     }

@@ -5,7 +5,7 @@ use std::sync::{Arc, mpsc};
 use kv_types::{AccessBackup, KeyValue};
 use tempfile::TempDir;
 
-use super::catalog::Index;
+use super::index::Index;
 use super::segment::{self, Changes, Entry, Header};
 use super::snapshots::SnapshotId;
 use super::*;
@@ -105,8 +105,13 @@ impl Backup {
         let file;
         (file, self.checksum) = changes.seal(&self.tail, &access, self.to.keys()).unwrap();
         assert!(self.to.create(&segment::path(number), file).await.unwrap());
-        let index =
-            Index { segment: number, revision, until_ms, snapshots: vec![BASE], retain_ms: None };
+        let index = Index {
+            segment: number,
+            revision,
+            until_ms,
+            snapshots: vec![BASE],
+            ..Index::default()
+        };
         index.write(&self.to, sealed::Version::Plain).await.unwrap();
     }
 

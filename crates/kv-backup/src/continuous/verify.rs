@@ -6,9 +6,10 @@ use std::pin::pin;
 use futures::StreamExt as _;
 use kv_types::IncarnationId;
 
-use super::catalog::{Catalog, Checked, Index, checked, list_segments};
+use super::catalog::{Catalog, Checked, checked, list_segments};
 use super::clocks::SKEW_MAX_MS;
 use super::destination::Destination;
+use super::index::Index;
 use super::segment::{self, Entry, Link, Segment};
 use super::snapshots::SnapshotId;
 use crate::error::BackupError;
@@ -27,6 +28,8 @@ pub struct Period {
     pub until_ms: u64,
     /// The incarnation, if it is known.
     pub incarnation: Option<IncarnationId>,
+    /// Whether changes before it are known to be lost, even if it starts another incarnation.
+    pub follows_loss: bool,
 }
 
 /// The result of a walk through the files, in the order of their segment numbers.
@@ -36,6 +39,8 @@ pub struct Report {
     pub cluster_id: String,
     /// The incarnation of the last segment.
     incarnation: Option<IncarnationId>,
+    /// Whether the chain of the last segment follows a loss.
+    follows_loss: bool,
     /// The periods that can be restored, in ascending order.
     pub periods: Vec<Period>,
     /// The end of the last period, while the next segment can still extend it.
@@ -48,8 +53,10 @@ pub struct Report {
     pub untimed: Vec<(u64, u64)>,
     /// Whether the last change had no time.
     is_untimed: bool,
-    /// The number of encrypted files of which only the checksum was verified, because no identity was given.
+    /// The number of encrypted files of which only the checksum was verified, because no identity fits them.
     pub undecrypted: u64,
+    /// Whether any file was decrypted.
+    has_decrypted: bool,
     /// The number of intact snapshots.
     pub snapshots: u64,
     /// The number of intact segments.
@@ -61,11 +68,14 @@ pub struct Report {
 /// Checks every file of a backup.
 ///
 /// # Errors
-/// The destination is unreachable, or holds no backup. Damage is not an error, but part of the report.
+/// The destination is unreachable, or holds no backup, or the identities fit none of its files. Damage is not an error, but part of the report.
 pub async fn verify(from: &Destination) -> Result<Report, BackupError> {
     let catalog = Catalog::read_existing(from).await?;
     let mut report = Report::default();
     report.walk(from, &catalog).await?;
+    if from.keys().has_identities() && report.undecrypted > 0 && !report.has_decrypted {
+        return Err(from.keys().lacking(&from.name()));
+    }
     // A running writer may have deleted expired files in the meantime.
     if let Ok(index) = checked(Index::read(from).await)?
         && let Some(oldest) = index.snapshots.first()
@@ -115,9 +125,7 @@ impl Report {
             }
             self.add_missing(from, expected, number);
             let Some((_, segment)) = next else { return Ok(()) };
-            if let Err(problem) =
-                checked(segment.and_then(|segment| self.add_segment(from, segment)))?
-            {
+            if let Err(problem) = checked(segment.and_then(|segment| self.add_segment(segment)))? {
                 self.add_problem(number, problem);
             }
             self.cover(catalog.idle_until(number));
@@ -160,6 +168,7 @@ impl Report {
                 from_ms: time_ms,
                 until_ms: time_ms,
                 incarnation: self.incarnation,
+                follows_loss: self.follows_loss,
             });
             self.link = Some(Link { revision, checksum: None });
             if let Some(head) = head {
@@ -173,8 +182,10 @@ impl Report {
         }
     }
 
-    fn add_segment(&mut self, from: &Destination, mut segment: Segment) -> Result<(), BackupError> {
-        let is_readable = !segment.is_locked() || from.keys().has_identities();
+    fn add_segment(&mut self, mut segment: Segment) -> Result<(), BackupError> {
+        let is_readable = !segment.is_locked();
+        self.has_decrypted |= is_readable && segment.header.encryption.is_some();
+        self.follows_loss = segment.header.last_loss == Some(segment.header.since);
         self.undecrypted += u64::from(!is_readable);
         // An encrypted snapshot does not tell.
         if self.cluster_id.is_empty() || segment.header.follows_gap() {

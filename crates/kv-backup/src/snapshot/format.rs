@@ -193,6 +193,13 @@ impl Reader {
 
     fn new(name: String, lines: io::Result<Lines>, keys: &Keys) -> Result<Self, BackupError> {
         let mut lines = lines.map_err(|error| BackupError::io(name.clone(), error))?;
+        if lines.magic() == keys::ARMORED_MAGIC {
+            let hint = "if it is an armored age file, decrypt it with `age --decrypt`, and pass `-` as the file";
+            return Err(BackupError::usage(
+                format!("{name} is in PEM format, not a snapshot"),
+                hint,
+            ));
+        }
         if lines.magic() == keys::MAGIC {
             let plain = lines.through(|file| keys.decrypt(&name, file))?;
             lines = plain.map_err(|error| BackupError::BadFile {

@@ -18,7 +18,10 @@ pub use self::{
     saved_access::{SavedAccess, counts},
     source::Source,
 };
-pub(crate) use self::{format::COMPRESSION, source::check_not_restoring};
+pub(crate) use self::{
+    format::COMPRESSION,
+    source::{check_not_restoring, written_at},
+};
 use crate::{error::BackupError, observer::Observer};
 
 /// The number of lines between progress updates.

@@ -11,7 +11,9 @@ use std::sync::Arc;
 
 use kv_client_core::{Client, ErrorKind};
 use kv_jsonl::{Fields, Object};
-use kv_types::{AccessBackup, Permission, Redacted, RoleReport, UserBackup};
+use kv_types::{
+    AccessBackup, Permission, Redacted, RoleReport, UserBackup, revocation::Revocation,
+};
 use kv_units::counted;
 
 use crate::error::BackupError;
@@ -57,9 +59,10 @@ impl SavedAccess {
                 requires_tls: report.requires_tls,
                 ..AccessBackup::default()
             })),
-            Err(error) if error.kind() == ErrorKind::Denied => {
-                omitted(true, "that needs the permission `admin`, or a node's admin socket")
-            }
+            Err(error) if error.kind() == ErrorKind::Denied => omitted(
+                true,
+                "that needs the role `backup`, the permission `admin`, or a node's admin socket",
+            ),
             // Releases before 0.3.0 have no users.
             Err(error) if error.kind() == ErrorKind::Unsupported => {
                 Ok(Self::Complete(AccessBackup::default()))
@@ -74,6 +77,15 @@ impl SavedAccess {
             self,
             Self::Omitted { enabled: true } | Self::Complete(AccessBackup { enabled: true, .. })
         )
+    }
+
+    /// Returns only the revocations of certificates, if there are any.
+    #[must_use]
+    pub fn revocations(&self) -> Option<Self> {
+        let Self::Complete(backup) = self else { return None };
+        let roles = backup.roles.iter().filter(|role| Revocation::of_role(&role.name).is_some());
+        let backup = AccessBackup { roles: roles.cloned().collect(), ..AccessBackup::default() };
+        (!backup.is_empty()).then_some(Self::Complete(backup))
     }
 
     /// Returns a one-line description.

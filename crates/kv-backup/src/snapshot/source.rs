@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use futures::{Stream, StreamExt as _, stream};
-use kv_client_core::{Client, all};
-use kv_types::{IMPORT_MARKER, RESTORE_MARKER, health::Health};
+use kv_client_core::{Client, all, internals::system_time};
+use kv_types::{IMPORT_MARKER, RESTORE_MARKER, health::Health, unix_ms};
 
 use super::{Head, Record, SavedAccess};
 use crate::error::BackupError;
@@ -24,6 +24,8 @@ pub struct Source {
     pub head: Head,
     /// The TTL of each lease, in milliseconds.
     leases: BTreeMap<u64, u64>,
+    /// The time of the revision, which tells it from the same revision of a store that was rolled back.
+    written_ms: Option<u64>,
 }
 
 impl Source {
@@ -37,9 +39,12 @@ impl Source {
         let after = kv.leases().await.map_err(BackupError::Read)?;
         check_not_importing(kv, &access).await?;
         let cluster_id = kv.directory().cluster_id().map(|id| id.to_string()).unwrap_or_default();
-        let created = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
+        let own_ms = unix_ms(SystemTime::now());
+        let now_ms = kv.cluster().clocks().await.confirmed_ms(own_ms).unwrap_or(own_ms);
+        let created = humantime::format_rfc3339_seconds(system_time(now_ms)).to_string();
         Ok(Self {
             kv: kv.with_held_history(),
+            written_ms: written_at(kv, revision).await?,
             head: Head { cluster_id, incarnation, revision, created, access },
             leases: before.into_iter().chain(after).map(|it| (it.lease, it.ttl_ms)).collect(),
         })
@@ -47,7 +52,7 @@ impl Source {
 
     /// Returns the leases, followed by the keys in order.
     pub fn records(self) -> impl Stream<Item = Result<Record, BackupError>> + Send {
-        let Self { kv, head, leases } = self;
+        let Self { kv, head, leases, written_ms } = self;
         let first = leases.clone().into_iter().map(|(id, ttl_ms)| Ok(Record::Lease { id, ttl_ms }));
         let keys = kv.range(all()).at(head.revision).stream().filter_map(move |found| {
             ready(match found {
@@ -57,8 +62,22 @@ impl Source {
                 Ok(found) => Some(Ok(Record::Key(found))),
             })
         });
-        stream::iter(first).chain(keys)
+        let check = stream::once(async move {
+            match written_at(&kv, head.revision).await {
+                Ok(now_ms) => {
+                    now_ms.zip(written_ms).filter(|(a, b)| a != b).map(|_| BackupError::replaced())
+                }
+                Err(failure) => Some(failure),
+            }
+        });
+        stream::iter(first).chain(keys).chain(check.filter_map(|failure| ready(failure.map(Err))))
     }
+}
+
+/// Returns the time of a revision in milliseconds since the Unix epoch, if the cluster knows it.
+pub(crate) async fn written_at(kv: &Client, revision: u64) -> Result<Option<u64>, BackupError> {
+    let stamps = kv.stamps_of([revision]).await.map_err(BackupError::Read)?;
+    Ok(stamps.first().and_then(|stamp| stamp.time).map(unix_ms))
 }
 
 /// Fails while a snapshot is being restored into the cluster.

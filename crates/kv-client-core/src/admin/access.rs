@@ -252,6 +252,13 @@ impl Access {
         }
     }
 
+    /// Ends one login of this client's user.
+    #[doc(hidden)]
+    pub async fn end_token(&self, token: kv_types::TokenId) -> Result<()> {
+        // From release 0.6.0 on, the node corrects both times. These are safe with an older one.
+        self.change(AccessChange::EndToken { token, now_ms: 0, until_ms: u64::MAX }).await
+    }
+
     async fn change(&self, change: AccessChange) -> Result<()> {
         match self.client.write(WriteOperation::Access(change), None).await {
             Ok(Response::Written { .. }) => Ok(()),

@@ -34,9 +34,10 @@ impl Client {
     /// Describes a new incarnation without a parent, whose numbers are above `reached`.
     #[doc(hidden)]
     pub async fn new_incarnation(&self, origin: IncarnationOrigin, reached: u64) -> Incarnation {
+        let (clocks, own_ms) = (self.cluster().clocks().await, unix_ms(SystemTime::now()));
         // A clock that is behind could repeat numbers, while one that is ahead only skips some.
-        let cluster_ms = self.cluster().unix_ms().await.unwrap_or_default();
-        let now = system_time(unix_ms(SystemTime::now()).max(cluster_ms));
+        let in_doubt = || own_ms.max(clocks.best_ms().unwrap_or_default());
+        let now = system_time(clocks.confirmed_ms(own_ms).unwrap_or_else(in_doubt));
         let now = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let random = RandomState::new().hash_one(now).max(1);
         Incarnation {

@@ -236,7 +236,7 @@ impl ClusterStatus {
 }
 
 /// A node that does not report its status within this time counts as unreachable.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// A defragmentation may rewrite the whole store.
 const DEFRAGMENT_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
@@ -321,15 +321,8 @@ impl Cluster {
         info.into_iter().flat_map(|info| info.description.member_names).collect()
     }
 
-    /// Returns the time in milliseconds since the Unix epoch, according to the first endpoint that responds, if it reports one.
-    #[doc(hidden)]
-    pub async fn unix_ms(&self) -> Option<u64> {
-        let info = self.first_info(|_any| true).await?;
-        Some(info.description.unix_ms).filter(|unix_ms| *unix_ms > 0)
-    }
-
     /// Queries all endpoints, and returns the first response that `accept` accepts.
-    async fn first_info(&self, accept: impl Fn(&NodeInfo) -> bool) -> Option<NodeInfo> {
+    pub(super) async fn first_info(&self, accept: impl Fn(&NodeInfo) -> bool) -> Option<NodeInfo> {
         let deadline = Instant::now() + self.client.default_timeout().min(STATUS_TIMEOUT);
         let endpoints = self.client.directory().endpoints();
         let mut requests: FuturesUnordered<_> =

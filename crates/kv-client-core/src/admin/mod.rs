@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 mod backups;
+pub(crate) mod clocks;
 pub(crate) mod cluster;
 pub(crate) mod health;
 pub(crate) mod join;

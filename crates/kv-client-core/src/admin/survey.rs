@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kv_types::{
-    AdminRequest, AdminResponse, Inspection, NodeStatus, Request, Response, Since as _,
-    health::is_redacted,
+    AdminRequest, AdminResponse, Inspection, NodeDescription, NodeStatus, Request, Response,
+    Since as _, health::is_redacted,
 };
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -41,6 +41,15 @@ pub(crate) struct Relayed {
 impl Survey {
     /// Queries all endpoints, including those that are discovered on the way.
     pub(crate) async fn run(directory: &Directory, deadline: Instant) -> Self {
+        Self::run_until(directory, deadline, |_survey| false).await
+    }
+
+    /// Like [`run`](Self::run), but ends as soon as the responses are `enough`.
+    pub(crate) async fn run_until(
+        directory: &Directory,
+        deadline: Instant,
+        enough: impl Fn(&Self) -> bool,
+    ) -> Self {
         let mut survey = Self::default();
         let (mut direct, mut relays) = (FuturesUnordered::new(), FuturesUnordered::new());
         let mut requested = BTreeSet::new();
@@ -61,7 +70,7 @@ impl Survey {
                     }
                 }
             }
-            if direct.is_empty() && (relays.is_empty() || missing.is_empty()) {
+            if enough(&survey) || direct.is_empty() && (relays.is_empty() || missing.is_empty()) {
                 return survey;
             }
             tokio::select! {
@@ -74,11 +83,18 @@ impl Survey {
 
     /// Returns all statuses, direct or relayed.
     pub(crate) fn statuses(&self) -> impl Iterator<Item = &NodeStatus> {
-        let direct = self.direct.iter().filter_map(|(_, info)| Some(&info.as_ref().ok()?.status));
-        direct.chain(self.relayed.iter().filter_map(|relayed| match &relayed.inspection {
-            Some(Inspection::Report(report)) => Some(&report.status),
-            Some(_) | None => None,
-        }))
+        self.reports().map(|(status, _description)| status)
+    }
+
+    /// Returns the same, each with its node's description.
+    pub(crate) fn reports(&self) -> impl Iterator<Item = (&NodeStatus, &NodeDescription)> {
+        let direct = self.direct.iter().flat_map(|(_, info)| info);
+        direct.map(|info| (&info.status, &info.description)).chain(self.relayed.iter().filter_map(
+            |relayed| match &relayed.inspection {
+                Some(Inspection::Report(report)) => Some((&report.status, &*report.description)),
+                Some(_) | None => None,
+            },
+        ))
     }
 
     /// Returns whether any node has failed to reach `node`. An idle connection to a frozen node looks intact.

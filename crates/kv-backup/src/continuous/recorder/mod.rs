@@ -6,6 +6,8 @@
 //! The destination is the only state. A segment is created only if its number is free, so competing processes cannot fork the
 //! chain: the loser stops with [`Stop::Superseded`].
 
+mod checks;
+mod handover;
 mod resume;
 mod upkeep;
 
@@ -20,17 +22,17 @@ use kv_client_core::{
 };
 use kv_types::{AccessReport, IncarnationId};
 use tokio::task::{JoinError, JoinSet};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
+use self::handover::Handover;
 use self::upkeep::{Merging, Upkeep};
-use super::catalog::{Index, checked};
+use super::ages::{Ages, read_cluster_time};
 use super::clocks::{Clocks, SKEW_MAX_MS};
 use super::destination::Destination;
 use super::feed::Feed;
-use super::sealed::Version;
 use super::segment::{self, Changes, Fingerprint, Header};
 use super::snapshots::SnapshotId;
-use super::{millis, packs, time_text};
+use super::{millis, time_text};
 use crate::error::BackupError;
 use crate::slot::Slot;
 use crate::snapshot::{SavedAccess, Source, check_not_restoring};
@@ -65,6 +67,8 @@ pub(super) enum Stop {
     /// The destination must not be written to.
     Refused(BackupError),
     Failed(BackupError),
+    /// The destination has failed, and old files have expired since, which may have made room.
+    Pruned,
 }
 
 impl Stop {
@@ -110,6 +114,12 @@ pub(super) struct Recorder<'a> {
     destination: &'a Destination,
     options: &'a RecordOptions,
     slot: &'a Slot,
+    /// Identifies the destination to the cluster; 0 before the first round.
+    identity: u64,
+    /// The incarnation into which the backup is about to continue.
+    handover: Option<Handover>,
+    /// Whether the next chain starts without a loss of changes.
+    is_seamless: bool,
     /// The position that was last reported, unless the cluster keeps no record of backups.
     reported: Option<u64>,
     is_refused: bool,
@@ -134,6 +144,7 @@ pub(super) struct Recorder<'a> {
     listing: Option<AccessReport>,
     /// The snapshots that have not expired, with the sizes of those that exist.
     snapshots: BTreeMap<SnapshotId, Option<u64>>,
+    ages: Ages,
     /// The size of the segments after the newest snapshot.
     replay_bytes: u64,
     /// The retention period. While it is unknown, nothing is deleted.
@@ -176,7 +187,7 @@ impl<'a> Recorder<'a> {
                 Some(_) => self.clocks.earlier_ms(),
                 None => self.clocks.latest_ms(),
             };
-            now_ms.saturating_sub(id.time_ms) >= millis(self.options.snapshot_every)
+            self.ages.of(id, now_ms) >= millis(self.options.snapshot_every)
                 // It was dated by a clock that has been corrected since.
                 || id.time_ms.saturating_sub(self.snapshot_time_ms()) > SKEW_MAX_MS
                 || self.is_misdated
@@ -189,8 +200,15 @@ impl<'a> Recorder<'a> {
 
     /// Saves the changes up to now, and starts whatever else is due.
     pub(super) async fn round(&mut self) -> Result<(), Stop> {
+        if self.identity == 0 {
+            let identity = self.destination.identify(self.tail.backup_id).await;
+            self.identity = identity.map_err(Stop::unless_transient)?;
+            // The report also brings the cluster time up to date.
+            self.report_position(self.needed()).await;
+        }
         self.collect_background_work();
         self.read_clocks().await;
+        self.hand_over().await?;
         if self.needs_snapshot() {
             self.start_snapshot().await?;
         } else {
@@ -243,6 +261,11 @@ impl<'a> Recorder<'a> {
 
     async fn read_clocks(&mut self) {
         let before = std::mem::replace(&mut self.clocks, Clocks::read(self.kv).await);
+        self.ages.track(self.snapshots.keys().copied(), self.tail.until_ms);
+        // If this fails, the snapshots only age later.
+        if let Ok(Ok(cluster_time_ms)) = timeout(HEARTBEAT, read_cluster_time(self.kv)).await {
+            self.ages.advance(cluster_time_ms);
+        }
         if before.disagreement().is_none() {
             self.warn_about_clocks();
         }
@@ -293,6 +316,7 @@ impl<'a> Recorder<'a> {
         self.save(self.observation(revision, access)).await?;
         let time_ms = self.tail.seen_ms.max(self.written_ms().unwrap_or_default());
         let id = SnapshotId { segment: self.tail.number, revision, time_ms, checksum: None };
+        self.ages.start(id);
         let to = self.destination.clone();
         self.uploading.spawn(async move { id.upload(source, hold, &to).await });
         (self.replay_bytes, self.is_misdated) = (0, false);
@@ -343,6 +367,10 @@ impl<'a> Recorder<'a> {
         if self.next_check.is_due() {
             self.check_destination().await?;
         }
+        // Reading changes checks this too. Without a time, it would cost a read of the whole revision.
+        if seen.revision == self.tail.revision && self.written_ms().is_some() {
+            self.feed().check_continues(self.tail.fingerprint).await?;
+        }
         if seen.revision == self.tail.revision && seen.access == SavedAccess::Unknown {
             self.tail.until_ms = self.tail.until_ms.max(seen.until_ms);
             return Ok(());
@@ -353,7 +381,7 @@ impl<'a> Recorder<'a> {
         }
         loop {
             let changes = match self.is_linked {
-                true => self.feed().read(self.tail.revision, seen.revision).await?,
+                true => self.next_changes(seen.revision).await?,
                 false => None,
             };
             match changes {
@@ -366,12 +394,18 @@ impl<'a> Recorder<'a> {
         }
     }
 
+    /// Reads the changes for the next segment, unless they are not available.
+    async fn next_changes(&self, target: u64) -> Result<Option<Changes>, BackupError> {
+        let changes = self.feed().read((self.tail.revision, self.tail.fingerprint), target).await?;
+        Ok(changes.filter(Changes::fits))
+    }
+
     /// Starts a new chain at `seen`, because the changes before it are not available.
     async fn skip_to(&mut self, seen: &Observation) -> Result<(), Stop> {
         // A restore into the cluster looks like a compaction.
         check_not_restoring(self.kv).await?;
         if self.incarnation().await? != self.tail.incarnation {
-            return Err(recreated().into());
+            return Err(BackupError::replaced().into());
         }
         if self.is_linked && self.tail.revision > FIRST_REVISION {
             self.destination.note(&format!(
@@ -381,8 +415,11 @@ impl<'a> Recorder<'a> {
                 time_text(self.tail.until_ms)
             ));
         }
-        self.is_linked = false;
-        self.tail.since = self.tail.number + 1;
+        let (next, earlier) =
+            (self.tail.number + 1, self.tail.last_loss.unwrap_or(self.tail.since));
+        self.tail.last_loss =
+            Some(if std::mem::take(&mut self.is_seamless) { earlier } else { next });
+        (self.is_linked, self.tail.since) = (false, next);
         self.tail.revision = seen.revision;
         self.tail.fingerprint = self.feed().fingerprint(seen.revision).await?;
         self.append(Changes::after(seen.revision)?, seen).await
@@ -390,6 +427,7 @@ impl<'a> Recorder<'a> {
 
     async fn append(&mut self, changes: Changes, seen: &Observation) -> Result<(), Stop> {
         self.check_cluster(seen)?;
+        self.check_tail().await?;
         let (until_ms, access) = if changes.revision == seen.revision {
             (seen.until_ms, &seen.access)
         } else {
@@ -420,7 +458,10 @@ impl<'a> Recorder<'a> {
             self.access = access.clone();
         }
         (self.tail, self.checksum, self.is_linked) = (header, checksum, true);
-        self.write_index().await?;
+        // In a bucket, each costs an object.
+        if self.destination.is_directory() || self.next_index.is_due() {
+            self.write_index().await?;
+        }
         self.advance_hold().await;
         Ok(())
     }
@@ -429,62 +470,6 @@ impl<'a> Recorder<'a> {
         let backups = self.kv.backups().await.map_err(BackupError::Read)?;
         Ok(backups.and_then(|it| it.incarnation).map(|it| it.id))
     }
-
-    /// Fails if the cluster may have been replaced. Resuming then compares its history with the backup.
-    fn check_cluster(&self, seen: &Observation) -> Result<(), BackupError> {
-        let is_same = self.kv.directory().cluster_number() == self.cluster_number;
-        if is_same && seen.revision >= self.tail.revision {
-            return Ok(());
-        }
-        Err(recreated())
-    }
-
-    /// Notices what the creation of a segment does not: another writer while the store is idle or after this process was
-    /// suspended, and the loss of the newest snapshot.
-    async fn check_destination(&mut self) -> Result<(), Stop> {
-        let index = checked(Index::read(self.destination).await)?;
-        if index.is_ok_and(|index| index.segment > self.tail.number) {
-            return Err(Stop::Superseded);
-        }
-        // After a long suspension, the other writer may have merged the segments that this one would create next.
-        if self.was_suspended()
-            && packs::list(self.destination)
-                .await?
-                .iter()
-                .any(|(id, _)| id.last >= self.tail.number)
-        {
-            return Err(Stop::Superseded);
-        }
-        if let Some((id, _)) = self.base()
-            && let Err(problem) = checked(self.destination.size(&id.path()).await)?
-        {
-            self.destination.note(&format!("warning: {problem}; taking a new snapshot"));
-            self.snapshots.insert(id, None);
-        }
-        self.next_check = Timer::after(HEARTBEAT);
-        Ok(())
-    }
-
-    /// Returns whether the check of the destination is so late that another writer may have taken over.
-    fn was_suspended(&self) -> bool {
-        self.next_check.0.is_none_or(|due| due.elapsed() > HEARTBEAT)
-    }
-
-    async fn write_index(&mut self) -> Result<(), BackupError> {
-        let Header { number: segment, revision, until_ms, .. } = self.tail;
-        let snapshots = self.snapshots.keys().copied().collect();
-        let index = Index { segment, revision, until_ms, snapshots, retain_ms: self.retain_ms };
-        let is_extended = self.merging.has_begun || self.tail.encryption.is_some();
-        index
-            .write(self.destination, if is_extended { Version::Extended } else { Version::Plain })
-            .await?;
-        self.next_index = Timer::after(HEARTBEAT);
-        Ok(())
-    }
-}
-
-fn recreated() -> BackupError {
-    BackupError::refused("the cluster may have been recreated", "run the command again")
 }
 
 fn flatten<T>(joined: Result<Result<T, BackupError>, JoinError>) -> Result<T, BackupError> {

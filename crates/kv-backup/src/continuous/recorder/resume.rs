@@ -4,9 +4,10 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Weak;
 
 use kv_client_core::{Client, all};
-use kv_types::{BackupReport, Backups, IncarnationOrigin};
+use kv_types::{BackupReport, BackupStatus, Backups, IncarnationOrigin};
 use tokio::task::JoinSet;
 
+use super::handover::Handover;
 use super::upkeep::Merging;
 use super::{FIRST_REVISION, HEARTBEAT, RecordOptions, Recorder, Stop, Timer};
 use crate::continuous::catalog::Catalog;
@@ -26,6 +27,8 @@ impl<'a> Recorder<'a> {
         options: &'a RecordOptions,
         slot: &'a Slot,
     ) -> Result<Self, Stop> {
+        // Before the catalog, so that another writer cannot make the destination seem to be behind.
+        let mut backups = kv.backups().await.map_err(BackupError::Read)?;
         let (catalog, newest) = async {
             let catalog = Catalog::read(destination).await?;
             let newest = catalog.newest_intact(destination).await?;
@@ -33,10 +36,12 @@ impl<'a> Recorder<'a> {
         }
         .await
         .map_err(Stop::unless_transient)?;
+        let known = backups.iter().flat_map(|it| &it.list).find(|it| it.name == slot.name);
+        known
+            .map_or(Ok(()), |it| check_not_behind(destination, catalog.end(newest.as_ref()), it))?;
         if newest.is_none() && catalog.last > 0 {
             return Err(refusal(destination, "has no intact segment, so it cannot be continued"));
         }
-        destination.check_conditional_writes().await.map_err(Stop::unless_transient)?;
         check_not_restoring(kv).await?;
         let cluster_id = kv.directory().cluster_id().map(|id| id.to_string()).unwrap_or_default();
         let (mut tail, checksum) = match newest {
@@ -46,7 +51,6 @@ impl<'a> Recorder<'a> {
         if tail.backup_id == 0 {
             tail.backup_id = RandomState::new().hash_one(&cluster_id).max(1);
         }
-        let mut backups = kv.backups().await.map_err(BackupError::Read)?;
         if backups.as_ref().is_some_and(|it| it.incarnation.is_none()) {
             // This gives the cluster's first incarnation its id.
             slot.report(BackupReport::default()).await;
@@ -61,6 +65,9 @@ impl<'a> Recorder<'a> {
             destination,
             options,
             slot,
+            identity: 0,
+            handover: None,
+            is_seamless: false,
             reported: backups.as_ref().map(|_| 0),
             is_refused: false,
             failure: String::new(),
@@ -76,6 +83,7 @@ impl<'a> Recorder<'a> {
             listing: None,
             retain_ms: retention::period_ms(options.retain, &catalog),
             verified: None,
+            ages: catalog.index.map(|it| it.ages).unwrap_or_default(),
             snapshots: catalog.snapshots,
             // Changes after a missing segment cannot be replayed at any cost.
             replay_bytes: if has_hole { u64::MAX } else { replay_bytes },
@@ -92,7 +100,6 @@ impl<'a> Recorder<'a> {
         };
         recorder.check_history(cluster_id, backups.as_ref()).await?;
         recorder.check_encryption()?;
-        recorder.report_position(recorder.needed()).await;
         recorder.warn_about_clocks();
         if !is_intact {
             let file = destination.name_of(&segment::path(catalog.last));
@@ -133,10 +140,8 @@ impl<'a> Recorder<'a> {
             incarnation.filter(|_| current > saved && !(is_same_cluster && is_same_incarnation));
         let what = if let Some(successor) = successor {
             if is_wanted {
-                self.destination
-                    .note(&format!("continuing into incarnation {}, after a gap", successor.id));
-                (self.tail.cluster_id, self.tail.incarnation, self.is_linked) =
-                    (cluster_id, id, false);
+                self.handover = Some(Handover { cluster_id, incarnation: successor });
+                self.ages.restart();
                 return Ok(());
             }
             let whose = if is_same_cluster {
@@ -205,6 +210,28 @@ impl<'a> Recorder<'a> {
         }
         Ok(())
     }
+}
+
+/// Fails if the destination lacks what a backup of its name has saved. `end` is its last revision, with its time.
+fn check_not_behind(
+    destination: &Destination,
+    (revision, until_ms): (u64, u64),
+    known: &BackupStatus,
+) -> Result<(), BackupError> {
+    // The position alone is also ahead while the first snapshot of a chain is being read.
+    if known.position <= revision || known.until_ms <= until_ms {
+        return Ok(());
+    }
+    let state =
+        if revision == 0 { "is empty".to_owned() } else { format!("ends at revision {revision}") };
+    Err(BackupError::refused(
+        format!(
+            "{} {state}, but the backup of that name had reached revision {}; nothing was written",
+            destination.name(),
+            known.position
+        ),
+        "mount the right disk; if that backup is lost for good, run `kvctl backup drop DEST` first",
+    ))
 }
 
 fn refusal(destination: &Destination, what: &str) -> Stop {

@@ -8,7 +8,6 @@ use crate::continuous::catalog::{Catalog, checked};
 use crate::continuous::packs::{self, Merged};
 use crate::continuous::snapshots::SnapshotId;
 use crate::continuous::{retention, system_time};
-use crate::error::BackupError;
 use std::time::Duration;
 
 /// How often the backup is reported to the cluster while its position stays the same. A report costs a log entry.
@@ -94,12 +93,37 @@ impl Recorder<'_> {
         }
     }
 
+    /// Returns the snapshots that can be the oldest one, the newest first.
+    fn old_enough(&self) -> impl Iterator<Item = SnapshotId> {
+        let period = self.clocks.agreed_ms(self.written_ms()).zip(self.retain_ms);
+        period.into_iter().flat_map(|(now_ms, retain_ms)| {
+            let existing = self.snapshots.iter().filter_map(|(id, bytes)| bytes.map(|_| *id));
+            retention::old_enough(existing, &self.ages, now_ms, retain_ms)
+        })
+    }
+
+    /// Applies the retention period at once if the destination has failed, since it may be full. Returns why the recorder stops.
+    pub(in crate::continuous) async fn make_room(mut self, stop: Stop) -> Stop {
+        if !matches!(&stop, Stop::Failed(failure) if failure.is_of_destination()) {
+            return stop;
+        }
+        self.uploading.shutdown().await;
+        self.upkeep.shutdown().await;
+        self.read_clocks().await;
+        let ((index, version), candidates) = (self.index(), Vec::from_iter(self.old_enough()));
+        if candidates.first() <= index.snapshots.first() || self.check_tail().await.is_err() {
+            return stop;
+        }
+        match retention::expire(self.destination, index, version, candidates).await {
+            Ok(1..) => Stop::Pruned,
+            // The first failure is the one to report.
+            Ok(0) | Err(_) => stop,
+        }
+    }
+
     /// Starts the next step of retention, if there is one.
-    async fn expire(&mut self) -> Result<(), BackupError> {
-        let existing = self.snapshots.iter().filter_map(|(id, bytes)| bytes.map(|_| *id));
-        let now_ms = self.clocks.agreed_ms(self.written_ms());
-        let cutoff_ms = now_ms.zip(self.retain_ms).map(|(now, retain)| now.saturating_sub(retain));
-        let oldest = cutoff_ms.and_then(|cutoff_ms| retention::oldest_needed(existing, cutoff_ms));
+    async fn expire(&mut self) -> Result<(), Stop> {
+        let oldest = self.old_enough().next();
         let Some(oldest) = oldest.filter(|id| self.deleted_before != Some(*id)) else {
             return Ok(());
         };
@@ -124,7 +148,7 @@ impl Recorder<'_> {
     }
 
     /// Starts to merge segments, if that is due. Release 0.4.0 cannot read packs, so this waits until an upgrade is finished.
-    async fn merge(&mut self) -> Result<(), BackupError> {
+    async fn merge(&mut self) -> Result<(), Stop> {
         if self.tail.number < self.merging.due || self.reported.is_none() || !self.upkeep.is_empty()
         {
             return Ok(());
@@ -189,10 +213,10 @@ impl Recorder<'_> {
         let Some(reported) = &mut self.reported else { return };
         (*reported, self.next_position) = (position, Timer::after(POSITION_EVERY));
         let report = BackupReport {
-            id: self.tail.backup_id,
+            id: self.identity,
             position,
             until_ms: self.base().map_or(0, |_| self.tail.until_ms),
-            chain: self.tail.since,
+            chain: self.tail.last_loss.unwrap_or(self.tail.since),
             failure: self.failure.clone(),
             ..BackupReport::default()
         };

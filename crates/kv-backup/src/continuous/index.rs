@@ -1,0 +1,97 @@
+//! [`Index`]: the files that must exist.
+//!
+//! It is written after the files that it names, so it may lag behind them, and a backup can be restored without it. In a directory,
+//! it is the only file that is ever replaced. A bucket may keep every version of an object, and limit their number, so there each
+//! index has a new name. Readers accept both forms, since a backup can be copied from one kind of destination to the other.
+
+use std::sync::atomic::Ordering;
+
+use serde::{Deserialize, Serialize};
+
+use super::ages::Ages;
+use super::catalog::checked;
+use super::destination::Destination;
+use super::sealed::{Unsealed, Version, seal};
+use super::snapshots::SnapshotId;
+use crate::error::BackupError;
+
+const FILE: &str = "index.zst";
+const FOLDER: &str = "index";
+/// Superseded files are deleted in batches of this size.
+const SUPERSEDED_MAX: usize = 12;
+
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+pub(super) struct Index {
+    /// The newest segment.
+    pub(super) segment: u64,
+    pub(super) revision: u64,
+    /// There was no later change until this time. It advances while the store is idle, without a new segment.
+    pub(super) until_ms: u64,
+    /// The snapshots, oldest first. Older files have expired, and may be partly deleted.
+    pub(super) snapshots: Vec<SnapshotId>,
+    /// The retention period, unless it was lost with an earlier index.
+    pub(super) retain_ms: Option<u64>,
+    #[serde(default)]
+    pub(super) ages: Ages,
+}
+
+impl Index {
+    pub(super) async fn read(from: &Destination) -> Result<Self, BackupError> {
+        let read = async |file: &str| -> Result<Self, BackupError> {
+            Ok(Unsealed::open(from.name_of(file), &from.get(file).await?)?.0)
+        };
+        let Some(newest) = list(from).await?.pop() else { return read(FILE).await };
+        let (replaced, numbered) =
+            (checked(read(FILE).await)?, checked(read(&path(newest)).await)?);
+        let (own, other) =
+            if from.is_directory() { (replaced, numbered) } else { (numbered, replaced) };
+        match (own, other) {
+            (Ok(own), Ok(other)) if other.segment > own.segment => Ok(other),
+            (Ok(index), _) | (_, Ok(index)) => Ok(index),
+            (Err(message), Err(_)) => Err(BackupError::BadFile { message }),
+        }
+    }
+
+    pub(super) async fn write(
+        &self,
+        to: &Destination,
+        version: Version,
+    ) -> Result<(), BackupError> {
+        let content = seal(version, self, &[])?.0;
+        if to.is_directory() {
+            return to.replace(FILE, content).await;
+        }
+        let mut older = list(to).await?;
+        let newest = older.pop();
+        to.replace(&path(newest.unwrap_or(0) + 1), content).await?;
+        // The one before stays, since a reader may just have listed it. Retention reports if files cannot be deleted.
+        if newest.is_none() {
+            drop(to.delete(FOLDER, [FILE.to_owned()].into_iter()).await);
+        } else if older.len() >= SUPERSEDED_MAX {
+            drop(to.delete(FOLDER, older.into_iter().map(path)).await);
+        }
+        Ok(())
+    }
+}
+
+fn path(number: u64) -> String {
+    format!("{FOLDER}/{number:012}.zst")
+}
+
+/// Lists the numbered files, in order.
+async fn list(from: &Destination) -> Result<Vec<u64>, BackupError> {
+    let parse = |file: &str| {
+        let number = file.rsplit_once('/')?.1.strip_suffix(".zst")?.parse().ok()?;
+        (path(number) == file).then_some(number)
+    };
+    // A versioned bucket is slow to skip the markers of deleted files.
+    let after = from.oldest_index.load(Ordering::Relaxed).checked_sub(1).map(path);
+    let mut found = from.list(FOLDER, after.as_deref(), parse).await?;
+    if found.is_empty() && after.is_some() {
+        found = from.list(FOLDER, None, parse).await?;
+    }
+    let mut numbers = Vec::from_iter(found.into_iter().map(|(number, _bytes)| number));
+    numbers.sort_unstable();
+    from.oldest_index.store(numbers.first().copied().unwrap_or(0), Ordering::Relaxed);
+    Ok(numbers)
+}

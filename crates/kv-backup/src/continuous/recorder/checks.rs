@@ -1,0 +1,96 @@
+//! What a recorder checks while it runs, and the index, which it shares with `backup prune` and other writers.
+//!
+//! A check that fails ends the recorder. Its successor then compares the whole destination with the cluster.
+
+use super::{HEARTBEAT, Observation, Recorder, Stop, Timer};
+use crate::continuous::catalog::checked;
+use crate::continuous::index::Index;
+use crate::continuous::sealed::Version;
+use crate::continuous::{packs, segment};
+use crate::error::BackupError;
+
+impl Recorder<'_> {
+    /// Fails if the cluster may have been replaced.
+    pub(super) fn check_cluster(&self, seen: &Observation) -> Result<(), BackupError> {
+        let is_same = self.kv.directory().cluster_number() == self.cluster_number;
+        if is_same && seen.revision >= self.tail.revision {
+            Ok(())
+        } else {
+            Err(BackupError::replaced())
+        }
+    }
+
+    /// Fails if the newest segment is gone, as when the destination is unmounted or rolled back. This precedes every write, so
+    /// the hold never advances beyond what the destination has.
+    pub(super) async fn check_tail(&self) -> Result<(), BackupError> {
+        if self.is_linked
+            && let Err(problem) =
+                checked(self.destination.size(&segment::path(self.tail.number)).await)?
+        {
+            return Err(BackupError::refused(problem, "check that the destination is mounted"));
+        }
+        Ok(())
+    }
+
+    /// Notices another writer after this process was suspended, and the loss of the newest snapshot.
+    pub(super) async fn check_destination(&mut self) -> Result<(), Stop> {
+        // After a long suspension, the other writer may have merged the segments that this one would create next.
+        if self.was_suspended()
+            && packs::list(self.destination)
+                .await?
+                .iter()
+                .any(|(id, _)| id.last >= self.tail.number)
+        {
+            return Err(Stop::Superseded);
+        }
+        if let Some((id, _)) = self.base()
+            && let Err(problem) = checked(self.destination.size(&id.path()).await)?
+        {
+            self.merge_stored_index().await?;
+            self.check_tail().await?;
+            self.destination.note(&format!("warning: {problem}; taking a new snapshot"));
+            self.snapshots.insert(id, None);
+        }
+        self.next_check = Timer::after(HEARTBEAT);
+        Ok(())
+    }
+
+    /// Returns whether the check of the destination is so late that another writer may have taken over.
+    fn was_suspended(&self) -> bool {
+        self.next_check.0.is_none_or(|due| due.elapsed() > HEARTBEAT)
+    }
+
+    /// Notices another writer while the store is idle, and the snapshots that `backup prune` has deleted.
+    async fn merge_stored_index(&mut self) -> Result<(), Stop> {
+        let Ok(stored) = checked(Index::read(self.destination).await)? else { return Ok(()) };
+        if stored.segment > self.tail.number {
+            return Err(Stop::Superseded);
+        }
+        if let Some(oldest) = stored.snapshots.first().filter(|it| self.snapshots.contains_key(it))
+        {
+            self.snapshots.retain(|id, _| id >= oldest);
+        }
+        Ok(())
+    }
+
+    pub(super) fn index(&self) -> (Index, Version) {
+        let index = Index {
+            segment: self.tail.number,
+            revision: self.tail.revision,
+            until_ms: self.tail.until_ms,
+            snapshots: self.snapshots.keys().copied().collect(),
+            retain_ms: self.retain_ms,
+            ages: self.ages.clone(),
+        };
+        (index, Version::of(self.merging.has_begun || self.tail.encryption.is_some()))
+    }
+
+    pub(super) async fn write_index(&mut self) -> Result<(), Stop> {
+        self.merge_stored_index().await?;
+        self.check_tail().await?;
+        let (index, version) = self.index();
+        index.write(self.destination, version).await?;
+        self.next_index = Timer::after(HEARTBEAT);
+        Ok(())
+    }
+}

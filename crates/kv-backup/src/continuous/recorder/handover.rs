@@ -1,0 +1,60 @@
+//! Continues a backup into the incarnation that has replaced its cluster.
+
+use kv_types::{Incarnation, IncarnationOrigin};
+
+use super::{Observation, Recorder, Stop};
+use crate::snapshot::{SavedAccess, written_at};
+
+/// The cluster that a backup continues into.
+#[derive(Debug)]
+pub(super) struct Handover {
+    pub(super) cluster_id: String,
+    pub(super) incarnation: Incarnation,
+}
+
+impl Recorder<'_> {
+    /// Saves what the cluster still has of the earlier incarnation, and ends the chain. Does nothing unless that is due.
+    pub(super) async fn hand_over(&mut self) -> Result<(), Stop> {
+        let Some(Handover { cluster_id, incarnation }) = self.handover.take() else {
+            return Ok(());
+        };
+        let Incarnation { id, origin, parent, parent_revision, .. } = incarnation;
+        let is_child = self.tail.incarnation.is_none_or(|own| own == parent);
+        let is_recovery = origin == IncarnationOrigin::Recovery;
+        if is_child && is_recovery && self.is_linked && self.tail.revision < parent_revision {
+            self.drain(parent_revision).await?;
+        }
+        // A restore may well go back to an earlier incarnation, but a recovery continues its parent.
+        self.is_seamless =
+            if is_child { self.tail.revision >= parent_revision } else { !is_recovery };
+        self.destination.note(&match self.is_seamless {
+            true => format!("continuing into incarnation {id}"),
+            false => format!(
+                "warning: continuing into incarnation {id} after a gap, since the changes after revision {} are lost",
+                self.tail.revision
+            ),
+        });
+        (self.tail.cluster_id, self.tail.incarnation, self.is_linked) =
+            (cluster_id, Some(id), false);
+        Ok(())
+    }
+
+    /// Saves the changes up to `last`, as far as the recovered cluster has held them.
+    async fn drain(&mut self, last: u64) -> Result<(), Stop> {
+        if let Some(saved) = &self.tail.fingerprint
+            && self.feed().contradicts(saved).await?
+        {
+            return Ok(());
+        }
+        // The lost nodes may have had later changes.
+        let until_ms =
+            written_at(self.kv, last).await?.unwrap_or_default().min(self.clocks.earlier_ms());
+        let seen = Observation { until_ms, ..self.observation(last, SavedAccess::Unknown) };
+        while self.tail.revision < last
+            && let Some(changes) = self.next_changes(last).await?
+        {
+            self.append(changes, &seen).await?;
+        }
+        Ok(())
+    }
+}

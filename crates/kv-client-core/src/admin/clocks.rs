@@ -1,0 +1,122 @@
+//! The time according to a cluster, which no single machine decides.
+
+use std::collections::BTreeMap;
+
+use kv_types::{AdminRequest, AdminResponse, Inspection, revision_clock::SKEW_MAX_MS};
+use tokio::time::Instant;
+
+use super::cluster::{Cluster, STATUS_TIMEOUT};
+use super::survey::Survey;
+use crate::error::{Effect, Error, ErrorKind, Result};
+
+/// The feature level of the first release that reports its cluster time.
+const CLUSTER_TIME_LEVEL: u16 = 6;
+
+/// One reading of the voters' clocks, in milliseconds since the Unix epoch.
+#[derive(Clone, Debug)]
+pub struct VoterClocks {
+    /// Sorted. Nodes before release 0.5.0 tell the time only to operators.
+    times: Vec<u64>,
+    voters: usize,
+}
+
+impl VoterClocks {
+    fn of(survey: &Survey) -> Self {
+        let latest = survey.statuses().max_by_key(|status| status.applied_index);
+        let members = latest.into_iter().flat_map(|status| &status.members);
+        let voters = Vec::from_iter(members.filter(|it| it.voter).map(|it| it.id));
+        let times = survey.reports().map(|(status, description)| (status.id, description.unix_ms));
+        // A node may respond at several addresses.
+        let times: BTreeMap<_, _> = times.filter(|it| it.1 > 0 && voters.contains(&it.0)).collect();
+        let mut times = Vec::from_iter(times.into_values());
+        times.sort_unstable();
+        Self { times, voters: voters.len() }
+    }
+
+    /// Returns the times that were read, in ascending order. Reading ends once a majority agrees.
+    #[must_use]
+    pub fn times(&self) -> &[u64] {
+        &self.times
+    }
+
+    /// Returns the time of a majority of the voters, if their clocks agree.
+    #[must_use]
+    pub fn majority_ms(&self) -> Option<u64> {
+        let others = self.voters / 2;
+        let mut majorities = self.times.iter().zip(self.times.iter().skip(others));
+        majorities.find(|(first, last)| **last - **first <= SKEW_MAX_MS).map(|(first, _)| *first)
+    }
+
+    /// Returns a time that does not rest on one clock: that of a majority of several voters, or else `own_ms` if no voter
+    /// contradicts it.
+    #[must_use]
+    pub fn confirmed_ms(&self, own_ms: u64) -> Option<u64> {
+        let is_undisputed = self.times.iter().all(|it| it.abs_diff(own_ms) <= SKEW_MAX_MS);
+        self.majority_ms().filter(|_| self.voters > 1).or(is_undisputed.then_some(own_ms))
+    }
+
+    /// Returns the time of the majority, or else the median.
+    #[must_use]
+    pub fn best_ms(&self) -> Option<u64> {
+        self.majority_ms().or_else(|| self.times.get(self.times.len() / 2).copied())
+    }
+}
+
+impl Cluster {
+    /// Reads the clocks of the voters.
+    #[doc(hidden)]
+    pub async fn clocks(&self) -> VoterClocks {
+        let deadline = Instant::now() + self.client().default_timeout().min(STATUS_TIMEOUT);
+        let agree = |survey: &Survey| VoterClocks::of(survey).majority_ms().is_some();
+        VoterClocks::of(&Survey::run_until(self.client().directory(), deadline, agree).await)
+    }
+
+    /// Returns the time in milliseconds since the Unix epoch, if any voter reports one.
+    #[doc(hidden)]
+    pub async fn unix_ms(&self) -> Option<u64> {
+        self.clocks().await.best_ms()
+    }
+
+    /// Returns the `/node.json` of a voter, or `None` if the node is too old to tell the cluster time in it.
+    ///
+    /// # Errors
+    /// No node responds, or the user may neither operate the cluster nor read all keys.
+    #[doc(hidden)]
+    pub async fn timed_summary(&self) -> Result<Option<String>> {
+        let unknown = || {
+            let (message, hint) = ("no voter has responded", "check `kvctl status`");
+            Error::new(ErrorKind::Unavailable, Effect::None, message, hint)
+        };
+        let info = self.first_info(|info| info.status.voter).await.ok_or_else(unknown)?;
+        if info.description.levels.highest < CLUSTER_TIME_LEVEL {
+            return Ok(None);
+        }
+        let response = self.administer(AdminRequest::Inspect { node: info.status.id }).await?;
+        let AdminResponse::Inspected(Inspection::Report(report)) = response else {
+            return Err(unknown());
+        };
+        Ok(Some(report.into_inner().node_json))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: u64 = 1_000_000;
+    const WRONG: u64 = 9_000_000;
+
+    fn confirmed(times: &[u64], voters: usize, own_ms: u64) -> Option<u64> {
+        VoterClocks { times: times.to_vec(), voters }.confirmed_ms(own_ms)
+    }
+
+    #[test]
+    fn no_single_clock_decides() {
+        assert_eq!(confirmed(&[NOW, NOW + 5, WRONG], 3, WRONG), Some(NOW));
+        assert_eq!(confirmed(&[0, NOW, NOW + 5], 3, 0), Some(NOW));
+        assert_eq!(confirmed(&[NOW, WRONG], 3, WRONG), None, "this may be that node's machine");
+        assert_eq!(confirmed(&[NOW, NOW, WRONG, WRONG], 4, NOW), None);
+        assert_eq!(confirmed(&[NOW], 1, WRONG), None);
+        assert_eq!(confirmed(&[NOW], 1, NOW + 5), Some(NOW + 5));
+    }
+}
