@@ -8,10 +8,12 @@ use std::io::{self, IsTerminal as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
 use kv_client_core::{
     Credentials,
     internals::{TOKEN, read_password},
 };
+use kv_types::TokenId;
 
 use crate::args::Global;
 use crate::failure::Failure;
@@ -32,11 +34,20 @@ pub(crate) fn credentials(global: &Global) -> Result<Option<Credentials>, Failur
     if let Some(token) = std::env::var(TOKEN).ok().filter(|token| !token.is_empty()) {
         return Ok(Some(Credentials::token(token)));
     }
-    let tokens = match file() {
-        Some(file) => read(&file)?,
-        None => BTreeMap::new(),
-    };
-    Ok(tokens.get(&cluster_key(global)).map(Credentials::token))
+    Ok(stored(global)?.map(Credentials::token))
+}
+
+/// Returns the token of the last `kvctl login` with these endpoints.
+pub(crate) fn stored(global: &Global) -> Result<Option<String>, Failure> {
+    let Some(file) = file() else { return Ok(None) };
+    Ok(read(&file)?.remove(&cluster_key(global)))
+}
+
+/// Returns the id of a token that a node has issued. It starts with the user, the generation and the expiry.
+pub(crate) fn token_id(token: &str) -> Option<TokenId> {
+    let bytes = BASE64.decode(token.strip_prefix("kvt_")?).ok()?;
+    let (user, expires) = (bytes.first_chunk()?, bytes.get(8..)?.first_chunk()?);
+    Some(TokenId { user: u32::from_le_bytes(*user), expires: u64::from_le_bytes(*expires) })
 }
 
 /// Returns the credentials of `user`, with the password from `--password-file` or from a prompt.

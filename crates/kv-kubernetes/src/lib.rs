@@ -10,6 +10,7 @@
 #![deny(clippy::indexing_slicing)]
 
 mod decode;
+mod deletion;
 mod schema;
 #[cfg(test)]
 mod tests;
@@ -20,8 +21,12 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
+pub use self::deletion::{Deletion, is_being_deleted};
 use self::tree::Node;
 pub use self::tree::Secrets;
+
+/// Bounds the paths of all fields of two objects. Each field repeats its path, so they can be far larger than the objects.
+const PATH_BYTES_MAX: usize = 16 << 20;
 
 /// A value that Kubernetes has stored.
 #[derive(Clone, Copy, Debug)]
@@ -104,15 +109,26 @@ impl<'a> Object<'a> {
         }
     }
 
-    /// Returns the fields in which `new` differs, or `None` if either object cannot be read.
+    /// Returns the fields in which `new` differs, or `None` if either object cannot be read, or is too complex.
     #[must_use]
     pub fn differences(self, new: Self, secrets: Secrets) -> Option<Vec<Difference>> {
         let (old_json, new_json) = (self.json(), new.json());
         let trees = [self.tree(&old_json)?, new.tree(&new_json)?];
         let mut fields = BTreeMap::<String, [Option<&Node<'_>>; 2]>::new();
-        let [old, new] = &trees;
-        old.visit("", &mut |path, leaf| fields.entry(path).or_default()[0] = Some(leaf));
-        new.visit("", &mut |path, leaf| fields.entry(path).or_default()[1] = Some(leaf));
+        let mut path_bytes = 0;
+        for (side, tree) in trees.iter().enumerate() {
+            tree.visit("", &mut |path, leaf| {
+                path_bytes += path.len();
+                if path_bytes <= PATH_BYTES_MAX
+                    && let Some(slot) = fields.entry(path).or_default().get_mut(side)
+                {
+                    *slot = Some(leaf);
+                }
+            });
+        }
+        if path_bytes > PATH_BYTES_MAX {
+            return None;
+        }
         let changed = fields.into_iter().filter(|(_path, [old, new])| old != new);
         let differences = changed.map(|(path, leaves)| {
             let [old, new] = leaves.map(|leaf| Some(leaf?.scalar(secrets)));

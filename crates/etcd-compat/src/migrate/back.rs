@@ -31,7 +31,10 @@ use kv_state::{
     identity::{IDENTITY_FILE, Identity},
     level::Level,
 };
-use kv_types::bcrypt_cost;
+use kv_types::{
+    AccessBackup, BACKUP, OPERATOR, Permission, ROOT, bcrypt_cost, revocation::Revocation,
+    show_name,
+};
 use kv_units::counted;
 use lsm_store::{
     small_file,
@@ -205,6 +208,44 @@ fn check_wal_dir(dir: &Path, wal_dir: &Path, member_id: Option<u64>) -> io::Resu
     Err(io::Error::other(format!("{} {problem}", wal_dir.display())))
 }
 
+/// Describes the rules that etcd will not enforce, each with its remedy.
+fn unenforced(access: &AccessBackup) -> Vec<String> {
+    let revoked = access.roles.iter().filter_map(|role| Revocation::of_role(&role.name));
+    let mut warnings = Vec::from_iter(revoked.map(|revocation| {
+        let what = match revocation {
+            Revocation::Key(key) => {
+                format!("the revoked certificate with the key {}", show_name(key))
+            }
+            Revocation::User { name, .. } => {
+                format!("the revoked certificates of {}", show_name(name))
+            }
+        };
+        format!("etcd will accept {what} again: use --client-crl-file, or replace the CA")
+    }));
+    if access.requires_tls {
+        warnings.push("etcd does not require TLS by itself: give it only https:// URLs".to_owned());
+    }
+    let is_native = |it: &Permission| matches!(it, Permission::Operate | Permission::Admin);
+    let grants_more_than_keys =
+        |name: &String| match access.roles.iter().find(|it| it.name == *name) {
+            Some(role) => role.permissions.iter().any(is_native),
+            None => [OPERATOR, BACKUP].contains(&name.as_str()),
+        };
+    for user in access.users.iter().filter(|_| access.enabled) {
+        if user.is_anonymous() {
+            warnings.push("etcd has no anonymous access: every client must log in".to_owned());
+        } else if user.roles.iter().any(grants_more_than_keys)
+            && !user.roles.iter().any(|it| it == ROOT)
+        {
+            let name = show_name(&user.name);
+            warnings.push(format!(
+                "{name} keeps only its access to keys: under etcd, all else needs the role root"
+            ));
+        }
+    }
+    warnings
+}
+
 /// Returns the digest of the database, and the number of keys.
 fn write_database(
     path: &Path,
@@ -225,6 +266,9 @@ fn write_database(
         output::narrate(
             "warning: etcd cannot verify secrets that were set with kvctl: set them again there",
         );
+    }
+    for warning in unenforced(&access) {
+        output::narrate(&format!("warning: {warning}"));
     }
     let keys = export.items.iter().map(|it| (place(it.revision, it.ordinal), it.bytes)).collect();
     let database = DatabaseFile::new(export.revision, keys, &export.leases, &access, members)?;

@@ -26,7 +26,7 @@ pub(crate) enum User {
     Grant {
         /// User name.
         name: String,
-        /// Role name; root, operator and reader are built in.
+        /// Role name; root, operator, reader and backup are built in.
         role: String,
     },
     /// Revoke a role from a user.

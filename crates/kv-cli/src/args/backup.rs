@@ -19,7 +19,7 @@ pub(crate) enum Backup {
     ///
     /// The cluster keeps the changes that are not saved yet, even if they are compacted, until `kvctl backup drop`.
     ///
-    /// The backup holds password hashes. Without the permission `admin`, users and roles are left out, with a warning.
+    /// The backup holds password hashes. Without the role `backup` or the permission `admin`, users and roles are left out, with a warning.
     ///
     /// S3 is configured by `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_REGION` and `AWS_ENDPOINT_URL`.
     Run(BackupRun),
@@ -31,6 +31,17 @@ pub(crate) enum Backup {
     /// The state is first rebuilt in TMPDIR, so a missing or damaged file is reported before anything is written. It is then
     /// restored as by `kvctl snapshot restore`, with users and roles. An interrupted restore can be run again.
     Restore(BackupRestore),
+    /// Delete the files that the retention period does not need, as `backup run` does; needs no cluster and no free space.
+    ///
+    /// The period ends with the backup, and the last snapshot before it is verified and kept.
+    Prune {
+        /// Directory, or `s3://BUCKET/PREFIX`.
+        #[arg(value_name = "DEST")]
+        destination: PathBuf,
+        /// The period to keep this time [default: the backup's own].
+        #[arg(long, value_name = "TIME", value_parser = duration)]
+        retain: Option<Duration>,
+    },
     /// List the backups that the cluster has on record, with the history that they hold, and show its incarnation.
     List,
     /// Remove a backup from the cluster's record, which frees the history that it holds; its files are unchanged.

@@ -233,7 +233,7 @@ pub(crate) struct RestoreOptions {
     pub(crate) skip_users: bool,
     /// Maximum number of revisions that the old cluster can have written after the snapshot.
     ///
-    /// By default, revisions continue from the time in microseconds, so that no two restores use the same ones.
+    /// By default, revisions continue from the time of the nodes, so that no two restores use the same ones.
     #[arg(
         long,
         value_name = "N",

@@ -75,8 +75,8 @@ pub(crate) struct Diff {
 }
 
 #[derive(Args, Debug)]
-#[command(group = clap::ArgGroup::new("keys").required(true).args(["key", "prefix", "globs", "since"]).multiple(true))]
-#[command(group = clap::ArgGroup::new("start").required(true).args(["to", "since"]))]
+#[command(group = clap::ArgGroup::new("keys").required(true).args(["key", "prefix", "globs", "since", "namespace", "crd"]).multiple(true))]
+#[command(group = clap::ArgGroup::new("start").required(true).args(["to", "since", "namespace", "crd"]))]
 pub(crate) struct Revert {
     /// Key [default with --since: all keys].
     #[arg(conflicts_with = "prefix")]
@@ -93,6 +93,12 @@ pub(crate) struct Revert {
     /// The last revision or time to undo; 09:10 includes that whole minute [default: now].
     #[arg(long, value_name = "WHEN", value_parser = end_point)]
     pub(crate) until: Option<When>,
+    /// Bring back a deleted Kubernetes namespace with its objects. --prefix is the API server's --etcd-prefix [default: /registry].
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["key", "until", "globs", "by"])]
+    pub(crate) namespace: Option<String>,
+    /// Likewise, bring back a deleted custom resource definition with its resources.
+    #[arg(long, value_name = "PLURAL.GROUP", conflicts_with_all = ["key", "until", "globs", "by"])]
+    pub(crate) crd: Option<String>,
     #[command(flatten)]
     pub(crate) filters: Filters,
     #[command(flatten)]

@@ -303,14 +303,15 @@ pub(crate) enum Command {
         /// User name.
         name: Option<String>,
     },
-    /// Discard the stored login.
+    /// End the stored login on all nodes, and discard it.
     Logout,
     /// Manage users.
     #[command(subcommand)]
     User(User),
     /// Manage roles and their permissions.
     ///
-    /// The roles root (everything), operator (the cluster, but no keys) and reader (all keys) are built in.
+    /// The roles root (everything), operator (the cluster, but no keys), reader (all keys) and backup (reads all keys and
+    /// users) are built in.
     #[command(subcommand)]
     Role(Role),
     /// Manage authentication, or explain a user's permissions.

@@ -11,7 +11,7 @@ use kv_jsonl::Object;
 use kv_types::{AccessReport, KeyRange, Permission, ROOT, Secret, UserReport, show_name};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
-use super::{builder, client, connect};
+use super::{builder, client, connect, connector};
 use crate::args::{
     Auth, Format, Global, NewSecret, PermissionArgs, PermissionKind, Role, RolePermission, User,
 };
@@ -42,9 +42,27 @@ pub(crate) async fn log_in(global: &Global, user: Option<String>) -> Result<(), 
     Ok(())
 }
 
-/// Discards the stored token.
-pub(crate) fn log_out(global: &Global) -> Result<(), Failure> {
-    login::remember(global, None)
+/// Discards the stored token, and ends it, so that a copy is of no use either.
+pub(crate) async fn log_out(global: &Global) -> Result<(), Failure> {
+    let Some(token) = login::stored(global)? else { return Ok(()) };
+    login::remember(global, None)?;
+    let Some(id) = login::token_id(&token) else { return Ok(()) };
+    let ended = async {
+        let mut builder = builder(global).credentials(Credentials::token(token));
+        if let Some(connector) = connector(global)? {
+            builder = builder.connector(connector);
+        }
+        let kv = builder.connect_lazily().map_err(Failure::Write)?;
+        kv.access().end_token(id).await.map_err(Failure::Write)
+    };
+    if let Some(report) = ended.await.err().and_then(|failure| failure.report()) {
+        narrate(&format!(
+            "warning: the login is discarded, but could not be ended: {}\n\
+             hint: unless it has expired, a copy of it works until `kvctl user sign-out NAME`",
+            report.error
+        ));
+    }
+    Ok(())
 }
 
 /// Returns a user's new secret and, if it was generated, the key to print once.

@@ -115,7 +115,7 @@ async fn perform(global: &Global, command: Command) -> Result<(), Failure> {
         Command::Top { once } => top::top(global, once).await,
         Command::Tls(args) => tls::tls(global, args).await,
         Command::Login { name } => access::log_in(global, name).await,
-        Command::Logout => access::log_out(global),
+        Command::Logout => access::log_out(global).await,
         Command::User(args) => access::user(global, args).await,
         Command::Role(args) => access::role(global, args).await,
         Command::Auth(args) => access::auth(global, args).await,

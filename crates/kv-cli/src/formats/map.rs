@@ -3,9 +3,12 @@
 //! Most such files are nested documents, such as manifests, whose first fields would pass for keys. So the start of a file
 //! is checked before any of it is imported.
 
+use std::cell::Cell;
 use std::io::{BufRead, Read as _};
+use std::rc::Rc;
 
 use bytes::Bytes;
+use serde::de::IgnoredAny;
 use yaml_rust2::{Event, parser::Parser, scanner::TScalarStyle};
 
 use super::input::Input;
@@ -15,6 +18,9 @@ use crate::args::Reading;
 
 /// The YAML parser has no limit on the size of a value, so the file needs one.
 const YAML_BYTES_MAX: u64 = 64 << 20;
+
+/// The parser reads a list or a map in brackets to its end before it reports any of it, and needs 200 bytes for each item.
+const YAML_ITEMS_MAX: usize = 1_000_000;
 
 const FLATTEN: &str = "write each key in full, as in `app/limit: 100`, and quote the value";
 
@@ -71,14 +77,19 @@ fn json_entries(reader: impl BufRead, options: &Reading, emit: &mut Emit<'_>) ->
         let invalid = |problem: &str, fix| {
             Invalid::new(format!("the value of {:?} {problem}", excerpt(key)), fix)
         };
-        let found = match serde_json::from_slice(&text) {
-            Ok(serde_json::Value::String(value)) => Ok(entry(key, value)),
-            Ok(_) if options.json_values => Ok(entry(key, text)),
-            Ok(_) => Err(invalid(
+        // Without a tree, which could be many times as large.
+        let is_json =
+            || str::from_utf8(&text).is_ok_and(|it| serde_json::from_str::<IgnoredAny>(it).is_ok());
+        let found = match serde_json::from_slice::<String>(&text) {
+            Ok(value) => Ok(entry(key, value)),
+            Err(_) if text.starts_with(b"\"") || !is_json() => {
+                Err(invalid("is not JSON in UTF-8", "correct it"))
+            }
+            Err(_) if options.json_values => Ok(entry(key, text)),
+            Err(_) => Err(invalid(
                 "is not a string",
                 "pass --json-values to store such values as JSON text",
             )),
-            Err(_) => Err(invalid("is not JSON in UTF-8", "correct it")),
         };
         emit(place, found)
     })?;
@@ -92,17 +103,30 @@ fn json_entries(reader: impl BufRead, options: &Reading, emit: &mut Emit<'_>) ->
 
 /// Reads events rather than a tree, so that a value such as `no` or `1.10` is stored as it is written.
 struct Yaml<'a> {
-    parser: Parser<std::str::Chars<'a>>,
+    parser: Parser<Box<dyn Iterator<Item = char> + 'a>>,
+    /// The commas that the parser has read since its last event.
+    items: Rc<Cell<usize>>,
     line: u64,
 }
 
 impl<'a> Yaml<'a> {
     fn new(text: &'a str) -> Self {
-        Self { parser: Parser::new_from_str(text), line: 1 }
+        let items = Rc::new(Cell::new(0));
+        let counted = Rc::clone(&items);
+        let characters = text.chars().take_while(move |character| {
+            counted.update(|items| items + usize::from(*character == ','));
+            counted.get() <= YAML_ITEMS_MAX
+        });
+        Self { parser: Parser::new(Box::new(characters)), items, line: 1 }
     }
 
     fn next(&mut self) -> Result<Event, Stop> {
-        let (event, at) = self.parser.next_token().map_err(|error| {
+        let next = self.parser.next_token();
+        if self.items.take() > YAML_ITEMS_MAX {
+            let reason = "a value has more than a million items";
+            return Err(Stop::at(self.line, reason, "convert the file to JSON"));
+        }
+        let (event, at) = next.map_err(|error| {
             let reason = format!("not YAML: {}", error.info());
             Stop::at(error.marker().line() as u64, reason, "correct the file, or check --format")
         })?;

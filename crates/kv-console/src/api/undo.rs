@@ -106,7 +106,7 @@ impl Plan {
             let action = match revert::plan(&key, now.as_ref(), then.as_ref(), |_lease| false) {
                 Verdict::Unchanged => continue,
                 Verdict::Write { action, .. } if !is_leased => action,
-                Verdict::Write { .. } | Verdict::Lock | Verdict::Expired => {
+                Verdict::Write { .. } | Verdict::Lock | Verdict::Expired | Verdict::Owned => {
                     plan.leased += 1;
                     continue;
                 }

@@ -1,5 +1,6 @@
 //! `backup`: runs, verifies and restores a [continuous backup](kv_backup::continuous).
 
+mod prune;
 mod restore;
 mod run;
 mod slots;
@@ -16,6 +17,7 @@ pub(crate) async fn backup(global: &Global, args: Backup) -> Result<(), Failure>
         Backup::Run(args) => run::run(global, args).await,
         Backup::Verify(args) => verify::verify(global, &args).await,
         Backup::Restore(args) => restore::restore(global, args).await,
+        Backup::Prune { destination, retain } => prune::prune(global, &destination, retain).await,
         Backup::List => slots::list(global).await,
         Backup::Drop { name } => slots::drop(global, name).await,
     }

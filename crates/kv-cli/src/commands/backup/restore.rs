@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 
 use kv_backup::{
-    continuous::{Catalog, Destination, Rebuilt, Target, rebuild, time_text},
+    continuous::{Catalog, Destination, Rebuilt, Restores, Target, rebuild, time_text},
     snapshot::Totals,
 };
 use kv_jsonl::{Object, lines::is_standard};
@@ -45,8 +45,8 @@ pub(super) async fn restore(global: &Global, args: BackupRestore) -> Result<(), 
         narrate(&format!("if interrupted, run this again with --to {}", time_text(time_ms)));
     }
     // Clients may have seen any revision of the old cluster, not only those up to the restored one.
-    let reached = catalog.revision_reached(&from).await?;
-    snapshot::restore(global, output, rebuilt.snapshot, reached, args.options).await
+    let restores = Restores::read(&from, &catalog).await?;
+    snapshot::restore(global, output, rebuilt.snapshot, Some(&restores), args.options).await
 }
 
 async fn save(rebuilt: Rebuilt, file: &Path, mut output: Output) -> Result<(), Failure> {

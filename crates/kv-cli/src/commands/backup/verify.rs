@@ -53,7 +53,7 @@ pub(super) async fn verify(global: &Global, args: &BackupVerify) -> Result<(), F
     narrate(&match report.undecrypted {
         0 => report.access.describe(),
         files => format!(
-            "only the checksums of {} were verified; --identity FILE also decrypts them",
+            "only the checksums of {} were verified; --identity FILE with their key also decrypts them",
             counted(files, "encrypted file")
         ),
     });
@@ -61,9 +61,13 @@ pub(super) async fn verify(global: &Global, args: &BackupVerify) -> Result<(), F
 }
 
 fn gaps(report: &Report) -> Vec<String> {
-    // No changes are missing where an operator has continued the backup into another incarnation.
+    // As a rule, no changes are missing where an operator has continued the backup into another incarnation.
     let is_gap = |pair: &&[Period]| {
-        pair[0].incarnation.zip(pair[1].incarnation).is_none_or(|(before, after)| before == after)
+        pair[1].follows_loss
+            || pair[0]
+                .incarnation
+                .zip(pair[1].incarnation)
+                .is_none_or(|(before, after)| before == after)
     };
     let between = report.periods.windows(2).filter(is_gap).map(|pair| {
         format!("there is a gap between revisions {} and {}", pair[0].last, pair[1].first)

@@ -1,11 +1,13 @@
 //! The commands that read or undo the history of keys.
 
 mod diff;
+mod kubernetes;
 mod log;
 mod plan;
 mod revert;
 mod selection;
 mod source;
+mod splits;
 
 pub(crate) use self::{
     diff::diff,

@@ -10,7 +10,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kv_backup::{continuous::Values, lease_ttls};
 use kv_client_core::{Client, ErrorKind, Stamp, transaction as txn};
 use kv_jsonl::{Object, item};
-use kv_kubernetes::Secrets;
+use kv_kubernetes::{Secrets, is_being_deleted};
 use kv_types::{
     Change, KeyValue,
     revert::{self, Verdict},
@@ -19,6 +19,7 @@ use kv_units::counted;
 
 use super::selection::Selection;
 use super::source::{History, READS_MAX, Stamps, read};
+use super::splits::{Fate, warn_about_splits};
 use crate::args::Format;
 use crate::failure::Failure;
 use crate::output::{Output, cell, escape, narrate};
@@ -27,6 +28,9 @@ use crate::value;
 
 /// The number of rows after which a table is printed.
 pub(super) const TABLE_ROWS: usize = 10_000;
+
+/// The number of objects in deletion that are named.
+const TERMINATING_SHOWN: u64 = 5;
 
 /// The revisions of a revert.
 #[derive(Clone, Copy)]
@@ -45,6 +49,8 @@ struct Damage {
     good: u64,
     /// Its current `mod_revision`, or 0 if it does not exist.
     current: u64,
+    /// The revisions of its first and its last change to undo.
+    changes: (u64, u64),
 }
 
 /// The writes of a revert.
@@ -87,6 +93,8 @@ struct Exceptions {
     changed: u64,
     locks: u64,
     expired: u64,
+    owned: u64,
+    terminating: u64,
     foreign: u64,
     detached: u64,
 }
@@ -111,7 +119,7 @@ pub(super) async fn plan(
         rows: Vec::new(),
         exceptions: Exceptions::default(),
     };
-    let mut steps = Vec::new();
+    let (mut steps, mut fates) = (Vec::new(), Vec::with_capacity(damaged.len()));
     for (first, part) in (0..).step_by(READS_MAX).zip(damaged.chunks(READS_MAX)) {
         let now = part.iter().map(|(key, damage)| async move {
             if damage.current == 0 { Ok(None) } else { read(kv, key, period.seen).await }
@@ -123,15 +131,32 @@ pub(super) async fn plan(
         planner.look_up_leases(then.iter().flatten()).await?;
         for (((index, (key, damage)), now), then) in (first..).zip(part).zip(now).zip(then) {
             let key = Bytes::copy_from_slice(key);
-            if damage.good == 0 {
+            let fate = if damage.good == 0 {
                 planner.exceptions.changed += 1;
                 planner.print("keep", &key, now.as_ref(), None)?;
-            } else if let Some(lease) = planner.undo(&key, now, then).await? {
+                Fate::Kept
+            } else {
+                planner.undo(&key, now, then).await?
+            };
+            if let Fate::Written { lease } = fate {
                 steps.push((index, lease));
             }
+            fates.push(fate);
         }
     }
     planner.finish()?;
+    if selection.may_split_transactions(fates.contains(&Fate::Kept)) {
+        let written = steps.iter().map(|(index, _lease)| damaged[*index].1.changes);
+        let revisions = written.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)));
+        let fate_of =
+            |key: &[u8], revision| match damaged.binary_search_by(|(it, _)| (**it).cmp(key)) {
+                Ok(index) if revision > damaged[index].1.good => fates[index],
+                Ok(_) | Err(_) => Fate::Kept,
+            };
+        if let Some(revisions) = revisions {
+            warn_about_splits(history, &selection.range, revisions, fate_of).await?;
+        }
+    }
     Ok(Plan { damaged, old, steps })
 }
 
@@ -152,13 +177,18 @@ async fn survey(
                     (true, 0) => revision - 1,
                     (true, good) => good,
                 };
-                *damage = Damage { good, current };
+                let changes =
+                    (damage.changes.0, if is_selected { revision } else { damage.changes.1 });
+                *damage = Damage { good, current, changes };
             }
             None if is_selected && selection.matches_key(&key) => {
                 // Without an author, this is the key's first change since `after`, and one revision serves all keys.
                 let good = if selection.has_author() { revision - 1 } else { after };
                 // A copy, since the key shares its buffer with many values.
-                damaged.insert(key[..].into(), Damage { good, current });
+                damaged.insert(
+                    key[..].into(),
+                    Damage { good, current, changes: (revision, revision) },
+                );
             }
             None => {}
         }
@@ -217,27 +247,41 @@ impl Planner<'_> {
         is_usable
     }
 
-    /// Prints the write that returns a key to what it was `then`, and returns its lease. Returns `None` if there is no write.
+    /// Prints the write that returns a key to what it was `then`, if there is one.
     async fn undo(
         &mut self,
         key: &Bytes,
         now: Option<KeyValue>,
         then: Option<KeyValue>,
-    ) -> Result<Option<u64>, Failure> {
+    ) -> Result<Fate, Failure> {
         let has_ended = |lease| self.leases.get(&lease) == Some(&Lease::Missing);
         let verdict = revert::plan(key, now.as_ref(), then.as_ref(), has_ended);
         self.exceptions.locks += u64::from(verdict == Verdict::Lock);
         self.exceptions.expired += u64::from(verdict == Verdict::Expired);
-        let Verdict::Write { action, lease } = verdict else { return Ok(None) };
+        let (action, lease) = match verdict {
+            Verdict::Write { action, lease } => (action, lease),
+            Verdict::Unchanged => return Ok(Fate::Unchanged),
+            Verdict::Lock | Verdict::Expired => return Ok(Fate::Kept),
+            Verdict::Owned => {
+                self.exceptions.owned += 1;
+                return self.print("keep", key, now.as_ref(), None).map(|()| Fate::Kept);
+            }
+        };
         if lease != 0 && !self.may_use(lease, key).await {
             self.exceptions.foreign += 1;
-            return Ok(None);
+            return Ok(Fate::Kept);
+        }
+        if then.as_ref().is_some_and(|then| is_being_deleted(&then.value) == Some(true)) {
+            self.exceptions.terminating += 1;
+            if self.exceptions.terminating <= TERMINATING_SHOWN {
+                narrate(&format!("warning: Kubernetes was already deleting {}", escape(key)));
+            }
         }
         let had_lease = then.as_ref().is_some_and(|then| then.lease != 0);
         self.exceptions.detached += u64::from(had_lease && lease == 0);
         let target = then.as_ref().map(|then| (&then.value, lease));
         self.print(action.name(), key, now.as_ref(), target)?;
-        Ok(Some(lease))
+        Ok(Fate::Written { lease })
     }
 
     fn print(
@@ -283,11 +327,21 @@ impl Planner<'_> {
     fn finish(mut self) -> Result<(), Failure> {
         self.print_table()?;
         self.output.flush()?;
-        let Exceptions { changed, locks, expired, foreign, detached } = self.exceptions;
+        let Exceptions { changed, locks, expired, owned, terminating, foreign, detached } =
+            self.exceptions;
         let keys = |count| counted(count, "key");
         let by_hand = "`kvctl put KEY --from-revision WHEN` restores such a key";
         for (count, message) in [
             (changed, format!("keeping {} with a later change", keys(changed))),
+            (owned, format!("keeping {} that another lease owns now; {by_hand}", keys(owned))),
+            (
+                terminating,
+                format!(
+                    "warning: Kubernetes will delete {} with a deletionTimestamp again, and their contents; start earlier, or use \
+                     --namespace or --crd",
+                    counted(terminating, "object")
+                ),
+            ),
             (locks, format!("skipping {}", counted(locks, "lock key"))),
             (
                 expired,

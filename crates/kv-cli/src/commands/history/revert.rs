@@ -9,6 +9,7 @@ use kv_jsonl::Object;
 use kv_types::{Compare, KeyRange, Relation};
 use kv_units::counted;
 
+use super::kubernetes;
 use super::plan::{Period, Plan, Step, plan};
 use super::selection::Selection;
 use super::source::History;
@@ -32,8 +33,16 @@ pub(crate) async fn revert(global: &Global, args: &Revert) -> Result<(), Failure
     let mut output = Output::new(global.output)?;
     let kv = client(global)?;
     let history = History::open(global, &args.backup).await?.until_now(&kv).await?;
-    let selection = Selection::new(args.key.as_deref(), args.prefix.as_deref(), &args.filters);
-    let period = period(&history, &selection, args).await?;
+    let (period, selection) = match kubernetes::deletion(args)? {
+        Some(deletion) => {
+            (kubernetes::period(&history, &deletion).await?, Selection::of_deletion(deletion))
+        }
+        None => {
+            let selection =
+                Selection::new(args.key.as_deref(), args.prefix.as_deref(), &args.filters);
+            (period(&history, &selection, args).await?, selection)
+        }
+    };
     let mut plan =
         plan(&kv, &history, &selection, period, &mut output, crate::value::secrets(global)).await?;
     let to = period.after;

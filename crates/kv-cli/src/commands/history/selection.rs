@@ -2,7 +2,8 @@
 
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _, sync::Once};
 
-use kv_client_core::{Stamp, only, prefix};
+use kv_client_core::{Stamp, all, only, prefix};
+use kv_kubernetes::Deletion;
 use kv_types::KeyRange;
 use wildmatch::WildMatch;
 
@@ -14,6 +15,7 @@ pub(super) struct Selection {
     pub(super) range: KeyRange,
     globs: Vec<WildMatch>,
     by: Option<String>,
+    deletion: Option<Deletion>,
     has_warned: Once,
 }
 
@@ -25,12 +27,30 @@ impl Selection {
             (None, Some(start)) => prefix(start.as_bytes()),
         };
         let globs = filters.globs.iter().map(|glob| WildMatch::new(glob)).collect();
-        Self { range, globs, by: filters.by.clone(), has_warned: Once::new() }
+        Self { range, globs, by: filters.by.clone(), deletion: None, has_warned: Once::new() }
+    }
+
+    /// Selects the keys that Kubernetes has deleted together.
+    pub(super) fn of_deletion(deletion: Deletion) -> Self {
+        let range = prefix(deletion.root());
+        Self {
+            range,
+            globs: Vec::new(),
+            by: None,
+            deletion: Some(deletion),
+            has_warned: Once::new(),
+        }
+    }
+
+    /// Returns whether a revert can undo a part of a transaction, given whether it keeps any selected key as it is.
+    pub(super) fn may_split_transactions(&self, keeps_keys: bool) -> bool {
+        // Kubernetes writes one object at a time.
+        self.deletion.is_none() && (keeps_keys || self.range != all() || !self.globs.is_empty())
     }
 
     /// Returns whether some changes in the range are not selected.
     pub(super) const fn is_filtered(&self) -> bool {
-        !self.globs.is_empty() || self.has_author()
+        !self.globs.is_empty() || self.has_author() || self.deletion.is_some()
     }
 
     pub(super) const fn has_author(&self) -> bool {
@@ -38,6 +58,9 @@ impl Selection {
     }
 
     pub(super) fn matches_key(&self, key: &[u8]) -> bool {
+        if let Some(deletion) = &self.deletion {
+            return deletion.includes(key);
+        }
         let matches = |glob: &WildMatch| glob.matches(&String::from_utf8_lossy(key));
         self.globs.is_empty() || self.globs.iter().any(matches)
     }

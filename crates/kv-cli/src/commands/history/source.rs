@@ -85,6 +85,14 @@ impl History {
         }
     }
 
+    /// Returns the oldest revision from which every later one can be read.
+    pub(super) async fn oldest_without_gap(&self, range: &KeyRange) -> Result<u64, Failure> {
+        match self {
+            Self::Backup(backup) | Self::Both(backup, _) => Ok(backup.after_gap),
+            Self::Cluster(_) => self.oldest(range).await,
+        }
+    }
+
     /// Fails if the cluster cannot read a revision. A backup reports that when it is asked for it.
     pub(super) async fn check(&self, range: &KeyRange, revision: u64) -> Result<(), Failure> {
         let kv = match self {

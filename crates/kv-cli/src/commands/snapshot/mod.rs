@@ -11,8 +11,8 @@ mod selected;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use kv_backup::Keys;
 use kv_backup::snapshot::{Input, Reader, Totals, Verified, read_all};
+use kv_backup::{Keys, continuous::Restores};
 use kv_jsonl::Object;
 use kv_units::counted;
 
@@ -39,22 +39,21 @@ pub(crate) async fn snapshot(global: &Global, args: Snapshot) -> Result<(), Fail
             }
             let output = Output::new(global.output)?;
             let keys = options.identities.keys()?;
-            restore(global, output, Input::open(file).await?.with_keys(keys), 0, options).await
+            restore(global, output, Input::open(file).await?.with_keys(keys), None, options).await
         }
     }
 }
 
-/// Restores a snapshot, or the keys that `options` select. The source cluster is known to have reached the revision `reached`,
-/// which may be later than the snapshot's.
+/// Restores a snapshot, or the keys that `options` select. `restores` belongs to the backup that it was rebuilt from, if any.
 pub(super) async fn restore(
     global: &Global,
     output: Output,
     input: Input,
-    reached: u64,
+    restores: Option<&Restores>,
     options: RestoreOptions,
 ) -> Result<(), Failure> {
     if options.keys.is_empty() && options.prefixes.is_empty() {
-        restore::restore(global, output, input, reached, options).await
+        restore::restore(global, output, input, restores, options).await
     } else {
         selected::restore(global, output, input, options).await
     }

@@ -12,9 +12,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use futures::{StreamExt as _, TryStreamExt as _};
+use kv_backup::continuous::{Restores, time_text};
 use kv_backup::snapshot::{
     BATCH_KEYS, Batches, Checksum, Head, Input, Reader, Record, Totals, Verified, read_all,
 };
@@ -26,6 +27,8 @@ use kv_jsonl::Object;
 use kv_types::{
     BackupChange, Incarnation, IncarnationOrigin, KeyRange, KeyValue, RESTORE_MARKER as MARKER,
     Response, RestoreMode,
+    revision_clock::{SKEW_MAX_MS, first_revision},
+    unix_ms,
 };
 use tokio::task::JoinSet;
 
@@ -47,7 +50,7 @@ pub(super) async fn restore(
     global: &Global,
     mut output: Output,
     input: Input,
-    reached: u64,
+    restores: Option<&Restores>,
     options: RestoreOptions,
 ) -> Result<(), Failure> {
     let RestoreOptions { margin, patience, skip_users, .. } = options;
@@ -59,14 +62,14 @@ pub(super) async fn restore(
     let kv = connect(settings).map_err(Failure::Write)?;
     let access = if skip_users {
         warn_if_exposed(&kv, &head.access).await?;
-        None
+        AccessRestore::plan_revocations(global, &kv, &head.access).await
     } else {
         AccessRestore::plan(global, &kv, &head.access).await?
     };
     check_limits(&kv, largest).await?;
     let (claim, access) = (totals.checksum.to_string(), access.map(Arc::new));
     let mut store = RestoreJob { kv, claim, access, space_wait: Duration::ZERO };
-    if store.claim(&head, reached, margin).await? {
+    if store.claim(&head, restores, margin).await? {
         store.space_wait = patience;
     }
     let restored = store.fill(&input, totals.checksum).await;
@@ -113,7 +116,12 @@ async fn check_limits(
 
 impl RestoreJob {
     /// Starts an incarnation in the empty store, and claims it. Returns whether an earlier attempt had claimed it.
-    async fn claim(&self, head: &Head, reached: u64, margin: Option<u64>) -> Result<bool, Failure> {
+    async fn claim(
+        &self,
+        head: &Head,
+        restores: Option<&Restores>,
+        margin: Option<u64>,
+    ) -> Result<bool, Failure> {
         let kv = &self.kv;
         if let Some(found) = kv.get(MARKER).await.map_err(Failure::Read)? {
             if found.value != self.claim {
@@ -129,7 +137,7 @@ impl RestoreJob {
         if let Some(found) = first.items.first() {
             return Err(in_use(&escape(&found.key)));
         }
-        self.begin_incarnation(head, head.revision.max(reached), first.revision, margin).await?;
+        self.begin_incarnation(head, restores, first.revision, margin).await?;
         let claimed = kv
             .txn()
             .when([each_of(all()).absent()])
@@ -140,21 +148,35 @@ impl RestoreJob {
         if claimed.succeeded { Ok(false) } else { Err(in_use("one written just now")) }
     }
 
-    /// Raises the store from `current` to above all revisions of the saved cluster, which is known to have `reached` one.
+    /// Raises the store from `current` to above all revisions of the saved cluster, and of its earlier restores.
     async fn begin_incarnation(
         &self,
         head: &Head,
-        reached: u64,
+        restores: Option<&Restores>,
         current: u64,
         margin: Option<u64>,
     ) -> Result<(), Failure> {
+        let created_ms = humantime::parse_rfc3339(&head.created).map_or(0, unix_ms);
+        let saved = restores.map_or((head.revision, created_ms), |it| it.saved);
+        let reached = head.revision.max(saved.0);
         let incarnation = Incarnation {
             parent: head.incarnation,
             parent_revision: head.revision,
             ..self.kv.new_incarnation(IncarnationOrigin::Restore, reached.max(current)).await
         };
-        let revision =
-            margin.map_or(incarnation.base, |it| reached.saturating_add(it).max(current + 1));
+        let (revision, now_ms) = match margin {
+            Some(margin) => (reached.saturating_add(margin), unix_ms(SystemTime::now())),
+            None => {
+                let earlier = restores.iter().flat_map(|it| &it.earlier).copied();
+                let known = Vec::from_iter(earlier.chain([(reached, saved.1)]));
+                let now_ms = confirmed_time(&self.kv).await?;
+                (first_revision(&known, Some(now_ms), incarnation.id.0), now_ms)
+            }
+        };
+        let revision = revision.max(current + 1);
+        if let Some(restores) = restores {
+            restores.record(revision, now_ms).await;
+        }
         match self.kv.change_backups(BackupChange::Begin { incarnation, revision }).await {
             Ok(Response::Refused { .. }) => return Err(in_use("one written just now")),
             Ok(_written) => narrate(&format!("started incarnation {}", incarnation.id)),
@@ -281,6 +303,28 @@ impl RestoreJob {
             in_flight.spawn(async move { this.write(operations).await });
         }
     }
+}
+
+/// Returns the Unix time in milliseconds, unless it would rest on a single clock.
+async fn confirmed_time(kv: &Client) -> Result<u64, Failure> {
+    let (clocks, own_ms) = (kv.cluster().clocks().await, unix_ms(SystemTime::now()));
+    let shown = || {
+        let voters = Vec::from_iter(clocks.times().iter().map(|it| time_text(*it))).join(", ");
+        format!(
+            "this machine's clock shows {}, and those of the voters {voters}",
+            time_text(own_ms)
+        )
+    };
+    let now_ms = clocks.confirmed_ms(own_ms).ok_or_else(|| {
+        Failure::refused(
+            format!("revisions continue from the time, but {}; nothing was changed", shown()),
+            "correct the clocks, or pass --margin with more revisions than the old cluster can have written since the backup",
+        )
+    })?;
+    if now_ms.abs_diff(own_ms) > SKEW_MAX_MS {
+        narrate(&format!("warning: {}; using the time of their majority", shown()));
+    }
+    Ok(now_ms)
 }
 
 fn in_use(first: &str) -> Failure {

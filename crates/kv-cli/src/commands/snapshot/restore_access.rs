@@ -72,6 +72,21 @@ impl AccessRestore {
         Ok(Some(restore))
     }
 
+    /// Like [`plan`](Self::plan), for only the revocations of certificates. A cluster that refuses them just causes a warning.
+    pub(crate) async fn plan_revocations(
+        global: &Global,
+        kv: &Client,
+        saved: &SavedAccess,
+    ) -> Option<Self> {
+        let planned = Self::plan(global, kv, &saved.revocations()?).await;
+        if planned.is_err() {
+            narrate(
+                "warning: the revocations cannot be restored, so revoked certificates are valid again",
+            );
+        }
+        planned.ok().flatten()
+    }
+
     /// Applies the backup, and returns the store's revision.
     pub(crate) async fn apply(&self, mode: RestoreMode) -> Result<u64, Error> {
         let revision = self.send(mode).await?;

@@ -1,0 +1,86 @@
+//! Finds the transactions that a revert would undo only in part, which leaves a state that never existed.
+
+use bytes::Bytes;
+use kv_client_core::all;
+use kv_types::{Change, KeyRange};
+use kv_units::counted;
+
+use super::source::{History, Stamps};
+use crate::failure::Failure;
+use crate::output::{escape, narrate};
+use crate::progress::Progress;
+
+/// What a revert does about a change.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Fate {
+    /// The key is written, and attached to a lease unless that is 0.
+    Written { lease: u64 },
+    /// The key is as it was before anyway.
+    Unchanged,
+    /// The change stays.
+    Kept,
+}
+
+/// The split revisions among those that have been seen.
+#[derive(Default)]
+struct Splits {
+    count: u64,
+    /// The first of them, with a key that it is not undone for.
+    example: Option<(u64, Bytes)>,
+    /// The current revision, and whether it is undone for any key.
+    revision: u64,
+    is_undone: bool,
+    kept: Option<Bytes>,
+}
+
+impl Splits {
+    fn add(&mut self, revision: u64, key: Bytes, fate: Fate) {
+        if revision != self.revision {
+            (self.revision, self.is_undone, self.kept) = (revision, false, None);
+        }
+        let was_split = self.is_undone && self.kept.is_some();
+        match fate {
+            Fate::Written { .. } => self.is_undone = true,
+            Fate::Kept => self.kept = self.kept.take().or(Some(key)),
+            Fate::Unchanged => {}
+        }
+        if let Some(kept) = self.kept.as_ref().filter(|_| self.is_undone && !was_split) {
+            self.count += 1;
+            self.example.get_or_insert_with(|| (revision, kept.clone()));
+        }
+    }
+}
+
+/// Warns if any revision from `first` to `last` is split. Looks beyond `selected` as far as the user may read.
+pub(super) async fn warn_about_splits(
+    history: &History,
+    selected: &KeyRange,
+    (first, last): (u64, u64),
+    fate_of: impl Fn(&[u8], u64) -> Fate,
+) -> Result<(), Failure> {
+    let find = async |range: &KeyRange| {
+        let mut splits = Splits::default();
+        let add = |Change { revision, key, .. }, _stamp| {
+            let fate = fate_of(&key, revision);
+            splits.add(revision, key, fate);
+            Ok(())
+        };
+        let progress = Progress::new(Some(last - first + 1));
+        history
+            .replay(range, (first - 1, last), Stamps::Unneeded, progress, add)
+            .await
+            .map(|()| splits)
+    };
+    let splits = match find(&all()).await {
+        Err(Failure::Read(_)) => find(selected).await?,
+        splits => splits?,
+    };
+    if let Some((revision, key)) = splits.example {
+        narrate(&format!(
+            "warning: this undoes {} only in part: revision {revision} also changed {}, which stays as it is",
+            counted(splits.count, "transaction"),
+            escape(&key)
+        ));
+    }
+    Ok(())
+}
