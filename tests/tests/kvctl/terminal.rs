@@ -87,7 +87,7 @@ async fn upgrade_finish_needs_confirmation() {
     for (answer, code, level) in [("\n", 1, 1), ("y\n", 0, 5)] {
         let (stderr, ended) = run_with_answer(&cluster, &["upgrade", "finish"], answer).await;
         let question =
-            "raise the cluster to level 5? Then releases before 0.5.0 can no longer be used.";
+            "raise the cluster to level 6? Then releases before 0.6.0 can no longer be used.";
         assert!(stderr.starts_with(&format!("{question} [y/N] ")), "{stderr}");
         assert_eq!(ended, Some(code), "{answer:?}: {stderr}");
         assert_eq!(kv.cluster().status().await.unwrap().level, level, "{answer:?}");

@@ -44,12 +44,6 @@ pub(crate) fn expect_none(world: &World<'_>) -> Outcome {
         if world.model.voters().len() == 2 {
             problems.retain(|(what, _)| !what.starts_with("there are two voters"));
         }
-        // Healing the cluster does not run the backup, which the faults may have left behind.
-        problems
-            .retain(|(what, _)| !(what.starts_with("the backup ") && what.ends_with(" behind")));
-        if world.model.backup_may_have_gaps {
-            problems.retain(|(what, _)| !what.contains("the backup "));
-        }
         // This problem outlasts a disk that was slow or hung.
         if world.model.had_slow_disk {
             problems.retain(|(what, _)| !what.ends_with("the disk is slow"));

@@ -120,6 +120,8 @@ pub(crate) struct Model {
     /// Whether nodes may still run the old release. The steps that this release is known to fail wait until the upgrade
     /// is finished.
     pub(crate) is_upgrading: bool,
+    /// The number of round trips to etcd.
+    pub(crate) migrations: usize,
     /// Whether the cluster may have discarded history that the backup needed.
     pub(crate) backup_may_have_gaps: bool,
     pub(crate) had_slow_disk: bool,

@@ -119,7 +119,11 @@ pub(crate) fn replace(world: &mut World<'_>, host: Host) -> Outcome {
 /// Makes `survivor` the only voter of a new cluster, and empties all other machines.
 pub(crate) fn force_new_cluster(world: &mut World<'_>, survivor: Host) -> Outcome {
     Host::all().for_each(|host| world.kill(host));
-    world.load.ledger.lock().forgive_after(world.model[survivor].revision);
+    let survived = world.model[survivor].revision;
+    world.load.ledger.lock().forgive_after(survived);
+    world.samples.iter_mut().for_each(|it| it.may_be_lost |= it.revision > survived);
+    // As below feature level 6, or after a second recovery.
+    world.model.backup_may_have_gaps = true;
     for host in Host::all().filter(|host| *host != survivor) {
         world.wipe(host);
         (world.model[host].is_voter, world.model[host].id) = (false, None);
@@ -188,5 +192,6 @@ pub(crate) fn heal(world: &mut World<'_>) -> Outcome {
         }
         checks::settle(world)?;
     }
+    checks::backup::check(world)?;
     advice::expect_none(world)
 }

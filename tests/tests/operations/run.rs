@@ -13,7 +13,8 @@ use tempfile::TempDir;
 use tests::{process::Programs, programs, releases::V0_5_0, shim};
 
 use crate::{
-    actions::{ACTIONS, Action, CONFIGURE, FILL_DISK, INTERRUPT, SET_CLOCK},
+    actions::{ACTIONS, Action, BACK_UP_TO_BUCKET, CONFIGURE, FILL_DISK, INTERRUPT, SET_CLOCK},
+    bucket::Minio,
     checks,
     model::Host,
     outcome::{Outcome, Stop},
@@ -32,6 +33,8 @@ pub(crate) struct Environment {
     new: Programs,
     /// Built on first use.
     old: OnceLock<Programs>,
+    /// Started on first use.
+    minio: OnceLock<Minio>,
     faketime: PathBuf,
     shim: PathBuf,
     _scratch: TempDir,
@@ -48,6 +51,7 @@ impl Environment {
         Self {
             new: programs_from("OPERATIONS_NEW").unwrap_or_else(|| programs!()),
             old: OnceLock::new(),
+            minio: OnceLock::new(),
             faketime: faketime.unwrap_or_default(),
             shim: shim::build(scratch.path()),
             _scratch: scratch,
@@ -58,6 +62,10 @@ impl Environment {
         let old =
             || programs_from("OPERATIONS_OLD").unwrap_or_else(|| V0_5_0.programs(&programs!()));
         if is_old { self.old.get_or_init(old) } else { &self.new }
+    }
+
+    pub(crate) fn minio(&self) -> &Minio {
+        self.minio.get_or_init(Minio::start)
     }
 
     /// Returns the libraries that the nodes preload.
@@ -104,7 +112,11 @@ pub(crate) fn run(environment: &Environment, name: String, mut script: Script) -
     let _context = runtime.enter();
     let actions = repertoire(&mut script);
     let uses = |name| actions.iter().any(|it| it.name == name);
-    let equipment = Equipment { small_disks: uses(FILL_DISK), adjustable_clocks: uses(SET_CLOCK) };
+    let equipment = Equipment {
+        small_disks: uses(FILL_DISK),
+        adjustable_clocks: uses(SET_CLOCK),
+        bucket: uses(BACK_UP_TO_BUCKET),
+    };
     let world = World::new(environment, root.path(), equipment);
     let mut run = Run { world, script, actions, slowest: Default::default() };
     let violation = match catch_unwind(AssertUnwindSafe(|| run.play())) {
@@ -156,6 +168,7 @@ impl Run<'_> {
                 self.execute(INTERRUPT)?;
             }
             checks::settle(&mut self.world)?;
+            checks::backup::sample(&mut self.world);
             self.slowest = self.slowest.max((started.elapsed(), action.name));
             steps += usize::from(was_formed);
         }

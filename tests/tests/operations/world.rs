@@ -15,6 +15,7 @@ use serde_json::Value;
 use tests::{cluster::free_ports, network::Network, process};
 
 use crate::{
+    checks::backup::Sample,
     deployment::{self, Deployment},
     ledger::noise,
     load::Load,
@@ -33,6 +34,7 @@ const BULK_TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) struct Equipment {
     pub(crate) small_disks: bool,
     pub(crate) adjustable_clocks: bool,
+    pub(crate) bucket: bool,
 }
 
 pub(crate) struct World<'a> {
@@ -46,6 +48,11 @@ pub(crate) struct World<'a> {
     pub(crate) root: &'a Path,
     /// The public key of the backup, once there is one.
     pub(crate) recipient: Option<String>,
+    /// Whether the current destination has a backup, and states that the cluster has had since.
+    pub(crate) has_backup: bool,
+    pub(crate) samples: Vec<Sample>,
+    /// The environment of `kvctl`.
+    variables: String,
     machines: Vec<Machine>,
     pub(crate) equipment: Equipment,
 }
@@ -67,6 +74,13 @@ impl<'a> World<'a> {
         let world = Self {
             model,
             recipient: None,
+            has_backup: false,
+            samples: Vec::new(),
+            variables: if equipment.bucket {
+                environment.minio().unreliable_proxy()
+            } else {
+                String::new()
+            },
             deployment: Deployment::Named,
             founders: Vec::new(),
             load: Load::new(security.clone()),
@@ -212,7 +226,7 @@ impl<'a> World<'a> {
     /// Returns a function that does the same with the given endpoints, on any thread.
     pub(crate) fn kvctl_runner(&self) -> impl Fn(&[String], &str) -> Output + Sync {
         let (ca, password) = (self.security.ca(), self.security.password_file());
-        let program = &self.environment.programs(false).kvctl;
+        let run = self.bare_kvctl();
         move |endpoints, command| {
             let line = format!(
                 "--endpoints {} --tls-ca {} --user {ADMIN} --password-file {} --timeout 5s -o json {command}",
@@ -220,7 +234,17 @@ impl<'a> World<'a> {
                 ca.display(),
                 password.display()
             );
-            process::run(program, &line.split_whitespace().collect::<Vec<_>>())
+            run(&line)
+        }
+    }
+
+    /// Returns a function that runs `kvctl` with nothing but the given arguments.
+    pub(crate) fn bare_kvctl(&self) -> impl Fn(&str) -> Output + Sync + use<> {
+        let start =
+            format!("{} {}", self.variables, self.environment.programs(false).kvctl.display());
+        move |line| {
+            let words = start.split_whitespace().chain(line.split_whitespace());
+            process::run(Path::new("env"), &words.collect::<Vec<_>>())
         }
     }
 

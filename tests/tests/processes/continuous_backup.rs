@@ -67,12 +67,12 @@ pub(crate) fn covered(cluster: &Cluster) -> Vec<(u64, u64)> {
     periods(&report(cluster, "kvctl backup verify dest", 0))
 }
 
-fn wait_for_revision(cluster: &Cluster, revision: u64) {
+pub(crate) fn wait_for_revision(cluster: &Cluster, revision: u64) {
     wait_for("the backup to catch up", || (covered(cluster).last()?.1 >= revision).then_some(()));
 }
 
 /// Returns the files in a folder of the backup, in order.
-fn files(cluster: &Cluster, folder: &str) -> Vec<PathBuf> {
+pub(crate) fn files(cluster: &Cluster, folder: &str) -> Vec<PathBuf> {
     let entries = fs::read_dir(cluster.root().join("dest").join(folder)).unwrap();
     let mut files: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
     files.sort();

@@ -133,6 +133,8 @@ async fn backs_up_to_a_bucket_and_restores_from_it() {
     assert_eq!(periods(&verified), [(11, 14)]);
     assert_eq!((&verified["snapshots"], &verified["segments"]), (&json!(1), &json!(3)));
 
+    assert!(!request(&s3.url, "GET", "backups/kv/main/index.zst", ""), "no object is replaced");
+
     let wrong = backup("run").replace(SECRET, "wrong");
     assert_contains(&shell(&cluster, &wrong, 7), "AWS_* variables");
     let plaintext = backup("verify").replace("AWS_ALLOW_HTTP=true", "");

@@ -5,7 +5,10 @@
 
 mod access;
 mod backup;
+mod backup_access;
+mod backup_destinations;
 mod backup_encryption;
+mod backup_histories;
 mod backup_holds;
 mod backup_worst_day;
 mod bench;
@@ -64,6 +67,7 @@ mod recovery;
 mod refusals;
 mod released_data;
 mod restore;
+mod revert_exceptions;
 mod rolling;
 mod secrets;
 mod secured;

@@ -472,15 +472,10 @@ async fn upgrade_and_roll_back(
     let before = cluster.log(id).len();
     cluster.set_programs(&old);
     cluster.start(id);
-    if old_level == Level::NEWEST {
-        cluster.wait_for_equal_states().await;
-        assert_eq!(cluster.stop(id), Some(0));
-    } else {
-        assert_eq!(cluster.wait_for_exit(id), Some(1));
-        let log = &cluster.log(id)[before..];
-        let advice = ["start the newer program", "or newer on this node; nothing was changed"];
-        assert!(advice.iter().any(|it| log.contains(it)), "node {id}:\n{log}");
-    }
+    assert_eq!(cluster.wait_for_exit(id), Some(1));
+    let log = &cluster.log(id)[before..];
+    let advice = ["start the newer program", "or newer on this node; nothing was changed"];
+    assert!(advice.iter().any(|it| log.contains(it)), "node {id}:\n{log}");
     cluster.set_programs(&new);
     cluster.start(id);
     cluster.wait_for_equal_states().await;

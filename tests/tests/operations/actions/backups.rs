@@ -1,14 +1,14 @@
 //! Encrypted backups, and their uses: an undo, a drill, and the restore of the whole cluster.
 
-use std::{path::Path, process::Stdio, sync::Arc, time::Duration};
+use std::{
+    process::{Output, Stdio},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures::TryStreamExt as _;
 use kv_client::{Client, KeyValue, prefix};
-use tests::{
-    cluster::free_ports,
-    keys,
-    process::{self, Process},
-};
+use tests::{cluster::free_ports, keys, process::Process};
 
 use crate::{
     checks,
@@ -20,12 +20,13 @@ use crate::{
     world::{World, text},
 };
 
-/// Returns the destination. Each forced recovery gets a new one, since its survivor may be behind the backup.
-fn destination(world: &World<'_>) -> String {
-    format!("{}/backup-{}", world.root.display(), world.model.former_cluster_ids.len())
+/// Returns the destination. Each migration gets a new one, since etcd has written revisions of its own.
+pub(crate) fn destination(world: &World<'_>) -> String {
+    let scheme = if world.equipment.bucket { "s3://backups" } else { "" };
+    format!("{scheme}{}/backup-{}", world.root.display(), world.model.migrations)
 }
 
-fn identity(world: &World<'_>) -> String {
+pub(crate) fn identity(world: &World<'_>) -> String {
     format!("--identity {}", world.root.join("key").display())
 }
 
@@ -35,7 +36,7 @@ pub(super) fn back_up(world: &mut World<'_>, _: &mut Script) -> Outcome {
 }
 
 /// Brings the backup up to date, verifies it, and returns its revision.
-fn catch_up(world: &mut World<'_>) -> Outcome<u64> {
+pub(crate) fn catch_up(world: &mut World<'_>) -> Outcome<u64> {
     let (to, key) = (destination(world), world.root.join("key"));
     let recipient = world.recipient.get_or_insert_with(|| keys::generate(&key));
     let mut run = format!("backup run {to} --once --patience 15s --encrypt-to {recipient}");
@@ -45,17 +46,18 @@ fn catch_up(world: &mut World<'_>) -> Outcome<u64> {
     let written = world.write()?;
     let revision = world.kvctl(&run)?["revision"].as_u64().unwrap_or_default();
     ensure(revision >= written, || format!("the backup ends at {revision}, before {written}"))?;
+    world.has_backup = true;
     let gaps = if world.model.backup_may_have_gaps { "" } else { "--no-gaps" };
-    let verified = world.try_kvctl(&format!("backup verify {to} {gaps} {}", identity(world)));
+    let verify = format!("backup verify {to} {gaps} {}", identity(world));
+    let verified = eventually("the destination", || unless_unreachable(world.try_kvctl(&verify)))?;
     ensure(verified.status.success(), || text(&verified))?;
     Ok(revision)
 }
 
 /// Gives up the history that the backup holds.
 pub(super) fn drop_hold(world: &mut World<'_>) -> Outcome {
-    let list = world.kvctl("backup list")?;
-    for backup in list["backups"].as_array().into_iter().flatten() {
-        world.kvctl(&format!("backup drop {}", backup["name"].as_str().unwrap_or_default()))?;
+    if world.kvctl("backup list")?["backups"].get(0).is_some() {
+        world.kvctl(&format!("backup drop {}", destination(world)))?;
         world.model.backup_may_have_gaps = true;
     }
     Ok(())
@@ -112,7 +114,7 @@ pub(super) fn drill(world: &mut World<'_>, _: &mut Script) -> Outcome {
 
     let (to, recipient) = (destination(world), world.recipient.as_deref().unwrap_or_default());
     let line = format!("--endpoints {socket} backup run {to} --once --encrypt-to {recipient}");
-    let output = kvctl(&programs.kvctl, &line);
+    let output = eventually("the destination", || unless_unreachable(world.bare_kvctl()(&line)))?;
     Ok(ensure(output.status.code() == Some(4), || {
         format!("the drill was not refused: {}", text(&output))
     })?)
@@ -130,6 +132,9 @@ pub(super) fn restore(world: &mut World<'_>, _: &mut Script) -> Outcome {
         world.model[host].id = None;
         world[host].enrollment = Enrollment::Founder;
         world[host].images.clear();
+        // A restore refuses clocks that disagree.
+        world[host].set_clock(0);
+        world.model[host].clock_offset_hours = 0;
     }
     let (founders, first) = (world.founders.clone(), world.founders[0]);
     founders.iter().try_for_each(|host| world.start(*host))?;
@@ -139,11 +144,15 @@ pub(super) fn restore(world: &mut World<'_>, _: &mut Script) -> Outcome {
     restore_through(world, &world[first].admin_socket())?;
     world.load.ledger.lock().restore(revision);
     if world.equipment.adjustable_clocks {
-        // The term continues from a clock that may have been set back.
+        // An import may have continued the term from a clock that was ahead.
         world.load.history.lock().forgive_terms();
     }
-    world.model.backup_may_have_gaps = true;
     Ok(())
+}
+
+/// Fails if a command is worth repeating, because the proxy has cut a request that it does not retry.
+fn unless_unreachable(output: Output) -> Result<Output, String> {
+    if output.status.code() == Some(7) { Err(text(&output)) } else { Ok(output) }
 }
 
 /// Restores the backup into an empty cluster, and returns the ledger's keys.
@@ -155,11 +164,7 @@ fn restore_through(world: &World<'_>, socket: &str) -> Outcome<Vec<KeyValue>> {
     })?;
     let line =
         format!("--endpoints {socket} backup restore {} {}", destination(world), identity(world));
-    let output = kvctl(&world.environment.programs(false).kvctl, &line);
+    let output = eventually("the destination", || unless_unreachable(world.bare_kvctl()(&line)))?;
     ensure(output.status.success(), || format!("the restore has failed: {}", text(&output)))?;
     Ok(block_on(root.range(prefix(PREFIX)).stream().try_collect()).map_err(|it| it.to_string())?)
-}
-
-fn kvctl(program: &Path, line: &str) -> std::process::Output {
-    process::run(program, &line.split_whitespace().collect::<Vec<_>>())
 }

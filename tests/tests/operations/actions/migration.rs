@@ -69,7 +69,9 @@ pub(super) fn round_trip(world: &mut World<'_>, script: &mut Script) -> Outcome 
     world.kill(victim);
     world.start(victim)?;
     let cluster_id = eventually("the import", || world[victim].status())?.cluster_id;
+    (world.has_backup, world.samples) = (false, Vec::new());
     let model = &mut world.model;
+    model.migrations += 1;
     model.former_cluster_ids.extend(model.cluster_id.replace(cluster_id));
     voters.iter().try_for_each(|host| checks::wait_for_voter(world, *host, 0))
 }

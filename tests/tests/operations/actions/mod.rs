@@ -3,7 +3,7 @@
 //! To add one, write a function and list it in [`ACTIONS`]. The function first states its preconditions with `only_if`
 //! and makes its choices with [`Script::pick`], and only then changes the world and the model. The checks run after it.
 
-mod backups;
+pub(crate) mod backups;
 mod boot;
 mod damage;
 mod faults;
@@ -70,7 +70,8 @@ pub(crate) const ACTIONS: &[Action] = &[
     optional("lose-value", 2, damage::all_copies),
     optional("damage-table", 4, damage::table),
     optional("damage-log", 4, damage::log),
-    optional("back-up", 6, backups::back_up),
+    basic("back-up", 8, backups::back_up),
+    optional(BACK_UP_TO_BUCKET, 4, backups::back_up),
     optional("revert", 2, backups::revert),
     optional("drill", 2, backups::drill),
     optional("restore", 2, backups::restore),
@@ -81,6 +82,9 @@ pub(crate) const ACTIONS: &[Action] = &[
 pub(crate) const FILL_DISK: &str = "fill-disk";
 /// The name of the action that needs libfaketime.
 pub(crate) const SET_CLOCK: &str = "set-clock";
+
+/// The name of the action with which all backups of a run go to a bucket.
+pub(crate) const BACK_UP_TO_BUCKET: &str = "back-up-to-bucket";
 
 /// The first step of every script.
 pub(crate) const CONFIGURE: Action = basic("configure", 0, configure);

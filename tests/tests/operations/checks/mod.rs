@@ -1,5 +1,6 @@
 //! The comparison of the cluster with the model, after every step.
 
+pub(crate) mod backup;
 pub(crate) mod lasting;
 mod reports;
 

@@ -71,7 +71,7 @@ fn check_doctor(model: &Model, code: Option<i32>, findings: &str) -> Result<(), 
     let is_true = |line: &str| {
         has_problem
             || line.contains("the disk is slow")
-            || model.backup_may_have_gaps && line.contains("the backup")
+            || model.backup_may_have_gaps && line.contains("was given up for lack of room")
     };
     ensure(problems().all(is_true), || "it reports a problem that does not exist".to_owned())?;
     let expected = if has_problem || problems().count() > 0 { PROBLEM } else { 0 };

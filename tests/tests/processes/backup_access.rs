@@ -1,0 +1,132 @@
+//! The permissions of a backup, and those who must stay locked out.
+
+use tests::{
+    cluster::{Cluster, node},
+    keys, programs,
+};
+
+use crate::{
+    backup::{assert_contains, protected, shell, wipe},
+    continuous_backup::{ONCE, report},
+};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_role_backup_reads_everything_and_changes_nothing() {
+    let cluster = protected().await;
+    shell(
+        &cluster,
+        "admin user revoke backup reader; admin user grant backup backup; echo backup-key > secret",
+        0,
+    );
+    let run = |command: &str, code| {
+        shell(
+            &cluster,
+            &format!("kvctl --yes --user backup --password-file secret {command}"),
+            code,
+        )
+    };
+    run("backup run dest --once", 0);
+    assert_contains(&shell(&cluster, "kvctl backup verify dest", 0), "includes 5 users");
+    assert_eq!(report(&cluster, "admin backup list", 0)["backups"][0]["holding"], true);
+    for denied in
+        ["put a 1", "user grant backup root", "compact 2", "lease grant 60s", "auth disable"]
+    {
+        assert_contains(&run(denied, 4), "backup may not");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_added_role_of_that_name_gains_nothing() {
+    let mut cluster = Cluster::new(programs!(), 1).await;
+    cluster.set_extra_arguments(&["--first-level", "5"]);
+    cluster.start_all();
+    cluster.wait_for_agreement().await;
+    shell(
+        &cluster,
+        "echo x > secret; admin user add ci < secret; admin user add root < secret; admin user grant root root",
+        0,
+    );
+    shell(&cluster, "admin user grant ci backup", 4);
+    let script = "admin upgrade finish; admin role add backup; admin role allow backup read ''; admin user grant ci backup
+        admin auth enable; kvctl --user ci --password-file secret snapshot save all.zst";
+    assert_contains(&shell(&cluster, script, 0), "will not include users and roles");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_keeps_later_revocations_and_lists_what_it_brings_back() {
+    let mut cluster = protected().await;
+    let script = format!(
+        "{ONCE}; admin put mode damaged; admin tls revoke --all-of alice; admin user remove certificate
+        echo new | admin user passwd ci; admin user revoke ci builds; {ONCE}; admin put mode later; {ONCE}"
+    );
+    shell(&cluster, &script, 0);
+    for options in ["", "--skip-users"] {
+        wipe(&mut cluster, &[]).await;
+        let said = shell(
+            &cluster,
+            &format!("admin backup restore dest --to 2 {options}; admin role list"),
+            0,
+        );
+        for part in [
+            "revoked:user:",
+            "the removed user certificate",
+            "an earlier password of ci",
+            "the role builds of ci",
+        ] {
+            assert_contains(&said, part);
+        }
+    }
+    cluster.stop(node(1));
+    let (server, data) = (cluster.programs().node.display(), cluster.directory(node(1)).display());
+    let said = shell(&cluster, &format!("{server} migrate back --data-dir {data}"), 0);
+    assert_contains(&said, "etcd will accept the revoked certificates of alice again");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn logout_ends_a_copy_of_the_token() {
+    let cluster = protected().await;
+    let script = r#"export XDG_CONFIG_HOME=$PWD/own; echo "alice's" | kvctl login alice; cp -a own copy
+        XDG_CONFIG_HOME=$PWD/copy kvctl get build/1 > /dev/null; kvctl logout; kvctl logout"#;
+    assert_eq!(shell(&cluster, script, 0), "logged in as alice\n");
+    assert_contains(
+        &shell(&cluster, "XDG_CONFIG_HOME=$PWD/copy kvctl get build/1", 4),
+        "the login has ended",
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn verify_checks_what_its_identities_can_read() {
+    let cluster = Cluster::started(programs!(), 1).await;
+    let [old, new, _other] =
+        ["old", "new", "other"].map(|it| keys::generate(&cluster.root().join(it)));
+    shell(
+        &cluster,
+        &format!("{ONCE} --encrypt-to {old}; kvctl put a 1; {ONCE} --encrypt-to {new}"),
+        0,
+    );
+    let verify = |identities| format!("kvctl backup verify dest --no-gaps --identity {identities}");
+    assert_eq!(report(&cluster, &verify("new"), 0)["undecrypted"], 3);
+    assert_eq!(report(&cluster, &verify("new --identity old"), 0)["undecrypted"], 0);
+    assert_contains(&shell(&cluster, &verify("other"), 2), "encrypted to another key");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn defrag_names_the_copies_that_it_cannot_erase() {
+    let cluster = Cluster::started(programs!(), 1).await;
+    let data = cluster.directory(node(1)).display();
+    shell(
+        &cluster,
+        &format!("cd {data}; mkdir -p member/wal; touch member/wal/0.wal etcd-before-import.db"),
+        0,
+    );
+    let said = shell(&cluster, "kvctl defrag", 6);
+    assert_contains(&said, "/etcd-before-import.db, ");
+    assert_contains(&said, "/member/wal/0.wal");
+    // The manifest names the first and the last key of each table.
+    let script = format!(
+        "rm {data}/member/wal/0.wal {data}/etcd-before-import.db
+        kvctl put secret-name 1; kvctl defrag; kvctl del secret-name; kvctl compact $(kvctl put a 1); kvctl defrag
+        ! grep -r secret-name {data}"
+    );
+    shell(&cluster, &script, 0);
+}
