@@ -4,7 +4,6 @@
 //! * `tls` encrypts and authenticates it.
 //! * [`RequestMemory`] bounds the memory of requests that are being read.
 //! * [`gather`] coalesces small writes.
-//! * [`InlineTask`] lets another thread write a small message without waking the runtime.
 //!
 //! This crate is internal, and its API may change in any release. `raft-rpc` re-exports the stable items.
 
@@ -15,7 +14,6 @@ mod connector;
 mod in_process;
 #[cfg(feature = "http")]
 mod incoming_body;
-mod inline_task;
 mod port;
 mod request_memory;
 #[cfg(feature = "tls-minimal")]
@@ -28,7 +26,6 @@ pub use connector::{
 pub use in_process::{InProcessConnector, InProcessListener};
 #[cfg(feature = "http")]
 pub use incoming_body::{IncomingBody, UnreadBody, is_grpc};
-pub use inline_task::InlineTask;
 pub use port::Port;
 pub use request_memory::{MemoryGrant, RequestMemory, Reservation};
 pub use write_coalescing::{Gathered, Turns, gather};

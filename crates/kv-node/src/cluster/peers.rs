@@ -14,10 +14,10 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use futures::future::BoxFuture;
-use kv_net::{Connector, InlineTask};
+use kv_net::Connector;
 use kv_replica::{InForce, PeerProgram, peer_addresses};
-use raft_core::{LogIndex, Membership, NodeId, peer::Packet};
-use raft_rpc::{Dropped, Link, LinkOptions, LinkOwner, LinkStatus, Refusal, nodes::packet_bytes};
+use raft_core::{LogIndex, Membership, NodeId};
+use raft_rpc::{Link, LinkOptions, LinkOwner, LinkStatus, Refusal};
 use tokio::runtime::Handle;
 
 use crate::{
@@ -32,8 +32,6 @@ use crate::{
 
 /// The maximum number of non-members that are dialled because they have connected to this node.
 const NON_MEMBERS_MAX: usize = 8;
-/// The largest batch that is written inline. Above it, waking a network thread delays consensus less.
-const INLINE_BYTES_MAX: usize = 16 << 10;
 
 /// A snapshot of this node's view of the cluster.
 #[derive(Clone, Debug)]
@@ -57,7 +55,6 @@ pub(crate) struct Peer {
     pub(crate) advertised: Vec<String>,
     /// Carries Raft messages.
     pub(crate) link: Link,
-    link_task: InlineTask,
     /// Carries client writes while the peer is the leader.
     pub(crate) forwarder: Forwarder,
     /// Carries diagnostic requests.
@@ -71,14 +68,6 @@ impl Peer {
         let working = link.connected.then_some(link.address);
         let others = self.addresses.iter().filter(|it| Some(*it) != working.as_ref());
         working.iter().chain(others).cloned().collect()
-    }
-
-    /// Sends Raft messages without blocking. If they are small and the link is idle, the calling thread writes them itself.
-    pub(crate) fn send(&self, batch: Vec<Packet>) -> Result<(), Dropped> {
-        if batch.iter().map(packet_bytes).sum::<usize>() > INLINE_BYTES_MAX {
-            return self.link.send_packets(batch);
-        }
-        self.link_task.poll_after(|| self.link.send_packets(batch))
     }
 }
 
@@ -294,15 +283,13 @@ impl PeerKeeper {
         let (handle, connector) = (Arc::clone(&self.handle), Arc::clone(&self.connector));
         let (forwarder, forward_task) = ForwardTask::new(handle, id, connector, self.frame_bytes);
         let dialer = Arc::new(Dialer::new(Arc::clone(&self.connector)));
-        let (link_task, spawned) = InlineTask::new(self.runtime.clone(), link_task.run());
         let introducer = Introducer {
             cluster: Arc::clone(&self.handle),
             connector: Arc::clone(&self.connector),
         };
         let introductions = introducer.follow_link(id, link.watch());
         let (is_incoming, advertised) = (false, Vec::new());
-        let peer =
-            Peer { id, addresses, is_incoming, advertised, link, link_task, forwarder, dialer };
-        (peer, [Box::pin(spawned), Box::pin(forward_task.run()), Box::pin(introductions)])
+        let peer = Peer { id, addresses, is_incoming, advertised, link, forwarder, dialer };
+        (peer, [Box::pin(link_task.run()), Box::pin(forward_task.run()), Box::pin(introductions)])
     }
 }

@@ -513,7 +513,7 @@ impl ConsensusDriver {
         }
         for (peer, batch) in peers.iter().zip(&mut self.outgoing) {
             let messages = batch.len() as u64;
-            if messages > 0 && peer.send(std::mem::take(batch)).is_err() {
+            if messages > 0 && peer.link.send_packets(std::mem::take(batch)).is_err() {
                 *self.telemetry.metrics.send_failures.lock().entry(peer.id).or_default() +=
                     messages;
                 self.consensus.handle(now, ConsensusInput::PeerUnreachable(peer.id));
