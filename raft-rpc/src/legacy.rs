@@ -24,14 +24,12 @@ impl<S: Replication> Peer for Adapter<S> {
 
 impl<S: Leader> Forward for Adapter<S> {
     async fn forward(self, context: Context, batch: Vec<ForwardedCommand>) -> Vec<Answer> {
-        let timeouts = || batch.iter().map(|it| legacy::unpack_timeout(it.timeout_ms));
-        let timeout_ms = timeouts().map(|it| it.0).max().unwrap_or(0);
-        let may_defer = timeouts().all(|it| it.1);
+        let timeout_ms = batch.iter().map(|it| legacy::timeout(it.timeout_ms)).max().unwrap_or(0);
         let flags = Vec::from_iter(batch.iter().map(|it| it.return_previous));
         let write =
             |ForwardedCommand { command, return_previous, .. }| Write { command, return_previous };
         let batch = batch.into_iter().map(write).collect();
-        let outcomes = self.0.write(context, batch, timeout_ms, may_defer).await;
+        let outcomes = self.0.write(context, batch, timeout_ms).await;
         outcomes.into_iter().zip(flags).map(|it| legacy::forwarded_answer(it.0, it.1)).collect()
     }
 
@@ -50,7 +48,7 @@ pub(crate) fn deliver(batch: Vec<Packet>) -> PeerRequest {
     PeerRequest::Deliver { batch: batch.into_iter().map(Envelope::from).collect() }
 }
 
-/// Converts the writes of a call. `timeout_ms` is already [packed](legacy::pack_timeout).
+/// Converts the writes of a call.
 pub(crate) fn commands(
     batch: Vec<Write>,
     timeout_ms: u32,

@@ -137,14 +137,13 @@ impl AnyLeader {
         context: Context,
         batch: Vec<Write>,
         timeout_ms: u32,
-        may_defer: bool,
         reports_revision: fn(&[u8]) -> bool,
     ) -> Result<Vec<Outcome>, RpcError> {
         match &self.0 {
-            Client::Typed(client) => client.write(context, batch, timeout_ms, may_defer).await,
-            Client::Released { client, version } => {
-                let timeout = legacy::pack_timeout(timeout_ms, may_defer, *version);
-                let batch = adapters::commands(batch, timeout, reports_revision);
+            Client::Typed(client) => client.write(context, batch, timeout_ms).await,
+            Client::Released { client, .. } => {
+                let batch =
+                    adapters::commands(batch, legacy::timeout(timeout_ms), reports_revision);
                 let answers = client.forward(context, batch).await?;
                 Ok(answers.into_iter().map(legacy::outcome).collect())
             }

@@ -29,7 +29,7 @@ pub trait Forward {
 /// A client's write, encoded by the node that received it, with its remaining timeout.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ForwardedCommand {
-    /// Remaining time in milliseconds. In protocol version 10, the highest bit lets the leader defer its response.
+    /// Remaining time in milliseconds. In protocol version 10, the highest bit lets a leader of release 0.5.0 defer its response.
     pub timeout_ms: u32,
     /// The command, in the state machine's encoding.
     pub command: Bytes,

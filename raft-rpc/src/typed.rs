@@ -16,9 +16,8 @@ pub trait Replication {
 /// The requests that a follower forwards (handshake purpose `Forward`). They are never forwarded again.
 #[tarpc::service]
 pub trait Leader {
-    /// Proposes commands, and responds once all are applied. With `may_defer`, the follower expects to apply them before
-    /// the response arrives, so a small, successful one is not urgent.
-    async fn write(batch: Vec<Write>, timeout_ms: u32, may_defer: bool) -> Vec<Outcome>;
+    /// Proposes commands, and responds once all are applied.
+    async fn write(batch: Vec<Write>, timeout_ms: u32) -> Vec<Outcome>;
     /// Executes an administrative request, and responds on completion.
     async fn administer(request: AdminRequest, timeout_ms: u32) -> Outcome;
 }

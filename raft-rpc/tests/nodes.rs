@@ -76,7 +76,7 @@ fn messages_match_golden_bytes() {
         add(&mut found, ReplicationRequest::Deliver { batch: vec![packet], is_probe: true });
     }
     add(&mut found, ReplicationResponse::Deliver(()));
-    add(&mut found, LeaderRequest::Write { batch: vec![write(1)], timeout_ms: 9, may_defer: true });
+    add(&mut found, LeaderRequest::Write { batch: vec![write(1)], timeout_ms: 9 });
     add(&mut found, LeaderRequest::Administer { request: AdminRequest::Leases, timeout_ms: 9 });
     add(&mut found, LeaderResponse::Administer(Err(Fault::NoLeader { node: 2 })));
     outcomes().into_iter().for_each(|it| add(&mut found, LeaderResponse::Write(vec![it])));
@@ -92,14 +92,8 @@ fn messages_match_golden_bytes() {
 struct Service(mpsc::Sender<Vec<Packet>>);
 
 impl Leader for Service {
-    async fn write(
-        self,
-        _: Context,
-        batch: Vec<Write>,
-        timeout: u32,
-        defers: bool,
-    ) -> Vec<Outcome> {
-        assert_eq!((timeout, defers), (900, true));
+    async fn write(self, _: Context, batch: Vec<Write>, timeout: u32) -> Vec<Outcome> {
+        assert_eq!(timeout, 900);
         let number = |it: &Write| std::str::from_utf8(&it.command).unwrap().parse::<usize>();
         batch.iter().map(|it| outcomes().remove(number(it).unwrap())).collect()
     }
@@ -143,7 +137,7 @@ async fn outcomes_arrive_intact_in_both_versions() {
         tokio::spawn(leader.dispatch);
         let context = context_for(Duration::from_secs(5));
         let batch = (0..outcomes().len()).map(write).collect();
-        let found = leader.client.write(context, batch, 900, true, |command| command == b"0").await;
+        let found = leader.client.write(context, batch, 900, |command| command == b"0").await;
         assert_eq!(found.unwrap(), outcomes(), "version {version}");
         let found = leader.client.administer(context, AdminRequest::Leases, 900).await;
         assert_eq!(found.unwrap(), outcomes().remove(3), "version {version}");

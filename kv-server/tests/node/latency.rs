@@ -88,7 +88,7 @@ async fn write_until_blamed(kv: &Client, cause: &str, other: &str) {
     }
 }
 
-/// The leader defers its responses to a follower that is faster than they are, and must still send them.
+/// A follower usually responds before the leader does, but must not depend on its own disk for that.
 #[test]
 fn follower_whose_disk_stalls_falls_back_on_the_leader() {
     let (disk, network) = (Arc::new(GatedDisk::default()), Arc::new(Network::default()));

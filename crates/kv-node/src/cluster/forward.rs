@@ -16,9 +16,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
+use futures::{StreamExt as _, stream::FuturesUnordered};
 use kv_net::Connector;
-use kv_replica::pipeline::Deferral;
 use kv_state::{Footprint, command::reports_revision};
 use kv_types::{AdminRequest, CLIENT_FRAME_BYTES, Fault, Outcome, first_release};
 use raft_core::NodeId;
@@ -36,7 +35,7 @@ const LOG_TARGET: &str = "kv_server::server::forward";
 /// The number of calls that may be queued for one peer. Further ones are rejected as overloaded.
 const QUEUE_CALLS: usize = 1_024;
 /// The maximum number of calls in flight to one peer.
-pub(crate) const IN_FLIGHT_MAX: usize = 64;
+const IN_FLIGHT_MAX: usize = 64;
 /// A write is rejected if those ahead of it have waited for the link for this long, and for one part in so many of its
 /// timeout. The rest is needed for a queue that has grown since, for the leader's queue, and for the commit.
 const SHED_DELAY_MIN: Duration = Duration::from_millis(250);
@@ -209,30 +208,20 @@ impl Lane {
         let begun = link.borrow_and_update().clone();
         let breaks_at = begun.changes + if begun.connected { 1 } else { 2 };
         let mut in_flight = FuturesUnordered::new();
-        let (mut calls, mut deferral) = (Vec::new(), Deferral::default());
+        let mut calls = Vec::new();
         loop {
             shed(jobs, backlog, self.cluster.local.node());
             // A batch is answered as a whole, so cheap writes must not share one with those that the leader measures first.
             let mut measured = jobs.extract_if(.., |job| job.request.is_measured()).collect();
             for jobs in [&mut *jobs, &mut measured] {
                 while let Some(batch) = next_batch(jobs, self.batch_bytes_max) {
-                    // Deferred calls must leave room for others.
-                    let may_defer = in_flight.len() < IN_FLIGHT_MAX / 2;
-                    let timeout = deferrable_timeout(&batch).filter(|_| may_defer);
-                    let is_deferred = timeout.is_some_and(|timeout| deferral.defers(timeout));
                     let cluster = Arc::clone(&self.cluster);
-                    let call =
-                        forward_batch(cluster, self.peer, client.clone(), batch, is_deferred);
-                    in_flight.push(
-                        call.map(move |was_needed| timeout.map(|_| (is_deferred, was_needed))),
-                    );
+                    in_flight.push(forward_batch(cluster, self.peer, client.clone(), batch));
                 }
             }
             tokio::select! {
                 biased;
-                Some(race) = in_flight.next(), if !in_flight.is_empty() => {
-                    race.inspect(|&(was_deferred, was_needed)| deferral.record(was_deferred, was_needed));
-                }
+                Some(()) = in_flight.next(), if !in_flight.is_empty() => {}
                 _ended = &mut dispatch => break,
                 _broken = link.wait_for(|link| link.changes >= breaks_at) => break,
                 () = replaced(&self.cluster, self.peer), if !in_flight.is_empty() => break,
@@ -292,24 +281,13 @@ fn next_batch(jobs: &mut Vec<ForwardJob>, bytes_max: usize) -> Option<Vec<Forwar
     (count > 0).then(|| jobs.drain(..count).collect())
 }
 
-/// Returns the shortest timeout of a batch, if it is small and this node can respond to all of it.
-fn deferrable_timeout(jobs: &[ForwardJob]) -> Option<Duration> {
-    let length = |job: &ForwardJob| match &job.request {
-        Forwarded::Write { command, .. } if job.slot.is_listed() => Some(command.len()),
-        Forwarded::Write { .. } | Forwarded::Admin(_) => None,
-    };
-    jobs.iter().map(length).sum::<Option<usize>>().filter(|bytes| *bytes <= Deferral::BYTES_MAX)?;
-    Some(jobs.iter().map(|job| job.deadline).min()?.saturating_duration_since(Instant::now()))
-}
-
-/// Makes one call. Returns whether any caller still needed its result.
+/// Makes one call.
 async fn forward_batch(
     cluster: Arc<ClusterHandle>,
     peer: NodeId,
     client: AnyLeader,
     jobs: Vec<ForwardJob>,
-    is_deferred: bool,
-) -> bool {
+) {
     let now = Instant::now();
     let millis = |left: Duration| u32::try_from(left.as_millis()).unwrap_or(u32::MAX).max(1);
     let mut longest = Duration::ZERO;
@@ -336,27 +314,26 @@ async fn forward_batch(
         }
     }
     if batch.is_empty() {
-        return true;
+        return;
     }
     cluster.telemetry.metrics.forwarded.add(batch.len() as u64);
     let (context, timeout_ms) = (context_for(longest + GRACE), millis(longest));
-    let answer = client.write(context, batch, timeout_ms, is_deferred, reports_revision).await;
-    fill(&cluster, peer, slots, answer)
+    let answer = client.write(context, batch, timeout_ms, reports_revision).await;
+    fill(&cluster, peer, slots, answer);
 }
 
-/// Delivers the result of a call. Returns whether any caller still needed it.
+/// Delivers the result of a call.
 fn fill(
     cluster: &ClusterHandle,
     peer: NodeId,
     slots: Vec<Reply>,
     answer: Result<Vec<Outcome>, RpcError>,
-) -> bool {
+) {
     let node = cluster.local.node();
     let unknown = |reason: String| Fault::OutcomeUnknown { node, reason };
     let error = match answer {
         Ok(answers) if answers.len() == slots.len() => {
-            let delivered = slots.into_iter().zip(answers).map(|(slot, answer)| slot.fill(answer));
-            return delivered.filter(|is_delivered| *is_delivered).count() > 0;
+            return slots.into_iter().zip(answers).for_each(|(slot, answer)| slot.fill(answer));
         }
         Ok(answers) => {
             unknown(format!("node {peer} gave {} answers to {} writes", answers.len(), slots.len()))
@@ -377,7 +354,6 @@ fn fill(
     for slot in slots {
         slot.fill(Err(error.clone()));
     }
-    true
 }
 
 /// Returns the error for a request that needs protocol version `since`, which `leader` does not support.

@@ -44,14 +44,11 @@ pub(crate) struct Reply {
 }
 
 impl Reply {
-    /// Delivers the response, unless the local apply was faster. Returns whether it was delivered.
-    pub(crate) fn fill(self, answer: Outcome) -> bool {
-        self.slot.take().map(|slot| slot.fill(answer)).is_some()
-    }
-
-    /// Returns whether the local apply can respond to the write.
-    pub(crate) const fn is_listed(&self) -> bool {
-        self.listing.is_some()
+    /// Delivers the response, unless the local apply was faster.
+    pub(crate) fn fill(self, answer: Outcome) {
+        if let Some(slot) = self.slot.take() {
+            slot.fill(answer);
+        }
     }
 }
 

@@ -18,7 +18,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kv_replica::pipeline::Deferral;
 use kv_state::{response_size::memory_bytes, withheld::withhold};
 use kv_types::{Consistency, Fault, Outcome, Response, Success};
 use parking_lot::Mutex;
@@ -60,8 +59,6 @@ struct BatchState {
     answers: Vec<Option<Outcome>>,
     missing: usize,
     waker: Option<Waker>,
-    /// Whether completion wakes the caller only for an [urgent](is_urgent) response.
-    is_quiet: bool,
     /// One for each request, or none if the responses stay within the node.
     bills: Vec<Bill>,
 }
@@ -91,7 +88,7 @@ impl Batch {
 
     fn with_bills(node: u64, size: usize, bills: Vec<Bill>) -> Arc<Self> {
         let answers = std::iter::repeat_with(|| None).take(size).collect();
-        let state = BatchState { answers, missing: size, waker: None, is_quiet: false, bills };
+        let state = BatchState { answers, missing: size, waker: None, bills };
         let (stages, reader_wait, reader_time) = Default::default();
         let (begun, state) = (Instant::now(), Mutex::new(state));
         Arc::new(Self { node, begun, stages, reader_wait, reader_time, state })
@@ -132,18 +129,6 @@ impl Batch {
 
     /// Waits until all slots are filled or `deadline` passes. Unfilled slots yield `None`.
     pub async fn wait_until(&self, deadline: Instant) -> Vec<Option<Outcome>> {
-        // After a timeout, the responses that have arrived are still returned.
-        self.is_filled_by(deadline).await;
-        std::mem::take(&mut self.state.lock().answers)
-    }
-
-    /// Waits until all slots are filled or `deadline` passes, but unless a response is urgent, checks only at each `next_tick`.
-    pub(crate) async fn wait_quietly(&self, deadline: Instant, next_tick: impl Fn() -> Instant) {
-        self.state.lock().is_quiet = true;
-        while Instant::now() < deadline && !self.is_filled_by(next_tick().min(deadline)).await {}
-    }
-
-    async fn is_filled_by(&self, deadline: Instant) -> bool {
         let filled = poll_fn(|cx| {
             let mut state = self.state.lock();
             if state.missing == 0 {
@@ -155,7 +140,9 @@ impl Batch {
             }
             Poll::Pending
         });
-        tokio::time::timeout_at(deadline.into(), filled).await.is_ok()
+        // After a timeout, the responses that have arrived are still returned.
+        _ = tokio::time::timeout_at(deadline.into(), filled).await;
+        std::mem::take(&mut self.state.lock().answers)
     }
 
     /// Takes the memory of the responses, in the order of the requests.
@@ -192,18 +179,12 @@ impl Batch {
         }
         state.missing = state.missing.saturating_sub(1);
         if state.missing == 0
-            && (!state.is_quiet || state.answers.iter().flatten().any(is_urgent))
             && let Some(waker) = state.waker.take()
         {
             drop(state);
             waker.wake();
         }
     }
-}
-
-/// Returns whether a response is missing, or holds too much memory to wait.
-fn is_urgent(answer: &Outcome) -> bool {
-    response_of(answer).is_none_or(|response| memory_bytes(response) > Deferral::BYTES_MAX)
 }
 
 /// Returns the response in `outcome`, unless it is a failure or withheld.
@@ -459,11 +440,6 @@ impl Waiter {
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
-
-    use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
-    use kv_types::KeyValue;
-
     use super::*;
 
     fn block_on<F: Future>(future: F) -> F::Output {
@@ -493,40 +469,6 @@ mod tests {
         assert_eq!(answers[0], Some(written(0)));
         assert!(matches!(answers[1], Some(Err(Fault::OutcomeUnknown { node: 3, .. }))));
         assert_eq!(answers[2], Some(written(2)));
-    }
-
-    #[tokio::test]
-    async fn quiet_caller_is_woken_only_by_an_error_or_a_large_response() {
-        let (key, value) = ("k".into(), vec![0; Deferral::BYTES_MAX].into());
-        let item =
-            KeyValue { key, value, create_revision: 1, mod_revision: 1, version: 1, lease: 0 };
-        let large = Ok(Response::Written { revision: 2, previous: Some(item) }.into());
-        let never = Instant::now() + Duration::from_secs(3_600);
-        for (answer, wakes) in [(written(1), false), (Err(overloaded(3)), true), (large, true)] {
-            let batch = Batch::new(3, 2);
-            // It polls only a future that has been woken.
-            let mut caller = FuturesUnordered::from_iter([batch.wait_quietly(never, || never)]);
-            assert_eq!(caller.next().now_or_never(), None);
-            batch.slot(0).fill(answer);
-            batch.slot(1).fill(written(2));
-            assert_eq!(caller.next().now_or_never().is_some(), wakes);
-        }
-    }
-
-    #[tokio::test]
-    async fn quiet_caller_checks_at_each_tick() {
-        let (batch, ticks) = (Batch::new(3, 1), Cell::new(0));
-        let next_tick = || {
-            if ticks.replace(ticks.get() + 1) == 2 {
-                batch.slot(0).fill(written(1));
-            }
-            Instant::now()
-        };
-        batch.wait_quietly(Instant::now() + Duration::from_secs(3_600), next_tick).await;
-        assert_eq!(batch.wait_until(Instant::now()).await, [Some(written(1))]);
-        // Without a response, it returns at the deadline.
-        let (deadline, never) = (Instant::now() + Deferral::TICK, Duration::from_secs(3_600));
-        Batch::new(3, 1).wait_quietly(deadline, || deadline + never).await;
     }
 
     #[test]

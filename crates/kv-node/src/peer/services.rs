@@ -9,7 +9,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kv_replica::pipeline::Deferral;
 use kv_state::{limits::TRANSACTION_BYTES_MAX, response_size::total_bytes, withheld::withhold};
 use kv_telemetry::Telemetry;
 use kv_types::{AdminRequest, Fault, Outcome, Success, TYPED_VERSION};
@@ -24,7 +23,6 @@ use crate::{
         inbox::{Class, Load},
         local::LocalNode,
     },
-    cluster::forward::IN_FLIGHT_MAX,
     dispatch::dispatcher::{Dispatcher, Job},
     handle::{ConsensusHandle, pending::Batch, work::Work},
     monitor::{Monitor, inspection},
@@ -124,7 +122,6 @@ impl ForwardService {
         &self,
         jobs: impl ExactSizeIterator<Item = Job>,
         timeout_ms: u32,
-        is_deferred: bool,
     ) -> Vec<Outcome> {
         let (id, deadline) =
             (self.local.id, Instant::now() + Duration::from_millis(timeout_ms.into()));
@@ -132,11 +129,6 @@ impl ForwardService {
         let payer = Payer { account, percent: 100, shares_frame: true, prepaid: 0 };
         let batch = Batch::charged(id.get(), iter::repeat_n(payer, jobs.len()));
         let batch = self.dispatcher.dispatch_to(batch, jobs, deadline, Some(id));
-        // With a lower limit, deferred calls could cause others to be rejected.
-        if is_deferred && self.local.limits.requests_per_connection >= IN_FLIGHT_MAX {
-            let uptime = || Duration::from_micros(self.local.clock.now().0);
-            batch.wait_quietly(deadline, || Instant::now() + Deferral::until_tick(uptime())).await;
-        }
         let (results, mut total) = (batch.wait_until(deadline).await, 0);
         let responses = results.into_iter().zip(batch.take_bills()).map(|(result, bill)| {
             let success = result.unwrap_or_else(|| self.unknown())?;
@@ -162,15 +154,9 @@ impl ForwardService {
 }
 
 impl Leader for ForwardService {
-    async fn write(
-        self,
-        _: Context,
-        batch: Vec<Write>,
-        timeout_ms: u32,
-        may_defer: bool,
-    ) -> Vec<Outcome> {
+    async fn write(self, _: Context, batch: Vec<Write>, timeout_ms: u32) -> Vec<Outcome> {
         let job = |Write { command, return_previous }| Job::Write { command, return_previous };
-        self.dispatch(batch.into_iter().map(job), timeout_ms, may_defer).await
+        self.dispatch(batch.into_iter().map(job), timeout_ms).await
     }
 
     async fn administer(self, _: Context, request: AdminRequest, timeout_ms: u32) -> Outcome {
@@ -178,6 +164,6 @@ impl Leader for ForwardService {
             return Ok(response.into());
         }
         let jobs = [Job::Admin(request)].into_iter();
-        self.dispatch(jobs, timeout_ms, false).await.pop().unwrap_or_else(|| self.unknown())
+        self.dispatch(jobs, timeout_ms).await.pop().unwrap_or_else(|| self.unknown())
     }
 }

@@ -2,7 +2,6 @@
 //!
 //! Time is an argument and nothing here waits, so a node and the simulation run the same code.
 
-mod deferral;
 mod freshness;
 mod held_writes;
 mod retry;
@@ -10,7 +9,6 @@ mod session_pool;
 mod throttle;
 mod wait_list;
 
-pub use deferral::Deferral;
 pub use freshness::Freshness;
 pub use held_writes::HeldWrites;
 pub use retry::{Attempt, Decision, RequestKind, Retries};

@@ -4,8 +4,6 @@ use crate::{
     Nested, Outcome, Response, Success, TransactionResult, WireError, Withheld, WriteKind,
 };
 
-const DEFERS_SINCE: u16 = 10;
-const DEFERRED: u32 = 1 << 31;
 const WITHHELD: &str = "the response waits for memory: ";
 const KINDS: [(WriteKind, &str); 5] = [
     (WriteKind::Written, "written"),
@@ -15,16 +13,11 @@ const KINDS: [(WriteKind, &str); 5] = [
     (WriteKind::Transacted { wrote: false }, "evaluated"),
 ];
 
-/// Returns the timeout field of a command that is forwarded with protocol `version`.
+/// Converts the timeout of a forwarded command, in either direction. With its highest bit, a follower of release 0.5.0
+/// lets the leader defer the response. This release neither sets nor uses it.
 #[must_use]
-pub fn pack_timeout(timeout_ms: u32, may_defer: bool, version: u16) -> u32 {
-    timeout_ms.min(!DEFERRED) | if may_defer && version >= DEFERS_SINCE { DEFERRED } else { 0 }
-}
-
-/// Reverses [`pack_timeout`].
-#[must_use]
-pub const fn unpack_timeout(field: u32) -> (u32, bool) {
-    (field & !DEFERRED, field & DEFERRED != 0)
+pub const fn timeout(timeout_ms: u32) -> u32 {
+    timeout_ms & (u32::MAX >> 1)
 }
 
 /// Converts an outcome for a client, or for a caller of the released API.

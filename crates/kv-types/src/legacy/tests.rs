@@ -71,10 +71,7 @@ fn retry_as_another_operation_is_a_lost_response() {
 
 #[test]
 fn borrowed_bits_are_those_of_release_0_5_0() {
-    assert_eq!(pack_timeout(5, true, 10), 0x8000_0005);
-    assert_eq!(unpack_timeout(0x8000_0005), (5, true));
-    assert_eq!(unpack_timeout(pack_timeout(u32::MAX, false, 10)), (0x7fff_ffff, false));
-    assert_eq!(pack_timeout(5, true, 9), 5, "an older leader would wait for weeks");
+    assert_eq!([5, 0x8000_0005, u32::MAX].map(timeout), [5, 5, 0x7fff_ffff]);
     assert_eq!((probe_id(3), is_probe(3), is_probe(probe_id(3))), (1 << 63 | 3, false, true));
 }
 
