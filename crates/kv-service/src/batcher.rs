@@ -6,16 +6,12 @@ use std::sync::Arc;
 
 use kv_types::{Consistency, Fault, OrderedOperation, Request, WriteOperation, WriteRequest};
 use parking_lot::Mutex;
-use tokio::{sync::oneshot, task::yield_now};
+use tokio::sync::oneshot;
 
 use super::{Op, Service, admit::Pending, call::Call, responses::Settled};
 
 /// A transaction with more operations is dispatched alone.
 const OPERATIONS_MAX: usize = 16;
-/// A batch of this size does not wait for more requests.
-const LARGE_ENOUGH: usize = 32;
-/// With fewer requests in flight, polling the sockets for more costs more time than it saves.
-const BUSY: u64 = 8;
 
 /// The items that have arrived since the last batch, with the channels for their results.
 #[derive(Debug)]
@@ -102,14 +98,7 @@ impl Service {
     }
 
     async fn flush(self: Arc<Self>, lane: Lane) {
-        let queue = &self.batcher.lanes[lane as usize];
-        // Other connections may have more requests.
-        if self.telemetry.metrics.requests.in_flight.get() >= BUSY
-            && queue.0.lock().len() < LARGE_ENOUGH
-        {
-            yield_now().await;
-        }
-        let batch = queue.take();
+        let batch = self.batcher.lanes[lane as usize].take();
         let (mut call, mut senders) =
             (Call::new(&self, batch.len()), Vec::with_capacity(batch.len()));
         for (pending, sender) in batch {
