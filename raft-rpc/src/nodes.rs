@@ -98,7 +98,7 @@ pub struct AnyLeader(Client);
 #[derive(Clone, Debug)]
 enum Client {
     Typed(LeaderClient),
-    Released { client: ForwardClient, version: u16 },
+    Released(ForwardClient),
 }
 
 /// Connects to the peer port of node `expected` at `address` to forward requests. The backlog stays empty before protocol
@@ -119,7 +119,7 @@ pub async fn connect_leader(
         connect_paced(connector, address, &ours, Some(expected), options, Some(&backlog)).await?;
     let (client, dispatch) = if version < TYPED_VERSION {
         let new = ForwardClient::new(config(options), client_transport(io, version, limit));
-        (Client::Released { client: new.client, version }, Box::pin(new.dispatch) as _)
+        (Client::Released(new.client), Box::pin(new.dispatch) as _)
     } else {
         let new = LeaderClient::new(config(options), client_transport(io, version, limit));
         (Client::Typed(new.client), Box::pin(new.dispatch) as _)
@@ -141,7 +141,7 @@ impl AnyLeader {
     ) -> Result<Vec<Outcome>, RpcError> {
         match &self.0 {
             Client::Typed(client) => client.write(context, batch, timeout_ms).await,
-            Client::Released { client, .. } => {
+            Client::Released(client) => {
                 let batch =
                     adapters::commands(batch, legacy::timeout(timeout_ms), reports_revision);
                 let answers = client.forward(context, batch).await?;
@@ -162,7 +162,7 @@ impl AnyLeader {
     ) -> Result<Outcome, RpcError> {
         match &self.0 {
             Client::Typed(client) => client.administer(context, request, timeout_ms).await,
-            Client::Released { client, .. } => {
+            Client::Released(client) => {
                 client.administer(context, timeout_ms, request).await.map(legacy::outcome)
             }
         }
