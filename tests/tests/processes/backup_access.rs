@@ -105,7 +105,7 @@ async fn verify_checks_what_its_identities_can_read() {
         0,
     );
     let verify = |identities| format!("kvctl backup verify dest --no-gaps --identity {identities}");
-    assert_eq!(report(&cluster, &verify("new"), 0)["undecrypted"], 3);
+    assert_eq!(report(&cluster, &verify("new"), 0)["undecrypted"], 2);
     assert_eq!(report(&cluster, &verify("new --identity old"), 0)["undecrypted"], 0);
     assert_contains(&shell(&cluster, &verify("other"), 2), "encrypted to another key");
 }

@@ -107,7 +107,7 @@ async fn an_unreadable_or_oversized_file_is_named() {
     );
     let newest = files(&cluster, "snapshots").pop().unwrap();
     std::fs::remove_file(&newest).unwrap();
-    // Even root cannot open this.
+    // Even root can neither open nor stat this, as with a damaged inode.
     std::os::unix::fs::symlink(&newest, &newest).unwrap();
     assert_contains(&assert_restores(&cluster, 3), "looking for an older snapshot");
     std::fs::remove_file(&newest).unwrap();

@@ -235,6 +235,17 @@ impl Destination {
         after: Option<&str>,
         parse: impl Fn(&str) -> Option<T>,
     ) -> Result<Vec<(T, u64)>, BackupError> {
+        if self.is_directory {
+            let (path, name) = (self.name.join(folder), self.name_of(folder));
+            let entries =
+                blocking(move || list_directory(&path).map_err(|it| BackupError::io(name, it)))
+                    .await?;
+            let found = entries.into_iter().filter_map(|(name, bytes)| {
+                let file = format!("{folder}/{name}");
+                Some((parse(&file).filter(|_| after.is_none_or(|after| *file > *after))?, bytes))
+            });
+            return Ok(found.collect());
+        }
         let mut files = match after {
             Some(after) => {
                 self.clients.general.list_with_offset(Some(&folder.into()), &after.into())
@@ -433,4 +444,25 @@ fn create_durably(path: &Path) -> io::Result<()> {
     }
     fs::create_dir_all(path)?;
     File::open(parent)?.sync_all()
+}
+
+/// Returns the names and sizes of the files in `path`. Unlike `LocalFileSystem`, it includes one whose inode is unreadable, so
+/// that reading this file fails, rather than the whole listing.
+fn list_directory(path: &Path) -> io::Result<Vec<(String, u64)>> {
+    let entries = match fs::read_dir(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    let mut files = Vec::new();
+    for entry in entries {
+        let entry = entry?;
+        let bytes = match fs::metadata(entry.path()) {
+            Ok(found) if found.is_dir() => continue,
+            Ok(found) => found.len(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            Err(_) => 0,
+        };
+        files.extend(entry.file_name().into_string().map(|name| (name, bytes)));
+    }
+    Ok(files)
 }
