@@ -424,7 +424,8 @@ pub struct AccessReport {
 }
 
 impl AccessReport {
-    /// Returns all roles, including the built-in ones that no added role replaces.
+    /// Returns all roles, including the built-in ones that no added role replaces. [`BACKUP`] is included only if
+    /// a user has it, since a cluster below level 6 has no such role.
     #[doc(hidden)]
     #[must_use]
     pub fn all_roles(&self) -> Vec<(&str, Vec<Permission>)> {
@@ -442,8 +443,10 @@ impl AccessReport {
             (ROOT, everything),
         ];
         let own = || self.roles.iter().filter(|role| role.name != ROOT);
-        let built_in =
-            built_in.into_iter().filter(|(name, _)| own().all(|role| role.name != *name));
+        let has_backup = self.users.iter().any(|user| user.roles.iter().any(|it| it == BACKUP));
+        let built_in = built_in.into_iter().filter(|(name, _)| {
+            (*name != BACKUP || has_backup) && own().all(|role| role.name != *name)
+        });
         own().map(|role| (role.name.as_str(), role.permissions.clone())).chain(built_in).collect()
     }
 }

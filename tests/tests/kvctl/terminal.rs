@@ -84,7 +84,7 @@ async fn upgrade_finish_needs_confirmation() {
     let _permit = crate::CLUSTER_SLOTS.acquire().await.unwrap();
     let cluster = TestCluster::start_at_level(1, 1).await.unwrap();
     let kv = cluster.client();
-    for (answer, code, level) in [("\n", 1, 1), ("y\n", 0, 5)] {
+    for (answer, code, level) in [("\n", 1, 1), ("y\n", 0, 6)] {
         let (stderr, ended) = run_with_answer(&cluster, &["upgrade", "finish"], answer).await;
         let question =
             "raise the cluster to level 6? Then releases before 0.6.0 can no longer be used.";
