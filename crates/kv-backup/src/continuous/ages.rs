@@ -30,6 +30,14 @@ impl Ages {
         now_ms.saturating_sub(id.time_ms).min(elapsed_ms)
     }
 
+    /// Like [`Self::of`], but only the cluster time counts for a snapshot that is dated in the future.
+    pub(super) fn for_scheduling(&self, id: SnapshotId, now_ms: u64) -> u64 {
+        match self.by_segment.get(&id.segment) {
+            Some(elapsed_ms) if id.time_ms > now_ms => *elapsed_ms,
+            Some(_) | None => self.of(id, now_ms),
+        }
+    }
+
     /// Starts to count for a new snapshot.
     pub(super) fn start(&mut self, id: SnapshotId) {
         self.by_segment.insert(id.segment, 0);
@@ -81,6 +89,7 @@ mod tests {
         }
         assert_eq!([old, new].map(|id| ages.of(id, u64::MAX)), [3_500, 500]);
         assert_eq!(ages.of(new, 5_200), 200);
+        assert_eq!((ages.of(new, 4_000), ages.for_scheduling(new, 4_000)), (0, 500));
         ages.advance(None);
         assert_eq!(ages.of(new, 9_000), 4_000);
     }

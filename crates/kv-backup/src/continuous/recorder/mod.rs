@@ -187,7 +187,7 @@ impl<'a> Recorder<'a> {
                 Some(_) => self.clocks.earlier_ms(),
                 None => self.clocks.latest_ms(),
             };
-            self.ages.of(id, now_ms) >= millis(self.options.snapshot_every)
+            self.ages.for_scheduling(id, now_ms) >= millis(self.options.snapshot_every)
                 // It was dated by a clock that has been corrected since.
                 || id.time_ms.saturating_sub(self.snapshot_time_ms()) > SKEW_MAX_MS
                 || self.is_misdated
