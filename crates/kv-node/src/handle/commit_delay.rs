@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv_replica::{Admission, Consensus};
+use kv_replica::Consensus;
 use kv_types::Fault;
 
 use super::work::Replica;
@@ -23,8 +23,8 @@ impl CommitDelay {
     pub(crate) fn of<W>(consensus: &Consensus<W>, stall: Duration) -> Self {
         let age = consensus.uncommitted_age();
         let lacks_space = matches!(
-            consensus.admission(),
-            Admission::Full(Fault::DiskFull { node, .. }) if node != consensus.status().node_id.get()
+            consensus.full_error(),
+            Some(Fault::DiskFull { node, .. }) if node != consensus.status().node_id.get()
         );
         Self {
             age,

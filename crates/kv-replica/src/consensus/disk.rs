@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use kv_state::{adds_data, command::STAMP_BYTES};
-use kv_types::Fault;
+use kv_types::{Fault, WireError};
 use raft_core::{
     Body, Entry, Input, Micros, NodeId, RoleKind, codec,
     peer::{Message, Packet},
@@ -30,7 +30,7 @@ pub enum Admission {
     /// Writes in flight fill the links to the followers, or may exhaust the quota, which is known only once they are applied.
     BookedUp,
     /// Writes are rejected with this error.
-    Full(Fault),
+    Full(WireError),
 }
 
 /// The disk state of this node and of its followers.
@@ -149,40 +149,53 @@ impl<W> Consensus<W> {
 
     /// Returns whether writes that add data are admitted. A non-leader admits them, since the core redirects them.
     pub fn admission(&self) -> Admission {
-        // `self.role` lags until the next flush, and a node that was just elected already takes proposals.
-        if self.role.role != RoleKind::Leader && self.raft.status().role != RoleKind::Leader {
-            return Admission::Open;
+        match self.full_error() {
+            Some(error) => Admission::Full(error.into()),
+            None if self.is_booked_up() => Admission::BookedUp,
+            None => Admission::Open,
         }
+    }
+
+    /// Returns the cause of [`Admission::Full`].
+    #[doc(hidden)]
+    pub fn full_error(&self) -> Option<Fault> {
+        // The next leader may have space.
+        self.lack_of_space()
+            .filter(|_| self.takes_proposals() && self.raft.status().transferring_to.is_none())
+    }
+
+    fn is_booked_up(&self) -> bool {
+        self.takes_proposals()
+            && (self.disk.quota.may_be_exhausted() || self.is_congested())
+            && self.lack_of_space().is_none()
+    }
+
+    fn takes_proposals(&self) -> bool {
+        // `self.role` lags until the next flush, and a node that was just elected already takes them.
+        self.role.role == RoleKind::Leader || self.raft.status().role == RoleKind::Leader
+    }
+
+    fn lack_of_space(&self) -> Option<Fault> {
         let own = self
             .disk
             .space
             .or(self.disk.imposed_limit)
             .map(|space| DiskReport::new(self.node_id, space));
-        let error = match (own.or_else(|| self.full_peer_in_quorum()), self.disk.quota.exceeded()) {
-            (Some(DiskReport { node, free, needed }), _) => {
-                Fault::DiskFull { node: node.get(), free, needed }
+        match own.or_else(|| self.full_peer_in_quorum()) {
+            Some(DiskReport { node, free, needed }) => {
+                Some(Fault::DiskFull { node: node.get(), free, needed })
             }
-            (None, Some(_usage)) => Fault::QuotaExceeded { node: self.node_id.get() },
-            (None, None) if self.disk.quota.may_be_exhausted() || self.is_congested() => {
-                return Admission::BookedUp;
-            }
-            (None, None) => return Admission::Open,
-        };
-        // The next leader may have space.
-        if self.raft.status().transferring_to.is_some() {
-            Admission::Open
-        } else {
-            Admission::Full(error)
+            None => self
+                .disk
+                .quota
+                .exceeded()
+                .map(|_usage| Fault::QuotaExceeded { node: self.node_id.get() }),
         }
     }
 
     /// Returns the error for `command` if there is no space for it.
     pub(super) fn space_error_for(&self, command: &Bytes) -> Option<Fault> {
-        let error = match self.admission() {
-            Admission::Open => return None,
-            Admission::BookedUp => self.overloaded(),
-            Admission::Full(error) => error,
-        };
+        let error = self.full_error().or_else(|| self.is_booked_up().then(|| self.overloaded()))?;
         let is_exhausted = self.disk.space.is_some_and(|space| !space.has_minimum());
         (is_exhausted || adds_data(command)).then_some(error)
     }

@@ -7,7 +7,7 @@ use kv_state::{adds_data, command};
 use raft_core::{Input, Micros, RoleKind, Status, Ticket};
 
 use super::{
-    Admission, Consensus,
+    Consensus,
     linger::{Linger, Load},
     pending::Pending,
 };
@@ -119,7 +119,7 @@ impl<W> Consensus<W> {
     /// A node that does not lead, or is transferring leadership, queues them regardless, for the core to redirect. It may
     /// have become the leader since, or given up the transfer.
     fn reject_queued_if_full(&mut self) {
-        if let Admission::Full(error) = self.admission() {
+        if let Some(error) = self.full_error() {
             let rejected =
                 self.proposals.queued.extract_if(.., |proposal| adds_data(&proposal.command));
             self.rejected.extend(rejected.map(|proposal| (proposal.waiter, error.clone())));
