@@ -121,6 +121,7 @@ pub(crate) fn force_new_cluster(world: &mut World<'_>, survivor: Host) -> Outcom
     Host::all().for_each(|host| world.kill(host));
     let survived = world.model[survivor].revision;
     world.load.ledger.lock().forgive_after(survived);
+    world.backup_follows = false;
     world.samples.iter_mut().for_each(|it| it.may_be_lost |= it.revision > survived);
     // As below feature level 6, or after a second recovery.
     world.model.backup_may_have_gaps = true;

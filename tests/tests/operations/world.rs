@@ -48,8 +48,8 @@ pub(crate) struct World<'a> {
     pub(crate) root: &'a Path,
     /// The public key of the backup, once there is one.
     pub(crate) recipient: Option<String>,
-    /// Whether the current destination has a backup, and states that the cluster has had since.
-    pub(crate) has_backup: bool,
+    /// Whether the backup has a snapshot of the current incarnation. Its period begins only there.
+    pub(crate) backup_follows: bool,
     pub(crate) samples: Vec<Sample>,
     /// The environment of `kvctl`.
     variables: String,
@@ -74,7 +74,7 @@ impl<'a> World<'a> {
         let world = Self {
             model,
             recipient: None,
-            has_backup: false,
+            backup_follows: false,
             samples: Vec::new(),
             variables: if equipment.bucket {
                 environment.minio().unreliable_proxy()

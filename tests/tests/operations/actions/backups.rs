@@ -46,7 +46,7 @@ pub(crate) fn catch_up(world: &mut World<'_>) -> Outcome<u64> {
     let written = world.write()?;
     let revision = world.kvctl(&run)?["revision"].as_u64().unwrap_or_default();
     ensure(revision >= written, || format!("the backup ends at {revision}, before {written}"))?;
-    world.has_backup = true;
+    world.backup_follows = true;
     let gaps = if world.model.backup_may_have_gaps { "" } else { "--no-gaps" };
     let verify = format!("backup verify {to} {gaps} {}", identity(world));
     let verified = eventually("the destination", || unless_unreachable(world.try_kvctl(&verify)))?;
@@ -143,6 +143,7 @@ pub(super) fn restore(world: &mut World<'_>, _: &mut Script) -> Outcome {
     founders.iter().try_for_each(|host| checks::wait_for_voter(world, *host, 0))?;
     restore_through(world, &world[first].admin_socket())?;
     world.load.ledger.lock().restore(revision);
+    world.backup_follows = false;
     if world.equipment.adjustable_clocks {
         // An import may have continued the term from a clock that was ahead.
         world.load.history.lock().forgive_terms();

@@ -69,7 +69,7 @@ pub(super) fn round_trip(world: &mut World<'_>, script: &mut Script) -> Outcome 
     world.kill(victim);
     world.start(victim)?;
     let cluster_id = eventually("the import", || world[victim].status())?.cluster_id;
-    (world.has_backup, world.samples) = (false, Vec::new());
+    (world.backup_follows, world.samples) = (false, Vec::new());
     let model = &mut world.model;
     model.migrations += 1;
     model.former_cluster_ids.extend(model.cluster_id.replace(cluster_id));

@@ -27,7 +27,7 @@ pub(crate) struct Sample {
 
 /// Records the current state, if the backup has begun and the cluster responds.
 pub(crate) fn sample(world: &mut World<'_>) {
-    if !world.has_backup || !world.model.is_available() {
+    if !world.backup_follows || !world.model.is_available() {
         return;
     }
     let client = world.client(&world.model.hosts(State::is_healthy));
@@ -47,7 +47,7 @@ pub(crate) fn sample(world: &mut World<'_>) {
 
 /// Brings the backup up to date. Each recorded state must then be restorable as it was, or lie in a gap that `verify` reports.
 pub(crate) fn check(world: &mut World<'_>) -> Outcome {
-    if !world.has_backup {
+    if !world.backup_follows {
         catch_up(world)?;
     }
     sample(world);
