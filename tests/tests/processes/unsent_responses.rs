@@ -122,7 +122,9 @@ async fn burst_of_large_responses_is_served_or_rejected_without_effect() {
     let mut cluster = start(3).await;
     let leader = cluster.wait_for_agreement().await.node;
     let follower = cluster.others(leader)[0];
-    let (kv, value) = (cluster.client().await, Bytes::from(vec![b'v'; MIB]));
+    // Gigabytes of writes can stall a shared disk for longer than the default timeout.
+    let kv = Client::builder().endpoints([cluster.endpoint(leader)]).timeout(WAIT_LIMIT);
+    let (kv, value) = (kv.connect().await.unwrap(), Bytes::from(vec![b'v'; MIB]));
     let keys = Vec::from_iter((0..KEYS).map(|number| Bytes::from(format!("{number:03}"))));
     for (id, loads) in [
         (leader, &[Load::Get, Load::FailedSwap, Load::Delete][..]),
