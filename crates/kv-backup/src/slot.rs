@@ -30,6 +30,14 @@ impl Slot {
         Self { kv: kv.clone(), name: slot_name(destination), mode }
     }
 
+    /// Returns whether `name` is that of this slot, or of the same directory on another machine.
+    pub(crate) fn has_path_of(&self, name: &str) -> bool {
+        fn path(name: &str) -> Option<&str> {
+            name.split_once(':').map(|it| it.1).filter(|it| !it.starts_with("//"))
+        }
+        name == self.name || path(name).is_some_and(|it| Some(it) == path(&self.name))
+    }
+
     /// Sends a report under this slot's name. Returns `false` if the cluster refuses it.
     pub(crate) async fn report(&self, report: BackupReport) -> bool {
         let (name, failure) = (self.name.clone(), one_line(&report.failure));

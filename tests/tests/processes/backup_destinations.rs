@@ -80,6 +80,27 @@ async fn prune_keeps_the_period_and_a_running_writer_accepts_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
+async fn a_standby_on_another_machine_notices_the_missing_mount() {
+    let cluster = Cluster::started(programs!(), 1).await;
+    let on =
+        |host| format!(r#"PATH="$PATH" unshare --uts sh -c 'hostname {host}; exec "$0" "$@"'"#);
+    let mut standby = start(&cluster, &on("one"), "dest");
+    wait_for_log(&mut standby, "saved a snapshot");
+    let writer = start(&cluster, &on("two"), "dest --interval 1h");
+    shell(&cluster, "kvctl put a 1", 0);
+    wait_for_log(&mut standby, "standing by");
+    standby.freeze();
+    writer.terminate();
+    assert_eq!(writer.wait().code(), Some(0));
+    shell(&cluster, "mv dest disk; mkdir dest", 0);
+    standby.thaw();
+    wait_for_log(&mut standby, "dest is empty, but");
+    assert_eq!(standby.wait().code(), Some(4));
+    wait_for_log(&mut start(&cluster, &on("three"), "dest"), "if it should be two:/");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_full_destination_expires_its_files() {
     let cluster = Cluster::started(programs!(), 1).await;
     let script = format!(

@@ -33,7 +33,18 @@ pub async fn record(
     // So that a backup which never gets any further is noticed.
     slot.report(BackupReport::default()).await;
     let kv = kv.with_held_history();
-    Runner { kv, destination, options, slot, stopping, backoff, has_written: false }.run().await
+    Runner {
+        kv,
+        destination,
+        options,
+        slot,
+        stopping,
+        backoff,
+        has_written: false,
+        is_shared: false,
+    }
+    .run()
+    .await
 }
 
 /// Brings the backup up to date. Returns its newest revision, and the time until which that is current.
@@ -48,7 +59,7 @@ pub async fn record_once(
 ) -> Result<(u64, u64), BackupError> {
     let kv = &kv.with_held_history();
     let attempt = async || {
-        let mut recorder = Recorder::resume(kv, destination, options, slot).await?;
+        let mut recorder = Recorder::resume(kv, destination, options, slot, false).await?;
         match recorder.complete().await {
             Ok(()) => Ok(recorder.position()),
             Err(stop) => Err(recorder.make_room(stop).await),
@@ -80,6 +91,7 @@ struct Runner {
     stopping: watch::Receiver<bool>,
     backoff: Backoff,
     has_written: bool,
+    is_shared: bool,
 }
 
 impl Runner {
@@ -92,7 +104,10 @@ impl Runner {
             let stalled = match result {
                 Ok(()) => return Ok(()),
                 Err(Stop::Pruned) => continue,
-                Err(Stop::Superseded) => None,
+                Err(Stop::Superseded) => {
+                    self.is_shared = true;
+                    None
+                }
                 Err(Stop::Failed(failure)) if self.is_transient(&failure) => {
                     self.destination
                         .note(&format!("warning: the backup is stalled, retrying: {failure}"));
@@ -129,8 +144,14 @@ impl Runner {
 
     /// Records until a signal arrives.
     async fn record(&mut self) -> Result<(), Stop> {
-        let mut recorder =
-            Recorder::resume(&self.kv, &self.destination, &self.options, &self.slot).await?;
+        let mut recorder = Recorder::resume(
+            &self.kv,
+            &self.destination,
+            &self.options,
+            &self.slot,
+            self.is_shared,
+        )
+        .await?;
         let mut result = recorder.round().await;
         if result.is_ok() {
             self.has_written = true;

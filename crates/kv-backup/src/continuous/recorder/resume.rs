@@ -20,12 +20,14 @@ use crate::slot::Slot;
 use crate::snapshot::{SavedAccess, check_not_restoring};
 
 impl<'a> Recorder<'a> {
-    /// Finds the end of the backup, and checks that the cluster's history continues it.
+    /// Finds the end of the backup, and checks that the cluster's history continues it. A destination `is_shared` if another
+    /// process has been seen to write to it.
     pub(in crate::continuous) async fn resume(
         kv: &'a Client,
         destination: &'a Destination,
         options: &'a RecordOptions,
         slot: &'a Slot,
+        is_shared: bool,
     ) -> Result<Self, Stop> {
         // Before the catalog, so that another writer cannot make the destination seem to be behind.
         let mut backups = kv.backups().await.map_err(BackupError::Read)?;
@@ -36,9 +38,19 @@ impl<'a> Recorder<'a> {
         }
         .await
         .map_err(Stop::unless_transient)?;
-        let known = backups.iter().flat_map(|it| &it.list).find(|it| it.name == slot.name);
-        known
-            .map_or(Ok(()), |it| check_not_behind(destination, catalog.end(newest.as_ref()), it))?;
+        for known in backups.iter().flat_map(|it| &it.list).filter(|it| slot.has_path_of(&it.name))
+        {
+            // The record of a shared directory is named after the machine that wrote last.
+            if is_shared || known.name == slot.name {
+                check_not_behind(destination, catalog.end(newest.as_ref()), known)?;
+            } else if catalog.last == 0 && known.position > 0 {
+                destination.note(&format!(
+                    "warning: {} is empty, so a new backup begins; if it should be {}, stop, and mount that disk",
+                    destination.name(),
+                    known.name
+                ));
+            }
+        }
         if newest.is_none() && catalog.last > 0 {
             return Err(refusal(destination, "has no intact segment, so it cannot be continued"));
         }
