@@ -108,6 +108,8 @@ async fn verify_checks_what_its_identities_can_read() {
     assert_eq!(report(&cluster, &verify("new"), 0)["undecrypted"], 2);
     assert_eq!(report(&cluster, &verify("new --identity old"), 0)["undecrypted"], 0);
     assert_contains(&shell(&cluster, &verify("other"), 2), "encrypted to another key");
+    shell(&cluster, "kvctl backup prune dest --retain 0", 0);
+    assert_eq!(report(&cluster, &verify("new"), 0)["undecrypted"], 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

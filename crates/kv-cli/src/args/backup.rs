@@ -38,8 +38,8 @@ pub(crate) enum Backup {
         /// Directory, or `s3://BUCKET/PREFIX`.
         #[arg(value_name = "DEST")]
         destination: PathBuf,
-        /// The period to keep this time [default: the backup's own].
-        #[arg(long, value_name = "TIME", value_parser = duration)]
+        /// The period to keep this time, before the backup's end; 0 keeps only the newest snapshot [default: the backup's own].
+        #[arg(long, value_name = "TIME", value_parser = duration_or_zero)]
         retain: Option<Duration>,
     },
     /// List the backups that the cluster has on record, with the history that they hold, and show its incarnation.
@@ -113,4 +113,8 @@ pub(crate) struct BackupRestore {
     pub(crate) save: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) options: RestoreOptions,
+}
+
+fn duration_or_zero(text: &str) -> Result<Duration, String> {
+    if text == "0" { Ok(Duration::ZERO) } else { duration(text) }
 }

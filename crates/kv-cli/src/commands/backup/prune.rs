@@ -20,7 +20,7 @@ pub(super) async fn prune(
     let mut output = Output::new(global.output)?;
     let expired = continuous::prune(&Destination::open(name, terminal())?, retain).await?;
     narrate(&match expired {
-        0 => "nothing has expired; a shorter --retain may free space".to_owned(),
+        0 => "nothing has expired; a shorter --retain may free space, and 0 keeps only the newest snapshot".to_owned(),
         count => {
             format!("deleted {}, and the changes that followed", counted(count as u64, "snapshot"))
         }
