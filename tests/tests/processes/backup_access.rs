@@ -92,6 +92,7 @@ async fn logout_ends_a_copy_of_the_token() {
         &shell(&cluster, "XDG_CONFIG_HOME=$PWD/copy kvctl get build/1", 4),
         "the login has ended",
     );
+    assert_eq!(shell(&cluster, "XDG_CONFIG_HOME=$PWD/copy kvctl logout", 0), "");
 }
 
 #[tokio::test(flavor = "multi_thread")]

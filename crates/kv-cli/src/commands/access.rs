@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStringExt as _;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
-use kv_client_core::{Access, Credentials, only, prefix};
+use kv_client_core::{Access, Credentials, ErrorKind, only, prefix};
 use kv_jsonl::Object;
 use kv_types::{AccessReport, KeyRange, Permission, ROOT, Secret, UserReport, show_name};
 use ring::rand::{SecureRandom as _, SystemRandom};
@@ -55,7 +55,10 @@ pub(crate) async fn log_out(global: &Global) -> Result<(), Failure> {
         let kv = builder.connect_lazily().map_err(Failure::Write)?;
         kv.access().end_token(id).await.map_err(Failure::Write)
     };
-    if let Some(report) = ended.await.err().and_then(|failure| failure.report()) {
+    // A token that is denied has ended already.
+    let is_valid =
+        |it: &Failure| !matches!(it, Failure::Write(error) if error.kind() == ErrorKind::Denied);
+    if let Some(report) = ended.await.err().filter(is_valid).and_then(|it| it.report()) {
         narrate(&format!(
             "warning: the login is discarded, but could not be ended: {}\n\
              hint: unless it has expired, a copy of it works until `kvctl user sign-out NAME`",

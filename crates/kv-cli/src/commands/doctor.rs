@@ -172,9 +172,9 @@ fn examine_health(status: &ClusterStatus) -> Option<Finding> {
         Health::Damaged => impaired(
             "keep all nodes running, so that they can repair each other; their alarms say what is left to do",
         ),
-        Health::Restoring => {
-            impaired("wait for it, or run `kvctl snapshot restore` or `kvctl import` again")
-        }
+        Health::Restoring => impaired(
+            "wait for it, or run `kvctl backup restore`, `kvctl snapshot restore` or `kvctl import` again",
+        ),
         Health::Full => impaired(
             "free space with `kvctl del` and `kvctl compact REVISION`, or enlarge the quota or the disk",
         ),

@@ -224,7 +224,7 @@ impl Recorder<'_> {
         if !std::mem::replace(&mut self.is_refused, is_refused) && is_refused {
             self.destination.note(
                 "warning: the cluster holds no history for this backup, because it belongs to another user or there are too \
-                 many: see `kvctl backup list` and `kvctl backup drop`",
+                 many: see `kvctl backup list`, and have an administrator run `kvctl backup drop`",
             );
         }
     }
