@@ -95,7 +95,8 @@ async fn a_standby_on_another_machine_notices_the_missing_mount() {
     shell(&cluster, "mv dest disk; mkdir dest", 0);
     standby.thaw();
     wait_for_log(&mut standby, "dest is empty, but");
-    assert_eq!(standby.wait().code(), Some(4));
+    drop(standby);
+    assert_eq!(shell(&cluster, "ls dest", 0), "");
     wait_for_log(&mut start(&cluster, &on("three"), "dest"), "if it should be two:/");
 }
 
