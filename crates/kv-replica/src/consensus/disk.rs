@@ -66,12 +66,16 @@ impl Disk {
 }
 
 impl<W> Consensus<W> {
-    /// Records a measurement. A leader whose disk fills up transfers leadership at once.
+    /// Records a measurement. A leader whose disk fills up transfers leadership at once, unless the quorum needs it.
     pub(super) fn on_space(&mut self, now: Micros, space: Space) {
         self.disk.is_short = space.is_short;
         let was_full = self.disk.space.is_some();
         self.disk.space = space.is_full.then_some(space);
-        if space.is_full && !was_full && self.role.role == RoleKind::Leader {
+        if space.is_full
+            && !was_full
+            && self.role.role == RoleKind::Leader
+            && self.successor_with_space().is_some()
+        {
             let ticket = self.ticket();
             self.step(now, Input::TransferLeader { ticket, to: None });
         }
