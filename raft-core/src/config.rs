@@ -33,7 +33,7 @@ pub struct Config {
     pub persist_stall: Duration,
     /// The maximum time for which a new commit index waits to be piggybacked on entries before it is sent in a separate
     /// message. This halves the messages for a caller that writes sequentially. Read confirmation rounds also carry the
-    /// commit index, so reads are not delayed. Default: 0.
+    /// commit index, so reads are not delayed. There is no delay while a voter lags. Default: 0.
     pub commit_delay: Duration,
     /// The maximum encoded size of the entries in one append message; one entry always fits. Default: 1 MiB.
     pub max_append_bytes: usize,

@@ -49,3 +49,17 @@ fn commit_index_is_piggybacked_or_sent_after_delay() {
     let last = known(&cluster, 1);
     assert_eq!((known(&cluster, 2), known(&cluster, 3)), (last, last), "sent after the delay");
 }
+
+/// If the leader then loses its disk's last writes, only that follower can tell that the entry must not be overwritten.
+#[test]
+fn commit_index_is_sent_at_once_while_a_voter_is_down() {
+    let config = Config { commit_delay: Duration::from_millis(2), ..Config::default() };
+    let mut cluster = Cluster::new(voters(3), &config, 3);
+    cluster.timeout(node_id(1));
+    cluster.settle();
+    cluster.crash(node_id(3), 0);
+    crate::membership::run(&mut cluster, 1_000);
+    propose(&mut cluster);
+    cluster.settle();
+    assert_eq!(cluster.status(node_id(2)).commit, cluster.status(node_id(1)).last.index);
+}

@@ -379,8 +379,7 @@ impl Leader {
             self.commit_notice_at = None;
             return;
         }
-        let notice_at =
-            self.commit_notice_at.unwrap_or(common.now.after(common.config.commit_delay));
+        let notice_at = self.commit_notice_due(common);
         let mut notice_waits = false;
         let round = self.reads.round_due();
         if heartbeat || round {
@@ -422,6 +421,20 @@ impl Leader {
         self.last_probe = sender.last_probe;
         self.announce_durable(common, out);
         self.commit_notice_at = notice_waits.then_some(notice_at);
+    }
+
+    /// Returns the time at which to send the commit index without entries.
+    ///
+    /// While a voter lags, the response to a write must not outrun the notice. If this node then returned as an image, it
+    /// could win that voter's vote, unless a follower reports the entry as committed.
+    fn commit_notice_due(&self, common: &Common) -> Micros {
+        let Common { now, config, commit, .. } = common;
+        let mut voters = self.peers.iter().filter(|peer| common.membership().is_voter(peer.id));
+        if voters.all(|peer| peer.keeps_up(*now, config, *commit)) {
+            self.commit_notice_at.unwrap_or(now.after(config.commit_delay))
+        } else {
+            *now
+        }
     }
 
     /// Completes all pending requests when the role ends.
