@@ -28,6 +28,7 @@ pub enum Admission {
     /// Writes are admitted.
     Open,
     /// Writes in flight fill the links to the followers, or may exhaust the quota, which is known only once they are applied.
+    /// Or the leader's disk is full, and it is about to transfer leadership.
     BookedUp,
     /// Writes are rejected with this error.
     Full(WireError),
@@ -66,44 +67,50 @@ impl Disk {
 }
 
 impl<W> Consensus<W> {
-    /// Records a measurement. A leader whose disk fills up transfers leadership at once, unless the quorum needs it.
+    /// Records a measurement. A leader whose disk fills up transfers leadership, unless the quorum needs it.
     pub(super) fn on_space(&mut self, now: Micros, space: Space) {
         self.disk.is_short = space.is_short;
-        let was_full = self.disk.space.is_some();
-        self.disk.space = space.is_full.then_some(space);
-        if space.is_full
-            && !was_full
-            && self.role.role == RoleKind::Leader
-            && self.successor_with_space().is_some()
-        {
-            let ticket = self.ticket();
-            self.step(now, Input::TransferLeader { ticket, to: None });
+        if space.is_full && self.disk.space.is_none() {
+            self.disk.transfer_at = Some(now);
         }
+        self.disk.space = space.is_full.then_some(space);
     }
 
-    /// Transfers leadership from a full disk to a voter with space. The first attempt may have failed, and a node may be
-    /// elected while it is full.
-    pub(super) fn retry_transfer(&mut self, now: Micros) {
+    /// Transfers leadership from a full disk to a voter with space. An attempt may fail, and a node may be elected while it
+    /// is full.
+    ///
+    /// The voters must first respond to a new message. If one has just died, the successor could not commit its first entry,
+    /// and would renew no lease.
+    pub(super) fn leave_full_disk(&mut self, now: Micros) {
         if self.disk.space.is_none() || self.role.role != RoleKind::Leader {
             self.disk.transfer_at = None;
             return;
         }
-        if now < *self.disk.transfer_at.get_or_insert(now.after(TRANSFER_INTERVAL)) {
+        let due = *self.disk.transfer_at.get_or_insert(now.after(TRANSFER_INTERVAL));
+        if now < due {
             return;
         }
-        self.disk.transfer_at = None;
-        if let Some(to) = self.successor_with_space() {
+        if let Some(to) = self.successor_with_space(due) {
+            self.disk.transfer_at = None;
             let ticket = self.ticket();
             self.step(now, Input::TransferLeader { ticket, to: Some(to) });
+        } else if due.after(TRANSFER_INTERVAL) <= now {
+            self.disk.transfer_at = Some(now);
         }
     }
 
-    /// Returns the most up-to-date voter with space, if such voters form a quorum. Otherwise no leader could write.
-    fn successor_with_space(&self) -> Option<NodeId> {
+    /// Returns whether this leader only waits for the responses that let it transfer leadership.
+    fn is_about_to_leave(&self) -> bool {
+        self.disk.transfer_at.is_some_and(|due| due <= self.now)
+            && self.successor_with_space(Micros(0)).is_some()
+    }
+
+    /// Returns the most up-to-date voter that has space, and has responded to a message sent at `since` or later, if such
+    /// voters form a quorum. Otherwise no leader could write.
+    fn successor_with_space(&self, since: Micros) -> Option<NodeId> {
         let mut able = self.raft.status().peers;
-        able.retain(|peer| {
-            peer.is_heard && self.membership.is_voter(peer.id) && self.report_of(peer.id).is_none()
-        });
+        able.retain(|peer| peer.is_heard && peer.answered_at >= since);
+        able.retain(|peer| self.membership.is_voter(peer.id) && self.report_of(peer.id).is_none());
         let has_quorum = self.membership.quorum_value(|id| Some(able.iter().any(|it| it.id == id)));
         able.iter().max_by_key(|peer| peer.matched).map(|peer| peer.id).filter(|_| has_quorum)
     }
@@ -164,14 +171,14 @@ impl<W> Consensus<W> {
     #[doc(hidden)]
     pub fn full_error(&self) -> Option<Fault> {
         // The next leader may have space.
-        self.lack_of_space()
-            .filter(|_| self.takes_proposals() && self.raft.status().transferring_to.is_none())
+        let stays = || self.raft.status().transferring_to.is_none() && !self.is_about_to_leave();
+        self.lack_of_space().filter(|_| self.takes_proposals() && stays())
     }
 
     fn is_booked_up(&self) -> bool {
+        let is_busy = || self.disk.quota.may_be_exhausted() || self.is_congested();
         self.takes_proposals()
-            && (self.disk.quota.may_be_exhausted() || self.is_congested())
-            && self.lack_of_space().is_none()
+            && (self.is_about_to_leave() || is_busy() && self.lack_of_space().is_none())
     }
 
     fn takes_proposals(&self) -> bool {

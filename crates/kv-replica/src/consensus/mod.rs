@@ -338,7 +338,7 @@ impl<W> Consensus<W> {
             } else {
                 self.restore_allowance
             });
-            self.retry_transfer(now);
+            self.leave_full_disk(now);
             self.continue_repair(now, out);
             self.continue_purge(now, out);
             self.raft.flush(now, &mut self.effects);

@@ -216,17 +216,20 @@ fn leader_rejects_writes_while_quorum_is_full() {
 /// A successor could not commit its first entry, and so could renew no lease.
 #[test]
 fn leader_with_full_disk_stays_while_the_quorum_needs_it() {
-    let mut cluster = Cluster::with(3, 4, tune);
-    let leader = cluster.await_leader();
-    written(cluster.write(leader, &put("a", "1")));
-    cluster.crash(leader % 3 + 1, CrashPolicy::LOSE_UNSYNCED);
-    cluster.run(3_000);
-    let term = cluster.status(leader).term;
-    set_free_space(&mut cluster, leader, 0);
-    cluster.run(5_000);
-    let status = cluster.status(leader);
-    assert!(status.space.is_some());
-    assert_eq!((status.role, status.term), (RoleKind::Leader, term));
+    for (offset, down_for) in [(0, 3_000), (0, 1), (1, 1)] {
+        let mut cluster = Cluster::with(3, 4, tune);
+        let leader = cluster.await_leader();
+        written(cluster.write(leader, &put("a", "1")));
+        cluster.run(200);
+        cluster.crash((leader + offset) % 3 + 1, CrashPolicy::LOSE_UNSYNCED);
+        cluster.run(down_for);
+        let term = cluster.status(leader).term;
+        set_free_space(&mut cluster, leader, 0);
+        cluster.run(5_000);
+        let status = cluster.status(leader);
+        assert!(status.space.is_some());
+        assert_eq!((status.role, status.term), (RoleKind::Leader, term), "{down_for} ms");
+    }
 }
 
 #[test]
