@@ -1,19 +1,52 @@
-//! The released services between nodes, as adapters of those in `typed.rs`. [`kv_types::legacy`] has their conventions.
+//! The released services, as adapters of those in `typed.rs`. [`kv_types::legacy`] has their conventions.
 
-use kv_types::{AdminRequest, Fault, NEWEST_VERSION, Response, Since as _, WireError, legacy};
+use kv_types::{
+    AdminRequest, Fault, Growing, LoggedIn, Login, NEWEST_VERSION, NodeDescription, NodeStatus,
+    Response, Since as _, TimedRequest, WireError, legacy,
+};
 use raft_core::{Envelope, peer::Packet};
 use tarpc::context::Context;
 
 use crate::{
-    Forward, ForwardRequest, ForwardResponse, ForwardedCommand, Peer, PeerRequest,
-    typed::{Leader, Replication, Write},
+    Forward, ForwardRequest, ForwardResponse, ForwardedCommand, Kv, Peer, PeerRequest,
+    typed::{Leader, Native, Replication, Write},
 };
 
 type Answer = Result<Response, WireError>;
 
-/// Serves a node that lacks protocol version 11.
+/// Serves a node or a client that lacks protocol version 11.
 #[derive(Clone)]
 pub(crate) struct Adapter<S>(pub(crate) S);
+
+impl<S: Native> Kv for Adapter<S> {
+    async fn execute(self, context: Context, batch: Vec<TimedRequest>) -> Vec<Answer> {
+        self.0.execute(context, batch).await.into_iter().map(|it| Ok(it?)).collect()
+    }
+
+    async fn status(self, context: Context) -> NodeStatus {
+        self.0.status(context).await
+    }
+
+    async fn ping(self, context: Context) {
+        self.0.ping(context).await;
+    }
+
+    async fn describe(self, context: Context) -> Growing<NodeDescription> {
+        self.0.describe(context).await
+    }
+
+    async fn login(
+        self,
+        context: Context,
+        login: Growing<Login>,
+    ) -> Result<Growing<LoggedIn>, WireError> {
+        Ok(self.0.login(context, login).await?)
+    }
+
+    async fn metrics(self, context: Context, open_metrics: bool) -> Result<String, WireError> {
+        Ok(self.0.metrics(context, open_metrics).await?)
+    }
+}
 
 impl<S: Replication> Peer for Adapter<S> {
     async fn deliver(self, context: Context, batch: Vec<Envelope>) {

@@ -50,6 +50,8 @@
 
 #![deny(clippy::indexing_slicing)]
 
+#[doc(hidden)]
+pub mod clients;
 mod codec;
 #[cfg(feature = "etcd")]
 pub mod etcd;

@@ -4,7 +4,7 @@
 use std::future::Future;
 
 use kv_net::{Connector, Io};
-use kv_types::{AdminRequest, Fault, Outcome, TYPED_VERSION, legacy};
+use kv_types::{AdminRequest, Fault, NodeQuery, NodeReply, Outcome, TYPED_VERSION, legacy};
 use raft_core::NodeId;
 use tarpc::{client::RpcError, context::Context};
 
@@ -18,7 +18,14 @@ use crate::{
     serve_with_delay,
     transport::{config, connect_paced},
 };
-pub use crate::{codec::pacing::SendBacklog, link::packet_bytes, typed::*};
+pub use crate::{
+    codec::pacing::SendBacklog,
+    link::packet_bytes,
+    typed::{
+        Leader, LeaderClient, LeaderRequest, LeaderResponse, Replication, ReplicationClient,
+        ReplicationRequest, ReplicationResponse, Write,
+    },
+};
 
 /// The limit on batches in flight from one peer. It is never reached, because delivery does not wait.
 const DELIVERIES_MAX: usize = 1_024;
@@ -81,10 +88,13 @@ pub async fn serve_leader(
         return serve(transport, service, in_flight_max, reject, stop).await;
     }
     let reject = |request: &_| {
-        let outcome = Err(overloaded.clone());
+        let fault = overloaded.clone();
         Some(match request {
-            LeaderRequest::Write { batch, .. } => LeaderResponse::Write(vec![outcome; batch.len()]),
-            LeaderRequest::Administer { .. } => LeaderResponse::Administer(outcome),
+            LeaderRequest::Write { batch, .. } => {
+                LeaderResponse::Write(vec![Err(fault); batch.len()])
+            }
+            LeaderRequest::Administer { .. } => LeaderResponse::Administer(Err(fault)),
+            LeaderRequest::Query { .. } => LeaderResponse::Query(Err(fault)),
         })
     };
     let transport = paced_server_transport(io, version, max_frame_bytes);
@@ -165,6 +175,21 @@ impl AnyLeader {
             Client::Released(client) => {
                 client.administer(context, timeout_ms, request).await.map(legacy::outcome)
             }
+        }
+    }
+
+    /// Calls [`Leader::query`]. Returns `None` if the node is too old for it.
+    ///
+    /// # Errors
+    /// The call has failed, rather than the query.
+    pub async fn query(
+        &self,
+        context: Context,
+        query: NodeQuery,
+    ) -> Result<Option<Outcome<NodeReply>>, RpcError> {
+        match &self.0 {
+            Client::Typed(client) => client.query(context, query).await.map(Some),
+            Client::Released(_) => Ok(None),
         }
     }
 }

@@ -1,10 +1,32 @@
-//! The services between nodes from protocol version 11, which carry the types that can grow. They take the place of
+//! The services from protocol version 11, which carry the types that can grow. They take the place of [`Kv`](crate::Kv),
 //! [`Peer`](crate::Peer) and [`Forward`](crate::Forward), on connections of the same purposes.
 
 use bytes::Bytes;
-use kv_types::{AdminRequest, Outcome, Since, TYPED_VERSION};
+use kv_types::{
+    AdminRequest, Growing, LoggedIn, Login, ManageRequest, ManageResponse, NodeDescription,
+    NodeQuery, NodeReply, NodeStatus, Outcome, Response, Since, TYPED_VERSION, TimedRequest,
+};
 use raft_core::peer::Packet;
 use serde::{Deserialize, Serialize};
+
+/// The requests of clients (handshake purpose `Client`).
+#[tarpc::service]
+pub trait Native {
+    /// Like [`Kv::execute`](crate::Kv::execute). It stays the first call, by which the codec recognizes a batch.
+    async fn execute(batch: Vec<TimedRequest>) -> Vec<Outcome<Response>>;
+    /// Returns the node's view of itself and the cluster.
+    async fn status() -> NodeStatus;
+    /// Returns immediately.
+    async fn ping();
+    /// Returns details that [`NodeStatus`] cannot hold.
+    async fn describe() -> Growing<NodeDescription>;
+    /// Authenticates all later requests on this connection.
+    async fn login(login: Growing<Login>) -> Outcome<Growing<LoggedIn>>;
+    /// Returns the node's metrics.
+    async fn metrics(open_metrics: bool) -> Outcome<String>;
+    /// Executes an operator's request.
+    async fn manage(request: ManageRequest, timeout_ms: u32) -> Outcome<ManageResponse>;
+}
 
 /// Consensus messages (handshake purpose `Raft`).
 #[tarpc::service]
@@ -20,6 +42,8 @@ pub trait Leader {
     async fn write(batch: Vec<Write>, timeout_ms: u32) -> Vec<Outcome>;
     /// Executes an administrative request, and responds on completion.
     async fn administer(request: AdminRequest, timeout_ms: u32) -> Outcome;
+    /// Asks about this node itself, which need not be the leader.
+    async fn query(query: NodeQuery) -> Outcome<NodeReply>;
 }
 
 /// A client's write, encoded by the node that received it.
@@ -40,4 +64,5 @@ macro_rules! since_typed_version {
         }
     )*};
 }
+since_typed_version!(NativeRequest, NativeResponse);
 since_typed_version!(ReplicationRequest, ReplicationResponse, LeaderRequest, LeaderResponse);

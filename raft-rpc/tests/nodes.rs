@@ -6,12 +6,20 @@ use std::{fmt::Write as _, future::pending, path::Path, time::Duration};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use kv_types::{ChangeRefusal, Fault, LoginRefusal, Outcome, Success, Withheld, WriteKind};
+use kv_types::{
+    ChangeRefusal, ClientReport, Event, Exceeded, Fault, Limit, LimitChange, LimitUse,
+    LoginRefusal, ManageRequest, ManageResponse, NodeQuery, NodeReply, Outcome, Resource, Subject,
+    Success, Survey, Withheld, WriteKind,
+};
 use raft_core::{
     Envelope, LogIndex, Term, Ticket,
     peer::{Message, Packet},
 };
-use raft_rpc::{nodes::*, *};
+use raft_rpc::{
+    clients::{NativeRequest, NativeResponse},
+    nodes::*,
+    *,
+};
 use tarpc::context::Context;
 use tokio::sync::mpsc;
 
@@ -59,6 +67,53 @@ fn packets() -> Vec<Packet> {
     messages.map(|msg| Packet { from: node(1), to: node(2), term: Term(3), msg }).into()
 }
 
+/// Returns a limit on each resource.
+fn limits() -> Vec<Limit> {
+    let subjects = [Subject::Prefix("p".into()), Subject::EveryUser, Subject::User("u".to_owned())];
+    let limit = |(resource, subject)| Limit { subject, resource, max: 4 };
+    Resource::ALL.into_iter().zip(subjects.into_iter().cycle()).map(limit).collect()
+}
+
+/// Returns one of each request of an operator, and of each response.
+fn managed() -> (Vec<ManageRequest>, Vec<ManageResponse>) {
+    let changes = [LimitChange::Set, LimitChange::AddMissing, LimitChange::Remove];
+    let mut requests = vec![
+        ManageRequest::Limits,
+        ManageRequest::LimitUsage,
+        ManageRequest::Disconnect { node: 1, connection: 2 },
+    ];
+    requests.extend(changes.map(|change| ManageRequest::ChangeLimits(change(Vec::new()))));
+    requests
+        .extend([Survey::Events, Survey::Users, Survey::Diagnostics].map(ManageRequest::Survey));
+    let (user, address, protocol) = ("u".to_owned(), "a".to_owned(), "p".to_owned());
+    let client = ClientReport {
+        id: 1,
+        user,
+        address,
+        protocol,
+        age_s: 2,
+        requests: 3,
+        bytes: 4,
+        watches: 5,
+        leases: 6,
+        unsent_bytes: 7,
+    };
+    let event = Event { unix_ms: 1, kind: "k".to_owned(), text: "t".to_owned(), is_incident: true };
+    let replies = [
+        NodeReply::Clients { listed: vec![Growing(client)], total: 8 },
+        NodeReply::Events(vec![Growing(event)]),
+        NodeReply::Users(vec![("u".to_owned(), Resource::Reads, 1)]),
+        NodeReply::Diagnostics("{}".to_owned()),
+        NodeReply::Disconnected(true),
+    ];
+    let usage = LimitUse { limit: limits().remove(1), used: Some(1), user: Some("u".to_owned()) };
+    let mut responses =
+        vec![ManageResponse::Limits(limits()), ManageResponse::LimitUsage(vec![usage])];
+    responses.extend([ManageResponse::Changed, ManageResponse::Disconnected(true)]);
+    responses.extend(replies.map(|reply| ManageResponse::Survey(vec![(1, Ok(reply))])));
+    (requests, responses)
+}
+
 fn write(command: usize) -> Write {
     Write { command: Bytes::from(command.to_string()), return_previous: false }
 }
@@ -80,6 +135,24 @@ fn messages_match_golden_bytes() {
     add(&mut found, LeaderRequest::Administer { request: AdminRequest::Leases, timeout_ms: 9 });
     add(&mut found, LeaderResponse::Administer(Err(Fault::NoLeader { node: 2 })));
     outcomes().into_iter().for_each(|it| add(&mut found, LeaderResponse::Write(vec![it])));
+    for query in [NodeQuery::Report(Survey::Clients), NodeQuery::Disconnect(7)] {
+        add(&mut found, LeaderRequest::Query { query });
+    }
+    let (requests, responses) = managed();
+    requests
+        .into_iter()
+        .for_each(|request| add(&mut found, NativeRequest::Manage { request, timeout_ms: 9 }));
+    responses.into_iter().for_each(|it| add(&mut found, NativeResponse::Manage(Ok(it))));
+    let exceeded = Exceeded { limit: limits().remove(0), used: 3 };
+    add(&mut found, NativeRequest::Execute { batch: Vec::new() });
+    add(
+        &mut found,
+        NativeResponse::Execute(vec![Err(Fault::LimitExceeded {
+            node: 2,
+            exceeded,
+            retry_after_ms: 5,
+        })]),
+    );
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/v11.txt");
     if std::env::var_os("BLESS").is_some() {
         std::fs::write(&path, &found).unwrap();
@@ -100,6 +173,10 @@ impl Leader for Service {
 
     async fn administer(self, _: Context, _: AdminRequest, _: u32) -> Outcome {
         outcomes().remove(3)
+    }
+
+    async fn query(self, _: Context, query: NodeQuery) -> Outcome<NodeReply> {
+        Ok(NodeReply::Disconnected(query == NodeQuery::Disconnect(7)))
     }
 }
 

@@ -160,6 +160,9 @@ pub(crate) fn status_of(native: &Fault) -> Status {
         Fault::DiskFull { .. } | Fault::QuotaExceeded { .. } => {
             error(Code::ResourceExhausted, "mvcc: database space exceeded")
         }
+        // etcd's Go client retries only `Unavailable`. Its own messages with this code would make Kubernetes and Patroni blame the
+        // whole cluster.
+        Fault::LimitExceeded { .. } => error(Code::ResourceExhausted, &native.to_string()),
         Fault::LeaseNotFound { .. } => error(Code::NotFound, "requested lease not found"),
         Fault::Denied { .. } => error(Code::PermissionDenied, "permission denied"),
         Fault::LoginRefused { reason: LoginRefusal::StaleToken, .. } => {

@@ -487,6 +487,15 @@ impl Client {
         self.scope.strip(response, Effect::None)
     }
 
+    /// Sends an operator's request, which needs a node of release 0.6.0. The scope does not apply to it.
+    #[doc(hidden)]
+    pub async fn manage(
+        &self,
+        request: kv_types::ManageRequest,
+    ) -> Result<kv_types::ManageResponse> {
+        retry::manage(&self.inner.directory, request, self.inner.deadline(None)).await
+    }
+
     /// Waits until an endpoint responds, or fails after the timeout.
     pub(crate) async fn wait_for_any_endpoint(&self) -> Result<()> {
         self.cluster().wait_for_any(self.inner.settings.timeout).await

@@ -119,6 +119,9 @@ pub enum ErrorKind {
     /// The client is not authenticated or not authorized, or it refused to send a secret unencrypted: see
     /// [`Credentials`](crate::Credentials).
     Denied,
+    /// The request would exceed a limit on a prefix or a user, which `kvctl limit list` shows. For a rate,
+    /// [`Error::retry_after`] tells when it would pass.
+    LimitExceeded,
 }
 
 impl ErrorKind {
@@ -146,6 +149,7 @@ impl ErrorKind {
             Self::Unsupported => "unsupported",
             Self::AnotherCluster => "another_cluster",
             Self::Denied => "denied",
+            Self::LimitExceeded => "limit_exceeded",
         }
     }
 }
@@ -201,11 +205,13 @@ impl fmt::Display for Effect {
 impl Error {
     /// Returns whether a reachable cluster, or the client itself, has rejected the request without any effect.
     pub(crate) fn is_rejection(&self) -> bool {
-        use ErrorKind::{BadInput, Denied, LockLost, NoSpace, TooLarge, Unsupported};
+        use ErrorKind::{
+            BadInput, Denied, LimitExceeded, LockLost, NoSpace, TooLarge, Unsupported,
+        };
         self.effect() == Effect::None
             && matches!(
                 self.kind(),
-                BadInput | Denied | LockLost | NoSpace | TooLarge | Unsupported
+                BadInput | Denied | LimitExceeded | LockLost | NoSpace | TooLarge | Unsupported
             )
     }
 
@@ -235,6 +241,7 @@ impl Error {
             | ErrorKind::TooStale
             | ErrorKind::FutureRevision
             | ErrorKind::Storage => true,
+            ErrorKind::LimitExceeded => self.inner.retry_after.is_some(),
             ErrorKind::OutcomeUnknown
             | ErrorKind::TooLarge
             | ErrorKind::BadInput
@@ -301,9 +308,8 @@ impl Error {
     }
 
     /// Converts a node's final error. `effect` is that of the earlier attempts of the same call.
-    pub(crate) fn from_wire(error: &WireError, effect: Effect) -> Self {
-        let fault = Fault::from(error.clone());
-        let (kind, hint, retry_after) = match &fault {
+    pub(crate) fn from_wire(error: &Fault, effect: Effect) -> Self {
+        let (kind, hint, retry_after) = match error {
             Fault::Unsupported { advice, .. } => (ErrorKind::Unsupported, advice.as_str(), None),
             Fault::Denied { advice, .. } => (ErrorKind::Denied, advice.as_str(), None),
             Fault::LoginRefused { retry_after_ms, .. } => {
@@ -363,6 +369,12 @@ impl Error {
                 "delete keys and compact their history (`kvctl del`, `kvctl compact`), or raise `quota.size`",
                 None,
             ),
+            Fault::LimitExceeded { retry_after_ms, .. } => (
+                ErrorKind::LimitExceeded,
+                "`kvctl limit list` shows the limits and their usage, and `kvctl limit set` raises one",
+                Some(Duration::from_millis((*retry_after_ms).into()))
+                    .filter(|wait| !wait.is_zero()),
+            ),
             Fault::DiskFull { .. } => (
                 ErrorKind::NoSpace,
                 "free some disk space; writes then resume by themselves, reads still work",
@@ -372,10 +384,12 @@ impl Error {
                 (ErrorKind::LeaseNotFound, "create a new lease, and write its keys again", None)
             }
         };
-        let message = if let WireError::TooLarge { node, what, size, limit, setting } = error {
-            let (size, limit) = (bytes_text(*size), bytes_text(*limit));
+        let message = if error.is_too_large()
+            && let WireError::TooLarge { node, what, size, limit, setting } = error.clone().into()
+        {
+            let (size, limit) = (bytes_text(size), bytes_text(limit));
             format!("{what} is {size}, limit is {limit} ({setting} on node {node})")
-        } else if let Fault::DiskFull { node, free, needed } = fault {
+        } else if let Fault::DiskFull { node, free, needed } = *error {
             let (free, needed) = (bytes_text(free), bytes_text(needed));
             format!("the disk of node {node} is full: {free} free, {needed} needed")
         } else {
@@ -383,7 +397,7 @@ impl Error {
         };
         let mut made = Self::new(kind, effect, message, hint);
         made.inner.retry_after = retry_after;
-        if let WireError::Compacted { oldest, .. } = error {
+        if let Fault::Compacted { oldest, .. } = error {
             made.inner.oldest_revision = Some(*oldest);
         }
         made
@@ -452,7 +466,7 @@ mod tests {
 
     #[test]
     fn limit_error_names_node_and_setting() {
-        let wire = WireError::TooLarge {
+        let wire = Fault::TooLarge {
             node: 2,
             what: "value".into(),
             size: 5_452_595,
@@ -468,7 +482,7 @@ mod tests {
 
     #[test]
     fn unknown_outcome_is_not_retryable() {
-        let wire = WireError::Overloaded { node: 1, retry_after_ms: 20 };
+        let wire = Fault::Overloaded { node: 1, retry_after_ms: 20 };
         assert!(Error::from_wire(&wire, Effect::None).is_retryable());
         assert!(!Error::from_wire(&wire, Effect::Unknown).is_retryable());
         assert_eq!(

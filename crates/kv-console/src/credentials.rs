@@ -124,6 +124,8 @@ pub fn error_response(ctx: &RequestContext, error: &Fault) -> HttpResponse {
     let status = match error {
         Fault::LoginRefused { retry_after_ms: 0, .. } => StatusCode::UNAUTHORIZED,
         Fault::LoginRefused { .. } => StatusCode::TOO_MANY_REQUESTS,
+        Fault::LimitExceeded { retry_after_ms: 0, .. } => StatusCode::INSUFFICIENT_STORAGE,
+        Fault::LimitExceeded { .. } => StatusCode::TOO_MANY_REQUESTS,
         Fault::Denied { .. } if ctx.is_anonymous() => StatusCode::UNAUTHORIZED,
         Fault::Denied { .. } => StatusCode::FORBIDDEN,
         Fault::BadInput { .. }

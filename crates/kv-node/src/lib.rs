@@ -14,6 +14,7 @@
 //! | `platform` | the calls that differ between operating systems |
 //! | [`base`] | queues, the clock, the memory budget and the lifecycle |
 //! | [`auth`] | authentication and authorization |
+//! | [`clients`] | the connected clients, and what each user consumes at this node |
 //! | [`handle`] | the queue into consensus, its published state, and pending responses |
 //! | [`cluster`] | the membership, outgoing peer connections, forwarding and TLS |
 //! | [`discovery`] | how a node without an id bootstraps or joins its cluster |
@@ -28,6 +29,7 @@
 
 pub mod auth;
 pub mod base;
+pub mod clients;
 pub mod cluster;
 pub mod control;
 pub mod discovery;

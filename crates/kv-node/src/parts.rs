@@ -8,6 +8,7 @@ use kv_telemetry::Telemetry;
 use crate::{
     auth::Auth,
     base::{local::LocalNode, memory::MemoryBudget},
+    clients::Clients,
     cluster::{ClusterHandle, tls::NodeTls},
     dispatch::dispatcher::Dispatcher,
     driver::capacity::Capacity,
@@ -24,6 +25,7 @@ pub struct NodeParts {
     pub cluster: Arc<ClusterHandle>,
     pub telemetry: Arc<Telemetry>,
     pub auth: Arc<Auth>,
+    pub clients: Arc<Clients>,
     pub gate: Arc<ReadGate>,
     pub watchers: Arc<Watchers>,
     pub capacity: Arc<Capacity>,

@@ -15,10 +15,8 @@ use kv_config::{
     sizing::Sizing,
 };
 use kv_net::Connector;
-use kv_replica::{
-    Halted, OpenError, Parts, PastRepairs, Progress, Repairer, StartReport, roll_call::RollCall,
-};
-use kv_state::level::Level;
+use kv_replica::{Halted, OpenError, Parts, Progress, Repairer, StartReport, roll_call::RollCall};
+use kv_state::level::{Level, RELEASE};
 use kv_telemetry::{Telemetry, audit::Audit, metrics::MeteredConnector};
 use kv_types::AdminRequest;
 use lsm_store::{Executor, vfs::Vfs};
@@ -35,11 +33,13 @@ use crate::{
         claimed_dir::ClaimedDir,
         client_gate::ClientGate,
         clock::{Clock, entropy},
+        events::{EventKind, EventLog},
         inbox::Inbox,
         lifecycle::Lifecycle,
         local::LocalNode,
         memory::MemoryBudget,
     },
+    clients::Clients,
     cluster::{
         ClusterHandle,
         introduction::Introducer,
@@ -72,8 +72,8 @@ use crate::{
     },
     monitor::{
         Monitor, addresses::AddressMonitor, detour::lead_from_within_reach,
-        divergence::StateChecker, publish::publish, relocation::Relocator, removal::check_removal,
-        sampler::Sampler,
+        divergence::StateChecker, limits::count_prefixes, publish::publish, relocation::Relocator,
+        removal::check_removal, sampler::Sampler,
     },
     parts::NodeParts,
     peer::PeerPort,
@@ -212,7 +212,13 @@ impl Node {
         audit.record_applied(replica.applier.take_audit(), replica.report.last.index.0);
 
         let local = local_node(config, env, &replica, replica_config.newest_level, clock);
-        replica.report.mended.iter().for_each(|repair| local.record_repair(repair));
+        local.events.add_start(RELEASE);
+        replica
+            .report
+            .mended
+            .iter()
+            .for_each(|it| local.events.add_incident(EventKind::Repair, it));
+        local.events.save();
         let parts = assemble(config, env, local, audit, &replica);
         let monitor =
             Arc::new(Monitor::new(&parts, env.listeners.clone(), replica.consensus.status()));
@@ -356,7 +362,7 @@ fn local_node(
         log_end: replica.report.last.index,
         vfs: Arc::clone(&env.vfs),
         data_dir: config.data_dir.clone(),
-        repairs: PastRepairs::new(Arc::clone(&env.vfs), &config.data_dir),
+        events: EventLog::open(Arc::clone(&env.vfs), &config.data_dir),
         client_gate: ClientGate::new(&env.settings.load()),
         clock,
         lifecycle: Lifecycle::new(),
@@ -420,6 +426,7 @@ fn assemble(
         )),
     };
     let parts = NodeParts {
+        clients: Arc::new(Clients::new(local.clock)),
         local,
         consensus,
         cluster,
@@ -469,6 +476,8 @@ fn spawn_tasks(
     };
     let sampler = Sampler { monitor: Arc::clone(monitor), reserve: config.storage.reserve_bytes };
     drop(runtime.spawn(Arc::clone(&parts.watchers).run()));
+    drop(runtime.spawn(Arc::clone(&parts.dispatcher).release_writes()));
+    drop(runtime.spawn(count_prefixes(Arc::clone(monitor))));
     drop(runtime.spawn(checker.run()));
     drop(runtime.spawn(publish(Arc::clone(monitor), client_addr.port())));
     drop(runtime.spawn(addresses.run()));
@@ -628,8 +637,18 @@ impl Threads {
         }
         let NodeParts { local, consensus, gate, .. } = &*self.parts;
         local.lifecycle.stop();
+        local.lifecycle.drained.send_replace(true);
         consensus.queue.push(Work::Stop);
         gate.close();
+        match local.lifecycle.failure() {
+            Some(failure) => {
+                local.events.add_incident(EventKind::Stop, &format!("failed: {failure}"))
+            }
+            None => local.events.add(EventKind::Stop, "stopped"),
+        }
+        // On another thread, because the disk may hang. Without it, the next start reports a crash.
+        let node = Arc::clone(local);
+        drop(local.lifecycle.spawn("kv-events", move || node.events.save()));
         if !local.lifecycle.join(JOIN_TIMEOUT) {
             tracing::error!(target: LOG_TARGET, "some threads did not exit in time; the disk may be hung");
         }

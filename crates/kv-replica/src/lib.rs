@@ -59,7 +59,7 @@ pub use membership::{
 };
 pub use progress::Progress;
 pub use repair::{
-    NoResponse, RepairPeers, RepairReport, RepairSource, RepairStatus, Repairer, past::PastRepairs,
+    NoResponse, RepairPeers, RepairReport, RepairSource, RepairStatus, Repairer,
     set_aside::SetAside,
 };
 pub use snapshot::{SnapshotJob, SnapshotNews, SnapshotReceiver, SnapshotSource};
@@ -75,5 +75,5 @@ pub use startup::{
     retire::{FinalState, Retiring},
     salvage::recover_readable,
     seed::{SEED_VERSION, SeedOptions, Survey, seed},
-    unassigned::{Assignment, Directory, NODE_DATA, UnassignedDir},
+    unassigned::{Assignment, Directory, EVENTS_FILE, NODE_DATA, UnassignedDir},
 };

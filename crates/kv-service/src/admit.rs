@@ -24,8 +24,9 @@ use super::{
     Op, Operation, RequestContext, Service, locks::joined_queue, sessions::PooledTag, standby,
 };
 use kv_node::{
-    auth::AuthContext, base::read_request::ReadRequest, dispatch::bootstrap::CLIENT_LEVEL,
-    handle::work::misdirected, monitor::inspection::is_diagnostic,
+    auth::AuthContext, base::read_request::ReadRequest, clients::Delay,
+    dispatch::bootstrap::CLIENT_LEVEL, handle::work::misdirected,
+    monitor::inspection::is_diagnostic,
 };
 
 /// `etcd.max-txn-ops` applies to the comparisons and to each branch, while the native limit counts all three together.
@@ -50,6 +51,35 @@ pub(super) struct Pending {
     pub(super) prepaid: usize,
     /// See [`Op::holds_memory`].
     pub(super) holds_memory: bool,
+    /// The wait that keeps its user within a rate.
+    pub(super) delay: Option<Delay>,
+}
+
+impl Pending {
+    pub(super) fn new(
+        ctx: &RequestContext,
+        auth: Arc<AuthContext>,
+        operation: Operation,
+        action: Action,
+        audit: ResponseRecord,
+        timeout: Duration,
+    ) -> Self {
+        Self {
+            ctx: ctx.clone(),
+            auth,
+            operation,
+            action,
+            arrived: Instant::now(),
+            timeout,
+            retries: Retries::default(),
+            tag: None,
+            audit,
+            pin: None,
+            prepaid: 0,
+            holds_memory: false,
+            delay: None,
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -61,6 +91,8 @@ pub(super) enum Action {
         /// Whether the response can hold keys or values.
         returns_data: bool,
         changes_access: bool,
+        /// The number of operations, if it is a transaction or an import.
+        operations: usize,
     },
     Read(ReadRequest),
     Admin(AdminRequest),
@@ -91,7 +123,13 @@ impl Action {
     }
 
     const fn plain_write(command: Bytes) -> Self {
-        Self::Write { command, return_previous: false, returns_data: false, changes_access: false }
+        Self::Write {
+            command,
+            return_previous: false,
+            returns_data: false,
+            changes_access: false,
+            operations: 0,
+        }
     }
 
     fn of(request: Request, is_serializable: bool, level: Level) -> Self {
@@ -116,6 +154,7 @@ impl Action {
                     return_previous: command::returns_previous(&write),
                     returns_data: returns_data(&write),
                     changes_access: matches!(write.operation, WriteOperation::Access(_)),
+                    operations: count_operations(&write.operation),
                 };
             }
             Request::Get(get) => ReadRequest::Get(get),
@@ -164,23 +203,22 @@ impl Service {
     ) -> Result<Pending, Fault> {
         let (arrived, operation, timeout) = (Instant::now(), op.label(), op.timeout);
         let (audit, holds_memory) = (ResponseRecord::of(&op.request), op.holds_memory);
-        match self.check(ctx, auth, op).await {
-            Ok((action, auth)) => {
-                let (ctx, retries) = (ctx.clone(), Retries::default());
-                Ok(Pending {
-                    ctx,
-                    auth,
-                    operation,
-                    action,
-                    arrived,
-                    timeout,
-                    retries,
-                    tag: None,
-                    audit,
-                    pin: None,
-                    prepaid: 0,
-                    holds_memory,
-                })
+        if let Request::Write(WriteRequest {
+            operation: WriteOperation::RevokeLease { lease },
+            ..
+        }) = op.request
+        {
+            ctx.conn.client.record_lease(self.local.clock.now(), lease, 0);
+        }
+        let admitted = async {
+            let (action, auth) = self.check(ctx, auth, op).await?;
+            let delay = self.pace(ctx, &auth, (operation, &action), timeout).await?;
+            Ok((action, auth, delay))
+        };
+        match admitted.await {
+            Ok((action, auth, delay)) => {
+                let pending = Pending::new(ctx, auth, operation, action, audit, timeout);
+                Ok(Pending { arrived, holds_memory, delay, ..pending })
             }
             Err(error) => {
                 self.record(ctx, operation, audit, Some(&error), Duration::ZERO);
@@ -330,6 +368,18 @@ impl Service {
     #[must_use]
     pub fn permissions(&self, ctx: &RequestContext) -> Vec<Permission> {
         self.auth_of(ctx).permissions()
+    }
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "other writes are one operation")]
+fn count_operations(operation: &WriteOperation) -> usize {
+    match operation {
+        WriteOperation::Transaction(transaction) => {
+            transaction.then.len().max(transaction.otherwise.len())
+        }
+        WriteOperation::Ordered(transaction) => transaction.operation_count(),
+        WriteOperation::Import(import) => import.changes.len(),
+        _ => 0,
     }
 }
 

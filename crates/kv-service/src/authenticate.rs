@@ -85,7 +85,11 @@ impl Service {
         let principal = self.verify(ctx, login).await?;
         let logged_in = self.auth.issue_token(&principal, presented, ctx.protocol.is_etcd()).await;
         self.record_login(ctx, principal.name(), logged_in.as_ref().err());
-        Ok((RequestContext { principal, ..ctx.clone() }, logged_in?))
+        let (ctx, logged_in) = (RequestContext { principal, ..ctx.clone() }, logged_in?);
+        ctx.record_requests(0);
+        // An idle connection counts too. If it is one too many, its first request says so.
+        drop(self.usage_of(&ctx, &self.auth_of(&ctx)));
+        Ok((ctx, logged_in))
     }
 
     /// Ends the token that a context was authenticated with. Below feature level 5, it can only expire.

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use futures::future::join_all;
 use kv_types::{Consistency, Fault, OrderedOperation, Request, WriteOperation, WriteRequest};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -98,9 +99,30 @@ impl Service {
     }
 
     async fn flush(self: Arc<Self>, lane: Lane) {
-        let batch = self.batcher.lanes[lane as usize].take();
+        let mut batch = self.batcher.lanes[lane as usize].take();
+        if matches!(lane, Lane::Reads)
+            || batch.len() == 1
+            || !self.dispatcher.consensus.writes.is_backlogged()
+        {
+            return self.call_together(batch).await;
+        }
+        // A write whose turn has come must not wait for the backlog of another connection.
+        let connection = |(pending, _): &(Pending, _)| pending.ctx.conn.client.id;
+        batch.sort_by_key(connection);
+        let mut calls = Vec::new();
+        while let Some(last) = batch.last().map(connection) {
+            calls.push(
+                self.call_together(
+                    batch.split_off(batch.partition_point(|it| connection(it) < last)),
+                ),
+            );
+        }
+        join_all(calls).await;
+    }
+
+    async fn call_together(&self, batch: Vec<(Pending, oneshot::Sender<Settled>)>) {
         let (mut call, mut senders) =
-            (Call::new(&self, batch.len()), Vec::with_capacity(batch.len()));
+            (Call::new(self, batch.len()), Vec::with_capacity(batch.len()));
         for (pending, sender) in batch {
             call.push(Ok(pending));
             senders.push(sender);

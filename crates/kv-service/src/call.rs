@@ -7,7 +7,7 @@ use std::{
 
 use kv_replica::{
     Usage,
-    pipeline::{Attempt, Decision},
+    pipeline::{Attempt, Claim, Decision, Writer},
 };
 use kv_state::{
     access::{Keys, Need, Rules},
@@ -16,12 +16,14 @@ use kv_state::{
     level::Level,
 };
 use kv_telemetry::metrics::Held;
-use kv_types::{AdminResponse, Consistency, Fault, Outcome, QuotaUse, Response, Success};
+use kv_types::{
+    AdminRequest, AdminResponse, Consistency, Fault, Outcome, QuotaUse, Response, Success,
+};
 use raft_core::{NodeId, RoleChange};
-use tokio::time::timeout_at;
+use tokio::time::{sleep_until, timeout_at};
 
 use super::{
-    Operation, Service,
+    Operation, Protocol, Service,
     admit::{Action, Pending},
     responses::Settled,
 };
@@ -33,7 +35,7 @@ use kv_node::{
     dispatch::dispatcher::Job,
     handle::{
         data_age::BEHIND,
-        pending::{Batch, Stage},
+        pending::{Batch, Stage, response_of},
     },
 };
 
@@ -96,6 +98,10 @@ impl<'a> Call<'a> {
                 requests().map(|it| it.arrived + it.timeout / 2).max().unwrap_or(deadline);
             let changes_access = requests()
                 .any(|it| matches!(it.action, Action::Write { changes_access: true, .. }));
+            if let Some(until) = requests().filter_map(|it| Some(it.delay.as_ref()?.until)).max() {
+                Box::pin(sleep_until(until.into())).await;
+                self.open.iter_mut().for_each(|(_, pending)| pending.delay = None);
+            }
             self.retry_until_done(deadline, retry_until).await;
             if changes_access {
                 // Wait for the local apply, so that the next request sees the new permissions.
@@ -254,6 +260,9 @@ impl<'a> Call<'a> {
         (response, charge): (Outcome, Charge),
         batch: Option<&Batch>,
     ) {
+        if pending.ctx.protocol != Protocol::Internal {
+            self.service.record_leases(&pending, &response);
+        }
         let settled = Settled::new(&pending, response, charge);
         self.service.record_response(pending, settled.answer.as_ref().err(), batch);
         self.responses[index] = Some(settled);
@@ -291,12 +300,29 @@ impl Service {
             .unwrap_or_else(|| Err(Fault::Timeout { node: self.local.node() }).into())
     }
 
+    /// Notes the leases that a connection has granted or renewed.
+    fn record_leases(&self, Pending { ctx, action, .. }: &Pending, outcome: &Outcome) {
+        let record = |lease: &u64, ttl_ms: &u64| {
+            ctx.conn.client.record_lease(self.local.clock.now(), *lease, *ttl_ms)
+        };
+        match (action, response_of(outcome)) {
+            (Action::Write { .. }, Some(Response::Lease { lease, ttl_ms })) => {
+                record(lease, ttl_ms)
+            }
+            (
+                Action::Admin(AdminRequest::KeepAlive { leases }),
+                Some(Response::Admin(AdminResponse::KeptAlive { ttls_ms })),
+            ) => leases.iter().zip(ttls_ms).for_each(|(lease, ttl_ms)| record(lease, ttl_ms)),
+            _ => {}
+        }
+    }
+
     /// Builds one attempt at a request. A write gets its user, and its origin if it will be audited.
     fn job(&self, pending: &Pending, scope: AuditScope) -> Job {
         match &pending.action {
             Action::Read(request) => Job::Read(request.clone(), Arc::clone(&pending.auth)),
             Action::Admin(request) => Job::Admin(request.clone()),
-            Action::Write { command, return_previous, changes_access, .. } => {
+            Action::Write { command, return_previous, changes_access, operations, .. } => {
                 let has_level_four = || *self.dispatcher.consensus.level.borrow() >= Level::FOUR;
                 let mut command = match pending.auth.rules() {
                     Rules::Etcd if has_level_four() => {
@@ -315,7 +341,15 @@ impl Service {
                     };
                     command = command::with_origin(&command, &origin);
                 }
-                Job::Write { command, return_previous: *return_previous }
+                // Other writes wait for a session, and the node's own are few.
+                let takes_turns = pending.operation != Operation::Session
+                    && pending.ctx.protocol != Protocol::Internal;
+                let writer = Writer {
+                    user: pending.ctx.principal.id(),
+                    connection: pending.ctx.conn.client.id,
+                };
+                let claim = takes_turns.then(|| Claim::new(writer, command.len(), *operations));
+                Job::Write { command, return_previous: *return_previous, claim }
             }
         }
     }

@@ -9,6 +9,7 @@ use super::Service;
 use kv_node::{
     auth::Principal,
     base::account::{Account, Payer},
+    clients::Client,
 };
 
 /// The kind of a connection.
@@ -31,14 +32,14 @@ pub struct ConnInfo {
     pub(super) transport: Transport,
     /// The number of requests from this address.
     pub(super) requests: Arc<Counter>,
-    account: Arc<Account>,
+    pub(super) client: Arc<Client>,
 }
 
 impl ConnInfo {
     /// Returns the account that the connection's responses are charged to.
     #[must_use]
-    pub const fn account(&self) -> &Arc<Account> {
-        &self.account
+    pub fn account(&self) -> &Arc<Account> {
+        &self.client.account
     }
 
     /// Returns whether the connection is safe from eavesdropping: it uses TLS, or does not leave the machine.
@@ -123,7 +124,12 @@ impl RequestContext {
             Protocol::Http => 300,
         };
         let shares_frame = self.protocol == Protocol::Native;
-        Payer { account: Arc::clone(&self.conn.account), percent, shares_frame, prepaid: 0 }
+        Payer { account: Arc::clone(self.conn.account()), percent, shares_frame, prepaid: 0 }
+    }
+
+    /// Records `count` requests for the list of clients.
+    pub(super) fn record_requests(&self, count: u64) {
+        self.conn.client.record_requests(count, self.principal.id(), self.protocol.name());
     }
 
     /// Returns the connection.
@@ -150,19 +156,30 @@ impl Service {
     #[must_use]
     pub fn connect(&self, address: Arc<str>, transport: Transport) -> Arc<ConnInfo> {
         let requests = self.telemetry.metrics.clients.of(&address);
-        let account = Account::new(Arc::clone(&self.memory));
-        Arc::new(ConnInfo { address, transport, requests, account })
+        Arc::new(self.conn_info(address, transport, requests))
+    }
+
+    fn conn_info(
+        &self,
+        address: Arc<str>,
+        transport: Transport,
+        requests: Arc<Counter>,
+    ) -> ConnInfo {
+        let client =
+            self.clients.create(Arc::clone(&address), Account::new(Arc::clone(&self.memory)));
+        ConnInfo { address, transport, requests, client }
+    }
+
+    /// Shows a connection to operators while the future is polled. It completes when the connection must be closed, because an
+    /// operator has asked for that, or its user has too many.
+    pub async fn list_until_closed(&self, conn: &ConnInfo) {
+        self.clients.list_until_closed(&conn.client).await;
     }
 
     /// Returns a context with all permissions, for work that the node does on its own authority.
     #[must_use]
     pub fn internal_context(&self) -> RequestContext {
-        let conn = ConnInfo {
-            address: "this node".into(),
-            transport: Transport::Local,
-            requests: Arc::default(),
-            account: Account::new(Arc::clone(&self.memory)),
-        };
+        let conn = self.conn_info("this node".into(), Transport::Local, Arc::default());
         RequestContext {
             conn: Arc::new(conn),
             protocol: Protocol::Internal,

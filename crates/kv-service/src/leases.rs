@@ -43,7 +43,10 @@ impl Service {
             .batcher
             .renewals
             .push(lease, || drop(tokio::spawn(Arc::clone(self).flush_renewals())));
-        ttl.await.unwrap_or(Err(Fault::ShuttingDown { node: self.local.node() }))
+        ctx.record_requests(1);
+        let ttl_ms = ttl.await.unwrap_or(Err(Fault::ShuttingDown { node: self.local.node() }))?;
+        ctx.conn.client.record_lease(self.local.clock.now(), lease, ttl_ms);
+        Ok(ttl_ms)
     }
 
     async fn flush_renewals(self: Arc<Self>) {

@@ -1,8 +1,8 @@
 //! [`Service`]: the one request pipeline behind every front end.
 //!
 //! ```text
-//! authenticate ─► admit ─► validate ─► authorize ─► batch ─► dispatch ⇄ retry ─► record
-//!  authenticate   └─────────── admit ──────────┘   batcher   └───── call ─────┘   record
+//! authenticate ─► admit ─► validate ─► authorize ─► pace ─► batch ─► dispatch ⇄ retry ─► record
+//!  authenticate   └─────────── admit ──────────┘   limits  batcher   └───── call ─────┘   record
 //! ```
 //!
 //! A front end decodes a request, calls the service and encodes the response. It holds nothing else of the node, so it cannot
@@ -20,7 +20,9 @@ mod context;
 mod defragment;
 mod inspect;
 mod leases;
+mod limits;
 mod locks;
+mod manage;
 mod record;
 mod renewal_check;
 mod responses;
@@ -44,9 +46,9 @@ use self::{
     sessions::Sessions,
 };
 use kv_node::{
-    auth::Auth, base::local::LocalNode, cluster::tls::NodeTls, dispatch::dispatcher::Dispatcher,
-    driver::capacity::Capacity, monitor::Monitor, parts::NodeParts, read::watchers::Watchers,
-    start::Node,
+    auth::Auth, base::local::LocalNode, clients::Clients, cluster::tls::NodeTls,
+    dispatch::dispatcher::Dispatcher, driver::capacity::Capacity, monitor::Monitor,
+    parts::NodeParts, read::watchers::Watchers, start::Node,
 };
 
 pub use kv_replica::{main_address, peer_addresses, url_address};
@@ -62,6 +64,7 @@ pub use kv_telemetry::{
 pub use self::{
     context::{ConnInfo, Protocol, RequestContext, Transport},
     view::NodeView,
+    watch::WatchPermit,
 };
 pub use kv_node::{
     base::{
@@ -116,6 +119,7 @@ impl From<TimedRequest> for Op {
 pub struct Service {
     local: Arc<LocalNode>,
     auth: Arc<Auth>,
+    clients: Arc<Clients>,
     telemetry: Arc<Telemetry>,
     dispatcher: Arc<Dispatcher>,
     state: StateReader,
@@ -151,6 +155,7 @@ impl Service {
         Self {
             local: Arc::clone(&parts.local),
             auth: Arc::clone(&parts.auth),
+            clients: Arc::clone(&parts.clients),
             telemetry: Arc::clone(&parts.telemetry),
             dispatcher: Arc::clone(&parts.dispatcher),
             state: parts.state.clone(),
@@ -247,9 +252,13 @@ impl Service {
         ctx: &RequestContext,
         op: Op,
     ) -> Outcome<(Success, Charge)> {
-        let lane = batcher::lane(&op);
-        let pending = self.admit(ctx, &self.auth_of(ctx), op).await?;
-        let mut settled = match lane {
+        let (lane, timeout) = (batcher::lane(&op), op.timeout);
+        let pending = match self.admit(ctx, &self.auth_of(ctx), op).await {
+            Ok(pending) => pending,
+            Err(error) => return Err(Box::pin(limits::slow_down(error, timeout)).await),
+        };
+        // A delayed request must not hold up a batch.
+        let mut settled = match lane.filter(|_| pending.delay.is_none()) {
             Some(lane) => self.submit(lane, pending).await,
             None => Box::pin(self.call_alone(pending)).await,
         };

@@ -58,6 +58,10 @@ impl Service {
         took: Duration,
     ) {
         ctx.conn.requests.add(1);
+        ctx.record_requests(1);
+        if let Some(Fault::LimitExceeded { exceeded, .. }) = error {
+            self.record_refusal(&exceeded.limit);
+        }
         self.telemetry.metrics.requests.record(operation, error, took);
         let is_denied = matches!(error, Some(Fault::Denied { .. } | Fault::LoginRefused { .. }));
         if is_denied || matches!(record, ResponseRecord::Always(_)) {
@@ -135,6 +139,7 @@ impl Service {
         reading: Duration,
         key: impl FnOnce() -> Option<Bytes>,
     ) {
+        ctx.conn.client.record_bytes(bytes);
         let Some(cost) = self.telemetry.load.sample(bytes, reading) else { return };
         let user = if matches!(ctx.principal, Principal::Anonymous) {
             format!("client {}", ctx.conn.address)

@@ -52,7 +52,7 @@ pub(crate) async fn extend_tokens(service: Arc<Service>) {
             let write = WriteRequest { tag: None, operation: WriteOperation::Access(change) };
             let command = service.auth_of(&ctx).attribute(command::encode(&write));
             // It bypasses the pipeline, because it must not count as a client's request.
-            let job = Job::Write { command, return_previous: false };
+            let job = Job::Write { command, return_previous: false, claim: None };
             let deadline = Instant::now() + PROPOSAL_TIMEOUT;
             let batch = service.dispatcher.dispatch([job].into_iter(), deadline, None);
             let is_applied = matches!(batch.wait_until(deadline).await.pop(), Some(Some(Ok(_))))

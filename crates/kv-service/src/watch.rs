@@ -17,8 +17,8 @@ use tokio::time::timeout_at;
 
 use super::{Charge, MemoryUse, Operation, RequestContext, Service, overloaded};
 use kv_node::{
-    base::read_request::ReadRequest, dispatch::dispatcher::Job, handle::pending::Batch,
-    read::watchers::Polled,
+    base::read_request::ReadRequest, clients::Counted, dispatch::dispatcher::Job,
+    handle::pending::Batch, read::watchers::Polled,
 };
 
 /// The time that a read of history may take beyond the timeout of its request.
@@ -27,17 +27,27 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_BYTES: usize = 2 << 10;
 const RANGE_BYTES: usize = 256;
 
+/// The memory of a watch, and its place among those of its user and its connection.
+#[derive(Debug)]
+#[must_use]
+pub struct WatchPermit {
+    _memory: Reservation,
+    _counted: [Counted; 2],
+}
+
 impl Service {
     /// Validates and authorizes a new watch, and reserves `bytes` and the memory of its ranges for as long as it lasts.
     ///
     /// # Errors
-    /// The watch is invalid or denied, or the memory budget is exhausted.
+    /// The watch is invalid or denied, its user has too many, or the memory budget is exhausted.
     pub fn admit_watch(
         &self,
         ctx: &RequestContext,
         request: &WatchRequest,
         bytes: usize,
-    ) -> Result<Reservation, Fault> {
+    ) -> Result<WatchPermit, Fault> {
+        let auth = self.auth_of(ctx);
+        ctx.record_requests(0);
         self.auth.extend_token_of(&ctx.principal);
         let ranges = request
             .ranges
@@ -45,11 +55,14 @@ impl Service {
             .map(|it| RANGE_BYTES + it.start.len() + it.end.as_ref().map_or(0, |end| end.len()));
         Limits::check_watch(self.local.node(), request)
             .map_err(Fault::from)
-            .and_then(|()| {
-                self.auth_of(ctx).check_read(&ReadRequest::Changes(request.clone(), None))
-            })
-            .and_then(|()| {
-                self.memory().try_reserve(MemoryUse::Streams, bytes + ranges.sum::<usize>())
+            .and_then(|()| auth.check_read(&ReadRequest::Changes(request.clone(), None)))
+            .and_then(|()| self.count_watch(ctx, &auth))
+            .and_then(|_counted| {
+                let bytes = bytes + ranges.sum::<usize>();
+                Ok(WatchPermit {
+                    _memory: self.memory().try_reserve(MemoryUse::Streams, bytes)?,
+                    _counted,
+                })
             })
             .inspect_err(|error| self.reject(ctx, Operation::Watch, error))
     }
@@ -64,7 +77,7 @@ impl Service {
         mut request: WatchRequest,
         timeout: Duration,
     ) -> Result<(Response, Charge), Fault> {
-        let _memory = self.admit_watch(ctx, &request, REQUEST_BYTES)?;
+        let _permit = self.admit_watch(ctx, &request, REQUEST_BYTES)?;
         request.wait_ms =
             request.wait_ms.min(u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX));
         self.watch(ctx, request, std::future::pending()).await

@@ -7,7 +7,7 @@
 //! | 3 | 0.3.0 | command version 5: users and roles, divergence checks, ordered transactions, imports |
 //! | 4 | 0.4.0 | command version 6: row scans, origins, restores of users, key rotation, token extensions, etcd's auth rules and alarms; stricter access checks; member names and URLs; blob files; compressed values; times and authors of revisions; records of backups |
 //! | 5 | 0.5.0 | protocol version 10 between all members; command version 7: incarnations, holds of backups, logouts; key blocks |
-//! | 6 | 0.6.0 | the role `backup`; holds that outlast a recovery, and whose sizes are recorded |
+//! | 6 | 0.6.0 | command version 8: limits; the role `backup`; holds that outlast a recovery, and whose sizes are recorded |
 //!
 //! The level is part of the replicated state. Once every member supports the next one, an operator raises it with a command
 //! in the log, which takes effect from the next entry on. It can never be lowered.
@@ -90,7 +90,8 @@ impl Level {
             2 => 4,
             3 => 5,
             4 => 6,
-            _ => 7,
+            5 => 7,
+            _ => 8,
         }
     }
 
@@ -103,7 +104,8 @@ impl Level {
             4 => Self::TWO,
             5 => Self::THREE,
             6 => Self::FOUR,
-            _ => Self::FIVE,
+            7 => Self::FIVE,
+            _ => Self::SIX,
         }
     }
 

@@ -49,6 +49,7 @@ pub use limits::{LONG_TTL_MS_MAX, OPERATIONS_MAX, TTL_MS_MAX, TTL_MS_MIN};
 pub use model::{
     access, lease,
     lease::{LEASES_MAX, LeaseNews},
+    limits::UserLimits,
     live_store::{LiveStore, StoreHome},
     partitions::{DATA, partitions},
     session::{EVICTED, IDLE_MAX_MS, OUTSTANDING_MAX, SESSIONS_MAX},

@@ -4,11 +4,11 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::WireError;
+use crate::{Exceeded, WireError};
 
-/// An error inside a node, and between nodes from protocol version 11. The order of the variants is the wire format.
+/// An error inside a node, and on the wire from protocol version 11. The order of the variants is the wire format.
 ///
-/// The variants without a comment mean what those of [`WireError`] do, which is how clients and older nodes receive them.
+/// The variants without a comment mean what those of [`WireError`] do, which is how older clients and nodes receive them.
 /// Text fields are for people only: a distinction that code acts on gets a variant.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "`WireError` documents the fields")]
@@ -125,6 +125,12 @@ pub enum Fault {
     /// The node serves no read until it has recovered its data from the others. No effect.
     Recovering {
         node: u64,
+    },
+    /// A limit on a prefix or a user refuses the request. A retry may succeed after `retry_after_ms`, unless that is 0. No effect.
+    LimitExceeded {
+        node: u64,
+        exceeded: Exceeded,
+        retry_after_ms: u32,
     },
 }
 

@@ -13,9 +13,9 @@ use serde::{Deserialize, Serialize};
 
 /// The oldest protocol version that this release supports. Until release 2.0, it is that of release 0.1.0.
 pub const OLDEST_VERSION: u16 = 6;
-/// The newest protocol version of the public services. Nodes use a later one among themselves.
+/// The newest protocol version of the public services. Nodes and `kv-client` use a later one.
 pub const NEWEST_VERSION: u16 = 10;
-/// The protocol version in which nodes exchange [`Outcome`](crate::Outcome)s and packets, rather than the released types.
+/// The protocol version in which nodes and clients exchange [`Outcome`](crate::Outcome)s and packets, rather than the released types.
 pub const TYPED_VERSION: u16 = 11;
 
 /// The release to assume for a peer that does not report one.

@@ -1,14 +1,15 @@
 //! The front end for the native protocol.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use kv_service::{ConnInfo, Format, Operation, Protocol, RequestContext, Service, overloaded};
-use kv_state::{jobs::Answer, response_size::fit_frame};
+use kv_state::response_size::fit_frame;
 use kv_types::{
-    Growing, LoggedIn, Login, NodeDescription, NodeStatus, TimedRequest, WireError, legacy,
+    Fault, Growing, LoggedIn, Login, ManageRequest, ManageResponse, NodeDescription, NodeStatus,
+    Outcome, Response, Success, TimedRequest,
 };
-use raft_rpc::{Kv, KvRequest, KvResponse};
+use raft_rpc::clients::Native;
 use tarpc::context::Context;
 
 /// One native connection. tarpc clones it for each request.
@@ -20,10 +21,11 @@ pub(crate) struct NativeConnection {
     ctx: Arc<ArcSwap<RequestContext>>,
 }
 
-impl Kv for NativeConnection {
-    async fn execute(self, _: Context, batch: Vec<TimedRequest>) -> Vec<Answer> {
+impl Native for NativeConnection {
+    async fn execute(self, _: Context, batch: Vec<TimedRequest>) -> Vec<Outcome<Response>> {
         let (outcomes, memory) = self.service.execute(&self.context(), batch).await;
-        let mut responses = Vec::from_iter(outcomes.into_iter().map(legacy::answer));
+        let mut responses =
+            Vec::from_iter(outcomes.into_iter().map(|it| it.and_then(Success::into_response)));
         fit_frame(self.service.view().id().get(), &mut responses);
         self.conn.account().hold_until_flushed(memory);
         responses
@@ -39,19 +41,26 @@ impl Kv for NativeConnection {
         Growing(self.service.describe(&self.context()).await)
     }
 
-    async fn login(
-        self,
-        _: Context,
-        Growing(login): Growing<Login>,
-    ) -> Result<Growing<LoggedIn>, WireError> {
+    async fn login(self, _: Context, Growing(login): Growing<Login>) -> Outcome<Growing<LoggedIn>> {
         let (ctx, logged_in) = self.service.login(&self.context(), login).await?;
         self.ctx.store(Arc::new(ctx));
         Ok(Growing(logged_in))
     }
 
-    async fn metrics(self, _: Context, open_metrics: bool) -> Result<String, WireError> {
+    async fn metrics(self, _: Context, open_metrics: bool) -> Outcome<String> {
         let format = if open_metrics { Format::OpenMetrics } else { Format::Text };
-        Ok(self.service.metrics(&self.context(), format).await?)
+        self.service.metrics(&self.context(), format).await
+    }
+
+    async fn manage(
+        self,
+        _: Context,
+        request: ManageRequest,
+        timeout_ms: u32,
+    ) -> Outcome<ManageResponse> {
+        self.service
+            .manage(&self.context(), request, Duration::from_millis(timeout_ms.into()))
+            .await
     }
 }
 
@@ -80,13 +89,12 @@ impl NativeConnection {
         self.service.is_logged_out(&self.ctx.load())
     }
 
-    /// Rejects a request beyond the connection's limit on requests in flight.
-    pub(crate) fn reject(&self, request: &KvRequest) -> Option<KvResponse> {
-        let KvRequest::Execute { batch } = request else { return None };
+    /// Rejects a batch beyond the connection's limit on requests in flight.
+    pub(crate) fn reject(&self, batch: &[TimedRequest]) -> Fault {
         let (ctx, error) = (self.ctx.load(), overloaded(self.service.view().id().get()));
         for timed in batch {
             self.service.reject(&ctx, Operation::of(&timed.request), &error);
         }
-        Some(KvResponse::Execute(vec![Err(error.into()); batch.len()]))
+        error
     }
 }

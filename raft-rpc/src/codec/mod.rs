@@ -206,6 +206,16 @@ pub fn kv_transport_within(
     max_frame_bytes: usize,
     memory: &RequestMemory,
 ) -> ServerTransport<KvRequest, KvResponse> {
+    client_port_transport(io, version, max_frame_bytes, memory)
+}
+
+/// Like [`kv_transport_within`], for either service of the client port.
+pub(crate) fn client_port_transport<Req: DeserializeOwned, Resp>(
+    io: Io,
+    version: u16,
+    max_frame_bytes: usize,
+    memory: &RequestMemory,
+) -> ServerTransport<Req, Resp> {
     let (io, grant) = memory.connect(io);
     let codec = ServerCodec::new(version, max_frame_bytes);
     framed(io, ServerCodec { is_kv: true, grant: Some(grant), ..codec })
@@ -233,7 +243,7 @@ pub struct ServerCodec<Req, Resp> {
     /// The negotiated protocol version.
     version: u16,
     max_frame_bytes: usize,
-    /// Whether the requests are [`KvRequest`]s, whose batch size is limited.
+    /// Whether the requests are those of a client, whose batch size is limited.
     is_kv: bool,
     /// The memory budget that a large request must acquire.
     grant: Option<MemoryGrant>,

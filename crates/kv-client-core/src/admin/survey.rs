@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::net::endpoints::{Directory, Endpoint};
-use crate::net::job::{Job, Lane, NodeInfo, StatusJob, WireResult};
+use crate::net::job::{ControlJob, Job, Lane, NodeInfo, WireResult};
 
 pub(crate) const TIMED_OUT: &str = "no answer in time";
 /// The head start of direct requests. It is short, so that all reports describe about the same moment.
@@ -130,7 +130,7 @@ pub(crate) async fn fetch_status(
 pub(crate) async fn request_status(endpoint: &Endpoint) -> Result<NodeInfo, String> {
     let (reply, response) = oneshot::channel();
     let link = endpoint.link();
-    if !link.request_status(StatusJob { reply: Some(reply) }) {
+    if !link.control(ControlJob::Status { reply: Some(reply) }) {
         return Err("too many status requests are waiting".to_owned());
     }
     response.await.map_err(|_dropped| link.failure())

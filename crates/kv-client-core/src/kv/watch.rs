@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use futures::Stream;
 use futures::future::BoxFuture;
-use kv_types::{Change, KeyRange, KeyValue, Response, WatchRequest, WireError};
+use kv_types::{Change, Fault, KeyRange, KeyValue, Response, WatchRequest};
 
 use crate::client::Client;
 use crate::error::{Effect, Error, ErrorKind, Result};
@@ -384,7 +384,7 @@ impl WatchState {
             Err(error) => Err(match error.oldest_revision() {
                 // The nodes report the revision before the requested one.
                 Some(oldest) => {
-                    let wanted = WireError::Compacted { requested: after + 1, oldest };
+                    let wanted = Fault::Compacted { requested: after + 1, oldest };
                     Error::from_wire(&wanted, Effect::None)
                 }
                 None => error,

@@ -5,11 +5,11 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use futures::TryFutureExt as _;
 use futures::future::try_join;
 use kv_types::{NodeDescription, TimedRequest};
-use raft_rpc::{KvClient, context_for};
+use raft_rpc::{clients::AnyNode, context_for};
 use tarpc::client::RpcError;
 use tokio::sync::oneshot;
 
-use crate::net::job::{Lane, NodeInfo, WireResult};
+use crate::net::job::{Lane, ManageJob, Managed, NodeInfo, WireResult};
 
 /// The timeout for a ping or a request for the status.
 const CONTROL_TIMEOUT: Duration = Duration::from_millis(2500);
@@ -35,6 +35,10 @@ pub(crate) enum Done {
         reply: Option<oneshot::Sender<NodeInfo>>,
         result: Result<Box<NodeInfo>, RpcError>,
     },
+    Manage {
+        reply: oneshot::Sender<Managed>,
+        result: Result<Managed, RpcError>,
+    },
     Ping(Result<(), RpcError>),
 }
 
@@ -44,6 +48,7 @@ impl Done {
         match self {
             Self::Batch { result, .. } => result.is_ok(),
             Self::Status { result, .. } => result.is_ok(),
+            Self::Manage { result, .. } => result.is_ok(),
             Self::Ping(result) => result.is_ok(),
         }
     }
@@ -62,11 +67,12 @@ pub(crate) enum Call {
         /// True if the node supports `describe`.
         describes: bool,
     },
+    Manage(ManageJob),
     Ping,
 }
 
 /// Makes a call.
-pub(crate) async fn perform(client: KvClient, call: Call) -> Done {
+pub(crate) async fn perform(client: AnyNode, call: Call) -> Done {
     match call {
         Call::Batch { lane, timeout, requests, replies } => {
             let result = client.execute(context_for(timeout), requests).await;
@@ -90,6 +96,13 @@ pub(crate) async fn perform(client: KvClient, call: Call) -> Done {
                 status.await.map(NodeInfo::without_description)
             };
             Done::Status { reply, result: result.map(Box::new) }
+        }
+        Call::Manage(ManageJob { request, deadline, reply }) => {
+            let left = deadline.saturating_duration_since(tokio::time::Instant::now());
+            let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
+            let result =
+                client.manage(context_for(left + CONTROL_TIMEOUT), request, timeout_ms).await;
+            Done::Manage { reply, result }
         }
         Call::Ping => Done::Ping(client.ping(context_for(CONTROL_TIMEOUT)).await),
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use kv_types::{Growing, LoggedIn, Login, Redacted, WireError};
 use parking_lot::Mutex;
-use raft_rpc::{Connection, KvClient, context_for};
+use raft_rpc::{Connection, clients::AnyNode, context_for};
 use tokio::task::unconstrained;
 use tokio::time::Instant;
 
@@ -102,10 +102,7 @@ impl Credentials {
     }
 
     /// Authenticates a new connection.
-    pub(crate) async fn log_in(
-        &self,
-        connection: &mut Connection<KvClient>,
-    ) -> Result<(), Refused> {
+    pub(crate) async fn log_in(&self, connection: &mut Connection<AnyNode>) -> Result<(), Refused> {
         let (by_token, by_secret) = {
             let state = self.0.lock();
             let is_fresh = state.renew_at.is_none_or(|at| Instant::now() < at);
@@ -137,7 +134,7 @@ impl Credentials {
                     return Ok(());
                 }
                 // If the token was refused, the password may still work.
-                Ok(Err(error)) => refused = Some(Refused::ByNode(error)),
+                Ok(Err(error)) => refused = Some(Refused::ByNode(error.into())),
                 Err(error) => return Err(Refused::Lost(error.to_string())),
             }
         }

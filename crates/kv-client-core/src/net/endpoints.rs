@@ -28,7 +28,7 @@ use crate::error::{Effect, Error, ErrorKind};
 use crate::net::connection::Link;
 use crate::net::credentials::Credentials;
 use crate::net::incompatible::Incompatible;
-use crate::net::job::{Lane, StatusJob};
+use crate::net::job::{ControlJob, Lane};
 use crate::net::transport::Transport;
 
 /// How often to verify a known leader.
@@ -316,7 +316,7 @@ impl Directory {
             _known => LEADER_CHECK,
         };
         if self.is_due(&self.checked_ms, pause) {
-            endpoint.link().request_status(StatusJob { reply: None });
+            endpoint.link().control(ControlJob::Status { reply: None });
         }
     }
 
@@ -378,7 +378,7 @@ impl Directory {
         if self.is_due(&self.polled_ms, LEADER_POLL) {
             for (at, endpoint) in self.endpoints().iter().enumerate() {
                 if at != position && !endpoint.is_broken() && !endpoint.is_gone() {
-                    endpoint.link().request_status(StatusJob { reply: None });
+                    endpoint.link().control(ControlJob::Status { reply: None });
                 }
             }
         }
@@ -451,7 +451,7 @@ impl Directory {
                 // The leader may be an endpoint under another address: query those that have not responded yet.
                 for endpoint in self.endpoints() {
                     if endpoint.node().is_none() && !endpoint.is_broken() {
-                        endpoint.link().request_status(StatusJob { reply: None });
+                        endpoint.link().control(ControlJob::Status { reply: None });
                     }
                 }
             }

@@ -74,7 +74,7 @@ impl Incompatible {
                     programs.remedy(program),
                 )
             }
-            Self::Login(error) => Error::from_wire(error, Effect::None),
+            Self::Login(error) => Error::from_wire(&error.clone().into(), Effect::None),
             Self::Plaintext => secret_withheld(address),
             Self::Tls(failure) => Error::new(
                 ErrorKind::Unavailable,

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
-use kv_types::{Levels, NodeDescription, NodeStatus, Request, Response, WireError};
+use kv_types::{
+    Levels, ManageRequest, ManageResponse, NodeDescription, NodeStatus, Outcome, Request, Response,
+};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -93,7 +95,7 @@ impl Ticket {
     }
 }
 
-pub(crate) type WireResult = Result<Response, WireError>;
+pub(crate) type WireResult = Outcome<Response>;
 
 /// A request on its way to a node.
 #[derive(Debug)]
@@ -108,11 +110,26 @@ pub(crate) struct Job {
     pub(crate) reply: oneshot::Sender<WireResult>,
 }
 
-/// A request for the status of a node. Without `reply`, only the directory uses the response.
+/// A request to one node that does not wait in a lane.
 #[derive(Debug)]
-pub(crate) struct StatusJob {
-    pub(crate) reply: Option<oneshot::Sender<NodeInfo>>,
+pub(crate) enum ControlJob {
+    /// Asks for the status. Without `reply`, only the directory uses the response.
+    Status {
+        reply: Option<oneshot::Sender<NodeInfo>>,
+    },
+    Manage(ManageJob),
 }
+
+/// An operator's request.
+#[derive(Debug)]
+pub(crate) struct ManageJob {
+    pub(crate) request: ManageRequest,
+    pub(crate) deadline: Instant,
+    pub(crate) reply: oneshot::Sender<Managed>,
+}
+
+/// The response to a [`ManageJob`], or `None` if the node is too old for it.
+pub(crate) type Managed = Option<Outcome<ManageResponse>>;
 
 /// A node's report about itself.
 #[derive(Clone, Debug)]

@@ -100,6 +100,15 @@ impl Principal {
         }
     }
 
+    /// Returns the id of the user, even if the login has ended.
+    pub const fn id(&self) -> UserId {
+        match self {
+            Self::Anonymous | Self::Unregistered(_) => NOBODY,
+            Self::User { id, .. } => *id,
+            Self::Superuser => SUPERUSER,
+        }
+    }
+
     /// Returns the name for the audit log.
     pub fn name(&self) -> &str {
         match self {
@@ -194,6 +203,11 @@ impl AuthContext {
             0 => NOBODY,
             _ => self.principal.user(&self.access).unwrap_or(NOBODY),
         }
+    }
+
+    /// Returns the name under which limits apply to the principal, or `None` if it is exempt.
+    pub fn limited_name(&self) -> Option<&str> {
+        self.access.limited_name(self.principal.id())
     }
 
     /// Attaches the user and the epoch to a command.

@@ -43,6 +43,8 @@ pub struct Account {
     /// The number of [`Sending`] guards.
     sending: AtomicUsize,
     began_sending: Notify,
+    /// The bytes that have been [attached](Self::attach), and not yet sent.
+    attached: AtomicUsize,
     /// The bytes written, plus [`PROGRESS_BYTES`] for each time that nothing was left to send.
     progress: AtomicUsize,
     /// The memory of the responses in the write buffer of a native connection.
@@ -93,6 +95,7 @@ impl Account {
             allowance: RequestMemory::new(ALLOWANCE_BYTES),
             sending: AtomicUsize::new(0),
             began_sending: Notify::new(),
+            attached: AtomicUsize::new(0),
             progress: AtomicUsize::new(0),
             unflushed: Mutex::default(),
         })
@@ -131,14 +134,25 @@ impl Account {
         struct Unsent<M> {
             data: Vec<u8>,
             _memory: M,
-            _sending: Sending,
+            sending: Sending,
+        }
+        impl<M> Drop for Unsent<M> {
+            fn drop(&mut self) {
+                self.sending.0.attached.fetch_sub(self.data.len(), Ordering::Relaxed);
+            }
         }
         impl<M> AsRef<[u8]> for Unsent<M> {
             fn as_ref(&self) -> &[u8] {
                 &self.data
             }
         }
-        Bytes::from_owner(Unsent { data, _memory: memory, _sending: Sending::new(self) })
+        self.attached.fetch_add(data.len(), Ordering::Relaxed);
+        Bytes::from_owner(Unsent { data, _memory: memory, sending: Sending::new(self) })
+    }
+
+    /// Returns the size of the responses that the socket has yet to take.
+    pub(crate) fn unsent_bytes(&self) -> usize {
+        self.attached.load(Ordering::Relaxed) + self.unflushed.lock().bytes()
     }
 
     /// Keeps `charge` until the [metered](Self::meter) connection is next flushed. The response must be encoded before that, which

@@ -1,21 +1,17 @@
 //! [`LocalNode`]: the identity, settings and clock of this node.
 
-use std::{
-    collections::BTreeMap,
-    net::SocketAddr,
-    path::PathBuf,
-    sync::Arc,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use kv_config::{members::MembersConfig, operations::LiveOperations};
-use kv_replica::PastRepairs;
 use kv_state::{level::Level, limits::Limits};
 use lsm_store::vfs::Vfs;
 use raft_core::{LogIndex, NodeId, NodeInfo};
 use raft_rpc::Hello;
 
-use super::{client_gate::ClientGate, clock::Clock, etcd_origin::EtcdOrigin, lifecycle::Lifecycle};
+use super::{
+    client_gate::ClientGate, clock::Clock, etcd_origin::EtcdOrigin, events::EventLog,
+    lifecycle::Lifecycle,
+};
 
 /// The identity, settings and clock of this node, available to every layer.
 #[derive(Debug)]
@@ -52,7 +48,8 @@ pub struct LocalNode {
     pub log_end: LogIndex,
     pub(crate) vfs: Arc<dyn Vfs>,
     pub(crate) data_dir: PathBuf,
-    pub(crate) repairs: PastRepairs,
+    /// The timeline for `kvctl events`.
+    pub events: EventLog,
     /// Keeps clients out during an import.
     pub client_gate: ClientGate,
     /// The monotonic clock.
@@ -79,11 +76,6 @@ impl LocalNode {
     pub(crate) fn configured_address(&self) -> Option<String> {
         let listed = self.listed.get(&self.id).map(|info| info.peer_addr.clone());
         listed.or_else(|| kv_replica::main_address(self.members.peer_urls()).ok())
-    }
-
-    /// Records a repair for `kvctl doctor`. Blocks on disk I/O.
-    pub(crate) fn record_repair(&self, text: &str) {
-        self.repairs.add(UNIX_EPOCH.elapsed().unwrap_or_default(), text);
     }
 
     /// Returns the feature level that a new cluster is raised to.

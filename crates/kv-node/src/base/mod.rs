@@ -8,6 +8,7 @@ pub(crate) mod driver_queue;
 #[cfg(test)]
 mod driver_queue_tests;
 pub(crate) mod etcd_origin;
+pub mod events;
 pub(crate) mod fair_queue;
 pub(crate) mod inbox;
 #[cfg(test)]

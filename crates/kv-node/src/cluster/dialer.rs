@@ -3,15 +3,24 @@
 use std::{sync::Arc, time::Duration};
 
 use kv_net::Connector;
-use kv_types::{AdminRequest, Response, Since as _, Success};
+use kv_types::{AdminRequest, NodeQuery, NodeReply, Outcome, Response, Since as _, Success};
 use raft_core::NodeId;
-use raft_rpc::{ConnectOptions, Connection, Hello, context_for, nodes::connect_leader};
+use raft_rpc::{
+    ConnectOptions, Connection, Hello, context_for,
+    nodes::{AnyLeader, connect_leader},
+};
+use tarpc::client::RpcError;
 use tokio::{sync::Semaphore, time::timeout};
 
 const TIMEOUT_MS: u32 = 1_200;
 const TIMEOUT: Duration = Duration::from_millis(TIMEOUT_MS as u64);
+/// The reports are larger than a status, and a node whose disk hangs waits for parts of them.
+const QUERY_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// Any client can request a status, and must not use up the connections of a peer port that way.
 const CONNECTIONS_MAX: usize = 2;
+
+/// This node's handshake, and the id and the address of the peer.
+type Target<'a> = (&'a Hello, NodeId, &'a str);
 
 /// Short-lived diagnostic connections to one peer.
 #[derive(Debug)]
@@ -25,14 +34,40 @@ impl Dialer {
         Self { connector, permits: Semaphore::new(CONNECTIONS_MAX) }
     }
 
-    /// Sends one request to `peer`. Returns `None` if it completes the handshake, but is too old for the request.
+    /// Sends one request to a peer. Returns `None` if it completes the handshake, but is too old for the request.
     pub(crate) async fn call(
         &self,
-        hello: &Hello,
-        peer: NodeId,
-        address: &str,
+        target: Target<'_>,
         request: AdminRequest,
     ) -> Result<Option<Response>, String> {
+        let call = |client: AnyLeader, version| async move {
+            if version < request.since() {
+                return Ok(None);
+            }
+            let outcome = client.administer(context_for(TIMEOUT), request, TIMEOUT_MS).await?;
+            Ok(Some(outcome.and_then(Success::into_response)))
+        };
+        self.exchange(target, TIMEOUT, call).await
+    }
+
+    /// Like [`call`](Self::call), for a query.
+    pub(crate) async fn query(
+        &self,
+        target: Target<'_>,
+        query: NodeQuery,
+    ) -> Result<Option<NodeReply>, String> {
+        let call = |client: AnyLeader, _version| async move {
+            client.query(context_for(QUERY_TIMEOUT), query).await
+        };
+        self.exchange(target, QUERY_TIMEOUT, call).await
+    }
+
+    async fn exchange<T, F: Future<Output = Result<Option<Outcome<T>>, RpcError>>>(
+        &self,
+        (hello, peer, address): Target<'_>,
+        limit: Duration,
+        call: impl FnOnce(AnyLeader, u16) -> F,
+    ) -> Result<Option<T>, String> {
         let exchange = async {
             let Self { connector, permits } = self;
             let _permit = permits.acquire().await;
@@ -41,19 +76,16 @@ impl Dialer {
                 connect_leader(&**connector, address, hello, peer, &options)
                     .await
                     .map_err(|error| error.to_string())?;
-            if version < request.since() {
-                return Ok(None);
-            }
             tokio::select! {
                 biased;
-                response = client.administer(context_for(TIMEOUT), request, TIMEOUT_MS) => {
+                response = call(client.clone(), version) => {
                     let response = response.map_err(|error| error.to_string())?;
-                    response.and_then(Success::into_response).map(Some).map_err(|error| error.to_string())
+                    response.transpose().map_err(|error| error.to_string())
                 }
                 _closed = dispatch => Err("the connection was closed".to_owned()),
             }
         };
-        timeout(TIMEOUT, exchange)
+        timeout(limit, exchange)
             .await
             .unwrap_or_else(|_elapsed| Err("no answer in time".to_owned()))
     }

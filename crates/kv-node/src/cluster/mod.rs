@@ -15,7 +15,7 @@ use kv_net::Connector;
 use kv_replica::{main_address, peer_addresses, url_address};
 use kv_state::level;
 use kv_telemetry::Telemetry;
-use kv_types::{AdminRequest, Levels, Response};
+use kv_types::{AdminRequest, Levels, NodeQuery, NodeReply, Response};
 use parking_lot::Mutex;
 use raft_core::{Membership, NodeId};
 use raft_rpc::{ConnectError, Connection, Hello, Purpose};
@@ -172,7 +172,7 @@ impl ClusterHandle {
     /// Returns whether `peer` responds at `address`.
     pub(crate) async fn responds_at(&self, peer: &Peer, address: &str) -> bool {
         let (hello, node) = (self.hello(Purpose::Forward), peer.id.get());
-        peer.dialer.call(&hello, peer.id, address, AdminRequest::Inspect { node }).await.is_ok()
+        peer.dialer.call((&hello, peer.id, address), AdminRequest::Inspect { node }).await.is_ok()
     }
 
     /// Sends a diagnostic request to a peer. Returns `None` if the peer is too old for it.
@@ -182,7 +182,18 @@ impl ClusterHandle {
         request: AdminRequest,
     ) -> Result<Option<Response>, String> {
         peer.dialer
-            .call(&self.hello(Purpose::Forward), peer.id, &peer.link.status().address, request)
+            .call((&self.hello(Purpose::Forward), peer.id, &peer.link.status().address), request)
+            .await
+    }
+
+    /// Like [`diagnose`](Self::diagnose), for a query.
+    pub(crate) async fn query(
+        &self,
+        peer: &Peer,
+        query: NodeQuery,
+    ) -> Result<Option<NodeReply>, String> {
+        peer.dialer
+            .query((&self.hello(Purpose::Forward), peer.id, &peer.link.status().address), query)
             .await
     }
 }

@@ -7,8 +7,8 @@
 //! | linearizable read | consensus for a read index, then the read gate |
 //! | other read | the read gate |
 //!
-//! Dispatching does not wait, so the requests of one connection keep their order, except for writes that are measured first
-//! (see `Preflight`). Dropping a [`Batch`] cancels nothing.
+//! Dispatching does not wait. The writes of one connection keep their order while they wait for their turn (see `WriteQueue`),
+//! except for those that are measured first (see `Preflight`). Dropping a [`Batch`] cancels nothing.
 
 use std::{
     sync::Arc,
@@ -16,11 +16,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use kv_replica::Proposal;
+use kv_replica::{Proposal, pipeline::Claim};
 use kv_state::level::{self, Level};
 use kv_types::{AdminRequest, Consistency, Fault, Outcome, Response};
-use raft_core::{LogIndex, NodeId};
-use tokio::time::timeout;
+use raft_core::{LogIndex, Micros, NodeId};
+use tokio::time::{sleep_until, timeout};
 
 use super::{bootstrap, preflight::Preflight};
 use crate::{
@@ -39,9 +39,13 @@ use crate::{
         ConsensusHandle,
         pending::{Batch, Read, ReadJob, Slot, Waiter},
         work::Work,
+        write_queue::Write,
     },
     read::gate::ReadGate,
 };
+
+/// How often the waiting writes are checked for their deadlines.
+const OVERDUE_CHECK: Duration = Duration::from_millis(50);
 
 /// One attempt at a request.
 #[derive(Debug)]
@@ -52,6 +56,8 @@ pub enum Job {
         command: Bytes,
         /// Whether the response includes the previous value.
         return_previous: bool,
+        /// Its claim on a share of the log. Without one, it does not wait for its turn.
+        claim: Option<Claim>,
     },
     /// A read, with the permissions to check again before the response.
     Read(ReadRequest, Arc<AuthContext>),
@@ -94,8 +100,9 @@ impl Dispatcher {
         let read_job = |reads| ReadJob::new(Arc::clone(&batch), reads, deadline);
         for (index, job) in jobs.enumerate() {
             match job {
-                Job::Write { command, return_previous } => {
-                    writes.push(Proposal { command, return_previous, waiter: batch.slot(index) });
+                Job::Write { command, return_previous, claim } => {
+                    let proposal = Proposal { command, return_previous, waiter: batch.slot(index) };
+                    writes.push((claim, Write { proposal, deadline, leader }));
                 }
                 Job::Admin(request) => {
                     self.administer(batch.slot(index), request, deadline, leader)
@@ -126,9 +133,37 @@ impl Dispatcher {
             }
         }
         if !writes.is_empty() {
-            self.write(writes, deadline, leader);
+            let (ready, rejected) = self.consensus.writes.offer(writes);
+            self.write(ready);
+            for write in rejected {
+                write.proposal.waiter.fill(Err(overloaded(self.local.node())));
+            }
         }
         batch
+    }
+
+    /// Sends the waiting writes when it is their turn. Runs until the connections have drained.
+    pub(crate) async fn release_writes(self: Arc<Self>) {
+        let (queue, mut drained) =
+            (&self.consensus.writes, self.local.lifecycle.drained.subscribe());
+        let mut check_at = tokio::time::Instant::now();
+        loop {
+            tokio::select! {
+                biased;
+                _ = drained.wait_for(|is_drained| *is_drained) => break,
+                () = sleep_until(check_at), if queue.waiting() > 0 => {
+                    check_at = tokio::time::Instant::now() + OVERDUE_CHECK;
+                    self.write(queue.release_overdue(self.local.clock.now().after(OVERDUE_CHECK)));
+                }
+                () = queue.changed.notified() => {}
+            }
+            while let released = queue.release()
+                && !released.is_empty()
+            {
+                self.write(released);
+            }
+        }
+        self.write(queue.release_overdue(Micros(u64::MAX)));
     }
 
     /// Returns the consistency level at which to serve a read, if this node can serve it at all.
@@ -167,23 +202,32 @@ impl Dispatcher {
         self.consensus.data_age.get().is_some_and(|age| age > limit)
     }
 
-    fn write(&self, writes: Vec<Proposal<Slot>>, deadline: Instant, leader: Option<NodeId>) {
+    /// Sends writes to the leader. Those of different calls travel together, until the latest of their deadlines.
+    fn write(&self, mut writes: Vec<Write>) {
+        while let Some(&Write { leader, .. }) = writes.first() {
+            let rest = writes.split_off(writes.iter().take_while(|it| it.leader == leader).count());
+            self.write_to(leader, std::mem::replace(&mut writes, rest));
+        }
+    }
+
+    fn write_to(&self, leader: Option<NodeId>, writes: Vec<Write>) {
         let leader = leader.or_else(|| self.consensus.role().leader);
         if leader == Some(self.local.id) {
-            let proposals =
-                writes.into_iter().map(|Proposal { command, return_previous, waiter }| Proposal {
-                    command,
-                    return_previous,
-                    waiter: Waiter::Write(waiter),
-                });
+            let Some(deadline) = writes.iter().map(|it| it.deadline).max() else { return };
+            let proposals = writes.into_iter().map(|Write { proposal, .. }| {
+                let Proposal { command, return_previous, waiter } = proposal;
+                Proposal { command, return_previous, waiter: Waiter::Write(waiter) }
+            });
             return self.preflight.propose(proposals, deadline);
         }
-        let jobs =
-            writes.into_iter().map(|Proposal { command, return_previous, waiter }| ForwardJob {
+        let jobs = writes.into_iter().map(|Write { proposal, deadline, .. }| {
+            let Proposal { command, return_previous, waiter } = proposal;
+            ForwardJob {
                 slot: self.consensus.forwarded.list(&command, return_previous, waiter),
                 request: Forwarded::Write { command, return_previous },
                 deadline,
-            });
+            }
+        });
         self.forward(jobs.collect(), leader);
     }
 
@@ -226,8 +270,9 @@ impl Dispatcher {
     }
 
     /// Proposes a command of this node's own. Best effort; the caller retries.
-    pub(crate) fn propose_internal(&self, command: Bytes, deadline: Instant) {
-        self.dispatch([Job::Write { command, return_previous: false }].into_iter(), deadline, None);
+    pub(crate) fn propose_internal(&self, command: Bytes, deadline: Instant) -> Arc<Batch> {
+        let job = Job::Write { command, return_previous: false, claim: None };
+        self.dispatch([job].into_iter(), deadline, None)
     }
 
     /// Makes one attempt at a read of this node's own.

@@ -26,6 +26,7 @@ use crate::{
     auth::Auth,
     base::{
         driver_queue::{Driver, DriverQueue, Step},
+        events::EventKind,
         local::LocalNode,
     },
     handle::{
@@ -91,6 +92,7 @@ impl Driver for ApplyDriver {
 impl ApplyDriver {
     /// Runs the apply thread. On exit it flushes the applied state, so that the next start replays little.
     pub(crate) fn run(self, queue: &ApplyQueue) {
+        self.publish_counting();
         let Self { local, applier, has_failed, .. } = queue.run(self);
         // The log holds the entries that are still waiting.
         if !has_failed
@@ -105,6 +107,7 @@ impl ApplyDriver {
     fn handle(&mut self, mut job: ApplyJob<Waiter>, is_single: bool) {
         let (begun, adopts) = (Instant::now(), matches!(job, ApplyJob::Adopt { .. }));
         if let ApplyJob::Entries { entries, waiters } = &mut job {
+            self.consensus.writes.observe(entries, self.gate.applied().cluster_time_ms);
             if waiters.is_empty() {
                 *waiters = self.consensus.forwarded.waiters(entries, Waiter::Forwarded);
             }
@@ -147,6 +150,7 @@ impl ApplyDriver {
         self.consensus
             .level
             .send_if_modified(|level| std::mem::replace(level, applied.level) != applied.level);
+        self.publish_counting();
         if self.auth.publish() {
             self.watchers.wake_all();
         }
@@ -159,11 +163,21 @@ impl ApplyDriver {
         self.watchers.publish(applied, pin);
     }
 
+    fn publish_counting(&self) {
+        let now = self.applier.is_counting_prefixes();
+        self.consensus
+            .is_counting_prefixes
+            .send_if_modified(|it| std::mem::replace(it, now) != now);
+    }
+
     fn record_snapshot(&self, &Applied { index, revision, .. }: &Applied, took: Duration) {
         // The commands that the snapshot covers are never applied here.
         self.telemetry.audit.record(|| {
             Record::new("install_snapshot", ROOT, "the log", "ok").with("index", index.0)
         });
+        let text =
+            format!("the data was replaced by another node's snapshot of revision {revision}");
+        self.local.events.add(EventKind::Snapshot, &text);
         let took_ms = took.as_millis();
         tracing::info!(target: LOG_TARGET, index = index.0, revision, took_ms, "snapshot installed");
     }

@@ -32,7 +32,7 @@ use kv_state::level::{self, Level};
 use kv_telemetry::Telemetry;
 use kv_types::{AdminRequest, AdminResponse, Consistency, Fault, MemberChange, Outcome, Response};
 use raft_core::{
-    LogIndex, MembershipChange, Micros, NodeId, RoleKind, SnapshotMeta, Term, VoteKind,
+    LogIndex, MembershipChange, Micros, NodeId, RoleKind, SnapshotMeta,
     peer::{Message, Packet},
 };
 use raft_log::{FetchJob, LogJob};
@@ -48,7 +48,7 @@ use crate::{
     cluster::peers::PeerKeeper,
     dispatch::bootstrap::Bootstrap,
     driver::{
-        apply::ApplyQueue, capacity::Capacity, promotions::Promotions, roles,
+        apply::ApplyQueue, capacity::Capacity, elections::Elections, promotions::Promotions, roles,
         roll_call::RollCallDriver, snapshots::SnapshotWork, storage_events,
         storage_ids::StorageIds, storage_threads::StorageThreads,
     },
@@ -129,8 +129,7 @@ pub(crate) struct ConsensusDriver {
     /// The last deadline and its `Instant`. The conversion is cached because it reads two clocks and varies slightly,
     /// and an earlier result would force a substitute to wake the consensus thread.
     due: Option<(Micros, Option<Instant>)>,
-    /// The last term in which this node has sent or received an unplanned vote request.
-    last_election: Term,
+    elections: Elections,
     ended: bool,
 }
 
@@ -214,7 +213,7 @@ impl ConsensusDriver {
             reads: Vec::new(),
             metas: Vec::new(),
             due: None,
-            last_election: Term(0),
+            elections: Elections::default(),
             ended: false,
         }
     }
@@ -280,7 +279,7 @@ impl ConsensusDriver {
                     }
                     if self.roll_call.admits(now, &mut self.consensus, &message) {
                         self.record_round_trip(&message);
-                        count_election(&message, &mut self.last_election, &self.telemetry);
+                        self.elections.on_message(&message, &self.telemetry);
                         self.consensus.input(now, ReplicaInput::Packet(message));
                     }
                 }
@@ -291,10 +290,8 @@ impl ConsensusDriver {
                 }
             }
             Work::Propose { proposals, deadline } => {
-                // All proposals belong to the same call.
-                if let Some(first) = proposals.first() {
-                    first.waiter.reached(Stage::Dequeued, Instant::now());
-                }
+                let dequeued = Instant::now();
+                proposals.iter().for_each(|it| it.waiter.reached(Stage::Dequeued, dequeued));
                 let timeout = deadline.saturating_duration_since(Instant::now());
                 let is_reclaiming =
                     || self.capacity.is_reclaiming(self.gate.applied().oldest_revision);
@@ -316,6 +313,7 @@ impl ConsensusDriver {
             Work::Connected { peer, address } => self.peers.connected(peer, address),
             Work::Disconnected(peer) => {
                 if self.peers.disconnected(peer) {
+                    self.elections.on_disconnected(peer);
                     self.consensus.handle(now, ConsensusInput::PeerDisconnected(peer));
                 }
             }
@@ -366,6 +364,7 @@ impl ConsensusDriver {
                 return waiter.answer(Ok(Response::Admin(response).into()));
             }
             AdminRequest::TransferLeader { from: _, to } => {
+                self.elections.on_transfer_request(role.term);
                 ConsensusInput::TransferLeader { to: to.and_then(NodeId::new), waiter }
             }
             AdminRequest::RaiseLevel { to } => {
@@ -456,6 +455,7 @@ impl ConsensusDriver {
             if event.leader.is_some() && event.leader != self.handle.role().leader {
                 self.telemetry.metrics.leader_changes.add(1);
             }
+            self.elections.on_role(&self.local, event);
             roles::publish(self.local.node(), &self.handle, event);
         }
         for (waiter, answer) in self.outbox.outcomes.drain(..) {
@@ -502,8 +502,11 @@ impl ConsensusDriver {
         let peers = self.peers.cluster().peers();
         self.outgoing.resize_with(peers.len(), Vec::new);
         for packet in self.outbox.packets.drain(..) {
-            count_election(&packet, &mut self.last_election, &self.telemetry);
+            self.elections.on_message(&packet, &self.telemetry);
             let to = packet.to;
+            if self.elections.begins_handover(&packet) {
+                self.elections.record_handover(&self.local, &self.consensus.status(), to);
+            }
             let position = peers.binary_search_by_key(&to, |peer| peer.id).ok();
             match position.and_then(|position| self.outgoing.get_mut(position)) {
                 Some(batch) => batch.push(packet),
@@ -529,13 +532,5 @@ impl ConsensusDriver {
             let took = self.local.clock.now().since(*echo);
             self.telemetry.metrics.record_round_trip(message.from, took);
         }
-    }
-}
-
-/// Counts the election that `message` belongs to, unless it is a leadership transfer or has been counted.
-fn count_election(message: &Packet, last: &mut Term, telemetry: &Telemetry) {
-    if matches!(message.msg, Message::Vote { kind: VoteKind::Real, .. }) && message.term > *last {
-        *last = message.term;
-        telemetry.metrics.unplanned_elections.add(1);
     }
 }

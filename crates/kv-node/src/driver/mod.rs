@@ -3,6 +3,7 @@
 pub(crate) mod apply;
 pub mod capacity;
 pub(crate) mod consensus;
+mod elections;
 mod idle;
 pub(crate) mod promotions;
 pub(crate) mod repair;

@@ -18,6 +18,7 @@ use tokio::{runtime::Handle, sync::oneshot, task::spawn_blocking};
 
 use crate::{
     base::{
+        events::EventKind,
         inbox::{Inbox, Taken},
         local::LocalNode,
     },
@@ -64,7 +65,10 @@ impl RepairThread {
             let is_repaired = !std::mem::replace(&mut was_intact, report.is_intact()) && was_intact;
             self.consensus.queue.push(ReplicaInput::Repair(report).into());
             if is_repaired {
-                self.local.record_repair("damaged tables were repaired from the other nodes");
+                self.local.events.add_incident(
+                    EventKind::Repair,
+                    "damaged tables were repaired from the other nodes",
+                );
             }
             if wakeups.take(&mut taken, Some(until)) == Taken::Closed {
                 return;

@@ -23,7 +23,7 @@ use tokio::{
 };
 
 use crate::{
-    base::{lifecycle::ServerFailure, local::LocalNode},
+    base::{events::EventKind, lifecycle::ServerFailure, local::LocalNode},
     cluster::{ClusterHandle, admission::check_peer},
     discovery::message::{self, REPLY_BYTES_MAX},
     handle::{ConsensusHandle, pending::Waiter, work::RollCallWork},
@@ -125,7 +125,8 @@ impl RollCallDriver {
     fn record(&self, detection: Detection) {
         let local = Arc::clone(&self.local);
         let spawned = self.local.lifecycle.spawn("kv-image", move || {
-            local.record_repair("the data directory was found to be an outdated copy");
+            local.events.add_incident(EventKind::Image, "the data directory was found to be an outdated copy");
+            local.events.save();
             let text = "this node was restored from an outdated copy and took part in an election, so acknowledged writes may be lost";
             let reason = Reason { text: text.to_owned(), last: LogPos::default() };
             if detection == Detection::Late

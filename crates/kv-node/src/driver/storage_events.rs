@@ -10,6 +10,7 @@ use raft_core::NodeId;
 
 use crate::{
     base::{
+        events::EventKind,
         inbox::{Inbox, Load},
         local::LocalNode,
     },
@@ -86,9 +87,13 @@ pub(crate) fn report_recovery(local: &LocalNode, is_recovered: bool, set_aside: 
         let what =
             "this node has lost data: it does not vote until it has recovered it from the others";
         tracing::warn!(target: LOG_TARGET, node, "{what}");
+        local
+            .events
+            .add(EventKind::Repair, "the node has lost data, and recovers it from the others");
         return;
     }
     tracing::info!(target: LOG_TARGET, node, "all lost data has been recovered");
+    local.events.add(EventKind::Repair, "all lost data has been recovered");
     let set_aside = set_aside.clone();
     // Removing large files is slow, and consensus must not block on the disk.
     let removed = local.lifecycle.spawn("kv-remove", move || {

@@ -5,6 +5,7 @@ pub mod data_age;
 pub(crate) mod forwarded;
 pub mod pending;
 pub mod work;
+pub mod write_queue;
 
 use std::{
     sync::{
@@ -22,6 +23,7 @@ use self::{
     data_age::DataAge,
     forwarded::ForwardedWrites,
     work::{RollCallWork, Work},
+    write_queue::WriteQueue,
 };
 use crate::base::{
     clock::Clock,
@@ -45,6 +47,10 @@ pub struct ConsensusHandle {
     pub leadership: watch::Sender<RoleChange>,
     /// The applied feature level.
     pub level: watch::Sender<Level>,
+    /// Whether a prefix has a limit, but its keys have yet to be counted.
+    pub(crate) is_counting_prefixes: watch::Sender<bool>,
+    /// The writes that wait for their turn.
+    pub writes: Arc<WriteQueue>,
     /// The forwarded writes that this node may apply before the leader responds.
     pub(crate) forwarded: Arc<ForwardedWrites>,
     pub(crate) data_age: DataAge,
@@ -91,6 +97,8 @@ impl ConsensusHandle {
             queue: Arc::new(Queue::new(clients, PEER_LOAD_MAX)),
             leadership: watch::Sender::new(no_leader),
             level: watch::Sender::new(level),
+            is_counting_prefixes: watch::Sender::new(false),
+            writes: Arc::new(WriteQueue::new(clock)),
             forwarded: Arc::default(),
             data_age: DataAge::new(clock),
             clock,

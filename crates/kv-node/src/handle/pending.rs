@@ -22,6 +22,7 @@ use kv_state::{response_size::memory_bytes, withheld::withhold};
 use kv_types::{Consistency, Fault, Outcome, Response, Success};
 use parking_lot::Mutex;
 
+use super::write_queue::Turn;
 use crate::{
     auth::AuthContext,
     base::{
@@ -124,7 +125,7 @@ impl Batch {
 
     /// Returns the slot of request `index`. Must be called at most once per index.
     pub(crate) fn slot(self: &Arc<Self>, index: usize) -> Slot {
-        Slot { batch: Some(Arc::clone(self)), index }
+        Slot { batch: Some(Arc::clone(self)), index, turn: None }
     }
 
     /// Waits until all slots are filled or `deadline` passes. Unfilled slots yield `None`.
@@ -201,6 +202,7 @@ fn micros(time: Duration) -> u32 {
 pub struct Slot {
     batch: Option<Arc<Batch>>,
     index: usize,
+    pub(super) turn: Option<Turn>,
 }
 
 impl Slot {
@@ -214,6 +216,9 @@ impl Slot {
 
     /// Delivers the response.
     pub(crate) fn fill(mut self, answer: Outcome) {
+        if let Some(turn) = self.turn.take() {
+            turn.end(answer.is_ok());
+        }
         if let Some(batch) = self.batch.take() {
             batch.fill(self.index, batch.charge(self.index, answer, false));
         }
@@ -222,6 +227,9 @@ impl Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
+        if let Some(turn) = self.turn.take() {
+            turn.end(false);
+        }
         if let Some(batch) = self.batch.take() {
             let reason = "the node stopped while the write was in flight".to_owned();
             batch.fill(self.index, Err(Fault::OutcomeUnknown { node: batch.node, reason }));

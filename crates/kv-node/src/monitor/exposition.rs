@@ -16,7 +16,7 @@ use raft_core::{NodeId, RoleKind};
 
 use crate::{
     handle::work::Replica,
-    monitor::{Monitor, description::is_restoring, etcd_metrics, latency_metrics},
+    monitor::{Monitor, description::is_restoring, etcd_metrics, latency_metrics, limits},
     platform::Process,
 };
 
@@ -46,6 +46,7 @@ impl Exposition {
         self.requests(&mut families);
         latency_metrics::export(&self.monitor, &mut families);
         self.connections(&mut families);
+        limits::export(&self.monitor, &mut families);
         self.consensus(&mut families, replica);
         self.disk(&mut families);
         self.engine(&mut families);

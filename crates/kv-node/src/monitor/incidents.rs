@@ -3,11 +3,13 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use kv_replica::kept::{self, Kept};
+use kv_types::Event;
 
-use crate::base::local::LocalNode;
+use crate::base::{events::EventKind, local::LocalNode};
 
 /// The time for which a repair is reported.
 const REPAIR_AGE_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+const REPAIRS_MAX: usize = 8;
 
 /// The findings in the data directory. Each is a description, a colon, and the remedy.
 #[derive(Debug, Default)]
@@ -22,8 +24,14 @@ impl Incidents {
     pub(super) fn read(local: &LocalNode) -> Option<Self> {
         let kept = kept::list(&*local.vfs, &local.data_dir).ok()?;
         let now = UNIX_EPOCH.elapsed().unwrap_or_default();
-        let advice = local.repairs.read().into_iter().filter_map(|(at, text)| {
-            let age = Some(now.saturating_sub(at)).filter(|age| *age < REPAIR_AGE_MAX)?;
+        let kinds = [EventKind::Repair, EventKind::Image].map(EventKind::name);
+        let events = local.events.list().into_iter();
+        let repairs =
+            Vec::from_iter(events.filter(|it| it.is_incident && kinds.contains(&&*it.kind)));
+        let latest = &repairs[repairs.len().saturating_sub(REPAIRS_MAX)..];
+        let advice = latest.iter().filter_map(|Event { unix_ms, text, .. }| {
+            let age = now.saturating_sub(Duration::from_millis(*unix_ms));
+            let age = Some(age).filter(|age| *age < REPAIR_AGE_MAX)?;
             let (age, text) = (show_age(age), text.replace(": ", ", "));
             Some(format!("{age}, {text}: if this recurs, check the disk and how it is restored"))
         });

@@ -4,6 +4,7 @@ pub(crate) mod addresses;
 mod backups;
 pub mod description;
 pub(crate) mod detour;
+mod diagnostics;
 pub(crate) mod divergence;
 pub mod etcd_metrics;
 pub mod exposition;
@@ -12,12 +13,15 @@ mod incidents;
 pub mod inspection;
 mod key_count;
 mod latency_metrics;
+pub mod limits;
 pub(crate) mod publish;
 pub(crate) mod relocation;
 pub(crate) mod removal;
 pub(crate) mod sampler;
 pub(crate) mod status;
 pub mod summary;
+pub mod survey;
+mod timeline;
 
 use std::sync::Arc;
 
@@ -30,6 +34,7 @@ use raft_core::Term;
 use crate::{
     auth::Auth,
     base::{local::LocalNode, memory::MemoryBudget},
+    clients::Clients,
     cluster::{
         ClusterHandle,
         tls::{NodeTls, listener::Listener},
@@ -49,6 +54,7 @@ pub struct Monitor {
     cluster: Arc<ClusterHandle>,
     telemetry: Arc<Telemetry>,
     auth: Arc<Auth>,
+    clients: Arc<Clients>,
     gate: Arc<ReadGate>,
     watchers: Arc<Watchers>,
     capacity: Arc<Capacity>,
@@ -70,6 +76,7 @@ impl Monitor {
             cluster: Arc::clone(&parts.cluster),
             telemetry: Arc::clone(&parts.telemetry),
             auth: Arc::clone(&parts.auth),
+            clients: Arc::clone(&parts.clients),
             gate: Arc::clone(&parts.gate),
             watchers: Arc::clone(&parts.watchers),
             capacity: Arc::clone(&parts.capacity),

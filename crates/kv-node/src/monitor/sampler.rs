@@ -27,7 +27,7 @@ use tokio::{
 
 use crate::{
     handle::work::Replica,
-    monitor::{Monitor, incidents::Incidents},
+    monitor::{Monitor, incidents::Incidents, timeline::Timeline},
     platform::{Process, file_system_magic},
 };
 
@@ -101,6 +101,7 @@ impl Sampler {
         let mut ticks = tokio::time::interval(INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut counting, mut reading, mut incidents) = (None, None, Incidents::default());
+        let mut timeline = Timeline::default();
         for tick in 0_u64.. {
             tokio::select! {
                 biased;
@@ -117,8 +118,12 @@ impl Sampler {
                 (counting, (last.memory, last.files)) = (None, result.unwrap_or_default());
             }
             let local = Arc::clone(&self.monitor.local);
-            let task =
-                reading.get_or_insert_with(|| spawn_blocking(move || Incidents::read(&local)));
+            let task = reading.get_or_insert_with(|| {
+                spawn_blocking(move || {
+                    local.events.save();
+                    Incidents::read(&local)
+                })
+            });
             if let Ok(result) = timeout(FILES_WAIT, task).await {
                 (reading, incidents) = (None, result.ok().flatten().unwrap_or(incidents));
             }
@@ -145,8 +150,10 @@ impl Sampler {
             let mut advice = advice(&self.advice_input(&mut last, &rates, now));
             advice.extend_from_slice(&incidents.advice);
             self.monitor.telemetry.advice.store(Arc::new(advice));
-            self.monitor.telemetry.rates.store(Arc::new(rates));
             let changes = self.monitor.telemetry.alarms.lock().update(now, &sample);
+            timeline.observe(&self.monitor, now, &rates, &changes);
+            self.monitor.telemetry.rates.store(Arc::new(rates));
+            self.monitor.clients.tick(&self.monitor.auth.live.now());
             for change in changes {
                 match change {
                     Change::Raised(alarm) => {

@@ -11,7 +11,7 @@ use std::{
 
 use kv_state::{limits::TRANSACTION_BYTES_MAX, response_size::total_bytes, withheld::withhold};
 use kv_telemetry::Telemetry;
-use kv_types::{AdminRequest, Fault, Outcome, Success, TYPED_VERSION};
+use kv_types::{AdminRequest, Fault, NodeQuery, NodeReply, Outcome, Success, TYPED_VERSION};
 use raft_core::{NodeId, peer::Packet};
 use raft_rpc::nodes::{Leader, Replication, Write, packet_bytes};
 use tarpc::context::Context;
@@ -25,7 +25,7 @@ use crate::{
     },
     dispatch::dispatcher::{Dispatcher, Job},
     handle::{ConsensusHandle, pending::Batch, work::Work},
-    monitor::{Monitor, inspection},
+    monitor::{Monitor, inspection, survey},
     peer::incarnations::ProcessConnection,
 };
 
@@ -155,7 +155,12 @@ impl ForwardService {
 
 impl Leader for ForwardService {
     async fn write(self, _: Context, batch: Vec<Write>, timeout_ms: u32) -> Vec<Outcome> {
-        let job = |Write { command, return_previous }| Job::Write { command, return_previous };
+        // They have waited for their turn at the follower.
+        let job = |Write { command, return_previous }| Job::Write {
+            command,
+            return_previous,
+            claim: None,
+        };
         self.dispatch(batch.into_iter().map(job), timeout_ms).await
     }
 
@@ -165,5 +170,9 @@ impl Leader for ForwardService {
         }
         let jobs = [Job::Admin(request)].into_iter();
         self.dispatch(jobs, timeout_ms).await.pop().unwrap_or_else(|| self.unknown())
+    }
+
+    async fn query(self, _: Context, query: NodeQuery) -> Outcome<NodeReply> {
+        Ok(survey::respond(&self.monitor, query).await)
     }
 }

@@ -9,6 +9,8 @@ use bytes::Bytes;
 use kv_state::command::{self, Operation};
 use raft_core::{Body, Entry, LogIndex, LogPos};
 
+/// The most leases that one entry expires. Applying it takes a few milliseconds.
+pub(crate) const EXPIRIES_MAX: usize = 128;
 /// The limit on tracked changes. Beyond it, lease decisions wait for the state machine.
 const CHANGES_MAX: usize = 1 << 20;
 
@@ -30,6 +32,8 @@ pub(crate) struct Backlog {
     order: VecDeque<(u64, LogIndex)>,
     /// Changes up to this index are unknown until they are applied.
     untracked: Option<LogIndex>,
+    /// The last unapplied entry that expires [`EXPIRIES_MAX`] leases.
+    mass_expiry: Option<LogIndex>,
     /// The highest stamp of a committed entry.
     committed_ms: u64,
     /// The higher stamps, which a truncation may remove, each with the first entry that has it.
@@ -62,6 +66,9 @@ impl Backlog {
             Operation::ExtendLeases { leases } => (leases, LeaseChange::Extend { index, stamp_ms }),
             _ => return,
         };
+        if matches!(change, LeaseChange::Expire { .. }) && leases.len() >= EXPIRIES_MAX {
+            self.mass_expiry = Some(index);
+        }
         for lease in leases {
             self.changes.insert((lease, index), change);
             self.order.push_back((lease, index));
@@ -83,12 +90,14 @@ impl Backlog {
             self.changes.remove(&key);
         }
         self.stamps.retain(|(index, _stamp)| *index < from);
+        self.mass_expiry = self.mass_expiry.filter(|index| *index < from);
         self.untracked = self.untracked.map(|upto| upto.min(from));
     }
 
     /// Records that a snapshot at `index` has replaced the log.
     pub(crate) fn on_snapshot(&mut self, index: LogIndex) {
         self.stamps.clear();
+        self.mass_expiry = None;
         self.forget_changes(index);
     }
 
@@ -109,7 +118,13 @@ impl Backlog {
         while let Some(key) = self.order.pop_front_if(|(_lease, index)| *index <= upto) {
             self.changes.remove(&key);
         }
+        self.mass_expiry = self.mass_expiry.filter(|index| *index > upto);
         self.untracked = self.untracked.filter(|index| *index > upto);
+    }
+
+    /// Returns whether a full batch of expiries has yet to be applied. The next one waits, so that writes get in between.
+    pub(crate) const fn has_mass_expiry(&self) -> bool {
+        self.mass_expiry.is_some()
     }
 
     /// Returns the highest stamp among the recorded entries.

@@ -97,7 +97,7 @@ impl<W> Consensus<W> {
     /// Returns the expiries and extensions that are due.
     pub(super) fn take_lease_commands(&mut self) -> [Option<Bytes>; 2] {
         let applied = self.applied.index;
-        if self.leases.deadline(applied).is_none_or(|at| self.now < at) {
+        if self.leases.deadline(applied, &self.backlog).is_none_or(|at| self.now < at) {
             return [None, None];
         }
         let in_flight = self.lease_requests.renewals_in_flight();

@@ -34,12 +34,12 @@ use kv_types::{LEASE_HOLD, LeaseStatus};
 use raft_core::{LogIndex, Micros};
 
 use crate::consensus::{
-    backlog::{Backlog, LeaseChange},
+    backlog::{Backlog, EXPIRIES_MAX, LeaseChange},
     cluster_clock::Leadership,
 };
 
-/// The most leases that one entry expires or extends.
-const BATCH_MAX: usize = 1_000;
+/// The most leases that one entry extends.
+const EXTENSIONS_MAX: usize = 1_000;
 
 /// The delay before an expired lease is checked again, in case its expiry did not reach the log.
 const RECHECK_AFTER: Duration = Duration::from_secs(1);
@@ -284,8 +284,9 @@ impl LeaseKeeper {
     }
 
     /// Returns when to call [`Self::take_expired`] and [`Self::take_extended`].
-    pub(crate) fn deadline(&self, applied: LogIndex) -> Option<Micros> {
-        let due = self.due.first().filter(|_due| self.is_settled(applied));
+    pub(crate) fn deadline(&self, applied: LogIndex, backlog: &Backlog) -> Option<Micros> {
+        let due =
+            self.due.first().filter(|_| self.is_settled(applied) && !backlog.has_mass_expiry());
         due.map(|(at, _id)| *at).into_iter().chain(self.extend_at).min()
     }
 
@@ -293,7 +294,8 @@ impl LeaseKeeper {
     pub(crate) fn take_expired(&mut self, view: &LeaderView<'_>, applied: LogIndex) -> Vec<u64> {
         let mut expired = Vec::new();
         while self.is_settled(applied)
-            && expired.len() < BATCH_MAX
+            && !view.backlog.has_mass_expiry()
+            && expired.len() < EXPIRIES_MAX
             && let Some((at, id)) = self.due.first().copied()
             && at <= view.now
         {
@@ -320,7 +322,8 @@ impl LeaseKeeper {
         if self.extend_at.is_none_or(|at| now < at) {
             return Vec::new();
         }
-        let batch = std::iter::from_fn(|| self.to_extend.pop_first()).take(BATCH_MAX).collect();
+        let batch =
+            std::iter::from_fn(|| self.to_extend.pop_first()).take(EXTENSIONS_MAX).collect();
         self.extend_at = (!self.to_extend.is_empty()).then_some(now);
         batch
     }
@@ -394,6 +397,21 @@ mod tests {
     }
 
     #[test]
+    fn a_mass_expiry_is_logged_one_batch_at_a_time() {
+        let (mut keeper, empty) = (leader(90_000), Backlog::default());
+        for lease in 2..1_000 {
+            keeper.learn(second(10), LeaseNews::Granted { lease, ttl_ms: 1_000 });
+        }
+        let first = keeper.take_expired(&at(13, &empty), APPLIED);
+        assert_eq!(first.len(), EXPIRIES_MAX);
+        let mut logged = backlog_of(&command::end_leases(&first), 13_000);
+        assert_eq!(keeper.deadline(APPLIED, &logged), None);
+        assert_eq!(keeper.take_expired(&at(13, &logged), APPLIED), [0; 0]);
+        logged.on_applied(APPLIED.next());
+        assert_eq!(keeper.take_expired(&at(13, &logged), APPLIED.next()).len(), EXPIRIES_MAX);
+    }
+
+    #[test]
     fn a_renewal_precedes_only_a_revocation_that_no_node_has_committed() {
         let operation = kv_types::WriteOperation::RevokeLease { lease: 1 };
         let revocation = command::encode(&kv_types::WriteRequest { tag: None, operation });
@@ -417,11 +435,11 @@ mod tests {
 
     #[test]
     fn a_new_leader_restarts_the_ttl_within_the_bound() {
-        assert_eq!(leader(90_000).deadline(APPLIED), Some(second(12)));
+        assert_eq!(leader(90_000).deadline(APPLIED, &Backlog::default()), Some(second(12)));
         let mut keeper = leader(11_000);
-        assert_eq!(keeper.deadline(APPLIED), Some(second(11)));
+        assert_eq!(keeper.deadline(APPLIED, &Backlog::default()), Some(second(11)));
         keeper.stop_leading();
-        assert_eq!(keeper.deadline(APPLIED), None);
+        assert_eq!(keeper.deadline(APPLIED, &Backlog::default()), None);
     }
 
     #[test]

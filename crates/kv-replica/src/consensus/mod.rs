@@ -382,7 +382,7 @@ impl<W> Consensus<W> {
             self.proposals.linger.deadline(),
             self.flush_policy.deadline(),
             self.purge_deadline(),
-            self.leases.deadline(self.applied.index),
+            self.leases.deadline(self.applied.index, &self.backlog),
         ]
         .into_iter()
         .flatten()

@@ -2,16 +2,21 @@
 //!
 //! Time is an argument and nothing here waits, so a node and the simulation run the same code.
 
+mod fair_writes;
 mod freshness;
 mod held_writes;
 mod retry;
 mod session_pool;
 mod throttle;
+mod token_bucket;
 mod wait_list;
+mod write_window;
 
+pub use fair_writes::{Claim, FairWrites, Offered, Sent, Writer};
 pub use freshness::Freshness;
 pub use held_writes::HeldWrites;
 pub use retry::{Attempt, Decision, RequestKind, Retries};
 pub use session_pool::SessionPool;
 pub use throttle::{Source, Throttle};
+pub use token_bucket::TokenBucket;
 pub use wait_list::{WaitList, WatchId, Woken, is_compacted};

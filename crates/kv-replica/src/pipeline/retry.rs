@@ -133,6 +133,8 @@ const fn claims_no_effect(error: &Fault) -> bool {
             | Fault::Overloaded { .. }
             | Fault::DiskFull { .. }
             | Fault::QuotaExceeded { .. }
+            // A refusal at apply time is the stored response, but one for a rate is not.
+            | Fault::LimitExceeded { retry_after_ms: 1.., .. }
             | Fault::Timeout { .. }
             | Fault::ShuttingDown { .. }
             | Fault::BadInput { .. }

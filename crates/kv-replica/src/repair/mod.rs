@@ -17,7 +17,6 @@
 //! 2. A damaged node is a source for the others, so nodes that are damaged in different places repair each other.
 
 mod donors;
-pub(crate) mod past;
 pub(crate) mod set_aside;
 mod source;
 

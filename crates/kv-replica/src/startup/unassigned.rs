@@ -30,7 +30,7 @@ use raft_log::internals::SUMMARY_FILE;
 use crate::directories::{DAMAGED_DIR, LOG_DIR, SNAPSHOT_DIR, STORE_DIR, remove_tree};
 use crate::halted::HALTED_FILE;
 use crate::kept::{self, KEEP_FILE, Reason};
-use crate::repair::{PATCH_FILE, past::REPAIRS_FILE};
+use crate::repair::PATCH_FILE;
 use crate::roll_call::{MARKS_FILE, UNCHECKED_FILE};
 use crate::startup::{
     etcd_directory::refuse_etcd_directory,
@@ -268,6 +268,9 @@ impl UnassignedDir {
     }
 }
 
+/// The file of a node's timeline.
+pub const EVENTS_FILE: &str = "EVENTS";
+
 /// A node's files and directories, apart from its identity.
 pub const NODE_DATA: [&str; 15] = [
     LOG_DIR,
@@ -284,7 +287,7 @@ pub const NODE_DATA: [&str; 15] = [
     UNCHECKED_FILE,
     KEEP_FILE,
     HALTED_FILE,
-    REPAIRS_FILE,
+    EVENTS_FILE,
 ];
 
 /// Deletes a node's files. Others, such as the audit log and kept data, stay.

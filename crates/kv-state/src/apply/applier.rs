@@ -25,7 +25,8 @@ use crate::{
     apply::{
         auditor::Auditor,
         checks::RecentChecks,
-        chunk::{Slots, decode},
+        chunk::{Decoded, Slots, decode},
+        response::PendingResponse,
         timeline::Timeline,
     },
     apply_error::ApplyError,
@@ -38,6 +39,7 @@ use crate::{
         access::{Access, LiveAccess},
         backups::BackupTable,
         lease::{LeaseNews, LeaseTable},
+        limits::LimitTable,
         live_store::LiveStore,
         loaded::LoadedState,
         partitions::{DATA, write_rows},
@@ -82,6 +84,8 @@ pub(crate) mod outcome {
     pub(crate) const CLOCK_SET: u64 = 21;
     pub(crate) const BACKUP_RECORDED: u64 = 22;
     pub(crate) const BACKUPS_CHANGED: u64 = 23;
+    pub(crate) const LIMITS_CHANGED: u64 = 24;
+    pub(crate) const OVER_LIMIT: u64 = 25;
 }
 
 /// Applies committed entries to the engine. Owned by one thread.
@@ -101,6 +105,7 @@ pub struct Applier {
     /// The copy of `access` that is published to readers.
     pub(crate) live_access: LiveAccess,
     pub(crate) backups: BackupTable,
+    pub(crate) limits: LimitTable,
     pub(crate) auditor: Auditor,
     pub(crate) timeline: Timeline,
     /// Divergence checks that have not been taken yet.
@@ -146,11 +151,12 @@ impl Applier {
         identity: IdentityFile,
     ) -> Result<Self, ApplyError> {
         let store = Store::clone(&live.now());
-        let LoadedState { state, sessions, leases, access, extensions, backups } =
+        let LoadedState { state, sessions, leases, access, extensions, backups, limits: table } =
             LoadedState::from(&store)?;
         let live_access = LiveAccess::default();
         live_access.publish(Arc::clone(&access));
-        live_access.replace_leases(leases.owners());
+        live_access.publish_limits(&table.users);
+        live_access.replace_leases(&leases);
         live_access.replace_extensions(extensions);
         let event_cache = EventCache::default();
         event_cache.reset(state.revision);
@@ -173,6 +179,7 @@ impl Applier {
             access,
             live_access,
             backups,
+            limits: table,
             auditor: Auditor::default(),
             checks: RecentChecks::default(),
             user: NOBODY,
@@ -327,7 +334,9 @@ impl Applier {
         self.lease_events.extend(self.leases.all());
         self.access = loaded.access;
         self.live_access.publish(Arc::clone(&self.access));
-        self.live_access.replace_leases(self.leases.owners());
+        self.limits = loaded.limits;
+        self.live_access.publish_limits(&self.limits.users);
+        self.live_access.replace_leases(&self.leases);
         self.live_access.replace_extensions(loaded.extensions);
         self.backups = loaded.backups;
         self.reader.publish_backups(&self.backups);
@@ -405,15 +414,17 @@ impl Applier {
         let mut slots = slots.inspect_err(|error| self.record_damage(error))?;
         let mut pending = Vec::with_capacity(waiters.len());
         let mut waiting = waiters.iter().peekable();
-        for (at, logged) in commands.iter().enumerate() {
-            let waiter = waiting.next_if(|waiter| waiter.index == logged.index);
-            let response = self.apply_command(
-                &mut run,
-                &mut slots,
-                at,
-                logged,
-                waiter.map(|w| w.return_previous),
-            );
+        for (at, decoded) in commands.iter().enumerate() {
+            let waiter = waiting.next_if(|waiter| waiter.index == decoded.index());
+            let response = match decoded {
+                Decoded::Command(logged) => {
+                    let wants_previous = waiter.map(|it| it.return_previous);
+                    self.apply_command(&mut run, &mut slots, at, logged, wants_previous)
+                }
+                Decoded::Limits(logged) => self
+                    .change_limits(&mut run, logged)
+                    .map(|response| waiter.map(|_| PendingResponse::Now(response))),
+            };
             pending.extend(response.inspect_err(|error| self.record_damage(error))?);
         }
         assert!(
@@ -422,6 +433,7 @@ impl Applier {
             waiters.len() - pending.len(),
             waiters.len()
         );
+        write_rows(&mut run, &self.limits.take_dirty_rows())?;
         self.timeline.write(&mut run, self.state.kept())?;
         self.state.pos = last.pos;
         self.state.session_changes = self.sessions.changes();

@@ -99,6 +99,8 @@ impl Applier {
                     true => self.record_hold_sizes(run)?,
                     false => self.end_holds(run)?,
                 }
+                // The recovery may have given up damaged keys.
+                self.limits.recount(index);
                 // The entries that are lost may have ended logins.
                 self.discard_token_key(run, index)?;
             }

@@ -5,8 +5,9 @@ use lsm_store::Run;
 use raft_core::{Body, Entry, LogIndex};
 
 use crate::{
+    apply::limits::LoggedLimits,
     apply_error::ApplyError,
-    command::{self, Command, CommandError, Operation, version_of_body},
+    command::{self, Command, CommandError, Operation, STAMP_BYTES, version_of_body},
     level::{Level, UnknownLevel},
     model::{
         partitions::DATA,
@@ -28,6 +29,28 @@ pub(crate) struct LoggedCommand {
     pub(crate) compressed: Option<Bytes>,
 }
 
+/// A decoded entry.
+pub(super) enum Decoded {
+    Command(LoggedCommand),
+    Limits(LoggedLimits),
+}
+
+impl Decoded {
+    pub(super) const fn index(&self) -> LogIndex {
+        match self {
+            Self::Command(LoggedCommand { index, .. })
+            | Self::Limits(LoggedLimits { index, .. }) => *index,
+        }
+    }
+
+    const fn operation(&self) -> Option<&Operation> {
+        match self {
+            Self::Command(logged) => Some(&logged.command.operation),
+            Self::Limits(_) => None,
+        }
+    }
+}
+
 /// The current rows of a chunk's keys, kept up to date while the chunk is applied.
 pub(crate) struct Slots {
     /// Sorted and distinct.
@@ -40,15 +63,15 @@ pub(crate) struct Slots {
 impl Slots {
     /// Looks up the distinct keys of `commands`. The stored values can be far larger than the chunk, so a value that no
     /// command needs is read only if `is_kept` holds for its length.
-    pub(crate) fn resolve(
-        commands: &[LoggedCommand],
+    pub(super) fn resolve(
+        commands: &[Decoded],
         run: &Run,
         mut is_kept: impl FnMut(usize) -> bool,
     ) -> Result<Self, ApplyError> {
         let mut order: Vec<(&Bytes, usize)> = Vec::with_capacity(commands.len());
         for (at, logged) in commands.iter().enumerate() {
             // Commands on several keys do their own lookups.
-            if let Some((key, _condition)) = logged.command.operation.on_one_key() {
+            if let Some((key, _condition)) = logged.operation().and_then(Operation::on_one_key) {
                 order.push((key, at));
             }
         }
@@ -62,7 +85,7 @@ impl Slots {
                 needed.push(false);
             }
             if let Some(needed) = needed.last_mut() {
-                *needed |= needs_value(&commands[at].command.operation);
+                *needed |= commands[at].operation().is_some_and(needs_value);
             }
             of_command[at] = Some(keys.len() - 1);
         }
@@ -93,35 +116,36 @@ impl Slots {
 }
 
 /// Decodes the commands in `entries`, supporting feature levels up to `newest`.
-pub(crate) fn decode(entries: &[Entry], newest: Level) -> Result<Vec<LoggedCommand>, ApplyError> {
+pub(super) fn decode(entries: &[Entry], newest: Level) -> Result<Vec<Decoded>, ApplyError> {
     let mut commands = Vec::with_capacity(entries.len());
     for entry in entries {
-        match &entry.body {
-            Body::Command(body) => {
-                let (found, supported) = (version_of_body(body), newest.command_version());
-                let decoded = match found > supported {
-                    true => Err(CommandError::UnknownVersion { found, supported }),
-                    false => command::decode_entry(body.clone()),
-                };
-                let (stamp_ms, command, compressed) = decoded
-                    .map_err(|source| ApplyError::Command { index: entry.pos.index, source })?;
-                // Later entries may use formats that this release does not know.
-                if let Operation::RaiseLevel { level, release } = &command.operation
-                    && *level > newest.get()
-                {
-                    let (found, release) = (*level, release.clone());
-                    return Err(UnknownLevel { found, newest, release }.into());
-                }
-                commands.push(LoggedCommand {
-                    index: entry.pos.index,
-                    body: body.clone(),
-                    stamp_ms,
-                    command,
-                    compressed,
-                });
-            }
-            Body::Noop | Body::Config(_) => {}
+        let Body::Command(body) = &entry.body else { continue };
+        let index = entry.pos.index;
+        let decoded = decode_body(index, body.clone(), newest.command_version())
+            .map_err(|source| ApplyError::Command { index, source })?;
+        // Later entries may use formats that this release does not know.
+        if let Some(Operation::RaiseLevel { level, release }) = decoded.operation()
+            && *level > newest.get()
+        {
+            let (found, release) = (*level, release.clone());
+            return Err(UnknownLevel { found, newest, release }.into());
         }
+        commands.push(decoded);
     }
     Ok(commands)
+}
+
+fn decode_body(index: LogIndex, body: Bytes, supported: u8) -> Result<Decoded, CommandError> {
+    let found = version_of_body(&body);
+    if found > supported {
+        return Err(CommandError::UnknownVersion { found, supported });
+    }
+    if let Some(stamp_ms) = command::stamp_of(&body)
+        && command::changes_limits(&body[STAMP_BYTES..])
+    {
+        let command = command::decode_limits(body.slice(STAMP_BYTES..))?;
+        return Ok(Decoded::Limits(LoggedLimits { index, body, stamp_ms, command }));
+    }
+    let (stamp_ms, command, compressed) = command::decode_entry(body.clone())?;
+    Ok(Decoded::Command(LoggedCommand { index, body, stamp_ms, command, compressed }))
 }

@@ -13,6 +13,7 @@ use crate::{
     keys::{bounds, successor},
     model::{
         lease::{ATTACHMENT_BYTES, LeaseNews, attachment, attachments_end, lease_key},
+        limits::Usage,
         partitions::{DATA, META, MetaRow, write_meta, write_rows},
         row::{Row, RowHeader, malformed},
     },
@@ -57,20 +58,18 @@ impl Applier {
             self.auditor.record_lease_keys(&keys);
             let mut rows = Vec::with_capacity(keys.len());
             for key in keys {
-                // Only watch events need the previous value.
-                let row = match self.changes {
-                    Some(_) => self.replaced_row(run, &key)?,
-                    None => Some(Row::unread(lease)),
-                };
+                let is_needed = self.changes.is_some() || self.limits.covers(&key);
+                let found = if is_needed { self.replaced_row(run, &key)? } else { None };
+                let unread = Row::unread(lease, found.as_ref().and_then(|row| row.value_len));
                 // After a salvage, the row may be missing or older than its attachment. Watchers must make no difference.
-                let row = row.filter(|row| row.header.lease == lease);
-                rows.push((key, row.unwrap_or_else(|| Row::unread(lease))));
+                rows.push((key, found.filter(|row| row.header.lease == lease).unwrap_or(unread)));
             }
             self.delete_rows(run, slots, &rows, &mut deleted)?;
         }
         write_meta(run, &[Op::Delete { key: &lease_key(lease) }])?;
+        let owner = self.leases.owner(lease);
         self.leases.end(lease);
-        self.live_access.remove_lease(lease);
+        self.live_access.remove_lease(&self.leases, lease, owner);
         self.lease_events.push(LeaseNews::Ended { lease });
         Ok(deleted.count)
     }
@@ -129,25 +128,28 @@ impl Applier {
         let mut rows: Vec<(Bytes, Row)> = Vec::new();
         loop {
             let order = match listed {
-                Some((key, _lease)) if key < &*rest.start => {
+                Some((key, _row)) if key < &*rest.start => {
                     listed = keys.next().map_err(unreadable)?;
                     continue;
                 }
-                Some((key, _lease)) if is_changed => key.cmp(changed.key()),
+                Some((key, _row)) if is_changed => key.cmp(changed.key()),
                 Some(_) => Ordering::Less,
                 None if is_changed => Ordering::Greater,
                 None => break,
             };
             match listed {
-                Some((key, lease)) if order.is_lt() => {
-                    rows.push((Bytes::copy_from_slice(key), Row::unread(lease)));
+                Some((key, (lease, value_len))) if order.is_lt() => {
+                    rows.push((Bytes::copy_from_slice(key), Row::unread(lease, Some(value_len))));
                 }
                 // A later change overrides the listing.
                 Some(_) | None => {
                     if let Some(row) = changed.value_bytes() {
-                        let (header, _value) = RowHeader::decode(&row).map_err(malformed)?;
+                        let (header, layout) = RowHeader::decode(&row).map_err(malformed)?;
                         let key = Bytes::copy_from_slice(changed.key());
-                        rows.push((key, Row::unread(header.lease)));
+                        rows.push((
+                            key,
+                            Row::unread(header.lease, Some(layout.value_len(row.len()))),
+                        ));
                     }
                     is_changed = changed.next_key()?;
                 }
@@ -195,7 +197,7 @@ impl Applier {
         Ok(write_rows(run, &self.record_deletes(slots, revision, rows))?)
     }
 
-    /// Records events and updates the slots for deleted keys. Returns the rows that detach the keys from their leases.
+    /// Records events, and updates the limits and the slots for deleted keys. Returns the rows that detach the keys from their leases.
     fn record_deletes(
         &mut self,
         slots: &mut Slots,
@@ -204,6 +206,7 @@ impl Applier {
     ) -> Vec<MetaRow> {
         for (key, row) in rows {
             self.record_event(revision, key, None, Some(row));
+            self.limits.charge(key, Usage::of_write(key, row.value_len, None));
             slots.set(key, None);
         }
         rows.iter().filter_map(|(key, row)| detached(key, row.header.lease)).collect()

@@ -1,7 +1,7 @@
 //! The execution of transactions of both wire types.
 //!
 //! 1. The comparisons select the operations.
-//! 2. These run against a [`WriteSet`]. The first one that fails aborts the transaction, and nothing is written.
+//! 2. These run against a [`WriteSet`]. The first one that fails aborts the transaction, and nothing is written. So does a limit.
 //! 3. The write set is committed: first the deletes, then the puts by ordinal. That is also the order of the watch events.
 //!
 //! The response is built afterwards, from history.
@@ -52,6 +52,11 @@ impl Applier {
             // The two modes hash a missing lease differently, and older nodes depend on that.
             (Some(Reply::NoLease { lease }), Mode::Snapshot) => return Ok(no_lease(lease)),
             (Some(reply), _) => return Ok(Effect { reply: Some(reply), ..self.refused(None) }),
+        }
+        if self.limits.has_prefixes()
+            && let Some(refusal) = self.refuse_transaction(run, &writes, txn.mode())?
+        {
+            return Ok(refusal);
         }
 
         let before = self.state.revision;
@@ -201,7 +206,7 @@ impl Applier {
         }
         write_rows(run, &meta)?;
         for Put { key, value, header, before, .. } in puts {
-            let row = Row { header: *header, mod_revision: revision, value: Bytes::clone(value) };
+            let row = Row::new(*header, revision, Bytes::clone(value));
             self.record_event(revision, key, Some(&row), before.as_ref());
             slots.set(key, Some(row));
         }
@@ -210,7 +215,10 @@ impl Applier {
 }
 
 /// Cuts the keys of the write set out of `ranges`: those are committed individually.
-fn unnamed_parts(writes: &WriteSet<'_>, ranges: Vec<KeyRange>) -> impl Iterator<Item = KeyRange> {
+pub(super) fn unnamed_parts(
+    writes: &WriteSet<'_>,
+    ranges: Vec<KeyRange>,
+) -> impl Iterator<Item = KeyRange> {
     ranges.into_iter().flat_map(|range| {
         without_keys(range.clone(), writes.keys_in(&range).map(|(key, _write)| key))
     })

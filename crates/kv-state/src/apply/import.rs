@@ -8,12 +8,14 @@ use crate::{
     apply::{
         applier::{Applier, Effect, outcome},
         chunk::Slots,
+        limits::len,
         writes::detached,
     },
     apply_error::ApplyError,
     level::Level,
     model::{
         lease::attachment,
+        limits::Usage,
         partitions::{DATA, MetaRow, write_rows},
         row::{Encoded, Row, RowHeader},
         session::Reply,
@@ -31,6 +33,9 @@ impl Applier {
     ) -> Result<Effect, ApplyError> {
         if import.after != self.state.revision {
             return Ok(self.refused(None));
+        }
+        if let Some(refusal) = self.refuse_import(run, import)? {
+            return Ok(refusal);
         }
         // The revisions may have gaps, which only history can distinguish from compacted ones.
         self.changes = None;
@@ -83,8 +88,10 @@ impl Applier {
         let Some(revision) = changes.first().map(|change| change.revision) else { return Ok(hash) };
         let (mut rows, mut meta) = (Vec::with_capacity(changes.len()), Vec::<MetaRow>::new());
         for (ordinal, Change { key, now, .. }) in (0..).zip(changes) {
-            let previous_lease =
-                compare::lazy_row(run, key)?.map_or(0, |row| row.without_value().header.lease);
+            let before = compare::lazy_row(run, key)?.map(|row| row.without_value());
+            let value_len = now.as_ref().map(|now| now.value.len());
+            self.limits.charge(key, Usage::of_write(key, len(before.as_ref()), value_len));
+            let previous_lease = before.map_or(0, |row| row.header.lease);
             let lease = now.as_ref().map_or(0, |now| now.lease);
             if previous_lease != lease {
                 meta.extend(detached(key, previous_lease));
@@ -98,10 +105,7 @@ impl Applier {
                 let header = RowHeader { create_revision, version, lease, ordinal };
                 header.encode_with(Encoded::Plain(&now.value), &mut self.row);
                 hash = xxh3_64_with_seed(&self.row, hash);
-                slots.set(
-                    key,
-                    Some(Row { header, mod_revision: revision, value: now.value.clone() }),
-                );
+                slots.set(key, Some(Row::new(header, revision, now.value.clone())));
                 self.row.clone()
             }));
             if now.is_some() {

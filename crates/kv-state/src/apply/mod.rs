@@ -12,6 +12,7 @@ mod delete;
 mod engine;
 mod execute;
 mod import;
+mod limits;
 mod quick;
 pub(crate) mod response;
 mod schedule;

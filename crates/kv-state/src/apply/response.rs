@@ -111,7 +111,8 @@ impl Applier {
             | Reply::Unchanged { .. }
             | Reply::Past { .. }
             | Reply::TooLarge { .. }
-            | Reply::ResponseTooLarge { .. } => None,
+            | Reply::ResponseTooLarge { .. }
+            | Reply::OverLimit { .. } => None,
         };
         let previous = match at {
             Some(at) => self.reader.get_at(&key_of(operation), at).map_err(Fault::from),
@@ -188,6 +189,9 @@ impl Applier {
             Reply::ResponseTooLarge { bytes } => {
                 return Err(response_size::too_large(self.node, bytes));
             }
+            Reply::OverLimit { subject, resource } => {
+                return Err(self.limit_error(subject, resource));
+            }
             Reply::Transacted { revision, .. } => {
                 let reason = "as another operation".to_owned();
                 return Err(Fault::ResponseLost { node: self.node, revision, reason });
@@ -199,6 +203,8 @@ impl Applier {
 /// Returns whether `operation` can have produced the stored reply.
 pub(crate) const fn matches_operation(reply: Reply, operation: &Operation) -> bool {
     match operation {
+        // It has had no effect, whatever it was.
+        _ if matches!(reply, Reply::OverLimit { .. }) => true,
         Operation::Put { .. } | Operation::RaiseRevision { .. } | Operation::Import(_) => {
             matches!(reply, Reply::Written { .. } | Reply::Refused { .. })
         }

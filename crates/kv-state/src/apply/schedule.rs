@@ -11,7 +11,7 @@ use crate::{
     apply_error::ApplyError,
     command,
     jobs::ApplyJob,
-    read::readable::{perform_reads, scan_attachments},
+    read::readable::{perform_reads, read_lease_keys},
 };
 
 impl Applier {
@@ -66,15 +66,23 @@ impl Applier {
         let view = self.store.view();
         let is_intact = |read| !matches!(read, Err(ApplyError::Engine(error)) if is_damage(&error));
         // Any write ends this lease.
-        if self.leases.exists(LEASE_HOLD) && !is_intact(scan_attachments(&view, LEASE_HOLD)) {
+        if self.leases.exists(LEASE_HOLD)
+            && !is_intact(read_lease_keys(&view, &self.limits, LEASE_HOLD))
+        {
             return 0;
         }
         let is_readable = |entry: &&Entry| {
             let Body::Command(body) = &entry.body else { return true };
             // Applying the entry reports every other failure.
             let Ok((_stamp, command)) = command::decode_stamped(body.clone()) else { return true };
-            is_intact(perform_reads(&view, &command.operation))
+            is_intact(perform_reads(&view, &self.limits, &command.operation))
         };
-        entries.iter().take_while(is_readable).count()
+        // What the later entries read depends on the limits.
+        let changes_limits = |entry: &Entry| {
+            let Body::Command(body) = &entry.body else { return false };
+            body.get(command::STAMP_BYTES..).is_some_and(command::changes_limits)
+        };
+        let first = entries.split_inclusive(changes_limits).next().unwrap_or_default();
+        first.iter().take_while(is_readable).count()
     }
 }

@@ -1,6 +1,6 @@
 //! Executes commands on single keys, leases and history within the current run.
 //!
-//! Every write of a key must also update the chunk's [`Slots`], the lease attachments and the watch events.
+//! Every write of a key must also update the chunk's [`Slots`], the lease attachments, the usage of limits and the watch events.
 
 use bytes::Bytes;
 use kv_types::{Change, Condition, KeyRange, Update};
@@ -11,11 +11,13 @@ use crate::{
         applier::{Applier, Effect, outcome},
         chunk::Slots,
         delete::Deleted,
+        limits::len,
     },
     apply_error::ApplyError,
     level::Level,
     model::{
         lease::{LeaseNews, attachment, lease_key},
+        limits::Usage,
         partitions::{DATA, MetaRow, write_meta, write_rows},
         row::{Encoded, Row, RowHeader},
         session::Reply,
@@ -72,6 +74,13 @@ impl Applier {
         lease: u64,
     ) -> Result<Effect, ApplyError> {
         let before = slots.rows[slot].clone();
+        if self.limits.has_prefixes() {
+            let key = &slots.keys[slot];
+            let change = Usage::of_write(key, len(before.as_ref()), Some(value.len()));
+            if let Some(refusal) = self.refuse_put(key, change) {
+                return Ok(refusal);
+            }
+        }
         let revision = self.next_revision();
         let header = RowHeader::after(before.as_ref(), revision, lease, 0);
         let put = Put { key: &slots.keys[slot], value, encoded, header, before: before.clone() };
@@ -79,7 +88,7 @@ impl Applier {
         let op = Op::Put { key: put.key, value: &self.row };
         run.apply(DATA, SequenceNumber(revision), &[op])?;
         write_rows(run, &meta)?;
-        let row = Row { header, mod_revision: revision, value: value.clone() };
+        let row = Row::new(header, revision, value.clone());
         self.record_event(revision, put.key, Some(&row), before.as_ref());
         slots.rows[slot] = Some(row);
         Ok(Effect {
@@ -167,8 +176,11 @@ impl Applier {
         if self.leases.is_full() {
             return Ok(no_lease(lease));
         }
+        if let Some(refusal) = self.refuse_lease() {
+            return Ok(refusal);
+        }
         let row = self.leases.begin(lease, ttl_ms, self.user);
-        self.live_access.insert_lease(lease, self.user);
+        self.live_access.insert_lease(&self.leases, lease, self.user);
         self.lease_events.push(LeaseNews::Granted { lease, ttl_ms });
         if self.state.level >= Level::TWO {
             self.extend(run, &[lease])?;
@@ -281,10 +293,12 @@ impl Applier {
         Ok(())
     }
 
-    /// Encodes a put into `self.row` and audits it. Returns the rows that change the key's lease attachment.
+    /// Encodes a put into `self.row`, audits it and charges it. Returns the rows that change the key's lease attachment.
     pub(crate) fn encode_row(&mut self, put: &Put<'_>) -> Vec<MetaRow> {
         let lease = put.header.lease;
         self.auditor.record_put(put.key, lease);
+        let change = Usage::of_write(put.key, len(put.before.as_ref()), Some(put.value.len()));
+        self.limits.charge(put.key, change);
         put.header.encode_with(put.encoded, &mut self.row);
         let previous_lease = put.before.as_ref().map_or(0, |row| row.header.lease);
         if previous_lease == lease {

@@ -5,7 +5,7 @@ use super::{
     KIND_DELETE_RANGE, KIND_END_LEASES, KIND_EXTEND_LEASES, KIND_GRANT_LEASE, KIND_GRANT_LEASE_AS,
     KIND_ORDERED, KIND_PUT, KIND_RECORD_BACKUP, KIND_REGISTER, KIND_REVOKE_LEASE, KIND_SCAN_ROWS,
     KIND_SET_CLOCK, KIND_TICK, KIND_TRANSACTION, KIND_UPDATE, STAMP_BYTES, TAG_BYTES,
-    envelope::unwrapped,
+    envelope::{signer_of, unwrapped},
 };
 
 /// Returns the timestamp of an entry's body, unless the body is too short.
@@ -53,6 +53,14 @@ pub fn data_write_id(command: &[u8]) -> Option<(u64, u64)> {
             | KIND_REVOKE_LEASE
     );
     (is_data && id != (0, 0)).then_some(id)
+}
+
+/// Returns a number that tells the writers of keys and leases apart: by their user, or else by their session.
+#[inline]
+pub fn writer_of(command: &[u8]) -> Option<u64> {
+    let (session, _sequence) = data_write_id(command)?;
+    // A session's id is a log index, which is far below these.
+    Some(signer_of(command).map_or(session, |user| !u64::from(user)))
 }
 
 /// Returns whether a command is a compaction or a lease grant, whose response lacks the revision.

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     command::fields::{get_u8, get_u64},
-    user::{Author, Rules},
+    user::{Author, NOBODY, Rules, UserId},
 };
 
 /// The size of the wrapper that names the user.
@@ -129,6 +129,13 @@ pub(crate) fn rules_of(command: &[u8]) -> Rules {
         [_, KIND_SIGNED_ETCD, ..] => Rules::Etcd,
         _ => Rules::Native,
     }
+}
+
+/// Returns the user who issued an encoded command, unless that is the anonymous one.
+pub(super) fn signer_of(command: &[u8]) -> Option<UserId> {
+    let signed = RawOrigin::parse(command).map_or(command, |origin| origin.command);
+    let [_, KIND_SIGNED | KIND_SIGNED_ETCD, author @ ..] = signed else { return None };
+    Some(UserId::from_le_bytes(*author.first_chunk()?)).filter(|user| *user != NOBODY)
 }
 
 /// Returns an encoded command without its wrappers.

@@ -14,6 +14,7 @@
 //!               23 scan rows   24 access, for changes that need level 4   26 origin            version 6
 //!               27 update with a compressed value   28 set clock   29 record backup             version 6
 //!               33 backup   34 access, for changes that need level 5                           version 7
+//!               35 limits                                                                       version 8
 //! put           condition | key | value
 //! delete        condition | key
 //! delete range  start | has end u8 (0, 1) | [end]
@@ -28,6 +29,7 @@
 //! update        keeps value u8 | keeps lease u8 | lease u64 | condition | key | value
 //! transaction   see `transaction_codec`
 //! access, ordered, import, backup    an `AccessChange`, `OrderedTransaction`, `Import` or `BackupChange`, encoded as on the wire
+//! limits        a `LimitChange`, encoded as on the wire
 //! check         node u64 | log index u64 | state hash u64
 //! scan rows     node u64 | start
 //! signed        version u8 | 16 u8 | user u32 | epoch u64 | a plain command; from version 6, 32 instead of 16 selects etcd's rules
@@ -46,6 +48,7 @@ mod envelope;
 mod fields;
 pub(crate) mod first_key;
 pub(crate) mod growth;
+mod limits;
 pub(crate) mod transaction_codec;
 pub(crate) mod txn_view;
 mod validate;
@@ -75,14 +78,16 @@ pub use self::checks::{RowScan, StateCheck, check_state, scan_rows};
 pub use self::classify::stamp_of;
 pub use self::classify::{
     changes_leases, data_write_id, is_retry_safe, is_tick, may_delete_ranges, reports_revision,
-    version_of_body,
+    version_of_body, writer_of,
 };
 pub use self::envelope::{Origin, set_tag, sign, sign_under, with_origin};
 pub(crate) use self::envelope::{origin_of, rules_of};
+pub(crate) use self::limits::{LimitCommand, decode_limits};
+pub use self::limits::{change_limits, changes_limits, written_bytes};
 pub use self::validate::validate;
 
 /// The newest command version that this release applies.
-pub const COMMAND_VERSION: u8 = 7;
+pub const COMMAND_VERSION: u8 = 8;
 
 /// The highest revision that a store can be raised to. JSON represents integers up to 2^53 exactly, and the remainder
 /// lasts for centuries of writes.
@@ -126,6 +131,7 @@ const KIND_SET_CLOCK: u8 = 28;
 const KIND_RECORD_BACKUP: u8 = 29;
 const KIND_BACKUP: u8 = 33;
 const KIND_ACCESS_V7: u8 = 34;
+const KIND_LIMITS: u8 = 35;
 
 /// A decoded command. Keys and values may share memory with its log entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -517,7 +523,7 @@ pub(crate) fn decode_entry(mut body: Bytes) -> Result<(u64, Command, Option<Byte
 /// Decodes a command. Its [`Origin`], if any, is skipped.
 ///
 /// # Errors
-/// The command is malformed, or has an unknown version.
+/// The command is malformed, has an unknown version, or changes limits, for which there is no [`Operation`].
 pub fn decode(bytes: Bytes) -> Result<Command, CommandError> {
     decode_parts(bytes).map(|(command, _compressed)| command)
 }
@@ -628,6 +634,7 @@ const fn version_of(kind: u8) -> u8 {
         KIND_RAISE_LEVEL..=KIND_EXTEND_LEASES => 4,
         KIND_ACCESS..=KIND_IMPORT => 5,
         KIND_BACKUP | KIND_ACCESS_V7 => 7,
+        KIND_LIMITS => 8,
         _ => 6,
     }
 }

@@ -6,7 +6,7 @@ use kv_types::{BACKUP_TEXT_BYTES_MAX, BackupChange, Check, CompareKeys, Import};
 use super::{
     CommandError, Operation, REVISION_RAISED_MAX,
     access_change::check_change,
-    decode,
+    changes_limits, decode, decode_limits,
     transaction_codec::written_twice,
     txn_view::{Part, Txn, TxnOp},
 };
@@ -25,7 +25,11 @@ use crate::{
 /// The command is malformed, or exceeds a fixed limit of the data model. Configurable limits are not checked.
 pub fn validate(bytes: Bytes) -> Result<Level, CommandError> {
     let version = bytes.first().copied().unwrap_or_default();
-    check(decode(bytes)?.operation)?;
+    if changes_limits(&bytes) {
+        decode_limits(bytes)?;
+    } else {
+        check(decode(bytes)?.operation)?;
+    }
     Ok(Level::of_command(version))
 }
 

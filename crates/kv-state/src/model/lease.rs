@@ -75,15 +75,19 @@ struct Lease {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct LeaseTable(BTreeMap<u64, Lease>);
+pub(crate) struct LeaseTable {
+    leases: BTreeMap<u64, Lease>,
+    /// The number of leases of each owner who has any.
+    counts: BTreeMap<UserId, u64>,
+}
 
 impl LeaseTable {
     pub(crate) fn exists(&self, lease: u64) -> bool {
-        self.0.contains_key(&lease)
+        self.leases.contains_key(&lease)
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.0.len() >= LEASES_MAX
+        self.leases.len() >= LEASES_MAX
     }
 
     /// Returns the id for a new lease: `number`, unless a client has already chosen that.
@@ -93,42 +97,61 @@ impl LeaseTable {
     }
 
     pub(crate) fn owner(&self, lease: u64) -> UserId {
-        self.0.get(&lease).map_or(NOBODY, |lease| lease.owner)
+        self.leases.get(&lease).map_or(NOBODY, |lease| lease.owner)
     }
 
     /// Returns the owners of all leases that have one.
     pub(crate) fn owners(&self) -> BTreeMap<u64, UserId> {
-        let owned = self.0.iter().filter(|(_lease, of)| of.owner != NOBODY);
+        let owned = self.leases.iter().filter(|(_lease, of)| of.owner != NOBODY);
         owned.map(|(lease, of)| (*lease, of.owner)).collect()
+    }
+
+    pub(crate) fn count_of(&self, owner: UserId) -> u64 {
+        self.counts.get(&owner).copied().unwrap_or(0)
+    }
+
+    pub(crate) const fn counts(&self) -> &BTreeMap<UserId, u64> {
+        &self.counts
+    }
+
+    fn insert(&mut self, id: u64, lease: Lease) {
+        self.end(id);
+        *self.counts.entry(lease.owner).or_default() += 1;
+        self.leases.insert(id, lease);
     }
 
     /// Inserts a lease, and returns its row.
     pub(crate) fn begin(&mut self, lease: u64, ttl_ms: u64, owner: UserId) -> Vec<u8> {
         let begun = Lease { ttl_ms, bound_ms: 0, owner };
-        self.0.insert(lease, begun);
+        self.insert(lease, begun);
         begun.row()
     }
 
     /// Extends the bound of a lease from `now_ms`. Returns the bound and the row, or `None` if the lease does not exist.
     pub(crate) fn extend(&mut self, lease: u64, now_ms: u64) -> Option<(u64, Vec<u8>)> {
-        let extended = self.0.get_mut(&lease)?;
+        let extended = self.leases.get_mut(&lease)?;
         extended.bound_ms = bound_from(now_ms, extended.ttl_ms);
         Some((extended.bound_ms, extended.row()))
     }
 
     /// Removes a lease, and returns whether it existed.
     pub(crate) fn end(&mut self, lease: u64) -> bool {
-        self.0.remove(&lease).is_some()
+        let Some(Lease { owner, .. }) = self.leases.remove(&lease) else { return false };
+        match self.count_of(owner) {
+            ..=1 => self.counts.remove(&owner),
+            count => self.counts.insert(owner, count - 1),
+        };
+        true
     }
 
     /// Returns the id and the TTL of each lease.
     pub(crate) fn ttls_ms(&self) -> Vec<(u64, u64)> {
-        self.0.iter().map(|(lease, of)| (*lease, of.ttl_ms)).collect()
+        self.leases.iter().map(|(lease, of)| (*lease, of.ttl_ms)).collect()
     }
 
     /// Returns events that describe all leases.
     pub(crate) fn all(&self) -> [LeaseNews; 2] {
-        let bounded = self.0.iter().filter(|(_lease, of)| of.bound_ms > 0);
+        let bounded = self.leases.iter().filter(|(_lease, of)| of.bound_ms > 0);
         let bounds = bounded.map(|(lease, of)| (*lease, of.bound_ms)).collect();
         [LeaseNews::All(self.ttls_ms()), LeaseNews::Bounds(bounds)]
     }
@@ -149,7 +172,7 @@ impl LeaseTable {
         let owner = UserId::try_from(owner)
             .map_err(|_large| reader.error("a user id that is too large"))?;
         reader.finish()?;
-        self.0.insert(lease, Lease { ttl_ms, bound_ms, owner });
+        self.insert(lease, Lease { ttl_ms, bound_ms, owner });
         Ok(())
     }
 }

@@ -10,6 +10,7 @@ use crate::{
         access::{ACCESS_PREFIX, Access, Extensions},
         backups::BackupTable,
         lease::{LEASE_PREFIX, LeaseTable},
+        limits::LimitTable,
         partitions::{DATA, META},
         session::SessionTable,
         state::State,
@@ -24,6 +25,7 @@ pub(crate) struct LoadedState {
     pub(crate) access: Arc<Access>,
     pub(crate) extensions: Extensions,
     pub(crate) backups: BackupTable,
+    pub(crate) limits: LimitTable,
 }
 
 impl LoadedState {
@@ -70,7 +72,7 @@ impl LoadedState {
             });
         }
         state.sessions = sessions.len();
-        let backups = BackupTable::load(&view)?;
-        Ok(Self { state, sessions, leases, access: Arc::new(access), extensions, backups })
+        let (backups, limits) = (BackupTable::load(&view)?, LimitTable::load(&view)?);
+        Ok(Self { state, sessions, leases, access: Arc::new(access), extensions, backups, limits })
     }
 }

@@ -3,6 +3,7 @@
 pub mod access;
 pub(crate) mod backups;
 pub mod lease;
+pub(crate) mod limits;
 pub(crate) mod live_store;
 pub(crate) mod loaded;
 pub(crate) mod partitions;

@@ -109,6 +109,8 @@ pub(crate) struct Row {
     pub(crate) header: RowHeader,
     pub(crate) mod_revision: u64,
     pub(crate) value: Bytes,
+    /// The length of the value, even if it has not been read. `None` if the row has not been looked up at all.
+    pub(crate) value_len: Option<usize>,
 }
 
 /// A row whose value is read only on request.
@@ -123,15 +125,13 @@ pub(crate) struct LazyRow {
 impl LazyRow {
     pub(crate) fn decode(stored: LazyValue) -> Result<Self, DecodeError> {
         let (header, layout) = RowHeader::decode(stored.head())?;
-        let row = Row { header, mod_revision: stored.sequence().0, value: Bytes::new() };
+        let value_len = Some(layout.value_len(stored.value_len()));
+        let row = Row { header, mod_revision: stored.sequence().0, value: Bytes::new(), value_len };
         Ok(Self { row, stored: Some((stored, layout)) })
     }
 
     pub(crate) fn value_len(&self) -> usize {
-        match &self.stored {
-            Some((stored, layout)) => layout.value_len(stored.value_len()),
-            None => self.row.value.len(),
-        }
+        self.row.value_len.unwrap_or_default()
     }
 
     /// Returns the row with an empty value.
@@ -203,16 +203,20 @@ impl RowHeader {
 }
 
 impl Row {
-    /// Returns a placeholder for a row that is deleted without being read. Only its lease is valid.
-    pub(crate) const fn unread(lease: u64) -> Self {
+    pub(crate) const fn new(header: RowHeader, mod_revision: u64, value: Bytes) -> Self {
+        Self { header, mod_revision, value_len: Some(value.len()), value }
+    }
+
+    /// Returns a placeholder for a row that is deleted without being read. Only its lease and `value_len` are valid.
+    pub(crate) const fn unread(lease: u64, value_len: Option<usize>) -> Self {
         let header = RowHeader { create_revision: 0, version: 0, lease, ordinal: 0 };
-        Self { header, mod_revision: 0, value: Bytes::new() }
+        Self { header, mod_revision: 0, value: Bytes::new(), value_len }
     }
 
     /// Decodes a row.
     pub(crate) fn decode(bytes: &Bytes, mod_revision: u64) -> Result<Self, DecodeError> {
         let (header, layout) = RowHeader::decode(bytes)?;
-        Ok(Self { header, mod_revision, value: layout.value(bytes)? })
+        Ok(Self::new(header, mod_revision, layout.value(bytes)?))
     }
 
     /// Converts the row to its wire type.
@@ -239,7 +243,7 @@ mod tests {
         header.encode_with(Encoded::Plain(b"v"), &mut bytes);
         assert_eq!(bytes, [1, 0xac, 2, 2, 0, 1, b'v'], "format, 300, 2, 0, 1, value");
         let row = Row::decode(&Bytes::from(bytes), 301).unwrap();
-        assert_eq!(row, Row { header, mod_revision: 301, value: Bytes::from_static(b"v") });
+        assert_eq!(row, Row::new(header, 301, Bytes::from_static(b"v")));
 
         let mut bytes = Vec::new();
         header.encode_with(Encoded::Compressed(&compressed::compress(b"v")), &mut bytes);

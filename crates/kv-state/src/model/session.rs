@@ -29,7 +29,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use kv_types::SessionTag;
+use kv_types::{Resource, SessionTag};
 use lsm_store::coding::{DecodeError, Reader, put_varint};
 
 use crate::{
@@ -86,6 +86,8 @@ pub(crate) enum Reply {
     TooLarge { bytes: u64 },
     /// The response would have been too large. Nothing changed. From feature level 4.
     ResponseTooLarge { bytes: u64 },
+    /// A limit of the prefix or the user with this id would have been exceeded. Nothing changed. From feature level 6.
+    OverLimit { subject: u64, resource: Resource },
 }
 
 impl Reply {
@@ -104,10 +106,11 @@ impl Reply {
             Self::Past { requested, oldest } => (10, requested, oldest),
             Self::TooLarge { bytes } => (11, bytes, 0),
             Self::ResponseTooLarge { bytes } => (12, bytes, 0),
+            Self::OverLimit { subject, resource } => (13, subject, resource as u64),
         }
     }
 
-    const fn from_parts(kind: u8, first: u64, second: u64) -> Option<Self> {
+    fn from_parts(kind: u8, first: u64, second: u64) -> Option<Self> {
         Some(match kind {
             1 => Self::Written { revision: first },
             2 => Self::Deleted { revision: first, count: second },
@@ -121,6 +124,10 @@ impl Reply {
             10 => Self::Past { requested: first, oldest: second },
             11 => Self::TooLarge { bytes: first },
             12 => Self::ResponseTooLarge { bytes: first },
+            13 => Self::OverLimit {
+                subject: first,
+                resource: *Resource::ALL.get(usize::try_from(second).ok()?)?,
+            },
             _ => return None,
         })
     }

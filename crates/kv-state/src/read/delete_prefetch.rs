@@ -1,6 +1,6 @@
 //! Listings: the keys of a large range, collected before the range is deleted.
 //!
-//! To delete a range, the applier needs its keys and their leases. To find them it reads everything that is stored in the
+//! To delete a range, the applier needs its keys, their leases and their sizes. To find them it reads everything that is stored in the
 //! range, and meanwhile it applies nothing else. So before the leader proposes such a command, a reader lists the keys of
 //! its large ranges, and the applier reads only what has changed since.
 //!
@@ -38,9 +38,13 @@ pub(crate) struct Listing {
     range: KeyRange,
     /// The revision at which the keys were listed.
     pub(crate) revision: u64,
-    /// For each key: the length of the prefix shared with the previous key, the suffix length, the suffix, and the lease.
+    /// For each key: the length of the prefix shared with the previous key, the suffix length, the suffix, the lease, and the
+    /// length of the value.
     keys: Vec<u8>,
 }
+
+/// A key, with its lease, which is 0 for none, and the length of its value.
+type Listed<'a> = (&'a [u8], (u64, usize));
 
 /// A cursor over the keys of a listing.
 pub(crate) struct ListingCursor<'a> {
@@ -81,17 +85,18 @@ impl Listing {
         let (mut keys, mut last) = (Vec::new(), Vec::new());
         let mut is_valid = iter.seek_to_first()?;
         while is_valid {
-            let (key, (head, _len)) = (iter.key(), iter.head()?);
+            let (key, (head, len)) = (iter.key(), iter.head()?);
             if !visit(key, head) {
                 return Ok(None);
             }
-            let (header, _value) = RowHeader::decode(head).map_err(malformed)?;
+            let (header, layout) = RowHeader::decode(head).map_err(malformed)?;
             let shared = key.iter().zip(&last).take_while(|(a, b)| a == b).count();
             let rest = key.get(shared..).unwrap_or_default();
             put_varint(&mut keys, shared as u64);
             put_varint(&mut keys, rest.len() as u64);
             keys.extend_from_slice(rest);
             put_varint(&mut keys, header.lease);
+            put_varint(&mut keys, layout.value_len(len) as u64);
             last.truncate(shared);
             last.extend_from_slice(rest);
             is_valid = iter.next()?;
@@ -105,8 +110,7 @@ impl Listing {
 }
 
 impl ListingCursor<'_> {
-    /// Returns the next key and its lease, which is 0 for none.
-    pub(crate) fn next(&mut self) -> Result<Option<(&[u8], u64)>, DecodeError> {
+    pub(crate) fn next(&mut self) -> Result<Option<Listed<'_>>, DecodeError> {
         if self.rest.is_empty() {
             return Ok(None);
         }
@@ -115,6 +119,7 @@ impl ListingCursor<'_> {
         let length = self.rest.length()?;
         self.key.extend_from_slice(self.rest.bytes(length)?);
         let lease = self.rest.varint()?;
-        Ok(Some((&self.key, lease)))
+        let value_len = usize::try_from(self.rest.varint()?).unwrap_or(usize::MAX);
+        Ok(Some((&self.key, (lease, value_len))))
     }
 }

@@ -7,6 +7,7 @@ pub(crate) mod event_cache;
 pub(crate) mod events;
 pub(crate) mod export;
 mod leases;
+mod limits;
 mod locks;
 pub(crate) mod readable;
 pub(crate) mod reader;

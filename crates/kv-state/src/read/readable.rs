@@ -21,7 +21,8 @@ use crate::{
     },
     model::{
         access::leases_used,
-        lease::{attachment, attachments_end},
+        lease::{ATTACHMENT_BYTES, attachment, attachments_end},
+        limits::LimitTable,
         partitions::META,
     },
     read::reader::StateReader,
@@ -42,7 +43,9 @@ impl StateReader {
     pub fn check_readable(&self, command: &Bytes) -> Result<(), WireError> {
         // A malformed command is rejected when it is proposed.
         let Ok(command) = command::decode(command.clone()) else { return Ok(()) };
-        let read = perform_reads(&self.engine().view(), &command.operation);
+        let view = self.engine().view();
+        let read = LimitTable::load(&view)
+            .and_then(|limits| perform_reads(&view, &limits, &command.operation));
         read.map_err(|error| self.storage(&error))
     }
 }
@@ -54,9 +57,14 @@ pub(crate) const fn needs_value(operation: &Operation) -> bool {
 }
 
 /// Reads everything that applying `operation` may read, apart from the previous values for watch events.
-pub(crate) fn perform_reads(view: &View, operation: &Operation) -> Result<(), ApplyError> {
-    // A revocation deletes the keys of its lease, and the permission to use a lease depends on them.
-    leases_used(operation).into_iter().try_for_each(|lease| scan_attachments(view, lease))?;
+pub(crate) fn perform_reads(
+    view: &View,
+    limits: &LimitTable,
+    operation: &Operation,
+) -> Result<(), ApplyError> {
+    // The permission to use a lease depends on its keys, but not on their sizes.
+    let no_limits = LimitTable::default();
+    leases_used(operation).into_iter().try_for_each(|it| read_lease_keys(view, &no_limits, it))?;
     if let Some((key, _condition)) = operation.on_one_key() {
         return look_up(view, key, needs_value(operation));
     }
@@ -67,12 +75,15 @@ pub(crate) fn perform_reads(view: &View, operation: &Operation) -> Result<(), Ap
     match operation {
         Operation::DeleteRange { range } => scan(view, range, false),
         // The next write ends this lease.
-        Operation::GrantLeaseAs { lease: LEASE_HOLD, .. } => scan_attachments(view, LEASE_HOLD),
+        Operation::GrantLeaseAs { lease: LEASE_HOLD, .. } => {
+            read_lease_keys(view, limits, LEASE_HOLD)
+        }
+        Operation::RevokeLease { lease } => read_lease_keys(view, limits, *lease),
         Operation::Access(AccessChange::Restore { mode: RestoreMode::Finish { .. }, .. }) => {
             look_up(view, RESTORE_MARKER.as_bytes(), true)
         }
         Operation::EndLeases { leases } => {
-            leases.iter().try_for_each(|lease| scan_attachments(view, *lease))
+            leases.iter().try_for_each(|lease| read_lease_keys(view, limits, *lease))
         }
         Operation::Import(import) => {
             import.changes.iter().try_for_each(|change| look_up(view, &change.key, false))
@@ -118,9 +129,19 @@ fn scan(view: &View, range: &KeyRange, with_values: bool) -> Result<(), ApplyErr
     compare::scan_parts(view, range, false, |_found| Ok(true))
 }
 
-pub(crate) fn scan_attachments(view: &View, lease: u64) -> Result<(), ApplyError> {
+/// Reads what the end of a lease needs: its attachments, and the rows that count towards a limit.
+pub(crate) fn read_lease_keys(
+    view: &View,
+    limits: &LimitTable,
+    lease: u64,
+) -> Result<(), ApplyError> {
     let (first, end) = (attachment(lease, b""), attachments_end(lease));
     let mut attachments = view.iter(META, Bound::Included(&first), Bound::Excluded(&end))?;
-    while attachments.next()? {}
+    while attachments.next()? {
+        let key = attachments.key().get(ATTACHMENT_BYTES..).unwrap_or_default();
+        if limits.covers(key) {
+            look_up(view, key, false)?;
+        }
+    }
     Ok(())
 }

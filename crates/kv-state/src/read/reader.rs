@@ -281,7 +281,7 @@ impl StateReader {
                 let row = iter.load().map_err(|error| self.storage(&error))?;
                 layout.value(&row).map_err(|error| self.storage(&error))?
             };
-            let row = Row { header, mod_revision: iter.sequence().0, value };
+            let row = Row::new(header, iter.sequence().0, value);
             let key = copies.copy(iter.key());
             bytes += key.len() + row.value.len() + ITEM_OVERHEAD_BYTES;
             items.push(row.key_value(key));

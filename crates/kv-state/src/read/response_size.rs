@@ -4,10 +4,9 @@
 //! from feature level 4 on, before it writes. That check must be deterministic, so it leaves out reads of the past, which a node
 //! may have compacted when it replays its log, and pages, whose size is a setting. `WRITTEN_BYTES_MAX` leaves room for those.
 
-use kv_types::{AdminResponse, Change, Fault, KeyValue, LeaseStatus, Response, WireError};
+use kv_types::{AdminResponse, Change, Fault, KeyValue, LeaseStatus, Outcome, Response, WireError};
 
 use crate::{
-    jobs::Answer,
     limits::TRANSACTION_BYTES_MAX,
     read::reader::{ITEM_OVERHEAD_BYTES, answer_bytes},
 };
@@ -32,7 +31,7 @@ pub(crate) fn check(node: u64, bytes: usize, wrote: bool) -> Result<(), WireErro
 
 /// Makes the responses to a batch fit one frame, by replacing the surplus with an error that the caller retries. A retried write
 /// gets its original response from its session.
-pub fn fit_frame(node: u64, responses: &mut [Answer]) {
+pub fn fit_frame(node: u64, responses: &mut [Outcome<Response>]) {
     let mut total = 0;
     for slot in responses {
         let Ok(response) = slot else { continue };
@@ -44,16 +43,16 @@ pub fn fit_frame(node: u64, responses: &mut [Answer]) {
         } else if let Response::Value { .. } | Response::Page { .. } | Response::Changes { .. } =
             response
         {
-            *slot = Err(WireError::Overloaded { node, retry_after_ms: 0 });
+            *slot = Err(Fault::Overloaded { node, retry_after_ms: 0 });
         } else {
             let reason = "the responses to its batch did not fit one frame".to_owned();
-            *slot = Err(WireError::OutcomeUnknown { node, reason });
+            *slot = Err(Fault::OutcomeUnknown { node, reason });
         }
     }
 }
 
 /// Rejects watch events that no frame can hold. They are those of one revision, so a retry would fail in the same way.
-fn check_changes(node: u64, response: &Response, bytes: usize) -> Option<WireError> {
+fn check_changes(node: u64, response: &Response, bytes: usize) -> Option<Fault> {
     const LIMIT: usize = kv_types::CLIENT_FRAME_BYTES - (64 << 10);
     // Encoding at most doubles the estimate, so that ordinary responses need not be measured.
     if bytes <= LIMIT / 2 || !matches!(response, Response::Changes { .. }) {
@@ -61,7 +60,7 @@ fn check_changes(node: u64, response: &Response, bytes: usize) -> Option<WireErr
     }
     let size = postcard::experimental::serialized_size(response).ok().filter(|it| *it > LIMIT)?;
     let (what, setting) = ("what one revision has changed".to_owned(), "fixed".to_owned());
-    Some(WireError::TooLarge { node, what, size: size as u64, limit: LIMIT as u64, setting })
+    Some(Fault::TooLarge { node, what, size: size as u64, limit: LIMIT as u64, setting })
 }
 
 /// Returns the size of a response, including the results of a transaction.
@@ -106,7 +105,7 @@ mod tests {
             let changes = vec![Change { revision: 2, key, now: None, previous: None }; 100_000];
             let mut responses = [Ok(Response::Changes { revision: 2, changes })];
             fit_frame(1, &mut responses);
-            assert_eq!(!matches!(responses, [Err(WireError::TooLarge { .. })]), fits);
+            assert_eq!(!matches!(responses, [Err(Fault::TooLarge { .. })]), fits);
         }
     }
 }

@@ -151,7 +151,8 @@ impl<'a> Scanned<'a> {
             true => self.layout.value(&self.iter.load()?).map_err(malformed)?,
             false => Bytes::new(),
         };
-        Ok(Row { header: self.header, mod_revision: self.iter.sequence().0, value })
+        let (header, mod_revision) = (self.header, self.iter.sequence().0);
+        Ok(Row { header, mod_revision, value, value_len: Some(self.value_len) })
     }
 }
 

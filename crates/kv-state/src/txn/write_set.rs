@@ -158,7 +158,7 @@ impl<'a> WriteSet<'a> {
             replaced.as_ref().filter(|_| put.keep_lease).map_or(put.lease, |row| row.header.lease);
         let header = RowHeader::after(replaced.as_ref(), self.write_revision, lease, self.puts);
         let value = value.unwrap_or_else(|| put.value.clone());
-        let now = Some(Row { header, mod_revision: self.write_revision, value });
+        let now = Some(Row::new(header, self.write_revision, value));
         self.puts += 1;
         self.mark_written();
         if let Some(write) = self.keys.get_mut(put.key) {

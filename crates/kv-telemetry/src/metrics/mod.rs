@@ -279,6 +279,8 @@ label_enum! {
         Timeout = "timeout",
         Unknown = "unknown",
         NoSpace = "no_space",
+        /// A limit on a prefix or a user refuses the request.
+        Limited = "limited",
         Storage = "storage",
         Stopping = "stopping",
     }
@@ -337,6 +339,7 @@ impl Outcome {
                 | Fault::ChangeRefused { .. }
                 | Fault::LeaseNotFound { .. }
                 | Fault::Unsupported { .. } => Self::Refused,
+                Fault::LimitExceeded { .. } => Self::Limited,
                 Fault::ShuttingDown { .. } => Self::Stopping,
                 Fault::Storage { .. } | Fault::Recovering { .. } => Self::Storage,
                 Fault::DiskFull { .. } | Fault::QuotaExceeded { .. } => Self::NoSpace,
@@ -396,9 +399,15 @@ impl Requests {
     /// Returns the number of writes that failed for a reason other than being invalid.
     pub fn failed_writes(&self) -> u64 {
         let failed = self.outcomes().filter(|(operation, outcome, _count)| {
-            !operation.is_read() && !matches!(outcome, Outcome::Ok | Outcome::Refused)
+            !operation.is_read()
+                && !matches!(outcome, Outcome::Ok | Outcome::Refused | Outcome::Limited)
         });
         failed.map(|(_, _, count)| count).sum()
+    }
+
+    /// Returns the number of requests that were rejected for lack of capacity.
+    pub fn overloaded(&self) -> u64 {
+        self.outcomes.iter().map(|counts| counts[Outcome::Overloaded as usize].get()).sum()
     }
 
     /// Returns the latencies by operation.

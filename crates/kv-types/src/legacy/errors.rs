@@ -72,6 +72,10 @@ impl From<Fault> for WireError {
                 let reason = "it is recovering its data from the other nodes".to_owned();
                 Self::Storage { node, reason }
             }
+            // Older clients wait before they retry it, or do not retry. `NoSpace` would blame the whole cluster.
+            Fault::LimitExceeded { node, exceeded, retry_after_ms } => {
+                Self::ChangeRefused { node, reason: exceeded.to_string(), retry_after_ms }
+            }
             Fault::DiskFull { node, free, needed } => Self::NoSpace { node, free, needed },
             // A full disk always needs some space.
             Fault::QuotaExceeded { node } => Self::NoSpace { node, free: 0, needed: 0 },

@@ -8,8 +8,9 @@ use kv_node::{cluster::tls::NodeTls, peer::PeerPort};
 use kv_service::{MemoryUse, Service};
 use kv_telemetry::{Telemetry, plaintext::RemoteEnd};
 use raft_rpc::{
-    FrameError, HandshakeError, Hello, Kv as _, Purpose, Refusal, handshake, kv_transport_within,
-    serve,
+    FrameError, HandshakeError, Hello, Purpose, Refusal,
+    clients::{Accepted, serve_client},
+    handshake,
 };
 use tokio::{task::JoinSet, time::sleep};
 
@@ -206,7 +207,7 @@ impl Acceptor {
         let lapsed = self.certificate_lapsed(&remote);
         let conn = service.connect(remote.address, remote.transport);
         let account = Arc::clone(conn.account());
-        let connection = NativeConnection::new(Arc::clone(service), conn);
+        let connection = NativeConnection::new(Arc::clone(service), Arc::clone(&conn));
         let (io, tracked) = limit.clients.track(account.meter(io));
         let is_revoked =
             || connection.is_logged_out() || lacks_tls && service.view().requires_tls();
@@ -218,18 +219,14 @@ impl Acceptor {
             }
         };
         let memory = service.memory().share(MemoryUse::Bodies);
-        let transport = kv_transport_within(io, version, self.client_frame_bytes, memory);
-        let reject = |request: &_| connection.reject(request);
-        let served = serve(
-            transport,
-            connection.clone().serve(),
-            self.requests_per_connection,
-            reject,
-            stop,
-        );
+        let accepted = Accepted { io, version, max_frame_bytes: self.client_frame_bytes, memory };
+        let reject = |batch: &[_]| connection.reject(batch);
+        let served =
+            serve_client(accepted, connection.clone(), self.requests_per_connection, reject, stop);
         tokio::select! {
             biased;
             () = lapsed => Ok(()),
+            () = service.list_until_closed(&conn) => Ok(()),
             served = served => served,
             () = account.stalled() => Ok(()),
         }

@@ -33,7 +33,8 @@ impl Acceptor {
         let may_lose_trust = remote.lacks_tls() && trust == Trust::Sufficient;
         let plaintext_from = may_lose_trust.then(|| Arc::clone(&remote.address));
         let conn = self.service.connect(remote.address, remote.transport);
-        let client = Arc::new(HttpClient::new(conn, trust, remote.protocols, plaintext_from));
+        let client =
+            Arc::new(HttpClient::new(Arc::clone(&conn), trust, remote.protocols, plaintext_from));
         let served = async {
             // Only gRPC uses HTTP/2.
             match connection.0 == HTTP2 {
@@ -49,6 +50,7 @@ impl Acceptor {
             () = lapsed, if trust == Trust::Sufficient => Ok(()),
             // It can only make probes, so it must not keep a client's slot.
             () = sleep(HTTP_LIFETIME), if trust != Trust::Sufficient => Ok(()),
+            () = self.service.list_until_closed(&conn) => Ok(()),
             served = served => served,
         }
     }

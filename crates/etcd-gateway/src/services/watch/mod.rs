@@ -14,7 +14,6 @@ use std::{
 use bytes::Bytes;
 use etcd_wire::messages::{WatchCreateRequest, WatchRequest, WatchResponse, Watching};
 use futures::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _, stream};
-use kv_net::Reservation;
 use kv_service::{GaugeGuard, MemoryBudget, MemoryUse, Operation};
 use kv_types::{Fault, KeyRange};
 use prost::Message as _;
@@ -121,7 +120,7 @@ struct Running {
     handle: GroupHandle,
     /// The watch receives the events after this revision.
     after: u64,
-    _memory: Reservation,
+    _permit: kv_service::WatchPermit,
     _counted: GaugeGuard,
 }
 
@@ -199,9 +198,9 @@ impl Watches {
             previous: request.prev_kv,
             wait_ms: 0,
         };
-        let memory =
+        let admitted =
             match self.caller.service().admit_watch(&self.caller.ctx, &native, MEMBER_BYTES) {
-                Ok(memory) => memory,
+                Ok(admitted) => admitted,
                 Err(error) => return self.reject_with(&error).await,
             };
         // In this order: the revision must not follow a compaction that the watch is not checked against.
@@ -259,7 +258,7 @@ impl Watches {
         };
         let (after, counted) =
             (after.unwrap_or(now), self.caller.service().etcd_metrics().watches.hold(1));
-        self.running.insert(id, Running { handle, after, _memory: memory, _counted: counted });
+        self.running.insert(id, Running { handle, after, _permit: admitted, _counted: counted });
         Ok(())
     }
 

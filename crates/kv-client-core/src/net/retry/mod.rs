@@ -18,7 +18,7 @@
 //! | no response, another node leads | write: unknown              | that node, same tag                    |
 //! | not the leader, with a hint     | none                        | the node named in the hint, at once    |
 //! | no leader                       | none                        | pause, then the next node              |
-//! | overloaded                      | none                        | pause for the delay the node suggests  |
+//! | overloaded, or beyond a rate    | none                        | pause for the delay the node suggests  |
 //! | outcome unknown, storage error  | write: unknown              | the next node, same tag                |
 //! | session expired                 | none, or unknown if a retry | a new session, or give up              |
 //! | too large, bad input, …         | none                        | give up                                |
@@ -26,7 +26,10 @@
 //! | no common protocol version      | none                        | another node at once, or give up       |
 //! | another cluster                 | none                        | another node at once, or give up       |
 
+mod manage;
 mod span;
+#[cfg(test)]
+mod tests;
 mod verdict;
 
 use std::pin::pin;
@@ -34,13 +37,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_types::{
-    AdminRequest, BackupRequest, Consistency, OLDEST_VERSION, Request, Response, Since as _,
-    WireError, WriteOperation, WriteRequest,
+    AdminRequest, BackupRequest, Consistency, Fault, OLDEST_VERSION, Request, Response, Since as _,
+    WriteOperation, WriteRequest,
 };
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::{Instrument as _, Span};
 
+pub(crate) use self::manage::manage;
 use self::verdict::Failure;
 use crate::error::{Effect, Error, ErrorKind, Result};
 use crate::net::backoff::{Backoff, jittered};
@@ -497,9 +501,9 @@ impl<'a> Call<'a> {
     }
 
     /// Decides what to do about an error returned by a node.
-    fn handle_error(&mut self, position: usize, error: WireError) -> Result<Next, CallError> {
+    fn handle_error(&mut self, position: usize, error: Fault) -> Result<Next, CallError> {
         let next = match &error {
-            WireError::NotLeader { hint, hint_addr, .. } => {
+            Fault::NotLeader { hint, hint_addr, .. } => {
                 let elsewhere = self.directory.redirected(position, *hint, hint_addr.as_deref());
                 self.avoid = None;
                 self.redirections += 1;
@@ -512,33 +516,34 @@ impl<'a> Call<'a> {
                     Next::Pause
                 }
             }
-            WireError::NoLeader { .. } => {
+            Fault::NoLeader { .. } => {
                 self.directory.no_leader(position);
                 self.avoid = Some(position);
                 Next::Pause
             }
-            WireError::Overloaded { retry_after_ms, .. } => {
+            Fault::Overloaded { retry_after_ms, .. } => {
                 self.avoid = None;
                 Next::After(Duration::from_millis(u64::from((*retry_after_ms).max(1))))
             }
-            WireError::ChangeRefused { retry_after_ms: after @ 1.., .. } => {
+            Fault::ChangeRefused { retry_after_ms: after @ 1.., .. }
+            | Fault::LimitExceeded { retry_after_ms: after @ 1.., .. } => {
                 Next::After(Duration::from_millis(u64::from(*after)))
             }
-            WireError::ShuttingDown { .. } => self.fail_over(position),
+            Fault::ShuttingDown { .. } => self.fail_over(position),
             // The node closes the connection, and the next one logs in again.
-            WireError::LoginRefused { .. } => Next::Pause,
-            WireError::Timeout { .. } => Next::Pause,
-            WireError::OutcomeUnknown { reason, node } => {
+            Fault::LoginRefused { .. } => Next::Pause,
+            Fault::Timeout { .. } => Next::Pause,
+            Fault::OutcomeUnknown { reason, node } => {
                 let text = format!("{reason} (node {node})");
                 self.record_unknown(|| text);
                 self.fail_over(position)
             }
-            WireError::Storage { .. } => {
+            Fault::Storage { .. } | Fault::Recovering { .. } | Fault::ResponseLost { .. } => {
                 let text = error.to_string();
                 self.record_unknown(|| text);
                 self.fail_over(position)
             }
-            WireError::TooStale { .. } => {
+            Fault::TooStale { .. } => {
                 self.tried += 1;
                 if self.tried >= self.directory.len() {
                     return Err(CallError::Failed(self.wire_error(&error)));
@@ -547,7 +552,7 @@ impl<'a> Call<'a> {
                 Next::Now
             }
             // In another cluster, the session's id may belong to another client.
-            WireError::SessionExpired { .. } | WireError::BadSequence { .. } => {
+            Fault::SessionExpired { .. } | Fault::BadSequence { .. } => {
                 return Err(match self.unknown {
                     None if self.is_write => CallError::SessionExpired,
                     None => CallError::Failed(self.wire_error(&error)),
@@ -558,21 +563,25 @@ impl<'a> Call<'a> {
                     }
                 });
             }
-            WireError::ChangeRefused { .. } if self.is_idempotent => {
+            Fault::ChangeRefused { .. } if self.is_idempotent => {
                 let effect = self.unknown.as_ref().map_or(Effect::None, |_reason| Effect::Unknown);
                 let refused = Error::from_wire(&error, Effect::None);
                 let (text, hint) = (refused.to_string(), refused.hint());
                 return Err(CallError::Failed(Error::new(refused.kind(), effect, text, hint)));
             }
-            WireError::TooLarge { .. }
-            | WireError::BadInput { .. }
-            | WireError::Compacted { .. }
-            | WireError::FutureRevision { .. }
-            | WireError::ChangeRefused { .. }
-            | WireError::NoSpace { .. }
-            | WireError::LeaseNotFound { .. }
-            | WireError::Denied { .. }
-            | WireError::Unsupported { .. } => {
+            Fault::TooLarge { .. }
+            | Fault::BadInput { .. }
+            | Fault::Compacted { .. }
+            | Fault::FutureRevision { .. }
+            | Fault::ChangeRefused { .. }
+            | Fault::ResponseTooLarge { .. }
+            | Fault::ResponseExceedsMemory { .. }
+            | Fault::DiskFull { .. }
+            | Fault::QuotaExceeded { .. }
+            | Fault::LimitExceeded { .. }
+            | Fault::LeaseNotFound { .. }
+            | Fault::Denied { .. }
+            | Fault::Unsupported { .. } => {
                 return Err(CallError::Failed(self.wire_error(&error)));
             }
         };
@@ -588,7 +597,7 @@ impl<'a> Call<'a> {
         let name = endpoint.name();
         self.record_unknown(|| format!("no answer from {name}"));
         // Unreadable data is the likelier cause of the failure than one retry that has run out of time.
-        if !matches!(self.last, Failure::Wire(WireError::Storage { .. })) {
+        if !matches!(self.last, Failure::Wire(Fault::Storage { .. } | Fault::Recovering { .. })) {
             self.last = Failure::Waiting { endpoint: name };
         }
     }
@@ -629,46 +638,4 @@ enum Attempt {
     DeadlineExceeded {
         sent: bool,
     },
-}
-
-#[cfg(test)]
-mod tests {
-    use kv_types::AdminResponse;
-
-    use super::*;
-    use crate::{Client, fake::Fake};
-
-    /// Sends a request that was introduced by protocol version 7 to nodes 1 to `count`.
-    async fn raise_level(fake: &Fake, count: u64) -> Result<Response> {
-        let kv = Client::builder()
-            .connector(fake.connector().await)
-            .endpoints((1..=count).map(|id| fake.address(id)))
-            .connect_lazily()?;
-        let deadline = Deadline::after(Duration::from_secs(5), None);
-        administer(kv.directory(), AdminRequest::RaiseLevel { to: 2 }, deadline).await
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn newer_request_skips_old_nodes() {
-        let fake = Fake::new(3);
-        fake.install(1, "0.1.0", (6, 6));
-        fake.install(2, "0.1.0", (6, 6));
-        let start = Instant::now();
-        let raised = Response::Admin(AdminResponse::LevelRaised { level: 2 });
-        assert_eq!(raise_level(&fake, 3).await, Ok(raised));
-        assert_eq!(fake.contacted(), [3], "although node 1 is the leader");
-
-        let error = raise_level(&fake, 2).await.expect_err("no node supports it");
-        assert_eq!((error.kind(), error.effect()), (ErrorKind::Unsupported, Effect::None));
-        let text = "node 1 (node-1:3330) runs release 0.1.0, which cannot do this";
-        assert_eq!(error.to_string(), text);
-        assert_eq!(error.hint(), "install release 0.2.0 or newer on it");
-        assert_eq!(start.elapsed(), Duration::ZERO, "no backoff");
-
-        // Node 3 supports it, and could come back.
-        fake.kill(3);
-        let error = raise_level(&fake, 3).await.expect_err("it does not come back");
-        assert_eq!((error.kind(), error.to_string()), (ErrorKind::Unsupported, text.to_owned()));
-        assert!(start.elapsed() > Duration::from_secs(4), "retries until the deadline");
-    }
 }

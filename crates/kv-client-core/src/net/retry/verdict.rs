@@ -1,6 +1,6 @@
 //! The error of a failed call: its kind, whether it may have taken effect, and what to do.
 
-use kv_types::WireError;
+use kv_types::Fault;
 
 use super::Call;
 use crate::error::{Effect, Error, ErrorKind, UNKNOWN_HINT};
@@ -14,7 +14,7 @@ pub(super) enum Failure {
     Waiting {
         endpoint: String,
     },
-    Wire(WireError),
+    Wire(Fault),
 }
 
 impl Failure {
@@ -22,7 +22,7 @@ impl Failure {
     pub(super) fn outage(&self) -> Option<String> {
         match self {
             Self::Connection(reason) => Some(reason.clone()),
-            Self::Wire(error @ (WireError::NoLeader { .. } | WireError::NotLeader { .. })) => {
+            Self::Wire(error @ (Fault::NoLeader { .. } | Fault::NotLeader { .. })) => {
                 Some(error.to_string())
             }
             Self::NoneYet | Self::Waiting { .. } | Self::Wire(_) => None,
@@ -32,7 +32,7 @@ impl Failure {
 
 impl Call<'_> {
     /// Converts a node's final error, unless an earlier attempt may have taken effect.
-    pub(super) fn wire_error(&self, error: &WireError) -> Error {
+    pub(super) fn wire_error(&self, error: &Fault) -> Error {
         self.settled(Error::from_wire(error, Effect::None))
     }
 
@@ -94,7 +94,7 @@ impl Call<'_> {
                 format!("cannot reach {} within {timeout:?}: {reason}", self.directory.summary()),
                 "check the addresses (--endpoints, KVCTL_ENDPOINTS), and that the nodes are running",
             ),
-            Failure::Wire(WireError::NoLeader { .. } | WireError::NotLeader { .. }) => {
+            Failure::Wire(Fault::NoLeader { .. } | Fault::NotLeader { .. }) => {
                 self.no_leader_error()
             }
             Failure::Wire(error) => Error::from_wire(error, Effect::None),

@@ -2,14 +2,14 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, Guard};
 use kv_types::TokenId;
 use parking_lot::RwLock;
 
 use super::{Access, Extensions, NOBODY, UserId};
-use crate::model::partitions::MetaRow;
+use crate::model::{lease::LeaseTable, limits::UserLimits, partitions::MetaRow};
 
-/// A shared handle to the applied users, roles, lease owners and token extensions.
+/// A shared handle to the applied users, roles, limits, lease owners and token extensions.
 #[derive(Clone, Debug, Default)]
 pub struct LiveAccess(Arc<Live>);
 
@@ -18,7 +18,10 @@ struct Live {
     now: ArcSwap<Access>,
     /// The owners of leases that have one.
     lease_owners: RwLock<BTreeMap<u64, UserId>>,
+    /// The number of leases that each user owns, including [`NOBODY`].
+    lease_counts: RwLock<BTreeMap<UserId, u64>>,
     extensions: RwLock<Extensions>,
+    limits: ArcSwap<UserLimits>,
 }
 
 impl LiveAccess {
@@ -39,6 +42,17 @@ impl LiveAccess {
         self.0.lease_owners.read().get(&lease).copied().unwrap_or(NOBODY)
     }
 
+    /// Returns the number of leases that each user owns.
+    pub fn lease_counts(&self) -> BTreeMap<UserId, u64> {
+        self.0.lease_counts.read().clone()
+    }
+
+    /// Returns the current limits of the users.
+    #[inline]
+    pub fn limits(&self) -> Guard<Arc<UserLimits>> {
+        self.0.limits.load()
+    }
+
     /// Returns the expiry that a token has been extended to, in milliseconds since the Unix epoch.
     pub fn token_expiry_ms(&self, token: TokenId) -> Option<u64> {
         self.0.extensions.read().expiry_ms(token)
@@ -57,20 +71,31 @@ impl LiveAccess {
         self.0.now.store(access);
     }
 
-    pub(crate) fn insert_lease(&self, lease: u64, owner: UserId) {
+    pub(crate) fn publish_limits(&self, limits: &Arc<UserLimits>) {
+        self.0.limits.store(Arc::clone(limits));
+    }
+
+    /// Publishes a lease that has just been added to `leases`.
+    pub(crate) fn insert_lease(&self, leases: &LeaseTable, lease: u64, owner: UserId) {
         if owner != NOBODY {
             self.0.lease_owners.write().insert(lease, owner);
         }
+        self.0.lease_counts.write().insert(owner, leases.count_of(owner));
     }
 
-    pub(crate) fn remove_lease(&self, lease: u64) {
-        let has_owners = !self.0.lease_owners.read().is_empty();
-        if has_owners {
+    /// Publishes the end of a lease that has just been removed from `leases`.
+    pub(crate) fn remove_lease(&self, leases: &LeaseTable, lease: u64, owner: UserId) {
+        if owner != NOBODY {
             self.0.lease_owners.write().remove(&lease);
         }
+        match leases.count_of(owner) {
+            0 => self.0.lease_counts.write().remove(&owner),
+            count => self.0.lease_counts.write().insert(owner, count),
+        };
     }
 
-    pub(crate) fn replace_leases(&self, owners: BTreeMap<u64, UserId>) {
-        *self.0.lease_owners.write() = owners;
+    pub(crate) fn replace_leases(&self, leases: &LeaseTable) {
+        *self.0.lease_owners.write() = leases.owners();
+        self.0.lease_counts.write().clone_from(leases.counts());
     }
 }

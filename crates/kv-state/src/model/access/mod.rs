@@ -253,6 +253,15 @@ impl Access {
         }
     }
 
+    /// Returns the name under which a user's limits are recorded, or `None` for `root`, to whom none apply.
+    pub fn limited_name(&self, user: UserId) -> Option<&str> {
+        let (name, user) = match self.user_by_id(user) {
+            None if user == NOBODY => return Some(ANONYMOUS),
+            found => found?,
+        };
+        (!user.roles.iter().any(|role| role == ROOT)).then_some(name)
+    }
+
     /// Returns whether a user has the built-in role [`BACKUP`], and so may export the users and roles.
     pub fn takes_backups(&self, user: UserId) -> bool {
         let roles = self.user_by_id(user).map_or(&[][..], |(_name, user)| &user.roles);

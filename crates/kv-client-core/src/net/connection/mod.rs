@@ -22,6 +22,8 @@
 //!
 //! Retries, the choice of a node and sessions are handled elsewhere.
 
+mod link;
+
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -30,25 +32,25 @@ use futures::FutureExt as _;
 use futures::stream::{FuturesUnordered, StreamExt};
 use kv_types::{NEWEST_VERSION, Since as _, TimedRequest};
 use parking_lot::Mutex;
-use raft_rpc::{ClusterId, ConnectOptions, Connection, KvClient, KvRequest, connect_client};
+use raft_rpc::{
+    ClusterId, ConnectOptions, Connection, KvRequest,
+    clients::{AnyNode, connect_node},
+};
 use tarpc::client::RpcError;
 use tokio::sync::mpsc;
 use tokio::task::unconstrained;
 use tokio::time::{Instant, MissedTickBehavior, sleep_until};
 
+pub(crate) use self::link::Link;
 use crate::net::backoff::Backoff;
-use crate::net::batch::{
-    BATCH_REQUESTS_MAX, READ_BATCH_FIRST, READ_RESPONSE_BYTES, batch_length, response_bytes,
-};
+use crate::net::batch::{BATCH_REQUESTS_MAX, READ_RESPONSE_BYTES, batch_length, response_bytes};
 use crate::net::call::{Call, Done, perform};
 use crate::net::credentials::{Credentials, Refused};
 use crate::net::endpoints::Directory;
 use crate::net::incompatible::Incompatible;
-use crate::net::job::{Job, LANES, Lane, StatusJob, WireResult};
+use crate::net::job::{ControlJob, Job, LANES, Lane, WireResult};
 use crate::net::transport::{Transport, has_secret};
 
-/// The maximum number of jobs waiting in a lane: as many as a session can have outstanding writes.
-const LANE_JOBS_MAX: usize = 1024;
 /// The maximum number of batches in flight per lane: enough to keep both the network and the node busy. With more, the
 /// batches would only become smaller.
 const BATCHES_IN_FLIGHT: usize = 4;
@@ -74,14 +76,6 @@ const LOGIN_VERSION: u16 = 8;
 const INCOMPATIBLE_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// The same after a refusal of TLS, which a new file can end at any time.
 const TLS_RETRY_DELAY: Duration = Duration::from_millis(250);
-
-/// The callers' side of a connection.
-#[derive(Debug)]
-pub(crate) struct Link {
-    lanes: [mpsc::Sender<Job>; LANES.len()],
-    control: mpsc::Sender<StatusJob>,
-    shared: Arc<LinkShared>,
-}
 
 /// The state that the task publishes.
 #[derive(Debug, Default)]
@@ -110,115 +104,6 @@ const BROKEN: u8 = 2;
 /// The node responds, but is incompatible.
 const INCOMPATIBLE: u8 = 3;
 
-impl Link {
-    /// Starts the task. It connects once there is something to send, and ends when the last link is dropped.
-    pub(crate) fn spawn(
-        address: String,
-        transport: Transport,
-        cluster: Arc<OnceLock<ClusterId>>,
-        directory: Weak<Directory>,
-        credentials: Option<Credentials>,
-    ) -> Self {
-        let (writes, write_jobs) = mpsc::channel(LANE_JOBS_MAX);
-        let (reads, read_jobs) = mpsc::channel(LANE_JOBS_MAX);
-        let (stale, stale_jobs) = mpsc::channel(LANE_JOBS_MAX);
-        let (watches, watch_jobs) = mpsc::channel(LANE_JOBS_MAX);
-        let (renewals, renewal_jobs) = mpsc::channel(LANE_JOBS_MAX);
-        let (control, control_jobs) = mpsc::channel(64);
-        let shared = Arc::new(LinkShared::default());
-        let task = Task {
-            address,
-            transport,
-            cluster,
-            directory,
-            credentials,
-            queues: [write_jobs, read_jobs, stale_jobs, watch_jobs, renewal_jobs],
-            held: [const { Vec::new() }; LANES.len()],
-            last_batch: [0; LANES.len()],
-            read_batch_max: READ_BATCH_FIRST,
-            control: control_jobs,
-            held_control: None,
-            shared: Arc::clone(&shared),
-        };
-        drop(tokio::spawn(task.run()));
-        Self { lanes: [writes, reads, stale, watches, renewals], control, shared }
-    }
-
-    /// Queues a job; waits while the lane is full. Dropping the future cancels this.
-    pub(crate) async fn submit(&self, lane: Lane, job: Job) {
-        let sender = &self.lanes[lane.number()];
-        // The task lives as long as this link. If it did not, the job would be dropped here, which its caller would see as a
-        // failure before anything was sent.
-        match sender.try_send(job) {
-            Ok(()) | Err(mpsc::error::TrySendError::Closed(_)) => {}
-            Err(mpsc::error::TrySendError::Full(job)) => {
-                if let Err(closed) = sender.send(job).await {
-                    drop(closed);
-                }
-            }
-        }
-    }
-
-    /// Requests the status of the node; false if too many such requests are waiting.
-    pub(crate) fn request_status(&self, job: StatusJob) -> bool {
-        self.control.try_send(job).is_ok()
-    }
-
-    pub(crate) fn is_connected(&self) -> bool {
-        self.shared.state.load(Ordering::Acquire) == CONNECTED
-    }
-
-    pub(crate) fn is_dialling(&self) -> bool {
-        self.shared.is_dialling.load(Ordering::Acquire)
-    }
-
-    pub(crate) fn is_exposed(&self) -> bool {
-        self.shared.is_exposed.load(Ordering::Acquire)
-    }
-
-    pub(crate) fn is_broken(&self) -> bool {
-        matches!(self.shared.state.load(Ordering::Acquire), BROKEN | INCOMPATIBLE)
-    }
-
-    /// Returns whether the node responds, but is incompatible.
-    pub(crate) fn is_incompatible(&self) -> bool {
-        self.shared.state.load(Ordering::Acquire) == INCOMPATIBLE
-    }
-
-    /// Returns the reason why the node is incompatible, if it is.
-    pub(crate) fn incompatible(&self) -> Option<Incompatible> {
-        if self.is_incompatible() { self.shared.incompatible.lock().clone() } else { None }
-    }
-
-    /// Returns whether there is a connection with an older protocol version than `needed`.
-    pub(crate) fn is_older_than(&self, needed: u16) -> bool {
-        (1..needed).contains(&self.shared.version.load(Ordering::Acquire))
-    }
-
-    /// Returns the release of the node that completed the last handshake.
-    pub(crate) fn release(&self) -> String {
-        self.shared.release.lock().clone()
-    }
-
-    /// Returns the node that completed the last handshake.
-    pub(crate) fn node(&self) -> Option<u64> {
-        match self.shared.node.load(Ordering::Acquire) {
-            0 => None,
-            node => Some(node),
-        }
-    }
-
-    /// Returns the number of batches completed so far, which shows whether the node makes progress.
-    pub(crate) fn batches_completed(&self) -> u64 {
-        self.shared.batches_completed.load(Ordering::Relaxed)
-    }
-
-    /// Returns the last failure.
-    pub(crate) fn failure(&self) -> String {
-        self.shared.failure.lock().clone().unwrap_or_else(|| "the connection ended".to_owned())
-    }
-}
-
 /// The owner of one connection.
 struct Task {
     address: String,
@@ -233,8 +118,8 @@ struct Task {
     last_batch: [usize; LANES.len()],
     /// The current maximum number of reads in a batch.
     read_batch_max: usize,
-    control: mpsc::Receiver<StatusJob>,
-    held_control: Option<StatusJob>,
+    control: mpsc::Receiver<ControlJob>,
+    held_control: Option<ControlJob>,
     shared: Arc<LinkShared>,
 }
 
@@ -259,7 +144,7 @@ impl Task {
             let dialer = self.transport.dialer();
             self.shared.is_dialling.store(true, Ordering::Release);
             let connected =
-                connect_client(&*dialer.connector, &self.address, expected, &options).await;
+                connect_node(&*dialer.connector, &self.address, expected, &options).await;
             self.shared.is_dialling.store(false, Ordering::Release);
             match connected {
                 Ok(mut connection) => {
@@ -423,7 +308,7 @@ impl Task {
     }
 
     /// Serves an established connection until it ends.
-    async fn serve(&mut self, connection: Connection<KvClient>) -> ServeEnd {
+    async fn serve(&mut self, connection: Connection<AnyNode>) -> ServeEnd {
         let Connection { client, server: _, version, mut dispatch } = connection;
         let describes = version >= KvRequest::Describe {}.since();
         let mut calls = FuturesUnordered::new();
@@ -442,8 +327,12 @@ impl Task {
                 }
                 silent = 0;
             }
-            if let Some(StatusJob { reply }) = self.held_control.take() {
-                calls.push(perform(client.clone(), Call::Status { reply, describes }));
+            if let Some(job) = self.held_control.take() {
+                let call = match job {
+                    ControlJob::Status { reply } => Call::Status { reply, describes },
+                    ControlJob::Manage(job) => Call::Manage(job),
+                };
+                calls.push(perform(client.clone(), call));
             }
             for lane in LANES {
                 while in_flight[lane.number()] < in_flight_max(lane) {
@@ -646,6 +535,15 @@ impl Task {
                     drop(reply.send(*info));
                 }
                 return Ok(());
+            }
+            Done::Manage { reply, result: Ok(outcome) } => {
+                drop(reply.send(outcome));
+                return Ok(());
+            }
+            Done::Manage { reply, result: Err(error) } => {
+                *self.shared.failure.lock() = Some(causes(&error));
+                drop(reply);
+                error
             }
             Done::Ping(Ok(())) => {
                 *pinging = false;

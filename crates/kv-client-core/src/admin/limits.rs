@@ -1,0 +1,53 @@
+//! The limits on prefixes and users, and the reports that one node collects from all members.
+
+use kv_types::{
+    Limit, LimitChange, LimitUse, ManageRequest, ManageResponse, NodeReply, Survey, TYPED_VERSION,
+};
+
+use crate::client::Client;
+use crate::error::{Effect, Error, ErrorKind, Result};
+
+#[doc(hidden)]
+impl Client {
+    /// Returns all limits. A cluster whose nodes are too old for them has none.
+    pub async fn limits(&self) -> Result<Vec<Limit>> {
+        // One such member holds the feature level down, so there is no need to wait for the others.
+        if self.directory().too_old(TYPED_VERSION).is_some() {
+            return Ok(Vec::new());
+        }
+        match self.manage(ManageRequest::Limits).await {
+            Ok(ManageResponse::Limits(limits)) => Ok(limits),
+            Ok(_) => Err(unexpected()),
+            Err(error) if error.kind() == ErrorKind::Unsupported => Ok(Vec::new()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the limits that the user may see, with their usage.
+    pub async fn limit_usage(&self) -> Result<Vec<LimitUse>> {
+        let ManageResponse::LimitUsage(usage) = self.manage(ManageRequest::LimitUsage).await?
+        else {
+            return Err(unexpected());
+        };
+        Ok(usage)
+    }
+
+    /// Changes the limits.
+    pub async fn change_limits(&self, change: LimitChange) -> Result<()> {
+        self.manage(ManageRequest::ChangeLimits(change)).await.map(drop)
+    }
+
+    /// Returns the report of each member, or the reason why there is none.
+    pub async fn survey(&self, survey: Survey) -> Result<Vec<(u64, Result<NodeReply, String>)>> {
+        let ManageResponse::Survey(replies) = self.manage(ManageRequest::Survey(survey)).await?
+        else {
+            return Err(unexpected());
+        };
+        Ok(replies)
+    }
+}
+
+fn unexpected() -> Error {
+    let hint = "the client and the node are incompatible; check their versions";
+    Error::new(ErrorKind::Protocol, Effect::None, "the node sent a response of another kind", hint)
+}

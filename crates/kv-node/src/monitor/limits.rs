@@ -1,0 +1,170 @@
+//! The usage of the limits: its reports, and the leader's count of the keys under a new limit.
+
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use kv_telemetry::metrics::families::{Each, Families, label};
+use kv_types::{Fault, Limit, LimitUse, NodeReply, Resource, Subject, Survey};
+use tokio::{task::spawn_blocking, time::sleep};
+
+use crate::monitor::{Monitor, survey::survey};
+
+const LOG_TARGET: &str = "kv_server::server::limits";
+
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// A user's usage of a limited resource.
+pub(super) struct UserUse {
+    pub(super) user: String,
+    pub(super) resource: Resource,
+    pub(super) used: u64,
+    max: u64,
+}
+
+/// Returns the usage of the users who have limits, and either a lease or a history of requests at this node.
+pub(super) fn of_users(monitor: &Monitor) -> Vec<UserUse> {
+    let live = &monitor.auth.live;
+    let (access, limits, mut all) = (live.now(), live.limits(), Vec::new());
+    let mut add = |user, resource, used| {
+        let Some(user) = access.limited_name(user) else { return };
+        all.extend(limits.max(user, resource).map(|max| UserUse {
+            user: user.to_owned(),
+            resource,
+            used,
+            max,
+        }));
+    };
+    for (user, usage) in monitor.clients.users() {
+        let resources = Resource::ALL.into_iter().filter(|it| it.is_per_node());
+        resources.for_each(|resource| add(user, resource, usage.used(resource)));
+    }
+    live.lease_counts().into_iter().for_each(|(user, count)| add(user, Resource::Leases, count));
+    all
+}
+
+/// Returns the limits in the local state, with the usage of each counted prefix.
+///
+/// # Errors
+/// `Storage`, or the node is stopping.
+pub async fn list(monitor: &Monitor) -> Result<Vec<(Limit, Option<u64>)>, Fault> {
+    let (state, node) = (monitor.state.clone(), monitor.local.node());
+    spawn_blocking(move || state.limits())
+        .await
+        .map_err(|_cancelled| Fault::ShuttingDown { node })?
+}
+
+/// Returns the limits with their highest usage at any node. With `viewer`, a default has the usage of that user alone.
+///
+/// # Errors
+/// As for [`list`].
+pub async fn usage(monitor: &Arc<Monitor>, viewer: Option<&str>) -> Result<Vec<LimitUse>, Fault> {
+    let (limits, of_users) = (list(monitor).await?, Arc::clone(&monitor.auth.live.limits()));
+    let mut highest = BTreeMap::<(Subject, Resource), (u64, String)>::new();
+    let replies =
+        if of_users.is_empty() { Vec::new() } else { survey(monitor, Survey::Users).await };
+    for (_node, reply) in replies {
+        let Ok(NodeReply::Users(users)) = reply else { continue };
+        for (user, resource, used) in users {
+            let subject = match of_users.own(&user, resource) {
+                _ if viewer.is_some_and(|viewer| viewer != user) => continue,
+                Some(_) => Subject::User(user.clone()),
+                None => Subject::EveryUser,
+            };
+            let known = highest.entry((subject, resource)).or_default();
+            if used > known.0 {
+                *known = (used, user);
+            }
+        }
+    }
+    let complete = |(limit, used): (Limit, Option<u64>)| {
+        if matches!(limit.subject, Subject::Prefix(_)) {
+            return LimitUse { limit, used, user: None };
+        }
+        let (used, user) =
+            highest.remove(&(limit.subject.clone(), limit.resource)).unwrap_or_default();
+        let user = Some(user).filter(|_| used > 0 && limit.subject == Subject::EveryUser);
+        LimitUse { limit, used: Some(used), user }
+    };
+    Ok(limits.into_iter().map(complete).collect())
+}
+
+/// Adds the metrics of the limits. Blocks on the disk.
+pub(super) fn export(monitor: &Monitor, families: &mut Families) {
+    let of_prefixes =
+        monitor.state.limits().unwrap_or_default().into_iter().filter_map(|(limit, used)| {
+            let Subject::Prefix(prefix) = &limit.subject else { return None };
+            Some((
+                label("prefix", escape(&prefix.escape_ascii().to_string())),
+                limit.resource,
+                used?,
+                limit.max,
+            ))
+        });
+    let of_users = of_users(monitor)
+        .into_iter()
+        .map(|it| (label("user", escape(&it.user)), it.resource, it.used, it.max));
+    let (mut usage, mut maxima) = (Vec::new(), Vec::new());
+    for (subject, resource, used, max) in of_prefixes.chain(of_users) {
+        let labels = vec![subject, label("resource", resource.name())];
+        maxima.extend((max != Limit::UNLIMITED).then(|| (labels.clone(), max)));
+        usage.push((labels, used));
+    }
+    families.gauge("kv_limit_usage", "Usage of a limit on a prefix or a user.", Each(usage));
+    families.gauge("kv_limit_max", "The limit on a prefix or a user.", Each(maxima));
+    let waiting = monitor.consensus.writes.waiting();
+    families.gauge(
+        "kv_writes_queued",
+        "Writes that wait for their client's share of the log.",
+        waiting,
+    );
+}
+
+/// Escapes the value of a label, which the encoder leaves to its caller.
+fn escape(value: &str) -> String {
+    value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
+}
+
+/// Counts the keys under new limits while this node is the leader. Runs until it shuts down.
+pub(crate) async fn count_prefixes(monitor: Arc<Monitor>) {
+    let Monitor { local, consensus, .. } = &*monitor;
+    let (mut is_counting, mut role) =
+        (consensus.is_counting_prefixes.subscribe(), consensus.leadership.subscribe());
+    let count = async {
+        loop {
+            // `monitor` holds the senders, so these cannot fail.
+            drop(is_counting.wait_for(|is_counting| *is_counting).await);
+            drop(role.wait_for(|role| role.leader == Some(local.id)).await);
+            if !count_once(&monitor).await {
+                sleep(RETRY_PAUSE).await;
+            }
+        }
+    };
+    tokio::select! {
+        () = local.lifecycle.winding_down() => {}
+        () = count => {}
+    }
+}
+
+/// Counts some prefixes, and returns whether the result has been applied.
+async fn count_once(monitor: &Arc<Monitor>) -> bool {
+    let this = Arc::clone(monitor);
+    let counted = spawn_blocking(move || {
+        this.state
+            .count_prefixes(&|| !this.consensus.is_leader() || this.local.lifecycle.is_stopping())
+    });
+    let command = match counted.await {
+        Ok(Ok(Some(command))) => command,
+        Ok(Ok(None)) | Err(_) => return false,
+        Ok(Err(error)) => {
+            tracing::debug!(target: LOG_TARGET, %error, "cannot count the keys under a limit; trying again");
+            return false;
+        }
+    };
+    let deadline = Instant::now() + PROPOSAL_TIMEOUT;
+    let batch = monitor.dispatcher.propose_internal(command, deadline);
+    matches!(batch.wait_until(deadline).await[..], [Some(Ok(_))])
+}

@@ -1,0 +1,69 @@
+//! [`WriteWindow`]: how much a node may have in the log's pipeline without building a queue there.
+//!
+//! The size follows the rule of FAST TCP: what the pipeline completes within twice its unloaded latency, plus a fixed allowance.
+//! The first part fills distant links and slow disks. The allowance is the queue, and is the same on every node, so busy nodes
+//! get similar shares.
+//!
+//! The unloaded latency is the lowest of two *periods*. Under a lasting load, it would drift upwards. All nodes therefore shrink
+//! their windows for one round trip when a period begins. They agree on that moment because they take it from the log.
+
+use std::time::Duration;
+
+use raft_core::Micros;
+
+/// The cost of the writes that may queue in the pipeline.
+const ALLOWANCE: f64 = (192 << 10) as f64;
+/// The size at the start of a period.
+const PROBE_SIZE: f64 = ALLOWANCE / 8.0;
+/// The length of a period, in milliseconds of cluster time.
+const PERIOD_MS: u64 = 10_000;
+/// A write that finds a sync in progress takes up to this many times the unloaded latency, without any queue.
+const LATENCY_FACTOR: f64 = 2.0;
+
+#[derive(Debug)]
+pub(super) struct WriteWindow {
+    size: f64,
+    /// The lowest latency of the current period and of the one before.
+    lowest: [Duration; 2],
+    period: u64,
+    period_began_at: Micros,
+}
+
+impl Default for WriteWindow {
+    fn default() -> Self {
+        Self { size: ALLOWANCE, lowest: [Duration::MAX; 2], period: 0, period_began_at: Micros(0) }
+    }
+}
+
+impl WriteWindow {
+    /// Returns whether another write may join those of cost `in_flight`.
+    pub(super) fn has_room(&self, in_flight: u64) -> bool {
+        (in_flight as f64) < self.size
+    }
+
+    /// Records the cluster time of an applied entry. `is_full` states whether writes are waiting for the window.
+    pub(super) fn on_applied(&mut self, now: Micros, cluster_time_ms: u64, is_full: bool) {
+        let period = cluster_time_ms / PERIOD_MS;
+        if period != std::mem::replace(&mut self.period, period) {
+            self.lowest = [Duration::MAX, self.lowest[0]];
+            if is_full {
+                (self.size, self.period_began_at) = (PROBE_SIZE, now);
+            }
+        }
+    }
+
+    /// Records a write that has passed through the log.
+    pub(super) fn on_complete(&mut self, now: Micros, sent_at: Micros, cost: u64, is_full: bool) {
+        let latency = now.since(sent_at).max(Duration::from_micros(1));
+        self.lowest[0] = self.lowest[0].min(latency);
+        if sent_at < self.period_began_at {
+            return;
+        }
+        let unloaded = self.lowest[0].min(self.lowest[1]);
+        let target = ALLOWANCE + self.size * LATENCY_FACTOR * unloaded.div_duration_f64(latency);
+        // A window that is not in use has not been put to the test.
+        let target = if is_full { target } else { target.min(self.size.max(ALLOWANCE)) };
+        // The writes of one round trip together make one step.
+        self.size += (target - self.size) * (cost as f64 / self.size).min(1.0);
+    }
+}
