@@ -163,6 +163,7 @@ fn code_of(error: &Error) -> u8 {
         | ErrorKind::Compacted
         | ErrorKind::Refused
         | ErrorKind::NoSpace
+        | ErrorKind::LimitExceeded
         | ErrorKind::LeaseNotFound
         | ErrorKind::LockLost
         | ErrorKind::Unsupported

@@ -270,6 +270,11 @@ fn write_database(
     for warning in unenforced(&access) {
         output::narrate(&format!("warning: {warning}"));
     }
+    if !last.state.limits().map_err(io::Error::other)?.is_empty() {
+        output::narrate(
+            "warning: etcd has no limits on prefixes or users, so those of `kvctl limit list` are dropped",
+        );
+    }
     let keys = export.items.iter().map(|it| (place(it.revision, it.ordinal), it.bytes)).collect();
     let database = DatabaseFile::new(export.revision, keys, &export.leases, &access, members)?;
     let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;

@@ -20,7 +20,7 @@ pub(super) async fn keep_locked_out(
     access: &mut SavedAccess,
 ) -> Result<(), BackupError> {
     let Some(newest) = newest_access(from, catalog, first).await? else { return Ok(()) };
-    let SavedAccess::Complete(restored) = access else {
+    let SavedAccess::Complete(restored, _) = access else {
         if newest.roles.iter().any(|role| Revocation::of_role(&role.name).is_some()) {
             from.note("warning: this state has no users or roles, so revoked certificates are valid again");
         }
@@ -53,7 +53,7 @@ async fn newest_access(
     let mut has_warned = false;
     while let Some((_, segment)) = segments.next().await {
         let problem = match checked(segment)? {
-            Ok(Segment { access: Some(SavedAccess::Complete(newest)), .. }) => {
+            Ok(Segment { access: Some(SavedAccess::Complete(newest, _)), .. }) => {
                 return Ok(Some(newest));
             }
             Ok(segment) if segment.is_locked() => {

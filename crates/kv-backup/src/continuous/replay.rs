@@ -279,15 +279,13 @@ impl<'a> Replay<'a> {
             Target::Latest => false,
         };
         if may_precede && *access != self.head.access {
-            let is_enabled = |it: &SavedAccess| match it {
-                SavedAccess::Complete(backup) => backup.enabled,
-                SavedAccess::Omitted { enabled } => *enabled,
-                SavedAccess::Unknown => false,
-            };
-            let (what, result) = if is_enabled(access) && !is_enabled(&self.head.access) {
+            let (what, result) = if access.was_enabled() && !self.head.access.was_enabled() {
                 ("authentication was enabled", "this state is open to everyone")
             } else {
-                ("users, roles or authentication changed", "this state has the earlier ones")
+                (
+                    "users, roles, limits or authentication changed",
+                    "this state has the earlier ones",
+                )
             };
             let [from, until] = [header.from_ms, header.seen_ms].map(time_text);
             self.from.note(&format!(

@@ -43,7 +43,7 @@ struct Backup {
 const BASE: SnapshotId = SnapshotId { segment: 1, revision: 1, time_ms: 100, checksum: None };
 
 fn users(enabled: bool) -> SavedAccess {
-    SavedAccess::Complete(AccessBackup { enabled, ..AccessBackup::default() })
+    SavedAccess::Complete(AccessBackup { enabled, ..AccessBackup::default() }, Vec::new())
 }
 
 impl Backup {

@@ -59,7 +59,7 @@ pub struct Head {
 impl Head {
     /// Returns the oldest format version that can hold the snapshot.
     fn version(&self) -> u64 {
-        if matches!(&self.access, SavedAccess::Complete(backup) if !backup.is_empty()) {
+        if matches!(&self.access, SavedAccess::Complete(backup, _) if !backup.is_empty()) {
             2
         } else {
             1

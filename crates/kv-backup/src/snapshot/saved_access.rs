@@ -1,18 +1,22 @@
-//! [`SavedAccess`]: the users, roles and auth state in the first line of a snapshot.
+//! [`SavedAccess`]: the users, roles, limits and auth state in the first line of a snapshot.
 //!
 //! ```text
 //! "auth":{"enabled":true,"requires_tls":false,
 //!         "users":[{"user":"ci","hash":"$argon2id$…","roles":["builds"]}],
-//!         "roles":[{"role":"builds","permissions":[{"permission":"read","from":"build/","to":"build0"}]}]}
+//!         "roles":[{"role":"builds","permissions":[{"permission":"read","from":"build/","to":"build0"}]}],
+//!         "limits":[{"prefix":"build/","resource":"keys","max":1000},{"user":"ci","resource":"writes","max":50}]}
 //! "auth":{"enabled":true,"omitted":true}
 //! ```
+//!
+//! A limit without a prefix or a user is a default. `limits` is left out if there are none.
 
 use std::sync::Arc;
 
 use kv_client_core::{Client, ErrorKind};
 use kv_jsonl::{Fields, Object};
 use kv_types::{
-    AccessBackup, Permission, Redacted, RoleReport, UserBackup, revocation::Revocation,
+    AccessBackup, Limit, Permission, Redacted, Resource, RoleReport, Subject, UserBackup,
+    revocation::Revocation,
 };
 use kv_units::counted;
 
@@ -30,8 +34,8 @@ pub enum SavedAccess {
         /// Whether authentication was enabled.
         enabled: bool,
     },
-    /// All users and roles, with password hashes.
-    Complete(AccessBackup),
+    /// All users and roles, with password hashes, and all limits.
+    Complete(AccessBackup, Vec<Limit>),
 }
 
 impl SavedAccess {
@@ -47,7 +51,9 @@ impl SavedAccess {
             Ok(Self::Omitted { enabled })
         };
         let report = match kv.access().backup().await {
-            Ok(backup) => return Ok(Self::Complete(backup)),
+            Ok(backup) => {
+                return Ok(Self::Complete(backup, kv.limits().await.map_err(BackupError::Read)?));
+            }
             Err(error) if error.kind() == ErrorKind::Unsupported => kv.access().report().await,
             Err(error) => Err(error),
         };
@@ -55,17 +61,17 @@ impl SavedAccess {
             Ok(report) if report.users.len() > 1 || !report.roles.is_empty() => {
                 omitted(report.enabled, "that needs a node with release 0.4.0 or newer")
             }
-            Ok(report) => Ok(Self::Complete(AccessBackup {
-                requires_tls: report.requires_tls,
-                ..AccessBackup::default()
-            })),
+            Ok(report) => Ok(Self::Complete(
+                AccessBackup { requires_tls: report.requires_tls, ..AccessBackup::default() },
+                Vec::new(),
+            )),
             Err(error) if error.kind() == ErrorKind::Denied => omitted(
                 true,
                 "that needs the role `backup`, the permission `admin`, or a node's admin socket",
             ),
             // Releases before 0.3.0 have no users.
             Err(error) if error.kind() == ErrorKind::Unsupported => {
-                Ok(Self::Complete(AccessBackup::default()))
+                Ok(Self::Complete(AccessBackup::default(), Vec::new()))
             }
             Err(error) => Err(BackupError::Read(error)),
         }
@@ -75,33 +81,43 @@ impl SavedAccess {
     pub const fn was_enabled(&self) -> bool {
         matches!(
             self,
-            Self::Omitted { enabled: true } | Self::Complete(AccessBackup { enabled: true, .. })
+            Self::Omitted { enabled: true } | Self::Complete(AccessBackup { enabled: true, .. }, _)
         )
+    }
+
+    /// Returns the limits on prefixes and users.
+    #[must_use]
+    pub fn limits(&self) -> &[Limit] {
+        if let Self::Complete(_, limits) = self { limits } else { &[] }
     }
 
     /// Returns only the revocations of certificates, if there are any.
     #[must_use]
     pub fn revocations(&self) -> Option<Self> {
-        let Self::Complete(backup) = self else { return None };
+        let Self::Complete(backup, _) = self else { return None };
         let roles = backup.roles.iter().filter(|role| Revocation::of_role(&role.name).is_some());
         let backup = AccessBackup { roles: roles.cloned().collect(), ..AccessBackup::default() };
-        (!backup.is_empty()).then_some(Self::Complete(backup))
+        (!backup.is_empty()).then_some(Self::Complete(backup, Vec::new()))
     }
 
     /// Returns a one-line description.
     pub fn describe(&self) -> String {
         match self {
             Self::Unknown | Self::Omitted { .. } => "users and roles are not included".to_owned(),
-            Self::Complete(backup) => {
+            Self::Complete(backup, limits) => {
                 let state = if backup.enabled { "enabled" } else { "disabled" };
-                format!("includes {}; authentication is {state}", counts(backup))
+                let limits = match limits.len() as u64 {
+                    0 => String::new(),
+                    count => format!(", and {}", counted(count, "limit")),
+                };
+                format!("includes {}{limits}; authentication is {state}", counts(backup))
             }
         }
     }
 
     /// Returns the fields for a command's JSON output, which are null where unknown.
     pub fn summary(&self) -> Object {
-        let backup = if let Self::Complete(backup) = self { Some(backup) } else { None };
+        let backup = if let Self::Complete(backup, _) = self { Some(backup) } else { None };
         Object::new()
             .with("users", backup.map(|it| it.users.len()))
             .with("roles", backup.map(role_count))
@@ -114,10 +130,14 @@ impl SavedAccess {
         let auth = match self {
             Self::Unknown => return head,
             Self::Omitted { .. } => auth.with("omitted", true),
-            Self::Complete(backup) => auth
+            Self::Complete(backup, _) => auth
                 .with("requires_tls", backup.requires_tls)
                 .with_list("users", backup.users.iter().map(write_user).collect())
                 .with_list("roles", backup.roles.iter().map(write_role).collect()),
+        };
+        let auth = match self.limits() {
+            [] => auth,
+            limits => auth.with_list("limits", limits.iter().map(write_limit).collect()),
         };
         head.with_object("auth", Some(auth))
     }
@@ -129,12 +149,15 @@ impl SavedAccess {
         if auth.flag("omitted")? {
             return Ok(Self::Omitted { enabled });
         }
-        Ok(Self::Complete(AccessBackup {
-            enabled,
-            requires_tls: auth.flag("requires_tls")?,
-            users: read_list(&mut auth, "users", read_user)?,
-            roles: read_list(&mut auth, "roles", read_role)?,
-        }))
+        Ok(Self::Complete(
+            AccessBackup {
+                enabled,
+                requires_tls: auth.flag("requires_tls")?,
+                users: read_list(&mut auth, "users", read_user)?,
+                roles: read_list(&mut auth, "roles", read_role)?,
+            },
+            read_list(&mut auth, "limits", read_limit)?,
+        ))
     }
 }
 
@@ -174,6 +197,27 @@ fn write_permission(permission: &Permission) -> Object {
         Some(end) => object.with_bytes("to", end),
         None => object,
     }
+}
+
+fn write_limit(Limit { subject, resource, max }: &Limit) -> Object {
+    let object = match subject {
+        Subject::Prefix(prefix) => Object::new().with_bytes("prefix", prefix),
+        Subject::User(name) => Object::new().with("user", name.as_str()),
+        Subject::EveryUser => Object::new(),
+    };
+    object.with("resource", resource.name()).with("max", *max)
+}
+
+fn read_limit(mut limit: Fields) -> Result<Limit, String> {
+    let subject = match (limit.bytes("prefix")?, limit.text("user")?) {
+        (Some(prefix), _) => Subject::Prefix(prefix),
+        (None, Some(name)) => Subject::User(name),
+        (None, None) => Subject::EveryUser,
+    };
+    let name = limit.required("resource", Fields::text)?;
+    let resource =
+        Resource::named(&name).ok_or(format!("a limit on {name:?} needs a newer release"))?;
+    Ok(Limit { subject, resource, max: limit.required("max", Fields::number)? })
 }
 
 fn read_list<T>(

@@ -97,7 +97,7 @@ fn restoring() -> BackupError {
 
 /// Refuses to save the partial data of an import from etcd.
 async fn check_not_importing(kv: &Client, access: &SavedAccess) -> Result<(), BackupError> {
-    let is_incomplete = if let SavedAccess::Complete(backup) = access {
+    let is_incomplete = if let SavedAccess::Complete(backup, _) = access {
         backup.roles.iter().any(|role| role.name == IMPORT_MARKER)
     } else {
         // Only administrators can list roles.

@@ -10,6 +10,7 @@ mod coordination;
 mod files;
 mod history;
 mod ignored;
+mod limits;
 mod other_tools;
 mod setup;
 mod tls;
@@ -41,6 +42,7 @@ pub(crate) use self::files::{
     RestoreOptions, Snapshot,
 };
 pub(crate) use self::history::{At, Diff, Filters, FromBackup, Log, Revert};
+pub(crate) use self::limits::{Clients, Events, LimitSubject, Limits, SetLimits};
 pub(crate) use self::setup::Setup;
 pub(crate) use self::tls::{NodeName, Tls};
 
@@ -297,6 +299,21 @@ pub(crate) enum Command {
         #[arg(long)]
         once: bool,
     },
+    /// List the client connections of all nodes, the busiest first, or close one.
+    ///
+    /// Requests and bytes are per second. Leases are those that the connection keeps alive. Unsent bytes are responses that the
+    /// client has yet to read.
+    Clients {
+        #[command(subcommand)]
+        step: Option<Clients>,
+    },
+    /// Show the timeline of elections, membership changes, upgrades, restores, repairs, alarms and overloads.
+    ///
+    /// Each node keeps its last 64 events of each kind on disk, with the times of its own clock. This needs no leader.
+    Events(Events),
+    /// Limit the space under a prefix, or the rates, watches, leases and connections of a user.
+    #[command(subcommand, visible_alias = "limits")]
+    Limit(Limits),
     /// Create a CA and certificates, or require TLS.
     #[command(subcommand)]
     Tls(Tls),
@@ -323,7 +340,12 @@ pub(crate) enum Command {
     Setup(Setup),
     /// Diagnose the cluster and suggest fixes: exit code 0 if nothing is wrong, 6 if something is or a check was not
     /// permitted, 3 if no node responds.
-    Doctor,
+    Doctor {
+        /// Also write the state, settings, metrics and events of all nodes to FILE, as JSON, for a bug report. It has no keys,
+        /// values or secrets, but does name addresses and users.
+        #[arg(long, value_name = "FILE")]
+        bundle: Option<PathBuf>,
+    },
     /// List, add, remove or change members of the cluster.
     #[command(subcommand)]
     Members(Members),

@@ -1,17 +1,23 @@
 //! `doctor`: lists the cluster's problems, the most severe first, each with a fix.
 //!
 //! It uses the nodes' own status reports, so it works with every release and needs no leader. With one, it also checks the
-//! backups on record.
+//! backups on record and the limits.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use kv_client_core::{ClusterStatus, NodeReport, internals::Contact};
 use kv_jsonl::Object;
-use kv_types::{BackupMode, BackupStatus, NodeDescription, Role, health::Health};
+use kv_types::{
+    BackupMode, BackupStatus, Limit, LimitUse, NodeDescription, NodeReply, Role, Survey,
+    health::Health, merge_events,
+};
+use tokio::time::timeout;
 
 use super::status::await_catch_up;
-use super::{builder, overview};
+use super::{builder, bundle, events::is_within, overview};
 use crate::args::{DEFAULT_ENDPOINTS, Format, Global};
 use crate::failure::Failure;
 use crate::output::{Emphasis, Output, escape};
@@ -20,6 +26,8 @@ use crate::output::{Emphasis, Output, escape};
 const LAG_MAX: u64 = 10_000;
 /// The time in which nodes usually notice a failure and elect a leader.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
+/// The time in which a node gives up on the report of another.
+const SURVEY_TIME: Duration = Duration::from_secs(3);
 
 /// A continuous backup reports several times within this time, so an older backup is worth a mention.
 const BACKUP_FRESH: Duration = Duration::from_secs(60);
@@ -27,6 +35,11 @@ const BACKUP_FRESH: Duration = Duration::from_secs(60);
 const BACKUP_LAG_MAX: Duration = Duration::from_secs(5 * 60);
 /// A store with fewer revisions is probably an experiment, which needs no backup.
 const REVISIONS_WORTH_A_BACKUP: u64 = 1_000;
+
+/// As in the shipped alert.
+const LIMIT_PERCENT_HIGH: u64 = 80;
+/// Older incidents are not mentioned.
+const RECENT: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// A problem or a piece of advice.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -49,7 +62,7 @@ impl Finding {
 }
 
 /// Prints all findings; exit code 6 if anything is wrong.
-pub(crate) async fn doctor(global: &Global) -> Result<(), Failure> {
+pub(crate) async fn doctor(global: &Global, bundle: Option<PathBuf>) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let kv = builder(global).discover(true).connect_lazily().map_err(Failure::Read)?;
     let mut status = super::status::report(&kv).await?;
@@ -70,11 +83,19 @@ pub(crate) async fn doctor(global: &Global) -> Result<(), Failure> {
         status.nodes.retain(|node| node.id.is_some());
     }
     let mut findings = examine(&status, index);
-    if status.health() != Health::NoLeader
-        && let Ok(Ok(Some(backups))) = tokio::time::timeout(SETTLE_TIME, kv.backups()).await
-    {
-        let now_ms = status.nodes.iter().map(|it| it.details.unix_ms).max().unwrap_or_default();
-        findings.extend(backups.list.iter().filter_map(|it| examine_slot(it, now_ms)));
+    if status.anyone_answered() {
+        let has_leader = status.health() != Health::NoLeader;
+        let (backups, limits, events) = tokio::join!(
+            OptionFuture::from(has_leader.then(|| timeout(SETTLE_TIME, kv.backups()))),
+            OptionFuture::from(has_leader.then(|| timeout(SURVEY_TIME, kv.limit_usage()))),
+            timeout(SURVEY_TIME, kv.survey(Survey::Events)),
+        );
+        if let Some(Ok(Ok(Some(backups)))) = backups {
+            let now_ms = status.nodes.iter().map(|it| it.details.unix_ms).max().unwrap_or_default();
+            findings.extend(backups.list.iter().filter_map(|it| examine_slot(it, now_ms)));
+        }
+        findings.extend(limits.into_iter().flatten().flatten().flatten().filter_map(examine_limit));
+        findings.extend(events.into_iter().flatten().filter_map(examine_events));
         findings.sort_by_key(|finding| !finding.is_problem);
     }
     for Finding { is_problem, what, fix } in &findings {
@@ -107,11 +128,39 @@ pub(crate) async fn doctor(global: &Global) -> Result<(), Failure> {
         ))?;
     }
     output.flush()?;
+    if let Some(path) = bundle {
+        bundle::write(&kv, &path, findings.iter().map(|it| it.what.as_str())).await?;
+    }
     match (status.anyone_answered(), has_problems) {
         (false, _) => Err(Failure::NoResponse),
         (true, true) => Err(Failure::Problem),
         (true, false) => Ok(()),
     }
+}
+
+fn examine_limit(usage: LimitUse) -> Option<Finding> {
+    let Limit { subject, resource, max } = &usage.limit;
+    let percent = usage.percent().filter(|percent| *percent >= LIMIT_PERCENT_HIGH && *max > 0)?;
+    let subject = usage.user.clone().map_or(subject.clone(), kv_types::Subject::User);
+    Some(Finding::advice(
+        format!("{percent} % of the limit `{}` is in use by {subject}", resource.name()),
+        "use less, or raise it with `kvctl limit set`",
+    ))
+}
+
+fn examine_events(replies: Vec<(u64, Result<NodeReply, String>)>) -> Option<Finding> {
+    let mut incidents =
+        merge_events(replies.into_iter().filter_map(|(node, reply)| Some((node, reply.ok()?))));
+    incidents.retain(|(event, _)| event.is_incident && is_within(event, RECENT));
+    let kinds =
+        Vec::from_iter(BTreeSet::from_iter(incidents.iter().map(|(event, _)| event.kind.as_str())));
+    let count = kv_units::counted(incidents.len() as u64, "incident");
+    (!incidents.is_empty()).then(|| {
+        Finding::advice(
+            format!("{count} in the last day ({})", kinds.join(", ")),
+            "kvctl events --since 24h",
+        )
+    })
 }
 
 /// Returns all findings, problems first. Members have had time to reach the commit index `index`.

@@ -131,7 +131,7 @@ fn print_prefixes(output: &mut Output, report: &SpaceReport) -> Result<(), Failu
 }
 
 /// Formats a size with a unit and one decimal.
-fn size_text(bytes: u64) -> String {
+pub(super) fn size_text(bytes: u64) -> String {
     const UNITS: [(&str, u64); 4] =
         [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
     let Some((name, unit)) = UNITS.into_iter().find(|(_, unit)| bytes >= *unit) else {

@@ -3,16 +3,20 @@
 mod access;
 mod backup;
 mod bench;
+mod bundle;
+mod clients;
 mod defrag;
 mod doctor;
 mod du;
 mod edit;
 mod etcd;
+mod events;
 mod export;
 mod history;
 mod import;
 mod keys;
 mod lease;
+mod limit;
 mod lock;
 mod locks;
 mod members;
@@ -43,13 +47,13 @@ use kv_client_core::{
     internals::{Point, TlsFiles},
 };
 use kv_net::Connector;
-use kv_types::KeyRange;
+use kv_types::{KeyRange, NodeReply, Survey};
 
 use self::history::suggest_backup;
 use crate::endpoints;
 use crate::failure::Failure;
 use crate::login::{credentials, renew};
-use crate::output::escape;
+use crate::output::{escape, narrate};
 use crate::silence::report_outages;
 use crate::{
     args::{Bounds, Cli, Command, Global, Members, Snapshot, Stale, Tls},
@@ -125,7 +129,10 @@ async fn perform(global: &Global, command: Command) -> Result<(), Failure> {
         Command::Role(args) => access::role(global, args).await,
         Command::Auth(args) => access::auth(global, args).await,
         Command::Setup(args) => setup::setup(global, args).await,
-        Command::Doctor => doctor::doctor(global).await,
+        Command::Doctor { bundle } => doctor::doctor(global, bundle).await,
+        Command::Clients { step } => clients::clients(global, step).await,
+        Command::Events(args) => events::events(global, &args).await,
+        Command::Limit(args) => limit::limit(global, args).await,
         Command::Members(Members::Shrink { from, to }) if !shrink::has_surplus(&from, &to) => {
             Ok(())
         }
@@ -158,7 +165,7 @@ fn connector(global: &Global) -> Result<Option<Arc<dyn Connector>>, Failure> {
         cert: ("--tls-cert", global.tls_cert.as_deref()),
         key: ("--tls-key", global.tls_key.as_deref()),
     };
-    let warn = |warning: &str| crate::output::narrate(&format!("warning: {warning}"));
+    let warn = |warning: &str| narrate(&format!("warning: {warning}"));
     let connector = files.connector(&global.endpoints, warn);
     connector.map_err(|error| Failure::usage(error.to_string(), error.hint()))
 }
@@ -186,6 +193,17 @@ fn builder(global: &Global) -> ClientBuilder {
 /// Creates a client that connects on first use, so that every error comes from the request itself.
 fn client(global: &Global) -> Result<Client, Failure> {
     connect(builder(global)).map_err(Failure::Read)
+}
+
+/// Returns the reports of the members that have responded, and warns of the others.
+async fn survey(global: &Global, what: Survey) -> Result<Vec<(u64, NodeReply)>, Failure> {
+    let replies = client(global)?.survey(what).await.map_err(Failure::Read)?;
+    let responded = replies.into_iter().filter_map(|(node, reply)| {
+        let warn =
+            |reason: &String| narrate(&format!("warning: node {node} is left out: {reason}"));
+        Some((node, reply.inspect_err(warn).ok()?))
+    });
+    Ok(responded.collect())
 }
 
 /// Creates a lazy client that reports an outage while its requests are still being retried.

@@ -340,7 +340,7 @@ impl<'a> Recorder<'a> {
         self.save(self.observation(revision, access)).await
     }
 
-    /// Returns the users and roles if they have changed, which they do without a revision.
+    /// Returns the users, roles and limits if they have changed, which they do without a revision.
     async fn changed_access(&mut self) -> Result<SavedAccess, BackupError> {
         // Each denied request would be audited. The next snapshot tries again.
         if let SavedAccess::Omitted { .. } = self.access {
@@ -353,7 +353,11 @@ impl<'a> Recorder<'a> {
             }
             Err(error) => return Err(BackupError::Read(error)),
         };
-        if listing == self.listing && !self.next_export.is_due() {
+        if listing == self.listing
+            && !self.next_export.is_due()
+            && (listing.is_none()
+                || self.kv.limits().await.map_err(BackupError::Read)? == self.access.limits())
+        {
             return Ok(SavedAccess::Unknown);
         }
         let access = SavedAccess::fetch(self.kv, self.destination.observer()).await?;

@@ -119,7 +119,7 @@ pub(super) async fn plan(
     for warning in &found.warnings {
         narrate(&format!("warning: {warning}"));
     }
-    match AccessRestore::plan(global, kv, &SavedAccess::Complete(backup)).await {
+    match AccessRestore::plan(global, kv, &SavedAccess::Complete(backup, Vec::new())).await {
         Err(Failure::Write(error)) if is_migration && error.kind() == ErrorKind::Unsupported => {
             narrate(&format!("warning: {error}"));
             Ok(None)

@@ -5,6 +5,7 @@
 
 mod restore;
 mod restore_access;
+mod restore_limits;
 mod save;
 mod selected;
 

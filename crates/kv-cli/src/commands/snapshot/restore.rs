@@ -26,14 +26,14 @@ use kv_client_core::{
 };
 use kv_jsonl::Object;
 use kv_types::{
-    BackupChange, Incarnation, IncarnationOrigin, KeyRange, KeyValue, RESTORE_MARKER as MARKER,
-    Response, RestoreMode,
+    BackupChange, Incarnation, IncarnationOrigin, KeyRange, KeyValue, Limit,
+    RESTORE_MARKER as MARKER, Response, RestoreMode,
     revision_clock::{SKEW_MAX_MS, first_revision},
     unix_ms,
 };
 use tokio::task::JoinSet;
 
-use super::{AccessRestore, Done, warn_if_exposed};
+use super::{AccessRestore, Done, restore_limits, warn_if_exposed};
 use crate::args::{Global, RestoreOptions};
 use crate::commands::{builder, connect};
 use crate::failure::Failure;
@@ -69,7 +69,8 @@ pub(super) async fn restore(
     };
     check_limits(&kv, largest).await?;
     let (claim, access) = (totals.checksum.to_string(), access.map(Arc::new));
-    let mut store = RestoreJob { kv, claim, access, space_wait: Duration::ZERO };
+    let limits = head.access.limits().into();
+    let mut store = RestoreJob { kv, claim, access, limits, space_wait: Duration::ZERO };
     match store.kv.get(MARKER).await.map_err(Failure::Read)? {
         Some(found) => store.take_over(&found, patience).await?,
         None => store.claim(&head, restores, margin).await?,
@@ -92,6 +93,7 @@ struct RestoreJob {
     /// The value of [`MARKER`].
     claim: String,
     access: Option<Arc<AccessRestore>>,
+    limits: Arc<[Limit]>,
     /// How long a write waits for the space of an earlier attempt to be freed.
     space_wait: Duration,
 }
@@ -150,6 +152,7 @@ impl RestoreJob {
             ));
         }
         narrate("starting an interrupted restore again");
+        restore_limits::undo(&self.kv, &self.limits).await.map_err(failed)?;
         let own = format!("{} {}", self.claim, found.mod_revision);
         self.claim = earlier;
         let renamed = self.write([put(MARKER, own.as_str())]).await;
@@ -253,8 +256,12 @@ impl RestoreJob {
         ))
     }
 
-    /// Writes the last keys and the users, and releases the claim atomically with the final write. Returns the revision.
+    /// Writes the last keys, the limits and the users, and releases the claim atomically with the final write. Returns the revision.
     async fn finish(&self, mut last: Vec<Operation>) -> Result<u64, Failure> {
+        if !self.limits.is_empty() {
+            self.write(std::mem::take(&mut last)).await?;
+            restore_limits::apply(&self.kv, &self.limits).await.map_err(failed)?;
+        }
         let Some(access) = &self.access else {
             last.push(delete(MARKER));
             return self.write(last).await;
@@ -364,7 +371,7 @@ pub(super) fn failed(error: Error) -> Failure {
     let refused = matches!(
         error.kind(),
         ErrorKind::TooLarge | ErrorKind::BadInput | ErrorKind::NoSpace | ErrorKind::Refused
-    );
+    ) || error.kind() == ErrorKind::LimitExceeded && !error.is_retryable();
     if refused { Failure::Write(error) } else { Failure::Import(error) }
 }
 

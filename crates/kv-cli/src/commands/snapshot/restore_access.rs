@@ -34,7 +34,7 @@ impl AccessRestore {
         kv: &Client,
         saved: &SavedAccess,
     ) -> Result<Option<Self>, Failure> {
-        let SavedAccess::Complete(backup) = saved else {
+        let SavedAccess::Complete(backup, _) = saved else {
             return check_without_users(kv, saved).await.map(|()| None);
         };
         let mut backup = backup.clone();

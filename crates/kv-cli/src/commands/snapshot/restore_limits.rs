@@ -1,0 +1,50 @@
+//! Restores the limits on prefixes and users. They follow the keys, because a prefix may have held more than its limit permits.
+
+use kv_client_core::{Client, Error, ErrorKind};
+use kv_types::{Limit, LimitChange};
+use kv_units::counted;
+
+use crate::output::narrate;
+
+/// The limits in one request. With the longest prefixes, it stays below 1 MiB.
+const BATCH_LIMITS: usize = 200;
+
+/// Adds the saved limits, except where the cluster has its own. If it cannot take them, the keys still matter more.
+pub(super) async fn apply(kv: &Client, saved: &[Limit]) -> Result<(), Error> {
+    match send(kv, saved, LimitChange::AddMissing).await {
+        Ok(()) => narrate(&format!("restored {}", counted(saved.len() as u64, "limit"))),
+        Err(error) if is_refusal(&error) => {
+            narrate(&format!("warning: the limits are not restored: {error}"))
+        }
+        Err(error) => return Err(error),
+    }
+    Ok(())
+}
+
+/// Removes the limits that an interrupted restore may have added.
+pub(super) async fn undo(kv: &Client, saved: &[Limit]) -> Result<(), Error> {
+    if saved.is_empty() {
+        return Ok(());
+    }
+    let removed = async {
+        let mut added = kv.limits().await?;
+        added.retain(|limit| saved.binary_search(limit).is_ok());
+        send(kv, &added, LimitChange::Remove).await
+    };
+    removed.await.or_else(|error| if is_refusal(&error) { Ok(()) } else { Err(error) })
+}
+
+async fn send(
+    kv: &Client,
+    limits: &[Limit],
+    change: fn(Vec<Limit>) -> LimitChange,
+) -> Result<(), Error> {
+    for batch in limits.chunks(BATCH_LIMITS) {
+        kv.change_limits(change(batch.to_vec())).await?;
+    }
+    Ok(())
+}
+
+fn is_refusal(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::Unsupported | ErrorKind::Denied)
+}
