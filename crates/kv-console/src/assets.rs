@@ -36,6 +36,7 @@ const FILES: &[(&str, &str)] = files![
     "js/live.js",
     "js/notations.js",
     "js/objects.js",
+    "js/operations.js",
     "js/pager.js",
     "js/polled.js",
     "js/revert.js",

@@ -1,4 +1,5 @@
 //! Edits: `PUT` and `DELETE` of `/api/key`, `DELETE` of `/api/keys`, and `POST` of `/api/undo`. The body of a put is the value.
+//! `DELETE` of `/api/client` closes a connection, and passes the same guards.
 //!
 //! Every edit is a compare-and-swap: `revision` is the revision that the visitor has seen, or 0 for a key that did not exist. If a
 //! key has changed since, the status is 409.
@@ -19,7 +20,7 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use super::{
-    folder,
+    folder, operations,
     store::{Store, unexpected_response},
     undo,
 };
@@ -54,6 +55,7 @@ pub(super) async fn handle(
     let query = Query::of(&head.uri);
     let mut memory = Reservation::default();
     let operation = match head.uri.path() {
+        "/api/client" => return operations::disconnect(&store, query).await,
         "/api/keys" => WriteOperation::Transaction(folder::deletion(query)?),
         "/api/undo" => WriteOperation::Transaction(undo::transaction(&mut store, query).await?),
         _ => {

@@ -11,6 +11,7 @@ mod history;
 mod keys;
 mod leases;
 mod live;
+mod operations;
 mod store;
 mod undo;
 
@@ -40,12 +41,12 @@ pub(super) const ROOT: &str = "/api/";
 const STALE_ROUTES: [&str; 9] =
     ["tree", "count", "keys", "search", "key", "history", "changes", "space", "export"];
 
-/// Returns whether a request changes keys.
+/// Returns whether a request changes keys, or closes a connection.
 pub fn is_edit<B>(request: &Request<B>) -> bool {
     matches!(
         (request.method(), request.uri().path()),
         (&Method::PUT | &Method::DELETE, "/api/key")
-            | (&Method::DELETE, "/api/keys")
+            | (&Method::DELETE, "/api/keys" | "/api/client")
             | (&Method::POST, "/api/undo")
     )
 }
@@ -93,6 +94,9 @@ async fn read(mut store: Store<'_>, path: &str, query: Query<'_>) -> Result<Http
         "export" => folder::export(store, query).await?,
         "backups" => admin::backups(store).await?,
         "access" => admin::access(store).await?,
+        "limits" => operations::limits(store).await?,
+        "clients" => operations::clients(store).await?,
+        "events" => operations::events(store).await?,
         "watch" => live::watch(store, query).await?,
         "leases" => leases::list(store, query).await?,
         "lease" => leases::get(store, query).await?,
@@ -120,6 +124,7 @@ fn session(store: &Store<'_>) -> Value {
         "may_administer": service.permits(ctx, Need::Admin),
         "may_read": !store.readable().is_empty(),
         "may_read_all": service.may_read_all(ctx),
+        "may_disconnect": service.permits(ctx, Need::Operate) && store.may_edit(),
         "may_edit": may_write && store.may_edit(),
     })
 }

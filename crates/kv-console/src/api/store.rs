@@ -14,7 +14,7 @@ use kv_types::{
 };
 use serde::Serialize;
 
-const TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The store, for the duration of one HTTP request.
 pub(super) struct Store<'a> {

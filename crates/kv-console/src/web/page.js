@@ -6,6 +6,7 @@ import { clusterPage } from "./js/cluster.js";
 import { byId, h } from "./js/dom.js";
 import { leasePage, leasesPage, locksPage } from "./js/leases.js";
 import { followChanges } from "./js/live.js";
+import { clientsPage, eventsPage, limitsPage } from "./js/operations.js";
 import { currentRoute, href } from "./js/routes.js";
 import { accountControls, session, startSession } from "./js/session.js";
 import { enableShortcuts, helpButton } from "./js/shortcuts.js";
@@ -13,7 +14,17 @@ import { followStatus } from "./js/status.js";
 import { emptyState, notice } from "./js/widgets.js";
 
 /** The pages outside the key browser, by route. */
-const PAGES = { cluster: clusterPage, leases: leasesPage, lease: leasePage, locks: locksPage, backups: backupsPage, users: usersPage };
+const PAGES = {
+  cluster: clusterPage,
+  leases: leasesPage,
+  lease: leasePage,
+  locks: locksPage,
+  backups: backupsPage,
+  users: usersPage,
+  limits: limitsPage,
+  clients: clientsPage,
+  events: eventsPage,
+};
 
 const deniedPage = () => emptyState("lock", "You do not have permission to see this page");
 
@@ -56,6 +67,9 @@ async function start() {
     ["locks", "Locks", session.may_read],
     ["backups", "Backups", session.may_operate || session.may_read_all],
     ["users", "Users", session.may_administer],
+    ["limits", "Limits", true],
+    ["clients", "Clients", session.may_operate],
+    ["events", "Events", session.may_operate],
   ];
   sections = offered
     .filter(([, , isPermitted]) => isPermitted)

@@ -42,6 +42,9 @@ declare namespace Api {
   type LockClient = { key: Base64; preview: Base64; fence: number; lease: string | null };
   type ListedKey = { key: Base64; preview: Base64; size: number; revision: number; lease: string | null };
   type Sizes = { keys: number; live_bytes: number; history_bytes: number; stored_bytes: number };
+  type Limit = { subject: string; resource: string; used: string | null; user: string | null; max: string; percent: number | null; is_per_node: boolean };
+  type Client = Record<"user" | "address" | "protocol", string> & Record<"id" | "age_s" | "requests" | "bytes" | "watches" | "leases" | "unsent_bytes", number>;
+  type Event = { unix_ms: number; kind: string; text: string; is_incident: boolean };
   type Period = [writes: number, reads: number, p50_ms: number, p99_ms: number];
 
   /** The responses to `GET /api/ROUTE`. */
@@ -49,13 +52,16 @@ declare namespace Api {
     access: Access;
     backups: { backups: Backup[] };
     changes: History<{ count: number; changes: Change[] }>;
+    clients: { clients: { node: string; client: Client }[]; total: number; missing: string[] };
     count: Count & { revision?: number; is_stale?: boolean };
+    events: { events: { event: Event; nodes: string[] }[]; total: number; missing: string[] };
     export: { lines: string; next: Base64 | null };
     history: History<{ kind: Kind; size: number | null }>;
     key: { item: Item | null; may_write: boolean };
     keys: { keys: ListedKey[]; next: Base64 | null };
     lease: Lease;
     leases: { leases: Lease[]; total: number; next: string | null };
+    limits: { limits: Limit[]; total: number };
     locks: { locks: { name: Base64; kind: string; count: number; clients: LockClient[] }[]; total: number };
     search: { keys: Base64[]; searched: number; next: Base64 | null };
     session: Session;
@@ -93,6 +99,7 @@ declare namespace Api {
     may_administer: boolean;
     may_read: boolean;
     may_read_all: boolean;
+    may_disconnect: boolean;
     may_edit: boolean;
   }
 

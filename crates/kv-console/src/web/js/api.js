@@ -126,6 +126,9 @@ export async function editKeys(method, route, parameters) {
   }
 }
 
+/** @type {(node: string, id: string) => Promise<unknown>} */
+export const disconnect = (node, id) => request("api/client", { node, id }, { method: "DELETE" });
+
 /**
  * Shows or hides the banner that marks the page as out of date.
  * @type {(error: Error | null) => void}

@@ -2,7 +2,7 @@
 
 import { percentDecode, percentEncode } from "./bytes.js";
 
-const ROUTE = /^\/(cluster|keys|key|changes|space|search|leases|lease|locks|backups|users)(?:\/|$)(.*)/;
+const ROUTE = /^\/(cluster|keys|key|changes|space|search|leases|lease|locks|backups|users|limits|clients|events)(?:\/|$)(.*)/;
 
 /** @type {(name: string, argument?: Bytes) => string} */
 export const href = (name, argument = "") => `#/${name}${argument && `/${percentEncode(argument)}`}`;

@@ -6,7 +6,7 @@ import { button } from "./widgets.js";
 
 /** @type {[keys: string[], text: string][]} */
 const HELP = [
-  [["1", "…", "6"], "Switch the section"],
+  [["1", "…", "9"], "Switch the section"],
   [["/"], "Search the keys"],
   [["t"], "Focus the tree"],
   [["↑", "↓", "←", "→"], "Move in the tree, close and open folders"],
