@@ -50,6 +50,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota"
           action: "delete keys and run kvctl compact, or raise quota.size"
+      - alert: KvLimitNearlyReached
+        # All nodes report the usage of a prefix. A limit of zero is meant to be reached.
+        expr: max without (instance, pod) (kv_limit_usage / (kv_limit_max > 0)) >= 0.8
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.prefix }}{{ $labels.user }} uses {{ $value | humanizePercentage }} of its limit on {{ $labels.resource }}"
+          action: "kvctl limit list shows the usage, and kvctl limit set raises the limit"
       - alert: KvAlarm
         expr: kv_alarm == 1
         labels: { severity: warning }

@@ -67,3 +67,18 @@ tests:
           - { labels: '{alertname="KvBackupLags"}', value: 1 }
           - { labels: '{alertname="KvBackupFails"}', value: 1 }
           - { labels: '{alertname="KvBackupHasGap"}', value: 1 }
+  - name: a limit raises one alert for the cluster, before it is reached
+    interval: 1m
+    input_series:
+      - { series: 'kv_limit_usage{job="kv",instance="a",prefix="full/",resource="keys"}', values: "90x10" }
+      - { series: 'kv_limit_max{job="kv",instance="a",prefix="full/",resource="keys"}', values: "100x10" }
+      - { series: 'kv_limit_usage{job="kv",instance="b",prefix="full/",resource="keys"}', values: "90x10" }
+      - { series: 'kv_limit_max{job="kv",instance="b",prefix="full/",resource="keys"}', values: "100x10" }
+      - { series: 'kv_limit_usage{job="kv",instance="a",prefix="closed/",resource="keys"}', values: "3x10" }
+      - { series: 'kv_limit_max{job="kv",instance="a",prefix="closed/",resource="keys"}', values: "0x10" }
+      - { series: 'kv_limit_usage{job="kv",instance="a",user="ci",resource="writes"}', values: "50x10" }
+      - { series: 'kv_limit_max{job="kv",instance="a",user="ci",resource="writes"}', values: "100x10" }
+    promql_expr_test:
+      - expr: count by (prefix) (ALERTS{alertname="KvLimitNearlyReached",alertstate="firing"})
+        eval_time: 8m
+        exp_samples: [{ labels: '{prefix="full/"}', value: 1 }]

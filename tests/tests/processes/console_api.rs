@@ -582,3 +582,23 @@ async fn the_cookie_lasts_as_long_as_its_token() {
         form.response("POST /login", br#"{"user":"ci","secret":"ci"}"#).await.head.to_lowercase();
     assert!(head.contains("kv-token=") && !head.contains("max-age"), "{head}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_an_operator_on_the_own_site_closes_a_connection() {
+    let secured = Secured::start(1).await;
+    let (alice, ci) =
+        (Visitor::logged_in(&secured, "alice").await, Visitor::logged_in(&secured, "ci").await);
+    let _idle = secured.session(FrontEnd::Native, "ci").await;
+    let listed = alice.get("clients").await;
+    let is_idle =
+        |it: &&Value| it["client"]["user"] == "ci" && it["client"]["protocol"] == "native";
+    let id = &listed["clients"].as_array().unwrap().iter().find(is_idle).unwrap()["client"]["id"];
+    let request = format!("DELETE /api/client?node=1&id={id}");
+    for refused in [&ci, &alice.with("origin", "http://elsewhere.test")] {
+        assert_eq!(refused.status(&request, b"").await, 403);
+    }
+    assert_eq!(alice.json(&request, b"").await["was_open"], true);
+    assert_eq!(ci.status("GET /api/events", b"").await, 403);
+    assert_ne!(alice.get("events").await["total"], 0);
+    assert_eq!(ci.get("limits").await["total"], 0);
+}

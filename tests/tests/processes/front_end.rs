@@ -24,6 +24,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 pub(crate) const WATCH: &str = "etcdserverpb.Watch/Watch";
 pub(crate) const KEEP_ALIVE: &str = "etcdserverpb.Lease/LeaseKeepAlive";
+const LIMITED: &str = "the limit `";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum FrontEnd {
@@ -100,6 +101,8 @@ pub(crate) enum Rejection {
     /// The request is invalid or too large.
     Invalid,
     NoSpace,
+    /// The message of a limit on a prefix or a user.
+    Limited(String),
     Other(String),
 }
 
@@ -114,6 +117,9 @@ impl From<WireError> for Rejection {
             WireError::LoginRefused { .. } => Self::Throttled,
             WireError::TooLarge { .. } | WireError::BadInput { .. } => Self::Invalid,
             WireError::NoSpace { .. } => Self::NoSpace,
+            WireError::ChangeRefused { reason, .. } if reason.starts_with(LIMITED) => {
+                Self::Limited(reason)
+            }
             other => Self::Other(other.to_string()),
         }
     }
@@ -129,6 +135,9 @@ impl Rejection {
     /// Classifies by text, as etcd's clients do: etcd uses the code `InvalidArgument` for three of the classes, and a
     /// canceled watch has no code at all.
     pub(crate) fn of_etcd(message: &str) -> Self {
+        if let Some(at) = message.find(LIMITED) {
+            return Self::Limited(message[at..].to_owned());
+        }
         let classes = [
             ("permission denied", Self::Denied),
             ("user name is empty", Self::Denied),

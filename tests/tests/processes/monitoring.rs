@@ -97,6 +97,12 @@ async fn alerts_and_dashboard_use_existing_metrics() {
     let cluster = Cluster::started(programs!(), 1).await;
     let kv = cluster.client_of(node(1)).await;
     kv.put("key", "value").await.unwrap();
+    assert!(
+        cluster
+            .kvctl(&[node(1)], &["limit", "set", "--prefix", "k", "--keys", "9"])
+            .status
+            .success()
+    );
     let metrics = fetch(&cluster.endpoint(node(1)), "/metrics").await.unwrap();
     let mut referenced = BTreeSet::new();
     for file in ["alerts.yml", "grafana.json"] {

@@ -33,8 +33,9 @@ impl Timeline {
     ) {
         let (events, cluster) = (&monitor.local.events, monitor.cluster.current());
         let (members, applied) = (cluster.committed().0, monitor.gate.applied());
-        // A node that replays its log would report the past as news.
+        // A node that replays its log would report the past as news, and a new cluster the levels that it passes.
         if applied.index >= monitor.local.log_end
+            && !monitor.dispatcher.is_about_to_reach(monitor.local.first_level())
             && !members.nodes().is_empty()
             && !members.is_joint()
         {

@@ -168,7 +168,7 @@ impl<T> FairWrites<T> {
                 self.contended_until = now.after(CONTENTION);
             }
         }
-        self.window.on_applied(now, cluster_time_ms, !self.queue.is_empty());
+        self.window.on_applied(now, cluster_time_ms);
     }
 
     /// Adds a write whose client waits for `timeout`.

@@ -41,14 +41,12 @@ impl WriteWindow {
         (in_flight as f64) < self.size
     }
 
-    /// Records the cluster time of an applied entry. `is_full` states whether writes are waiting for the window.
-    pub(super) fn on_applied(&mut self, now: Micros, cluster_time_ms: u64, is_full: bool) {
+    /// Records the cluster time of an applied entry.
+    pub(super) fn on_applied(&mut self, now: Micros, cluster_time_ms: u64) {
         let period = cluster_time_ms / PERIOD_MS;
         if period != std::mem::replace(&mut self.period, period) {
             self.lowest = [Duration::MAX, self.lowest[0]];
-            if is_full {
-                (self.size, self.period_began_at) = (PROBE_SIZE, now);
-            }
+            (self.size, self.period_began_at) = (PROBE_SIZE, now);
         }
     }
 

@@ -101,7 +101,7 @@ fn command_of_backup(random: &mut Random, revision: u64) -> Bytes {
 }
 
 impl World {
-    /// Does what a server does in the background: proposes a command of the divergence check or of a backup, or purges its log.
+    /// Does what a server does in the background: proposes a command of the divergence check, a backup or a limit, or purges its log.
     /// Comparing the results of checks is not simulated.
     pub(super) fn audit(&mut self) {
         if !self.faults_on {
@@ -119,7 +119,10 @@ impl World {
                 self.wake_soon(at);
             }
         }
-        let command = if applied.level >= Level::FIVE && self.random.chance(500) {
+        self.check_limits(at);
+        let command = if let Some(command) = self.command_of_limits(at) {
+            command
+        } else if applied.level >= Level::FIVE && self.random.chance(500) {
             command_of_backup(&mut self.random, applied.revision)
         } else if self.random.chance(500) {
             let (index, hash) = (applied.index.0, applied.state_hash);

@@ -219,6 +219,10 @@ counts! {
     import: "command: import",
     /// Applied commands: backup.
     backup: "command: backup",
+    /// Applied commands: limits.
+    limits: "command: limits",
+    /// Comparisons of the usage of a prefix that holds keys with the model.
+    usages_checked: "usages of limits checked",
     /// Purges of a log that were started.
     log_purges: "log purges",
     /// Applied commands: tick.

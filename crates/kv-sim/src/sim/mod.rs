@@ -61,6 +61,7 @@ mod faults;
 pub mod fleet;
 mod guests;
 pub mod lasting;
+mod limits;
 pub mod mutation;
 pub mod network;
 pub mod node;

@@ -312,6 +312,7 @@ impl World {
             return;
         }
         for node in self.members() {
+            self.check_limits(node);
             let Some(machine) = &self.nodes[node].machine else { continue };
             let request = RangeRequest {
                 range: KeyRange { start: Bytes::new(), end: None },

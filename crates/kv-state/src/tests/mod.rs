@@ -8,6 +8,7 @@ mod digest;
 mod envelope;
 mod events;
 mod generator;
+mod limits;
 mod log;
 mod model;
 mod quick;

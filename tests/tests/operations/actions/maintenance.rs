@@ -1,4 +1,4 @@
-//! Routine work of operators: stops, upgrades, certificates and history.
+//! Routine work of operators: stops, upgrades, certificates, history and limits.
 
 use crate::{
     leases,
@@ -89,4 +89,16 @@ pub(super) fn bulk_write(world: &mut World<'_>, _: &mut Script) -> Outcome {
 pub(super) fn compact(world: &mut World<'_>, _: &mut Script) -> Outcome {
     only_if(world.model.is_available())?;
     world.kvctl(&format!("compact {}", world.write()?)).map(drop)
+}
+
+/// Limits a prefix, whose usage is checked after every later step. A write beyond a limit must have no effect.
+pub(super) fn set_limit(world: &mut World<'_>, script: &mut Script) -> Outcome {
+    only_if(world.model.is_available() && !world.model.is_upgrading)?;
+    let prefix = script.pick(["ledger/", "ledger/etcd/", "bulk/"])?;
+    world.kvctl(&format!("limit set --prefix {prefix} --size 1GiB --keys 1000000"))?;
+    world.kvctl("limit set --prefix closed/ --keys 0")?;
+    eventually("a write beyond a limit to be refused", || {
+        let output = world.try_kvctl("put closed/key value");
+        ensure(text(&output).contains("limit_exceeded"), || text(&output))
+    })
 }

@@ -52,6 +52,7 @@ pub(crate) const ACTIONS: &[Action] = &[
     optional("renew-certificate", 3, maintenance::renew_certificate),
     optional("bulk-write", 6, maintenance::bulk_write),
     optional("compact", 4, maintenance::compact),
+    optional("set-limit", 8, maintenance::set_limit),
     optional("add", 6, members::add),
     optional("remove", 4, members::remove),
     optional("replace", 6, members::replace),

@@ -2,6 +2,7 @@
 
 pub(crate) mod backup;
 pub(crate) mod lasting;
+mod limits;
 mod reports;
 
 use futures::{TryStreamExt as _, future::join_all};
@@ -73,6 +74,7 @@ fn converge(world: &mut World<'_>) -> Outcome {
     for host in world.model.hosts(State::is_healthy) {
         eventually(&format!("{host} to catch up"), || caught_up(world, host, revision))?;
         verify_data(world, host, revision)?;
+        limits::verify_usage(world, host)?;
         world.model[host].revision = revision;
     }
     Ok(())

@@ -33,7 +33,8 @@
 //!
 //! The world checks the rest: I17 (read leases end before another leader commits), further bounds of I22, I25
 //! (determinism), I26 (every request gets one response) and I28 (a former lock holder never writes the guarded key).
-//! I29 and I30 are in `releases.rs`, I31 in `guests.rs`, I33, I34 and I36 in `watchers.rs`, and I35 in `storage.rs`.
+//! I29 and I30 are in `releases.rs`, I31 in `guests.rs`, I33, I34 and I36 in `watchers.rs`, I35 in `storage.rs`, and I38 in
+//! `limits.rs`.
 
 macro_rules! require {
     ($holds:expr, $($message:tt)+) => {
@@ -234,6 +235,16 @@ impl Checkers {
         }
         let modeled = match &entry.body {
             Body::Noop | Body::Config(_) => self.model.apply(index, None),
+            // They only measure, so the model does not need them.
+            Body::Command(body) if command::changes_limits(&body[command::STAMP_BYTES..]) => {
+                self.model.stamp(command::stamp_of(body).unwrap_or(0));
+                self.model.apply(index, None);
+                self.counts.limits += 1;
+                Some(Expected::Response(Response::Written {
+                    revision: self.model.revision(),
+                    previous: None,
+                }))
+            }
             Body::Command(body) => {
                 let (cluster_time_ms, command) = command::decode_stamped(body.clone())
                     .map_err(|error| format!("the entry at {index} is no command: {error}"))?;
