@@ -49,6 +49,14 @@ impl Reservation {
         self.own.as_ref().map_or(0, |permit| permit.num_permits() * UNIT)
     }
 
+    /// Gives back all but `bytes`.
+    #[doc(hidden)]
+    pub fn shrink_to(&mut self, bytes: usize) {
+        for permit in [&mut self.own, &mut self.parent].into_iter().flatten() {
+            drop(permit.split(permit.num_permits().saturating_sub(bytes.div_ceil(UNIT))));
+        }
+    }
+
     /// Adds another reservation to this one.
     ///
     /// # Panics

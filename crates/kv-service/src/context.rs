@@ -127,6 +127,13 @@ impl RequestContext {
         Payer { account: Arc::clone(self.conn.account()), percent, shares_frame, prepaid: 0 }
     }
 
+    /// Like [`payer`](Self::payer), for the events of a watch.
+    pub(super) fn payer_of_events(&self) -> Payer {
+        let payer = self.payer();
+        // A stream keeps the events while it encodes them for each of its watches.
+        Payer { percent: payer.percent + if self.protocol.is_etcd() { 100 } else { 0 }, ..payer }
+    }
+
     /// Records `count` requests for the list of clients.
     pub(super) fn record_requests(&self, count: u64) {
         self.conn.client.record_requests(count, self.principal.id(), self.protocol.name());

@@ -27,7 +27,9 @@ mod record;
 mod renewal_check;
 mod responses;
 mod sessions;
+mod shared_reads;
 mod standby;
+mod subscription;
 mod tokens;
 mod view;
 mod watch;
@@ -63,6 +65,7 @@ pub use kv_telemetry::{
 
 pub use self::{
     context::{ConnInfo, Protocol, RequestContext, Transport},
+    subscription::{Subscription, Update},
     view::NodeView,
     watch::WatchPermit,
 };
@@ -138,6 +141,7 @@ pub struct Service {
     response_threads: Semaphore,
     offload: Offload,
     renewal_check: RenewalCheck,
+    history_reads: shared_reads::SharedReads,
 }
 
 impl Service {
@@ -172,6 +176,7 @@ impl Service {
             response_threads: Semaphore::new(responses::THREADS),
             offload: Offload::new(network_threads),
             renewal_check: RenewalCheck::default(),
+            history_reads: shared_reads::SharedReads::default(),
             monitor,
         }
     }

@@ -10,12 +10,14 @@ use std::{
 
 use futures::future::{FusedFuture as _, FutureExt as _};
 use kv_net::Reservation;
-use kv_state::{answer_bytes, limits::Limits, response_size::memory_bytes};
+use kv_state::{HistoryPin, answer_bytes, limits::Limits, response_size::memory_bytes};
 use kv_telemetry::audit::ResponseRecord;
 use kv_types::{Fault, Response, Success, WatchRequest};
-use tokio::time::timeout_at;
+use tokio::time::{sleep, timeout_at};
 
-use super::{Charge, MemoryUse, Operation, RequestContext, Service, overloaded};
+use super::{
+    Charge, MemoryUse, Operation, RequestContext, Service, overloaded, shared_reads::Turn,
+};
 use kv_node::{
     base::read_request::ReadRequest, clients::Counted, dispatch::dispatcher::Job,
     handle::pending::Batch, read::watchers::Polled,
@@ -27,12 +29,22 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_BYTES: usize = 2 << 10;
 const RANGE_BYTES: usize = 256;
 
-/// The memory of a watch, and its place among those of its user and its connection.
-#[derive(Debug)]
+/// The memory of some watches, and their places among those of their user and their connection.
+#[derive(Debug, Default)]
 #[must_use]
 pub struct WatchPermit {
-    _memory: Reservation,
-    _counted: [Counted; 2],
+    memory: Reservation,
+    bytes: usize,
+    counted: Option<[Counted; 2]>,
+}
+
+impl WatchPermit {
+    /// Gives back a watch that was admitted with `bytes`.
+    pub(super) fn release(&mut self, bytes: usize) {
+        self.bytes -= bytes;
+        self.memory.shrink_to(self.bytes);
+        self.counted.iter_mut().flatten().for_each(Counted::release_one);
+    }
 }
 
 impl Service {
@@ -46,25 +58,43 @@ impl Service {
         request: &WatchRequest,
         bytes: usize,
     ) -> Result<WatchPermit, Fault> {
-        let auth = self.auth_of(ctx);
-        ctx.record_requests(0);
-        self.auth.extend_token_of(&ctx.principal);
         let ranges = request
             .ranges
             .iter()
             .map(|it| RANGE_BYTES + it.start.len() + it.end.as_ref().map_or(0, |end| end.len()));
-        Limits::check_watch(self.local.node(), request)
-            .map_err(Fault::from)
-            .and_then(|()| auth.check_read(&ReadRequest::Changes(request.clone(), None)))
-            .and_then(|()| self.count_watch(ctx, &auth))
-            .and_then(|_counted| {
-                let bytes = bytes + ranges.sum::<usize>();
-                Ok(WatchPermit {
-                    _memory: self.memory().try_reserve(MemoryUse::Streams, bytes)?,
-                    _counted,
-                })
-            })
-            .inspect_err(|error| self.reject(ctx, Operation::Watch, error))
+        let mut permit = WatchPermit::default();
+        self.add_watch(ctx, request, bytes + ranges.sum::<usize>(), &mut permit).map(|()| permit)
+    }
+
+    /// Like [`admit_watch`](Self::admit_watch), for a watch of `bytes` in all that shares a permit with others.
+    pub(super) fn add_watch(
+        &self,
+        ctx: &RequestContext,
+        request: &WatchRequest,
+        bytes: usize,
+        permit: &mut WatchPermit,
+    ) -> Result<(), Fault> {
+        ctx.record_requests(0);
+        self.auth.extend_token_of(&ctx.principal);
+        let (auth, missing) =
+            (self.auth_of(ctx), (permit.bytes + bytes).saturating_sub(permit.memory.bytes()));
+        let admit = || {
+            Limits::check_watch(self.local.node(), request)?;
+            auth.check_read(&ReadRequest::Changes(request.clone(), None))?;
+            Ok((
+                self.count_watch(ctx, &auth)?,
+                self.memory().try_reserve(MemoryUse::Streams, missing)?,
+            ))
+        };
+        let (counted, memory) =
+            admit().inspect_err(|error| self.reject(ctx, Operation::Watch, error))?;
+        permit.memory.merge(memory);
+        permit.bytes += bytes;
+        match &mut permit.counted {
+            Some(all) => all.iter_mut().zip(counted).for_each(|(all, one)| all.merge(one)),
+            None => permit.counted = Some(counted),
+        }
+        Ok(())
     }
 
     /// Serves a watch that consists of a single request.
@@ -80,13 +110,14 @@ impl Service {
         let _permit = self.admit_watch(ctx, &request, REQUEST_BYTES)?;
         request.wait_ms =
             request.wait_ms.min(u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX));
-        self.watch(ctx, request, std::future::pending()).await
+        self.watch(ctx, request, None).await
     }
 
     /// Returns the next changes of an admitted watch, with the memory that they occupy.
     ///
-    /// If there are none when the request's wait time is over or `interrupt` completes, returns only its new position. Dropping
-    /// the future instead would lose that progress, and a compaction could then cancel the watch.
+    /// If there are none when the request's wait time is over, returns only its new position. Dropping
+    /// the future instead would lose that progress, and a compaction could then cancel the watch. `pin` keeps the history
+    /// after that position readable.
     ///
     /// # Errors
     /// `Compacted`; `Denied` or `LoginRefused` as soon as the permission is withdrawn; or a temporary error.
@@ -94,51 +125,65 @@ impl Service {
         &self,
         ctx: &RequestContext,
         request: WatchRequest,
-        interrupt: impl Future<Output = ()>,
+        pin: Option<HistoryPin>,
     ) -> Result<(Response, Charge), Fault> {
-        let result = self.next_changes(ctx, request, interrupt).await;
-        if let Ok((Response::Changes { changes, .. }, _)) = &result {
+        let result = self.next_changes(ctx, request, pin).await;
+        self.record_watch(ctx, result.as_ref().map(|(response, _)| response));
+        result
+    }
+
+    pub(super) fn record_watch(&self, ctx: &RequestContext, result: Result<&Response, &Fault>) {
+        if let Ok(Response::Changes { changes, .. }) = result {
             self.telemetry.metrics.watch_events.add(changes.len() as u64);
         }
         self.record(
             ctx,
             Operation::Watch,
             ResponseRecord::IfDenied(None),
-            result.as_ref().err(),
+            result.err(),
             Duration::ZERO,
         );
-        result
     }
 
     async fn next_changes(
         &self,
         ctx: &RequestContext,
         mut request: WatchRequest,
-        interrupt: impl Future<Output = ()>,
+        mut pin: Option<HistoryPin>,
     ) -> Result<(Response, Charge), Fault> {
         let auth = Arc::new(Arc::unwrap_or_clone(self.auth_of(ctx)).for_open_watch());
         let (watchers, node) = (&self.watchers, self.local.node());
         let permission = ReadRequest::Changes(request.clone(), None);
         auth.check_read(&permission)?;
         let wait = Duration::from_millis(request.wait_ms.into());
-        let mut interrupt = pin!(tokio::time::timeout(wait, interrupt).map(drop).fuse());
+        let mut interrupt = pin!(sleep(wait).fuse());
         let (client_after, wait_until) = (request.after, Instant::now() + wait);
         // A position beyond this node's may stem from a store that is about to be restored here, whose history is lost.
         let may_use_pin = client_after <= watchers.revision();
-        let mut pin = None;
         let first_key = request.ranges.first().map(|range| range.start.clone());
         let record_cost =
             |bytes, reading| self.record_cost(ctx, bytes, reading, || first_key.clone());
-        let (mut payer, mut prepaid) = (ctx.payer(), Charge::default());
-        if ctx.protocol.is_etcd() {
-            // The events are kept while they are sent to each watch of a group.
-            payer.percent += 100;
-        }
+        let (mut payer, mut prepaid) = (ctx.payer_of_events(), Charge::default());
         loop {
             let polled = match self.dispatcher.consensus.is_recovered() {
                 true => watchers.poll(&request, client_after),
                 // The read reports that the node is still recovering its data.
                 false => Polled::NotCached,
+            };
+            let (polled, reading) = match polled {
+                Polled::NotCached if self.dispatcher.consensus.is_recovered() => {
+                    match Box::pin(self.history_reads.turn(&request, pin.is_some())).await {
+                        Turn::Shared(changes, revision) if changes.is_empty() => {
+                            request.after = revision;
+                            continue;
+                        }
+                        Turn::Shared(changes, revision) => (Polled::Ready(changes, revision), None),
+                        Turn::Read(reading) => (Polled::NotCached, reading),
+                    }
+                }
+                polled @ (Polled::Ready(..) | Polled::Pending(_) | Polled::NotCached) => {
+                    (polled, None)
+                }
             };
             let found = match polled {
                 Polled::Pending(watcher) => Continue(watcher),
@@ -161,6 +206,11 @@ impl Service {
                     let result =
                         result.ok_or(Fault::Timeout { node })?.and_then(Success::into_response);
                     record_cost(result.as_ref().map_or(0, answer_bytes), batch.reader_time());
+                    if let (Some(reading), Ok(Response::Changes { revision, changes })) =
+                        (reading, &result)
+                    {
+                        reading.share(changes, *revision);
+                    }
                     Break(match (bill.unpaid, result) {
                         (Some(bytes), _) => Err(bytes),
                         (None, Ok(Response::Changes { revision, changes }))

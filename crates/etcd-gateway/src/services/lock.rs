@@ -221,7 +221,7 @@ impl Caller {
         while !self.view().is_stopping() {
             let ranges = vec![range.clone()];
             let request = WatchRequest { ranges, after, previous: false, wait_ms: POLL_TIMEOUT_MS };
-            match self.service().watch(&self.ctx, request, std::future::pending()).await {
+            match self.service().watch(&self.ctx, request, None).await {
                 Ok((Response::Changes { revision, changes }, _)) if changes.is_empty() => {
                     after = revision
                 }

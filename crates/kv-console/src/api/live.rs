@@ -1,7 +1,5 @@
 //! Live updates: a long poll that names the keys that have changed, so that the page can reload what it shows of them.
 
-use std::future::pending;
-
 use bytes::Bytes;
 use kv_types::{Fault, Response, WatchRequest};
 use serde_json::{Value, json};
@@ -31,7 +29,7 @@ pub(super) async fn watch(store: &Store<'_>, query: Query<'_>) -> Result<Value, 
     }
     let request = WatchRequest { ranges, after, previous: false, wait_ms: WAIT_MS };
     let _permit = service.admit_watch(ctx, &request, REQUEST_BYTES)?;
-    match service.watch(ctx, request, pending()).await {
+    match service.watch(ctx, request, None).await {
         Ok((Response::Changes { revision, changes }, _memory)) if changes.len() <= CHANGES_MAX => {
             let changes = Value::from_iter(changes.iter().map(describe_change));
             Ok(json!({ "revision": revision, "changes": changes }))

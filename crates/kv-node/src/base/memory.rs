@@ -58,8 +58,8 @@ impl MemoryBudget {
 
     /// The charge for an open gRPC stream, as measured and rounded up.
     pub const STREAM: usize = 12 << 10;
-    /// The charge for a watch of an etcd client that shares nothing with another, with room for a key of ordinary length.
-    pub const WATCH: usize = 5 << 10;
+    /// The charge for a watch of an etcd client, with room for a key of ordinary length.
+    pub const WATCH: usize = 512;
 
     /// Returns the smallest budget that admits so many streams and watches.
     #[must_use]

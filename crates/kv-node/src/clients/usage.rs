@@ -44,6 +44,21 @@ impl Counted {
             |now: u64| now.checked_add(amount).filter(|sum| max.is_none_or(|max| *sum <= max));
         count.fetch_update(Relaxed, Relaxed, add).map(|_| Self(Arc::clone(count), amount))
     }
+
+    /// Takes over another part of the same count.
+    pub fn merge(&mut self, mut other: Self) {
+        if Arc::ptr_eq(&self.0, &other.0) {
+            self.1 += std::mem::take(&mut other.1);
+        }
+    }
+
+    /// Gives back one unit.
+    pub fn release_one(&mut self) {
+        if let Some(rest) = self.1.checked_sub(1) {
+            self.0.fetch_sub(1, Relaxed);
+            self.1 = rest;
+        }
+    }
 }
 
 impl Drop for Counted {

@@ -1,6 +1,7 @@
-//! Parks watch requests until their ranges change.
+//! Parks watches until their ranges change.
 //!
-//! A request carries its own position, so a watch costs nothing between two requests and any node can serve the next one.
+//! A native request carries its own position, so a watch costs nothing between two requests and any node can serve the next one.
+//! The watches of a stream stay registered, and are woken through the stream's [`WatchInbox`].
 //!
 //! Only the applier calls `Watchers::publish`, which never takes the lock of the wait list, so writes do not wait for
 //! watches. The task `Watchers::run` wakes the requests for everything that was published since its last step.
@@ -15,19 +16,71 @@ use std::sync::{
 
 use kv_replica::pipeline::{WaitList, WatchId, Woken, is_compacted};
 use kv_state::{HistoryPin, StateReader, jobs::Applied};
-use kv_types::{Change, WatchRequest};
+use kv_types::{Change, KeyRange, WatchRequest};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, oneshot};
+use tokio::{
+    sync::{Notify, oneshot},
+    task::spawn_blocking,
+};
 
-/// All waiting watch requests of a node.
+/// If the cache lacks some changes, fewer watches than this read the history themselves. For more, the list reads it once.
+const OWN_READS_MAX: usize = 256;
+
+/// All waiting watches of a node.
 #[derive(Debug)]
 pub struct Watchers {
     state: StateReader,
     published: Mutex<Published>,
-    /// The number of requests that wait, or are about to.
+    /// The number of registered watches, and of requests that wait or are about to.
     count: AtomicUsize,
     notify: Notify,
-    waiting: Mutex<WaitList<oneshot::Sender<Wakeup>>>,
+    waiting: Mutex<WaitList<Waker>>,
+}
+
+#[derive(Debug)]
+enum Waker {
+    Request(oneshot::Sender<Wakeup>),
+    /// The stream's own id of the watch.
+    Stream(Arc<WatchInbox>, i64),
+}
+
+/// The woken watches of one stream. Each is in it at most once.
+#[derive(Debug, Default)]
+pub struct WatchInbox {
+    state: Mutex<InboxState>,
+    /// Notified when a watch is added.
+    pub filled: Notify,
+}
+
+#[derive(Debug, Default)]
+struct InboxState {
+    woken: Vec<(i64, WatchId, Wakeup)>,
+    is_stalled: bool,
+}
+
+impl WatchInbox {
+    /// Takes the woken watches, each with the stream's id and that in the list.
+    pub fn take(&self) -> Vec<(i64, WatchId, Wakeup)> {
+        let mut state = self.state.lock();
+        state.is_stalled = false;
+        std::mem::take(&mut state.woken)
+    }
+
+    /// Stops keeping history for these watches until the next [`take`](Self::take).
+    pub fn release_history(&self) {
+        let mut state = self.state.lock();
+        state.is_stalled = true;
+        state.woken.iter_mut().for_each(|(.., wakeup)| wakeup.pin = None);
+    }
+
+    fn push(&self, key: i64, id: WatchId, mut wakeup: Wakeup) {
+        let mut state = self.state.lock();
+        wakeup.pin.take_if(|_| state.is_stalled);
+        state.woken.push((key, id, wakeup));
+        if state.woken.len() == 1 {
+            self.filled.notify_one();
+        }
+    }
 }
 
 /// The input of the next step of [`Watchers::run`].
@@ -96,12 +149,55 @@ impl Watchers {
             let mut waiting = self.waiting.lock();
             if waiting.admits(revision, self.revision()) {
                 let (waker, woken) = oneshot::channel();
-                let id = waiting.insert(request.ranges.clone(), client_after, revision, waker);
+                let id = waiting.insert(
+                    request.ranges.clone(),
+                    client_after,
+                    revision,
+                    Waker::Request(waker),
+                );
                 return Polled::Pending(Watcher { watchers: self, id, woken });
             }
         };
         self.count.fetch_sub(1, Ordering::SeqCst);
         polled
+    }
+
+    /// Adds the watch of a stream, which must look for changes before it [waits](Self::resume).
+    pub fn register(&self, ranges: Arc<[KeyRange]>) -> WatchId {
+        self.count.fetch_add(1, Ordering::SeqCst);
+        self.waiting.lock().register(ranges)
+    }
+
+    /// Removes a registered watch.
+    pub fn unregister(&self, id: WatchId) {
+        drop(self.waiting.lock().remove(id));
+        self.count.fetch_sub(1, Ordering::SeqCst);
+    }
+
+    /// Lets registered watches wait that have seen everything up to `revision`. Returns `false` if they must look again instead.
+    pub fn resume(
+        &self,
+        inbox: &Arc<WatchInbox>,
+        watches: &[(i64, WatchId)],
+        revision: u64,
+    ) -> bool {
+        let mut waiting = self.waiting.lock();
+        let is_admitted = waiting.admits(revision, self.revision());
+        for (key, id) in watches.iter().filter(|_| is_admitted) {
+            waiting.resume(*id, revision, Waker::Stream(Arc::clone(inbox), *key));
+        }
+        is_admitted
+    }
+
+    /// Wakes a registered watch, if it waits.
+    pub fn interrupt(&self, id: WatchId) {
+        let mut waiting = self.waiting.lock();
+        wake(waiting.interrupt(id), self.published.lock().pin.as_ref());
+    }
+
+    /// Returns the revision up to which all affected watches have been woken.
+    pub fn dispatched(&self) -> u64 {
+        self.waiting.lock().revision()
     }
 
     /// Returns the newest published revision.
@@ -134,16 +230,46 @@ impl Watchers {
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
             self.notify.notified().await;
-            self.step();
+            if !self.step(true) {
+                let this = Arc::clone(&self);
+                drop(spawn_blocking(move || this.step_through_history()).await);
+            }
         }
     }
 
-    fn step(&self) {
+    /// Returns `false`, without a change, if `may_decline` and that would send many watches to the history.
+    fn step(&self, may_decline: bool) -> bool {
         let mut waiting = self.waiting.lock();
+        let has_many = may_decline && waiting.waiting() > OWN_READS_MAX;
+        // After a pass through the history, the list may be ahead of the cache.
+        let is_behind = || waiting.revision() < self.revision();
+        if has_many && is_behind() && !self.state.visit_recent_changes(waiting.revision(), |_| ()) {
+            return false;
+        }
         let mut published = self.published.lock();
         let (revision, oldest, pin) = (published.revision, published.oldest, published.pin.take());
         drop(published);
         wake(waiting.advance(&self.state, revision, oldest), pin.as_ref());
+        true
+    }
+
+    /// Wakes the watches of changes that are too large for the cache.
+    fn step_through_history(&self) {
+        let (after, pin) = (self.dispatched(), self.published.lock().pin.clone());
+        let visited = self.state.visit_stored_changes(after, pin.as_ref(), |changes| {
+            let mut waiting = self.waiting.lock();
+            wake(waiting.wake_for(changes), pin.as_ref());
+        });
+        match visited {
+            Ok(revision) => {
+                let mut waiting = self.waiting.lock();
+                wake(waiting.skip_to(revision), pin.as_ref());
+                // The cache may lack the next changes as well.
+                self.notify.notify_one();
+            }
+            // Each watch finds out whether it is affected.
+            Err(_compacted_or_damaged) => _ = self.step(false),
+        }
     }
 
     /// Wakes all requests, because permissions have changed or the node is stopping.
@@ -154,9 +280,13 @@ impl Watchers {
 }
 
 /// Must be called with the wait list locked: a request that is not in the list expects to find its wakeup.
-fn wake(woken: Vec<Woken<oneshot::Sender<Wakeup>>>, pin: Option<&HistoryPin>) {
-    for Woken { waker, unchanged_until } in woken {
-        drop(waker.send(Wakeup { unchanged_until, pin: pin.cloned() }));
+fn wake(woken: impl IntoIterator<Item = Woken<Waker>>, pin: Option<&HistoryPin>) {
+    for Woken { id, waker, unchanged_until } in woken {
+        let wakeup = Wakeup { unchanged_until, pin: pin.cloned() };
+        match waker {
+            Waker::Request(request) => drop(request.send(wakeup)),
+            Waker::Stream(inbox, key) => inbox.push(key, id, wakeup),
+        }
     }
 }
 

@@ -1,47 +1,62 @@
-//! The watch requests that wait for a change, indexed by key and by prefix.
+//! The watches that wait for a change, indexed by key and by prefix.
 //!
-//! A woken request learns up to which revision its ranges are unchanged. That keeps a compaction from cancelling it, however
-//! long it has waited.
+//! A woken watch learns up to which revision its ranges are unchanged. That keeps a compaction from cancelling it, however
+//! long it has waited. A request leaves the list when it is woken. The watch of a stream keeps its place in the index, and only
+//! stops waiting.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use kv_state::StateReader;
 use kv_types::KeyRange;
 
-/// The identifier of a waiting request.
-pub type WatchId = u64;
+/// The identifier of a watch in the list.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct WatchId {
+    slot: u32,
+    /// Tells the watches apart that have used the slot.
+    serial: u32,
+}
 
-/// Waiting watch requests, each with a `W` that wakes it.
+/// Watches, each with a `W` that wakes it while it waits.
 #[derive(Debug)]
 pub struct WaitList<W> {
-    /// The requests affected by all changes up to this revision have been woken.
+    /// The watches affected by all changes up to this revision have been woken.
     revision: u64,
-    last_id: WatchId,
-    entries: BTreeMap<WatchId, Entry<W>>,
+    last_serial: u32,
+    slots: Vec<Option<Entry<W>>>,
+    free: Vec<u32>,
+    waiting: usize,
     keys: Index,
-    /// By the length of the prefix.
-    prefixes: BTreeMap<usize, Index>,
-    /// Requests for any other range, which are found by a scan.
-    others: BTreeSet<WatchId>,
+    /// Any other range is under the prefix that all its keys have in common.
+    prefixes: Index,
+    /// The number of prefixes of each length.
+    lengths: BTreeMap<usize, usize>,
+    /// The requests, by the position of their client.
     by_position: BTreeSet<(u64, WatchId)>,
 }
 
-type Index = BTreeMap<Bytes, BTreeSet<WatchId>>;
+type Index = BTreeSet<(Bytes, u32)>;
 
 #[derive(Debug)]
 struct Entry<W> {
-    ranges: Vec<KeyRange>,
-    /// The position of the client.
-    after: u64,
+    serial: u32,
+    ranges: Arc<[KeyRange]>,
+    /// The position of the client, if this is a request.
+    after: Option<u64>,
     unchanged_until: u64,
-    waker: W,
+    waker: Option<W>,
 }
 
-/// A request that has left the list.
+/// A watch that has stopped waiting.
 #[derive(PartialEq, Eq, Debug)]
 pub struct Woken<W> {
-    /// The value that it was registered with.
+    /// Its identifier.
+    pub id: WatchId,
+    /// The value that it has waited with.
     pub waker: W,
     /// Its ranges have not changed up to this revision.
     pub unchanged_until: u64,
@@ -59,19 +74,33 @@ impl<W> WaitList<W> {
     pub const fn new(revision: u64) -> Self {
         Self {
             revision,
-            last_id: 0,
-            entries: BTreeMap::new(),
+            last_serial: 0,
+            slots: Vec::new(),
+            free: Vec::new(),
+            waiting: 0,
             keys: Index::new(),
-            prefixes: BTreeMap::new(),
-            others: BTreeSet::new(),
+            prefixes: Index::new(),
+            lengths: BTreeMap::new(),
             by_position: BTreeSet::new(),
         }
     }
 
-    /// Returns whether a request that has seen everything up to `unchanged_until` may wait. If not, a later change has been
-    /// dispatched already, and the request must look for changes again. `published` is the revision of the state.
+    /// Returns the revision up to which the ranges of all waiting watches are unchanged.
+    #[must_use]
+    pub const fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// Returns the number of waiting watches.
+    #[must_use]
+    pub const fn waiting(&self) -> usize {
+        self.waiting
+    }
+
+    /// Returns whether a watch that has seen everything up to `unchanged_until` may wait. If not, a later change has been
+    /// dispatched already, and the watch must look for changes again. `published` is the revision of the state.
     pub fn admits(&mut self, unchanged_until: u64, published: u64) -> bool {
-        if self.entries.is_empty() {
+        if self.waiting == 0 {
             // An empty list need not be advanced, so its revision may be old.
             self.revision = self.revision.max(unchanged_until.min(published));
         }
@@ -86,41 +115,76 @@ impl<W> WaitList<W> {
         unchanged_until: u64,
         waker: W,
     ) -> WatchId {
-        self.last_id += 1;
-        let id = self.last_id;
-        for range in &ranges {
-            match shape(range) {
-                Shape::Key(key) => self.keys.entry(key.clone()).or_default().insert(id),
-                Shape::Prefix(prefix) => {
-                    let index = self.prefixes.entry(prefix.len()).or_default();
-                    index.entry(prefix.clone()).or_default().insert(id)
-                }
-                Shape::Other => self.others.insert(id),
-            };
-        }
+        let id = self.add(ranges.into(), Some(after));
         self.by_position.insert((after, id));
-        self.entries.insert(id, Entry { ranges, after, unchanged_until, waker });
+        self.resume(id, unchanged_until, waker);
         id
     }
 
-    /// Removes a request, unless it has been woken.
-    pub fn remove(&mut self, id: WatchId) -> Option<Woken<W>> {
+    /// Adds the watch of a stream, which does not wait yet.
+    pub fn register(&mut self, ranges: Arc<[KeyRange]>) -> WatchId {
+        self.add(ranges, None)
+    }
+
+    fn add(&mut self, ranges: Arc<[KeyRange]>, after: Option<u64>) -> WatchId {
+        let slot = self.free.pop().unwrap_or_else(|| {
+            self.slots.push(None);
+            u32::try_from(self.slots.len() - 1).expect("the memory budget bounds the watches")
+        });
+        for range in &*ranges {
+            match shape(range) {
+                Shape::Key(key) => _ = self.keys.insert((key, slot)),
+                Shape::Prefix(prefix) => {
+                    let length = prefix.len();
+                    *self.lengths.entry(length).or_default() +=
+                        usize::from(self.prefixes.insert((prefix, slot)));
+                }
+            }
+        }
+        self.last_serial = self.last_serial.wrapping_add(1);
+        let serial = self.last_serial;
+        self.slots[slot as usize] =
+            Some(Entry { serial, ranges, after, unchanged_until: 0, waker: None });
+        WatchId { slot, serial }
+    }
+
+    fn entry(&mut self, id: WatchId) -> Option<&mut Entry<W>> {
+        self.slots.get_mut(id.slot as usize)?.as_mut().filter(|entry| entry.serial == id.serial)
+    }
+
+    /// Lets a registered watch wait, after [`admits`](Self::admits) has accepted it.
+    pub fn resume(&mut self, id: WatchId, unchanged_until: u64, waker: W) {
+        let Some(entry) = self.entry(id) else { return };
+        entry.unchanged_until = unchanged_until;
+        if entry.waker.replace(waker).is_none() {
+            self.waiting += 1;
+        }
+    }
+
+    /// Ends the wait of a watch, unless it has been woken.
+    pub fn interrupt(&mut self, id: WatchId) -> Option<Woken<W>> {
         self.take(id, self.revision)
     }
 
-    /// Removes all requests.
-    pub fn drain(&mut self) -> Vec<Woken<W>> {
-        let ids: Vec<WatchId> = self.entries.keys().copied().collect();
-        ids.into_iter().filter_map(|id| self.remove(id)).collect()
+    /// Removes a watch, and returns it unless it has been woken.
+    pub fn remove(&mut self, id: WatchId) -> Option<Woken<W>> {
+        let woken = self.interrupt(id);
+        self.forget(id);
+        woken
     }
 
-    /// Removes the requests that the changes up to `revision` affect, and those whose client is behind the compaction
-    /// revision `oldest`. Reads only the event cache of `state`.
+    /// Wakes all watches.
+    pub fn drain(&mut self) -> Vec<Woken<W>> {
+        self.wake_where(|_| true)
+    }
+
+    /// Wakes the watches that the changes up to `revision` affect, and the requests whose client is behind the compaction
+    /// revision `oldest`. Reads only the event cache of `state`, and wakes all if that lacks the changes.
     pub fn advance(&mut self, state: &StateReader, revision: u64, oldest: u64) -> Vec<Woken<W>> {
         let mut woken = Vec::new();
-        if revision > self.revision && !self.entries.is_empty() {
+        if revision > self.revision && self.waiting > 0 {
             let is_cached = state.visit_recent_changes(self.revision, |it| {
-                self.wake(&it.key, it.revision, &mut woken)
+                self.wake(&it.key, (it.revision, it.revision - 1), &mut woken)
             });
             if !is_cached {
                 woken = self.drain();
@@ -131,11 +195,48 @@ impl<W> WaitList<W> {
         woken
     }
 
-    fn wake(&mut self, key: &[u8], revision: u64, woken: &mut Vec<Woken<W>>) {
-        for id in self.matching(key) {
-            if self.entries.get(&id).is_some_and(|entry| entry.unchanged_until < revision) {
-                woken.extend(self.take(id, revision - 1));
-            }
+    /// Wakes the watches that some changes affect, each given as its key and revision. Unlike the cache, history yields them in
+    /// any order. Call [`skip_to`](Self::skip_to) after the last.
+    pub fn wake_for(&mut self, changes: &[(Bytes, u64)]) -> Vec<Woken<W>> {
+        let mut woken = Vec::new();
+        for (key, revision) in changes {
+            self.wake(key, (*revision, self.revision), &mut woken);
+        }
+        woken
+    }
+
+    /// Advances the list over changes that have been passed to [`wake_for`](Self::wake_for). Wakes the watches that were ahead
+    /// of it, whose positions may stem from another store.
+    pub fn skip_to(&mut self, revision: u64) -> Vec<Woken<W>> {
+        let skipped = self.revision + 1..revision;
+        let woken = self.wake_where(|entry| skipped.contains(&entry.unchanged_until));
+        self.revision = self.revision.max(revision);
+        woken
+    }
+
+    fn wake_where(&mut self, is_due: impl Fn(&Entry<W>) -> bool) -> Vec<Woken<W>> {
+        let entries =
+            (0..).zip(&self.slots).filter_map(|(slot, entry)| Some((slot, entry.as_ref()?)));
+        let due = entries.filter(|(_, entry)| is_due(entry));
+        let ids = Vec::from_iter(due.map(|(slot, entry)| WatchId { slot, serial: entry.serial }));
+        ids.into_iter().filter_map(|id| self.interrupt(id)).collect()
+    }
+
+    /// Wakes the watches of a key that has changed at `revision`.
+    fn wake(
+        &mut self,
+        key: &Bytes,
+        (revision, unchanged_until): (u64, u64),
+        woken: &mut Vec<Woken<W>>,
+    ) {
+        let is_due = |slot: u32| {
+            let entry = self.slots[slot as usize].as_ref()?;
+            let is_due = entry.waker.is_some() && entry.unchanged_until < revision;
+            (is_due && kv_state::matches(&entry.ranges, key))
+                .then_some(WatchId { slot, serial: entry.serial })
+        };
+        for id in Vec::from_iter(self.candidates(key).filter_map(is_due)) {
+            woken.extend(self.take(id, unchanged_until));
         }
     }
 
@@ -147,66 +248,70 @@ impl<W> WaitList<W> {
         }
     }
 
-    /// Returns the requests that cover a key, once for each of their ranges that does.
-    fn matching(&self, key: &[u8]) -> Vec<WatchId> {
-        let mut ids: Vec<WatchId> = self.keys.get(key).into_iter().flatten().copied().collect();
-        for (length, index) in &self.prefixes {
-            let Some(prefix) = key.get(..*length) else { break };
-            ids.extend(index.get(prefix).into_iter().flatten());
+    /// Returns the slots of the watches that may cover a key.
+    fn candidates(&self, key: &Bytes) -> impl Iterator<Item = u32> {
+        fn under(index: &Index, key: Bytes) -> impl Iterator<Item = u32> {
+            index.range((key.clone(), 0)..).take_while(move |it| it.0 == key).map(|it| it.1)
         }
-        let covers = |id: &&WatchId| {
-            self.entries.get(*id).is_some_and(|it| kv_state::matches(&it.ranges, key))
-        };
-        ids.extend(self.others.iter().filter(covers));
-        ids
+        let lengths = self.lengths.range(..=key.len());
+        let by_prefix = lengths.flat_map(|(length, _)| under(&self.prefixes, key.slice(..*length)));
+        under(&self.keys, key.clone()).chain(by_prefix)
     }
 
     fn take(&mut self, id: WatchId, unchanged_until: u64) -> Option<Woken<W>> {
-        let entry = self.entries.remove(&id)?;
-        self.by_position.remove(&(entry.after, id));
-        for range in &entry.ranges {
+        let entry = self.entry(id)?;
+        let (waker, unchanged_until) =
+            (entry.waker.take()?, unchanged_until.max(entry.unchanged_until));
+        if entry.after.is_some() {
+            self.forget(id);
+        }
+        self.waiting -= 1;
+        Some(Woken { id, waker, unchanged_until })
+    }
+
+    fn forget(&mut self, id: WatchId) {
+        let slot = self.slots.get_mut(id.slot as usize);
+        let Some(entry) = slot.and_then(|slot| slot.take_if(|it| it.serial == id.serial)) else {
+            return;
+        };
+        if let Some(after) = entry.after {
+            self.by_position.remove(&(after, id));
+        }
+        for range in &*entry.ranges {
             match shape(range) {
-                Shape::Key(key) => unindex(&mut self.keys, key, id),
+                Shape::Key(key) => _ = self.keys.remove(&(key, id.slot)),
                 Shape::Prefix(prefix) => {
-                    if let Some(index) = self.prefixes.get_mut(&prefix.len()) {
-                        unindex(index, prefix, id);
-                        if index.is_empty() {
-                            self.prefixes.remove(&prefix.len());
-                        }
+                    let length = prefix.len();
+                    if self.prefixes.remove(&(prefix, id.slot)) {
+                        self.lengths.entry(length).and_modify(|count| *count -= 1);
+                        self.lengths
+                            .extract_if(length..=length, |_, count| *count == 0)
+                            .for_each(drop);
                     }
-                }
-                Shape::Other => {
-                    self.others.remove(&id);
                 }
             }
         }
-        Some(Woken {
-            waker: entry.waker,
-            unchanged_until: unchanged_until.max(entry.unchanged_until),
-        })
-    }
-}
-
-fn unindex(index: &mut Index, key: &Bytes, id: WatchId) {
-    if let Some(ids) = index.get_mut(key) {
-        ids.remove(&id);
-        if ids.is_empty() {
-            index.remove(key);
+        self.free.push(id.slot);
+        if self.free.len() == self.slots.len() {
+            (self.slots, self.free) = (Vec::new(), Vec::new());
         }
     }
 }
 
-enum Shape<'a> {
-    Key(&'a Bytes),
-    Prefix(&'a Bytes),
-    Other,
+enum Shape {
+    Key(Bytes),
+    Prefix(Bytes),
 }
 
-fn shape(range: &KeyRange) -> Shape<'_> {
+fn shape(range: &KeyRange) -> Shape {
+    let start = &range.start;
     match range.single_key() {
-        Some(_) => Shape::Key(&range.start),
-        None if *range == KeyRange::prefix(range.start.clone()) => Shape::Prefix(&range.start),
-        None => Shape::Other,
+        Some(key) => Shape::Key(key.clone()),
+        None if *range == KeyRange::prefix(start.clone()) => Shape::Prefix(start.clone()),
+        None => {
+            let end = range.end.as_deref().unwrap_or_default();
+            Shape::Prefix(start.slice(..start.iter().zip(end).take_while(|(a, b)| a == b).count()))
+        }
     }
 }
 
@@ -223,13 +328,13 @@ mod tests {
         let mut list = WaitList::new(4);
         assert!(!list.admits(3, 4), "revision 4 has been dispatched");
         assert!(list.admits(9, 6), "its client is ahead of this node");
-        list.insert(vec![range(b"a", None)], 9, 9, "ahead");
+        let id = list.insert(vec![range(b"a", None)], 9, 9, "ahead");
         assert!(list.admits(7, 8));
         let mut woken = Vec::new();
-        list.wake(b"b", 9, &mut woken);
+        list.wake(&"b".into(), (9, 8), &mut woken);
         assert_eq!(woken, []);
-        list.wake(b"b", 12, &mut woken);
-        assert_eq!(woken, [Woken { waker: "ahead", unchanged_until: 11 }]);
+        list.wake(&"b".into(), (12, 11), &mut woken);
+        assert_eq!(woken, [Woken { id, waker: "ahead", unchanged_until: 11 }]);
     }
 
     #[test]
@@ -260,18 +365,44 @@ mod tests {
             vec![range(b"\xff", None), range(b"a", Some(b"a\0"))],
         ];
         let mut list = WaitList::new(0);
-        for ranges in &ranges {
-            list.insert(ranges.clone(), 0, 0, ());
-        }
-        assert_eq!(list.others.len(), 2, "the rest need no scan");
+        let ids = Vec::from_iter(ranges.iter().map(|ranges| list.register(ranges[..].into())));
         for key in [&b"a"[..], b"a\0", b"ab", b"ab\xff", b"ab\xff1", b"b", b"c", b"x", b"\xff\xff"]
         {
-            let covering = (1..).zip(&ranges).filter(|(_, it)| kv_state::matches(it, key));
-            let expected: BTreeSet<WatchId> = covering.map(|(id, _)| id).collect();
-            assert_eq!(BTreeSet::from_iter(list.matching(key)), expected, "{key:?}");
+            ids.iter().enumerate().for_each(|(at, id)| list.resume(*id, 0, at));
+            let woken = list.wake_for(&[(Bytes::from_static(key), 1)]);
+            let expected = (0..ranges.len()).filter(|at| kv_state::matches(&ranges[*at], key));
+            assert_eq!(
+                BTreeSet::from_iter(woken.iter().map(|it| it.waker)),
+                expected.collect(),
+                "{key:?}"
+            );
         }
-        assert_eq!(list.drain().len(), ranges.len());
-        assert!(list.keys.is_empty() && list.prefixes.is_empty() && list.others.is_empty());
-        assert!(list.by_position.is_empty());
+        ids.into_iter().for_each(|id| _ = list.remove(id));
+        assert!(
+            list.keys.is_empty()
+                && list.prefixes.is_empty()
+                && list.lengths.is_empty()
+                && list.slots.is_empty()
+        );
+        assert_eq!(list.waiting(), 0);
+    }
+
+    #[test]
+    fn a_write_visits_few_of_many_disjoint_ranges() {
+        let mut list = WaitList::<()>::new(0);
+        for shard in 0..10_000 {
+            let [start, end] = [shard, shard + 1].map(|it| Bytes::from(format!("shard/{it:05}5")));
+            list.register([KeyRange { start, end: Some(end) }].into());
+        }
+        assert!(list.candidates(&"shard/047117".into()).count() < 50);
+    }
+
+    #[test]
+    fn the_id_of_a_removed_watch_does_not_name_its_successor() {
+        let mut list = WaitList::new(0);
+        let [first, _other] = [(); 2].map(|()| list.register([range(b"a", None)].into()));
+        list.remove(first);
+        list.insert(vec![range(b"a", None)], 0, 0, ());
+        assert_eq!((list.remove(first), list.waiting()), (None, 1));
     }
 }

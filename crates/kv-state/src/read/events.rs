@@ -10,22 +10,27 @@
 //! A watch may start at the compaction revision. The values that this revision replaced are gone, so its events from history
 //! have no previous value.
 
-use std::time::Instant;
+use std::{ops::Bound, time::Instant};
 
 use bytes::Bytes;
 use kv_types::{Change, Response, WatchRequest, WireError};
 use lsm_store::{Error, SequenceNumber, View};
 
 use crate::{
-    jobs::Answer,
+    jobs::{Answer, Applied},
     keys::bounds,
     limits::TRANSACTION_BYTES_MAX,
     model::{partitions::DATA, row::Row},
     read::reader::StateReader,
 };
 
-/// The most revisions that one read of history covers.
+/// The most revisions that one read of history covers, unless it is for single keys.
 const REVISIONS_PER_READ: u64 = 10_000;
+
+/// A watch of one key that is further behind is served from history, which has an index by key.
+const CACHE_SCAN_REVISIONS_MAX: u64 = 2_048;
+/// The number of changes that [`StateReader::visit_stored_changes`] passes at once.
+const VISITED_AT_ONCE: usize = 1_024;
 
 /// The limit on the events of one revision: the old and new values of the largest transaction.
 const REVISION_BYTES_MAX: usize = 2 * TRANSACTION_BYTES_MAX;
@@ -39,6 +44,13 @@ pub struct HistoryPin {
 }
 
 impl HistoryPin {
+    /// Returns the revision after which the events are kept.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn revision(&self) -> u64 {
+        self.revision
+    }
+
     /// Returns the state at a revision, if the pin retains it.
     pub(crate) fn view_at(&self, revision: u64) -> Option<View> {
         match revision == self.revision {
@@ -64,6 +76,10 @@ impl Stored {
 pub(crate) fn sort_applied(changes: &mut [Change]) {
     let deletes = changes.partition_point(|change| change.now.is_none());
     changes[..deletes].sort_unstable_by(|a, b| a.key.cmp(&b.key));
+}
+
+fn has_single_keys(request: &WatchRequest) -> bool {
+    request.ranges.iter().all(|range| range.single_key().is_some())
 }
 
 impl StateReader {
@@ -92,9 +108,17 @@ impl StateReader {
         Ok(Response::Changes { revision, changes })
     }
 
-    /// Returns the changes and the revision up to which they are complete, if the cache has them all.
+    /// Returns the changes and the revision up to which they are complete, if the cache has them all, and finds them
+    /// faster than history would.
     pub fn recent_changes(&self, request: &WatchRequest) -> Option<(Vec<Change>, u64)> {
         let WatchRequest { ranges, after, previous, .. } = request;
+        if has_single_keys(request) {
+            let Applied { revision, oldest_revision, .. } = self.applied();
+            if (oldest_revision..revision.saturating_sub(CACHE_SCAN_REVISIONS_MAX)).contains(after)
+            {
+                return None;
+            }
+        }
         let (mut changes, upto) = self.event_cache.after(*after, ranges, self.page_bytes_max)?;
         if !previous {
             changes.iter_mut().for_each(|change| change.previous = None);
@@ -132,23 +156,12 @@ impl StateReader {
         if after >= current {
             return Ok((Vec::new(), after));
         }
-        // A pin on an engine that a snapshot has replaced does not reach the current revision.
-        let is_usable = |pin: &&HistoryPin| {
-            (self.pins_from()..=after).contains(&pin.revision) && self.advance(pin, current).is_ok()
+        let base = self.base_of(after, pin, (&newest, current))?;
+        let mut upto = if has_single_keys(request) {
+            current
+        } else {
+            current.min(after + REVISIONS_PER_READ)
         };
-        let base = match pin.filter(is_usable) {
-            Some(pin) => pin.clone(),
-            None => {
-                // After a restart, the engine's floor is ahead of the state's until the compaction is applied again.
-                let oldest = self.floor(&newest)?.max(self.engine().floor(DATA).0);
-                if after + 1 < oldest {
-                    return Err(WireError::Compacted { requested: after, oldest });
-                }
-                let revision = after.max(oldest);
-                HistoryPin { view: self.past(revision)?, revision }
-            }
-        };
-        let mut upto = current.min(after + REVISIONS_PER_READ);
         let mut stored = loop {
             match self.scan(&self.advance(&base, upto)?, request, upto - after == 1, deadline)? {
                 Some(stored) => break stored,
@@ -163,6 +176,60 @@ impl StateReader {
             upto = self.add_previous(&base, &mut changes)?.unwrap_or(upto);
         }
         Ok((changes, upto))
+    }
+
+    /// Visits the keys and revisions of all changes after a revision, in any order, and returns the revision up to which it has.
+    /// Reads no values, but blocks on the disk.
+    ///
+    /// # Errors
+    /// As [`changes`](Self::changes).
+    #[doc(hidden)]
+    pub fn visit_stored_changes(
+        &self,
+        after: u64,
+        pin: Option<&HistoryPin>,
+        mut visit: impl FnMut(&[(Bytes, u64)]),
+    ) -> Result<u64, WireError> {
+        let ((newest, current), failed) = (self.newest(), |error: Error| self.storage(&error));
+        let view = self.advance(&self.base_of(after, pin, (&newest, current))?, current)?;
+        let versions =
+            view.changes(DATA, SequenceNumber(after + 1), Bound::Unbounded, Bound::Unbounded);
+        let (mut versions, mut changes) = (versions.map_err(failed)?, Vec::new());
+        let mut is_valid = versions.seek_to_first().map_err(failed)?;
+        while is_valid {
+            changes.push((Bytes::copy_from_slice(versions.key()), versions.sequence().0));
+            is_valid = versions.next().map_err(failed)?;
+            if changes.len() == VISITED_AT_ONCE || !is_valid {
+                visit(&changes);
+                changes.clear();
+            }
+        }
+        Ok(current)
+    }
+
+    /// Returns the state from which the events after a revision are read.
+    fn base_of(
+        &self,
+        after: u64,
+        pin: Option<&HistoryPin>,
+        (newest, current): (&View, u64),
+    ) -> Result<HistoryPin, WireError> {
+        // A pin on an engine that a snapshot has replaced does not reach the current revision.
+        let is_usable = |pin: &&HistoryPin| {
+            (self.pins_from()..=after).contains(&pin.revision) && self.advance(pin, current).is_ok()
+        };
+        Ok(match pin.filter(is_usable) {
+            Some(pin) => pin.clone(),
+            None => {
+                // After a restart, the engine's floor is ahead of the state's until the compaction is applied again.
+                let oldest = self.floor(newest)?.max(self.engine().floor(DATA).0);
+                if after + 1 < oldest {
+                    return Err(WireError::Compacted { requested: after, oldest });
+                }
+                let revision = after.max(oldest);
+                HistoryPin { view: self.past(revision)?, revision }
+            }
+        })
     }
 
     /// Returns the state at a revision that is not below the pinned one.

@@ -61,6 +61,14 @@ pub struct Held {
     count: u64,
 }
 
+impl Held {
+    /// Changes the amount that this guard holds.
+    pub fn set(&mut self, count: u64) {
+        let before = std::mem::replace(&mut self.count, count);
+        self.gauge.0.fetch_add(count.wrapping_sub(before), Ordering::Relaxed);
+    }
+}
+
 impl Drop for Held {
     fn drop(&mut self) {
         self.gauge.0.fetch_sub(self.count, Ordering::Relaxed);

@@ -1,46 +1,41 @@
 //! etcd's Watch service, which multiplexes many watches over one stream.
 //!
-//! Watches on the same range and revision form a [`Group`], which polls the store as a single native watcher. All
-//! groups send through one channel, so the events of a watch precede any response that depends on them.
+//! One task serves a stream from a [`Subscription`], and sends through one channel, so the events of a watch precede any response
+//! that depends on them.
+//!
+//! The response to a progress request reports the revision of all watches of the stream, and a client resumes each of them after
+//! that revision. Each must therefore have sent all events up to it, or events would be lost, and none beyond it, or events would be
+//! duplicated.
 
-pub(crate) mod group;
-pub(crate) mod progress;
+mod batch;
 
-use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use etcd_wire::messages::{WatchCreateRequest, WatchRequest, WatchResponse, Watching};
-use futures::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _, stream};
-use kv_service::{GaugeGuard, MemoryBudget, MemoryUse, Operation};
+use futures::{
+    FutureExt as _, Stream, StreamExt as _, TryStreamExt as _, future::OptionFuture, stream,
+};
+use kv_service::{GaugeGuard, Subscription, Update};
 use kv_types::{Fault, KeyRange};
 use prost::Message as _;
 use tokio::{
     sync::mpsc,
-    task::{AbortHandle, JoinSet},
+    time::{Instant, sleep_until, timeout},
 };
 
+use self::batch::{Activity, EventBatch, Member};
 use crate::{
     caller::{Caller, signed},
     errors::{self, GrpcResult},
     kv::range::Keys,
-    services::watch::{
-        group::{EventBatch, Group, Member},
-        progress::Progress,
-    },
     transport::memory::Holdings,
 };
 
 /// The capacity of the channel to the client. Each item holds up to a page of changes, for any number of watches.
 const OUTBOX_CAPACITY: usize = 4;
-
-/// The memory of a watch, and of the task that serves a group of them, as measured and rounded up.
-const MEMBER_BYTES: usize = 256;
-const GROUP_BYTES: usize = 4 << 10;
-const _: () =
-    assert!(MEMBER_BYTES + GROUP_BYTES < MemoryBudget::WATCH, "the rehearsal relies on it");
+/// A client that takes nothing for this long is no longer protected from compactions.
+const STALL_TIME: Duration = Duration::from_secs(1);
 
 /// The number of ended watches whose cancellation is still answered. Most clients never send one.
 const ENDED_MAX: usize = 128;
@@ -53,20 +48,14 @@ const BATCH_BYTES_MAX: usize = 16 << 10;
 const NO_WATCH: i64 = -1;
 
 /// An item queued for the client.
-pub(crate) enum Outgoing {
+enum Outgoing {
     One(WatchResponse),
     Error(tonic::Status),
     Batch(EventBatch),
 }
 
-type Outbox = mpsc::Sender<Outgoing>;
-
 /// The error returned when the client has closed the stream.
 struct Disconnected;
-
-async fn send(outbox: &Outbox, item: Outgoing) -> Result<(), Disconnected> {
-    outbox.send(item).await.map_err(|_closed| Disconnected)
-}
 
 pub(crate) fn watch(
     caller: Caller,
@@ -76,15 +65,15 @@ pub(crate) fn watch(
     let (outbox, receiver) = mpsc::channel(OUTBOX_CAPACITY);
     let events = Arc::clone(&caller.service().etcd_metrics().events);
     let watches = Watches {
+        subscription: Subscription::new(Arc::clone(caller.service()), caller.ctx.clone()),
+        counted: caller.service().etcd_metrics().watches.hold(0),
         caller,
         outbox,
         holdings,
-        tasks: JoinSet::new(),
-        running: BTreeMap::new(),
         ended: BTreeSet::new(),
-        live: HashMap::new(),
         next_id: 0,
-        progress: Progress::new(),
+        progress_requests: 0,
+        notify_at: None,
     };
     // The task ends when the receiver is dropped.
     drop(tokio::spawn(watches.run(requests)));
@@ -103,32 +92,16 @@ pub(crate) fn watch(
 /// The watches of one stream.
 struct Watches {
     caller: Caller,
-    outbox: Outbox,
+    outbox: mpsc::Sender<Outgoing>,
     holdings: Holdings,
-    /// The tasks of the groups. Each returns the ids of the watches that it canceled.
-    tasks: JoinSet<Vec<i64>>,
-    running: BTreeMap<i64, Running>,
+    subscription: Subscription<Member>,
+    counted: GaugeGuard,
     /// Watches that the server has ended. As in etcd, a client that cancels one of them gets a response.
     ended: BTreeSet<i64>,
-    /// Groups that new watches can join.
-    live: HashMap<group::GroupKey, GroupHandle>,
     next_id: i64,
-    progress: Progress,
-}
-
-struct Running {
-    handle: GroupHandle,
-    /// The watch receives the events after this revision.
-    after: u64,
-    _permit: kv_service::WatchPermit,
-    _counted: GaugeGuard,
-}
-
-/// A group and its task.
-#[derive(Clone)]
-struct GroupHandle {
-    group: Arc<Group>,
-    task: AbortHandle,
+    progress_requests: u64,
+    /// The next tick of the progress notifications, if a watch wants them.
+    notify_at: Option<Instant>,
 }
 
 impl Watches {
@@ -137,32 +110,135 @@ impl Watches {
         let _counted = self.caller.service().etcd_metrics().watch_streams.hold(1);
         let mut is_open = true;
         loop {
-            let request = tokio::select! {
+            let handled = tokio::select! {
                 biased;
                 () = self.outbox.closed() => return,
-                status = &mut interrupted => {
-                    drop(send(&self.outbox, Outgoing::Error(status)).await);
-                    return;
+                status = &mut interrupted => self.send(Outgoing::Error(status)).await.and(Err(Disconnected)),
+                Some(()) = OptionFuture::from(self.notify_at.map(sleep_until)) => {
+                    self.notify_idle();
+                    Ok(())
                 }
-                Some(ended) = self.tasks.join_next(), if !self.tasks.is_empty() => {
-                    for id in ended.unwrap_or_default() {
-                        self.remove_if_canceled(id);
+                // Without a bias between them, or a flood of one would hold up the other.
+                next = async {
+                    tokio::select! {
+                        update = self.subscription.next() => Ok(update),
+                        request = requests.next(), if is_open => Err(request),
                     }
-                    continue;
-                }
-                _revision = &mut self.progress.caught_up => match self.send_progress().await {
-                    Ok(()) => continue,
-                    Err(Disconnected) => return,
+                } => match next {
+                    Ok(update) => self.deliver(update).await,
+                    Err(request) => {
+                        let batch = take_ready(request, &mut requests);
+                        // Existing watches continue after the client half-closes the stream.
+                        is_open = batch.last().is_some_and(Option::is_some);
+                        Box::pin(self.handle(batch.into_iter().flatten().collect())).await
+                    }
                 },
-                request = requests.next(), if is_open => request,
             };
-            let batch = take_ready(request, &mut requests);
-            // Existing watches continue after the client half-closes the stream.
-            is_open = batch.last().is_some_and(Option::is_some);
-            if self.handle(batch.into_iter().flatten().collect()).await.is_err() {
+            self.counted.set(self.subscription.values().len() as u64);
+            if handled.is_err() {
                 return;
             }
         }
+    }
+
+    async fn send(&mut self, item: Outgoing) -> Result<(), Disconnected> {
+        let permit = match self.outbox.try_reserve() {
+            Ok(permit) => Ok(permit),
+            Err(_full) => match Box::pin(timeout(STALL_TIME, self.outbox.reserve())).await {
+                Ok(reserved) => reserved,
+                Err(_stalled) => {
+                    self.subscription.release_history();
+                    self.outbox.reserve().await
+                }
+            },
+        };
+        permit.map(|permit| permit.send(item)).map_err(|_closed| Disconnected)
+    }
+
+    async fn deliver(&mut self, update: Update) -> Result<(), Disconnected> {
+        match update {
+            Update::Changes { watches, changes, revision, memory } => {
+                let events = Vec::from_iter(changes.into_iter().map(batch::event));
+                let recipient = |id| {
+                    let member = self.subscription.get_mut(id)?;
+                    member.activity = match member.activity {
+                        _ if events.iter().any(|event| member.wants(event)) => Activity::Events,
+                        Activity::Overdue => Activity::Nothing,
+                        Activity::Events | Activity::Nothing => return None,
+                    };
+                    Some((id, *member))
+                };
+                let recipients = Vec::from_iter(watches.into_iter().filter_map(recipient));
+                if recipients.is_empty() {
+                    return Ok(());
+                }
+                let (header, memory) = (self.caller.header(revision), self.holdings.hold(memory));
+                self.send(Outgoing::Batch(EventBatch { header, events, recipients, memory })).await
+            }
+            Update::Ended(watches, error) => Box::pin(self.end(watches, &error)).await,
+            Update::Synced(revision) => Box::pin(self.send_progress(revision)).await,
+        }
+    }
+
+    /// Tells the client that the server has ended some watches.
+    async fn end(&mut self, watches: Vec<i64>, error: &Fault) -> Result<(), Disconnected> {
+        let mut response = WatchResponse {
+            header: self.caller.current_header(),
+            canceled: true,
+            ..WatchResponse::default()
+        };
+        if let Fault::Compacted { oldest, .. } = error {
+            // As in etcd, the header has no revision, so no client resumes from it.
+            (response.header, response.compact_revision) = (self.caller.header(0), signed(*oldest));
+        } else if error.is_too_large() {
+            response.cancel_reason = error.to_string();
+        } else {
+            response.cancel_reason = errors::cancel_reason(&self.caller.status(error));
+        }
+        for watch_id in watches {
+            if self.ended.len() == ENDED_MAX {
+                self.ended.pop_first();
+            }
+            self.ended.insert(watch_id);
+            self.send(Outgoing::One(WatchResponse { watch_id, ..response.clone() })).await?;
+        }
+        Ok(())
+    }
+
+    /// Responds to all pending progress requests.
+    async fn send_progress(&mut self, revision: u64) -> Result<(), Disconnected> {
+        let requests = std::mem::take(&mut self.progress_requests);
+        // As in etcd, send nothing if there is no watch, or if a watch would resume before its start revision.
+        if self
+            .subscription
+            .values()
+            .map(|member| member.after)
+            .max()
+            .is_some_and(|after| after <= revision)
+        {
+            let header = self.caller.header(revision);
+            let response = WatchResponse { header, watch_id: NO_WATCH, ..WatchResponse::default() };
+            for _ in 0..requests {
+                self.send(Outgoing::One(response.clone())).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// As in etcd, each tick notifies the watches that have had no event since the last one.
+    fn notify_idle(&mut self) {
+        let mut is_wanted = false;
+        self.subscription.report(|member| {
+            let is_due = member.wants_progress && member.activity != Activity::Events;
+            member.activity = if is_due { Activity::Overdue } else { Activity::Nothing };
+            is_wanted |= member.wants_progress;
+            is_due
+        });
+        self.notify_at = self.next_tick().filter(|_| is_wanted);
+    }
+
+    fn next_tick(&self) -> Option<Instant> {
+        Instant::now().checked_add(self.caller.view().settings().etcd_progress)
     }
 
     /// Handles requests that have arrived together.
@@ -176,10 +252,13 @@ impl Watches {
             match request.map(|it| it.request) {
                 Ok(Some(Watching::Create(create))) => self.create(create).await?,
                 Ok(Some(Watching::Cancel(cancel))) => self.cancel(cancel.watch_id).await?,
-                Ok(Some(Watching::Progress(_))) => self.request_progress(),
+                Ok(Some(Watching::Progress(_))) => {
+                    self.progress_requests += 1;
+                    self.subscription.sync(self.caller.revision());
+                }
                 Ok(None) => {}
                 Err(status) => {
-                    send(&self.outbox, Outgoing::Error(status)).await?;
+                    self.send(Outgoing::Error(status)).await?;
                     return Err(Disconnected);
                 }
             }
@@ -192,73 +271,31 @@ impl Watches {
             Ok(accepted) => accepted,
             Err(reason) => return self.reject(reason).await,
         };
-        let native = kv_types::WatchRequest {
-            ranges: vec![range.clone()],
-            after: 0,
-            previous: request.prev_kv,
-            wait_ms: 0,
-        };
-        let admitted =
-            match self.caller.service().admit_watch(&self.caller.ctx, &native, MEMBER_BYTES) {
-                Ok(admitted) => admitted,
-                Err(error) => return self.reject_with(&error).await,
-            };
         // In this order: the revision must not follow a compaction that the watch is not checked against.
         let (now, oldest) = (self.caller.revision(), self.caller.view().applied().oldest_revision);
         // If a compaction has passed it meanwhile, the watch starts in the later state.
-        let (member, now) = (Member::new(id, &request, oldest), now.max(oldest));
-        let after = match request.start_revision {
-            0 => None,
-            start => Some(start.cast_unsigned() - 1),
-        };
-        let created = |revision| {
-            let header = self.caller.header(revision);
-            let created =
-                WatchResponse { header, watch_id: id, created: true, ..Default::default() };
-            Outgoing::One(created)
-        };
-        let group_key = group::GroupKey { range, previous: request.prev_kv };
-        let permit = self.outbox.reserve().await.map_err(|_closed| Disconnected)?;
-        let joins = |handle: &&GroupHandle| {
-            handle.group.admit(member, (after, now), |revision| permit.send(created(revision)))
-        };
-        let is_compacted = after.is_some_and(|after| after + 1 < oldest);
-        let handle = match self.live.get(&group_key).filter(|_| !is_compacted).filter(joins) {
-            Some(handle) => handle.clone(),
-            None => {
-                let group_memory = match self
-                    .caller
-                    .service()
-                    .memory()
-                    .try_reserve(MemoryUse::Streams, GROUP_BYTES)
-                {
-                    Ok(memory) => memory,
-                    Err(error) => {
-                        self.caller.service().reject(&self.caller.ctx, Operation::Watch, &error);
-                        return self.reject_with(&error).await;
-                    }
-                };
-                send(&self.outbox, created(now)).await?;
-                if is_compacted {
-                    self.record_end(id);
-                    return send(&self.outbox, Outgoing::One(compacted(&self.caller, id, oldest)))
-                        .await;
-                }
-                let after = after.unwrap_or(now);
-                let parts = (self.caller.clone(), self.outbox.clone(), self.holdings.clone());
-                let group = Group::new(parts, group_key.clone(), member, (after, now));
-                let target = self.progress.target.subscribe();
-                let task = self.tasks.spawn(Arc::clone(&group).run(target, group_memory));
-                let handle = GroupHandle { group, task };
-                if after >= now {
-                    self.live.insert(group_key, handle.clone());
-                }
-                handle
-            }
-        };
-        let (after, counted) =
-            (after.unwrap_or(now), self.caller.service().etcd_metrics().watches.hold(1));
-        self.running.insert(id, Running { handle, after, _permit: admitted, _counted: counted });
+        let now = now.max(oldest);
+        let after = request.start_revision.cast_unsigned().checked_sub(1).unwrap_or(now);
+        let member = Member::new(&request, after, oldest);
+        if let Err(error) = self.subscription.insert(id, &range, (after, request.prev_kv), member) {
+            return self.reject_with(&error).await;
+        }
+        if request.progress_notify && self.notify_at.is_none() {
+            self.notify_at = self.next_tick();
+        }
+        let header = self.caller.header(now);
+        self.send(Outgoing::One(WatchResponse {
+            header,
+            watch_id: id,
+            created: true,
+            ..Default::default()
+        }))
+        .await?;
+        // The cache may still have its events.
+        if after + 1 < oldest {
+            self.subscription.remove(id);
+            return self.end(vec![id], &Fault::Compacted { requested: after, oldest }).await;
+        }
         Ok(())
     }
 
@@ -280,7 +317,7 @@ impl Watches {
             cancel_reason: reason.to_owned(),
             ..WatchResponse::default()
         };
-        send(&self.outbox, Outgoing::One(refused)).await
+        self.send(Outgoing::One(refused)).await
     }
 
     /// Returns the id and range of a new watch, or the reason for rejecting it.
@@ -294,16 +331,15 @@ impl Watches {
             Ok(keys @ (Keys::One(_) | Keys::Range(_))) => keys.range(),
             Ok(Keys::None) | Err(_) => return Err("mvcc: watcher range is empty"),
         };
-        self.remove_if_canceled(request.watch_id);
         let id = match request.watch_id {
             0 => {
-                while self.running.contains_key(&self.next_id) {
+                while self.subscription.get_mut(self.next_id).is_some() {
                     self.next_id += 1;
                 }
                 self.next_id += 1;
                 self.next_id - 1
             }
-            taken if self.running.contains_key(&taken) => {
+            taken if self.subscription.get_mut(taken).is_some() => {
                 return Err("mvcc: duplicate watch ID provided on the WatchStream");
             }
             id => id,
@@ -313,46 +349,12 @@ impl Watches {
     }
 
     async fn cancel(&mut self, id: i64) -> Result<(), Disconnected> {
-        if !self.remove(id) && !self.ended.remove(&id) {
+        if !self.subscription.remove(id) && !self.ended.remove(&id) {
             return Ok(());
         }
         let header = self.caller.current_header();
         let canceled = WatchResponse { header, watch_id: id, canceled: true, ..Default::default() };
-        send(&self.outbox, Outgoing::One(canceled)).await
-    }
-
-    /// Removes a watch, and returns whether it existed.
-    fn remove(&mut self, id: i64) -> bool {
-        let Some(Running { handle: GroupHandle { group, task }, .. }) = self.running.remove(&id)
-        else {
-            return false;
-        };
-        group.leave(id);
-        let is_abandoned = group.is_abandoned();
-        if is_abandoned {
-            task.abort();
-        }
-        if (is_abandoned || group.has_ended())
-            && self.live.get(&group.key).is_some_and(|live| Arc::ptr_eq(&live.group, &group))
-        {
-            self.live.remove(&group.key);
-        }
-        true
-    }
-
-    /// Removes a watch that its group has canceled. A client may reuse the id as soon as it sees the cancellation.
-    fn remove_if_canceled(&mut self, id: i64) {
-        if self.running.get(&id).is_some_and(|running| !running.handle.group.has(id)) {
-            self.remove(id);
-            self.record_end(id);
-        }
-    }
-
-    fn record_end(&mut self, id: i64) {
-        if self.ended.len() == ENDED_MAX {
-            self.ended.pop_first();
-        }
-        self.ended.insert(id);
+        self.send(Outgoing::One(canceled)).await
     }
 }
 
@@ -371,16 +373,4 @@ fn take_ready(
         batch.push(next);
     }
     batch
-}
-
-/// Returns the response that cancels a watch whose next revision has been compacted.
-fn compacted(caller: &Caller, id: i64, oldest: u64) -> WatchResponse {
-    WatchResponse {
-        // As in etcd, the header has no revision, so no client resumes from it.
-        header: caller.header(0),
-        watch_id: id,
-        canceled: true,
-        compact_revision: signed(oldest),
-        ..WatchResponse::default()
-    }
 }

@@ -1,0 +1,447 @@
+//! [`Subscription`]: the watches of one stream.
+//!
+//! An idle watch is an entry here and one in the node's index. A change of its keys makes it *due*: it then takes its events from
+//! the cache, and waits again. If the cache lacks them, or there is no memory, it *lags*, and a task reads them. Watches of the
+//! same keys that are due together share all of that.
+//!
+//! # Invariants
+//! 1. A watch waits in the index, or is in exactly one of the inbox, `due`, `held`, `lagging` and a read.
+//! 2. Its events are delivered once and in order, and only after its permission has been checked.
+//! 3. [`Update::Synced`] is delivered when every watch has got all its events up to a revision, and none beyond it.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use kv_node::read::watchers::{Wakeup, WatchInbox};
+use kv_replica::pipeline::WatchId;
+use kv_state::{
+    HistoryPin,
+    access::{Keys, Need},
+    answer_bytes,
+    response_size::memory_bytes,
+};
+use kv_types::{Change, Fault, KeyRange, Response, WatchRequest};
+use tokio::{
+    task::{JoinSet, coop::consume_budget},
+    time::sleep,
+};
+
+use super::{Charge, MemoryBudget, RequestContext, Service, WatchPermit};
+
+/// The memory of a watch beyond its keys, as measured and rounded up.
+const WATCH_BYTES: usize = 400;
+const _: () = assert!(WATCH_BYTES < MemoryBudget::WATCH, "the rehearsal relies on it");
+/// The reads of the history that one stream runs at once.
+const READS_MAX: usize = 4;
+/// The delay before a read is repeated after a transient error.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// How often a request for [`Update::Synced`] checks whether the index has caught up.
+const SYNC_POLL: Duration = Duration::from_millis(1);
+
+/// The watches of one stream, each with its id and a `T` of the front end.
+#[derive(Debug)]
+pub struct Subscription<T> {
+    service: Arc<Service>,
+    ctx: RequestContext,
+    permit: WatchPermit,
+    watches: BTreeMap<i64, Watch<T>>,
+    inbox: Arc<WatchInbox>,
+    due: VecDeque<Due>,
+    /// Those that are due, but have reached `limit`.
+    held: Vec<Due>,
+    lagging: VecDeque<Group>,
+    reads: JoinSet<(Group, Result<(Response, Charge), Fault>)>,
+    /// The least revision of the requested [`Update::Synced`].
+    sync_from: Option<u64>,
+    /// The revision of that update, once no watch lags.
+    limit: Option<u64>,
+    /// The highest revision that has been delivered.
+    delivered: u64,
+}
+
+#[derive(Debug)]
+struct Watch<T> {
+    entry: WatchId,
+    ranges: Arc<[KeyRange]>,
+    /// The revision up to which it has got all events.
+    after: u64,
+    previous: bool,
+    /// Its position is beyond this node's. It may stem from a store that is about to be restored here, whose history is lost.
+    is_ahead: bool,
+    /// It gets an update even if there are no changes.
+    must_report: bool,
+    data: T,
+}
+
+/// The id of a watch, and its entry, which tells it from an earlier one with that id.
+type Key = (i64, WatchId);
+
+#[derive(Debug)]
+struct Due {
+    key: Key,
+    pin: Option<HistoryPin>,
+}
+
+/// Watches that need the same changes.
+#[derive(Debug)]
+struct Group {
+    keys: Vec<Key>,
+    request: WatchRequest,
+    pin: Option<HistoryPin>,
+}
+
+/// What a stream has to send next.
+#[derive(Debug)]
+pub enum Update {
+    /// The next changes of some watches. There may be none after [`Subscription::report`].
+    Changes {
+        /// The ids of the watches.
+        watches: Vec<i64>,
+        /// The changes.
+        changes: Vec<Change>,
+        /// The revision up to which they are complete.
+        revision: u64,
+        /// The memory to hold until they are sent.
+        memory: Charge,
+    },
+    /// These watches have been removed: their history is compacted, their permission withdrawn, or their next events too large.
+    Ended(Vec<i64>, Fault),
+    /// The response to [`Subscription::sync`].
+    Synced(u64),
+}
+
+impl<T> Subscription<T> {
+    /// Creates a stream without watches.
+    #[must_use]
+    pub fn new(service: Arc<Service>, ctx: RequestContext) -> Self {
+        Self {
+            service,
+            ctx,
+            permit: WatchPermit::default(),
+            watches: BTreeMap::new(),
+            inbox: Arc::default(),
+            due: VecDeque::new(),
+            held: Vec::new(),
+            lagging: VecDeque::new(),
+            reads: JoinSet::new(),
+            sync_from: None,
+            limit: None,
+            delivered: 0,
+        }
+    }
+
+    /// Adds a watch of the changes after revision `after`, with or without the `previous` values. Its id must be free.
+    ///
+    /// # Errors
+    /// As for [`Service::admit_watch`].
+    pub fn insert(
+        &mut self,
+        id: i64,
+        range: &KeyRange,
+        (after, previous): (u64, bool),
+        data: T,
+    ) -> Result<(), Fault> {
+        let ranges = Arc::<[_]>::from([compact(range)]);
+        let request = WatchRequest { ranges: ranges.to_vec(), after, previous, wait_ms: 0 };
+        self.service.add_watch(&self.ctx, &request, bytes_of(&ranges), &mut self.permit)?;
+        let watchers = &self.service.watchers;
+        let (entry, is_ahead) =
+            (watchers.register(Arc::clone(&ranges)), after > watchers.revision());
+        self.watches.insert(
+            id,
+            Watch { entry, ranges, after, previous, is_ahead, must_report: false, data },
+        );
+        self.due.push_back(Due { key: (id, entry), pin: None });
+        // It may start beyond the limit.
+        self.lift_limit();
+        Ok(())
+    }
+
+    /// Removes a watch, and returns whether it existed.
+    pub fn remove(&mut self, id: i64) -> bool {
+        let Some(watch) = self.watches.remove(&id) else { return false };
+        self.service.watchers.unregister(watch.entry);
+        self.permit.release(bytes_of(&watch.ranges));
+        // A client that does not read could otherwise fill the queue with watches that it has removed.
+        if self.due.len() > 2 * self.watches.len() + 64 {
+            self.due.retain(|Due { key, .. }| {
+                self.watches.get(&key.0).is_some_and(|it| it.entry == key.1)
+            });
+        }
+        true
+    }
+
+    /// Returns the front end's data of a watch.
+    pub fn get_mut(&mut self, id: i64) -> Option<&mut T> {
+        self.watches.get_mut(&id).map(|watch| &mut watch.data)
+    }
+
+    /// Returns the front end's data of all watches.
+    pub fn values(&self) -> impl ExactSizeIterator<Item = &T> {
+        self.watches.values().map(|watch| &watch.data)
+    }
+
+    /// Makes the watches for which `select` returns true get an update soon, even without changes.
+    pub fn report(&mut self, mut select: impl FnMut(&mut T) -> bool) {
+        for watch in self.watches.values_mut() {
+            if select(&mut watch.data) {
+                watch.must_report = true;
+                self.service.watchers.interrupt(watch.entry);
+            }
+        }
+    }
+
+    /// Requests an [`Update::Synced`] at `revision` or later. It replaces an earlier request.
+    pub fn sync(&mut self, revision: u64) {
+        self.sync_from = Some(revision);
+        if self.limit.is_some_and(|limit| limit < revision) {
+            self.lift_limit();
+        }
+    }
+
+    /// Stops keeping compacted history for the watches, because the client does not read their events.
+    pub fn release_history(&mut self) {
+        self.inbox.release_history();
+        self.due.iter_mut().chain(&mut self.held).for_each(|due| due.pin = None);
+        self.lagging.iter_mut().for_each(|group| group.pin = None);
+    }
+
+    /// Waits for the next update. Dropping the future loses nothing.
+    pub async fn next(&mut self) -> Update {
+        loop {
+            consume_budget().await;
+            while self.reads.len() < READS_MAX
+                && let Some(group) = self.lagging.pop_front()
+            {
+                self.start_read(group);
+            }
+            let update = if let Some(read) = self.reads.try_join_next() {
+                read.ok().and_then(|(group, result)| self.finish(group, result))
+            } else if let Some(group) = self.next_group() {
+                self.read_cache(group)
+            } else if let Some(revision) = self.try_sync() {
+                Some(Update::Synced(revision))
+            } else {
+                tokio::select! {
+                    biased;
+                    () = self.inbox.filled.notified() => None,
+                    Some(Ok((group, result))) = self.reads.join_next() => self.finish(group, result),
+                    () = async { sleep(SYNC_POLL).await }, if self.limit.is_some() || !self.due.is_empty() => None,
+                }
+            };
+            if let Some(update) = update {
+                return update;
+            }
+        }
+    }
+
+    fn watch(&mut self, (id, entry): Key) -> Option<&mut Watch<T>> {
+        self.watches.get_mut(&id).filter(|watch| watch.entry == entry)
+    }
+
+    fn take_woken(&mut self) {
+        for (id, entry, Wakeup { unchanged_until, pin }) in self.inbox.take() {
+            let Some(watch) = self.watch((id, entry)) else { continue };
+            let pin = pin.filter(|pin| !watch.is_ahead || watch.after <= pin.revision());
+            watch.is_ahead &= unchanged_until <= watch.after;
+            watch.after = watch.after.max(unchanged_until);
+            self.due.push_back(Due { key: (id, entry), pin });
+        }
+    }
+
+    /// Takes the next watch that is due, with those behind it that need the same changes.
+    fn next_group(&mut self) -> Option<Group> {
+        self.take_woken();
+        if self.limit.is_none() && self.reads.is_empty() && self.lagging.is_empty() {
+            self.limit = self.sync_from.map(|revision| {
+                revision.max(self.delivered).max(self.service.watchers.dispatched())
+            });
+        }
+        let (mut group, limit) = (None::<Group>, self.limit);
+        while let Some(due) = self.due.pop_front() {
+            let Some(&mut Watch { ref ranges, after, previous, .. }) = self.watch(due.key) else {
+                continue;
+            };
+            match &mut group {
+                _ if limit.is_some_and(|limit| after >= limit) => self.held.push(due),
+                None => {
+                    let request =
+                        WatchRequest { ranges: ranges.to_vec(), after, previous, wait_ms: 0 };
+                    group = Some(Group { keys: vec![due.key], request, pin: due.pin });
+                }
+                Some(Group { keys, request, pin })
+                    if (request.after, request.previous, &*request.ranges)
+                        == (after, previous, &**ranges)
+                        && pin.is_some() == due.pin.is_some() =>
+                {
+                    keys.push(due.key);
+                }
+                Some(_) => {
+                    self.due.push_front(due);
+                    break;
+                }
+            }
+        }
+        group
+    }
+
+    /// Completes the requested sync, unless a watch has yet to reach its revision.
+    fn try_sync(&mut self) -> Option<u64> {
+        let limit = self.limit?;
+        if !self.watches.is_empty() && self.service.watchers.dispatched() < limit {
+            return None;
+        }
+        // In this order: a watch that is not in the inbox now has no change up to the limit.
+        self.take_woken();
+        if self
+            .due
+            .iter()
+            .any(|due| self.watches.get(&due.key.0).is_some_and(|watch| watch.after < limit))
+        {
+            return None;
+        }
+        self.sync_from = None;
+        self.lift_limit();
+        Some(limit)
+    }
+
+    fn lift_limit(&mut self) {
+        self.limit = None;
+        self.due.extend(self.held.drain(..));
+    }
+
+    /// Serves a group from the cache, or lets it lag.
+    fn read_cache(&mut self, group: Group) -> Option<Update> {
+        let (service, ctx) = (&self.service, &self.ctx);
+        let cached = service
+            .dispatcher
+            .consensus
+            .is_recovered()
+            .then(|| service.state.recent_changes(&group.request));
+        let charged = cached.flatten().and_then(|(changes, revision)| {
+            let response = Response::Changes { revision, changes };
+            ctx.payer_of_events()
+                .try_charge(memory_bytes(&response))
+                .map(|memory| (response, memory))
+        });
+        let Some((response, memory)) = charged else {
+            self.lagging.push_back(group);
+            // The others must not wait for it.
+            self.lift_limit();
+            return None;
+        };
+        if matches!(&response, Response::Changes { changes, .. } if !changes.is_empty()) {
+            let key = || group.request.ranges.first().map(|range| range.start.clone());
+            service.record_cost(ctx, answer_bytes(&response), Duration::ZERO, key);
+            service.record_watch(ctx, Ok(&response));
+        }
+        self.finish(group, Ok((response, memory)))
+    }
+
+    fn start_read(&mut self, mut group: Group) {
+        let (service, ctx) = (Arc::clone(&self.service), self.ctx.clone());
+        self.reads.spawn(async move {
+            let result = service.watch(&ctx, group.request.clone(), group.pin.take()).await;
+            if result.as_ref().is_err_and(|error| !is_final(error)) {
+                sleep(RETRY_DELAY).await;
+            }
+            (group, result)
+        });
+    }
+
+    /// Advances a group over the changes that it has read, and lets it wait for the next.
+    fn finish(
+        &mut self,
+        mut group: Group,
+        result: Result<(Response, Charge), Fault>,
+    ) -> Option<Update> {
+        group.keys.retain(|key| self.watch(*key).is_some());
+        let (mut revision, mut changes, memory) = match result {
+            Ok((Response::Changes { revision, changes }, memory)) => (revision, changes, memory),
+            Err(error) if is_final(&error) => return Some(self.end(&group, error)),
+            Ok(_) | Err(_) => {
+                self.due.extend(group.keys.iter().map(|&key| Due { key, pin: None }));
+                return None;
+            }
+        };
+        if let Some(limit) = self.limit.filter(|limit| revision > *limit) {
+            changes.truncate(changes.partition_point(|change| change.revision <= limit));
+            revision = limit;
+        }
+        let watchers = &self.service.watchers;
+        if !watchers.resume(&self.inbox, &group.keys, revision) {
+            self.due.extend(group.keys.iter().map(|&key| Due { key, pin: group.pin.clone() }));
+        }
+        // A position that has not moved may be in the future, which no response must report.
+        let is_reached = revision > group.request.after || revision <= watchers.revision();
+        // After that, because a later change of permissions wakes only the watches that wait.
+        if let Err(error) = self.authorize(&group.request) {
+            self.service.record_watch(&self.ctx, Err(&error));
+            return Some(self.end(&group, error));
+        }
+        let mut watches = Vec::new();
+        for key in group.keys {
+            let Some(watch) = self.watch(key) else { continue };
+            (watch.after, watch.is_ahead) = (revision, !is_reached);
+            if std::mem::take(&mut watch.must_report) && is_reached || !changes.is_empty() {
+                watches.push(key.0);
+            }
+        }
+        if watches.is_empty() {
+            return None;
+        }
+        self.delivered = self.delivered.max(revision);
+        Some(Update::Changes { watches, changes, revision, memory })
+    }
+
+    fn authorize(&self, request: &WatchRequest) -> Result<(), Fault> {
+        if !self.service.view.is_auth_enabled() {
+            return Ok(());
+        }
+        let auth = Arc::unwrap_or_clone(self.service.auth_of(&self.ctx)).for_open_watch();
+        auth.check_all(request.ranges.iter().map(|range| Need::Read(Keys::Range(range))))
+    }
+
+    fn end(&mut self, group: &Group, error: Fault) -> Update {
+        Update::Ended(
+            group.keys.iter().map(|key| key.0).filter(|id| self.remove(*id)).collect(),
+            error,
+        )
+    }
+}
+
+impl<T> Drop for Subscription<T> {
+    fn drop(&mut self) {
+        self.watches.values().for_each(|watch| self.service.watchers.unregister(watch.entry));
+    }
+}
+
+const fn is_final(error: &Fault) -> bool {
+    error.is_too_large()
+        || matches!(
+            error,
+            Fault::Compacted { .. } | Fault::Denied { .. } | Fault::LoginRefused { .. }
+        )
+}
+
+/// Copies a range into one allocation of its own, so that it does not keep the buffer of its request.
+fn compact(range: &KeyRange) -> KeyRange {
+    let (start, end) = (&range.start, range.end.as_deref().unwrap_or_default());
+    let shared = if end.starts_with(start) { 0 } else { start.len() };
+    let both = Bytes::from([&start[..shared], end].concat().into_boxed_slice());
+    KeyRange {
+        start: both.slice(..start.len()),
+        end: range.end.as_ref().map(|_| both.slice(shared..)),
+    }
+}
+
+fn bytes_of(ranges: &[KeyRange]) -> usize {
+    let keys = ranges.iter().map(|it| {
+        it.start.len() + it.end.as_ref().filter(|_| it.single_key().is_none()).map_or(1, Bytes::len)
+    });
+    WATCH_BYTES + keys.sum::<usize>()
+}
