@@ -171,7 +171,11 @@ impl Caller {
                         memory.keep(page);
                     } else {
                         drop(page);
-                        if !memory.grow(bytes, next.is_some()).await? {
+                        let spare = found.items.capacity() - found.items.len();
+                        if !memory
+                            .grow(bytes + spare * size_of::<KeyValue>(), next.is_some())
+                            .await?
+                        {
                             return Ok(None);
                         }
                     }
@@ -219,6 +223,12 @@ impl Caller {
             (true, false) => Box::pin(self.barrier()).await?.revision,
         })
     }
+}
+
+/// Copies an item out of the buffers that it shares with the rest of its page, which it would otherwise keep alive.
+fn detach(item: &mut KeyValue) {
+    item.key = Bytes::copy_from_slice(&item.key);
+    item.value = Bytes::copy_from_slice(&item.value);
 }
 
 fn items_max(request: &messages::RangeRequest) -> usize {
@@ -308,7 +318,15 @@ impl Order {
                 .map(|it| size_of::<KeyValue>() + it.key.len() + it.value.len())
                 .sum::<usize>()
         };
+        let read = page.len();
         page.retain(|item| matches_filters(request, item));
+        if page.len() < read {
+            page.iter_mut().for_each(detach);
+        }
+        if kept.capacity() - kept.len() < page.len() {
+            // Doubling would leave up to half of a large listing's memory unused.
+            kept.reserve_exact(page.len().max(kept.len() / 8));
+        }
         let bytes = bytes + size(&page);
         kept.extend(page);
         let wanted = items_max(request).saturating_add(1);
@@ -317,6 +335,7 @@ impl Order {
         }
         self.sort(kept);
         kept.truncate(wanted);
+        kept.iter_mut().for_each(detach);
         size(kept)
     }
 
