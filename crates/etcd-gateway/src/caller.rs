@@ -35,11 +35,18 @@ pub(crate) struct GatewayState {
     /// The highest revision sent in a response header. A follower reports the revision of a write before it has applied
     /// it, and must not report a lower one afterwards.
     pub(crate) reported: AtomicU64,
+    /// Lets one snapshot at a time sort its keys, which takes memory and a core.
+    pub(crate) sorting: Arc<tokio::sync::Semaphore>,
 }
 
 impl GatewayState {
     pub(crate) fn new(service: Arc<Service>) -> Self {
-        Self { service, counts: CountCache::default(), reported: AtomicU64::new(0) }
+        Self {
+            service,
+            counts: CountCache::default(),
+            reported: AtomicU64::new(0),
+            sorting: Arc::new(tokio::sync::Semaphore::new(1)),
+        }
     }
 }
 

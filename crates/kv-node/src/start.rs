@@ -384,6 +384,7 @@ fn assemble(
 ) -> Arc<NodeParts> {
     let (local, state, status) =
         (Arc::new(local), &replica.state_reader, replica.consensus.status());
+    state.set_disk_reserve(config.storage.reserve_bytes);
     let (node, applied) = (local.node(), state.applied());
     let memory =
         Arc::new(MemoryBudget::new(node, env.settings.load().client_memory_bytes, memory_limit()));

@@ -55,6 +55,8 @@ pub use model::{
     session::{EVICTED, IDLE_MAX_MS, OUTSTANDING_MAX, SESSIONS_MAX},
     state::{FIRST_REVISION, level_of},
 };
+#[doc(hidden)]
+pub use read::sorted_export::SortedExport;
 pub use read::{
     cost::{Budget, Footprint},
     digest::{Checked, Digest, Slice},

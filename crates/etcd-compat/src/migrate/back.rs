@@ -10,6 +10,7 @@
 //! different data refuse each other, and a majority with one id has every acknowledged write.
 
 use std::{
+    cell::Cell,
     fs::{self, File},
     io::{self, BufWriter, Write as _},
     os::unix::fs::{MetadataExt as _, OpenOptionsExt as _},
@@ -20,9 +21,8 @@ use std::{
 use clap::ArgMatches;
 use etcd_wire::{
     auth::root_can_log_in,
-    export::{DatabaseFile, record_bytes},
+    export::{StreamedDatabase, Visit, record},
     member::{DATABASE_PATH, Member, founding, wal_owner},
-    records::place,
 };
 use kv_node::discovery::EtcdOrigin;
 use kv_replica::{FinalState, IMPORTED_FILE, Retiring};
@@ -252,7 +252,6 @@ fn write_database(
     last: &FinalState,
     members: &[Member],
 ) -> io::Result<(Vec<u8>, u64)> {
-    let export = last.state.export(record_bytes).map_err(io::Error::other)?;
     let access = last.state.access().now().backup();
     let mut hashes = access.users.iter().map(|it| it.hash.expose());
     let has_foreign_hashes = hashes.any(|it| !it.is_empty() && bcrypt_cost(it).is_none());
@@ -275,17 +274,22 @@ fn write_database(
             "warning: etcd has no limits on prefixes or users, so those of `kvctl limit list` are dropped",
         );
     }
-    let keys = export.items.iter().map(|it| (place(it.revision, it.ordinal), it.bytes)).collect();
-    let database = DatabaseFile::new(export.revision, keys, &export.leases, &access, members)?;
+    // The sort takes at most half of the free space, which leaves the rest to the database.
+    let export = last.state.export_sorted(record, || true)?;
+    let count = Cell::new(0);
+    let keys = |with_records: bool, visit: Visit<'_>| {
+        export.visit(with_records, |place, size, record| {
+            count.set(count.get() + u64::from(with_records));
+            visit(place, size, record)
+        })
+    };
+    let database = StreamedDatabase::new(export.revision, keys, &export.leases, &access, members)?;
     let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
     // Each chunk is written when the next one arrives, which leaves out the digest: only a snapshot ends with it.
     let (mut file, mut digest) = (BufWriter::with_capacity(1 << 20, file), Vec::new());
-    database.write(
-        |index| export.read(index).map_err(io::Error::other),
-        |chunk| file.write_all(&std::mem::replace(&mut digest, chunk)),
-    )?;
+    database.write(|chunk| file.write_all(&std::mem::replace(&mut digest, chunk)))?;
     file.into_inner()?.sync_all()?;
-    Ok((digest, export.items.len() as u64))
+    Ok((digest, count.get()))
 }
 
 /// Takes etcd's cluster id from the digest. etcd starts at term 1, so the id must differ from the one that clients know, which

@@ -1,21 +1,20 @@
 //! Exports the store as an etcd snapshot, for migrating back: `etcdctl snapshot save`, then `etcdctl snapshot restore`.
 //!
-//! The snapshot contains the current keys, leases, users and roles. Its layout is computed up front, so the file is
-//! generated as it is streamed. This holds all keys in memory, but not their values.
+//! The snapshot contains the current keys, leases, users and roles. Its keys are sorted on disk and its layout is computed up
+//! front, so the file is generated as it is streamed, and memory does not grow with the store.
 
-use std::time::SystemTime;
+use std::{io, sync::Arc, time::SystemTime};
 
 use bytes::Bytes;
 use etcd_wire::{
     auth,
-    export::{DatabaseFile, record_bytes},
+    export::{StreamedDatabase, Visit, record},
     messages::{Nothing, SnapshotResponse},
-    records::place,
 };
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use kv_service::ETCD_VERSION;
-use kv_state::Export;
-use kv_types::{AccessBackup, AdminRequest, Request, unix_ms};
+use kv_state::SortedExport;
+use kv_types::{AccessBackup, AdminRequest, Request, WireError, unix_ms};
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -52,17 +51,18 @@ async fn begin(
              to move to etcd, set the passwords again with `etcdctl user passwd` on a node with `etcd.strict`, and save another"
         );
     }
+    let turn = Arc::clone(&caller.gateway.sorting).acquire_owned().await.map_err(internal)?;
     let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
     let responses = stream::unfold(receiver, |mut receiver| async move {
         receiver.recv().await.map(|chunk| (chunk, receiver))
     });
     // The task ends when the receiver is dropped.
     drop(tokio::task::spawn_blocking(move || {
-        let sent = state.export(record_bytes).map_err(|error| status_of(&error.into())).and_then(
-            |export| {
-                send(&caller, &export, &access, |chunk| sender.blocking_send(Ok(chunk)).is_ok())
-            },
-        );
+        let export = state.export_sorted(record, || !sender.is_closed());
+        drop(turn);
+        let sent = export.map_err(status).and_then(|export| {
+            send(&caller, &export, &access, |chunk| sender.blocking_send(Ok(chunk)).is_ok())
+        });
         match sent {
             // In the background, since a snapshot must not depend on a quorum.
             Ok(()) => drop(tokio::spawn(async move {
@@ -76,31 +76,35 @@ async fn begin(
 
 fn send(
     caller: &Caller,
-    export: &Export,
+    export: &SortedExport,
     access: &AccessBackup,
     mut emit: impl FnMut(SnapshotResponse) -> bool,
 ) -> GrpcResult<()> {
-    let keys = export.items.iter().map(|it| (place(it.revision, it.ordinal), it.bytes)).collect();
-    let file =
-        DatabaseFile::new(export.revision, keys, &export.leases, access, &[]).map_err(internal)?;
+    if export.lacks_space() {
+        tracing::warn!(target: LOG_TARGET, "the disk has no room to sort the snapshot, which is therefore slow");
+    }
+    let keys = |with_records: bool, visit: Visit<'_>| export.visit(with_records, visit);
+    let file = StreamedDatabase::new(export.revision, keys, &export.leases, access, &[])
+        .map_err(status)?;
     let mut remaining = file.bytes();
     let mut buffer = Vec::with_capacity(2 * CHUNK_BYTES);
-    let result = file.write(
-        |index| export.read(index).map_err(std::io::Error::other),
-        |chunk| {
-            remaining -= chunk.len() as u64;
-            buffer.extend(chunk);
-            if buffer.len() < CHUNK_BYTES && remaining > 0 {
-                return Ok(());
-            }
-            let response = SnapshotResponse {
-                header: caller.header(export.revision),
-                remaining_bytes: remaining,
-                blob: Bytes::from(std::mem::take(&mut buffer)),
-                version: ETCD_VERSION.to_owned(),
-            };
-            if emit(response) { Ok(()) } else { Err(std::io::ErrorKind::BrokenPipe.into()) }
-        },
-    );
+    let result = file.write(|chunk| {
+        remaining = remaining.saturating_sub(chunk.len() as u64);
+        buffer.extend(chunk);
+        if buffer.len() < CHUNK_BYTES && remaining > 0 {
+            return Ok(());
+        }
+        let response = SnapshotResponse {
+            header: caller.header(export.revision),
+            remaining_bytes: remaining,
+            blob: Bytes::from(std::mem::take(&mut buffer)),
+            version: ETCD_VERSION.to_owned(),
+        };
+        if emit(response) { Ok(()) } else { Err(io::ErrorKind::BrokenPipe.into()) }
+    });
     result.map_err(|error| Status::data_loss(error.to_string()))
+}
+
+fn status(error: io::Error) -> Status {
+    error.downcast::<WireError>().map_or_else(internal, |error| status_of(&error.into()))
 }

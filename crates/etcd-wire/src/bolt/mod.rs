@@ -20,6 +20,7 @@ mod writer;
 
 pub use reader::{Bucket, Database};
 pub use writer::{Elements, Layout, Written};
+pub(crate) use writer::{InlineBucket, Plan, TreeWriter};
 
 /// The size of a page header.
 const HEADER_BYTES: usize = 16;

@@ -226,6 +226,7 @@ impl<'a> Reclaimer<'a> {
             return;
         }
 
+        capacity.state.forget_backlog();
         let size = store.size().total();
         let flushed =
             if is_requested || is_wanted || is_bloated { self.flush(&store) } else { Ok(()) };

@@ -13,7 +13,7 @@
 use std::{ops::Bound, time::Instant};
 
 use bytes::Bytes;
-use kv_types::{Change, Response, WatchRequest, WireError};
+use kv_types::{Change, KeyRange, Response, WatchRequest, WireError};
 use lsm_store::{Error, SequenceNumber, View};
 
 use crate::{
@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// The most revisions that one read of history covers, unless it is for single keys.
-const REVISIONS_PER_READ: u64 = 10_000;
+pub(super) const REVISIONS_PER_READ: u64 = 10_000;
 
 /// A watch of one key that is further behind is served from history, which has an index by key.
 const CACHE_SCAN_REVISIONS_MAX: u64 = 2_048;
@@ -61,12 +61,22 @@ impl HistoryPin {
 }
 
 /// An event from history, with the ordinal of its row; a delete has none.
-struct Stored {
+pub(super) struct Stored {
     change: Change,
     ordinal: Option<u64>,
 }
 
 impl Stored {
+    pub(super) fn new(revision: u64, key: Bytes, row: Option<Row>) -> Self {
+        let ordinal = row.as_ref().map(|row| row.header.ordinal);
+        let now = row.map(|row| row.key_value(key.clone()));
+        Self { change: Change { revision, key, now, previous: None }, ordinal }
+    }
+
+    pub(super) const fn revision(&self) -> u64 {
+        self.change.revision
+    }
+
     fn position(&self) -> (u64, Option<u64>, &Bytes) {
         (self.change.revision, self.ordinal, &self.change.key)
     }
@@ -157,16 +167,11 @@ impl StateReader {
             return Ok((Vec::new(), after));
         }
         let base = self.base_of(after, pin, (&newest, current))?;
-        let mut upto = if has_single_keys(request) {
-            current
-        } else {
-            current.min(after + REVISIONS_PER_READ)
-        };
-        let mut stored = loop {
-            match self.scan(&self.advance(&base, upto)?, request, upto - after == 1, deadline)? {
-                Some(stored) => break stored,
-                None => upto = after + (upto - after) / 2,
-            }
+        let is_everything = request.ranges == [KeyRange::prefix("")];
+        let sorted = if is_everything { self.backlog_page(&base, after, current)? } else { None };
+        let (mut stored, mut upto) = match sorted {
+            Some(page) => page,
+            None => self.scan_page(&base, request, current, deadline)?,
         };
         stored.sort_unstable_by(|a, b| a.position().cmp(&b.position()));
         // The ranges of a request may overlap.
@@ -175,7 +180,32 @@ impl StateReader {
         if request.previous {
             upto = self.add_previous(&base, &mut changes)?.unwrap_or(upto);
         }
+        if is_everything && upto < current {
+            self.pause_backlog(upto);
+        }
         Ok((changes, upto))
+    }
+
+    /// Scans for as many revisions as fit in a page, and returns their events with the last of them.
+    fn scan_page(
+        &self,
+        base: &HistoryPin,
+        request: &WatchRequest,
+        current: u64,
+        deadline: Option<Instant>,
+    ) -> Result<(Vec<Stored>, u64), WireError> {
+        let after = request.after;
+        let mut upto = if has_single_keys(request) {
+            current
+        } else {
+            current.min(after + REVISIONS_PER_READ)
+        };
+        loop {
+            match self.scan(&self.advance(base, upto)?, request, upto - after == 1, deadline)? {
+                Some(stored) => return Ok((stored, upto)),
+                None => upto = after + (upto - after) / 2,
+            }
+        }
     }
 
     /// Visits the keys and revisions of all changes after a revision, in any order, and returns the revision up to which it has.
@@ -194,16 +224,15 @@ impl StateReader {
         let view = self.advance(&self.base_of(after, pin, (&newest, current))?, current)?;
         let versions =
             view.changes(DATA, SequenceNumber(after + 1), Bound::Unbounded, Bound::Unbounded);
-        let (mut versions, mut changes) = (versions.map_err(failed)?, Vec::new());
-        let mut is_valid = versions.seek_to_first().map_err(failed)?;
-        while is_valid {
-            changes.push((Bytes::copy_from_slice(versions.key()), versions.sequence().0));
-            is_valid = versions.next().map_err(failed)?;
-            if changes.len() == VISITED_AT_ONCE || !is_valid {
+        let (mut versions, mut changes) = (versions.map_err(failed)?.sizes(), Vec::new());
+        while let Some(version) = versions.next().map_err(failed)? {
+            changes.push((Bytes::copy_from_slice(version.key), version.sequence.0));
+            if changes.len() == VISITED_AT_ONCE {
                 visit(&changes);
                 changes.clear();
             }
         }
+        visit(&changes);
         Ok(current)
     }
 
@@ -233,7 +262,7 @@ impl StateReader {
     }
 
     /// Returns the state at a revision that is not below the pinned one.
-    fn advance(&self, pin: &HistoryPin, revision: u64) -> Result<View, WireError> {
+    pub(super) fn advance(&self, pin: &HistoryPin, revision: u64) -> Result<View, WireError> {
         if revision <= pin.revision {
             return Ok(pin.view.clone());
         }
@@ -271,12 +300,7 @@ impl StateReader {
         deadline: Option<Instant>,
     ) -> Result<Option<Vec<Stored>>, WireError> {
         let from = request.after + 1;
-        let failed = |error: Error| {
-            if let Error::Compacted { floor, .. } = error {
-                return WireError::Compacted { requested: from, oldest: floor };
-            }
-            self.storage(&error)
-        };
+        let failed = |error: Error| self.history_error(from, &error);
         let (mut stored, mut bytes) = (Vec::new(), 0);
         for range in &request.ranges {
             if range.is_empty() {
@@ -297,18 +321,22 @@ impl StateReader {
                 }
                 self.check_revision_size(bytes)?;
                 self.check_deadline(deadline, stored.len() as u64 + 1)?;
-                let ordinal = row.as_ref().map(|row| row.header.ordinal);
-                let now = row.map(|row| row.key_value(key.clone()));
-                let change = Change { revision, key, now, previous: None };
-                stored.push(Stored { change, ordinal });
+                stored.push(Stored::new(revision, key, row));
                 is_valid = versions.next().map_err(failed)?;
             }
         }
         Ok(Some(stored))
     }
 
+    pub(super) fn history_error(&self, from: u64, error: &Error) -> WireError {
+        if let Error::Compacted { floor, .. } = error {
+            return WireError::Compacted { requested: from, oldest: *floor };
+        }
+        self.storage(error)
+    }
+
     /// A revision is never split, so its events must fit in one response.
-    fn check_revision_size(&self, bytes: usize) -> Result<(), WireError> {
+    pub(super) fn check_revision_size(&self, bytes: usize) -> Result<(), WireError> {
         if bytes <= REVISION_BYTES_MAX {
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! Exports all keys, in the order in which they were written.
+//! Exports all keys, in the order in which they were written, and holds them in memory. The server uses `sorted_export` instead.
 
 use std::ops::Bound;
 
@@ -63,7 +63,7 @@ impl StateReader {
         Ok(Export { reader: self.clone(), view, revision, items, leases })
     }
 
-    fn leases_in(&self, view: &View) -> Result<Vec<(u64, u64)>, WireError> {
+    pub(super) fn leases_in(&self, view: &View) -> Result<Vec<(u64, u64)>, WireError> {
         let failed = |error: lsm_store::Error| self.storage(&error);
         let (first, end) = ([LEASE_PREFIX], [LEASE_PREFIX + 1]);
         let mut iter =

@@ -34,7 +34,10 @@ use crate::{
         row::{Row, RowHeader, headers_only},
         state::{FIRST_REVISION, State},
     },
-    read::{delete_prefetch::Listings, event_cache::EventCache, events::HistoryPin, response_size},
+    read::{
+        backlog::Backlog, delete_prefetch::Listings, event_cache::EventCache, events::HistoryPin,
+        external_sort::Sorter, response_size,
+    },
 };
 
 /// The cost of an item in addition to its key and value.
@@ -76,6 +79,8 @@ pub struct StateReader {
     backups: Arc<ArcSwap<BackupTable>>,
     /// Whether the compacted history that backups hold is readable.
     reads_held: bool,
+    pub(super) backlog: Arc<Backlog>,
+    disk_reserve: Arc<AtomicU64>,
 }
 
 /// A view and the revision it shows.
@@ -104,6 +109,8 @@ impl StateReader {
             pins_from: Arc::default(),
             backups: Arc::default(),
             reads_held: false,
+            backlog: Arc::default(),
+            disk_reserve: Arc::default(),
         }
     }
 
@@ -176,9 +183,20 @@ impl StateReader {
         Arc::clone(&self.store.now())
     }
 
+    /// Sets the disk space that temporary files must leave free.
+    #[doc(hidden)]
+    pub fn set_disk_reserve(&self, bytes: u64) {
+        self.disk_reserve.store(bytes, Ordering::Relaxed);
+    }
+
+    pub(super) fn sorter(&self) -> Sorter<'_> {
+        Sorter::new(self.store.home(), self.disk_reserve.load(Ordering::Relaxed))
+    }
+
     /// Frees the cached watch events and table blocks.
     pub fn clear_caches(&self) {
         self.event_cache.clear();
+        self.forget_backlog();
         self.store.now().clear_cache();
     }
 

@@ -187,3 +187,33 @@ fn historical_read_in_a_write_survives_compaction_in_its_batch() {
         "{responses:?}"
     );
 }
+
+/// Returns the events after the first revision of a store with `count` more, and the blocks that were read for them.
+fn catch_up(count: u64, reserve: u64) -> (Vec<Change>, u64) {
+    let put = |number: u64| {
+        let key = format!("k{}", number * 7919 % (count / 2)).into();
+        let value = vec![b'v'; usize::try_from(number % 16).unwrap()].into();
+        let condition = Condition::Always;
+        untagged(WriteOperation::Put { key, value, condition, return_previous: false })
+    };
+    let (vfs, log) = (MemVfs::new(1), Vec::from_iter((0..count).map(put)));
+    let limits = Limits { page_bytes: 4_000, ..Limits::default() };
+    let mut applier = open_with(&vfs, 1, 1 << 20, &limits);
+    apply(&mut applier, &log, 1, count).unwrap();
+    let reader = applier.reader();
+    drop_compacted_versions(&mut applier, &reader.engine());
+    reader.set_disk_reserve(reserve);
+    let scanned = || reader.engine().metrics().cache.data.misses;
+    let before = scanned();
+    let changes = events(&reader, 1, None).unwrap();
+    (changes, scanned() - before)
+}
+
+#[test]
+fn catching_up_scans_the_history_once() {
+    let ((sorted, blocks), (scanned, blocks_without_room)) =
+        (catch_up(8_000, 0), catch_up(8_000, u64::MAX));
+    assert_eq!(sorted.len(), 8_000);
+    assert_eq!(sorted, scanned);
+    assert!(blocks * 3 < blocks_without_room, "{blocks} and {blocks_without_room} blocks");
+}

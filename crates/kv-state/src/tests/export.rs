@@ -1,0 +1,56 @@
+//! The sorted export, against the one in memory.
+
+use super::*;
+
+fn encode(item: KeyValue) -> Vec<u8> {
+    let KeyValue { key, value, version, .. } = item;
+    [&key[..], &version.to_le_bytes(), &value].concat()
+}
+
+fn filled(keys: u64) -> StateReader {
+    let put = |number: u64| TransactionOperation::Put {
+        key: format!("k{}", number * 7919 % keys).into(),
+        value: vec![b'v'; usize::try_from(number % 40).unwrap()].into(),
+        lease: 0,
+        return_previous: false,
+    };
+    let transaction = |first: u64| {
+        let then = (first..first + 3).map(put).collect();
+        let operation = WriteOperation::Transaction(Transaction { then, ..Transaction::default() });
+        Logged { stamp_ms: 0, request: Some(WriteRequest { tag: None, operation }) }
+    };
+    let log: Vec<Logged> = (0..keys * 2).step_by(3).map(transaction).collect();
+    let mut applier = open_separated(&MemVfs::new(1), 1, 20_000);
+    apply(&mut applier, &log, 1, log.len() as u64).unwrap();
+    applier.reader()
+}
+
+#[test]
+fn export_is_the_same_in_memory_on_disk_and_on_a_full_disk() {
+    for (keys, reserve) in [(10, 0), (10, u64::MAX), (900, 0), (900, u64::MAX)] {
+        let reader = filled(keys);
+        reader.set_disk_reserve(reserve);
+        let whole = reader.export(|item| encode(item).len()).unwrap();
+        let expected = whole.items.iter().enumerate().map(|(index, it)| {
+            ((it.revision, it.ordinal), it.bytes, encode(whole.read(index).unwrap().unwrap()))
+        });
+        let export = reader.export_sorted(encode, || true).unwrap();
+        assert_eq!(export.lacks_space(), keys == 900 && reserve > 0);
+        let mut found = Vec::new();
+        let visited = export.visit(true, |place, size, item| {
+            found.push((place, size, item.to_vec()));
+            Ok(())
+        });
+        visited.unwrap();
+        assert_eq!(found.len() as u64, keys);
+        assert_eq!(found, Vec::from_iter(expected));
+    }
+}
+
+#[test]
+fn unwanted_export_stops_at_once() {
+    let asked = std::cell::Cell::new(0);
+    let export = filled(900).export_sorted(encode, || asked.replace(asked.get() + 1) < 5);
+    assert!(export.is_err());
+    assert!(asked.get() < 10, "{asked:?}");
+}
