@@ -1,8 +1,8 @@
 //! [`WriteWindow`]: how much a node may have in the log's pipeline without building a queue there.
 //!
-//! The size follows the rule of FAST TCP: what the pipeline completes within twice its unloaded latency, plus a fixed allowance.
-//! The first part fills distant links and slow disks. The allowance is the queue, and is the same on every node, so busy nodes
-//! get similar shares.
+//! The size follows the rule of FAST TCP: what the pipeline completes within its unloaded latency, plus a fixed allowance.
+//! The first part fills distant links. The allowance is the queue, and is the same on every node, so busy nodes get similar
+//! shares. On a slow disk it is too small for the batch that gathers during a sync, so the first part may double instead.
 //!
 //! The unloaded latency is the lowest of two *periods*. Under a lasting load, it would drift upwards. All nodes therefore shrink
 //! their windows for one round trip when a period begins. They agree on that moment because they take it from the log.
@@ -17,8 +17,6 @@ const ALLOWANCE: f64 = (192 << 10) as f64;
 const PROBE_SIZE: f64 = ALLOWANCE / 8.0;
 /// The length of a period, in milliseconds of cluster time.
 const PERIOD_MS: u64 = 10_000;
-/// A write that finds a sync in progress takes up to this many times the unloaded latency, without any queue.
-const LATENCY_FACTOR: f64 = 2.0;
 
 #[derive(Debug)]
 pub(super) struct WriteWindow {
@@ -58,7 +56,8 @@ impl WriteWindow {
             return;
         }
         let unloaded = self.lowest[0].min(self.lowest[1]);
-        let target = ALLOWANCE + self.size * LATENCY_FACTOR * unloaded.div_duration_f64(latency);
+        let in_transit = self.size * unloaded.div_duration_f64(latency);
+        let target = in_transit + in_transit.max(ALLOWANCE);
         // A window that is not in use has not been put to the test.
         let target = if is_full { target } else { target.min(self.size.max(ALLOWANCE)) };
         // The writes of one round trip together make one step.
