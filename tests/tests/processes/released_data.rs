@@ -141,10 +141,19 @@ const BACKUPS: [(&str, &str, &str); 4] = [
     ("0.5.0", "backup", "backup"),
 ];
 
+/// Copies a backup, since a restore leaves a record in it.
+fn copy_of(release: &str, name: &str, scratch: &TempDir) -> String {
+    let copy = scratch.path().join(format!("{release}-{name}"));
+    let copied = Command::new("cp").arg("-r").arg(data(release).join(name)).arg(&copy).status();
+    assert!(copied.unwrap().success());
+    copy.display().to_string()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn backups_from_0_4_0_on_restore_keys_and_leases() {
+    let scratch = TempDir::new().unwrap();
     for (release, kind, name) in BACKUPS {
-        let path = data(release).join(name).display().to_string();
+        let path = copy_of(release, name, &scratch);
         let (fresh, kv) = restore(release, &[kind, "restore", &path, "--skip-users"]).await;
         assert_eq!(kv.leases().await.unwrap().len(), 4, "{path}");
         kvctl(&fresh.endpoints()[0], &[kind, "verify", &path]);
@@ -153,10 +162,11 @@ async fn backups_from_0_4_0_on_restore_keys_and_leases() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backups_from_0_4_0_on_restore_users() {
+    let scratch = TempDir::new().unwrap();
     for (release, kind, name) in BACKUPS {
         let fresh = TestCluster::start(1).await.unwrap();
-        let (endpoint, path) = (&fresh.endpoints()[0], data(release).join(name));
-        kvctl(endpoint, &[kind, "restore", path.to_str().unwrap()]);
+        let (endpoint, path) = (&fresh.endpoints()[0], copy_of(release, name, &scratch));
+        kvctl(endpoint, &[kind, "restore", &path]);
         let ci = Client::builder().endpoints([endpoint]).timeout(WAIT_LIMIT);
         let ci =
             ci.credentials(Credentials::password("ci", "ci-password")).connect().await.unwrap();
