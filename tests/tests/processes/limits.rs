@@ -54,10 +54,9 @@ async fn full_prefix_refuses_only_its_own_growth() {
     for front_end in FrontEnd::APIS {
         let mut session = secured.session(front_end, "ci").await;
         session.run(Op::Put("app/a/1", 500)).await.unwrap();
-        let message = r#"the limit `keys` of prefix "app/a/" would be exceeded: 2 in use, of 2"#;
-        assert_eq!(
+        assert_limited(
             session.run(Op::Put("app/a/2", 1)).await,
-            Err(Rejection::Limited(message.to_owned()))
+            "would be exceeded: 2 in use, of 2",
         );
         assert_limited(session.run(Op::Put("app/a/1", 1_024)).await, "`size`");
         assert_limited(
@@ -92,6 +91,9 @@ async fn full_prefix_refuses_only_its_own_growth() {
         &admin(&secured, &format!("revert --prefix app/a/ --to {before}"), 4),
         "the limit `keys`",
     );
+    let file = secured.cluster.root().join("one.jsonl");
+    std::fs::write(&file, r#"{"key":"app/a/3","value":""}"#).unwrap();
+    assert_contains(&admin(&secured, &format!("import {}", file.display()), 4), "the limit `keys`");
     assert_contains(&admin(&secured, "doctor", 0), "nothing is wrong");
 
     admin(&secured, "limit remove --prefix app/a/ keys", 0);

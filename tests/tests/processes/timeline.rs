@@ -64,12 +64,13 @@ async fn bundle_has_no_keys_values_or_secrets() {
         ! admin put 'can\"ary/two' canary";
     shell(&cluster, script, 0);
     let text = wait_until(WAIT_LIMIT, async || {
-        shell(&cluster, "admin doctor --bundle bundle.json || test $? = 6", 0);
+        shell(&cluster, "rm -f bundle.json; admin doctor --bundle bundle.json || test $? = 6", 0);
         let text = fs::read_to_string(cluster.root().join("bundle.json")).unwrap();
         // The load is attributed once a second.
         if text.contains("user root") && text.contains("cost_ms") { Ok(text) } else { Err(text) }
     });
     let text = text.await.unwrap();
+    shell(&cluster, "echo mine > notes; ! admin doctor --bundle notes && grep -x mine notes", 0);
     for hidden in ["ary/", "canary", "build/", "argon2", "backup-key", "kvt_"] {
         assert!(!text.contains(hidden), "{hidden} is in {text}");
     }

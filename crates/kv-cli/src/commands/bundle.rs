@@ -44,7 +44,7 @@ pub(super) async fn write(
         "findings": Value::from_iter(findings.map(hide_quoted)),
         "nodes": nodes,
     });
-    let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path);
+    let file = File::options().write(true).create_new(true).mode(0o600).open(path);
     file.and_then(|mut file| file.write_all(format!("{bundle:#}\n").as_bytes()))
         .map_err(|error| Failure::io(path.display().to_string(), error))?;
     narrate(&format!("wrote {}", path.display()));

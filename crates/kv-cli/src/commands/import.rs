@@ -270,7 +270,9 @@ impl Run {
                     Ok(())
                 } else if is_the_lines_fault {
                     Err(Failure::Line { place: format!("{} {}", self.name, line.place), error })
-                } else if error.kind() == ErrorKind::NoSpace {
+                } else if error.kind() == ErrorKind::NoSpace
+                    || error.kind() == ErrorKind::LimitExceeded && !error.is_retryable()
+                {
                     Err(Failure::Write(error))
                 } else {
                     Err(Failure::Import(error))

@@ -97,16 +97,11 @@ pub(super) fn export(monitor: &Monitor, families: &mut Families) {
     let of_prefixes =
         monitor.state.limits().unwrap_or_default().into_iter().filter_map(|(limit, used)| {
             let Subject::Prefix(prefix) = &limit.subject else { return None };
-            Some((
-                label("prefix", escape(&prefix.escape_ascii().to_string())),
-                limit.resource,
-                used?,
-                limit.max,
-            ))
+            Some((label("prefix", prefix.escape_ascii()), limit.resource, used?, limit.max))
         });
     let of_users = of_users(monitor)
         .into_iter()
-        .map(|it| (label("user", escape(&it.user)), it.resource, it.used, it.max));
+        .map(|it| (label("user", it.user), it.resource, it.used, it.max));
     let (mut usage, mut maxima) = (Vec::new(), Vec::new());
     for (subject, resource, used, max) in of_prefixes.chain(of_users) {
         let labels = vec![subject, label("resource", resource.name())];
@@ -121,11 +116,6 @@ pub(super) fn export(monitor: &Monitor, families: &mut Families) {
         "Writes that wait for their client's share of the log.",
         waiting,
     );
-}
-
-/// Escapes the value of a label, which the encoder leaves to its caller.
-fn escape(value: &str) -> String {
-    value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }
 
 /// Counts the keys under new limits while this node is the leader. Runs until it shuts down.

@@ -12,7 +12,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use kv_backup::snapshot::{Batch, Batches, Head, Input, Reader, Totals};
 use kv_client_core::{
-    Client, only, prefix,
+    Client, ErrorKind, only, prefix,
     transaction::{key, put},
 };
 use kv_jsonl::Object;
@@ -48,8 +48,11 @@ pub(super) async fn restore(
         let question = format!("{overwrite} with the snapshot of {}?", head.created);
         ask::confirm(&question, "nothing was changed").await?;
     }
-    let (revision, done) = run.write(&input, totals).await.inspect_err(|_failure| {
-        narrate("the restore may be incomplete: run the same command again");
+    let (revision, done) = run.write(&input, totals).await.inspect_err(|failure| {
+        let is_limited =
+            matches!(failure, Failure::Write(error) if error.kind() == ErrorKind::LimitExceeded);
+        let first = if is_limited { "raise the limit, and " } else { "" };
+        narrate(&format!("the restore may be incomplete: {first}run the same command again"));
     })?;
     run.report(&done, revision);
     let more = Object::new().with("unchanged", done.same).with("leased", done.skipped);
