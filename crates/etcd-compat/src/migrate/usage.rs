@@ -96,8 +96,8 @@ mod tests {
     #[test]
     fn allows_for_the_failure_of_the_busiest_other_member() {
         let load = |watches, connections| Load { watches, streams: 10, connections };
-        assert!(load(15_000, 6_000).after_failure(&[]).problems(0, &LIMITS).is_empty());
-        let worst = load(15_000, 6_000).after_failure(&[load(15_000, 10), load(1, 5_000)]);
+        assert!(load(150_000, 6_000).after_failure(&[]).problems(0, &LIMITS).is_empty());
+        let worst = load(150_000, 6_000).after_failure(&[load(150_000, 10), load(1, 5_000)]);
         let problems = worst.problems(LEASES_MAX, &LIMITS);
         for (problem, expected) in
             problems.iter().zip(["KV_MEMORY=768MiB", "11000 connections", "1000000 leases"])

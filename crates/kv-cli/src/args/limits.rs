@@ -44,7 +44,7 @@ pub(crate) struct LimitSubject {
     /// One user.
     #[arg(long = "user", value_name = "NAME", group = "subject")]
     pub(crate) limited_user: Option<String>,
-    /// Each user without a limit of their own, including anonymous clients.
+    /// Each user without their own limit of the same kind, including anonymous clients.
     #[arg(long, group = "subject")]
     every_user: bool,
     /// Has the id of the global `--user`, which keeps that flag out of this command.

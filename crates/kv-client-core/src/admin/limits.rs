@@ -7,9 +7,9 @@ use kv_types::{
 use crate::client::Client;
 use crate::error::{Effect, Error, ErrorKind, Result};
 
-#[doc(hidden)]
 impl Client {
     /// Returns all limits. A cluster whose nodes are too old for them has none.
+    #[doc(hidden)]
     pub async fn limits(&self) -> Result<Vec<Limit>> {
         // One such member holds the feature level down, so there is no need to wait for the others.
         if self.directory().too_old(TYPED_VERSION).is_some() {
@@ -24,6 +24,7 @@ impl Client {
     }
 
     /// Returns the limits that the user may see, with their usage.
+    #[doc(hidden)]
     pub async fn limit_usage(&self) -> Result<Vec<LimitUse>> {
         let ManageResponse::LimitUsage(usage) = self.manage(ManageRequest::LimitUsage).await?
         else {
@@ -33,11 +34,13 @@ impl Client {
     }
 
     /// Changes the limits.
+    #[doc(hidden)]
     pub async fn change_limits(&self, change: LimitChange) -> Result<()> {
         self.manage(ManageRequest::ChangeLimits(change)).await.map(drop)
     }
 
     /// Returns the report of each member, or the reason why there is none.
+    #[doc(hidden)]
     pub async fn survey(&self, survey: Survey) -> Result<Vec<(u64, Result<NodeReply, String>)>> {
         let ManageResponse::Survey(replies) = self.manage(ManageRequest::Survey(survey)).await?
         else {

@@ -107,12 +107,19 @@ fn light_client_overtakes_a_flood_of_any_shape() {
 fn latency_does_not_drift_while_several_nodes_are_flooded() {
     let results =
         run(&[FLOOD, Client { node: 1, ..FLOOD }, Client { node: 2, ..LIGHT }], 2_000, 45);
-    let last = Results {
-        cost: 0,
-        latencies_us: results[2].latencies_us.iter().rev().take(100).copied().collect(),
+    let last_us = |client: usize| {
+        let latencies_us = results[client].latencies_us.iter().rev().take(100).copied().collect();
+        Results { cost: 0, latencies_us }.median_us()
     };
-    assert!(last.median_us() < 15_000, "{} µs", last.median_us());
-    assert!(results[0].cost.abs_diff(results[1].cost) < results[0].cost / 10);
+    assert!(last_us(2) < 15_000, "{} µs", last_us(2));
+    // Both floods have as many writes in flight, so equal latencies mean equal shares. They differ in the first period, in
+    // which the second flood has only ever seen the backlog of the first.
+    assert!(
+        last_us(0).abs_diff(last_us(1)) < last_us(0) / 10,
+        "{} and {} µs",
+        last_us(0),
+        last_us(1)
+    );
 }
 
 #[test]

@@ -188,32 +188,46 @@ fn historical_read_in_a_write_survives_compaction_in_its_batch() {
     );
 }
 
-/// Returns the events after the first revision of a store with `count` more, and the blocks that were read for them.
-fn catch_up(count: u64, reserve: u64) -> (Vec<Change>, u64) {
+#[test]
+fn catching_up_scans_the_history_once() {
+    const COUNT: u64 = 2_000;
     let put = |number: u64| {
-        let key = format!("k{}", number * 7919 % (count / 2)).into();
+        let key = format!("k{}", number * 7919 % (COUNT / 2)).into();
         let value = vec![b'v'; usize::try_from(number % 16).unwrap()].into();
         let condition = Condition::Always;
         untagged(WriteOperation::Put { key, value, condition, return_previous: false })
     };
-    let (vfs, log) = (MemVfs::new(1), Vec::from_iter((0..count).map(put)));
-    let limits = Limits { page_bytes: 4_000, ..Limits::default() };
-    let mut applier = open_with(&vfs, 1, 1 << 20, &limits);
-    apply(&mut applier, &log, 1, count).unwrap();
+    let (vfs, log) = (MemVfs::new(1), Vec::from_iter((0..COUNT).map(put)));
+    let mut applier = open(&vfs, 1, 1 << 20);
+    apply(&mut applier, &log, 1, COUNT).unwrap();
     let reader = applier.reader();
     drop_compacted_versions(&mut applier, &reader.engine());
-    reader.set_disk_reserve(reserve);
-    let scanned = || reader.engine().metrics().cache.data.misses;
-    let before = scanned();
-    let changes = events(&reader, 1, None).unwrap();
-    (changes, scanned() - before)
-}
+    let catch_up = |after_two_pages: &dyn Fn()| {
+        let mut all: Vec<Change> = Vec::new();
+        for page in 0.. {
+            let after = all.last().map_or(1, |it| it.revision);
+            let request = WatchRequest { previous: false, ..request(after) };
+            match reader.changes(&request).unwrap() {
+                Response::Changes { changes, .. } if !changes.is_empty() => all.extend(changes),
+                _ => break,
+            }
+            if page == 1 {
+                after_two_pages();
+            }
+        }
+        all
+    };
+    reader.set_disk_reserve(u64::MAX);
+    let scanned = catch_up(&|| ());
+    assert_eq!(scanned.len() as u64, COUNT);
 
-#[test]
-fn catching_up_scans_the_history_once() {
-    let ((sorted, blocks), (scanned, blocks_without_room)) =
-        (catch_up(8_000, 0), catch_up(8_000, u64::MAX));
-    assert_eq!(sorted.len(), 8_000);
-    assert_eq!(sorted, scanned);
-    assert!(blocks * 3 < blocks_without_room, "{blocks} and {blocks_without_room} blocks");
+    reader.set_disk_reserve(0);
+    reader.forget_backlog();
+    let destroy_the_history = || {
+        let tables = vfs.files().into_iter().filter(|it| it.extension() == Some("sst".as_ref()));
+        let (len, table) = tables.map(|it| (vfs.content(&it).unwrap().len(), it)).max().unwrap();
+        vfs.replace(&table, &vec![0xff; len]).unwrap();
+        assert!(reader.changes(&request(1)).is_err(), "a scan needs the table");
+    };
+    assert_eq!(catch_up(&destroy_the_history), scanned);
 }
