@@ -94,7 +94,7 @@ pub async fn connect_node(
     Ok(Connection { client: AnyNode(client), server, version, dispatch })
 }
 
-#[expect(missing_docs, clippy::missing_errors_doc, reason = "`Native` documents the calls")]
+#[expect(missing_docs, reason = "`Native` documents the calls")]
 impl AnyNode {
     pub async fn execute(
         &self,

@@ -54,7 +54,7 @@ pub struct Subscription<T> {
     /// Those that are due, but have reached `limit`.
     held: Vec<Due>,
     lagging: VecDeque<Group>,
-    reads: JoinSet<(Group, Result<(Response, Charge), Fault>)>,
+    reads: JoinSet<(Group, Page)>,
     /// The least revision of the requested [`Update::Synced`].
     sync_from: Option<u64>,
     /// The revision of that update, once no watch lags.
@@ -79,6 +79,9 @@ struct Watch<T> {
 
 /// The id of a watch, and its entry, which tells it from an earlier one with that id.
 type Key = (i64, WatchId);
+
+/// The result of a read of changes, with its memory.
+type Page = Result<(Response, Charge), Fault>;
 
 #[derive(Debug)]
 struct Due {
@@ -354,11 +357,7 @@ impl<T> Subscription<T> {
     }
 
     /// Advances a group over the changes that it has read, and lets it wait for the next.
-    fn finish(
-        &mut self,
-        mut group: Group,
-        result: Result<(Response, Charge), Fault>,
-    ) -> Option<Update> {
+    fn finish(&mut self, mut group: Group, result: Page) -> Option<Update> {
         group.keys.retain(|key| self.watch(*key).is_some());
         let (mut revision, mut changes, memory) = match result {
             Ok((Response::Changes { revision, changes }, memory)) => (revision, changes, memory),

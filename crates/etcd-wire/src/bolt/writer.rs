@@ -101,6 +101,7 @@ fn narrow(number: u64) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }
 
+#[expect(clippy::indexing_slicing, reason = "a level exists once it has had a child")]
 impl<'a> TreeWriter<'a> {
     fn new(out: Option<&'a mut dyn FnMut(Written) -> io::Result<()>>, first_page: u64) -> Self {
         let (data, lengths, levels) = (Vec::new(), Vec::new(), Vec::new());
@@ -259,6 +260,7 @@ impl Plan {
     }
 }
 
+#[expect(clippy::indexing_slicing, reason = "the plan has the same buckets")]
 impl Layout {
     /// Lays out a database. The `small` buckets are stored inline; the values of the `large` ones are supplied later.
     #[must_use]

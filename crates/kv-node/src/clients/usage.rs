@@ -154,11 +154,9 @@ mod tests {
     fn refused_request_consumes_nothing_and_names_the_slower_rate() {
         let usage = UserUsage::default();
         let write = |bytes| {
-            let cost = |resource| match resource {
-                Resource::Writes => Some((1, Some(2))),
-                Resource::WriteBytes => Some((bytes, Some(100))),
-                _ => None,
-            };
+            let costs =
+                [(Resource::Writes, (1, Some(2))), (Resource::WriteBytes, (bytes, Some(100)))];
+            let cost = |resource| costs.iter().find(|it| it.0 == resource).map(|it| it.1);
             usage.pace(Micros(1), cost, bytes, SECOND / 2).map(|delay| delay.is_some())
         };
         assert_eq!(write(100), Ok(false));

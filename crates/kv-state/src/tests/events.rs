@@ -207,10 +207,13 @@ fn catching_up_scans_the_history_once() {
         for page in 0.. {
             let after = all.last().map_or(1, |it| it.revision);
             let request = WatchRequest { previous: false, ..request(after) };
-            match reader.changes(&request).unwrap() {
-                Response::Changes { changes, .. } if !changes.is_empty() => all.extend(changes),
-                _ => break,
+            let Ok(Response::Changes { changes, .. }) = reader.changes(&request) else {
+                panic!("page {page}")
+            };
+            if changes.is_empty() {
+                break;
             }
+            all.extend(changes);
             if page == 1 {
                 after_two_pages();
             }
