@@ -19,7 +19,7 @@ var (
 	podCount  = flag.Int("pods", 30000, "the number of pods")
 	podSize   = flag.Int("size", 4096, "the size of a pod in bytes")
 	rounds    = flag.Int("rounds", 1, "the number of runs of each store")
-	parts     = flag.String("parts", "kubernetes,sizes,incompressible,users", "what to run; also: capacity, soak, swap, training")
+	parts     = flag.String("parts", "kubernetes,sizes,incompressible,users", "what to run; also: capacity, soak, swap, limits, training")
 	alone     = flag.Bool("alone", false, "skip etcd")
 	gigabytes = flag.Float64("gigabytes", 10, "the live data of the capacity part")
 	duration  = flag.Duration("duration", time.Hour, "the length of the soak part")
@@ -29,7 +29,7 @@ var (
 
 var scenarios = map[string]func(program string, record results.Recorder){
 	"kubernetes": kubernetes, "sizes": sizes, "incompressible": incompressible, "users": users, "capacity": capacity,
-	"soak": soak, "swap": swap, "training": training,
+	"soak": soak, "swap": swap, "limits": limits, "training": training,
 }
 
 func usage(problem string) {

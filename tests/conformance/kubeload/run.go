@@ -43,7 +43,9 @@ func expect(ok bool, what string) {
 	}
 }
 
-func start(program string, record results.Recorder) *run {
+func start(program string, record results.Recorder) *run { return startAt(port, program, record) }
+
+func startAt(port int, program string, record results.Recorder) *run {
 	r := &run{Cluster: cluster.New(program, port, cluster.Options{TLS: true}), record: record}
 	for i := range r.clients {
 		r.clients[i] = r.ClientAs(user, i)

@@ -318,13 +318,13 @@ fn rehearsal_counts_the_watches_of_another_member() {
     let site = Site::new();
     let _etcds = ALL.map(|it| site.real(it)).map(ready);
     let watchers = site.sh(
-        r#"seq -f 'watch k%g' 4000 > watches; exec 3< <(cat watches; exec sleep 120); feeder=$!
+        r#"seq -f 'watch k%g' 34000 > watches; exec 3< <(cat watches; exec sleep 120); feeder=$!
         etcdctl --endpoints $(client 1) watch -i <&3 > /dev/null & trap "kill $! $feeder" EXIT
-        until http 1 /metrics | grep -x 'etcd_debugging_mvcc_watcher_total 4000' > /dev/null; do kill -0 $!; sleep 0.1; done
+        until http 1 /metrics | grep -x 'etcd_debugging_mvcc_watcher_total 34000' > /dev/null; do kill -0 $!; sleep 0.1; done
         for memory in 32MiB 64MiB; do
             KV_LIMITS_CLIENT_MEMORY=$memory "$SERVER" migrate check -- --data-dir m0 --advertise-client-urls $(client 0) | grep ' clients ' || true
         done"#,
     );
-    assert_contains(&watchers, "problem  clients       up to 4000 watches exceed");
-    assert_contains(&watchers, "ok       clients       up to 4000 watches and");
+    assert_contains(&watchers, "problem  clients       up to 34000 watches exceed");
+    assert_contains(&watchers, "ok       clients       up to 34000 watches and");
 }

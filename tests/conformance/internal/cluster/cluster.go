@@ -73,6 +73,9 @@ func New(program string, port int, options Options) *Cluster {
 // Endpoint returns the client address of node i.
 func (c *Cluster) Endpoint(i int) string { return fmt.Sprintf("127.0.0.1:%d", c.port+2*i) }
 
+// AdminSocket returns the endpoint at which kvctl reaches node i without credentials.
+func (c *Cluster) AdminSocket(i int) string { return "unix:" + c.path(i) + "/admin.sock" }
+
 func (c *Cluster) peer(i int) string { return fmt.Sprintf("127.0.0.1:%d", c.port+2*i+1) }
 func (c *Cluster) path(i int) string { return fmt.Sprintf("%s/n%d", c.dir, i+1) }
 
