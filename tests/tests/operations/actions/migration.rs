@@ -73,7 +73,9 @@ pub(super) fn round_trip(world: &mut World<'_>, script: &mut Script) -> Outcome 
     let model = &mut world.model;
     model.migrations += 1;
     model.former_cluster_ids.extend(model.cluster_id.replace(cluster_id));
-    voters.iter().try_for_each(|host| checks::wait_for_voter(world, *host, 0))
+    voters.iter().try_for_each(|host| checks::wait_for_voter(world, *host, 0))?;
+    // A converted database is at feature level 5.
+    world.kvctl("upgrade finish --yes").map(drop)
 }
 
 fn move_back(world: &World<'_>, host: Host, crash: Option<Duration>) -> Outcome {

@@ -213,12 +213,14 @@ fn check_no_write_succeeds(world: &World<'_>) -> Outcome {
 /// Checks that no node leads another cluster.
 pub(crate) fn check_one_cluster(world: &mut World<'_>) -> Outcome {
     for host in world.model.hosts(|it| it.is_running) {
-        let Ok(NodeStatus { role: Role::Leader, cluster_id, .. }) = world[host].status() else {
+        let Ok(NodeStatus { role: Role::Leader, id, cluster_id, .. }) = world[host].status() else {
             continue;
         };
         let is_ours = world.model.cluster_id.as_ref() == Some(&cluster_id);
         ensure(is_ours, || format!("{host} leads a second cluster, {cluster_id}"))?;
-        ensure(world.model[host].is_intact(), || {
+        // An emptied node may have replaced its member while the model expected no progress.
+        let is_new_member = world.model[host].id.is_some_and(|former| former != id);
+        ensure(world.model[host].is_intact() || is_new_member, || {
             format!("{host} leads, though it has lost its data")
         })?;
     }
