@@ -160,6 +160,9 @@ impl World {
                 }
                 LogJob::Compact { upto } => {
                     self.counts.compactions += 1;
+                    if let Some(machine) = &mut self.nodes[node].machine {
+                        machine.compacted = upto.index;
+                    }
                     self.checkers.compact(node, *upto)
                 }
                 LogJob::Quarantine { seq, .. } => self.checkers.quarantine(node, *seq),

@@ -134,6 +134,8 @@ pub(super) struct Machine {
     pub(super) set_aside: SetAside,
     pub(super) repairer: Repairer,
     pub(super) is_repair_scheduled: bool,
+    /// The index up to which consensus has given up its entries. The disk keeps them until their whole segment can go.
+    pub(super) compacted: LogIndex,
     pub(super) outputs: Outputs<Token>,
     pub(super) inbox: VecDeque<ConsensusInput<Token>>,
     /// The time of the next wakeup of consensus.
@@ -163,9 +165,11 @@ pub(super) struct Machine {
 }
 
 impl Machine {
-    /// Returns the index before the first entry of the log on disk.
+    /// Returns the index before the first entry that this node would send to another.
     pub(super) fn log_base(&self) -> LogIndex {
-        first_index(&self.log_reader, self.consensus.status().durable_index).prev()
+        first_index(&self.log_reader, self.consensus.status().durable_index)
+            .prev()
+            .max(self.compacted)
     }
 }
 
@@ -364,6 +368,7 @@ impl Node {
             set_aside,
             repairer,
             is_repair_scheduled: false,
+            compacted: LogIndex(0),
             outputs: Outputs::new(),
             inbox: VecDeque::new(),
             wake_at: None,
