@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::{
-    model::{Model, Quorum, State},
+    model::{Data, Model, Quorum, State},
     outcome::{Outcome, ensure, eventually},
     world::{World, text},
 };
@@ -42,6 +42,8 @@ fn check_status(world: &World<'_>, status: &Value) -> Result<(), String> {
             expect("cluster_id", &status["cluster_id"], model.cluster_id.clone().into())?;
             expect("the number of nodes", &nodes.len().into(), model.voters().len().into())?;
         }
+        // The model does not wait for an emptied node then, but it may have joined and completed a quorum.
+        Quorum::Full if has_new_member(world, nodes) => {}
         Quorum::Full => ensure(status["condition"] != "ok", || "the condition is ok".to_owned())?,
         // The nodes that are up may not know the latest membership.
         Quorum::Lost => return expect("healthy", &status["healthy"], false.into()),
@@ -60,6 +62,14 @@ fn check_status(world: &World<'_>, status: &Value) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+fn has_new_member(world: &World<'_>, nodes: &[Value]) -> bool {
+    let emptied = world.model.hosts(|it| it.is_running && it.data == Data::Empty);
+    emptied.into_iter().any(|host| {
+        let node = nodes.iter().find(|it| it["client_addr"] == world[host].client_address());
+        node.and_then(|it| it["id"].as_u64()).is_some_and(|id| Some(id) != world.model[host].id)
+    })
 }
 
 fn check_doctor(model: &Model, code: Option<i32>, findings: &str) -> Result<(), String> {
