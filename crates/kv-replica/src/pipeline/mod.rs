@@ -5,6 +5,7 @@
 mod fair_writes;
 mod freshness;
 mod held_writes;
+mod range_index;
 mod retry;
 mod session_pool;
 mod throttle;

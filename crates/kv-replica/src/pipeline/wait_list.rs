@@ -1,17 +1,16 @@
-//! The watches that wait for a change, indexed by key and by prefix.
+//! The watches that wait for a change, indexed by their ranges.
 //!
 //! A woken watch learns up to which revision its ranges are unchanged. That keeps a compaction from cancelling it, however
 //! long it has waited. A request leaves the list when it is woken. The watch of a stream keeps its place in the index, and only
 //! stops waiting.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
 use kv_state::StateReader;
 use kv_types::KeyRange;
+
+use super::range_index::RangeIndex;
 
 /// The identifier of a watch in the list.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -30,16 +29,10 @@ pub struct WaitList<W> {
     slots: Vec<Option<Entry<W>>>,
     free: Vec<u32>,
     waiting: usize,
-    keys: Index,
-    /// Any other range is under the prefix that all its keys have in common.
-    prefixes: Index,
-    /// The number of prefixes of each length.
-    lengths: BTreeMap<usize, usize>,
+    index: RangeIndex,
     /// The requests, by the position of their client.
     by_position: BTreeSet<(u64, WatchId)>,
 }
-
-type Index = BTreeSet<(Bytes, u32)>;
 
 #[derive(Debug)]
 struct Entry<W> {
@@ -78,9 +71,7 @@ impl<W> WaitList<W> {
             slots: Vec::new(),
             free: Vec::new(),
             waiting: 0,
-            keys: Index::new(),
-            prefixes: Index::new(),
-            lengths: BTreeMap::new(),
+            index: RangeIndex::new(),
             by_position: BTreeSet::new(),
         }
     }
@@ -131,16 +122,7 @@ impl<W> WaitList<W> {
             self.slots.push(None);
             u32::try_from(self.slots.len() - 1).expect("the memory budget bounds the watches")
         });
-        for range in &*ranges {
-            match shape(range) {
-                Shape::Key(key) => _ = self.keys.insert((key, slot)),
-                Shape::Prefix(prefix) => {
-                    let length = prefix.len();
-                    *self.lengths.entry(length).or_default() +=
-                        usize::from(self.prefixes.insert((prefix, slot)));
-                }
-            }
-        }
+        self.index.insert(slot, &ranges);
         self.last_serial = self.last_serial.wrapping_add(1);
         let serial = self.last_serial;
         self.slots[slot as usize] =
@@ -235,7 +217,7 @@ impl<W> WaitList<W> {
             (is_due && kv_state::matches(&entry.ranges, key))
                 .then_some(WatchId { slot, serial: entry.serial })
         };
-        for id in Vec::from_iter(self.candidates(key).filter_map(is_due)) {
+        for id in Vec::from_iter(self.index.candidates(key).filter_map(is_due)) {
             woken.extend(self.take(id, unchanged_until));
         }
     }
@@ -246,16 +228,6 @@ impl<W> WaitList<W> {
         {
             woken.extend(self.remove(id));
         }
-    }
-
-    /// Returns the slots of the watches that may cover a key.
-    fn candidates(&self, key: &Bytes) -> impl Iterator<Item = u32> {
-        fn under(index: &Index, key: Bytes) -> impl Iterator<Item = u32> {
-            index.range((key.clone(), 0)..).take_while(move |it| it.0 == key).map(|it| it.1)
-        }
-        let lengths = self.lengths.range(..=key.len());
-        let by_prefix = lengths.flat_map(|(length, _)| under(&self.prefixes, key.slice(..*length)));
-        under(&self.keys, key.clone()).chain(by_prefix)
     }
 
     fn take(&mut self, id: WatchId, unchanged_until: u64) -> Option<Woken<W>> {
@@ -277,40 +249,10 @@ impl<W> WaitList<W> {
         if let Some(after) = entry.after {
             self.by_position.remove(&(after, id));
         }
-        for range in &*entry.ranges {
-            match shape(range) {
-                Shape::Key(key) => _ = self.keys.remove(&(key, id.slot)),
-                Shape::Prefix(prefix) => {
-                    let length = prefix.len();
-                    if self.prefixes.remove(&(prefix, id.slot)) {
-                        self.lengths.entry(length).and_modify(|count| *count -= 1);
-                        self.lengths
-                            .extract_if(length..=length, |_, count| *count == 0)
-                            .for_each(drop);
-                    }
-                }
-            }
-        }
+        self.index.remove(id.slot, &entry.ranges);
         self.free.push(id.slot);
         if self.free.len() == self.slots.len() {
             (self.slots, self.free) = (Vec::new(), Vec::new());
-        }
-    }
-}
-
-enum Shape {
-    Key(Bytes),
-    Prefix(Bytes),
-}
-
-fn shape(range: &KeyRange) -> Shape {
-    let start = &range.start;
-    match range.single_key() {
-        Some(key) => Shape::Key(key.clone()),
-        None if *range == KeyRange::prefix(start.clone()) => Shape::Prefix(start.clone()),
-        None => {
-            let end = range.end.as_deref().unwrap_or_default();
-            Shape::Prefix(start.slice(..start.iter().zip(end).take_while(|(a, b)| a == b).count()))
         }
     }
 }
@@ -378,23 +320,8 @@ mod tests {
             );
         }
         ids.into_iter().for_each(|id| _ = list.remove(id));
-        assert!(
-            list.keys.is_empty()
-                && list.prefixes.is_empty()
-                && list.lengths.is_empty()
-                && list.slots.is_empty()
-        );
+        assert!(list.index.is_empty() && list.slots.is_empty());
         assert_eq!(list.waiting(), 0);
-    }
-
-    #[test]
-    fn a_write_visits_few_of_many_disjoint_ranges() {
-        let mut list = WaitList::<()>::new(0);
-        for shard in 0..10_000 {
-            let [start, end] = [shard, shard + 1].map(|it| Bytes::from(format!("shard/{it:05}5")));
-            list.register([KeyRange { start, end: Some(end) }].into());
-        }
-        assert!(list.candidates(&"shard/047117".into()).count() < 50);
     }
 
     #[test]
