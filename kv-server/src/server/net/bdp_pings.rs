@@ -2,13 +2,14 @@
 //!
 //! To estimate the bandwidth-delay product (BDP), that client sends a `PING` whenever it receives data and has none outstanding.
 //! With small responses, that doubles the packets and wake-ups of every call, and the estimate never changes. Such a ping has no
-//! timeout, so it is withheld from `h2` for up to a second. All other pings pass at once.
+//! timeout, so it is withheld from `h2` until much has been sent, or for a minute. All other pings pass at once.
 //!
 //! A late acknowledgement inflates the client's round-trip time, which keeps its window from growing for the next few round trips.
 //! A connection that has recently carried a burst of data is therefore not throttled.
 
 use std::{
     io,
+    ops::Range,
     pin::Pin,
     task::{Context, Poll, Waker, ready},
     time::Duration,
@@ -17,7 +18,7 @@ use std::{
 use kv_net::Io;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    time::{Instant, Sleep, sleep_until},
+    time::{Instant, Sleep, sleep},
 };
 
 use super::http2_frame::{CONTINUATION, HEAD_BYTES, HEADERS, PREFACE_BYTES, payload_length};
@@ -25,15 +26,18 @@ use super::http2_frame::{CONTINUATION, HEAD_BYTES, HEADERS, PREFACE_BYTES, paylo
 /// The whole frame. Its payload distinguishes it from a keepalive ping.
 const BDP_PING: &[u8] = b"\0\0\x08\x06\0\0\0\0\0\x02\x04\x10\x10\x09\x0e\x07\x07";
 
-/// The interval between pings on a throttled connection.
-const INTERVAL: Duration = Duration::from_secs(1);
+/// The longest that a ping is withheld. The client needs a round trip to forget each factor of ten.
+const HOLD_TIME: Duration = Duration::from_secs(60);
+/// The most output during which a ping is withheld. The client may grow its window to twice that.
+const HOLD_BYTES: usize = 256 << 10;
 /// A burst is this much output within this time. The client's initial window is twice as large.
 const BURST_BYTES: usize = 32 << 10;
 const BURST_TIME: Duration = Duration::from_millis(100);
 /// The time for which all pings pass after a burst.
 const BURST_MEMORY: Duration = Duration::from_secs(10 * 60);
-/// The client averages its first ten round-trip times, so it would be slow to forget a long one among them.
-const PROMPT_PINGS: usize = 10;
+/// The client averages its first ten round-trip times, so it would be slow to forget a long one among them. The very first
+/// is harmless: it leaves no better estimate that the later ones would have to beat.
+const PROMPT_PINGS: Range<usize> = 1..10;
 
 const END_HEADERS: u8 = 0x04;
 
@@ -44,8 +48,7 @@ pub(super) fn throttle(io: Io) -> Io {
     Box::new(Throttled {
         io,
         frames,
-        passed: 0,
-        due_at: now,
+        pings: 0,
         period: (now, 0),
         prompt_until: now,
         withheld: None,
@@ -55,26 +58,28 @@ pub(super) fn throttle(io: Io) -> Io {
 struct Throttled {
     io: Io,
     frames: Frames,
-    /// The number of BDP pings that `h2` has received.
-    passed: usize,
-    due_at: Instant,
+    /// The number of BDP pings so far.
+    pings: usize,
     /// The start of the current period of [`BURST_TIME`], and the output since.
     period: (Instant, usize),
     prompt_until: Instant,
-    /// While a ping is withheld, the reader and a timer for `due_at`.
-    withheld: Option<(Waker, Pin<Box<Sleep>>)>,
+    withheld: Option<Withheld>,
+}
+
+/// A ping that `h2` has yet to receive.
+struct Withheld {
+    reader: Waker,
+    timer: Pin<Box<Sleep>>,
+    /// The output that releases it.
+    bytes_left: usize,
 }
 
 impl Throttled {
-    /// Lets a ping pass, if one is due.
+    /// Counts a ping, and returns whether it may pass at once.
     fn admit(&mut self) -> bool {
-        let now = Instant::now();
-        let is_due = self.passed < PROMPT_PINGS || now < self.prompt_until || now >= self.due_at;
-        if is_due {
-            self.passed = self.passed.saturating_add(1);
-            self.due_at = now + INTERVAL;
-        }
-        is_due
+        let is_prompt = PROMPT_PINGS.contains(&self.pings) || Instant::now() < self.prompt_until;
+        self.pings = self.pings.saturating_add(1);
+        is_prompt
     }
 }
 
@@ -86,12 +91,10 @@ impl AsyncRead for Throttled {
     ) -> Poll<io::Result<()>> {
         let start = buf.filled().len();
         loop {
-            if let Some((reader, timer)) = &mut self.withheld {
+            if let Some(Withheld { reader, timer, bytes_left }) = &mut self.withheld {
                 reader.clone_from(cx.waker());
-                // Only registers the waker: `admit` reads the clock.
-                let _expired = timer.as_mut().poll(cx);
-                if self.frames.is_at_boundary() && buf.remaining() >= BDP_PING.len() && self.admit()
-                {
+                let is_due = *bytes_left == 0 || timer.as_mut().poll(cx).is_ready();
+                if is_due && self.frames.is_at_boundary() && buf.remaining() >= BDP_PING.len() {
                     self.withheld = None;
                     buf.put_slice(BDP_PING);
                     return Poll::Ready(Ok(()));
@@ -102,7 +105,11 @@ impl AsyncRead for Throttled {
             let Some(at) = ping.filter(|_| self.withheld.is_none() && !self.admit()) else {
                 return Poll::Ready(Ok(()));
             };
-            self.withheld = Some((cx.waker().clone(), Box::pin(sleep_until(self.due_at))));
+            self.withheld = Some(Withheld {
+                reader: cx.waker().clone(),
+                timer: Box::pin(sleep(HOLD_TIME)),
+                bytes_left: HOLD_BYTES,
+            });
             buf.filled_mut().copy_within(start + at + BDP_PING.len().., start + at);
             buf.set_filled(buf.filled().len() - BDP_PING.len());
             // An empty read would mean the end of the stream.
@@ -123,9 +130,13 @@ impl AsyncWrite for Throttled {
         let (now, (start, bytes)) = (Instant::now(), self.period);
         self.period =
             if now - start < BURST_TIME { (start, bytes + length) } else { (now, length) };
-        if self.period.1 >= BURST_BYTES {
+        let is_burst = self.period.1 >= BURST_BYTES;
+        if is_burst {
             self.prompt_until = now + BURST_MEMORY;
-            if let Some((reader, _timer)) = &self.withheld {
+        }
+        if let Some(Withheld { reader, bytes_left, .. }) = &mut self.withheld {
+            *bytes_left = if is_burst { 0 } else { bytes_left.saturating_sub(length) };
+            if *bytes_left == 0 {
                 reader.wake_by_ref();
             }
         }
@@ -213,12 +224,22 @@ mod tests {
         received
     }
 
-    /// Returns a connection whose prompt pings are used up.
     fn connect() -> (DuplexStream, Io) {
         let (mut client, server) = duplex(1 << 20);
         let mut server = throttle(Box::new(server));
-        for bytes in [&[b'P'; PREFACE_BYTES][..]].into_iter().chain([BDP_PING; PROMPT_PINGS]) {
-            assert_eq!(exchange(&mut client, &mut server, bytes), bytes);
+        let preface = [b'P'; PREFACE_BYTES];
+        assert_eq!(exchange(&mut client, &mut server, &preface), preface);
+        (client, server)
+    }
+
+    /// Returns a connection whose prompt pings are used up.
+    async fn settled() -> (DuplexStream, Io) {
+        let (mut client, mut server) = connect();
+        assert_eq!(exchange(&mut client, &mut server, BDP_PING), b"");
+        tokio::time::advance(HOLD_TIME).await;
+        assert_eq!(exchange(&mut client, &mut server, b""), BDP_PING);
+        for _ in PROMPT_PINGS {
+            assert_eq!(exchange(&mut client, &mut server, BDP_PING), BDP_PING);
         }
         (client, server)
     }
@@ -234,16 +255,24 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn quiet_connection_gets_one_ping_per_second() {
-        let (mut client, mut server) = connect();
+    async fn quiet_connection_gets_one_ping_per_minute() {
+        let (mut client, mut server) = settled().await;
         let (data, keepalive) = (frame(DATA, 0, b"a"), frame(PING, 0, &[0; 8]));
         let sent = [&data, BDP_PING, &keepalive].concat();
         assert_eq!(exchange(&mut client, &mut server, &sent), [data, keepalive].concat());
-        assert_eq!(await_ping(server).await.unwrap(), INTERVAL);
+        assert_eq!(await_ping(server).await.unwrap(), HOLD_TIME);
+    }
 
-        let (mut client, mut server) = connect();
-        tokio::time::advance(INTERVAL).await;
-        assert_eq!(exchange(&mut client, &mut server, BDP_PING), BDP_PING, "it needs no timer");
+    #[tokio::test(start_paused = true)]
+    async fn steady_output_releases_the_ping() {
+        let ((mut client, mut server), output) = (connect(), vec![0; BURST_BYTES / 2]);
+        client.write_all(BDP_PING).await.unwrap();
+        for _ in 0..HOLD_BYTES / output.len() {
+            assert_eq!(exchange(&mut client, &mut server, b""), b"");
+            tokio::time::advance(BURST_TIME).await;
+            server.write_all(&output).await.unwrap();
+        }
+        assert_eq!(exchange(&mut client, &mut server, b""), BDP_PING);
     }
 
     #[tokio::test(start_paused = true)]
@@ -264,12 +293,11 @@ mod tests {
     /// Otherwise the window of a client that alternates small calls and lists never grows.
     #[tokio::test(start_paused = true)]
     async fn pings_pass_between_bursts() {
-        let (mut client, mut server) = connect();
+        let (mut client, mut server) = settled().await;
         server.write_all(&vec![0; BURST_BYTES]).await.unwrap();
-        for second in [BDP_PING, b""] {
+        for passed in [BDP_PING, b""] {
             tokio::time::advance(BURST_MEMORY * 2 / 3).await;
-            assert_eq!(exchange(&mut client, &mut server, BDP_PING), BDP_PING);
-            assert_eq!(exchange(&mut client, &mut server, BDP_PING), second);
+            assert_eq!(exchange(&mut client, &mut server, BDP_PING), passed);
         }
     }
 
@@ -288,12 +316,12 @@ mod tests {
             let mut below = |end: usize| random.next_u32() as usize % end;
             let sent = Vec::from_iter((0..40).map(|_| below(units.len())));
             let bytes = Vec::from_iter(sent.iter().flat_map(|unit| units[*unit].clone()));
-            let ((mut client, mut server), mut received) = (connect(), Vec::new());
+            let ((mut client, mut server), mut received) = (settled().await, Vec::new());
             for piece in bytes.chunks(1 + below(80)) {
                 received.extend(exchange(&mut client, &mut server, piece));
-                tokio::time::advance(INTERVAL * u32::from(below(4) == 0)).await;
+                tokio::time::advance(HOLD_TIME * u32::from(below(4) == 0)).await;
             }
-            tokio::time::advance(INTERVAL).await;
+            tokio::time::advance(HOLD_TIME).await;
             received.extend(exchange(&mut client, &mut server, &[]));
 
             let (mut rest, mut found) = (&received[..], Vec::new());
