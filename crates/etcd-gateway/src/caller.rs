@@ -9,6 +9,7 @@ use std::{
 };
 
 use futures::{Stream, StreamExt as _, stream};
+use kv_net::when_woken;
 use kv_service::{Account, Charge, NodeView, Op, Operation, RequestContext, Service};
 use kv_state::{access::Need, jobs::Applied};
 use kv_types::{
@@ -202,7 +203,7 @@ impl Caller {
         self,
         responses: S,
     ) -> impl Stream<Item = GrpcResult<T>> + Send + 'static {
-        let open = (Box::pin(responses), Box::pin(self.interrupted()));
+        let open = (Box::pin(responses), when_woken(self.interrupted()));
         stream::unfold(Some(open), |open| async {
             let (mut responses, mut end) = open?;
             tokio::select! {

@@ -18,6 +18,7 @@ mod port;
 mod request_memory;
 #[cfg(feature = "tls-minimal")]
 pub mod tls;
+mod wake_flag;
 mod write_coalescing;
 
 pub use connector::{
@@ -28,4 +29,5 @@ pub use in_process::{InProcessConnector, InProcessListener};
 pub use incoming_body::{IncomingBody, UnreadBody, is_grpc};
 pub use port::Port;
 pub use request_memory::{MemoryGrant, RequestMemory, Reservation};
+pub use wake_flag::{WakeFlag, when_woken};
 pub use write_coalescing::{Gathered, Turns, gather};

@@ -6,8 +6,9 @@
 //! 3. A connection that does not read cannot keep memory from the others for long: see [`Account::stalled`].
 
 use std::{
+    future::poll_fn,
     io,
-    pin::Pin,
+    pin::{Pin, pin},
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -17,7 +18,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use kv_net::{Io, RequestMemory, Reservation};
+use kv_net::{Io, RequestMemory, Reservation, WakeFlag};
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -167,6 +168,22 @@ impl Account {
     #[must_use]
     pub fn meter(self: &Arc<Self>, io: Io) -> Io {
         Box::new(Metered { io, account: Arc::clone(self), blocked: None })
+    }
+
+    /// Drives a connection until it ends or is [stalled](Self::stalled). A response that is sent at once causes no wake-up.
+    pub async fn unless_stalled<F: Future>(
+        &self,
+        mut connection: Pin<&mut F>,
+    ) -> Option<F::Output> {
+        let (mut stalled, woken) = (pin!(self.stalled()), WakeFlag::default());
+        poll_fn(|context| {
+            woken.disarm();
+            if let Poll::Ready(output) = connection.as_mut().poll(context) {
+                return Poll::Ready(Some(output));
+            }
+            woken.poll_and_arm(context, |context| stalled.as_mut().poll(context)).map(|()| None)
+        })
+        .await
     }
 
     /// Completes when the client has stopped reading while responses lack memory. The connection must then be dropped, since there

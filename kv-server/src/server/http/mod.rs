@@ -5,7 +5,10 @@
 mod origins;
 mod probes;
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    pin::pin,
+    sync::{Arc, OnceLock},
+};
 
 use futures::{FutureExt as _, future::BoxFuture};
 use hyper::{
@@ -180,11 +183,8 @@ impl HttpService {
                 std::future::ready(response).boxed()
             }
         };
-        tokio::select! {
-            biased;
-            served = http_connection::serve(first, account.meter(io), options, stop, handle) => served,
-            () = account.stalled() => Ok(()),
-        }
+        let served = pin!(http_connection::serve(first, account.meter(io), options, stop, handle));
+        account.unless_stalled(served).await.unwrap_or(Ok(()))
     }
 
     fn route(

@@ -2,7 +2,7 @@
 
 use std::{future::pending, ops::ControlFlow, pin::Pin, sync::Arc, time::Duration};
 
-use kv_net::Io;
+use kv_net::{Io, when_woken};
 use raft_rpc::{HandshakeError, Refusal};
 use tokio::time::sleep;
 
@@ -42,15 +42,21 @@ impl Acceptor {
                 false => self.serve_http1(connection, client, client_limit, handshake_permit).await,
             }
         };
+        let must_close = async {
+            tokio::select! {
+                biased;
+                // A graceful shutdown would let watches keep sending values in plaintext.
+                () = self.wait_for_access(|| self.service.view().requires_tls()), if may_lose_trust => {}
+                // A client whose certificate was revoked earlier gets the reason in a response.
+                () = lapsed, if trust == Trust::Sufficient => {}
+                // It can only make probes, so it must not keep a client's slot.
+                () = sleep(HTTP_LIFETIME), if trust != Trust::Sufficient => {}
+                () = self.service.list_until_closed(&conn) => {}
+            }
+        };
         tokio::select! {
             biased;
-            // A graceful shutdown would let watches keep sending values in plaintext.
-            () = self.wait_for_access(|| self.service.view().requires_tls()), if may_lose_trust => Ok(()),
-            // A client whose certificate was revoked earlier gets the reason in a response.
-            () = lapsed, if trust == Trust::Sufficient => Ok(()),
-            // It can only make probes, so it must not keep a client's slot.
-            () = sleep(HTTP_LIFETIME), if trust != Trust::Sufficient => Ok(()),
-            () = self.service.list_until_closed(&conn) => Ok(()),
+            () = when_woken(must_close) => Ok(()),
             served = served => served,
         }
     }

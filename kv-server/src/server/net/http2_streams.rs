@@ -15,6 +15,7 @@ use std::{
 
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use hyper::rt::Executor;
+use kv_net::WakeFlag;
 use parking_lot::Mutex;
 use tokio::{
     runtime::Handle,
@@ -34,6 +35,7 @@ pub(super) struct Streams {
     queued: StreamQueue,
     threads: usize,
     inline: FuturesUnordered<Request>,
+    inline_woken: WakeFlag,
     tasks: JoinSet<()>,
     /// One receiver for each task that has not run yet.
     starting: FuturesUnordered<oneshot::Receiver<()>>,
@@ -55,6 +57,7 @@ impl Streams {
             queued: StreamQueue::default(),
             threads: Handle::current().metrics().num_workers(),
             inline: FuturesUnordered::new(),
+            inline_woken: WakeFlag::default(),
             tasks: JoinSet::new(),
             starting: FuturesUnordered::new(),
         }
@@ -64,10 +67,21 @@ impl Streams {
         self.queued.clone()
     }
 
-    /// Polls the inline requests that are ready, and forgets finished tasks.
-    pub(super) fn advance(&mut self, context: &mut Context<'_>) {
-        let _idle: Poll<()> = poll_all(&mut self.inline, context);
-        while self.tasks.try_join_next().is_some() {}
+    /// Polls the inline requests that are ready, and forgets finished tasks. Call [`Self::finish_turn`] before the task sleeps.
+    pub(super) fn advance(&mut self) {
+        self.inline_woken.disarm();
+        // The set wakes itself whenever it has polled all its requests, which is every time if it has only one.
+        for _ in 0..2 {
+            let _idle = self.inline_woken.poll(|context| poll_all(&mut self.inline, context));
+        }
+        while !self.tasks.is_empty() && self.tasks.try_join_next().is_some() {}
+    }
+
+    /// Passes on what the connection has read, to new requests and to open ones.
+    pub(super) fn finish_turn(&mut self, context: &mut Context<'_>) {
+        self.start_batch(context);
+        self.advance();
+        self.inline_woken.arm(context);
     }
 
     /// Returns whether reading must pause. A client can send and cancel requests faster than they are started.
@@ -76,7 +90,7 @@ impl Streams {
     }
 
     /// Starts the next batch. The task is woken again if requests remain.
-    pub(super) fn start_batch(&mut self, context: &mut Context<'_>) {
+    fn start_batch(&mut self, context: &mut Context<'_>) {
         let mut queued = self.queued.0.lock();
         if queued.is_empty()
             || poll_all(&mut self.starting, context).is_pending()
@@ -91,8 +105,7 @@ impl Streams {
         }
         if self.threads == 1 {
             self.inline.extend(queued.drain(..count));
-            drop(queued);
-            return self.advance(context);
+            return self.inline_woken.set();
         }
         let (mut batch, (started, starting)) =
             (queued.drain(..count).collect(), oneshot::channel());
@@ -132,7 +145,8 @@ mod tests {
         }
         let mut counts = Vec::new();
         let all = poll_fn(|context| {
-            streams.start_batch(context);
+            streams.advance();
+            streams.finish_turn(context);
             counts.push(started.lock().len());
             if counts.last() == Some(&COUNT) { Poll::Ready(()) } else { Poll::Pending }
         });

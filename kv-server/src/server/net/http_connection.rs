@@ -17,11 +17,13 @@ use hyper::{
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
 use kv_config::listen::ListenConfig;
-use kv_net::{IncomingBody, Io, Turns, gather};
+use kv_net::{IncomingBody, Io, Turns, WakeFlag, gather, when_woken};
 use kv_settings::HEADER_TARGET;
 use tokio::time::timeout;
 
-use crate::server::net::{authority, bdp_pings, http2_streams::Streams, prefixed_io::replay};
+use crate::server::net::{
+    authority, bdp_pings, coarse_timer::CoarseTimer, http2_streams::Streams, prefixed_io::replay,
+};
 
 /// The first bytes of the HTTP/2 connection preface.
 pub(crate) const HTTP2: [u8; 4] = *b"PRI ";
@@ -98,7 +100,7 @@ where
     });
     if first == HTTP2 {
         let connection = http2::Builder::new(streams.executor())
-            .timer(TokioTimer::new())
+            .timer(CoarseTimer::default())
             .auto_date_header(false)
             .max_concurrent_streams(options.streams)
             .max_pending_accept_reset_streams(RESETS_MAX)
@@ -136,24 +138,27 @@ async fn until_stopped<C: Future<Output = hyper::Result<()>>>(
     stop: impl Future<Output = ()>,
     shut_down: impl FnOnce(Pin<&mut C>),
 ) -> hyper::Result<()> {
-    let mut connection = pin!(connection);
+    let (mut connection, woken) = (pin!(connection), WakeFlag::default());
     let mut poll_once = |connection: Pin<&mut C>, context: &mut Context<'_>| {
-        streams.advance(context);
-        let served = match streams.has_backlog() {
-            true => Poll::Pending,
-            false => turns.poll(connection, false, context),
-        };
-        streams.start_batch(context);
+        woken.disarm();
+        streams.advance();
+        let mut served = Poll::Pending;
+        if !streams.has_backlog() {
+            served = woken.poll(|context| turns.poll(connection, false, context));
+            woken.arm(context);
+        }
+        streams.finish_turn(context);
         served
     };
     tokio::select! {
-        served = poll_fn(|context| poll_once(connection.as_mut(), context)) => served,
-        () = stop => {
-            shut_down(connection.as_mut());
-            let rest = poll_fn(|context| poll_once(connection.as_mut(), context));
-            timeout(CLOSE_TIMEOUT, rest).await.unwrap_or(Ok(()))
+            served = poll_fn(|context| poll_once(connection.as_mut(), context)) => served,
+            () = when_woken(stop) => {
+                shut_down(connection.as_mut());
+    woken.set();
+                let rest = poll_fn(|context| poll_once(connection.as_mut(), context));
+                timeout(CLOSE_TIMEOUT, rest).await.unwrap_or(Ok(()))
+            }
         }
-    }
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 mod authority;
 mod bdp_pings;
+mod coarse_timer;
 pub(crate) mod connection_limit;
 pub(crate) mod handshake_limit;
 mod http2_frame;
