@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use futures::{FutureExt as _, future::BoxFuture};
+use futures::{FutureExt as _, TryStreamExt as _, future::BoxFuture, stream};
 use hyper::{Request, Response};
 use kv_net::IncomingBody;
 use kv_service::Operation;
@@ -191,7 +191,8 @@ async fn json_stream(
         "watch" => {
             let requests = json::read_all(&caller, request, &permit).await?;
             let responses = watch::watch(caller.clone(), permit.holdings().clone(), requests);
-            json::respond_all(caller, permit, responses)
+            let responses = responses.map_ok(|it| stream::iter(it.into_responses().map(Ok)));
+            json::respond_all(caller, permit, responses.try_flatten())
         }
         "lease/keepalive" => {
             let requests = json::read_all(&caller, request, &permit).await?;

@@ -13,14 +13,14 @@ use std::{
 
 use bytes::Bytes;
 use etcd_wire::{PREFIX_BYTES, Prefix, append_frame};
-use futures::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _, stream};
+use futures::{Stream, StreamExt as _, TryStreamExt as _, future::poll_immediate, stream};
 use http_body_util::StreamBody;
 use hyper::{
     HeaderMap, Response,
     body::Frame,
     header::{CONTENT_TYPE, HeaderName, HeaderValue},
 };
-use kv_net::{IncomingBody, Reservation};
+use kv_net::{IncomingBody, Reservation, WakeFlag};
 use kv_service::Operation;
 use prost::Message;
 use tokio::time::Instant;
@@ -76,7 +76,9 @@ pub(crate) fn read_all<Q: Message + Default + 'static>(
             Ok(message.map(|(message, _memory)| (message, (caller, body))))
         },
     );
-    messages.boxed()
+    // Its task is woken for every response as well.
+    let (mut messages, woken) = (messages.boxed(), WakeFlag::default());
+    stream::poll_fn(move |context| woken.poll_and_arm(context, |it| messages.poll_next_unpin(it)))
 }
 
 async fn read<Q: Message + Default>(
@@ -141,14 +143,37 @@ pub(crate) fn respond(caller: &Caller, reply: impl Reply) -> GrpcResult<Response
     })
 }
 
+/// An item of a response stream: one or more messages.
+pub(crate) trait Messages: Send {
+    /// Returns the memory that the encoding takes.
+    fn bytes(&self) -> usize;
+
+    /// Appends each message to `data` as a gRPC frame.
+    fn append_to(self, data: &mut Vec<u8>, uses_gzip: bool);
+}
+
+impl<A: Message> Messages for A {
+    fn bytes(&self) -> usize {
+        self.encoded_len()
+    }
+
+    fn append_to(self, data: &mut Vec<u8>, uses_gzip: bool) {
+        let start = data.len();
+        append_frame(data, &self);
+        if uses_gzip {
+            gzip::compress_frame(data, start);
+        }
+    }
+}
+
 /// Returns the response to a streaming call.
-pub(crate) fn respond_all<A: Message + 'static>(
+pub(crate) fn respond_all<A: Messages + 'static>(
     caller: Caller,
     permit: Arc<CallPermit>,
     responses: impl Stream<Item = GrpcResult<A>> + Send + 'static,
 ) -> Response<Body> {
     let (uses_gzip, account) = (caller.uses_gzip, Arc::clone(caller.account()));
-    let sized = responses.map_ok(|response| (response.encoded_len(), response));
+    let sized = responses.map_ok(|response| (response.bytes(), response));
     let responses = Box::pin(meter(caller, permit, sized).peekable());
     let frames = stream::unfold(Some((responses, account)), move |open| async move {
         let (mut responses, account) = open?;
@@ -159,18 +184,10 @@ pub(crate) fn respond_all<A: Message + 'static>(
         };
         let (mut data, mut memory) = (Vec::new(), Cover::default());
         while let Some((message, reserved)) = next.take() {
-            let start = data.len();
-            append_frame(&mut data, &message);
-            if uses_gzip {
-                gzip::compress_frame(&mut data, start);
-            }
+            message.append_to(&mut data, uses_gzip);
             if memory.extend(reserved) && data.len() < FRAME_BYTES {
-                next = responses
-                    .as_mut()
-                    .next_if(Result::is_ok)
-                    .now_or_never()
-                    .flatten()
-                    .and_then(Result::ok);
+                let ready = poll_immediate(responses.as_mut().next_if(Result::is_ok)).await;
+                next = ready.flatten().and_then(Result::ok);
             }
         }
         Some((Frame::data(account.attach(data, memory)), Some((responses, account))))

@@ -25,7 +25,7 @@ const FREE_CALLS: usize = 16;
 /// The memory of an open unary call, as measured and rounded up.
 const UNARY_BYTES: usize = 4 << 10;
 /// The size of a message that the memory of its stream has room for.
-const STREAM_MESSAGE_BYTES: usize = 4 << 10;
+pub(crate) const STREAM_MESSAGE_BYTES: usize = 4 << 10;
 
 /// The gateway's state for one HTTP connection.
 #[derive(Debug)]

@@ -1,11 +1,14 @@
 //! [`EventBatch`]: turns the events that some watches share into a response for each, according to its options.
 
+use std::iter;
+
 use etcd_wire::messages::{
     Event, EventType, FilterType, KeyValue, ResponseHeader, WatchCreateRequest, WatchResponse,
 };
 use kv_types::Change;
 use prost::Message as _;
 
+use super::multicast::Multicast;
 use crate::{caller::signed, transport::memory::Held};
 
 /// The size above which a response is fragmented, if the client allows it: etcd's request limit plus its overhead.
@@ -56,10 +59,19 @@ impl Member {
         is_wanted && revision_of(event) > signed(self.after)
     }
 
-    /// Copies an event, without a previous value that only the cache still has. Kubernetes relies on its absence.
+    /// Returns whether an event keeps its previous value. Kubernetes relies on the absence of one that only the cache still has.
+    fn sees_previous(&self, event: &Event) -> bool {
+        revision_of(event) > signed(self.compacted)
+    }
+
+    fn sees_same(&self, other: &Self, events: &[Event]) -> bool {
+        events.iter().all(|it| {
+            self.wants(it) == other.wants(it) && self.sees_previous(it) == other.sees_previous(it)
+        })
+    }
+
     fn view(&self, event: &Event) -> Event {
-        let prev_kv =
-            event.prev_kv.as_ref().filter(|_| revision_of(event) > signed(self.compacted));
+        let prev_kv = event.prev_kv.as_ref().filter(|_| self.sees_previous(event));
         Event { kind: event.kind, kv: event.kv.clone(), prev_kv: prev_kv.cloned() }
     }
 }
@@ -88,42 +100,53 @@ pub(crate) struct EventBatch {
 
 impl EventBatch {
     /// Returns the responses for all recipients. They are built lazily, since together they might not fit in memory.
-    pub(crate) fn into_responses(self) -> impl Iterator<Item = WatchResponse> {
+    pub(crate) fn into_responses(self) -> impl Iterator<Item = Multicast> {
         let Self { header, events, recipients, memory } = self;
-        recipients.into_iter().flat_map(move |(id, member)| {
+        let mut recipients = recipients.into_iter().peekable();
+        let responses = iter::from_fn(move || {
             let _memory = &memory;
+            let (watch_id, member) = recipients.next()?;
+            let response = |events, fragment| {
+                let header = header.clone();
+                Multicast::from(WatchResponse {
+                    header,
+                    watch_id,
+                    fragment,
+                    events,
+                    ..WatchResponse::default()
+                })
+            };
             let wanted =
                 events.iter().filter(|event| member.wants(event)).map(|it| member.view(it));
-            let parts = match member.allows_fragments {
+            let (fragments, last) = match member.allows_fragments {
                 true => split(wanted, FRAGMENT_BYTES),
-                false => vec![wanted.collect()],
+                false => (Vec::new(), wanted.collect()),
             };
-            let (last, header) = (parts.len() - 1, header.clone());
-            parts.into_iter().enumerate().map(move |(index, events)| WatchResponse {
-                header: header.clone(),
-                watch_id: id,
-                fragment: index < last,
-                events,
-                ..WatchResponse::default()
-            })
-        })
+            let fragments = Vec::from_iter(fragments.into_iter().map(|it| response(it, true)));
+            let mut last = response(last, false);
+            if fragments.is_empty() {
+                let alike =
+                    iter::from_fn(|| recipients.next_if(|(_, it)| it.sees_same(&member, &events)));
+                last.copy_to(alike.map(|(id, _)| id));
+            }
+            Some(fragments.into_iter().chain([last]))
+        });
+        responses.flatten()
     }
 }
 
-/// Splits events into at least one fragment. A fragment exceeds `bytes_max` only if it holds a single event.
-fn split(events: impl Iterator<Item = Event>, bytes_max: usize) -> Vec<Vec<Event>> {
-    let (mut parts, mut bytes) = (vec![Vec::new()], 0);
+/// Splits events into full fragments and the rest. A part exceeds `bytes_max` only if it holds a single event.
+fn split(events: impl Iterator<Item = Event>, bytes_max: usize) -> (Vec<Vec<Event>>, Vec<Event>) {
+    let (mut full, mut rest, mut bytes) = (Vec::new(), Vec::new(), 0);
     for event in events {
         bytes += event.encoded_len();
-        match parts.last_mut() {
-            Some(part) if bytes <= bytes_max || part.is_empty() => part.push(event),
-            _ => {
-                bytes = event.encoded_len();
-                parts.push(vec![event]);
-            }
+        if bytes > bytes_max && !rest.is_empty() {
+            bytes = event.encoded_len();
+            full.push(std::mem::take(&mut rest));
         }
+        rest.push(event);
     }
-    parts
+    (full, rest)
 }
 
 #[cfg(test)]
@@ -143,6 +166,21 @@ mod tests {
     }
 
     #[test]
+    fn only_watches_that_see_the_same_share_a_response() {
+        let positions = [(3, 1), (4, 2), (4, 5), (5, 5), (5, 5)];
+        let members = positions.map(|(after, compacted)| {
+            Member::new(&WatchCreateRequest::default(), after, compacted)
+        });
+        let (events, recipients) = (vec![put(5, 1), put(6, 1)], (0..).zip(members).collect());
+        let batch = EventBatch { header: None, memory: None, events, recipients };
+        let ids = |it: Multicast| Vec::from_iter(it.into_responses().map(|it| it.watch_id));
+        assert_eq!(
+            Vec::from_iter(batch.into_responses().map(ids)),
+            [vec![0, 1], vec![2], vec![3, 4]]
+        );
+    }
+
+    #[test]
     fn batch_is_filtered_and_fragmented_per_watch() {
         let member = |id, after, request| (id, Member::new(&request, after, 1));
         let all = WatchCreateRequest::default();
@@ -154,7 +192,7 @@ mod tests {
             events: vec![put(5, 1 << 20), put(6, 900 << 10), put(7, 1 << 20), put(8, 3 << 20)],
             recipients: vec![member(1, 6, all), member(2, 4, parts), member(3, 4, deletes)],
         };
-        let sent = batch.into_responses().map(|response| {
+        let sent = batch.into_responses().flat_map(Multicast::into_responses).map(|response| {
             let revisions =
                 response.events.iter().filter_map(|it| it.kv.as_ref()).map(|it| it.mod_revision);
             (response.watch_id, revisions.collect::<Vec<_>>(), response.fragment)

@@ -8,6 +8,7 @@
 //! duplicated.
 
 mod batch;
+mod multicast;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -16,6 +17,7 @@ use etcd_wire::messages::{WatchCreateRequest, WatchRequest, WatchResponse, Watch
 use futures::{
     FutureExt as _, Stream, StreamExt as _, TryStreamExt as _, future::OptionFuture, stream,
 };
+use kv_net::when_woken;
 use kv_service::{GaugeGuard, Subscription, Update};
 use kv_types::{Fault, KeyRange};
 use prost::Message as _;
@@ -24,7 +26,10 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 
-use self::batch::{Activity, EventBatch, Member};
+use self::{
+    batch::{Activity, EventBatch, Member},
+    multicast::Multicast,
+};
 use crate::{
     caller::{Caller, signed},
     errors::{self, GrpcResult},
@@ -61,8 +66,8 @@ pub(crate) fn watch(
     caller: Caller,
     holdings: Holdings,
     requests: impl Stream<Item = GrpcResult<WatchRequest>> + Unpin + Send + 'static,
-) -> impl Stream<Item = GrpcResult<WatchResponse>> + Send + 'static {
-    let (outbox, receiver) = mpsc::channel(OUTBOX_CAPACITY);
+) -> impl Stream<Item = GrpcResult<Multicast>> + Send + 'static {
+    let (outbox, mut receiver) = mpsc::channel(OUTBOX_CAPACITY);
     let events = Arc::clone(&caller.service().etcd_metrics().events);
     let watches = Watches {
         subscription: Subscription::new(Arc::clone(caller.service()), caller.ctx.clone()),
@@ -77,16 +82,14 @@ pub(crate) fn watch(
     };
     // The task ends when the receiver is dropped.
     drop(tokio::spawn(watches.run(requests)));
-    let items = stream::unfold(receiver, |mut receiver| async move {
-        receiver.recv().await.map(|item| (item, receiver))
-    });
+    let items = stream::poll_fn(move |context| receiver.poll_recv(context));
     let responses = items.flat_map(|item| match item {
-        Outgoing::One(response) => stream::iter(vec![Ok(response)]).left_stream(),
+        Outgoing::One(response) => stream::iter(vec![Ok(Multicast::from(response))]).left_stream(),
         Outgoing::Error(status) => stream::iter(vec![Err(status)]).left_stream(),
         // Responses are built lazily, since all of them together might not fit in memory.
         Outgoing::Batch(batch) => stream::iter(batch.into_responses().map(Ok)).right_stream(),
     });
-    responses.inspect_ok(move |response| events.add(response.events.len() as u64))
+    responses.inspect_ok(move |response| events.add(response.event_count() as u64))
 }
 
 /// The watches of one stream.
@@ -106,14 +109,23 @@ struct Watches {
 
 impl Watches {
     async fn run(mut self, mut requests: impl Stream<Item = GrpcResult<WatchRequest>> + Unpin) {
-        let mut interrupted = std::pin::pin!(self.caller.clone().interrupted());
+        let (caller, outbox) = (self.caller.clone(), self.outbox.clone());
+        let mut ended = when_woken(async move {
+            tokio::select! {
+                biased;
+                () = outbox.closed() => None,
+                status = caller.interrupted() => Some(status),
+            }
+        });
         let _counted = self.caller.service().etcd_metrics().watch_streams.hold(1);
         let mut is_open = true;
         loop {
             let handled = tokio::select! {
                 biased;
-                () = self.outbox.closed() => return,
-                status = &mut interrupted => self.send(Outgoing::Error(status)).await.and(Err(Disconnected)),
+                status = &mut ended => match status {
+                    Some(status) => self.send(Outgoing::Error(status)).await.and(Err(Disconnected)),
+                    None => return,
+                },
                 Some(()) = OptionFuture::from(self.notify_at.map(sleep_until)) => {
                     self.notify_idle();
                     Ok(())
