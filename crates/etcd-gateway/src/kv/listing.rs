@@ -41,22 +41,31 @@ impl<'a> ListingMemory<'a> {
         self.held.merge(page);
     }
 
+    /// Returns the size of the largest listing.
+    pub(crate) fn limit(&self) -> usize {
+        self.caller.service().memory().total().capacity().min(RESPONSE_BYTES_MAX)
+    }
+
+    /// Refuses a listing of `bytes` if it exceeds the limit.
+    pub(crate) fn check(&self, bytes: usize) -> GrpcResult<()> {
+        if bytes <= self.limit() {
+            return Ok(());
+        }
+        Err(self.caller.reject(&Fault::ResponseExceedsMemory {
+            node: self.caller.view().id().get(),
+            size: bytes as u64,
+            limit: self.limit() as u64,
+        }))
+    }
+
     /// Grows the reservation to `bytes`, leaving headroom for another page if `has_more`. Returns `false` if the memory
     /// does not become available in time.
     pub(crate) async fn grow(&mut self, bytes: usize, has_more: bool) -> GrpcResult<bool> {
         if bytes <= MemoryBudget::SMALL {
             return Ok(true);
         }
-        let budget = self.caller.service().memory();
-        let limit = budget.total().capacity().min(RESPONSE_BYTES_MAX);
-        if bytes > limit {
-            return Err(self.caller.reject(&Fault::ResponseExceedsMemory {
-                node: self.caller.view().id().get(),
-                size: bytes as u64,
-                limit: limit as u64,
-            }));
-        }
-        let share = budget.share(MemoryUse::Responses);
+        self.check(bytes)?;
+        let share = self.caller.service().memory().share(MemoryUse::Responses);
         let headroom = PAGE_BYTES.min(share.capacity() / 4);
         let missing = bytes.min(share.capacity() - headroom).saturating_sub(self.held.bytes());
         let Some(more) = self.reserve(missing).await else { return Ok(false) };

@@ -17,6 +17,9 @@ use crate::{
     transport::reply::RangeReply,
 };
 
+/// A listing looks ahead once it holds this fraction of its limit.
+const LOOK_AHEAD_DIVISOR: usize = 32;
+
 /// The keys that a request selects.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Keys {
@@ -148,7 +151,7 @@ impl Caller {
         let start = range.start.clone();
         let mut native =
             RangeRequest { range, limit, reverse: false, projection, revision, consistency };
-        let (mut found, mut bytes) = (RangeResult::default(), 0);
+        let (mut found, mut bytes, mut has_looked_ahead) = (RangeResult::default(), 0, false);
         loop {
             let Some((response, page)) = memory.read(Request::Range(native.clone())).await? else {
                 return Ok(None);
@@ -194,6 +197,12 @@ impl Caller {
                             return Ok(Some(found));
                         }
                         (native.limit, native.projection) = (None, Projection::Count);
+                    } else if !has_looked_ahead && bytes > memory.limit() / LOOK_AHEAD_DIVISOR {
+                        let ahead = look_ahead(request, native.clone(), (&found, bytes), memory);
+                        let Some(expected) = Box::pin(ahead).await? else { return Ok(None) };
+                        // Each reallocation would hold the list twice, and the allocator is slow to return the old one.
+                        found.items.reserve_exact(expected);
+                        has_looked_ahead = true;
                     }
                 }
                 other => return Err(mismatch(&other)),
@@ -223,6 +232,53 @@ impl Caller {
             (true, false) => Box::pin(self.barrier()).await?.revision,
         })
     }
+}
+
+/// Refuses a listing that will exceed its limit, before it takes that memory from everyone else. `rest` continues what it has
+/// `found`, which takes `bytes`. Returns how many more items it is known to need, or `None` if memory is unavailable.
+async fn look_ahead(
+    request: &messages::RangeRequest,
+    mut rest: RangeRequest,
+    (found, mut bytes): (&RangeResult, usize),
+    memory: &ListingMemory<'_>,
+) -> GrpcResult<Option<usize>> {
+    let wanted = items_max(request).saturating_add(1).saturating_sub(found.items.len());
+    if wanted == 0 {
+        return Ok(Some(0));
+    }
+    // A count reads no values, so it is a cheap way to see that the rest fits, if all of it matches and resembles the start.
+    let room = memory.limit().saturating_sub(bytes) as u64;
+    let fitting = room * found.items.len() as u64 / bytes as u64;
+    let limit = Some(if has_filters(request) { fitting } else { fitting.min(wanted as u64) });
+    let count = RangeRequest { limit, projection: Projection::Count, ..rest.clone() };
+    let Some((count, _charge)) = memory.read(Request::Range(count)).await? else { return Ok(None) };
+    let count = RangeResult::from_response(count)?.count;
+    if count < fitting {
+        return Ok(Some(if has_filters(request) {
+            0
+        } else {
+            usize::try_from(count).unwrap_or(0)
+        }));
+    }
+    let mut expected = 0;
+    loop {
+        let Some((page, _charge)) = memory.read(Request::Range(rest.clone())).await? else {
+            return Ok(None);
+        };
+        let Response::Page { items, more, .. } = page else { return Err(mismatch(&page)) };
+        for item in items.iter().filter(|it| matches_filters(request, it)).take(wanted - expected) {
+            (expected, bytes) = (expected + 1, bytes + item_memory(item));
+        }
+        memory.check(bytes)?;
+        match items.last().filter(|_| more && expected < wanted) {
+            Some(last) => rest.range.start = successor(&last.key),
+            None => return Ok(Some(expected)),
+        }
+    }
+}
+
+fn item_memory(item: &KeyValue) -> usize {
+    size_of::<KeyValue>() + item.key.len() + item.value.len()
 }
 
 /// Copies an item out of the buffers that it shares with the rest of its page, which it would otherwise keep alive.
@@ -301,7 +357,11 @@ impl Order {
             SortTarget::Mod => a.mod_revision.cmp(&b.mod_revision),
             SortTarget::Value => a.value.cmp(&b.value),
         };
-        items.sort_by(|a, b| if self.is_descending { compare(b, a) } else { compare(a, b) });
+        // A stable sort would allocate half of the list again.
+        items.sort_unstable_by(|a, b| {
+            let order = if self.is_descending { compare(b, a) } else { compare(a, b) };
+            order.then_with(|| a.key.cmp(&b.key))
+        });
     }
 
     /// Appends a page to `kept` and discards keys that cannot appear in the response, since the range may not fit in
@@ -312,12 +372,7 @@ impl Order {
         (kept, bytes): (&mut Vec<KeyValue>, usize),
         mut page: Vec<KeyValue>,
     ) -> usize {
-        let size = |items: &[KeyValue]| {
-            items
-                .iter()
-                .map(|it| size_of::<KeyValue>() + it.key.len() + it.value.len())
-                .sum::<usize>()
-        };
+        let size = |items: &[KeyValue]| items.iter().map(item_memory).sum::<usize>();
         let read = page.len();
         page.retain(|item| matches_filters(request, item));
         if page.len() < read {
