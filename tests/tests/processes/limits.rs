@@ -307,3 +307,18 @@ async fn limits_wait_for_the_upgrade() {
         0,
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn young_cluster_at_an_earlier_level_asks_for_the_upgrade() {
+    let mut cluster = Cluster::new(programs!(), 1).await;
+    cluster.set_extra_arguments(&["--first-level", "5"]);
+    cluster.start_all();
+    cluster.client().await.put("key", "value").await.unwrap();
+    cluster.stop(node(1));
+    cluster.set_extra_arguments(&[]);
+    cluster.start_all();
+    cluster.wait_for_agreement().await;
+    let set = "$KVCTL limit set --prefix a --keys 1";
+    assert_contains(&shell(&cluster, &format!("! {set}"), 0), "kvctl upgrade finish");
+    shell(&cluster, &format!("$KVCTL --yes upgrade finish && {set}"), 0);
+}
