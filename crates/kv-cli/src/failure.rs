@@ -40,6 +40,15 @@ pub(crate) enum Failure {
     Interrupted,
 }
 
+/// Classifies an error of an import or a restore. Either can be repeated, so all transient errors get exit code 3.
+pub(crate) fn failed(error: Error) -> Failure {
+    let refused = matches!(
+        error.kind(),
+        ErrorKind::TooLarge | ErrorKind::BadInput | ErrorKind::NoSpace | ErrorKind::Refused
+    ) || error.kind() == ErrorKind::LimitExceeded && !error.is_retryable();
+    if refused { Failure::Write(error) } else { Failure::Import(error) }
+}
+
 impl Failure {
     pub(crate) fn usage(message: impl Into<String>, hint: impl Into<String>) -> Self {
         Self::Usage { message: message.into(), hint: hint.into() }

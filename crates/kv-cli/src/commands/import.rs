@@ -36,7 +36,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::{builder, connect, seconds_text};
 use crate::args::{Format, Global, Import, Reading};
-use crate::failure::Failure;
+use crate::failure::{Failure, failed};
 use crate::formats::{self, Entry, Item, Place, Stop};
 use crate::output::{Output, narrate};
 use crate::progress::Progress;
@@ -270,12 +270,8 @@ impl Run {
                     Ok(())
                 } else if is_the_lines_fault {
                     Err(Failure::Line { place: format!("{} {}", self.name, line.place), error })
-                } else if error.kind() == ErrorKind::NoSpace
-                    || error.kind() == ErrorKind::LimitExceeded && !error.is_retryable()
-                {
-                    Err(Failure::Write(error))
                 } else {
-                    Err(Failure::Import(error))
+                    Err(failed(error))
                 }
             }
         }

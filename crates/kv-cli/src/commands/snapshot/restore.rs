@@ -21,7 +21,7 @@ use kv_backup::snapshot::{
     BATCH_KEYS, Batches, Checksum, Head, Input, Reader, Record, Totals, Verified, read_all,
 };
 use kv_client_core::{
-    Client, Error, ErrorKind, Lease, all, between, starting_at,
+    Client, ErrorKind, Lease, all, between, starting_at,
     transaction::{Operation, delete, delete_range, each_of, key, put},
 };
 use kv_jsonl::Object;
@@ -36,7 +36,7 @@ use tokio::task::JoinSet;
 use super::{AccessRestore, Done, restore_limits, warn_if_exposed};
 use crate::args::{Global, RestoreOptions};
 use crate::commands::{builder, connect};
-use crate::failure::Failure;
+use crate::failure::{Failure, failed};
 use crate::output::{Output, escape, narrate};
 use crate::progress::{Progress, Terminal};
 
@@ -364,15 +364,6 @@ pub(super) fn unchanged(found: Totals, expected: Checksum) -> Result<(), Failure
         return Ok(());
     }
     Err(Failure::BadFile { message: "the file changed during the restore".to_owned() })
-}
-
-/// Classifies an error. An interrupted restore can be repeated, so all transient errors get exit code 3.
-pub(super) fn failed(error: Error) -> Failure {
-    let refused = matches!(
-        error.kind(),
-        ErrorKind::TooLarge | ErrorKind::BadInput | ErrorKind::NoSpace | ErrorKind::Refused
-    ) || error.kind() == ErrorKind::LimitExceeded && !error.is_retryable();
-    if refused { Failure::Write(error) } else { Failure::Import(error) }
 }
 
 /// The leases of a snapshot with their TTLs, and the first key after them.

@@ -19,13 +19,13 @@ use kv_jsonl::Object;
 use kv_types::{KeyRange, KeyValue};
 use kv_units::counted;
 
-use super::restore::{failed, unchanged};
+use super::restore::unchanged;
 use super::{Done, warn_if_exposed};
 use crate::args::{Global, RestoreOptions};
 use crate::ask;
 use crate::commands::import::is_skipped;
 use crate::commands::{builder, bytes, connect};
-use crate::failure::Failure;
+use crate::failure::{Failure, failed};
 use crate::output::{Output, escape, narrate};
 use crate::progress::Progress;
 
