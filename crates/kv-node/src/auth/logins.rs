@@ -2,17 +2,14 @@
 //!
 //! Passwords are hashed on the node that receives them, so none reaches the log or another node.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use crate::auth::{
     jwt, refusal, secrets,
     tokens::{self, SKEW, Token},
 };
 use kv_config::auth::TokenKind;
-use kv_replica::pipeline::{Source, Throttle};
+use kv_replica::pipeline::Source;
 use kv_state::{
     access::{Access, Need, Rules, SUPERUSER},
     level::Level,
@@ -21,85 +18,16 @@ use kv_types::{
     AccessChange, BCRYPT_COST_MAX, Fault, LoggedIn, Login, LoginRefusal, Secret, TokenId,
     bcrypt_cost,
 };
-use parking_lot::Mutex;
-use tokio::{sync::Semaphore, time::timeout};
+use tokio::time::timeout;
 
 use super::{Auth, AuthContext, Principal, context::Credential, token_uses::millis};
-use crate::base::memory::{MemoryBudget, MemoryUse, overloaded};
 
-/// Each hash takes a whole core.
-const THREADS_MAX: usize = 2;
-/// About ten seconds of work.
-const QUEUE_MAX: usize = 1_024;
-const HASH_BYTES: usize = 19 << 20;
-const MEMORY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a login waits for the leader to install a token signing key.
 const TOKEN_KEY_TIMEOUT: Duration = Duration::from_secs(2);
 const NODE_TOKEN_LIFETIME: Duration = Duration::from_secs(60);
 const ETCD_BCRYPT_COST: u32 = 10;
 
-/// The queue and threads for password hashes.
-#[derive(Debug)]
-pub(super) struct Passwords {
-    node: u64,
-    memory: Arc<MemoryBudget>,
-    queue: Semaphore,
-    threads: Arc<Semaphore>,
-    throttle: Mutex<Throttle>,
-}
-
-impl Passwords {
-    pub(super) fn new(node: u64, memory: Arc<MemoryBudget>) -> Self {
-        let (queue, threads) = (Semaphore::new(QUEUE_MAX), Arc::new(Semaphore::new(THREADS_MAX)));
-        Self { node, memory, queue, threads, throttle: Mutex::default() }
-    }
-
-    /// Runs a hash function on a blocking thread.
-    async fn hash<T: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Fault> {
-        let stopping = || Fault::ShuttingDown { node: self.node };
-        let _queued = self.queue.try_acquire().map_err(|_full| overloaded(self.node))?;
-        let thread =
-            Arc::clone(&self.threads).acquire_owned().await.map_err(|_closed| stopping())?;
-        let memory =
-            timeout(MEMORY_TIMEOUT, self.memory.share(MemoryUse::Hashing).reserve(HASH_BYTES));
-        let memory = memory.await.map_err(|_elapsed| overloaded(self.node))?;
-        // The thread holds the permits, because cancelling the request does not stop it.
-        let work = move || {
-            let _permits = (thread, memory);
-            work()
-        };
-        tokio::task::spawn_blocking(work).await.map_err(|_cancelled| stopping())
-    }
-
-    fn check_throttle(&self, source: &Source) -> Result<(), Fault> {
-        let Some(delay) = self.throttle.lock().delay(source, Instant::now()) else { return Ok(()) };
-        let retry_after_ms = u32::try_from(delay.as_millis()).unwrap_or(u32::MAX).max(1);
-        let reason = format!("too many failures: try again in {} s", delay.as_secs() + 1);
-        Err(Fault::LoginRefused {
-            node: self.node,
-            reason: LoginRefusal::Other(reason),
-            retry_after_ms,
-        })
-    }
-
-    /// Checks the throttle, verifies and counts in one step, so that neither parallel nor cancelled attempts get past it.
-    /// Without a `source`, nothing is throttled.
-    fn verify(&self, source: Option<Source>, stored: &str, given: &str) -> Result<(), Fault> {
-        source.iter().try_for_each(|source| self.check_throttle(source))?;
-        let is_right = secrets::verify(stored, given);
-        match source {
-            Some(source) if is_right => self.throttle.lock().record_success(&source),
-            Some(source) => self.throttle.lock().record_failure(source, Instant::now()),
-            None => {}
-        }
-        if is_right { Ok(()) } else { Err(refused(self.node, refusal::WRONG_PASSWORD)) }
-    }
-}
-
-fn refused(node: u64, reason: impl Into<LoginRefusal>) -> Fault {
+pub(super) fn refused(node: u64, reason: impl Into<LoginRefusal>) -> Fault {
     Fault::LoginRefused { node, reason: reason.into(), retry_after_ms: 0 }
 }
 
@@ -117,7 +45,6 @@ impl Auth {
         // etcd never delays the right password, and a throttle that lets it through would not slow down guessing.
         let source = (rules == Rules::Native)
             .then(|| Source { user: login.user.clone(), address: Arc::clone(address) });
-        source.iter().try_for_each(|source| self.passwords.check_throttle(source))?;
         let access = self.live.now();
         let principal = Principal::named(&login.user, &access);
         let mut stored =
@@ -129,10 +56,7 @@ impl Auth {
         if let Some(cost) = self.bcrypt_cost().filter(|_| stored.is_empty()) {
             stored = secrets::decoy(cost);
         }
-        let (passwords, is_key) = (Arc::clone(&self.passwords), secrets::is_key_hash(&stored));
-        let verify = move || passwords.verify(source, &stored, &login.secret);
-        // A key takes microseconds, and need not queue behind passwords.
-        if is_key { verify() } else { self.passwords.hash(verify).await? }?;
+        self.passwords.verify(source, stored, login.secret).await?;
         // With these settings, a password opens nothing in etcd. No other protocol may get around that.
         let settings = self.settings.load();
         if settings.auth.token == TokenKind::None {
@@ -295,9 +219,10 @@ impl Auth {
     async fn hash_password(&self, password: String, level: Level) -> Result<String, Fault> {
         // Nodes below level 4 cannot verify bcrypt.
         let Some(cost) = self.bcrypt_cost().filter(|_| level >= Level::FOUR) else {
-            return self.passwords.hash(move || secrets::hash_password(&password)).await;
+            return self.passwords.hash(password, secrets::hash_password).await;
         };
-        let hash = self.passwords.hash(move || secrets::hash_with_bcrypt(&password, cost)).await?;
+        let hash =
+            self.passwords.hash(password, move |it| secrets::hash_with_bcrypt(it, cost)).await?;
         hash.ok_or_else(|| Fault::BadInput {
             reason: "bcrypt: password length exceeds 72 bytes".to_owned(),
         })

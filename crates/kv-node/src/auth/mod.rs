@@ -7,6 +7,7 @@
 mod context;
 mod jwt;
 mod logins;
+mod passwords;
 pub mod refusal;
 mod secrets;
 mod token_uses;
@@ -19,7 +20,7 @@ use kv_config::operations::LiveOperations;
 use kv_state::access::{LiveAccess, Rules};
 use tokio::sync::watch;
 
-use self::{logins::Passwords, token_uses::TokenUses};
+use self::{passwords::Passwords, token_uses::TokenUses};
 use crate::base::memory::MemoryBudget;
 
 pub use self::context::{AuthContext, Credential, Principal};

@@ -17,7 +17,7 @@ const PASSWORD: &str = "$argon2id$v=19$m=19456,t=2,p=1$";
 const KEY: &str = "$sha256$";
 
 /// Returns random bytes from the operating system.
-fn random<const BYTES: usize>() -> [u8; BYTES] {
+pub(super) fn random<const BYTES: usize>() -> [u8; BYTES] {
     let mut bytes = [0; BYTES];
     ring::rand::SystemRandom::new().fill(&mut bytes).expect("the system gives random bytes");
     bytes
