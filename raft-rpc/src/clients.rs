@@ -1,23 +1,29 @@
 //! Connections between a client and a node of any release. Both use only the service of protocol version 11, and the functions
 //! here translate it for an older end. Not part of the stable API.
 
-use std::future::Future;
+use std::{
+    future::Future,
+    task::{self, Poll},
+    time::Duration,
+};
 
 use kv_net::{Connector, Io, RequestMemory};
 use kv_types::{
     Fault, Growing, LoggedIn, Login, ManageRequest, ManageResponse, NodeDescription, NodeStatus,
-    Outcome, Response, TYPED_VERSION, TimedRequest,
+    Outcome, Request, Response, TYPED_VERSION, TimedRequest, WatchRequest,
 };
 use tarpc::{client::RpcError, context::Context};
 
 pub use crate::typed::{Native, NativeClient, NativeRequest, NativeResponse};
 use crate::{
-    ClusterId, ConnectError, ConnectOptions, Connection, FrameError, Hello, KvClient, KvRequest,
-    KvResponse, client_transport,
+    ClusterId, ConnectError, ConnectOptions, Connection, FrameError, HandshakeError, Hello,
+    KvClient, KvRequest, KvResponse, client_transport,
     codec::client_port_transport,
+    extension::Capabilities,
+    handshake,
     legacy::Adapter,
-    serve,
-    transport::{config, connect_unpaced},
+    serve::{Parked, serve_probed},
+    transport::{Established, config, connect_unpaced},
 };
 
 /// An accepted connection.
@@ -33,13 +39,81 @@ pub struct Accepted<'a> {
     pub memory: &'a RequestMemory,
 }
 
-/// Serves a client like [`serve()`]. A batch beyond `in_flight_max` fails with the error that `reject` returns for it.
+/// The watches of a connection that are alone in their batches. The implementation bounds their number.
+pub trait Watches {
+    /// Adds the watch of request `id`.
+    fn push(&mut self, id: u64, watch: WatchRequest, timeout: Duration);
+
+    /// Returns the response to the next batch, with the id of its request.
+    fn poll_response(&mut self, cx: &mut task::Context<'_>) -> Poll<(u64, Vec<Outcome<Response>>)>;
+
+    /// Returns whether all watches have their responses.
+    fn is_empty(&self) -> bool;
+}
+
+impl<W: Watches> Parked<NativeRequest, NativeResponse> for W {
+    fn park(&mut self, id: u64, request: NativeRequest) -> Option<NativeRequest> {
+        let NativeRequest::Execute { batch } = request else { return Some(request) };
+        park_watch(self, id, batch).map(|batch| NativeRequest::Execute { batch })
+    }
+
+    fn poll_response(&mut self, cx: &mut task::Context<'_>) -> Poll<(u64, NativeResponse)> {
+        Watches::poll_response(self, cx).map(|(id, batch)| (id, NativeResponse::Execute(batch)))
+    }
+
+    fn is_empty(&self) -> bool {
+        Watches::is_empty(self)
+    }
+}
+
+impl<W: Watches> Parked<KvRequest, KvResponse> for W {
+    fn park(&mut self, id: u64, request: KvRequest) -> Option<KvRequest> {
+        let KvRequest::Execute { batch } = request else { return Some(request) };
+        park_watch(self, id, batch).map(|batch| KvRequest::Execute { batch })
+    }
+
+    fn poll_response(&mut self, cx: &mut task::Context<'_>) -> Poll<(u64, KvResponse)> {
+        Watches::poll_response(self, cx).map(|(id, batch)| {
+            (id, KvResponse::Execute(batch.into_iter().map(|it| Ok(it?)).collect()))
+        })
+    }
+
+    fn is_empty(&self) -> bool {
+        Watches::is_empty(self)
+    }
+}
+
+/// Takes a batch that consists of one watch, and returns any other.
+fn park_watch(
+    watches: &mut impl Watches,
+    id: u64,
+    mut batch: Vec<TimedRequest>,
+) -> Option<Vec<TimedRequest>> {
+    if let [TimedRequest { request: Request::Watch(_), .. }] = *batch
+        && let Some(TimedRequest { request: Request::Watch(watch), timeout_ms }) = batch.pop()
+    {
+        watches.push(id, watch, Duration::from_millis(timeout_ms.into()));
+        return None;
+    }
+    Some(batch)
+}
+
+/// Accepts the handshake of a client, and announces the capabilities of [`serve_client`].
+///
+/// # Errors
+/// Fails if the response cannot be sent.
+pub async fn accept_client(io: &mut Io, ours: &Hello) -> Result<(), HandshakeError> {
+    handshake::answer_with(io, ours, Capabilities { parks_watches: true }).await
+}
+
+/// Serves a client like [`serve()`](crate::serve()). A batch beyond `in_flight_max` fails with the error that `reject` returns for it.
 ///
 /// # Errors
 /// Returns the error that broke the connection.
 pub async fn serve_client(
     Accepted { io, version, max_frame_bytes, memory }: Accepted<'_>,
     service: impl Native + Clone,
+    watches: impl Watches,
     in_flight_max: usize,
     reject: impl Fn(&[TimedRequest]) -> Fault,
     stop: impl Future<Output = ()>,
@@ -50,7 +124,8 @@ pub async fn serve_client(
             Some(KvResponse::Execute(vec![Err(reject(batch).into()); batch.len()]))
         };
         let transport = client_port_transport(io, version, max_frame_bytes, memory);
-        return serve(transport, crate::Kv::serve(Adapter(service)), in_flight_max, reject, stop)
+        let service = (crate::Kv::serve(Adapter(service)), watches);
+        return serve_probed(transport, service, in_flight_max, reject, None, |_, _| false, stop)
             .await;
     }
     let reject = |request: &_| {
@@ -58,12 +133,13 @@ pub async fn serve_client(
         Some(NativeResponse::Execute(vec![Err(reject(batch)); batch.len()]))
     };
     let transport = client_port_transport(io, version, max_frame_bytes, memory);
-    serve(transport, service.serve(), in_flight_max, reject, stop).await
+    let service = (service.serve(), watches);
+    serve_probed(transport, service, in_flight_max, reject, None, |_, _| false, stop).await
 }
 
 /// The client of a node of any release. Each method is the call of [`Native`] with that name.
 #[derive(Clone, Debug)]
-pub struct AnyNode(Client);
+pub struct AnyNode(Client, Capabilities);
 
 #[derive(Clone, Debug)]
 enum Client {
@@ -83,7 +159,8 @@ pub async fn connect_node(
 ) -> Result<Connection<AnyNode>, ConnectError> {
     let (mut ours, limit) = (Hello::of_client(cluster), options.max_frame_bytes);
     ours.versions.highest = TYPED_VERSION;
-    let (io, server, version) = connect_unpaced(connector, address, &ours, None, options).await?;
+    let Established { io, server, version, capabilities } =
+        connect_unpaced(connector, address, &ours, None, options).await?;
     let (client, dispatch) = if version < TYPED_VERSION {
         let new = KvClient::new(config(options), client_transport(io, version, limit));
         (Client::Released(new.client), Box::pin(new.dispatch) as _)
@@ -91,11 +168,17 @@ pub async fn connect_node(
         let new = NativeClient::new(config(options), client_transport(io, version, limit));
         (Client::Typed(new.client), Box::pin(new.dispatch) as _)
     };
-    Ok(Connection { client: AnyNode(client), server, version, dispatch })
+    Ok(Connection { client: AnyNode(client, capabilities), server, version, dispatch })
 }
 
 #[expect(missing_docs, reason = "`Native` documents the calls")]
 impl AnyNode {
+    /// Returns whether watches are exempt from the node's limit on the requests of a connection.
+    #[must_use]
+    pub const fn parks_watches(&self) -> bool {
+        self.1.parks_watches
+    }
+
     pub async fn execute(
         &self,
         context: Context,

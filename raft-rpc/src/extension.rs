@@ -8,7 +8,8 @@
 //! 3 levels     lowest u16 | highest u16 | in force u16       nodes only; default 1, 1, 1
 //! 4 advice     UTF-8, at most 512 bytes             the remedy for a refusal
 //! 5 start      u64                                  nodes only: chosen at random at process start
-//! 16 …         capabilities, an item each
+//! 16 watches   empty                                nodes, to clients: watches do not count as requests in flight
+//! 17 …         further capabilities, an item each
 //! ```
 //!
 //! Integers are little-endian. Items with unknown tags are skipped, so that new ones can be added. A malformed item
@@ -25,6 +26,7 @@ const RELEASE: u16 = 2;
 const LEVELS: u16 = 3;
 const ADVICE: u16 = 4;
 const START: u16 = 5;
+const PARKS_WATCHES: u16 = 16;
 
 const RELEASE_BYTES_MAX: usize = 64;
 const ADVICE_BYTES_MAX: usize = 512;
@@ -33,7 +35,13 @@ const ADVICE_BYTES_MAX: usize = 512;
 const ITEM_HEADER_BYTES: usize = 2 + 2;
 /// The maximum size of an encoded extension, in bytes.
 pub(crate) const EXTENSION_BYTES_MAX: usize =
-    5 * ITEM_HEADER_BYTES + 2 * 2 + RELEASE_BYTES_MAX + 3 * 2 + ADVICE_BYTES_MAX + 8;
+    6 * ITEM_HEADER_BYTES + 2 * 2 + RELEASE_BYTES_MAX + 3 * 2 + ADVICE_BYTES_MAX + 8;
+
+/// The optional features that a listener announces. They are not part of `Hello`, whose fields are frozen.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Capabilities {
+    pub(crate) parks_watches: bool,
+}
 
 /// The decoded items of an extension.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -43,13 +51,21 @@ pub(crate) struct Extension {
     pub(crate) levels: Option<Levels>,
     pub(crate) advice: Option<String>,
     pub(crate) start: Option<u64>,
+    pub(crate) capabilities: Capabilities,
 }
 
 impl Default for Extension {
     /// Returns the values implied by absent items.
     fn default() -> Self {
         let release = UNNAMED_RELEASE.to_owned();
-        Self { versions: Versions::UNNAMED, release, levels: None, advice: None, start: None }
+        Self {
+            versions: Versions::UNNAMED,
+            release,
+            levels: None,
+            advice: None,
+            start: None,
+            capabilities: Capabilities::default(),
+        }
     }
 }
 
@@ -72,6 +88,9 @@ impl Extension {
             out.put_u16_le(START);
             out.put_u16_le(8);
             out.put_u64_le(start);
+        }
+        if self.capabilities.parks_watches {
+            write_numbers(out, PARKS_WATCHES, &[]);
         }
     }
 
@@ -115,6 +134,7 @@ impl Extension {
                         content.try_into().map_err(|_short| malformed("its length is wrong"))?;
                     read.start = Some(u64::from_le_bytes(start));
                 }
+                PARKS_WATCHES => read.capabilities.parks_watches = true,
                 _later => {}
             }
             (bytes, last) = (rest, tag);
@@ -166,6 +186,7 @@ mod tests {
             versions: Versions { lowest: 6, highest: 9 },
             release: "2.1.0".to_owned(),
             levels: Some(Levels { lowest: 1, highest: 4, in_force: 3 }),
+            capabilities: Capabilities::default(),
             advice: Some("do this".to_owned()),
             start: Some(7),
         }
@@ -186,7 +207,7 @@ mod tests {
         let mut bytes = bytes_of(&full());
         assert_eq!(Extension::read(&bytes).unwrap(), full());
         // The next unassigned item, and a capability.
-        bytes.extend([6, 0, 1, 0, 0xff, 16, 0, 3, 0, 1, 2, 3]);
+        bytes.extend([6, 0, 1, 0, 0xff, 17, 0, 3, 0, 1, 2, 3]);
         assert_eq!(Extension::read(&bytes).unwrap(), full());
         assert!(bytes_of(&Extension::default()).is_empty(), "0.1.0 has no extension");
         assert_eq!(Extension::read(&[]).unwrap(), Extension::default());

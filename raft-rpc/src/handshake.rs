@@ -30,7 +30,7 @@ use tokio::{
 
 use crate::{
     NoCommonVersion, Program, Refusal, Refused,
-    extension::{EXTENSION_BYTES_MAX, Extension},
+    extension::{Capabilities, EXTENSION_BYTES_MAX, Extension},
 };
 
 /// The maximum size of a `Hello` in bytes, excluding its length prefix.
@@ -270,6 +270,10 @@ impl Hello {
     /// Encodes this `Hello` with its length prefix.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
+        self.encode_with(Capabilities::default())
+    }
+
+    fn encode_with(&self, capabilities: Capabilities) -> Vec<u8> {
         // Omit an overlong address, which could not be dialled anyway.
         let address = self.address.as_deref().filter(|address| address.len() <= ADDRESS_BYTES_MAX);
         let address = address.unwrap_or_default();
@@ -280,6 +284,7 @@ impl Hello {
             levels: self.levels,
             advice: self.advice.clone(),
             start: self.start,
+            capabilities,
         }
         .write(&mut extension);
         let length = HELLO_BYTES + address.len() + extension.len();
@@ -308,7 +313,11 @@ impl Hello {
     ///
     /// # Errors
     /// Fails if `body` is not a valid `Hello`.
-    pub fn decode(mut body: &[u8]) -> Result<Self, HandshakeError> {
+    pub fn decode(body: &[u8]) -> Result<Self, HandshakeError> {
+        Self::decode_in_full(body).map(|(hello, _capabilities)| hello)
+    }
+
+    fn decode_in_full(mut body: &[u8]) -> Result<(Self, Capabilities), HandshakeError> {
         let length = body.len();
         if body.first_chunk() != Some(&MAGIC) {
             return Err(HandshakeError::NotThisProtocol {
@@ -335,8 +344,9 @@ impl Hello {
         let address = std::str::from_utf8(address).ok().filter(|address| !address.is_empty());
         let purpose =
             Purpose::from_number(purpose).ok_or(HandshakeError::Purpose { found: purpose })?;
-        let Extension { versions, release, levels, advice, start } = Extension::read(extension)?;
-        Ok(Self {
+        let Extension { versions, release, levels, advice, start, capabilities } =
+            Extension::read(extension)?;
+        let hello = Self {
             purpose,
             generation,
             node: NodeId::new(node),
@@ -349,7 +359,8 @@ impl Hello {
             levels,
             advice,
             start,
-        })
+        };
+        Ok((hello, capabilities))
     }
 }
 
@@ -424,18 +435,26 @@ impl From<Refusal> for HandshakeError {
 /// # Errors
 /// Fails if the handshake fails or the listener refuses the connection.
 pub async fn dial(io: &mut Io, ours: &Hello) -> Result<(Hello, u16), HandshakeError> {
+    dial_in_full(io, ours).await.map(|(hello, version, _capabilities)| (hello, version))
+}
+
+/// Like [`dial`], and also returns the listener's capabilities.
+pub(crate) async fn dial_in_full(
+    io: &mut Io,
+    ours: &Hello,
+) -> Result<(Hello, u16, Capabilities), HandshakeError> {
     let exchange = async {
         io.write_all(&ours.encode()).await?;
         io.flush().await?;
         read(io).await
     };
-    let answer =
+    let (answer, capabilities) =
         timeout(HELLO_TIMEOUT, exchange).await.map_err(|_late| HandshakeError::Timeout)??;
     // Check the versions first: a mismatch explains a refusal better than its code does.
     let version = ours.version_with(&answer)?;
     match answer.refusal {
         Some(refusal) => Err(Refused { refusal, advice: answer.advice }.into()),
-        None => Ok((answer, version)),
+        None => Ok((answer, version, capabilities)),
     }
 }
 
@@ -476,7 +495,7 @@ pub async fn receive_after(
 ) -> Result<(Hello, u16), HandshakeError> {
     let received = timeout(HELLO_TIMEOUT, read_after(first, io));
     let received = received.await.map_err(|_late| HandshakeError::Timeout)?;
-    let agreed = received.and_then(|theirs| {
+    let agreed = received.and_then(|(theirs, _capabilities)| {
         let version = ours.version_with(&theirs)?;
         Ok((theirs, version))
     });
@@ -510,8 +529,16 @@ pub async fn receive_after(
 /// # Errors
 /// Fails on a timeout or an I/O error.
 pub async fn answer(io: &mut Io, ours: &Hello) -> Result<(), HandshakeError> {
+    answer_with(io, ours, Capabilities::default()).await
+}
+
+pub(crate) async fn answer_with(
+    io: &mut Io,
+    ours: &Hello,
+    capabilities: Capabilities,
+) -> Result<(), HandshakeError> {
     let write = async {
-        io.write_all(&ours.encode()).await?;
+        io.write_all(&ours.encode_with(capabilities)).await?;
         io.flush().await
     };
     timeout(HELLO_TIMEOUT, write).await.map_err(|_late| HandshakeError::Timeout)??;
@@ -526,13 +553,13 @@ fn closed(error: io::Error) -> HandshakeError {
     }
 }
 
-async fn read(io: &mut Io) -> Result<Hello, HandshakeError> {
+async fn read(io: &mut Io) -> Result<(Hello, Capabilities), HandshakeError> {
     let mut first = [0; 4];
     io.read_exact(&mut first).await.map_err(closed)?;
     read_after(first, io).await
 }
 
-async fn read_after(length: [u8; 4], io: &mut Io) -> Result<Hello, HandshakeError> {
+async fn read_after(length: [u8; 4], io: &mut Io) -> Result<(Hello, Capabilities), HandshakeError> {
     let length = u32::from_le_bytes(length) as usize;
     if length > HELLO_BYTES_MAX {
         return Err(HandshakeError::TooLong { length });
@@ -540,5 +567,5 @@ async fn read_after(length: [u8; 4], io: &mut Io) -> Result<Hello, HandshakeErro
     // This is the only allocation based on a length prefix, and it is at most 4 KiB.
     let mut body = vec![0; length];
     io.read_exact(&mut body).await.map_err(closed)?;
-    Hello::decode(&body)
+    Hello::decode_in_full(&body)
 }

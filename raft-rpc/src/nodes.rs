@@ -14,7 +14,7 @@ use crate::{
     codec::{paced_server_transport, pacing::Paced},
     legacy::{self as adapters, Adapter},
     serve,
-    serve::serve_probed,
+    serve::{NoParking, serve_probed},
     serve_with_delay,
     transport::{config, connect_paced},
 };
@@ -66,7 +66,8 @@ pub async fn serve_replication(
     }
     let transport = paced_server_transport(io, version, max_frame_bytes);
     let is_probe = |_id, &ReplicationRequest::Deliver { is_probe, .. }: &_| is_probe;
-    serve_probed(transport, service.serve(), DELIVERIES_MAX, |_| None, delay, is_probe, stop).await
+    let service = (service.serve(), NoParking);
+    serve_probed(transport, service, DELIVERIES_MAX, |_| None, delay, is_probe, stop).await
 }
 
 /// Serves a `Forward` connection like [`serve()`]. The requests beyond `in_flight_max` fail with `overloaded`.

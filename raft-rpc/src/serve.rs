@@ -17,6 +17,7 @@
 //! 7. A partly received request has a timeout that depends on its length, so that a stalled client
 //!    cannot hold memory.
 //! 8. A write buffer that large responses have grown is freed once they are sent.
+//! 9. Requests that mostly wait can be [`Parked`]. They have no handler, and do not count as in flight.
 //!
 //! When the connection closes, pending handlers are dropped; work they dispatched is not cancelled.
 
@@ -50,6 +51,34 @@ pub struct AnswerDelay {
 /// batch of messages would cost a response packet and a wake-up, which is most of an idle node's work.
 pub const DELIVER_ANSWER_DELAY: AnswerDelay =
     AnswerDelay { count: 12, time: Duration::from_millis(400) };
+
+/// Requests that wait without a handler. The implementation bounds their number.
+pub(crate) trait Parked<Req, Resp> {
+    /// Takes a request, or returns it if it needs a handler.
+    fn park(&mut self, id: u64, request: Req) -> Option<Req>;
+
+    /// Returns the next response, with the id of its request.
+    fn poll_response(&mut self, cx: &mut Context<'_>) -> Poll<(u64, Resp)>;
+
+    fn is_empty(&self) -> bool;
+}
+
+/// Gives every request a handler.
+pub(crate) struct NoParking;
+
+impl<Req, Resp> Parked<Req, Resp> for NoParking {
+    fn park(&mut self, _id: u64, request: Req) -> Option<Req> {
+        Some(request)
+    }
+
+    fn poll_response(&mut self, _cx: &mut Context<'_>) -> Poll<(u64, Resp)> {
+        Poll::Pending
+    }
+
+    fn is_empty(&self) -> bool {
+        true
+    }
+}
 
 /// Serves one connection until the client closes it, or until `stop` completes and every request
 /// in flight has its response.
@@ -92,13 +121,14 @@ where
     S: Serve<Req = Req, Resp = Resp> + Clone,
 {
     let is_probe = |id, _request: &Req| legacy::is_probe(id);
-    serve_probed(transport, handler, in_flight_max, overloaded, delay, is_probe, stop).await
+    serve_probed(transport, (handler, NoParking), in_flight_max, overloaded, delay, is_probe, stop)
+        .await
 }
 
 /// Like [`serve_with_delay`]. `is_probe` tells from a request and its id whether its response flushes all that are delayed.
 pub(crate) async fn serve_probed<Req, Resp, S>(
     transport: ServerTransport<Req, Resp>,
-    handler: S,
+    (handler, mut parked): (S, impl Parked<Req, Resp>),
     in_flight_max: usize,
     overloaded: impl Fn(&Req) -> Option<Resp>,
     delay: Option<AnswerDelay>,
@@ -125,9 +155,13 @@ where
             while let Poll::Ready(ready) = transport.as_mut().poll_ready(cx) {
                 ready?;
                 writable = true;
-                let Poll::Ready(Some((request_id, was_probe, message))) = running.poll_next_unpin(cx) else {
-                    break;
+                let next = match running.poll_next_unpin(cx) {
+                    Poll::Ready(Some(finished)) => Poll::Ready(finished),
+                    Poll::Ready(None) | Poll::Pending => {
+                        parked.poll_response(cx).map(|(id, response)| (id, false, Ok(response)))
+                    }
                 };
+                let Poll::Ready((request_id, was_probe, message)) = next else { break };
                 send(transport.as_mut(), RpcResponse { request_id, message })?;
                 has_grown |= transport.write_buffer().len() > KEPT_WRITE_BYTES;
                 unflushed.count += 1;
@@ -139,8 +173,9 @@ where
                     Poll::Ready(Some(Ok(ClientMessage::Request(request)))) => {
                         (progressed, unfinished) = (true, Unfinished::default());
                         let room = transport.codec().take_grant();
+                        let Some(message) = parked.park(request.id, request.message) else { continue };
                         if running.len() >= in_flight_max {
-                            let message = overloaded(&request.message).ok_or_else(|| {
+                            let message = overloaded(&message).ok_or_else(|| {
                                 let detail = format!("{in_flight_max} requests are under way on this connection, the limit");
                                 ServerError::new(io::ErrorKind::WouldBlock, detail)
                             });
@@ -148,8 +183,8 @@ where
                             send(transport.as_mut(), response)?;
                             unflushed.count += 1;
                         } else {
-                            let was_probe = is_probe(request.id, &request.message);
-                            let answer = handler.clone().serve(request.context, request.message);
+                            let was_probe = is_probe(request.id, &message);
+                            let answer = handler.clone().serve(request.context, message);
                             running.push(async move {
                                 let answer = answer.await;
                                 drop(room);
@@ -188,7 +223,7 @@ where
                     *transport.write_buffer_mut() = BytesMut::new();
                 }
             }
-            if stopping && running.is_empty() && unflushed.count == 0 {
+            if stopping && running.is_empty() && parked.is_empty() && unflushed.count == 0 {
                 return Poll::Ready(Ok(()));
             }
             return Poll::Pending;

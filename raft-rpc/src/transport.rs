@@ -16,6 +16,7 @@ use crate::{
     ClusterId, ForwardClient, FrameError, HandshakeError, Hello, KvClient, NoCommonVersion,
     PeerClient, Purpose, Refusal, RepairsClient, SnapshotsClient, client_transport,
     codec::pacing::{PACING_SINCE, Paced, SendBacklog},
+    extension::Capabilities,
     handshake,
 };
 
@@ -259,7 +260,7 @@ pub(crate) async fn connect_paced(
     options: &ConnectOptions,
     backlog: Option<&SendBacklog>,
 ) -> Result<(Io, Hello, u16), ConnectError> {
-    let (mut io, server, version) =
+    let Established { mut io, server, version, .. } =
         connect_unpaced(connector, address, ours, expected, options).await?;
     if ours.purpose != Purpose::Client && version >= PACING_SINCE {
         io = Box::new(
@@ -269,6 +270,14 @@ pub(crate) async fn connect_paced(
     Ok((io, server, version))
 }
 
+/// A stream after its handshake.
+pub(crate) struct Established {
+    pub(crate) io: Io,
+    pub(crate) server: Hello,
+    pub(crate) version: u16,
+    pub(crate) capabilities: Capabilities,
+}
+
 /// Connects to the first IP address of `address` that completes the handshake.
 pub(crate) async fn connect_unpaced(
     connector: &dyn Connector,
@@ -276,7 +285,7 @@ pub(crate) async fn connect_unpaced(
     ours: &Hello,
     expected: Option<NodeId>,
     options: &ConnectOptions,
-) -> Result<(Io, Hello, u16), ConnectError> {
+) -> Result<Established, ConnectError> {
     let resolved = within(options.connect_timeout, address, connector.per_address(address)).await?;
     if resolved.is_empty() {
         return connect_one(connector, address, ours, expected, options).await;
@@ -294,13 +303,14 @@ async fn connect_one(
     ours: &Hello,
     expected: Option<NodeId>,
     options: &ConnectOptions,
-) -> Result<(Io, Hello, u16), ConnectError> {
+) -> Result<Established, ConnectError> {
     let mut io =
         within(options.connect_timeout, address, connector.connect_to(address, expected)).await?;
     let failed = |source| ConnectError::Handshake { address: address.to_owned(), source };
-    let (server, version) = handshake::dial(&mut io, ours).await.map_err(failed)?;
+    let (server, version, capabilities) =
+        handshake::dial_in_full(&mut io, ours).await.map_err(failed)?;
     server.check_answer(ours, expected).map_err(|refusal| failed(refusal.into()))?;
-    Ok((io, server, version))
+    Ok(Established { io, server, version, capabilities })
 }
 
 async fn within<T>(

@@ -22,6 +22,7 @@ mod inspect;
 mod leases;
 mod limits;
 mod locks;
+mod long_polls;
 mod manage;
 mod record;
 mod renewal_check;
@@ -65,6 +66,7 @@ pub use kv_telemetry::{
 
 pub use self::{
     context::{ConnInfo, Protocol, RequestContext, Transport},
+    long_polls::LongPolls,
     subscription::{Subscription, Update},
     view::NodeView,
     watch::WatchPermit,
@@ -183,21 +185,13 @@ impl Service {
 
     /// Executes a batch of requests concurrently, and returns their responses in the same order, with their memory.
     ///
-    /// A watch, an inspection or a defragmentation blocks, so it must be the only request in its batch.
+    /// An inspection or a defragmentation blocks, so it must be the only request in its batch. A watch does not wait here: see
+    /// [`LongPolls`].
     pub async fn execute(
         &self,
         ctx: &RequestContext,
-        mut batch: Vec<TimedRequest>,
+        batch: Vec<TimedRequest>,
     ) -> (Vec<Outcome>, Charge) {
-        if let [TimedRequest { request: Request::Watch(_), .. }] = &*batch
-            && let Some(Op { request: Request::Watch(request), timeout, .. }) =
-                batch.pop().map(Op::from)
-        {
-            return match Box::pin(self.watch_once(ctx, request, timeout)).await {
-                Ok((response, memory)) => (vec![Ok(response.into())], memory),
-                Err(error) => (vec![Err(error)], Charge::default()),
-            };
-        }
         if let [TimedRequest { request: Request::Admin(AdminRequest::Inspect { node }), .. }] =
             *batch
         {

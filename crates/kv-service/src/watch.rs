@@ -1,32 +1,39 @@
 //! Watch requests, which wait for a change.
 
 use std::{
+    future::poll_fn,
     iter,
     ops::ControlFlow::{Break, Continue},
-    pin::pin,
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use futures::future::{FusedFuture as _, FutureExt as _};
 use kv_net::Reservation;
-use kv_state::{HistoryPin, answer_bytes, limits::Limits, response_size::memory_bytes};
+use kv_state::{
+    HistoryPin,
+    access::{Keys, Need},
+    answer_bytes,
+    limits::Limits,
+    response_size::memory_bytes,
+};
 use kv_telemetry::audit::ResponseRecord;
 use kv_types::{Fault, Response, Success, WatchRequest};
-use tokio::time::{sleep, timeout_at};
+use tokio::time::timeout_at;
 
 use super::{
     Charge, MemoryUse, Operation, RequestContext, Service, overloaded, shared_reads::Turn,
 };
 use kv_node::{
-    base::read_request::ReadRequest, clients::Counted, dispatch::dispatcher::Job,
-    handle::pending::Batch, read::watchers::Polled,
+    base::read_request::ReadRequest,
+    clients::Counted,
+    dispatch::dispatcher::Job,
+    handle::pending::Batch,
+    read::watchers::{Polled, WatchInbox},
 };
 
 /// The time that a read of history may take beyond the timeout of its request.
-const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// The memory of a waiting native request, and of each range beyond its keys.
-const REQUEST_BYTES: usize = 2 << 10;
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// The memory of a range beyond its keys.
 const RANGE_BYTES: usize = 256;
 
 /// The memory of some watches, and their places among those of their user and their connection.
@@ -97,22 +104,6 @@ impl Service {
         Ok(())
     }
 
-    /// Serves a watch that consists of a single request.
-    ///
-    /// # Errors
-    /// As for [`admit_watch`](Self::admit_watch) and [`watch`](Self::watch).
-    pub(crate) async fn watch_once(
-        &self,
-        ctx: &RequestContext,
-        mut request: WatchRequest,
-        timeout: Duration,
-    ) -> Result<(Response, Charge), Fault> {
-        let _permit = self.admit_watch(ctx, &request, REQUEST_BYTES)?;
-        request.wait_ms =
-            request.wait_ms.min(u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX));
-        self.watch(ctx, request, None).await
-    }
-
     /// Returns the next changes of an admitted watch, with the memory that they occupy.
     ///
     /// If there are none when the request's wait time is over, returns only its new position. Dropping
@@ -127,7 +118,7 @@ impl Service {
         request: WatchRequest,
         pin: Option<HistoryPin>,
     ) -> Result<(Response, Charge), Fault> {
-        let result = self.next_changes(ctx, request, pin).await;
+        let result = self.next_changes(ctx, request, pin, Instant::now()).await;
         self.record_watch(ctx, result.as_ref().map(|(response, _)| response));
         result
     }
@@ -145,19 +136,54 @@ impl Service {
         );
     }
 
-    async fn next_changes(
+    /// Checks that an admitted watch is still authorized.
+    pub(super) fn authorize_watch(
+        &self,
+        ctx: &RequestContext,
+        request: &WatchRequest,
+    ) -> Result<(), Fault> {
+        if !self.view.is_auth_enabled() {
+            return Ok(());
+        }
+        let auth = Arc::unwrap_or_clone(self.auth_of(ctx)).for_open_watch();
+        auth.check_all(request.ranges.iter().map(|range| Need::Read(Keys::Range(range))))
+    }
+
+    /// Serves a request from the cache, or registers it to be woken through `inbox`.
+    pub(super) fn poll_changes(
+        &self,
+        request: &WatchRequest,
+        client_after: u64,
+        inbox: &Arc<WatchInbox>,
+    ) -> Polled {
+        match self.dispatcher.consensus.is_recovered() {
+            true => self.watchers.poll(request, client_after, inbox),
+            // The read reports that the node is still recovering its data.
+            false => Polled::NotCached,
+        }
+    }
+
+    /// Returns whether a request without changes may wait. If not, its client needs the new position to resume at another node.
+    pub(super) fn may_wait(&self, client_after: u64) -> bool {
+        !self.watchers.is_compacted(client_after) && !self.local.lifecycle.is_winding_down()
+    }
+
+    /// Like [`watch`](Self::watch), without recording the result. The timeouts for reads and memory start no earlier than `not_before`.
+    pub(super) async fn next_changes(
         &self,
         ctx: &RequestContext,
         mut request: WatchRequest,
         mut pin: Option<HistoryPin>,
+        not_before: Instant,
     ) -> Result<(Response, Charge), Fault> {
         let auth = Arc::new(Arc::unwrap_or_clone(self.auth_of(ctx)).for_open_watch());
         let (watchers, node) = (&self.watchers, self.local.node());
         let permission = ReadRequest::Changes(request.clone(), None);
         auth.check_read(&permission)?;
         let wait = Duration::from_millis(request.wait_ms.into());
-        let mut interrupt = pin!(sleep(wait).fuse());
+        let inbox = Arc::new(WatchInbox::default());
         let (client_after, wait_until) = (request.after, Instant::now() + wait);
+        let next_deadline = || Instant::now().max(wait_until).max(not_before) + READ_TIMEOUT;
         // A position beyond this node's may stem from a store that is about to be restored here, whose history is lost.
         let may_use_pin = client_after <= watchers.revision();
         let first_key = request.ranges.first().map(|range| range.start.clone());
@@ -165,11 +191,7 @@ impl Service {
             |bytes, reading| self.record_cost(ctx, bytes, reading, || first_key.clone());
         let (mut payer, mut prepaid) = (ctx.payer_of_events(), Charge::default());
         loop {
-            let polled = match self.dispatcher.consensus.is_recovered() {
-                true => watchers.poll(&request, client_after),
-                // The read reports that the node is still recovering its data.
-                false => Polled::NotCached,
-            };
+            let polled = self.poll_changes(&request, client_after, &inbox);
             let (polled, reading) = match polled {
                 Polled::NotCached if self.dispatcher.consensus.is_recovered() => {
                     match Box::pin(self.history_reads.turn(&request, pin.is_some())).await {
@@ -198,7 +220,7 @@ impl Service {
                 Polled::NotCached => {
                     let read = ReadRequest::Changes(request.clone(), pin.clone());
                     let jobs = iter::once(Job::Read(read, Arc::clone(&auth)));
-                    let deadline = Instant::now().max(wait_until) + READ_TIMEOUT;
+                    let deadline = next_deadline();
                     let batch = Batch::charged(node, iter::once(payer.clone()));
                     let batch = self.dispatcher.dispatch_to(batch, jobs, deadline, None);
                     let result = batch.wait_until(deadline).await.pop().flatten();
@@ -234,7 +256,7 @@ impl Service {
                     // The delay is not the client's fault, so a compaction must not cancel the watch meanwhile.
                     pin = pin.or_else(|| self.state.pin_history_after(request.after));
                     payer.prepaid = payer.cost(bytes);
-                    let deadline = Instant::now().max(wait_until) + READ_TIMEOUT;
+                    let deadline = next_deadline();
                     let charge = timeout_at(deadline.into(), payer.account.charge(payer.prepaid));
                     prepaid = Box::pin(charge).await.map_err(|_elapsed| overloaded(node))?;
                     continue;
@@ -244,21 +266,15 @@ impl Service {
             drop(pin.take());
             // A change of permissions wakes all watchers for this check.
             auth.recheck_read(&permission)?;
-            let is_due = interrupt.is_terminated()
-                || watchers.is_compacted(client_after)
-                || self.local.lifecycle.is_winding_down();
-            let woken = match is_due {
-                true => watcher.wait(async {}).await,
-                false => watcher.wait(&mut interrupt).await,
-            };
-            match woken {
-                Ok(wakeup) => {
-                    request.after = request.after.max(wakeup.unchanged_until);
-                    pin = wakeup.pin.filter(|_| may_use_pin);
-                }
-                Err(revision) => {
-                    return Ok((Response::Changes { revision, changes: Vec::new() }, prepaid));
-                }
+            if Instant::now() < wait_until && self.may_wait(client_after) {
+                drop(timeout_at(wait_until.into(), poll_fn(|cx| inbox.poll_filled(cx))).await);
+            }
+            if let Some(revision) = watcher.cancel() {
+                return Ok((Response::Changes { revision, changes: Vec::new() }, prepaid));
+            }
+            for (.., wakeup) in inbox.take() {
+                request.after = request.after.max(wakeup.unchanged_until);
+                pin = wakeup.pin.filter(|_| may_use_pin);
             }
         }
     }

@@ -1,15 +1,21 @@
 //! The front end for the native protocol.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    task::{self, Poll},
+    time::Duration,
+};
 
 use arc_swap::ArcSwap;
-use kv_service::{ConnInfo, Format, Operation, Protocol, RequestContext, Service, overloaded};
+use kv_service::{
+    Charge, ConnInfo, Format, LongPolls, Operation, Protocol, RequestContext, Service, overloaded,
+};
 use kv_state::response_size::fit_frame;
 use kv_types::{
     Fault, Growing, LoggedIn, Login, ManageRequest, ManageResponse, NodeDescription, NodeStatus,
-    Outcome, Response, Success, TimedRequest,
+    Outcome, Response, Success, TimedRequest, WatchRequest,
 };
-use raft_rpc::clients::Native;
+use raft_rpc::clients::{Native, Watches};
 use tarpc::context::Context;
 
 /// One native connection. tarpc clones it for each request.
@@ -24,11 +30,10 @@ pub(crate) struct NativeConnection {
 impl Native for NativeConnection {
     async fn execute(self, _: Context, batch: Vec<TimedRequest>) -> Vec<Outcome<Response>> {
         let (outcomes, memory) = self.service.execute(&self.context(), batch).await;
-        let mut responses =
-            Vec::from_iter(outcomes.into_iter().map(|it| it.and_then(Success::into_response)));
-        fit_frame(self.service.view().id().get(), &mut responses);
-        self.conn.account().hold_until_flushed(memory);
-        responses
+        self.respond(
+            outcomes.into_iter().map(|it| it.and_then(Success::into_response)).collect(),
+            memory,
+        )
     }
 
     async fn status(self, _: Context) -> NodeStatus {
@@ -64,10 +69,49 @@ impl Native for NativeConnection {
     }
 }
 
+/// The watches of a native connection.
+struct NativeWatches {
+    connection: NativeConnection,
+    polls: LongPolls,
+}
+
+impl Watches for NativeWatches {
+    fn push(&mut self, id: u64, watch: WatchRequest, timeout: Duration) {
+        self.polls.push(id, self.connection.context(), watch, timeout);
+    }
+
+    fn poll_response(&mut self, cx: &mut task::Context<'_>) -> Poll<(u64, Vec<Outcome<Response>>)> {
+        self.polls.poll_response(cx).map(|(id, result)| match result {
+            Ok((response, memory)) => (id, self.connection.respond(vec![Ok(response)], memory)),
+            Err(error) => (id, vec![Err(error)]),
+        })
+    }
+
+    fn is_empty(&self) -> bool {
+        self.polls.is_empty()
+    }
+}
+
 impl NativeConnection {
     pub(crate) fn new(service: Arc<Service>, conn: Arc<ConnInfo>) -> Self {
         let ctx = Arc::new(ArcSwap::from_pointee(service.context(&conn, Protocol::Native)));
         Self { service, conn, ctx }
+    }
+
+    /// Creates the set that holds the connection's watches.
+    pub(crate) fn watches(&self) -> impl Watches + use<> {
+        NativeWatches { connection: self.clone(), polls: LongPolls::new(Arc::clone(&self.service)) }
+    }
+
+    /// Prepares the responses to a batch, which must be encoded next.
+    fn respond(
+        &self,
+        mut responses: Vec<Outcome<Response>>,
+        memory: Charge,
+    ) -> Vec<Outcome<Response>> {
+        fit_frame(self.service.view().id().get(), &mut responses);
+        self.conn.account().hold_until_flushed(memory);
+        responses
     }
 
     /// Returns the context for a request. The user of a certificate may have become known since the connection was accepted.

@@ -45,8 +45,9 @@ use tokio::sync::{mpsc, watch};
 
 use self::session::Session;
 use crate::{
-    ConnectError, ConnectOptions, Hello, Purpose, Refusal, Refused, codec::pacing::Paced,
-    transport::connect_unpaced,
+    ConnectError, ConnectOptions, Hello, Purpose, Refusal, Refused,
+    codec::pacing::Paced,
+    transport::{Established, connect_unpaced},
 };
 
 /// The limit on concurrent dials, of which each nudge starts one.
@@ -394,7 +395,7 @@ impl LinkTask {
     async fn dial(&self, address: &str, hello: &Hello) -> Result<Dialled, ConnectError> {
         let ours = Hello { purpose: Purpose::Raft, ..hello.clone() };
         let (connector, options) = (&*self.connector, &self.options.connect);
-        let (io, server, version) =
+        let Established { io, server, version, .. } =
             connect_unpaced(connector, address, &ours, Some(self.peer), options).await?;
         self.owner.admit(&server).await.map_err(|refused| ConnectError::Handshake {
             address: address.to_owned(),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use kv_types::{Growing, LoggedIn, Login, Redacted, WireError};
+use kv_types::{Fault, Growing, LoggedIn, Login, Redacted, WireError};
 use parking_lot::Mutex;
 use raft_rpc::{Connection, clients::AnyNode, context_for};
 use tokio::task::unconstrained;
@@ -126,16 +126,19 @@ impl Credentials {
                 // The response may have arrived just before the close.
                 _ended = &mut connection.dispatch => unconstrained(call)
                     .now_or_never()
-                    .ok_or_else(|| Refused::Lost("it was closed".to_owned()))?,
+                    .ok_or_else(|| Refused::Transient("it was closed".to_owned()))?,
             };
             match response {
                 Ok(Ok(Growing(logged_in))) => {
                     self.remember(logged_in);
                     return Ok(());
                 }
+                Ok(Err(error @ Fault::Overloaded { .. })) => {
+                    return Err(Refused::Transient(error.to_string()));
+                }
                 // If the token was refused, the password may still work.
                 Ok(Err(error)) => refused = Some(Refused::ByNode(error.into())),
-                Err(error) => return Err(Refused::Lost(error.to_string())),
+                Err(error) => return Err(Refused::Transient(error.to_string())),
             }
         }
         refused.map_or(Ok(()), Err)
@@ -153,6 +156,6 @@ impl Credentials {
 /// The reason why a login failed.
 pub(crate) enum Refused {
     ByNode(WireError),
-    /// The connection was lost during the login.
-    Lost(String),
+    /// The connection was lost during the login, or the node was too busy for it.
+    Transient(String),
 }

@@ -1,7 +1,7 @@
 //! Parks watches until their ranges change.
 //!
 //! A native request carries its own position, so a watch costs nothing between two requests and any node can serve the next one.
-//! The watches of a stream stay registered, and are woken through the stream's [`WatchInbox`].
+//! The watches of a stream stay registered. Both are woken through the [`WatchInbox`] of their connection or stream.
 //!
 //! Only the applier calls `Watchers::publish`, which never takes the lock of the wait list, so writes do not wait for
 //! watches. The task `Watchers::run` wakes the requests for everything that was published since its last step.
@@ -9,19 +9,19 @@
 //! No request misses a change: it is counted before it looks for changes, and the applier reads the count after the
 //! changes are visible.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicUsize, Ordering},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    task::{self, Context, Poll},
 };
 
 use kv_replica::pipeline::{WaitList, WatchId, Woken, is_compacted};
 use kv_state::{HistoryPin, StateReader, jobs::Applied};
 use kv_types::{Change, KeyRange, WatchRequest};
 use parking_lot::Mutex;
-use tokio::{
-    sync::{Notify, oneshot},
-    task::spawn_blocking,
-};
+use tokio::{sync::Notify, task::spawn_blocking};
 
 /// If the cache lacks some changes, fewer watches than this read the history themselves. For more, the list reads it once.
 const OWN_READS_MAX: usize = 256;
@@ -37,14 +37,11 @@ pub struct Watchers {
     waiting: Mutex<WaitList<Waker>>,
 }
 
+/// The inbox of a waiting watch, and a stream's own id of it.
 #[derive(Debug)]
-enum Waker {
-    Request(oneshot::Sender<Wakeup>),
-    /// The stream's own id of the watch.
-    Stream(Arc<WatchInbox>, i64),
-}
+struct Waker(Arc<WatchInbox>, i64);
 
-/// The woken watches of one stream. Each is in it at most once.
+/// The woken watches of one stream or connection. Each is in it at most once.
 #[derive(Debug, Default)]
 pub struct WatchInbox {
     state: Mutex<InboxState>,
@@ -56,9 +53,20 @@ pub struct WatchInbox {
 struct InboxState {
     woken: Vec<(i64, WatchId, Wakeup)>,
     is_stalled: bool,
+    task: Option<task::Waker>,
 }
 
 impl WatchInbox {
+    /// Completes when there is a watch to [take](Self::take).
+    pub fn poll_filled(&self, cx: &Context<'_>) -> Poll<()> {
+        let mut state = self.state.lock();
+        if !state.woken.is_empty() {
+            return Poll::Ready(());
+        }
+        state.task = Some(cx.waker().clone());
+        Poll::Pending
+    }
+
     /// Takes the woken watches, each with the stream's id and that in the list.
     pub fn take(&self) -> Vec<(i64, WatchId, Wakeup)> {
         let mut state = self.state.lock();
@@ -77,6 +85,9 @@ impl WatchInbox {
         let mut state = self.state.lock();
         wakeup.pin.take_if(|_| state.is_stalled);
         state.woken.push((key, id, wakeup));
+        if let Some(task) = state.task.take() {
+            task.wake();
+        }
         if state.woken.len() == 1 {
             self.filled.notify_one();
         }
@@ -103,21 +114,20 @@ pub struct Wakeup {
 
 /// The result of [`Watchers::poll`].
 #[derive(Debug)]
-pub enum Polled<'a> {
+pub enum Polled {
     /// Changes, and the revision up to which they are complete.
     Ready(Vec<Change>, u64),
     /// There are no changes yet.
-    Pending(Watcher<'a>),
+    Pending(Watcher),
     /// The cache does not reach back far enough.
     NotCached,
 }
 
 /// A waiting request. Dropping it removes it from the list.
 #[derive(Debug)]
-pub struct Watcher<'a> {
-    watchers: &'a Watchers,
+pub struct Watcher {
+    watchers: Arc<Watchers>,
     id: WatchId,
-    woken: oneshot::Receiver<Wakeup>,
 }
 
 impl Watchers {
@@ -137,7 +147,12 @@ impl Watchers {
     }
 
     /// Serves a request from the cache, or registers it as waiting. The client has seen everything up to `client_after`.
-    pub fn poll(&self, request: &WatchRequest, client_after: u64) -> Polled<'_> {
+    pub fn poll(
+        self: &Arc<Self>,
+        request: &WatchRequest,
+        client_after: u64,
+        inbox: &Arc<WatchInbox>,
+    ) -> Polled {
         self.count.fetch_add(1, Ordering::SeqCst);
         let polled = loop {
             let Some((changes, revision)) = self.state.recent_changes(request) else {
@@ -148,14 +163,13 @@ impl Watchers {
             }
             let mut waiting = self.waiting.lock();
             if waiting.admits(revision, self.revision()) {
-                let (waker, woken) = oneshot::channel();
                 let id = waiting.insert(
                     request.ranges.clone(),
                     client_after,
                     revision,
-                    Waker::Request(waker),
+                    Waker(Arc::clone(inbox), 0),
                 );
-                return Polled::Pending(Watcher { watchers: self, id, woken });
+                return Polled::Pending(Watcher { watchers: Arc::clone(self), id });
             }
         };
         self.count.fetch_sub(1, Ordering::SeqCst);
@@ -184,7 +198,7 @@ impl Watchers {
         let mut waiting = self.waiting.lock();
         let is_admitted = waiting.admits(revision, self.revision());
         for (key, id) in watches.iter().filter(|_| is_admitted) {
-            waiting.resume(*id, revision, Waker::Stream(Arc::clone(inbox), *key));
+            waiting.resume(*id, revision, Waker(Arc::clone(inbox), *key));
         }
         is_admitted
     }
@@ -281,37 +295,25 @@ impl Watchers {
 
 /// Must be called with the wait list locked: a request that is not in the list expects to find its wakeup.
 fn wake(woken: impl IntoIterator<Item = Woken<Waker>>, pin: Option<&HistoryPin>) {
-    for Woken { id, waker, unchanged_until } in woken {
-        let wakeup = Wakeup { unchanged_until, pin: pin.cloned() };
-        match waker {
-            Waker::Request(request) => drop(request.send(wakeup)),
-            Waker::Stream(inbox, key) => inbox.push(key, id, wakeup),
-        }
+    for Woken { id, waker: Waker(inbox, key), unchanged_until } in woken {
+        inbox.push(key, id, Wakeup { unchanged_until, pin: pin.cloned() });
     }
 }
 
-impl Watcher<'_> {
-    /// Waits until the request is woken.
-    ///
-    /// # Errors
-    /// `interrupt` has completed first. The error is the revision up to which the ranges are unchanged.
-    pub async fn wait(mut self, interrupt: impl Future) -> Result<Wakeup, u64> {
-        tokio::select! {
-            biased;
-            Ok(wakeup) = &mut self.woken => return Ok(wakeup),
-            _ = interrupt => {}
-        }
-        let removed = self.watchers.waiting.lock().remove(self.id);
-        match removed {
-            Some(waiting) => Err(waiting.unchanged_until),
-            None => Ok(self.woken.try_recv().unwrap_or_default()),
-        }
+impl Watcher {
+    /// Returns the id with which the request appears in its inbox.
+    pub const fn id(&self) -> WatchId {
+        self.id
+    }
+
+    /// Ends the wait, and returns the revision up to which the ranges are unchanged. Returns `None` if the request has been woken.
+    pub fn cancel(&self) -> Option<u64> {
+        self.watchers.waiting.lock().remove(self.id).map(|it| it.unchanged_until)
     }
 }
 
-impl Drop for Watcher<'_> {
+impl Drop for Watcher {
     fn drop(&mut self) {
-        drop(self.watchers.waiting.lock().remove(self.id));
-        self.watchers.count.fetch_sub(1, Ordering::SeqCst);
+        self.watchers.unregister(self.id);
     }
 }

@@ -9,10 +9,13 @@ use kv_service::{MemoryUse, Service};
 use kv_telemetry::{Telemetry, plaintext::RemoteEnd};
 use raft_rpc::{
     FrameError, HandshakeError, Hello, Purpose, Refusal,
-    clients::{Accepted, serve_client},
+    clients::{Accepted, accept_client, serve_client},
     handshake,
 };
-use tokio::{task::JoinSet, time::sleep};
+use tokio::{
+    task::{JoinSet, yield_now},
+    time::sleep,
+};
 
 use crate::server::{
     http::{self, HttpService, Protocols},
@@ -96,6 +99,9 @@ impl Acceptor {
                             this.log_refused(&from, port, &error);
                         }
                     });
+                    // A burst waits in the backlog. In the run queue, its handshakes would delay consensus and established
+                    // clients, and use up each other's grace period.
+                    yield_now().await;
                 }
                 Err(error) => {
                     if !std::mem::replace(&mut is_failing, true) {
@@ -161,7 +167,10 @@ impl Acceptor {
             handshake::answer(&mut io, &response.refusing(refused.clone())).await?;
             return Err(HandshakeError::Refused(refused).into());
         }
-        handshake::answer(&mut io, &response).await?;
+        match port {
+            Port::Client => accept_client(&mut io, &response).await?,
+            Port::Peer => handshake::answer(&mut io, &response).await?,
+        }
         let _open = open.hold(1);
         if theirs.purpose == Purpose::Discovery && theirs.node.is_none() {
             let may_claim = |address: &str| may_claim(self.tls.as_deref(), &remote, address);
@@ -221,8 +230,14 @@ impl Acceptor {
         let memory = service.memory().share(MemoryUse::Bodies);
         let accepted = Accepted { io, version, max_frame_bytes: self.client_frame_bytes, memory };
         let reject = |batch: &[_]| connection.reject(batch);
-        let served =
-            serve_client(accepted, connection.clone(), self.requests_per_connection, reject, stop);
+        let served = serve_client(
+            accepted,
+            connection.clone(),
+            connection.watches(),
+            self.requests_per_connection,
+            reject,
+            stop,
+        );
         tokio::select! {
             biased;
             () = lapsed => Ok(()),

@@ -54,8 +54,10 @@ use crate::net::transport::{Transport, has_secret};
 /// The maximum number of batches in flight per lane: enough to keep both the network and the node busy. With more, the
 /// batches would only become smaller.
 const BATCHES_IN_FLIGHT: usize = 4;
-/// The maximum number of concurrent watches. Each is a pending call; by default, a node accepts 1,024 of them per connection.
-const WATCHES_IN_FLIGHT: usize = 900;
+/// The maximum number of concurrent watches. The node's memory usually limits them first.
+const WATCHES_IN_FLIGHT: usize = 1 << 20;
+/// The same for an older node, which counts them among the 1,024 calls that it accepts on a connection by default.
+const COUNTED_WATCHES_IN_FLIGHT: usize = 900;
 /// The maximum number of concurrent calls: those of all lanes, and a few for the status of the node. With fewer, watches could
 /// block everything else.
 const CALLS_IN_FLIGHT: usize = WATCHES_IN_FLIGHT + 4 * BATCHES_IN_FLIGHT + 8;
@@ -178,7 +180,7 @@ impl Task {
                             Refused::ByNode(error) => {
                                 self.avoid_node(Incompatible::Login(error)).await;
                             }
-                            Refused::Lost(failure) => {
+                            Refused::Transient(failure) => {
                                 self.fail(BROKEN, failure);
                                 self.pause(backoff.next_delay()).await;
                             }
@@ -335,7 +337,7 @@ impl Task {
                 calls.push(perform(client.clone(), call));
             }
             for lane in LANES {
-                while in_flight[lane.number()] < in_flight_max(lane) {
+                while in_flight[lane.number()] < in_flight_max(lane, &client) {
                     let Some(call) = self.next_batch(lane, version) else { break };
                     in_flight[lane.number()] += 1;
                     calls.push(perform(client.clone(), call));
@@ -343,7 +345,7 @@ impl Task {
             }
             // Only take jobs that can be sent at once, so that the limit of the queue holds.
             let take = LANES.map(|lane| {
-                let (number, most) = (lane.number(), in_flight_max(lane));
+                let (number, most) = (lane.number(), in_flight_max(lane, &client));
                 !closed && self.held[number].is_empty() && in_flight[number] < most
             });
             let [writes, reads, stale, watches, renewals] = &mut self.queues;
@@ -568,10 +570,11 @@ impl Task {
 }
 
 /// Returns the maximum number of batches in flight for a lane.
-const fn in_flight_max(lane: Lane) -> usize {
+const fn in_flight_max(lane: Lane, node: &AnyNode) -> usize {
     match lane {
         Lane::Write | Lane::Read | Lane::Stale | Lane::Renewal => BATCHES_IN_FLIGHT,
-        Lane::Watch => WATCHES_IN_FLIGHT,
+        Lane::Watch if node.parks_watches() => WATCHES_IN_FLIGHT,
+        Lane::Watch => COUNTED_WATCHES_IN_FLIGHT,
     }
 }
 
