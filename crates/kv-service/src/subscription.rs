@@ -11,6 +11,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
+    future::poll_fn,
     sync::Arc,
     time::Duration,
 };
@@ -33,8 +34,11 @@ use tokio::{
 use super::{Charge, MemoryBudget, RequestContext, Service, WatchPermit};
 
 /// The memory of a watch beyond its keys, as measured and rounded up.
-const WATCH_BYTES: usize = 400;
-const _: () = assert!(WATCH_BYTES < MemoryBudget::WATCH, "the rehearsal relies on it");
+const WATCH_BYTES: usize = 320;
+/// The further memory of a watch of more than one key.
+const RANGE_BYTES: usize = 128;
+const _: () =
+    assert!(WATCH_BYTES + RANGE_BYTES < MemoryBudget::WATCH, "the rehearsal relies on it");
 /// The reads of the history that one stream runs at once.
 const READS_MAX: usize = 4;
 /// The delay before a read is repeated after a transient error.
@@ -48,7 +52,8 @@ pub struct Subscription<T> {
     service: Arc<Service>,
     ctx: RequestContext,
     permit: WatchPermit,
-    watches: BTreeMap<i64, Watch<T>>,
+    /// Boxed, because ascending ids leave the nodes of the tree half empty.
+    watches: BTreeMap<i64, Box<Watch<T>>>,
     inbox: Arc<WatchInbox>,
     due: VecDeque<Due>,
     /// Those that are due, but have reached `limit`.
@@ -156,7 +161,7 @@ impl<T> Subscription<T> {
             (watchers.register(Arc::clone(&ranges)), after > watchers.revision());
         self.watches.insert(
             id,
-            Watch { entry, ranges, after, previous, is_ahead, must_report: false, data },
+            Box::new(Watch { entry, ranges, after, previous, is_ahead, must_report: false, data }),
         );
         self.due.push_back(Due { key: (id, entry), pin: None });
         // It may start beyond the limit.
@@ -222,7 +227,9 @@ impl<T> Subscription<T> {
             {
                 self.start_read(group);
             }
-            let update = if let Some(read) = self.reads.try_join_next() {
+            let update = if !self.reads.is_empty()
+                && let Some(read) = self.reads.try_join_next()
+            {
                 read.ok().and_then(|(group, result)| self.finish(group, result))
             } else if let Some(group) = self.next_group() {
                 self.read_cache(group)
@@ -231,8 +238,8 @@ impl<T> Subscription<T> {
             } else {
                 tokio::select! {
                     biased;
-                    () = self.inbox.filled.notified() => None,
-                    Some(Ok((group, result))) = self.reads.join_next() => self.finish(group, result),
+                    () = poll_fn(|context| self.inbox.poll_filled(context)) => None,
+                    Some(Ok((group, result))) = self.reads.join_next(), if !self.reads.is_empty() => self.finish(group, result),
                     () = async { sleep(SYNC_POLL).await }, if self.limit.is_some() || !self.due.is_empty() => None,
                 }
             };
@@ -243,7 +250,7 @@ impl<T> Subscription<T> {
     }
 
     fn watch(&mut self, (id, entry): Key) -> Option<&mut Watch<T>> {
-        self.watches.get_mut(&id).filter(|watch| watch.entry == entry)
+        self.watches.get_mut(&id).map(Box::as_mut).filter(|watch| watch.entry == entry)
     }
 
     fn take_woken(&mut self) {
@@ -382,7 +389,7 @@ impl<T> Subscription<T> {
             self.service.record_watch(&self.ctx, Err(&error));
             return Some(self.end(&group, error));
         }
-        let mut watches = Vec::new();
+        let mut watches = Vec::with_capacity(group.keys.len());
         for key in group.keys {
             let Some(watch) = self.watch(key) else { continue };
             (watch.after, watch.is_ahead) = (revision, !is_reached);
@@ -439,8 +446,9 @@ fn compact(range: &KeyRange) -> KeyRange {
 }
 
 fn bytes_of(ranges: &[KeyRange]) -> usize {
-    let keys = ranges.iter().map(|it| {
-        it.start.len() + it.end.as_ref().filter(|_| it.single_key().is_none()).map_or(1, Bytes::len)
+    let keys = ranges.iter().map(|it| match it.single_key() {
+        Some(key) => key.len(),
+        None => RANGE_BYTES + it.start.len() + it.end.as_ref().map_or(0, Bytes::len),
     });
     WATCH_BYTES + keys.sum::<usize>()
 }
