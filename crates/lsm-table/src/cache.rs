@@ -257,6 +257,13 @@ impl BlockCache {
         Some(cached)
     }
 
+    /// Adds an item that [`BlockCache::peek`] has not found.
+    pub(crate) fn insert(&self, id: BlockId, item: Cached) {
+        if let Some(shards) = &self.shards {
+            shards.insert(id, item);
+        }
+    }
+
     /// Counts a hit that bypassed the cache. As in `get`, the hit rate includes it only if `fill` is set.
     pub(crate) fn count_hit(&self, kind: CacheKind, fill: bool) {
         if fill {

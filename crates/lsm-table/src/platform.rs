@@ -4,9 +4,9 @@
 //! implements both `sync_data` and `sync_all` with `F_FULLFSYNC`.
 
 #[cfg(target_os = "linux")]
-pub(crate) use linux::{advise, reserve};
+pub(crate) use linux::{advise, read_cached, reserve};
 #[cfg(not(target_os = "linux"))]
-pub(crate) use portable::{advise, reserve};
+pub(crate) use portable::{advise, read_cached, reserve};
 
 #[cfg(target_os = "linux")]
 mod linux {
@@ -15,7 +15,7 @@ mod linux {
     use std::num::NonZeroU64;
 
     use rustix::fs::{self, FallocateFlags};
-    use rustix::io::{Errno, retry_on_intr};
+    use rustix::io::{Errno, ReadWriteFlags, preadv2, retry_on_intr};
 
     use crate::vfs::Advice;
 
@@ -26,6 +26,16 @@ mod linux {
         match retry_on_intr(|| fs::fallocate(file, FallocateFlags::empty(), 0, len)) {
             Ok(()) => Ok(true),
             Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(false),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Fills `buf` if the page cache has all of it.
+    pub(crate) fn read_cached(file: &File, buf: &mut [u8], offset: u64) -> io::Result<bool> {
+        match preadv2(file, &mut [io::IoSliceMut::new(buf)], offset, ReadWriteFlags::NOWAIT) {
+            // The read ends before the first page that is missing.
+            Ok(len) => Ok(len == buf.len()),
+            Err(Errno::AGAIN | Errno::INTR) => Ok(false),
             Err(error) => Err(error.into()),
         }
     }
@@ -54,6 +64,11 @@ pub(crate) mod portable {
     /// Reserves nothing. rustix emulates `fallocate` on macOS, but truncates a file that is already longer.
     pub(crate) fn reserve(_file: &File, _len: u64) -> io::Result<bool> {
         Ok(false)
+    }
+
+    /// Fails, since POSIX has no read that avoids the disk.
+    pub(crate) fn read_cached(_file: &File, _buf: &mut [u8], _offset: u64) -> io::Result<bool> {
+        Err(io::ErrorKind::Unsupported.into())
     }
 
     /// Ignores the hint.

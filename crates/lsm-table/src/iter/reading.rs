@@ -1,6 +1,7 @@
 //! Options that control how an iterator reads table blocks.
 
-/// The policy for adding the blocks that an iterator reads to the cache.
+/// The policy for adding the blocks that an iterator reads to the cache. Under every policy, uncompressed values of up to
+/// 64 KiB in blob files are left to the page cache, if the system can read that without blocking.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub enum FillCache {

@@ -116,6 +116,15 @@ pub trait VfsFile: Send + Sync + Debug {
     /// `UnexpectedEof` if the file is too short, or any other I/O error.
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()>;
 
+    /// Fills `buf` from `offset` if the operating system has cached the whole range, and returns whether it has. Never waits
+    /// for the disk. The store keeps no copy of large values that it can read this way.
+    ///
+    /// # Errors
+    /// `Unsupported` by default. After any error, the store falls back to [`VfsFile::read_exact_at`] and its own cache.
+    fn read_cached_at(&self, _buf: &mut [u8], _offset: u64) -> io::Result<bool> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Writes all of `buf` at `offset`, extending the file if necessary.
     ///
     /// # Errors

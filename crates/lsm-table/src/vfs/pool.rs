@@ -79,6 +79,11 @@ impl VfsFile for PooledFile {
         self.handle()?.read_exact_at(buf, offset)
     }
 
+    fn read_cached_at(&self, buf: &mut [u8], offset: u64) -> io::Result<bool> {
+        // Opening the file might wait for the disk.
+        self.pool.open.get(&self.id).map_or(Ok(false), |file| file.read_cached_at(buf, offset))
+    }
+
     fn len(&self) -> io::Result<u64> {
         self.handle()?.len()
     }

@@ -135,6 +135,10 @@ impl VfsFile for RealFile {
         self.file.read_exact_at(buf, offset)
     }
 
+    fn read_cached_at(&self, buf: &mut [u8], offset: u64) -> io::Result<bool> {
+        platform::read_cached(&self.file, buf, offset)
+    }
+
     fn write_all_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {
         let _length = self.length.read();
         self.file.write_all_at(buf, offset)
@@ -214,6 +218,20 @@ mod tests {
             let mut content = [1; 6];
             file.read_exact_at(&mut content, 0).expect("read");
             assert_eq!((&content, file.len().expect("a length")), (b"kept\0\0", 6));
+        }
+    }
+
+    #[test]
+    fn cached_read_is_complete_or_declined() {
+        let file = temporary();
+        file.write_all_at(b"cached", 0).expect("written");
+        for read in [platform::read_cached, portable::read_cached] {
+            let mut buf = [0; 4];
+            match read(&file.file, &mut buf, 2) {
+                Ok(is_cached) => assert_eq!((is_cached, &buf), (true, b"ched")),
+                Err(error) => assert_eq!(error.kind(), io::ErrorKind::Unsupported),
+            }
+            assert!(!matches!(read(&file.file, &mut buf, 3), Ok(true)), "a short read");
         }
     }
 

@@ -6,6 +6,7 @@ mod collection;
 mod conversion;
 mod garbage;
 mod key_blocks;
+mod page_cache;
 mod repair;
 
 use std::collections::BTreeMap;

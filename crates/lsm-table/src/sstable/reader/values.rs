@@ -1,5 +1,9 @@
 //! Reads values from a blob file, and validates the references to them.
+//!
+//! A block that is stored uncompressed would be in the block cache exactly as it is in the page cache. It is therefore left to the
+//! page cache, where the system can read that without blocking. Each such read verifies the checksum.
 
+use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,6 +15,14 @@ use crate::sstable::blob::Reference;
 use crate::sstable::block::{self, Block};
 use crate::sstable::format::{BlockKind, Handle};
 use crate::sstable::reader::Table;
+
+/// Larger blocks go through the block cache, whose readers share one copy instead of making their own.
+const COPIED_BYTES_MAX: u64 = 64 << 10;
+
+/// Returns whether reading the value from the page cache takes no more than a short copy.
+const fn is_cheap_to_reread(reference: &Reference<'_>) -> bool {
+    reference.value_len as u64 <= reference.block.len && reference.block.len <= COPIED_BYTES_MAX
+}
 
 impl Table {
     /// Returns the id by which references name this file.
@@ -25,23 +37,57 @@ impl Table {
         Ok(block)
     }
 
-    /// Returns the value that the entry with this reference and sequence number stands for. `fill` adds it to the cache.
+    /// Returns the value that the entry with this reference and sequence number stands for. `fill` allows caching it.
     ///
     /// # Errors
     /// `Io`; `Corruption` if the block is damaged or holds another value.
     pub fn value(&self, reference: &Reference<'_>, sequence: u64, fill: bool) -> Result<Bytes> {
-        let load = || Ok(Cached::Block(self.read(reference.block, BlockKind::Data)?, None));
-        let cached = self.cache.get(self.id(reference.block, CacheKind::Data), fill, load)?;
+        let (block, id) = (reference.block, self.id(reference.block, CacheKind::Data));
+        let cached = if fill && is_cheap_to_reread(reference) {
+            self.cache.peek(id).map_or_else(|| self.read_through_page_cache(block), Ok)?
+        } else {
+            self.cache
+                .get(id, fill, || Ok(Cached::Block(self.read(block, BlockKind::Data)?, None)))?
+        };
         self.value_in(cached, reference, sequence)
     }
 
-    /// Like [`Table::value`], but returns `None` unless the value is cached.
+    /// Reads a block, and caches it only if [`Table::value_in_memory`] could not find it in the page cache later.
+    fn read_through_page_cache(&self, block: Handle) -> Result<Cached> {
+        let mut attempt = Ok(false);
+        let raw = self.read_by(block, BlockKind::Data, |buf, offset| {
+            attempt = self.file.read_cached_at(buf, offset);
+            if matches!(attempt, Ok(true)) { Ok(()) } else { self.file.read_exact_at(buf, offset) }
+        })?;
+        let item = Cached::Block(raw, None);
+        if attempt.is_err() {
+            self.cache.insert(self.id(block, CacheKind::Data), item.clone());
+        }
+        self.cache.count_miss(CacheKind::Data);
+        Ok(item)
+    }
+
+    /// Reads a block if the page cache has it. Errors are left to the blocking read that follows.
+    fn peek_page_cache(&self, block: Handle) -> Option<Cached> {
+        let read = |buf: &mut [u8], offset| match self.file.read_cached_at(buf, offset) {
+            Ok(true) => Ok(()),
+            Ok(false) | Err(_) => Err(io::ErrorKind::WouldBlock.into()),
+        };
+        let raw = self.read_by(block, BlockKind::Data, read).ok()?;
+        self.cache.count_miss(CacheKind::Data);
+        Some(Cached::Block(raw, None))
+    }
+
+    /// Like [`Table::value`], but returns `None` instead of waiting for the disk.
     pub fn value_in_memory(
         &self,
         reference: &Reference<'_>,
         sequence: u64,
     ) -> Option<Result<Bytes>> {
-        let cached = self.cache.peek(self.id(reference.block, CacheKind::Data))?;
+        let cached = match self.cache.peek(self.id(reference.block, CacheKind::Data)) {
+            None if is_cheap_to_reread(reference) => self.peek_page_cache(reference.block)?,
+            cached => cached?,
+        };
         Some(self.value_in(cached, reference, sequence))
     }
 
