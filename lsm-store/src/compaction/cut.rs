@@ -8,6 +8,7 @@
 //! Cuts depend only on the entries, so they are deterministic.
 
 use lsm_table::iter::level::Tables;
+use lsm_table::sstable::builder::TableBuilder;
 
 /// An output or moved table overlaps at most this many tables of the level below it.
 pub(crate) const GRANDPARENTS_MAX: usize = 10;
@@ -23,6 +24,15 @@ const SIZE_PERCENT_MAX: u64 = 200;
 /// The percentage from which a level 0 output ends at a boundary. Smaller pieces pull less of the base level into a
 /// later job, but each piece costs a file.
 const PIECE_PERCENT_MIN: u64 = 12;
+
+/// A table is also full once the values that it refers to would fill this many. The repair of a lost table fetches and rewrites
+/// all of them, which without a limit could be the whole store.
+const REFERENCED_TABLES_MAX: u64 = 16;
+
+/// Returns the size by which an output is cut.
+pub(crate) fn weight(output: &TableBuilder) -> u64 {
+    output.estimated_bytes().max(output.referenced_bytes() / REFERENCED_TABLES_MAX)
+}
 
 /// Chooses the table boundaries for the output of one job, key by key.
 #[derive(Debug)]

@@ -13,7 +13,7 @@ use lsm_table::sstable::{TableMeta, entry_digest};
 use lsm_table::types::FileNumber;
 use lsm_table::vfs::VfsFile;
 
-use crate::compaction::cut::Cutter;
+use crate::compaction::cut::{self, Cutter};
 use crate::compaction::gc::{GcDecision, KeyGc};
 use crate::compaction::neighbours::Neighbours;
 use crate::compaction::separate::{BlobSpec, BlobWriter};
@@ -235,7 +235,7 @@ impl Merge {
             changed.extend_from_slice(self.input.key());
             self.key_gc = self.spec.rule();
             // Cut only between user keys, so that all versions of a key stay in one table.
-            let bytes = self.output.as_ref().map(TableBuilder::estimated_bytes);
+            let bytes = self.output.as_ref().map(cut::weight);
             if self.spec.cutter.ends_before(self.input.key(), bytes)
                 && let Some(full) = self.output.take()
             {

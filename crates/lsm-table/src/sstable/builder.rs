@@ -112,6 +112,7 @@ pub struct TableBuilder {
     last_key: Vec<u8>,
     last_sequence: u64,
     meta: TableMeta,
+    referenced_bytes: u64,
     properties: Properties,
     superseded_at: Vec<u64>,
     scratch: Vec<u8>,
@@ -188,6 +189,7 @@ impl TableBuilder {
             last_key: Vec::new(),
             last_sequence: 0,
             meta,
+            referenced_bytes: 0,
             properties,
             superseded_at: Vec::new(),
             scratch: Vec::new(),
@@ -197,6 +199,11 @@ impl TableBuilder {
     /// Estimates the file size from the entries added so far.
     pub fn estimated_bytes(&self) -> u64 {
         self.written + self.buffer.len() as u64 + self.data.estimated_bytes() as u64
+    }
+
+    /// Returns the size of the values in blob files that the entries added so far refer to.
+    pub const fn referenced_bytes(&self) -> u64 {
+        self.referenced_bytes
     }
 
     /// Adds the next entry.
@@ -232,7 +239,9 @@ impl TableBuilder {
         }
         let malformed = |e| Error::decode(&self.path, self.written, e);
         if kind == Kind::Blob {
-            self.meta.blob_uses.add(&Reference::decode(value).map_err(malformed)?);
+            let reference = Reference::decode(value).map_err(malformed)?;
+            self.meta.blob_uses.add(&reference);
+            self.referenced_bytes += reference.stored_bytes();
         }
         if new_key {
             self.hashes.push(filter::key_hash(key));

@@ -4,12 +4,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use lsm_store::vfs::{MemVfs, Vfs};
-use lsm_store::{Damage, Error, KeyRange, Options, Store};
+use lsm_store::{Damage, Error, KeyRange, Mode, Op, Options, Position, Store};
 
 use super::{
     DATA, KEYS, churn, content, discard_history, files_with, key, open, open_at, options, send,
     separated, value, write,
 };
+use crate::commit::commit;
 use crate::survive::no_orphans;
 
 /// Returns the disk of a closed store, and an open intact copy of it.
@@ -130,4 +131,30 @@ fn salvage_loses_only_the_damaged_value() {
         assert_eq!(content(&saved).expect("reads"), expected, "manifest: {has_manifest}");
         saved.verify().expect("verifies");
     }
+}
+
+#[test]
+fn lost_table_costs_a_bounded_share_of_the_values() {
+    const COUNT: u64 = 100;
+    let (vfs, large) = (MemVfs::new(1), Vec::from_iter((1..=16).flat_map(value)));
+    let store = separated(&vfs);
+    for index in 1..=COUNT {
+        let put = Op::Put { key: &key(index * 37 % COUNT), value: &large };
+        commit(&store, Mode::External, Position { index, ..Position::default() }, &[(DATA, put)]);
+    }
+    store.flush().expect("flushes");
+    store.compact_all().expect("compacts");
+    drop(store);
+    let is_table = |path: &PathBuf| {
+        path.starts_with("/db/sst") && vfs.content(path).expect("listed").len() < large.len()
+    };
+    let unreadable_without = |table: PathBuf| {
+        let vfs = vfs.fork();
+        vfs.unlink(&table).expect("there");
+        let store = open(&vfs);
+        (0..COUNT).filter(|n| store.get(DATA, &key(*n)).is_err()).count()
+    };
+    let most = vfs.files().into_iter().filter(is_table).map(unreadable_without).max();
+    // An aligned table may have twice the target size.
+    assert!(most.is_some_and(|keys| (1..=17).contains(&keys)), "{most:?} of {COUNT} keys");
 }
