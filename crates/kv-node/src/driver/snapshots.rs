@@ -48,6 +48,9 @@ const SPACE_POLL: Duration = Duration::from_secs(1);
 pub(crate) const SNAPSHOT_REQUESTS_MAX: usize = 4;
 /// The minimum number of chunks per second, so that other traffic can interleave.
 const CHUNKS_PER_SECOND: u64 = 32;
+/// The idle time that counts towards the next chunks. A transfer has one chunk in flight, so the time to read, verify and write
+/// it would otherwise come on top of the time that the rate allows.
+const BURST: Duration = Duration::from_millis(250);
 
 /// The response to a peer's snapshot request.
 type FetchResult = Result<SnapshotPart, SnapshotRefusal>;
@@ -239,7 +242,7 @@ impl RateLimiter {
         let nanos = bytes as u128 * 1_000_000_000 / u128::from(self.rate());
         let takes = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
         let mut free_at = self.free_at.lock();
-        *free_at = (*free_at).max(now) + takes;
+        *free_at = (*free_at).max(now.checked_sub(BURST).unwrap_or(now)) + takes;
         *free_at
     }
 }
@@ -330,14 +333,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rate_limiter_accrues_no_idle_credit() {
+    fn rate_limiter_accrues_one_burst_of_idle_credit() {
         let rate_limiter = RateLimiter::new(1_000_000);
         let start = Instant::now() + Duration::from_secs(60);
         let millis = |due: Instant| due.duration_since(start).as_millis();
-        assert_eq!(millis(rate_limiter.reserve(start, 250_000)), 250);
+        assert_eq!(millis(rate_limiter.reserve(start, 500_000)), 250);
         assert_eq!(millis(rate_limiter.reserve(start, 250_000)), 500, "after the first");
         let later = start + Duration::from_secs(5);
-        assert_eq!(millis(rate_limiter.reserve(later, 250_000)), 5_250, "from now on");
+        assert_eq!(millis(rate_limiter.reserve(later, 500_000)), 5_250, "from now on");
         assert_eq!(rate_limiter.chunk_bytes(), 31_250);
+    }
+
+    #[test]
+    fn work_between_chunks_does_not_lower_the_rate() {
+        let rate_limiter = RateLimiter::new(64 << 20);
+        let start = Instant::now() + Duration::from_secs(60);
+        let end = (0..6_400).fold(start, |now, chunk| {
+            // Each table is verified before its first chunk.
+            let now = now + Duration::from_millis(if chunk % 64 == 0 { 200 } else { 10 });
+            rate_limiter.reserve(now, 1 << 20).max(now)
+        });
+        assert_eq!((end - start).as_secs_f64().round(), 100.0);
     }
 }

@@ -7,9 +7,11 @@
 //! One request is in flight at a time. An error ends the fetch but keeps the received data. The next fetch starts with
 //! `Describe` again, and keeps every table that is also part of the snapshot that it then gets.
 
+use std::collections::VecDeque;
+
 use kv_state::{LiveStore, identity::IdentityFile, level::Level, level_of};
 use kv_types::{DESCRIPTION_TABLE, SnapshotAsk, SnapshotChunk, SnapshotDescription, SnapshotPart};
-use lsm_store::{Error, IncomingSnapshot, coding::DecodeError, small_file::SmallFileError};
+use lsm_store::{Error, IncomingSnapshot, Wanted, coding::DecodeError, small_file::SmallFileError};
 use raft_core::{FetchId, LogIndex, NodeId, SnapshotMeta, codec};
 
 use crate::snapshot::{SnapshotJob, SnapshotNews, chunk_digest};
@@ -73,8 +75,24 @@ struct Transfer {
 enum Stage {
     Describing,
     Listing { description: SnapshotDescription, meta: SnapshotMeta, listing: Vec<u8> },
-    Tables { snapshot: u128, meta: SnapshotMeta, incoming: Box<IncomingSnapshot> },
+    Tables { snapshot: u128, meta: SnapshotMeta, incoming: Box<IncomingTables> },
     Staged,
+}
+
+/// An incoming snapshot with its progress, which would take a pass over all tables to compute for each chunk.
+#[derive(Debug)]
+struct IncomingTables {
+    files: IncomingSnapshot,
+    wanted: VecDeque<Wanted>,
+    remaining_bytes: u64,
+}
+
+impl IncomingTables {
+    fn new(files: IncomingSnapshot) -> Self {
+        let wanted = VecDeque::from(files.wanted());
+        let remaining_bytes = wanted.iter().map(|table| table.len - table.offset).sum();
+        Self { files, wanted, remaining_bytes }
+    }
 }
 
 /// An error that ends a fetch.
@@ -163,7 +181,7 @@ impl SnapshotReceiver {
     #[must_use]
     pub fn remaining_bytes(&self) -> Option<u64> {
         let Stage::Tables { incoming, .. } = &self.current.as_ref()?.stage else { return None };
-        Some(incoming.wanted().iter().map(|table| table.len - table.offset).sum())
+        Some(incoming.remaining_bytes)
     }
 
     /// Removes the received data. On failure, the next start removes it.
@@ -216,16 +234,21 @@ impl Transfer {
                     return Err(ReceiveError::Level { level, newest: identity.newest_level() });
                 }
                 identity.raise_level(level)?;
-                let incoming = Box::new(store.now().receive(&listing)?);
+                let incoming = Box::new(IncomingTables::new(store.now().receive(&listing)?));
                 *begun = Some(snapshot);
                 self.next(snapshot, meta, incoming)
             }
             (Stage::Tables { snapshot, meta, mut incoming }, SnapshotPart::Chunk(chunk)) => {
-                let Some(wanted) = incoming.wanted().first().copied() else {
+                let Some(wanted) = incoming.wanted.front_mut() else {
                     return Err(ReceiveError::UnexpectedResponse("more than everything"));
                 };
                 self.check(wanted.uid, wanted.offset, &chunk)?;
-                incoming.write(wanted.uid, wanted.offset, &chunk.bytes)?;
+                let is_complete = incoming.files.write(wanted.uid, wanted.offset, &chunk.bytes)?;
+                wanted.offset += chunk.bytes.len() as u64;
+                incoming.remaining_bytes -= chunk.bytes.len() as u64;
+                if is_complete {
+                    incoming.wanted.pop_front();
+                }
                 self.next(snapshot, meta, incoming)
             }
             (Stage::Describing | Stage::Staged, SnapshotPart::Chunk(_))
@@ -241,15 +264,15 @@ impl Transfer {
         &mut self,
         snapshot: u128,
         meta: SnapshotMeta,
-        incoming: Box<IncomingSnapshot>,
+        incoming: Box<IncomingTables>,
     ) -> Result<Step, ReceiveError> {
-        if let Some(wanted) = incoming.wanted().first() {
+        if let Some(wanted) = incoming.wanted.front() {
             let ask = read(snapshot, wanted.uid, wanted.offset);
             self.stage = Stage::Tables { snapshot, meta, incoming };
             return Ok(Step::Request(ask));
         }
         // The applier reopens the snapshot from disk, as the next start would.
-        drop(incoming.finish()?);
+        drop(incoming.files.finish()?);
         Ok(Step::Staged(meta))
     }
 

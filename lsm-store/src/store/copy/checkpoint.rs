@@ -6,7 +6,7 @@
 //! most a partial checkpoint left by a crash. A copy never has a manifest without a description, which distinguishes it
 //! from a store.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -41,6 +41,8 @@ pub struct Checkpoint {
     dir: PathBuf,
     description: Description,
     encoded: Vec<u8>,
+    /// The file number of each table, by uid.
+    numbers: BTreeMap<u128, FileNumber>,
 }
 
 /// Omits keys, which are user data.
@@ -59,6 +61,12 @@ pub(crate) fn description_path(dir: &Path) -> PathBuf {
 }
 
 impl Checkpoint {
+    fn new(vfs: Arc<dyn Vfs>, dir: &Path, description: Description, encoded: Vec<u8>) -> Self {
+        let numbers =
+            description.state.tables.values().map(|it| (it.meta.uid, it.meta.number)).collect();
+        Self { vfs, dir: dir.to_path_buf(), description, encoded, numbers }
+    }
+
     /// Opens an existing copy.
     ///
     /// # Errors
@@ -77,7 +85,7 @@ impl Checkpoint {
         }
         let encoded = read_whole(&*vfs, &path)?;
         let description = Description::decode(&encoded, &path)?;
-        Ok(Self { vfs, dir: dir.to_path_buf(), description, encoded })
+        Ok(Self::new(vfs, dir, description, encoded))
     }
 
     /// Returns the directory of the copy.
@@ -224,8 +232,8 @@ impl Checkpoint {
     }
 
     fn meta(&self, uid: u128) -> Result<&TableMeta> {
-        let metas = self.description.state.tables.values().map(|t| &t.meta);
-        metas.into_iter().find(|meta| meta.uid == uid).ok_or_else(|| unknown_table(uid))
+        let table = self.numbers.get(&uid).and_then(|it| self.description.state.tables.get(it));
+        table.map(|table| &table.meta).ok_or_else(|| unknown_table(uid))
     }
 }
 
@@ -395,5 +403,5 @@ pub(crate) fn complete(
     let header = Header { formats, store_id, number, epoch };
     ManifestFile::create(&**vfs, &manifest_path(dir, number), header, &state)?;
     switch(&**vfs, dir, 1, number)?;
-    Ok(Checkpoint { vfs: Arc::clone(vfs), dir: dir.to_path_buf(), description, encoded })
+    Ok(Checkpoint::new(Arc::clone(vfs), dir, description, encoded))
 }
