@@ -22,10 +22,16 @@ func kubernetes(program string, record results.Recorder) {
 	defer r.close()
 	pods, leases := newPods(text), newResource(leasePrefix, 1000, 500, text)
 	created := r.writeLoad(pods, leases)
+	record("heap-after-writes MB", r.Proc("status", "RssAnon")/1e3)
 	r.readLoad(pods, leases, created)
 	r.manyWatches(leases)
 	record("peak-rss MB", r.Proc("status", "VmHWM")/1e3)
 	record("heap MB", r.Proc("status", "RssAnon")/1e3)
+	for _, part := range []string{"cache", "memtable"} {
+		if bytes, ok := r.Gauge("kv_store_" + part + "_bytes"); ok {
+			record("heap in "+part+" MB", bytes/1e6)
+		}
+	}
 	record("disk MB", r.Disk()/1e6)
 	r.compact("", pods, created+int64(3**podCount))
 	time.Sleep(15 * time.Second)

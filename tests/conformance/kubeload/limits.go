@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"os/exec"
 	"path/filepath"
 
 	"conformance/internal/results"
@@ -22,9 +21,7 @@ func limits(program string, record results.Recorder) {
 		prefixes = append(prefixes, fmt.Sprintf("%sns-%03d/", podPrefix, i))
 	}
 	for _, prefix := range prefixes {
-		kvctl := exec.Command(filepath.Join(filepath.Dir(program), "kvctl"), "--endpoints", limited.AdminSocket(0),
-			"limit", "set", "--prefix", prefix, "--size", "8GiB")
-		output, err := kvctl.CombinedOutput()
+		output, err := kvctl(program, limited.Cluster, 0, "limit", "set", "--prefix", prefix, "--size", "8GiB").CombinedOutput()
 		expect(err == nil, string(output))
 	}
 	turn := func(r *run, row string) func() {

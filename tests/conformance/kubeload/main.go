@@ -19,9 +19,12 @@ var (
 	podCount  = flag.Int("pods", 30000, "the number of pods")
 	podSize   = flag.Int("size", 4096, "the size of a pod in bytes")
 	rounds    = flag.Int("rounds", 1, "the number of runs of each store")
-	parts     = flag.String("parts", "kubernetes,sizes,incompressible,users", "what to run; also: capacity, soak, swap, limits, training")
+	parts     = flag.String("parts", "kubernetes,sizes,incompressible,users", "what to run; also: capacity, catch-up, pauses, soak, swap, limits, training")
 	alone     = flag.Bool("alone", false, "skip etcd")
-	gigabytes = flag.Float64("gigabytes", 10, "the live data of the capacity part")
+	gigabytes = flag.Float64("gigabytes", 20, "the live data of the capacity part")
+	keyCount  = flag.Int("keys", 20_000_000, "the number of keys of the capacity part")
+	steps     = flag.String("steps", "compact,replace,restart,repair,snapshot,backup,verify", "the steps of the capacity part")
+	keep      = flag.String("keep", "", "keep the data of the capacity part in this `directory`, and reuse it")
 	duration  = flag.Duration("duration", time.Hour, "the length of the soak part")
 	chart     = flag.String("chart", "", "draw the main ratios into this SVG `file`")
 	profile   = flag.String("profile", "", "record the nodes with perf during these `rows`, into ROW.perf in $TMPDIR")
@@ -29,7 +32,7 @@ var (
 
 var scenarios = map[string]func(program string, record results.Recorder){
 	"kubernetes": kubernetes, "sizes": sizes, "incompressible": incompressible, "users": users, "capacity": capacity,
-	"soak": soak, "swap": swap, "limits": limits, "training": training,
+	"catch-up": catchUp, "pauses": rarePauses, "soak": soak, "swap": swap, "limits": limits, "training": training,
 }
 
 func usage(problem string) {
@@ -50,6 +53,8 @@ func main() {
 		usage("expected two programs")
 	case *podCount < 2*workers || *podSize < 1 || *rounds < 1:
 		usage(fmt.Sprintf("-pods must be at least %d, and -size and -rounds at least 1", 2*workers))
+	case *keyCount < 1000 || *gigabytes*1e9*largeShare > float64(*keyCount)*1e6:
+		usage("-keys must be at least 1000, and 20,000 for each of -gigabytes")
 	case *alone && *chart != "":
 		usage("-chart needs both programs")
 	case *alone:
@@ -58,6 +63,11 @@ func main() {
 	for _, name := range selected {
 		if scenarios[name] == nil {
 			usage(fmt.Sprintf("unknown part %q", name))
+		}
+	}
+	for name := range strings.SplitSeq(*steps, ",") {
+		if capacitySteps[name] == nil {
+			usage(fmt.Sprintf("unknown step %q", name))
 		}
 	}
 	debug.SetGCPercent(400)

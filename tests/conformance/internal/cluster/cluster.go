@@ -33,6 +33,8 @@ type Options struct {
 	Quota int64
 	// MemoryLimit is the limit of each node in bytes.
 	MemoryLimit int64
+	// Dir replaces the temporary directory. Its data is reused, and kept afterwards.
+	Dir string
 	// Flags are passed to every node.
 	Flags []string
 	// Wrapper is a command that runs each node as its own process.
@@ -52,7 +54,11 @@ type Cluster struct {
 
 // New starts a cluster on loopback. A program named "etcd" gets etcd's flags.
 func New(program string, port int, options Options) *Cluster {
-	c := &Cluster{program: program, port: port, options: options, dir: must.Get(os.MkdirTemp("", "cluster"))}
+	c := &Cluster{program: program, port: port, options: options, dir: options.Dir}
+	if c.dir == "" {
+		c.dir = must.Get(os.MkdirTemp("", "cluster"))
+	}
+	must.Do(os.MkdirAll(c.dir, 0o700))
 	if options.TLS {
 		c.issueCertificates()
 	}
@@ -74,10 +80,18 @@ func New(program string, port int, options Options) *Cluster {
 func (c *Cluster) Endpoint(i int) string { return fmt.Sprintf("127.0.0.1:%d", c.port+2*i) }
 
 // AdminSocket returns the endpoint at which kvctl reaches node i without credentials.
-func (c *Cluster) AdminSocket(i int) string { return "unix:" + c.path(i) + "/admin.sock" }
+func (c *Cluster) AdminSocket(i int) string { return "unix:" + c.DataDir(i) + "/admin.sock" }
 
 func (c *Cluster) peer(i int) string { return fmt.Sprintf("127.0.0.1:%d", c.port+2*i+1) }
-func (c *Cluster) path(i int) string { return fmt.Sprintf("%s/n%d", c.dir, i+1) }
+
+// Dir returns the directory that holds the files of all nodes.
+func (c *Cluster) Dir() string { return c.dir }
+
+// Log returns all that node i has logged.
+func (c *Cluster) Log(i int) string { return string(must.Get(os.ReadFile(c.DataDir(i) + ".log"))) }
+
+// DataDir returns the data directory of node i.
+func (c *Cluster) DataDir(i int) string { return fmt.Sprintf("%s/n%d", c.dir, i+1) }
 
 func (c *Cluster) scheme() string {
 	if c.options.TLS {
@@ -97,7 +111,7 @@ func (c *Cluster) initialCluster() string {
 // Start starts node i, on its existing data if it has run before.
 func (c *Cluster) Start(i int, flags ...string) {
 	args, isEtcd := []string{c.program}, filepath.Base(c.program) == "etcd"
-	cert, key, ca := c.path(i)+".crt", c.path(i)+".key", c.dir+"/ca.crt"
+	cert, key, ca := c.DataDir(i)+".crt", c.DataDir(i)+".key", c.dir+"/ca.crt"
 	if isEtcd || c.options.AsEtcd {
 		scheme := c.scheme()
 		if !isEtcd {
@@ -123,9 +137,9 @@ func (c *Cluster) Start(i int, flags ...string) {
 			args = append(args, "--tls-cert", cert, "--tls-key", key, "--tls-ca", ca, "--tls-required", "--tls-client-cert")
 		}
 	}
-	args = c.limited(i, slices.Concat(c.options.Wrapper, args, c.options.Flags, flags, []string{"--data-dir", c.path(i)}))
+	args = c.limited(i, slices.Concat(c.options.Wrapper, args, c.options.Flags, flags, []string{"--data-dir", c.DataDir(i)}))
 	cmd := exec.Command(args[0], args[1:]...)
-	log := must.Get(os.OpenFile(c.path(i)+".log", os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o600))
+	log := must.Get(os.OpenFile(c.DataDir(i)+".log", os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o600))
 	defer log.Close()
 	cmd.Stderr = log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
@@ -165,7 +179,7 @@ func (c *Cluster) WaitReady(i int) {
 			return
 		}
 	}
-	panic("node is not ready: see " + c.path(i) + ".log")
+	panic("node is not ready: see " + c.DataDir(i) + ".log")
 }
 
 // Stop stops all nodes cleanly, once they have caught up.
@@ -184,8 +198,8 @@ func (c *Cluster) Stop() {
 // Restore replaces the directories of the stopped nodes with a snapshot.
 func (c *Cluster) Restore(etcdutl, snapshot string) {
 	for i := range Size {
-		must.Do(os.RemoveAll(c.path(i)))
-		must.Do(exec.Command(etcdutl, "snapshot", "restore", snapshot, "--data-dir", c.path(i), "--name", fmt.Sprint("n", i),
+		must.Do(os.RemoveAll(c.DataDir(i)))
+		must.Do(exec.Command(etcdutl, "snapshot", "restore", snapshot, "--data-dir", c.DataDir(i), "--name", fmt.Sprint("n", i),
 			"--initial-cluster", c.initialCluster(), "--initial-advertise-peer-urls", c.scheme()+c.advertised[i]).Run())
 	}
 }
@@ -210,7 +224,7 @@ func (c *Cluster) Kill(i int) {
 	_ = c.Nodes[i].Wait()
 }
 
-// Close kills all nodes and removes their data.
+// Close kills all nodes and removes the temporary directory.
 func (c *Cluster) Close() {
 	for i := range Size {
 		c.Kill(i)
@@ -219,5 +233,7 @@ func (c *Cluster) Close() {
 			must.Do(os.Remove(dir))
 		}
 	}
-	os.RemoveAll(c.dir)
+	if c.options.Dir == "" {
+		os.RemoveAll(c.dir)
+	}
 }

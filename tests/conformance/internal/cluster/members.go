@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"context"
-	"os"
 	"syscall"
 	"time"
 
@@ -30,23 +29,28 @@ func (c *Cluster) Restart(i int) time.Duration {
 	return time.Since(start)
 }
 
-// Replace stops node i, removes it, and adds an empty node in its place. It returns the time until that node votes and
-// serves reads. The cluster must use etcd's flags.
-func (c *Cluster) Replace(i int) time.Duration {
-	ctx, client, start := context.Background(), c.Client((i+1)%Size), time.Now()
+// Remove stops node i, and removes it from the cluster.
+func (c *Cluster) Remove(i int) {
+	ctx, client := context.Background(), c.Client((i+1)%Size)
 	defer client.Close()
 	old := must.Get(client.Status(ctx, c.Endpoint(i))).Header.MemberId
 	must.Do(c.Nodes[i].Process.Signal(syscall.SIGTERM))
 	_ = c.Nodes[i].Wait()
 	must.Get(client.MemberRemove(ctx, old))
-	must.Do(os.RemoveAll(c.path(i)))
+}
+
+// Join adds an empty node in place of the removed node i, and returns once it votes and serves reads. The cluster must use
+// etcd's flags.
+func (c *Cluster) Join(i int) {
+	ctx, client, start := context.Background(), c.Client((i+1)%Size), time.Now()
+	defer client.Close()
 	added := must.Get(client.MemberAddAsLearner(ctx, []string{c.scheme() + c.peer(i)})).Member.ID
 	c.Start(i, "--initial-cluster-state", "existing")
 	for ; ; time.Sleep(time.Second) {
 		_, err := client.MemberPromote(ctx, added)
 		if err == nil {
 			c.WaitReady(i)
-			return time.Since(start)
+			return
 		}
 		if time.Since(start) > 30*time.Minute {
 			panic(err)

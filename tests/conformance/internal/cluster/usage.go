@@ -2,7 +2,9 @@ package cluster
 
 import (
 	"fmt"
+	"io"
 	"io/fs"
+	"net/http"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -65,6 +67,24 @@ func (c *Cluster) Proc(file, field string) (mean float64) {
 		mean += c.ProcOf(i, file, field) / Size
 	}
 	return mean
+}
+
+// Gauge returns the mean of a metric without labels over all nodes, if they have it.
+func (c *Cluster) Gauge(name string) (mean float64, ok bool) {
+	transport := &http.Transport{DisableKeepAlives: true}
+	if c.options.TLS {
+		transport.TLSClientConfig = c.clientTLS("root")
+	}
+	for i := range Size {
+		response := must.Get((&http.Client{Transport: transport}).Get(c.scheme() + c.Endpoint(i) + "/metrics"))
+		_, rest, found := strings.Cut(string(must.Get(io.ReadAll(response.Body))), "\n"+name+" ")
+		response.Body.Close()
+		if !found {
+			return 0, false
+		}
+		mean += must.Get(strconv.ParseFloat(strings.Fields(rest)[0], 64)) / Size
+	}
+	return mean, true
 }
 
 // Descriptors returns the number of open files and sockets of node i.
