@@ -1,7 +1,8 @@
 //! [`SortedExport`]: all keys in the order in which they were written, in bounded memory.
 //!
 //! The engine is ordered by key, so the items are sorted in a temporary file. A full disk is when an export is needed most. Without
-//! space for the file, each scan of the store selects the next batch instead, which takes quadratic time.
+//! space for the items, only their keys are sorted. Without space for those, each scan of the store selects the next batch
+//! instead, which takes quadratic time.
 
 use std::{cell::Cell, io};
 
@@ -51,9 +52,24 @@ impl StateReader {
         let (view, revision) = self.newest();
         let leases = self.leases_in(&view).map_err(io::Error::other)?;
         let source = Source { reader: self.clone(), view, encode };
-        let (mut sorter, mut has_room) = (self.sorter(), true);
-        source.scan(
-            WHOLE_BYTES_MAX,
+        let sorted = match source.sort(WHOLE_BYTES_MAX, &is_wanted)? {
+            None => source.sort(0, &is_wanted)?,
+            sorted => sorted,
+        };
+        Ok(SortedExport { source, sorted, revision, leases })
+    }
+}
+
+impl Source {
+    /// Sorts the items, or the keys of those above `whole_bytes_max`. Returns `None` if the disk has no room.
+    fn sort(
+        &self,
+        whole_bytes_max: usize,
+        is_wanted: impl Fn() -> bool,
+    ) -> io::Result<Option<Sorted>> {
+        let (mut sorter, mut has_room) = (self.reader.sorter(), true);
+        self.scan(
+            whole_bytes_max,
             |_| true,
             |record| {
                 has_room = sorter.push(record).is_ok();
@@ -63,12 +79,9 @@ impl StateReader {
         if !is_wanted() {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
-        let sorted = has_room.then(|| sorter.finish().ok()).flatten();
-        Ok(SortedExport { source, sorted, revision, leases })
+        Ok(has_room.then(|| sorter.finish().ok()).flatten())
     }
-}
 
-impl Source {
     /// Visits the items whose position is `wanted`, by key, until `visit` returns `false`.
     fn scan(
         &self,

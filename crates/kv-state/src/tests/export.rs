@@ -7,7 +7,7 @@ fn encode(item: KeyValue) -> Vec<u8> {
     [&key[..], &version.to_le_bytes(), &value].concat()
 }
 
-fn filled(keys: u64) -> StateReader {
+fn filled(vfs: &MemVfs, keys: u64) -> StateReader {
     let put = |number: u64| TransactionOperation::Put {
         key: format!("k{}", number * 7919 % keys).into(),
         value: vec![b'v'; usize::try_from(number % 40).unwrap()].into(),
@@ -20,7 +20,7 @@ fn filled(keys: u64) -> StateReader {
         Logged { stamp_ms: 0, request: Some(WriteRequest { tag: None, operation }) }
     };
     let log: Vec<Logged> = (0..keys * 2).step_by(3).map(transaction).collect();
-    let mut applier = open_separated(&MemVfs::new(1), 1, 20_000);
+    let mut applier = open_separated(vfs, 1, 20_000);
     apply(&mut applier, &log, 1, log.len() as u64).unwrap();
     applier.reader()
 }
@@ -28,7 +28,7 @@ fn filled(keys: u64) -> StateReader {
 #[test]
 fn export_is_the_same_in_memory_on_disk_and_on_a_full_disk() {
     for (keys, reserve) in [(10, 0), (10, u64::MAX), (900, 0), (900, u64::MAX)] {
-        let reader = filled(keys);
+        let reader = filled(&MemVfs::new(1), keys);
         reader.set_disk_reserve(reserve);
         let whole = reader.export(|item| encode(item).len()).unwrap();
         let expected = whole.items.iter().enumerate().map(|(index, it)| {
@@ -50,7 +50,28 @@ fn export_is_the_same_in_memory_on_disk_and_on_a_full_disk() {
 #[test]
 fn unwanted_export_stops_at_once() {
     let asked = std::cell::Cell::new(0);
-    let export = filled(900).export_sorted(encode, || asked.replace(asked.get() + 1) < 5);
+    let export =
+        filled(&MemVfs::new(1), 900).export_sorted(encode, || asked.replace(asked.get() + 1) < 5);
     assert!(export.is_err());
     assert!(asked.get() < 10, "{asked:?}");
+}
+
+#[test]
+fn export_sorts_only_the_keys_if_the_items_have_no_room() {
+    let vfs = MemVfs::new(1);
+    let (reader, stored) = (filled(&vfs, 900), vfs.used());
+    let export = || {
+        let export = reader.export_sorted(|item| item.key.repeat(6), || true).unwrap();
+        let mut items = Vec::new();
+        export
+            .visit(true, |_place, _size, item| std::io::Write::write_all(&mut items, item))
+            .unwrap();
+        (vfs.used() - stored, items)
+    };
+    let (whole, expected) = export();
+    // A sort takes at most half of the space.
+    vfs.set_capacity(Some(stored + whole * 7 / 4));
+    let (spilled, items) = export();
+    assert!((1..whole).contains(&spilled), "{spilled} of {whole} bytes");
+    assert_eq!(items, expected);
 }
