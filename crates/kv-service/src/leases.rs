@@ -8,13 +8,13 @@ use std::{
 use bytes::Bytes;
 use futures::future::join_all;
 use kv_state::{
-    StateReader,
+    LeaseView, StateReader,
     access::{Keys, Need, Rules},
 };
 use kv_types::{AdminRequest, AdminResponse, Fault, LeaseStatus, Request, Response};
 use tokio::{task::spawn_blocking, time::sleep};
 
-use super::{Op, Operation, RequestContext, Service, renewal_check::Renewer};
+use super::{Charge, Op, Operation, RequestContext, Service, overloaded, renewal_check::Renewer};
 use kv_node::auth::AuthContext;
 
 /// How long renewals are collected for one request. Each request costs a quorum round, and no renewal is urgent.
@@ -116,9 +116,12 @@ impl Service {
                     && auth.user() != kv_state::NOBODY
                     && state.access().lease_owner(lease) == auth.user()
             };
-            let may_read =
-                |keys: Vec<Bytes>| keys.iter().all(|key| auth.permits(Need::Read(Keys::One(key))));
-            all.retain(|it| is_own(it.lease) || state.keys_of_lease(it.lease).is_ok_and(may_read));
+            let may_read = |key: Bytes| auth.permits(Need::Read(Keys::One(&key)));
+            let is_readable = |lease| {
+                let keys = LeaseView::new(&state, lease).keys();
+                keys.is_ok_and(|mut keys| keys.all(|key| key.is_ok_and(may_read)))
+            };
+            all.retain(|it| is_own(it.lease) || is_readable(it.lease));
             all
         });
         *leases = visible.await.unwrap_or_default();
@@ -130,23 +133,67 @@ impl Service {
     }
 
     /// Reads a lease linearizably. Returns the store's revision and, if the lease exists, its keys, or none unless `with_keys`.
+    /// They are measured and charged before they are collected.
     ///
     /// # Errors
-    /// The principal may not read one of the keys, or there is no leader.
+    /// The principal may not read one of the keys, there is no memory for them, or there is no leader.
     pub async fn lease(
         &self,
         ctx: &RequestContext,
         lease: u64,
         with_keys: bool,
         timeout: Duration,
-    ) -> Result<(u64, Option<Vec<Bytes>>), Fault> {
-        let limit = if with_keys { usize::MAX } else { 0 };
-        let (revision, keys) =
-            self.read_state(timeout, move |it| Ok(it.lease(lease, limit)?)).await?;
-        let needs = keys.iter().flatten().map(|key| Need::Read(Keys::One(key)));
-        let checked = self.auth_of(ctx).check_all(needs);
+    ) -> Result<(u64, Option<(Vec<Bytes>, Charge)>), Fault> {
+        let read = self.read_state(timeout, move |state| {
+            let lease = LeaseView::new(state, lease);
+            Ok((lease.exists()?, lease))
+        });
+        let (exists, lease) = read.await?;
+        if !(exists && with_keys) {
+            return Ok((lease.revision, exists.then(Default::default)));
+        }
+        let (revision, keys) = (lease.revision, self.lease_keys(ctx, lease, timeout).await?);
+        Ok((revision, Some(keys)))
+    }
+
+    async fn lease_keys(
+        &self,
+        ctx: &RequestContext,
+        lease: LeaseView,
+        timeout: Duration,
+    ) -> Result<(Vec<Bytes>, Charge), Fault> {
+        let (node, limit) = (self.local.node(), self.memory().total().capacity());
+        let (auth, payer) = (self.auth_of(ctx), ctx.payer());
+        let measured = self.read_blocking(move || {
+            let (mut count, mut bytes, mut checked) = (0, 0, auth.check_all([]));
+            for key in lease.keys()? {
+                let key = key?;
+                checked = checked.and_then(|()| auth.check(Need::Read(Keys::One(&key))));
+                // The list and its encoding exist at the same time.
+                (count, bytes) = (count + 1, bytes + size_of::<Bytes>() + 2 * key.len());
+                if checked.is_err() || bytes > limit {
+                    break;
+                }
+            }
+            Ok((lease, count, bytes, checked))
+        });
+        let (lease, count, bytes, checked) = measured.await?;
         checked.inspect_err(|error| self.deny(ctx, Operation::Lease, "inspect_lease", error))?;
-        Ok((revision, keys))
+        if bytes > limit {
+            return Err(Fault::ResponseExceedsMemory {
+                node,
+                size: bytes as u64,
+                limit: limit as u64,
+            });
+        }
+        let charge = tokio::time::timeout(timeout, payer.account.charge(payer.cost(bytes))).await;
+        let charge = charge.map_err(|_elapsed| overloaded(node))?;
+        self.read_blocking(move || {
+            let mut keys = Vec::with_capacity(count);
+            lease.keys()?.try_for_each(|key| key.map(|key| keys.push(key)))?;
+            Ok((keys, charge))
+        })
+        .await
     }
 
     /// Reads the store's revision and the sorted ids of all leases linearizably. Authorize a client before disclosing them.
@@ -164,7 +211,14 @@ impl Service {
     ) -> Result<T, Fault> {
         self.barrier(timeout).await?;
         let state = self.state.clone();
-        let result = spawn_blocking(move || read(&state)).await;
+        self.read_blocking(move || read(&state)).await
+    }
+
+    async fn read_blocking<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> Result<T, Fault> + Send + 'static,
+    ) -> Result<T, Fault> {
+        let result = spawn_blocking(read).await;
         result.map_err(|_cancelled| Fault::ShuttingDown { node: self.local.node() })?
     }
 
@@ -184,14 +238,13 @@ impl Service {
             keys.retain(|key| auth.permits(Need::Read(Keys::One(key))));
             Ok(keys)
         };
-        let samples = spawn_blocking(move || leases.into_iter().map(sample).collect()).await;
-        samples.map_err(|_cancelled| Fault::ShuttingDown { node: self.local.node() })?
+        self.read_blocking(move || leases.into_iter().map(sample).collect()).await
     }
 }
 
 impl Renewer for (StateReader, AuthContext) {
-    fn keys(&self, lease: u64) -> Result<Vec<Bytes>, Fault> {
-        Ok(self.0.keys_of_lease(lease)?)
+    fn keys(&self, lease: u64) -> Result<impl Iterator<Item = Result<Bytes, Fault>>, Fault> {
+        Ok(LeaseView::new(&self.0, lease).keys()?.map(|key| Ok(key?)))
     }
 
     fn may_write(&self, keys: Keys<'_>) -> bool {

@@ -32,7 +32,7 @@ const OVERHEAD_BYTES: usize = 96;
 /// The inputs of a check.
 pub(super) trait Renewer: Send + 'static {
     /// Reads the keys of a lease in ascending order. This may block.
-    fn keys(&self, lease: u64) -> Result<Vec<Bytes>, Fault>;
+    fn keys(&self, lease: u64) -> Result<impl Iterator<Item = Result<Bytes, Fault>>, Fault>;
 
     /// Returns whether the user may write `keys`.
     fn may_write(&self, keys: Keys<'_>) -> bool;
@@ -117,6 +117,7 @@ impl RenewalCheck {
 fn writable_ranges(renewer: &impl Renewer, lease: u64) -> Result<Vec<KeyRange>, Fault> {
     let mut ranges: Vec<KeyRange> = Vec::new();
     for key in renewer.keys(lease)? {
+        let key = key?;
         let end = Some(successor(&key));
         if let Some(last) = ranges.last_mut() {
             let extended = KeyRange { start: last.start.clone(), end: end.clone() };
@@ -171,8 +172,9 @@ mod tests {
     }
 
     impl Renewer for Fake {
-        fn keys(&self, _lease: u64) -> Read {
-            self.disk.recv().unwrap_or(Err(Fault::ShuttingDown { node: 1 }))
+        fn keys(&self, _lease: u64) -> Result<impl Iterator<Item = Result<Bytes, Fault>>, Fault> {
+            let keys = self.disk.recv().unwrap_or(Err(Fault::ShuttingDown { node: 1 }))?;
+            Ok(keys.into_iter().map(Ok))
         }
 
         fn may_write(&self, keys: Keys<'_>) -> bool {

@@ -62,7 +62,9 @@ pub use read::{
     digest::{Checked, Digest, Slice},
     events::HistoryPin,
     export::{Export, Exported},
+    leases::LeaseView,
     reader::{StateReader, answer_bytes},
     response_size,
+    txn_response::{ResponseAccount, read_on_account},
 };
 pub use user::{Author, NOBODY, SUPERUSER, UserId};

@@ -15,6 +15,7 @@ use tonic::Code;
 use crate::{
     caller::{Caller, signed},
     errors::{self, GrpcResult, mismatch},
+    transport::reply::Charged,
 };
 
 /// The minimum TTL in seconds, as in etcd. A shorter lease would expire during every election.
@@ -110,7 +111,7 @@ impl Caller {
     pub(crate) async fn time_to_live(
         &self,
         request: LeaseTimeToLiveRequest,
-    ) -> GrpcResult<LeaseTimeToLiveResponse> {
+    ) -> GrpcResult<Charged<LeaseTimeToLiveResponse>> {
         let lease = request.id.cast_unsigned();
         // A lease that is hidden from the user's listing must not look expired.
         self.authorize(Need::Something)?;
@@ -132,15 +133,16 @@ impl Caller {
                 revision = self.barrier().await?.revision;
             }
         }
-        let keys = keys.filter(|_| found.is_some()).unwrap_or_default();
-        Ok(LeaseTimeToLiveResponse {
+        let (keys, memory) = keys.filter(|_| found.is_some()).unwrap_or_default();
+        let response = LeaseTimeToLiveResponse {
             header: self.header(revision),
             id: request.id,
             // etcd reports a missing lease with a TTL of -1.
             ttl: found.map_or(-1, |it| signed(it.left_ms / 1_000)),
             granted_ttl: found.map_or(0, |it| seconds(it.ttl_ms)),
             keys,
-        })
+        };
+        Ok(Charged { response, memory })
     }
 
     pub(crate) async fn leases(&self, _request: Nothing) -> GrpcResult<LeaseLeasesResponse> {

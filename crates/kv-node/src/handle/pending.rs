@@ -18,7 +18,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kv_state::{response_size::memory_bytes, withheld::withhold};
+use kv_state::{ResponseAccount, response_size::memory_bytes, withheld::withhold};
 use kv_types::{Consistency, Fault, Outcome, Response, Success};
 use parking_lot::Mutex;
 
@@ -72,6 +72,37 @@ pub struct Bill {
     pub charge: Charge,
     /// The size of the response, if it was dropped for lack of memory.
     pub unpaid: Option<usize>,
+}
+
+impl Bill {
+    /// Grows the charge to that of a response of `bytes`, if the memory is free now. Returns whether it was.
+    fn try_grow(&mut self, bytes: usize) -> bool {
+        let Some(charge) = self.payer.try_charge(bytes) else { return false };
+        self.charge.merge(charge);
+        self.payer.prepaid = self.payer.prepaid.max(self.payer.cost(bytes));
+        true
+    }
+}
+
+/// The bill of a read whose response is being built.
+struct OpenBill<'a> {
+    batch: &'a Batch,
+    index: usize,
+}
+
+impl ResponseAccount for OpenBill<'_> {
+    fn reserve(&self, bytes: usize) -> bool {
+        let mut state = self.batch.state.lock();
+        // After a timeout the caller is gone, with the bills.
+        !state.answers.is_empty()
+            && state.bills.get_mut(self.index).is_none_or(|bill| bill.try_grow(bytes))
+    }
+
+    fn defer(&self, bytes: usize) {
+        if let Some(bill) = self.batch.state.lock().bills.get_mut(self.index) {
+            (bill.charge, bill.unpaid) = (Charge::default(), Some(bytes));
+        }
+    }
 }
 
 impl Batch {
@@ -159,14 +190,12 @@ impl Batch {
         if bytes == 0 {
             return Ok(success);
         }
-        if let Some(bill) = self.state.lock().bills.get_mut(index) {
-            let Some(charge) = bill.payer.try_charge(bytes) else {
-                let withheld = withhold(node, response).filter(|_| !is_read);
-                bill.unpaid = Some(bytes).filter(|_| withheld.is_none());
-                return withheld.map(Success::Withheld).ok_or(overloaded(node));
-            };
-            bill.charge.merge(charge);
-            bill.payer.prepaid = bill.payer.cost(bytes);
+        if let Some(bill) = self.state.lock().bills.get_mut(index)
+            && !bill.try_grow(bytes)
+        {
+            let withheld = withhold(node, response).filter(|_| !is_read);
+            bill.unpaid = Some(bytes).filter(|_| withheld.is_none());
+            return withheld.map(Success::Withheld).ok_or(overloaded(node));
         }
         Ok(success)
     }
@@ -356,11 +385,13 @@ impl ReadJob {
     /// permission has been withdrawn meanwhile, or if there is no memory for it.
     pub(crate) fn execute(
         mut self,
-        mut execute: impl FnMut(&ReadRequest) -> Option<Outcome<Response>>,
+        mut execute: impl FnMut(&ReadRequest, &dyn ResponseAccount) -> Option<Outcome<Response>>,
     ) -> Option<Self> {
         let batch = &self.batch;
         self.requests.retain(|Read { index, request, auth }| {
-            let Some(result) = execute(request) else { return true };
+            let Some(result) = execute(request, &OpenBill { batch, index: *index }) else {
+                return true;
+            };
             let result = auth.recheck_read(request).and(result).map(Success::from);
             batch.fill(*index, batch.charge(*index, result, true));
             false

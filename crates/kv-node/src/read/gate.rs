@@ -104,7 +104,7 @@ impl ReadGate {
     /// Serves a single read inline if it needs no I/O. Otherwise returns the job.
     fn answer_from_memory(&self, job: ReadJob) -> Option<ReadJob> {
         let Some(state) = self.state.as_ref().filter(|_| job.len() == 1) else { return Some(job) };
-        job.execute(|request| match request {
+        job.execute(|request, _account| match request {
             ReadRequest::Get(get) => state.get_in_memory(get).map(|it| Ok(it?)),
             ReadRequest::Range(_)
             | ReadRequest::Transaction(..)

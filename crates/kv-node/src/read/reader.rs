@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kv_state::{StateReader, answer_bytes, jobs::Answer};
+use kv_state::{ResponseAccount, StateReader, answer_bytes, jobs::Answer, read_on_account};
 use kv_telemetry::Telemetry;
 use kv_types::{AdminResponse, Fault, Growing, Response};
 
@@ -60,11 +60,11 @@ impl Reader {
         let until = slice.map_or(job.deadline(), |slice| job.deadline().min(begun + slice));
         let (mut bytes, shares_frame) = (0_usize, job.shares_frame());
         let (charge, mut charged_until) = (job.meter(), begun);
-        let rest = job.execute(|request| {
+        let rest = job.execute(|request, account| {
             if shares_frame && bytes > self.answer_bytes_max {
                 return Some(Err(Fault::Overloaded { node, retry_after_ms: 0 }));
             }
-            let answer = self.read(request, until).map_err(Fault::from);
+            let answer = self.read(request, account, until).map_err(Fault::from);
             // Before the response wakes the caller, who accounts for it.
             let now = Instant::now();
             charge(now - std::mem::replace(&mut charged_until, now));
@@ -81,14 +81,16 @@ impl Reader {
         }
     }
 
-    fn read(&self, request: &ReadRequest, until: Instant) -> Answer {
+    fn read(&self, request: &ReadRequest, account: &dyn ResponseAccount, until: Instant) -> Answer {
         match request {
             ReadRequest::Get(get) => self.state.get(get),
             ReadRequest::Range(range) => self.state.range_until(range, Some(until)),
             ReadRequest::Changes(request, pin) => {
                 self.state.changes_until(request, pin.as_ref(), Some(until))
             }
-            ReadRequest::Transaction(transaction, _) => self.state.read_in_order(transaction),
+            ReadRequest::Transaction(transaction, _) => {
+                read_on_account(&self.state, transaction, account)
+            }
             ReadRequest::Stamps(changes) => self.state.stamps(changes),
             ReadRequest::RevisionAt(unix_ms) => self.state.revision_at(*unix_ms),
             ReadRequest::Backups => {
@@ -98,7 +100,8 @@ impl Reader {
                 self.state.space(request, until)?,
             )))),
             ReadRequest::Held(request) => {
-                Self { state: self.state.with_held_history(), ..self.clone() }.read(request, until)
+                Self { state: self.state.with_held_history(), ..self.clone() }
+                    .read(request, account, until)
             }
             ReadRequest::Access => {
                 let report = self.state.access().now().report();

@@ -28,7 +28,7 @@ use crate::{
         session::Reply,
         state::StateChange,
     },
-    read::{reader::answer_bytes, response_size::item_bytes},
+    read::response_size::{extent_bytes, item_bytes},
     txn::{
         compare::{self, Remembering, TxnTrace},
         range_set::{RangeSet, without_keys},
@@ -152,7 +152,7 @@ impl Applier {
                         && mode == Mode::Ordered
                         && read.projection != Projection::Count =>
                     {
-                        answer_bytes(&writes.read(run, read)?)
+                        extent_bytes(writes.measure(run, read)?)
                     }
                     // History and page sizes differ between nodes, so these reads must not decide the outcome.
                     Some(_) | None => 0,

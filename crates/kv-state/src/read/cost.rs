@@ -23,7 +23,7 @@ use crate::{
         partitions::META,
     },
     read::{delete_prefetch::Listing, reader::StateReader, response_size::item_bytes},
-    txn::compare::{self, TxnTrace},
+    txn::compare,
 };
 
 /// A transaction that accesses at most this many single keys is not measured.
@@ -189,14 +189,13 @@ impl Footprint {
         ranges.saturating_sub(1) + usize::from(is_split)
     }
 
-    /// Builds the response that a transaction would get now, to see whether it fits.
+    /// Measures the response that a transaction would get now, to see whether it fits.
     fn check_response(&self, reader: &StateReader, revision: u64) -> Result<(), WireError> {
         let Some(txn) = Txn::of(&self.operation) else { return Ok(()) };
-        let response = reader.txn_response(txn, revision, false, &TxnTrace::default());
-        match response {
+        match reader.check_txn_response(txn, revision) {
             Err(error @ WireError::TooLarge { .. }) => Err(error),
             // The applier reports other failures, such as a compacted revision, in log order.
-            Ok(_) | Err(_) => Ok(()),
+            Ok(()) | Err(_) => Ok(()),
         }
     }
 }

@@ -1,30 +1,67 @@
 //! Reads leases together with the revision of the state that holds them.
 
-use std::ops::Bound;
+use std::{iter, ops::Bound};
 
 use bytes::Bytes;
 use kv_types::WireError;
+use lsm_store::View;
 
 use crate::{
     model::{
-        lease::{LEASE_PREFIX, lease_key},
+        lease::{ATTACHMENT_BYTES, LEASE_PREFIX, attachment, attachments_end, lease_key},
         partitions::META,
     },
     read::reader::StateReader,
 };
 
-impl StateReader {
-    /// Returns the store's revision, and the first `limit` keys of a lease if it exists.
+/// A lease in one state of the store. It may have more keys than fit in memory.
+#[derive(Debug)]
+pub struct LeaseView {
+    reader: StateReader,
+    view: View,
+    lease: u64,
+    /// The store's revision.
+    pub revision: u64,
+}
+
+impl LeaseView {
+    /// Opens a lease in the current state.
+    #[must_use]
+    pub fn new(reader: &StateReader, lease: u64) -> Self {
+        let (view, revision) = reader.newest();
+        Self { reader: reader.clone(), view, lease, revision }
+    }
+
+    /// Returns whether the lease exists. May block on the disk.
     ///
     /// # Errors
     /// `Storage`.
-    #[doc(hidden)]
-    pub fn lease(&self, lease: u64, limit: usize) -> Result<(u64, Option<Vec<Bytes>>), WireError> {
-        let (view, revision) = self.newest();
-        let row = view.get(META, &lease_key(lease)).map_err(|error| self.storage(&error))?;
-        Ok((revision, row.map(|_| self.lease_keys_in(&view, lease, limit)).transpose()?))
+    pub fn exists(&self) -> Result<bool, WireError> {
+        let row = self.view.get(META, &lease_key(self.lease));
+        Ok(row.map_err(|error| self.reader.storage(&error))?.is_some())
     }
 
+    /// Returns the attached keys in order. May block on the disk.
+    ///
+    /// # Errors
+    /// `Storage`.
+    pub fn keys(
+        &self,
+    ) -> Result<impl Iterator<Item = Result<Bytes, WireError>> + use<>, WireError> {
+        let (first, end) = (attachment(self.lease, b""), attachments_end(self.lease));
+        let rows = self.view.iter(META, Bound::Included(&first), Bound::Excluded(&end));
+        let reader = self.reader.clone();
+        let mut rows = rows.map_err(|error| reader.storage(&error))?;
+        Ok(iter::from_fn(move || match rows.next() {
+            Ok(is_valid) => {
+                is_valid.then(|| Ok(Bytes::copy_from_slice(&rows.key()[ATTACHMENT_BYTES..])))
+            }
+            Err(error) => Some(Err(reader.storage(&error))),
+        }))
+    }
+}
+
+impl StateReader {
     /// Returns the store's revision, and the sorted ids of all leases.
     ///
     /// # Errors

@@ -8,7 +8,7 @@ pub(crate) mod event_cache;
 pub(crate) mod events;
 pub(crate) mod export;
 mod external_sort;
-mod leases;
+pub(crate) mod leases;
 mod limits;
 mod locks;
 pub(crate) mod readable;

@@ -4,7 +4,6 @@
 //! Freshness is up to the caller, which must wait for the required index to be applied *before* it calls.
 
 use std::{
-    ops::Bound,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -28,15 +27,14 @@ use crate::{
     model::{
         access::LiveAccess,
         backups::BackupTable,
-        lease::attachment,
         live_store::LiveStore,
-        partitions::{DATA, META},
+        partitions::DATA,
         row::{Row, RowHeader, headers_only},
         state::{FIRST_REVISION, State},
     },
     read::{
         backlog::Backlog, delete_prefetch::Listings, event_cache::EventCache, events::HistoryPin,
-        external_sort::Sorter, response_size,
+        external_sort::Sorter, leases::LeaseView, response_size,
     },
 };
 
@@ -321,29 +319,7 @@ impl StateReader {
     /// # Errors
     /// `Storage`.
     pub fn first_keys_of_lease(&self, lease: u64, limit: usize) -> Result<Vec<Bytes>, WireError> {
-        self.lease_keys_in(&self.store.now().view(), lease, limit)
-    }
-
-    pub(crate) fn lease_keys_in(
-        &self,
-        view: &View,
-        lease: u64,
-        limit: usize,
-    ) -> Result<Vec<Bytes>, WireError> {
-        let prefix = attachment(lease, b"");
-        let failed = |error: Error| self.storage(&error);
-        let mut iter =
-            view.iter(META, Bound::Included(&prefix), Bound::Unbounded).map_err(failed)?;
-        let mut is_valid = iter.seek_to_first().map_err(failed)?;
-        let mut keys = Vec::new();
-        while is_valid
-            && keys.len() < limit
-            && let Some(key) = iter.key().strip_prefix(&*prefix)
-        {
-            keys.push(Bytes::copy_from_slice(key));
-            is_valid = iter.next().map_err(failed)?;
-        }
-        Ok(keys)
+        LeaseView::new(self, lease).keys()?.take(limit).collect()
     }
 
     /// Checks the deadline on every `STEPS`th step.

@@ -9,6 +9,7 @@ use kv_types::{AdminResponse, Change, Fault, KeyValue, LeaseStatus, Outcome, Res
 use crate::{
     limits::TRANSACTION_BYTES_MAX,
     read::reader::{ITEM_OVERHEAD_BYTES, answer_bytes},
+    txn::write_set::Extent,
 };
 
 /// The largest response to a transaction that has already written. It fits the smallest client frame.
@@ -17,6 +18,11 @@ const WRITTEN_BYTES_MAX: usize = kv_types::CLIENT_FRAME_BYTES - (4 << 20);
 /// Returns the size of a key and its value in a response.
 pub(crate) const fn item_bytes(key: &[u8], value: &[u8]) -> usize {
     key.len() + value.len() + ITEM_OVERHEAD_BYTES
+}
+
+/// Returns the size of the response to a read that has been measured.
+pub(crate) const fn extent_bytes(extent: Extent) -> usize {
+    extent.bytes + extent.items * ITEM_OVERHEAD_BYTES
 }
 
 pub(crate) fn too_large(node: u64, size: u64) -> Fault {

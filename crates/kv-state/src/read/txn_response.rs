@@ -2,6 +2,8 @@
 //!
 //! The applier only keeps the revision of a transaction. Its reads and previous values are read from the state before that
 //! revision, for the first response and for a retry alike.
+//!
+//! A large range is measured before it is read, so one that is refused takes no memory, and any other is charged first.
 
 use std::{ops::RangeInclusive, slice};
 
@@ -18,13 +20,54 @@ use crate::{
     model::row::LazyRow,
     read::{
         reader::{StateReader, answer_bytes},
-        response_size,
+        response_size::{self, extent_bytes, memory_bytes},
     },
     txn::{
         compare::{self, TxnTrace},
-        write_set::WriteSet,
+        write_set::{UNMEASURED_BYTES, WriteSet},
     },
 };
+
+/// The memory of a response that is being built.
+pub trait ResponseAccount {
+    /// Grows the reservation to `bytes`, if they are free now. Returns whether they were.
+    fn reserve(&self, bytes: usize) -> bool;
+
+    /// Records that the response was abandoned for lack of memory, and needs `bytes` in total.
+    fn defer(&self, _bytes: usize) {}
+}
+
+/// Admits any response, which its receiver then charges.
+struct Uncharged;
+
+impl ResponseAccount for Uncharged {
+    fn reserve(&self, _bytes: usize) -> bool {
+        true
+    }
+}
+
+/// Executes a read-only transaction on the current state, and charges its response as that grows.
+///
+/// # Errors
+/// As [`StateReader::read_in_order`], and `Overloaded` if `account` lacks memory.
+pub fn read_on_account(
+    reader: &StateReader,
+    transaction: &OrderedTransaction,
+    account: &dyn ResponseAccount,
+) -> Answer {
+    let (txn, trace) = (Txn::Ordered(transaction), TxnTrace::default());
+    loop {
+        let (view, revision) = reader.newest();
+        let oldest = reader.floor(&view)?;
+        let mut replay = Replay::new(reader, txn, view, (revision, revision), &trace);
+        (replay.readable, replay.size.account) = (oldest..=revision, account);
+        match replay.response(txn) {
+            // The error belongs to a later state, in which the comparisons may select another branch.
+            Err(WireError::Compacted { .. }) if reader.floor(&reader.newest().0)? > oldest => {}
+            response => return response,
+        }
+    }
+}
 
 impl StateReader {
     /// Executes a read-only transaction on the current state.
@@ -32,18 +75,7 @@ impl StateReader {
     /// # Errors
     /// `Compacted` or `FutureRevision` for a read at another revision; `TooLarge`; `Storage`.
     pub fn read_in_order(&self, transaction: &OrderedTransaction) -> Answer {
-        let (txn, trace) = (Txn::Ordered(transaction), TxnTrace::default());
-        loop {
-            let (view, revision) = self.newest();
-            let oldest = self.floor(&view)?;
-            let mut replay = Replay::new(self, txn, view, (revision, revision), &trace);
-            replay.readable = oldest..=revision;
-            match replay.response(txn) {
-                // The error belongs to a later state, in which the comparisons may select another branch.
-                Err(WireError::Compacted { .. }) if self.floor(&self.newest().0)? > oldest => {}
-                response => return response,
-            }
-        }
+        read_on_account(self, transaction, &Uncharged)
     }
 
     /// Returns the response to an applied transaction. `revision` is the store's after it, and its own if it `wrote`.
@@ -56,6 +88,14 @@ impl StateReader {
     ) -> Answer {
         let before = revision - u64::from(wrote);
         Replay::new(self, txn, self.past(before)?, (before, revision), trace).response(txn)
+    }
+
+    /// Checks the response that a transaction would get at `revision`, without keeping it.
+    pub(crate) fn check_txn_response(&self, txn: Txn<'_>, revision: u64) -> Result<(), WireError> {
+        let trace = TxnTrace::default();
+        let mut replay = Replay::new(self, txn, self.past(revision)?, (revision, revision), &trace);
+        replay.size.is_kept = false;
+        replay.result(txn).map(drop)
     }
 }
 
@@ -72,6 +112,39 @@ const fn observes_state(op: TxnOp<'_>) -> bool {
 fn load(previous: Option<LazyRow>, key: &Bytes) -> Result<Option<KeyValue>, ApplyError> {
     let row = previous.map(|row| row.load(FillCache::Never)).transpose()?;
     Ok(row.map(|row| row.key_value(key.clone())))
+}
+
+/// The size of a response so far.
+struct Size<'a> {
+    node: u64,
+    mode: Mode,
+    wrote: bool,
+    account: &'a dyn ResponseAccount,
+    bytes: usize,
+    memory: usize,
+    reserved: usize,
+    /// Cleared when memory runs out. The rest is then only measured, so that the next attempt can reserve all of it at once.
+    is_kept: bool,
+}
+
+impl Size<'_> {
+    /// Adds the result of an operation, and returns whether to keep it.
+    fn add(&mut self, bytes: usize, memory: usize) -> Result<bool, WireError> {
+        if self.mode == Mode::Ordered {
+            // A measurement is cut short at the ordinary limit, so only the sum may exceed that.
+            response_size::check(self.node, bytes, false)?;
+        }
+        (self.bytes, self.memory) = (self.bytes + bytes, self.memory + memory);
+        response_size::check(self.node, self.bytes, self.wrote)?;
+        if self.is_kept && self.memory > self.reserved + UNMEASURED_BYTES {
+            (self.is_kept, self.reserved) = (self.account.reserve(self.memory), self.memory);
+        }
+        Ok(self.is_kept)
+    }
+
+    fn admit(&mut self, response: Response) -> Result<Option<Response>, WireError> {
+        Ok(self.add(answer_bytes(&response), memory_bytes(&response))?.then_some(response))
+    }
 }
 
 /// A second run of a transaction, which only produces its response.
@@ -91,8 +164,7 @@ struct Replay<'a> {
     observes_puts: bool,
     decisions: slice::Iter<'a, bool>,
     deleted_counts: slice::Iter<'a, u64>,
-    /// The size of the response so far.
-    bytes: usize,
+    size: Size<'a>,
 }
 
 impl<'a> Replay<'a> {
@@ -119,12 +191,26 @@ impl<'a> Replay<'a> {
                 },
             decisions: trace.decisions.iter(),
             deleted_counts: trace.deleted_counts.iter(),
-            bytes: 0,
+            size: Size {
+                node: reader.node,
+                mode: txn.mode(),
+                wrote: after > before,
+                account: &Uncharged,
+                bytes: 0,
+                memory: 0,
+                reserved: 0,
+                is_kept: true,
+            },
         }
     }
 
     fn response(mut self, txn: Txn<'a>) -> Answer {
-        Ok(Response::Transaction { revision: self.after, result: Nested::new(self.result(txn)?) })
+        let result = Nested::new(self.result(txn)?);
+        if !self.size.is_kept {
+            self.size.account.defer(self.size.memory);
+            return Err(WireError::Overloaded { node: self.reader.node, retry_after_ms: 0 });
+        }
+        Ok(Response::Transaction { revision: self.after, result })
     }
 
     fn result(&mut self, txn: Txn<'a>) -> Result<TransactionResult, WireError> {
@@ -150,20 +236,18 @@ impl<'a> Replay<'a> {
                         reader.row_in(&self.view, key)?.map(|row| row.key_value(key.clone()));
                     Response::Value { revision: self.before, found }
                 }
-                TxnOp::Range(read) => self.range(read)?,
+                // These two account for their own size.
+                TxnOp::Range(read) => {
+                    results.extend(self.range(read)?);
+                    continue;
+                }
                 TxnOp::Nested(nested) => {
                     let result = Nested::new(self.result(nested)?);
-                    Response::Transaction { revision: self.revision(), result }
+                    results.push(Response::Transaction { revision: self.revision(), result });
+                    continue;
                 }
             };
-            let bytes = answer_bytes(&response);
-            if self.mode == Mode::Ordered {
-                // A read is cut short at the ordinary limit, so only the sum may exceed that.
-                response_size::check(reader.node, bytes, false)?;
-            }
-            self.bytes += bytes;
-            response_size::check(reader.node, self.bytes, self.after > self.before)?;
-            results.push(response);
+            results.extend(self.size.admit(response)?);
         }
         Ok(TransactionResult { succeeded, results })
     }
@@ -199,10 +283,13 @@ impl<'a> Replay<'a> {
         Ok(Response::Deleted { revision: self.revision(), count, previous: None })
     }
 
-    fn range(&self, read: RangeOp<'_>) -> Answer {
-        let response = match (self.mode, read.revision) {
-            (Mode::Snapshot, _) => return self.reader.page(&self.view, self.before, read, None),
-            (Mode::Ordered, None) => self.writes.read(&self.view, read),
+    /// Returns `None` if the response is only being measured.
+    fn range(&mut self, read: RangeOp<'_>) -> Result<Option<Response>, WireError> {
+        let (writes, view) = match (self.mode, read.revision) {
+            (Mode::Snapshot, _) => {
+                return self.size.admit(self.reader.page(&self.view, self.before, read, None)?);
+            }
+            (Mode::Ordered, None) => (&self.writes, &self.view),
             (Mode::Ordered, Some(requested)) => {
                 let (oldest, current) = (*self.readable.start(), *self.readable.end());
                 if requested < oldest {
@@ -212,9 +299,18 @@ impl<'a> Replay<'a> {
                     let node = self.reader.node;
                     return Err(WireError::FutureRevision { node, requested, current });
                 }
-                WriteSet::new(self.writes.revision).read(&self.reader.past(requested)?, read)
+                (&WriteSet::new(self.writes.revision), &self.reader.past(requested)?)
             }
         };
-        response.map_err(|error| self.reader.storage(&error))
+        let failed = |error: ApplyError| self.reader.storage(&error);
+        if let Some(small) = writes.read(view, read, None).map_err(failed)? {
+            return self.size.admit(small);
+        }
+        let extent = writes.measure(view, read).map_err(failed)?;
+        let bytes = extent_bytes(extent);
+        if !self.size.add(bytes, bytes + extent.items * size_of::<KeyValue>())? {
+            return Ok(None);
+        }
+        writes.read(view, read, Some(extent)).map_err(failed)
     }
 }

@@ -1,9 +1,14 @@
 //! Limits on the work and the response of one command.
 
+use std::cell::Cell;
+
 use super::*;
 use crate::{
+    ResponseAccount,
     level::Level,
     read::cost::{Budget, Footprint},
+    read_on_account,
+    response_size::memory_bytes,
 };
 use kv_types::Fault;
 
@@ -271,5 +276,49 @@ fn only_requests_that_need_a_value_read_it() {
         let (answer, cost) = lsm_store::perf::measure(|| node.write(operation.clone()));
         answer.unwrap();
         assert_eq!(cost.bytes_read >= VALUE_BYTES as u64, needs_value, "{operation:?}: {cost:?}");
+    }
+}
+
+#[derive(Default)]
+struct Account {
+    free: usize,
+    reserved: Cell<usize>,
+    deferred: Cell<usize>,
+}
+
+impl ResponseAccount for Account {
+    fn reserve(&self, bytes: usize) -> bool {
+        self.reserved.set(bytes);
+        bytes <= self.free
+    }
+
+    fn defer(&self, bytes: usize) {
+        self.deferred.set(bytes);
+    }
+}
+
+#[test]
+fn response_is_charged_while_it_is_built() {
+    let mut node = Node::at(Level::NEWEST);
+    node.fill(30, 100_000, 0);
+    let (reader, projection) = (node.0.reader(), Projection::KeyValues);
+    let last =
+        OrderedRead { range: all(), revision: None, limit: Some(20), reverse: true, projection };
+    for (then, items) in [
+        (vec![read(all(), projection, None); 2], 60),
+        (vec![read(all(), projection, Some(1)); 40], 40),
+        (vec![read(all(), projection, Some(15)), OrderedOperation::Read(last)], 35),
+    ] {
+        let txn = OrderedTransaction { then, ..OrderedTransaction::default() };
+        let short = Account { free: 2 << 20, ..Account::default() };
+        assert!(matches!(
+            read_on_account(&reader, &txn, &short),
+            Err(WireError::Overloaded { .. })
+        ));
+
+        let enough = Account { free: short.deferred.get(), ..Account::default() };
+        let bytes = memory_bytes(&read_on_account(&reader, &txn, &enough).unwrap());
+        assert_eq!((bytes, bytes / 100_000), (enough.free, items));
+        assert!(bytes - enough.reserved.get() <= 1 << 20);
     }
 }

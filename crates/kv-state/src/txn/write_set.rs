@@ -27,6 +27,25 @@ const CACHED_BYTES_MAX: usize = 1 << 20;
 /// The least that a cached value counts, since it keeps a block of the engine alive.
 const CACHED_ROW_BYTES_MIN: usize = 4096;
 
+/// The memory up to which a range is read without being measured first.
+pub(crate) const UNMEASURED_BYTES: usize = 1 << 20;
+
+/// The size of the result of a read.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Extent {
+    pub(crate) items: usize,
+    /// The length of their keys and values.
+    pub(crate) bytes: usize,
+}
+
+/// How much of the stored values a walk reads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Values {
+    None,
+    Lengths,
+    Whole,
+}
+
 /// A key that an operation has put or deleted by name.
 #[derive(Debug)]
 pub(crate) struct KeyWrite {
@@ -200,13 +219,12 @@ impl<'a> WriteSet<'a> {
         self.keys.range::<Bytes, _>(key_bounds(range)).map(|(key, write)| (*key, write))
     }
 
-    /// Visits the keys of a range, including buffered writes, until `each` returns `false`. Stored rows have empty
-    /// values unless `with_values`.
+    /// Visits the keys of a range, including buffered writes, until `each` returns `false`.
     fn walk(
         &self,
         before: &impl RowSource,
         range: &KeyRange,
-        with_values: bool,
+        values: Values,
         mut each: impl FnMut(&[u8], &Row) -> bool,
     ) -> Result<(), ApplyError> {
         if range.is_empty() {
@@ -220,13 +238,13 @@ impl<'a> WriteSet<'a> {
             written.peek().is_some_and(|own| ***own == *key) || self.deleted_ranges.contains(key)
         };
         let mut proceed = true;
-        compare::scan_parts(before, range, with_values, |mut found| {
+        compare::scan_parts(before, range, values != Values::None, |mut found| {
             let key = found.key();
             while proceed && let Some((own, now)) = named.next_if(|(own, _now)| ***own < *key) {
                 proceed = each(own, now);
             }
             if proceed && !is_overwritten(key) {
-                let row = found.row(with_values)?;
+                let row = found.row(values == Values::Whole)?;
                 proceed = each(found.key(), &row);
             }
             Ok(proceed)
@@ -244,48 +262,88 @@ impl<'a> WriteSet<'a> {
         range: &KeyRange,
     ) -> Result<u64, ApplyError> {
         let mut count = 0;
-        self.walk(before, range, false, |_key, _row| {
+        self.walk(before, range, Values::None, |_key, _row| {
             count += 1;
             true
         })?;
         Ok(count)
     }
 
-    /// Reads a range, including buffered writes. It stops early once the result exceeds the limit for a response.
+    /// Measures the keys that a read returns, without holding them. It stops early once they exceed the limit for a response.
+    /// The applier records the result in a session, so it must never change.
+    pub(crate) fn measure(
+        &self,
+        before: &impl RowSource,
+        read: RangeOp<'_>,
+    ) -> Result<Extent, ApplyError> {
+        let RangeOp { range, limit, reverse, projection, .. } = read;
+        let with_values = projection == Projection::KeyValues;
+        let values = if with_values { Values::Lengths } else { Values::None };
+        let (mut extent, mut window) = (Extent::default(), VecDeque::new());
+        self.walk(before, range, values, |key, row| {
+            let is_full = limit.is_some_and(|limit| extent.items as u64 >= limit);
+            if is_full && !reverse {
+                return false;
+            }
+            let value_len = if with_values { row.value_len.unwrap_or(row.value.len()) } else { 0 };
+            extent.bytes += key.len() + value_len;
+            if reverse && limit.is_some() {
+                window.push_back(key.len() + value_len);
+            }
+            match window.pop_front_if(|_| is_full) {
+                Some(first) => extent.bytes -= first,
+                None => extent.items += 1,
+            }
+            extent.bytes <= TRANSACTION_BYTES_MAX
+        })?;
+        Ok(extent)
+    }
+
+    /// Reads a range, including buffered writes. Unless it has been [`measured`](Self::measure), returns `None` if several keys
+    /// take more than [`UNMEASURED_BYTES`].
     pub(crate) fn read(
         &self,
         before: &impl RowSource,
         read: RangeOp<'_>,
-    ) -> Result<Response, ApplyError> {
+        measured: Option<Extent>,
+    ) -> Result<Option<Response>, ApplyError> {
         let RangeOp { range, limit, reverse, projection, .. } = read;
         let (revision, limit) = (self.revision, limit.unwrap_or(u64::MAX));
-        if projection == Projection::Count {
-            let count = self.count(before, range)?.min(limit);
-            return Ok(Response::Count { revision, count });
-        }
-        let (mut items, mut bytes, mut more) = (VecDeque::<KeyValue>::new(), 0, false);
-        self.walk(before, range, projection == Projection::KeyValues, |key, row| {
+        let values = match projection {
+            Projection::KeyValues => Values::Whole,
+            Projection::KeysOnly => Values::None,
+            Projection::Count => {
+                let count = self.count(before, range)?.min(limit);
+                return Ok(Some(Response::Count { revision, count }));
+            }
+        };
+        let size = |item: &KeyValue| size_of::<KeyValue>() + item.key.len() + item.value.len();
+        let mut items = VecDeque::with_capacity(measured.map_or(0, |it| it.items + 1));
+        let (mut bytes, mut more, mut fits) = (0, false, true);
+        self.walk(before, range, values, |key, row| {
             let is_full = items.len() as u64 >= limit;
             more |= is_full;
             if is_full && !reverse {
                 return false;
             }
             let mut item = row.key_value(Bytes::copy_from_slice(key));
-            if projection == Projection::KeysOnly {
+            if values == Values::None {
                 item.value = Bytes::new();
+            } else if item.value.len() < CACHED_ROW_BYTES_MIN {
+                // It would keep its block alive, the rest of which may be history.
+                item.value = Bytes::copy_from_slice(&item.value);
             }
-            bytes += item.key.len() + item.value.len();
+            bytes += size(&item);
             items.push_back(item);
-            if is_full && let Some(first) = items.pop_front() {
-                bytes -= first.key.len() + first.value.len();
-            }
-            bytes <= TRANSACTION_BYTES_MAX
+            bytes -= items.pop_front_if(|_| is_full).as_ref().map_or(0, size);
+            fits = measured.is_some() || items.len() == 1 || bytes <= UNMEASURED_BYTES;
+            fits
         })?;
         let mut items = Vec::from(items);
         if reverse {
             items.reverse();
         }
-        Ok(Response::Page { revision, items, more })
+        Ok(fits.then_some(Response::Page { revision, items, more }))
     }
 }
 
