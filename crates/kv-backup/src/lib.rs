@@ -19,6 +19,7 @@ mod observer;
 mod redacted;
 mod slot;
 pub mod snapshot;
+mod spill_map;
 
 pub use error::BackupError;
 pub use files::{blocking, directory};
@@ -26,3 +27,4 @@ pub use keys::{Encrypting, Keys};
 pub use lease_ttls::lease_ttls;
 pub use observer::{Observer, Progress};
 pub use slot::{Slot, slot_name};
+pub use spill_map::{Spill, SpillMap};

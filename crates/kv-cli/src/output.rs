@@ -145,6 +145,32 @@ impl Output {
     }
 }
 
+/// A table of any length. Its columns are aligned in memory, so it is printed in sections, each with the header.
+pub(crate) struct LongTable<'a> {
+    header: &'a [&'a str],
+    rows: Vec<Vec<String>>,
+}
+
+impl<'a> LongTable<'a> {
+    const SECTION_ROWS: usize = 10_000;
+
+    pub(crate) const fn new(header: &'a [&'a str]) -> Self {
+        Self { header, rows: Vec::new() }
+    }
+
+    pub(crate) fn push(&mut self, output: &mut Output, row: Vec<String>) -> Result<(), Failure> {
+        if self.rows.len() == Self::SECTION_ROWS {
+            output.table(self.header, std::mem::take(&mut self.rows))?;
+        }
+        self.rows.push(row);
+        Ok(())
+    }
+
+    pub(crate) fn finish(self, output: &mut Output) -> Result<(), Failure> {
+        output.table(self.header, self.rows)
+    }
+}
+
 /// Returns whether the stream is a terminal that supports cursor movement.
 pub(crate) fn moves_cursor(stream: &impl io::IsTerminal) -> bool {
     stream.is_terminal() && std::env::var_os("TERM").is_some_and(|name| name != "dumb")

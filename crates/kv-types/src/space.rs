@@ -97,6 +97,20 @@ pub struct QuotaUse {
     pub limit_bytes: u64,
 }
 
+impl QuotaUse {
+    /// Scales a part of the stored sizes down, so that their `total` fits what the node has measured.
+    ///
+    /// Small values are compressed in blocks, so their saving is known only for the whole store.
+    #[must_use]
+    pub fn scale(self, part: u64, total: u64) -> u64 {
+        if total <= self.used_bytes {
+            return part;
+        }
+        let scaled = u128::from(part) * u128::from(self.used_bytes) / u128::from(total);
+        u64::try_from(scaled).unwrap_or(self.used_bytes)
+    }
+}
+
 /// The sum of the pages of one request.
 #[derive(Debug, Default)]
 pub struct SpaceSum {
@@ -150,6 +164,11 @@ impl SpaceSum {
         page.next
     }
 
+    /// Removes the prefixes that are complete once a scan has reached the key `next`.
+    pub fn take_complete(&mut self, next: &[u8]) -> impl Iterator<Item = (Bytes, Sizes)> {
+        self.prefixes.extract_if(.., move |prefix, _| !next.starts_with(prefix))
+    }
+
     /// Returns the number of prefixes.
     #[must_use]
     pub fn prefix_count(&self) -> usize {
@@ -163,17 +182,14 @@ impl SpaceSum {
         SpacePage { prefixes: prefixes.into_iter().collect(), largest_keys, next, quota }
     }
 
-    /// Sorts the prefixes, and scales their stored sizes down to fit what the node has measured.
-    ///
-    /// Small values are compressed in blocks, so their saving is known only for the whole store.
+    /// Sorts the prefixes, and [scales](QuotaUse::scale) their stored sizes.
     #[must_use]
     pub fn finish(self) -> SpaceReport {
         let mut prefixes: Vec<_> = self.prefixes.into_iter().collect();
         let stored = total(&prefixes).stored_bytes;
-        if let Some(used) = self.quota.map(|it| it.used_bytes).filter(|used| *used < stored) {
+        if let Some(quota) = self.quota {
             for (_, sizes) in &mut prefixes {
-                let scaled = u128::from(sizes.stored_bytes) * u128::from(used) / u128::from(stored);
-                sizes.stored_bytes = u64::try_from(scaled).unwrap_or(used);
+                sizes.stored_bytes = quota.scale(sizes.stored_bytes, stored);
             }
         }
         // The sort is stable, so prefixes of equal size stay in key order.

@@ -2,69 +2,55 @@
 //!
 //! Changes that exceed a memory limit are spilled to temporary files as sorted runs, so any number can be replayed.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
-use std::io::{self, BufWriter, Write};
+use std::collections::BTreeMap;
+use std::io::{self, Write};
 use std::iter;
 
 use bytes::Bytes;
-use kv_jsonl::lines::{Found, Lines};
 
 use super::segment::Entry;
 use crate::error::BackupError;
 use crate::snapshot::{Head, Input, Reader, Record, Totals, Writer};
+use crate::spill_map::{Merge, Spill, SpillMap};
 
 /// The approximate limit on the changes in memory.
 const MEMORY_BYTES: usize = 64 << 20;
 /// The TTL of a lease that had ended before the backup could look it up.
 const UNKNOWN_TTL_MS: u64 = 60_000;
 
-/// Entries with distinct keys, in order.
-type Sorted<'a> = Box<dyn Iterator<Item = Result<Entry, BackupError>> + 'a>;
+impl Spill for Entry {
+    type Key = Bytes;
+
+    fn key(&self) -> Bytes {
+        self.key.clone()
+    }
+
+    fn heap_bytes(&self) -> usize {
+        self.key.len() + self.value().len()
+    }
+
+    fn write_line(&self, out: &mut impl Write) -> io::Result<()> {
+        out.write_all(self.to_line().as_bytes())
+    }
+
+    fn parse_line(line: &[u8]) -> io::Result<Self> {
+        Self::parse(line).map_err(io::Error::other)
+    }
+}
 
 #[derive(Debug)]
-pub(super) struct Overlay {
-    /// The spilled changes, oldest first.
-    runs: Vec<Input>,
-    recent: BTreeMap<Bytes, Entry>,
-    bytes: usize,
-    bytes_max: usize,
-}
+pub(super) struct Overlay(SpillMap<Entry>);
 
 impl Default for Overlay {
     fn default() -> Self {
-        Self { runs: Vec::new(), recent: BTreeMap::new(), bytes: 0, bytes_max: MEMORY_BYTES }
+        Self(SpillMap::new("the changes", MEMORY_BYTES))
     }
 }
 
 impl Overlay {
     /// Adds a change that is newer than all others.
     pub(super) fn insert(&mut self, entry: Entry) -> Result<(), BackupError> {
-        let size = |it: &Entry| it.key.len() + it.value().len() + 2 * size_of::<Entry>();
-        self.bytes += size(&entry);
-        self.bytes -= self.recent.insert(entry.key.clone(), entry).as_ref().map_or(0, size);
-        if self.bytes > self.bytes_max {
-            let run = Input::temporary("the changes".to_owned())?;
-            self.spill(&run).map_err(|error| run.write_failed(error))?;
-            self.runs.push(run);
-        }
-        Ok(())
-    }
-
-    fn spill(&mut self, run: &Input) -> io::Result<()> {
-        let mut out = BufWriter::new(zstd::Encoder::new(run.rewound()?, 1)?);
-        for entry in std::mem::take(&mut self.recent).into_values() {
-            out.write_all(entry.to_line().as_bytes())?;
-        }
-        self.bytes = 0;
-        out.into_inner()?.finish().map(drop)
-    }
-
-    /// Returns the latest change to each key.
-    fn changes(&self) -> Result<Merge<'_>, BackupError> {
-        let mut layers = self.runs.iter().map(read_run).collect::<Result<Vec<_>, _>>()?;
-        layers.push(Box::new(self.recent.values().cloned().map(Ok)));
-        Merge::new(layers)
+        self.0.insert(entry)
     }
 
     /// Writes the snapshot that results from applying the changes to `base`, which is verified on the way. Blocks.
@@ -83,7 +69,7 @@ impl Overlay {
                 other => break other,
             };
         };
-        for entry in self.changes()? {
+        for entry in self.0.sorted()? {
             let Entry { now, ttl_ms, .. } = entry?;
             if let Some(now) = now.filter(|now| now.lease > 0) {
                 let known = leases.entry(now.lease).or_default();
@@ -97,7 +83,7 @@ impl Overlay {
         }
         let records = first.map(Ok).into_iter().chain(iter::from_fn(|| base.next().transpose()));
         let keys = records.filter_map(|record| record.map(as_entry).transpose());
-        for entry in Merge::new(vec![Box::new(keys), Box::new(self.changes()?)])? {
+        for entry in Merge::new(vec![Box::new(keys), Box::new(self.0.sorted()?)])? {
             if let Some(now) = entry?.now {
                 writer.write(&Record::Key(now)).map_err(failed)?;
             }
@@ -109,62 +95,6 @@ impl Overlay {
 fn as_entry(record: Record) -> Option<Entry> {
     let Record::Key(now) = record else { return None };
     Some(now.into())
-}
-
-fn read_run(run: &Input) -> Result<Sorted<'static>, BackupError> {
-    let failed = |error| BackupError::io("reading a temporary file", error);
-    let mut lines = run.rewound().and_then(Lines::from_file).map_err(failed)?;
-    let mut line = Vec::new();
-    let mut next = move || match lines.next(&mut line)? {
-        Found::End => Ok(None),
-        Found::Line | Found::TooLong => Entry::parse(&line).map(Some).map_err(io::Error::other),
-    };
-    Ok(Box::new(iter::from_fn(move || next().map_err(failed).transpose())))
-}
-
-/// Merges sorted layers. If several have a key, the last one wins.
-struct Merge<'a> {
-    /// Each layer, with its next entry.
-    layers: Vec<(Sorted<'a>, Option<Entry>)>,
-    /// The keys of those entries: the smallest first, and among equal ones, that of the last layer.
-    heap: BinaryHeap<(Reverse<Bytes>, usize)>,
-}
-
-impl<'a> Merge<'a> {
-    fn new(layers: Vec<Sorted<'a>>) -> Result<Self, BackupError> {
-        let layers = layers.into_iter().map(|layer| (layer, None)).collect();
-        let mut merge = Self { layers, heap: BinaryHeap::new() };
-        for layer in 0..merge.layers.len() {
-            merge.advance(layer)?;
-        }
-        Ok(merge)
-    }
-
-    /// Takes the next entry of a layer.
-    fn advance(&mut self, layer: usize) -> Result<Option<Entry>, BackupError> {
-        let (entries, slot) = &mut self.layers[layer];
-        let next = entries.next().transpose()?;
-        self.heap.extend(next.as_ref().map(|next| (Reverse(next.key.clone()), layer)));
-        Ok(std::mem::replace(slot, next))
-    }
-
-    fn try_next(&mut self) -> Result<Option<Entry>, BackupError> {
-        let Some((key, winner)) = self.heap.pop() else { return Ok(None) };
-        while self.heap.peek().is_some_and(|(other, _)| *other == key)
-            && let Some((_, shadowed)) = self.heap.pop()
-        {
-            self.advance(shadowed)?;
-        }
-        self.advance(winner)
-    }
-}
-
-impl Iterator for Merge<'_> {
-    type Item = Result<Entry, BackupError>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        self.try_next().transpose()
-    }
 }
 
 #[cfg(test)]
@@ -196,12 +126,11 @@ mod tests {
             Writer::begin(base.rewound().unwrap(), &Head::default()).unwrap().finish().unwrap();
             let mut model = BTreeMap::new();
             for revisions in [1..600, 600..900, 900..900] {
-                let mut overlay = Overlay { bytes_max, ..Overlay::default() };
+                let mut overlay = Overlay(SpillMap::new("the changes", bytes_max));
                 for entry in revisions.clone().map(change) {
                     model.insert(entry.key.clone(), entry.now.clone());
                     overlay.insert(entry).unwrap();
                 }
-                assert_eq!(overlay.runs.len() > 2, bytes_max < usize::MAX && !revisions.is_empty());
                 let merged = Input::temporary("merged".to_owned()).unwrap();
                 overlay.apply(&base, &Head::default(), &merged).unwrap();
 

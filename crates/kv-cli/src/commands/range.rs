@@ -7,7 +7,7 @@ use kv_types::KeyValue;
 use super::{bounds_range, client, consistency, revision_at};
 use crate::args::{Format, Global, Range};
 use crate::failure::Failure;
-use crate::output::{Output, cell, escape};
+use crate::output::{LongTable, Output, cell, escape};
 use crate::progress::{Progress, SHOWN_EVERY};
 
 /// The table header for keys with values.
@@ -65,7 +65,8 @@ pub(crate) async fn range(global: &Global, args: Range) -> Result<(), Failure> {
     }
     let mut items = operation.stream();
     let progress = Progress::beside_output();
-    let (mut count, mut rows) = (0_u64, Vec::new());
+    let header: &[&str] = if args.keys_only { &["key", "revision", "version"] } else { &HEADER };
+    let (mut count, mut table) = (0_u64, LongTable::new(header));
     while let Some(found) = items.next().await {
         let found = found.map_err(Failure::Read)?;
         count += 1;
@@ -81,15 +82,13 @@ pub(crate) async fn range(global: &Global, args: Range) -> Result<(), Failure> {
                 if args.keys_only {
                     row.remove(1);
                 }
-                rows.push(row);
+                table.push(&mut output, row)?;
             }
         }
     }
     drop(progress);
     if output.format() == Format::Table {
-        let header: &[&str] =
-            if args.keys_only { &["key", "revision", "version"] } else { &HEADER };
-        output.table(header, rows)?;
+        table.finish(&mut output)?;
     }
     output.flush()
 }
