@@ -16,7 +16,7 @@ use super::{FIRST_REVISION, ImportError, replay::replay};
 use crate::{Client, Effect, Error, ErrorKind, KEY_BYTES_MAX};
 
 /// The approximate size of one import command.
-const BATCH_BYTES: usize = 1 << 20;
+pub(super) const BATCH_BYTES: usize = 1 << 20;
 /// The overhead of a change, in addition to its key and value.
 const CHANGE_BYTES: usize = 64;
 /// Concurrent grants or revocations share a write to the log.
@@ -77,6 +77,11 @@ async fn renew(kv: Client, leases: Leases) {
 /// Returns the size of a change's key and value.
 fn bytes(change: &Change) -> usize {
     change.key.len() + change.now.as_ref().map_or(0, |now| now.value.len())
+}
+
+/// Returns what changes add to a batch.
+pub(super) fn batched_bytes(changes: &[Change]) -> usize {
+    changes.iter().map(|change| bytes(change) + CHANGE_BYTES).sum()
 }
 
 /// Returns the bytes that count towards the cluster's limit, or the size of a frame if the changes may not fit in one.
@@ -174,7 +179,7 @@ impl Copy {
 
     /// Buffers the changes of one revision, which are sorted by key.
     pub async fn add(&mut self, changes: Vec<Change>) -> Result<(), ImportError> {
-        let more: usize = changes.iter().map(|change| bytes(change) + CHANGE_BYTES).sum();
+        let more = batched_bytes(&changes);
         if self.bytes + more > BATCH_BYTES {
             self.store(0).await?;
         }

@@ -1,23 +1,23 @@
 //! Copies a [`ChangeLog`], after checking that the cluster can take it.
 
-use std::collections::HashMap;
-use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::io;
+use std::num::Wrapping;
 use std::sync::Arc;
 
 use futures::StreamExt as _;
 use futures::future::try_join_all;
-use kv_types::{Change, ChangeLog, KeyValue};
+use kv_types::{Change, ChangeLog};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
-use super::copy::{Copy, IN_FLIGHT, size};
+use super::copy::{BATCH_BYTES, Copy, IN_FLIGHT, batched_bytes, size};
 use super::pruned::Pruned;
+use super::state_hash::{StateHash, item_hash};
 use super::{FIRST_REVISION, ImportError};
 use crate::{KEY_BYTES_MAX, all};
 
-/// The number of revisions to read ahead.
-const READ_AHEAD: usize = 256;
+/// The number of batches to read ahead.
+const READ_AHEAD: usize = 2;
 
 /// Runs `read` on a thread that may block.
 async fn read<T: Send + 'static>(
@@ -43,54 +43,28 @@ fn extremes(log: &dyn ChangeLog) -> io::Result<[Vec<Change>; 2]> {
     Ok(extremes.map(|(_size, changes)| changes))
 }
 
-fn hash(value: impl Hash) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    value.hash(&mut hasher);
-    hasher.finish()
-}
-
-fn item_hash(it: &KeyValue) -> u64 {
-    hash((&it.value, it.create_revision, it.mod_revision, it.version, it.lease))
-}
-
-/// Returns the hashes of the keys and items that a copy holds at `revision`. The items themselves may not fit in memory.
-fn hashes_at(log: &dyn ChangeLog, revision: u64) -> io::Result<HashMap<u64, u64>> {
-    let mut items = HashMap::new();
+/// Returns the hash of the items that a copy holds at `revision`.
+fn hash_at(log: &dyn ChangeLog, revision: u64) -> io::Result<Wrapping<u64>> {
+    let mut state = StateHash::default();
     log.for_each_revision(&mut |changes| {
-        for Change { key, now, .. } in changes.iter().filter(|it| it.revision <= revision) {
-            match now {
-                Some(now) => items.insert(hash(key), item_hash(now)),
-                None => items.remove(&hash(key)),
-            };
-        }
-        Ok(())
+        changes.iter().filter(|it| it.revision <= revision).try_for_each(|it| state.add(it))
     })?;
-    Ok(items)
+    state.finish()
 }
 
 impl Copy {
     /// Checks that the cluster holds exactly what an import of `log` has written up to the cluster's revision.
-    async fn check_resumable(
-        &self,
-        log: &Arc<dyn ChangeLog>,
-        pruned: &mut Pruned,
-        name: &str,
-    ) -> Result<(), ImportError> {
-        let revision = self.revision();
-        let log = Arc::clone(log);
-        let mut expected = read(move || hashes_at(&*log, revision)).await?;
+    async fn check_resumable(&self, mut log: Pruned, name: &str) -> Result<Pruned, ImportError> {
+        let (revision, mut found) = (self.revision(), Wrapping(0));
         let mut items = self.client().range(all()).at(revision).stream();
-        let mut is_equal = true;
-        while is_equal && let Some(item) = items.next().await {
+        while let Some(item) = items.next().await {
             let item = item.map_err(ImportError::Read)?;
-            is_equal = expected.remove(&hash(&item.key)) == Some(item_hash(&item));
-            pruned.keep(&item.key, revision);
+            found += item_hash(&item);
+            log.keep(&item.key, revision);
         }
-        for key in pruned.omitted_at(revision) {
-            expected.remove(&hash(key));
-        }
-        if is_equal && expected.is_empty() {
-            return Ok(());
+        let (expected, log) = read(move || Ok((hash_at(&log, revision)?, log))).await?;
+        if found == expected {
+            return Ok(log);
         }
         Err(ImportError::refused(
             format!(
@@ -109,7 +83,7 @@ impl Copy {
     ) -> Result<Arc<dyn ChangeLog>, ImportError> {
         let mut pruned = self.fit(Pruned::new(log)).await?;
         if self.revision() != FIRST_REVISION {
-            self.check_resumable(log, &mut pruned, name).await?;
+            pruned = self.check_resumable(pruned, name).await?;
         }
         if pruned.oldest() > log.oldest() {
             warn(format!(
@@ -157,20 +131,32 @@ impl Copy {
         }
         self.set_oldest(log.oldest());
         let (stored, source) = (self.revision(), Arc::clone(log));
-        let (sender, mut revisions) = mpsc::channel(READ_AHEAD);
+        let (sender, mut batches) = mpsc::channel(READ_AHEAD);
         let reading = spawn_blocking(move || {
+            let send = |batch| {
+                sender.blocking_send(batch).map_err(|_gone| io::ErrorKind::BrokenPipe.into())
+            };
+            let (mut batch, mut bytes) = (Vec::new(), 0);
             source.for_each_revision(&mut |changes| {
-                if changes.first().is_some_and(|it| it.revision <= stored) {
+                if changes.first().is_some_and(|it| it.revision > stored) {
+                    bytes += batched_bytes(&changes);
+                    batch.push(changes);
+                }
+                if bytes < BATCH_BYTES {
                     return Ok(());
                 }
-                sender.blocking_send(changes).map_err(|_gone| io::ErrorKind::BrokenPipe.into())
-            })
+                bytes = 0;
+                send(std::mem::take(&mut batch))
+            })?;
+            send(batch)
         });
         let mut done = 0_u64;
-        while let Some(changes) = revisions.recv().await {
-            done += changes.len() as u64;
-            self.add(changes).await?;
-            progress(done);
+        while let Some(batch) = batches.recv().await {
+            for changes in batch {
+                done += changes.len() as u64;
+                self.add(changes).await?;
+                progress(done);
+            }
         }
         reading.await.map_err(io::Error::other).flatten().map_err(ImportError::Source)?;
         self.store(log.oldest()).await

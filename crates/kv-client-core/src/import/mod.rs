@@ -7,6 +7,7 @@ mod copy;
 mod history;
 mod pruned;
 mod replay;
+mod state_hash;
 
 use std::io;
 use std::sync::Arc;

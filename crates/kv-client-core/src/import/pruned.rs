@@ -47,13 +47,8 @@ impl Pruned {
     }
 
     /// Returns whether the version that `key` has at `revision` is left out.
-    pub(super) fn omits(&self, key: &Bytes, revision: u64) -> bool {
+    fn omits(&self, key: &Bytes, revision: u64) -> bool {
         self.omitted.get(key).is_some_and(|last| revision <= *last)
-    }
-
-    /// Returns the keys whose version at `revision` is left out.
-    pub(super) fn omitted_at(&self, revision: u64) -> impl Iterator<Item = &Bytes> {
-        self.omitted.keys().filter(move |key| self.omits(key, revision))
     }
 
     /// Keeps the changes of a key that the cluster has at `revision`, so that its deletion is not missed.
