@@ -356,3 +356,14 @@ fn crash_during_a_repair_loses_nothing() {
         }
     }
 }
+
+#[test]
+fn many_values_without_a_copy_are_reported_as_a_range() {
+    let [damaged] = equal_copies(150);
+    (1..=KEYS).for_each(|sequence| damaged.flip(&value(sequence, 150)[10..]));
+    let missing = damaged.repair(&[]);
+    assert!((missing.len() as u64) < KEYS, "{} ranges", missing.len());
+    for key in (0..KEYS).map(|number| key(number).into_bytes()) {
+        assert!(missing.iter().any(|it| it.smallest <= key && key <= it.largest));
+    }
+}

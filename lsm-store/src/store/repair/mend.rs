@@ -50,7 +50,8 @@ impl Store {
     }
 
     /// Repairs the known damage, with the lost versions from `donor`. Returns the keys that are still unreadable because
-    /// no donor had them. Partitions without history get only the repairs that need no donor.
+    /// no donor had them, of which many in one table are merged into a range.
+    /// Partitions without history get only the repairs that need no donor.
     ///
     /// Runs on the calling thread, concurrently with reads and writes. It needs space for one table, and for the fetched
     /// data in the temporary file `scratch`. A table that a compaction is using is skipped, so repeat the call while

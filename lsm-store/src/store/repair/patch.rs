@@ -36,6 +36,9 @@ use crate::store::repair::donate::{Entry, Page, Region, VersionId};
 
 /// The number of values that are requested at a time.
 const VALUES_MAX: usize = 256;
+/// The number of missing ranges that are reported for a table. The last one extends over the rest, since every value of the
+/// store may be missing.
+const MISSING_MAX: usize = 32;
 
 /// Other copies of a store, in which equal sequence numbers denote equal writes. Calls may block.
 pub trait Donor {
@@ -247,6 +250,9 @@ impl PatchWriter<'_> {
     }
 
     fn miss(&mut self, smallest: &[u8], largest: &[u8], detail: &str) {
+        if let Some(last) = self.missing.get_mut(MISSING_MAX - 1) {
+            return largest.clone_into(&mut last.largest);
+        }
         self.missing.push(Damage {
             partition: self.subject.partition,
             smallest: smallest.to_vec(),
