@@ -50,6 +50,7 @@ mod history;
 mod host_names;
 mod import;
 mod incarnations;
+mod large_reads;
 mod large_values;
 mod last_copy;
 mod lasting_faults;

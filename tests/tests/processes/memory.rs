@@ -36,7 +36,7 @@ fn scaled(full: usize) -> usize {
 }
 
 /// Returns a size from a node's `/proc/PID/status`.
-fn status_bytes(cluster: &Cluster, id: u64, field: &str) -> usize {
+pub(crate) fn status_bytes(cluster: &Cluster, id: u64, field: &str) -> usize {
     let status =
         fs::read_to_string(format!("/proc/{}/status", cluster.process(node(id)).id())).unwrap();
     let size = status.lines().find_map(|line| line.strip_prefix(field)).unwrap();
@@ -235,17 +235,16 @@ async fn streams_and_watches_are_bounded() {
 async fn abandoned_logins_are_bounded() {
     let mut node = Node::start().await;
     let access = node.writer.access();
-    access.add_user("alice", Secret::Password("correct horse".to_owned())).await.unwrap();
     access.add_user("ci", Secret::Key("key".to_owned())).await.unwrap();
     access.grant("ci", "root").await.unwrap();
     let builder = Client::builder().endpoints([node.cluster.endpoint(self::node(1))]);
     node.writer = builder.credentials(Credentials::password("ci", "key")).connect().await.unwrap();
     node.writer.access().enable().await.unwrap();
     let logins = async {
-        for _ in 0..scaled(160) {
-            let login = || {
-                node.post("auth/authenticate", r#"{"name":"alice","password":"correct horse"}"#, 0)
-            };
+        for round in 0..scaled(160) {
+            // A verified password would need no hash, and the same wrong one would be throttled.
+            let body = format!(r#"{{"name":"user{round}","password":"correct horse"}}"#);
+            let login = || node.post("auth/authenticate", &body, 0);
             let _abandoned = join_all([(); 8].map(|()| login())).await;
             // The node starts on them during this round trip.
             node.writer.put("paced", "value").await.unwrap();
