@@ -76,6 +76,9 @@ func New(program string, port int, options Options) *Cluster {
 	return c
 }
 
+// Successor starts a new cluster with the program and the ports of one that is closed.
+func (c *Cluster) Successor(options Options) *Cluster { return New(c.program, c.port, options) }
+
 // Endpoint returns the client address of node i.
 func (c *Cluster) Endpoint(i int) string { return fmt.Sprintf("127.0.0.1:%d", c.port+2*i) }
 
@@ -152,6 +155,11 @@ func (c *Cluster) Client(nodes ...int) *clientv3.Client { return c.ClientAs("roo
 
 // ClientAs is like Client, with the certificate of one of Users.
 func (c *Cluster) ClientAs(user string, nodes ...int) *clientv3.Client {
+	return must.Get(clientv3.New(c.Config(user, nodes...)))
+}
+
+// Config returns the configuration that ClientAs uses.
+func (c *Cluster) Config(user string, nodes ...int) clientv3.Config {
 	config := clientv3.Config{Logger: zap.NewNop()}
 	for _, i := range nodes {
 		config.Endpoints = append(config.Endpoints, c.Endpoint(i))
@@ -159,7 +167,7 @@ func (c *Cluster) ClientAs(user string, nodes ...int) *clientv3.Client {
 	if c.options.TLS {
 		config.TLS = c.clientTLS(user)
 	}
-	return must.Get(clientv3.New(config))
+	return config
 }
 
 // WaitReady returns once node i serves a linearizable read.

@@ -31,13 +31,18 @@ func (c *Cluster) proc(i int, file string) string {
 
 // CPU returns the seconds of user and system time of all nodes.
 func (c *Cluster) CPU() (seconds float64) {
-	for _, n := range c.Nodes {
-		var spent unix.Timespec
-		// The clock id that clock_getcpuclockid(3) returns. /proc counts only in steps of 10 ms.
-		must.Do(unix.ClockGettime(int32(^n.Process.Pid<<3|2), &spent))
-		seconds += float64(spent.Nano()) / 1e9
+	for i := range Size {
+		seconds += c.CPUOf(i)
 	}
 	return seconds
+}
+
+// CPUOf is like CPU, for node i.
+func (c *Cluster) CPUOf(i int) float64 {
+	var spent unix.Timespec
+	// The clock id that clock_getcpuclockid(3) returns. /proc counts only in steps of 10 ms.
+	must.Do(unix.ClockGettime(int32(^c.Nodes[i].Process.Pid<<3|2), &spent))
+	return float64(spent.Nano()) / 1e9
 }
 
 // Threads returns the CPU seconds of each node by the name of the thread, without a trailing number.
