@@ -9,7 +9,7 @@ use kv_types::{Consistency, Fault, OrderedOperation, Request, WriteOperation, Wr
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::{Op, Service, admit::Pending, call::Call, responses::Settled};
+use super::{Op, Service, admit::Pending, call::Call, leases::Renewals, responses::Settled};
 
 /// A transaction with more operations is dispatched alone.
 const OPERATIONS_MAX: usize = 16;
@@ -53,8 +53,7 @@ pub(super) enum Lane {
 #[derive(Debug, Default)]
 pub(super) struct Batcher {
     lanes: [Queue<Pending, Settled>; 2],
-    /// Authorized lease renewals, which result in the remaining milliseconds.
-    pub(super) renewals: Queue<u64, Result<u64, Fault>>,
+    pub(super) renewals: Renewals,
 }
 
 /// Returns the lane of a request, unless it could delay the rest of a batch.

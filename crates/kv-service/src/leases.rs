@@ -12,14 +12,48 @@ use kv_state::{
     access::{Keys, Need, Rules},
 };
 use kv_types::{AdminRequest, AdminResponse, Fault, LeaseStatus, Request, Response};
-use tokio::{task::spawn_blocking, time::sleep};
+use parking_lot::Mutex;
+use tokio::{task::spawn_blocking, time::sleep_until};
 
-use super::{Charge, Op, Operation, RequestContext, Service, overloaded, renewal_check::Renewer};
+use super::{
+    Charge, Op, Operation, RequestContext, Service, batcher::Queue, overloaded,
+    renewal_check::Renewer,
+};
 use kv_node::auth::AuthContext;
 
 /// How long renewals are collected for one request. Each request costs a quorum round, and no renewal is urgent.
 const COALESCE_FOR: Duration = Duration::from_millis(10);
+/// The least interval between two requests with routine renewals, which a crowd of clients would otherwise cause all the time.
+const ROUTINE_INTERVAL: Duration = Duration::from_millis(50);
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(7);
+
+/// Authorized renewals that wait for their batch.
+#[derive(Debug, Default)]
+pub(super) struct Renewals {
+    prompt: RenewalQueue,
+    routine: RenewalQueue,
+    routine_sent_at: Mutex<Option<Instant>>,
+}
+
+/// Lease ids, which result in the remaining milliseconds.
+type RenewalQueue = Queue<u64, Result<u64, Fault>>;
+
+impl Renewals {
+    const fn queue(&self, is_routine: bool) -> &RenewalQueue {
+        if is_routine { &self.routine } else { &self.prompt }
+    }
+
+    /// Returns when to send a batch that begins now.
+    fn schedule(&self, is_routine: bool) -> Instant {
+        let soon = Instant::now() + COALESCE_FOR;
+        if !is_routine {
+            return soon;
+        }
+        let mut sent_at = self.routine_sent_at.lock();
+        let next = sent_at.map_or(soon, |last| soon.max(last + ROUTINE_INTERVAL));
+        *sent_at.insert(next)
+    }
+}
 
 impl Service {
     /// Renews a lease together with others, and returns its TTL in milliseconds, or 0 if it has expired.
@@ -32,26 +66,27 @@ impl Service {
         lease: u64,
     ) -> Result<u64, Fault> {
         self.check_standby(ctx).await?;
-        let auth = self.auth_of(ctx);
-        if auth.is_enabled() {
+        if self.view.is_auth_enabled() {
+            let auth = self.auth_of(ctx);
             self.auth.extend_token_of(&ctx.principal);
             let checked =
-                self.check_admin(&auth, &AdminRequest::KeepAlive { leases: vec![lease] }).await;
+                Box::pin(self.check_admin(&auth, &AdminRequest::KeepAlive { leases: vec![lease] }))
+                    .await;
             checked.inspect_err(|error| self.deny(ctx, Operation::Admin, "renew_lease", error))?;
         }
-        let ttl = self
-            .batcher
-            .renewals
-            .push(lease, || drop(tokio::spawn(Arc::clone(self).flush_renewals())));
+        let is_routine = ctx.conn.client.is_routine_renewal(self.local.clock.now(), lease);
+        let flush = || drop(tokio::spawn(Arc::clone(self).flush_renewals(is_routine)));
+        let ttl = self.batcher.renewals.queue(is_routine).push(lease, flush);
         ctx.record_requests(1);
         let ttl_ms = ttl.await.unwrap_or(Err(Fault::ShuttingDown { node: self.local.node() }))?;
         ctx.conn.client.record_lease(self.local.clock.now(), lease, ttl_ms);
         Ok(ttl_ms)
     }
 
-    async fn flush_renewals(self: Arc<Self>) {
-        sleep(COALESCE_FOR).await;
-        let (renewals, deadline) = (self.batcher.renewals.take(), Instant::now() + RENEWAL_TIMEOUT);
+    async fn flush_renewals(self: Arc<Self>, is_routine: bool) {
+        sleep_until(self.batcher.renewals.schedule(is_routine).into()).await;
+        let renewals = self.batcher.renewals.queue(is_routine).take();
+        let deadline = Instant::now() + RENEWAL_TIMEOUT;
         let response =
             self.renew(renewals.iter().map(|(lease, _)| *lease).collect(), deadline).await;
         // The leader gives up early if it cannot decide on one of the leases, which must not hold up the others.
@@ -59,7 +94,8 @@ impl Service {
         let (this, response) = (&self, &response);
         let replies = renewals.into_iter().enumerate().map(|(index, (lease, sender))| async move {
             let (index, response) = match splits {
-                true => (0, &this.renew(vec![lease], deadline).await),
+                // Boxed, or each renewal would take the memory of a whole request.
+                true => (0, &Box::pin(this.renew(vec![lease], deadline)).await),
                 false => (index, response),
             };
             let ttl_ms = response.as_ref().map(|ttls_ms| ttls_ms.get(index).copied().unwrap_or(0));

@@ -32,6 +32,10 @@ use crate::base::{
 /// The time that a connection beyond its user's limit stays open, for the response that says so.
 const REFUSED_LINGER: Duration = Duration::from_secs(1);
 
+/// A routine renewal follows at least this pause on its connection, and its lease has at least this time left.
+const ROUTINE_PAUSE: Duration = Duration::from_secs(1);
+const ROUTINE_TIME_LEFT: Duration = Duration::from_secs(2);
+
 /// The clients of one node.
 #[derive(Debug)]
 pub struct Clients {
@@ -68,6 +72,8 @@ struct State {
     owner: Option<(UserId, Arc<UserUsage>, Counted)>,
     /// The leases that it has granted or renewed, and when they would expire.
     leases: BTreeMap<u64, Micros>,
+    /// The time of the latest such grant or renewal.
+    renewed_at: Micros,
 }
 
 impl Client {
@@ -84,11 +90,22 @@ impl Client {
 
     /// Records the time that a lease has left at `now`, which is 0 if it has ended.
     pub fn record_lease(&self, now: Micros, lease: u64, ttl_ms: u64) {
-        let leases = &mut self.state.lock().leases;
+        let State { leases, renewed_at, .. } = &mut *self.state.lock();
+        *renewed_at = now;
         match ttl_ms {
             0 => leases.remove(&lease),
             _ => leases.insert(lease, now.after(Duration::from_millis(ttl_ms))),
         };
+    }
+
+    /// Returns whether a renewal is routine: the client renews on a timer rather than back to back, and well before the expiry.
+    pub fn is_routine_renewal(&self, now: Micros, lease: u64) -> bool {
+        let state = self.state.lock();
+        state.renewed_at.after(ROUTINE_PAUSE) <= now
+            && state
+                .leases
+                .get(&lease)
+                .is_some_and(|expiry| now.after(ROUTINE_TIME_LEFT) <= *expiry)
     }
 
     /// Counts a watch for this connection and for `user`, who may have `max`.
@@ -231,5 +248,24 @@ impl Clients {
             usage.tick(seconds);
             [NOBODY, SUPERUSER].contains(user) || access.user_by_id(*user).is_some()
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::memory::MemoryBudget;
+
+    #[test]
+    fn only_a_periodic_and_timely_renewal_is_routine() {
+        let account = Account::new(Arc::new(MemoryBudget::new(1, 1 << 20, None)));
+        let client = Clients::new(Clock::start()).create("client".into(), account);
+        let second = |seconds: u64| Micros(seconds * 1_000_000);
+        client.record_lease(second(10), 1, 15_000);
+        let is_routine = |at, lease| client.is_routine_renewal(second(at), lease);
+        assert_eq!([10, 15, 24, 30].map(|at| is_routine(at, 1)), [false, true, false, false]);
+        assert!(!is_routine(15, 2), "after a reconnection, it may be about to expire");
+        client.record_lease(second(15), 2, 15_000);
+        assert!(!is_routine(15, 1), "the client renews one lease after another");
     }
 }
