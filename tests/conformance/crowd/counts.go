@@ -35,6 +35,38 @@ func (t *trial) watches() {
 	t.record("put-under-watches cpu-us", (t.CPU()-cpu)*1e6/20_000)
 }
 
+// prefixWatches opens 100,000 watches of ranges at one node: half are prefixes, a quarter overlap their neighbours, and a quarter
+// are nested and have no common prefix. Each put matches a prefix and two ranges, and should cost nothing for the others.
+func (t *trial) prefixWatches() {
+	const streams, puts = 100, 20_000
+	var accepted, events atomic.Int64
+	n, before := scaled(100_000)/streams, t.ProcOf(0, "status", "RssAnon")
+	dir := func(i int) string { return fmt.Sprintf("p/%07d/", i) }
+	each(streams, 10, func(s int) {
+		keys := func(i int) (string, string) {
+			switch i += s * n; i % 4 {
+			case 1:
+				return dir(i), dir(i + 8)
+			case 3:
+				return fmt.Sprint("q/", i), fmt.Sprint("r/", i)
+			default:
+				return dir(i), etcd.GetPrefixRangeEnd(dir(i))
+			}
+		}
+		accepted.Add(int64(watchRanges(t.Client(0), n, keys, func(n int) { events.Add(int64(n)) })))
+	})
+	t.record("prefix-watches refused+1", float64(int64(n*streams)-accepted.Load()+1))
+	t.record("prefix-watch heap-B", (t.ProcOf(0, "status", "RssAnon")-before)*1024/float64(accepted.Load()))
+	cpu := t.CPU()
+	each(puts, 50, func(i int) {
+		must.Get(t.clients[i%cluster.Size].Put(ctx, dir(8+(i%streams*n+i/streams)*2%(n*streams-8))+"key", "x"))
+	})
+	if accepted.Load() == int64(n*streams) {
+		await("events", time.Minute, func() bool { return events.Load() == 3*puts })
+	}
+	t.record("put-under-prefixes cpu-us", (t.CPU()-cpu)*1e6/puts)
+}
+
 // fanOut notifies 10,000 watchers of one key on 1,000 connections, as with a configuration that every process follows.
 func (t *trial) fanOut() {
 	var accepted, events atomic.Int64

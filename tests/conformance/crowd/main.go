@@ -14,7 +14,7 @@ import (
 )
 
 var (
-	parts  = flag.String("parts", "watches,fan-out,agents,leases,keys,neighbour", "what to run; also: memory, same-node, small-writes, transactions, one-user")
+	parts  = flag.String("parts", "watches,prefix-watches,fan-out,agents,leases,keys,neighbour", "what to run; also: memory, same-node, small-writes, transactions, one-user, storm, follower-storm")
 	scale  = flag.Float64("scale", 1, "multiplies the number of watches, connections, leases and keys")
 	rounds = flag.Int("rounds", 1, "the number of runs of each store")
 	alone  = flag.Bool("alone", false, "skip etcd")
@@ -24,7 +24,8 @@ var scenarios = map[string]func(*trial){
 	"watches": (*trial).watches, "fan-out": (*trial).fanOut, "agents": (*trial).agents, "leases": (*trial).leases,
 	"keys": (*trial).keys, "neighbour": (*trial).neighbour, "same-node": (*trial).sameNode,
 	"small-writes": (*trial).smallWrites, "transactions": (*trial).transactions, "one-user": (*trial).oneUser,
-	"memory": (*trial).memory,
+	"prefix-watches": (*trial).prefixWatches, "memory": (*trial).memory,
+	"storm": (*trial).leaderStorm, "follower-storm": (*trial).followerStorm,
 }
 
 func usage(problem string) {

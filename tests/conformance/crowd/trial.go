@@ -103,10 +103,16 @@ func (t *trial) bystander(name string, client *etcd.Client, work func()) {
 
 // watch opens one stream with n watches, and returns how many were accepted. It calls onEvents for what arrives later.
 func watch(client *etcd.Client, n int, key func(int) string, onEvents func(int)) (accepted int) {
+	return watchRanges(client, n, func(i int) (string, string) { return key(i), "" }, onEvents)
+}
+
+// watchRanges is like watch, for ranges of keys.
+func watchRanges(client *etcd.Client, n int, keys func(int) (start, end string), onEvents func(int)) (accepted int) {
 	stream := must.Get(pb.NewWatchClient(client.ActiveConnection()).Watch(ctx))
 	go func() {
 		for i := range n {
-			create := &pb.WatchCreateRequest{Key: []byte(key(i))}
+			start, end := keys(i)
+			create := &pb.WatchCreateRequest{Key: []byte(start), RangeEnd: []byte(end)}
 			_ = stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}})
 		}
 	}()
