@@ -19,12 +19,7 @@ use std::{
 use bytes::Bytes;
 use kv_node::read::watchers::{Wakeup, WatchInbox};
 use kv_replica::pipeline::WatchId;
-use kv_state::{
-    HistoryPin,
-    access::{Keys, Need},
-    answer_bytes,
-    response_size::memory_bytes,
-};
+use kv_state::{HistoryPin, answer_bytes, response_size::memory_bytes};
 use kv_types::{Change, Fault, KeyRange, Response, WatchRequest};
 use tokio::{
     task::{JoinSet, coop::consume_budget},
@@ -331,7 +326,7 @@ impl<T> Subscription<T> {
             .dispatcher
             .consensus
             .is_recovered()
-            .then(|| service.state.recent_changes(&group.request));
+            .then(|| service.watchers.recent_changes(&group.request));
         let charged = cached.flatten().and_then(|(changes, revision)| {
             let response = Response::Changes { revision, changes };
             ctx.payer_of_events()
@@ -385,7 +380,7 @@ impl<T> Subscription<T> {
         // A position that has not moved may be in the future, which no response must report.
         let is_reached = revision > group.request.after || revision <= watchers.revision();
         // After that, because a later change of permissions wakes only the watches that wait.
-        if let Err(error) = self.authorize(&group.request) {
+        if let Err(error) = self.service.authorize_watch(&self.ctx, &group.request) {
             self.service.record_watch(&self.ctx, Err(&error));
             return Some(self.end(&group, error));
         }
@@ -402,14 +397,6 @@ impl<T> Subscription<T> {
         }
         self.delivered = self.delivered.max(revision);
         Some(Update::Changes { watches, changes, revision, memory })
-    }
-
-    fn authorize(&self, request: &WatchRequest) -> Result<(), Fault> {
-        if !self.service.view.is_auth_enabled() {
-            return Ok(());
-        }
-        let auth = Arc::unwrap_or_clone(self.service.auth_of(&self.ctx)).for_open_watch();
-        auth.check_all(request.ranges.iter().map(|range| Need::Read(Keys::Range(range))))
     }
 
     fn end(&mut self, group: &Group, error: Fault) -> Update {

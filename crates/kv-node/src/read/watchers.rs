@@ -25,6 +25,8 @@ use tokio::{sync::Notify, task::spawn_blocking};
 
 /// If the cache lacks some changes, fewer watches than this read the history themselves. For more, the list reads it once.
 const OWN_READS_MAX: usize = 256;
+/// The most revisions of the cache that a watch scans on a network thread, which also carries the messages of consensus.
+const INLINE_REVISIONS_MAX: u64 = 2_048;
 
 /// All waiting watches of a node.
 #[derive(Debug)]
@@ -45,8 +47,6 @@ struct Waker(Arc<WatchInbox>, i64);
 #[derive(Debug, Default)]
 pub struct WatchInbox {
     state: Mutex<InboxState>,
-    /// Notified when a watch is added.
-    pub filled: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -88,9 +88,6 @@ impl WatchInbox {
         if let Some(task) = state.task.take() {
             task.wake();
         }
-        if state.woken.len() == 1 {
-            self.filled.notify_one();
-        }
     }
 }
 
@@ -119,7 +116,7 @@ pub enum Polled {
     Ready(Vec<Change>, u64),
     /// There are no changes yet.
     Pending(Watcher),
-    /// The cache does not reach back far enough.
+    /// The cache does not reach back far enough, or would take too long to scan.
     NotCached,
 }
 
@@ -146,6 +143,14 @@ impl Watchers {
         self.count.load(Ordering::Relaxed)
     }
 
+    /// Like [`StateReader::recent_changes`], but leaves a long scan of the cache to a reader thread.
+    pub fn recent_changes(&self, request: &WatchRequest) -> Option<(Vec<Change>, u64)> {
+        if self.revision().saturating_sub(request.after) > INLINE_REVISIONS_MAX {
+            return None;
+        }
+        self.state.recent_changes(request)
+    }
+
     /// Serves a request from the cache, or registers it as waiting. The client has seen everything up to `client_after`.
     pub fn poll(
         self: &Arc<Self>,
@@ -155,7 +160,7 @@ impl Watchers {
     ) -> Polled {
         self.count.fetch_add(1, Ordering::SeqCst);
         let polled = loop {
-            let Some((changes, revision)) = self.state.recent_changes(request) else {
+            let Some((changes, revision)) = self.recent_changes(request) else {
                 break Polled::NotCached;
             };
             if !changes.is_empty() {
