@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use futures::{StreamExt as _, poll};
+use futures::{StreamExt as _, future::join_all, poll, stream::FuturesUnordered};
 use kv_client::{WatchEvent, prefix};
 use kv_server::testing::TestCluster;
 use raft_rpc::{Request, Response, TimedRequest, WatchRequest, context_for, only};
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, task::unconstrained};
 
 use crate::cluster::{Cluster, STALE, TIMEOUT, get, put, revision};
 
@@ -44,6 +44,62 @@ async fn watchers_miss_no_wakeup() {
             assert_eq!(seen, Some(revision), "round {round}");
         }
         revision = kv.put("seen", "").await.unwrap().revision;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_client_has_more_watches_than_request_slots() {
+    const WATCHES: usize = 1_100;
+    let cluster = TestCluster::start(1).await.unwrap();
+    let kv = cluster.client();
+    let after = kv.put("other", "").await.unwrap().revision;
+    let watch = |number| {
+        let ranges = vec![prefix(format!("{number}/"))];
+        kv.changes(WatchRequest { ranges, after, previous: false, wait_ms: u32::MAX }, 2 * TIMEOUT)
+    };
+    let mut idle: FuturesUnordered<_> = (1..WATCHES).map(watch).collect();
+    let last = async {
+        kv.put("0/", "").await.unwrap();
+        let response = watch(0).await.unwrap();
+        assert!(matches!(response, Response::Changes { changes, .. } if changes.len() == 1));
+    };
+    tokio::select! {
+        biased;
+        ended = unconstrained(idle.next()) => panic!("the last watch has waited for another to end: {ended:?}"),
+        () = last => {}
+    }
+}
+
+#[test]
+fn waiting_watches_take_no_request_slots_and_keep_their_own_deadlines() {
+    let cluster = Cluster::start_with(1, |config| config.limits.requests_per_connection = 1);
+    let client = cluster.client(1);
+    let after = revision(cluster.one(&client, put("seen", "")));
+    let watch = |wait_ms| {
+        Request::Watch(WatchRequest {
+            ranges: vec![prefix("seen")],
+            after,
+            previous: false,
+            wait_ms,
+        })
+    };
+    let call = |_| {
+        client.execute(
+            context_for(TIMEOUT),
+            vec![TimedRequest { timeout_ms: u32::MAX, request: watch(u32::MAX) }],
+        )
+    };
+    let mut waiting = join_all((0..WATCHERS).map(call));
+    assert!(cluster.runtime.block_on(async { poll!(&mut waiting) }).is_pending());
+    for wait_ms in [20, 0, 10] {
+        let position = Response::Changes { revision: after, changes: Vec::new() };
+        assert_eq!(cluster.one(&client, watch(wait_ms)), Ok(position));
+    }
+    cluster.one(&client, put("seen", "again")).unwrap();
+    for responses in cluster.runtime.block_on(waiting) {
+        assert!(
+            matches!(&*responses.unwrap(), [Ok(Response::Changes { changes, .. })] if changes.len() == 1)
+        );
     }
 }
 

@@ -80,6 +80,7 @@ mod setup;
 mod slow_link;
 mod snapshot;
 mod stale_names;
+mod storm;
 mod stuck_members;
 mod terminal;
 mod timeline;
