@@ -8,7 +8,7 @@ use std::{cell::Cell, io};
 
 use bytes::Bytes;
 use kv_types::{KeyRange, KeyValue};
-use lsm_store::View;
+use lsm_store::{FillCache, IterOptions, View};
 
 use crate::{
     read::{
@@ -90,18 +90,21 @@ impl Source {
         mut visit: impl FnMut(Record<'_>) -> bool,
     ) -> io::Result<()> {
         let mut index = 0;
-        let scanned = compare::scan(&self.view, &KeyRange::prefix(""), |mut found| {
-            index += 1;
-            let position = position(found.row(false)?.mod_revision, found.header.ordinal, index);
-            if !wanted(&position) {
-                return Ok(true);
-            }
-            let key = Bytes::copy_from_slice(found.key());
-            let item = (self.encode)(found.row(true)?.key_value(key));
-            let is_whole = item.len() <= whole_bytes_max;
-            let payload = if is_whole { &item } else { found.key() };
-            Ok(visit(Record { position, size: item.len(), is_whole, payload }))
-        });
+        let options = IterOptions::default().fill_cache(FillCache::Never);
+        let scanned =
+            compare::scan_with(&self.view, &KeyRange::prefix(""), options, |mut found| {
+                index += 1;
+                let position =
+                    position(found.row(false)?.mod_revision, found.header.ordinal, index);
+                if !wanted(&position) {
+                    return Ok(true);
+                }
+                let key = Bytes::copy_from_slice(found.key());
+                let item = (self.encode)(found.row(true)?.key_value(key));
+                let is_whole = item.len() <= whole_bytes_max;
+                let payload = if is_whole { &item } else { found.key() };
+                Ok(visit(Record { position, size: item.len(), is_whole, payload }))
+            });
         scanned.map_err(|error| io::Error::other(self.reader.storage(&error)))
     }
 

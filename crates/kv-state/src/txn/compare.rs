@@ -170,12 +170,22 @@ pub(crate) fn scan_parts(
     before: &impl RowSource,
     range: &KeyRange,
     with_values: bool,
+    each: impl FnMut(Scanned<'_>) -> Result<bool, ApplyError>,
+) -> Result<(), ApplyError> {
+    let options = if with_values { IterOptions::default() } else { headers_only() };
+    scan_with(before, range, options, each)
+}
+
+/// Like [`scan`], with options for the engine's iterator.
+pub(crate) fn scan_with(
+    before: &impl RowSource,
+    range: &KeyRange,
+    options: IterOptions,
     mut each: impl FnMut(Scanned<'_>) -> Result<bool, ApplyError>,
 ) -> Result<(), ApplyError> {
     if range.is_empty() {
         return Ok(());
     }
-    let options = if with_values { IterOptions::default() } else { headers_only() };
     let mut iter = before.walk(range, options)?.lazy();
     while iter.next()? && each(Scanned::of(&mut iter)?)? {}
     Ok(())
