@@ -1,6 +1,7 @@
 //! [`HandshakeLimit`]: bounds the connections that have not completed their handshake.
 //!
-//! They do not count against the limit on clients. When the limit is reached, the oldest one is evicted.
+//! They do not count against the limit on clients. When the limit is reached, the oldest one is evicted, unless the others
+//! are completing: in a burst of real clients, an eviction only makes one of them start again.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -12,6 +13,8 @@ use tokio::{
 
 /// The minimum time that a connection gets for its handshake before it can be evicted.
 const GRACE_PERIOD: Duration = Duration::from_millis(100);
+/// The time that it gets while other handshakes complete.
+const BUSY_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 /// The limit on the pending handshakes of a port.
 #[derive(Debug)]
@@ -25,6 +28,17 @@ struct Pending {
     last_id: u64,
     /// The start time and eviction signal of each handshake, in order of arrival.
     all: BTreeMap<u64, (Instant, Arc<Notify>)>,
+    /// The last time that a handshake ended without being evicted.
+    completed_at: Option<Instant>,
+}
+
+impl Pending {
+    /// Returns the oldest handshake, and the time from which it may be evicted.
+    fn next_eviction(&self) -> Option<(u64, Instant)> {
+        let (&id, &(since, _)) = self.all.first_key_value()?;
+        let stalled_at = self.completed_at.map_or(since, |at| at.max(since)) + GRACE_PERIOD;
+        Some((id, stalled_at.min(since + BUSY_GRACE_PERIOD)))
+    }
 }
 
 /// A permit for one handshake, released on drop.
@@ -46,11 +60,11 @@ impl HandshakeLimit {
     /// Waits for a permit, evicting the oldest handshake once its grace period is over.
     pub(crate) async fn admit(self: &Arc<Self>) -> HandshakePermit {
         loop {
-            let oldest = self.pending.lock().all.first_key_value().map(|(id, (at, _))| (*id, *at));
+            let oldest = self.pending.lock().next_eviction();
             let expired = async {
                 match oldest {
-                    Some((id, since)) => {
-                        sleep_until(since + GRACE_PERIOD).await;
+                    Some((id, due)) => {
+                        sleep_until(due).await;
                         id
                     }
                     None => std::future::pending().await,
@@ -96,7 +110,10 @@ impl HandshakePermit {
 
 impl Drop for HandshakePermit {
     fn drop(&mut self) {
-        drop(self.limit.pending.lock().all.remove(&self.id));
+        let mut pending = self.limit.pending.lock();
+        if pending.all.remove(&self.id).is_some() {
+            pending.completed_at = Some(Instant::now());
+        }
     }
 }
 
@@ -105,6 +122,19 @@ mod tests {
     use futures::FutureExt as _;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_handshake_gets_longer_while_others_complete() {
+        let (limit, start) = (HandshakeLimit::new(2), Instant::now());
+        let slow = limit.admit().await;
+        while slow.evicted().now_or_never().is_none() {
+            assert!(start.elapsed() < 2 * BUSY_GRACE_PERIOD, "it must not stay for ever");
+            let quick = limit.admit().await;
+            assert!(timeout(GRACE_PERIOD / 2, limit.admit()).await.is_err());
+            drop(quick);
+        }
+        assert!(start.elapsed() >= BUSY_GRACE_PERIOD);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn evicts_oldest_after_grace_period() {
