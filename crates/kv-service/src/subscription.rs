@@ -326,7 +326,7 @@ impl<T> Subscription<T> {
             .dispatcher
             .consensus
             .is_recovered()
-            .then(|| service.watchers.recent_changes(&group.request));
+            .then(|| service.state.recent_changes(&group.request));
         let charged = cached.flatten().and_then(|(changes, revision)| {
             let response = Response::Changes { revision, changes };
             ctx.payer_of_events()

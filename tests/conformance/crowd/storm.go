@@ -79,7 +79,8 @@ func (t *trial) storm(name string, afterLeader int) {
 	t.record(name+" dials-per-agent", float64(f.dials.Load()-dials)/float64(n))
 	t.record(name+" terms", float64(term()-firstTerm+1))
 	t.record(name+" peak-rss-MB", t.ProcOf(survivors[0], "status", "VmHWM")/1024)
-	t.record(name+" leases-lost+1", float64(max(int64(n)-alive, f.abandoned.Load())+1))
+	t.record(name+" leases-expired+1", float64(int64(n)-alive+1))
+	t.record(name+" leases-abandoned+1", float64(f.abandoned.Load()+1))
 	t.record(name+" events-missed+1", float64(int64(2*n*(ownWatches+1))-f.events.Load()+1))
 	t.record(name+" misordered+1", float64(f.misordered.Load()+1))
 }

@@ -25,8 +25,6 @@ use tokio::{sync::Notify, task::spawn_blocking};
 
 /// If the cache lacks some changes, fewer watches than this read the history themselves. For more, the list reads it once.
 const OWN_READS_MAX: usize = 256;
-/// The most revisions of the cache that a watch scans on a network thread, which also carries the messages of consensus.
-const INLINE_REVISIONS_MAX: u64 = 2_048;
 
 /// All waiting watches of a node.
 #[derive(Debug)]
@@ -143,14 +141,6 @@ impl Watchers {
         self.count.load(Ordering::Relaxed)
     }
 
-    /// Like [`StateReader::recent_changes`], but leaves a long scan of the cache to a reader thread.
-    pub fn recent_changes(&self, request: &WatchRequest) -> Option<(Vec<Change>, u64)> {
-        if self.revision().saturating_sub(request.after) > INLINE_REVISIONS_MAX {
-            return None;
-        }
-        self.state.recent_changes(request)
-    }
-
     /// Serves a request from the cache, or registers it as waiting. The client has seen everything up to `client_after`.
     pub fn poll(
         self: &Arc<Self>,
@@ -160,7 +150,7 @@ impl Watchers {
     ) -> Polled {
         self.count.fetch_add(1, Ordering::SeqCst);
         let polled = loop {
-            let Some((changes, revision)) = self.recent_changes(request) else {
+            let Some((changes, revision)) = self.state.recent_changes(request) else {
                 break Polled::NotCached;
             };
             if !changes.is_empty() {

@@ -132,12 +132,14 @@ impl EventCache {
     }
 
     /// Returns the events in `ranges` after a revision, and the revision up to which they are complete. It stops at the
-    /// first revision boundary after `bytes_max`. Returns `None` if some events have been evicted.
+    /// first revision boundary after `bytes_max`. Returns `None` if some events have been evicted, or if it would pass more than
+    /// `skips_max` events of other keys.
     pub(crate) fn after(
         &self,
         after: u64,
         ranges: &[KeyRange],
         bytes_max: usize,
+        mut skips_max: usize,
     ) -> Option<(Vec<Change>, u64)> {
         self.idle_runs.store(0, Ordering::Relaxed);
         let ring = self.ring.read();
@@ -153,6 +155,8 @@ impl EventCache {
             if matches(ranges, &change.key) {
                 size += bytes(change);
                 found.push(change.clone());
+            } else {
+                skips_max = skips_max.checked_sub(1)?;
             }
         }
         Some((found, ring.revision.max(after)))
@@ -199,20 +203,20 @@ mod tests {
                 (keys, upto)
             })
         };
-        assert_eq!(keys(cache.after(3, &all, 1 << 20)), None, "something may be missing");
-        assert_eq!(keys(cache.after(4, &all, 1 << 20)), Some(("abc".to_owned(), 6)));
+        assert_eq!(keys(cache.after(3, &all, 1 << 20, 1)), None, "something may be missing");
+        assert_eq!(keys(cache.after(4, &all, 1 << 20, 1)), Some(("abc".to_owned(), 6)));
         assert_eq!(
-            keys(cache.after(5, &[range("b", Some("c"))], 1 << 20)),
+            keys(cache.after(5, &[range("b", Some("c"))], 1 << 20, 1)),
             Some(("b".to_owned(), 6))
         );
-        assert_eq!(keys(cache.after(6, &all, 1 << 20)), Some((String::new(), 6)), "nothing new");
+        assert_eq!(keys(cache.after(6, &all, 1 << 20, 1)), Some((String::new(), 6)), "nothing new");
         assert_eq!(
-            keys(cache.after(9, &all, 1 << 20)),
+            keys(cache.after(9, &all, 1 << 20, 1)),
             Some((String::new(), 9)),
             "ahead of this node"
         );
         cache.publish(events(vec![change(7, "d"), change(7, "e"), change(8, "f")]), 8);
-        let first = keys(cache.after(6, &all, 1));
+        let first = keys(cache.after(6, &all, 1, 1));
         assert_eq!(first, Some(("de".to_owned(), 7)), "a revision is never split");
     }
 
@@ -224,8 +228,8 @@ mod tests {
             cache.publish(events(vec![change(revision, "k")]), revision);
         }
         let all = [range("", None)];
-        assert!(cache.after(9, &all, usize::MAX).is_none(), "too long ago");
-        let (left, upto) = cache.after(20, &all, usize::MAX).unwrap();
+        assert!(cache.after(9, &all, usize::MAX, 1).is_none(), "too long ago");
+        let (left, upto) = cache.after(20, &all, usize::MAX, 1).unwrap();
         assert_eq!((left.len() as u64, upto), (most - 10, most + 10));
     }
 }

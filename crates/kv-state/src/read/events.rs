@@ -17,18 +17,21 @@ use kv_types::{Change, KeyRange, Response, WatchRequest, WireError};
 use lsm_store::{Error, SequenceNumber, View};
 
 use crate::{
-    jobs::{Answer, Applied},
+    jobs::Answer,
     keys::bounds,
     limits::TRANSACTION_BYTES_MAX,
     model::{partitions::DATA, row::Row},
     read::reader::StateReader,
 };
 
-/// The most revisions that one read of history covers, unless it is for single keys.
+/// The most revisions that one read of history covers, unless the watch is narrow.
 pub(super) const REVISIONS_PER_READ: u64 = 10_000;
 
-/// A watch of one key that is further behind is served from history, which has an index by key.
-const CACHE_SCAN_REVISIONS_MAX: u64 = 2_048;
+/// The most events of other keys that a quick search of the cache passes. The cache has no index by key, so each watch that
+/// resumes after a failover would otherwise scan all of it.
+const CACHE_SKIPS_MAX: usize = 512;
+/// A watch of at most this many keys is *narrow*: history, which is ordered by key, finds its events with a seek.
+const NARROW_KEYS_MAX: usize = 64;
 /// The number of changes that [`StateReader::visit_stored_changes`] passes at once.
 const VISITED_AT_ONCE: usize = 1_024;
 
@@ -113,23 +116,57 @@ impl StateReader {
     ) -> Answer {
         let (changes, revision) = match self.recent_changes(request) {
             Some(found) => found,
-            None => self.stored_changes(request, pin, deadline)?,
+            None => self.older_changes(request, pin, deadline)?,
         };
         Ok(Response::Changes { revision, changes })
     }
 
     /// Returns the changes and the revision up to which they are complete, if the cache has them all, and finds them
-    /// faster than history would.
+    /// quickly.
     pub fn recent_changes(&self, request: &WatchRequest) -> Option<(Vec<Change>, u64)> {
-        let WatchRequest { ranges, after, previous, .. } = request;
-        if has_single_keys(request) {
-            let Applied { revision, oldest_revision, .. } = self.applied();
-            if (oldest_revision..revision.saturating_sub(CACHE_SCAN_REVISIONS_MAX)).contains(after)
-            {
-                return None;
+        self.cached_changes(request, CACHE_SKIPS_MAX)
+    }
+
+    /// Reads from the cache or from history, whichever has the changes and is faster.
+    fn older_changes(
+        &self,
+        request: &WatchRequest,
+        pin: Option<&HistoryPin>,
+        deadline: Option<Instant>,
+    ) -> Result<(Vec<Change>, u64), WireError> {
+        // The read of history reports any damage that concerns it.
+        let is_narrow =
+            has_single_keys(request) || self.has_few_keys(&request.ranges).unwrap_or(false);
+        let cached = || self.cached_changes(request, usize::MAX);
+        let stored = || self.stored_changes(request, is_narrow, pin, deadline);
+        // The cache outlives a compaction, also one that overtakes this read.
+        if is_narrow && request.after >= self.applied().oldest_revision {
+            stored().or_else(|error| cached().ok_or(error))
+        } else {
+            cached().map_or_else(stored, Ok)
+        }
+    }
+
+    fn has_few_keys(&self, ranges: &[KeyRange]) -> Result<bool, Error> {
+        let ((view, _), mut count) = (self.newest(), 0);
+        for range in ranges {
+            let (lower, upper @ Bound::Excluded(_)) = bounds(range) else { return Ok(false) };
+            let mut keys = view.iter(DATA, lower, upper)?.lazy();
+            while count <= NARROW_KEYS_MAX && keys.next()? {
+                count += 1;
             }
         }
-        let (mut changes, upto) = self.event_cache.after(*after, ranges, self.page_bytes_max)?;
+        Ok(count <= NARROW_KEYS_MAX)
+    }
+
+    fn cached_changes(
+        &self,
+        request: &WatchRequest,
+        skips_max: usize,
+    ) -> Option<(Vec<Change>, u64)> {
+        let WatchRequest { ranges, after, previous, .. } = request;
+        let (mut changes, upto) =
+            self.event_cache.after(*after, ranges, self.page_bytes_max, skips_max)?;
         if !previous {
             changes.iter_mut().for_each(|change| change.previous = None);
         }
@@ -158,6 +195,7 @@ impl StateReader {
     fn stored_changes(
         &self,
         request: &WatchRequest,
+        is_narrow: bool,
         pin: Option<&HistoryPin>,
         deadline: Option<Instant>,
     ) -> Result<(Vec<Change>, u64), WireError> {
@@ -171,7 +209,7 @@ impl StateReader {
         let sorted = if is_everything { self.backlog_page(&base, after, current)? } else { None };
         let (mut stored, mut upto) = match sorted {
             Some(page) => page,
-            None => self.scan_page(&base, request, current, deadline)?,
+            None => self.scan_page(&base, request, is_narrow, current, deadline)?,
         };
         stored.sort_unstable_by(|a, b| a.position().cmp(&b.position()));
         // The ranges of a request may overlap.
@@ -191,19 +229,18 @@ impl StateReader {
         &self,
         base: &HistoryPin,
         request: &WatchRequest,
+        is_narrow: bool,
         current: u64,
         deadline: Option<Instant>,
     ) -> Result<(Vec<Stored>, u64), WireError> {
         let after = request.after;
-        let mut upto = if has_single_keys(request) {
-            current
-        } else {
-            current.min(after + REVISIONS_PER_READ)
-        };
+        let mut upto = if is_narrow { current } else { current.min(after + REVISIONS_PER_READ) };
         loop {
             match self.scan(&self.advance(base, upto)?, request, upto - after == 1, deadline)? {
                 Some(stored) => return Ok((stored, upto)),
-                None => upto = after + (upto - after) / 2,
+                None if has_single_keys(request) => upto = after + (upto - after) / 2,
+                // A range with few keys may still have had many.
+                None => upto = after + REVISIONS_PER_READ.min((upto - after) / 2),
             }
         }
     }

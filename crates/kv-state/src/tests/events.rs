@@ -89,6 +89,37 @@ fn cache_and_history_return_the_same_events_in_the_same_order() {
 }
 
 #[test]
+fn watch_far_behind_in_the_cache_gets_its_events_without_a_long_inline_scan() {
+    let other = |n| TransactionOperation::Put {
+        key: format!("other/{n}").into(),
+        value: Bytes::new(),
+        lease: 0,
+        return_previous: false,
+    };
+    let others = || {
+        let then = (0..100).map(other).collect();
+        untagged(WriteOperation::Transaction(Transaction { then, ..Transaction::default() }))
+    };
+    let mut log = vec![put("a/1")];
+    log.extend(std::iter::repeat_with(others).take(10));
+    log.extend([put("a/1"), put("a/2"), untagged(WriteOperation::Compact { revision: 14 })]);
+    let mut applier = open(&MemVfs::new(1), 1, 1 << 20);
+    let reader = applier.reader();
+    reader.changes(&request(1)).unwrap();
+    apply(&mut applier, &log[..13], 1, 13).unwrap();
+
+    let narrow = WatchRequest { ranges: vec![KeyRange::prefix("a/")], ..request(1) };
+    assert!(reader.recent_changes(&narrow).is_none());
+    let (mut changes, revision) = reader.recent_changes(&request(1)).unwrap();
+    changes.retain(|change| change.key.starts_with(b"a/"));
+    assert_eq!(keys(&changes), "a/1a/1a/2");
+    let expected = Ok(Response::Changes { revision, changes });
+    assert_eq!(reader.changes(&narrow), expected, "from history");
+    apply(&mut applier, &log, 14, 1).unwrap();
+    assert_eq!(reader.changes(&narrow), expected, "from the cache, after a compaction");
+}
+
+#[test]
 fn a_watch_can_start_at_the_compaction_revision_even_after_a_restart() {
     let vfs = MemVfs::new(1);
     let mut applier = open(&vfs, 1, 1 << 20);
