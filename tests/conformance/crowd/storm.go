@@ -16,13 +16,13 @@ import (
 	"conformance/internal/must"
 )
 
-var stormUsers = flag.Uint("storm-users", 20, "the number of users that the agents of a storm log in as")
-
-const (
-	stormTTL = 10 * time.Second
-	// An agent watches one key that all share, and this many keys and prefixes of its own.
-	ownWatches = 14
+var (
+	stormUsers = flag.Uint("storm-users", 20, "the number of users that the agents of a storm log in as")
+	stormTTL   = flag.Duration("storm-ttl", 30*time.Second, "the TTL of their leases")
 )
+
+// An agent watches one key that all share, and this many keys and prefixes of its own.
+const ownWatches = 14
 
 // A fleet is a set of agents that reach the cluster as if through a load balancer that prefers one node.
 type fleet struct {
@@ -74,7 +74,7 @@ func (t *trial) storm(name string, afterLeader int) {
 		t.record(name+" cpu-s", spent()-cpu)
 	})
 	// A lease that has not been renewed since the failure expires meanwhile.
-	time.Sleep(stormTTL + time.Second)
+	time.Sleep(*stormTTL + time.Second)
 	alive := must.Get(writer.Get(ctx, "fleet/alive/", etcd.WithPrefix(), etcd.WithCountOnly())).Count
 	t.record(name+" dials-per-agent", float64(f.dials.Load()-dials)/float64(n))
 	t.record(name+" terms", float64(term()-firstTerm+1))

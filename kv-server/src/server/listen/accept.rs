@@ -1,6 +1,6 @@
 //! The accept loop of both ports: TLS, protocol detection and the native handshake.
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use futures::StreamExt as _;
 use kv_net::{Io, Port};
@@ -22,12 +22,13 @@ use crate::server::{
     listen::{
         error::ConnectionError,
         seeking::may_claim,
-        socket::{Incoming, Remote},
+        socket::{Incoming, Remote, first_bytes},
     },
     native::NativeConnection,
     net::{
         connection_limit::ConnectionLimit,
         handshake_limit::{HandshakeLimit, HandshakePermit},
+        run_limit::RunLimit,
     },
 };
 
@@ -37,6 +38,18 @@ const LOG_TARGET: &str = "kv_server::server::accept";
 const IDLE_MIN: Duration = Duration::from_secs(60);
 /// The pause after `accept` has failed, most likely for lack of file descriptors.
 pub(crate) const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+
+/// The connections of a port that may run ahead of peers on each thread. A step of a TLS handshake takes milliseconds.
+const RUNNABLE_HANDSHAKES: usize = 4;
+const RUNNABLE_CLIENTS: usize = 32;
+
+/// The limits that the connections of one port share.
+#[derive(Clone)]
+struct PortLimits {
+    connections: ConnectionLimit,
+    greeting: RunLimit,
+    serving: RunLimit,
+}
 
 /// The first message of a connection.
 enum Greeting {
@@ -71,7 +84,11 @@ impl Acceptor {
             Port::Client => self.client_connections_max,
             Port::Peer => self.peer_connections_max,
         };
-        let limit = ConnectionLimit::new(max, IDLE_MIN);
+        let limits = PortLimits {
+            connections: ConnectionLimit::new(max, IDLE_MIN),
+            greeting: RunLimit::per_thread(RUNNABLE_HANDSHAKES),
+            serving: RunLimit::per_thread(RUNNABLE_CLIENTS),
+        };
         let handshakes = HandshakeLimit::new(self.handshakes_max);
         let mut connections = JoinSet::new();
         let mut is_failing = false;
@@ -90,18 +107,17 @@ impl Acceptor {
                         () = self.service.view().stopping() => break,
                         handshake_permit = handshakes.admit() => handshake_permit,
                     };
-                    let (this, limit) = (Arc::clone(&self), limit.clone());
+                    let (this, shared) = (Arc::clone(&self), limits.clone());
                     connections.spawn(async move {
                         let from = Arc::clone(&remote.address);
                         if let Err(error) =
-                            this.connection(io, remote, port, &limit, handshake_permit).await
+                            this.connection(io, remote, port, &shared, handshake_permit).await
                         {
                             this.log_refused(&from, port, &error);
                         }
                     });
-                    // A burst waits in the backlog. In the run queue, its handshakes would delay consensus and established
-                    // clients, and use up each other's grace period.
-                    yield_now().await;
+                    // A burst waits in the backlog until the handshakes before it have had their turn.
+                    limits.greeting.run(pin!(yield_now())).await;
                 }
                 Err(error) => {
                     if !std::mem::replace(&mut is_failing, true) {
@@ -120,19 +136,28 @@ impl Acceptor {
         io: Io,
         mut remote: Remote,
         port: Port,
-        limit: &ConnectionLimit,
+        limits: &PortLimits,
         handshake_permit: HandshakePermit,
     ) -> Result<(), ConnectionError> {
-        let connections = &self.telemetry.metrics.connections;
+        let (connections, limit) = (&self.telemetry.metrics.connections, &limits.connections);
         let (purpose, traffic, open) = match port {
             Port::Client => (Purpose::Client, &connections.client_traffic, &connections.clients),
             Port::Peer => (Purpose::Raft, &connections.peer_traffic, &connections.peers),
         };
         let ours = self.peers.hello(purpose);
-        let (mut io, greeting) = tokio::select! {
-            biased;
-            () = handshake_permit.evicted() => return Err(ConnectionError::Evicted),
-            greeted = self.greet(traffic.measure(io), &mut remote, &ours, port) => greeted?,
+        let (mut io, greeting) = {
+            let io = traffic.measure(io);
+            let greeted = pin!(self.greet(io, &mut remote, &ours, port, &handshake_permit));
+            let delays_shutdown = async {
+                self.service.view().stopping().await;
+                sleep(handshake::HELLO_TIMEOUT).await;
+            };
+            tokio::select! {
+                biased;
+                () = handshake_permit.evicted() => return Err(ConnectionError::Evicted),
+                greeted = limits.greeting.run(greeted) => greeted?,
+                () = delays_shutdown => return Ok(()),
+            }
         };
         if let Greeting::Http(first) = greeting {
             let held = self.hold_http((first, io), &remote, &handshake_permit).await;
@@ -143,7 +168,9 @@ impl Acceptor {
         let (theirs, version) = match greeting {
             Greeting::Native(theirs, version) => (theirs, version),
             Greeting::Http(first) => {
-                return self.serve_http((first, io), remote, trust, limit, handshake_permit).await;
+                let served =
+                    pin!(self.serve_http((first, io), remote, trust, limit, handshake_permit));
+                return limits.serving.run(served).await;
             }
         };
         let permit = limit.acquire().await;
@@ -183,7 +210,9 @@ impl Acceptor {
         };
         let _plaintext = remote.lacks_tls().then(|| self.telemetry.plaintext.connected(who()));
         Ok(match port {
-            Port::Client => self.serve_native(io, remote, limit, version).await,
+            Port::Client => {
+                limits.serving.run(pin!(self.serve_native(io, remote, limit, version))).await
+            }
             Port::Peer => self.peers.serve(io, &theirs, version, &remote.address).await,
         }?)
     }
@@ -191,12 +220,15 @@ impl Acceptor {
     /// Secures the connection and detects its protocol.
     async fn greet(
         &self,
-        io: Io,
+        mut io: Io,
         remote: &mut Remote,
         ours: &Hello,
         port: Port,
+        permit: &HandshakePermit,
     ) -> Result<(Io, Greeting), ConnectionError> {
-        let (mut io, first) = remote.secure(io, self.tls.as_deref(), port).await?;
+        let first = first_bytes(&mut io).await?;
+        permit.record_input();
+        let (mut io, first) = remote.secure_after(first, io, self.tls.as_deref(), port).await?;
         let is_http = remote.protocols == Protocols::Http || http::is_http(first);
         if port == Port::Client && self.http.is_some() && is_http {
             return Ok((io, Greeting::Http(first)));

@@ -1,6 +1,6 @@
 //! [`ConnectionError`], and how it is logged and counted.
 
-use std::io;
+use std::{io, time::Duration};
 
 use kv_replica::PeerRefused;
 use raft_rpc::{FrameError, HandshakeError, Refusal, Refused};
@@ -20,6 +20,8 @@ pub(crate) enum ConnectionError {
     Http(#[from] hyper::Error),
     #[error("evicted before completing its handshake: too many pending connections")]
     Evicted,
+    #[error("no handshake within {} ms", .0.as_millis())]
+    Silent(Duration),
     #[error("the storage id of a peer cannot be persisted: {0}")]
     Pins(PeerRefused),
 }
@@ -52,6 +54,7 @@ impl ConnectionError {
                 | HandshakeError::Refused(_),
             )
             | Self::Tls(_)
+            | Self::Silent(_)
             | Self::Pins(_) => Some(reason),
             Self::Evicted => Some("silent"),
         }
@@ -64,7 +67,7 @@ impl ConnectionError {
             | Self::Http(_)
             | Self::Frame(FrameError::Io(_))
             | Self::Handshake(HandshakeError::Io(_) | HandshakeError::Closed) => "broken",
-            Self::Evicted | Self::Handshake(HandshakeError::Timeout) => "silent",
+            Self::Evicted | Self::Silent(_) | Self::Handshake(HandshakeError::Timeout) => "silent",
             Self::Handshake(HandshakeError::Refused(Refused {
                 refusal: Refusal::Busy { .. },
                 ..

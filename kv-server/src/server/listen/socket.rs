@@ -11,6 +11,7 @@ use std::{
     },
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use futures::{
@@ -21,12 +22,15 @@ use kv_config::listen::{ListenAddress, ListenSocket, Scheme};
 use kv_net::{Io, Port, tcp_io, widen_backlog};
 use kv_node::cluster::tls::{NodeTls, listener};
 use kv_service::Transport;
-use raft_rpc::handshake;
+use raft_rpc::{HandshakeError, handshake};
 use socket2::{Domain, Type};
+use tokio::{io::AsyncReadExt as _, time::timeout};
 
 use crate::server::{
     StartError, http::Protocols, listen::error::ConnectionError, net::prefixed_io::replay,
 };
+
+const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The connections that one or more listeners accept. It never ends.
 pub(crate) type Incoming = BoxStream<'static, io::Result<(Io, Remote)>>;
@@ -62,16 +66,40 @@ impl Remote {
         tls: Option<&NodeTls>,
         port: Port,
     ) -> Result<(Io, [u8; 4]), ConnectionError> {
-        let mut first = handshake::first_bytes(&mut io).await?;
+        let first = handshake::first_bytes(&mut io).await?;
+        self.secure_after(first, io, tls, port).await
+    }
+
+    /// Like [`secure`](Self::secure), once the `first` bytes have been read.
+    pub(super) async fn secure_after(
+        &mut self,
+        mut first: [u8; 4],
+        mut io: Io,
+        tls: Option<&NodeTls>,
+        port: Port,
+    ) -> Result<(Io, [u8; 4]), ConnectionError> {
         let is_allowed = self.lacks_tls() && self.scheme != Scheme::Plaintext;
         if let Some(tls) = tls.filter(|_| is_allowed && NodeTls::begins(first)) {
             let certificate;
             (io, certificate) =
                 tls.accept(replay(first, io), port).await.map_err(ConnectionError::Tls)?;
             self.transport = Transport::Tls(certificate);
-            first = handshake::first_bytes(&mut io).await?;
+            first = first_bytes(&mut io).await?;
         }
         Ok((io, first))
+    }
+}
+
+/// Like [`handshake::first_bytes`], with time for a lost packet or a client on a busy machine, which would only dial again.
+pub(super) async fn first_bytes(io: &mut Io) -> Result<[u8; 4], ConnectionError> {
+    let mut first = [0; 4];
+    match timeout(FIRST_BYTES_TIMEOUT, io.read_exact(&mut first)).await {
+        Ok(Ok(_)) => Ok(first),
+        Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
+            Err(HandshakeError::Closed.into())
+        }
+        Ok(Err(error)) => Err(HandshakeError::from(error).into()),
+        Err(_elapsed) => Err(ConnectionError::Silent(FIRST_BYTES_TIMEOUT)),
     }
 }
 

@@ -11,10 +11,12 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 
-/// The minimum time that a connection gets for its handshake before it can be evicted.
+/// The time without a completed handshake after which a connection that has sent nothing can be evicted.
 const GRACE_PERIOD: Duration = Duration::from_millis(100);
-/// The time that it gets while other handshakes complete.
-const BUSY_GRACE_PERIOD: Duration = Duration::from_secs(2);
+/// The same for a connection that has begun its handshake, which takes up to three round trips.
+const BEGUN_GRACE_PERIOD: Duration = Duration::from_secs(1);
+/// The time that a connection gets while other handshakes complete.
+const BUSY_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// The limit on the pending handshakes of a port.
 #[derive(Debug)]
@@ -26,17 +28,24 @@ pub(crate) struct HandshakeLimit {
 #[derive(Debug, Default)]
 struct Pending {
     last_id: u64,
-    /// The start time and eviction signal of each handshake, in order of arrival.
-    all: BTreeMap<u64, (Instant, Arc<Notify>)>,
+    /// In order of arrival.
+    all: BTreeMap<u64, Handshake>,
     /// The last time that a handshake ended without being evicted.
     completed_at: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct Handshake {
+    since: Instant,
+    grace: Duration,
+    evicted: Arc<Notify>,
 }
 
 impl Pending {
     /// Returns the oldest handshake, and the time from which it may be evicted.
     fn next_eviction(&self) -> Option<(u64, Instant)> {
-        let (&id, &(since, _)) = self.all.first_key_value()?;
-        let stalled_at = self.completed_at.map_or(since, |at| at.max(since)) + GRACE_PERIOD;
+        let (&id, &Handshake { since, grace, .. }) = self.all.first_key_value()?;
+        let stalled_at = self.completed_at.map_or(since, |at| at.max(since)) + grace;
         Some((id, stalled_at.min(since + BUSY_GRACE_PERIOD)))
     }
 }
@@ -73,7 +82,12 @@ impl HandshakeLimit {
             tokio::select! {
                 biased;
                 Ok(permit) = Arc::clone(&self.permits).acquire_owned() => return self.enter(permit),
-                id = expired => self.evict(id),
+                id = expired => {
+                    if self.pending.lock().next_eviction() != oldest {
+                        continue;
+                    }
+                    self.evict(id);
+                }
             }
             // Give the evicted connection time to close before evicting another.
             let freed = timeout(GRACE_PERIOD, Arc::clone(&self.permits).acquire_owned()).await;
@@ -88,20 +102,28 @@ impl HandshakeLimit {
         let mut pending = self.pending.lock();
         pending.last_id += 1;
         let id = pending.last_id;
-        pending.all.insert(id, (Instant::now(), Arc::clone(&evicted)));
+        pending.all.insert(
+            id,
+            Handshake { since: Instant::now(), grace: GRACE_PERIOD, evicted: Arc::clone(&evicted) },
+        );
         drop(pending);
         HandshakePermit { limit: Arc::clone(self), id, evicted, _permit: permit }
     }
 
     fn evict(&self, id: u64) {
         let entry = self.pending.lock().all.remove(&id);
-        if let Some((_since, signal)) = entry {
-            signal.notify_one();
+        if let Some(handshake) = entry {
+            handshake.evicted.notify_one();
         }
     }
 }
 
 impl HandshakePermit {
+    /// Records that the connection has sent its first bytes.
+    pub(crate) fn record_input(&self) {
+        self.limit.pending.lock().all.entry(self.id).and_modify(|it| it.grace = BEGUN_GRACE_PERIOD);
+    }
+
     /// Completes when the connection has been evicted and must close.
     pub(crate) async fn evicted(&self) {
         self.evicted.notified().await;
@@ -122,6 +144,17 @@ mod tests {
     use futures::FutureExt as _;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn begun_handshake_gets_time_for_its_round_trips() {
+        let (limit, start) = (HandshakeLimit::new(1), Instant::now());
+        let first = limit.admit().await;
+        let _second = tokio::join!(biased; limit.admit(), async move {
+            first.record_input();
+            first.evicted().await;
+        });
+        assert_eq!(start.elapsed(), BEGUN_GRACE_PERIOD);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn slow_handshake_gets_longer_while_others_complete() {

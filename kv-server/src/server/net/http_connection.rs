@@ -151,14 +151,14 @@ async fn until_stopped<C: Future<Output = hyper::Result<()>>>(
         served
     };
     tokio::select! {
-            served = poll_fn(|context| poll_once(connection.as_mut(), context)) => served,
-            () = when_woken(stop) => {
-                shut_down(connection.as_mut());
-    woken.set();
-                let rest = poll_fn(|context| poll_once(connection.as_mut(), context));
-                timeout(CLOSE_TIMEOUT, rest).await.unwrap_or(Ok(()))
-            }
+        served = poll_fn(|context| poll_once(connection.as_mut(), context)) => served,
+        () = when_woken(stop) => {
+            shut_down(connection.as_mut());
+            woken.set();
+            let rest = poll_fn(|context| poll_once(connection.as_mut(), context));
+            timeout(CLOSE_TIMEOUT, rest).await.unwrap_or(Ok(()))
         }
+    }
 }
 
 #[cfg(test)]

@@ -9,3 +9,4 @@ mod http2_frame;
 mod http2_streams;
 pub(crate) mod http_connection;
 pub(crate) mod prefixed_io;
+pub(crate) mod run_limit;
