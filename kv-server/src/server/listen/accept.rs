@@ -227,7 +227,9 @@ impl Acceptor {
         permit: &HandshakePermit,
     ) -> Result<(Io, Greeting), ConnectionError> {
         let first = first_bytes(&mut io).await?;
-        permit.record_input();
+        if self.tls.is_some() && NodeTls::begins(first) {
+            permit.extend_for_tls();
+        }
         let (mut io, first) = remote.secure_after(first, io, self.tls.as_deref(), port).await?;
         let is_http = remote.protocols == Protocols::Http || http::is_http(first);
         if port == Port::Client && self.http.is_some() && is_http {

@@ -1,7 +1,6 @@
 //! [`HandshakeLimit`]: bounds the connections that have not completed their handshake.
 //!
-//! They do not count against the limit on clients. When the limit is reached, the oldest one is evicted, unless the others
-//! are completing: in a burst of real clients, an eviction only makes one of them start again.
+//! They do not count against the limit on clients. When the limit is reached, the first whose grace period ends is evicted.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -11,12 +10,10 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 
-/// The time without a completed handshake after which a connection that has sent nothing can be evicted.
+/// The minimum time that a connection gets for its handshake before it can be evicted.
 const GRACE_PERIOD: Duration = Duration::from_millis(100);
-/// The same for a connection that has begun its handshake, which takes up to three round trips.
-const BEGUN_GRACE_PERIOD: Duration = Duration::from_secs(1);
-/// The time that a connection gets while other handshakes complete.
-const BUSY_GRACE_PERIOD: Duration = Duration::from_secs(5);
+/// The same once it has begun TLS. That takes up to three round trips, and much CPU time that a redial would spend again.
+const TLS_GRACE_PERIOD: Duration = Duration::from_secs(3);
 
 /// The limit on the pending handshakes of a port.
 #[derive(Debug)]
@@ -28,25 +25,14 @@ pub(crate) struct HandshakeLimit {
 #[derive(Debug, Default)]
 struct Pending {
     last_id: u64,
-    /// In order of arrival.
-    all: BTreeMap<u64, Handshake>,
-    /// The last time that a handshake ended without being evicted.
-    completed_at: Option<Instant>,
-}
-
-#[derive(Debug)]
-struct Handshake {
-    since: Instant,
-    grace: Duration,
-    evicted: Arc<Notify>,
+    /// The end of the grace period and the eviction signal of each handshake, in order of arrival.
+    all: BTreeMap<u64, (Instant, Arc<Notify>)>,
 }
 
 impl Pending {
-    /// Returns the oldest handshake, and the time from which it may be evicted.
-    fn next_eviction(&self) -> Option<(u64, Instant)> {
-        let (&id, &Handshake { since, grace, .. }) = self.all.first_key_value()?;
-        let stalled_at = self.completed_at.map_or(since, |at| at.max(since)) + grace;
-        Some((id, stalled_at.min(since + BUSY_GRACE_PERIOD)))
+    /// Returns the first grace period to end, with its handshake.
+    fn next_eviction(&self) -> Option<(Instant, u64)> {
+        self.all.iter().map(|(id, (due, _))| (*due, *id)).min()
     }
 }
 
@@ -66,13 +52,13 @@ impl HandshakeLimit {
         Arc::new(Self { permits, pending: Mutex::default() })
     }
 
-    /// Waits for a permit, evicting the oldest handshake once its grace period is over.
+    /// Waits for a permit, evicting a handshake once its grace period is over.
     pub(crate) async fn admit(self: &Arc<Self>) -> HandshakePermit {
         loop {
-            let oldest = self.pending.lock().next_eviction();
+            let next = self.pending.lock().next_eviction();
             let expired = async {
-                match oldest {
-                    Some((id, due)) => {
+                match next {
+                    Some((due, id)) => {
                         sleep_until(due).await;
                         id
                     }
@@ -83,7 +69,8 @@ impl HandshakeLimit {
                 biased;
                 Ok(permit) = Arc::clone(&self.permits).acquire_owned() => return self.enter(permit),
                 id = expired => {
-                    if self.pending.lock().next_eviction() != oldest {
+                    // It may have begun TLS meanwhile.
+                    if self.pending.lock().next_eviction() != next {
                         continue;
                     }
                     self.evict(id);
@@ -102,26 +89,25 @@ impl HandshakeLimit {
         let mut pending = self.pending.lock();
         pending.last_id += 1;
         let id = pending.last_id;
-        pending.all.insert(
-            id,
-            Handshake { since: Instant::now(), grace: GRACE_PERIOD, evicted: Arc::clone(&evicted) },
-        );
+        pending.all.insert(id, (Instant::now() + GRACE_PERIOD, Arc::clone(&evicted)));
         drop(pending);
         HandshakePermit { limit: Arc::clone(self), id, evicted, _permit: permit }
     }
 
     fn evict(&self, id: u64) {
         let entry = self.pending.lock().all.remove(&id);
-        if let Some(handshake) = entry {
-            handshake.evicted.notify_one();
+        if let Some((_due, signal)) = entry {
+            signal.notify_one();
         }
     }
 }
 
 impl HandshakePermit {
-    /// Records that the connection has sent its first bytes.
-    pub(crate) fn record_input(&self) {
-        self.limit.pending.lock().all.entry(self.id).and_modify(|it| it.grace = BEGUN_GRACE_PERIOD);
+    /// Extends the grace period of a connection that has begun a TLS handshake.
+    pub(crate) fn extend_for_tls(&self) {
+        if let Some((due, _)) = self.limit.pending.lock().all.get_mut(&self.id) {
+            *due = Instant::now() + TLS_GRACE_PERIOD;
+        }
     }
 
     /// Completes when the connection has been evicted and must close.
@@ -132,10 +118,7 @@ impl HandshakePermit {
 
 impl Drop for HandshakePermit {
     fn drop(&mut self) {
-        let mut pending = self.limit.pending.lock();
-        if pending.all.remove(&self.id).is_some() {
-            pending.completed_at = Some(Instant::now());
-        }
+        drop(self.limit.pending.lock().all.remove(&self.id));
     }
 }
 
@@ -146,27 +129,19 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn begun_handshake_gets_time_for_its_round_trips() {
-        let (limit, start) = (HandshakeLimit::new(1), Instant::now());
-        let first = limit.admit().await;
-        let _second = tokio::join!(biased; limit.admit(), async move {
-            first.record_input();
-            first.evicted().await;
-        });
-        assert_eq!(start.elapsed(), BEGUN_GRACE_PERIOD);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn slow_handshake_gets_longer_while_others_complete() {
+    async fn tls_gets_longer_but_does_not_protect_silent_connections() {
         let (limit, start) = (HandshakeLimit::new(2), Instant::now());
-        let slow = limit.admit().await;
-        while slow.evicted().now_or_never().is_none() {
-            assert!(start.elapsed() < 2 * BUSY_GRACE_PERIOD, "it must not stay for ever");
-            let quick = limit.admit().await;
-            assert!(timeout(GRACE_PERIOD / 2, limit.admit()).await.is_err());
-            drop(quick);
-        }
-        assert!(start.elapsed() >= BUSY_GRACE_PERIOD);
+        let (tls, silent) = (limit.admit().await, limit.admit().await);
+        let (third, (), ()) = tokio::join!(
+            biased;
+            limit.admit(),
+            async { tls.extend_for_tls() },
+            async move { silent.evicted().await },
+        );
+        assert_eq!(start.elapsed(), GRACE_PERIOD);
+        third.extend_for_tls();
+        let _fourth = tokio::join!(limit.admit(), async move { tls.evicted().await });
+        assert_eq!(start.elapsed(), TLS_GRACE_PERIOD);
     }
 
     #[tokio::test(start_paused = true)]
