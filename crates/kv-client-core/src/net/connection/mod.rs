@@ -54,8 +54,9 @@ use crate::net::transport::{Transport, has_secret};
 /// The maximum number of batches in flight per lane: enough to keep both the network and the node busy. With more, the
 /// batches would only become smaller.
 const BATCHES_IN_FLIGHT: usize = 4;
-/// The maximum number of concurrent watches. The node's memory usually limits them first.
-const WATCHES_IN_FLIGHT: usize = 1 << 20;
+/// The maximum number of concurrent watches. A dropped watch waits at the node until its poll ends, so without this limit, one
+/// client could use up the node's memory for watches.
+const WATCHES_IN_FLIGHT: usize = 1 << 14;
 /// The same for an older node, which counts them among the 1,024 calls that it accepts on a connection by default.
 const COUNTED_WATCHES_IN_FLIGHT: usize = 900;
 /// The maximum number of concurrent calls: those of all lanes, and a few for the status of the node. With fewer, watches could
