@@ -140,7 +140,7 @@ func (t *largeTrial) replace() {
 
 func (t *largeTrial) restart() { t.measure("restart", func() { t.Restart(t.victim) }) }
 
-// repair deletes the largest file of the engine, which is a table, and then one of median size, which holds large values.
+// repair empties the largest file of the engine, which is a table, and then one of median size, which holds large values.
 func (t *largeTrial) repair() {
 	repairs := func() int { return strings.Count(t.Log(t.victim), "have been repaired") }
 	lose := func(percentile int) {
@@ -151,7 +151,7 @@ func (t *largeTrial) repair() {
 			files = append(files, must.Get(entry.Info()))
 		}
 		slices.SortFunc(files, func(a, b fs.FileInfo) int { return cmp.Compare(a.Size(), b.Size()) })
-		must.Do(os.Remove(filepath.Join(dir, files[(len(files)-1)*percentile/100].Name())))
+		must.Do(os.Truncate(filepath.Join(dir, files[(len(files)-1)*percentile/100].Name()), 0))
 		t.Start(t.victim)
 		for end := time.Now().Add(15 * time.Minute); repairs() == before; time.Sleep(200 * time.Millisecond) {
 			expect(time.Now().Before(end), "the node has not repaired the file")
