@@ -102,7 +102,7 @@ fn watch_far_behind_in_the_cache_gets_its_events_without_a_long_inline_scan() {
     };
     let mut log = vec![put("a/1")];
     log.extend(std::iter::repeat_with(others).take(10));
-    log.extend([put("a/1"), put("a/2"), untagged(WriteOperation::Compact { revision: 14 })]);
+    log.extend([put("b"), put("a/1"), untagged(WriteOperation::Compact { revision: 14 })]);
     let mut applier = open(&MemVfs::new(1), 1, 1 << 20);
     let reader = applier.reader();
     reader.changes(&request(1)).unwrap();
@@ -110,9 +110,9 @@ fn watch_far_behind_in_the_cache_gets_its_events_without_a_long_inline_scan() {
 
     let narrow = WatchRequest { ranges: vec![KeyRange::prefix("a/")], ..request(1) };
     assert!(reader.recent_changes(&narrow).is_none());
-    let (mut changes, revision) = reader.recent_changes(&request(1)).unwrap();
+    let (mut changes, revision) = (events(&reader, 1, None).unwrap(), 14);
     changes.retain(|change| change.key.starts_with(b"a/"));
-    assert_eq!(keys(&changes), "a/1a/1a/2");
+    assert_eq!(keys(&changes), "a/1a/1");
     let expected = Ok(Response::Changes { revision, changes });
     assert_eq!(reader.changes(&narrow), expected, "from history");
     apply(&mut applier, &log, 14, 1).unwrap();

@@ -59,9 +59,13 @@ fn unwanted_export_stops_at_once() {
 #[test]
 fn export_sorts_only_the_keys_if_the_items_have_no_room() {
     let vfs = MemVfs::new(1);
-    let (reader, stored) = (filled(&vfs, 900), vfs.used());
+    let reader = filled(&vfs, 900);
+    // Unlike a real file system, this one frees an unlinked file only once its directory is synced.
+    let free_unlinked = || vfs.sync_dir(Path::new("/data/store")).is_ok();
+    assert!(free_unlinked());
+    let stored = vfs.used();
     let export = || {
-        let export = reader.export_sorted(|item| item.key.repeat(6), || true).unwrap();
+        let export = reader.export_sorted(|item| item.key.repeat(6), free_unlinked).unwrap();
         let mut items = Vec::new();
         export
             .visit(true, |_place, _size, item| std::io::Write::write_all(&mut items, item))
