@@ -12,7 +12,7 @@ import (
 	"conformance/internal/results"
 )
 
-// rarePauses runs a light load on a quiet disk, and then while 2 GiB of unrelated files are deleted from it, as they are when a
+// rarePauses runs a light load after 2 GiB of unrelated files are written to the disk, and after they are deleted, as when a
 // benchmark removes its previous cluster.
 func rarePauses(program string, record results.Recorder) {
 	c := cluster.New(program, port, cluster.Options{})
@@ -28,7 +28,7 @@ func rarePauses(program string, record results.Recorder) {
 	load := startTraffic(c, client, 300, leases)
 	defer load.finish()
 	time.Sleep(15 * time.Second)
-	load.pauses.Record(record, "quiet")
+	load.pauses.Record(record, "after-writing")
 	must.Do(os.RemoveAll(unrelated))
 	time.Sleep(10 * time.Second)
 	load.pauses.Record(record, "after-deletion")
