@@ -144,7 +144,8 @@ func (t *largeTrial) restart() { t.measure("restart", func() { t.Restart(t.victi
 func (t *largeTrial) repair() {
 	repairs := func() int { return strings.Count(t.Log(t.victim), "have been repaired") }
 	lose := func(percentile int) {
-		t.Kill(t.victim)
+		// A crash could leave obsolete files, whose loss needs no repair.
+		t.Terminate(t.victim)
 		dir, before := filepath.Join(t.DataDir(t.victim), "store", "sst"), repairs()
 		var files []fs.FileInfo
 		for _, entry := range must.Get(os.ReadDir(dir)) {

@@ -29,13 +29,18 @@ func (c *Cluster) Restart(i int) time.Duration {
 	return time.Since(start)
 }
 
+// Terminate stops node i cleanly.
+func (c *Cluster) Terminate(i int) {
+	must.Do(c.Nodes[i].Process.Signal(syscall.SIGTERM))
+	_ = c.Nodes[i].Wait()
+}
+
 // Remove stops node i, and removes it from the cluster.
 func (c *Cluster) Remove(i int) {
 	ctx, client := context.Background(), c.Client((i+1)%Size)
 	defer client.Close()
 	old := must.Get(client.Status(ctx, c.Endpoint(i))).Header.MemberId
-	must.Do(c.Nodes[i].Process.Signal(syscall.SIGTERM))
-	_ = c.Nodes[i].Wait()
+	c.Terminate(i)
 	must.Get(client.MemberRemove(ctx, old))
 }
 
