@@ -8,8 +8,10 @@ mod backup;
 mod cluster;
 mod coordination;
 mod files;
+mod global;
 mod history;
 mod ignored;
+mod keys;
 mod limits;
 mod other_tools;
 mod setup;
@@ -17,19 +19,16 @@ mod tls;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) use kv_client_core::internals::DEFAULT_ENDPOINTS;
 
 use clap::error::ErrorKind as UsageKind;
 use clap::parser::ValueSource;
-use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEnum};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use clap_complete::Shell;
-use kv_client_core::Credentials;
-use kv_net::Connector;
 
-use crate::time::{When, nonzero_point, point};
+use crate::time::{When, nonzero_point};
 
 pub(crate) use self::access::{
     Auth, NewSecret, PermissionArgs, PermissionKind, Role, RolePermission, User,
@@ -41,7 +40,9 @@ pub(crate) use self::files::{
     CsvOptions, CutOverMode, Export, FileFormat, FromEtcd, Identities, Import, Reading,
     RestoreOptions, Snapshot,
 };
+pub(crate) use self::global::{Format, Global};
 pub(crate) use self::history::{At, Diff, Filters, FromBackup, Log, Revert};
+pub(crate) use self::keys::{Bounds, Del, Du, Get, Put, Range, Stale};
 pub(crate) use self::limits::{Clients, Events, LimitSubject, Limits, SetLimits};
 pub(crate) use self::setup::Setup;
 pub(crate) use self::tls::{NodeName, Tls};
@@ -93,100 +94,6 @@ pub(crate) struct Cli {
     pub(crate) command: Command,
     #[arg(skip)]
     pub(crate) warnings: Vec<String>,
-}
-
-#[derive(Args, Clone, Debug)]
-#[command(next_help_heading = "Global options")]
-pub(crate) struct Global {
-    /// Client addresses of the nodes, separated by commas: HOST, HOST:PORT or a URL. The default port is 3331, and
-    /// https:// needs --tls-ca. With only one, every request goes to that node. The admin socket of a node on this machine,
-    /// as unix:PATH, needs no login.
-    #[arg(
-        long,
-        global = true,
-        env = "KVCTL_ENDPOINTS",
-        value_name = "A,B,…",
-        value_delimiter = ',',
-        default_value = DEFAULT_ENDPOINTS,
-        hide_env_values = true
-    )]
-    pub(crate) endpoints: Vec<String>,
-    /// Timeout for a request, including retries, such as 5s or 500ms.
-    #[arg(long, global = true, value_name = "TIME", default_value = "5s", value_parser = duration)]
-    pub(crate) timeout: Duration,
-    /// True if `--timeout` was not given.
-    #[arg(skip)]
-    pub(crate) has_default_timeout: bool,
-    /// CA certificate of a cluster with TLS, in PEM format.
-    #[arg(long, global = true, env = "KVCTL_TLS_CA", value_name = "FILE", hide_env_values = true)]
-    pub(crate) tls_ca: Option<PathBuf>,
-    /// Client certificate, if the nodes require one.
-    #[arg(
-        long,
-        global = true,
-        env = "KVCTL_TLS_CERT",
-        value_name = "FILE",
-        hide_env_values = true
-    )]
-    pub(crate) tls_cert: Option<PathBuf>,
-    /// Private key of that certificate.
-    #[arg(long, global = true, env = "KVCTL_TLS_KEY", value_name = "FILE", hide_env_values = true)]
-    pub(crate) tls_key: Option<PathBuf>,
-    /// User to log in as; prompts for the password unless --password-file is given. By default, the user of the last
-    /// `kvctl login`.
-    #[arg(long, global = true, env = "KVCTL_USER", value_name = "NAME", hide_env_values = true)]
-    pub(crate) user: Option<String>,
-    /// File with the password of that user.
-    #[arg(
-        long,
-        global = true,
-        env = "KVCTL_PASSWORD_FILE",
-        value_name = "FILE",
-        hide_env_values = true
-    )]
-    pub(crate) password_file: Option<PathBuf>,
-    /// Send passwords, keys and tokens to other machines without TLS; only for trusted networks.
-    #[arg(
-        long,
-        global = true,
-        env = "KVCTL_ALLOW_PLAINTEXT_SECRETS",
-        value_parser = clap::builder::BoolishValueParser::new(),
-        hide_env_values = true
-    )]
-    pub(crate) allow_plaintext_secrets: bool,
-    /// The credentials from the options, the environment or the stored login.
-    #[arg(skip)]
-    pub(crate) credentials: Option<Credentials>,
-    /// The TLS connector, if `--tls-ca` was given.
-    #[arg(skip)]
-    pub(crate) connector: Option<Arc<dyn Connector>>,
-    /// Output format. By default, `get` prints the value, and other commands print a table on a
-    /// terminal and plain text otherwise.
-    #[arg(short, long, global = true, value_name = "FORMAT")]
-    pub(crate) output: Option<Format>,
-    /// Show the data of Kubernetes Secrets on a terminal.
-    #[arg(long, global = true)]
-    pub(crate) show_secrets: bool,
-    /// Skip confirmation prompts.
-    #[arg(long, global = true)]
-    pub(crate) yes: bool,
-    /// Also use members found through the endpoints; for long-running commands while membership
-    /// changes.
-    #[arg(long, global = true)]
-    pub(crate) discover: bool,
-}
-
-#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Format {
-    /// Human-readable.
-    Table,
-    /// For line-oriented tools: fields separated by tabs; tabs, newlines, backslashes and invalid
-    /// UTF-8 are escaped.
-    Plain,
-    /// One document, or one object per line. Invalid UTF-8 appears as `…_base64`.
-    Json,
-    /// The exact bytes of the value; only for `get`.
-    Raw,
 }
 
 #[derive(Subcommand, Debug)]
@@ -373,130 +280,6 @@ pub(crate) enum Command {
         #[arg(long, hide = true, value_name = "DIR")]
         man_pages: Option<PathBuf>,
     },
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct Put {
-    /// Key, 1 to 4096 bytes.
-    pub(crate) key: OsString,
-    /// Value; '-' reads it from standard input, including any trailing newline.
-    #[arg(allow_hyphen_values = true, required_unless_present_any = ["file", "from_revision"], conflicts_with = "file")]
-    pub(crate) value: Option<OsString>,
-    /// Read the value from a file.
-    #[arg(long, value_name = "F")]
-    pub(crate) file: Option<PathBuf>,
-    /// Roll back: store the value that the key had at a revision or a time; exit code 1 if it had none. The key keeps its current lease.
-    #[arg(long, value_name = "WHEN", conflicts_with_all = ["value", "file"], value_parser = point)]
-    pub(crate) from_revision: Option<When>,
-    /// Write only if the key does not exist; otherwise exit code 1.
-    #[arg(long, group = "condition")]
-    pub(crate) if_absent: bool,
-    /// Write only if the key was last changed at revision R; otherwise exit code 1.
-    #[arg(long, value_name = "R", group = "condition")]
-    pub(crate) if_revision: Option<u64>,
-    /// Write only if the current value is V; otherwise exit code 1.
-    #[arg(long, value_name = "V", group = "condition", allow_hyphen_values = true)]
-    pub(crate) if_value: Option<OsString>,
-    /// Expire the key after this time, at least 500ms, unless it is written again.
-    #[arg(long, value_name = "TIME", value_parser = duration, conflicts_with = "lease")]
-    pub(crate) ttl: Option<Duration>,
-    /// Attach the key to a lease: it is deleted when the lease expires.
-    #[arg(long, value_name = "ID")]
-    pub(crate) lease: Option<u64>,
-    /// Keep the lease that the key is attached to, if any.
-    #[arg(long, conflicts_with_all = ["ttl", "lease"])]
-    pub(crate) keep_lease: bool,
-    /// Also print the previous value.
-    #[arg(long)]
-    pub(crate) prev: bool,
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct Get {
-    /// Keys. The value of a single key is printed alone; several are listed as by `kvctl range`, all as of one revision.
-    #[arg(value_name = "KEY", required = true)]
-    pub(crate) keys: Vec<OsString>,
-    #[command(flatten)]
-    pub(crate) at: At,
-    #[command(flatten)]
-    pub(crate) backup: FromBackup,
-    #[command(flatten)]
-    pub(crate) stale: Stale,
-}
-
-#[derive(Args, Debug)]
-#[group(required = true, multiple = false)]
-pub(crate) struct Del {
-    /// Key.
-    pub(crate) key: Option<OsString>,
-    /// Delete all keys that start with P, in one revision; asks for confirmation. May take five
-    /// minutes, unless --timeout is given.
-    #[arg(long, value_name = "P")]
-    pub(crate) prefix: Option<OsString>,
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct Range {
-    #[command(flatten)]
-    pub(crate) bounds: Bounds,
-    /// Print at most N keys.
-    #[arg(long, value_name = "N")]
-    pub(crate) limit: Option<u64>,
-    /// Omit values.
-    #[arg(long)]
-    pub(crate) keys_only: bool,
-    /// Print only the number of keys.
-    #[arg(long, conflicts_with_all = ["limit", "keys_only", "reverse"])]
-    pub(crate) count: bool,
-    /// List in reverse order.
-    #[arg(long)]
-    pub(crate) reverse: bool,
-    #[command(flatten)]
-    pub(crate) at: At,
-    #[command(flatten)]
-    pub(crate) stale: Stale,
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct Bounds {
-    /// The same as --prefix.
-    #[arg(value_name = "PREFIX", conflicts_with_all = ["prefix", "from", "to"])]
-    pub(crate) starting_with: Option<OsString>,
-    /// Only keys that start with P.
-    #[arg(long, value_name = "P", conflicts_with_all = ["from", "to"])]
-    pub(crate) prefix: Option<OsString>,
-    /// Start at key K (inclusive).
-    #[arg(long, value_name = "K")]
-    pub(crate) from: Option<OsString>,
-    /// Stop before key K (exclusive).
-    #[arg(long, value_name = "K")]
-    pub(crate) to: Option<OsString>,
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct Du {
-    /// Only keys that start with PREFIX.
-    pub(crate) prefix: Option<OsString>,
-    /// Number of levels to list below PREFIX, where `/` separates the levels of a key.
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) depth: u32,
-    #[command(flatten)]
-    pub(crate) stale: Stale,
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct Stale {
-    /// Read a node's own copy, which may be out of date; with AGE, fail if that copy may be
-    /// older than that.
-    #[arg(
-        long,
-        value_name = "AGE",
-        num_args = 0..=1,
-        require_equals = true,
-        value_parser = duration
-    )]
-    #[expect(clippy::option_option, reason = "absent, present without a value, present with one")]
-    pub(crate) stale: Option<Option<Duration>>,
 }
 
 /// Builds the parser. Subcommands hide the global options, which would otherwise dominate their help.
