@@ -42,6 +42,7 @@ const ARROWS: [(&str, &[&str]); 30] = [
     ("crates/kv-client-core", &["kv-net", "kv-types", "kv-units", "raft-core", "raft-rpc"]),
     ("crates/kv-jsonl", &["kv-types"]),
     ("crates/kv-kubernetes", &[]),
+    ("crates/kv-diff", &["kv-kubernetes", "kv-units"]),
     ("crates/kv-backup", &["kv-client-core", "kv-jsonl", "kv-types", "kv-units"]),
     (
         "crates/kv-cli",
@@ -49,6 +50,7 @@ const ARROWS: [(&str, &[&str]); 30] = [
             "etcd-wire",
             "kv-backup",
             "kv-client-core",
+            "kv-diff",
             "kv-jsonl",
             "kv-kubernetes",
             "kv-net",
@@ -108,7 +110,7 @@ const ARROWS: [(&str, &[&str]); 30] = [
     ),
     (
         "crates/kv-console",
-        &["kv-kubernetes", "kv-net", "kv-service", "kv-state", "kv-types", "raft-core"],
+        &["kv-diff", "kv-kubernetes", "kv-net", "kv-service", "kv-state", "kv-types", "raft-core"],
     ),
     (
         "crates/etcd-compat",

@@ -12,6 +12,8 @@
 
 mod args;
 mod ask;
+mod change_table;
+mod changes;
 mod commands;
 mod endpoints;
 mod failure;

@@ -19,6 +19,9 @@ use rustix::io::retry_on_intr;
 use crate::args::Format;
 use crate::failure::{Failure, Report};
 
+/// The length at which a table cell is truncated, however wide the output is.
+pub(crate) const CELL_CHARACTERS: usize = 120;
+
 /// The visible progress bar, if any.
 static PROGRESS_BAR: Mutex<Option<ProgressBar>> = Mutex::new(None);
 
@@ -43,6 +46,8 @@ pub(crate) enum Emphasis {
     Strong,
     /// Red.
     Alarm,
+    /// Green.
+    Added,
 }
 
 impl Output {
@@ -92,12 +97,22 @@ impl Output {
         emphasis: Emphasis,
         text: &str,
     ) -> Result<(), Failure> {
+        self.bytes(format!("{name:<10}").as_bytes())?;
+        self.emphasized_line(emphasis, text)
+    }
+
+    pub(crate) fn emphasized_line(
+        &mut self,
+        emphasis: Emphasis,
+        text: &str,
+    ) -> Result<(), Failure> {
         let emphasis = if self.has_colours { emphasis } else { Emphasis::None };
         let text = sanitize(text);
         self.styled_line(&match emphasis {
-            Emphasis::None => format!("{name:<10}{text}"),
-            Emphasis::Strong => format!("{name:<10}\x1b[1m{text}\x1b[0m"),
-            Emphasis::Alarm => format!("{name:<10}\x1b[31m{text}\x1b[0m"),
+            Emphasis::None => text.into_owned(),
+            Emphasis::Strong => format!("\x1b[1m{text}\x1b[0m"),
+            Emphasis::Alarm => format!("\x1b[31m{text}\x1b[0m"),
+            Emphasis::Added => format!("\x1b[32m{text}\x1b[0m"),
         })
     }
 
@@ -115,7 +130,10 @@ impl Output {
         let cell = |emphasis: Emphasis, text: String| match emphasis {
             Emphasis::Strong if has_colours => Cell::new(text).add_attribute(Attribute::Bold),
             Emphasis::Alarm if has_colours => Cell::new(text).fg(Color::DarkRed),
-            Emphasis::None | Emphasis::Strong | Emphasis::Alarm => Cell::new(text),
+            Emphasis::Added if has_colours => Cell::new(text).fg(Color::DarkGreen),
+            Emphasis::None | Emphasis::Strong | Emphasis::Alarm | Emphasis::Added => {
+                Cell::new(text)
+            }
         };
         let mut table = Table::new();
         table.load_style(presets::NOTHING).force_no_tty().set_header(header.iter().copied());
@@ -182,7 +200,7 @@ fn allows_colours(stream: &impl io::IsTerminal) -> bool {
 }
 
 /// Returns the width of standard output, if it is a terminal of known size.
-fn terminal_width() -> Option<u16> {
+pub(crate) fn terminal_width() -> Option<u16> {
     let size = rustix::termios::tcgetwinsize(io::stdout()).ok()?;
     Some(size.ws_col).filter(|columns| *columns > 0)
 }
@@ -276,13 +294,20 @@ pub(crate) fn sanitize_bytes(bytes: &[u8]) -> String {
 
 /// Escapes a value for a table cell, and truncates it if it is long.
 pub(crate) fn cell(bytes: &[u8]) -> String {
-    const CELL_CHARACTERS: usize = 120;
-    let escaped = escape(bytes);
+    truncate(escape(bytes), bytes.len())
+}
+
+/// Like [`cell`], for a key: spaces at its ends are escaped too, since the table's padding would hide them.
+pub(crate) fn key_cell(key: &[u8]) -> String {
+    truncate(kv_diff::escape(key), key.len())
+}
+
+fn truncate(escaped: String, bytes: usize) -> String {
     if escaped.chars().count() <= CELL_CHARACTERS {
         return escaped;
     }
     let cut: String = escaped.chars().take(CELL_CHARACTERS).collect();
-    format!("{cut}… ({} bytes)", bytes.len())
+    format!("{cut}… ({bytes} bytes)")
 }
 
 #[cfg(test)]

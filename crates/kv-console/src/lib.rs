@@ -31,7 +31,7 @@ use crate::{
     response::{HttpResponse, TEXT, reply},
 };
 
-pub use self::{api::is_edit, guard::refuse_other_origin};
+pub use self::{api::allows_method, guard::refuse_other_origin};
 
 /// The routes of the web console.
 #[derive(Debug)]

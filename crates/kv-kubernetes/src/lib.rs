@@ -17,16 +17,10 @@ mod tests;
 mod tree;
 mod wire;
 
-use std::collections::BTreeMap;
-
 use serde_json::Value;
 
 pub use self::deletion::{Deletion, is_being_deleted};
-use self::tree::Node;
-pub use self::tree::Secrets;
-
-/// Bounds the paths of all fields of two objects. Each field repeats its path, so they can be far larger than the objects.
-const PATH_BYTES_MAX: usize = 16 << 20;
+pub use self::tree::{Node, Secrets};
 
 /// A value that Kubernetes has stored.
 #[derive(Clone, Copy, Debug)]
@@ -37,17 +31,6 @@ enum Stored<'a> {
     Plain { api_version: &'a str, kind: &'a str, fields: &'a [u8] },
     JsonSecret(&'a [u8]),
     Encrypted { provider: &'a str, key: &'a str, bytes: usize },
-}
-
-/// A field that differs between two objects.
-#[derive(PartialEq, Eq, Debug)]
-pub struct Difference {
-    /// Its path, such as `spec.containers[0].image`.
-    pub path: String,
-    /// Its old value, if it had one.
-    pub old: Option<String>,
-    /// Its new value, if it has one.
-    pub new: Option<String>,
 }
 
 impl<'a> Object<'a> {
@@ -109,32 +92,24 @@ impl<'a> Object<'a> {
         }
     }
 
-    /// Returns the fields in which `new` differs, or `None` if either object cannot be read, or is too complex.
+    /// Returns whether the object is a Secret that is not encrypted.
     #[must_use]
-    pub fn differences(self, new: Self, secrets: Secrets) -> Option<Vec<Difference>> {
-        let (old_json, new_json) = (self.json(), new.json());
-        let trees = [self.tree(&old_json)?, new.tree(&new_json)?];
-        let mut fields = BTreeMap::<String, [Option<&Node<'_>>; 2]>::new();
-        let mut path_bytes = 0;
-        for (side, tree) in trees.iter().enumerate() {
-            tree.visit("", &mut |path, leaf| {
-                path_bytes += path.len();
-                if path_bytes <= PATH_BYTES_MAX
-                    && let Some(slot) = fields.entry(path).or_default().get_mut(side)
-                {
-                    *slot = Some(leaf);
-                }
-            });
+    pub fn is_secret(self) -> bool {
+        matches!(self.0, Stored::Plain { kind: "Secret", .. } | Stored::JsonSecret(_))
+    }
+
+    /// Returns whether Kubernetes has encrypted the object.
+    #[must_use]
+    pub const fn is_encrypted(self) -> bool {
+        matches!(self.0, Stored::Encrypted { .. })
+    }
+
+    /// Calls `read` with the decoded fields, unless the object is encrypted, damaged or too complex.
+    pub fn with_tree(self, read: impl FnOnce(&Node<'_>)) {
+        let json = self.json();
+        if let Some(tree) = self.tree(&json) {
+            read(&tree);
         }
-        if path_bytes > PATH_BYTES_MAX {
-            return None;
-        }
-        let changed = fields.into_iter().filter(|(_path, [old, new])| old != new);
-        let differences = changed.map(|(path, leaves)| {
-            let [old, new] = leaves.map(|leaf| Some(leaf?.scalar(secrets)));
-            Difference { path, old, new }
-        });
-        Some(differences.collect())
     }
 
     /// Returns `Null` unless the object is valid JSON.

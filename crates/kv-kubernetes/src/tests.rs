@@ -100,20 +100,9 @@ spec:
 }
 
 #[test]
-fn differences_name_their_field() {
-    let (old, new) = (pod("a"), pod("b"));
-    let found = Object::of(&old).unwrap().differences(Object::of(&new).unwrap(), Secrets::Masked);
-    let path = "spec.containers[0].image".to_owned();
-    assert_eq!(found.unwrap(), [Difference { path, old: Some("a".into()), new: Some("b".into()) }]);
-}
-
-#[test]
 fn secrets_are_masked_everywhere() {
-    let (old, new) = (secret("hunter\n1"), secret("hunter\n2"));
-    let differences =
-        Object::of(&old).unwrap().differences(Object::of(&new).unwrap(), Secrets::Masked).unwrap();
-    assert_eq!(differences.len(), 3, "{differences:?}");
-    let masked = format!("{}{differences:?}", text(&old, Secrets::Masked));
+    let old = secret("hunter\n1");
+    let masked = text(&old, Secrets::Masked);
     assert!(
         !masked.contains("hunter") && masked.contains("password: (8 bytes, masked)"),
         "{masked}"
@@ -129,13 +118,11 @@ fn secrets_in_json_are_masked() {
             r#"{{"kind":"Secret","apiVersion":"v1","metadata":{metadata},"data":{{"key":"{data}"}}}}"#
         )
     };
-    let (old, new) = (secret("aHVudGVyMQ=="), secret("aHVudGVyMg=="));
-    let [old_object, new_object] = [&old, &new].map(|it| Object::of(it.as_bytes()).unwrap());
+    let old = secret("aHVudGVyMQ==");
+    let old_object = Object::of(old.as_bytes()).unwrap();
     assert_eq!(old_object.summary(), "Secret db");
-    let differences = old_object.differences(new_object, Secrets::Masked).unwrap();
-    assert_eq!(differences.len(), 2, "{differences:?}");
     let cut = text(&old.as_bytes()[..old.len() - 1], Secrets::Masked);
-    let masked = format!("{}{differences:?}{cut}", old_object.text(Secrets::Masked));
+    let masked = format!("{}{cut}", old_object.text(Secrets::Masked));
     assert!(!masked.contains("aHVu") && masked.contains("key: (12 bytes, masked)"), "{masked}");
     assert_eq!(old_object.text(Secrets::Shown).matches("aHVudGVyMQ==").count(), 2);
 }

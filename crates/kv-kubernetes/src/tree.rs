@@ -2,9 +2,6 @@
 
 use std::borrow::Cow;
 
-/// A longer name is cut in a path, which every field below it repeats.
-const PATH_NAME_CHARS_MAX: usize = 320;
-
 /// Whether the data of a Secret is shown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Secrets {
@@ -14,13 +11,18 @@ pub enum Secrets {
     Shown,
 }
 
-#[derive(PartialEq, Eq, Debug)]
-pub(crate) enum Node<'a> {
-    /// A number, a boolean or a time.
+/// An object, or one of its fields.
+#[derive(PartialEq, Eq, Hash, Debug)]
+pub enum Node<'a> {
+    /// A scalar that needs no further quoting, such as a number, a boolean or a time.
     Literal(String),
+    /// A string, or bytes.
     Text(&'a [u8]),
+    /// Text that [`Secrets::Masked`] hides.
     Secret(&'a [u8]),
+    /// Named fields.
     Map(Vec<(Cow<'a, str>, Self)>),
+    /// The items of a repeated field.
     List(Vec<Self>),
 }
 
@@ -35,36 +37,17 @@ impl Node<'_> {
         }
     }
 
-    /// Calls `each` with the path of every node that has no children.
-    pub(crate) fn visit<'n>(&'n self, path: &str, each: &mut impl FnMut(String, &'n Self)) {
-        match self {
-            Self::Map(fields) if !fields.is_empty() => {
-                let dot = if path.is_empty() { "" } else { "." };
-                for (name, node) in fields {
-                    node.visit(&format!("{path}{dot}{name:.PATH_NAME_CHARS_MAX$}"), each);
-                }
-            }
-            Self::List(items) => {
-                items
-                    .iter()
-                    .enumerate()
-                    .for_each(|(at, node)| node.visit(&format!("{path}[{at}]"), each));
-            }
-            Self::Literal(_) | Self::Text(_) | Self::Secret(_) | Self::Map(_) => {
-                each(path.to_owned(), self)
-            }
-        }
-    }
-
     /// Returns the text of a node without children, on one line.
-    pub(crate) fn scalar(&self, secrets: Secrets) -> String {
+    #[must_use]
+    pub fn scalar(&self, secrets: Secrets) -> String {
         match self {
             Self::Literal(text) => text.clone(),
             Self::Secret(bytes) if secrets == Secrets::Masked => {
                 format!("({} bytes, masked)", bytes.len())
             }
             Self::Text(bytes) | Self::Secret(bytes) => quote(bytes),
-            Self::Map(_) | Self::List(_) => "{}".to_owned(),
+            Self::Map(_) => "{}".to_owned(),
+            Self::List(_) => "[]".to_owned(),
         }
     }
 

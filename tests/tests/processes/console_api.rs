@@ -376,11 +376,14 @@ async fn visitors_see_only_what_they_may_read() {
     assert_eq!(ci.get("key?key=app/a").await["may_write"], true);
     assert_eq!(ci.get("key?key=team/red/a").await["may_write"], false);
     let routes = ["tree", "count", "keys", "changes", "key", "history", "space", "export", "undo"];
-    for route in routes.into_iter().chain(["access", "backups"]) {
-        let request = format!("GET /api/{route}?prefix=secret/&key=secret/a&revision=2&after=1");
+    for route in routes.into_iter().chain(["diff", "access", "backups"]) {
+        let request =
+            format!("GET /api/{route}?prefix=secret/&key=secret/a&revision=2&after=1&old=now");
         assert_eq!(ci.status(&request, b"").await, 403, "{route}");
         assert_eq!(ci.with("cookie", "").status(&request, b"").await, 401, "{route}");
     }
+    assert_eq!(ci.status("POST /api/diff?key=app/a&old=now", b"draft").await, 200);
+    assert_eq!(ci.status("POST /api/diff?key=team/red/a&old=now", b"draft").await, 403);
     let session = ci.get("session").await;
     assert_eq!((&session["user"], &session["may_operate"]), (&json!("ci"), &json!(false)));
 }

@@ -1,8 +1,8 @@
 // Seeded property tests of the console's modules. `console_page.rs` runs this as a function in the page.
 
-const names = ["bytes", "notations", "diff", "json", "status"];
+const names = ["bytes", "notations", "json", "status"];
 const modules = Promise.all(names.map((name) => import(`${location.origin}/js/${name}.js`)));
-return modules.then(([bytes, { NOTATIONS, notationFor }, { diff }, json, status]) => {
+return modules.then(([bytes, { NOTATIONS, notationFor }, json, status]) => {
   let seed = 1;
   const below = (bound) => (seed = (seed * 48271) % 0x7fffffff) % bound;
   const pick = (items) => items[below(items.length)];
@@ -24,15 +24,7 @@ return modules.then(([bytes, { NOTATIONS, notationFor }, { diff }, json, status]
       same(read(area.value), value, name);
     }
     same(bytes.percentDecode(bytes.percentEncode(value)), value, "a link");
-  }
-
-  // A diff reproduces both sides, and keeps a longest common subsequence.
-  const commonLength = (a, b) =>
-    a.reduce((above, x) => b.reduce((row, y, at) => [...row, x === y ? above[at] + 1 : Math.max(above[at + 1], row[at])], [0]), Array(b.length + 1).fill(0)).at(-1);
-  for (let round = 0; round < 1000; round++) {
-    const [a, b] = [several(() => pick("abc")), several(() => pick("abc"))];
-    const lines = (signs) => diff(a, b).filter(([sign]) => signs.includes(sign)).map(([, line]) => line);
-    same([lines("- "), lines("+ "), lines(" ").length], [a, b, commonLength(a, b)], "a diff");
+    same(bytes.splitPadding(value).join(""), value, "padding");
   }
 
   // Formatting moves only whitespace.

@@ -46,6 +46,7 @@ async fn browse_edit_and_revert() {
     resolves_a_conflict_and_reverts(&browser, &kv, &url).await;
     lists_leases_and_locks(&browser, &kv).await;
     masks_a_kubernetes_secret(&browser, &kv, &url).await;
+    shows_fields_and_spaces(&browser, &kv, &url).await;
     deletes_a_folder_and_undoes_changes(&browser, &kv, &url).await;
     browser.click("#sections a", "Backups").await;
     browser.sees("main", "No backup is on record").await;
@@ -229,9 +230,28 @@ async fn masks_a_kubernetes_secret(browser: &Browser, kv: &Client, url: &str) {
     browser.sees(".diff del", "password: hunter1").await;
     browser.click(".value button", "Show secrets").await;
     browser.sees(".code", "password: hunter2").await;
+    browser.click(".heading button", "Edit").await;
+    browser.sees("dialog", "Use kubectl edit instead").await;
+    browser.click("dialog button", "Cancel").await;
+    browser.sees_no("dialog").await;
     browser.click("h1 a", "registry").await;
     browser.sees("td", "Secret db").await;
     assert_eq!(shows_password().await, false);
+}
+
+async fn shows_fields_and_spaces(browser: &Browser, kv: &Client, url: &str) {
+    for color in ["crimson", "teal"] {
+        let metadata = r#"{"managedFields":[{"manager":"helm"}]}"#;
+        let widget = format!(r#"{{"metadata":{metadata},"spec":{{"color":"{color}"}}}}"#);
+        kv.put("widget ", widget).await.unwrap();
+    }
+    browser.open(&format!("{url}#/key/widget%20")).await;
+    browser.sees("h1", r"widget\x20").await;
+    browser.sees(".tree .escape", r"\x20").await;
+    browser.sees(".diff ins", r#"spec.color: "teal""#).await;
+    browser.sees(".code", r#""managedFields": [ … (3 lines)"#).await;
+    browser.click(".value button", "Show managedFields").await;
+    browser.sees(".code", "helm").await;
 }
 
 async fn lists_leases_and_locks(browser: &Browser, kv: &Client) {

@@ -14,7 +14,7 @@ use kv_types::{Consistency, QuotaUse, Sizes, SpaceRequest, SpaceSum};
 use super::{client, consistency};
 use crate::args::{Du, Format, Global, Stale};
 use crate::failure::Failure;
-use crate::output::{LongTable, Output, cell, escape, narrate};
+use crate::output::{LongTable, Output, escape, key_cell, narrate};
 use crate::progress::{Progress, SHOWN_EVERY};
 
 /// The plain format has no column for the history, so a note mentions one that is at least this large.
@@ -135,7 +135,7 @@ pub(crate) async fn du(global: &Global, args: Du) -> Result<(), Failure> {
         Format::Table => {
             print_prefixes(&mut output, &report)?;
             let keys = report.largest_keys.iter().map(|(key, it)| {
-                vec![size_text(it.live_bytes), size_text(it.history_bytes), cell(key)]
+                vec![size_text(it.live_bytes), size_text(it.history_bytes), key_cell(key)]
             });
             if !report.largest_keys.is_empty() {
                 output.line("")?;
@@ -198,7 +198,7 @@ fn print_prefixes(output: &mut Output, report: &Report) -> Result<(), Failure> {
     };
     let name = |prefix: &[u8]| match prefix {
         [] => "(keys without a /)".to_owned(),
-        _ => cell(prefix),
+        _ => key_cell(prefix),
     };
     let header = ["stored", "live", "history", "keys", "prefix"];
     let (mut table, mut stored) = (LongTable::new(&header[first_column..]), 0_u64);

@@ -15,7 +15,7 @@ use super::lock::{client_and_time, describe_client};
 use crate::args::{Format, Global, Locks};
 use crate::ask;
 use crate::failure::Failure;
-use crate::output::{Output, cell, escape, narrate};
+use crate::output::{Output, escape, key_cell, narrate};
 
 pub(crate) async fn locks(global: &Global, step: Option<Locks>) -> Result<(), Failure> {
     let kv = client(global)?;
@@ -79,7 +79,7 @@ async fn list(global: &Global, kv: &Client) -> Result<(), Failure> {
                     let (client, since) = client_and_time(&entry.value);
                     let since = since.unwrap_or_else(|| "-".to_owned());
                     rows.push(vec![
-                        cell(name),
+                        key_cell(name),
                         kind.to_owned(),
                         state.to_owned(),
                         client,
@@ -110,7 +110,7 @@ async fn break_lock(
 ) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let name = super::bytes(name);
-    let shown = escape(&name);
+    let shown = kv_diff::escape(&name);
     let queues = queues(kv, kind).await.map_err(Failure::Read)?;
     let line = queues.into_iter().find(|(lock, _line)| *lock == name);
     let Some(holder) = line.and_then(|(_lock, line)| line.into_iter().next()) else {

@@ -7,7 +7,7 @@ use kv_types::KeyValue;
 use super::{bounds_range, client, consistency, revision_at};
 use crate::args::{Format, Global, Range};
 use crate::failure::Failure;
-use crate::output::{LongTable, Output, cell, escape};
+use crate::output::{LongTable, Output, escape, key_cell};
 use crate::progress::{Progress, SHOWN_EVERY};
 
 /// The table header for keys with values.
@@ -16,7 +16,7 @@ pub(super) const HEADER: [&str; 4] = ["key", "value", "revision", "version"];
 /// Returns the table row for a key.
 pub(super) fn row(found: &KeyValue) -> Vec<String> {
     let numbers = [found.mod_revision, found.version].map(|number| number.to_string());
-    [cell(&found.key), crate::value::summary(&found.value)].into_iter().chain(numbers).collect()
+    [key_cell(&found.key), crate::value::summary(&found.value)].into_iter().chain(numbers).collect()
 }
 
 /// Formats a key and its value in the plain format.

@@ -4,34 +4,23 @@
 //! Every edit is a compare-and-swap: `revision` is the revision that the visitor has seen, or 0 for a key that did not exist. If a
 //! key has changed since, the status is 409.
 
-use std::time::Duration;
-
-use bytes::{Bytes, BytesMut};
-use http_body_util::BodyExt as _;
 use hyper::{Method, Request, StatusCode, body::Body as _};
 use kv_net::{IncomingBody, Reservation};
-use kv_service::{MemoryBudget, MemoryUse, Operation, Service};
-use kv_state::{
-    access::{Keys, Need},
-    limits::VALUE_BYTES_MAX,
-};
+use kv_service::{MemoryBudget, Operation};
+use kv_state::access::{Keys, Need};
 use kv_types::{Condition, Fault, Growing, Response, Update, WriteOperation, WriteRequest};
 use serde_json::json;
-use tokio::time::timeout;
 
 use super::{
     folder, operations,
     store::{Store, unexpected_response},
-    undo,
+    undo, upload,
 };
 use crate::{
     guard,
     query::Query,
     response::{HttpResponse, JSON, TEXT, reply},
 };
-
-/// A stalled upload must not hold its memory forever.
-const UPLOAD_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) async fn handle(
     mut store: Store<'_>,
@@ -98,43 +87,9 @@ async fn write_of_key(
         // Only those who may write get to use the memory budget.
         service.authorize(ctx, Operation::Put, "put", Need::Write(Keys::One(&key)))?;
     }
-    let value = timeout(UPLOAD_TIMEOUT, read_value(service, body, memory))
+    let value = upload::read(service, body, memory)
         .await
-        .unwrap_or(Err(Fault::Timeout { node: service.view().id().get() }))
         .inspect_err(|error| service.reject(ctx, Operation::Put, error))?;
     let update = Update { key, value, condition, keep_lease: true, ..Update::default() };
     Ok(WriteOperation::Update(Growing(update)))
-}
-
-/// Reads a body, and grows `memory` as its bytes arrive. The pipeline enforces `limits.value` afterwards.
-async fn read_value(
-    service: &Service,
-    mut body: IncomingBody,
-    memory: &mut Reservation,
-) -> Result<Bytes, Fault> {
-    let mut value = BytesMut::new();
-    loop {
-        let size = body.size_hint().lower().saturating_add(value.len() as u64);
-        if size > VALUE_BYTES_MAX as u64 {
-            return Err(Fault::TooLarge {
-                node: service.view().id().get(),
-                what: "value".to_owned(),
-                size,
-                limit: VALUE_BYTES_MAX as u64,
-                setting: "the maximum of limits.value".to_owned(),
-            });
-        }
-        let Some(frame) = body.frame().await else { return Ok(value.freeze()) };
-        let frame = frame.map_err(|error| Fault::BadInput {
-            reason: format!("the value is incomplete: {error}"),
-        })?;
-        let Ok(data) = frame.into_data() else { continue };
-        // Both the buffer and the command that is built from it hold the bytes.
-        let needed = 2 * (value.len() + data.len()).saturating_sub(MemoryBudget::SMALL);
-        let needed = needed.min(service.memory().share(MemoryUse::Bodies).capacity());
-        if needed > memory.bytes() {
-            memory.merge(service.memory().try_reserve(MemoryUse::Bodies, needed - memory.bytes())?);
-        }
-        value.extend_from_slice(&data);
-    }
 }

@@ -5,6 +5,7 @@
 //! more.
 
 mod admin;
+mod diff;
 mod edit;
 mod folder;
 mod history;
@@ -14,6 +15,7 @@ mod live;
 mod operations;
 mod store;
 mod undo;
+mod upload;
 
 use std::sync::Arc;
 
@@ -38,11 +40,16 @@ use crate::{
 pub(super) const ROOT: &str = "/api/";
 
 /// The routes that serve this node's own copy while it has no leader.
-const STALE_ROUTES: [&str; 9] =
-    ["tree", "count", "keys", "search", "key", "history", "changes", "space", "export"];
+const STALE_ROUTES: [&str; 10] =
+    ["tree", "count", "keys", "search", "key", "diff", "history", "changes", "space", "export"];
+
+/// Returns whether a request is for one of the routes that take another method than `GET`.
+pub fn allows_method<B>(request: &Request<B>) -> bool {
+    is_edit(request) || (request.method() == Method::POST && request.uri().path() == "/api/diff")
+}
 
 /// Returns whether a request changes keys, or closes a connection.
-pub fn is_edit<B>(request: &Request<B>) -> bool {
+fn is_edit<B>(request: &Request<B>) -> bool {
     matches!(
         (request.method(), request.uri().path()),
         (&Method::PUT | &Method::DELETE, "/api/key")
@@ -60,7 +67,7 @@ pub(super) async fn handle(
     let store = Store::new(service, ctx);
     let response = match is_edit(&request) {
         true => edit::handle(store, request).await,
-        false => read(store, request.uri().path(), Query::of(request.uri())).await,
+        false => read(store, request).await,
     };
     response.unwrap_or_else(|error| {
         let mut response = error_response(ctx, &error);
@@ -71,7 +78,9 @@ pub(super) async fn handle(
     })
 }
 
-async fn read(mut store: Store<'_>, path: &str, query: Query<'_>) -> Result<HttpResponse, Fault> {
+async fn read(mut store: Store<'_>, request: Request<IncomingBody>) -> Result<HttpResponse, Fault> {
+    let (head, upload) = request.into_parts();
+    let (path, query) = (head.uri.path(), Query::of(&head.uri));
     let (store, mut memory) = (&mut store, Charge::default());
     let route = path.strip_prefix(ROOT).unwrap_or_default();
     let may_be_stale = STALE_ROUTES.contains(&route);
@@ -86,6 +95,9 @@ async fn read(mut store: Store<'_>, path: &str, query: Query<'_>) -> Result<Http
             let (body, charge) = keys::get(store, query).await?;
             memory = charge;
             body
+        }
+        "diff" => {
+            diff::of_key(store, query, (head.method == Method::POST).then_some(upload)).await?
         }
         "history" => history::of_key(store, query).await?,
         "changes" => history::of_prefix(store, query).await?,

@@ -114,6 +114,17 @@ declare namespace Api {
     object?: KubernetesObject;
   }
 
+  /** The revisions to compare. One that is left out stands for no value, and `draft` is a new value that is not saved yet. */
+  interface Versions {
+    old?: number | "now" | null;
+    new?: number | null;
+    draft?: Bytes;
+  }
+
+  type DiffRow =
+    | { kind: "removed" | "added" | "context"; content: { label: string; parts: [string, string, string] } }
+    | { kind: "note"; content: string };
+
   interface KubernetesObject {
     text: string;
     /** The same with the data of a Secret. */

@@ -232,7 +232,7 @@ impl HttpService {
                 _ => {}
             }
         }
-        if !kv_console::is_edit(&request)
+        if !kv_console::allows_method(&request)
             && let Some(refused) = refuse_method(request.method())
         {
             return refused;

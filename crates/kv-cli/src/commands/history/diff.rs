@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use kv_types::{Change, KeyValue};
 
-use super::plan::TABLE_ROWS;
+use super::log::start;
 use super::source::{History, Stamps};
 use crate::args::{Diff, Format, Global};
+use crate::change_table::ChangeTable;
 use crate::commands::prefix_range;
 use crate::commands::watch::{kind_of, print_change};
 use crate::failure::Failure;
-use crate::output::{Output, cell};
+use crate::output::Output;
 use crate::progress::Progress;
 use crate::value;
 
@@ -21,8 +22,12 @@ pub(crate) async fn diff(global: &Global, args: &Diff) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let history = History::open(global, &args.backup).await?;
     let range = prefix_range(args.prefix.as_deref());
-    let from = history.revision_of(args.from).await?;
-    let to = match args.to {
+    let from = match (args.from, args.since) {
+        (Some(from), _) => history.revision_of(from).await?,
+        (None, Some(since)) => start(&history, since, history.oldest(&range).await?).await?.max(1),
+        (None, None) => return Err(Failure::usage("no revision was given", "kvctl diff --help")),
+    };
+    let to = match args.to.or(args.until) {
         Some(to) => history.revision_of(to).await?,
         None => history.newest().await?,
     };
@@ -46,36 +51,26 @@ pub(crate) async fn diff(global: &Global, args: &Diff) -> Result<(), Failure> {
     // A watch could supply the old values, but not those of a large delete, which exceed the size of a response.
     let keys: Vec<_> = changed.keys().map(|key| (&**key, from)).collect();
     let (mut before, mut differs) = (history.values(&keys).await?, false);
-    let mut rows = Vec::new();
+    let mut table = ChangeTable::new(&HEADER, value::secrets(global));
     for (index, change) in changed.into_values().enumerate() {
         let (previous, value) = (before.get(index)?, |it: &KeyValue| it.value.clone());
         if previous.as_ref().map(value) != change.now.as_ref().map(value) {
             differs = true;
             let change = Change { previous, ..change };
             match output.format() {
-                Format::Table => rows.extend(table_rows(global, &change)),
+                Format::Table => {
+                    let cells = vec![kind_of(&change).to_owned(), change.revision.to_string()];
+                    let values =
+                        [&change.previous, &change.now].map(|it| it.as_ref().map(|it| &*it.value));
+                    table.push(&mut output, cells, &change.key, values)?;
+                }
                 Format::Plain | Format::Json | Format::Raw => {
                     print_change(&mut output, &change, true)?
                 }
             }
         }
-        if rows.len() >= TABLE_ROWS {
-            output.table(&HEADER, std::mem::take(&mut rows))?;
-        }
     }
-    if !rows.is_empty() {
-        output.table(&HEADER, rows)?;
-    }
+    table.print(&mut output)?;
     output.flush()?;
     if differs { Err(Failure::No) } else { Ok(()) }
-}
-
-fn table_rows(global: &Global, change: &Change) -> Vec<Vec<String>> {
-    let [old, new] = [&change.previous, &change.now].map(|it| it.as_ref().map(|it| &*it.value));
-    let mut first =
-        vec![kind_of(change).to_owned(), change.revision.to_string(), cell(&change.key)];
-    first.extend([old, new].map(|it| it.map_or_else(String::new, value::summary)));
-    let fields = value::changed_fields(old, new, value::secrets(global)).into_iter();
-    let fields = fields.map(|[path, old, new]| vec![String::new(), String::new(), path, old, new]);
-    std::iter::once(first).chain(fields).collect()
 }

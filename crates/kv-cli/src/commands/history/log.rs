@@ -1,24 +1,20 @@
 //! `log`: the changes to keys, with their time and author.
 
-use std::collections::BTreeMap;
-
-use bytes::Bytes;
 use kv_client_core::{ErrorKind, Stamp, internals::Point};
-use kv_kubernetes::{Object, Secrets};
 use kv_types::Change;
 
+use super::previous::Previous;
 use super::selection::Selection;
 use super::source::{History, Stamps};
 use crate::args::{Format, Global, Log};
+use crate::change_table::ChangeTable;
 use crate::commands::watch::{as_change, change_line, change_object, kind_of};
 use crate::failure::Failure;
-use crate::output::{Output, cell, escape, narrate};
+use crate::output::{Output, escape, narrate};
 use crate::progress::Progress;
 use crate::time::{When, format_time, format_utc};
 use crate::value;
 
-/// The number of Kubernetes objects whose changes are shown by field.
-const OBJECTS_MAX: usize = 1_000;
 const HEADER: [&str; 6] = ["revision", "time", "user", "change", "key", "value"];
 
 /// Prints the changes that are still in the history, oldest first; exit code 1 if there are none.
@@ -34,14 +30,13 @@ pub(crate) async fn log(global: &Global, args: &Log) -> Result<(), Failure> {
             || since.is_some()
             || until.is_some()
             || selection.has_author(),
-        rows: Vec::new(),
-        objects: BTreeMap::new(),
-        secrets: value::secrets(global),
+        table: ChangeTable::new(&HEADER, value::secrets(global)),
         has_printed: false,
     };
-    let mut print = |change: Change, stamp: Stamp| {
+    let format = printer.output.format();
+    let mut print = |change: Change, stamp: Stamp, old: Option<&[u8]>| {
         let is_selected = selection.matches_key(&change.key) && selection.matches_author(&stamp);
-        if is_selected { printer.print(&change, stamp) } else { Ok(()) }
+        if is_selected { printer.print(&change, stamp, old) } else { Ok(()) }
     };
     let mut oldest = history.oldest(&selection.range).await?;
     if let (History::Backup(backup), None, None) = (&history, since, until)
@@ -70,8 +65,16 @@ pub(crate) async fn log(global: &Global, args: &Log) -> Result<(), Failure> {
             }
             History::Backup(_) | History::Both(..) => None,
         };
-        print(change, stamp.unwrap_or_default())?;
+        print(change, stamp.unwrap_or_default(), None)?;
     }
+    let mut previous = match format {
+        Format::Table => Previous::load(&history, &selection, (after, upto)).await?,
+        Format::Plain | Format::Json | Format::Raw => Previous::none(),
+    };
+    let print = |change: Change, stamp| {
+        let old = previous.replace(&change)?;
+        print(change, stamp, old.as_deref())
+    };
     history
         .replay(&selection.range, (after, upto), Stamps::Needed, Progress::beside_output(), print)
         .await?;
@@ -83,7 +86,7 @@ pub(crate) async fn log(global: &Global, args: &Log) -> Result<(), Failure> {
 }
 
 /// Returns the revision before the first one to print. If the history starts later than `since`, warns and returns its start.
-async fn start(history: &History, since: When, oldest: u64) -> Result<u64, Failure> {
+pub(super) async fn start(history: &History, since: When, oldest: u64) -> Result<u64, Failure> {
     let warning = match (history.point(since).await, history) {
         (Point::Revision(revision), _) if revision > oldest || oldest == 1 => {
             return Ok(revision.saturating_sub(1));
@@ -107,40 +110,24 @@ async fn start(history: &History, since: When, oldest: u64) -> Result<u64, Failu
 struct Printer {
     output: Output,
     is_long: bool,
-    rows: Vec<Vec<String>>,
-    /// The last version of each Kubernetes object in the table.
-    objects: BTreeMap<Bytes, Vec<u8>>,
-    secrets: Secrets,
+    table: ChangeTable,
     has_printed: bool,
 }
 
 impl Printer {
     /// Returns whether there was anything to print.
     fn finish(mut self) -> Result<bool, Failure> {
-        if !self.rows.is_empty() {
-            self.output.table(&HEADER, self.rows)?;
-        }
+        self.table.print(&mut self.output)?;
         self.output.flush()?;
         Ok(self.has_printed)
     }
 
-    /// Adds a row for each field in which a Kubernetes object differs from its last version in the table.
-    fn list_changed_fields(&mut self, change: &Change) {
-        let (old, new) =
-            (self.objects.remove(&change.key), change.now.as_ref().map(|it| &*it.value));
-        for [path, old, new] in value::changed_fields(old.as_deref(), new, self.secrets) {
-            let mut row = vec![String::new(); HEADER.len() - 2];
-            row.extend([path, format!("{old} → {new}")]);
-            self.rows.push(row);
-        }
-        if let Some(new) =
-            new.filter(|it| Object::of(it).is_some() && self.objects.len() < OBJECTS_MAX)
-        {
-            self.objects.insert(change.key.clone(), new.to_vec());
-        }
-    }
-
-    fn print(&mut self, change: &Change, Stamp { time, user, .. }: Stamp) -> Result<(), Failure> {
+    fn print(
+        &mut self,
+        change: &Change,
+        Stamp { time, user, .. }: Stamp,
+        old: Option<&[u8]>,
+    ) -> Result<(), Failure> {
         self.has_printed = true;
         let dash = || "-".to_owned();
         let name = user.as_ref().map_or_else(dash, |user| escape(user.as_bytes()));
@@ -155,16 +142,14 @@ impl Printer {
             }
             Format::Plain | Format::Raw => self.output.line(&change_line(change, false)),
             Format::Table => {
-                self.rows.push(vec![
+                let cells = vec![
                     change.revision.to_string(),
                     time.map_or_else(dash, format_time),
                     name,
                     kind_of(change).to_owned(),
-                    cell(&change.key),
-                    change.now.as_ref().map_or_else(String::new, |now| value::summary(&now.value)),
-                ]);
-                self.list_changed_fields(change);
-                Ok(())
+                ];
+                let new = change.now.as_ref().map(|it| &*it.value);
+                self.table.push(&mut self.output, cells, &change.key, [old, new])
             }
         }
     }

@@ -4,6 +4,7 @@ mod diff;
 mod kubernetes;
 mod log;
 mod plan;
+mod previous;
 mod revert;
 mod selection;
 mod source;

@@ -9,7 +9,6 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kv_backup::{continuous::Values, lease_ttls};
 use kv_client_core::{Client, ErrorKind, Stamp, transaction as txn};
-use kv_jsonl::{Object, item};
 use kv_kubernetes::{Secrets, is_being_deleted};
 use kv_types::{
     Change, KeyValue,
@@ -20,14 +19,10 @@ use kv_units::counted;
 use super::selection::Selection;
 use super::source::{History, READS_MAX, Stamps, read};
 use super::splits::{Fate, warn_about_splits};
-use crate::args::Format;
+use crate::changes::Preview;
 use crate::failure::Failure;
-use crate::output::{Output, cell, escape, narrate};
+use crate::output::{Output, escape, narrate};
 use crate::progress::Progress;
-use crate::value;
-
-/// The number of rows after which a table is printed.
-pub(super) const TABLE_ROWS: usize = 10_000;
 
 /// The number of objects in deletion that are named.
 const TERMINATING_SHOWN: u64 = 5;
@@ -113,10 +108,8 @@ pub(super) async fn plan(
         history.values(&Vec::from_iter(damaged.iter().map(|(key, it)| (&**key, it.good)))).await?;
     let mut planner = Planner {
         kv,
-        output,
-        secrets,
+        preview: Preview::new(output, secrets),
         leases: BTreeMap::new(),
-        rows: Vec::new(),
         exceptions: Exceptions::default(),
     };
     let (mut steps, mut fates) = (Vec::new(), Vec::with_capacity(damaged.len()));
@@ -133,7 +126,7 @@ pub(super) async fn plan(
             let key = Bytes::copy_from_slice(key);
             let fate = if damage.good == 0 {
                 planner.exceptions.changed += 1;
-                planner.print("keep", &key, now.as_ref(), None)?;
+                planner.preview.push("keep", &key, now.as_ref(), None)?;
                 Fate::Kept
             } else {
                 planner.undo(&key, now, then).await?
@@ -213,10 +206,8 @@ enum Lease {
 
 struct Planner<'a> {
     kv: &'a Client,
-    output: &'a mut Output,
-    secrets: Secrets,
+    preview: Preview<'a>,
     leases: BTreeMap<u64, Lease>,
-    rows: Vec<Vec<String>>,
     exceptions: Exceptions,
 }
 
@@ -264,7 +255,7 @@ impl Planner<'_> {
             Verdict::Lock | Verdict::Expired => return Ok(Fate::Kept),
             Verdict::Owned => {
                 self.exceptions.owned += 1;
-                return self.print("keep", key, now.as_ref(), None).map(|()| Fate::Kept);
+                return self.preview.push("keep", key, now.as_ref(), None).map(|()| Fate::Kept);
             }
         };
         if lease != 0 && !self.may_use(lease, key).await {
@@ -279,54 +270,13 @@ impl Planner<'_> {
         }
         let had_lease = then.as_ref().is_some_and(|then| then.lease != 0);
         self.exceptions.detached += u64::from(had_lease && lease == 0);
-        let target = then.as_ref().map(|then| (&then.value, lease));
-        self.print(action.name(), key, now.as_ref(), target)?;
+        let target = then.as_ref().map(|then| (&*then.value, lease));
+        self.preview.push(action.name(), key, now.as_ref(), target)?;
         Ok(Fate::Written { lease })
     }
 
-    fn print(
-        &mut self,
-        action: &str,
-        key: &Bytes,
-        now: Option<&KeyValue>,
-        target: Option<(&Bytes, u64)>,
-    ) -> Result<(), Failure> {
-        let values = [now.map(|it| &*it.value), target.map(|(value, _lease)| &**value)];
-        let fields = |show_key: fn(&[u8]) -> String, show_value: fn(&[u8]) -> String| {
-            let [old, new] = values.map(|it| it.map_or_else(String::new, show_value));
-            vec![action.to_owned(), show_key(key), old, new]
-        };
-        match self.output.format() {
-            Format::Json => {
-                let mut object = Object::new().with("type", action).with_bytes("key", key);
-                if let Some((value, lease)) = target {
-                    object = object.with_bytes("value", value).with("lease", lease);
-                }
-                let current = now.map(|it| item(it, false));
-                self.output.line(&object.with_object("current", current).to_line())
-            }
-            Format::Plain | Format::Raw => self.output.line(&fields(escape, escape).join("\t")),
-            Format::Table => {
-                self.rows.push(fields(cell, value::summary));
-                let changed = value::changed_fields(values[0], values[1], self.secrets);
-                self.rows.extend(
-                    changed.into_iter().map(|[path, old, new]| vec![String::new(), path, old, new]),
-                );
-                if self.rows.len() < TABLE_ROWS { Ok(()) } else { self.print_table() }
-            }
-        }
-    }
-
-    fn print_table(&mut self) -> Result<(), Failure> {
-        match std::mem::take(&mut self.rows) {
-            rows if rows.is_empty() => Ok(()),
-            rows => self.output.table(&["action", "key", "current value", "new value"], rows),
-        }
-    }
-
-    fn finish(mut self) -> Result<(), Failure> {
-        self.print_table()?;
-        self.output.flush()?;
+    fn finish(self) -> Result<(), Failure> {
+        self.preview.finish()?;
         let Exceptions { changed, locks, expired, owned, terminating, foreign, detached } =
             self.exceptions;
         let keys = |count| counted(count, "key");

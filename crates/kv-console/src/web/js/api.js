@@ -2,7 +2,6 @@
 
 import { percentEncode, toArray } from "./bytes.js";
 import { byId } from "./dom.js";
-import { rememberObject } from "./objects.js";
 
 /** @typedef {Record<string, Bytes | number | null | undefined>} Query */
 
@@ -90,8 +89,13 @@ export const getCluster = () => request("cluster.json", {}, { signal: AbortSigna
 export async function getKey(key, revision, signal) {
   const found = await get("key", { key, revision }, signal);
   if (found.item) found.item.value = atob(found.item.value);
-  if (found.item?.object) rememberObject(found.item.value, found.item.object);
   return found;
+}
+
+/** @type {(key: Bytes, versions: Api.Versions, showsSecrets: boolean) => Promise<{ rows: Api.DiffRow[], has_secrets: boolean }>} */
+export function getDiff(key, { draft, ...revisions }, showsSecrets) {
+  const options = draft === undefined ? {} : { method: "POST", body: toArray(draft) };
+  return request("api/diff", { key, ...revisions, secrets: showsSecrets ? "shown" : null }, options);
 }
 
 /**

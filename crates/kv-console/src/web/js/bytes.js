@@ -78,6 +78,18 @@ export function displayParts(bytes) {
 /** @type {(bytes: Bytes) => string} */
 export const display = (bytes) => displayParts(bytes).join("");
 
+/**
+ * Splits bytes into their leading whitespace, their middle and their trailing whitespace.
+ * @type {(bytes: Bytes) => Bytes[]}
+ */
+export function splitPadding(bytes) {
+  const decoded = toText(bytes);
+  const text = decoded ?? bytes;
+  const [start, middle] = [text.length - text.trimStart().length, text.trim()];
+  const parts = [text.slice(0, start), middle, text.slice(start + middle.length)];
+  return decoded === null ? parts : parts.map(fromText);
+}
+
 /** @type {(bytes: Bytes) => Bytes[]} */
 export const rowsOf = (bytes) => bytes.match(/[^]{1,16}/g) ?? [];
 

@@ -14,12 +14,17 @@ import { button, bytesText, notice, stampText } from "./widgets.js";
 
 /** The largest value that any node accepts. */
 const VALUE_BYTES_MAX = 16 << 20;
+const KUBERNETES_WARNING =
+  "This object is stored in a binary format, so the console can edit it only as hexadecimal bytes, and nothing validates the result. " +
+  "One wrong byte can keep the API server from listing any object of this kind. Use kubectl edit instead.";
 
 /**
  * Edits `item`, or creates the key if it is null.
  * @type {(key: Bytes, item: Api.Item | null) => Promise<void>}
  */
-export function editKey(key, item) {
+export async function editKey(key, item) {
+  const isEncoded = ["k8s\0", "k8s:enc:"].some((magic) => item?.value.startsWith(magic));
+  if (isEncoded && !(await ask("Edit the bytes of a Kubernetes object?", KUBERNETES_WARNING, "Edit the bytes"))) return;
   const keyField = { element: h("p.mono.subject", bytesText(key)), read: () => key };
   return edit(item ? "Edit key" : "New key", keyField, item);
 }
@@ -57,7 +62,8 @@ async function edit(title, keyField, item) {
     const what = !current ? "has been deleted" : base.item ? "has changed" : "already exists";
     const when = current && [" (", stampText(current.stamp), ")"];
     const advice = current ? "Overwriting it makes these changes:" : "You can create it again.";
-    fill(conflict, notice("warn", `Not saved: the key ${what}`, when, `. ${advice}`), current && diffView(current.value, value));
+    const difference = current && (await diffView(key, { old: "now", draft: value }));
+    fill(conflict, notice("warn", `Not saved: the key ${what}`, when, `. ${advice}`), difference);
     const withoutLease = item?.lease && "The key will have no lease, and will not expire.";
     fill(lease, current?.lease ? `The key keeps its lease ${current.lease}.` : withoutLease);
     action.textContent = current ? "Overwrite" : "Create";

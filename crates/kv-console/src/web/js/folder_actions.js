@@ -1,6 +1,6 @@
 // Undoes changes to a folder, and reverts, exports or deletes it, after showing what will happen.
 
-import { editKeys, get, getKey } from "./api.js";
+import { editKeys, get } from "./api.js";
 import { display } from "./bytes.js";
 import { openDialog, submitButton, toast } from "./dialog.js";
 import { diffView } from "./diff_view.js";
@@ -52,13 +52,7 @@ async function undoPreview(prefix, period) {
   function entry({ key: encoded, action }) {
     const [key, body] = [atob(encoded), h("div.body")];
     async function ontoggle() {
-      if (body.hasChildNodes()) return;
-      try {
-        const [now, then] = await Promise.all([revision, after].map((at) => getKey(key, at)));
-        fill(body, diffView(now.item?.value ?? null, then.item?.value ?? null));
-      } catch (error) {
-        fill(body, notice("bad", error.message));
-      }
+      if (!body.hasChildNodes()) fill(body, await diffView(key, { old: revision, new: after }));
     }
     const summary = h("summary", icon("chevron"), badge(`kind.${TONES[action]}`, action), h("span.mono", bytesText(key)));
     return h("details", { ontoggle, open: steps.length === 1 }, summary, body);

@@ -1,13 +1,13 @@
 // The history of a key. Each change expands to its diff, and can be reverted to.
 
-import { get, getKey } from "./api.js";
+import { get } from "./api.js";
 import { diffView } from "./diff_view.js";
 import { fill, h } from "./dom.js";
 import { number, size } from "./format.js";
 import { onChanges, throttled } from "./live.js";
 import { pager } from "./pager.js";
 import { revertKey } from "./revert.js";
-import { button, icon, kindBadge, notice, stampText } from "./widgets.js";
+import { button, icon, kindBadge, stampText } from "./widgets.js";
 
 const OPENED_BYTES_MAX = 256 << 10;
 
@@ -23,11 +23,7 @@ export function keyHistory(signal, key, mayWrite) {
     async function ontoggle() {
       if (!element.open || body.hasChildNodes()) return;
       fill(body, h("p.loading", "Loading…"));
-      try {
-        fill(body, await details(change, oldest));
-      } catch (error) {
-        fill(body, notice("bad", error.message));
-      }
+      fill(body, await details(change, oldest));
     }
     const summary = h(
       "summary",
@@ -41,15 +37,13 @@ export function keyHistory(signal, key, mayWrite) {
   }
 
   async function details({ revision, kind }, oldest) {
-    const valueAt = async (at) => (await getKey(key, at, signal)).item?.value ?? null;
     // A version that is older than the history can still be read at the history's first revision.
     const readable = Math.max(revision, oldest);
     const hasPrevious = kind !== "created" && revision > oldest;
-    const [before, after] = await Promise.all([hasPrevious ? valueAt(revision - 1) : null, valueAt(readable)]);
     const revert = (label, to, style) => button(label, () => revertTo(to), { style, symbol: "undo" });
     return [
       kind !== "created" && !hasPrevious && h("p.quiet", "The previous value has been compacted."),
-      (before !== null || after !== null) && diffView(before, after),
+      (hasPrevious || kind !== "deleted") && (await diffView(key, { old: hasPrevious ? revision - 1 : null, new: readable })),
       mayWrite &&
         h(
           "div.actions",

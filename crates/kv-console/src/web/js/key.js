@@ -39,7 +39,7 @@ export function keyPage(signal, key) {
       fill(summary, emptyState("key", "This key does not exist", "If it was deleted, its history has the last value."));
       return;
     }
-    value.show(item.value);
+    value.show(item);
     const pairs = [
       ["Modified", stampText(item.stamp)],
       ["Revision", number(item.revision)],

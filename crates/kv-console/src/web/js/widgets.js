@@ -1,6 +1,6 @@
 // The small elements that several pages share.
 
-import { displayParts, trimPartial } from "./bytes.js";
+import { displayParts, escapeAll, splitPadding, trimPartial } from "./bytes.js";
 import { h, svg } from "./dom.js";
 import { localTime } from "./format.js";
 import { foldersOf, href } from "./routes.js";
@@ -57,8 +57,20 @@ export const emptyState = (symbol, title, ...rest) => h("div.empty", icon(symbol
  * Shows bytes on one line. Escape sequences are marked, so they cannot be confused with text that looks like them.
  * @type {(bytes: Bytes) => Child}
  */
-export const bytesText = (bytes) =>
+export const fragmentText = (bytes) =>
   displayParts(bytes).map((part, index) => (index % 2 ? h("span.escape", part) : part || null));
+
+/** @type {(whitespace: Bytes) => Child} */
+const padding = (whitespace) => whitespace !== "" && h("span.escape", escapeAll(whitespace));
+
+/**
+ * Like `fragmentText`, for a key or a name: whitespace at its ends is escaped too.
+ * @type {(bytes: Bytes) => Child}
+ */
+export function bytesText(bytes) {
+  const [leading, middle, trailing] = splitPadding(bytes);
+  return [padding(leading), fragmentText(middle), padding(trailing)];
+}
 
 /**
  * Shows bytes so that a lack of room cuts out their middle, since long keys tend to differ at the end.
@@ -66,15 +78,16 @@ export const bytesText = (bytes) =>
  */
 export function elided(bytes) {
   const END_BYTES = 10;
-  const start = trimPartial(bytes.slice(0, -END_BYTES));
-  return [h("span.start", bytesText(start)), h("span", bytesText(bytes.slice(start.length)))];
+  const [leading, middle, trailing] = splitPadding(bytes);
+  const start = trimPartial(middle.slice(0, -END_BYTES));
+  return [padding(leading), h("span.start", fragmentText(start)), h("span", fragmentText(middle.slice(start.length))), padding(trailing)];
 }
 
 /**
  * Shows the beginning of a value on one line.
  * @type {(bytes: Bytes) => Child}
  */
-export const previewText = (bytes) => bytesText(trimPartial(bytes).replace(/[ \t\r\n]+/g, " ").slice(0, 512));
+export const previewText = (bytes) => fragmentText(trimPartial(bytes).replace(/[ \t\r\n]+/g, " ").slice(0, 512));
 
 /** @type {(key: Bytes, shown?: Bytes) => HTMLElement} */
 export const keyLink = (key, shown = key) => h("a.mono", { href: href("key", key) }, bytesText(shown));

@@ -1,0 +1,56 @@
+//! The preview of the changes that `revert` and `apply` make.
+
+use kv_jsonl::{Object, item};
+use kv_kubernetes::Secrets;
+use kv_types::KeyValue;
+
+use crate::args::Format;
+use crate::change_table::ChangeTable;
+use crate::failure::Failure;
+use crate::output::{Output, escape};
+
+const HEADER: [&str; 4] = ["action", "key", "current value", "new value"];
+
+/// Prints the writes that a command is about to make, in any format.
+pub(crate) struct Preview<'a> {
+    output: &'a mut Output,
+    table: ChangeTable,
+}
+
+impl<'a> Preview<'a> {
+    pub(crate) const fn new(output: &'a mut Output, secrets: Secrets) -> Self {
+        Self { output, table: ChangeTable::new(&HEADER, secrets) }
+    }
+
+    /// Adds a key. `action` is `create`, `update`, `delete` or `keep`, and `target` is the new value with its lease, or 0.
+    pub(crate) fn push(
+        &mut self,
+        action: &str,
+        key: &[u8],
+        current: Option<&KeyValue>,
+        target: Option<(&[u8], u64)>,
+    ) -> Result<(), Failure> {
+        let values = [current.map(|it| &*it.value), target.map(|(value, _lease)| value)];
+        match self.output.format() {
+            Format::Json => {
+                let mut object = Object::new().with("type", action).with_bytes("key", key);
+                if let Some((value, lease)) = target {
+                    object = object.with_bytes("value", value).with("lease", lease);
+                }
+                let current = current.map(|it| item(it, false));
+                self.output.line(&object.with_object("current", current).to_line())
+            }
+            Format::Plain | Format::Raw => {
+                let [old, new] = values.map(|it| escape(it.unwrap_or_default()));
+                self.output.line(&format!("{action}\t{}\t{old}\t{new}", escape(key)))
+            }
+            Format::Table => self.table.push(self.output, vec![action.to_owned()], key, values),
+        }
+    }
+
+    /// Prints what remains, and flushes the output, so that a prompt can follow.
+    pub(crate) fn finish(mut self) -> Result<(), Failure> {
+        self.table.print(self.output)?;
+        self.output.flush()
+    }
+}
