@@ -193,7 +193,8 @@
 //! # Typed values
 //!
 //! With the feature `typed`, [`Client::typed`](Client#method.typed) stores values of your own types under a prefix, as JSON or
-//! with your own codec. It can also keep a local cache of them, which a watch keeps current.
+//! with your own codec. Typed values combine with leases, locks and [transactions](Attempt#method.typed), and can be kept in a
+//! local cache, which a watch keeps current.
 //!
 //! ```
 //! # #[cfg(feature = "typed")]

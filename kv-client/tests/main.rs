@@ -12,9 +12,13 @@ mod fencing;
 mod kvctl;
 #[cfg(feature = "cli")]
 mod kvctl_access;
+#[cfg(feature = "typed")]
+mod optimistic;
 mod queue;
 mod releases;
 mod scope;
 mod spans;
 mod spawn;
+#[cfg(feature = "typed")]
+mod typed;
 mod unresponsive;

@@ -129,6 +129,19 @@ spawnable! { |kv, key, keys|
     kv.typed::<String>(key).update(key, |old| old.unwrap_or_default() + key);
     kv.typed::<String>(key).try_update(key, |old| old.ok_or(BoxError::from(key)));
     kv.typed::<String>(key).delete(key);
+    kv.typed::<String>(key).delete_if_unchanged(&kv.typed(key).list().await?[0]);
+    kv.typed::<String>(key).snapshot();
+    kv.typed(key).with_ttl(Duration::MAX).fenced_by(&kv.lock(key).acquire().await?).put(key, &keys[0]);
+    async {
+        let (texts, guard) = (kv.typed::<String>(key), kv.lock(key).acquire().await?);
+        kv.transact_scoped(async |attempt| {
+            let mut texts = attempt.fenced_by(&guard).typed(&texts);
+            texts.list().await?;
+            let text = texts.get(key).await?.unwrap_or_default();
+            texts.put(&keys[0], &text)
+        })
+        .await
+    };
     kv.typed::<String>(key).cache().await?.changed();
     kv.typed::<String>(key).cache().await?.sync();
     kv.typed::<String>(key).cache().await?.wait_for_revision(2);

@@ -19,6 +19,7 @@ use crate::error::{Effect, Error, ErrorKind, Result};
 /// let kv = BlockingClient::connect(endpoints)?; // Such as ["10.0.0.1:3331", "10.0.0.2:3331"].
 /// kv.call(|kv| kv.put("job/1", "new"))?;
 /// assert!(kv.call(|kv| kv.get("job/1"))?.is_some_and(|found| found.value == "new"));
+/// assert_eq!(kv.wait(kv.client().increment("visits", 1))?, 1);
 ///
 /// let mut jobs = kv.client().watch(prefix("job/")).with_initial_state().open();
 /// let event = kv.wait(jobs.next()).transpose()?;
@@ -88,7 +89,8 @@ impl BlockingClient {
         self.runtime.block_on(future)
     }
 
-    /// Waits for any other future, such as the next event of a watch. [Example](Self)
+    /// Waits for any other future, such as the next event of a watch, or a call that borrows the client or a keyspace.
+    /// [Example](Self)
     pub fn wait<F: Future>(&self, future: F) -> F::Output {
         self.runtime.block_on(future)
     }

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use kv_types::{
     AdminRequest, BackupRequest, KeyRange, Request, Response, WatchRequest, WriteOperation,
 };
+use tokio::time::Instant;
 
 use crate::admin::cluster::Cluster;
 use crate::builder::ClientBuilder;
@@ -27,7 +28,7 @@ use crate::kv::transaction::Txn;
 use crate::kv::watch::{is_transient, retry_transient};
 use crate::kv::watch_dedup::WatchDedup;
 use crate::net::endpoints::Directory;
-use crate::net::retry::{self, Deadline};
+use crate::net::retry::{self, Deadline, TIMEOUT_MAX};
 use crate::net::session::Sessions;
 
 /// A client of the store. Clones are cheap, and share its connections; every method takes `&self`.
@@ -53,6 +54,9 @@ pub struct Client {
     scope: Scope,
     /// Whether a read of compacted history falls back on what backups hold.
     reads_held: bool,
+    timeout: Duration,
+    /// The start of the call that this handle serves, if several requests share one deadline.
+    call_started: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -70,12 +74,6 @@ pub(crate) struct Settings {
     pub(crate) timeout: Duration,
     pub(crate) attempt_timeout: Option<Duration>,
     pub(crate) consistency: Consistency,
-}
-
-impl Inner {
-    fn deadline(&self, timeout: Option<Duration>) -> Deadline {
-        Deadline::after(timeout.unwrap_or(self.settings.timeout), self.settings.attempt_timeout)
-    }
 }
 
 impl Client {
@@ -120,7 +118,51 @@ impl Client {
             }),
             scope: Scope::default(),
             reads_held: false,
+            timeout: settings.timeout,
+            call_started: None,
         }
+    }
+
+    /// Returns a client whose calls have another [timeout](ClientBuilder::timeout). It shares this client's connections and
+    /// scope. Use it for calls that have no `timeout` option, such as [`transact`](Self::transact).
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// use std::time::Duration;
+    ///
+    /// assert_eq!(kv.with_timeout(Duration::from_secs(30)).increment("visits", 1).await?, 1);
+    /// # Ok(()) });
+    /// ```
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Self { timeout: timeout.min(TIMEOUT_MAX), ..self.clone() }
+    }
+
+    /// Returns a client with the builder's timeout, for background work that all handles share.
+    pub(crate) fn for_background(&self) -> Self {
+        Self { timeout: self.inner.settings.timeout, call_started: None, ..self.clone() }
+    }
+
+    /// Returns a client whose requests all share one deadline. A call within another call keeps the outer deadline.
+    pub(crate) fn start_call(&self) -> Self {
+        Self { call_started: self.call_started.or_else(|| Some(Instant::now())), ..self.clone() }
+    }
+
+    /// Returns the time until the deadline of the [current call](Self::start_call).
+    pub(crate) fn time_left(&self) -> Duration {
+        self.timeout.saturating_sub(self.call_started.map_or(Duration::ZERO, |at| at.elapsed()))
+    }
+
+    /// Returns the deadline of a request. Fails if it has passed, since a write that is sent then has an unknown outcome.
+    fn deadline(&self, timeout: Option<Duration>) -> Result<Deadline> {
+        let (now, timeout) = (Instant::now(), timeout.unwrap_or(self.timeout));
+        let started = self.call_started.unwrap_or(now);
+        if now - started > timeout {
+            let message = format!("the call did not finish within {timeout:?}");
+            let hint = "raise the timeout, or do less in one call";
+            return Err(Error::new(ErrorKind::Timeout, Effect::None, message, hint));
+        }
+        Ok(Deadline::since(started, timeout, self.inner.settings.attempt_timeout))
     }
 
     /// Returns a client that is confined to the keys under `prefix`. It adds the prefix to every key that it sends, and removes
@@ -163,7 +205,7 @@ impl Client {
     }
 
     pub(crate) fn unscoped(&self) -> Self {
-        Self { inner: Arc::clone(&self.inner), scope: Scope::default(), reads_held: false }
+        Self { inner: Arc::clone(&self.inner), scope: Scope::default(), reads_held: false, ..*self }
     }
 
     /// Returns a client whose ranges and [`changes`](Self::changes) also see the compacted history that backups hold.
@@ -405,7 +447,7 @@ impl Client {
         timeout: Option<Duration>,
     ) -> Result<Response> {
         let inner = &*self.inner;
-        let deadline = inner.deadline(timeout);
+        let deadline = self.deadline(timeout)?;
         let operation = match fence {
             Some(fence) => fence.wrap(self.scope.apply(operation)?)?,
             None => self.scope.apply(operation)?,
@@ -425,7 +467,7 @@ impl Client {
         timeout: Option<Duration>,
     ) -> Result<Response> {
         let inner = &*self.inner;
-        let deadline = inner.deadline(timeout);
+        let deadline = self.deadline(timeout)?;
         let request = self.scope.apply(request)?;
         let held = match &request {
             Request::Range(range) if self.reads_held => Some(Box::new(range.clone())),
@@ -483,7 +525,7 @@ impl Client {
     pub async fn administer(&self, request: AdminRequest) -> Result<Response> {
         let inner = &*self.inner;
         let request = self.scope.apply(request)?;
-        let response = retry::administer(&inner.directory, request, inner.deadline(None)).await?;
+        let response = retry::administer(&inner.directory, request, self.deadline(None)?).await?;
         self.scope.strip(response, Effect::None)
     }
 
@@ -493,7 +535,7 @@ impl Client {
         &self,
         request: kv_types::ManageRequest,
     ) -> Result<kv_types::ManageResponse> {
-        retry::manage(&self.inner.directory, request, self.inner.deadline(None)).await
+        retry::manage(&self.inner.directory, request, self.deadline(None)?).await
     }
 
     /// Waits until an endpoint responds, or fails after the timeout.
@@ -511,7 +553,7 @@ impl Client {
     }
 
     pub(crate) fn default_timeout(&self) -> Duration {
-        self.inner.settings.timeout
+        self.timeout
     }
 
     pub(crate) fn default_consistency(&self) -> Consistency {

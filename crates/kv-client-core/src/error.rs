@@ -10,6 +10,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use bytes::Bytes;
 use kv_types::{Fault, WireError};
 
 /// The result of a call.
@@ -59,6 +60,7 @@ struct Inner {
     hint: String,
     retry_after: Option<Duration>,
     oldest_revision: Option<u64>,
+    malformed_key: Option<Bytes>,
 }
 
 /// The kinds of failure.
@@ -96,7 +98,7 @@ pub enum ErrorKind {
     /// The requested revision does not exist yet.
     FutureRevision,
     /// A condition failed that the caller required to hold
-    /// ([`Conditional::applied`](crate::Conditional::applied)).
+    /// ([`Conditional::applied`](crate::Conditional::applied)), or an optimistic update met conflicts until its deadline.
     ConditionFailed,
     /// A stale read was refused: the node's data may be older than allowed.
     TooStale,
@@ -271,6 +273,26 @@ impl Error {
         self.inner.oldest_revision
     }
 
+    /// Returns the key, without the prefix of its keyspace, if the error is that a typed value cannot be decoded.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// kv.put("limits/api", "plenty").await?;
+    /// let error = kv.typed::<u32>("limits/").get("api").await.expect_err("that is no number");
+    /// assert!(error.malformed_key().is_some_and(|key| key == "api"));
+    /// # Ok(()) });
+    /// ```
+    #[must_use]
+    pub fn malformed_key(&self) -> Option<&Bytes> {
+        self.inner.malformed_key.as_ref()
+    }
+
+    #[cfg(feature = "typed")]
+    pub(crate) fn with_malformed_key(mut self, key: Bytes) -> Self {
+        self.inner.malformed_key = Some(key);
+        self
+    }
+
     /// Returns a human-readable suggestion for a fix. [Example](Self)
     #[must_use]
     pub fn hint(&self) -> &str {
@@ -292,6 +314,7 @@ impl Error {
                 hint: hint.into(),
                 retry_after: None,
                 oldest_revision: None,
+                malformed_key: None,
             }),
         }
     }

@@ -334,7 +334,7 @@ impl LeaseKeeper {
             Some(_later) => self.rescheduled.notify_one(),
             None => {
                 kept.next = Some(due);
-                drop(tokio::spawn(keep(Arc::clone(self), client.clone())));
+                drop(tokio::spawn(keep(Arc::clone(self), client.for_background())));
             }
         }
         receiver

@@ -379,7 +379,7 @@ impl LockGuard {
 
     pub(crate) fn to_fence(&self) -> Fence {
         let held = key(self.client.full_key(&self.entry)).created_is(Relation::Equal, self.fence);
-        Fence { held, lost: self.lost_error() }
+        Fence::new(held, self.lost_error())
     }
 
     #[doc(hidden)]

@@ -5,6 +5,7 @@ pub(crate) mod history;
 pub(crate) mod keys;
 pub(crate) mod many;
 pub mod operation;
+pub(crate) mod optimistic;
 pub(crate) mod ordered;
 pub(crate) mod scope;
 pub(crate) mod stm;

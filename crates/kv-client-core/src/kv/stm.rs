@@ -7,20 +7,23 @@
 #![expect(clippy::wildcard_enum_match_arm, reason = "any other response is a bug in the node")]
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kv_types::{
     Check, Compare, CompareKeys, KeyRange, KeyValue, Relation, Response, Transaction,
     TransactionOperation, WriteOperation,
 };
-use tokio::time::{Instant, sleep};
 
 use crate::client::Client;
-use crate::error::{Effect, Error, ErrorKind, Result};
+use crate::coordination::fence::Fence;
+use crate::coordination::lock::LockGuard;
+use crate::error::{Effect, Error, Result};
 use crate::kv::consistency::Consistency;
 use crate::kv::keys::{IntoBytes, check_key, check_value};
-use crate::kv::operation::mismatch;
-use crate::net::backoff::Backoff;
+use crate::kv::operation::{Lifetime, mismatch};
+use crate::kv::optimistic::Retries;
 
 /// One run of the body of [`Client::transact`].
 ///
@@ -46,13 +49,14 @@ use crate::net::backoff::Backoff;
 /// ```
 #[derive(Debug)]
 pub struct Attempt {
-    client: Client,
+    pub(crate) client: Client,
     /// The revision that all reads see.
     revision: u64,
     read: BTreeMap<Bytes, Read>,
     ranges: Vec<KeyRange>,
     /// The new values; `None` to delete the key.
-    written: BTreeMap<Bytes, Option<Bytes>>,
+    written: BTreeMap<Bytes, Option<(Bytes, Lifetime)>>,
+    pub(crate) fence: Option<Fence>,
 }
 
 /// The state of a key when it was read; all zero if it did not exist.
@@ -70,6 +74,17 @@ impl From<&KeyValue> for Read {
 }
 
 impl Attempt {
+    async fn begin(client: &Client) -> Result<Self> {
+        Ok(Self {
+            revision: client.revision().await?,
+            client: client.clone(),
+            read: BTreeMap::new(),
+            ranges: Vec::new(),
+            written: BTreeMap::new(),
+            fence: None,
+        })
+    }
+
     /// Reads a key: the value that this run has written, or the one in the store when the run began.
     /// [Example](Client::transact)
     ///
@@ -78,7 +93,7 @@ impl Attempt {
     pub async fn get(&mut self, key: impl IntoBytes) -> Result<Option<Bytes>> {
         let key = key.into_bytes();
         if let Some(written) = self.written.get(&key) {
-            return Ok(written.clone());
+            return Ok(written.as_ref().map(|(value, _lifetime)| value.clone()));
         }
         let found =
             self.client.get(&key).at(self.revision).consistency(Consistency::Session).await?;
@@ -108,7 +123,11 @@ impl Attempt {
     /// Stores a value if the run succeeds. A key that this run has read stays attached to its lease; any other key is
     /// detached. [Example](Self)
     pub fn put(&mut self, key: impl IntoBytes, value: impl IntoBytes) {
-        self.written.insert(key.into_bytes(), Some(value.into_bytes()));
+        self.put_with(key.into_bytes(), value.into_bytes(), Lifetime::Kept);
+    }
+
+    pub(crate) fn put_with(&mut self, key: Bytes, value: Bytes, lifetime: Lifetime) {
+        self.written.insert(key, Some((value, lifetime)));
     }
 
     /// Deletes a key if the run succeeds. [Example](Self)
@@ -122,33 +141,82 @@ impl Attempt {
         self.revision
     }
 
-    fn transaction(self) -> Result<Transaction> {
+    /// Commits only if this lock is still held. Otherwise the transaction fails with [`LockLost`](crate::ErrorKind::LockLost),
+    /// even if it writes nothing, and is not retried. After several calls, all of the locks must be held.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// let guard = kv.lock("nightly").acquire().await?;
+    /// kv.transact(async |attempt| {
+    ///     attempt.fenced_by(&guard);
+    ///     attempt.put("report", "done");
+    ///     Ok(())
+    /// })
+    /// .await?;
+    /// # Ok(()) });
+    /// ```
+    pub fn fenced_by(&mut self, guard: &LockGuard) -> &mut Self {
+        guard.to_fence().add_to(&mut self.fence);
+        self
+    }
+
+    /// Applies the writes. Returns false after a conflict.
+    async fn commit(&self) -> Result<bool> {
+        let mut granted = BTreeMap::new();
+        let result = self.send(&mut granted).await;
+        if result.as_ref().map_or_else(Error::is_rejection, |succeeded| !succeeded) {
+            for lease in granted.into_values() {
+                // If this fails too, the lease expires.
+                drop(self.client.revoke_own_lease(lease).await);
+            }
+        }
+        result
+    }
+
+    /// Sends the transaction. Keys with the same TTL share a new lease, which is recorded in `granted`.
+    async fn send(&self, granted: &mut BTreeMap<Duration, u64>) -> Result<bool> {
+        let mut then = Vec::with_capacity(self.written.len());
+        for (key, written) in &self.written {
+            check_key(key)?;
+            let key = key.clone();
+            let Some((value, lifetime)) = written.clone() else {
+                then.push(TransactionOperation::Delete { key, return_previous: false });
+                continue;
+            };
+            check_value(&value)?;
+            let lease = match lifetime {
+                Lifetime::Never => 0,
+                Lifetime::Kept => self.read.get(&key).map_or(0, |read| read.lease),
+                Lifetime::Lease(id) => id,
+                Lifetime::Ttl(ttl) => match granted.entry(ttl) {
+                    Entry::Occupied(entry) => *entry.get(),
+                    Entry::Vacant(entry) => *entry.insert(self.client.lease(ttl).await?.id()),
+                },
+            };
+            then.push(TransactionOperation::Put { key, value, lease, return_previous: false });
+        }
+        // Reads alone cannot conflict, since they all saw one revision.
+        let when = if then.is_empty() { Vec::new() } else { self.conditions() };
+        let operation =
+            WriteOperation::Transaction(Transaction { when, then, otherwise: Vec::new() });
+        match self.client.write_fenced(operation, self.fence.as_ref(), None).await? {
+            Response::Transaction { result, .. } => Ok(result.succeeded),
+            other => Err(mismatch("a transaction", &other, Effect::Unknown)),
+        }
+    }
+
+    /// Returns the conditions that hold if nothing that was read has changed.
+    fn conditions(&self) -> Vec<Compare> {
         let unchanged = self.read.iter().map(|(key, read)| Compare {
             keys: CompareKeys::One(key.clone()),
             check: Check::ModRevision(Relation::Equal, read.revision),
         });
         // Existing keys are compared individually above; this detects keys that were added to a range.
-        let nothing_new = self.ranges.into_iter().map(|range| Compare {
-            keys: CompareKeys::Range(range),
+        let nothing_new = self.ranges.iter().map(|range| Compare {
+            keys: CompareKeys::Range(range.clone()),
             check: Check::ModRevision(Relation::Less, self.revision + 1),
         });
-        let mut then = Vec::with_capacity(self.written.len());
-        for (key, value) in self.written {
-            check_key(&key)?;
-            then.push(match value {
-                Some(value) => {
-                    check_value(&value)?;
-                    let lease = self.read.get(&key).map_or(0, |read| read.lease);
-                    TransactionOperation::Put { key, value, lease, return_previous: false }
-                }
-                None => TransactionOperation::Delete { key, return_previous: false },
-            });
-        }
-        Ok(Transaction {
-            when: unchanged.chain(nothing_new).collect(),
-            then,
-            otherwise: Vec::new(),
-        })
+        unchanged.chain(nothing_new).collect()
     }
 }
 
@@ -171,15 +239,16 @@ impl Client {
     /// ```
     ///
     /// The writes are applied atomically, provided that nothing the body has read has changed in the meantime. Otherwise the
-    /// body runs again, until the client's timeout has passed.
+    /// body runs again, after a pause. One [timeout](Self::with_timeout) covers all runs. It does not interrupt the body's own
+    /// code, but once it has passed, nothing more is read or written.
     ///
     /// In a spawned task, the body must own what it captures (`async move`), or the compiler reports that an implementation
     /// "is not general enough". To borrow there, use [`transact_scoped`](Self::transact_scoped). To fail with an error type of
     /// your own, use [`try_transact`](Self::try_transact).
     ///
     /// # Errors
-    /// The error that the body returns; [`ConditionFailed`](ErrorKind::ConditionFailed) if there was a conflict every time; or
-    /// any write error.
+    /// The error that the body returns; [`ConditionFailed`](crate::ErrorKind::ConditionFailed) if there was a conflict every
+    /// time; or any read or write error.
     pub async fn transact<T>(&self, body: impl AsyncFn(&mut Attempt) -> Result<T>) -> Result<T> {
         self.transact_scoped(&body).await
     }
@@ -252,38 +321,18 @@ impl Client {
         &self,
         body: impl AsyncFnOnce(&mut Attempt) -> Result<T, E> + Clone,
     ) -> Result<T, E> {
-        let until = Instant::now() + self.default_timeout();
-        let mut backoff = Backoff::for_attempts();
+        let mut retries = Retries::start(self);
         loop {
-            let revision = self.revision().await?;
-            let mut attempt = Attempt {
-                client: self.clone(),
-                revision,
-                read: BTreeMap::new(),
-                ranges: Vec::new(),
-                written: BTreeMap::new(),
-            };
+            let mut attempt = Attempt::begin(retries.client()).await?;
             let result = body.clone()(&mut attempt).await?;
-            if attempt.written.is_empty() {
+            if attempt.written.is_empty() && attempt.fence.is_none() {
                 return Ok(result);
             }
-            let operation = WriteOperation::Transaction(attempt.transaction()?);
-            match self.write(operation, None).await? {
-                Response::Transaction { result: done, .. } if done.succeeded => return Ok(result),
-                Response::Transaction { .. } => {}
-                other => return Err(mismatch("a transaction", &other, Effect::Unknown).into()),
+            retries.before_write()?;
+            if attempt.commit().await? {
+                return Ok(result);
             }
-            let pause = backoff.next_delay();
-            if Instant::now() + pause >= until {
-                return Err(Error::new(
-                    ErrorKind::ConditionFailed,
-                    Effect::None,
-                    format!("conflicts with other writes for {:?}", self.default_timeout()),
-                    "raise the timeout, or reduce concurrent writes to the same keys",
-                )
-                .into());
-            }
-            sleep(pause).await;
+            retries.after_conflict().await?;
         }
     }
 }

@@ -341,7 +341,7 @@ pub struct Txn {
     client: Client,
     transaction: Transaction,
     in_order: bool,
-    fence: Option<Fence>,
+    pub(crate) fence: Option<Fence>,
     timeout: Option<Duration>,
 }
 

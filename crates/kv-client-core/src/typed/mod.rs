@@ -1,9 +1,12 @@
 //! Typed keyspaces: values of your own types under a common prefix. Start at [`Typed`].
 //!
 //! Values are stored as JSON, or with another [`Codec`]. If a value cannot be decoded, that is an error which names its key.
-//! A [`Cache`] keeps a local copy of a keyspace.
+//! A [`Cache`] keeps a local copy of a keyspace, and a [`TypedAttempt`] reads and writes one in a transaction.
 
+mod attempt;
 mod cache;
+mod encoding;
+mod options;
 mod snapshot;
 mod updater;
 
@@ -15,13 +18,16 @@ use futures::{Stream, StreamExt as _};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub use self::attempt::TypedAttempt;
 pub use self::cache::Cache;
 pub use self::snapshot::Snapshot;
-use crate::KeyValue;
 use crate::client::Client;
-use crate::error::{Effect, Error, ErrorKind, Result};
+use crate::coordination::fence::Fence;
+use crate::error::{Error, Result};
+use crate::kv::consistency::Consistency;
 use crate::kv::keys::{IntoBytes, prefix};
-use crate::kv::operation::{Conditional, Deleted};
+use crate::kv::operation::{Conditional, Deleted, Lifetime};
+use crate::kv::optimistic::Retries;
 use crate::kv::transaction::{OperationResult, get, key as key_of, put};
 use crate::kv::watch::WatchEvent;
 
@@ -114,10 +120,17 @@ impl Codec for Json {
 /// limits.delete("api").await?;
 /// # Ok(()) });
 /// ```
+///
+/// Options belong to the handle: [`with_lease`](Self::with_lease), [`with_ttl`](Self::with_ttl),
+/// [`fenced_by`](Self::fenced_by) and [`with_timeout`](Self::with_timeout) each return a new one, to use for one call or to
+/// keep. To change several values atomically, see [`TypedAttempt`].
 pub struct Typed<T, C = Json> {
     client: Client,
     prefix: Bytes,
     codec: C,
+    /// The expiry of every key that is written; `None` leaves it to the call.
+    lifetime: Option<Lifetime>,
+    fence: Option<Fence>,
     of: PhantomData<fn() -> T>,
 }
 
@@ -139,7 +152,8 @@ pub struct Versioned<T> {
 /// [Example](Typed::watch)
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TypedEvent<T> {
-    /// The complete current state: at the beginning, and after changes were missed.
+    /// The current state: at the beginning, and after changes were missed. It omits the values that cannot be decoded,
+    /// which are reported just before it.
     All(Vec<Versioned<T>>),
     /// A value was stored.
     Put(Versioned<T>),
@@ -156,7 +170,7 @@ impl<T, C: Clone> Clone for Typed<T, C> {
     fn clone(&self) -> Self {
         let (client, prefix, codec) =
             (self.client.clone(), self.prefix.clone(), self.codec.clone());
-        Self { client, prefix, codec, of: PhantomData }
+        Self { client, prefix, codec, fence: self.fence.clone(), ..*self }
     }
 }
 
@@ -174,51 +188,22 @@ impl Client {
 
     /// Returns a keyspace of values of one type under `prefix`, encoded by `codec`. [Example](Codec)
     pub fn typed_with<T, C: Codec>(&self, prefix: impl IntoBytes, codec: C) -> Typed<T, C> {
-        Typed { client: self.clone(), prefix: prefix.into_bytes(), codec, of: PhantomData }
+        Typed {
+            client: self.clone(),
+            prefix: prefix.into_bytes(),
+            codec,
+            lifetime: None,
+            fence: None,
+            of: PhantomData,
+        }
     }
 }
 
 impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
-    fn key(&self, key: impl IntoBytes) -> Bytes {
-        [&*self.prefix, &*key.into_bytes()].concat().into()
-    }
-
-    /// Returns a key of this keyspace without the prefix.
-    fn relative(&self, key: &Bytes) -> Bytes {
-        key.slice(self.prefix.len().min(key.len())..)
-    }
-
-    fn encode(&self, key: &Bytes, value: &T) -> Result<Bytes> {
-        self.codec.encode(value).map(Bytes::from).map_err(|error| {
-            let key = self.client.full_key(key);
-            let shown = key.escape_ascii();
-            Error::bad_input(
-                format!("the value for {shown} cannot be written: {error}"),
-                "correct it",
-            )
-        })
-    }
-
-    fn decode(&self, found: &KeyValue) -> Result<Versioned<T>> {
-        let key = self.relative(&found.key);
-        match self.codec.decode(&found.value) {
-            Ok(value) => Ok(Versioned { key, value, revision: found.mod_revision }),
-            Err(error) => Err(Error::new(
-                ErrorKind::BadInput,
-                Effect::None,
-                format!(
-                    "cannot decode the value of {}: {error}",
-                    self.client.full_key(&found.key).escape_ascii()
-                ),
-                "another client writes under this prefix, or the type has changed",
-            )),
-        }
-    }
-
     /// Reads a value. [Example](Self)
     ///
     /// # Errors
-    /// [`BadInput`](ErrorKind::BadInput) if the key holds something else; or any read error.
+    /// [`BadInput`](crate::ErrorKind::BadInput) if the key holds something else; or any read error.
     pub async fn get(&self, key: impl IntoBytes) -> Result<Option<Versioned<T>>> {
         let found = self.client.get(self.key(key)).await?;
         found.map(|found| self.decode(&found)).transpose()
@@ -229,9 +214,8 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
     /// # Errors
     /// Any write error.
     pub async fn put(&self, key: impl IntoBytes, value: &T) -> Result<u64> {
-        let key = self.key(key);
-        let bytes = self.encode(&key, value)?;
-        Ok(self.client.put(key, bytes).await?.revision)
+        let (key, bytes) = self.encode(key, value)?;
+        Ok(self.put_bytes(&self.client, key, bytes).await?.revision)
     }
 
     /// Stores a value if the key does not exist. Returns the revision; `None` if the key exists. [Example](Self)
@@ -239,27 +223,27 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
     /// # Errors
     /// Any write error.
     pub async fn create(&self, key: impl IntoBytes, value: &T) -> Result<Option<u64>> {
-        let key = self.key(key);
-        let bytes = self.encode(&key, value)?;
-        match self.client.put(key, bytes).if_absent().await? {
-            Conditional::Applied(written) => Ok(Some(written.revision)),
-            Conditional::Refused { .. } => Ok(None),
-        }
+        let (key, bytes) = self.encode(key, value)?;
+        Ok(revision_if_applied(self.put_bytes(&self.client, key, bytes).if_absent().await?))
     }
 
-    /// Replaces a value that was read before, if it has not changed since then. The key keeps its lease. Returns the revision;
-    /// `None` if the value has changed. [Example](Self)
+    /// Replaces a value that was read before, if it has not changed since then. The key keeps its lease, unless this
+    /// handle sets one. Returns the revision; `None` if the value has changed. [Example](Self)
     ///
     /// # Errors
     /// Any write error.
     pub async fn replace(&self, old: &Versioned<T>, new: &T) -> Result<Option<u64>> {
-        let key = self.key(&old.key);
-        let bytes = self.encode(&key, new)?;
+        let (key, bytes) = self.encode(&old.key, new)?;
+        let client = self.client.start_call();
+        if self.lifetime.is_some() {
+            let put = self.put_bytes(&client, key, bytes).if_revision(old.revision);
+            return Ok(revision_if_applied(put.await?));
+        }
         // Few keys have a lease. If the response shows one, a second request writes the key.
         let unchanged = key_of(&key).revision(old.revision);
-        let done = self
-            .client
-            .txn()
+        let mut txn = client.txn();
+        txn.fence.clone_from(&self.fence);
+        let done = txn
             .when([unchanged, key_of(&key).lease(0)])
             .then([put(&key, &bytes)])
             .otherwise([get(&key)])
@@ -272,13 +256,11 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
             }
             _ => return Ok(None),
         };
-        match self.client.put(key, bytes).replacing(&found).await? {
-            Conditional::Applied(written) => Ok(Some(written.revision)),
-            Conditional::Refused { .. } => Ok(None),
-        }
+        Ok(revision_if_applied(self.put_bytes(&client, key, bytes).replacing(&found).await?))
     }
 
-    /// Computes a new value from the current one, and retries after a conflict. The key keeps its lease.
+    /// Computes a new value from the current one. After a conflict, it pauses and starts over, within one
+    /// [timeout](Self::with_timeout). The key keeps its lease, unless this handle sets one.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
@@ -291,7 +273,7 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
     /// ```
     ///
     /// # Errors
-    /// Any read or write error.
+    /// [`ConditionFailed`](crate::ErrorKind::ConditionFailed) if there was a conflict every time; or any read or write error.
     pub async fn update(
         &self,
         key: impl IntoBytes,
@@ -315,29 +297,30 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
     /// ```
     ///
     /// # Errors
-    /// The error that `next` returns, or any read or write error.
+    /// The error that `next` returns, or any error of [`update`](Self::update).
     pub async fn try_update<E: From<Error>>(
         &self,
         key: impl IntoBytes,
         mut next: impl FnMut(Option<T>) -> Result<T, E> + Send,
     ) -> Result<Versioned<T>, E> {
         let key = key.into_bytes();
-        let full = self.key(&key);
-        let mut found = self.client.get(&full).await?;
+        let mut retries = Retries::start(&self.client);
         loop {
+            let read = retries.client().get(self.key(&key));
+            let found = read.consistency(Consistency::Linearizable).await?;
             let old = found.as_ref().map(|found| self.decode(found)).transpose()?;
             let value = next(old.map(|old| old.value))?;
-            let put = self.client.put(&full, self.encode(&full, &value)?);
+            let (full, bytes) = self.encode(&key, &value)?;
+            let put = self.put_bytes(retries.client(), full, bytes);
             let put = match &found {
                 Some(found) => put.replacing(found),
                 None => put.if_absent(),
             };
-            match put.await? {
-                Conditional::Applied(written) => {
-                    return Ok(Versioned { key, value, revision: written.revision });
-                }
-                Conditional::Refused { current, .. } => found = current,
+            retries.before_write()?;
+            if let Some(revision) = revision_if_applied(put.await?) {
+                return Ok(Versioned { key, value, revision });
             }
+            retries.after_conflict().await?;
         }
     }
 
@@ -346,13 +329,35 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
     /// # Errors
     /// Any write error.
     pub async fn delete(&self, key: impl IntoBytes) -> Result<Deleted> {
-        self.client.delete(self.key(key)).await
+        self.delete_key(self.key(key)).await
     }
 
-    /// Reads all values, sorted by key, at one revision. [Example](Self)
+    /// Deletes a value that was read before, if it has not changed since then. Returns the revision; `None` if the value has
+    /// changed.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// let stock = kv.typed::<u32>("stock/");
+    /// let sold_out = stock.update("nails", |_count| 0).await?;
+    /// stock.put("nails", &500).await?; // A concurrent write.
+    /// assert_eq!(stock.delete_if_unchanged(&sold_out).await?, None);
+    /// # Ok(()) });
+    /// ```
     ///
     /// # Errors
-    /// [`BadInput`](ErrorKind::BadInput) if a key holds something else; or any read error.
+    /// Any write error.
+    pub async fn delete_if_unchanged(&self, old: &Versioned<T>) -> Result<Option<u64>> {
+        match self.delete_key(self.key(&old.key)).if_revision(old.revision).await? {
+            Conditional::Applied(deleted) => Ok(Some(deleted.revision)),
+            Conditional::Refused { .. } => Ok(None),
+        }
+    }
+
+    /// Reads all values, sorted by key, at one revision. To get the intact values even if others cannot be decoded, use
+    /// [`snapshot`](Self::snapshot). [Example](Self)
+    ///
+    /// # Errors
+    /// [`BadInput`](crate::ErrorKind::BadInput) if a key holds something else; or any read error.
     pub async fn list(&self) -> Result<Vec<Versioned<T>>> {
         let mut items = self.client.range(prefix(&self.prefix)).stream();
         let mut all = Vec::new();
@@ -362,8 +367,10 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
         Ok(all)
     }
 
-    /// Watches the values: their current state, then every change. After a value that cannot be decoded, the watch continues;
-    /// after any other error it ends.
+    /// Watches the values: their current state, then every change.
+    ///
+    /// A value that cannot be decoded yields one error, which has its [key](Error::malformed_key), and affects no other value.
+    /// The watch continues, and delivers the value once it is corrected. After any other error, the watch ends.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
@@ -389,25 +396,42 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
         let this = self.clone();
         let events = self.client.watch(prefix(&self.prefix)).with_initial_state().resync().open();
         events.flat_map(move |event| {
-            let converted: Vec<Result<TypedEvent<T>>> = match event {
+            futures::stream::iter(match event {
+                Ok(event) => this.typed_events(event),
                 Err(error) => vec![Err(error)],
-                Ok(WatchEvent::Progress { .. }) => Vec::new(),
-                Ok(WatchEvent::State { items, .. }) => {
-                    let all: Result<Vec<_>> = items.iter().map(|it| this.decode(it)).collect();
-                    vec![all.map(TypedEvent::All)]
-                }
-                Ok(WatchEvent::Changes { changes, .. }) => {
-                    let each = |change: &crate::Change| match &change.now {
-                        Some(now) => this.decode(now).map(TypedEvent::Put),
-                        None => Ok(TypedEvent::Deleted {
-                            key: this.relative(&change.key),
-                            revision: change.revision,
-                        }),
-                    };
-                    changes.iter().map(each).collect()
-                }
-            };
-            futures::stream::iter(converted)
+            })
         })
+    }
+
+    fn typed_events(&self, event: WatchEvent) -> Vec<Result<TypedEvent<T>>> {
+        match event {
+            WatchEvent::Progress { .. } => Vec::new(),
+            WatchEvent::State { items, .. } => {
+                let (mut events, mut intact) = (Vec::new(), Vec::new());
+                for (_key, decoded) in self.decode_items(&items) {
+                    match decoded {
+                        Ok(value) => intact.push(value),
+                        Err(error) => events.push(Err(error)),
+                    }
+                }
+                // Errors come first, so that a program that stops at one never mistakes a malformed value for a deleted one.
+                events.push(Ok(TypedEvent::All(intact)));
+                events
+            }
+            WatchEvent::Changes { revision, changes } => self
+                .decode_changes(&changes)
+                .map(|(key, now)| match now {
+                    Some(decoded) => decoded.map(TypedEvent::Put),
+                    None => Ok(TypedEvent::Deleted { key, revision }),
+                })
+                .collect(),
+        }
+    }
+}
+
+fn revision_if_applied(put: Conditional) -> Option<u64> {
+    match put {
+        Conditional::Applied(written) => Some(written.revision),
+        Conditional::Refused { .. } => None,
     }
 }

@@ -1,18 +1,23 @@
-//! The contents of a [`Cache`](super::Cache) at one revision.
+//! The contents of a keyspace at one revision, read from the store or from a [`Cache`](super::Cache).
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
-use super::Versioned;
+use super::{Codec, Typed, Versioned};
 use crate::error::{Error, Result};
+use crate::kv::consistency::Consistency;
+use crate::kv::keys::prefix;
 
 /// A decoded value, or the reason why it cannot be decoded.
 pub(super) type Entry<T> = Result<Arc<Versioned<T>>>;
 
-/// All values of a keyspace at one revision. Created by [`Cache::snapshot`](super::Cache::snapshot); cheap to clone.
+/// All values of a keyspace at one revision. Created by [`Typed::snapshot`] and
+/// [`Cache::snapshot`](super::Cache::snapshot); cheap to clone.
 ///
 /// A snapshot never changes. If one is still held when the cache is updated, the cache first copies its index, though not
 /// the values. So with many keys and frequent writes, drop snapshots promptly.
@@ -34,6 +39,35 @@ pub struct Snapshot<T> {
     pub(super) revision: u64,
     /// The entries by key, without the prefix.
     pub(super) entries: Arc<BTreeMap<Bytes, Entry<T>>>,
+}
+
+impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
+    /// Reads all values at the current revision. Unlike with [`list`](Self::list), a value that cannot be decoded affects
+    /// only its own key.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// kv.put_many([("limits/api", "100"), ("limits/web", "plenty")]).await?;
+    /// let limits = kv.typed::<u32>("limits/").snapshot().await?;
+    /// assert_eq!((limits.iter().count(), limits.errors().count()), (1, 1));
+    /// # Ok(()) });
+    /// ```
+    ///
+    /// # Errors
+    /// Any read error.
+    pub async fn snapshot(&self) -> Result<Snapshot<T>> {
+        let range = self.client.range(prefix(&self.prefix)).consistency(Consistency::Linearizable);
+        let mut page = range.clone().await?;
+        let mut entries = BTreeMap::new();
+        loop {
+            entries.extend(
+                self.decode_items(&page.items).map(|(key, decoded)| (key, decoded.map(Arc::new))),
+            );
+            let Some(next) = page.next else { break };
+            page = range.clone().from(next).await?;
+        }
+        Ok(Snapshot { revision: page.revision, entries: Arc::new(entries) })
+    }
 }
 
 impl<T> Snapshot<T> {

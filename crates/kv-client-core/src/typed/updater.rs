@@ -7,12 +7,11 @@
 //! * A node that is cut off from the leader reports no changes, just like an idle one. Only a linearizable read shows that the
 //!   copy is current, so the task makes one periodically. That also moves the client to a node that has a leader.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_types::{KeyValue, Response, WatchRequest};
+use kv_types::{Response, WatchRequest};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -23,7 +22,6 @@ use super::snapshot::{Entry, Snapshot};
 use super::{Codec, Typed};
 use crate::client::Client;
 use crate::error::{Effect, Error, ErrorKind, Result};
-use crate::kv::consistency::Consistency;
 use crate::kv::keys::prefix;
 use crate::kv::operation::mismatch;
 use crate::kv::watch::{POLL_TIMEOUT, was_missed};
@@ -220,12 +218,10 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Updater<T, C> {
             Err(error) => return Err(error),
         };
         // Decode first, since readers wait while the contents are locked.
-        let changes: Vec<(Bytes, Option<Entry<T>>)> = changes
-            .iter()
-            .map(|change| {
-                let entry = change.now.as_ref().map(|now| decode(&self.keyspace, now));
-                (self.keyspace.relative(&change.key), entry)
-            })
+        let changes: Vec<(Bytes, Option<Entry<T>>)> = self
+            .keyspace
+            .decode_changes(&changes)
+            .map(|(key, now)| (key, now.map(|decoded| decoded.map(Arc::new).inspect_err(warn))))
             .collect();
         self.contents.send_modify(|contents| {
             contents.snapshot.revision = revision.max(after);
@@ -261,27 +257,13 @@ async fn load<T: Serialize + DeserializeOwned, C: Codec>(
     keyspace: &Typed<T, C>,
     generation: u64,
 ) -> Result<Contents<T>> {
-    let client = &keyspace.client;
-    let cluster = client.directory().cluster_number();
-    let range = client.range(prefix(&keyspace.prefix)).consistency(Consistency::Linearizable);
-    let mut page = range.clone().await?;
-    let mut entries = BTreeMap::new();
-    loop {
-        let entry = |item: &KeyValue| (keyspace.relative(&item.key), decode(keyspace, item));
-        entries.extend(page.items.iter().map(entry));
-        let Some(next) = page.next else { break };
-        page = range.clone().from(next).await?;
-    }
-    let snapshot = Snapshot { revision: page.revision, entries: Arc::new(entries) };
+    let cluster = keyspace.client.directory().cluster_number();
+    let snapshot = keyspace.snapshot().await?;
+    snapshot.errors().for_each(|(_key, error)| warn(error));
     Ok(Contents { snapshot, generation, cluster })
 }
 
-fn decode<T: Serialize + DeserializeOwned, C: Codec>(
-    keyspace: &Typed<T, C>,
-    item: &KeyValue,
-) -> Entry<T> {
-    keyspace
-        .decode(item)
-        .map(Arc::new)
-        .inspect_err(|error| tracing::warn!(target: "kv_client::typed::updater", "{error}"))
+/// Logs a malformed value, which would otherwise go unnoticed until its key is read.
+fn warn(error: &Error) {
+    tracing::warn!(target: "kv_client::typed::updater", "{error}");
 }

@@ -115,7 +115,7 @@ pub struct Delete {
     client: Client,
     key: Bytes,
     return_previous: bool,
-    fence: Option<Fence>,
+    pub(crate) fence: Option<Fence>,
     timeout: Option<Duration>,
 }
 

@@ -11,6 +11,7 @@ mod single;
 
 pub use delete::{ConditionalDelete, Delete, DeleteRange, DeleteTarget, Deleted};
 pub use get::{Get, GetWithRevision, ReadAt};
+pub(crate) use put::Lifetime;
 pub use put::{ConditionalPut, Put, Written};
 pub use range::{Count, Counted, Cursor, Page, Range, RangeStream};
 

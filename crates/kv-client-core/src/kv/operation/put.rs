@@ -54,13 +54,13 @@ pub struct Put {
     keep_value: bool,
     return_previous: bool,
     timeout: Option<Duration>,
-    lifetime: Lifetime,
-    fence: Option<Fence>,
+    pub(crate) lifetime: Lifetime,
+    pub(crate) fence: Option<Fence>,
 }
 
 /// The expiry of a key.
 #[derive(Clone, Copy, Debug)]
-enum Lifetime {
+pub(crate) enum Lifetime {
     Never,
     /// With its current lease.
     Kept,
@@ -134,10 +134,13 @@ impl Put {
         self
     }
 
-    /// Replaces a value that was read before, if it has not changed since then. The key keeps its lease.
+    /// Replaces a value that was read before, if it has not changed since then. The key keeps its lease, unless this put
+    /// sets one.
     #[doc(hidden)]
     pub fn replacing(self, found: &KeyValue) -> ConditionalPut {
-        let put = if found.lease == 0 { self } else { self.lease_id(found.lease) };
+        let keeps_lease =
+            found.lease != 0 && matches!(self.lifetime, Lifetime::Never | Lifetime::Kept);
+        let put = if keeps_lease { self.lease_id(found.lease) } else { self };
         put.if_revision(found.mod_revision)
     }
 
@@ -259,7 +262,7 @@ impl Put {
         ConditionalPut { put: self, condition: Condition::Value(expected.into_bytes()) }
     }
 
-    async fn run(self, condition: Condition) -> Result<Response> {
+    async fn run(mut self, condition: Condition) -> Result<Response> {
         check_key(&self.key)?;
         check_value(&self.value)?;
         let is_update = self.keep_value || matches!(self.lifetime, Lifetime::Kept);
@@ -270,6 +273,9 @@ impl Put {
             ));
         }
         if is_update || self.fence.is_some() || !matches!(self.lifetime, Lifetime::Never) {
+            // The timeout also covers the grant of a lease.
+            let timeout = self.timeout.unwrap_or(self.client.default_timeout());
+            self.client = self.client.with_timeout(timeout).start_call();
             let (client, lease) = (self.client.clone(), self.new_lease().await?);
             let owns_lease = matches!(self.lifetime, Lifetime::Ttl(_));
             let response = match is_update {

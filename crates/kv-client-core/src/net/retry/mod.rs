@@ -65,6 +65,8 @@ const ATTEMPTS_PER_CALL: u32 = 3;
 const ATTEMPT_MIN: Duration = Duration::from_secs(1);
 /// How often a write replaces a session that has expired. If new sessions are unknown every time, something else is wrong.
 const SESSIONS_REPLACED_MAX: u32 = 3;
+/// The cap on timeouts, which keeps them from overflowing the clock.
+pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The deadline of a call, and the timeouts that it was derived from.
 #[derive(Clone, Copy, Debug)]
@@ -77,10 +79,11 @@ pub(crate) struct Deadline {
 
 impl Deadline {
     pub(crate) fn after(timeout: Duration, attempt: Option<Duration>) -> Self {
-        let now = Instant::now();
-        // Cap the timeout at a day, since a longer one could overflow the clock.
-        let at = now + timeout.min(Duration::from_secs(24 * 60 * 60));
-        Self { at, timeout, attempt }
+        Self::since(Instant::now(), timeout, attempt)
+    }
+
+    pub(crate) fn since(started: Instant, timeout: Duration, attempt: Option<Duration>) -> Self {
+        Self { at: started + timeout.min(TIMEOUT_MAX), timeout, attempt }
     }
 }
 
