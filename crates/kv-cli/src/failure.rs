@@ -81,6 +81,18 @@ impl Failure {
         }
     }
 
+    /// Makes a closed output an error, for a command whose exit code 0 would claim that its work is done.
+    pub(crate) fn unfinished(self) -> Self {
+        if matches!(self, Self::OutputClosed) {
+            Self::io(
+                "cannot print the preview, so nothing was written",
+                io::ErrorKind::BrokenPipe.into(),
+            )
+        } else {
+            self
+        }
+    }
+
     pub(crate) fn exit_code(&self) -> u8 {
         match self {
             Self::OutputClosed => 0,

@@ -14,6 +14,12 @@ pub(crate) struct Import {
     /// File to import, which may be compressed with zstd; '-' for standard input.
     #[arg(required_unless_present_any = ["from_etcd", "from_etcd_snapshot"])]
     pub(crate) file: Option<PathBuf>,
+    /// Prefix to put before each key of the file, such as app/.
+    #[arg(long, value_name = "P", value_parser = key_prefix, conflicts_with_all = ["from_etcd", "from_etcd_snapshot"])]
+    pub(crate) prefix: Option<String>,
+    /// Only show the keys that would be created or changed; exit code 1 if there are any.
+    #[arg(long, conflicts_with_all = ["from_etcd", "from_etcd_snapshot"])]
+    pub(crate) dry_run: bool,
     /// Number of concurrent writes.
     #[arg(long, value_name = "N", default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub(crate) concurrency: u32,
@@ -29,6 +35,20 @@ pub(crate) struct Import {
     pub(crate) etcd: FromEtcd,
 }
 
+/// Parses the prefix for a file's keys. Without a separator, `app` would also cover the keys of `app-test`.
+pub(super) fn key_prefix(text: &str) -> Result<String, String> {
+    match text.chars().last() {
+        None => {
+            Err("the prefix is empty; if it comes from a variable, check that it is set".to_owned())
+        }
+        Some(last) if last.is_ascii_punctuation() => Ok(text.to_owned()),
+        Some(_) => Err(format!(
+            "end the prefix with a separator, as in {}/",
+            text.trim_end().trim_end_matches('/')
+        )),
+    }
+}
+
 /// The options for reading a file.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct Reading {
@@ -41,11 +61,25 @@ pub(crate) struct Reading {
     /// Drop this field or column without a warning; can be repeated.
     #[arg(long, value_name = "NAME")]
     pub(crate) ignore: Vec<String>,
-    /// Store a value that is a number, boolean, null, array or object as its JSON text.
+    /// Store any value that is not a string as JSON text; a nested map then stays one key.
     #[arg(long)]
     pub(crate) json_values: bool,
+    /// What to do with a null or missing value in a YAML or JSON map [default: stop].
+    #[arg(long, value_name = "ACTION")]
+    pub(crate) nulls: Option<Nulls>,
+    /// Whether a repeated key and a partial export are errors instead of warnings.
+    #[arg(skip)]
+    pub(crate) is_strict: bool,
     #[command(flatten)]
     pub(crate) csv: CsvOptions,
+}
+
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Nulls {
+    /// Store an empty value.
+    Empty,
+    /// Treat the key as absent from the file.
+    Skip,
 }
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
@@ -61,10 +95,14 @@ pub(crate) enum FileFormat {
     Consul,
     /// The output of `etcdctl get -w json`.
     Etcd,
-    /// One JSON object that maps keys to values.
+    /// One JSON object that maps keys to values; it may be nested, and have comments.
+    #[value(alias = "jsonc")]
     JsonMap,
-    /// A YAML mapping of keys to values.
+    /// A YAML mapping of keys to values, which may be nested.
     Yaml,
+    /// NAME=value lines, as in a .env file.
+    #[value(alias = "dotenv")]
+    Env,
 }
 
 /// The options for CSV files.

@@ -1,15 +1,17 @@
 //! Detects a file's format from its first bytes, and failing that from its name.
 
+use std::io::Read as _;
 use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kv_jsonl::Fields;
 
-use super::csv;
 use super::input::{Input, shell_name};
+use super::json::ENTRY_FIELDS;
 use super::scanner::Scanner;
 use super::sink::Stop;
+use super::{comments, csv, map};
 use crate::args::{FileFormat, Reading};
 
 pub(super) fn format(
@@ -33,34 +35,73 @@ pub(super) fn format(
         return Ok(FileFormat::Jsonl);
     }
     let head = input.head()?.trim_ascii_start();
+    let mut json = Vec::new();
+    comments::strip(head).read_to_end(&mut json)?;
+    let json = json.trim_ascii_start();
+    let (named, apparent) = (named_format(path), apparent_format(head));
     let extension = extension(path);
-    let is_named_csv = ["csv", "tsv"].contains(&extension.as_str());
+    // A value such as `id,key,value` looks like a header.
+    let is_table = csv::has_header(head) && (named.is_none() || named != apparent);
+    let has_entries = head.split(|byte| *byte == b'\n').any(is_json_entry);
     let opens_array = |rest: &[u8]| matches!(rest.trim_ascii_start(), [b'{' | b']', ..]);
-    if head.strip_prefix(b"[").is_some_and(opens_array) {
-        array(head)
-    } else if ["yaml", "yml"].contains(&extension.as_str()) && !csv::has_header(head) {
+    if json.strip_prefix(b"[").is_some_and(opens_array) {
+        array(json)
+    } else if first.starts_with(b"```") && !is_table && !options.skip_bad {
+        Err(Stop::file("the file starts with a Markdown code fence", "remove the lines with ```"))
+    } else if named == Some(FileFormat::Yaml) && !is_table {
         Ok(FileFormat::Yaml)
     } else if is_range_response(head) {
         range_response(head)
-    } else if head.split(|byte| *byte == b'\n').any(is_json_entry) {
-        // `--skip-bad` skips whatever precedes it.
+    } else if has_entries && options.skip_bad {
+        // Whatever precedes the first entry is skipped.
         Ok(FileFormat::Jsonl)
-    } else if is_map(head) {
+    } else if is_map(json) {
         Ok(FileFormat::JsonMap)
+    } else if has_entries && apparent.is_none() {
+        Ok(FileFormat::Jsonl)
     } else if first.starts_with(b"{") {
         Ok(if first == b"{" { FileFormat::Json } else { FileFormat::Jsonl })
-    } else if csv::has_header(head) || is_named_csv {
+    } else if json.starts_with(b"{") {
+        Ok(FileFormat::Json)
+    } else if is_table {
         Ok(FileFormat::Csv)
-    } else if ["env", "toml", "ini", "properties"].contains(&extension.as_str()) {
+    } else if ["toml", "ini", "properties"].contains(&extension.as_str()) {
         let hint = format!(
             "convert it to JSON, as in {{\"KEY\": \"VALUE\"}}; or store the whole file as one value: kvctl put KEY --file {}",
             shell_name(path)
         );
         Err(Stop::file(format!(".{extension} files are not supported"), hint))
+    } else if let Some(format) = named.or(apparent) {
+        Ok(format)
     } else if first.iter().any(|byte| csv::DELIMITERS.contains(byte)) && !options.skip_bad {
         Ok(FileFormat::Csv)
     } else {
         Ok(FileFormat::Jsonl)
+    }
+}
+
+/// Returns the format that a file's name suggests. JSON is recognized by its content alone.
+fn named_format(path: &Path) -> Option<FileFormat> {
+    match extension(path).as_str() {
+        "csv" | "tsv" => Some(FileFormat::Csv),
+        "yaml" | "yml" => Some(FileFormat::Yaml),
+        "env" => Some(FileFormat::Env),
+        _ => path.file_name()?.to_string_lossy().starts_with(".env.").then_some(FileFormat::Env),
+    }
+}
+
+/// Recognizes YAML and `.env` files by their first line that is not a comment.
+fn apparent_format(head: &[u8]) -> Option<FileFormat> {
+    let text = String::from_utf8_lossy(head);
+    let mut lines = text.split(['\r', '\n']).map(str::trim);
+    let line = lines.find(|line| !line.is_empty() && !line.starts_with('#'))?;
+    let name = line.split_once(": ").map(|(name, _)| name).or_else(|| line.strip_suffix(':'));
+    let is_yaml = matches!(line.split(' ').next(), Some("---" | "%YAML"))
+        || name.is_some_and(|name| !name.contains([',', ';', '\t', '|', '=', '{', '[']));
+    if map::is_assignment(line) {
+        Some(FileFormat::Env)
+    } else {
+        is_yaml.then_some(FileFormat::Yaml)
     }
 }
 
@@ -82,7 +123,6 @@ fn is_json_entry(line: &[u8]) -> bool {
 
 /// Returns whether `head` is a single object, and not an entry with a missing or misspelt field.
 fn is_map(head: &[u8]) -> bool {
-    const ENTRY_FIELDS: [&str; 4] = ["key", "key_base64", "value", "value_base64"];
     let (mut scanner, mut has_fields, mut is_entry) = (Scanner::new(head), false, false);
     // The head may end anywhere, so errors are expected.
     let ended = scanner.object(|scanner, name| {
@@ -105,7 +145,16 @@ fn is_range_response(head: &[u8]) -> bool {
     // The head may end anywhere, so errors are expected.
     drop(Scanner::new(head).object(|scanner, name| {
         match (name, scanner.peek()?) {
-            ("header", Some(b'{')) | ("kvs", Some(b'[')) => is_response = true,
+            ("kvs", Some(b'[')) => is_response = true,
+            ("header", Some(b'{')) => {
+                let is_etcds = |name: &str| {
+                    ["cluster_id", "member_id", "revision", "raft_term"].contains(&name)
+                };
+                if let Ok(header) = Fields::parse(&scanner.value()?) {
+                    is_response |= header.rest().all(|(name, _)| is_etcds(name));
+                }
+                return Ok(());
+            }
             ("key" | "key_base64", _) => is_entry = true,
             _ => {}
         }

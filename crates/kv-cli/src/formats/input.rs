@@ -8,7 +8,7 @@ use kv_jsonl::lines::{is_standard, strip_bom};
 use super::sink::Stop;
 
 /// The number of bytes that are inspected to detect the format.
-const HEAD_BYTES: u64 = 64 << 10;
+pub(super) const HEAD_BYTES: u64 = 64 << 10;
 /// The length of the longest magic number.
 const MAGIC_BYTES: u64 = 6;
 

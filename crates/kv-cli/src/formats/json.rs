@@ -20,6 +20,8 @@ use serde_json::Value;
 use super::scanner::Scanner;
 use super::sink::{Entry, Invalid, Place, Sink, Stop};
 
+/// The fields that hold an entry's key and value.
+pub(super) const ENTRY_FIELDS: [&str; 4] = ["key", "key_base64", "value", "value_base64"];
 /// The fields that the store assigns itself, as `range -o json` and etcd name them.
 pub(super) const REVISION_FIELDS: [&str; 3] = ["create_revision", "mod_revision", "version"];
 /// Their counterparts in Consul.
@@ -75,9 +77,13 @@ pub(super) fn documents(
 }
 
 /// Reads a sequence of etcd's range responses.
-pub(super) fn range_responses(reader: impl BufRead, sink: &mut Sink<'_>) -> Result<(), Stop> {
-    const PARTIAL: &str =
-        "etcd had more keys than this response holds; omit --limit to export all of them";
+pub(super) fn range_responses(
+    reader: impl BufRead,
+    is_strict: bool,
+    sink: &mut Sink<'_>,
+) -> Result<(), Stop> {
+    const PARTIAL: &str = "etcd had more keys than this response holds";
+    const FIX: &str = "omit --limit to export all of them";
     let mut scanner = Scanner::new(reader);
     while scanner.peek()?.is_some() {
         scanner.object(|scanner, name| {
@@ -86,7 +92,8 @@ pub(super) fn range_responses(reader: impl BufRead, sink: &mut Sink<'_>) -> Resu
             }
             let place = Place::line(scanner.line());
             match (name, &scanner.value()?[..]) {
-                ("more", b"true") => sink.warn(place, PARTIAL),
+                ("more", b"true") if is_strict => Err(Stop::at(place.line, PARTIAL, FIX)),
+                ("more", b"true") => sink.warn(place, &format!("{PARTIAL}; {FIX}")),
                 ("header" | "count" | "more", _) => Ok(()),
                 _ => sink.dropped(place, "field", name),
             }
@@ -149,7 +156,12 @@ fn entry(text: &[u8], place: Place, dialect: Dialect, sink: &mut Sink<'_>) -> Re
 }
 
 fn own(fields: &mut Fields, text: &[u8], json_values: bool) -> Result<Entry, Invalid> {
-    let key = fields.required("key", Fields::bytes)?;
+    let may_be_map = fields.rest().any(|(name, _)| !ENTRY_FIELDS.contains(&name));
+    let invalid = |reason: String| {
+        let fix = "correct the line, pass --format json-map if the file maps names to values";
+        if may_be_map { Invalid::new(reason, fix) } else { reason.into() }
+    };
+    let key = fields.required("key", Fields::bytes).map_err(invalid)?;
     let is_json =
         fields.get("value").is_some_and(|it| !it.is_string()) && !fields.has("value_base64");
     let value = if is_json && json_values {
@@ -160,7 +172,7 @@ fn own(fields: &mut Fields, text: &[u8], json_values: bool) -> Result<Entry, Inv
             if is_json {
                 Invalid::new(reason, "pass --json-values to store such values as JSON text")
             } else {
-                reason.into()
+                invalid(reason)
             }
         })?
     };

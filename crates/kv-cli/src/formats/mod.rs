@@ -1,15 +1,16 @@
-//! The file formats of `import`.
+//! The file formats of `import` and `apply`.
 //!
 //! ```text
 //! bytes ─► input: decode as UTF-8 ─► detect ─► csv, json or map ─► sink ─► one Item at a time
 //! ```
 //!
 //! Invariants
-//! 1. Memory is bounded by the largest entry, not by the file. Only YAML is read whole, up to a limit.
+//! 1. Memory is bounded by the largest entry, not by the file. Only YAML and `.env` files are read whole, up to a limit.
 //! 2. Nothing is dropped silently: data that is not imported causes a warning or an error. Revisions and versions are
 //!    exempt, since the store assigns its own.
 //! 3. If the start of a file can be read in two ways, nothing is imported, and the error names the option that decides.
 
+mod comments;
 mod csv;
 mod detect;
 mod input;
@@ -66,11 +67,12 @@ pub(crate) fn read(
     let own = json::Dialect::Own { json_values: options.json_values };
     match format {
         FileFormat::Jsonl => json::lines(input.into_reader(), own, sink),
-        FileFormat::Json => json::documents(input.into_reader(), own, sink),
+        FileFormat::Json => json::documents(comments::strip(input.into_reader()), own, sink),
         FileFormat::Consul => json::documents(input.into_reader(), json::Dialect::Consul, sink),
-        FileFormat::Etcd => json::range_responses(input.into_reader(), sink),
+        FileFormat::Etcd => json::range_responses(input.into_reader(), options.is_strict, sink),
         FileFormat::JsonMap => map::json(input, options, sink),
         FileFormat::Yaml => map::yaml(input, options, sink),
+        FileFormat::Env => map::env(input, options, sink),
         FileFormat::Csv => csv::read(input, &options.csv, sink),
     }
 }

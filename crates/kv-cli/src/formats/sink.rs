@@ -5,6 +5,8 @@ use std::{fmt, io};
 
 use bytes::Bytes;
 
+use crate::failure::Failure;
+
 /// The maximum number of distinct warnings for a file.
 const WARNINGS_MAX: usize = 50;
 /// The maximum number of characters that a message quotes from a file.
@@ -88,6 +90,18 @@ pub(crate) enum Stop {
 }
 
 impl Stop {
+    /// Returns the failure of a command that was reading the file called `name`.
+    pub(crate) fn into_failure(self, name: &str) -> Failure {
+        match self {
+            Self::Unreadable { place, reason, hint } => {
+                let place = place.map_or_else(String::new, |place| format!(" {place}"));
+                Failure::usage(format!("{name}{place}: {reason}"), hint)
+            }
+            Self::Io(error) => Failure::io(name, error),
+            Self::Cancelled => Failure::Interrupted,
+        }
+    }
+
     pub(super) fn file(reason: impl Into<String>, hint: impl Into<String>) -> Self {
         Self::Unreadable { place: None, reason: reason.into(), hint: hint.into() }
     }
@@ -127,6 +141,10 @@ impl<'a> Sink<'a> {
         Self { emit, ignored, warned: BTreeSet::new() }
     }
 
+    pub(super) fn item(&mut self, item: Item) -> Result<(), Stop> {
+        (self.emit)(item)
+    }
+
     pub(super) fn entry(
         &mut self,
         place: Place,
@@ -135,7 +153,7 @@ impl<'a> Sink<'a> {
         let entry = entry.and_then(|entry| {
             if entry.key.is_empty() { Err("\"key\" is empty".to_owned().into()) } else { Ok(entry) }
         });
-        (self.emit)(match entry {
+        self.item(match entry {
             Ok(entry) => Item::Entry(place, entry),
             Err(Invalid { reason, fix }) => Item::Invalid { place, reason, fix },
         })
@@ -149,7 +167,7 @@ impl<'a> Sink<'a> {
         self.warned.insert(text.to_owned());
         let text =
             if self.warned.len() > WARNINGS_MAX { "further warnings are omitted" } else { text };
-        (self.emit)(Item::Warning(place, text.to_owned()))
+        self.item(Item::Warning(place, text.to_owned()))
     }
 
     pub(super) fn ignores(&self, name: &str) -> bool {

@@ -16,6 +16,8 @@
 //! Each write is retried until `--patience` has elapsed, across elections and restarts, but takes effect only once. An import
 //! is idempotent, so it is safe to run it again after a failure.
 
+mod dry_run;
+
 use std::collections::{HashMap, VecDeque};
 use std::path::Path;
 use std::sync::Arc;
@@ -81,18 +83,19 @@ struct Counts {
 }
 
 pub(crate) async fn import(global: &Global, args: Import) -> Result<(), Failure> {
-    let Import { file, etcd, reading, permanent, .. } = args;
+    let Import { file, etcd, reading, permanent, prefix, .. } = args;
     let Some(file) = file else { return super::etcd::import(global, etcd, args.patience).await };
     let mut output = Output::new(global.output)?;
     let name = lines::name(&file);
     let settings = builder(global).timeout(args.patience).attempt_timeout(global.timeout);
     let kv = connect(settings).map_err(Failure::Write)?;
     let source = Lines::open(&file).map_err(|error| Failure::io(name.clone(), error))?;
-    let progress = Progress::new(source.bytes());
-    let bytes_read = source.bytes_read();
+    let (size, bytes_read) = (source.bytes(), source.bytes_read());
     let (sender, lines) = mpsc::channel(LINES_AHEAD);
     let skip_bad = reading.skip_bad;
-    drop(tokio::task::spawn_blocking(move || read(source, &file, &reading, permanent, &sender)));
+    drop(tokio::task::spawn_blocking(move || {
+        read(source, &file, &reading, prefix.as_deref(), permanent, &sender)
+    }));
 
     let start = Instant::now();
     let mut run = Run {
@@ -104,6 +107,11 @@ pub(crate) async fn import(global: &Global, args: Import) -> Result<(), Failure>
         waiting: HashMap::new(),
         queued: 0,
     };
+    if args.dry_run {
+        let secrets = crate::value::secrets(global);
+        return run.dry_run(lines, &mut output, secrets).await.map_err(Failure::unfinished);
+    }
+    let progress = Progress::new(size);
     let ended = run.work(lines, &progress, &bytes_read).await;
     drop(progress);
     summarise(&mut output, run.counts, start.elapsed())?;
@@ -125,12 +133,7 @@ fn summarise(output: &mut Output, counts: Counts, elapsed: Duration) -> Result<(
         "{written} rows written, {skipped} skipped, in {} ({rate} rows/s)",
         seconds_text(elapsed)
     ));
-    if leased > 0 {
-        narrate(&format!(
-            "{leased} rows left out because their keys had a lease: --permanent imports them without one, \
-             `kvctl snapshot` keeps leases"
-        ));
-    }
+    report_leased(leased);
     match output.format() {
         Format::Json => {
             let milliseconds = (seconds * 1000.0).round() / 1000.0;
@@ -146,6 +149,15 @@ fn summarise(output: &mut Output, counts: Counts, elapsed: Duration) -> Result<(
         Format::Table => {}
     }
     output.flush()
+}
+
+fn report_leased(leased: u64) {
+    if leased > 0 {
+        narrate(&format!(
+            "{leased} rows left out because their keys had a lease: --permanent imports them without one, \
+             `kvctl snapshot` keeps leases"
+        ));
+    }
 }
 
 /// An import in progress.
@@ -214,9 +226,9 @@ impl Run {
                     }
                     progress.show(bytes_read.load(Ordering::Relaxed), self.counts.written, "rows");
                 }
-                read = lines.recv(), if reading && has_capacity && stop.is_none() => match read {
+                read = lines.recv(), if reading && has_capacity && stop.is_none() => match read.map(|it| self.receive(it)) {
                     None => reading = false,
-                    Some(Message::Line(line)) => {
+                    Some(Ok(Some(line))) => {
                         if let Some(queue) = self.waiting.get_mut(&line.key) {
                             queue.push_back(line);
                             self.queued += 1;
@@ -225,17 +237,8 @@ impl Run {
                             puts.push(store(self.kv.clone(), line));
                         }
                     }
-                    Some(Message::Leased) => self.counts.leased += 1,
-                    Some(Message::Invalid { place, reason, fix }) => {
-                        if !self.skips(place, &reason) {
-                            let hint = format!("{fix}, or pass --skip-bad to skip invalid lines");
-                            stop = Some(Failure::usage(format!("{} {place}: {reason}", self.name), hint));
-                        }
-                    }
-                    Some(Message::Warning(place, text)) => {
-                        narrate(&format!("warning: {} {place}: {text}", self.name));
-                    }
-                    Some(Message::Failed(failure)) => stop = Some(failure),
+                    Some(Ok(None)) => {}
+                    Some(Err(failure)) => stop = Some(failure),
                 },
                 else => break,
             }
@@ -244,6 +247,25 @@ impl Run {
             }
         }
         stop.map_or(Ok(()), Err)
+    }
+
+    /// Returns the line to write, if the message has one. Other messages are counted or reported.
+    fn receive(&mut self, message: Message) -> Result<Option<Line>, Failure> {
+        match message {
+            Message::Line(line) => return Ok(Some(line)),
+            Message::Leased => self.counts.leased += 1,
+            Message::Invalid { place, reason, fix } => {
+                if !self.skips(place, &reason) {
+                    let hint = format!("{fix}, or pass --skip-bad to skip invalid lines");
+                    return Err(Failure::usage(format!("{} {place}: {reason}", self.name), hint));
+                }
+            }
+            Message::Warning(place, text) => {
+                narrate(&format!("warning: {} {place}: {text}", self.name))
+            }
+            Message::Failed(failure) => return Err(failure),
+        }
+        Ok(None)
     }
 
     /// Dequeues the next line for a key whose put has completed.
@@ -294,16 +316,26 @@ fn read(
     source: Lines,
     path: &Path,
     options: &Reading,
+    prefix: Option<&str>,
     permanent: bool,
     sender: &mpsc::Sender<Message>,
 ) {
     let budget = Arc::new(Semaphore::new(BYTES_AHEAD as usize));
+    let send = |message| sender.blocking_send(message).map_err(|_closed| Stop::Cancelled);
+    let mut to_warn_of = prefix;
     let ended = formats::read(source.into_reader(), path, options, &mut |item| {
         let message = match item {
             Item::Entry(_, entry) if is_skipped(&entry.key, entry.leased, permanent) => {
                 Message::Leased
             }
             Item::Entry(place, Entry { key, value, .. }) => {
+                if let Some(prefix) = to_warn_of.take_if(|it| key.starts_with(it.as_bytes())) {
+                    let text = format!(
+                        "the key already starts with {prefix}, so it goes under {prefix}{prefix}"
+                    );
+                    send(Message::Warning(place, text))?;
+                }
+                let key = prefix.map(|prefix| prefixed(prefix, &key)).unwrap_or(key);
                 let bytes =
                     u32::try_from(key.len() + value.len()).unwrap_or(u32::MAX).min(BYTES_AHEAD);
                 let permit = block_on(Arc::clone(&budget).acquire_many_owned(bytes));
@@ -313,19 +345,16 @@ fn read(
             Item::Invalid { place, reason, fix } => Message::Invalid { place, reason, fix },
             Item::Warning(place, text) => Message::Warning(place, text),
         };
-        sender.blocking_send(message).map_err(|_closed| Stop::Cancelled)
+        send(message)
     });
-    let name = lines::name(path);
-    let failure = match ended {
-        Ok(()) | Err(Stop::Cancelled) => return,
-        Err(Stop::Io(error)) => Failure::io(name, error),
-        Err(Stop::Unreadable { place, reason, hint }) => {
-            let place = place.map_or_else(String::new, |place| format!(" {place}"));
-            Failure::usage(format!("{name}{place}: {reason}"), hint)
-        }
-    };
-    // The receiver is gone if the import has already failed.
-    drop(sender.blocking_send(Message::Failed(failure)));
+    if let Err(stop) = ended {
+        // The receiver is gone if the import has already failed.
+        drop(send(Message::Failed(stop.into_failure(&lines::name(path)))));
+    }
+}
+
+pub(super) fn prefixed(prefix: &str, key: &[u8]) -> Bytes {
+    [prefix.as_bytes(), key].concat().into()
 }
 
 /// Returns whether to skip a key because, without its lease, it would never expire.

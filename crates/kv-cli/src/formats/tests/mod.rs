@@ -1,5 +1,7 @@
 //! Tests of detection and parsing across the formats.
 
+mod config;
+
 use std::io::{self, BufReader, Read as _};
 
 use proptest::prelude::*;
@@ -166,7 +168,7 @@ fn invalid_json_lines_have_a_reason() {
         (br#"{"key":"","value":"a"}"#, "\"key\" is empty"),
         (br#"{"key":"#, "not JSON"),
         (b"{\"key\":\"caf\xe9\"}", "not UTF-8"),
-        (b"A=1", "not JSON…kvctl import --help"),
+        (b"A 1", "not JSON…kvctl import --help"),
     ] {
         check("-", line, &[], &[&format!("invalid line 1…{pattern}")]);
     }
@@ -234,7 +236,7 @@ fn unsupported_files_are_named() {
     check("a&b", b"\x1f\x8b\x08\0", &[], &["gzip…zcat 'a&b' | kvctl import -"]);
     check("-", b"PK\x03\x04", &[], &["spreadsheet"]);
     check("-", r#"{"format":"kv-snapshot","version":1}"#, &[], &["kvctl snapshot restore FILE"]);
-    check(".env", "A=1,2\n", &[], &[".env files are not supported"]);
+    check("a.ini", "A=1,2\n", &[], &[".ini files are not supported"]);
     let lone_surrogate =
         [utf16("key,value\na,", u16::to_le_bytes), vec![0, 0xd8, b'x', 0]].concat();
     check("-", lone_surrogate, &[], &["UTF-16 text is malformed"]);
@@ -299,49 +301,6 @@ fn markdown_table_is_read_as_it_is_shown() {
         check("-", text, &["a=1"], &["error line 5: the table has ended"]);
     }
     check("-", "key|value\n`a`|1\n", &["`a`=1"], &[]);
-}
-
-#[test]
-fn json_map_is_imported_whole_or_not_at_all() {
-    check("-", r#"{"a/b":"1","c":"\u00e9"}"#, &["a/b=1", "c=é"], &[]);
-    check("-", "\u{feff}{\r\n  \"a\": \"1\",\r\n  \"b\": \"\"\r\n}\r\n", &["a=1", "b="], &[]);
-    check("-", "{}\n", &[], &[]);
-    let nested = "{\"kind\":\"Pod\",\n\"spec\":{\"n\":1.10}}";
-    check(
-        "-",
-        nested,
-        &[],
-        &["invalid line 2: the value of \"spec\" is not a string…--json-values"],
-    );
-    check("- --json-values", nested, &["kind=Pod", r#"spec={"n":1.10}"#], &[]);
-    check("- --skip-bad", nested, &["kind=Pod"], &["invalid line 2"]);
-    // Entries with other field names are not maps.
-    check("-", r#"{"name":"a","value":"1"}"#, &[], &["missing \"key\""]);
-    check("-", "{\"k\":\"a\"}\n{\"k\":\"b\"}", &[], &["missing \"key\"", "missing \"key\""]);
-    check("- --format json-map", r#"{"key":"a","value":"1"}"#, &["key=a", "value=1"], &[]);
-    check("- --format json-map", r#"{"a":"1"} {}"#, &["a=1"], &["text follows the map"]);
-}
-
-#[test]
-fn yaml_values_are_stored_as_written() {
-    let text = "# settings\r\n---\r\na/b: no\r\nc: 1.10\r\nd: 'null'\r\ne: !!str\r\nf: |\r\n  x\r\n  y\r\n---\r\n7: 007\r\n";
-    let pairs = ["a/b=no", "c=1.10", "d=null", "e=", "f=x\ny\n", "7=007"];
-    check("x.yaml", text, &pairs, &[]);
-    check("- --format yaml", utf16(text, u16::to_le_bytes), &pairs, &[]);
-    for (value, problem) in [
-        ("\n  c: [1]", "is a map, a list or an alias"),
-        (" *one", "is a map, a list or an alias"),
-        (" !!binary aGk=", "has a tag"),
-        (" ~", "is null"),
-        (" #fff", "is missing"),
-    ] {
-        let (text, message) = (format!("a: &one 1\nb:{value}\nd: 2"), format!("line 2…{problem}"));
-        check("x.yml", &text, &[], &[&message]);
-        check("x.yml --skip-bad", &text, &["a=1", "d=2"], &[&message]);
-    }
-    check("x.yml", "a: 1\nb: 'open", &[], &["not YAML"]);
-    check("x.yml", "- a", &[], &["expected `key: value` pairs"]);
-    check("x.yml", "a: 1\n\0b: 2", &[], &["not UTF-8 text"]);
 }
 
 proptest! {

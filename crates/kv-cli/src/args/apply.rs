@@ -1,0 +1,40 @@
+//! The arguments of `apply`.
+
+use std::path::PathBuf;
+
+use clap::{Args, ValueEnum};
+
+use super::files::{Reading, key_prefix};
+
+#[derive(Args, Debug)]
+// `apply` rejects this option, and explains why.
+#[command(mut_arg("skip_bad", |option| option.hide(true)))]
+pub(crate) struct Apply {
+    /// File in YAML, JSON, .env or another format of `kvctl import`; '-' for standard input.
+    pub(crate) file: PathBuf,
+    /// Prefix to put before each key of the file, such as app/.
+    #[arg(long, value_name = "P", value_parser = key_prefix)]
+    pub(crate) prefix: String,
+    /// Delete the keys under the prefix that are not in the file, unless they have a lease.
+    #[arg(long)]
+    pub(crate) prune: bool,
+    /// Only show the changes; exit code 1 if there are any.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Show the changed keys without their values, to keep secrets out of a log.
+    #[arg(long)]
+    pub(crate) hide_values: bool,
+    /// How to read the keys of the file; required if they all start with the prefix.
+    #[arg(long, value_name = "FORM")]
+    pub(crate) keys: Option<KeyForm>,
+    #[command(flatten)]
+    pub(crate) reading: Reading,
+}
+
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum KeyForm {
+    /// The prefix is put before each key.
+    Relative,
+    /// The keys include the prefix, as in the output of `kvctl export`.
+    Full,
+}

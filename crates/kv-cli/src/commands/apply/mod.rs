@@ -1,0 +1,92 @@
+//! `apply`: makes the keys under a prefix equal to a file, in one revision.
+//!
+//! Invariants
+//! 1. Nothing is written unless the whole file is valid and has a key.
+//! 2. The transaction makes exactly the writes of the preview, or none.
+//! 3. A key with a lease belongs to a running client: it keeps its lease, and is never pruned.
+
+mod commit;
+mod file;
+mod plan;
+
+use kv_jsonl::Object;
+use kv_units::counted;
+
+use self::plan::Plan;
+use super::client;
+use crate::args::{Apply, Format, Global};
+use crate::changes::Preview;
+use crate::failure::Failure;
+use crate::output::{Output, narrate};
+use crate::{ask, value};
+
+/// Shows the changes, asks for confirmation, and applies them.
+pub(crate) async fn apply(global: &Global, args: Apply) -> Result<(), Failure> {
+    let mut output = Output::new(global.output)?;
+    let wanted = file::load(&args).await?;
+    let kv = client(global)?;
+    let preview = Preview::new(&mut output, value::secrets(global));
+    let plan = Plan::new(&kv, &args, wanted, preview).await.map_err(Failure::unfinished)?;
+    if plan.kept > 0 {
+        let reason = if args.prune {
+            "keys with a lease are never pruned"
+        } else {
+            "--prune deletes such keys"
+        };
+        narrate(&format!(
+            "keeping {} that the file does not have; {reason}",
+            counted(plan.kept, "key")
+        ));
+    }
+    let prefix = &args.prefix;
+    if plan.writes() == 0 {
+        let text = format!("nothing to change under {prefix}");
+        return summarize(&mut output, &plan, "unchanged", plan.revision, &text);
+    }
+    let (created, updated, deleted) = (plan.created.len(), plan.updated.len(), plan.deleted.len());
+    let changes = counted(plan.writes() as u64, "change");
+    let what =
+        format!("{changes} to {prefix} ({created} new, {updated} updated, {deleted} deleted)");
+    if args.dry_run {
+        commit::warn_about_default_limits(&plan);
+        summarize(&mut output, &plan, "planned", plan.revision, &format!("would apply {what}"))
+            .map_err(Failure::unfinished)?;
+        return Err(Failure::No);
+    }
+    if !global.yes {
+        ask::ensure_interactive(&format!("apply {changes}"))?;
+        ask::confirm(&format!("apply {what}?"), "nothing was applied").await?;
+    }
+    let revision = commit::commit(&kv, &plan, args.prune).await?;
+    summarize(
+        &mut output,
+        &plan,
+        "applied",
+        revision,
+        &format!("applied {what} at revision {revision}"),
+    )
+}
+
+/// Prints the result: `text` for people, or a JSON object of the given type.
+fn summarize(
+    output: &mut Output,
+    plan: &Plan,
+    kind: &str,
+    revision: u64,
+    text: &str,
+) -> Result<(), Failure> {
+    if output.format() != Format::Json {
+        narrate(text);
+        return Ok(());
+    }
+    let summary = Object::new()
+        .with("type", kind)
+        .with("created", plan.created.len())
+        .with("updated", plan.updated.len())
+        .with("deleted", plan.deleted.len())
+        .with("unchanged", plan.unchanged.len())
+        .with("kept", plan.kept)
+        .with("revision", revision);
+    output.line(&summary.to_line())?;
+    output.flush()
+}

@@ -1,0 +1,132 @@
+//! Compares a file with one revision of the store, and shows the difference.
+
+use bytes::Bytes;
+use futures::TryStreamExt as _;
+use kv_client_core::{Client, Effect, Error, ErrorKind};
+use kv_types::{KeyRange, KeyValue};
+
+use crate::args::Apply;
+use crate::changes::Preview;
+use crate::failure::Failure;
+
+/// No node accepts a larger transaction.
+const BYTES_MAX: usize = 16 << 20;
+
+pub(super) const SPLIT_HINT: &str =
+    "nothing was applied; split the change, or use `kvctl import`, which is not atomic";
+
+/// A key that the plan depends on.
+pub(super) struct Step {
+    pub(super) key: Bytes,
+    /// The value in the file, or empty.
+    pub(super) value: Bytes,
+    /// The key's `mod_revision`, or 0 if it does not exist.
+    pub(super) revision: u64,
+    pub(super) lease: u64,
+}
+
+/// The difference between a file and a prefix.
+pub(super) struct Plan {
+    pub(super) range: KeyRange,
+    /// The revision that was compared.
+    pub(super) revision: u64,
+    pub(super) created: Vec<Step>,
+    pub(super) updated: Vec<Step>,
+    pub(super) deleted: Vec<Step>,
+    pub(super) unchanged: Vec<Step>,
+    /// The number of keys that stay although the file does not have them.
+    pub(super) kept: u64,
+    /// The size of the writes.
+    bytes: usize,
+}
+
+impl Plan {
+    pub(super) fn empty(range: KeyRange) -> Self {
+        let (created, updated, deleted, unchanged) = Default::default();
+        Self { range, revision: 0, created, updated, deleted, unchanged, kept: 0, bytes: 0 }
+    }
+
+    /// Compares the prefix with `wanted`, which is in key order, and prints each change.
+    pub(super) async fn new(
+        kv: &Client,
+        args: &Apply,
+        wanted: Vec<(Bytes, Bytes)>,
+        mut preview: Preview<'_>,
+    ) -> Result<Self, Failure> {
+        let range = kv_client_core::prefix(args.prefix.as_bytes());
+        let mut stored = kv.range(range.clone()).stream();
+        let mut plan = Self::empty(range);
+        let mut wanted = wanted.into_iter().peekable();
+        loop {
+            let current = stored.try_next().await.map_err(Failure::Read)?;
+            let is_missing = |key: &Bytes| current.as_ref().is_none_or(|it| *key < it.key);
+            while let Some((key, value)) = wanted.next_if(|(key, _)| is_missing(key)) {
+                plan.add(args, &mut preview, &key, None, Some(value))?;
+            }
+            let Some(current) = current else { break };
+            let value = wanted.next_if(|(key, _)| *key == current.key).map(|(_, value)| value);
+            plan.add(args, &mut preview, &current.key, Some(&current), value)?;
+        }
+        plan.revision = stored.revision().unwrap_or_default();
+        preview.finish()?;
+        Ok(plan)
+    }
+
+    pub(super) const fn writes(&self) -> usize {
+        self.created.len() + self.updated.len() + self.deleted.len()
+    }
+
+    /// Returns the number of keys that the prefix had.
+    pub(super) const fn stored(&self) -> u64 {
+        (self.updated.len() + self.deleted.len() + self.unchanged.len()) as u64 + self.kept
+    }
+
+    pub(super) fn puts(&self) -> impl Iterator<Item = &Step> {
+        self.created.iter().chain(&self.updated)
+    }
+
+    fn add(
+        &mut self,
+        args: &Apply,
+        preview: &mut Preview<'_>,
+        key: &[u8],
+        current: Option<&KeyValue>,
+        value: Option<Bytes>,
+    ) -> Result<(), Failure> {
+        let (revision, lease) = current.map_or((0, 0), |it| (it.mod_revision, it.lease));
+        let (steps, action) = match (current, &value) {
+            (None, _) => (&mut self.created, Some("create")),
+            (Some(current), Some(value)) if current.value == *value => (&mut self.unchanged, None),
+            (Some(_), Some(_)) => (&mut self.updated, Some("update")),
+            (Some(_), None) if args.prune && lease == 0 => (&mut self.deleted, Some("delete")),
+            (Some(_), None) => {
+                self.kept += 1;
+                return Ok(());
+            }
+        };
+        if let Some(action) = action {
+            self.bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
+            if self.bytes > BYTES_MAX {
+                let message = format!(
+                    "the change exceeds {} MiB, which is too much for one transaction",
+                    BYTES_MAX >> 20
+                );
+                return Err(Failure::Write(Error::new(
+                    ErrorKind::TooLarge,
+                    Effect::None,
+                    message,
+                    SPLIT_HINT,
+                )));
+            }
+            if args.hide_values {
+                preview.push(action, key, None, None)?;
+            } else {
+                preview.push(action, key, current, value.as_deref().map(|value| (value, lease)))?;
+            }
+        }
+        // A copy, since a stored key shares its buffer with many values.
+        let key = Bytes::copy_from_slice(key);
+        steps.push(Step { key, value: value.unwrap_or_default(), revision, lease });
+        Ok(())
+    }
+}

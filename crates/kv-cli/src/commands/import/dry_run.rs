@@ -1,0 +1,103 @@
+//! `import --dry-run`: shows the keys that an import would create or change.
+
+use std::collections::BTreeMap;
+use std::mem;
+
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use kv_jsonl::Object;
+use kv_kubernetes::Secrets;
+use kv_units::counted;
+use tokio::sync::mpsc;
+
+use super::{BYTES_AHEAD, Message, Run, report_leased};
+use crate::args::Format;
+use crate::changes::Preview;
+use crate::failure::Failure;
+use crate::output::{Output, narrate};
+
+/// A file is compared in batches, to bound the memory. Within a batch, only the last value of a key counts.
+const BATCH_KEYS: usize = 1_000_000;
+
+#[derive(Default)]
+struct Totals {
+    created: u64,
+    updated: u64,
+    unchanged: u64,
+}
+
+impl Run {
+    /// Prints the changes; exit code 1 if there are any.
+    pub(super) async fn dry_run(
+        &mut self,
+        mut lines: mpsc::Receiver<Message>,
+        output: &mut Output,
+        secrets: Secrets,
+    ) -> Result<(), Failure> {
+        let mut preview = Preview::new(output, secrets);
+        let (mut batch, mut bytes, mut totals) = (BTreeMap::new(), 0, Totals::default());
+        while let Some(message) = lines.recv().await {
+            let Some(line) = self.receive(message)? else { continue };
+            bytes += line.key.len() + line.value.len();
+            batch.insert(line.key, line.value);
+            if batch.len() == BATCH_KEYS || bytes >= BYTES_AHEAD as usize {
+                self.compare(mem::take(&mut batch), &mut preview, &mut totals).await?;
+                bytes = 0;
+            }
+        }
+        self.compare(batch, &mut preview, &mut totals).await?;
+        preview.finish()?;
+
+        let Totals { created, updated, unchanged } = totals;
+        let differs = created + updated > 0;
+        if output.format() == Format::Json {
+            let summary = Object::new()
+                .with("type", if differs { "planned" } else { "unchanged" })
+                .with("created", created)
+                .with("updated", updated)
+                .with("unchanged", unchanged)
+                .with("skipped", self.counts.skipped)
+                .with("leased", self.counts.leased);
+            output.line(&summary.to_line())?;
+            output.flush()?;
+        } else {
+            let keys = counted(created + updated + unchanged, "key");
+            narrate(&format!(
+                "would import {keys} ({created} new, {updated} updated, {unchanged} unchanged)"
+            ));
+            report_leased(self.counts.leased);
+        }
+        if differs { Err(Failure::No) } else { Ok(()) }
+    }
+
+    async fn compare(
+        &self,
+        batch: BTreeMap<Bytes, Bytes>,
+        preview: &mut Preview<'_>,
+        totals: &mut Totals,
+    ) -> Result<(), Failure> {
+        let reads = batch.into_iter().map(|(key, value)| async move {
+            self.kv.get(key.clone()).await.map(|current| (key, value, current))
+        });
+        let mut reads = stream::iter(reads).buffered(self.concurrency);
+        while let Some((key, value, current)) = reads.try_next().await.map_err(Failure::Read)? {
+            match current {
+                Some(current) if current.value == value => totals.unchanged += 1,
+                Some(current) => {
+                    totals.updated += 1;
+                    preview.push(
+                        "update",
+                        &key,
+                        Some(&current),
+                        Some((&value[..], current.lease)),
+                    )?;
+                }
+                None => {
+                    totals.created += 1;
+                    preview.push("create", &key, None, Some((&value[..], 0)))?;
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,156 @@
+//! Turns the names of nested maps into keys, and detects keys that a file defines twice.
+
+use std::collections::HashMap;
+use std::mem;
+
+use bytes::Bytes;
+use kv_client_core::KEY_BYTES_MAX;
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::args::{Nulls, Reading};
+use crate::formats::sink::{Entry, Invalid, Place, Sink, Stop, excerpt};
+
+/// The maximum nesting of maps and lists, which bounds the recursion.
+pub(super) const DEPTH_MAX: usize = 64;
+/// The number of names that are remembered, so that a streamed file needs bounded memory.
+pub(super) const NAMES_MAX: usize = 1_000_000;
+
+const NULL_FIX: &str = "put the value in quotes, or choose --nulls empty or --nulls skip";
+
+/// A value that is not split into further keys. A problem completes the sentence "the value of KEY".
+pub(super) enum Value {
+    Text(Bytes),
+    Null { problem: &'static str },
+    Invalid { problem: &'static str, fix: &'static str },
+}
+
+#[derive(Clone, Copy)]
+struct Definition {
+    line: u64,
+    is_nested: bool,
+}
+
+/// The latest definition of each name, by its hash.
+#[derive(Default)]
+struct Names(HashMap<u128, Definition>);
+
+impl Names {
+    /// Records a definition, and returns the previous one.
+    fn define(&mut self, name: &str, definition: Definition) -> Option<Definition> {
+        let hash = xxh3_128(name.as_bytes());
+        if self.0.len() < NAMES_MAX {
+            self.0.insert(hash, definition)
+        } else {
+            self.0.get(&hash).copied()
+        }
+    }
+}
+
+/// The receiver of a file's fields.
+pub(super) struct Keys<'a, 'b> {
+    options: &'a Reading,
+    pub(super) sink: &'a mut Sink<'b>,
+    /// The names of the enclosing maps, each followed by a slash.
+    path: String,
+    depth: usize,
+    /// The names in the current map.
+    siblings: Names,
+    /// The keys of the whole file.
+    keys: Names,
+}
+
+impl<'a, 'b> Keys<'a, 'b> {
+    pub(super) fn new(options: &'a Reading, sink: &'a mut Sink<'b>) -> Self {
+        let (siblings, keys) = Default::default();
+        Self { options, sink, path: String::new(), depth: 0, siblings, keys }
+    }
+
+    /// Returns whether maps and nulls are stored as JSON text.
+    pub(super) const fn keeps_json(&self) -> bool {
+        self.options.json_values
+    }
+
+    /// Starts another document, which may add keys to the maps of earlier ones.
+    pub(super) fn start_document(&mut self) {
+        self.siblings = Names::default();
+    }
+
+    /// Returns whether the current map has a field of this name.
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.siblings.0.contains_key(&xxh3_128(name.as_bytes()))
+    }
+
+    /// Adds a nested map, whose fields `read` must add.
+    pub(super) fn map(
+        &mut self,
+        line: u64,
+        name: &str,
+        read: impl FnOnce(&mut Self) -> Result<(), Stop>,
+    ) -> Result<(), Stop> {
+        let key = format!("{}{name}", self.path);
+        if self.depth == DEPTH_MAX {
+            return Err(too_deep(line));
+        }
+        if key.len() > KEY_BYTES_MAX {
+            let reason = format!("{:?} is longer than {KEY_BYTES_MAX} bytes", excerpt(&key));
+            return Err(Stop::at(line, reason, "shorten the key"));
+        }
+        // Some parsers would merge the two maps, and others would drop the first.
+        if let Some(earlier) = self.siblings.define(name, Definition { line, is_nested: true }) {
+            return Err(Stop::at(line, repeated(&key, earlier.line), "merge the two definitions"));
+        }
+        let path = if name.ends_with('/') { key.clone() } else { format!("{key}/") };
+        let outer = (mem::replace(&mut self.path, path), mem::take(&mut self.siblings));
+        self.depth += 1;
+        read(self)?;
+        self.depth -= 1;
+        let is_empty = self.siblings.0.is_empty();
+        (self.path, self.siblings) = outer;
+        if is_empty { self.emit(line, key, Value::Text("{}".into()), None) } else { Ok(()) }
+    }
+
+    /// Adds a field of the current map.
+    pub(super) fn value(&mut self, line: u64, name: &str, value: Value) -> Result<(), Stop> {
+        let sibling = self.siblings.define(name, Definition { line, is_nested: self.depth > 0 });
+        self.emit(line, format!("{}{name}", self.path), value, sibling)
+    }
+
+    fn emit(
+        &mut self,
+        line: u64,
+        key: String,
+        value: Value,
+        sibling: Option<Definition>,
+    ) -> Result<(), Stop> {
+        let (place, is_nested) = (Place::line(line), self.depth > 0);
+        if let Some(earlier) = sibling.or(self.keys.define(&key, Definition { line, is_nested })) {
+            let reason = repeated(&key, earlier.line);
+            // Only a flat file can be read as a sequence of writes.
+            if self.options.is_strict || is_nested || earlier.is_nested {
+                return self.sink.entry(place, Err(Invalid::new(reason, "remove one of the two")));
+            }
+            self.sink.warn(place, &format!("{reason}; the last value wins"))?;
+        }
+        let invalid = |problem, fix| {
+            Err(Invalid::new(format!("the value of {:?} {problem}", excerpt(&key)), fix))
+        };
+        let value = match (value, self.options.nulls) {
+            (Value::Text(text), _) => Ok(text),
+            (Value::Null { .. }, Some(Nulls::Skip)) => return Ok(()),
+            (Value::Null { .. }, Some(Nulls::Empty)) => Ok(Bytes::new()),
+            (Value::Null { .. }, None) if self.keeps_json() => Ok("null".into()),
+            (Value::Null { problem }, None) => invalid(problem, NULL_FIX),
+            (Value::Invalid { problem, fix }, _) => invalid(problem, fix),
+        };
+        self.sink.entry(place, value.map(|value| Entry { key: key.into(), value, leased: false }))
+    }
+}
+
+pub(super) fn repeated(key: &str, earlier_line: u64) -> String {
+    format!("{:?} is already defined on line {earlier_line}", excerpt(key))
+}
+
+pub(super) fn too_deep(line: u64) -> Stop {
+    let reason = format!("the nesting is deeper than {DEPTH_MAX} levels");
+    Stop::at(line, reason, "write the inner levels as a string")
+}

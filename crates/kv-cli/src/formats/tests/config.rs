@@ -1,0 +1,224 @@
+//! Tests of configuration files: YAML, JSON maps and `.env`.
+
+use super::*;
+
+#[test]
+fn yaml_and_json_give_the_same_keys() {
+    let yaml = "# app\ndb:\n  url: http://a/*b*/\n  pool: {size: 1.10, on: true}\nhosts:\n  - 'a \"b'\n  - port: 1e3\nno: {}\ndir/: {a: []}\n";
+    let json = r#"// app
+    {"db": {"url": "http://a/*b*/", /* "x": 1, **/ "pool": {"size": 1.10/**/, "on": true,},},
+     "hosts": ["a \"b", // ] "
+        {"port": 1e3}, ], "no": { }, "dir/": {"a": []}, // last
+    } // end"#;
+    let pairs = [
+        "db/url=http://a/*b*/",
+        "db/pool/size=1.10",
+        "db/pool/on=true",
+        r#"hosts=["a \"b",{"port":1e3}]"#,
+        "no={}",
+        "dir/a=[]",
+    ];
+    for (name, text) in [("a.yml", yaml), ("-", yaml), ("a.jsonc", json), ("-", json)] {
+        for ending in ["\n", "\r\n", "\r"] {
+            check(name, text.replace('\n', ending), &pairs, &[]);
+        }
+        check(name, utf16(text, u16::to_le_bytes), &pairs, &[]);
+    }
+}
+
+#[test]
+fn json_map_is_imported_whole_or_not_at_all() {
+    check("-", r#"{"a/b":"1","c":"\u00e9"}"#, &["a/b=1", "c=é"], &[]);
+    check("-", "\u{feff}{\r\n  \"a\": \"1\",\r\n  \"b\": \"\"\r\n}\r\n", &["a=1", "b="], &[]);
+    check("-", "{}\n", &[], &[]);
+    let broken = "{\"a\":\"1\",/*\n*/\"b\":{\"c\":01}}";
+    check("-", broken, &[], &["invalid line 2: the value of \"b/c\" is not JSON"]);
+    check("- --skip-bad", broken, &["a=1"], &["invalid line 2"]);
+    for rest in ["{}", "/* open", ","] {
+        check("- --format json-map", format!("{{\"a\":1}} {rest}"), &[], &["text follows the map"]);
+    }
+    let text = r#"{"a":{"b":10},/* c */"d":[1,2]}"#;
+    (1..text.len()).for_each(|end| check("-", &text[..end], &[], &["JSON"]));
+}
+
+#[test]
+fn json_values_keeps_each_top_level_value_whole() {
+    check("- --json-values", r#"{"a":{"n": 1.10},"b":null}"#, &[r#"a={"n": 1.10}"#, "b=null"], &[]);
+    check("- --json-values", "a:\n  n: 1.10\nb: ~", &[r#"a={"n":1.10}"#, "b=null"], &[]);
+}
+
+#[test]
+fn configuration_is_not_mistaken_for_an_export() {
+    check("-", r#"{"header":{"title":"a"}}"#, &["header/title=a"], &[]);
+    check("-", "{\"tags\": [\n  {\"key\": \"a\"}\n]}", &[r#"tags=[{"key":"a"}]"#], &[]);
+    check("a.yml", "a: id,key,value\n", &["a=id,key,value"], &[]);
+    check(".env", "A=id,key,value\n", &["A=id,key,value"], &[]);
+    check("-", r#"{"name":"a","value":"1"}"#, &[], &["missing \"key\"…--format json-map"]);
+    check("-", r#"{"key":"a","port":1}"#, &[], &["missing \"value\"…--format json-map"]);
+    check("- --format json-map", r#"{"key":"a","value":"1"}"#, &["key=a", "value=1"], &[]);
+}
+
+#[test]
+fn exports_are_not_mistaken_for_configuration() {
+    check("-", "{\"k\":\"a\"}\n{\"k\":\"b\"}", &[], &["missing \"key\"", "missing \"key\""]);
+    check("-", "Report: March\nkey,value\na,1\n", &["a=1"], &["precedes the header"]);
+    check("- --skip-bad", "log: a\n{\"key\":\"a\",\"value\":\"1\"}", &["a=1"], &["invalid line 1"]);
+    check(".env.json", r#"{"a":"1"}"#, &["a=1"], &[]);
+    check(".env", "key,value\na,1\n", &["a=1"], &[]);
+    check("-", "// keys\n[{\"key\":\"a\",\"value\":\"1\"},]", &["a=1"], &[]);
+}
+
+#[test]
+fn yaml_values_are_stored_as_written() {
+    let text = "# settings\r\n---\r\na/b: no\r\nc: 1.10\r\nd: 'null'\r\ne: !!str\r\nf: |\r\n  x\r\n  y\r\n---\r\n7: 007\r\n";
+    check("x.yaml", text, &["a/b=no", "c=1.10", "d=null", "e=", "f=x\ny\n", "7=007"], &[]);
+    let list = r#"on=["NO","007","22:22",1.10,"1",true,null]"#;
+    check("-", "on: [NO, 007, 22:22, 1.10, '1', true, ~]", &[list], &[]);
+    check("x.yml", "<<: a\n!!int 1: b\n~: c", &["<<=a", "1=b", "~=c"], &[]);
+    for (value, problem) in [
+        ("!!binary aGk=", "has a tag"),
+        ("[!vault {a: 1}]", "has a tag"),
+        ("~", "is null"),
+        ("#fff", "is missing"),
+    ] {
+        let (text, message) = (format!("a: 1\nb: {value}\nd: 2"), format!("line 2…{problem}"));
+        check("x.yml", &text, &[], &[&message]);
+        check("x.yml --skip-bad", &text, &["a=1", "d=2"], &[&message]);
+    }
+    check("x.yml", "a: 1\nb: 'open", &[], &["not YAML"]);
+    check("x.yml", "a: {{ name }}", &[], &["render the template"]);
+    check("x.yml", "- a", &[], &["expected `key: value` pairs"]);
+    check("x.yml", "a: 1\n\0b: 2", &[], &["not UTF-8 text"]);
+}
+
+#[test]
+fn damage_from_pasting_is_named() {
+    check("-", "```json\n{}\n```", &[], &["code fence"]);
+    check("x.yml", "a:\n\tb: 1\n\tc: 2\n", &[], &["instead of tabs"]);
+    check("x.yml", "a:\n  b:\u{a0}1\n  c: 2\n", &[], &["no-break spaces"]);
+}
+
+#[test]
+fn nulls_need_a_decision() {
+    for text in ["a:\n  b: null\nc: 1", "a:\n  b:\nc: 1", r#"{"a":{"b":null},"c":1}"#] {
+        check("-", text, &[], &["\"a/b\"…--nulls"]);
+        check("- --nulls empty", text, &["a/b=", "c=1"], &[]);
+        check("- --nulls skip", text, &["c=1"], &[]);
+    }
+}
+
+#[test]
+fn only_flat_files_may_repeat_a_key() {
+    for text in ["a: 1\na: 2", "a: 1\n---\na: 2", "{\"a\":\"1\",\n\"a\":\"2\"}", "a=1\na=2"] {
+        check(
+            "-",
+            text,
+            &["a=1", "a=2"],
+            &["warning…already defined on line 1; the last value wins"],
+        );
+    }
+    for text in [
+        "a/b: 1\na: {b: 2}",
+        "a: {b: 1}\na/b: 2",
+        "a: {b: 1}\na: {c: 2}",
+        "a: {b: 1}\na: 2",
+        "a: [{b: 1,\n  b: 2}]",
+        "a: {b: 1}\n---\na: {b: 2}",
+        "{\"a\":{\"b\":1,\n\"b\":2}}",
+    ] {
+        check("-", text, &[], &["is already defined on line 1"]);
+    }
+    check("-", "a: {b: 1}\n---\na: {c: 2}\n---\n", &["a/b=1", "a/c=2"], &[]);
+}
+
+#[test]
+fn own_fields_and_earlier_maps_win_a_merge() {
+    let anchors = "a: &a {x: &one 1, y: {p: 1}}\nb: &b {<<: *a, x: 2}\n";
+    for (text, pairs) in [
+        ("c: {*one : *one}", &["c/1=1"][..]),
+        ("c: {x: 3, <<: *b}", &["c/x=3", "c/y/p=1"]),
+        ("c: {<<: [*b, *a]}", &["c/x=2", "c/y/p=1"]),
+        ("c: {<<: *a, y: {q: 2}}", &["c/y/q=2", "c/x=1"]),
+        ("c: {'<<': {x: 1}}", &["c/<</x=1"]),
+        ("<<: [*b, *a]\ny: 3", &["y=3", "x=2"]),
+    ] {
+        let pairs = [&["a/x=1", "a/y/p=1", "b/x=2", "b/y/p=1"], pairs].concat();
+        check("-", format!("{anchors}{text}"), &pairs, &[]);
+    }
+    for (text, message) in [
+        ("c: {<<: *a, <<: *b}", "two merge keys"),
+        ("c: {<<: [1]}", "only maps"),
+        ("c: &c {<<: *c}", "contains it"),
+        ("c: *later\nd: &later 1", "unknown anchor"),
+    ] {
+        check("-", format!("{anchors}{text}"), &[], &[&format!("line 3…{message}")]);
+    }
+}
+
+#[test]
+fn expansion_and_nesting_are_bounded() {
+    let chain = |first: &str, next: &str| {
+        let link = |n| format!("  a{n}: &a{n} {}\n", next.replace('*', &format!("*a{}", n - 1)));
+        format!("all:\n  a0: &a0 {first}\n{}", (1..100).map(link).collect::<String>())
+    };
+    let long = "x".repeat(10_000);
+    for (first, next) in [("[]", "[*, *]"), ("{a: 1}", "{<<: [*, *]}"), (&long, "[*, *]")] {
+        check("-", chain(first, next), &[], &["aliases expanded"]);
+    }
+    for text in [chain("1", "[*]"), "{\"a\":".repeat(9999), format!("a:\n{}", "- ".repeat(99))] {
+        check("-", text, &[], &["deeper than 64"]);
+    }
+    check("-", format!("{{\"{long}\":{{}}}}"), &[], &["longer than 4096"]);
+}
+
+#[test]
+fn env_values_are_stored_as_written() {
+    for (line, value) in [
+        ("export B = a b  # note", "a b"),
+        ("B=", ""),
+        ("B= # note", ""),
+        ("B=#a#b==", "#a#b=="),
+        (r"B=C:\new", r"C:\new"),
+        (r#"B={"a":"b,c"}"#, r#"{"a":"b,c"}"#),
+        (r"B=' $2y$x\n #' # it's", r" $2y$x\n #"),
+        (r#"B="a #\n\"\\\$""#, "a #\n\"\\$"),
+        ("B=\"a\r\n\r\n# b\r\nC=1\"", "a\n\n# b\nC=1"),
+    ] {
+        for name in [".env", ".env.production", "app.env", "-"] {
+            let text = format!("\u{feff}# a, b\r\nA=007\r\n{line}\r\nexported=1");
+            check(name, text, &["A=007", &format!("B={value}"), "exported=1"], &[]);
+        }
+    }
+    check("-", "A=${HOME}\nB=\"a$b\"", &["A=${HOME}", "B=a$b"], &["not expanded", "not expanded"]);
+}
+
+#[test]
+fn env_errors_name_the_cause_but_not_the_value() {
+    for (line, message) in [
+        ("secret", "expected NAME=value"),
+        ("B=\"secret\nC=1", "no closing quote"),
+        ("B='secret's'", "continues after its closing quote"),
+        (r#"B="C:\new\secret""#, "backslash…single quotes"),
+    ] {
+        let text = format!("A=1\n{line}\n");
+        check(".env", &text, &[], &[&format!("line 2…{message}")]);
+        assert!(!read_text(".env", text).messages[0].contains("secret"), "{line}");
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        rng_seed: RngSeed::Fixed(1),
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
+
+    #[test]
+    fn strings_survive_in_maps_and_lists(text in r#"[a/*,\]}"\\\n #é]{0,12}"#) {
+        let file = serde_json::json!({"a": {"b": text, "c": [text, text]}});
+        let expected = [format!("a/b={text}"), format!("a/c={}", file["a"]["c"])];
+        for name in ["a.json", "a.yaml"] {
+            prop_assert_eq!(&read_text(name, format!("{file:#}")).pairs(), &expected);
+        }
+    }
+}
