@@ -2,12 +2,11 @@
 
 use kv_server::require;
 
-use super::{Step, follow, practice_cluster, section, steps};
+use super::{console, follow, practice_cluster, section};
 
 /// Runs `cause`, the procedure under `heading`, and `check`. The first and the last are the lines of a `console` block.
 fn resolve(cause: &str, heading: &str, check: &str) {
     require::program("jq", "jq");
-    let console = |lines: &str| -> Vec<Step> { steps(&format!("```console\n{lines}\n```\n")) };
     let procedure = section("docs/emergencies.md", heading);
     assert!(!procedure.is_empty(), "`{heading}` has no commands");
     let mut all = practice_cluster();
@@ -36,7 +35,8 @@ fn lost_disk() {
 fn lost_majority() {
     resolve(
         "$ kvctl --endpoints 127.0.0.1:3331 get config/limit
-$ stop 2; stop 3; rm -r node-2 node-3",
+$ stop 2; stop 3; rm -r node-2 node-3
+$ until kvctl status -o json > status || true; jq -e '.leader == null' status; do :; done",
         "A majority is lost for good",
         "$ kvctl put after recovery",
     );
@@ -76,7 +76,13 @@ $ until kvctl --endpoints 127.0.0.1:3333 get orders/17 && grep kept-1 <(kvctl do
 #[ignore = "needs jq and namespaces"]
 fn all_addresses_changed() {
     resolve(
-        "$ for n in 1 2 3; do stop $n; done",
+        r#"$ cluster=$(kvctl status -o json | jq .cluster_id)
+$ for n in 1 2 3; do stop $n; done
+$ sed -i '/^listen/s/127.0.0.1/127.0.0.2/' node-?.toml
+$ for n in 1 2 3; do start $n; done
+$ until grep 'node 1: the node is running at' <(kvctl --endpoints 127.0.0.2:3331 doctor 2>&1); do :; done 2> /dev/null
+$ for n in 2 3; do until test -S node-$n/admin.sock; do :; done; done
+$ sed -i "s/127.0.0.1/127.0.0.2/g; /^cluster = /a cluster-id = $cluster" node-[23].toml # the page shows only node 1"#,
         "All addresses have changed",
         "$ for n in 1 2 3; do stop $n; sed -i '/^cluster = /d; s/^cluster-id = /join = true\\n&/' node-$n.toml; done
 $ for n in 1 2 3; do start $n; done; kvctl status --wait 60s",
@@ -89,27 +95,51 @@ fn full_store() {
     resolve(
         "$ for n in 1 2 3; do stop $n; KV_QUOTA_SIZE=4MiB start $n; done
 $ kvctl status --wait 60s
-$ while head -c 500000 /dev/urandom | kvctl put logs/$((++i)) - &> /dev/null; do :; done
-$ kvctl put one more # exit code 4",
+$ while head -c 500000 /dev/urandom | kvctl put logs/debug - &> /dev/null; do :; done",
         "The disk or the quota is full",
         "$ until kvctl put one more 2> /dev/null; do :; done",
     );
+}
+
+/// Returns commands that run `write`, destroy a part of what it has stored on every node, and wait until that is reported.
+fn damage(write: &str) -> String {
+    format!(
+        "$ {write}
+$ kvctl compact $(kvctl put other 1) && kvctl defrag # otherwise the nodes would repair it from their logs
+$ for n in 1 2 3; do stop $n; done
+$ for n in 1 2 3; do dd if=/dev/zero of=$(find node-$n/store -size +90k) bs=1k seek=50 count=1 conv=notrunc; done
+$ for n in 1 2 3; do start $n; done
+$ until kvctl get config/limit 2> /dev/null; do :; done
+$ until ! kvctl export &> /dev/null && ! kvctl doctor > report && [ $(grep -c 'intact copy' report) = 3 ]; do :; done"
+    )
 }
 
 #[test]
 #[ignore = "needs jq and namespaces"]
 fn damaged_value() {
     resolve(
-        "$ head -c 100000 /dev/urandom | kvctl put config/large -
-$ kvctl compact $(kvctl put other 1) && kvctl defrag # otherwise the nodes would repair it from their logs
-$ for n in 1 2 3; do stop $n; done
-$ for n in 1 2 3; do dd if=/dev/zero of=$(find node-$n/store -size +90k) bs=1k seek=50 count=1 conv=notrunc; done
-$ for n in 1 2 3; do start $n; done
-$ until kvctl get config/limit 2> /dev/null; do :; done
-$ until ! kvctl get config/large &> /dev/null && ! kvctl doctor &> /dev/null; do :; done",
-        "A file is damaged",
+        &damage("head -c 100000 /dev/urandom | kvctl put config/large -"),
+        "Single keys are unreadable",
         "$ kvctl get config/large
 a new value",
+    );
+}
+
+#[test]
+#[ignore = "needs jq and namespaces"]
+fn damaged_range() {
+    resolve(
+        &damage(
+            r#"head -c 135000 /dev/urandom | base64 -w 60 |
+jq -Rc '{key: "orders/\(1000 + input_line_number)", value: .}' > orders.jsonl; kvctl import orders.jsonl"#,
+        ),
+        "A range of keys is unreadable",
+        // The page continues with another procedure. This id is the one that it shows.
+        "$ kv-server run --id 1 --data-dir recovered --listen-client 127.0.0.1:3331 --listen-peer 127.0.0.1:4331 \
+--join --cluster-id 2f59e2733f235b8f51414493044c38c9 2> recovered.log &
+$ kvctl status --wait 60s
+$ kvctl export > salvaged.jsonl
+$ test $(grep -cFxf orders.jsonl salvaged.jsonl) -gt 2500",
     );
 }
 
@@ -131,16 +161,6 @@ fn restore() {
         "$ kvctl backup run backups --once",
         "Restore from a backup",
         "$ kvctl backup verify backups --no-gaps",
-    );
-}
-
-#[test]
-#[ignore = "needs jq and namespaces"]
-fn backup_check() {
-    resolve(
-        "$ kvctl backup run backups --once",
-        "Prove that a backup is usable",
-        "$ kvctl del config/limit; kvctl snapshot restore latest.zst --key config/limit",
     );
 }
 

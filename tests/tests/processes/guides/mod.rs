@@ -4,9 +4,13 @@
 //! |---|---|
 //! | a `sh` block | its commands run and must succeed |
 //! | a `console` block | the same for lines that start with `$ `; the other lines must appear in the output, in order |
-//! | `…` in such a line | matches any text; dates and times of day match any other |
+//! | `…` in such a line | matches any text |
+//! | a date, time, size, rate, percentage, term, log index, leader, or number of 13 digits or more | matches any other |
+//! | a cluster id, incarnation id or age key | matches any other, which takes its place in later commands and files |
+//! | a block with `file=NAME` after its language | is written to that file |
 //! | any other block | is ignored |
 //! | the comment `# exit code N` or `# exit code N: reason` | the command must fail with that code |
+//! | the comment `# repeat until …` | the command runs until it behaves as shown |
 //! | `kv-server dev` without `&` | keeps running, as if in another terminal |
 //!
 //! Prompts are answered. Each guide has its own network and process namespaces, so it can use the default ports and
@@ -15,8 +19,10 @@
 //! To test installed programs instead of this build, set `INSTALLED_PROGRAMS` to the directory that contains `kv-server` and
 //! `kvctl`.
 
+mod developers;
 mod emergencies;
 mod markdown;
+mod production;
 mod session;
 
 use kv_server::require;
@@ -33,11 +39,17 @@ fn page(name: &str) -> Vec<Step> {
     steps(&read(name))
 }
 
-/// Returns the steps under a second-level heading of a page.
+/// Returns the steps under a second- or third-level heading of a page.
 fn section(name: &str, heading: &str) -> Vec<Step> {
     let text = read(name);
-    let (_, rest) = text.split_once(&format!("\n## {heading}\n")).expect(heading);
-    steps(rest.split_once("\n## ").map_or(rest, |(section, _)| section))
+    let (before, rest) = text.split_once(&format!("## {heading}\n")).expect(heading);
+    let end = if before.ends_with('#') { "\n##" } else { "\n## " };
+    steps(rest.split_once(end).map_or(rest, |(section, _)| section))
+}
+
+/// Returns the steps of the lines of a `console` block.
+fn console(lines: &str) -> Vec<Step> {
+    steps(&format!("```console\n{lines}\n```\n"))
 }
 
 /// Returns the steps that start three nodes, and define the shell functions `start` and `stop`.
@@ -73,6 +85,20 @@ fn tls() {
 
 #[test]
 #[ignore = "needs namespaces"]
+fn apply() {
+    follow(&page("docs/apply.md"));
+}
+
+#[test]
+#[ignore = "needs namespaces"]
+fn import() {
+    let mut all = console("$ kv-server dev");
+    all.extend(page("docs/import.md"));
+    follow(&all);
+}
+
+#[test]
+#[ignore = "needs namespaces"]
 fn users() {
     follow(&page("docs/access.md"));
 }
@@ -86,19 +112,56 @@ fn history() {
 }
 
 #[test]
-#[ignore = "needs namespaces"]
+#[ignore = "needs age and namespaces"]
 fn backup() {
-    follow(&page("docs/backup.md"));
+    require::program("age-keygen", "age");
+    let mut all = page("docs/backup.md");
+    all.extend(page("docs/restore.md"));
+    all.extend(console(
+        "$ kvctl del config/limit; kvctl snapshot restore latest.zst --key config/limit
+$ kvctl get config/limit
+200",
+    ));
+    follow(&all);
+}
+
+#[test]
+#[ignore = "needs namespaces"]
+fn erase() {
+    let mut all = console(
+        "$ kv-server dev
+$ kvctl put secrets/token hunter2
+$ grep -r hunter2 kv-data",
+    );
+    all.extend(page("docs/erase.md"));
+    all.extend(console("$ grep -r hunter2 kv-data # exit code 1"));
+    follow(&all);
+}
+
+#[test]
+#[ignore = "needs namespaces"]
+fn upgrade() {
+    let mut all = console("$ export KV_FIRST_LEVEL=5");
+    all.extend(practice_cluster());
+    all.extend(console("$ kvctl upgrade # repeat until all have connected\nlevel 5 possible 6"));
+    all.extend(page("docs/upgrade.md"));
+    all.extend(console("$ kvctl upgrade\nlevel 6 possible 6"));
+    follow(&all);
 }
 
 #[test]
 #[ignore = "needs namespaces"]
 fn a_page_that_is_wrong_fails() {
     session::require_namespaces();
-    let run = |language, block| session::run(&steps(&format!("```{language}\n{block}\n```\n")));
+    let run =
+        |language, block: &str| session::run(&steps(&format!("```{language}\n{block}\n```\n")));
     assert_eq!(run("console", "$ echo a 10:00:00 b; echo c\na 09:10:11 …\nc"), Ok(()));
     assert_eq!(run("sh", "false # exit code 1\ncat <<END |\na\nEND\n  grep \\\n  a"), Ok(()));
+    assert_eq!(run("console", "$ echo $((++n)) # repeat until it is 3\n3"), Ok(()));
+    let id = "0123456789abcdef";
+    assert_eq!(run("console", &format!("$ echo id a1\nid {id}\n$ test {id} = a1")), Ok(()));
     for (language, block, reason) in [
+        ("console", "$ echo 2 keys, 9 bytes\n3 keys, 9 bytes", "was not printed"),
         ("sh", "kvctl --no-such-flag", "exit code 2, not 0"),
         ("sh", "true # exit code 1: a reason", "exit code 0, not 1"),
         ("sh", "for n in 1 2; do\n  test $n = 2\ndone", "an error was printed"),

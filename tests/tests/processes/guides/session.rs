@@ -14,7 +14,7 @@ use regex::Regex;
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
 use tests::{process::Programs, programs};
 
-use super::markdown::Step;
+use super::markdown::{Ids, Step};
 
 /// The timeout for a whole guide. It expires only if something is broken.
 const TIMEOUT: &str = "180s";
@@ -43,32 +43,33 @@ pub(super) fn require_namespaces() {
 /// Runs `steps` in one shell. The error describes the first that fails, with the transcript up to there.
 pub(super) fn run(steps: &[Step]) -> Result<(), String> {
     let root = tempfile::tempdir().unwrap();
-    let mut session = Session::start(root.path(), &script(steps));
+    let mut session = Session::start(root.path());
     let escapes = Regex::new(r"\r|\x1b\[[0-9;?]*[A-Za-z]").unwrap();
     let mut transcript = String::new();
+    let mut ids = Ids::new();
     for step in steps {
-        let (output, code) = session.next_result();
-        let output = escapes.replace_all(&output, "");
-        transcript.extend(["$ ", &step.command, "\n", &output]);
-        code.ok_or_else(|| format!("the shell exited, or timed out after {TIMEOUT}"))
-            .and_then(|code| step.check(code, &output))
-            .map_err(|reason| format!("{transcript}\nthe last command failed: {reason}"))?;
+        let command = step.typed(&ids);
+        let result = loop {
+            let (output, code) = if step.occupies_terminal() {
+                session
+                    .run(&format!("exec {{cluster}}< <({command}\n)\ngrep -q ^ready: <&$cluster"))
+            } else {
+                session.run(&command)
+            };
+            let output = escapes.replace_all(&output, "");
+            let attempt = format!("$ {command}\n{output}");
+            if !transcript.ends_with(&attempt) {
+                transcript += &attempt;
+            }
+            match code.map(|code| step.check(code, &output, &mut ids)) {
+                Some(Err(_)) if step.repeats() => {}
+                Some(result) => break result,
+                None => break Err(format!("the shell exited, or timed out after {TIMEOUT}")),
+            }
+        };
+        result.map_err(|reason| format!("{transcript}\nthe last command failed: {reason}"))?;
     }
     Ok(())
-}
-
-fn script(steps: &[Step]) -> String {
-    let mut script = PREAMBLE.to_owned();
-    for step in steps {
-        let command = &step.command;
-        script += &if step.occupies_terminal() {
-            format!("exec {{cluster}}< <({command}\n)\ngrep -q ^ready: <&$cluster\n")
-        } else {
-            format!("{command}\n")
-        };
-        script += &format!("printf '\\x{DELIMITER:x}%03d' $?\n");
-    }
-    script
 }
 
 fn programs_under_test() -> Programs {
@@ -80,22 +81,28 @@ fn programs_under_test() -> Programs {
     Programs { node: find("kv-server"), kvctl: find("kvctl") }
 }
 
-/// A running script. Dropping it kills all of its processes.
+/// A running shell. Dropping it kills all of its processes.
 struct Session {
     child: Child,
+    /// A named pipe, because a command can depend on the output of earlier ones.
+    script: File,
     keyboard: File,
     screen: Bytes<BufReader<File>>,
 }
 
 impl Session {
-    fn start(root: &Path, script: &str) -> Self {
+    fn start(root: &Path) -> Self {
         let [bin, home] = ["bin", "home"].map(|name| root.join(name));
         fs::create_dir(&bin).unwrap();
         fs::create_dir(&home).unwrap();
         let programs = programs_under_test();
         symlink(programs.node, bin.join("kv-server")).unwrap();
         symlink(programs.kvctl, bin.join("kvctl")).unwrap();
-        fs::write(root.join("script"), script).unwrap();
+        let pipe = root.join("script");
+        assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+        // Opening it only for writing would wait for the shell.
+        let mut script = File::options().read(true).write(true).open(pipe).unwrap();
+        script.write_all(PREAMBLE.as_bytes()).unwrap();
 
         let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
         let keyboard = File::from(openpt(flags).unwrap());
@@ -116,11 +123,12 @@ impl Session {
             .spawn()
             .unwrap();
         let screen = BufReader::new(keyboard.try_clone().unwrap()).bytes();
-        Self { child, keyboard, screen }
+        Self { child, script, keyboard, screen }
     }
 
-    /// Waits for the next command, answering its prompts. Returns its output, and its exit code unless the shell has exited.
-    fn next_result(&mut self) -> (String, Option<u8>) {
+    /// Runs a command, answering its prompts. Returns its output, and its exit code unless the shell has exited.
+    fn run(&mut self, command: &str) -> (String, Option<u8>) {
+        writeln!(self.script, "{command}\nprintf '\\x{DELIMITER:x}%03d' $?").unwrap();
         // Reading fails once no process has the terminal open.
         let mut screen = self.screen.by_ref().map_while(Result::ok);
         let mut output = Vec::new();
