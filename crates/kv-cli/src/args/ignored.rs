@@ -20,11 +20,12 @@ pub(super) fn warnings(matches: &ArgMatches) -> Vec<String> {
     let rules: &[(bool, &[&str], &str)] = match command {
         "import" => &[
             (has("file"), &["concurrency", "skip_bad", "permanent"], "in an import from etcd"),
-            (has("file"), &["format", "ignore", "json_values"], "in an import from etcd"),
+            (has("file"), &["format", "ignore", "json_values", "nulls"], "in an import from etcd"),
             (has("file") && may_be_csv(), CSV_OPTIONS, "unless a CSV file is imported"),
             (has("follow"), &["idle"], "without --follow"),
             (has("from_etcd"), &["etcd_user", "etcd_cacert"], "without --from-etcd"),
         ],
+        "apply" => &[(may_be_csv(), CSV_OPTIONS, "unless the file is CSV")],
         "lock" => &[(has("name"), &["ttl", "wait"], "with --list or --break")],
         "status" => &[(!has("restart"), &["verbose"], "with --restart")],
         "bench" => &[
