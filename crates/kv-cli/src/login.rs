@@ -25,7 +25,8 @@ use crate::failure::Failure;
 pub(crate) fn credentials(global: &Global) -> Result<Option<Credentials>, Failure> {
     if let Some(user) = &global.user {
         // Piped input belongs to the command.
-        if global.password_file.is_none() && !io::stdin().is_terminal() {
+        if global.password.is_none() && global.password_file.is_none() && !io::stdin().is_terminal()
+        {
             let hint = "give --password-file, or omit --user to use the last `kvctl login`";
             return Err(Failure::usage("--user needs a password", hint));
         }
@@ -50,13 +51,14 @@ pub(crate) fn token_id(token: &str) -> Option<TokenId> {
     Some(TokenId { user: u32::from_le_bytes(*user), expires: u64::from_le_bytes(*expires) })
 }
 
-/// Returns the credentials of `user`, with the password from `--password-file` or from a prompt.
+/// Returns the credentials of `user`, with the password from the command line, a file or a prompt.
 pub(crate) fn password_of(global: &Global, user: &str) -> Result<Credentials, Failure> {
-    let password = match &global.password_file {
-        Some(file) => {
+    let password = match (&global.password, &global.password_file) {
+        (Some(password), _) => password.clone(),
+        (None, Some(file)) => {
             read_password(file).map_err(|error| Failure::io(file.display().to_string(), error))?
         }
-        None => ask(&format!("Password of {user}"))?,
+        (None, None) => ask(&format!("Password of {user}"))?,
     };
     Ok(Credentials::password(user, password))
 }

@@ -33,6 +33,9 @@ const CORRECTED: [(&str, &str, &str); 1] =
     // Follows the shell's convention; 7 could be the command's own exit code.
     [("$ kvctl lock nightly -- no-such-program\n", "(exit code 7)", "(exit code 127)")];
 
+/// Usage errors of release 0.1.0 that are now accepted as etcdctl's spelling.
+const NOW_ACCEPTED: [&str; 1] = ["$ kvctl lease grant 10"];
+
 /// Applies [`CORRECTED`] to an old transcript.
 fn corrected(old: &str) -> String {
     CORRECTED.iter().fold(old.to_owned(), |text, (command, wrong, right)| {
@@ -108,6 +111,9 @@ fn comparable(old: &str, new: &str) -> (String, String) {
         else {
             continue;
         };
+        if NOW_ACCEPTED.contains(&lines[0]) {
+            continue;
+        }
         let is_table = lines.iter().any(|line| line.contains("-o table"));
         let [old, new] = [old, new].map(|printed| stable_lines(printed, is_table));
         for (at, line) in new.iter().enumerate() {

@@ -9,6 +9,7 @@
 //! After an intended change, run `BLESS=overwrite cargo test -p tests --test kvctl` and review the diff.
 
 mod addresses;
+mod apply_conflicts;
 mod compat;
 mod shell;
 mod terminal;
@@ -38,7 +39,7 @@ macro_rules! transcripts {
 }
 
 transcripts! {
-    access errors help history imports keys leases locks members moving ranges snapshots status tour transactions
+    access apply differences errors examples habits help history imports keys leases locks members moving ranges snapshots status tour transactions
     upgrade watching
     #[ignore = "slow"] undo
     #[ignore = "needs etcdctl"] etcdctl
@@ -89,8 +90,9 @@ fn redactions() -> Redactions {
 /// Runs a transcript against a new cluster, and returns it with the actual output.
 async fn replay(name: &str, text: &str, programs: &Programs) -> String {
     let cluster = match name {
-        // The tour starts its own cluster.
-        "tour" => None,
+        // These start their own clusters.
+        "examples" | "tour" => None,
+        "habits" => Some(TestCluster::start(1).await.unwrap()),
         "access" | "leases" | "status" | "upgrade" => {
             Some(TestCluster::start_at_level(4, 1).await.unwrap())
         }
@@ -140,7 +142,8 @@ fn help_transcript_covers_every_command() {
         if let Some(name) = line.strip_prefix("$ help ") {
             command = format!("{name} ");
         }
-        in_list = line == "Commands:" || in_list && !line.is_empty();
+        in_list =
+            line == "Commands:" || line.ends_with(" commands:") || in_list && !line.is_empty();
         // Continuation lines of a description are indented further.
         let name = line.strip_prefix("  ").and_then(|line| line.split(' ').next());
         if let Some(name) = name.filter(|name| in_list && !["", "help"].contains(name)) {
@@ -150,4 +153,22 @@ fn help_transcript_covers_every_command() {
     assert!(listed.len() > 25, "the lists were found: {listed:?}");
     listed.retain(|command| !text.lines().any(|line| line == command));
     assert!(listed.is_empty(), "missing: {listed:#?}");
+}
+
+/// `example` fails for a command without examples, so this also requires one for each command.
+#[test]
+fn examples_of_every_command_are_run() {
+    let [help, examples] =
+        ["help.md", "examples.md"].map(|name| fs::read_to_string(directory().join(name)).unwrap());
+    let run: BTreeSet<_> = examples
+        .lines()
+        .filter_map(|line| Some(line.strip_prefix("$ ")?.split_once("example ")?.1))
+        .collect();
+    for page in help.split("\n$ help ").skip(1) {
+        let command = page.lines().next().unwrap();
+        assert!(page.contains("\nExamples:\n  # "), "{command} has no example");
+        // A command that needs a subcommand repeats the examples of its subcommands.
+        let is_parent = page.contains(&format!("Usage: kvctl {command} <COMMAND>"));
+        assert!(is_parent || run.contains(command), "examples.md lacks `example {command}`");
+    }
 }

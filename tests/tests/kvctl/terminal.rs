@@ -17,7 +17,7 @@ use tokio::{
 };
 
 /// Opens a pseudo-terminal. Returns the user's end and the program's end.
-fn terminal() -> (File, File) {
+pub(crate) fn terminal() -> (File, File) {
     let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY;
     let user = openpt(flags).unwrap();
     grantpt(&user).unwrap();
@@ -59,6 +59,21 @@ async fn range_delete_needs_confirmation() {
         assert!(stderr.starts_with("delete 2 keys with prefix \"tmp/\"? [y/N] "), "{stderr}");
         assert_eq!(ended, Some(code), "{answer:?}: {stderr}");
         assert_eq!(kv.count(prefix("tmp/")).await.unwrap().count, left, "{answer:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn user_with_password_needs_no_prompt() {
+    let _permit = crate::CLUSTER_SLOTS.acquire().await.unwrap();
+    let cluster = TestCluster::start(1).await.unwrap();
+    for line in [
+        "user add admin --new-user-password pass:word",
+        "user grant-role admin root",
+        "--user admin:pass:word auth enable",
+        "--user admin:pass:word put key value",
+    ] {
+        let (stderr, ended) = run_with_answer(&cluster, &Vec::from_iter(line.split(' ')), "").await;
+        assert_eq!(ended, Some(0), "{line}: {stderr}");
     }
 }
 
@@ -330,4 +345,18 @@ async fn kubernetes_secret_is_masked_on_a_terminal_and_intact_in_a_pipe() {
     }
     let piped = kvctl("get s").output().await.unwrap().stdout;
     assert_eq!(piped, [tests::kubernetes_secret("hunter22"), b"\n".to_vec()].concat());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn changes_keep_their_key_and_their_difference_on_a_narrow_terminal() {
+    let _permit = crate::CLUSTER_SLOTS.acquire().await.unwrap();
+    let cluster = TestCluster::start(1).await.unwrap();
+    let key = format!("{}name", "folder/".repeat(20));
+    for end in ["crimson", "teal"] {
+        cluster.client().put(key.as_str(), format!("{} {end}", "x".repeat(60))).await.unwrap();
+    }
+    for command in ["log --prefix f --since 3", "revert --prefix f --to 2 --dry-run"] {
+        let output = run_on_terminal(&cluster, command, ("NO_COLOR", "1")).await;
+        assert!([&*key, "crimson", "teal"].iter().all(|it| output.contains(it)), "{output}");
+    }
 }

@@ -57,6 +57,9 @@ pub(crate) struct NewSecret {
     /// Set no password: the user authenticates with a certificate from `kvctl tls user`.
     #[arg(long)]
     pub(crate) no_password: bool,
+    /// The value of etcdctl's `--new-user-password`.
+    #[arg(skip)]
+    pub(crate) password: Option<String>,
 }
 
 #[derive(Subcommand, Debug)]

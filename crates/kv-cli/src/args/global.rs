@@ -60,6 +60,9 @@ pub(crate) struct Global {
         hide_env_values = true
     )]
     pub(crate) password_file: Option<PathBuf>,
+    /// The password, if it was given on the command line, as etcdctl allows.
+    #[arg(skip)]
+    pub(crate) password: Option<String>,
     /// Send passwords, keys and tokens to other machines without TLS; only for trusted networks.
     #[arg(
         long,

@@ -60,13 +60,20 @@ pub(crate) struct Log {
 }
 
 #[derive(Args, Debug)]
+#[command(group = clap::ArgGroup::new("start").required(true).args(["from", "since"]))]
 pub(crate) struct Diff {
     /// Older revision, or a time such as 09:10, 2h (ago) or 2026-03-01T09:10:00Z.
     #[arg(value_parser = point)]
-    pub(crate) from: When,
+    pub(crate) from: Option<When>,
     /// Newer revision or time [default: now].
     #[arg(value_parser = point)]
     pub(crate) to: Option<When>,
+    /// Instead of FROM: start with the changes of this revision or time, as `kvctl log` does.
+    #[arg(long, value_name = "WHEN", value_parser = point)]
+    pub(crate) since: Option<When>,
+    /// Instead of TO: end at a revision or a time; 09:10 includes that whole minute.
+    #[arg(long, value_name = "WHEN", value_parser = end_point, conflicts_with = "to")]
+    pub(crate) until: Option<When>,
     /// Only keys that start with P.
     #[arg(long, value_name = "P")]
     pub(crate) prefix: Option<OsString>,

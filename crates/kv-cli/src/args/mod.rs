@@ -4,17 +4,21 @@
 //! appear in `--help` and in error messages.
 
 mod access;
+mod apply;
 mod backup;
 mod cluster;
 mod coordination;
+mod etcdctl;
+mod examples;
 mod files;
 mod global;
+mod help;
 mod history;
 mod ignored;
 mod keys;
 mod limits;
-mod other_tools;
 mod setup;
+mod tips;
 mod tls;
 
 use std::ffi::OsString;
@@ -33,11 +37,12 @@ use crate::time::{When, nonzero_point};
 pub(crate) use self::access::{
     Auth, NewSecret, PermissionArgs, PermissionKind, Role, RolePermission, User,
 };
+pub(crate) use self::apply::{Apply, KeyForm};
 pub(crate) use self::backup::{Backup, BackupRestore, BackupRun, BackupVerify, Successor};
 pub(crate) use self::cluster::{Addresses, Bench, Member, Members, Status, UpgradeStep, Workload};
 pub(crate) use self::coordination::{Lease, Lock, Locks, Watch};
 pub(crate) use self::files::{
-    CsvOptions, CutOverMode, Export, FileFormat, FromEtcd, Identities, Import, Reading,
+    CsvOptions, CutOverMode, Export, FileFormat, FromEtcd, Identities, Import, Nulls, Reading,
     RestoreOptions, Snapshot,
 };
 pub(crate) use self::global::{Format, Global};
@@ -46,6 +51,8 @@ pub(crate) use self::keys::{Bounds, Del, Du, Get, Put, Range, Stale};
 pub(crate) use self::limits::{Clients, Events, LimitSubject, Limits, SetLimits};
 pub(crate) use self::setup::Setup;
 pub(crate) use self::tls::{NodeName, Tls};
+
+const HELP_WIDTH: usize = 100;
 
 const PIPE_HELP: &str = r#"Process JSON requests from standard input, one per line; for programs.
 
@@ -86,7 +93,7 @@ order`, reads see the effects of earlier operations, and the last write to a key
 /// large, compacted, no space, not permitted); 5 a write may or may not have been applied; 6 a
 /// check found a problem; 7 local input or output failed; 130 interrupted.
 #[derive(Parser, Debug)]
-#[command(name = "kvctl", version, max_term_width = 100)]
+#[command(name = "kvctl", version, max_term_width = HELP_WIDTH)]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) global: Global,
@@ -168,10 +175,18 @@ pub(crate) enum Command {
     ///
     /// Compaction alone frees the space, so this is only needed to be sure that deleted values are gone. Reads and writes continue.
     Defrag,
+    /// Make the keys under a prefix equal to a file, in one revision.
+    ///
+    /// Nested names are joined with '/', and values are stored as written. Shows the changes and prompts; in a script, pass
+    /// --yes. Keys that the file does not have are deleted only with --prune.
+    ///
+    /// If a key changes after the preview, nothing is written, and the exit code is 1. A change that is too large for one
+    /// transaction is refused; `kvctl import` has no such limit.
+    Apply(Apply),
     /// Import keys from a file, or all data from etcd.
     ///
-    /// The file may be JSON lines, a JSON array, CSV, or the output of `consul kv export` or `etcdctl get -w json`. Fields and
-    /// columns that are not imported cause a warning.
+    /// The file may be YAML, JSON, JSON lines, .env, CSV, or the output of `consul kv export` or `etcdctl get -w json`. Nested
+    /// names are joined with '/'. Fields and columns that are not imported cause a warning.
     ///
     /// If a key occurs more than once, the last line wins. Leader changes do not interrupt the import; --timeout limits a
     /// single request to a single node. If a line cannot be stored within --patience, the import stops with exit code 3; it is
@@ -284,21 +299,37 @@ pub(crate) enum Command {
 
 /// Builds the parser. Subcommands hide the global options, which would otherwise dominate their help.
 fn command() -> clap::Command {
-    fn refer(command: clap::Command) -> clap::Command {
-        command
-            .after_help("Global options, such as --endpoints: see kvctl --help")
-            .mut_subcommands(refer)
-    }
     let command = Cli::command();
     let global = command.get_arguments().filter(|argument| argument.is_global_set());
     let hidden: Vec<clap::Arg> = global.map(|argument| argument.clone().hide(true)).collect();
-    command.mut_subcommands(|command| refer(command).args(&hidden))
+    command.mut_subcommands(|command| command.args(&hidden))
 }
 
+/// Returns the definition from which manual pages and completions are generated.
+pub(crate) fn documented() -> clap::Command {
+    help::document(Cli::command())
+}
+
+/// Parses a command line in the spelling of `kvctl`, or else in that of etcdctl.
 fn try_parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
-    let mut matches = command().try_get_matches_from(arguments).map_err(other_tools::with_tip)?;
+    match parse_native(arguments) {
+        Err(error) if error.use_stderr() => {
+            let translation = etcdctl::translate(arguments)?.ok_or(error)?;
+            let cli = parse_native(&translation.arguments)?;
+            Ok(translation.complete(cli)?)
+        }
+        parsed => parsed,
+    }
+}
+
+fn parse_native(arguments: &[OsString]) -> Result<Cli, clap::Error> {
+    let mut matches = command()
+        .try_get_matches_from(arguments)
+        // Only a line that does not run can print the help, so the others skip laying it out.
+        .or_else(|_error| help::document(command()).try_get_matches_from(arguments))
+        .map_err(|error| tips::correct(error, arguments))?;
     let has_default_timeout = matches.value_source("timeout") == Some(ValueSource::DefaultValue);
-    let warnings = ignored::warnings(&matches);
+    let warnings = [ignored::warnings(&matches), etcdctl::warnings(&matches)].concat();
     let mut cli =
         Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command()))?;
     cli.global.has_default_timeout = has_default_timeout;
@@ -414,6 +445,9 @@ mod tests {
             &["lock", "--list", "--break", "nightly"],
             &["range", "--prefix", "p", "--from", "a"],
             &["range", "--count", "--limit", "3"],
+            &["diff", "--until", "3"],
+            &["diff", "2", "--since", "3"],
+            &["diff", "2", "3", "--until", "4"],
             &["import"],
             &["bench", "fly"],
             &["import", "f", "--concurrency", "0"],

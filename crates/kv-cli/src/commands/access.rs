@@ -24,6 +24,25 @@ use crate::output::{Output, narrate};
 pub(super) const OPEN_PEER_PORT_WARNING: &str = "warning: anyone who can reach a peer port can bypass authentication until \
     TLS is required: run `kvctl tls require`, unless all nodes set `tls.required`";
 
+/// Accepts etcdctl's `--user NAME:PASSWORD`, unless a password was given in another way.
+///
+/// Names may contain colons too. So where a prompt is possible, the text is only split if the cluster accepts that login.
+pub(super) async fn split_user(global: &mut Global) {
+    let has_password = global.password.is_some() || global.password_file.is_some();
+    let parts = global.user.as_ref().filter(|_| !has_password).and_then(|it| it.split_once(':'));
+    let Some((name, password)) = parts else { return };
+    if io::stdin().is_terminal() {
+        let login = builder(global).credentials(Credentials::password(name, password));
+        if let Err(error) = login.connect().await {
+            narrate(&format!(
+                "warning: --user is taken as one name, since it did not work as NAME:PASSWORD: {error}"
+            ));
+            return;
+        }
+    }
+    (global.user, global.password) = (Some(name.to_owned()), Some(password.to_owned()));
+}
+
 /// Logs in and stores the token, which expires after an hour without use.
 pub(crate) async fn log_in(global: &Global, user: Option<String>) -> Result<(), Failure> {
     let Some(user) = user.or_else(|| global.user.clone()) else {
@@ -72,6 +91,9 @@ pub(crate) async fn log_out(global: &Global) -> Result<(), Failure> {
 fn new_secret(args: &NewSecret, name: &str) -> Result<(Secret, Option<String>), Failure> {
     if args.no_password {
         return Ok((Secret::None, None));
+    }
+    if let Some(password) = &args.password {
+        return Ok((Secret::Password(password.clone()), None));
     }
     if !args.generate {
         return Ok((Secret::Password(login::ask(&format!("New password of {name}"))?), None));

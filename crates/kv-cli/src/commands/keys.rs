@@ -261,6 +261,11 @@ fn print_several(output: &mut Output, all: Vec<Option<KeyValue>>) -> Result<(), 
     output.flush()?;
     if missing > 0 {
         report_missing(&format!("{missing} of {} keys do not exist", all.len()));
+        if all.len() == 2 {
+            report_missing(
+                "hint: for the keys between the two, use kvctl range --from KEY --to END",
+            );
+        }
         return Err(Failure::No);
     }
     Ok(())

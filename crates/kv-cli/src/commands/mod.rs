@@ -1,6 +1,7 @@
 //! The commands, one per file, and shared helpers that build the client and convert arguments.
 
 mod access;
+mod apply;
 mod backup;
 mod bench;
 mod bundle;
@@ -41,7 +42,6 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use clap::CommandFactory as _;
 use kv_client_core::{
     Client, ClientBuilder, Consistency, Error,
     internals::{Point, TlsFiles},
@@ -56,7 +56,7 @@ use crate::login::{credentials, renew};
 use crate::output::{escape, narrate};
 use crate::silence::report_outages;
 use crate::{
-    args::{Bounds, Cli, Command, Global, Members, Snapshot, Stale, Tls},
+    args::{Bounds, Cli, Command, Global, Members, Snapshot, Stale, Tls, documented},
     time::When,
 };
 
@@ -70,6 +70,7 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
     endpoints::check_names(&global, &parsed?).await?;
     global.connector = connector(&global)?;
     if !matches!(cli.command, Command::Login { .. }) {
+        access::split_user(&mut global).await;
         global.credentials = credentials(&global)?;
     }
     let ended = perform(&global, cli.command).await;
@@ -115,6 +116,7 @@ async fn perform(global: &Global, command: Command) -> Result<(), Failure> {
         Command::Edit { key } => edit::edit(global, key).await,
         Command::Defrag => defrag::defrag(global).await,
         Command::Compact { revision } => keys::compact(global, revision).await,
+        Command::Apply(args) => apply::apply(global, args).await,
         Command::Import(import) => import::import(global, import).await,
         Command::Export(export) => export::export(global, export).await,
         Command::Snapshot(args) => snapshot::snapshot(global, args).await,
@@ -142,7 +144,7 @@ async fn perform(global: &Global, command: Command) -> Result<(), Failure> {
         Command::Bench(bench) => bench::bench(global, bench).await,
         Command::Completions { shell, man_pages } => {
             if let Some(dir) = man_pages {
-                clap_mangen::generate_to(Cli::command(), &dir)
+                clap_mangen::generate_to(documented(), &dir)
                     .map_err(|error| Failure::io(dir.display().to_string(), error))?;
             }
             completions(shell)
@@ -152,7 +154,7 @@ async fn perform(global: &Global, command: Command) -> Result<(), Failure> {
 
 fn completions(shell: clap_complete::Shell) -> Result<(), Failure> {
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Cli::command(), "kvctl", &mut script);
+    clap_complete::generate(shell, &mut documented(), "kvctl", &mut script);
     let mut output = crate::output::Output::with_format(crate::args::Format::Plain);
     output.bytes(&script)?;
     output.flush()

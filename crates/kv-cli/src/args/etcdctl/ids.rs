@@ -1,0 +1,37 @@
+//! The ids of leases and members, which are hexadecimal in etcdctl and decimal in `kvctl`.
+
+use std::ffi::{OsStr, OsString};
+
+use super::Difference;
+
+/// Returns the digits of a lease id that etcdctl has padded with zeros, but that is also a decimal number.
+pub(super) fn ambiguous_lease(id: &OsStr) -> Option<&str> {
+    let id = id.to_str().filter(|it| it.len() == 16 && it.starts_with('0'))?;
+    id.parse::<u64>().is_ok_and(|number| number > 9).then_some(id)
+}
+
+/// Converts a lease id to decimal, if it can only be hexadecimal.
+pub(super) fn lease(id: &mut OsString) -> Result<(), Difference> {
+    if let Some(id) = ambiguous_lease(id) {
+        let tip = format!("lease ids are decimal; if this one is from etcdctl, write 0x{id}");
+        return Err(Difference::new(id, tip));
+    }
+    if let Some(text) = id.to_str().filter(|it| it.parse::<u64>().is_err())
+        && let Ok(number) = u64::from_str_radix(text.strip_prefix("0x").unwrap_or(text), 16)
+    {
+        *id = number.to_string().into();
+    }
+    Ok(())
+}
+
+/// Refuses a member id that `kvctl` would read as another id, or as a name. A guess could remove the wrong node.
+pub(super) fn check_member(id: &OsStr, command: &str) -> Result<(), Difference> {
+    let id = id.to_string_lossy();
+    if u64::from_str_radix(&id, 16).is_ok_and(|number| number > 9) {
+        let tip = format!(
+            "ids are decimal: find the node in kvctl members list, and run kvctl {command} ID"
+        );
+        return Err(Difference::new(format!("member id {id}"), tip));
+    }
+    Ok(())
+}
