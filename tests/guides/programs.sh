@@ -117,20 +117,20 @@ failover() {
     signal_node KILL "$(kvctl status -o json | jq .leader)"
     all_is_well "the cluster's leader was killed"
 
-    for language in "${languages[@]}"; do finish "$language-register"; done
-    has_keys shop/services/ 0 || fail "a service has not deregistered"
-    everywhere discovers ''
     for _ in "${languages[@]}"; do
         read -r name key < <(first)
         leader_works
         finish "$name-election"
         has_keys "$key" 0 || fail "$name has not resigned"
     done
+    for language in "${languages[@]}"; do finish "$language-register"; done
+    has_keys shop/services/ 0 || fail "a service has not deregistered"
+    everywhere discovers ''
     check_pages
 }
 
-outages() {
-    local name key node
+expiries() {
+    local name key
     read -r name key < <(first)
     kill -KILL "${pids[$name-election]}"
     eventually has_keys "$key" 0
@@ -149,7 +149,10 @@ outages() {
     kill -CONT "${pids[@]}"
     eventually has_keys shop/services/ 3
     all_is_well "all leases have expired, and the history was compacted"
+}
 
+outages() {
+    local node
     for node in 1 2 3; do
         signal_node STOP $node
         all_is_well "node $node is frozen"
@@ -183,6 +186,7 @@ eventually revision
 all_is_well "the programs have started"
 case $1 in
     failover) failover ;;
+    expiries) expiries ;;
     outages) outages ;;
     *) fail "unknown scenario $1" ;;
 esac

@@ -82,5 +82,11 @@ fn programs_fence_and_fail_over() {
 #[test]
 #[ignore = "needs Go, Python, jq and namespaces"]
 fn programs_outlast_their_leases() {
+    run_programs("expiries");
+}
+
+#[test]
+#[ignore = "needs Go, Python, jq and namespaces"]
+fn programs_outlast_frozen_nodes() {
     run_programs("outages");
 }
