@@ -28,6 +28,7 @@ pub mod repair {
 }
 
 mod compaction;
+mod db;
 mod histogram;
 mod manifest;
 mod options;
@@ -38,6 +39,7 @@ mod wal;
 #[doc(inline)]
 pub use lsm_table::{checksum, coding, error, rng, vfs};
 
+pub use db::Db;
 #[doc(inline)]
 pub use events::Replaced;
 pub use histogram::Distribution;
@@ -54,9 +56,9 @@ pub use options::{
 };
 pub use store::{
     BlobMetrics, Checkpoint, Damage, Entries, IncomingSnapshot, Iter, IterOptions, LazyIter,
-    LazyValue, LevelMetrics, Metrics, PartitionMetrics, Pressure, RangeDigest, Run, Salvaged,
-    ScrubProgress, Size, SnapshotTable, StagedSnapshot, Store, VerifyReport, Versions, View,
-    WaitMetrics, Wanted, Work,
+    LazyValue, LevelMetrics, Metrics, PartitionMetrics, Pressure, Range, RangeDigest, Run,
+    Salvaged, ScrubProgress, Size, SnapshotTable, StagedSnapshot, Store, VerifyReport, Versions,
+    View, WaitMetrics, Wanted, Work,
 };
 #[doc(hidden)]
 pub use store::{VersionSize, VersionSizes};

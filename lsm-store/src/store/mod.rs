@@ -56,6 +56,7 @@ pub use metrics::{BlobMetrics, LevelMetrics, Metrics, PartitionMetrics, WaitMetr
 pub use read::entries::Entries;
 pub use read::iter::{Iter, IterOptions};
 pub use read::lazy::{LazyIter, LazyValue};
+pub use read::range::Range;
 pub use read::versions::{VersionSize, VersionSizes, Versions};
 pub use read::view::View;
 pub use repair::damage::Damage;

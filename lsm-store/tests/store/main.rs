@@ -10,6 +10,7 @@ mod copies;
 mod corruption;
 mod crash;
 mod damage;
+mod db;
 mod deleted;
 mod engine;
 mod engine_corruption;

@@ -9,7 +9,8 @@ use super::iter::Iter;
 
 /// The keys and values that follow the position of an [`Iter`], in ascending order. It ends after an error.
 ///
-/// It copies each key. [`Iter`] itself lends them, and can also seek and move backwards.
+/// The entry that the [`Iter`] is on, as after a seek, is not among them. To start at a key, use
+/// [`View::range`](crate::View::range).
 #[derive(Debug)]
 pub struct Entries(Option<Iter>);
 

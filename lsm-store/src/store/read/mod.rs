@@ -9,6 +9,7 @@ pub(crate) mod deleted;
 pub(crate) mod entries;
 pub(crate) mod iter;
 pub(crate) mod lazy;
+pub(crate) mod range;
 pub(crate) mod retention;
 pub(crate) mod superversion;
 pub(crate) mod versions;
