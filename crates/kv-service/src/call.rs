@@ -104,11 +104,10 @@ impl<'a> Call<'a> {
             }
             self.retry_until_done(deadline, retry_until).await;
             if changes_access {
-                // Wait for the local apply, so that the next request sees the new permissions.
-                drop(
-                    Box::pin(service.dispatcher.read_internal(ReadRequest::Members, deadline))
-                        .await,
-                );
+                // Wait for the local apply, so that the next request sees the new permissions. If this node cannot apply, as with a
+                // full disk, the client must still learn in time that the change is committed.
+                let until = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
+                drop(Box::pin(service.dispatcher.read_internal(ReadRequest::Members, until)).await);
             }
         }
         let timeout = || Err(Fault::Timeout { node: service.local.node() }).into();

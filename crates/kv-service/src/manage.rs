@@ -46,8 +46,8 @@ impl Service {
                 let checked = self.auth_of(ctx).check_export();
                 checked
                     .inspect_err(|error| self.deny(ctx, Operation::Admin, "list_limits", error))?;
-                // A backup must not miss a limit.
-                self.barrier(timeout).await?;
+                // A backup must not miss a limit. Half of the client's time is left for another node.
+                self.barrier(timeout / 2).await?;
                 ManageResponse::Limits(
                     limits::list(&self.monitor).await?.into_iter().map(|it| it.0).collect(),
                 )
@@ -119,7 +119,7 @@ impl Service {
             self.record(ctx, Operation::Admin, audit, Some(&error), Duration::ZERO);
             return Err(error);
         }
-        // Like a change of access, it is in force at this node when the response is sent.
+        // Like a change of access, it is in force at a healthy node when that responds.
         let write = Action::Write {
             command,
             return_previous: false,

@@ -133,3 +133,34 @@ async fn compaction_recovers_full_follower_disks() {
     assert_eq!(kv.get("2/2").await.unwrap().unwrap().value, value);
     cluster.wait_for_equal_states().await;
 }
+
+#[tokio::test]
+#[ignore = "needs permission to mount"]
+async fn full_follower_reports_committed_changes_of_limits_and_access() {
+    let mut cluster = Cluster::new(programs!(), 3).await;
+    let full = node(1);
+    let _mount = Mount::new(cluster.directory(full), "16m");
+    cluster.set_extra_arguments(&["--storage-reserve=4MiB", "--storage-log-segment=1MiB"]);
+    cluster.start_all();
+    cluster.wait_for_agreement().await;
+    let succeed = |cluster: &Cluster, through: &[_], command: &str| {
+        let output = cluster.kvctl(through, &Vec::from_iter(command.split(' ')));
+        assert!(output.status.success(), "{command}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    succeed(&cluster, &[full], "limit set --prefix a/ --keys 1");
+    succeed(&cluster, &cluster.ids(), "transfer-leader 2");
+    fs::write(cluster.directory(full).join("ballast"), vec![1; 16 << 20]).unwrap_err();
+    succeed(&cluster, &[node(2)], "put k v");
+    cluster.wait_for_status(full, "is full", |s| s.storage == StorageState::Full).await;
+    succeed(&cluster, &[node(2)], "put k w");
+
+    succeed(&cluster, &[full], "limit set --prefix b/ --keys 1");
+    succeed(&cluster, &[full], "role add reader");
+    assert!(succeed(&cluster, &[node(2)], "limit list").contains("b/"));
+    succeed(
+        &cluster,
+        &cluster.ids(),
+        &format!("snapshot save {}", cluster.root().join("saved").display()),
+    );
+}

@@ -1,6 +1,6 @@
 //! The attempts of an operator's request. Each kind is idempotent, and any node of release 0.6.0 serves it.
 
-use kv_types::{ManageRequest, ManageResponse, TYPED_VERSION};
+use kv_types::{Fault, ManageRequest, ManageResponse, TYPED_VERSION};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -28,7 +28,13 @@ pub(crate) async fn manage(
         }));
         let next = match timeout_at(deadline.at, response).await {
             Ok(Ok(Some(Ok(response)))) => return Ok(response),
-            Ok(Ok(Some(Err(error)))) => call.handle_error(position, error),
+            Ok(Ok(Some(Err(error)))) => {
+                // A node that lags, as with a full disk, would time out again.
+                if matches!(error, Fault::Timeout { .. }) {
+                    call.avoid = Some(position);
+                }
+                call.handle_error(position, error)
+            }
             Ok(Ok(None)) => call.connection_failed(position, &endpoint, link, false),
             // A job has no ticket, so one that may have found a connection counts as sent.
             Ok(Err(_dropped)) => {
