@@ -19,8 +19,12 @@ const STAYS_STOPPED: &str = "may have the only copy of acknowledged writes";
 
 impl Fleet {
     fn with_short_logs(nodes: u16) -> Self {
+        Self::with_a_key(nodes, SHORT_LOG)
+    }
+
+    fn with_a_key(nodes: u16, flags: &str) -> Self {
         let mut fleet = Self::new(nodes);
-        fleet.start_each(0..nodes);
+        (0..nodes).for_each(|at| fleet.start(at, flags));
         fleet.wait_for_voters(0, &Vec::from_iter(0..nodes));
         fleet.put(0, "k v");
         (0..nodes).for_each(|at| fleet.wait_for_value(at, "k", "v"));
@@ -190,8 +194,8 @@ fn images_that_have_not_moved_on_recover_from_the_survivor() {
 }
 
 /// Lets node 1, which has missed the write, and an image of node 2 elect a leader.
-fn fork_with_one_image() -> Fleet {
-    let mut fleet = Fleet::with_short_logs(3);
+fn fork_with_one_image(flags: &str) -> Fleet {
+    let mut fleet = Fleet::with_a_key(3, flags);
     fleet.kill(1);
     fleet.put(0, "k w");
     // After an election, the image would reuse the term of the write, and only the divergence check would notice.
@@ -209,14 +213,15 @@ fn fork_with_one_image() -> Fleet {
     }
     fleet.kill(0);
     fleet.roll_back(2);
-    fleet.start_each(1..3);
+    (1..3).for_each(|at| fleet.start(at, flags));
     fleet.put(1, "other value");
     fleet
 }
 
 #[test]
 fn last_write_is_not_overwritten() {
-    let mut fleet = fork_with_one_image();
+    // With short logs, one more election would make the leader send a snapshot, which is the case of the next test.
+    let mut fleet = fork_with_one_image("");
     fleet.start_each(0..1);
     fleet.assert_stays_stopped();
     fleet.assert_recovers_write(&fleet.dir(0));
@@ -225,7 +230,7 @@ fn last_write_is_not_overwritten() {
 #[test]
 #[ignore = "slow"]
 fn data_is_kept_before_a_snapshot_replaces_it() {
-    let mut fleet = fork_with_one_image();
+    let mut fleet = fork_with_one_image(SHORT_LOG);
     fleet.outgrow_log(1..3);
     fleet.start_each(0..1);
     fleet.wait_for_value(0, "other", "value");
