@@ -31,6 +31,7 @@ make_deb() (
     # Here, the manual is beside these three rather than below them.
     sed -i -E 's,\]\(docs/,](,g; s,\]\(\.\./(README|CHANGELOG|SECURITY),](\1,g' "$doc"/*.md
     install -D -m 644 -t "$doc/internals" docs/internals/*.md
+    cp -R --no-preserve=mode docs/examples "$doc"
     install -D -m 644 -t "$doc/monitoring" packaging/monitoring/*
     install -D -m 644 -t "$doc/third-party" "$licences"/*
     {
