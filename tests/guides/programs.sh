@@ -70,6 +70,12 @@ all_is_well() {
 # signal_node SIGNAL ID
 signal_node() { kill "-$1" "$(pgrep --parent "$(pgrep -f '^kv-server dev')" -f -- "--id $2 ")"; }
 
+# Fails during an election.
+kill_cluster_leader() {
+    local id
+    id=$(kvctl status -o json | jq -e .leader) && signal_node KILL "$id"
+}
+
 # Replays the history, and fails if a candidate has written the report while it was not first in the queue.
 check_fencing() {
     kvctl log --prefix shop/ --since 1h -o json | jq -se '
@@ -114,7 +120,7 @@ failover() {
     check_fencing
     all_is_well "each leader was frozen and replaced"
 
-    signal_node KILL "$(kvctl status -o json | jq .leader)"
+    eventually kill_cluster_leader
     all_is_well "the cluster's leader was killed"
 
     for _ in "${languages[@]}"; do

@@ -156,7 +156,7 @@ async fn full_follower_reports_committed_changes_of_limits_and_access() {
     succeed(&cluster, &[node(2)], "put k w");
 
     succeed(&cluster, &[full], "limit set --prefix b/ --keys 1");
-    succeed(&cluster, &[full], "role add reader");
+    succeed(&cluster, &[full], "role add web");
     assert!(succeed(&cluster, &[node(2)], "limit list").contains("b/"));
     succeed(
         &cluster,
