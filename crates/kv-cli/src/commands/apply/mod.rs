@@ -17,7 +17,7 @@ use super::client;
 use crate::args::{Apply, Format, Global};
 use crate::changes::Preview;
 use crate::failure::Failure;
-use crate::output::{Output, narrate};
+use crate::output::{Output, escape, narrate};
 use crate::{ask, value};
 
 /// Shows the changes, asks for confirmation, and applies them.
@@ -27,6 +27,9 @@ pub(crate) async fn apply(global: &Global, args: Apply) -> Result<(), Failure> {
     let kv = client(global)?;
     let preview = Preview::new(&mut output, value::secrets(global));
     let plan = Plan::new(&kv, &args, wanted, preview).await.map_err(Failure::unfinished)?;
+    for step in plan.updated.iter().chain(&plan.unchanged).filter(|it| it.lease != 0) {
+        narrate(&format!("warning: {} has a lease, and will expire with it", escape(&step.key)));
+    }
     if plan.kept > 0 {
         let reason = if args.prune {
             "keys with a lease are never pruned"

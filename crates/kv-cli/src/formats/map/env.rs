@@ -1,4 +1,4 @@
-//! `.env` files.
+//! The assignments of a `.env` file.
 //!
 //! The format has no specification, and its usual parsers substitute variables from the environment, which cuts a password
 //! at its `$`. This one substitutes nothing, and rejects the quoting on which the others disagree.
@@ -45,6 +45,10 @@ pub(super) fn read(text: &str, keys: &mut Keys<'_, '_>) -> Result<(), Stop> {
                     Stop::at(number, reason, "add the quote, and check that the file is complete")
                 })?
             }
+            Some('`') => Value::Invalid {
+                problem: "starts with a backtick, which may or may not be a quote",
+                fix: QUOTE,
+            },
             _ => Value::Text(unquoted(right).to_owned().into()),
         };
         if !start.starts_with('\'') && matches!(&value, Value::Text(text) if has_variable(text)) {

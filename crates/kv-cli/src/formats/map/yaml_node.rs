@@ -64,11 +64,15 @@ impl Node {
         }
     }
 
-    /// Returns compact JSON, unless the value contains a tag. A scalar becomes a string unless its text is valid JSON.
+    /// Returns compact JSON, unless the value contains a tag. A scalar becomes a string unless it is a null, a boolean or valid JSON.
     fn to_json(&self) -> Option<String> {
         let string = |text: &str| serde_json::Value::from(text).to_string();
         Some(match self {
             Self::Plain(text) if is_null(text) => "null".to_owned(),
+            // Every version of YAML reads these as booleans, and the string "False" would be true in most languages.
+            Self::Plain(text) if ["True", "TRUE", "False", "FALSE"].contains(&&**text) => {
+                text.to_ascii_lowercase()
+            }
             Self::Plain(text) if serde_json::from_str::<IgnoredAny>(text).is_ok() => {
                 text.to_string()
             }

@@ -74,6 +74,7 @@ fn yaml_values_are_stored_as_written() {
     check("x.yaml", text, &["a/b=no", "c=1.10", "d=null", "e=", "f=x\ny\n", "7=007"], &[]);
     let list = r#"on=["NO","007","22:22",1.10,"1",true,null]"#;
     check("-", "on: [NO, 007, 22:22, 1.10, '1', true, ~]", &[list], &[]);
+    check("-", "on: [False, TRUE, 'False']", &[r#"on=[false,true,"False"]"#], &[]);
     check("x.yml", "<<: a\n!!int 1: b\n~: c", &["<<=a", "1=b", "~=c"], &[]);
     for (value, problem) in [
         ("!!binary aGk=", "has a tag"),
@@ -195,6 +196,7 @@ fn env_values_are_stored_as_written() {
 #[test]
 fn env_errors_name_the_cause_but_not_the_value() {
     for (line, message) in [
+        ("B=`secret # b`", "backtick…single quotes"),
         ("secret", "expected NAME=value"),
         ("B=\"secret\nC=1", "no closing quote"),
         ("B='secret's'", "continues after its closing quote"),
