@@ -53,7 +53,8 @@ pub(super) fn run(matches: &ArgMatches) -> exit::Code {
             to.display()
         ));
     }
-    output::narrate(&describe_recovery(&recovery));
+    let extent = if lost.is_empty() { "all data" } else { "the readable data" };
+    output::narrate(&describe_recovery(&recovery).replacen("all data", extent, 1));
     for range in lost.chunks(1) {
         let keys = name_keys(range);
         output::narrate(&format!(

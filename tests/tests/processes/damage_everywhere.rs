@@ -146,6 +146,7 @@ async fn recover_gives_up_a_lost_block_only_on_request() {
     );
     let (succeeded, command, errors) = recover(&["--accept-loss"]);
     assert!(succeeded && errors.contains("warning: the keys \"key/04"), "{errors}");
+    assert!(errors.contains("recovered the readable data up to"), "{errors}");
     cluster.forget(node(1));
     let id = cluster.join(&command.split_whitespace().map(str::to_owned).collect::<Vec<_>>());
     cluster
