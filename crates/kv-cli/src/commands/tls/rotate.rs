@@ -33,10 +33,10 @@ pub(super) async fn rotate(
     // Nodes take a moment to notice their new files.
     let deadline = Instant::now() + global.timeout;
     loop {
+        // Decided first, because an attempt that waits for an election refuses on the basis of old reports.
+        let is_last = Instant::now() >= deadline;
         match advance(global, directory, force).await {
-            Err(Failure::Write(error))
-                if error.kind() == ErrorKind::Refused && Instant::now() < deadline =>
-            {
+            Err(Failure::Write(error)) if error.kind() == ErrorKind::Refused && !is_last => {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             ended => return ended,
