@@ -263,7 +263,7 @@ fn write_database(
     }
     if has_foreign_hashes {
         output::narrate(
-            "warning: etcd cannot verify secrets that were set with kvctl: set them again there",
+            "warning: etcd cannot verify secrets that were set without `auth.bcrypt-cost`: set them again there",
         );
     }
     for warning in unenforced(&access) {
