@@ -84,6 +84,18 @@ async fn odd_buckets_are_refused_with_the_remedy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn missing_ca_certificates_are_named() {
+    let cluster = Cluster::started(programs!(), 1).await;
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let verify = format!(
+        "SSL_CERT_FILE=/dev/null SSL_CERT_DIR=none AWS_ENDPOINT_URL=https://{} AWS_ACCESS_KEY_ID=a AWS_SECRET_ACCESS_KEY=b \
+         kvctl backup verify s3://bucket/kv",
+        listener.local_addr().unwrap()
+    );
+    assert_contains(&shell(&cluster, &verify, 2), "ca-certificates");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_mistyped_url_and_a_gap_are_errors() {
     let cluster = Cluster::started(programs!(), 1).await;
     assert_contains(&shell(&cluster, "kvctl backup run s3:/bucket/kv --once", 2), "s3://BUCKET");

@@ -74,7 +74,13 @@ pub(super) fn open(location: &str) -> Result<Clients, BackupError> {
     let retry = RetryConfig { max_retries: 6, ..RetryConfig::default() };
     let builder = builder.with_bucket_name(bucket).with_retry(retry);
     let build = |builder: AmazonS3Builder| -> Result<Arc<dyn ObjectStore>, BackupError> {
-        let bucket = builder.build().map_err(|error| invalid(error.to_string()))?;
+        let bucket = builder.build().map_err(|error| match tls_cause(&error) {
+            Some(cause) => BackupError::usage(
+                format!("the S3 client cannot set up TLS: {cause}"),
+                "install the package ca-certificates, or set SSL_CERT_FILE to a bundle of CAs",
+            ),
+            None => invalid(error.to_string()),
+        })?;
         Ok(Arc::new(PrefixStore::new(bucket, prefix.clone())))
     };
     if std::env::var_os("AWS_TIMEOUT").is_some() {
@@ -88,6 +94,12 @@ pub(super) fn open(location: &str) -> Result<Clients, BackupError> {
         general: build(general)?,
         uploads: build(builder.with_http_connector(WatchedUploads))?,
     })
+}
+
+/// Finds an error of TLS among the causes. `reqwest` displays it only as "builder error".
+#[cfg(feature = "s3")]
+fn tls_cause<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a rustls::Error> {
+    error.downcast_ref().or_else(|| tls_cause(error.source()?))
 }
 
 #[cfg(not(feature = "s3"))]
