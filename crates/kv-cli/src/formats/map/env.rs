@@ -49,6 +49,10 @@ pub(super) fn read(text: &str, keys: &mut Keys<'_, '_>) -> Result<(), Stop> {
                 problem: "starts with a backtick, which may or may not be a quote",
                 fix: QUOTE,
             },
+            _ if exports_several(unquoted(line)) => Value::Invalid {
+                problem: "is followed by what a shell would read as another assignment",
+                fix: "write one assignment per line, or put the whole value in single quotes",
+            },
             _ => Value::Text(unquoted(right).to_owned().into()),
         };
         if !start.starts_with('\'') && matches!(&value, Value::Text(text) if has_variable(text)) {
@@ -63,6 +67,12 @@ pub(super) fn read(text: &str, keys: &mut Keys<'_, '_>) -> Result<(), Stop> {
 
 fn is_blank(text: &str) -> bool {
     matches!(text.trim_start().chars().next(), None | Some('#'))
+}
+
+/// Recognizes `export A=1 B=2`. Without `export`, such a line is usually one value, as in `DSN=host=db user=app`.
+fn exports_several(line: &str) -> bool {
+    let mut words = line.split_ascii_whitespace();
+    words.next() == Some("export") && words.filter(|word| is_assignment(word)).count() > 1
 }
 
 fn has_variable(value: &[u8]) -> bool {

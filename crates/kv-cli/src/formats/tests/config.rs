@@ -194,9 +194,16 @@ fn env_values_are_stored_as_written() {
 }
 
 #[test]
+fn env_values_may_resemble_assignments() {
+    let text = "A=host=db user=app\nexport B='1 C=2'\nexport D=1 # or D=2\n";
+    check(".env", text, &["A=host=db user=app", "B=1 C=2", "D=1"], &[]);
+}
+
+#[test]
 fn env_errors_name_the_cause_but_not_the_value() {
     for (line, message) in [
         ("B=`secret # b`", "backtick…single quotes"),
+        ("export B=secret C=2", "another assignment…one assignment per line"),
         ("secret", "expected NAME=value"),
         ("B=\"secret\nC=1", "no closing quote"),
         ("B='secret's'", "continues after its closing quote"),
