@@ -1,5 +1,6 @@
 //! The deadline and the backoff that all optimistic updates share.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use kv_client::{BlockingClient, Client, Effect, ErrorKind};
 use kv_server::testing::{run, run_on};
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::fake::{Act, Fake};
 
@@ -91,6 +92,29 @@ fn nothing_is_written_after_the_deadline() {
             let error = slow.await.expect_err("the body outlasts the timeout");
             assert_eq!((error.kind(), error.effect()), (kind, Effect::None));
         }
+        assert!(!kv.exists("late").await?);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_retry_does_not_write_just_before_the_deadline() {
+    run(async |kv| {
+        kv.put("hot", "theirs").await?;
+        let (limited, attempts) = (kv.with_timeout(TIMEOUT), AtomicU32::new(0));
+        let started = OnceLock::new();
+        let slow = limited.transact(async |attempt| {
+            let started = *started.get_or_init(Instant::now);
+            attempt.get("hot").await?;
+            attempt.put("late", "");
+            if attempts.fetch_add(1, Ordering::Relaxed) == 0 {
+                kv.put("hot", "theirs").await?;
+            } else {
+                sleep_until(started + TIMEOUT * 92 / 100).await;
+            }
+            Ok(())
+        });
+        assert_eq!(slow.await.expect_err("too little time is left").effect(), Effect::None);
         assert!(!kv.exists("late").await?);
         Ok(())
     });

@@ -3,13 +3,15 @@
 //! The caller drives [`Retries`] instead of passing a closure, because the compiler cannot prove `Send` for the future of an
 //! `AsyncFnMut` that captures references.
 
+use std::time::Duration;
+
 use tokio::time::sleep;
 
 use crate::client::Client;
 use crate::error::{Effect, Error, ErrorKind, Result};
 use crate::net::backoff::Backoff;
 
-/// No retry starts in the last tenth of the timeout. The deadline could interrupt its write, and the caller would get an
+/// No retry starts or writes in the last tenth of the timeout. The deadline could interrupt its write, and the caller would get an
 /// unknown outcome instead of a clean failure.
 const RESERVE_DIVISOR: u32 = 10;
 
@@ -36,7 +38,7 @@ impl Retries {
 
     /// Reports the conflicts, rather than a plain timeout, if a retry has run out of time before its write.
     pub(crate) fn before_write(&self) -> Result<()> {
-        if self.has_conflicted && self.client.time_left().is_zero() {
+        if self.has_conflicted && self.client.time_left() <= self.reserve() {
             return Err(self.exhausted());
         }
         Ok(())
@@ -46,11 +48,15 @@ impl Retries {
     pub(crate) async fn after_conflict(&mut self) -> Result<()> {
         self.has_conflicted = true;
         let pause = self.backoff.next_delay();
-        if self.client.time_left() <= pause + self.client.default_timeout() / RESERVE_DIVISOR {
+        if self.client.time_left() <= pause + self.reserve() {
             return Err(self.exhausted());
         }
         sleep(pause).await;
         Ok(())
+    }
+
+    fn reserve(&self) -> Duration {
+        self.client.default_timeout() / RESERVE_DIVISOR
     }
 
     fn exhausted(&self) -> Error {

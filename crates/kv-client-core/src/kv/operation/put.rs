@@ -182,6 +182,8 @@ impl Put {
     /// Writes only if this lock is still held, and otherwise fails with [`LockLost`](crate::ErrorKind::LockLost). The
     /// store checks this as it applies the write, so a former holder cannot overwrite the work of its successor.
     ///
+    /// A second call replaces the lock. To require several, use [`Client::transact`].
+    ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
     /// use kv_client::ErrorKind;
