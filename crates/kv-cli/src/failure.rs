@@ -40,15 +40,17 @@ pub(crate) enum Failure {
     Interrupted,
 }
 
-/// Classifies an error of a restore. It can be repeated, so all transient errors get exit code 3.
+/// Classifies an error of an import or a restore. Both can be repeated, so all transient errors get exit code 3.
 pub(crate) fn failed(error: Error) -> Failure {
-    let refused =
-        matches!(error.kind(), ErrorKind::TooLarge | ErrorKind::BadInput | ErrorKind::Refused);
+    let refused = matches!(
+        error.kind(),
+        ErrorKind::TooLarge | ErrorKind::BadInput | ErrorKind::Refused | ErrorKind::Denied
+    );
     if refused || lacks_capacity(&error) { Failure::Write(error) } else { Failure::Import(error) }
 }
 
 /// Returns whether a write has hit a quota or a limit that a retry cannot overcome.
-pub(crate) fn lacks_capacity(error: &Error) -> bool {
+fn lacks_capacity(error: &Error) -> bool {
     error.kind() == ErrorKind::NoSpace
         || error.kind() == ErrorKind::LimitExceeded && !error.is_retryable()
 }

@@ -38,7 +38,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::{builder, connect, seconds_text};
 use crate::args::{Format, Global, Import, Reading};
-use crate::failure::{Failure, lacks_capacity};
+use crate::failure::{Failure, failed};
 use crate::formats::{self, Entry, Item, Place, Stop};
 use crate::output::{Output, narrate};
 use crate::progress::Progress;
@@ -292,10 +292,8 @@ impl Run {
                     Ok(())
                 } else if is_the_lines_fault {
                     Err(Failure::Line { place: format!("{} {}", self.name, line.place), error })
-                } else if lacks_capacity(&error) {
-                    Err(Failure::Write(error))
                 } else {
-                    Err(Failure::Import(error))
+                    Err(failed(error))
                 }
             }
         }
