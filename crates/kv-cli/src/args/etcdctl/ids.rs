@@ -16,6 +16,11 @@ pub(super) fn lease(id: &mut OsString) -> Result<(), Difference> {
         let tip = format!("lease ids are decimal; if this one is from etcdctl, write 0x{id}");
         return Err(Difference::new(id, tip));
     }
+    let is_days = |text: &&str| text.strip_suffix('d').is_some_and(|it| it.parse::<u16>().is_ok());
+    if let Some(text) = id.to_str().filter(is_days).filter(|it| !it.starts_with('0')) {
+        let tip = format!("for a duration, use --ttl {text}; for a lease id, write 0x{text}");
+        return Err(Difference::new(text, tip));
+    }
     if let Some(text) = id.to_str().filter(|it| it.parse::<u64>().is_err())
         && let Ok(number) = u64::from_str_radix(text.strip_prefix("0x").unwrap_or(text), 16)
     {

@@ -70,14 +70,14 @@ pub(super) fn translate(arguments: &[OsString]) -> Result<Option<Translation>, D
     line.rename("--command-timeout", "--timeout");
     translation.warning = output_format(&mut line)?;
     translation.password = password(&mut line, "--password")?;
-    if line.command == "user add" && !line.has("--generate") && !line.has("--no-password") {
+    if needs_new_password(&line) {
         translation.new_password = password(&mut line, "--new-user-password")?;
     }
     command_arguments(&mut line)?;
     if line == typed {
         return Ok(None);
     }
-    check_ambiguity(&line)?;
+    check_ambiguity(&line, &translation)?;
     translation.arguments = std::iter::once(program.clone()).chain(line.join()).collect();
     Ok(Some(translation))
 }
@@ -139,6 +139,10 @@ fn output_format(line: &mut Line) -> Result<Option<&'static str>, Difference> {
     Ok(warning)
 }
 
+fn needs_new_password(line: &Line) -> bool {
+    line.command == "user add" && !line.has("--generate") && !line.has("--no-password")
+}
+
 fn password(line: &mut Line, name: &str) -> Result<Option<String>, Difference> {
     let password = line.take(name).filter(|it| !it.is_empty()).map(OsString::into_string);
     password.transpose().map_err(|_bytes| Difference::new(name, "a password must be valid UTF-8"))
@@ -166,8 +170,15 @@ fn command_arguments(line: &mut Line) -> Result<(), Difference> {
 }
 
 /// Refuses a line that is in etcdctl's spelling, but that `kvctl` would read in its own way.
-fn check_ambiguity(line: &Line) -> Result<(), Difference> {
+fn check_ambiguity(line: &Line, translation: &Translation) -> Result<(), Difference> {
+    let lacks_password = needs_new_password(line) && translation.new_password.is_none();
     match (line.command.as_str(), &*line.operands) {
+        (_, [name]) if lacks_password && name.as_encoded_bytes().contains(&b':') => {
+            Err(Difference::new(
+                "user add NAME:PASSWORD",
+                "a name may contain colons; use kvctl user add NAME, which asks for the password",
+            ))
+        }
         ("get", [_, _]) => Err(Difference::new(
             "get KEY END",
             "kvctl get reads exactly the keys that you name; for a range, use kvctl range --from KEY --to END",

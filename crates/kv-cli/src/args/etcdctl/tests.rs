@@ -67,6 +67,8 @@ fn explains_spellings_with_another_meaning() {
         ("del a c", "kvctl txn"),
         ("del a --from-key", "kvctl txn"),
         ("put k --ignore-value --lease 1f", "lease attach"),
+        ("put k v --lease 7d", "--ttl 7d"),
+        ("user add a:b --interactive=false", "asks for the password"),
         ("put k v --ignore-lease", "--keep-lease"),
         ("watch k -- echo", "--exec"),
         ("lease keep-alive 1f", "once"),
