@@ -38,8 +38,10 @@ pub(super) fn format(
     let mut json = Vec::new();
     comments::strip(head).read_to_end(&mut json)?;
     let json = json.trim_ascii_start();
-    let (named, apparent) = (named_format(path), apparent_format(head));
     let extension = extension(path);
+    // A failed download, such as `404: Not Found`, is often valid YAML.
+    let apparent = apparent_format(head).filter(|_| !extension.contains("json"));
+    let named = named_format(path);
     // A value such as `id,key,value` looks like a header.
     let is_table = csv::has_header(head) && (named.is_none() || named != apparent);
     let has_entries = head.split(|byte| *byte == b'\n').any(is_json_entry);
@@ -98,7 +100,7 @@ fn apparent_format(head: &[u8]) -> Option<FileFormat> {
     let name = line.split_once(": ").map(|(name, _)| name).or_else(|| line.strip_suffix(':'));
     let is_yaml = matches!(line.split(' ').next(), Some("---" | "%YAML"))
         || name.is_some_and(|name| !name.contains([',', ';', '\t', '|', '=', '{', '[']));
-    if map::is_assignment(line) {
+    if map::is_assignment(line) && !line.contains('\t') {
         Some(FileFormat::Env)
     } else {
         is_yaml.then_some(FileFormat::Yaml)
@@ -151,7 +153,9 @@ fn is_range_response(head: &[u8]) -> bool {
                     ["cluster_id", "member_id", "revision", "raft_term"].contains(&name)
                 };
                 if let Ok(header) = Fields::parse(&scanner.value()?) {
-                    is_response |= header.rest().all(|(name, _)| is_etcds(name));
+                    let mut fields = header.rest().peekable();
+                    is_response |=
+                        fields.peek().is_some() && fields.all(|(name, _)| is_etcds(name));
                 }
                 return Ok(());
             }

@@ -63,7 +63,7 @@ pub(crate) fn read(
         Some(format) => format,
         None => detect::format(&mut input, path, options)?,
     };
-    let sink = &mut Sink::new(emit, &options.ignore);
+    let sink = &mut Sink::new(emit, options);
     let own = json::Dialect::Own { json_values: options.json_values };
     match format {
         FileFormat::Jsonl => json::lines(input.into_reader(), own, sink),

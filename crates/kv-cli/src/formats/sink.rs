@@ -5,6 +5,7 @@ use std::{fmt, io};
 
 use bytes::Bytes;
 
+use crate::args::Reading;
 use crate::failure::Failure;
 
 /// The maximum number of distinct warnings for a file.
@@ -128,17 +129,16 @@ impl From<io::Error> for Stop {
 /// Passes items to the consumer, with each kind of warning only once.
 pub(super) struct Sink<'a> {
     emit: &'a mut dyn FnMut(Item) -> Result<(), Stop>,
-    /// The fields that the user chose to drop.
-    ignored: &'a [String],
+    options: &'a Reading,
     warned: BTreeSet<String>,
 }
 
 impl<'a> Sink<'a> {
     pub(super) fn new(
         emit: &'a mut dyn FnMut(Item) -> Result<(), Stop>,
-        ignored: &'a [String],
+        options: &'a Reading,
     ) -> Self {
-        Self { emit, ignored, warned: BTreeSet::new() }
+        Self { emit, options, warned: BTreeSet::new() }
     }
 
     pub(super) fn item(&mut self, item: Item) -> Result<(), Stop> {
@@ -171,10 +171,11 @@ impl<'a> Sink<'a> {
     }
 
     pub(super) fn ignores(&self, name: &str) -> bool {
-        self.ignored.iter().any(|it| it.eq_ignore_ascii_case(name))
+        self.options.ignore.iter().any(|it| it.eq_ignore_ascii_case(name))
     }
 
-    /// Warns that a field or column is not imported, unless `--ignore` names it.
+    /// Warns that a field or column is not imported, unless `--ignore` names it. A strict reader fails on a field, because
+    /// the file may be a configuration that happens to have fields called `key` and `value`.
     pub(super) fn dropped(&mut self, place: Place, kind: &str, name: &str) -> Result<(), Stop> {
         if self.ignores(name) {
             return Ok(());
@@ -190,6 +191,12 @@ impl<'a> Sink<'a> {
         };
         let name = excerpt(name);
         let argument = shlex::try_quote(&name).unwrap_or("NAME".into());
+        if self.options.is_strict && kind == "field" {
+            let hint = format!(
+                "pass --ignore {argument} to drop it, or --format json-map if every field is a key"
+            );
+            return Err(Stop::at(place.line, format!("the field {name:?} would be lost"), hint));
+        }
         let text = format!(
             "the {kind} {name:?} is not imported; {advice}, or pass --ignore {argument} to drop it"
         );

@@ -1,6 +1,6 @@
 //! Loads the keys that a prefix should have.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 
@@ -19,8 +19,17 @@ use crate::output::{cell, narrate};
 const KEYS_MAX: usize = 1_000_000;
 const BYTES_MAX: usize = 64 << 20;
 
-/// Returns the full keys with their values, in key order.
-pub(super) async fn load(args: &Apply) -> Result<Vec<(Bytes, Bytes)>, Failure> {
+/// The content of a file, with full keys.
+pub(super) struct Wanted {
+    /// The keys and their values, in key order.
+    pub(super) pairs: Vec<(Bytes, Bytes)>,
+    /// The keys that had a lease when they were exported. They are neither written nor pruned.
+    pub(super) leased: BTreeSet<Bytes>,
+}
+
+type Entries = BTreeMap<Bytes, (Place, Bytes)>;
+
+pub(super) async fn load(args: &Apply) -> Result<Wanted, Failure> {
     if args.reading.skip_bad {
         let hint = "correct the file, or use `kvctl import --skip-bad`";
         return Err(Failure::usage(
@@ -30,7 +39,7 @@ pub(super) async fn load(args: &Apply) -> Result<Vec<(Bytes, Bytes)>, Failure> {
     }
     let (name, prefix) = (lines::name(&args.file), &args.prefix);
     let (path, options) = (args.file.clone(), Reading { is_strict: true, ..args.reading.clone() });
-    let entries = tokio::task::spawn_blocking(move || read(&path, &options))
+    let (entries, leased) = tokio::task::spawn_blocking(move || read(&path, &options))
         .await
         .map_err(|error| Failure::io(&name, io::Error::other(error)))?
         .map_err(|stop| stop.into_failure(&name))?;
@@ -48,8 +57,10 @@ pub(super) async fn load(args: &Apply) -> Result<Vec<(Bytes, Bytes)>, Failure> {
             ),
         ));
     }
-    let full = entries.into_iter().map(|(key, (place, value))| {
-        let key = if args.keys == Some(KeyForm::Full) { key } else { prefixed(prefix, &key) };
+    let full =
+        |key: Bytes| if args.keys == Some(KeyForm::Full) { key } else { prefixed(prefix, &key) };
+    let pairs = entries.into_iter().map(|(key, (place, value))| {
+        let key = full(key);
         let (problem, hint) = if !has_prefix(&key) {
             (format!("does not start with {prefix}"), "remove the key, or omit --keys full")
         } else if key.len() > KEY_BYTES_MAX {
@@ -59,25 +70,30 @@ pub(super) async fn load(args: &Apply) -> Result<Vec<(Bytes, Bytes)>, Failure> {
         };
         Err(Failure::usage(format!("{name} {place}: \"{}\" {problem}", cell(&key)), hint))
     });
-    full.collect()
+    Ok(Wanted {
+        pairs: pairs.collect::<Result<_, _>>()?,
+        leased: leased.into_iter().map(full).collect(),
+    })
 }
 
-fn read(path: &Path, options: &Reading) -> Result<BTreeMap<Bytes, (Place, Bytes)>, Stop> {
+/// Returns the entries, and separately the keys that had a lease.
+fn read(path: &Path, options: &Reading) -> Result<(Entries, Vec<Bytes>), Stop> {
     let stop = |place, reason, hint: &str| {
         Err(Stop::Unreadable { place: Some(place), reason, hint: hint.to_owned() })
     };
-    let (mut entries, mut bytes, mut leased) = (BTreeMap::new(), 0, 0);
+    let (mut entries, mut bytes, mut leased) = (BTreeMap::new(), 0, Vec::new());
     let reader = Lines::open(path).map_err(Stop::Io)?.into_reader();
     formats::read(reader, path, options, &mut |item| {
         match item {
-            Item::Entry(_, entry) if is_skipped(&entry.key, entry.leased, false) => leased += 1,
-            Item::Entry(place, Entry { key, value, .. }) => {
+            Item::Entry(place, Entry { key, value, leased: had_lease }) => {
                 bytes += key.len() + value.len();
-                if let Some((earlier, _)) = entries.insert(key.clone(), (place, value)) {
+                if is_skipped(&key, had_lease, false) {
+                    leased.push(key);
+                } else if let Some((earlier, _)) = entries.insert(key.clone(), (place, value)) {
                     let reason = format!("\"{}\" is already defined on {earlier}", cell(&key));
                     return stop(place, reason, "remove one of the two");
                 }
-                if entries.len() > KEYS_MAX || bytes > BYTES_MAX {
+                if entries.len() + leased.len() > KEYS_MAX || bytes > BYTES_MAX {
                     let reason =
                         format!("apply reads at most a million keys and {} MiB", BYTES_MAX >> 20);
                     return stop(place, reason, "split the file, or use `kvctl import`");
@@ -90,11 +106,11 @@ fn read(path: &Path, options: &Reading) -> Result<BTreeMap<Bytes, (Place, Bytes)
         }
         Ok(())
     })?;
-    if leased > 0 {
+    if !leased.is_empty() {
         narrate(&format!(
             "skipping {} that had a lease, and would never expire",
-            counted(leased, "key")
+            counted(leased.len() as u64, "key")
         ));
     }
-    Ok(entries)
+    Ok((entries, leased))
 }

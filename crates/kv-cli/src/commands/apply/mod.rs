@@ -34,7 +34,7 @@ pub(crate) async fn apply(global: &Global, args: Apply) -> Result<(), Failure> {
         let reason = if args.prune {
             "keys with a lease are never pruned"
         } else {
-            "--prune deletes such keys"
+            "--prune deletes those without a lease"
         };
         narrate(&format!(
             "keeping {} that the file does not have; {reason}",

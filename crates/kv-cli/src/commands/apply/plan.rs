@@ -5,6 +5,7 @@ use futures::TryStreamExt as _;
 use kv_client_core::{Client, Effect, Error, ErrorKind};
 use kv_types::{KeyRange, KeyValue};
 
+use super::file::Wanted;
 use crate::args::Apply;
 use crate::changes::Preview;
 use crate::failure::Failure;
@@ -46,17 +47,17 @@ impl Plan {
         Self { range, revision: 0, created, updated, deleted, unchanged, kept: 0, bytes: 0 }
     }
 
-    /// Compares the prefix with `wanted`, which is in key order, and prints each change.
+    /// Compares the prefix with a file, and prints each change.
     pub(super) async fn new(
         kv: &Client,
         args: &Apply,
-        wanted: Vec<(Bytes, Bytes)>,
+        Wanted { pairs, leased }: Wanted,
         mut preview: Preview<'_>,
     ) -> Result<Self, Failure> {
         let range = kv_client_core::prefix(args.prefix.as_bytes());
         let mut stored = kv.range(range.clone()).stream();
         let mut plan = Self::empty(range);
-        let mut wanted = wanted.into_iter().peekable();
+        let mut wanted = pairs.into_iter().peekable();
         loop {
             let current = stored.try_next().await.map_err(Failure::Read)?;
             let is_missing = |key: &Bytes| current.as_ref().is_none_or(|it| *key < it.key);
@@ -65,7 +66,11 @@ impl Plan {
             }
             let Some(current) = current else { break };
             let value = wanted.next_if(|(key, _)| *key == current.key).map(|(_, value)| value);
-            plan.add(args, &mut preview, &current.key, Some(&current), value)?;
+            if value.is_none() && leased.contains(&current.key) {
+                plan.kept += 1;
+            } else {
+                plan.add(args, &mut preview, &current.key, Some(&current), value)?;
+            }
         }
         plan.revision = stored.revision().unwrap_or_default();
         preview.finish()?;

@@ -98,7 +98,7 @@ fn quoted<'a>(quote: char, lines: impl Iterator<Item = &'a str>) -> Option<Value
                     _ => problem = Some("has a backslash that may or may not be an escape"),
                 },
                 _ if character != quote => text.push(character),
-                _ if !is_blank(characters.as_str()) => {
+                _ if !unquoted(characters.as_str()).trim().is_empty() => {
                     let fix = "enclose it in a kind of quote that it does not contain";
                     return Some(Value::Invalid {
                         problem: "continues after its closing quote",

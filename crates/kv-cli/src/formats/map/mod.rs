@@ -77,6 +77,6 @@ fn check(
         }
         Ok(())
     };
-    let ended = read(&mut Keys::new(options, &mut Sink::new(&mut keep_invalid, &[])));
+    let ended = read(&mut Keys::new(options, &mut Sink::new(&mut keep_invalid, options)));
     (invalid, ended)
 }

@@ -194,6 +194,22 @@ fn env_values_are_stored_as_written() {
 }
 
 #[test]
+fn other_text_is_not_taken_for_configuration() {
+    for (name, text) in
+        [("a.json", "404: Not Found"), ("a.jsonc", "YTogMQo="), ("a.txt", "cn=a\t1\ncn=b\t2")]
+    {
+        let outcome = read_text(name, text);
+        assert!(outcome.pairs().is_empty() && !outcome.messages.is_empty(), "{text}: {outcome:?}");
+    }
+}
+
+#[test]
+fn an_empty_header_is_not_etcds() {
+    let outcome = read_text("a.json", r#"{"header":{},"title":"x"}"#);
+    assert!(outcome.pairs().contains(&"title=x".to_owned()), "{outcome:?}");
+}
+
+#[test]
 fn env_values_may_resemble_assignments() {
     let text = "A=host=db user=app\nexport B='1 C=2'\nexport D=1 # or D=2\n";
     check(".env", text, &["A=host=db user=app", "B=1 C=2", "D=1"], &[]);
@@ -206,6 +222,7 @@ fn env_errors_name_the_cause_but_not_the_value() {
         ("export B=secret C=2", "another assignment…one assignment per line"),
         ("secret", "expected NAME=value"),
         ("B=\"secret\nC=1", "no closing quote"),
+        (r##"B="secret"#s""##, "continues after its closing quote"),
         ("B='secret's'", "continues after its closing quote"),
         (r#"B="C:\new\secret""#, "backslash…single quotes"),
     ] {
