@@ -2,9 +2,9 @@
 
 use std::{
     env,
-    fs::{self, File},
+    fs::{self, File, Permissions},
     io::{BufReader, Bytes, Read as _, Write as _},
-    os::unix::fs::symlink,
+    os::unix::fs::{PermissionsExt as _, symlink},
     path::{Path, PathBuf},
     process::{Child, Command},
 };
@@ -26,6 +26,11 @@ const PREAMBLE: &str = r#"ip link set lo up
 stty cols 160
 set -o pipefail -o errtrace
 trap 'echo "error: exit code $? from: $BASH_COMMAND" >&2' ERR
+"#;
+
+/// A `kvctl` wrapper that outlasts a pause of the machine, and the election that follows it.
+const KVCTL: &str = r#"#!/bin/sh
+exec "${0%/*}/../kvctl" --timeout 30s "$@"
 "#;
 
 /// Returns a command that runs its arguments in new namespaces. All processes in them end with the first.
@@ -97,7 +102,9 @@ impl Session {
         fs::create_dir(&home).unwrap();
         let programs = programs_under_test();
         symlink(programs.node, bin.join("kv-server")).unwrap();
-        symlink(programs.kvctl, bin.join("kvctl")).unwrap();
+        symlink(programs.kvctl, root.join("kvctl")).unwrap();
+        fs::write(bin.join("kvctl"), KVCTL).unwrap();
+        fs::set_permissions(bin.join("kvctl"), Permissions::from_mode(0o755)).unwrap();
         let pipe = root.join("script");
         assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
         // Opening it only for writing would wait for the shell.
