@@ -590,9 +590,9 @@ async fn bench_measures_verifies_and_cleans_up() {
         assert_eq!(document["value_bytes"], 256);
         assert!(document["ops"].as_u64() > Some(0), "{document}");
         assert!(document["p50_us"].as_u64() <= document["max_us"].as_u64(), "{document}");
-        // The other workloads write their keys beforehand. This one has as many as a second allows.
+        // The other workloads write their keys beforehand. This one has as many as a second allows, and repeats some.
         let written = document["ops"].as_u64().filter(|_| workload == "put").unwrap_or(u64::MAX);
-        assert!(document["verified"].as_u64() >= Some(written.min(500)), "{document}");
+        assert!(document["verified"].as_u64() >= Some(written.div_ceil(2).min(500)), "{document}");
         assert!(fake.contents().is_empty(), "its keys are removed");
     }
 }
