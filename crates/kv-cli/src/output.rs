@@ -229,8 +229,8 @@ pub(crate) fn narrate(text: &str) {
 }
 
 fn narrate_styled(text: &str) {
-    // There is nowhere to report a failure.
-    let print = || drop(writeln!(io::stderr().lock(), "{text}"));
+    // One write, so that another program of the pipeline cannot print before the newline. There is nowhere to report a failure.
+    let print = || drop(io::stderr().write_all(format!("{text}\n").as_bytes()));
     let bar = PROGRESS_BAR.lock().clone();
     match bar {
         Some(bar) => bar.suspend(print),
