@@ -42,6 +42,8 @@ finish() {
 # has_keys PREFIX COUNT
 has_keys() { [ "$(kvctl range --count "$1")" = "$2" ]; }
 
+is_absent() { kvctl get "$1" > /dev/null 2>&1 && return 1; (($? == 1)); }
+
 # Prints the name of the candidate that is first in the queue, and its key.
 first() { kvctl range shop/election/ -o json | jq -ser 'min_by(.create_revision) | values | "\(.value) \(.key)"'; }
 
@@ -127,7 +129,7 @@ failover() {
         read -r name key < <(first)
         leader_works
         finish "$name-election"
-        has_keys "$key" 0 || fail "$name has not resigned"
+        is_absent "$key" || fail "$name has not resigned"
     done
     for language in "${languages[@]}"; do finish "$language-register"; done
     has_keys shop/services/ 0 || fail "a service has not deregistered"
@@ -139,7 +141,7 @@ expiries() {
     local name key
     read -r name key < <(first)
     kill -KILL "${pids[$name-election]}"
-    eventually has_keys "$key" 0
+    eventually is_absent "$key"
     launch "$name" election election "$name"
     all_is_well "the leading program was killed"
 
