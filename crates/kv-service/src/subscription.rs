@@ -387,6 +387,7 @@ impl<T> Subscription<T> {
         let mut watches = Vec::with_capacity(group.keys.len());
         for key in group.keys {
             let Some(watch) = self.watch(key) else { continue };
+            assert_eq!(watch.after, group.request.after, "a page must begin where its watch is");
             (watch.after, watch.is_ahead) = (revision, !is_reached);
             if std::mem::take(&mut watch.must_report) && is_reached || !changes.is_empty() {
                 watches.push(key.0);

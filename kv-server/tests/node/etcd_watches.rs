@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use futures::future::try_join_all;
 use kv_server::testing::TestCluster;
 use raft_rpc::etcd::messages::{WatchCancelRequest, WatchCreateRequest, WatchResponse, Watching};
 
@@ -160,4 +161,50 @@ async fn previous_values_are_paged_and_oversized_revision_cancels() {
     };
     assert_eq!(deleted, KEYS);
     assert!(reason.starts_with("what one revision has changed is"), "{reason}");
+}
+
+/// The watches finish a page of puts while the node still looks through a delete that its event cache cannot hold.
+#[tokio::test(flavor = "multi_thread")]
+async fn many_watches_get_a_large_delete_that_follows_their_puts() {
+    const WATCHES: usize = 300;
+    const PUTS: usize = 5;
+    let cluster = TestCluster::start(1).await.unwrap();
+    let kv = cluster.client();
+    let bulk = (0..4_000).map(|number| kv.put(format!("z{number}"), vec![0; 3_000]).into_future());
+    try_join_all(bulk).await.unwrap();
+    let (sender, mut responses) = watch(&connect(&cluster).await).await;
+    for key in ["a", "{idle"].repeat(WATCHES) {
+        sender.send(Watching::Create(create(key))).await.unwrap();
+        assert!(next(&mut responses).await.created);
+    }
+    let first = kv.revision().await.unwrap().cast_signed() + 1;
+    try_join_all((0..PUTS).map(|_| kv.put("a", "").into_future())).await.unwrap();
+    kv.delete(kv_client::all()).await.unwrap();
+    let last = kv.put("a", "").await.unwrap().revision.cast_signed();
+    let (mut received, mut complete) = (BTreeMap::<i64, Vec<i64>>::new(), 0);
+    while complete < WATCHES {
+        let response = next(&mut responses).await;
+        let all = received.entry(response.watch_id).or_default();
+        all.extend(revisions(&response));
+        if all.last() == Some(&last) {
+            assert_eq!(*all, Vec::from_iter(first..=last), "watch {}", response.watch_id);
+            complete += 1;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn first_watch_of_a_quiet_node_gets_its_progress() {
+    let cluster = TestCluster::start(1).await.unwrap();
+    let (sender, mut responses) = watch(&connect(&cluster).await).await;
+    for watch_id in 0..20 {
+        let written = cluster.client().put("other", "").await.unwrap().revision.cast_signed();
+        sender.send(Watching::Create(create("k"))).await.unwrap();
+        sender.send(Watching::Progress(Default::default())).await.unwrap();
+        assert!(next(&mut responses).await.created);
+        let progress = next(&mut responses).await;
+        assert_eq!((progress.watch_id, progress.header.unwrap().revision), (-1, written));
+        sender.send(Watching::Cancel(WatchCancelRequest { watch_id })).await.unwrap();
+        assert!(next(&mut responses).await.canceled);
+    }
 }

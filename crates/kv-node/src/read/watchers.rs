@@ -4,7 +4,7 @@
 //! The watches of a stream stay registered. Both are woken through the [`WatchInbox`] of their connection or stream.
 //!
 //! Only the applier calls `Watchers::publish`, which never takes the lock of the wait list, so writes do not wait for
-//! watches. The task `Watchers::run` wakes the requests for everything that was published since its last step.
+//! watches. The task `Watchers::run` wakes the requests for everything that was published since its last pass.
 //!
 //! No request misses a change: it is counted before it looks for changes, and the applier reads the count after the
 //! changes are visible.
@@ -17,14 +17,11 @@ use std::{
     task::{self, Context, Poll},
 };
 
-use kv_replica::pipeline::{WaitList, WatchId, Woken, is_compacted};
+use kv_replica::pipeline::{Offer, WaitList, WatchId, Woken, is_compacted};
 use kv_state::{HistoryPin, StateReader, jobs::Applied};
 use kv_types::{Change, KeyRange, WatchRequest};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::Notify, task::spawn_blocking};
-
-/// If the cache lacks some changes, fewer watches than this read the history themselves. For more, the list reads it once.
-const OWN_READS_MAX: usize = 256;
 
 /// All waiting watches of a node.
 #[derive(Debug)]
@@ -89,13 +86,15 @@ impl WatchInbox {
     }
 }
 
-/// The input of the next step of [`Watchers::run`].
+/// The input of the next pass of [`Watchers::run`].
 #[derive(Debug)]
 struct Published {
     revision: u64,
     oldest: u64,
-    /// The history since the last step.
+    /// The history since the latest pass.
     pin: Option<HistoryPin>,
+    /// The history of that pass, while it runs.
+    pass_pin: Option<HistoryPin>,
 }
 
 /// The point from which a woken request continues.
@@ -130,7 +129,7 @@ impl Watchers {
         let Applied { revision, oldest_revision: oldest, .. } = state.applied();
         Self {
             state,
-            published: Mutex::new(Published { revision, oldest, pin: None }),
+            published: Mutex::new(Published { revision, oldest, pin: None, pass_pin: None }),
             count: AtomicUsize::new(0),
             notify: Notify::new(),
             waiting: Mutex::new(WaitList::new(revision)),
@@ -139,6 +138,13 @@ impl Watchers {
 
     pub(crate) fn count(&self) -> usize {
         self.count.load(Ordering::Relaxed)
+    }
+
+    /// Locks the list, and makes up for the passes that were left out while there was no watch.
+    fn list(&self) -> MutexGuard<'_, WaitList<Waker>> {
+        let mut list = self.waiting.lock();
+        list.skip_if_idle(self.revision());
+        list
     }
 
     /// Serves a request from the cache, or registers it as waiting. The client has seen everything up to `client_after`.
@@ -156,8 +162,8 @@ impl Watchers {
             if !changes.is_empty() {
                 break Polled::Ready(changes, revision);
             }
-            let mut waiting = self.waiting.lock();
-            if waiting.admits(revision, self.revision()) {
+            let mut waiting = self.list();
+            if waiting.admits(revision) {
                 let id = waiting.insert(
                     request.ranges.clone(),
                     client_after,
@@ -190,8 +196,8 @@ impl Watchers {
         watches: &[(i64, WatchId)],
         revision: u64,
     ) -> bool {
-        let mut waiting = self.waiting.lock();
-        let is_admitted = waiting.admits(revision, self.revision());
+        let mut waiting = self.list();
+        let is_admitted = waiting.admits(revision);
         for (key, id) in watches.iter().filter(|_| is_admitted) {
             waiting.resume(*id, revision, Waker(Arc::clone(inbox), *key));
         }
@@ -200,13 +206,12 @@ impl Watchers {
 
     /// Wakes a registered watch, if it waits.
     pub fn interrupt(&self, id: WatchId) {
-        let mut waiting = self.waiting.lock();
-        wake(waiting.interrupt(id), self.published.lock().pin.as_ref());
+        self.wake(|list| list.interrupt(id));
     }
 
     /// Returns the revision up to which all affected watches have been woken.
     pub fn dispatched(&self) -> u64 {
-        self.waiting.lock().revision()
+        self.list().revision()
     }
 
     /// Returns the newest published revision.
@@ -239,59 +244,65 @@ impl Watchers {
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
             self.notify.notified().await;
-            if !self.step(true) {
+            let (after, oldest) = self.begin_pass();
+            let offer = if self.offer_cached() {
+                Offer::Cached
+            } else {
                 let this = Arc::clone(&self);
-                drop(spawn_blocking(move || this.step_through_history()).await);
-            }
+                spawn_blocking(move || this.offer_stored(after)).await.unwrap_or(Offer::Incomplete)
+            };
+            self.wake(|list| list.end_pass(offer, oldest));
+            // Bound, so that it is dropped outside the lock.
+            let _pin = self.published.lock().pass_pin.take();
         }
     }
 
-    /// Returns `false`, without a change, if `may_decline` and that would send many watches to the history.
-    fn step(&self, may_decline: bool) -> bool {
-        let mut waiting = self.waiting.lock();
-        let has_many = may_decline && waiting.waiting() > OWN_READS_MAX;
-        // After a pass through the history, the list may be ahead of the cache.
-        let is_behind = || waiting.revision() < self.revision();
-        if has_many && is_behind() && !self.state.visit_recent_changes(waiting.revision(), |_| ()) {
-            return false;
-        }
-        let mut published = self.published.lock();
-        let (revision, oldest, pin) = (published.revision, published.oldest, published.pin.take());
-        drop(published);
-        wake(waiting.advance(&self.state, revision, oldest), pin.as_ref());
-        true
+    /// Returns the revision after which the pass begins, and the compaction revision at its end.
+    fn begin_pass(&self) -> (u64, u64) {
+        let (mut list, mut published) = (self.waiting.lock(), self.published.lock());
+        published.pass_pin = published.pin.take();
+        (list.begin_pass(published.revision), published.oldest)
     }
 
-    /// Wakes the watches of changes that are too large for the cache.
-    fn step_through_history(&self) {
-        let (after, pin) = (self.dispatched(), self.published.lock().pin.clone());
-        let visited = self.state.visit_stored_changes(after, pin.as_ref(), |changes| {
-            let mut waiting = self.waiting.lock();
-            wake(waiting.wake_for(changes), pin.as_ref());
+    /// Returns whether the cache had the changes.
+    fn offer_cached(&self) -> bool {
+        let mut is_cached = false;
+        self.wake(|list| {
+            list.offer_cached(&self.state).inspect(|_| is_cached = true).unwrap_or_default()
         });
-        match visited {
-            Ok(revision) => {
-                let mut waiting = self.waiting.lock();
-                wake(waiting.skip_to(revision), pin.as_ref());
-                // The cache may lack the next changes as well.
-                self.notify.notify_one();
-            }
-            // Each watch finds out whether it is affected.
-            Err(_compacted_or_damaged) => _ = self.step(false),
-        }
+        is_cached
+    }
+
+    /// Reads the keys of the changes from history, which spares each idle watch a read of its own.
+    fn offer_stored(&self, after: u64) -> Offer {
+        let visited = self.state.visit_stored_changes(after, self.pin().as_ref(), |changes| {
+            self.wake(|list| list.offer_stored(changes));
+        });
+        visited.map_or(Offer::Incomplete, Offer::Stored)
     }
 
     /// Wakes all requests, because permissions have changed or the node is stopping.
     pub(crate) fn wake_all(&self) {
-        let mut waiting = self.waiting.lock();
-        wake(waiting.drain(), self.published.lock().pin.as_ref());
+        self.wake(WaitList::drain);
     }
-}
 
-/// Must be called with the wait list locked: a request that is not in the list expects to find its wakeup.
-fn wake(woken: impl IntoIterator<Item = Woken<Waker>>, pin: Option<&HistoryPin>) {
-    for Woken { id, waker: Waker(inbox, key), unchanged_until } in woken {
-        inbox.push(key, id, Wakeup { unchanged_until, pin: pin.cloned() });
+    /// Returns the history that the list has yet to advance over.
+    fn pin(&self) -> Option<HistoryPin> {
+        let published = self.published.lock();
+        published.pass_pin.as_ref().or(published.pin.as_ref()).cloned()
+    }
+
+    /// Moves the watches that `select` takes from the list to their inboxes. The list stays locked meanwhile, because a request
+    /// that is not in it expects to find its wakeup.
+    fn wake<I>(&self, select: impl FnOnce(&mut WaitList<Waker>) -> I)
+    where
+        I: IntoIterator<Item = Woken<Waker>>,
+    {
+        let (mut list, mut pin) = (self.waiting.lock(), None);
+        for Woken { id, waker: Waker(inbox, key), unchanged_until } in select(&mut list) {
+            let pin = pin.get_or_insert_with(|| self.pin()).clone();
+            inbox.push(key, id, Wakeup { unchanged_until, pin });
+        }
     }
 }
 

@@ -20,4 +20,4 @@ pub use retry::{Attempt, Decision, RequestKind, Retries};
 pub use session_pool::SessionPool;
 pub use throttle::{Source, Throttle};
 pub use token_bucket::TokenBucket;
-pub use wait_list::{WaitList, WatchId, Woken, is_compacted};
+pub use wait_list::{Offer, WaitList, WatchId, Woken, is_compacted};

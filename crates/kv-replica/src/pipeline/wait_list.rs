@@ -3,6 +3,13 @@
 //! A woken watch learns up to which revision its ranges are unchanged. That keeps a compaction from cancelling it, however
 //! long it has waited. A request leaves the list when it is woken. The watch of a stream keeps its place in the index, and only
 //! stops waiting.
+//!
+//! The list advances in *passes*. A pass fixes its last revision, offers the changes up to there, and ends. Watches come and go
+//! meanwhile, and history yields its changes by key, so a watch that began to wait in the middle would miss some.
+//!
+//! # Invariant
+//! A watch advances only over revisions whose changes it has all been offered. So it may begin to wait only at or beyond the
+//! end of the latest pass, and a pass that lacks some changes wakes every watch.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -25,6 +32,8 @@ pub struct WatchId {
 pub struct WaitList<W> {
     /// The watches affected by all changes up to this revision have been woken.
     revision: u64,
+    /// The last revision of the latest pass. It exceeds `revision` only during that pass.
+    frontier: u64,
     last_serial: u32,
     slots: Vec<Option<Entry<W>>>,
     free: Vec<u32>,
@@ -55,6 +64,17 @@ pub struct Woken<W> {
     pub unchanged_until: u64,
 }
 
+/// The changes that a pass has offered.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Offer {
+    /// All, from the event cache.
+    Cached,
+    /// All up to this revision, from history.
+    Stored(u64),
+    /// Not all, because history is compacted or damaged.
+    Incomplete,
+}
+
 /// Returns whether a watch at position `after` could not resume, because the next revision is compacted.
 #[must_use]
 pub const fn is_compacted(after: u64, oldest: u64) -> bool {
@@ -67,6 +87,7 @@ impl<W> WaitList<W> {
     pub const fn new(revision: u64) -> Self {
         Self {
             revision,
+            frontier: revision,
             last_serial: 0,
             slots: Vec::new(),
             free: Vec::new(),
@@ -82,20 +103,19 @@ impl<W> WaitList<W> {
         self.revision
     }
 
-    /// Returns the number of waiting watches.
-    #[must_use]
-    pub const fn waiting(&self) -> usize {
-        self.waiting
+    /// Moves the list to the revision of the state if no watch waits. A node without watches runs no passes.
+    pub fn skip_if_idle(&mut self, revision: u64) {
+        if self.waiting == 0 {
+            self.frontier = self.frontier.max(revision);
+            self.revision = self.frontier;
+        }
     }
 
-    /// Returns whether a watch that has seen everything up to `unchanged_until` may wait. If not, a later change has been
-    /// dispatched already, and the watch must look for changes again. `published` is the revision of the state.
-    pub fn admits(&mut self, unchanged_until: u64, published: u64) -> bool {
-        if self.waiting == 0 {
-            // An empty list need not be advanced, so its revision may be old.
-            self.revision = self.revision.max(unchanged_until.min(published));
-        }
-        self.revision <= unchanged_until
+    /// Returns whether a watch that has seen everything up to `unchanged_until` may wait. If not, a later change may have been
+    /// offered already, and the watch must look for changes again.
+    #[must_use]
+    pub const fn admits(&self, unchanged_until: u64) -> bool {
+        self.frontier <= unchanged_until
     }
 
     /// Adds a request that [`admits`](Self::admits) has accepted. `after` is the position of its client.
@@ -134,8 +154,16 @@ impl<W> WaitList<W> {
         self.slots.get_mut(id.slot as usize)?.as_mut().filter(|entry| entry.serial == id.serial)
     }
 
-    /// Lets a registered watch wait, after [`admits`](Self::admits) has accepted it.
+    /// Lets a registered watch wait.
+    ///
+    /// # Panics
+    /// Panics unless the list [`admits`](Self::admits) it.
     pub fn resume(&mut self, id: WatchId, unchanged_until: u64, waker: W) {
+        assert!(
+            self.admits(unchanged_until),
+            "a watch at revision {unchanged_until} would miss the changes up to {}",
+            self.frontier
+        );
         let Some(entry) = self.entry(id) else { return };
         entry.unchanged_until = unchanged_until;
         if entry.waker.replace(waker).is_none() {
@@ -160,26 +188,29 @@ impl<W> WaitList<W> {
         self.wake_where(|_| true)
     }
 
-    /// Wakes the watches that the changes up to `revision` affect, and the requests whose client is behind the compaction
-    /// revision `oldest`. Reads only the event cache of `state`, and wakes all if that lacks the changes.
-    pub fn advance(&mut self, state: &StateReader, revision: u64, oldest: u64) -> Vec<Woken<W>> {
-        let mut woken = Vec::new();
-        if revision > self.revision && self.waiting > 0 {
-            let is_cached = state.visit_recent_changes(self.revision, |it| {
-                self.wake(&it.key, (it.revision, it.revision - 1), &mut woken)
-            });
-            if !is_cached {
-                woken = self.drain();
-            }
-        }
-        self.revision = self.revision.max(revision);
-        self.wake_compacted(oldest, &mut woken);
-        woken
+    /// Begins a pass up to `revision`, and returns the revision after which it must offer the changes.
+    ///
+    /// # Panics
+    /// Panics if the previous pass has not ended.
+    pub fn begin_pass(&mut self, revision: u64) -> u64 {
+        assert_eq!(self.revision, self.frontier, "passes overlap");
+        self.frontier = self.frontier.max(revision);
+        self.skip_if_idle(revision);
+        self.revision
     }
 
-    /// Wakes the watches that some changes affect, each given as its key and revision. Unlike the cache, history yields them in
-    /// any order. Call [`skip_to`](Self::skip_to) after the last.
-    pub fn wake_for(&mut self, changes: &[(Bytes, u64)]) -> Vec<Woken<W>> {
+    /// Offers the changes of the pass from the event cache. Returns the watches that they wake, or `None` if it lacks some.
+    pub fn offer_cached(&mut self, state: &StateReader) -> Option<Vec<Woken<W>>> {
+        let mut woken = Vec::new();
+        let is_complete = self.revision == self.frontier
+            || state.visit_recent_changes(self.revision, |it| {
+                self.wake(&it.key, (it.revision, it.revision - 1), &mut woken)
+            });
+        is_complete.then_some(woken)
+    }
+
+    /// Offers some changes of the pass in any order, each as its key and revision. Returns the watches that they wake.
+    pub fn offer_stored(&mut self, changes: &[(Bytes, u64)]) -> Vec<Woken<W>> {
         let mut woken = Vec::new();
         for (key, revision) in changes {
             self.wake(key, (*revision, self.revision), &mut woken);
@@ -187,12 +218,20 @@ impl<W> WaitList<W> {
         woken
     }
 
-    /// Advances the list over changes that have been passed to [`wake_for`](Self::wake_for). Wakes the watches that were ahead
-    /// of it, whose positions may stem from another store.
-    pub fn skip_to(&mut self, revision: u64) -> Vec<Woken<W>> {
-        let skipped = self.revision + 1..revision;
-        let woken = self.wake_where(|entry| skipped.contains(&entry.unchanged_until));
-        self.revision = self.revision.max(revision);
+    /// Ends the pass. Wakes the watches that must not advance over it, and the requests whose client is behind the compaction
+    /// revision `oldest`.
+    pub fn end_pass(&mut self, offer: Offer, oldest: u64) -> Vec<Woken<W>> {
+        let mut woken = match offer {
+            Offer::Cached => Vec::new(),
+            // These were ahead of the node. Their positions may stem from a store that has now been restored here.
+            Offer::Stored(upto) if upto >= self.frontier => {
+                let passed = self.revision + 1..self.frontier;
+                self.wake_where(|entry| passed.contains(&entry.unchanged_until))
+            }
+            Offer::Stored(_) | Offer::Incomplete => self.drain(),
+        };
+        self.revision = self.frontier;
+        self.wake_compacted(oldest, &mut woken);
         woken
     }
 
@@ -259,6 +298,8 @@ impl<W> WaitList<W> {
 
 #[cfg(test)]
 mod tests {
+    use lsm_store::rng::SplitMix64;
+
     use super::*;
 
     fn range(start: &'static [u8], end: Option<&'static [u8]>) -> KeyRange {
@@ -268,10 +309,10 @@ mod tests {
     #[test]
     fn a_request_is_woken_only_for_changes_that_it_has_not_seen() {
         let mut list = WaitList::new(4);
-        assert!(!list.admits(3, 4), "revision 4 has been dispatched");
-        assert!(list.admits(9, 6), "its client is ahead of this node");
+        assert!(!list.admits(3), "revision 4 has been dispatched");
+        assert!(list.admits(9), "its client is ahead of this node");
         let id = list.insert(vec![range(b"a", None)], 9, 9, "ahead");
-        assert!(list.admits(7, 8));
+        assert!(list.admits(7));
         let mut woken = Vec::new();
         list.wake(&"b".into(), (9, 8), &mut woken);
         assert_eq!(woken, []);
@@ -283,7 +324,7 @@ mod tests {
     fn a_compaction_wakes_the_requests_behind_it_with_the_current_revision() {
         let mut list = WaitList::new(20);
         for after in [4, 9, 5, u64::MAX] {
-            list.insert(vec![range(b"a", None)], after, after.max(9), after);
+            list.insert(vec![range(b"a", None)], after, after.max(20), after);
         }
         let mut compact = |oldest| {
             let mut woken = Vec::new();
@@ -311,7 +352,7 @@ mod tests {
         for key in [&b"a"[..], b"a\0", b"ab", b"ab\xff", b"ab\xff1", b"b", b"c", b"x", b"\xff\xff"]
         {
             ids.iter().enumerate().for_each(|(at, id)| list.resume(*id, 0, at));
-            let woken = list.wake_for(&[(Bytes::from_static(key), 1)]);
+            let woken = list.offer_stored(&[(Bytes::from_static(key), 1)]);
             let expected = (0..ranges.len()).filter(|at| kv_state::matches(&ranges[*at], key));
             assert_eq!(
                 BTreeSet::from_iter(woken.iter().map(|it| it.waker)),
@@ -321,7 +362,7 @@ mod tests {
         }
         ids.into_iter().for_each(|id| _ = list.remove(id));
         assert!(list.index.is_empty() && list.slots.is_empty());
-        assert_eq!(list.waiting(), 0);
+        assert_eq!(list.waiting, 0);
     }
 
     #[test]
@@ -330,6 +371,55 @@ mod tests {
         let [first, _other] = [(); 2].map(|()| list.register([range(b"a", None)].into()));
         list.remove(first);
         list.insert(vec![range(b"a", None)], 0, 0, ());
-        assert_eq!((list.remove(first), list.waiting()), (None, 1));
+        assert_eq!((list.remove(first), list.waiting), (None, 1));
+    }
+
+    /// Watches read a few revisions at a time and try to wait, between any two steps of passes that scan by key.
+    #[test]
+    fn no_watch_advances_over_a_change_to_its_key() {
+        const KEYS: [&str; 3] = ["a", "b", "c"];
+        for seed in 0..200 {
+            let mut random = SplitMix64::new(seed);
+            let mut draw = |bound: u64| usize::try_from(random.next_u64() % bound).unwrap();
+            let mut list = WaitList::new(0);
+            let ids = KEYS.map(|key| list.register([KeyRange::prefix(key)].into()));
+            let (mut positions, mut is_waiting) = ([0; 3], [false; 3]);
+            let (mut history, mut pass) = (Vec::<(Bytes, u64)>::new(), None::<(Vec<_>, u64)>);
+            for _ in 0..200 {
+                let (at, revision, mut woken) = (draw(3), history.len() as u64, Vec::new());
+                match (draw(6), &mut pass) {
+                    (0, _) => history.push((KEYS[at].into(), revision + 1)),
+                    (1, _) => woken.extend(list.interrupt(ids[at])),
+                    (2 | 3, _) if !is_waiting[at] => {
+                        positions[at] = revision.min(positions[at] + draw(4) as u64);
+                        list.skip_if_idle(revision);
+                        is_waiting[at] = list.admits(positions[at]);
+                        if is_waiting[at] {
+                            list.resume(ids[at], positions[at], at);
+                        }
+                    }
+                    (_, None) => {
+                        let after = usize::try_from(list.begin_pass(revision)).unwrap();
+                        let mut changes = history[after..].to_vec();
+                        changes.sort();
+                        pass = Some((changes, revision));
+                    }
+                    (_, Some((changes, upto))) => match changes.pop() {
+                        Some(change) if draw(10) > 0 => woken = list.offer_stored(&[change]),
+                        lost => {
+                            let offer = lost.map_or(Offer::Stored(*upto), |_| Offer::Incomplete);
+                            (woken, pass) = (list.end_pass(offer, 0), None);
+                        }
+                    },
+                }
+                for Woken { waker: at, unchanged_until, .. } in woken {
+                    let passed = positions[at] + 1..=unchanged_until;
+                    let missed =
+                        history.iter().find(|it| it.0 == KEYS[at] && passed.contains(&it.1));
+                    assert_eq!(missed, None, "seed {seed}");
+                    (positions[at], is_waiting[at]) = (unchanged_until, false);
+                }
+            }
+        }
     }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use kv_replica::pipeline::{WaitList, WatchId, Woken, is_compacted};
+use kv_replica::pipeline::{Offer, WaitList, WatchId, Woken, is_compacted};
 use kv_state::HistoryPin;
 use kv_state::command::{self, Operation};
 use kv_state::jobs::{Answer, ApplyJob};
@@ -109,7 +109,8 @@ impl World {
             _ => return self.respond_to_watch(node, token, answer),
         };
         watch.request.after = revision;
-        if !watches.list.admits(revision, applied.revision) {
+        watches.list.skip_if_idle(applied.revision);
+        if !watches.list.admits(revision) {
             if revision == after {
                 return self.fail(format!("I36: node {node} cannot resume a watch after {after}"));
             }
@@ -173,7 +174,20 @@ impl World {
         let (state, watches) = (&machine.state_reader, &mut machine.watches);
         let (applied, pin) = (state.applied(), watches.pin.take());
         watches.is_due = false;
-        for woken in watches.list.advance(state, applied.revision, applied.oldest_revision) {
+        let list = &mut watches.list;
+        let after = list.begin_pass(applied.revision);
+        let (mut woken, offer) = match list.offer_cached(state) {
+            Some(woken) => (woken, Offer::Cached),
+            None => {
+                let mut woken = Vec::new();
+                let visited = state.visit_stored_changes(after, pin.as_ref(), |changes| {
+                    woken.extend(list.offer_stored(changes));
+                });
+                (woken, visited.map_or(Offer::Incomplete, Offer::Stored))
+            }
+        };
+        woken.extend(list.end_pass(offer, applied.oldest_revision));
+        for woken in woken {
             let token = woken.waker;
             let waiting = self.machine(node, boot).and_then(|it| it.watches.waiting.remove(&token));
             let Some((_, mut watch)) = waiting else {
