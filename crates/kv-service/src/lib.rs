@@ -18,6 +18,7 @@ mod batcher;
 mod call;
 mod context;
 mod defragment;
+mod history_hold;
 mod inspect;
 mod leases;
 mod limits;
@@ -66,6 +67,7 @@ pub use kv_telemetry::{
 
 pub use self::{
     context::{ConnInfo, Protocol, RequestContext, Transport},
+    history_hold::{WATCH_HOLD_TIME, WATCH_STALL_TIME},
     long_polls::LongPolls,
     subscription::{Subscription, Update},
     view::NodeView,

@@ -16,14 +16,19 @@ use std::{
 
 use kv_node::read::watchers::{Polled, Wakeup, WatchInbox, Watcher};
 use kv_replica::pipeline::WatchId;
-use kv_state::{HistoryPin, answer_bytes, response_size::memory_bytes};
+use kv_state::{answer_bytes, response_size::memory_bytes};
 use kv_types::{Fault, Response, WatchRequest};
 use tokio::{
     task::{JoinSet, coop::poll_proceed},
     time::{Instant, Sleep, sleep_until},
 };
 
-use super::{Charge, RequestContext, Service, WatchPermit, overloaded, watch::READ_TIMEOUT};
+use super::{
+    Charge, RequestContext, Service, WatchPermit,
+    history_hold::{Hold, ParkedHolds},
+    overloaded,
+    watch::READ_TIMEOUT,
+};
 
 /// The memory of a request beyond that of its ranges, as measured and rounded up.
 const REQUEST_BYTES: usize = 640;
@@ -44,6 +49,7 @@ pub struct LongPolls {
     reads: JoinSet<(Due, Page)>,
     idle: BTreeMap<WatchId, (Box<LongPoll>, Watcher)>,
     inbox: Arc<WatchInbox>,
+    holds: ParkedHolds,
     /// The deadlines of the idle requests, and a timer that fires no later than the first.
     deadlines: BTreeSet<(Instant, WatchId)>,
     timer: Pin<Box<Sleep>>,
@@ -65,7 +71,7 @@ struct LongPoll {
 #[derive(Debug)]
 struct Due {
     poll: Box<LongPoll>,
-    pin: Option<HistoryPin>,
+    hold: Option<Hold>,
 }
 
 impl LongPolls {
@@ -80,6 +86,7 @@ impl LongPolls {
             reads: JoinSet::new(),
             idle: BTreeMap::new(),
             inbox: Arc::default(),
+            holds: ParkedHolds::new(),
             deadlines: BTreeSet::new(),
             timer: Box::pin(sleep_until(Instant::now())),
         }
@@ -101,7 +108,7 @@ impl LongPolls {
         let (deadline, client_after) = (Instant::now() + wait.min(timeout), request.after);
         let was_ahead = client_after > self.service.watchers.revision();
         let poll = LongPoll { id, ctx, request, client_after, was_ahead, deadline, _permit };
-        self.due.push_back(Due { poll: Box::new(poll), pin: None });
+        self.due.push_back(Due { poll: Box::new(poll), hold: self.holds.take(client_after) });
     }
 
     /// Returns whether all requests have their responses.
@@ -149,7 +156,7 @@ impl LongPolls {
     }
 
     /// Serves a request from the cache, or lets it wait or lag.
-    fn read_cache(&mut self, Due { poll, pin }: Due) -> Option<Finished> {
+    fn read_cache(&mut self, Due { poll, hold }: Due) -> Option<Finished> {
         let (service, LongPoll { ctx, request, client_after, .. }) = (&self.service, &*poll);
         let polled = service.poll_changes(request, *client_after, &self.inbox);
         // After that, because a later change of permissions wakes only the requests that wait.
@@ -157,18 +164,17 @@ impl LongPolls {
             return Some((poll, Err(error)));
         }
         match polled {
-            Polled::NotCached => self.lagging.push_back(Due { poll, pin }),
+            Polled::NotCached => self.lag(poll, hold),
             Polled::Ready(changes, revision) => {
                 let response = Response::Changes { revision, changes };
                 let charged = ctx.payer_of_events().try_charge(memory_bytes(&response));
                 if let Some(memory) = charged {
                     let key = || request.ranges.first().map(|range| range.start.clone());
                     service.record_cost(ctx, answer_bytes(&response), Duration::ZERO, key);
+                    self.holds.park(revision, || service.renew_hold(hold, revision));
                     return Some((poll, Ok((response, memory))));
                 }
-                // The delay is not the client's fault, so a compaction must not cancel the watch meanwhile.
-                let pin = pin.or_else(|| service.state.pin_history_after(request.after));
-                self.lagging.push_back(Due { poll, pin });
+                self.lag(poll, hold);
             }
             Polled::Pending(watcher) => {
                 let (entry, deadline) = (watcher.id(), poll.deadline);
@@ -183,15 +189,20 @@ impl LongPolls {
         None
     }
 
+    fn lag(&mut self, poll: Box<LongPoll>, hold: Option<Hold>) {
+        let hold = self.service.renew_hold(hold, poll.request.after);
+        self.lagging.push_back(Due { poll, hold });
+    }
+
     fn start_read(&mut self, due: Due) -> Option<Finished> {
         let service = Arc::clone(&self.service);
         if Instant::now() > due.poll.deadline + READ_TIMEOUT {
             return Some((due.poll, Err(overloaded(service.local.node()))));
         }
         self.reads.spawn(async move {
-            let Due { poll, pin } = &due;
+            let (poll, pin) = (&due.poll, due.hold.clone().map(|it| it.pin));
             let page = service
-                .next_changes(&poll.ctx, poll.request.clone(), pin.clone(), poll.deadline.into())
+                .next_changes(&poll.ctx, poll.request.clone(), pin, poll.deadline.into())
                 .await;
             (due, page)
         });
@@ -199,13 +210,13 @@ impl LongPolls {
     }
 
     fn finish_read(&mut self, mut due: Due, page: Page) -> Option<Finished> {
-        if let Ok((Response::Changes { revision, changes }, _)) = &page
-            && changes.is_empty()
-            && Instant::now() < due.poll.deadline
-        {
-            due.poll.request.after = *revision;
-            self.due.push_back(due);
-            return None;
+        if let Ok((Response::Changes { revision, changes }, _)) = &page {
+            if changes.is_empty() && Instant::now() < due.poll.deadline {
+                due.poll.request.after = *revision;
+                self.due.push_back(due);
+                return None;
+            }
+            self.holds.park(*revision, || self.service.renew_hold(due.hold, *revision));
         }
         Some((due.poll, page))
     }
@@ -214,7 +225,7 @@ impl LongPolls {
         let Some((mut poll, _watcher)) = self.idle.remove(&entry) else { return };
         self.deadlines.remove(&(poll.deadline, entry));
         poll.request.after = poll.request.after.max(unchanged_until);
-        self.due.push_back(Due { pin: pin.filter(|_| !poll.was_ahead), poll });
+        self.due.push_back(Due { hold: pin.filter(|_| !poll.was_ahead).map(Hold::new), poll });
     }
 
     /// Returns the next idle request whose wait time is over.

@@ -19,14 +19,14 @@ use std::{
 use bytes::Bytes;
 use kv_node::read::watchers::{Wakeup, WatchInbox};
 use kv_replica::pipeline::WatchId;
-use kv_state::{HistoryPin, answer_bytes, response_size::memory_bytes};
+use kv_state::{answer_bytes, response_size::memory_bytes};
 use kv_types::{Change, Fault, KeyRange, Response, WatchRequest};
 use tokio::{
-    task::{JoinSet, coop::consume_budget},
+    task::{self, JoinSet, coop::consume_budget},
     time::sleep,
 };
 
-use super::{Charge, MemoryBudget, RequestContext, Service, WatchPermit};
+use super::{Charge, MemoryBudget, RequestContext, Service, WatchPermit, history_hold::Hold};
 
 /// The memory of a watch beyond its keys, as measured and rounded up.
 const WATCH_BYTES: usize = 320;
@@ -54,7 +54,9 @@ pub struct Subscription<T> {
     /// Those that are due, but have reached `limit`.
     held: Vec<Due>,
     lagging: VecDeque<Group>,
-    reads: JoinSet<(Group, Page)>,
+    reads: JoinSet<Page>,
+    /// The groups of `reads`. They stay here, so that their history can be released.
+    reading: Vec<(task::Id, Group)>,
     /// The least revision of the requested [`Update::Synced`].
     sync_from: Option<u64>,
     /// The revision of that update, once no watch lags.
@@ -86,7 +88,7 @@ type Page = Result<(Response, Charge), Fault>;
 #[derive(Debug)]
 struct Due {
     key: Key,
-    pin: Option<HistoryPin>,
+    hold: Option<Hold>,
 }
 
 /// Watches that need the same changes.
@@ -94,7 +96,7 @@ struct Due {
 struct Group {
     keys: Vec<Key>,
     request: WatchRequest,
-    pin: Option<HistoryPin>,
+    hold: Option<Hold>,
 }
 
 /// What a stream has to send next.
@@ -131,6 +133,7 @@ impl<T> Subscription<T> {
             held: Vec::new(),
             lagging: VecDeque::new(),
             reads: JoinSet::new(),
+            reading: Vec::new(),
             sync_from: None,
             limit: None,
             delivered: 0,
@@ -158,7 +161,7 @@ impl<T> Subscription<T> {
             id,
             Box::new(Watch { entry, ranges, after, previous, is_ahead, must_report: false, data }),
         );
-        self.due.push_back(Due { key: (id, entry), pin: None });
+        self.due.push_back(Due { key: (id, entry), hold: None });
         // It may start beyond the limit.
         self.lift_limit();
         Ok(())
@@ -209,8 +212,9 @@ impl<T> Subscription<T> {
     /// Stops keeping compacted history for the watches, because the client does not read their events.
     pub fn release_history(&mut self) {
         self.inbox.release_history();
-        self.due.iter_mut().chain(&mut self.held).for_each(|due| due.pin = None);
-        self.lagging.iter_mut().for_each(|group| group.pin = None);
+        self.due.iter_mut().chain(&mut self.held).for_each(|due| due.hold = None);
+        let reading = self.reading.iter_mut().map(|(_, group)| group);
+        self.lagging.iter_mut().chain(reading).for_each(|group| group.hold = None);
     }
 
     /// Waits for the next update. Dropping the future loses nothing.
@@ -223,9 +227,9 @@ impl<T> Subscription<T> {
                 self.start_read(group);
             }
             let update = if !self.reads.is_empty()
-                && let Some(read) = self.reads.try_join_next()
+                && let Some(read) = self.reads.try_join_next_with_id()
             {
-                read.ok().and_then(|(group, result)| self.finish(group, result))
+                read.ok().and_then(|read| self.finish_read(read))
             } else if let Some(group) = self.next_group() {
                 self.read_cache(group)
             } else if let Some(revision) = self.try_sync() {
@@ -234,7 +238,7 @@ impl<T> Subscription<T> {
                 tokio::select! {
                     biased;
                     () = poll_fn(|context| self.inbox.poll_filled(context)) => None,
-                    Some(Ok((group, result))) = self.reads.join_next(), if !self.reads.is_empty() => self.finish(group, result),
+                    Some(Ok(read)) = self.reads.join_next_with_id(), if !self.reads.is_empty() => self.finish_read(read),
                     () = async { sleep(SYNC_POLL).await }, if self.limit.is_some() || !self.due.is_empty() => None,
                 }
             };
@@ -254,7 +258,7 @@ impl<T> Subscription<T> {
             let pin = pin.filter(|pin| !watch.is_ahead || watch.after <= pin.revision());
             watch.is_ahead &= unchanged_until <= watch.after;
             watch.after = watch.after.max(unchanged_until);
-            self.due.push_back(Due { key: (id, entry), pin });
+            self.due.push_back(Due { key: (id, entry), hold: pin.map(Hold::new) });
         }
     }
 
@@ -276,12 +280,12 @@ impl<T> Subscription<T> {
                 None => {
                     let request =
                         WatchRequest { ranges: ranges.to_vec(), after, previous, wait_ms: 0 };
-                    group = Some(Group { keys: vec![due.key], request, pin: due.pin });
+                    group = Some(Group { keys: vec![due.key], request, hold: due.hold });
                 }
-                Some(Group { keys, request, pin })
+                Some(Group { keys, request, hold })
                     if (request.after, request.previous, &*request.ranges)
                         == (after, previous, &**ranges)
-                        && pin.is_some() == due.pin.is_some() =>
+                        && hold.is_some() == due.hold.is_some() =>
                 {
                     keys.push(due.key);
                 }
@@ -320,7 +324,7 @@ impl<T> Subscription<T> {
     }
 
     /// Serves a group from the cache, or lets it lag.
-    fn read_cache(&mut self, group: Group) -> Option<Update> {
+    fn read_cache(&mut self, mut group: Group) -> Option<Update> {
         let (service, ctx) = (&self.service, &self.ctx);
         let cached = service
             .dispatcher
@@ -334,6 +338,7 @@ impl<T> Subscription<T> {
                 .map(|memory| (response, memory))
         });
         let Some((response, memory)) = charged else {
+            group.hold = service.renew_hold(group.hold, group.request.after);
             self.lagging.push_back(group);
             // The others must not wait for it.
             self.lift_limit();
@@ -347,15 +352,29 @@ impl<T> Subscription<T> {
         self.finish(group, Ok((response, memory)))
     }
 
-    fn start_read(&mut self, mut group: Group) {
+    fn start_read(&mut self, group: Group) {
         let (service, ctx) = (Arc::clone(&self.service), self.ctx.clone());
-        self.reads.spawn(async move {
-            let result = service.watch(&ctx, group.request.clone(), group.pin.take()).await;
+        let (request, pin) = (group.request.clone(), group.hold.clone().map(|it| it.pin));
+        let read = self.reads.spawn(async move {
+            let result = service.watch(&ctx, request, pin).await;
             if result.as_ref().is_err_and(|error| !is_final(error)) {
                 sleep(RETRY_DELAY).await;
             }
-            (group, result)
+            result
         });
+        self.reading.push((read.id(), group));
+    }
+
+    fn finish_read(&mut self, (id, result): (task::Id, Page)) -> Option<Update> {
+        let at = self.reading.iter().position(|(reader, _)| *reader == id)?;
+        let (_, group) = self.reading.swap_remove(at);
+        self.finish(group, result)
+    }
+
+    /// Makes a group look for the changes after `revision`.
+    fn requeue(&mut self, group: &Group, revision: u64) {
+        let hold = self.service.renew_hold(group.hold.clone(), revision);
+        self.due.extend(group.keys.iter().map(|&key| Due { key, hold: hold.clone() }));
     }
 
     /// Advances a group over the changes that it has read, and lets it wait for the next.
@@ -365,7 +384,7 @@ impl<T> Subscription<T> {
             Ok((Response::Changes { revision, changes }, memory)) => (revision, changes, memory),
             Err(error) if is_final(&error) => return Some(self.end(&group, error)),
             Ok(_) | Err(_) => {
-                self.due.extend(group.keys.iter().map(|&key| Due { key, pin: None }));
+                self.requeue(&group, group.request.after);
                 return None;
             }
         };
@@ -373,12 +392,12 @@ impl<T> Subscription<T> {
             changes.truncate(changes.partition_point(|change| change.revision <= limit));
             revision = limit;
         }
-        let watchers = &self.service.watchers;
-        if !watchers.resume(&self.inbox, &group.keys, revision) {
-            self.due.extend(group.keys.iter().map(|&key| Due { key, pin: group.pin.clone() }));
+        if !self.service.watchers.resume(&self.inbox, &group.keys, revision) {
+            self.requeue(&group, revision);
         }
         // A position that has not moved may be in the future, which no response must report.
-        let is_reached = revision > group.request.after || revision <= watchers.revision();
+        let is_reached =
+            revision > group.request.after || revision <= self.service.watchers.revision();
         // After that, because a later change of permissions wakes only the watches that wait.
         if let Err(error) = self.service.authorize_watch(&self.ctx, &group.request) {
             self.service.record_watch(&self.ctx, Err(&error));

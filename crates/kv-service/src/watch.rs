@@ -21,7 +21,8 @@ use kv_types::{Fault, Response, Success, WatchRequest};
 use tokio::time::timeout_at;
 
 use super::{
-    Charge, MemoryUse, Operation, RequestContext, Service, overloaded, shared_reads::Turn,
+    Charge, MemoryUse, Operation, RequestContext, Service, history_hold::Hold, overloaded,
+    shared_reads::Turn,
 };
 use kv_node::{
     base::read_request::ReadRequest,
@@ -161,6 +162,11 @@ impl Service {
             // The read reports that the node is still recovering its data.
             false => Polled::NotCached,
         }
+    }
+
+    /// Returns the hold of a watch that is now at `position`.
+    pub(super) fn renew_hold(&self, old: Option<Hold>, position: u64) -> Option<Hold> {
+        Hold::renew(old, self.state.pin_history_after(position))
     }
 
     /// Returns whether a request without changes may wait. If not, its client needs the new position to resume at another node.

@@ -204,3 +204,41 @@ fn lease_grant_on_lagging_node_reports_current_revision() {
     });
     assert_eq!(granted.header.unwrap().revision, written.cast_signed());
 }
+
+#[test]
+fn watches_read_many_pages_of_compacted_history() {
+    let cluster = Cluster::start(1);
+    let (node, address) = (cluster.client(1), cluster.addresses[&1].0.to_string());
+    let kv = Client::builder().endpoints([&address]).timeout(TIMEOUT);
+    let kv = cluster.runtime.block_on(kv.connect()).unwrap();
+    let first = cluster.runtime.block_on(overflow_cache(&kv)) + 1;
+    let (_requests, mut responses, native) = cluster.runtime.block_on(async {
+        let (requests, mut responses) = watch(&Channel::connect(&address).await.unwrap()).await;
+        let all =
+            WatchCreateRequest { range_end: "bulk0".into(), prev_kv: true, ..create("bulk/") };
+        requests.send(Watching::Create(all)).await.unwrap();
+        assert!(next(&mut responses).await.created);
+        let mut events = kv.watch(prefix("bulk/")).from_revision(first).previous().open();
+        kv.put("bulk/first", "").await.unwrap();
+        assert_eq!(next_event(&mut responses).await.0, first);
+        assert_eq!(next_change(&mut events).await, first);
+        let native = tokio::spawn(async move {
+            for revision in first + 1..=first + 40 {
+                assert_eq!(next_change(&mut events).await, revision);
+            }
+        });
+        (requests, responses, native)
+    });
+
+    let mut batch: Vec<_> = (0..40).map(|number| put(format!("bulk/{number}"), "")).collect();
+    let operation = WriteOperation::Compact { revision: first + 40 };
+    batch.push(Request::Write(WriteRequest { tag: None, operation }));
+    assert!(cluster.batch(&node, batch, TIMEOUT).iter().all(Result::is_ok));
+    let mut replaced = 0;
+    while replaced < 40 {
+        let response = cluster.runtime.block_on(next(&mut responses));
+        assert!(!response.canceled, "it was cancelled after {replaced} events");
+        replaced += response.events.iter().filter(|it| it.prev_kv.is_some()).count();
+    }
+    cluster.runtime.block_on(native).unwrap();
+}

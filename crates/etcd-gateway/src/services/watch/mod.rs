@@ -10,7 +10,13 @@
 mod batch;
 mod multicast;
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
 
 use bytes::Bytes;
 use etcd_wire::messages::{WatchCreateRequest, WatchRequest, WatchResponse, Watching};
@@ -18,7 +24,7 @@ use futures::{
     FutureExt as _, Stream, StreamExt as _, TryStreamExt as _, future::OptionFuture, stream,
 };
 use kv_net::when_woken;
-use kv_service::{GaugeGuard, Subscription, Update};
+use kv_service::{GaugeGuard, Subscription, Update, WATCH_HOLD_TIME, WATCH_STALL_TIME};
 use kv_types::{Fault, KeyRange};
 use prost::Message as _;
 use tokio::{
@@ -39,8 +45,6 @@ use crate::{
 
 /// The capacity of the channel to the client. Each item holds up to a page of changes, for any number of watches.
 const OUTBOX_CAPACITY: usize = 4;
-/// A client that takes nothing for this long is no longer protected from compactions.
-const STALL_TIME: Duration = Duration::from_secs(1);
 
 /// The number of ended watches whose cancellation is still answered. Most clients never send one.
 const ENDED_MAX: usize = 128;
@@ -69,11 +73,13 @@ pub(crate) fn watch(
 ) -> impl Stream<Item = GrpcResult<Multicast>> + Send + 'static {
     let (outbox, mut receiver) = mpsc::channel(OUTBOX_CAPACITY);
     let events = Arc::clone(&caller.service().etcd_metrics().events);
+    let taken = Arc::new(AtomicUsize::new(0));
     let watches = Watches {
         subscription: Subscription::new(Arc::clone(caller.service()), caller.ctx.clone()),
         counted: caller.service().etcd_metrics().watches.hold(0),
         caller,
         outbox,
+        taken: Arc::clone(&taken),
         holdings,
         ended: BTreeSet::new(),
         next_id: 0,
@@ -89,13 +95,18 @@ pub(crate) fn watch(
         // Responses are built lazily, since all of them together might not fit in memory.
         Outgoing::Batch(batch) => stream::iter(batch.into_responses().map(Ok)).right_stream(),
     });
-    responses.inspect_ok(move |response| events.add(response.event_count() as u64))
+    responses.inspect_ok(move |response| {
+        taken.fetch_add(1, Ordering::Relaxed);
+        events.add(response.event_count() as u64);
+    })
 }
 
 /// The watches of one stream.
 struct Watches {
     caller: Caller,
     outbox: mpsc::Sender<Outgoing>,
+    /// The number of responses that the connection has taken. One item of the outbox can yield thousands.
+    taken: Arc<AtomicUsize>,
     holdings: Holdings,
     subscription: Subscription<Member>,
     counted: GaugeGuard,
@@ -154,17 +165,23 @@ impl Watches {
     }
 
     async fn send(&mut self, item: Outgoing) -> Result<(), Disconnected> {
-        let permit = match self.outbox.try_reserve() {
-            Ok(permit) => Ok(permit),
-            Err(_full) => match Box::pin(timeout(STALL_TIME, self.outbox.reserve())).await {
-                Ok(reserved) => reserved,
-                Err(_stalled) => {
-                    self.subscription.release_history();
-                    self.outbox.reserve().await
-                }
-            },
-        };
-        permit.map(|permit| permit.send(item)).map_err(|_closed| Disconnected)
+        if self.outbox.capacity() == 0 && !Box::pin(self.is_read_in_time()).await {
+            self.subscription.release_history();
+        }
+        self.outbox.reserve().await.map(|permit| permit.send(item)).map_err(|_closed| Disconnected)
+    }
+
+    /// Waits for room in the outbox, for as long as the watches may keep their history.
+    async fn is_read_in_time(&mut self) -> bool {
+        let (until, mut taken) =
+            (Instant::now() + WATCH_HOLD_TIME, self.taken.load(Ordering::Relaxed));
+        while timeout(WATCH_STALL_TIME, self.outbox.reserve()).await.is_err() {
+            let before = std::mem::replace(&mut taken, self.taken.load(Ordering::Relaxed));
+            if taken == before || until <= Instant::now() {
+                return false;
+            }
+        }
+        true
     }
 
     async fn deliver(&mut self, update: Update) -> Result<(), Disconnected> {

@@ -1,0 +1,128 @@
+//! Keeps the history that a watch has yet to read, so that a compaction does not cancel it between two pages.
+//!
+//! Held history cannot be reclaimed. A watch therefore loses it if its client stops reading, or stays behind a compaction for long.
+
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use kv_state::HistoryPin;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+
+/// The time for which a client may take no events, and keep its history.
+pub const WATCH_STALL_TIME: Duration = Duration::from_secs(5);
+/// The time for which a watch may read history that has been compacted.
+pub const WATCH_HOLD_TIME: Duration = Duration::from_secs(60);
+
+/// The history from the position of a watch, or from before it.
+#[derive(Clone, Debug)]
+pub(super) struct Hold<P = HistoryPin> {
+    pub(super) pin: P,
+    since: Instant,
+}
+
+impl<P> Hold<P> {
+    pub(super) fn new(pin: P) -> Self {
+        Self { pin, since: Instant::now() }
+    }
+
+    /// Returns the hold of a watch that has moved on. `pin` is for its new position, and is missing if that is compacted.
+    pub(super) fn renew(old: Option<Self>, pin: Option<P>) -> Option<Self> {
+        pin.map(Self::new).or_else(|| old.filter(|it| it.since.elapsed() < WATCH_HOLD_TIME))
+    }
+}
+
+/// The holds of a native connection's watches, from a response until the next request.
+#[derive(Debug)]
+pub(super) struct ParkedHolds<P = HistoryPin>(Arc<Mutex<Parked<P>>>);
+
+#[derive(Debug)]
+struct Parked<P> {
+    by_position: BTreeMap<u64, ParkedHold<P>>,
+    is_swept: bool,
+}
+
+#[derive(Debug)]
+struct ParkedHold<P> {
+    hold: Hold<P>,
+    watches: usize,
+    since: Instant,
+}
+
+impl<P: Clone + Send + 'static> ParkedHolds<P> {
+    pub(super) fn new() -> Self {
+        Self(Arc::new(Mutex::new(Parked { by_position: BTreeMap::new(), is_swept: false })))
+    }
+
+    /// Keeps a hold for the request that continues after `position`.
+    pub(super) fn park(&self, position: u64, hold: impl FnOnce() -> Option<Hold<P>>) {
+        let mut parked = self.0.lock();
+        match parked.by_position.entry(position) {
+            Entry::Occupied(mut entry) => entry.get_mut().watches += 1,
+            Entry::Vacant(entry) => {
+                let Some(hold) = hold() else { return };
+                entry.insert(ParkedHold { hold, watches: 1, since: Instant::now() });
+            }
+        }
+        // A task of its own, because a connection whose client does not read is not polled.
+        if !std::mem::replace(&mut parked.is_swept, true) {
+            drop(tokio::spawn(sweep(Arc::downgrade(&self.0))));
+        }
+    }
+
+    /// Returns the hold of a request that continues after `position`.
+    pub(super) fn take(&self, position: u64) -> Option<Hold<P>> {
+        let mut parked = self.0.lock();
+        let Entry::Occupied(mut entry) = parked.by_position.entry(position) else { return None };
+        entry.get_mut().watches -= 1;
+        Some(if entry.get().watches == 0 { entry.remove().hold } else { entry.get().hold.clone() })
+    }
+}
+
+/// Drops the holds that no request has taken in time, until there are none.
+async fn sweep<P>(parked: Weak<Mutex<Parked<P>>>) {
+    loop {
+        sleep(WATCH_STALL_TIME / 4).await;
+        let Some(parked) = parked.upgrade() else { return };
+        let mut parked = parked.lock();
+        parked.by_position.retain(|_, it| it.since.elapsed() < WATCH_STALL_TIME);
+        if parked.by_position.is_empty() {
+            parked.is_swept = false;
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn hold_expires_only_while_its_watch_stays_behind_a_compaction() {
+        let hold = Some(Hold::new(1));
+        sleep(2 * WATCH_HOLD_TIME).await;
+        let hold = Hold::renew(hold, Some(2));
+        sleep(WATCH_HOLD_TIME / 2).await;
+        let hold = Hold::renew(hold, None);
+        assert_eq!(hold.as_ref().map(|it| it.pin), Some(2));
+        sleep(WATCH_HOLD_TIME / 2).await;
+        assert!(Hold::renew(hold, None).is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn parked_hold_serves_each_of_its_watches_once_unless_they_stall() {
+        let holds = ParkedHolds::new();
+        for _ in 0..2 {
+            for position in [7, 7, 9] {
+                holds.park(position, || Some(Hold::new(())));
+            }
+            sleep(WATCH_STALL_TIME * 9 / 10).await;
+            assert_eq!([7, 7, 7, 8].map(|it| holds.take(it).is_some()), [true, true, false, false]);
+            sleep(WATCH_STALL_TIME).await;
+            assert!(holds.take(9).is_none());
+        }
+    }
+}
