@@ -9,9 +9,11 @@
 
 mod batch;
 mod multicast;
+mod requests;
 
 use std::{
     collections::BTreeSet,
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -20,13 +22,10 @@ use std::{
 
 use bytes::Bytes;
 use etcd_wire::messages::{WatchCreateRequest, WatchRequest, WatchResponse, Watching};
-use futures::{
-    FutureExt as _, Stream, StreamExt as _, TryStreamExt as _, future::OptionFuture, stream,
-};
+use futures::{Stream, StreamExt as _, TryStreamExt as _, future::OptionFuture, stream};
 use kv_net::when_woken;
 use kv_service::{GaugeGuard, Subscription, Update, WATCH_HOLD_TIME, WATCH_STALL_TIME};
 use kv_types::{Fault, KeyRange};
-use prost::Message as _;
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep_until, timeout},
@@ -48,10 +47,6 @@ const OUTBOX_CAPACITY: usize = 4;
 
 /// The number of ended watches whose cancellation is still answered. Most clients never send one.
 const ENDED_MAX: usize = 128;
-
-/// The limits on the requests that share one round of catching up with the leader.
-const BATCH_REQUESTS_MAX: usize = 256;
-const BATCH_BYTES_MAX: usize = 16 << 10;
 
 /// The watch id of responses that do not belong to a watch.
 const NO_WATCH: i64 = -1;
@@ -119,7 +114,7 @@ struct Watches {
 }
 
 impl Watches {
-    async fn run(mut self, mut requests: impl Stream<Item = GrpcResult<WatchRequest>> + Unpin) {
+    async fn run(mut self, requests: impl Stream<Item = GrpcResult<WatchRequest>> + Unpin) {
         let (caller, outbox) = (self.caller.clone(), self.outbox.clone());
         let mut ended = when_woken(async move {
             tokio::select! {
@@ -129,7 +124,8 @@ impl Watches {
             }
         });
         let _counted = self.caller.service().etcd_metrics().watch_streams.hold(1);
-        let mut is_open = true;
+        let caller = self.caller.clone();
+        let mut batches = pin!(requests::batches(requests, || caller.catch_up()).fuse());
         loop {
             let handled = tokio::select! {
                 biased;
@@ -145,16 +141,12 @@ impl Watches {
                 next = async {
                     tokio::select! {
                         update = self.subscription.next() => Ok(update),
-                        request = requests.next(), if is_open => Err(request),
+                        // Existing watches continue after the client half-closes the stream.
+                        Some(batch) = batches.next() => Err(batch),
                     }
                 } => match next {
                     Ok(update) => self.deliver(update).await,
-                    Err(request) => {
-                        let batch = take_ready(request, &mut requests);
-                        // Existing watches continue after the client half-closes the stream.
-                        is_open = batch.last().is_some_and(Option::is_some);
-                        Box::pin(self.handle(batch.into_iter().flatten().collect())).await
-                    }
+                    Err(batch) => Box::pin(self.handle(batch)).await,
                 },
             };
             self.counted.set(self.subscription.values().len() as u64);
@@ -272,11 +264,6 @@ impl Watches {
 
     /// Handles requests that have arrived together.
     async fn handle(&mut self, batch: Vec<GrpcResult<WatchRequest>>) -> Result<(), Disconnected> {
-        // A new watch and a progress response must reflect every write and compaction that was acknowledged before the request.
-        let mut requests = batch.iter().flatten().filter_map(|it| it.request.as_ref());
-        if requests.any(|it| matches!(it, Watching::Create(_) | Watching::Progress(_))) {
-            Box::pin(self.caller.catch_up()).await;
-        }
         for request in batch {
             match request.map(|it| it.request) {
                 Ok(Some(Watching::Create(create))) => self.create(create).await?,
@@ -385,21 +372,4 @@ impl Watches {
         let canceled = WatchResponse { header, watch_id: id, canceled: true, ..Default::default() };
         self.send(Outgoing::One(canceled)).await
     }
-}
-
-/// Returns `first` and the items that follow it without waiting. A final `None` is the end of the stream.
-fn take_ready(
-    first: Option<GrpcResult<WatchRequest>>,
-    requests: &mut (impl Stream<Item = GrpcResult<WatchRequest>> + Unpin),
-) -> Vec<Option<GrpcResult<WatchRequest>>> {
-    let (mut batch, mut bytes) = (vec![first], 0);
-    while let Some(Some(Ok(last))) = batch.last() {
-        bytes += last.encoded_len();
-        if batch.len() == BATCH_REQUESTS_MAX || bytes >= BATCH_BYTES_MAX {
-            break;
-        }
-        let Some(next) = requests.next().now_or_never() else { break };
-        batch.push(next);
-    }
-    batch
 }
