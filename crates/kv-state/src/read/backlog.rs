@@ -1,28 +1,36 @@
-//! [`Backlog`]: the history of all keys, sorted once for a reader that is many pages behind, such as a backup.
+//! [`Backlog`]: the history of some ranges, sorted once for a watch or a backup that is many pages behind.
 //!
 //! History is ordered by key, so each page of events takes a scan of all that is newer, and catching up would take quadratic time.
 //! A reader that returns for the next page therefore has the rest sorted by revision. The result is only a cache: it is dropped
-//! when its end is read, and whenever the node reclaims space.
+//! when its reader is done with it, and whenever the node reclaims space.
 
 use std::{
+    collections::VecDeque,
+    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
     io,
-    ops::Bound::Unbounded,
     sync::{Arc, Weak},
 };
 
 use bytes::Bytes;
-use kv_types::WireError;
+use kv_types::{Change, KeyRange, WatchRequest, WireError};
 use lsm_store::{Error, SequenceNumber, Store, View};
 use parking_lot::Mutex;
 
 use crate::{
+    keys::bounds,
     model::{partitions::DATA, row::Row},
     read::{
-        events::{HistoryPin, REVISIONS_PER_READ, Stored},
-        external_sort::{Record, Sorted, WHOLE_BYTES_MAX, position},
+        event_page::{Page, Stored},
+        events::HistoryPin,
+        external_sort::{Record, Sorted, Sorter, WHOLE_BYTES_MAX, position},
         reader::StateReader,
     },
 };
+
+/// The limit on sorted histories. One may be in memory, and each of the others has a file. Further readers scan until one is done.
+const SORTED_MAX: usize = 16;
+/// A reader is forgotten once the others have read this many pages.
+const PAGES_REMEMBERED: usize = if cfg!(test) { 64 } else { 1_024 };
 
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
@@ -33,9 +41,9 @@ pub(super) struct Backlog {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The end of the last page that left its reader behind.
-    paused_at: Option<u64>,
-    sorted: Option<Arc<SortedHistory>>,
+    /// The last pages that left their readers behind, each as the hash of its ranges and its last revision.
+    pauses: VecDeque<(u64, u64)>,
+    sorted: Vec<Arc<SortedHistory>>,
     /// The number of times that the cache was dropped, which also discards a sort in progress.
     epoch: u64,
 }
@@ -44,12 +52,24 @@ struct State {
 /// whole. A delete has an empty row.
 #[derive(Debug)]
 struct SortedHistory {
+    ranges: Vec<KeyRange>,
+    hash: u64,
     after: u64,
     upto: u64,
     /// A snapshot or an import may replace the history.
     origin: (Weak<Store>, u64),
     /// `None` if the disk has no room, so that the sort is not attempted for each page.
     records: Option<Sorted>,
+}
+
+impl SortedHistory {
+    fn continues(&self, (hash, after): (u64, u64)) -> bool {
+        self.hash == hash && (self.after..self.upto).contains(&after)
+    }
+}
+
+fn hash_of(ranges: &[KeyRange]) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(ranges)
 }
 
 impl StateReader {
@@ -63,106 +83,115 @@ impl StateReader {
         drop(state);
     }
 
-    /// Records that a page of the changes to all keys has ended before the current revision.
-    pub(super) fn pause_backlog(&self, revision: u64) {
-        self.backlog.state.lock().paused_at = Some(revision);
+    /// Records that a page of the changes to `ranges` has ended before the current revision.
+    pub(super) fn pause_backlog(&self, ranges: &[KeyRange], revision: u64) {
+        let mut state = self.backlog.state.lock();
+        let State { pauses, sorted, .. } = &mut *state;
+        pauses.truncate(PAGES_REMEMBERED - 1);
+        pauses.push_front((hash_of(ranges), revision));
+        let abandoned =
+            sorted.extract_if(.., |it| !pauses.iter().any(|pause| it.continues(*pause)));
+        let _closed_outside_the_lock = Vec::from_iter(abandoned);
+        drop(state);
     }
 
-    /// Returns a page of the changes to all keys, and its last revision, unless the caller has to scan for it.
+    /// Returns a page of the requested changes, and its last revision, unless the caller has to scan for it.
     pub(super) fn backlog_page(
         &self,
         base: &HistoryPin,
-        after: u64,
+        request: &WatchRequest,
         current: u64,
-    ) -> Result<Option<(Vec<Stored>, u64)>, WireError> {
-        let Some(history) = self.sorted_history(base, after, current)? else { return Ok(None) };
+    ) -> Result<Option<(Vec<Change>, u64)>, WireError> {
+        let Some(history) = self.sorted_history(base, request, current)? else { return Ok(None) };
         let Some(records) = &history.records else { return Ok(None) };
-        let mut upto = history.upto.min(current).min(after + REVISIONS_PER_READ);
-        let (mut page, mut bytes) = (Vec::<Stored>::new(), 0);
-        let visited = records.visit(after + 1, |record| {
-            let revision = record.revision();
-            if revision > upto {
-                return Ok(false);
-            }
-            let (stored, size) = self.load(base, record).map_err(io::Error::other)?;
-            bytes += size;
-            if bytes > self.page_bytes_max
-                && page.first().is_some_and(|it| it.revision() < revision)
-            {
-                page.truncate(page.partition_point(|it| it.revision() < revision));
-                upto = revision - 1;
-                return Ok(false);
-            }
-            self.check_revision_size(bytes).map_err(io::Error::other)?;
-            page.push(stored);
-            Ok(true)
+        let mut page = Page::new(self, base, request, history.upto.min(current));
+        let visited = records.visit(request.after + 1, |record| {
+            self.load(base, record).and_then(|stored| page.push(stored)).map_err(io::Error::other)
         });
-        match visited.map_err(io::Error::downcast::<WireError>) {
-            Ok(()) if upto < history.upto => {}
-            Ok(()) => self.forget_backlog(),
+        let page = match visited.map_err(io::Error::downcast::<WireError>) {
+            Ok(()) => Some(page.finish()),
             Err(Ok(error)) => return Err(error),
             // The temporary file is unreadable, but the store may be fine.
-            Err(Err(_)) => {
-                self.forget_backlog();
-                return Ok(None);
-            }
+            Err(Err(_)) => None,
+        };
+        // A reader that reaches the event cache continues there.
+        if page
+            .as_ref()
+            .is_none_or(|&(_, upto)| upto == history.upto || self.event_cache.reaches(upto))
+        {
+            self.backlog.state.lock().sorted.retain(|it| !Arc::ptr_eq(it, &history));
         }
-        Ok(Some((page, upto)))
+        Ok(page)
     }
 
     fn sorted_history(
         &self,
         base: &HistoryPin,
-        after: u64,
+        &WatchRequest { ref ranges, after, .. }: &WatchRequest,
         current: u64,
     ) -> Result<Option<Arc<SortedHistory>>, WireError> {
-        let origin = (Arc::downgrade(&self.engine()), self.pins_from());
+        let (origin, hash) = ((Arc::downgrade(&self.engine()), self.pins_from()), hash_of(ranges));
         let state = self.backlog.state.lock();
-        let covers = |it: &&Arc<SortedHistory>| {
-            (it.after..it.upto).contains(&after)
+        let found = state.sorted.iter().find(|it| {
+            it.continues((hash, after))
+                && it.ranges == *ranges
                 && it.origin.0.ptr_eq(&origin.0)
                 && it.origin.1 == origin.1
-        };
-        let (found, epoch) = (state.sorted.as_ref().filter(covers).cloned(), state.epoch);
-        if found.is_some() || state.paused_at != Some(after) {
-            return Ok(found);
+        });
+        if found.is_some()
+            || state.sorted.len() == SORTED_MAX
+            || !state.pauses.contains(&(hash, after))
+        {
+            return Ok(found.cloned());
         }
-        drop(state);
         let Some(_sorting) = self.backlog.sorting.try_lock() else { return Ok(None) };
+        let needs_file =
+            state.sorted.iter().any(|it| matches!(it.records, Some(Sorted::InMemory(_))));
+        let epoch = state.epoch;
+        drop(state);
         // This ignores the request's deadline: if that passes, the retry finds the result.
-        let view = self.advance(base, current)?;
-        let records = self
-            .sort_history(&view, after)
+        let sorter = self
+            .sort_history(&self.advance(base, current)?, ranges, after)
             .map_err(|error| self.history_error(after + 1, &error))?;
-        let history = Arc::new(SortedHistory { after, upto: current, origin, records });
+        let finish = if needs_file { Sorter::finish_in_file } else { Sorter::finish };
+        let (ranges, records) = (ranges.clone(), sorter.and_then(|it| finish(it).ok()));
+        let history =
+            Arc::new(SortedHistory { ranges, hash, after, upto: current, origin, records });
         let mut state = self.backlog.state.lock();
         if state.epoch == epoch {
-            state.sorted = Some(Arc::clone(&history));
+            state.sorted.push(Arc::clone(&history));
         }
         Ok(Some(history))
     }
 
-    fn sort_history(&self, view: &View, after: u64) -> Result<Option<Sorted>, Error> {
-        let mut versions =
-            view.changes(DATA, SequenceNumber(after + 1), Unbounded, Unbounded)?.sizes();
+    /// Returns `None` if the disk has no room.
+    fn sort_history(
+        &self,
+        view: &View,
+        ranges: &[KeyRange],
+        after: u64,
+    ) -> Result<Option<Sorter<'_>>, Error> {
         let (mut sorter, mut payload, mut index) = (self.sorter(), Vec::new(), 0);
-        while let Some(version) = versions.next()? {
-            let (row, len) = version.value.unwrap_or_default();
-            let is_whole = len == row.len() && len <= WHOLE_BYTES_MAX;
-            payload.clear();
-            payload.extend_from_slice(version.key);
-            payload.extend_from_slice(if is_whole { row } else { &[] });
-            index += 1;
-            let (position, size) = (position(version.sequence.0, 0, index), version.key.len());
-            if sorter.push(Record { position, size, is_whole, payload: &payload }).is_err() {
-                return Ok(None);
+        for (lower, upper) in ranges.iter().filter(|it| !it.is_empty()).map(bounds) {
+            let mut versions = view.changes(DATA, SequenceNumber(after + 1), lower, upper)?.sizes();
+            while let Some(version) = versions.next()? {
+                let (row, len) = version.value.unwrap_or_default();
+                let is_whole = len == row.len() && len <= WHOLE_BYTES_MAX;
+                payload.clear();
+                payload.extend_from_slice(version.key);
+                payload.extend_from_slice(if is_whole { row } else { &[] });
+                index += 1;
+                let (position, size) = (position(version.sequence.0, 0, index), version.key.len());
+                if sorter.push(Record { position, size, is_whole, payload: &payload }).is_err() {
+                    return Ok(None);
+                }
             }
         }
-        Ok(sorter.finish().ok())
+        Ok(Some(sorter))
     }
 
-    /// Returns the event of a record, and the size of its key and value.
-    fn load(&self, base: &HistoryPin, record: Record<'_>) -> Result<(Stored, usize), WireError> {
+    /// Returns the event of a record.
+    fn load(&self, base: &HistoryPin, record: Record<'_>) -> Result<Stored, WireError> {
         let (revision, mut key) = (record.revision(), Bytes::copy_from_slice(record.payload));
         let row = key.split_off(record.size);
         let row = match (record.is_whole, row.is_empty()) {
@@ -172,7 +201,6 @@ impl StateReader {
             }
             (false, _) => self.row_in(&self.advance(base, revision)?, &key)?,
         };
-        let size = key.len() + row.as_ref().map_or(0, |row| row.value.len());
-        Ok((Stored::new(revision, key, row), size))
+        Ok(Stored::new(revision, key, row))
     }
 }

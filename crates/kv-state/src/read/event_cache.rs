@@ -124,6 +124,11 @@ impl EventCache {
         }
     }
 
+    /// Returns whether the cache has all events after a revision.
+    pub(crate) fn reaches(&self, after: u64) -> bool {
+        after >= self.ring.read().complete_after
+    }
+
     /// Visits all events after a revision. Returns `false`, without visiting any, if some have been evicted.
     pub(crate) fn visit_after(&self, after: u64, visit: impl FnMut(&Change)) -> bool {
         self.idle_runs.store(0, Ordering::Relaxed);

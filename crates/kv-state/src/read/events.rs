@@ -21,11 +21,14 @@ use crate::{
     keys::bounds,
     limits::TRANSACTION_BYTES_MAX,
     model::{partitions::DATA, row::Row},
-    read::reader::StateReader,
+    read::{
+        event_page::{Page, Stored},
+        reader::StateReader,
+    },
 };
 
-/// The most revisions that one read of history covers, unless the watch is narrow.
-pub(super) const REVISIONS_PER_READ: u64 = 10_000;
+/// The most revisions that one scan of history covers, unless the watch is narrow.
+const REVISIONS_PER_READ: u64 = 10_000;
 
 /// The most events of other keys that a quick search of the cache passes. The cache has no index by key, so each watch that
 /// resumes after a failover would otherwise scan all of it.
@@ -60,28 +63,6 @@ impl HistoryPin {
             true => Some(self.view.clone()),
             false => self.view.advance(DATA, SequenceNumber(revision)).ok(),
         }
-    }
-}
-
-/// An event from history, with the ordinal of its row; a delete has none.
-pub(super) struct Stored {
-    change: Change,
-    ordinal: Option<u64>,
-}
-
-impl Stored {
-    pub(super) fn new(revision: u64, key: Bytes, row: Option<Row>) -> Self {
-        let ordinal = row.as_ref().map(|row| row.header.ordinal);
-        let now = row.map(|row| row.key_value(key.clone()));
-        Self { change: Change { revision, key, now, previous: None }, ordinal }
-    }
-
-    pub(super) const fn revision(&self) -> u64 {
-        self.change.revision
-    }
-
-    fn position(&self) -> (u64, Option<u64>, &Bytes) {
-        (self.change.revision, self.ordinal, &self.change.key)
     }
 }
 
@@ -134,17 +115,22 @@ impl StateReader {
         pin: Option<&HistoryPin>,
         deadline: Option<Instant>,
     ) -> Result<(Vec<Change>, u64), WireError> {
-        // The read of history reports any damage that concerns it.
-        let is_narrow =
-            has_single_keys(request) || self.has_few_keys(&request.ranges).unwrap_or(false);
         let cached = || self.cached_changes(request, usize::MAX);
-        let stored = || self.stored_changes(request, is_narrow, pin, deadline);
+        let stored = || self.stored_changes(request, pin, deadline);
         // The cache outlives a compaction, also one that overtakes this read.
-        if is_narrow && request.after >= self.applied().oldest_revision {
+        if self.event_cache.reaches(request.after)
+            && request.after >= self.applied().oldest_revision
+            && self.is_narrow(request)
+        {
             stored().or_else(|error| cached().ok_or(error))
         } else {
             cached().map_or_else(stored, Ok)
         }
+    }
+
+    fn is_narrow(&self, request: &WatchRequest) -> bool {
+        // The read of history reports any damage that concerns it.
+        has_single_keys(request) || self.has_few_keys(&request.ranges).unwrap_or(false)
     }
 
     fn has_few_keys(&self, ranges: &[KeyRange]) -> Result<bool, Error> {
@@ -195,7 +181,6 @@ impl StateReader {
     fn stored_changes(
         &self,
         request: &WatchRequest,
-        is_narrow: bool,
         pin: Option<&HistoryPin>,
         deadline: Option<Instant>,
     ) -> Result<(Vec<Change>, u64), WireError> {
@@ -205,21 +190,12 @@ impl StateReader {
             return Ok((Vec::new(), after));
         }
         let base = self.base_of(after, pin, (&newest, current))?;
-        let is_everything = request.ranges == [KeyRange::prefix("")];
-        let sorted = if is_everything { self.backlog_page(&base, after, current)? } else { None };
-        let (mut stored, mut upto) = match sorted {
+        let (changes, upto) = match self.backlog_page(&base, request, current)? {
             Some(page) => page,
-            None => self.scan_page(&base, request, is_narrow, current, deadline)?,
+            None => self.scan_page(&base, request, current, deadline)?,
         };
-        stored.sort_unstable_by(|a, b| a.position().cmp(&b.position()));
-        // The ranges of a request may overlap.
-        stored.dedup_by(|a, b| a.position() == b.position());
-        let mut changes = stored.into_iter().map(|stored| stored.change).collect();
-        if request.previous {
-            upto = self.add_previous(&base, &mut changes)?.unwrap_or(upto);
-        }
-        if is_everything && upto < current {
-            self.pause_backlog(upto);
+        if upto < current {
+            self.pause_backlog(&request.ranges, upto);
         }
         Ok((changes, upto))
     }
@@ -229,20 +205,28 @@ impl StateReader {
         &self,
         base: &HistoryPin,
         request: &WatchRequest,
-        is_narrow: bool,
         current: u64,
         deadline: Option<Instant>,
-    ) -> Result<(Vec<Stored>, u64), WireError> {
+    ) -> Result<(Vec<Change>, u64), WireError> {
         let after = request.after;
-        let mut upto = if is_narrow { current } else { current.min(after + REVISIONS_PER_READ) };
-        loop {
+        let is_long = current - after > REVISIONS_PER_READ && !self.is_narrow(request);
+        let mut upto = if is_long { after + REVISIONS_PER_READ } else { current };
+        let mut events = loop {
             match self.scan(&self.advance(base, upto)?, request, upto - after == 1, deadline)? {
-                Some(stored) => return Ok((stored, upto)),
+                Some(events) => break events,
                 None if has_single_keys(request) => upto = after + (upto - after) / 2,
                 // A range with few keys may still have had many.
                 None => upto = after + REVISIONS_PER_READ.min((upto - after) / 2),
             }
+        };
+        Stored::sort(&mut events);
+        let mut page = Page::new(self, base, request, upto);
+        for event in events {
+            if !page.push(event)? {
+                break;
+            }
         }
+        Ok(page.finish())
     }
 
     /// Visits the keys and revisions of all changes after a revision, in any order, and returns the revision up to which it has.
@@ -304,28 +288,6 @@ impl StateReader {
             return Ok(pin.view.clone());
         }
         pin.view.advance(DATA, SequenceNumber(revision)).map_err(|error| self.storage(&error))
-    }
-
-    /// Fills in the previous values. If they exceed a page, drops the later revisions and returns the last one that is left.
-    fn add_previous(
-        &self,
-        base: &HistoryPin,
-        changes: &mut Vec<Change>,
-    ) -> Result<Option<u64>, WireError> {
-        let first = changes.first().map(|change| change.revision);
-        let mut bytes = 0;
-        for change in changes.iter_mut().filter(|change| change.revision > base.revision) {
-            let revision = change.revision;
-            let row = self.row_in(&self.advance(base, revision - 1)?, &change.key)?;
-            change.previous = row.map(|row| row.key_value(change.key.clone()));
-            bytes += change.previous.as_ref().map_or(0, |item| item.value.len());
-            if bytes > self.page_bytes_max && Some(revision) != first {
-                changes.retain(|change| change.revision < revision);
-                return Ok(Some(revision - 1));
-            }
-            self.check_revision_size(bytes)?;
-        }
-        Ok(None)
     }
 
     /// Returns the requested events up to the revision of `view`, or `None` if they exceed a page and can be split.

@@ -180,6 +180,12 @@ impl<'a> Sorter<'a> {
         Ok(self.spill.map_or(Sorted::InMemory(self.batch), Sorted::Spilled))
     }
 
+    /// Like [`finish`](Self::finish), for a result that must hold no memory.
+    pub(super) fn finish_in_file(mut self) -> io::Result<Sorted> {
+        self.spill()?;
+        self.finish()
+    }
+
     fn spill(&mut self) -> io::Result<()> {
         let Self { home: StoreHome { vfs, dir }, batch, .. } = self;
         let start = self.spill.as_ref().and_then(|it| it.runs.last()).map_or(0, |it| it.bytes.end);

@@ -5,6 +5,7 @@ pub(crate) mod cost;
 pub(crate) mod delete_prefetch;
 pub(crate) mod digest;
 pub(crate) mod event_cache;
+mod event_page;
 pub(crate) mod events;
 pub(crate) mod export;
 mod external_sort;

@@ -233,35 +233,44 @@ fn catching_up_scans_the_history_once() {
     apply(&mut applier, &log, 1, COUNT).unwrap();
     let reader = applier.reader();
     drop_compacted_versions(&mut applier, &reader.engine());
-    let catch_up = |after_two_pages: &dyn Fn()| {
-        let mut all: Vec<Change> = Vec::new();
-        for page in 0.. {
-            let after = all.last().map_or(1, |it| it.revision);
-            let request = WatchRequest { previous: false, ..request(after) };
-            let Ok(Response::Changes { changes, .. }) = reader.changes(&request) else {
-                panic!("page {page}")
-            };
-            if changes.is_empty() {
-                break;
+    let catch_up = |ranges: &[Vec<KeyRange>], pages: usize, after_two_pages: &dyn Fn()| {
+        let mut readers = vec![(Vec::<Change>::new(), 1); ranges.len()];
+        for page in 0..pages {
+            for (ranges, (all, after)) in ranges.iter().zip(&mut readers) {
+                let request =
+                    WatchRequest { ranges: ranges.clone(), previous: false, ..request(*after) };
+                let Ok(Response::Changes { changes, revision }) = reader.changes(&request) else {
+                    panic!("page {page} of {ranges:?}")
+                };
+                all.extend(changes);
+                *after = revision;
             }
-            all.extend(changes);
             if page == 1 {
                 after_two_pages();
             }
         }
-        all
+        Vec::from_iter(readers.into_iter().map(|(all, _)| all))
     };
+    let prefixes =
+        |all: &[&'static str]| Vec::from_iter(all.iter().map(|it| KeyRange::prefix(*it)));
+    let ranges = [prefixes(&[""]), prefixes(&["k"]), prefixes(&["k1", "k12", "k7"])];
     reader.set_disk_reserve(u64::MAX);
-    let scanned = catch_up(&|| ());
-    assert_eq!(scanned.len() as u64, COUNT);
+    let scanned = catch_up(&ranges, 2_000, &|| ());
+    assert_eq!(Vec::from_iter(scanned.iter().map(Vec::len)), [2_000, 2_000, 444]);
 
     reader.set_disk_reserve(0);
     reader.forget_backlog();
+    // More readers than get a sort, which leave early. They must not keep later ones from getting theirs.
+    let many = (0..20).map(|it| vec![KeyRange { start: format!("a{it}").into(), end: None }]);
+    assert!(catch_up(&Vec::from_iter(many), 3, &|| ()).iter().all(|it| scanned[0].starts_with(it)));
+    for _ in 0..64 {
+        catch_up(&ranges[..1], 1, &|| ());
+    }
     let destroy_the_history = || {
         let tables = vfs.files().into_iter().filter(|it| it.extension() == Some("sst".as_ref()));
         let (len, table) = tables.map(|it| (vfs.content(&it).unwrap().len(), it)).max().unwrap();
         vfs.replace(&table, &vec![0xff; len]).unwrap();
         assert!(reader.changes(&request(1)).is_err(), "a scan needs the table");
     };
-    assert_eq!(catch_up(&destroy_the_history), scanned);
+    assert_eq!(catch_up(&ranges, 2_000, &destroy_the_history), scanned);
 }
