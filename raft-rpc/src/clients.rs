@@ -147,7 +147,7 @@ enum Client {
     Released(KvClient),
 }
 
-/// Like [`connect_client`](crate::connect_client), with protocol version 11.
+/// Like [`connect_client`](crate::connect_client), with the current protocol version.
 ///
 /// # Errors
 /// Fails if the connection or the handshake fails.
@@ -158,7 +158,7 @@ pub async fn connect_node(
     options: &ConnectOptions,
 ) -> Result<Connection<AnyNode>, ConnectError> {
     let (mut ours, limit) = (Hello::of_client(cluster), options.max_frame_bytes);
-    ours.versions.highest = TYPED_VERSION;
+    ours.versions.highest = kv_types::CURRENT_VERSION;
     let Established { io, server, version, capabilities } =
         connect_unpaced(connector, address, &ours, None, options).await?;
     let (client, dispatch) = if version < TYPED_VERSION {

@@ -64,5 +64,40 @@ macro_rules! since_typed_version {
         }
     )*};
 }
-since_typed_version!(NativeRequest, NativeResponse);
-since_typed_version!(ReplicationRequest, ReplicationResponse, LeaderRequest, LeaderResponse);
+since_typed_version!(NativeRequest, ReplicationRequest, ReplicationResponse, LeaderRequest);
+
+fn translate<T>(outcome: &mut Outcome<T>, version: u16) {
+    if let Err(fault) = outcome {
+        fault.translate(version);
+    }
+}
+
+impl Since for NativeResponse {
+    fn since(&self) -> u16 {
+        TYPED_VERSION
+    }
+
+    fn translate_errors(&mut self, version: u16) {
+        match self {
+            Self::Execute(batch) => batch.iter_mut().for_each(|it| translate(it, version)),
+            Self::Login(outcome) => translate(outcome, version),
+            Self::Metrics(outcome) => translate(outcome, version),
+            Self::Manage(outcome) => translate(outcome, version),
+            Self::Status(_) | Self::Ping(()) | Self::Describe(_) => {}
+        }
+    }
+}
+
+impl Since for LeaderResponse {
+    fn since(&self) -> u16 {
+        TYPED_VERSION
+    }
+
+    fn translate_errors(&mut self, version: u16) {
+        match self {
+            Self::Write(batch) => batch.iter_mut().for_each(|it| translate(it, version)),
+            Self::Administer(outcome) => translate(outcome, version),
+            Self::Query(outcome) => translate(outcome, version),
+        }
+    }
+}

@@ -7,7 +7,7 @@ use std::{
 };
 
 use kv_types::{Fault, LoginRefusal, Response};
-use tonic::{Code, Status};
+use tonic::{Code, Status, metadata::MetadataValue};
 
 /// The result of a gRPC method.
 pub(crate) type GrpcResult<T> = Result<T, Status>;
@@ -137,6 +137,14 @@ pub(crate) fn status_of(native: &Fault) -> Status {
         // Clients take this error to another node.
         Fault::NotLeader { .. } | Fault::NoLeader { .. } | Fault::Recovering { .. } => no_leader(),
         Fault::Overloaded { .. } => error(Code::ResourceExhausted, "too many requests"),
+        // Clients recognize the error by its exact message, so the cause is a header.
+        Fault::Saturated { cause, .. } => {
+            let mut status = error(Code::ResourceExhausted, "too many requests");
+            status
+                .metadata_mut()
+                .insert("kv-overload-cause", MetadataValue::from_static(cause.as_str()));
+            status
+        }
         Fault::ResponseLost { revision, reason, .. } => {
             response_lost(&format!("applied at revision {revision}, but {reason}"))
         }

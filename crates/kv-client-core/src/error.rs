@@ -344,7 +344,7 @@ impl Error {
                 "`kvctl status` shows which nodes are down; stale reads still work",
                 None,
             ),
-            Fault::Overloaded { retry_after_ms, .. } => (
+            Fault::Overloaded { retry_after_ms, .. } | Fault::Saturated { retry_after_ms, .. } => (
                 ErrorKind::Overloaded,
                 "retry later, or send fewer requests at once",
                 Some(Duration::from_millis(u64::from(*retry_after_ms))),

@@ -1,8 +1,8 @@
 //! JSON responses that count against the memory budget until they have been sent.
 
 use hyper::StatusCode;
-use kv_service::{Charge, RequestContext, Service, overloaded};
-use kv_types::Fault;
+use kv_service::{Charge, RequestContext, Service};
+use kv_types::{Fault, Overload};
 use serde::Serialize;
 
 use crate::response::{HttpResponse, JSON, TEXT, reply};
@@ -22,7 +22,7 @@ pub(super) fn json_response(
     };
     let account = ctx.conn().account();
     if !account.try_cover(&mut memory, text.len()) {
-        return Err(overloaded(service.view().id().get()));
+        return Err(Overload::RequestMemory.at(service.view().id().get()));
     }
     Ok(reply(StatusCode::OK, JSON, account.attach(text, memory)))
 }

@@ -135,6 +135,7 @@ pub fn error_response(ctx: &RequestContext, error: &Fault) -> HttpResponse {
         Fault::NotLeader { .. }
         | Fault::NoLeader { .. }
         | Fault::Overloaded { .. }
+        | Fault::Saturated { .. }
         | Fault::Timeout { .. }
         | Fault::OutcomeUnknown { .. }
         | Fault::Compacted { .. }

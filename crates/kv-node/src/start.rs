@@ -336,7 +336,7 @@ fn local_node(
     let (cluster, storage) = (ClusterId(identity.cluster_id), StorageId(identity.storage_id));
     let mut hello =
         Hello::of_node(config.node_id, cluster, identity.generation, storage, Purpose::Raft);
-    hello.versions.highest = kv_types::TYPED_VERSION;
+    hello.versions.highest = kv_types::CURRENT_VERSION;
     let members = env.settings.load().members.clone();
     let is_founder = !replica.consensus.status().membership.nodes().is_empty();
     let has_list = config.join.is_some() && members.peers.is_empty();

@@ -55,7 +55,7 @@ impl Service {
     /// A password counts as a login. A valid token does not, since it stems from one.
     ///
     /// # Errors
-    /// `LoginRefused`, or `Overloaded`.
+    /// `LoginRefused`, or `Saturated`.
     pub async fn authenticate(
         &self,
         mut ctx: RequestContext,
@@ -75,7 +75,7 @@ impl Service {
     /// Logs a client in. Returns its new context, and a token for other connections.
     ///
     /// # Errors
-    /// `LoginRefused`, or `Overloaded`.
+    /// `LoginRefused`, or `Saturated`.
     pub async fn login(
         &self,
         ctx: &RequestContext,

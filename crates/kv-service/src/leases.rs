@@ -11,13 +11,12 @@ use kv_state::{
     LeaseView, StateReader,
     access::{Keys, Need, Rules},
 };
-use kv_types::{AdminRequest, AdminResponse, Fault, LeaseStatus, Request, Response};
+use kv_types::{AdminRequest, AdminResponse, Fault, LeaseStatus, Overload, Request, Response};
 use parking_lot::Mutex;
 use tokio::{task::spawn_blocking, time::sleep_until};
 
 use super::{
-    Charge, Op, Operation, RequestContext, Service, batcher::Queue, overloaded,
-    renewal_check::Renewer,
+    Charge, Op, Operation, RequestContext, Service, batcher::Queue, renewal_check::Renewer,
 };
 use kv_node::auth::AuthContext;
 
@@ -223,7 +222,7 @@ impl Service {
             });
         }
         let charge = tokio::time::timeout(timeout, payer.account.charge(payer.cost(bytes))).await;
-        let charge = charge.map_err(|_elapsed| overloaded(node))?;
+        let charge = charge.map_err(|_elapsed| Overload::ResponseMemory.at(node))?;
         self.read_blocking(move || {
             let mut keys = Vec::with_capacity(count);
             lease.keys()?.try_for_each(|key| key.map(|key| keys.push(key)))?;

@@ -78,7 +78,7 @@ pub use kv_node::{
         account::{Account, Charge},
         client_gate::ClientGate,
         clock::entropy,
-        memory::{MemoryBudget, MemoryUse, overloaded},
+        memory::{MemoryBudget, MemoryUse},
         offload::Offload,
     },
     monitor::{

@@ -17,7 +17,7 @@ use std::{
 use kv_node::read::watchers::{Polled, Wakeup, WatchInbox, Watcher};
 use kv_replica::pipeline::WatchId;
 use kv_state::{answer_bytes, response_size::memory_bytes};
-use kv_types::{Fault, Response, WatchRequest};
+use kv_types::{Fault, Overload, Response, WatchRequest};
 use tokio::{
     task::{JoinSet, coop::poll_proceed},
     time::{Instant, Sleep, sleep_until},
@@ -26,7 +26,6 @@ use tokio::{
 use super::{
     Charge, RequestContext, Service, WatchPermit,
     history_hold::{Hold, ParkedHolds},
-    overloaded,
     watch::READ_TIMEOUT,
 };
 
@@ -197,7 +196,7 @@ impl LongPolls {
     fn start_read(&mut self, due: Due) -> Option<Finished> {
         let service = Arc::clone(&self.service);
         if Instant::now() > due.poll.deadline + READ_TIMEOUT {
-            return Some((due.poll, Err(overloaded(service.local.node()))));
+            return Some((due.poll, Err(Overload::ReadQueue.at(service.local.node()))));
         }
         self.reads.spawn(async move {
             let (poll, pin) = (&due.poll, due.hold.clone().map(|it| it.pin));

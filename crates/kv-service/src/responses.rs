@@ -5,9 +5,9 @@
 //!
 //! | request | once there is memory | if there is none in time |
 //! |---|---|---|
-//! | a read | it is dispatched again | `Overloaded` |
+//! | a read | it is dispatched again | `Saturated` |
 //! | a write that has been applied | its response is built from history, on this node | an error that says so |
-//! | a new write with a large response, while others wait | it is dispatched | `Overloaded`, without effect |
+//! | a new write with a large response, while others wait | it is dispatched | `Saturated`, without effect |
 //!
 //! A call never waits while it holds shared memory, so calls cannot wait for each other.
 
@@ -20,14 +20,13 @@ use kv_state::{
     response_size::total_bytes,
     withheld::{rebuild, withhold},
 };
-use kv_types::{Consistency, Fault, GetRequest, Outcome, Success, Withheld};
+use kv_types::{Consistency, Fault, GetRequest, Outcome, Overload, Success, Withheld};
 use tokio::{task::spawn_blocking, time::timeout_at};
 
 use super::{
     Charge, MemoryBudget, RequestContext, Service,
     admit::{Action, Pending},
     call::Call,
-    overloaded,
 };
 use kv_node::{base::read_request::ReadRequest, handle::pending::response_of};
 
@@ -89,7 +88,7 @@ impl Settled {
     /// Creates the result of a read whose response of `bytes` has found no memory.
     pub(super) fn unread(node: u64, pending: Pending, bytes: usize) -> Self {
         let source = Some(Box::new(Source::Read(pending, bytes)));
-        Self { source, ..Err(overloaded(node)).into() }
+        Self { source, ..Err(Overload::ResponseMemory.at(node)).into() }
     }
 
     pub(super) fn lacks_memory(&self) -> bool {
@@ -116,7 +115,7 @@ impl Settled {
     fn release(&mut self, node: u64) {
         if let Some(response) = response_of(&self.answer) {
             let withheld = withhold(node, response).filter(|_| self.source.is_some());
-            let retry = Fault::Overloaded { node, retry_after_ms: 0 };
+            let retry = Overload::BatchSize.at(node);
             self.answer = withheld.map(Success::Withheld).ok_or(retry);
         }
         self.charge = Charge::default();
@@ -133,7 +132,7 @@ impl Service {
                 total += bytes;
             } else if settled.charge.bytes() > 0 || settled.lacks_memory() {
                 settled.release(node);
-                self.give_up(settled, &overloaded(node));
+                self.give_up(settled, &Overload::BatchSize.at(node));
             }
         }
     }
@@ -196,7 +195,7 @@ impl Service {
         let payer = ctx.payer();
         let cost = payer.cost(writes.iter().map(|it| it.0.bytes).sum());
         let charge = timeout_at(deadline.into(), payer.account.charge(cost)).await;
-        let charge = charge.map_err(|_elapsed| overloaded(self.local.node()))?;
+        let charge = charge.map_err(|_elapsed| Overload::ResponseMemory.at(self.local.node()))?;
         let state = self.state.clone();
         self.run_blocking(move || {
             let answers = writes
@@ -234,7 +233,7 @@ impl Service {
             false => None,
         };
         let Some(mut charge) = charge else {
-            call.reject(&overloaded(self.local.node()));
+            call.reject(&Overload::ResponseMemory.at(self.local.node()));
             return false;
         };
         for (slot, settled) in slots.into_iter().zip(call.run().await) {
@@ -266,7 +265,7 @@ impl Service {
         };
         // The second half is left for the write.
         let turn = tokio::time::timeout(timeout / 2, turn).await;
-        turn.unwrap_or(Err(overloaded(self.local.node())))
+        turn.unwrap_or(Err(Overload::ResponseMemory.at(self.local.node())))
     }
 
     async fn run_blocking<T: Send + 'static>(

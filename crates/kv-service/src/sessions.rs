@@ -6,7 +6,9 @@ use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use kv_replica::pipeline::SessionPool;
 use kv_state::{NOBODY, UserId, command};
-use kv_types::{Fault, Outcome, Request, Response, SessionTag, WriteOperation, WriteRequest};
+use kv_types::{
+    Fault, Outcome, Overload, Request, Response, SessionTag, WriteOperation, WriteRequest,
+};
 use parking_lot::Mutex;
 use tokio::time::timeout_at;
 
@@ -14,7 +16,7 @@ use super::{
     Op, Operation, Service,
     admit::{Action, Pending},
 };
-use kv_node::base::{clock::Clock, memory::overloaded};
+use kv_node::base::clock::Clock;
 
 /// The pools of all users.
 #[derive(Debug, Default)]
@@ -91,7 +93,7 @@ impl Service {
         let _registration = registration.map_err(|_elapsed| Fault::Timeout { node })?;
         while !self.try_tag(pending) {
             if pool.sessions.lock().is_full() {
-                return Err(overloaded(node));
+                return Err(Overload::WriteQueue.at(node));
             }
             match self.register(pending, deadline).await {
                 Ok(Response::Session { id }) => {

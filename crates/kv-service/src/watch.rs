@@ -17,12 +17,11 @@ use kv_state::{
     response_size::memory_bytes,
 };
 use kv_telemetry::audit::ResponseRecord;
-use kv_types::{Fault, Response, Success, WatchRequest};
+use kv_types::{Fault, Overload, Response, Success, WatchRequest};
 use tokio::time::timeout_at;
 
 use super::{
-    Charge, MemoryUse, Operation, RequestContext, Service, history_hold::Hold, overloaded,
-    shared_reads::Turn,
+    Charge, MemoryUse, Operation, RequestContext, Service, history_hold::Hold, shared_reads::Turn,
 };
 use kv_node::{
     base::read_request::ReadRequest,
@@ -264,7 +263,9 @@ impl Service {
                     payer.prepaid = payer.cost(bytes);
                     let deadline = next_deadline();
                     let charge = timeout_at(deadline.into(), payer.account.charge(payer.prepaid));
-                    prepaid = Box::pin(charge).await.map_err(|_elapsed| overloaded(node))?;
+                    prepaid = Box::pin(charge)
+                        .await
+                        .map_err(|_elapsed| Overload::ResponseMemory.at(node))?;
                     continue;
                 }
             };

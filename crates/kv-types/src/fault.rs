@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Exceeded, WireError};
+use crate::{Exceeded, OVERLOAD_VERSION, Overload, WireError};
 
 /// An error inside a node, and on the wire from protocol version 11. The order of the variants is the wire format.
 ///
@@ -21,6 +21,7 @@ pub enum Fault {
     NoLeader {
         node: u64,
     },
+    /// [`Saturated`](Self::Saturated), from or for a release that knows no causes.
     Overloaded {
         node: u64,
         retry_after_ms: u32,
@@ -132,9 +133,24 @@ pub enum Fault {
         exceeded: Exceeded,
         retry_after_ms: u32,
     },
+    /// The node is overloaded, and a retry may succeed after `retry_after_ms`. No effect.
+    Saturated {
+        node: u64,
+        cause: Overload,
+        retry_after_ms: u32,
+    },
 }
 
 impl Fault {
+    /// Replaces the error with an equivalent that protocol `version`, which is at least 11, can represent.
+    pub fn translate(&mut self, version: u16) {
+        if let Self::Saturated { node, retry_after_ms, .. } = *self
+            && version < OVERLOAD_VERSION
+        {
+            *self = Self::Overloaded { node, retry_after_ms };
+        }
+    }
+
     /// Returns whether the request or its response exceeds a limit on size.
     #[must_use]
     pub const fn is_too_large(&self) -> bool {
@@ -147,10 +163,24 @@ impl Fault {
     }
 }
 
-/// The message is the same in every protocol.
+impl Overload {
+    /// Returns the error with which `node` rejects a request.
+    #[must_use]
+    pub const fn at(self, node: u64) -> Fault {
+        // The next batch has room at once.
+        let retry_after_ms = if matches!(self, Self::BatchSize) { 0 } else { 20 };
+        Fault::Saturated { node, cause: self, retry_after_ms }
+    }
+}
+
+/// The message is the same in every protocol, except that older ones lack the cause of an overload.
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        WireError::from(self.clone()).fmt(f)
+        WireError::from(self.clone()).fmt(f)?;
+        if let Self::Saturated { cause, .. } = self {
+            write!(f, ": {cause}")?;
+        }
+        Ok(())
     }
 }
 

@@ -17,6 +17,10 @@ pub const OLDEST_VERSION: u16 = 6;
 pub const NEWEST_VERSION: u16 = 10;
 /// The protocol version in which nodes and clients exchange [`Outcome`](crate::Outcome)s and packets, rather than the released types.
 pub const TYPED_VERSION: u16 = 11;
+/// The protocol version that names the cause of an overload, and in which nodes compare their speed.
+pub const OVERLOAD_VERSION: u16 = 12;
+/// The newest protocol version of nodes and `kv-client`.
+pub const CURRENT_VERSION: u16 = OVERLOAD_VERSION;
 
 /// The release to assume for a peer that does not report one.
 pub const UNNAMED_RELEASE: &str = "0.1.0";
@@ -30,10 +34,11 @@ pub const fn first_release(version: u16) -> &'static str {
         8 => "0.3.0",
         9 => "0.4.0",
         10 => "0.5.0",
-        _ => "0.6.0",
+        11 => "0.6.0",
+        _ => "0.7.0",
     }
 }
-const _: () = assert!(TYPED_VERSION == 11, "name the release of a new version above");
+const _: () = assert!(CURRENT_VERSION == 12, "name the release of a new version above");
 
 /// The protocol versions that one end of a connection supports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -8,12 +8,12 @@ use std::{
 
 use arc_swap::ArcSwap;
 use kv_service::{
-    Charge, ConnInfo, Format, LongPolls, Operation, Protocol, RequestContext, Service, overloaded,
+    Charge, ConnInfo, Format, LongPolls, Operation, Protocol, RequestContext, Service,
 };
 use kv_state::response_size::fit_frame;
 use kv_types::{
     Fault, Growing, LoggedIn, Login, ManageRequest, ManageResponse, NodeDescription, NodeStatus,
-    Outcome, Response, Success, TimedRequest, WatchRequest,
+    Outcome, Overload, Response, Success, TimedRequest, WatchRequest,
 };
 use raft_rpc::clients::{Native, Watches};
 use tarpc::context::Context;
@@ -135,7 +135,8 @@ impl NativeConnection {
 
     /// Rejects a batch beyond the connection's limit on requests in flight.
     pub(crate) fn reject(&self, batch: &[TimedRequest]) -> Fault {
-        let (ctx, error) = (self.ctx.load(), overloaded(self.service.view().id().get()));
+        let (ctx, error) =
+            (self.ctx.load(), Overload::Connection.at(self.service.view().id().get()));
         for timed in batch {
             self.service.reject(&ctx, Operation::of(&timed.request), &error);
         }

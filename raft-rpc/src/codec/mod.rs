@@ -31,7 +31,7 @@ use std::{
 
 use bytes::{Buf as _, BufMut as _, BytesMut};
 use kv_net::{Io, MemoryGrant, RequestMemory, Reservation, buffers::rewind};
-use kv_types::{CLIENT_FRAME_BYTES, NEWEST_VERSION, Since, decode_budget};
+use kv_types::{CLIENT_FRAME_BYTES, CURRENT_VERSION, Since, decode_budget};
 use serde::{Serialize, de::DeserializeOwned};
 use tarpc::{ClientMessage, Request as RpcRequest, Response as RpcResponse, ServerError};
 use tokio_util::codec::{Decoder, Encoder, Framed};
@@ -360,7 +360,7 @@ impl<Req, Resp: Serialize + Since> Encoder<RpcResponse<Resp>> for ServerCodec<Re
         mut response: RpcResponse<Resp>,
         buffer: &mut BytesMut,
     ) -> Result<(), FrameError> {
-        if self.version < NEWEST_VERSION
+        if self.version < CURRENT_VERSION
             && let Ok(message) = &mut response.message
         {
             message.translate_errors(self.version);
@@ -436,7 +436,7 @@ fn check_batch(message: &[u8], length: usize) -> Result<(), FrameError> {
 
 /// Checks that protocol `version` supports `message`. The newest version supports everything, so it skips the scan.
 fn check_supported(message: &impl Since, version: u16) -> Result<(), FrameError> {
-    if version >= NEWEST_VERSION {
+    if version >= CURRENT_VERSION {
         return Ok(());
     }
     let since = message.since();

@@ -4,8 +4,8 @@
 //! fails, it releases its reservation and restarts as the only listing that may wait.
 
 use kv_net::Reservation;
-use kv_service::{Charge, MemoryBudget, MemoryUse, Op, overloaded};
-use kv_types::{Fault, Request, Response};
+use kv_service::{Charge, MemoryBudget, MemoryUse, Op};
+use kv_types::{Fault, Overload, Request, Response};
 use tokio::time::timeout;
 
 use crate::{caller::Caller, errors::GrpcResult};
@@ -31,7 +31,7 @@ impl<'a> ListingMemory<'a> {
         let (caller, holds_memory) = (self.caller, !self.may_wait && self.held.is_shared());
         let op = Op { holds_memory, ..caller.op(request) };
         match caller.service().call_charged(&caller.ctx, op).await {
-            Err(Fault::Overloaded { .. }) if holds_memory => Ok(None),
+            Err(Fault::Saturated { .. }) if holds_memory => Ok(None),
             result => result.map(Some).map_err(|error| caller.status(&error)),
         }
     }
@@ -92,7 +92,7 @@ pub(crate) async fn with_exclusive_wait<T>(
     caller: &Caller,
     read: impl Future<Output = GrpcResult<Option<T>>>,
 ) -> GrpcResult<T> {
-    let reject = || caller.reject(&overloaded(caller.view().id().get()));
+    let reject = || caller.reject(&Overload::ResponseMemory.at(caller.view().id().get()));
     let _guard = timeout(caller.timeout, caller.service().memory().large_response())
         .await
         .map_err(|_elapsed| reject())?;

@@ -203,7 +203,10 @@ pub(crate) fn error_response(status: &Status) -> Response<Body> {
         Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
         _ => StatusCode::INTERNAL_SERVER_ERROR,
     };
-    response(http, Body::new(Full::new(Bytes::from(describe(status).to_string()))))
+    let mut response =
+        response(http, Body::new(Full::new(Bytes::from(describe(status).to_string()))));
+    response.headers_mut().extend(status.metadata().clone().into_headers());
+    response
 }
 
 fn response(status: StatusCode, body: Body) -> Response<Body> {

@@ -7,7 +7,8 @@ use etcd_wire::{
     Prefix, append_frame,
     messages::{KeyValue, RangeResponse},
 };
-use kv_service::{Account, Charge, MemoryBudget, overloaded};
+use kv_service::{Account, Charge, MemoryBudget};
+use kv_types::Overload;
 use parking_lot::Mutex;
 use prost::Message;
 use serde::Serialize;
@@ -81,7 +82,7 @@ impl<A: Message + Serialize> Reply for Charged<A> {
 fn charge_or_reject(data: Vec<u8>, account: &Arc<Account>) -> GrpcResult<Encoded> {
     let mut memory = Charge::default();
     if data.len() > MemoryBudget::SMALL && !account.try_cover(&mut memory, data.len()) {
-        return Err(status_of(&overloaded(0)));
+        return Err(status_of(&Overload::ResponseMemory.at(0)));
     }
     Ok(whole(data, account, memory))
 }

@@ -133,7 +133,7 @@ impl Credentials {
                     self.remember(logged_in);
                     return Ok(());
                 }
-                Ok(Err(error @ Fault::Overloaded { .. })) => {
+                Ok(Err(error @ (Fault::Overloaded { .. } | Fault::Saturated { .. }))) => {
                     return Err(Refused::Transient(error.to_string()));
                 }
                 // If the token was refused, the password may still work.

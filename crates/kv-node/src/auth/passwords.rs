@@ -17,7 +17,7 @@ use std::{
 
 use kv_net::Reservation;
 use kv_replica::pipeline::{Source, Throttle};
-use kv_types::{Fault, LoginRefusal};
+use kv_types::{Fault, LoginRefusal, Overload};
 use parking_lot::Mutex;
 use ring::hmac;
 use tokio::{
@@ -27,7 +27,7 @@ use tokio::{
 };
 
 use super::{logins::refused, refusal, secrets};
-use crate::base::memory::{MemoryBudget, MemoryUse, overloaded};
+use crate::base::memory::{MemoryBudget, MemoryUse};
 
 /// Each hash takes a whole core.
 const THREADS_MAX: usize = 2;
@@ -119,7 +119,7 @@ impl Passwords {
             let memory = self.memory.share(MemoryUse::Hashing).reserve(HASH_BYTES);
             Some(Turn { _thread, _memory: timeout(MEMORY_TIMEOUT, memory).await.ok()? })
         };
-        turn.await.ok_or_else(|| overloaded(self.node))
+        turn.await.ok_or_else(|| Overload::Logins.at(self.node))
     }
 
     async fn spend<T: Send + 'static>(

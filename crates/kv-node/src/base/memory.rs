@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use kv_net::{RequestMemory, Reservation};
-use kv_types::Fault;
+use kv_types::{Fault, Overload};
 use tokio::sync::{Mutex, MutexGuard};
 
 /// The budget is at most this fraction of the memory that the process may use; the engine and the log need the rest.
@@ -106,9 +106,15 @@ impl MemoryBudget {
     /// Reserves `bytes` without waiting.
     ///
     /// # Errors
-    /// `Overloaded` if they are not free.
+    /// `Saturated` if they are not free.
     pub fn try_reserve(&self, usage: MemoryUse, bytes: usize) -> Result<Reservation, Fault> {
-        self.share(usage).try_reserve(bytes).ok_or(overloaded(self.node))
+        let cause = match usage {
+            MemoryUse::Bodies => Overload::RequestMemory,
+            MemoryUse::Streams => Overload::StreamMemory,
+            MemoryUse::Responses => Overload::ResponseMemory,
+            MemoryUse::Hashing => Overload::Logins,
+        };
+        self.share(usage).try_reserve(bytes).ok_or(cause.at(self.node))
     }
 
     /// Reserves memory for a response, if it is free and no other response waits.
@@ -146,11 +152,6 @@ impl MemoryBudget {
     pub async fn large_response(&self) -> MutexGuard<'_, ()> {
         self.large_response.lock().await
     }
-}
-
-/// Returns the error for a request that the node has no capacity for at the moment.
-pub const fn overloaded(node: u64) -> Fault {
-    Fault::Overloaded { node, retry_after_ms: 20 }
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use kv_net::Connector;
 use kv_state::{Footprint, command::reports_revision};
-use kv_types::{AdminRequest, CLIENT_FRAME_BYTES, Fault, Outcome, first_release};
+use kv_types::{AdminRequest, CLIENT_FRAME_BYTES, Fault, Outcome, Overload, first_release};
 use raft_core::NodeId;
 use raft_rpc::{
     ConnectOptions, Connection, FrameError, Purpose, context_for,
@@ -28,7 +28,7 @@ use raft_rpc::{
 use tarpc::client::RpcError;
 use tokio::sync::mpsc;
 
-use crate::{base::memory::overloaded, cluster::ClusterHandle, handle::forwarded::Reply};
+use crate::{cluster::ClusterHandle, handle::forwarded::Reply};
 
 const LOG_TARGET: &str = "kv_server::server::forward";
 
@@ -258,7 +258,7 @@ fn shed(jobs: &mut Vec<ForwardJob>, backlog: &SendBacklog, node: u64) {
     }
     let too_soon = Instant::now() + delay * SHED_TIMEOUT_PARTS;
     for job in jobs.extract_if(.., |job| length(job) > 0 && job.deadline < too_soon) {
-        job.slot.fill(Err(overloaded(node)));
+        job.slot.fill(Err(Overload::Bandwidth.at(node)));
     }
 }
 

@@ -18,7 +18,7 @@ use std::{
 use bytes::Bytes;
 use kv_replica::{Proposal, pipeline::Claim};
 use kv_state::level::{self, Level};
-use kv_types::{AdminRequest, Consistency, Fault, Outcome, Response};
+use kv_types::{AdminRequest, Consistency, Fault, Outcome, Overload, Response};
 use raft_core::{LogIndex, Micros, NodeId};
 use tokio::time::{sleep_until, timeout};
 
@@ -28,7 +28,6 @@ use crate::{
     base::{
         inbox::{Class, Load},
         local::LocalNode,
-        memory::overloaded,
         read_request::ReadRequest,
     },
     cluster::{
@@ -129,14 +128,14 @@ impl Dispatcher {
             if let Err(Work::Read(job)) =
                 self.consensus.queue.offer(Class::Client, load, Work::Read(read_job(linearizable)))
             {
-                job.fail(&overloaded(self.local.node()));
+                job.fail(&Overload::ReadQueue.at(self.local.node()));
             }
         }
         if !writes.is_empty() {
             let (ready, rejected) = self.consensus.writes.offer(writes);
             self.write(ready);
             for write in rejected {
-                write.proposal.waiter.fill(Err(overloaded(self.local.node())));
+                write.proposal.waiter.fill(Err(Overload::WriteQueue.at(self.local.node())));
             }
         }
         batch
@@ -254,14 +253,16 @@ impl Dispatcher {
         if let Err(Work::Administer { slot, .. }) =
             self.consensus.queue.offer(Class::Client, load, work)
         {
-            slot.fill(Err(overloaded(self.local.node())));
+            slot.fill(Err(Overload::WriteQueue.at(self.local.node())));
         }
     }
 
     fn forward(&self, jobs: Vec<ForwardJob>, leader: Option<NodeId>) {
         let (node, cluster) = (self.local.node(), self.cluster.current());
         let (rejected, error) = match leader.and_then(|leader| cluster.peer(leader)) {
-            Some(peer) => (peer.forwarder.send(jobs).err().unwrap_or_default(), overloaded(node)),
+            Some(peer) => {
+                (peer.forwarder.send(jobs).err().unwrap_or_default(), Overload::WriteQueue.at(node))
+            }
             None => (jobs, Fault::NoLeader { node }),
         };
         for job in rejected {

@@ -14,7 +14,7 @@ use std::{
 use bytes::Bytes;
 use kv_replica::Proposal;
 use kv_state::{Budget, Footprint, StateReader};
-use kv_types::Fault;
+use kv_types::{Fault, Overload};
 use tokio::{
     sync::Semaphore,
     time::{sleep, timeout_at},
@@ -24,7 +24,6 @@ use crate::{
     base::{
         inbox::{Class, Load},
         local::LocalNode,
-        memory::overloaded,
     },
     handle::{ConsensusHandle, pending::Waiter, work::Work},
 };
@@ -103,7 +102,7 @@ impl Preflight {
             self.consensus.queue.offer(Class::Client, load, work)
         {
             for proposal in proposals {
-                proposal.waiter.answer(Err(overloaded(self.local.node())));
+                proposal.waiter.answer(Err(Overload::WriteQueue.at(self.local.node())));
             }
         }
     }
@@ -116,7 +115,9 @@ impl Preflight {
     ) -> Result<(), Fault> {
         let node = self.local.node();
         let bytes = u32::try_from(command.len() + TASK_BYTES).unwrap_or(u32::MAX);
-        let Ok(_queued) = self.queue.try_acquire_many(bytes) else { return Err(overloaded(node)) };
+        let Ok(_queued) = self.queue.try_acquire_many(bytes) else {
+            return Err(Overload::WriteQueue.at(node));
+        };
         // Leave time to commit and apply: a rejection is better than an unknown outcome.
         let timeout = deadline.saturating_duration_since(Instant::now()) * 3 / 4;
         let deadline = Instant::now() + timeout;

@@ -5,7 +5,7 @@
 //! # Invariants
 //! 1. A slot is filled exactly once: by `Slot::fill`, or with `OutcomeUnknown` when it is dropped.
 //! 2. Filling a slot never blocks.
-//! 3. A slot with a [`Payer`] holds no response that is not charged. A read that finds no memory yields `Overloaded`, and a write
+//! 3. A slot with a [`Payer`] holds no response that is not charged. A read that finds no memory yields `Saturated`, and a write
 //!    yields [`Success::Withheld`].
 
 use std::{
@@ -19,7 +19,7 @@ use std::{
 };
 
 use kv_state::{ResponseAccount, response_size::memory_bytes, withheld::withhold};
-use kv_types::{Consistency, Fault, Outcome, Response, Success};
+use kv_types::{Consistency, Fault, Outcome, Overload, Response, Success};
 use parking_lot::Mutex;
 
 use super::write_queue::Turn;
@@ -28,7 +28,6 @@ use crate::{
     base::{
         account::{Charge, Payer},
         fair_queue::Client,
-        memory::overloaded,
         read_request::ReadRequest,
     },
 };
@@ -195,7 +194,7 @@ impl Batch {
         {
             let withheld = withhold(node, response).filter(|_| !is_read);
             bill.unpaid = Some(bytes).filter(|_| withheld.is_none());
-            return withheld.map(Success::Withheld).ok_or(overloaded(node));
+            return withheld.map(Success::Withheld).ok_or(Overload::ResponseMemory.at(node));
         }
         Ok(success)
     }

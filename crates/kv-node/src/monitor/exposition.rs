@@ -71,6 +71,12 @@ impl Exposition {
             "Client requests, by operation and result.",
             Each(outcomes),
         );
+        let overloads = requests.overloads.lock().clone().into_iter();
+        families.counter(
+            "kv_overloads",
+            "Client requests that were rejected as overloaded, by cause.",
+            Each(overloads.map(|(cause, count)| (vec![label("cause", cause)], count))),
+        );
         let durations = requests
             .durations()
             .map(|(operation, counts)| (vec![label("op", operation.as_str())], counts));

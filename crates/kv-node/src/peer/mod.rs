@@ -13,6 +13,7 @@ use kv_config::server::FrameLimits;
 use kv_net::{Io, Port, tls::Certificate};
 use kv_replica::{ConsensusInput, PeerPins, PeerRefused, ReplicaInput, peer_addresses};
 use kv_telemetry::Telemetry;
+use kv_types::Overload;
 use raft_core::NodeId;
 use raft_rpc::{
     FrameError, Hello, Purpose, Refusal, Refused, Repairs as _, Snapshots as _,
@@ -25,10 +26,7 @@ use self::{
     services::{ForwardService, PeerService},
 };
 use crate::{
-    base::{
-        local::LocalNode,
-        memory::{MemoryBudget, overloaded},
-    },
+    base::{local::LocalNode, memory::MemoryBudget},
     cluster::{
         ClusterHandle,
         admission::check_peer,
@@ -231,8 +229,10 @@ impl PeerPort {
                     max_frame_bytes: self.frames.client,
                     on_congestion: move || queue.push(ReplicaInput::SlowForwarding(from).into()),
                 };
-                let (limit, overloaded) =
-                    (self.local.limits.requests_per_connection, overloaded(self.local.node()));
+                let (limit, overloaded) = (
+                    self.local.limits.requests_per_connection,
+                    Overload::WriteQueue.at(self.local.node()),
+                );
                 tokio::select! {
                     served = serve_leader(accepted, service, limit, overloaded, stop) => served,
                     () = account.stalled() => Ok(()),

@@ -16,14 +16,11 @@
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use kv_state::{StateReader, access::Access, jobs::Applied};
+use kv_types::Overload;
 use parking_lot::Mutex;
 use raft_core::LogIndex;
 
-use crate::{
-    base::{memory::overloaded, read_request::ReadRequest},
-    handle::pending::ReadJob,
-    read::queues::ReadQueues,
-};
+use crate::{base::read_request::ReadRequest, handle::pending::ReadJob, read::queues::ReadQueues};
 
 /// Holds reads back until the state they need is applied.
 #[derive(Debug)]
@@ -73,7 +70,7 @@ impl ReadGate {
             true => waiting.for_index.entry(index).or_default().push(job),
             false => {
                 drop(waiting);
-                job.fail(&overloaded(self.node));
+                job.fail(&Overload::ReadQueue.at(self.node));
             }
         }
     }
@@ -89,7 +86,7 @@ impl ReadGate {
             true => waiting.for_revision.entry(revision).or_default().push(job),
             false => {
                 drop(waiting);
-                job.fail(&overloaded(self.node));
+                job.fail(&Overload::ReadQueue.at(self.node));
             }
         }
     }

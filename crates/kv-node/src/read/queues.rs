@@ -8,14 +8,11 @@
 //! | long reads | scans that exceeded their time slice | the same, on one thread |
 
 use crossbeam_channel::{Receiver, Sender, TrySendError};
-use kv_types::Fault;
+use kv_types::{Fault, Overload};
 use parking_lot::RwLock;
 
 use crate::{
-    base::{
-        fair_queue::{FairQueue, Shed},
-        memory::overloaded,
-    },
+    base::fair_queue::{FairQueue, Shed},
     handle::pending::ReadJob,
 };
 
@@ -73,7 +70,7 @@ impl ReadQueues {
     fn fail_shed(&self, pushed: Result<(), Shed<ReadJob>>) {
         match pushed {
             Ok(()) => {}
-            Err(Shed::Full(job)) => job.fail(&overloaded(self.node)),
+            Err(Shed::Full(job)) => job.fail(&Overload::ReadQueue.at(self.node)),
             Err(Shed::Closed(job)) => job.fail(&Fault::ShuttingDown { node: self.node }),
         }
     }

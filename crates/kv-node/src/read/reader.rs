@@ -7,7 +7,7 @@ use std::{
 
 use kv_state::{ResponseAccount, StateReader, answer_bytes, jobs::Answer, read_on_account};
 use kv_telemetry::Telemetry;
-use kv_types::{AdminResponse, Fault, Growing, Response};
+use kv_types::{AdminResponse, Fault, Growing, Overload, Response};
 
 use crate::{
     base::read_request::ReadRequest, cluster::ClusterHandle, handle::pending::ReadJob,
@@ -62,7 +62,7 @@ impl Reader {
         let (charge, mut charged_until) = (job.meter(), begun);
         let rest = job.execute(|request, account| {
             if shares_frame && bytes > self.answer_bytes_max {
-                return Some(Err(Fault::Overloaded { node, retry_after_ms: 0 }));
+                return Some(Err(Overload::BatchSize.at(node)));
             }
             let answer = self.read(request, account, until).map_err(Fault::from);
             // Before the response wakes the caller, who accounts for it.

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use kv_state::{adds_data, command::STAMP_BYTES};
-use kv_types::{Fault, WireError};
+use kv_types::{Fault, Overload, WireError};
 use raft_core::{
     Body, Entry, Input, Micros, NodeId, RoleKind, codec,
     peer::{Message, Packet},
@@ -206,7 +206,9 @@ impl<W> Consensus<W> {
 
     /// Returns the error for `command` if there is no space for it.
     pub(super) fn space_error_for(&self, command: &Bytes) -> Option<Fault> {
-        let error = self.full_error().or_else(|| self.is_booked_up().then(|| self.overloaded()))?;
+        let cause = || if self.is_congested() { Overload::Bandwidth } else { Overload::Space };
+        let error =
+            self.full_error().or_else(|| self.is_booked_up().then(|| self.overloaded(cause())))?;
         let is_exhausted = self.disk.space.is_some_and(|space| !space.has_minimum());
         (is_exhausted || adds_data(command)).then_some(error)
     }

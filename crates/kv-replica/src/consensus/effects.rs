@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kv_state::{command, jobs::ApplyJob};
-use kv_types::AdminResponse;
+use kv_types::{AdminResponse, Overload};
 use raft_core::{
     Body, Effect, Entry, LogIndex, LogPos, Micros, NodeId, Outcome, RoleChange, RoleKind, Ticket,
     codec,
@@ -133,15 +133,17 @@ impl<W> Consensus<W> {
                 if let Some(requested) = self.changes.take(ticket) {
                     let specific =
                         changes::refusal(requested.change.as_ref(), reject, &self.raft.status());
-                    let error = specific.unwrap_or_else(|| self.rejection(reject));
+                    let error =
+                        specific.unwrap_or_else(|| self.rejection(reject, Overload::WriteQueue));
                     self.rejected.push((requested.waiter, error));
                     return;
                 }
                 self.wall_clock.forget();
-                let error = self.rejection(reject);
-                for (_previous, waiter) in
-                    self.proposals.take_submitted(ticket).into_iter().flatten()
-                {
+                let writes = self.proposals.take_submitted(ticket);
+                let queue =
+                    if writes.is_some() { Overload::WriteQueue } else { Overload::ReadQueue };
+                let error = self.rejection(reject, queue);
+                for (_previous, waiter) in writes.into_iter().flatten() {
                     self.rejected.push((waiter, error.clone()));
                 }
                 for waiter in self.reads.take_submitted(ticket) {

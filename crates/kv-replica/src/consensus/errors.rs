@@ -1,15 +1,15 @@
 //! Error responses for waiting callers.
 
 use kv_state::jobs::ApplyJob;
-use kv_types::Fault;
+use kv_types::{Fault, Overload};
 use raft_core::{NodeId, Reject, RoleKind, Term};
 
 use super::{Consensus, RETRY_AFTER_MS};
 use crate::io::Outputs;
 
 impl<W> Consensus<W> {
-    pub(super) fn overloaded(&self) -> Fault {
-        Fault::Overloaded { node: self.node_id.get(), retry_after_ms: RETRY_AFTER_MS }
+    pub(super) fn overloaded(&self, cause: Overload) -> Fault {
+        Fault::Saturated { node: self.node_id.get(), cause, retry_after_ms: RETRY_AFTER_MS }
     }
 
     pub(super) fn outcome_unknown(&self) -> Fault {
@@ -29,11 +29,12 @@ impl<W> Consensus<W> {
         Fault::NotLeader { node, hint: Some(hint.get()), hint_addr }
     }
 
-    pub(super) fn rejection(&self, reject: Reject) -> Fault {
+    /// Translates the rejection of a request, for which the core has the given `queue`.
+    pub(super) fn rejection(&self, reject: Reject, queue: Overload) -> Fault {
         let node = self.node_id.get();
         match reject {
             Reject::NotLeader { hint } => self.not_leader(hint),
-            Reject::Overloaded => self.overloaded(),
+            Reject::Overloaded => self.overloaded(queue),
             // The next leader is not known yet.
             Reject::NoQuorum | Reject::Transferring { .. } => Fault::NoLeader { node },
             Reject::Empty => Fault::BadInput { reason: "an empty batch".to_owned() },

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, ops::RangeInclusive};
 
 use bytes::Bytes;
 use kv_state::command;
-use kv_types::{AdminResponse, Fault};
+use kv_types::{AdminResponse, Fault, Overload};
 use raft_core::{LogIndex, Micros, Ticket};
 
 use super::Consensus;
@@ -90,7 +90,7 @@ impl<W> Consensus<W> {
         if self.lease_requests.confirmed.len() < limit {
             self.lease_requests.queued.push(request);
         } else {
-            self.rejected.push((request.waiter, self.overloaded()));
+            self.rejected.push((request.waiter, self.overloaded(Overload::ReadQueue)));
         }
     }
 

@@ -41,7 +41,7 @@ use kv_state::{
     jobs::{Applied, ApplyDone, ApplyJob},
     level::{self, Level},
 };
-use kv_types::{AdminResponse, Fault, Outcome, Response};
+use kv_types::{AdminResponse, Fault, Outcome, Overload, Response};
 use raft_core::{
     Effects, FetchFailed, Input, LogIndex, Membership, Micros, NodeId, Raft, RoleChange,
     SnapshotMeta, Term, Ticket, peer::Packet,
@@ -251,7 +251,7 @@ impl<W> Consensus<W> {
             ConsensusInput::Read(waiters) => {
                 for waiter in waiters {
                     if self.reads.is_full() {
-                        let overloaded = self.overloaded();
+                        let overloaded = self.overloaded(Overload::ReadQueue);
                         self.rejected.push((waiter, overloaded));
                     } else {
                         self.reads.queued.push(waiter);
@@ -424,12 +424,14 @@ impl<W> Consensus<W> {
         } else if let Some(report) = DiskReport::decode(&proposal.command) {
             Some(self.on_disk_report(report))
         } else if let Some(full) = self.space_error_for(&proposal.command) {
-            if matches!(full, Fault::Overloaded { .. }) && self.is_congested() {
+            if matches!(full, Fault::Saturated { cause: Overload::Bandwidth, .. }) {
                 self.proposals.shed_at = Some(self.now);
             }
             Some(full)
-        } else if self.proposals.is_full() || self.leads_without_state() {
-            Some(self.overloaded())
+        } else if self.proposals.is_full() {
+            Some(self.overloaded(Overload::WriteQueue))
+        } else if self.leads_without_state() {
+            Some(self.overloaded(Overload::Recovery))
         } else {
             match command::validate(proposal.command.clone()) {
                 Ok(level) => level::check(self.node_id.get(), level, self.applied.level)

@@ -97,7 +97,7 @@ impl Retries {
                 command::validate(command.clone()).is_ok_and(|needed| needed <= attempt.level)
             }
             _ if !attempt.server_retries => false,
-            (Fault::Overloaded { .. }, RequestKind::Read) => true,
+            (Fault::Overloaded { .. } | Fault::Saturated { .. }, RequestKind::Read) => true,
             (Fault::SessionExpired { .. } | Fault::BadSequence { .. }, _) => {
                 return (!self.is_indeterminate).then_some(Decision::NewSession);
             }
@@ -130,7 +130,7 @@ const fn claims_no_effect(error: &Fault) -> bool {
         error,
         Fault::NotLeader { .. }
             | Fault::NoLeader { .. }
-            | Fault::Overloaded { .. }
+            | Fault::Overloaded { .. } | Fault::Saturated { .. }
             | Fault::DiskFull { .. }
             | Fault::QuotaExceeded { .. }
             // A refusal at apply time is the stored response, but one for a rate is not.

@@ -4,7 +4,9 @@
 //! from feature level 4 on, before it writes. That check must be deterministic, so it leaves out reads of the past, which a node
 //! may have compacted when it replays its log, and pages, whose size is a setting. `WRITTEN_BYTES_MAX` leaves room for those.
 
-use kv_types::{AdminResponse, Change, Fault, KeyValue, LeaseStatus, Outcome, Response, WireError};
+use kv_types::{
+    AdminResponse, Change, Fault, KeyValue, LeaseStatus, Outcome, Overload, Response, WireError,
+};
 
 use crate::{
     limits::TRANSACTION_BYTES_MAX,
@@ -49,7 +51,7 @@ pub fn fit_frame(node: u64, responses: &mut [Outcome<Response>]) {
         } else if let Response::Value { .. } | Response::Page { .. } | Response::Changes { .. } =
             response
         {
-            *slot = Err(Fault::Overloaded { node, retry_after_ms: 0 });
+            *slot = Err(Overload::BatchSize.at(node));
         } else {
             let reason = "the responses to its batch did not fit one frame".to_owned();
             *slot = Err(Fault::OutcomeUnknown { node, reason });

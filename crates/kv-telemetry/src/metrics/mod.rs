@@ -332,7 +332,7 @@ impl Outcome {
             Some(error) => match error {
                 Fault::Denied { .. } | Fault::LoginRefused { .. } => Self::Denied,
                 Fault::NotLeader { .. } | Fault::NoLeader { .. } => Self::NoLeader,
-                Fault::Overloaded { .. } => Self::Overloaded,
+                Fault::Overloaded { .. } | Fault::Saturated { .. } => Self::Overloaded,
                 Fault::Timeout { .. } => Self::Timeout,
                 Fault::OutcomeUnknown { .. } | Fault::ResponseLost { .. } => Self::Unknown,
                 Fault::TooLarge { .. }
@@ -363,6 +363,8 @@ pub struct Requests {
     /// Excludes watches, which wait by design.
     durations: [Histogram; Operation::ALL.len()],
     slow: [Counter; Operation::ALL.len()],
+    /// The requests that were rejected for lack of capacity, by cause.
+    pub overloads: Mutex<BTreeMap<&'static str, u64>>,
     /// The requests that have no response yet.
     pub in_flight: Arc<Gauge>,
 }
@@ -370,7 +372,17 @@ pub struct Requests {
 impl Requests {
     /// Records a request that completed `after` its arrival.
     pub fn record(&self, operation: Operation, error: Option<&Fault>, after: Duration) {
-        self.outcomes[operation as usize][Outcome::of(error) as usize].add(1);
+        let outcome = Outcome::of(error);
+        self.outcomes[operation as usize][outcome as usize].add(1);
+        if outcome == Outcome::Overloaded {
+            // A leader of an earlier release names none.
+            let cause = if let Some(Fault::Saturated { cause, .. }) = error {
+                cause.as_str()
+            } else {
+                "unknown"
+            };
+            *self.overloads.lock().entry(cause).or_default() += 1;
+        }
         if operation != Operation::Watch {
             self.durations[operation as usize].record(after);
         }

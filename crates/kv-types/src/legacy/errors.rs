@@ -76,6 +76,7 @@ impl From<Fault> for WireError {
             Fault::LimitExceeded { node, exceeded, retry_after_ms } => {
                 Self::ChangeRefused { node, reason: exceeded.to_string(), retry_after_ms }
             }
+            Fault::Saturated { node, retry_after_ms, .. } => Self::Overloaded { node, retry_after_ms },
             Fault::DiskFull { node, free, needed } => Self::NoSpace { node, free, needed },
             // A full disk always needs some space.
             Fault::QuotaExceeded { node } => Self::NoSpace { node, free: 0, needed: 0 },

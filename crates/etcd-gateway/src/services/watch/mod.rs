@@ -317,7 +317,7 @@ impl Watches {
 
     async fn reject_with(&mut self, error: &Fault) -> Result<(), Disconnected> {
         match error {
-            Fault::Overloaded { .. } => {
+            Fault::Saturated { .. } => {
                 self.reject("etcdserver: too many watches for `limits.client-memory`").await
             }
             error => self.reject(&errors::cancel_reason(&self.caller.status(error))).await,

@@ -524,7 +524,7 @@ impl<'a> Call<'a> {
                 self.avoid = Some(position);
                 Next::Pause
             }
-            Fault::Overloaded { retry_after_ms, .. } => {
+            Fault::Overloaded { retry_after_ms, .. } | Fault::Saturated { retry_after_ms, .. } => {
                 self.avoid = None;
                 Next::After(Duration::from_millis(u64::from((*retry_after_ms).max(1))))
             }
