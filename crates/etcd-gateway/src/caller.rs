@@ -23,8 +23,8 @@ use crate::{
     errors::{self, GrpcResult, status_of},
 };
 
-/// The upper bound on the timeout of a call, regardless of the client's deadline.
-pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(7);
+/// The timeout of a call without a deadline, as in etcd.
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(7);
 /// How long a serializable read waits for a revision that this node has already reported.
 const LAG_MAX: Duration = Duration::from_millis(100);
 
@@ -154,7 +154,7 @@ impl Caller {
 
     /// Returns a caller with all permissions, for work that the node does on its own behalf.
     pub(crate) fn as_node(&self) -> Self {
-        Self { ctx: self.service().internal_context(), timeout: TIMEOUT_MAX, ..self.clone() }
+        Self { ctx: self.service().internal_context(), timeout: DEFAULT_TIMEOUT, ..self.clone() }
     }
 
     pub(crate) fn authorize(&self, need: Need<'_>) -> GrpcResult<()> {
@@ -225,7 +225,7 @@ impl Caller {
         tokio::select! {
             biased;
             () = async { drop(roles.wait_for(|it| it.leader.is_none()).await) } => {}
-            _result = self.service().barrier(self.timeout) => {}
+            _result = self.service().barrier(self.timeout.min(DEFAULT_TIMEOUT)) => {}
         }
         self.view().applied()
     }

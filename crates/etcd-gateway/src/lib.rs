@@ -25,12 +25,12 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use hyper::{Request, Response};
 use kv_net::{IncomingBody, is_grpc};
-use kv_service::{Protocol, RpcMetrics, Service};
+use kv_service::{Protocol, RpcMetrics, Service, WAIT_MAX};
 use kv_types::Login;
 use tonic::{Code, Status};
 
 use self::{
-    caller::{Caller, GatewayState, TIMEOUT_MAX},
+    caller::{Caller, DEFAULT_TIMEOUT, GatewayState},
     errors::GrpcResult,
     routes::Method,
     transport::{
@@ -116,7 +116,11 @@ impl Gateway {
             ctx: service.context(&connection.info, protocol),
             operation,
             action: route.and_then(|route| route.action).unwrap_or(operation.as_str()),
-            timeout: grpc::timeout(request.headers()).unwrap_or(TIMEOUT_MAX).min(TIMEOUT_MAX),
+            timeout: match grpc::timeout(request.headers()) {
+                Some(timeout) => timeout.min(WAIT_MAX),
+                None if service.is_catching_up() => WAIT_MAX,
+                None => DEFAULT_TIMEOUT,
+            },
             needs_leader: ["hasleader", "grpc-metadata-hasleader"]
                 .into_iter()
                 .any(|name| request.headers().get(name).is_some_and(|it| it == "true")),

@@ -45,7 +45,7 @@ pub(crate) async fn history(
     ctx: &RequestContext,
     key: &[u8],
 ) -> Result<Value, Fault> {
-    service.catch_up().await;
+    service.catch_up_briefly().await;
     let oldest = service.view().applied().oldest_revision;
     let request = Request::Watch(WatchRequest {
         ranges: vec![kv_types::only(&Bytes::copy_from_slice(key))],

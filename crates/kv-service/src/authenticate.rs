@@ -1,14 +1,15 @@
 //! The first stage: from a connection and its credentials to a [`RequestContext`].
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use kv_net::tls::{Certificate, Holder};
 use kv_state::{access::Rules, level::Level};
 use kv_types::{
     Fault, LoggedIn, Login, LoginRefusal, NAME_BYTES_MAX, Request, WriteOperation, WriteRequest,
 };
+use tokio::time::timeout;
 
-use super::{ConnInfo, Op, Protocol, RequestContext, Service, Transport};
+use super::{ConnInfo, Op, Protocol, RequestContext, Service, Transport, WAIT_MAX};
 use kv_node::{
     auth::{AuthContext, Principal},
     dispatch::bootstrap::CLIENT_LEVEL,
@@ -61,6 +62,10 @@ impl Service {
         mut ctx: RequestContext,
         credentials: Option<Login>,
     ) -> Result<RequestContext, Fault> {
+        // A node that is joining may not know yet that they are required.
+        if credentials.is_some() && !self.view.is_auth_enabled() && self.is_catching_up() {
+            Box::pin(self.catch_up()).await;
+        }
         let Some(login) = credentials.filter(|_| self.view.is_auth_enabled()) else {
             return Ok(ctx);
         };
@@ -150,8 +155,26 @@ impl Service {
             || settings.policies().auth.accepts_plaintext
     }
 
-    /// Waits briefly until this node has applied all acknowledged writes. Without a quorum, the local state has to do.
+    /// Returns whether this node's data may be outdated, and waiting is likely to change that.
+    #[must_use]
+    pub fn is_catching_up(&self) -> bool {
+        self.dispatcher.is_catching_up()
+    }
+
+    /// Waits until this node has applied all acknowledged writes. If it makes no progress, the local state has to do.
     pub async fn catch_up(&self) {
+        if self.view.role().leader.is_none() && !self.is_catching_up() {
+            return;
+        }
+        let mut barrier = pin!(self.barrier(WAIT_MAX));
+        while timeout(CATCH_UP_TIMEOUT, &mut barrier).await.is_err()
+            && self.view.role().leader.is_some()
+            && self.is_catching_up()
+        {}
+    }
+
+    /// Like [`catch_up`](Self::catch_up), for a status, which is wanted most from a node that is behind.
+    pub async fn catch_up_briefly(&self) {
         if self.view.role().leader.is_some() {
             drop(self.barrier(CATCH_UP_TIMEOUT).await);
         }

@@ -7,7 +7,7 @@ use std::{
 
 use kv_replica::{
     Usage,
-    pipeline::{Attempt, Claim, Decision, Writer},
+    pipeline::{Attempt, Claim, Decision, RETRY_TIME_MAX, Writer, retry_time},
 };
 use kv_state::{
     access::{Keys, Need, Rules},
@@ -93,9 +93,10 @@ impl<'a> Call<'a> {
     pub(super) async fn run(mut self) -> Vec<Settled> {
         let (service, requests) = (self.service, || self.open.iter().map(|(_, pending)| pending));
         if let Some(deadline) = requests().map(|it| it.arrived + it.timeout).max() {
-            // The second half is left to the last attempt.
-            let retry_until =
-                requests().map(|it| it.arrived + it.timeout / 2).max().unwrap_or(deadline);
+            let retry_until = requests()
+                .map(|it| it.arrived + retry_time(it.timeout, it.ctx.protocol.server_retries()))
+                .max()
+                .unwrap_or(deadline);
             let changes_access = requests()
                 .any(|it| matches!(it.action, Action::Write { changes_access: true, .. }));
             if let Some(until) = requests().filter_map(|it| Some(it.delay.as_ref()?.until)).max() {
@@ -114,7 +115,7 @@ impl<'a> Call<'a> {
         self.responses.drain(..).map(|response| response.unwrap_or_else(timeout)).collect()
     }
 
-    async fn retry_until_done(&mut self, deadline: Instant, retry_until: Instant) {
+    async fn retry_until_done(&mut self, deadline: Instant, mut retry_until: Instant) {
         let service = self.service;
         let (mut redirect, mut redirects) = (None, 0);
         while !self.open.is_empty() {
@@ -156,6 +157,7 @@ impl<'a> Call<'a> {
             redirects = if redirect.is_some() { redirects + 1 } else { 0 };
             if retry.must_wait && redirect.is_none() {
                 drop(batch);
+                retry_until = retry_until.min(Instant::now() + RETRY_TIME_MAX);
                 Box::pin(self.wait_for_leader(role, retry_until)).await;
             }
         }
@@ -273,9 +275,11 @@ impl<'a> Call<'a> {
         let elected = leadership.wait_for(|it| {
             it.leader.is_some() && (it.term, it.leader) != (tried.term, tried.leader)
         });
-        let until = match tried.leader {
-            Some(_) => retry_until.min(Instant::now() + RETRY_PAUSE),
-            None => retry_until,
+        // A read must find out when the node is cut off.
+        let has_read = || self.open.iter().any(|(_, it)| matches!(it.action, Action::Read(_)));
+        let until = match tried.leader.is_some() || has_read() {
+            true => retry_until.min(Instant::now() + RETRY_PAUSE),
+            false => retry_until,
         };
         drop(timeout_at(until.into(), elected).await);
     }

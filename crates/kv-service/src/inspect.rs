@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kv_replica::pipeline::{Attempt, Decision, RequestKind, Retries};
+use kv_replica::pipeline::{Attempt, Decision, RETRY_TIME_MAX, RequestKind, Retries, retry_time};
 use kv_state::{
     StateReader,
     access::{Keys, Need, Rules},
@@ -152,6 +152,7 @@ impl Service {
     /// There was no leader or quorum in time.
     pub async fn barrier(&self, timeout: Duration) -> Result<Applied, Fault> {
         let (begun, mut retries) = (Instant::now(), Retries::default());
+        let mut retry_until = begun + retry_time(timeout, true);
         loop {
             let result = self.dispatcher.read_internal(ReadRequest::Members, begun + timeout).await;
             let attempt = Attempt {
@@ -159,12 +160,13 @@ impl Service {
                 level: self.view.applied().level,
                 kind: RequestKind::Read,
                 server_retries: true,
-                has_time: begun.elapsed() < timeout / 2,
+                has_time: Instant::now() < retry_until,
             };
             match retries.decide(&attempt, Some(result.map(Into::into))) {
                 Decision::Respond(response) => return response.map(|_| self.view.applied()),
                 Decision::Retry { .. } | Decision::NewSession => sleep(BARRIER_PAUSE).await,
             }
+            retry_until = retry_until.min(Instant::now() + RETRY_TIME_MAX);
         }
     }
 

@@ -88,6 +88,9 @@ pub use kv_node::{
     },
 };
 
+/// The longest that a request waits for a node that makes progress.
+pub const WAIT_MAX: Duration = Duration::from_secs(120);
+
 /// A request and its execution options.
 #[derive(Debug)]
 pub struct Op {

@@ -18,6 +18,8 @@ use super::{Operation, Protocol, RequestContext, Service, admit::Action};
 
 /// The time that a delayed request keeps for its execution, or a quarter of its timeout if that is less.
 const EXECUTION_TIME: Duration = Duration::from_millis(250);
+/// A delayed request books its tokens, so one with a distant deadline would make those with a near one fail.
+const ETCD_DELAY_MAX: Duration = Duration::from_secs(7);
 /// The time for which the refusal of a rate is held back from a client that is not told when to retry.
 const REFUSAL_PAUSE: Duration = Duration::from_millis(100);
 /// A limit that keeps refusing requests appears in the timeline again after this time.
@@ -84,6 +86,7 @@ impl Service {
             false => (resource == rate).then_some((1, max)),
         };
         let bytes = if let Action::Write { command, .. } = action { command.len() } else { 0 };
+        let timeout = if ctx.protocol.is_etcd() { timeout.min(ETCD_DELAY_MAX) } else { timeout };
         let patience = timeout - EXECUTION_TIME.min(timeout / 4);
         usage
             .pace(self.local.clock.now(), cost, bytes as u64, patience)

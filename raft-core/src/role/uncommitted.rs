@@ -46,6 +46,8 @@ pub(super) struct Uncommitted {
     bytes: usize,
     unflushed_bytes: usize,
     limit: Option<Limit>,
+    /// The time that the last committed batch has taken.
+    latency: Duration,
 }
 
 impl Uncommitted {
@@ -63,6 +65,7 @@ impl Uncommitted {
         }
         while let Some(batch) = self.batches.pop_front_if(|batch| batch.last <= common.commit) {
             self.bytes -= batch.bytes;
+            self.latency = now.since(batch.appended_at);
             if let Some(limit) = self.limit.as_mut().filter(|_| batch.bytes > 0) {
                 // A short burst can pass at a rate that the link does not sustain, so the limit rises gradually.
                 let highest = limit.bytes.saturating_add(2 * batch.bytes);
@@ -119,6 +122,18 @@ impl Raft {
         let uncommitted = self.uncommitted()?;
         // A write of any size is admitted if nothing is ahead of it.
         Some(uncommitted.limit?.bytes.max(1).saturating_sub(uncommitted.bytes))
+    }
+
+    /// Returns how long a write of `bytes` takes to commit if it is admitted at the limit of
+    /// [`proposal_capacity`](Self::proposal_capacity).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn congested_commit_time(&self, bytes: usize) -> Option<Duration> {
+        let uncommitted = self.uncommitted()?;
+        let limit = uncommitted.limit?.bytes.max(1) as u128;
+        let micros = self.common.config.persist_stall.as_micros() * (limit + bytes as u128) / limit;
+        // Small writes understate the rate, and a burst overstates the latency, so both estimates are upper bounds.
+        Some(Duration::from_micros(micros.try_into().unwrap_or(u64::MAX)).min(uncommitted.latency))
     }
 
     fn uncommitted(&self) -> Option<&Uncommitted> {

@@ -177,7 +177,7 @@ impl Caller {
     }
 
     pub(crate) async fn auth_status(&self, _request: Nothing) -> GrpcResult<AuthStatusResponse> {
-        self.service().catch_up().await;
+        self.service().catch_up_briefly().await;
         let (revision, access) = self.view().access();
         Ok(AuthStatusResponse {
             header: self.header(revision),

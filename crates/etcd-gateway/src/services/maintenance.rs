@@ -24,7 +24,7 @@ impl Caller {
     pub(crate) async fn node_status(&self, _request: Nothing) -> GrpcResult<FullStatusResponse> {
         self.authorize(Need::Something)?;
         // Brief, since the status of a node that has fallen behind is wanted too.
-        self.service().catch_up().await;
+        self.service().catch_up_briefly().await;
         let status = self.service().own_status(&self.ctx).await;
         // Cluster API replaces a member that reports any error, so the problems of peers are left out.
         let mut errors = Vec::from_iter(

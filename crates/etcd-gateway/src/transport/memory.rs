@@ -15,7 +15,7 @@ use tokio::{
 use tonic::Code;
 
 use crate::{
-    caller::{Caller, TIMEOUT_MAX},
+    caller::{Caller, DEFAULT_TIMEOUT},
     errors::{self, GrpcResult},
 };
 
@@ -211,7 +211,7 @@ pub(crate) fn meter<A: Send + 'static>(
                     return Ok((response, Cover { charge, loan: None }));
                 }
                 let cover = permit.holdings().cover(caller.account(), bytes);
-                let memory = Box::pin(timeout(TIMEOUT_MAX, cover)).await;
+                let memory = Box::pin(timeout(DEFAULT_TIMEOUT, cover)).await;
                 Ok((response, memory.map_err(|_elapsed| errors::timed_out())?))
             };
             let metered: GrpcResult<_> = metered.await;

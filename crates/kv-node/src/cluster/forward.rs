@@ -36,10 +36,9 @@ const LOG_TARGET: &str = "kv_server::server::forward";
 const QUEUE_CALLS: usize = 1_024;
 /// The maximum number of calls in flight to one peer.
 const IN_FLIGHT_MAX: usize = 64;
-/// A write is rejected if those ahead of it have waited for the link for this long, and for one part in so many of its
-/// timeout. The rest is needed for a queue that has grown since, for the leader's queue, and for the commit.
+/// A write is rejected if those ahead of it have waited for the link for this long, and for half of its timeout. The leader has to
+/// send all of them back over the same link.
 const SHED_DELAY_MIN: Duration = Duration::from_millis(250);
-const SHED_TIMEOUT_PARTS: u32 = 8;
 /// The time that the leader's response may take beyond the caller's deadline.
 const GRACE: Duration = Duration::from_millis(100);
 
@@ -256,7 +255,7 @@ fn shed(jobs: &mut Vec<ForwardJob>, backlog: &SendBacklog, node: u64) {
     if delay < SHED_DELAY_MIN {
         return;
     }
-    let too_soon = Instant::now() + delay * SHED_TIMEOUT_PARTS;
+    let too_soon = Instant::now() + 2 * delay;
     for job in jobs.extract_if(.., |job| length(job) > 0 && job.deadline < too_soon) {
         job.slot.fill(Err(Overload::Bandwidth.at(node)));
     }

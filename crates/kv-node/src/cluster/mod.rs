@@ -32,7 +32,7 @@ use crate::{base::local::LocalNode, handle::ConsensusHandle};
 #[derive(Debug)]
 pub struct ClusterHandle {
     local: Arc<LocalNode>,
-    consensus: Arc<ConsensusHandle>,
+    pub(crate) consensus: Arc<ConsensusHandle>,
     telemetry: Arc<Telemetry>,
     current: watch::Sender<Arc<Cluster>>,
     /// Whether the leader has accepted or refused this node's name and URLs, or there is nothing to publish.

@@ -183,7 +183,7 @@ impl Dispatcher {
                 if age.get().is_none_or(|age| age > Duration::from_millis(limit)) =>
             {
                 // The bound is refreshed only a few times a second, so the data may be young enough.
-                let can_confirm = self.consensus.role().leader.is_some() && !age.is_behind();
+                let can_confirm = self.consensus.role().leader.is_some() && !age.is_stuck();
                 if can_confirm {
                     Ok(Consistency::Linearizable)
                 } else {
@@ -194,11 +194,18 @@ impl Dispatcher {
         }
     }
 
-    /// Returns whether no quorum has confirmed this node's data for much longer than an election takes. A read should
-    /// then fail instead of waiting for a leader.
+    /// Returns whether this node has reached no quorum for much longer than an election takes. A read should then fail instead
+    /// of waiting for a leader.
     pub fn is_cut_off(&self) -> bool {
-        let limit = (2 * self.local.disk_stall).max(5 * self.local.election_timeout);
-        self.consensus.data_age.get().is_some_and(|age| age > limit)
+        self.consensus.data_age.is_cut_off()
+    }
+
+    /// Returns whether this node's data may be outdated, and waiting is likely to change that.
+    pub fn is_catching_up(&self) -> bool {
+        let age = &self.consensus.data_age;
+        age.get().is_none_or(|age| age > self.local.disk_stall)
+            && !age.is_stuck()
+            && !age.is_cut_off()
     }
 
     /// Sends writes to the leader. Those of different calls travel together, until the latest of their deadlines.

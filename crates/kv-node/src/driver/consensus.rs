@@ -119,6 +119,8 @@ pub(crate) struct ConsensusDriver {
     promotions: Promotions,
     held: HeldWrites<Waiter>,
     freshness: Freshness,
+    /// The last time that the waiting reads were checked for their deadlines.
+    reads_checked_at: Micros,
     out: Outputs<Waiter>,
     outbox: Outbox<Waiter>,
     /// Outgoing messages by peer, reused.
@@ -207,6 +209,7 @@ impl ConsensusDriver {
             promotions: Promotions::new(),
             held: HeldWrites::default(),
             freshness: Freshness::new(handles.local.heartbeat, handles.local.disk_stall),
+            reads_checked_at: Micros(0),
             out: Outputs::new(),
             outbox: Outbox::default(),
             outgoing: Vec::new(),
@@ -236,15 +239,21 @@ impl ConsensusDriver {
         }
     }
 
-    /// Publishes the age of the data. If the node is behind, fails the reads that wait for it, so that their clients try
-    /// another node.
+    /// Publishes the age of the data, and fails the reads that this node is too far behind to serve in time.
     fn publish_data_age(&mut self, now: Micros) {
-        let (node, age) = (self.local.node(), &self.handle.data_age);
-        let current_at = self.freshness.current_at(self.gate.applied().index);
-        let is_behind = self.freshness.is_behind(now, &self.consensus);
-        age.publish(current_at, is_behind);
-        if is_behind {
-            for job in self.gate.take_waiting_for_index() {
+        let (local, age, applied) = (&self.local, &self.handle.data_age, self.gate.applied().index);
+        let current_at = self.freshness.current_at(applied);
+        let lag = self.freshness.lag(now, (applied, age.snapshot_chunks()), &self.consensus);
+        let is_cut_off =
+            lag.unconfirmed_for > (2 * local.disk_stall).max(5 * local.election_timeout);
+        age.publish(current_at, lag, is_cut_off);
+        if lag.is_stuck || lag.is_behind && self.reads_checked_at.after(local.heartbeat / 2) <= now
+        {
+            self.reads_checked_at = now;
+            let node = local.node();
+            for job in
+                self.gate.take_waiting_for_index(|job| lag.is_stuck || job.is_nearly_expired())
+            {
                 job.fail_each(|consistency| match consistency {
                     Consistency::Stale { max_age_ms: Some(limit) } => age.too_stale(node, limit),
                     Consistency::Stale { .. }

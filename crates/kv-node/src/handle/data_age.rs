@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use kv_replica::pipeline::Lag;
 use kv_types::Fault;
 use raft_core::Micros;
 
@@ -15,23 +16,44 @@ pub const BEHIND: &str = "it has fallen behind the other nodes";
 /// Stands for a time that is not known.
 const UNKNOWN: u64 = u64::MAX;
 
-/// An upper bound on the age of the node's data. Only consensus writes it.
+/// An upper bound on the age of the node's data.
 #[derive(Debug)]
 pub(crate) struct DataAge {
     clock: Clock,
     /// The last time at which the data is known to have been current.
     current_at: AtomicU64,
     is_behind: AtomicBool,
+    is_stuck: AtomicBool,
+    is_cut_off: AtomicBool,
+    snapshot_chunks: AtomicU64,
 }
 
 impl DataAge {
     pub(super) const fn new(clock: Clock) -> Self {
-        Self { clock, current_at: AtomicU64::new(UNKNOWN), is_behind: AtomicBool::new(false) }
+        Self {
+            clock,
+            current_at: AtomicU64::new(UNKNOWN),
+            is_behind: AtomicBool::new(false),
+            is_stuck: AtomicBool::new(false),
+            is_cut_off: AtomicBool::new(false),
+            snapshot_chunks: AtomicU64::new(0),
+        }
     }
 
-    pub(crate) fn publish(&self, current_at: Option<Micros>, is_behind: bool) {
+    pub(crate) fn publish(&self, current_at: Option<Micros>, lag: Lag, is_cut_off: bool) {
         self.current_at.store(current_at.map_or(UNKNOWN, |at| at.0), Ordering::Release);
-        self.is_behind.store(is_behind, Ordering::Relaxed);
+        self.is_behind.store(lag.is_behind, Ordering::Relaxed);
+        self.is_stuck.store(lag.is_stuck, Ordering::Relaxed);
+        self.is_cut_off.store(is_cut_off, Ordering::Relaxed);
+    }
+
+    /// Records a part of a snapshot, which is progress that the applied index does not show.
+    pub(crate) fn record_snapshot_chunk(&self) {
+        self.snapshot_chunks.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn snapshot_chunks(&self) -> u64 {
+        self.snapshot_chunks.load(Ordering::Relaxed)
     }
 
     /// Returns the bound, or `None` if no quorum has confirmed the data since the start.
@@ -43,6 +65,16 @@ impl DataAge {
     /// Returns whether the node has long lacked entries that the cluster has committed.
     pub(crate) fn is_behind(&self) -> bool {
         self.is_behind.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether it is behind, and makes no progress.
+    pub(crate) fn is_stuck(&self) -> bool {
+        self.is_stuck.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether it has reached no quorum for much longer than an election takes.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        self.is_cut_off.load(Ordering::Relaxed)
     }
 
     /// Returns the error for a read that accepts no data older than `max_age_ms`.

@@ -373,6 +373,11 @@ impl ReadJob {
         now >= self.deadline
     }
 
+    /// Returns whether only a tenth of the time is left, in which a client that retries can still be served by another node.
+    pub(crate) fn is_nearly_expired(&self) -> bool {
+        self.is_expired(Instant::now() + self.batch.age() / 9)
+    }
+
     /// Gives every read the same response.
     pub(crate) fn respond(mut self, response: &Outcome) {
         for read in self.requests.drain(..) {

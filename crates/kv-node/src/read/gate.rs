@@ -160,13 +160,13 @@ impl ReadGate {
         }
     }
 
-    /// Removes and returns the reads that wait for their read index to be applied. Barriers stay, since their purpose is
+    /// Removes and returns the selected reads that wait for their read index. Barriers stay, since their purpose is
     /// to wait, and some are part of a write that a client would not send to another node.
-    pub(crate) fn take_waiting_for_index(&self) -> Vec<ReadJob> {
+    pub(crate) fn take_waiting_for_index(&self, select: impl Fn(&ReadJob) -> bool) -> Vec<ReadJob> {
         let mut waiting = self.waiting.lock();
         let mut jobs = Vec::new();
         waiting.for_index.retain(|_index, list| {
-            jobs.extend(list.extract_if(.., |job| !job.is_barrier()));
+            jobs.extend(list.extract_if(.., |job| !job.is_barrier() && select(job)));
             !list.is_empty()
         });
         waiting.count -= jobs.iter().map(ReadJob::len).sum::<usize>();

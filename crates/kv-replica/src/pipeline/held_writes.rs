@@ -1,4 +1,4 @@
-//! [`HeldWrites`]: writes that wait briefly at the leader until it is known whether there is space for them, or until
+//! [`HeldWrites`]: writes that wait at the leader until it is known whether there is space for them, or until
 //! its slow links have caught up.
 //!
 //! Without this, a put that directly follows a compaction would be rejected because the space is a few milliseconds from being
@@ -14,11 +14,11 @@ use crate::{
     io::Proposal,
 };
 
-/// A batch waits for half of its remaining time, and at most this long.
+/// A batch waits for space for half of its remaining time, and at most this long.
 const HOLD_MAX: Duration = Duration::from_secs(3);
 const RECHECK: Duration = Duration::from_millis(10);
 /// Beyond these limits, batches get their response at once.
-const BATCHES_MAX: usize = 1_024;
+const BATCHES_MAX: usize = 16_384;
 const BYTES_MAX: usize = 64 << 20;
 
 /// The waiting batches, in order of arrival.
@@ -28,21 +28,39 @@ const BYTES_MAX: usize = 64 << 20;
 pub struct HeldWrites<W> {
     batches: VecDeque<Batch<W>>,
     bytes: usize,
+    /// The last time that the batches were checked for their deadlines.
+    checked_at: Micros,
 }
 
 #[derive(Debug)]
 struct Batch<W> {
-    proposals: Vec<Proposal<W>>,
+    proposals: VecDeque<Proposal<W>>,
+    /// The end of its wait for space.
     until: Micros,
-    /// The end of its wait for the links, which leaves it time to commit over them.
-    shed_at: Micros,
+    deadline: Micros,
+}
+
+/// The cause of a wait.
+#[derive(Clone, Copy)]
+enum Wait {
+    Space,
+    Links,
+    /// The links are full, but the next leader's are faster.
+    Successor,
 }
 
 impl<W> Batch<W> {
-    fn may_wait(&self, now: Micros, consensus: &Consensus<W>) -> bool {
-        // The next leader may have faster links.
-        let is_transferring = || consensus.core().status().transferring_to.is_some();
-        now < self.until && (now < self.shed_at || !consensus.is_congested() || is_transferring())
+    fn may_wait(&self, now: Micros, wait: Wait, consensus: &Consensus<W>) -> bool {
+        match wait {
+            Wait::Space => now < self.until,
+            Wait::Successor => now < self.deadline,
+            // A write that commits too late takes the bandwidth from one that could succeed.
+            Wait::Links => {
+                let bytes = self.proposals.front().map_or(0, |it| it.command.len());
+                let needed = consensus.core().congested_commit_time(bytes).unwrap_or_default();
+                now.after(needed + needed / 4) < self.deadline
+            }
+        }
     }
 
     fn bytes(&self) -> usize {
@@ -52,7 +70,7 @@ impl<W> Batch<W> {
 
 impl<W> Default for HeldWrites<W> {
     fn default() -> Self {
-        Self { batches: VecDeque::new(), bytes: 0 }
+        Self { batches: VecDeque::new(), bytes: 0, checked_at: Micros(0) }
     }
 }
 
@@ -66,8 +84,13 @@ impl<W> HeldWrites<W> {
         timeout: Duration,
         is_reclaiming: &impl Fn() -> bool,
     ) {
-        let (until, shed_at) = (now.after(HOLD_MAX.min(timeout / 2)), now.after(timeout / 4));
-        self.submit(now, consensus, Batch { proposals, until, shed_at }, is_reclaiming);
+        let (until, deadline) = (now.after(HOLD_MAX.min(timeout / 2)), now.after(timeout));
+        self.submit(
+            now,
+            consensus,
+            Batch { proposals: proposals.into(), until, deadline },
+            is_reclaiming,
+        );
     }
 
     /// Queues the batches that need not or cannot wait any longer.
@@ -80,13 +103,18 @@ impl<W> HeldWrites<W> {
         if self.batches.is_empty() {
             return;
         }
-        let must_wait = is_undecided(consensus, is_reclaiming);
+        let mut wait = wait_of(consensus, is_reclaiming);
+        if wait.is_some() && now < self.checked_at.after(RECHECK) {
+            return;
+        }
+        self.checked_at = now;
         for batch in std::mem::take(&mut self.batches) {
-            if must_wait && batch.may_wait(now, consensus) {
+            if wait.is_some_and(|wait| batch.may_wait(now, wait, consensus)) {
                 self.batches.push_back(batch);
             } else {
                 self.bytes -= batch.bytes();
                 self.submit(now, consensus, batch, is_reclaiming);
+                wait = wait_of(consensus, is_reclaiming);
             }
         }
     }
@@ -101,33 +129,31 @@ impl<W> HeldWrites<W> {
         &mut self,
         now: Micros,
         consensus: &mut Consensus<W>,
-        batch: Batch<W>,
+        mut batch: Batch<W>,
         is_reclaiming: &impl Fn() -> bool,
     ) {
-        let may_wait = batch.may_wait(now, consensus);
-        let Batch { proposals, until, shed_at } = batch;
-        let may_hold = may_wait && self.batches.len() < BATCHES_MAX && self.bytes < BYTES_MAX;
-        let mut rest = proposals.into_iter();
-        while let Some(next) = rest.next() {
-            if may_hold && is_undecided(consensus, is_reclaiming) && adds_data(&next.command) {
-                let held = Batch {
-                    proposals: std::iter::once(next).chain(rest).collect(),
-                    until,
-                    shed_at,
-                };
-                self.bytes += held.bytes();
-                self.batches.push_back(held);
-                return;
+        let has_room = self.batches.len() < BATCHES_MAX && self.bytes < BYTES_MAX;
+        while let Some(next) = batch.proposals.front() {
+            let wait =
+                wait_of(consensus, is_reclaiming).filter(|_| has_room && adds_data(&next.command));
+            if wait.is_some_and(|wait| batch.may_wait(now, wait, consensus)) {
+                self.bytes += batch.bytes();
+                return self.batches.push_back(batch);
             }
-            consensus.queue(next);
+            batch.proposals.drain(..1).for_each(|next| consensus.queue(next));
         }
     }
 }
 
-fn is_undecided<W>(consensus: &Consensus<W>, is_reclaiming: &impl Fn() -> bool) -> bool {
+/// Returns what a write that adds data has to wait for.
+fn wait_of<W>(consensus: &Consensus<W>, is_reclaiming: &impl Fn() -> bool) -> Option<Wait> {
     match consensus.admission() {
-        Admission::Open => false,
-        Admission::BookedUp => true,
-        Admission::Full(_) => is_reclaiming(),
+        Admission::Open => None,
+        Admission::BookedUp if !consensus.is_congested() => Some(Wait::Space),
+        Admission::BookedUp if consensus.core().status().transferring_to.is_some() => {
+            Some(Wait::Successor)
+        }
+        Admission::BookedUp => Some(Wait::Links),
+        Admission::Full(_) => is_reclaiming().then_some(Wait::Space),
     }
 }

@@ -14,9 +14,9 @@ mod wait_list;
 mod write_window;
 
 pub use fair_writes::{Claim, FairWrites, Offered, Sent, Writer};
-pub use freshness::Freshness;
+pub use freshness::{Freshness, Lag};
 pub use held_writes::HeldWrites;
-pub use retry::{Attempt, Decision, RequestKind, Retries};
+pub use retry::{Attempt, Decision, RequestKind, Retries, retry_time};
 pub use session_pool::SessionPool;
 pub use throttle::{Source, Throttle};
 pub use token_bucket::TokenBucket;

@@ -5,13 +5,25 @@
 //! | no leader, or another one | retry: the attempt had no effect |
 //! | outcome unknown | retry if the client cannot and the request is idempotent |
 //! | a pooled session has expired | retry in a new session, unless an earlier attempt may have committed |
-//! | a read is rejected for lack of capacity | retry if the client cannot |
+//! | a queue is full, or a read is rejected for any lack of capacity | retry if the client cannot |
 //! | anything else, or no time left | respond |
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use kv_state::{command, level::Level};
-use kv_types::{AdminRequest, Fault, Outcome};
+use kv_types::{AdminRequest, Fault, Outcome, Overload};
 use raft_core::NodeId;
+
+/// The longest that a node retries after the first failure. etcd gives up on an election after the same time.
+pub const RETRY_TIME_MAX: Duration = Duration::from_secs(7);
+
+/// Returns the part of a request's `timeout` in which a node starts new attempts. A client that retries needs the rest for other
+/// nodes. Any other only needs to receive the error.
+#[must_use]
+pub fn retry_time(timeout: Duration, server_retries: bool) -> Duration {
+    if server_retries { timeout - timeout / 10 } else { timeout / 2 }
+}
 
 /// The properties of a request that matter for a retry.
 #[derive(Clone, Copy, Debug)]
@@ -98,6 +110,7 @@ impl Retries {
             }
             _ if !attempt.server_retries => false,
             (Fault::Overloaded { .. } | Fault::Saturated { .. }, RequestKind::Read) => true,
+            (Fault::Saturated { cause: Overload::ReadQueue | Overload::WriteQueue, .. }, _) => true,
             (Fault::SessionExpired { .. } | Fault::BadSequence { .. }, _) => {
                 return (!self.is_indeterminate).then_some(Decision::NewSession);
             }
