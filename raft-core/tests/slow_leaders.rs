@@ -72,6 +72,21 @@ impl Load {
         Self { slow_links, ..Self::start(count) }
     }
 
+    /// Runs like [`Self::run`], while every comparison of node 1 has the same result. Returns their number.
+    fn run_comparing(&mut self, seconds: u64, faster: &[NodeId], is_busy: bool) -> usize {
+        self.raft(n(1)).resign_when_outpaced();
+        let mut comparisons = 0;
+        for _ in 0..seconds * 100 {
+            self.tick(5);
+            let now = self.cluster.now;
+            if self.raft(n(1)).take_comparison_request() {
+                self.raft(n(1)).report_comparison(now, faster.to_vec(), is_busy);
+                comparisons += 1;
+            }
+        }
+        comparisons
+    }
+
     fn raft(&mut self, id: NodeId) -> &mut Raft {
         self.cluster.nodes[slot(id)].raft.as_mut().expect("the node is up")
     }
@@ -335,4 +350,49 @@ fn transfer_over_long_links_is_reported_as_done() {
     }
     let done = crate::cluster::End::Reply(raft_core::Outcome::Done);
     assert_eq!(crate::membership::end(&cluster, transfer.unwrap()), Some(done));
+}
+
+#[test]
+fn saturated_leader_stays_until_a_comparison_finds_a_faster_voter() {
+    let symptoms: [fn(&mut Load); 3] = [
+        |load| drop(load.slow_links.insert(n(1), Default::default())),
+        |load| _ = load.slow_timers.insert(n(1), 20),
+        |load| _ = load.slow_apply.insert(n(1), 80),
+    ];
+    for (case, symptom) in symptoms.into_iter().enumerate() {
+        let mut load = Load::start(3);
+        let term = load.term();
+        assert_eq!(load.run_comparing(3, &[n(3)], false), 0, "a healthy leader requests none");
+        symptom(&mut load);
+        let comparisons = load.run_comparing(20, &[], true);
+        assert!((1..=5).contains(&comparisons), "case {case}: {comparisons} comparisons");
+        assert_eq!(load.term(), term, "case {case}");
+        load.run_comparing(20, &[n(2), n(3)], true);
+        assert_eq!(load.term().0, term.0 + 1, "case {case}");
+    }
+}
+
+#[test]
+fn idle_leader_that_applies_ever_later_needs_no_faster_machine() {
+    let mut load = Load::start(3);
+    load.slow_apply.insert(n(1), 80);
+    load.run_comparing(7, &[], false);
+    assert!(matches!(load.cluster.leaders()[..], [leader] if leader != n(1)));
+}
+
+#[test]
+fn resigning_leader_stays_if_its_successor_fails() {
+    let mut load = Load::with_slow_links(3, &[1]);
+    let term = load.term();
+    let successor = (0..1_000).find_map(|_| {
+        load.tick(2);
+        load.cluster.status(n(1)).transferring_to
+    });
+    load.cluster.crash(successor.unwrap(), 0);
+    load.run(5, 10);
+    let status = load.cluster.status(n(1));
+    assert_eq!(
+        (status.role, status.ballot.term, status.transferring_to),
+        (RoleKind::Leader, term, None)
+    );
 }

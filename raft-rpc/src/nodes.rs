@@ -23,7 +23,7 @@ pub use crate::{
     link::packet_bytes,
     typed::{
         Leader, LeaderClient, LeaderRequest, LeaderResponse, Replication, ReplicationClient,
-        ReplicationRequest, ReplicationResponse, Write,
+        ReplicationRequest, ReplicationResponse, Speed, Write,
     },
 };
 
@@ -96,6 +96,7 @@ pub async fn serve_leader(
             }
             LeaderRequest::Administer { .. } => LeaderResponse::Administer(Err(fault)),
             LeaderRequest::Query { .. } => LeaderResponse::Query(Err(fault)),
+            LeaderRequest::Measure {} | LeaderRequest::Echo { .. } => return None,
         })
     };
     let transport = paced_server_transport(io, version, max_frame_bytes);
@@ -139,6 +140,15 @@ pub async fn connect_leader(
 }
 
 impl AnyLeader {
+    /// Returns the client for the calls that have no equivalent before protocol version 11.
+    #[must_use]
+    pub fn into_typed(self) -> Option<LeaderClient> {
+        match self.0 {
+            Client::Typed(client) => Some(client),
+            Client::Released(_) => None,
+        }
+    }
+
     /// Calls [`Leader::write`]. An older leader must be told which commands `report_revision`: compactions and lease grants.
     ///
     /// # Errors

@@ -4,7 +4,8 @@
 use bytes::Bytes;
 use kv_types::{
     AdminRequest, Growing, LoggedIn, Login, ManageRequest, ManageResponse, NodeDescription,
-    NodeQuery, NodeReply, NodeStatus, Outcome, Response, Since, TYPED_VERSION, TimedRequest,
+    NodeQuery, NodeReply, NodeStatus, OVERLOAD_VERSION, Outcome, Response, Since, TYPED_VERSION,
+    TimedRequest,
 };
 use raft_core::peer::Packet;
 use serde::{Deserialize, Serialize};
@@ -44,6 +45,21 @@ pub trait Leader {
     async fn administer(request: AdminRequest, timeout_ms: u32) -> Outcome;
     /// Asks about this node itself, which need not be the leader.
     async fn query(query: NodeQuery) -> Outcome<NodeReply>;
+    /// Measures this node for the calling leader, which takes about a second. Returns `None` if it is not ready to lead.
+    async fn measure() -> Option<Speed>;
+    /// Returns its argument, by which the caller measures the link.
+    async fn echo(padding: Bytes) -> Bytes;
+}
+
+/// What a node's machine can do.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Speed {
+    /// The processor time that it can get, in thousandths of a core, and up to one core.
+    pub millicores: u32,
+    /// Whether it uses most of that, so that its links cannot be measured.
+    pub is_busy: bool,
+    /// The bytes per second that it exchanges with other nodes.
+    pub bandwidth: u64,
 }
 
 /// A client's write, encoded by the node that received it.
@@ -64,7 +80,16 @@ macro_rules! since_typed_version {
         }
     )*};
 }
-since_typed_version!(NativeRequest, ReplicationRequest, ReplicationResponse, LeaderRequest);
+since_typed_version!(NativeRequest, ReplicationRequest, ReplicationResponse);
+
+impl Since for LeaderRequest {
+    fn since(&self) -> u16 {
+        match self {
+            Self::Write { .. } | Self::Administer { .. } | Self::Query { .. } => TYPED_VERSION,
+            Self::Measure {} | Self::Echo { .. } => OVERLOAD_VERSION,
+        }
+    }
+}
 
 fn translate<T>(outcome: &mut Outcome<T>, version: u16) {
     if let Err(fault) = outcome {
@@ -98,6 +123,7 @@ impl Since for LeaderResponse {
             Self::Write(batch) => batch.iter_mut().for_each(|it| translate(it, version)),
             Self::Administer(outcome) => translate(outcome, version),
             Self::Query(outcome) => translate(outcome, version),
+            Self::Measure(_) | Self::Echo(_) => {}
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Protocol version 11: its wire format, and the same calls to a node of an earlier release.
+//! Protocol versions 11 and 12: their wire format, and the same calls to a node of an earlier release.
 
 #![cfg(test)]
 
@@ -8,8 +8,8 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use kv_types::{
     ChangeRefusal, ClientReport, Event, Exceeded, Fault, Limit, LimitChange, LimitUse,
-    LoginRefusal, ManageRequest, ManageResponse, NodeQuery, NodeReply, Outcome, Resource, Subject,
-    Success, Survey, Withheld, WriteKind,
+    LoginRefusal, ManageRequest, ManageResponse, NodeQuery, NodeReply, Outcome, Overload, Resource,
+    Subject, Success, Survey, Withheld, WriteKind,
 };
 use raft_core::{
     Envelope, LogIndex, Term, Ticket,
@@ -118,14 +118,14 @@ fn write(command: usize) -> Write {
     Write { command: Bytes::from(command.to_string()), return_previous: false }
 }
 
-/// `BLESS=overwrite` rewrites the file while the version is unreleased.
+fn add(file: &mut String, message: impl serde::Serialize + std::fmt::Debug) {
+    let bytes = postcard::to_allocvec(&message).unwrap();
+    let hex = String::from_iter(bytes.iter().map(|byte| format!("{byte:02x}")));
+    writeln!(file, "{message:?}\n  {hex}").unwrap();
+}
+
 #[test]
 fn messages_match_golden_bytes() {
-    fn add(file: &mut String, message: impl serde::Serialize + std::fmt::Debug) {
-        let bytes = postcard::to_allocvec(&message).unwrap();
-        let hex = String::from_iter(bytes.iter().map(|byte| format!("{byte:02x}")));
-        writeln!(file, "{message:?}\n  {hex}").unwrap();
-    }
     let mut found = String::new();
     for packet in packets() {
         add(&mut found, ReplicationRequest::Deliver { batch: vec![packet], is_probe: true });
@@ -153,7 +153,38 @@ fn messages_match_golden_bytes() {
             retry_after_ms: 5,
         })]),
     );
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/v11.txt");
+    assert_eq!(found, include_str!("golden/v11.txt"));
+}
+
+/// `BLESS=overwrite` rewrites the file while the version is unreleased.
+#[test]
+fn messages_of_version_12_match_golden_bytes() {
+    use Overload::*;
+    let mut found = String::new();
+    let causes = [
+        RequestMemory,
+        StreamMemory,
+        ResponseMemory,
+        BatchSize,
+        Connection,
+        Logins,
+        ReadQueue,
+        WriteQueue,
+        Bandwidth,
+        Space,
+        Recovery,
+    ];
+    for cause in causes {
+        add(&mut found, NativeResponse::Execute(vec![Err(cause.at(2))]));
+    }
+    add(&mut found, LeaderRequest::Measure {});
+    add(
+        &mut found,
+        LeaderResponse::Measure(Some(Speed { millicores: 7, is_busy: true, bandwidth: 9 })),
+    );
+    add(&mut found, LeaderRequest::Echo { padding: "x".into() });
+    add(&mut found, LeaderResponse::Echo("x".into()));
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/v12.txt");
     if std::env::var_os("BLESS").is_some() {
         std::fs::write(&path, &found).unwrap();
     }
@@ -175,8 +206,16 @@ impl Leader for Service {
         outcomes().remove(3)
     }
 
-    async fn query(self, _: Context, query: NodeQuery) -> Outcome<NodeReply> {
-        Ok(NodeReply::Disconnected(query == NodeQuery::Disconnect(7)))
+    async fn query(self, _: Context, _: NodeQuery) -> Outcome<NodeReply> {
+        Err(Overload::ReadQueue.at(2))
+    }
+
+    async fn measure(self, _: Context) -> Option<Speed> {
+        None
+    }
+
+    async fn echo(self, _: Context, padding: Bytes) -> Bytes {
+        padding
     }
 }
 
@@ -249,5 +288,20 @@ async fn link_sends_the_released_form_only_to_an_older_node() {
         link.watch().wait_for(|status| status.connected).await.unwrap();
         link.send_packets(packets()).unwrap();
         assert_eq!(received.recv().await.unwrap(), expected, "version {version}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn version_11_gets_nothing_of_version_12() {
+    let without_cause = Fault::Overloaded { node: 2, retry_after_ms: 20 };
+    for (version, fault) in [(11, without_cause), (12, Overload::ReadQueue.at(2))] {
+        let (network, _) = serve_one(version).await;
+        let (ours, options) = (hello(1, 12, Purpose::Forward), ConnectOptions::default());
+        let (leader, _) = connect_leader(&network, "two", &ours, node(2), &options).await.unwrap();
+        tokio::spawn(leader.dispatch);
+        let (client, context) =
+            (leader.client.into_typed().unwrap(), context_for(Duration::from_secs(5)));
+        assert_eq!(client.query(context, NodeQuery::Disconnect(7)).await.unwrap(), Err(fault));
+        assert_eq!(client.echo(context, "x".into()).await.is_ok(), version == 12);
     }
 }

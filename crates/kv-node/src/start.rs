@@ -73,7 +73,7 @@ use crate::{
     monitor::{
         Monitor, addresses::AddressMonitor, detour::lead_from_within_reach,
         divergence::StateChecker, limits::count_prefixes, publish::publish, relocation::Relocator,
-        removal::check_removal, sampler::Sampler,
+        removal::check_removal, sampler::Sampler, speed::compare_on_request,
     },
     parts::NodeParts,
     peer::PeerPort,
@@ -484,6 +484,7 @@ fn spawn_tasks(
     drop(runtime.spawn(addresses.run()));
     drop(runtime.spawn(Relocator::new(Arc::clone(monitor)).run()));
     drop(runtime.spawn(lead_from_within_reach(Arc::clone(monitor))));
+    drop(runtime.spawn(compare_on_request(Arc::clone(monitor))));
     drop(runtime.spawn(sampler.run()));
     drop(runtime.spawn(report_disk(Arc::clone(&parts.capacity), Arc::clone(&parts.dispatcher))));
     let NodeParts { local, cluster, .. } = parts;

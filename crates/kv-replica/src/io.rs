@@ -137,6 +137,13 @@ pub enum ReplicaInput<W> {
     PurgeLog,
     /// The writes that a peer forwards take long to arrive. See [`raft_core::Raft::report_slow_forwarding`].
     SlowForwarding(NodeId),
+    /// The result of the comparison that [`Consensus`](crate::Consensus) has requested.
+    Compared {
+        /// The voters that are clearly faster than this leader, and ready to lead.
+        faster: Vec<NodeId>,
+        /// Whether this node uses most of its processor.
+        is_busy: bool,
+    },
 }
 
 #[doc(hidden)]

@@ -20,6 +20,7 @@
 //! `raft.rs` decides when a node adopts a higher term, and `vote.rs` how it votes.
 
 mod candidate;
+mod comparison;
 mod follower;
 pub(crate) mod leader;
 pub(crate) mod pair;

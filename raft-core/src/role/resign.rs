@@ -7,10 +7,11 @@
 //! | its processor | its heartbeat timer keeps firing late |
 //! | its state machine | it makes progress, but a voter applies the same entries much faster (`stall.rs`) |
 //!
-//! No node can measure a link between two others without loading it, so the successor is a trial. The leader transfers
-//! leadership. If its backlog does not arrive in time, it steps down, and lets the others elect one of them.
+//! Load alone yields the same evidence, so the server has the machines compared first (`comparison.rs`). With a driver that cannot
+//! do so, the successor is a trial. The leader transfers leadership. If its backlog does not arrive in time, it steps down and
+//! lets the others elect one of them, provided that one has all committed entries.
 //!
-//! Two rules keep the trials from repeating when every node is slow:
+//! Two rules keep leadership from going in circles when every node is slow:
 //! 1. A leader does not resign in favour of a node that has just been the leader, and a node that has just been slow
 //!    campaigns later than the others.
 //! 2. A node that has resigned, or has found no successor because of rule 1, backs off exponentially.
@@ -18,7 +19,11 @@
 use alloc::{collections::BTreeSet, vec::Vec};
 use core::time::Duration;
 
-use super::{Leader, Role, uncommitted::late_after};
+use super::{
+    Leader, Role,
+    comparison::{Comparison, Comparisons},
+    uncommitted::late_after,
+};
 use crate::{Config, LogIndex, Micros, NodeId, common::Common, progress::Progress, raft::Raft};
 
 /// A node has just been the leader for this many stall thresholds.
@@ -35,6 +40,7 @@ const CALM_DIVISOR: u32 = 8;
 #[derive(Debug, Default)]
 pub(crate) struct Trials {
     is_enabled: bool,
+    pub(super) needs_comparison: bool,
     /// The nodes that have been the leader in quick succession, and the end of the last one's leadership. They are forgotten
     /// together, since a round of trials takes longer with every voter.
     former_leaders: BTreeSet<NodeId>,
@@ -99,6 +105,17 @@ pub(super) struct Slowness {
     first_delayed: LogIndex,
     /// The lateness of the heartbeat timer beyond what a busy machine causes.
     starved: Duration,
+    pub(super) comparisons: Comparisons,
+    /// Whether the leader is stepping down of its own accord, and so may stay after all.
+    pub(super) is_resigning: bool,
+}
+
+/// What is slow on a leader.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Symptom {
+    Commit,
+    /// The successor has applied the same entries faster, which counts unless the work of leading explains it.
+    Apply,
 }
 
 impl Slowness {
@@ -144,7 +161,7 @@ impl Leader {
                 self.peers.iter().filter(|it| it.forwards_slowly(now, span)).map(|it| it.id),
             );
             let is_alone = suspects.len() == 1;
-            self.resign(common, |_, id| !(is_alone && suspects.contains(&id)));
+            self.resign(common, Symptom::Commit, |_, id| !(is_alone && suspects.contains(&id)));
         }
     }
 
@@ -157,10 +174,23 @@ impl Leader {
             && voters.all(|it| is_source(it) || it.is_queued(now, span))
     }
 
+    /// Returns whether the other voters can commit without this node.
+    pub(super) fn is_dispensable(&self, common: &Common) -> bool {
+        let is_able = |id| self.peer(id).is_some_and(|it| it.can_store(common.now, &common.config));
+        common.membership().quorum_value(|voter| Some(is_able(voter)))
+    }
+
+    /// Returns whether a peer is healthy, and has the entries before `next`.
+    pub(super) fn is_ready_to_lead(&self, common: &Common, id: NodeId, next: LogIndex) -> bool {
+        self.peer(id)
+            .is_some_and(|it| it.can_store(common.now, &common.config) && it.matched.next() >= next)
+    }
+
     /// Gives way to a voter that `is_faster`, if a quorum can do without this node and the rules on trials allow it.
     pub(super) fn resign(
         &mut self,
         common: &mut Common,
+        symptom: Symptom,
         is_faster: impl Fn(&Common, NodeId) -> bool,
     ) {
         let now = common.now;
@@ -171,11 +201,22 @@ impl Leader {
         {
             return;
         }
-        let is_able = |id| self.peer(id).is_some_and(|peer| peer.can_store(now, &common.config));
-        let is_fit = |id| is_able(id) && is_faster(common, id);
-        if !common.membership().quorum_value(|voter| Some(is_able(voter)))
-            || self.best_successor(common, is_fit).is_none()
-        {
+        if !self.is_dispensable(common) {
+            return;
+        }
+        if common.trials.needs_comparison {
+            self.slowness.comparisons.need(now, &common.config);
+        }
+        let is_fit = |id| {
+            let confirms = |it: &Comparison| {
+                it.faster.contains(&id) || symptom == Symptom::Apply && !it.is_busy
+            };
+            self.is_ready_to_lead(common, id, self.slowness.first_delayed)
+                && is_faster(common, id)
+                && (!common.trials.needs_comparison
+                    || self.slowness.comparisons.latest().is_some_and(confirms))
+        };
+        if self.best_successor(common, is_fit).is_none() {
             return;
         }
         let is_untried = |id| is_fit(id) && !common.trials.has_just_led(now, &common.config, id);

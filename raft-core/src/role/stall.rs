@@ -13,7 +13,7 @@
 use alloc::collections::BTreeMap;
 use core::time::Duration;
 
-use super::{Role, leader::Leader};
+use super::{Role, leader::Leader, resign::Symptom};
 use crate::{
     Config, LogIndex, Micros, NodeId,
     common::Common,
@@ -128,8 +128,8 @@ impl Leader {
                 self.begin_transfer(common, to, None);
                 stall.retry_at = now.after(common.transfer_timeout() + limit);
             } else {
-                // Whichever node leads may lag under this load, so the attempts must back off.
-                self.resign(common, |common, id| stall.is_outpaced_by(common, id));
+                // Whichever node leads may lag under this load.
+                self.resign(common, Symptom::Apply, |common, id| stall.is_outpaced_by(common, id));
             }
         }
         self.apply_stall = Some(stall);

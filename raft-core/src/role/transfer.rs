@@ -6,7 +6,8 @@
 //! If that takes longer than the minimum election timeout (more on slow disks and long links), it aborts the transfer.
 //!
 //! A leader that resigns (`resign.rs`) or is no longer a voter does the same, but waits until all entries are committed,
-//! so that every caller gets a response, and then steps down unconditionally.
+//! so that every caller gets a response, and then steps down. It does so at the deadline too, unless it has resigned and no
+//! successor is ready any more.
 
 use super::{Role, leader::Leader};
 use crate::{
@@ -94,11 +95,16 @@ impl Leader {
         );
     }
 
-    /// Starts transferring leadership to `to`, and steps down in any case.
+    /// Starts transferring leadership to `to`, and steps down at the deadline if a successor is ready.
     pub(super) fn begin_resignation(&mut self, common: &Common, to: NodeId) {
-        let deadline =
-            common.now.after(common.config.persist_stall.max(common.config.election_min));
-        self.step_down_by.get_or_insert(deadline);
+        // The backlog takes about one stall threshold. A trial is not worth a longer pause, but a faster successor is.
+        let stalls = if common.trials.needs_comparison { 2 } else { 1 };
+        let deadline = common
+            .now
+            .after((common.config.persist_stall * stalls).max(common.config.election_min));
+        if self.step_down_by.is_none() {
+            (self.step_down_by, self.slowness.is_resigning) = (Some(deadline), true);
+        }
         self.transfer_until(common, to, None, deadline);
     }
 
@@ -117,6 +123,7 @@ impl Leader {
     /// Starts transferring leadership and stepping down, because the committed membership excludes this node from the
     /// voters.
     pub(super) fn begin_step_down(&mut self, common: &Common) {
+        self.slowness.is_resigning = false;
         if self.step_down_by.is_none() {
             self.step_down_by = Some(common.now.after(common.config.election_min));
         }
@@ -131,6 +138,14 @@ impl Leader {
     #[must_use]
     pub(super) fn drive_transfer(&mut self, common: &mut Common) -> bool {
         let is_late = self.step_down_by.is_some_and(|at| at <= common.now);
+        if is_late
+            && core::mem::take(&mut self.slowness.is_resigning)
+            && !self.has_successor(common)
+        {
+            self.step_down_by = None;
+            self.expire_transfer(common);
+            return false;
+        }
         let is_stepping_down = self.step_down_by.is_some();
         let Some(transfer) = &mut self.transfer else { return is_late };
         let last = common.log.last();
@@ -150,6 +165,12 @@ impl Leader {
             common.outbox.send(transfer.to, common.term(), Message::TimeoutNow { at: last });
         }
         is_late || (is_stepping_down && transfer.is_sent)
+    }
+
+    /// Returns whether the other voters could elect a leader at once.
+    fn has_successor(&self, common: &Common) -> bool {
+        let is_ready = |id| self.is_ready_to_lead(common, id, common.commit.next());
+        self.is_dispensable(common) && self.best_successor(common, is_ready).is_some()
     }
 
     /// Aborts a transfer that has timed out.

@@ -16,7 +16,10 @@ use raft_rpc::{
     StorageState,
     etcd::{
         client::Channel,
-        messages::{LeaseKeepAliveResponse, LeaseRequest, RangeRequest, RangeResponse},
+        messages::{
+            LeaseKeepAliveResponse, LeaseRequest, PutRequest, PutResponse, RangeRequest,
+            RangeResponse,
+        },
     },
 };
 use tests::{
@@ -146,9 +149,7 @@ fn offer_writes(client: Client) -> impl Stream<Item = bool> {
         let client = client.clone();
         async move {
             sleep_until(started + Duration::from_secs(1) * number / WRITES_PER_SECOND).await;
-            let mut random = SplitMix64::new(number.into());
-            let value: Vec<u8> =
-                (0..6 << 10).flat_map(|_| random.next_u64().to_le_bytes()).collect();
+            let value = random_value(number.into(), 48 << 10);
             client.put("large", value).timeout(REQUEST_TIMEOUT).await.is_ok()
         }
     };
@@ -204,7 +205,7 @@ async fn leader_with_a_slow_link_hands_over() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn uniformly_slow_links_complete_some_writes_with_few_elections() {
+async fn uniformly_slow_links_complete_some_writes_without_an_election() {
     let mut machines = Machines::started(&[PROMPT]).await;
     let (lead, _) = machines.roles().await;
     let ids = machines.cluster.ids();
@@ -224,7 +225,54 @@ async fn uniformly_slow_links_complete_some_writes_with_few_elections() {
     let written = writes.await.unwrap();
     assert!(written.contains(&false), "the links are not saturated");
     let elections = machines.cluster.wait_for_agreement().await.term - lead.term;
-    assert!(elections <= 3, "there were {elections} elections in {} writes", written.len());
+    assert_eq!(elections, 0, "in {} writes", written.len());
+}
+
+fn random_value(seed: u64, bytes: usize) -> Vec<u8> {
+    let mut random = SplitMix64::new(seed);
+    (0..bytes / 8).flat_map(|_| random.next_u64().to_le_bytes()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn clients_that_saturate_equal_links_cause_neither_an_error_nor_an_election() {
+    let mut machines = Machines::started(&[PROMPT]).await;
+    let (lead, _) = machines.roles().await;
+    let ids = machines.cluster.ids();
+    ids.iter().for_each(|id| machines.link(*id).outgoing.set(SLOW));
+    // Each write waits for about three of its seven seconds.
+    let clients = ids.iter().cycle().take(12).map(async |id| {
+        let etcd = machines.etcd(*id).await;
+        for seed in 0..4 {
+            let put = PutRequest {
+                key: "k".into(),
+                value: random_value(seed, 32 << 10).into(),
+                ..PutRequest::default()
+            };
+            etcd.ask::<PutResponse>("etcdserverpb.KV/Put", &put).await.unwrap();
+        }
+    });
+    join_all(clients).await;
+    assert_eq!(machines.cluster.wait_for_agreement().await.term, lead.term);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn follower_holds_a_read_for_as_long_as_it_catches_up() {
+    let mut machines = Machines::started(&[CALM]).await;
+    let (lead, [follower, _]) = machines.roles().await;
+    let writer = machines.client(&[lead.node]);
+    machines.link(follower).incoming.set(SLOW);
+    // The link needs longer for these than the default timeout.
+    for seed in 0..48 {
+        writer.put("large", random_value(seed, 64 << 10)).await.unwrap();
+    }
+    writer.put("key", "last").await.unwrap();
+    machines.await_readiness_for_stale_reads(follower, false).await;
+    let request = RangeRequest { key: "key".into(), ..RangeRequest::default() };
+    let found: RangeResponse =
+        machines.etcd(follower).await.ask("etcdserverpb.KV/Range", &request).await.unwrap();
+    assert_eq!(found.kvs[0].value, "last");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

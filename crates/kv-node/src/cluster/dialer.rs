@@ -25,7 +25,7 @@ type Target<'a> = (&'a Hello, NodeId, &'a str);
 /// Short-lived diagnostic connections to one peer.
 #[derive(Debug)]
 pub(crate) struct Dialer {
-    connector: Arc<dyn Connector>,
+    pub(crate) connector: Arc<dyn Connector>,
     permits: Semaphore,
 }
 

@@ -58,7 +58,7 @@ pub(crate) struct Peer {
     /// Carries client writes while the peer is the leader.
     pub(crate) forwarder: Forwarder,
     /// Carries diagnostic requests.
-    pub(super) dialer: Arc<Dialer>,
+    pub(crate) dialer: Arc<Dialer>,
 }
 
 impl Peer {

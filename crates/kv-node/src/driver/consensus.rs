@@ -160,6 +160,9 @@ impl Driver for ConsensusDriver {
         }
         if now >= self.consensus.deadline() {
             self.consensus.handle(now, ConsensusInput::Timer);
+            if self.consensus.take_comparison_request() {
+                self.handle.comparison_requested.notify_one();
+            }
         }
         let role = self.handle.role();
         if role.role == RoleKind::Leader {

@@ -17,7 +17,7 @@ use std::{
 
 use kv_state::level::Level;
 use raft_core::{LogIndex, Micros, NodeId, RoleChange, RoleKind, Term};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
 
 use self::{
     data_age::DataAge,
@@ -54,6 +54,8 @@ pub struct ConsensusHandle {
     /// The forwarded writes that this node may apply before the leader responds.
     pub(crate) forwarded: Arc<ForwardedWrites>,
     pub(crate) data_age: DataAge,
+    /// Notified when this leader is slow, and needs to know whether the others are faster.
+    pub(crate) comparison_requested: Notify,
     clock: Clock,
     leader_term: AtomicU64,
     leads_since: AtomicU64,
@@ -101,6 +103,7 @@ impl ConsensusHandle {
             writes: Arc::new(WriteQueue::new(clock)),
             forwarded: Arc::default(),
             data_age: DataAge::new(clock),
+            comparison_requested: Notify::new(),
             clock,
             leader_term: AtomicU64::new(0),
             leads_since: AtomicU64::new(0),

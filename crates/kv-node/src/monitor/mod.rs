@@ -18,6 +18,7 @@ pub(crate) mod publish;
 pub(crate) mod relocation;
 pub(crate) mod removal;
 pub(crate) mod sampler;
+pub(crate) mod speed;
 pub(crate) mod status;
 pub mod summary;
 pub mod survey;

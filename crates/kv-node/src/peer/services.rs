@@ -9,11 +9,12 @@ use std::{
     time::{Duration, Instant},
 };
 
+use bytes::Bytes;
 use kv_state::{limits::TRANSACTION_BYTES_MAX, response_size::total_bytes, withheld::withhold};
 use kv_telemetry::Telemetry;
 use kv_types::{AdminRequest, Fault, NodeQuery, NodeReply, Outcome, Success, TYPED_VERSION};
 use raft_core::{NodeId, peer::Packet};
-use raft_rpc::nodes::{Leader, Replication, Write, packet_bytes};
+use raft_rpc::nodes::{Leader, Replication, Speed, Write, packet_bytes};
 use tarpc::context::Context;
 
 use super::PeerPort;
@@ -25,7 +26,7 @@ use crate::{
     },
     dispatch::dispatcher::{Dispatcher, Job},
     handle::{ConsensusHandle, pending::Batch, work::Work},
-    monitor::{Monitor, inspection, survey},
+    monitor::{Monitor, inspection, speed, survey},
     peer::incarnations::ProcessConnection,
 };
 
@@ -174,5 +175,13 @@ impl Leader for ForwardService {
 
     async fn query(self, _: Context, query: NodeQuery) -> Outcome<NodeReply> {
         Ok(survey::respond(&self.monitor, query).await)
+    }
+
+    async fn measure(self, _: Context) -> Option<Speed> {
+        speed::measure_successor(&self.monitor, self.from).await
+    }
+
+    async fn echo(self, _: Context, padding: Bytes) -> Bytes {
+        padding
     }
 }

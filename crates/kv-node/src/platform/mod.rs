@@ -18,6 +18,11 @@ pub(crate) fn since_boot() -> Duration {
     read(CLOCK)
 }
 
+/// Returns the processor time that this process has used.
+pub(crate) fn cpu_time() -> Duration {
+    read(ClockId::ProcessCPUTime)
+}
+
 fn read(clock: ClockId) -> Duration {
     Duration::try_from(clock_gettime(clock)).unwrap_or_default()
 }

@@ -36,7 +36,7 @@ impl Process {
     }
 
     fn portable() -> Self {
-        let cpu_seconds = super::read(ClockId::ProcessCPUTime).as_secs_f64();
+        let cpu_seconds = super::cpu_time().as_secs_f64();
         Self { cpu_seconds, ..Self::default() }.with_files("/dev/fd")
     }
 

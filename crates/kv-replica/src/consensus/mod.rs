@@ -228,7 +228,16 @@ impl<W> Consensus<W> {
             ReplicaInput::Repair(report) => self.apply_remedies(now, report),
             ReplicaInput::PurgeLog => self.begin_purge(now),
             ReplicaInput::SlowForwarding(peer) => self.raft.report_slow_forwarding(now, peer),
+            ReplicaInput::Compared { faster, is_busy } => {
+                self.raft.report_comparison(now, faster, is_busy)
+            }
         }
+    }
+
+    /// Returns whether this leader is slow, and needs a [`ReplicaInput::Compared`] to decide whether to hand over.
+    #[doc(hidden)]
+    pub fn take_comparison_request(&mut self) -> bool {
+        self.raft.take_comparison_request()
     }
 
     /// Returns what a message from a node before protocol version 11 means. See [`Raft::interpret`].

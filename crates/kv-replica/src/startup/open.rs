@@ -415,7 +415,7 @@ impl OpenContext<'_> {
         let raft_seed = boot_seed(seed, node_id, "election timeouts");
         let mut raft = Raft::new(node_id, config.raft.clone(), recovered, raft_seed, now)?;
         raft.transfer_when_apply_stalls();
-        raft.resign_when_slow();
+        raft.resign_when_outpaced();
         raft.campaign_in_order();
         if is_state_lost {
             raft.mark_state_lost();

@@ -45,6 +45,9 @@ const NOTED: u64 = 50;
 /// The time for which a compaction counts as freeing space, in microseconds.
 const RECLAIM_TIME: u64 = 500_000;
 
+/// The microseconds that a comparison of speeds takes.
+const COMPARISON_TIME: u64 = 1_200_000;
+
 impl World {
     /// Schedules a wakeup of consensus for a new input.
     pub(super) fn wake_soon(&mut self, node: usize) {
@@ -113,6 +116,24 @@ impl World {
         }
     }
 
+    /// Reports to a slow leader which nodes have much faster links to a quorum. A real node measures that.
+    pub(super) fn compare_speeds(&mut self, leader: usize, boot: u64) {
+        let (local, count) = (self.local(leader), self.nodes.len());
+        let link = |from, to| self.network.bandwidth(from, to).unwrap_or(u64::MAX);
+        let bandwidth = |node: usize| {
+            let peers = (0..count).filter(|peer| ![node, leader].contains(peer));
+            let mut links = Vec::from_iter(peers.map(|it| link(node, it).min(link(it, node))));
+            links.sort_unstable();
+            links.into_iter().rev().take(count / 2).min().unwrap_or(0)
+        };
+        let faster = (0..count).filter(|node| bandwidth(*node) / 4 >= bandwidth(leader));
+        let faster = faster.map(|node| self.nodes[node].id).collect();
+        let Some(machine) = self.machine(leader, boot) else { return };
+        machine
+            .consensus
+            .input(local, kv_replica::ReplicaInput::Compared { faster, is_busy: false });
+    }
+
     pub(super) fn machine(&mut self, node: usize, boot: u64) -> Option<&mut super::node::Machine> {
         let node = &mut self.nodes[node];
         if node.boot == boot { node.machine.as_mut() } else { None }
@@ -130,6 +151,9 @@ impl World {
         machine.consensus.flush(local, &mut outputs);
         machine.consensus.check_invariants();
         let status = machine.consensus.status();
+        if machine.consensus.take_comparison_request() {
+            self.schedule(COMPARISON_TIME, Event::Compared { node, boot });
+        }
         self.trace.event(&[
             20,
             status.term.0,

@@ -90,6 +90,8 @@ pub(super) enum Event {
     WatchOver { node: usize, boot: u64, token: Token },
     /// A node advances its wait list.
     AdvanceWatches { node: usize, boot: u64 },
+    /// A slow leader has compared itself with its followers.
+    Compared { node: usize, boot: u64 },
     /// A node's attempt or pause for an etcd client is over.
     GatewayTimer { node: usize, attempt: u64 },
     /// A fault of the plan.
@@ -131,6 +133,7 @@ impl Event {
             | Self::SnapshotAnswer { node, .. }
             | Self::WatchOver { node, .. }
             | Self::AdvanceWatches { node, .. }
+            | Self::Compared { node, .. }
             | Self::GatewayTimer { node, .. }
             | Self::Order { node, .. } => Some(*node),
             Self::Reply { .. }
@@ -185,6 +188,7 @@ impl Event {
             Self::Audit => [34, 0],
             Self::Repair { node, .. } => [50, *node as u64],
             Self::AdvanceWatches { node, .. } => [35, *node as u64],
+            Self::Compared { node, .. } => [70, *node as u64],
             Self::GatewayTimer { attempt, .. } => [36, *attempt],
         }
     }
@@ -492,6 +496,7 @@ impl World {
             Event::Repair { node, boot } => self.repair(node, boot),
             Event::WatchOver { node, boot, token } => self.watch_over(node, boot, token),
             Event::AdvanceWatches { node, boot } => self.advance_watches(node, boot),
+            Event::Compared { node, boot } => self.compare_speeds(node, boot),
             Event::GatewayTimer { node, attempt } => self.gateway_timer(node, attempt),
             Event::Fault { planned } => self.fault(planned),
             Event::Wanted { planned } => self.begin_task(planned),

@@ -5,7 +5,7 @@
 //! provide, and after a grace period every such request must succeed promptly, at its first attempt:
 //! * L16: if the nodes without a fault are a quorum, they serve reads, renewals and writes.
 //! * L17: if the leader has no fault and a quorum responds, it serves reads and renewals, even if nothing can commit.
-//! * L18: if all links are slow, some writes succeed, and each voter gives up leadership at most once.
+//! * L18: if all links are slow, some writes succeed, and the leader stays.
 //!
 //! The invariants are checked meanwhile, and other clients grant, renew and revoke leases.
 
@@ -34,11 +34,8 @@ const SECOND: u64 = 1_000_000;
 /// reads have to fail.
 const STAGGER: Span = Span { min: SECOND / 2, max: 2 * SECOND };
 
-/// The time in which the cluster must adapt to the last fault. It covers a successor that turns out to be slow too.
+/// The time in which the cluster must adapt to the last fault.
 const GRACE: u64 = 8 * SECOND;
-
-/// The time that each voter may take to find that it is a slow leader, if all are.
-const TRIAL: u64 = 5 * SECOND;
 
 /// The time for which service is checked.
 const WINDOW: u64 = 3 * SECOND;
@@ -101,15 +98,13 @@ impl World {
         self.add_clients();
         self.samples = Samples::new(lease, faults.serving());
         let pauses = Vec::from_iter(faults.iter().map(|_| STAGGER.draw(random)));
-        let is_all_slow = faults.forecast() == Forecast::SomeWrites;
-        let grace = if is_all_slow { TRIAL * self.nodes.len() as u64 } else { GRACE };
-        let end = self.now + pauses.iter().sum::<u64>() + grace + WINDOW + TIMEOUT;
+        let end = self.now + pauses.iter().sum::<u64>() + GRACE + WINDOW + TIMEOUT;
         let terms = self.checkers.terms_led();
         for (&(node, fault), pause) in faults.iter().zip(pauses) {
             self.sample_for(pause);
             self.inject(node, fault, end);
         }
-        self.sample_for(grace);
+        self.sample_for(GRACE);
         let first = self.samples.sent().len();
         self.sample_for(WINDOW);
         let window = first..self.samples.sent().len();
@@ -161,7 +156,7 @@ impl World {
                 self.counts.served_over_slow_links += 1;
                 let is_written = |it: &&Sample| it.kind == Kind::Write && it.took(TIMEOUT);
                 let written = window.iter().filter(is_written).count();
-                if written == 0 || elections > self.nodes.len() as u64 {
+                if written == 0 || elections > 0 {
                     return Err(format!(
                         "L18: {written} writes succeed, after {elections} elections"
                     ));
