@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Instant};
 
 use kv_replica::{
     Proposal,
-    pipeline::{Claim, FairWrites, Offered, Sent},
+    pipeline::{Claim, FairWrites, Offered, Sent, Writer},
 };
 use kv_state::command::{STAMP_BYTES, writer_of};
 use parking_lot::Mutex;
@@ -109,10 +109,11 @@ impl WriteQueue {
 
     /// Records entries that are about to be applied to a state at `cluster_time_ms`.
     pub(crate) fn observe(&self, entries: &[Entry], cluster_time_ms: u64) {
-        let writers = entries.iter().filter_map(|entry| {
+        let writes = entries.iter().filter_map(|entry| {
             let Body::Command(body) = &entry.body else { return None };
-            writer_of(body.get(STAMP_BYTES..)?)
+            let (user, session) = writer_of(body.get(STAMP_BYTES..)?)?;
+            Some(Claim::new(Writer { user, connection: session }, body.len(), 0))
         });
-        self.writes.lock().on_applied(self.clock.now(), cluster_time_ms, writers);
+        self.writes.lock().on_applied(self.clock.now(), cluster_time_ms, writes);
     }
 }

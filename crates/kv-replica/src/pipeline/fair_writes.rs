@@ -1,13 +1,14 @@
 //! [`FairWrites`]: shares the log among the users and connections of a node.
 //!
-//! The log is a queue, in which nothing can overtake. While clients compete for it, each node therefore keeps only a window of
-//! writes in it (`write_window.rs`), and orders the rest by start-time fair queueing. The cost of a write covers its bytes and its
+//! The log is a queue, in which nothing can overtake. While a node's writes delay a lighter client (`contention.rs`), it therefore keeps
+//! only a window of them in the log (`write_window.rs`), and orders the rest by start-time fair queueing.
+//! The cost of a write covers its bytes and its
 //! count. The connections of a user divide one share among them, and each anonymous connection has a share of its own.
 //!
 //! # Invariants
 //! 1. The writes of a connection leave in order.
 //! 2. A write leaves at once if its connection has no other, and has not used more than its share.
-//! 3. A lone writer is not held back.
+//! 3. A lone writer, a burst and equal writers are not held back.
 //! 4. No write waits for more than a quarter of its timeout. A lasting overload thus reaches consensus, which rejects it, or
 //!    replaces a slow leader.
 
@@ -16,13 +17,13 @@ use std::{collections::BTreeMap, time::Duration};
 use kv_state::{NOBODY, UserId};
 use raft_core::Micros;
 
-use super::write_window::WriteWindow;
+use super::{contention::Contention, write_window::WriteWindow};
 
 /// The bytes that take as long to replicate as a request, and as each operation of a transaction.
 const REQUEST_COST: u64 = 2 << 10;
 const OPERATION_COST: u64 = 512;
-/// Clients compete for this long after two of them have written in turn.
-const CONTENTION: Duration = Duration::from_secs(3);
+/// A backlog is expected to return for this long.
+const BACKLOG_MEMORY: Duration = Duration::from_secs(3);
 const WAIT_MAX: Duration = Duration::from_secs(2);
 /// The limit on the total cost of the waiting writes.
 const QUEUED_COST_MAX: u64 = 128 << 20;
@@ -34,7 +35,7 @@ const FLOWS_MIN: usize = 64;
 pub struct Writer {
     /// The user.
     pub user: UserId,
-    /// The id of the connection.
+    /// The id of the connection or, for a write in the log, of its session.
     pub connection: u64,
 }
 
@@ -58,7 +59,11 @@ impl Claim {
 #[must_use]
 pub struct Sent {
     claim: Claim,
+    arrived_at: Micros,
     at: Micros,
+    /// Whether the node had load without it.
+    met_load: bool,
+    is_within_window: bool,
 }
 
 /// The result of [`FairWrites::offer`].
@@ -85,6 +90,7 @@ struct Flow {
 #[derive(Debug)]
 struct Waiting<T> {
     claim: Claim,
+    arrived_at: Micros,
     until: Micros,
     item: T,
 }
@@ -106,9 +112,7 @@ pub struct FairWrites<T> {
     window: WriteWindow,
     /// Whether released writes are still on their way, and must not be overtaken.
     is_releasing: bool,
-    last_writer: Option<Writer>,
-    last_logged: Option<u64>,
-    contended_until: Micros,
+    contention: Contention,
     backlogged_until: Micros,
 }
 
@@ -125,9 +129,7 @@ impl<T> Default for FairWrites<T> {
             in_flight: 0,
             window: WriteWindow::default(),
             is_releasing: false,
-            last_writer: None,
-            last_logged: None,
-            contended_until: Micros(0),
+            contention: Contention::default(),
             backlogged_until: Micros(0),
         }
     }
@@ -153,20 +155,22 @@ impl<T> FairWrites<T> {
     }
 
     fn has_room(&self, now: Micros) -> bool {
-        self.contended_until <= now || self.window.has_room(self.in_flight)
+        !self.contention.is_on(now) || self.window.has_room(self.in_flight)
     }
 
-    /// Records applied entries, with the [writer](kv_state::command::writer_of) of each. They reveal the clients of other nodes.
+    fn has_load(&self) -> bool {
+        WriteWindow::is_load(self.in_flight + self.queued_cost)
+    }
+
+    /// Records the writes in applied entries, which reveal the clients of other nodes.
     pub fn on_applied(
         &mut self,
         now: Micros,
         cluster_time_ms: u64,
-        writers: impl Iterator<Item = u64>,
+        writes: impl Iterator<Item = Claim>,
     ) {
-        for writer in writers {
-            if self.last_logged.replace(writer).is_some_and(|last| last != writer) {
-                self.contended_until = now.after(CONTENTION);
-            }
+        if self.has_load() {
+            writes.for_each(|it| self.contention.on_logged(it.writer, it.cost));
         }
         self.window.on_applied(now, cluster_time_ms);
     }
@@ -174,8 +178,8 @@ impl<T> FairWrites<T> {
     /// Adds a write whose client waits for `timeout`.
     pub fn offer(&mut self, now: Micros, claim: Claim, timeout: Duration, item: T) -> Offered<T> {
         let Claim { writer, cost } = claim;
-        if self.last_writer.replace(writer).is_some_and(|last| last != writer) {
-            self.contended_until = now.after(CONTENTION);
+        if self.busy.is_empty() {
+            self.contention.on_idle(now);
         }
         self.prune();
         let is_open = self.queue.is_empty() && !self.is_releasing && self.has_room(now);
@@ -189,12 +193,15 @@ impl<T> FairWrites<T> {
         flow.outstanding += 1;
         if is_open || is_within_share {
             self.virtual_time = start;
-            return Offered::Send(self.send(now, claim), item);
+            return Offered::Send(self.send(now, now, claim), item);
         }
         flow.until = flow.until.max(now.after(WAIT_MAX.min(timeout / 4)));
-        self.backlogged_until = now.after(CONTENTION);
+        self.backlogged_until = now.after(BACKLOG_MEMORY);
         self.arrivals += 1;
-        self.queue.insert((start, self.arrivals), Waiting { claim, until: flow.until, item });
+        self.queue.insert(
+            (start, self.arrivals),
+            Waiting { claim, arrived_at: now, until: flow.until, item },
+        );
         self.queued_cost += cost;
         let mut shed = Vec::new();
         while self.queued_cost > QUEUED_COST_MAX
@@ -208,40 +215,61 @@ impl<T> FairWrites<T> {
         Offered::Queued(shed)
     }
 
-    const fn send(&mut self, now: Micros, claim: Claim) -> Sent {
+    fn send(&mut self, now: Micros, arrived_at: Micros, claim: Claim) -> Sent {
+        let met_load = self.has_load();
+        let is_within_window = self.contention.is_on(now) && self.has_room(now);
         self.in_flight += claim.cost;
-        Sent { claim, at: now }
+        Sent { claim, arrived_at, at: now, met_load, is_within_window }
     }
 
     /// Returns the writes whose turn it is, in order. Call it again once they are sent, until it returns none.
     pub fn release(&mut self, now: Micros) -> Vec<(Sent, T)> {
         let mut released = Vec::new();
         while self.has_room(now)
-            && let Some(((start, _), Waiting { claim, item, .. })) = self.queue.pop_first()
+            && let Some(((start, _), Waiting { claim, arrived_at, item, .. })) =
+                self.queue.pop_first()
         {
             self.queued_cost -= claim.cost;
-            self.virtual_time = self.virtual_time.max(start);
-            released.push((self.send(now, claim), item));
+            // Equal writers have equal start times. A light client must not wait for a whole round of them.
+            self.virtual_time =
+                self.virtual_time.saturating_add(claim.cost / self.shares()).max(start);
+            released.push((self.send(now, arrived_at, claim), item));
         }
         self.is_releasing = !released.is_empty();
         released
+    }
+
+    /// Returns the number of busy users and anonymous connections.
+    fn shares(&self) -> u64 {
+        self.busy.len() as u64 + self.busy.get(&NOBODY).map_or(0, |connections| connections - 1)
     }
 
     /// Like [`release`](Self::release), for the writes whose wait ends by `until`. It visits all, so call it only now and then.
     pub fn release_overdue(&mut self, now: Micros, until: Micros) -> Vec<(Sent, T)> {
         let overdue = Vec::from_iter(self.queue.extract_if(.., |_, it| it.until <= until));
         self.is_releasing |= !overdue.is_empty();
-        let send = |(_, Waiting { claim, item, .. }): (_, Waiting<T>)| {
+        let send = |(_, Waiting { claim, arrived_at, item, .. }): (_, Waiting<T>)| {
             self.queued_cost -= claim.cost;
-            (self.send(now, claim), item)
+            (self.send(now, arrived_at, claim), item)
         };
         overdue.into_iter().map(send).collect()
     }
 
     /// Records the response to a write. `was_logged` is false if it has failed on the way, which says nothing about the latency.
-    pub fn complete(&mut self, now: Micros, Sent { claim, at }: Sent, was_logged: bool) {
+    pub fn complete(&mut self, now: Micros, sent: Sent, was_logged: bool) {
+        let Sent { claim, arrived_at, at, met_load, is_within_window } = sent;
         self.in_flight -= claim.cost;
-        if was_logged {
+        let is_loaded = met_load || self.has_load();
+        if was_logged && is_loaded {
+            let tolerated = self.window.tolerated_latency();
+            self.contention.on_complete(
+                now,
+                (claim.writer, claim.cost),
+                now.since(arrived_at),
+                tolerated,
+            );
+        }
+        if was_logged && (!is_loaded || is_within_window) {
             self.window.on_complete(now, at, claim.cost, !self.queue.is_empty());
         }
         self.leave(claim.writer);

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use super::*;
 
 const TIMEOUT: Duration = Duration::from_secs(7);
+const NOW: Micros = Micros(60_000);
 const STEP_US: u64 = 100;
 /// The cost that the log takes per microsecond.
 const SPEED: u64 = 50;
@@ -26,6 +27,8 @@ const LIGHT: Client = Client { node: 0, user: NOBODY, bytes: 50, in_flight: 1, p
 #[derive(Clone, Default, Debug)]
 struct Results {
     cost: u64,
+    /// The number of writes that have had to wait for their turn.
+    held: usize,
     latencies_us: Vec<u64>,
 }
 
@@ -51,14 +54,14 @@ fn run(clients: &[Client], delay_us: u64, seconds: u64) -> Vec<Results> {
     for now in (0..seconds * 1_000_000).step_by(usize::try_from(STEP_US).unwrap()) {
         let mut sent = Vec::new();
         while let Some((_, write, (id, _, arrived))) = log.pop_front_if(|it| it.0 <= now) {
-            let Client { node, user, pause_us, .. } = clients[id];
+            let Client { node, pause_us, .. } = clients[id];
             results[id].cost += write.claim.cost;
             results[id].latencies_us.push(now - arrived);
+            let claim = write.claim;
             nodes[node].complete(Micros(now), write, true);
-            let writer = if user == NOBODY { id as u64 } else { !u64::from(user) };
             nodes
                 .iter_mut()
-                .for_each(|it| it.on_applied(Micros(now), now / 1_000, [writer].into_iter()));
+                .for_each(|it| it.on_applied(Micros(now), now / 1_000, [claim].into_iter()));
             due.push(std::cmp::Reverse((now + pause_us, id)));
         }
         while let Some(&std::cmp::Reverse((at, id))) = due.peek()
@@ -70,7 +73,10 @@ fn run(clients: &[Client], delay_us: u64, seconds: u64) -> Vec<Results> {
             offered[id] += 1;
             match nodes[node].offer(Micros(now), claim, TIMEOUT, (id, offered[id], now)) {
                 Offered::Send(write, item) => sent.push((write, item)),
-                Offered::Queued(shed) => assert!(shed.is_empty()),
+                Offered::Queued(shed) => {
+                    assert!(shed.is_empty());
+                    results[id].held += 1;
+                }
             }
         }
         for node in &mut nodes {
@@ -109,7 +115,7 @@ fn latency_does_not_drift_while_several_nodes_are_flooded() {
         run(&[FLOOD, Client { node: 1, ..FLOOD }, Client { node: 2, ..LIGHT }], 2_000, 45);
     let last_us = |client: usize| {
         let latencies_us = results[client].latencies_us.iter().rev().take(100).copied().collect();
-        Results { cost: 0, latencies_us }.median_us()
+        Results { cost: 0, held: 0, latencies_us }.median_us()
     };
     assert!(last_us(2) < 15_000, "{} µs", last_us(2));
     // Both floods have as many writes in flight, so equal latencies mean equal shares. They differ in the first period, in
@@ -136,9 +142,49 @@ fn users_get_equal_shares_whatever_their_connections_and_sizes() {
     assert!((0.45..0.55).contains(&share), "{share}");
 }
 
+#[test]
+fn equal_writers_and_bursts_are_never_held() {
+    let equal = (0..600).map(|id| Client { node: id % 3, in_flight: 1, ..FLOOD });
+    let users = (1..=3).map(|user| Client { user, ..FLOOD });
+    let bursts = Client { bytes: 4 << 10, in_flight: 250, pause_us: 200_000, ..FLOOD };
+    for clients in [equal.collect(), users.collect(), vec![bursts, LIGHT]] {
+        for delay_us in [2_000, 50_000] {
+            let held = run(&clients, delay_us, 4).iter().map(|it| it.held).sum::<usize>();
+            assert_eq!(held, 0, "{} clients, {delay_us} µs", clients.len());
+        }
+    }
+}
+
+#[test]
+fn rare_heartbeat_is_delayed_only_once() {
+    let results = run(&[Client { node: 1, pause_us: 10_000_000, ..LIGHT }, FLOOD], 2_000, 45);
+    // The first one precedes the flood.
+    let later = &results[0].latencies_us[2..];
+    assert!(later.len() == 3 && later.iter().all(|it| *it < 10_000), "{later:?}");
+}
+
+/// Returns a queue that has just seen a flood delay a light client.
+fn contended() -> FairWrites<u64> {
+    let (mut writes, latency) = (FairWrites::default(), Duration::from_millis(20));
+    for (at, connection, cost) in [(0, 1, 1 << 20), (NOW.0, 2, 1)] {
+        let writer = Writer { user: NOBODY, connection };
+        writes.contention.on_complete(Micros(at), (writer, cost), latency, Duration::ZERO);
+    }
+    writes
+}
+
+#[test]
+fn turns_end_with_the_flood_or_with_the_light_client() {
+    let after = |seconds| NOW.after(Duration::from_secs(seconds));
+    let mut contention = contended().contention;
+    assert!(contention.is_on(after(14)) && !contention.is_on(after(15)));
+    contention.on_idle(after(1));
+    assert!(!contention.is_on(after(1)));
+}
+
 fn offer(writes: &mut FairWrites<u64>, connection: u64, bytes: usize) -> Offered<u64> {
     writes.offer(
-        Micros(1),
+        NOW,
         Claim::new(Writer { user: NOBODY, connection }, bytes, 0),
         TIMEOUT,
         connection,
@@ -153,7 +199,7 @@ fn lone_writer_is_never_held() {
 
 #[test]
 fn full_queue_sheds_the_greedy_writer_and_a_stall_empties_it() {
-    let mut writes = FairWrites::default();
+    let mut writes = contended();
     let mut shed = Vec::new();
     for connection in [2].into_iter().chain([1; 200]).chain([2; 3]) {
         if let Offered::Queued(more) = offer(&mut writes, connection, 1 << 20) {
@@ -161,7 +207,7 @@ fn full_queue_sheds_the_greedy_writer_and_a_stall_empties_it() {
         }
     }
     assert!(shed.len() > 70 && shed.iter().all(|it| *it == 1), "{shed:?}");
-    let (waiting, end) = (writes.waiting(), Micros(1).after(TIMEOUT / 4));
+    let (waiting, end) = (writes.waiting(), NOW.after(TIMEOUT / 4));
     assert!(writes.release(end).is_empty());
     assert_eq!((writes.release_overdue(end, end).len(), writes.waiting()), (waiting, 0));
 }

@@ -2,6 +2,7 @@
 //!
 //! Time is an argument and nothing here waits, so a node and the simulation run the same code.
 
+mod contention;
 mod fair_writes;
 mod freshness;
 mod held_writes;
@@ -16,7 +17,7 @@ mod write_window;
 pub use fair_writes::{Claim, FairWrites, Offered, Sent, Writer};
 pub use freshness::{Freshness, Lag};
 pub use held_writes::HeldWrites;
-pub use retry::{Attempt, Decision, RequestKind, Retries, retry_time};
+pub use retry::{Attempt, Decision, RETRY_TIME_MAX, RequestKind, Retries, retry_time};
 pub use session_pool::SessionPool;
 pub use throttle::{Source, Throttle};
 pub use token_bucket::TokenBucket;

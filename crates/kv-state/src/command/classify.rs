@@ -55,12 +55,11 @@ pub fn data_write_id(command: &[u8]) -> Option<(u64, u64)> {
     (is_data && id != (0, 0)).then_some(id)
 }
 
-/// Returns a number that tells the writers of keys and leases apart: by their user, or else by their session.
+/// Returns the user and the session of a write to keys or leases.
 #[inline]
-pub fn writer_of(command: &[u8]) -> Option<u64> {
+pub fn writer_of(command: &[u8]) -> Option<(crate::UserId, u64)> {
     let (session, _sequence) = data_write_id(command)?;
-    // A session's id is a log index, which is far below these.
-    Some(signer_of(command).map_or(session, |user| !u64::from(user)))
+    Some((signer_of(command).unwrap_or(crate::NOBODY), session))
 }
 
 /// Returns whether a command is a compaction or a lease grant, whose response lacks the revision.
