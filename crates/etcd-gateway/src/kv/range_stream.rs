@@ -27,8 +27,8 @@ pub(crate) fn range_stream(
     holdings: Holdings,
     request: messages::RangeRequest,
 ) -> impl Stream<Item = GrpcResult<RangeStreamResponse>> + Send + 'static {
-    let chunks = stream::once(begin(caller.clone(), holdings, request)).try_flatten();
-    caller.until_interrupted(chunks.map_ok(|it| RangeStreamResponse { range_response: Some(it) }))
+    let chunks = stream::once(begin(caller, holdings, request)).try_flatten();
+    chunks.map_ok(|it| RangeStreamResponse { range_response: Some(it) })
 }
 
 async fn begin(

@@ -128,7 +128,7 @@ impl Preflight {
             let (this, footprint) = (Arc::clone(self), Arc::clone(&footprint));
             let checked = tokio::task::spawn_blocking(move || {
                 let until = deadline.min(Instant::now() + time);
-                let is_late = || Instant::now() >= until || this.local.lifecycle.is_winding_down();
+                let is_late = || Instant::now() >= until || *this.local.lifecycle.drained.borrow();
                 footprint.check(&this.state, Budget::default(), &is_late).map_err(Fault::from)
             });
             match checked.await {
