@@ -13,6 +13,7 @@
 
 mod caller;
 mod count_cache;
+pub mod early;
 mod errors;
 mod header;
 mod kv;

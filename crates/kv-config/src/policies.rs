@@ -22,8 +22,6 @@ pub struct Policies {
     /// Members are listed as they were requested: a voter that is still catching up is no learner, and client URLs keep
     /// their scheme.
     pub lists_members_as_requested: bool,
-    /// The clients of a starting node wait in the listen backlog, since they would not retry a refused write.
-    pub queues_early_clients: bool,
     /// The node writes the log lines, and exits with the codes, that etcd's startup scripts look for.
     pub satisfies_etcd_scripts: bool,
 }
@@ -83,7 +81,6 @@ impl Policies {
             has_debugging_metrics: is_strict,
             transfers_only_at_leader: is_strict,
             lists_members_as_requested: is_strict,
-            queues_early_clients: is_strict,
             satisfies_etcd_scripts: is_strict,
         }
     }

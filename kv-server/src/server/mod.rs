@@ -2,7 +2,7 @@
 //!
 //! A node shuts down in this order, on request or after a failure:
 //! 1. A leader transfers leadership, unless that takes longer than an election.
-//! 2. The listeners close, and connections get two seconds to finish their requests.
+//! 2. The listeners accept their backlogs and close. Connections get up to eight seconds to finish their requests.
 //! 3. Consensus stops. Requests that still wait for it fail with an unknown outcome.
 //! 4. The storage threads finish their jobs, and the engine flushes.
 //! 5. The runtime stops, and with it the connections to peers.
@@ -25,9 +25,14 @@ use kv_replica::{Progress, StartReport};
 use kv_service::Service;
 use kv_state::level::Level;
 use lsm_store::vfs::{RealVfs, Vfs};
-use tokio::{runtime::Runtime, sync::watch, task::JoinHandle, time::timeout};
+use tokio::{
+    runtime::Runtime,
+    sync::watch,
+    task::{JoinHandle, JoinSet},
+    time::{Instant, timeout_at},
+};
 
-use self::{listen::sockets::Sockets, start::is_foreign_volume};
+use self::{listen::sockets::Sockets, net::drain::DRAIN_TIMEOUT, start::is_foreign_volume};
 use crate::config::{OperationsConfig, ServerConfig};
 
 pub(crate) use self::start::keep_private;
@@ -35,8 +40,8 @@ pub use self::{error::StartError, listen::sockets::Listeners};
 pub(crate) use kv_node::control::Control;
 pub use kv_node::{auth::UserPass, base::lifecycle::ServerFailure};
 
-/// The time that connections get to finish their requests at shutdown.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time that connections get to close once they can no longer be served: those of peers, and all after a failure.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A running node. Dropping it shuts the node down gracefully.
 ///
@@ -46,7 +51,7 @@ pub struct Server {
     node: Node,
     runtime: Option<Runtime>,
     /// The tasks that serve clients, and the one that serves peers.
-    acceptors: Vec<JoinHandle<()>>,
+    acceptors: JoinSet<()>,
     peer_acceptor: Option<JoinHandle<()>>,
     in_process: InProcessConnector,
     client_addr: SocketAddr,
@@ -225,14 +230,13 @@ impl Server {
         let Some(runtime) = self.runtime.take() else { return };
         let drained = runtime.block_on(async {
             self.node.wind_down().await;
-            let drain = async {
-                join_all(self.acceptors.drain(..)).await;
-                self.node.disconnect_peers();
-                join_all(self.peer_acceptor.take()).await;
-            };
-            let drained = timeout(DRAIN_TIMEOUT, drain).await.is_ok();
+            let has_failed = self.node.lifecycle().failure().is_some();
+            let deadline = Instant::now() + if has_failed { CLOSE_TIMEOUT } else { DRAIN_TIMEOUT };
+            let clients = async { while self.acceptors.join_next().await.is_some() {} };
+            let drained = timeout_at(deadline, clients).await.is_ok();
             self.node.disconnect_peers();
-            drained
+            let deadline = deadline.min(Instant::now() + CLOSE_TIMEOUT);
+            timeout_at(deadline, join_all(self.peer_acceptor.take())).await.is_ok() && drained
         });
         if !drained {
             tracing::warn!(

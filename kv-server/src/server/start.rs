@@ -34,6 +34,7 @@ use kv_service::Service;
 use lsm_store::vfs::{RealVfs, Vfs, create_dir_durable};
 use tokio::{
     runtime::{self, Runtime},
+    sync::{Semaphore, SetOnce},
     time::{sleep, timeout},
 };
 
@@ -48,12 +49,13 @@ use crate::{
         listen::{
             accept::Acceptor,
             accept_http::HTTP_IDLE_MIN,
+            held::HELD_STREAMS_MAX,
+            lobby::Lobby,
             seeking::{check_founding, resolve_ids},
             socket::Socket,
             sockets::Sockets,
-            starting::StartupResponder,
         },
-        net::connection_limit::ConnectionLimit,
+        net::{connection_limit::ConnectionLimit, http_connection::HttpOptions},
     },
 };
 
@@ -90,17 +92,7 @@ pub(crate) fn start(
     let (what, address) = ("TLS connections", config.listen_client);
     let tls = tls.map_err(|source| StartError::Listen { what, address, source, hint: "" })?;
     let runtime = network_runtime(config)?;
-    // Clients of etcd expect to wait in the backlog, and do not retry a write that a starting node has refused.
-    let waits = operations.policies().queues_early_clients && !operations.members.is_auto();
-    // An import takes long enough for liveness probes to matter.
-    let for_clients = (operations.http && (!waits || etcd.is_some())).then_some(&sockets.client);
-    let responders = for_clients
-        .into_iter()
-        .chain([&sockets.probes])
-        .map(|sockets| {
-            StartupResponder::spawn(&runtime, sockets, tls.clone(), Arc::clone(&progress), waits)
-        })
-        .collect::<Result<Vec<_>, _>>()?;
+    let lobby = Arc::new(lobby(config, operations, tls.clone(), Arc::clone(&progress)));
     let env = Environment {
         runtime: runtime.handle().clone(),
         vfs,
@@ -113,6 +105,7 @@ pub(crate) fn start(
         peer_addr,
         listeners: sockets.listeners(),
     };
+    let mut acceptors = lobby.accept_clients(sockets.client, sockets.probes, runtime.handle())?;
     let resolved = resolve_ids(config, &env, &sockets.peer, etcd).and_then(|config| {
         if is_supervised {
             check_founding(&config, &env, &sockets.peer)?;
@@ -122,7 +115,7 @@ pub(crate) fn start(
     let config = &match resolved {
         Ok(config) => config,
         Err(error) => {
-            drop(responders);
+            runtime.block_on(acceptors.shutdown());
             // Dropping the runtime would wait for name lookups, which can hang.
             runtime.shutdown_background();
             return Err(error);
@@ -135,29 +128,22 @@ pub(crate) fn start(
         NodeError::Threads(source) => StartError::Threads { source },
     })?;
     let service = Service::start(&node, &env.runtime, config.network_threads.max(1));
-    let http = Arc::new(HttpService::new(&node, Arc::clone(&service)));
-    let acceptor = Arc::new(acceptor(
-        config,
-        &node,
-        &service,
-        operations.http.then(|| Arc::clone(&http)),
-        tls,
-    ));
-    drop(responders);
+    // This cannot fail, since nothing else sets it.
+    drop(lobby.node.set(acceptor(config, &node, &service, tls)));
 
     let mut server = Server {
         service,
         node,
         runtime: Some(runtime),
-        acceptors: Vec::new(),
+        acceptors,
         peer_acceptor: None,
         in_process: InProcessConnector::default(),
         client_addr,
         peer_addr,
     };
-    server.accept(sockets, &acceptor, http)?;
+    server.accept(sockets.peer, &lobby)?;
     if let Some(socket) = &operations.admin_socket {
-        server.accept_admin(&acceptor, &config.data_dir.join(socket));
+        server.accept_admin(&lobby, &config.data_dir.join(socket));
     }
     server.log_start(config);
     server.log_when_ready(operations.policies().satisfies_etcd_scripts);
@@ -190,13 +176,12 @@ fn network_runtime(config: &ServerConfig) -> Result<Runtime, StartError> {
         .map_err(|source| StartError::Threads { source })
 }
 
-fn acceptor(
+fn lobby(
     config: &ServerConfig,
-    node: &Node,
-    service: &Arc<Service>,
-    http: Option<Arc<HttpService>>,
+    operations: &OperationsConfig,
     tls: Option<Arc<NodeTls>>,
-) -> Acceptor {
+    progress: Arc<Progress>,
+) -> Lobby {
     let shares = Shares::now();
     if shares.clients < config.limits.connections {
         tracing::warn!(
@@ -205,17 +190,32 @@ fn acceptor(
             "the open file limit is too low for `limits.connections`: raise it (`ulimit -n`, LimitNOFILE)"
         );
     }
+    Lobby {
+        node: SetOnce::new(),
+        progress,
+        tls,
+        http: operations.http.then(|| HttpOptions::for_clients(&operations.listen)),
+        client_connections_max: config.limits.connections.min(shares.clients),
+        peer_connections_max: shares.peers,
+        handshakes_max: shares.strangers,
+        held_streams: Semaphore::new(HELD_STREAMS_MAX),
+    }
+}
+
+fn acceptor(
+    config: &ServerConfig,
+    node: &Node,
+    service: &Arc<Service>,
+    tls: Option<Arc<NodeTls>>,
+) -> Acceptor {
     Acceptor {
         service: Arc::clone(service),
         peers: Arc::clone(&node.peers),
         telemetry: Arc::clone(node.telemetry()),
-        http,
+        http: Arc::new(HttpService::new(node, Arc::clone(service))),
         http_limit: ConnectionLimit::new(HTTP_MAX, HTTP_IDLE_MIN),
         tls,
         client_frame_bytes: FrameLimits::of(config).client,
-        client_connections_max: config.limits.connections.min(shares.clients),
-        peer_connections_max: shares.peers,
-        handshakes_max: shares.strangers,
         requests_per_connection: config.limits.requests_per_connection,
     }
 }

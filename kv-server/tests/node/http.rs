@@ -1,7 +1,7 @@
 //! HTTP on the client port, and silent connections that must not displace clients.
 
 use std::{
-    io::{Read as _, Write as _},
+    io::{self, BufRead as _, BufReader, Read as _, Write as _},
     net::{SocketAddr, TcpStream},
     process::{Command, Stdio},
 };
@@ -21,9 +21,38 @@ fn send(address: SocketAddr, request: &str) -> (u16, String, String) {
     (status.expect("a status code"), head.to_owned(), body.to_owned())
 }
 
-fn get(address: SocketAddr, path: &str) -> (u16, String) {
+pub(crate) fn get(address: SocketAddr, path: &str) -> (u16, String) {
     let (status, _head, body) = send(address, &format!("GET {path} HTTP/1.1\r\n"));
     (status, body)
+}
+
+/// An HTTP/1.1 client of the JSON API that keeps its connection, and never retries.
+pub(crate) struct KeptAlive(BufReader<TcpStream>);
+
+impl KeptAlive {
+    pub(crate) fn connect(address: SocketAddr) -> io::Result<Self> {
+        let stream = TcpStream::connect(address)?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        Ok(Self(BufReader::new(stream)))
+    }
+
+    pub(crate) fn send_put(&mut self, headers: &str) -> io::Result<()> {
+        let body = r#"{"key":"YQ=="}"#;
+        let head = format!("POST /v3/kv/put HTTP/1.1\r\n{headers}content-length: {}", body.len());
+        self.0.get_mut().write_all(format!("{head}\r\n\r\n{body}").as_bytes())
+    }
+
+    /// Returns the next response, with its head.
+    pub(crate) fn receive(&mut self) -> io::Result<String> {
+        let mut response = String::new();
+        while self.0.read_line(&mut response)? > "\r\n".len() {}
+        let length =
+            response.lines().find_map(|it| it.strip_prefix("content-length: ")?.parse().ok());
+        (&mut self.0)
+            .take(length.ok_or(io::ErrorKind::UnexpectedEof)?)
+            .read_to_string(&mut response)?;
+        Ok(response)
+    }
 }
 
 #[test]

@@ -18,4 +18,5 @@ mod members;
 mod one_state;
 mod shutdown;
 mod stalls;
+mod starting;
 mod watchers;

@@ -1,13 +1,24 @@
 //! Node shutdown after a failed sync and under load, and in-process clients.
 
-use std::{net::TcpStream, sync::Arc};
+use std::{
+    net::TcpStream,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+    },
+};
 
 use futures::poll;
+use kv_client::Client;
 use kv_server::{ServerFailure, replica::ReplicaFailure};
 use lsm_store::vfs::{Fault, FaultKind, FaultWhen, MemVfs, OpSet};
-use raft_rpc::{Consistency, TimedRequest, WireError, context_for};
+use raft_rpc::{Consistency, TimedRequest, WireError, context_for, etcd::client::Channel};
 
-use crate::cluster::{Cluster, TIMEOUT, get, put, revision, until, value};
+use crate::{
+    cluster::{Cluster, TIMEOUT, get, put, revision, until, value},
+    http::KeptAlive,
+    starting::grpc_put,
+};
 
 #[test]
 fn failed_sync_stops_node_without_acknowledging() {
@@ -111,4 +122,97 @@ fn in_process_client_serves_requests() {
     let found = cluster.one(&client, get("key-01", Consistency::Linearizable));
     assert_eq!(value(found).as_deref(), Some(&b"content 01"[..]));
     node.stop().expect("a graceful shutdown");
+}
+
+#[test]
+fn idle_connections_get_a_last_request() {
+    let mut cluster = Cluster::start(1);
+    let address = cluster.addresses[&1].0;
+    let mut used = KeptAlive::connect(address).unwrap();
+    used.send_put("").unwrap();
+    assert!(!used.receive().unwrap().contains("connection: close"));
+    let mut clients = [used, KeptAlive::connect(address).unwrap()];
+    let node = cluster.take(1);
+    let stopped = std::thread::spawn(move || node.stop());
+    until("the node drains", || TcpStream::connect(address).is_err());
+    clients.iter_mut().for_each(|client| client.send_put("").unwrap());
+    for mut client in clients {
+        let response = client.receive().unwrap();
+        assert!(response.contains("200 OK"), "{response}");
+    }
+    stopped.join().unwrap().unwrap();
+}
+
+#[test]
+fn requests_in_the_listen_backlog_are_served() {
+    let mut cluster = Cluster::start(1);
+    let address = cluster.addresses[&1].0;
+    revision(cluster.one(&cluster.client(1), put("key", "value")));
+    // These take all handshake permits, so that the node stops accepting for a moment.
+    let silent: Vec<_> = (0..260).map(|_| TcpStream::connect(address).unwrap()).collect();
+    let mut client = KeptAlive::connect(address).unwrap();
+    client.send_put("connection: close\r\n").unwrap();
+    cluster.stop(1);
+    assert!(client.receive().unwrap().contains("200 OK"));
+    drop(silent);
+}
+
+#[test]
+fn stop_under_load_fails_no_request() {
+    for stops_leader in [false, true] {
+        let mut cluster = Cluster::start(3);
+        let leader = cluster.leader(1, None);
+        let stopping = if stops_leader { leader } else { leader % 3 + 1 };
+        let [address, other] = [stopping, stopping % 3 + 1].map(|id| cluster.addresses[&id].0);
+        let (node, runtime) = (cluster.take(stopping), &cluster.runtime);
+        let (counts, has_stopped) = ([0; 3].map(AtomicUsize::new), AtomicBool::new(false));
+        let json = || {
+            let (mut client, mut response) = (KeptAlive::connect(address).unwrap(), String::new());
+            while !response.contains("connection: close") {
+                client.send_put("").unwrap();
+                response = client.receive().unwrap();
+                assert!(response.contains("200 OK"), "{response}");
+                counts[0].fetch_add(1, Relaxed);
+            }
+        };
+        let grpc = async || {
+            let channel = Channel::connect(&address.to_string()).await.unwrap();
+            let refused = loop {
+                let Err(error) = grpc_put(channel.clone()).await else {
+                    counts[1].fetch_add(1, Relaxed);
+                    continue;
+                };
+                break error;
+            };
+            // This is h2's text for a call that was not sent because of a GOAWAY, and that a gRPC library sends elsewhere.
+            assert!(refused.message.contains("not a result of an error"), "{refused:?}");
+        };
+        let native = async || {
+            let builder = Client::builder().endpoints([address, other].map(|it| it.to_string()));
+            let client = builder.timeout(TIMEOUT).connect().await.unwrap();
+            while !has_stopped.load(Relaxed) {
+                client.put("native", "1").await.unwrap();
+                counts[2].fetch_add(1, Relaxed);
+            }
+        };
+        std::thread::scope(|scope| {
+            scope.spawn(json);
+            scope.spawn(|| runtime.block_on(grpc()));
+            scope.spawn(|| runtime.block_on(native()));
+            scope.spawn(|| {
+                let _stopped = SetOnDrop(&has_stopped);
+                until("all clients write", || counts.iter().all(|count| count.load(Relaxed) > 10));
+                node.stop().unwrap();
+            });
+        });
+    }
+}
+
+/// Ends the clients of a test, even if it fails.
+struct SetOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for SetOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Relaxed);
+    }
 }

@@ -172,9 +172,15 @@ fn snapshot_restores_on_three_nodes_and_back() {
     assert!(site.sh("http 1 /livez").ends_with(" 200"));
     for request in ["/readyz", "/health", r#"/v3/kv/range -d '{"key":"YQ==","serializable":true}'"#]
     {
-        assert!(site.sh(&format!("http 1 {request}")).ends_with(" 503"), "{request}");
+        assert!(
+            site.sh(&format!("http 1 {request} -H grpc-timeout:100m")).ends_with(" 503"),
+            "{request}"
+        );
     }
-    assert_contains(&site.sh("http 1 /v3beta/lease/keepalive -d '{}'"), r#""code":14"#);
+    assert_contains(
+        &site.sh("http 1 /v3beta/lease/keepalive -d '{}' -H grpc-timeout:100m"),
+        r#""code":14"#,
+    );
     site.sh("! etcdctl --endpoints $(client 1) --command-timeout 1s get a --consistency s");
     assert_eq!(site.sh(files), untouched);
     let third = site.start(3, &[3], "--initial-cluster-state existing");

@@ -178,6 +178,26 @@ impl Drop for Fleet {
 }
 
 #[test]
+fn request_waits_while_the_cluster_forms() {
+    for is_etcd in [false, true] {
+        let mut fleet = Fleet::new(2);
+        let start = |fleet: &mut Fleet, at| match is_etcd {
+            true => fleet.start_as_etcd(at, &fleet.peers(), "new"),
+            false => fleet.start(at, ""),
+        };
+        start(&mut fleet, 0);
+        let mut held = wait_for("the client port", || TcpStream::connect(fleet.client(0)).ok());
+        let headers = "host: localhost\r\nconnection: close\r\ncontent-length: 14";
+        write!(held, "POST /v3/kv/put HTTP/1.1\r\n{headers}\r\n\r\n{{\"key\":\"YQ==\"}}").unwrap();
+        assert!(fleet.http(0, "/readyz", "").starts_with("HTTP/1.1 503"));
+        start(&mut fleet, 1);
+        let mut response = String::new();
+        held.read_to_string(&mut response).unwrap();
+        assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+    }
+}
+
+#[test]
 fn lost_disk_is_replaced_under_a_new_id() {
     let mut fleet = Fleet::of_three();
     fleet.wipe(0);

@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    io::{ErrorKind, Read as _, Write as _},
+    io::{Read as _, Write as _},
     net::TcpStream,
     path::PathBuf,
     process::Stdio,
@@ -81,17 +81,22 @@ fn auth_required_admits_only_the_admin_socket_until_authentication_is_enabled() 
     }
     assert_contains(&fleet.http(0, "/livez", ""), "200 OK");
 
-    // A gRPC client waits, and gets the server's first frame only later.
+    // No other node serves either, so a gRPC library gets the server's preface, and can check the node's health.
     let mut grpc = TcpStream::connect(fleet.client(0)).unwrap();
     grpc.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").unwrap();
-    grpc.set_read_timeout(Some(Duration::from_millis(500))).unwrap();
-    assert_eq!(grpc.read(&mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock);
+    grpc.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+    grpc.read_exact(&mut [0]).unwrap();
+
+    // A request with a deadline waits, and is then subject to authentication.
+    let (mut held, mut response) = (TcpStream::connect(fleet.client(0)).unwrap(), String::new());
+    let headers = "grpc-timeout: 60S\r\nconnection: close\r\ncontent-length: 14";
+    write!(held, "POST /v3/kv/range HTTP/1.1\r\n{headers}\r\n\r\n{{\"key\":\"YQ==\"}}").unwrap();
 
     for line in ["user add root --no-password", "user grant root root", "auth enable"] {
         admin(&fleet, line, 0);
     }
-    grpc.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-    grpc.read_exact(&mut [0]).unwrap();
+    held.read_to_string(&mut response).unwrap();
+    assert_contains(&response, "user name is empty");
     assert_contains(&text(&fleet.kvctl(0, "get a")), "anonymous may not read a");
     assert_contains(&range(), "user name is empty");
     assert_contains(&fleet.http(0, "/", ""), "200 OK");

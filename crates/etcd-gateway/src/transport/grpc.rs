@@ -41,7 +41,7 @@ use crate::{
 /// The target size of a frame that coalesces the ready responses of a stream.
 const FRAME_BYTES: usize = 32 << 10;
 
-static OK: LazyLock<HeaderMap> = LazyLock::new(|| {
+pub(crate) static OK: LazyLock<HeaderMap> = LazyLock::new(|| {
     HeaderMap::from_iter([(HeaderName::from_static("grpc-status"), HeaderValue::from_static("0"))])
 });
 
@@ -202,7 +202,7 @@ fn trailers(status: &Status) -> HeaderMap {
     trailers
 }
 
-fn response(body: Body, uses_gzip: bool) -> Response<Body> {
+pub(crate) fn response(body: Body, uses_gzip: bool) -> Response<Body> {
     let mut response = Response::new(body);
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     if uses_gzip {

@@ -2,6 +2,7 @@
 //!
 //! The first bytes of a connection distinguish HTTP from the native protocol, so both share the client port.
 
+pub(crate) mod handover;
 mod origins;
 mod probes;
 
@@ -19,21 +20,22 @@ use kv_console::{
     Console,
     credentials::{self, authenticate, error_response},
 };
-use kv_net::{IncomingBody, Io, is_grpc};
+use kv_net::{IncomingBody, is_grpc};
 use kv_node::start::Node;
 use kv_service::{ConnInfo, ETCD_CLUSTER_VERSION, ETCD_VERSION, Format, Service};
 use kv_telemetry::plaintext::{Plain, PlainText, RemoteEnd};
 use tokio::sync::Notify;
 
 use crate::server::{
-    http::origins::Screened,
-    net::http_connection::{self, HttpOptions},
+    http::{handover::HttpConnection, origins::Screened},
+    net::http_connection::HttpOptions,
 };
 
 #[cfg(feature = "etcd")]
-use etcd_gateway::{Body, Connection, Gateway};
+use etcd_gateway::{Connection, Gateway};
 
-pub(crate) use self::probes::etcd_health;
+#[cfg(feature = "etcd")]
+pub(crate) use etcd_gateway::Body;
 pub(crate) use kv_console::response::{HttpResponse, JSON, TEXT, reply};
 
 /// Returns whether the first bytes of a connection are HTTP, whose methods are uppercase. A native `Hello` starts with
@@ -45,7 +47,7 @@ pub(crate) fn is_http(first: [u8; 4]) -> bool {
 /// Routes HTTP requests.
 #[derive(Debug)]
 pub(crate) struct HttpService {
-    pub(crate) service: Arc<Service>,
+    service: Arc<Service>,
     plaintext: Arc<PlainText>,
     console: Console,
     /// `None` if etcd's API is disabled.
@@ -142,7 +144,7 @@ impl Trust {
 }
 
 #[cfg(not(feature = "etcd"))]
-type Body = http_body_util::Full<bytes::Bytes>;
+pub(crate) type Body = http_body_util::Full<bytes::Bytes>;
 
 impl HttpService {
     pub(crate) fn new(node: &Node, service: Arc<Service>) -> Self {
@@ -155,10 +157,10 @@ impl HttpService {
         }
     }
 
-    /// Serves a connection until the client closes it or `stop` completes. `first` has already been read from it.
+    /// Serves a connection until the client closes it or `stop` completes.
     pub(crate) async fn serve(
         self: Arc<Self>,
-        (first, io): ([u8; 4], Io),
+        mut connection: HttpConnection,
         client: Arc<HttpClient>,
         stop: impl Future<Output = ()>,
     ) -> hyper::Result<()> {
@@ -183,7 +185,8 @@ impl HttpService {
                 std::future::ready(response).boxed()
             }
         };
-        let served = pin!(http_connection::serve(first, account.meter(io), options, stop, handle));
+        connection.io = account.meter(connection.io);
+        let served = pin!(connection.serve(options, stop, handle));
         account.unless_stalled(served).await.unwrap_or(Ok(()))
     }
 
@@ -306,12 +309,23 @@ impl HttpService {
     }
 }
 
+/// Returns the response of a node that does not serve clients yet, because of its `activity`.
+pub(crate) fn while_starting(request: &Request<IncomingBody>, activity: String) -> HttpResponse {
+    let refused = refuse_method(request.method()).filter(|_| request.method() != Method::POST);
+    refused.unwrap_or_else(|| match request.uri().path() {
+        "/livez" | "/livez/serializable_read" => reply(StatusCode::OK, TEXT, "ok\n"),
+        "/version" => version(),
+        "/health" => probes::etcd_health(&Err(activity)),
+        _ => reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, activity + "\n"),
+    })
+}
+
 fn is_probe(request: &Request<IncomingBody>) -> bool {
     probes::is_probe(request.uri().path())
 }
 
 /// Returns a 405 response for any method but GET and HEAD.
-pub(crate) fn refuse_method(method: &Method) -> Option<HttpResponse> {
+fn refuse_method(method: &Method) -> Option<HttpResponse> {
     if [Method::GET, Method::HEAD].contains(method) {
         return None;
     }
@@ -321,7 +335,7 @@ pub(crate) fn refuse_method(method: &Method) -> Option<HttpResponse> {
 }
 
 /// Returns the response to `/version`. Some of etcd's clients reject additional fields.
-pub(crate) fn version() -> HttpResponse {
+fn version() -> HttpResponse {
     let body = serde_json::json!({ "etcdserver": ETCD_VERSION, "etcdcluster": ETCD_CLUSTER_VERSION, "storage": ETCD_CLUSTER_VERSION });
     reply(StatusCode::OK, JSON, body.to_string())
 }

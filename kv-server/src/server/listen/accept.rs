@@ -8,26 +8,30 @@ use kv_node::{cluster::tls::NodeTls, peer::PeerPort};
 use kv_service::{MemoryUse, Service};
 use kv_telemetry::{Telemetry, plaintext::RemoteEnd};
 use raft_rpc::{
-    FrameError, HandshakeError, Hello, Purpose, Refusal,
+    FrameError, HandshakeError, Hello, Purpose, Refusal, Refused,
     clients::{Accepted, accept_client, serve_client},
     handshake,
 };
 use tokio::{
+    sync::watch,
     task::{JoinSet, yield_now},
     time::sleep,
 };
 
 use crate::server::{
-    http::{self, HttpService, Protocols},
+    http::{self, HttpService, Protocols, handover::HttpConnection},
     listen::{
+        accept_http::Permit,
         error::ConnectionError,
+        lobby::Lobby,
         seeking::may_claim,
-        socket::{Incoming, Remote, first_bytes},
+        socket::{Incoming, Remote, Socket, first_bytes},
     },
     native::NativeConnection,
     net::{
         connection_limit::ConnectionLimit,
         handshake_limit::{HandshakeLimit, HandshakePermit},
+        http_connection::HttpOptions,
         run_limit::RunLimit,
     },
 };
@@ -43,81 +47,95 @@ pub(crate) const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 const RUNNABLE_HANDSHAKES: usize = 4;
 const RUNNABLE_CLIENTS: usize = 32;
 
-/// The limits that the connections of one port share.
-#[derive(Clone)]
-struct PortLimits {
-    connections: ConnectionLimit,
+/// The state that the connections of one port share.
+pub(super) struct PortState {
+    pub(super) connections: ConnectionLimit,
     greeting: RunLimit,
     serving: RunLimit,
+    is_closed: watch::Sender<bool>,
+}
+
+impl PortState {
+    /// Completes once the listeners are closed. A client that was sent away earlier would redial while they close, and be reset.
+    pub(super) async fn closed(&self) {
+        // The sender is borrowed, so it outlives the wait.
+        drop(self.is_closed.subscribe().wait_for(|is_closed| *is_closed).await);
+    }
 }
 
 /// The first message of a connection.
 enum Greeting {
     /// A handshake, and the negotiated protocol version.
     Native(Box<Hello>, u16),
-    /// The first bytes of an HTTP request.
-    Http([u8; 4]),
+    /// The first bytes of an HTTP request, and the limits of its connection.
+    Http([u8; 4], HttpOptions),
 }
 
-/// Accepts connections and dispatches them to the front ends.
+/// Dispatches connections to the front ends of a started node.
 pub(crate) struct Acceptor {
     pub service: Arc<Service>,
     pub peers: Arc<PeerPort>,
     pub telemetry: Arc<Telemetry>,
-    /// `None` if the client port speaks only the native protocol.
-    pub http: Option<Arc<HttpService>>,
+    pub http: Arc<HttpService>,
     pub http_limit: ConnectionLimit,
     /// `None` if the node has no certificate.
     pub tls: Option<Arc<NodeTls>>,
     pub client_frame_bytes: usize,
-    pub client_connections_max: usize,
-    pub peer_connections_max: usize,
-    /// The limit on unfinished handshakes, for each port.
-    pub handshakes_max: usize,
     pub requests_per_connection: usize,
 }
 
-impl Acceptor {
-    /// Accepts connections until the node shuts down, then waits for them to finish.
-    pub(crate) async fn run(self: Arc<Self>, mut incoming: Incoming, port: Port) {
+impl Lobby {
+    /// Accepts connections until the node shuts down, adds those in the backlogs of `sockets`, and waits for all to finish.
+    pub(crate) async fn run(
+        self: Arc<Self>,
+        mut incoming: Incoming,
+        sockets: Vec<Socket>,
+        port: Port,
+    ) {
         let max = match port {
             Port::Client => self.client_connections_max,
             Port::Peer => self.peer_connections_max,
         };
-        let limits = PortLimits {
+        let state = Arc::new(PortState {
             connections: ConnectionLimit::new(max, IDLE_MIN),
             greeting: RunLimit::per_thread(RUNNABLE_HANDSHAKES),
             serving: RunLimit::per_thread(RUNNABLE_CLIENTS),
-        };
+            is_closed: watch::Sender::new(false),
+        });
         let handshakes = HandshakeLimit::new(self.handshakes_max);
         let mut connections = JoinSet::new();
-        let mut is_failing = false;
+        let serve = |(io, remote): (Io, Remote), permit| {
+            let (this, state) = (Arc::clone(&self), Arc::clone(&state));
+            async move {
+                let from = Arc::clone(&remote.address);
+                let served = this.connection(io, remote, port, &state, permit).await;
+                if let (Err(error), Some(node)) = (served, this.node.get()) {
+                    node.log_refused(&from, port, &error);
+                }
+            }
+        };
+        let (mut is_failing, mut backlog) = (false, Vec::new());
         loop {
             let accepted = tokio::select! {
                 biased;
-                () = self.service.view().stopping() => break,
+                () = self.stopping() => break,
                 Some(_ended) = connections.join_next(), if !connections.is_empty() => continue,
                 Some(accepted) = incoming.next() => accepted,
             };
             match accepted {
-                Ok((io, remote)) => {
+                Ok(connection) => {
                     is_failing = false;
                     let handshake_permit = tokio::select! {
                         biased;
-                        () = self.service.view().stopping() => break,
+                        () = self.stopping() => {
+                            backlog.push(connection);
+                            break;
+                        }
                         handshake_permit = handshakes.admit() => handshake_permit,
                     };
-                    let (this, shared) = (Arc::clone(&self), limits.clone());
-                    connections.spawn(async move {
-                        let from = Arc::clone(&remote.address);
-                        if let Err(error) =
-                            this.connection(io, remote, port, &shared, handshake_permit).await
-                        {
-                            this.log_refused(&from, port, &error);
-                        }
-                    });
+                    connections.spawn(serve(connection, handshake_permit));
                     // A burst waits in the backlog until the handshakes before it have had their turn.
-                    limits.greeting.run(pin!(yield_now())).await;
+                    state.greeting.run(pin!(yield_now())).await;
                 }
                 Err(error) => {
                     if !std::mem::replace(&mut is_failing, true) {
@@ -128,51 +146,137 @@ impl Acceptor {
             }
         }
         drop(incoming);
+        // The node needs its other file descriptors to flush.
+        let room = (max + self.handshakes_max).saturating_sub(connections.len());
+        backlog.extend(sockets.into_iter().flat_map(Socket::into_backlog).take(room));
+        state.is_closed.send_replace(true);
+        for connection in backlog {
+            let handshake_permit = handshakes.admit().await;
+            connections.spawn(serve(connection, handshake_permit));
+        }
         while connections.join_next().await.is_some() {}
     }
 
     async fn connection(
-        &self,
-        io: Io,
+        self: &Arc<Self>,
+        mut io: Io,
         mut remote: Remote,
         port: Port,
-        limits: &PortLimits,
+        state: &PortState,
         handshake_permit: HandshakePermit,
     ) -> Result<(), ConnectionError> {
-        let (connections, limit) = (&self.telemetry.metrics.connections, &limits.connections);
-        let (purpose, traffic, open) = match port {
-            Port::Client => (Purpose::Client, &connections.client_traffic, &connections.clients),
-            Port::Peer => (Purpose::Raft, &connections.peer_traffic, &connections.peers),
-        };
-        let ours = self.peers.hello(purpose);
-        let (mut io, greeting) = {
-            let io = traffic.measure(io);
-            let greeted = pin!(self.greet(io, &mut remote, &ours, port, &handshake_permit));
+        let started = self.node.get();
+        if let Some(node) = started {
+            io = node.measure(io, port);
+        }
+        let measure_late =
+            |node: &Acceptor, io| if started.is_none() { node.measure(io, port) } else { io };
+        let (io, greeting) = {
+            let greeted = pin!(self.greet(io, &mut remote, port, &handshake_permit));
             let delays_shutdown = async {
-                self.service.view().stopping().await;
+                state.closed().await;
                 sleep(handshake::HELLO_TIMEOUT).await;
             };
             tokio::select! {
                 biased;
                 () = handshake_permit.evicted() => return Err(ConnectionError::Evicted),
-                greeted = limits.greeting.run(greeted) => greeted?,
+                greeted = state.greeting.run(greeted) => greeted?,
                 () = delays_shutdown => return Ok(()),
             }
         };
-        if let Greeting::Http(first) = greeting {
-            let held = self.hold_http((first, io), &remote, &handshake_permit).await;
-            let Some(released) = held.continue_value() else { return Ok(()) };
-            io = released;
-        }
-        let trust = self.trust(&remote, port);
-        let (theirs, version) = match greeting {
-            Greeting::Native(theirs, version) => (theirs, version),
-            Greeting::Http(first) => {
-                let served =
-                    pin!(self.serve_http((first, io), remote, trust, limit, handshake_permit));
-                return limits.serving.run(served).await;
+        let closed = self.closed_to(&remote).filter(|_| port == Port::Client);
+        let (mut connection, permit) = match greeting {
+            Greeting::Native(theirs, version) => {
+                let node = self.node.wait().await;
+                let greeted = (measure_late(node, io), theirs, version);
+                return node
+                    .admit_native(greeted, remote, port, closed, state, handshake_permit)
+                    .await;
+            }
+            Greeting::Http(first, options) if closed.is_some() => {
+                // Boxed to keep the futures of all other connections small.
+                let mut held =
+                    Box::pin(self.hold((first, io), options, &remote, state, handshake_permit));
+                let Some(released) = state.serving.run(held.as_mut()).await else { return Ok(()) };
+                released
+            }
+            Greeting::Http(first, _options) => {
+                (HttpConnection::new(first, io), Permit::Handshake(handshake_permit))
             }
         };
+        let node = self.node.wait().await;
+        connection.io = measure_late(node, connection.io);
+        state.serving.run(pin!(node.serve_http(connection, remote, state, permit))).await
+    }
+
+    /// Secures the connection and detects its protocol.
+    async fn greet(
+        &self,
+        mut io: Io,
+        remote: &mut Remote,
+        port: Port,
+        permit: &HandshakePermit,
+    ) -> Result<(Io, Greeting), ConnectionError> {
+        let first = first_bytes(&mut io).await?;
+        if self.tls.is_some() && NodeTls::begins(first) {
+            permit.extend_for_tls();
+        }
+        let (mut io, first) = remote.secure_after(first, io, self.tls.as_deref(), port).await?;
+        let is_http = remote.protocols == Protocols::Http || http::is_http(first);
+        if let Some(options) = self.http.filter(|_| port == Port::Client && is_http) {
+            return Ok((io, Greeting::Http(first, options)));
+        }
+        // The node's identity is unknown until the data directory is open, but a refusal does not need it.
+        let node = self.node.get();
+        let ours = node.map_or_else(|| Hello::of_client(None), |node| node.hello(port));
+        let (theirs, version) = handshake::receive_after(first, &mut io, &ours, port).await?;
+        if node.is_none() {
+            let refused = not_serving(&self.progress.to_string());
+            let response = Hello { purpose: theirs.purpose, ..ours }.refusing(refused.clone());
+            handshake::answer(&mut io, &response).await?;
+            return Err(HandshakeError::Refused(refused).into());
+        }
+        Ok((io, Greeting::Native(Box::new(theirs), version)))
+    }
+}
+
+/// Returns the refusal upon which a native client tries its other endpoints, and then this one again until its deadline.
+fn not_serving(activity: &str) -> Refused {
+    Refused { refusal: Refusal::Stopping, advice: Some(format!("is {activity}")) }
+}
+
+impl Acceptor {
+    fn hello(&self, port: Port) -> Hello {
+        self.peers.hello(match port {
+            Port::Client => Purpose::Client,
+            Port::Peer => Purpose::Raft,
+        })
+    }
+
+    fn measure(&self, io: Io, port: Port) -> Io {
+        let connections = &self.telemetry.metrics.connections;
+        match port {
+            Port::Client => connections.client_traffic.measure(io),
+            Port::Peer => connections.peer_traffic.measure(io),
+        }
+    }
+
+    /// Answers a native handshake, and serves the connection. `closed` is the activity that keeps the node from serving it.
+    async fn admit_native(
+        &self,
+        (mut io, theirs, version): (Io, Box<Hello>, u16),
+        remote: Remote,
+        port: Port,
+        closed: Option<String>,
+        state: &PortState,
+        handshake_permit: HandshakePermit,
+    ) -> Result<(), ConnectionError> {
+        let (connections, limit) = (&self.telemetry.metrics.connections, &state.connections);
+        let open = match port {
+            Port::Client => &connections.clients,
+            Port::Peer => &connections.peers,
+        };
+        let (ours, trust) = (self.hello(port), self.trust(&remote, port));
         let permit = limit.acquire().await;
         drop(handshake_permit);
         let mut admitted = match permit {
@@ -182,9 +286,10 @@ impl Acceptor {
                 .and_then(|()| Ok(theirs.check_received(&ours, port)?)),
             None => Err(Refusal::Busy { limit: limit.max as u64 }.into()),
         };
-        if let Some(activity) = self.closed_to(&remote).filter(|_| port == Port::Client) {
-            let advice = Some(format!("is {activity}"));
-            admitted = admitted.and(Err(raft_rpc::Refused { refusal: Refusal::Stopping, advice }));
+        // A stopping node would read no request, and the client could not tell whether it had.
+        let is_stopping = port == Port::Client && self.service.view().is_stopping();
+        if let Some(activity) = closed.as_deref().or(is_stopping.then_some("stopping")) {
+            admitted = admitted.and(Err(not_serving(activity)));
         }
         if port == Port::Peer && admitted.is_ok() {
             admitted = self.peers.admit(&theirs).await.map_err(ConnectionError::Pins)?;
@@ -211,32 +316,10 @@ impl Acceptor {
         let _plaintext = remote.lacks_tls().then(|| self.telemetry.plaintext.connected(who()));
         Ok(match port {
             Port::Client => {
-                limits.serving.run(pin!(self.serve_native(io, remote, limit, version))).await
+                state.serving.run(pin!(self.serve_native(io, remote, limit, version))).await
             }
             Port::Peer => self.peers.serve(io, &theirs, version, &remote.address).await,
         }?)
-    }
-
-    /// Secures the connection and detects its protocol.
-    async fn greet(
-        &self,
-        mut io: Io,
-        remote: &mut Remote,
-        ours: &Hello,
-        port: Port,
-        permit: &HandshakePermit,
-    ) -> Result<(Io, Greeting), ConnectionError> {
-        let first = first_bytes(&mut io).await?;
-        if self.tls.is_some() && NodeTls::begins(first) {
-            permit.extend_for_tls();
-        }
-        let (mut io, first) = remote.secure_after(first, io, self.tls.as_deref(), port).await?;
-        let is_http = remote.protocols == Protocols::Http || http::is_http(first);
-        if port == Port::Client && self.http.is_some() && is_http {
-            return Ok((io, Greeting::Http(first)));
-        }
-        let (theirs, version) = handshake::receive_after(first, &mut io, ours, port).await?;
-        Ok((io, Greeting::Native(Box::new(theirs), version)))
     }
 
     async fn serve_native(

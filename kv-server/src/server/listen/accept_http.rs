@@ -2,16 +2,18 @@
 
 use std::{future::pending, ops::ControlFlow, pin::Pin, sync::Arc, time::Duration};
 
-use kv_net::{Io, when_woken};
+use kv_net::{Port, when_woken};
 use raft_rpc::{HandshakeError, Refusal};
-use tokio::time::sleep;
+use tokio::{sync::OwnedSemaphorePermit, time::sleep};
 
 use crate::server::{
-    http::{HttpClient, Trust},
-    listen::{accept::Acceptor, error::ConnectionError, socket::Remote},
-    net::{
-        connection_limit::ConnectionLimit, handshake_limit::HandshakePermit, http_connection::HTTP2,
+    http::{HttpClient, Trust, handover::HttpConnection},
+    listen::{
+        accept::{Acceptor, PortState},
+        error::ConnectionError,
+        socket::Remote,
     },
+    net::{handshake_limit::HandshakePermit, http_connection::HTTP2},
 };
 
 /// A connection that has not called etcd's API is evicted only after it has been idle for this long.
@@ -19,16 +21,33 @@ pub(crate) const HTTP_IDLE_MIN: Duration = Duration::from_secs(1);
 /// The maximum lifetime of a connection that does not count as a client.
 const HTTP_LIFETIME: Duration = Duration::from_secs(60);
 
+/// The permit with which a connection arrives.
+pub(super) enum Permit {
+    Handshake(HandshakePermit),
+    /// It has waited for the node, and counts as a client already.
+    Client(OwnedSemaphorePermit),
+}
+
+impl Permit {
+    /// Completes when the connection must make room for another handshake.
+    pub(super) async fn evicted(&self) {
+        match self {
+            Self::Handshake(permit) => permit.evicted().await,
+            Self::Client(_) => pending().await,
+        }
+    }
+}
+
 impl Acceptor {
-    /// Serves an HTTP connection. `client_limit` applies to it if it is an etcd client.
-    pub(crate) async fn serve_http(
+    /// Serves an HTTP connection. The limit of the port applies to it if it is an etcd client.
+    pub(super) async fn serve_http(
         &self,
-        connection: ([u8; 4], Io),
+        connection: HttpConnection,
         remote: Remote,
-        trust: Trust,
-        client_limit: &ConnectionLimit,
-        handshake_permit: HandshakePermit,
+        port: &PortState,
+        permit: Permit,
     ) -> Result<(), ConnectionError> {
+        let trust = self.trust(&remote, Port::Client);
         let lapsed = self.certificate_lapsed(&remote);
         let may_lose_trust = remote.lacks_tls() && trust == Trust::Sufficient;
         let plaintext_from = may_lose_trust.then(|| Arc::clone(&remote.address));
@@ -36,10 +55,14 @@ impl Acceptor {
         let client =
             Arc::new(HttpClient::new(Arc::clone(&conn), trust, remote.protocols, plaintext_from));
         let served = async {
-            // Only gRPC uses HTTP/2.
-            match connection.0 == HTTP2 {
-                true => self.serve_http2(connection, client, client_limit, handshake_permit).await,
-                false => self.serve_http1(connection, client, client_limit, handshake_permit).await,
+            match permit {
+                // Only gRPC uses HTTP/2.
+                Permit::Handshake(permit) if connection.first != HTTP2 => {
+                    self.serve_http1(connection, client, port, permit).await
+                }
+                Permit::Handshake(_) | Permit::Client(_) => {
+                    self.serve_as_client(connection, client, port, permit).await
+                }
             }
         };
         let must_close = async {
@@ -61,50 +84,56 @@ impl Acceptor {
         }
     }
 
-    async fn serve_http2(
+    async fn serve_as_client(
         &self,
-        (first, io): ([u8; 4], Io),
+        mut connection: HttpConnection,
         client: Arc<HttpClient>,
-        client_limit: &ConnectionLimit,
-        handshake_permit: HandshakePermit,
+        port: &PortState,
+        permit: Permit,
     ) -> Result<(), ConnectionError> {
-        let permit = client_limit.acquire().await;
-        drop(handshake_permit);
-        let (Some(_permit), Some(http)) = (permit, &self.http) else {
+        let client_limit = &port.connections;
+        let permit = match permit {
+            Permit::Handshake(_permit) => client_limit.acquire().await,
+            Permit::Client(permit) => Some(permit),
+        };
+        let Some(_permit) = permit else {
             return Err(HandshakeError::Refused(
                 Refusal::Busy { limit: client_limit.max as u64 }.into(),
             )
             .into());
         };
         let _open = self.telemetry.metrics.connections.clients.hold(1);
-        let (io, tracked) = client_limit.clients.track(io);
+        let is_http2 = connection.first == HTTP2;
+        let tracked;
+        (connection.io, tracked) = client_limit.clients.track(connection.io);
         let stop = async {
             tokio::select! {
-                () = self.service.view().stopping() => {}
-                () = tracked.evicted() => {}
+                () = port.closed() => {}
+                () = tracked.evicted(), if is_http2 => {}
             }
         };
-        Ok(Arc::clone(http).serve((first, io), client, stop).await?)
+        tokio::select! {
+            // A drain would outlast the wait of the connection that needs the permit.
+            () = tracked.evicted(), if !is_http2 => Ok(()),
+            served = Arc::clone(&self.http).serve(connection, client, stop) => Ok(served?),
+        }
     }
 
     async fn serve_http1(
         &self,
-        (first, io): ([u8; 4], Io),
+        mut connection: HttpConnection,
         client: Arc<HttpClient>,
-        client_limit: &ConnectionLimit,
+        port: &PortState,
         handshake_permit: HandshakePermit,
     ) -> Result<(), ConnectionError> {
-        let Some(http) = &self.http else { return Ok(()) };
+        let client_limit = &port.connections;
         let connections = &self.telemetry.metrics.connections;
         // At the limit, the connection keeps its handshake permit instead, so that a probe still gets a response.
         let permit = self.http_limit.acquire().await.ok_or(handshake_permit);
         let open = connections.http.hold(1);
-        let (io, tracked) = self.http_limit.clients.track(io);
-        let served = Arc::clone(http).serve(
-            (first, io),
-            Arc::clone(&client),
-            self.service.view().stopping(),
-        );
+        let tracked;
+        (connection.io, tracked) = self.http_limit.clients.track(connection.io);
+        let served = Arc::clone(&self.http).serve(connection, Arc::clone(&client), port.closed());
         tokio::pin!(served);
         let client_permit = async {
             client.called_etcd().await;

@@ -1,63 +1,105 @@
-//! Serves the connections that arrive while the node's client gate is closed, or while `auth.required` is not met.
+//! Serves the HTTP connections that arrive before the node serves clients.
+//!
+//! Requests for etcd's API wait, because most of its clients do not retry. Health checks and all other requests are answered at
+//! once, with the node's activity.
 
-use std::ops::ControlFlow;
+use std::{sync::Arc, time::Duration};
 
-use kv_net::Io;
-use kv_service::{ClientGate, Transport};
+use futures::FutureExt as _;
+use hyper::{Request, Response};
+use kv_net::{IncomingBody, Io};
+use tokio::time::sleep;
 
 use crate::server::{
-    listen::{accept::Acceptor, socket::Remote, starting},
-    net::{handshake_limit::HandshakePermit, http_connection::HTTP2},
+    http::{
+        self, Body,
+        handover::{EarlyConnection, HttpConnection, LateHandler},
+    },
+    listen::{accept::PortState, accept_http::Permit, lobby::Lobby, socket::Remote},
+    net::{
+        handshake_limit::HandshakePermit,
+        http_connection::{HTTP2, HttpOptions},
+        http2_frame::read_until_request,
+        prefixed_io::replay,
+    },
 };
 
-/// The address of an in-process client, which is how the node itself imports.
-pub(super) const IN_PROCESS: &str = "this process";
+/// The limit on waiting HTTP/2 requests, each of which may buffer a stream's window. HTTP/1 has one per connection.
+pub(crate) const HELD_STREAMS_MAX: usize = 1_024;
+/// The interval at which a waiting client looks at the node's progress.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-impl Acceptor {
-    /// Returns the node's activity if the gate is closed to this client.
-    pub(super) fn closed_to(&self, remote: &Remote) -> Option<String> {
-        let is_held = self.awaits_auth() && !matches!(remote.transport, Transport::Local);
-        let awaited = || is_held.then(|| "waiting for authentication to be enabled".to_owned());
-        self.gate().closed().or_else(awaited).filter(|_| &*remote.address != IN_PROCESS)
-    }
-
-    fn awaits_auth(&self) -> bool {
-        let view = self.service.view();
-        view.settings().auth.required && !view.is_auth_enabled()
-    }
-
-    async fn opened_to(&self, remote: &Remote) {
-        self.gate().opened().await;
-        if self.closed_to(remote).is_some() {
-            self.wait_for_access(|| !self.awaits_auth()).await;
-        }
-    }
-
-    fn gate(&self) -> &ClientGate {
-        self.service.view().client_gate()
-    }
-
-    /// Returns an HTTP connection once it may be served. As with etcd, gRPC clients wait. Others get the responses of a starting node.
-    pub(super) async fn hold_http(
-        &self,
+impl Lobby {
+    /// Serves a connection until the node can take it over. Returns `None` if it has ended by then.
+    pub(super) async fn hold(
+        self: &Arc<Self>,
         (first, io): ([u8; 4], Io),
+        options: HttpOptions,
         remote: &Remote,
-        permit: &HandshakePermit,
-    ) -> ControlFlow<(), Io> {
-        let Some(activity) = self.closed_to(remote) else { return ControlFlow::Continue(io) };
+        port: &PortState,
+        handshake_permit: HandshakePermit,
+    ) -> Option<(HttpConnection, Permit)> {
+        // At the limit, the connection keeps its handshake permit instead, so that a probe still gets a response.
+        let acquired = port.connections.acquire().await;
+        let permit = acquired.map_or(Permit::Handshake(handshake_permit), Permit::Client);
+        let (mut io, tracked) = port.connections.clients.track(io);
         let held = async {
             if first == HTTP2 {
-                self.opened_to(remote).await;
-                return ControlFlow::Continue(io);
+                io = self.defer_preface(io, remote, port).await?;
             }
-            let activity = || self.closed_to(remote).unwrap_or_else(|| activity.clone());
-            starting::serve_http((first, io), &activity, self.opened_to(remote)).await;
-            ControlFlow::Break(())
+            if self.closed_to(remote).is_none() {
+                return Some(HttpConnection::new(first, io));
+            }
+            let (this, client) = (Arc::clone(self), Arc::new(remote.clone()));
+            let respond = move |request, handler| {
+                Arc::clone(&this).respond(request, Arc::clone(&client), handler).boxed()
+            };
+            let early = EarlyConnection::new(first, io, options, respond);
+            early.serve_until(self.opened_to(remote), port.closed()).await
         };
+        let connection = tokio::select! {
+            connection = held => connection?,
+            () = tracked.evicted() => return None,
+            () = permit.evicted() => return None,
+        };
+        Some((connection, permit))
+    }
+
+    /// Keeps an HTTP/2 connection silent until the client sends a request, or the node opens.
+    ///
+    /// A gRPC library takes the server's preface to mean that the endpoint is ready. Until then, it sends its calls to its other
+    /// endpoints, or holds them itself. Calls that were drawn here could miss their deadlines while other nodes are serving.
+    async fn defer_preface(&self, mut io: Io, remote: &Remote, port: &PortState) -> Option<Io> {
+        let no_node_serves = async {
+            while !self.cluster_awaits_auth().await {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        let mut read = HTTP2.to_vec();
         tokio::select! {
-            held = held => held,
-            () = permit.evicted() => ControlFlow::Break(()),
-            () = self.service.view().stopping() => ControlFlow::Break(()),
+            biased;
+            () = self.opened_to(remote) => {}
+            result = read_until_request(&mut io, &mut read) => result.ok()?,
+            () = no_node_serves => {}
+            () = port.closed() => return None,
         }
+        Some(replay(read.split_off(HTTP2.len()), io))
+    }
+
+    async fn respond(
+        self: Arc<Self>,
+        request: Request<IncomingBody>,
+        remote: Arc<Remote>,
+        handler: LateHandler,
+    ) -> Response<Body> {
+        let Some(activity) = self.closed_to(&remote) else { return handler.call(request).await };
+        #[cfg(feature = "etcd")]
+        if etcd_gateway::Gateway::handles(&request) {
+            return self.hold_call(request, &remote, &activity, handler).await;
+        }
+        let response = http::while_starting(&request, activity);
+        #[cfg(feature = "etcd")]
+        let response = response.map(Body::new);
+        response
     }
 }

@@ -4,10 +4,12 @@ pub(crate) mod accept;
 pub(crate) mod accept_http;
 mod brief;
 mod error;
-mod held;
+pub(crate) mod held;
+#[cfg(feature = "etcd")]
+mod held_calls;
+pub(crate) mod lobby;
 mod probe_port;
 pub(crate) mod seeking;
 pub(crate) mod socket;
 pub(crate) mod sockets;
-pub(crate) mod starting;
 mod trust;

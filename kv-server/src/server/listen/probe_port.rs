@@ -2,15 +2,17 @@
 
 use std::{sync::Arc, time::Duration};
 
+use hyper::StatusCode;
 use kv_config::listen::Scheme;
 use kv_net::{Io, Port};
 use tokio::time::timeout;
 
 use crate::server::{
-    http::{self, HttpService, Trust},
+    http::{self, TEXT, reply},
     listen::{
         accept::Acceptor,
         brief,
+        lobby::Lobby,
         socket::{Incoming, Remote},
     },
     net::http_connection::{self, HttpOptions},
@@ -19,34 +21,41 @@ use crate::server::{
 const LIFETIME: Duration = Duration::from_secs(10);
 
 /// Serves probes until the node shuts down.
-pub(crate) async fn run(incoming: Incoming, acceptor: Arc<Acceptor>, http: Arc<HttpService>) {
-    let serve =
-        |io, remote| timeout(LIFETIME, serve(io, remote, Arc::clone(&acceptor), Arc::clone(&http)));
-    let mut connections = brief::accept(incoming, http.service.view().stopping(), serve).await;
+pub(crate) async fn run(incoming: Incoming, lobby: Arc<Lobby>) {
+    let serve = |io, remote| timeout(LIFETIME, serve(io, remote, Arc::clone(&lobby)));
+    let mut connections = brief::accept(incoming, lobby.stopping(), serve).await;
     while connections.join_next().await.is_some() {}
 }
 
-async fn serve(
-    io: Io,
-    mut remote: Remote,
-    acceptor: Arc<Acceptor>,
-    http: Arc<HttpService>,
-) -> Option<()> {
+async fn serve(io: Io, mut remote: Remote, lobby: Arc<Lobby>) -> Option<()> {
     if remote.scheme == Scheme::Unspecified {
         remote.scheme = Scheme::Plaintext;
     }
-    let (io, first) = remote.secure(io, acceptor.tls.as_deref(), Port::Client).await.ok()?;
-    let is_exempt = remote.lacks_tls() && remote.scheme != Scheme::Tls;
-    if !http::is_http(first)
-        || !is_exempt && acceptor.trust(&remote, Port::Client) != Trust::Sufficient
-    {
+    let (io, first) = remote.secure(io, lobby.tls.as_deref(), Port::Client).await.ok()?;
+    if !http::is_http(first) || lobby.node.get().is_some_and(|it| refusal(it, &remote).is_some()) {
         return None;
     }
-    let conn = http.service.connect(remote.address, remote.transport);
     let handle = |request| {
-        let (http, conn) = (Arc::clone(&http), Arc::clone(&conn));
-        async move { http.handle_probe(&request, &conn).await }
+        let (lobby, remote) = (Arc::clone(&lobby), remote.clone());
+        async move {
+            let Some(node) = lobby.node.get() else {
+                return http::while_starting(&request, lobby.progress.to_string());
+            };
+            // The connection may be older than the node.
+            if let Some(reason) = refusal(node, &remote) {
+                return reply(StatusCode::FORBIDDEN, TEXT, format!("{reason}\n"));
+            }
+            let conn = node.service.connect(remote.address, remote.transport);
+            node.http.handle_probe(&request, &conn).await
+        }
     };
-    let stop = http.service.view().stopping();
-    http_connection::serve(first, io, HttpOptions::for_probes(), stop, handle).await.ok()
+    http_connection::serve(first, io, HttpOptions::for_probes(), lobby.stopping(), handle)
+        .await
+        .ok()
+}
+
+/// Returns the reason why a connection is not secure enough, if any.
+fn refusal(node: &Acceptor, remote: &Remote) -> Option<&'static str> {
+    let is_exempt = remote.lacks_tls() && remote.scheme != Scheme::Tls;
+    node.trust(remote, Port::Client).refusal_reason().filter(|_| !is_exempt)
 }

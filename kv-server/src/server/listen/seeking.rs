@@ -9,7 +9,7 @@ use kv_node::{
     discovery::{EtcdSource, Search, Start, cancelled},
     start::Environment,
 };
-use kv_replica::{OpenError, url_address};
+use kv_replica::{OpenError, Progress, url_address};
 use kv_service::Transport;
 use kv_state::identity::cluster_id;
 use raft_core::Membership;
@@ -29,6 +29,11 @@ use crate::{
 
 const STANDING_BY: &str =
     "this node was removed from the cluster: stop it, or restart it to join again";
+
+/// Returns whether the node has been removed, and only waits to be stopped.
+pub(super) fn is_standing_by(progress: &Progress) -> bool {
+    progress.to_string().ends_with(STANDING_BY)
+}
 
 /// Returns `config` with the node's ids. Blocks until they are known, or the start is cancelled.
 pub(crate) fn resolve_ids(

@@ -3,7 +3,7 @@
 use std::{
     fs,
     future::ready,
-    io,
+    io, iter,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs as _},
     os::unix::{
         fs::FileTypeExt as _,
@@ -36,6 +36,7 @@ const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) type Incoming = BoxStream<'static, io::Result<(Io, Remote)>>;
 
 /// The other end of a connection, and the listener that accepted it.
+#[derive(Clone)]
 pub(crate) struct Remote {
     pub(crate) address: Arc<str>,
     pub(crate) transport: Transport,
@@ -209,25 +210,12 @@ impl Socket {
     }
 
     fn accept(&self) -> io::Result<Incoming> {
-        let Self { scheme, protocols, .. } = *self;
-        let remote = move |address: &str, transport| Remote {
-            address: address.into(),
-            transport,
-            scheme,
-            protocols,
-        };
+        let kind = (self.scheme, self.protocols);
         Ok(match &self.listener {
             Listener::Tcp(listener, _address) => {
                 let listener = tokio::net::TcpListener::from_std(listener.try_clone()?)?;
                 let accepted = stream::poll_fn(move |cx| listener.poll_accept(cx).map(Some));
-                let connection = move |(stream, from): (_, SocketAddr)| {
-                    // A listener on `[::]` sees IPv4 clients at mapped addresses.
-                    let ip = from.ip().to_canonical();
-                    let transport =
-                        if ip.is_loopback() { Transport::Loopback } else { Transport::Plaintext };
-                    Ok((tcp_io(stream).map_err(as_aborted)?, remote(&ip.to_string(), transport)))
-                };
-                let connections = accepted.map(move |accepted| accepted.and_then(connection));
+                let connections = accepted.map(move |accepted| tcp_connection(accepted?, kind));
                 // A client that has already left is no reason to report an error and back off.
                 connections.filter(|result| ready(!result.as_ref().is_err_and(is_aborted))).boxed()
             }
@@ -235,14 +223,53 @@ impl Socket {
                 let listener = tokio::net::UnixListener::from_std(listener.try_clone()?)?;
                 let file = Arc::clone(file);
                 let accepted = stream::poll_fn(move |cx| listener.poll_accept(cx).map(Some));
-                let connections = accepted.map(move |accepted| {
-                    let io: Io = Box::new(accepted?.0);
-                    Ok((io, remote(&file.0.to_string_lossy(), Transport::Loopback)))
-                });
-                connections.boxed()
+                accepted.map(move |accepted| Ok(unix_connection(accepted?.0, &file, kind))).boxed()
             }
         })
     }
+
+    /// Returns the connections in the listen backlog, which closing the socket would reset. It is closed with the iterator.
+    pub(super) fn into_backlog(self) -> impl Iterator<Item = (Io, Remote)> {
+        let accepted = iter::repeat_with(move || self.accept_now());
+        accepted.filter(|result| !result.as_ref().is_err_and(is_aborted)).map_while(Result::ok)
+    }
+
+    /// Asks the kernel directly, since the runtime may not have noticed a connection yet.
+    fn accept_now(&self) -> io::Result<(Io, Remote)> {
+        let kind = (self.scheme, self.protocols);
+        match &self.listener {
+            Listener::Tcp(listener, _address) => {
+                let (stream, from) = listener.accept()?;
+                stream.set_nonblocking(true)?;
+                tcp_connection((tokio::net::TcpStream::from_std(stream)?, from), kind)
+            }
+            Listener::Unix(listener, file) => {
+                let (stream, _from) = listener.accept()?;
+                stream.set_nonblocking(true)?;
+                Ok(unix_connection(tokio::net::UnixStream::from_std(stream)?, file, kind))
+            }
+        }
+    }
+}
+
+fn tcp_connection(
+    (stream, from): (tokio::net::TcpStream, SocketAddr),
+    (scheme, protocols): (Scheme, Protocols),
+) -> io::Result<(Io, Remote)> {
+    // A listener on `[::]` sees IPv4 clients at mapped addresses.
+    let ip = from.ip().to_canonical();
+    let transport = if ip.is_loopback() { Transport::Loopback } else { Transport::Plaintext };
+    let remote = Remote { address: ip.to_string().into(), transport, scheme, protocols };
+    Ok((tcp_io(stream).map_err(as_aborted)?, remote))
+}
+
+fn unix_connection(
+    stream: tokio::net::UnixStream,
+    file: &SocketFile,
+    (scheme, protocols): (Scheme, Protocols),
+) -> (Io, Remote) {
+    let address = file.0.to_string_lossy().into();
+    (Box::new(stream), Remote { address, transport: Transport::Loopback, scheme, protocols })
 }
 
 /// Translates an error in setting the options of an accepted socket. macOS returns `EINVAL` after a reset.

@@ -12,14 +12,15 @@ use std::{
 use futures::{StreamExt as _, stream};
 use kv_net::{Io, Port};
 use kv_node::cluster::tls::listener::Listener;
+use tokio::{runtime::Handle, task::JoinSet};
 
 use crate::{
     config::{ListenAddress, OperationsConfig, ServerConfig},
     server::{
         Server, StartError,
-        http::{HttpService, Protocols},
+        http::Protocols,
         listen::{
-            accept::Acceptor,
+            lobby::{IN_PROCESS, Lobby},
             probe_port,
             socket::{Remote, Socket, bind_tcp},
         },
@@ -112,35 +113,48 @@ fn bind_all(
     list.iter().chain(&single).map(|address| Socket::bind(what, address)).collect()
 }
 
+impl Lobby {
+    /// Spawns the accept loops for clients and probes. The listeners of a kind share its connection limits.
+    pub(crate) fn accept_clients(
+        self: &Arc<Self>,
+        clients: Vec<Socket>,
+        probes: Vec<Socket>,
+        runtime: &Handle,
+    ) -> Result<JoinSet<()>, StartError> {
+        let (incoming, probes) =
+            (Socket::incoming(&clients, runtime)?, Socket::incoming(&probes, runtime)?);
+        let mut loops = JoinSet::new();
+        loops.spawn_on(Arc::clone(self).run(incoming, clients, Port::Client), runtime);
+        loops.spawn_on(probe_port::run(probes, Arc::clone(self)), runtime);
+        Ok(loops)
+    }
+}
+
 impl Server {
-    /// Spawns an accept loop for each kind of socket. The listeners of a kind share its connection limits.
+    /// Spawns the accept loops for peers and for in-process clients.
     pub(crate) fn accept(
         &mut self,
-        sockets: Sockets,
-        acceptor: &Arc<Acceptor>,
-        http: Arc<HttpService>,
+        peers: Vec<Socket>,
+        lobby: &Arc<Lobby>,
     ) -> Result<(), StartError> {
         let Some(runtime) = &self.runtime else { return Ok(()) };
-        let Sockets { client, peer, probes } = sockets;
-        let clients = Socket::incoming(&client, runtime.handle())?;
-        self.acceptors.push(runtime.spawn(Arc::clone(acceptor).run(clients, Port::Client)));
-        let peers = Socket::incoming(&peer, runtime.handle())?;
-        self.peer_acceptor = Some(runtime.spawn(Arc::clone(acceptor).run(peers, Port::Peer)));
-        let probes = Socket::incoming(&probes, runtime.handle())?;
-        self.acceptors.push(runtime.spawn(probe_port::run(probes, Arc::clone(acceptor), http)));
+        let peers = Socket::incoming(&peers, runtime.handle())?;
+        self.peer_acceptor =
+            Some(runtime.spawn(Arc::clone(lobby).run(peers, Vec::new(), Port::Peer)));
 
         let listener = runtime.block_on(self.in_process.listen(&self.client_addr.to_string()));
         let in_process = stream::unfold(listener, |mut listener| async {
             let io = listener.accept().await?;
-            Some((Ok((io, Remote::local(super::held::IN_PROCESS))), listener))
+            Some((Ok((io, Remote::local(IN_PROCESS))), listener))
         });
         let in_process = in_process.chain(stream::pending()).boxed();
-        self.acceptors.push(runtime.spawn(Arc::clone(acceptor).run(in_process, Port::Client)));
+        let accepting = Arc::clone(lobby).run(in_process, Vec::new(), Port::Client);
+        self.acceptors.spawn_on(accepting, runtime.handle());
         Ok(())
     }
 
     /// Serves the admin socket. It grants all permissions, since a user who can open it can read the data anyway.
-    pub(crate) fn accept_admin(&mut self, acceptor: &Arc<Acceptor>, path: &Path) {
+    pub(crate) fn accept_admin(&mut self, lobby: &Arc<Lobby>, path: &Path) {
         let Some(runtime) = &self.runtime else { return };
         let _entered = runtime.enter();
         match admin_socket(path) {
@@ -150,8 +164,11 @@ impl Server {
                     let io: Io = Box::new(accepted?.0);
                     Ok((io, Remote::local("the admin socket")))
                 });
-                self.acceptors
-                    .push(runtime.spawn(Arc::clone(acceptor).run(incoming.boxed(), Port::Client)));
+                self.acceptors.spawn(Arc::clone(lobby).run(
+                    incoming.boxed(),
+                    Vec::new(),
+                    Port::Client,
+                ));
             }
             Err(error) => {
                 let path = path.display();

@@ -12,6 +12,7 @@ use std::{
 use hyper::{
     Request, Response, Uri,
     body::{Body, Incoming},
+    header::{CONNECTION, HeaderValue},
     server::conn::{http1, http2},
     service::service_fn,
 };
@@ -19,10 +20,14 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use kv_config::listen::ListenConfig;
 use kv_net::{IncomingBody, Io, Turns, WakeFlag, gather, when_woken};
 use kv_settings::HEADER_TARGET;
-use tokio::time::timeout;
+use tokio::time::sleep;
 
 use crate::server::net::{
-    authority, bdp_pings, coarse_timer::CoarseTimer, http2_streams::Streams, prefixed_io::replay,
+    authority, bdp_pings,
+    coarse_timer::CoarseTimer,
+    drain::{DRAIN_TIMEOUT, Drain},
+    http2_streams::Streams,
+    prefixed_io::replay,
 };
 
 /// The first bytes of the HTTP/2 connection preface.
@@ -37,9 +42,7 @@ const STREAM_WINDOW: u32 = 256 << 10;
 /// windows must allow for that, and for its watches at the same time.
 const CONNECTION_WINDOW: u32 = 64 * STREAM_WINDOW;
 /// The time within which a probe must send its request head, which also bounds the idle time of its connection.
-pub(crate) const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time that a closing connection gets to finish its requests in flight.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(8);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The limits of a connection.
 #[derive(Clone, Copy, Debug)]
@@ -67,7 +70,7 @@ impl HttpOptions {
     }
 }
 
-/// Serves a connection with `handler`.
+/// Serves a connection with `handler`, until the client closes it or it has drained after `stop`.
 pub(crate) async fn serve<F, B>(
     first: [u8; 4],
     io: Io,
@@ -82,18 +85,22 @@ where
     let io = replay(first, io);
     let io = if first == HTTP2 { bdp_pings::throttle(authority::tolerate(io)) } else { io };
     let (io, turns) = gather(io);
-    let (io, streams) = (TokioIo::new(io), Streams::new());
+    let drain = Drain::default();
+    let (io, streams) = (TokioIo::new(drain.observe(io)), Streams::new());
     let service = service_fn(|request: Request<Incoming>| {
         if first == HTTP2 {
             log_target(request.uri());
         }
         let (request, unread) = IncomingBody::wrap(request);
-        let response = handler(request);
+        let (response, drain) = (handler(request), drain.clone());
         async move {
-            let response = response.await;
+            let mut response = response.await;
             if let Some(unread) = unread {
                 // Boxed to keep the futures of gRPC calls small.
                 Box::pin(unread.discard()).await;
+            }
+            if drain.has_begun() && first != HTTP2 {
+                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
             Ok::<_, Infallible>(response)
         }
@@ -110,7 +117,10 @@ where
             .keep_alive_interval(Some(options.ping_interval).filter(|interval| !interval.is_zero()))
             .keep_alive_timeout(options.ping_timeout)
             .serve_connection(io, service);
-        return until_stopped(connection, turns, streams, stop, |it| it.graceful_shutdown()).await;
+        return until_stopped(connection, turns, streams, &drain, stop, |it| {
+            it.graceful_shutdown()
+        })
+        .await;
     }
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -119,7 +129,8 @@ where
         .writev(true)
         .max_buf_size(HEAD_BYTES_MAX.into())
         .serve_connection(io, service);
-    until_stopped(connection, turns, streams, stop, |it| it.graceful_shutdown()).await
+    // HTTP/1 can announce a close only in a response. hyper would close an idle connection at once, although a request may be on its way.
+    until_stopped(connection, turns, streams, &drain, stop, |_connection| ()).await
 }
 
 /// Logs the target of a request, in the words of Go's `GODEBUG=http2debug=2`. Other headers may hold credentials.
@@ -135,8 +146,9 @@ async fn until_stopped<C: Future<Output = hyper::Result<()>>>(
     connection: C,
     mut turns: Turns<Io>,
     mut streams: Streams,
+    drain: &Drain,
     stop: impl Future<Output = ()>,
-    shut_down: impl FnOnce(Pin<&mut C>),
+    announce: impl FnOnce(Pin<&mut C>),
 ) -> hyper::Result<()> {
     let (mut connection, woken) = (pin!(connection), WakeFlag::default());
     let mut poll_once = |connection: Pin<&mut C>, context: &mut Context<'_>| {
@@ -153,10 +165,16 @@ async fn until_stopped<C: Future<Output = hyper::Result<()>>>(
     tokio::select! {
         served = poll_fn(|context| poll_once(connection.as_mut(), context)) => served,
         () = when_woken(stop) => {
-            shut_down(connection.as_mut());
+            drain.begin();
+            announce(connection.as_mut());
             woken.set();
             let rest = poll_fn(|context| poll_once(connection.as_mut(), context));
-            timeout(CLOSE_TIMEOUT, rest).await.unwrap_or(Ok(()))
+            tokio::select! {
+                biased;
+                served = rest => served,
+                () = drain.quiet() => Ok(()),
+                () = sleep(DRAIN_TIMEOUT) => Ok(()),
+            }
         }
     }
 }
@@ -169,11 +187,12 @@ mod tests {
     use hyper::{body::Frame, client::conn::http2::handshake};
     use hyper_util::rt::TokioExecutor;
     use tokio::{
-        io::{AsyncReadExt as _, duplex},
-        time::{Instant, sleep},
+        io::{AsyncReadExt as _, AsyncWriteExt as _, duplex},
+        time::Instant,
     };
 
     use super::*;
+    use crate::server::net::drain::QUIET_PERIOD;
 
     const UPLOAD: Duration = Duration::from_millis(100);
 
@@ -199,6 +218,43 @@ mod tests {
         let start = Instant::now();
         sender.send_request(request.body(StreamBody::new(body)).unwrap()).await.unwrap();
         start.elapsed()
+    }
+
+    /// Stops a connection at once. Its client completes a request after `delay`, which takes `work`, and never closes.
+    /// Returns the response, and the time that the drain took.
+    async fn drain(delay: Duration, work: Duration) -> (String, Duration) {
+        let ((mut client, server), start) = (duplex(1 << 16), Instant::now());
+        let handler = |_request| async move {
+            sleep(work).await;
+            Response::new(Empty::<Bytes>::new())
+        };
+        let served = async {
+            serve(*b"GET ", Box::new(server), HttpOptions::for_probes(), async {}, handler)
+                .await
+                .unwrap();
+            start.elapsed()
+        };
+        let asked = async {
+            let mut response = String::new();
+            sleep(delay).await;
+            if client.write_all(b"/ HTTP/1.1\r\n\r\n").await.is_ok() {
+                client.read_to_string(&mut response).await.unwrap();
+            }
+            response
+        };
+        tokio::join!(asked, served)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn drain_waits_for_late_and_slow_requests_within_limits() {
+        let (response, time) = drain(QUIET_PERIOD / 2, 5 * QUIET_PERIOD).await;
+        assert!(
+            response.contains("200 OK") && response.contains("connection: close"),
+            "{response}"
+        );
+        assert_eq!(time, 7 * QUIET_PERIOD, "the client gets time to close first");
+        assert_eq!(drain(2 * QUIET_PERIOD, Duration::ZERO).await, (String::new(), QUIET_PERIOD));
+        assert_eq!(drain(Duration::ZERO, 2 * DRAIN_TIMEOUT).await, (String::new(), DRAIN_TIMEOUT));
     }
 
     #[tokio::test(start_paused = true)]

@@ -10,12 +10,12 @@ use kv_net::Io;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Returns a stream that yields `first` and then continues with `io`.
-pub(crate) fn replay(first: [u8; 4], io: Io) -> Io {
-    Box::new(PrefixedIo { first, position: 0, io })
+pub(crate) fn replay(first: impl Into<Vec<u8>>, io: Io) -> Io {
+    Box::new(PrefixedIo { first: first.into(), position: 0, io })
 }
 
 struct PrefixedIo {
-    first: [u8; 4],
+    first: Vec<u8>,
     /// The number of bytes of `first` that have been read.
     position: usize,
     io: Io,

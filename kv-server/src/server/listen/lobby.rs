@@ -1,0 +1,83 @@
+//! [`Lobby`]: what the listeners know about their node, from before it has started.
+
+use std::sync::Arc;
+
+use kv_node::cluster::tls::NodeTls;
+use kv_replica::Progress;
+use kv_service::Transport;
+use tokio::sync::{Semaphore, SetOnce};
+
+use crate::server::{
+    listen::{accept::Acceptor, seeking, socket::Remote},
+    net::http_connection::HttpOptions,
+};
+
+/// The address of an in-process client, which is how the node itself imports.
+pub(super) const IN_PROCESS: &str = "this process";
+
+/// The state of the accept loops. Those for clients and probes run while the node starts, whereas peers wait in the backlog.
+pub(crate) struct Lobby {
+    /// Set once the node has started.
+    pub node: SetOnce<Acceptor>,
+    pub progress: Arc<Progress>,
+    /// `None` if the node has no certificate.
+    pub tls: Option<Arc<NodeTls>>,
+    /// `None` if the client port speaks only the native protocol.
+    pub http: Option<HttpOptions>,
+    pub client_connections_max: usize,
+    pub peer_connections_max: usize,
+    /// The limit on unfinished handshakes, for each port.
+    pub handshakes_max: usize,
+    /// The permits of the HTTP/2 requests that wait for the node.
+    #[cfg_attr(not(feature = "etcd"), expect(dead_code, reason = "only etcd's requests wait"))]
+    pub held_streams: Semaphore,
+}
+
+impl Lobby {
+    /// Returns the node's activity if it does not serve this client yet: it is starting, its gate is closed, or
+    /// `auth.required` is not met.
+    pub(super) fn closed_to(&self, remote: &Remote) -> Option<String> {
+        let Some(node) = self.node.get() else { return Some(self.progress.to_string()) };
+        let is_held = node.awaits_auth() && !matches!(remote.transport, Transport::Local);
+        let awaited = || is_held.then(|| "waiting for authentication to be enabled".to_owned());
+        let activity = node.service.view().client_gate().closed().or_else(awaited);
+        activity.filter(|_| &*remote.address != IN_PROCESS)
+    }
+
+    /// Waits until the node serves this client.
+    pub(super) async fn opened_to(&self, remote: &Remote) {
+        let node = self.node.wait().await;
+        let gate = node.service.view().client_gate();
+        while self.closed_to(remote).is_some() {
+            gate.opened().await;
+            node.wait_for_access(|| gate.closed().is_some() || self.closed_to(remote).is_none())
+                .await;
+        }
+    }
+
+    /// Returns whether the cluster has yet to enable authentication, rather than this node to learn that it has.
+    pub(super) async fn cluster_awaits_auth(&self) -> bool {
+        let Some(node) = self.node.get().filter(|it| it.awaits_auth()) else { return false };
+        // Without a leader the check would fail, and its result is cached.
+        let has_leader = node.service.view().role().leader.is_some();
+        has_leader && node.service.health().is_ready().await.is_ok() && node.awaits_auth()
+    }
+
+    /// Returns whether the node stays closed until an operator acts.
+    #[cfg_attr(not(feature = "etcd"), expect(dead_code, reason = "only etcd's requests wait"))]
+    pub(super) async fn awaits_operator(&self) -> bool {
+        seeking::is_standing_by(&self.progress) || self.cluster_awaits_auth().await
+    }
+
+    /// Completes when the node has begun to shut down.
+    pub(super) async fn stopping(&self) {
+        self.node.wait().await.service.view().stopping().await;
+    }
+}
+
+impl Acceptor {
+    fn awaits_auth(&self) -> bool {
+        let view = self.service.view();
+        view.settings().auth.required && !view.is_auth_enabled()
+    }
+}
