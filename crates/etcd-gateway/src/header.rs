@@ -1,6 +1,7 @@
 //! Builds every response header.
 //!
 //! Clients rely on the header of any response: Cilium checks the cluster id, and Patroni checks that the term never falls.
+//! As in etcd, the responses of `Defragment`, `MoveLeader` and `Snapshot` have none.
 
 use std::sync::atomic::Ordering;
 

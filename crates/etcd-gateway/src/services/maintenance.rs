@@ -82,7 +82,7 @@ impl Caller {
     /// Frees the space of all compacted history on this node. Reads and writes continue meanwhile.
     pub(crate) async fn defragment(&self, _request: Nothing) -> GrpcResult<HeaderResponse> {
         match self.service().defragment(&self.ctx).await {
-            Ok(_remains) => Ok(HeaderResponse { header: self.current_header() }),
+            Ok(_remains) => Ok(HeaderResponse { header: None }),
             Err(Fault::Storage { reason, .. }) => {
                 Err(errors::internal(format!("cannot defragment: {reason}")))
             }
@@ -186,7 +186,7 @@ impl Caller {
         let transfer = AdminRequest::TransferLeader { from: None, to };
         match self.call(Request::Admin(transfer)).await {
             Ok(Response::Admin(AdminResponse::HandedOver { .. })) => {
-                Ok(HeaderResponse { header: self.current_header() })
+                Ok(HeaderResponse { header: None })
             }
             Ok(other) => Err(mismatch(&other)),
             Err(refused)

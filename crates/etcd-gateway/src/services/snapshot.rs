@@ -61,7 +61,7 @@ async fn begin(
         let export = state.export_sorted(record, || !sender.is_closed());
         drop(turn);
         let sent = export.map_err(status).and_then(|export| {
-            send(&caller, &export, &access, |chunk| sender.blocking_send(Ok(chunk)).is_ok())
+            send(&export, &access, |chunk| sender.blocking_send(Ok(chunk)).is_ok())
         });
         match sent {
             // In the background, since a snapshot must not depend on a quorum.
@@ -75,7 +75,6 @@ async fn begin(
 }
 
 fn send(
-    caller: &Caller,
     export: &SortedExport,
     access: &AccessBackup,
     mut emit: impl FnMut(SnapshotResponse) -> bool,
@@ -95,7 +94,7 @@ fn send(
             return Ok(());
         }
         let response = SnapshotResponse {
-            header: caller.header(export.revision),
+            header: None,
             remaining_bytes: remaining,
             blob: Bytes::from(std::mem::take(&mut buffer)),
             version: ETCD_VERSION.to_owned(),

@@ -1,8 +1,8 @@
-//! Every response names its cluster and its member, and has a term that never falls.
+//! Every header names its cluster and its member, and has a term that never falls.
 
 use http_body_util::BodyExt as _;
 use kv_server::testing::TestCluster;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::{TIMEOUT, open, post, until};
@@ -51,10 +51,8 @@ async fn every_service_fills_in_the_header() {
         ("cluster/member/list", "{}"),
         ("maintenance/status", "{}"),
         ("maintenance/alarm", "{}"),
-        ("maintenance/defragment", "{}"),
         ("maintenance/hash", "{}"),
         ("maintenance/hashkv", "{}"),
-        ("maintenance/transfer-leadership", r#"{"targetID":1}"#),
         ("maintenance/downgrade", r#"{"action":"CANCEL"}"#),
         ("auth/status", "{}"),
         ("auth/role/add", r#"{"name":"builds"}"#),
@@ -72,12 +70,21 @@ async fn every_service_fills_in_the_header() {
         ("watch", &format!(r#"{watch}{{"cancel_request":{{}}}}"#), 2),
         ("lease/keepalive", r#"{"ID":7}{"ID":8}"#, 2),
         ("election/observe", r#"{"name":"ZQ=="}"#, 1),
-        ("maintenance/snapshot", "{}", 1),
     ] {
         for response in stream(at, method, body, count).await {
             check(body, &response);
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn three_methods_have_no_header() {
+    let cluster = TestCluster::start(1).await.unwrap();
+    let at = &cluster.endpoints()[0];
+    assert_eq!(post(at, "maintenance/defragment", "{}").await, json!({}));
+    assert_eq!(post(at, "maintenance/transfer-leadership", r#"{"targetID":1}"#).await, json!({}));
+    let chunk = stream(at, "maintenance/snapshot", "{}", 1).await.remove(0);
+    assert!(chunk["blob"].is_string() && chunk["header"].is_null(), "{}", chunk["header"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
