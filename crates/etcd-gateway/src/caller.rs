@@ -13,7 +13,7 @@ use kv_net::when_woken;
 use kv_service::{Account, Charge, NodeView, Op, Operation, RequestContext, Service};
 use kv_state::{access::Need, jobs::Applied};
 use kv_types::{
-    Consistency, Fault, GetRequest, Outcome, Request, Response, Success, WriteOperation,
+    Consistency, Fault, GetRequest, Login, Outcome, Request, Response, Success, WriteOperation,
     WriteRequest,
 };
 use tonic::Status;
@@ -78,6 +78,17 @@ impl Caller {
 
     pub(crate) fn account(&self) -> &Arc<Account> {
         self.ctx.conn().account()
+    }
+
+    /// Makes the owner of the credentials the user of this call.
+    pub(crate) async fn identify(&mut self, credentials: Login) -> GrpcResult<()> {
+        let verified = self.service().authenticate(self.ctx.clone(), Some(credentials));
+        self.ctx = Box::pin(verified).await.map_err(|error| match error {
+            // Also for a JWT from before a migration or a restore. Only this error makes all clients log in again.
+            Fault::LoginRefused { .. } => errors::invalid_token(),
+            error => status_of(&error),
+        })?;
+        Ok(())
     }
 
     /// Executes a native request whose response is passed on, and returns the memory to hold until it is sent.

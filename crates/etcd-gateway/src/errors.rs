@@ -100,6 +100,10 @@ pub(crate) fn unauthenticated() -> Status {
     bad_input("user name is empty")
 }
 
+pub(crate) fn invalid_token() -> Status {
+    error(Code::Unauthenticated, "invalid auth token")
+}
+
 pub(crate) fn timed_out() -> Status {
     error(Code::Unavailable, "request timed out")
 }
@@ -176,7 +180,7 @@ pub(crate) fn status_of(native: &Fault) -> Status {
         Fault::LoginRefused { reason: LoginRefusal::StaleToken, .. } => {
             bad_input("revision of auth store is old")
         }
-        Fault::LoginRefused { .. } => error(Code::Unauthenticated, "invalid auth token"),
+        Fault::LoginRefused { .. } => invalid_token(),
         Fault::ChangeRefused { reason, .. } => error(Code::FailedPrecondition, &reason.to_string()),
         Fault::Unsupported { reason, advice, .. } => {
             Status::failed_precondition(format!("{reason}: {advice}"))

@@ -26,7 +26,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use hyper::{Request, Response};
 use kv_net::{IncomingBody, is_grpc};
-use kv_service::{Protocol, RpcMetrics, Service, WAIT_MAX};
+use kv_service::{Operation, Protocol, RpcMetrics, Service, WAIT_MAX};
 use kv_types::Login;
 use tonic::{Code, Status};
 
@@ -57,6 +57,7 @@ struct Route {
     method: &'static Method,
     metrics: Arc<RpcMetrics>,
     action: Option<&'static str>,
+    checks_credentials: bool,
 }
 
 impl Gateway {
@@ -67,6 +68,7 @@ impl Gateway {
             method,
             metrics: service.rpc_metrics(method.name, method.grpc_type),
             action: routes::action(method),
+            checks_credentials: method.checks_credentials(),
         };
         let routes = Method::all().map(route).collect();
         Arc::new(Self { state: Arc::new(GatewayState::new(service)), routes })
@@ -133,7 +135,8 @@ impl Gateway {
             Ok(permit) => Arc::new(permit),
             Err(status) => return error_response(is_grpc, status),
         };
-        match self.serve(caller, Arc::clone(&permit), request, credentials).await {
+        let credentials = credentials.filter(|_| route.is_some_and(|it| it.checks_credentials));
+        match Self::serve(caller, Arc::clone(&permit), request, credentials).await {
             Ok(response) => {
                 if matches!(kind, CallKind::Unary) {
                     permit.finish(Code::Ok);
@@ -152,25 +155,25 @@ impl Gateway {
 
     /// Authenticates and routes an admitted call.
     async fn serve(
-        &self,
         mut caller: Caller,
         permit: Arc<CallPermit>,
         request: Request<IncomingBody>,
         credentials: Option<Login>,
     ) -> GrpcResult<Response<Body>> {
-        let (service, path) = (&self.state.service, request.uri().path());
-        // A client that logs in again may still send its expired token.
-        if credentials.is_some()
-            && !path.ends_with("/Authenticate")
-            && !path.ends_with("/authenticate")
-        {
-            caller.ctx = match Box::pin(service.authenticate(caller.ctx, credentials)).await {
-                Ok(ctx) => ctx,
-                Err(error) => return Err(errors::status_of(&error)),
-            };
+        let mut invalid_token = None;
+        if let Some(login) = credentials {
+            let is_watch_token = caller.operation == Operation::Watch && !login.token.is_empty();
+            let token = is_watch_token.then(|| login.clone());
+            match caller.identify(login).await {
+                Err(_) if is_watch_token => invalid_token = token,
+                result => result?,
+            }
         }
         if caller.needs_leader && !caller.has_leader().await {
             return Err(errors::no_leader());
+        }
+        if let Some(token) = invalid_token {
+            return Box::pin(routes::invalid_token_watch(caller, token, permit, request)).await;
         }
         match is_grpc(&request) {
             true => routes::grpc(caller, permit, request).await,

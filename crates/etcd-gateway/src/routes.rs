@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use futures::{FutureExt as _, TryStreamExt as _, future::BoxFuture, stream};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
 use hyper::{Request, Response};
-use kv_net::IncomingBody;
+use kv_net::{IncomingBody, is_grpc};
 use kv_service::Operation;
+use kv_types::Login;
 use tonic::{Status, body::Body};
 
 use crate::{
@@ -105,6 +106,11 @@ impl Method {
         }
     }
 
+    /// Clients send their token with every call, so a login and a health check must succeed with one that has expired.
+    pub(crate) fn checks_credentials(&self) -> bool {
+        self.name != "etcdserverpb.Auth/Authenticate" && !self.name.starts_with("grpc.health.")
+    }
+
     pub(crate) fn kind(&self) -> CallKind {
         if self.grpc_type == "unary" { CallKind::Unary } else { CallKind::Stream }
     }
@@ -196,7 +202,9 @@ async fn json_stream(
         }
         "lease/keepalive" => {
             let requests = json::read_all(&caller, request, &permit).await?;
-            json::respond_all(caller.clone(), permit, lease::keep_alive(caller, requests))
+            // Patroni takes the status 200 without a TTL for an expired lease.
+            let responses = lease::keep_alive(caller.clone(), requests);
+            json::respond_all_with_status(caller, permit, responses).await
         }
         "election/observe" => {
             let (request, _memory) = json::read_one(&caller, request, &permit).await?;
@@ -205,9 +213,31 @@ async fn json_stream(
         }
         "maintenance/snapshot" => {
             let (request, _memory) = json::read_one(&caller, request, &permit).await?;
-            json::respond_all(caller.clone(), permit, snapshot::snapshot(caller, request))
+            // With the status 200, `curl --fail` would save an error as the backup.
+            let chunks = snapshot::snapshot(caller.clone(), request);
+            json::respond_all_with_status(caller, permit, chunks).await
         }
         _ => return Err(Status::not_found("Not Found")),
+    })
+}
+
+/// Handles a watch stream whose token is invalid.
+pub(crate) async fn invalid_token_watch(
+    caller: Caller,
+    token: Login,
+    permit: Arc<CallPermit>,
+    request: Request<IncomingBody>,
+) -> GrpcResult<Response<Body>> {
+    let (watcher, holdings) = (caller.clone(), permit.holdings().clone());
+    let watch = |requests| watch::watch_with_invalid_token(watcher, token, holdings, requests);
+    Ok(if is_grpc(&request) {
+        // jetcd half-closes the stream after a rejection, and would report the end of the stream as that of the watch.
+        let requests = grpc::read_all(caller.clone(), request.into_body(), &permit);
+        grpc::respond_all(caller, permit, watch(requests.chain(stream::pending()).boxed()))
+    } else {
+        let responses = watch(json::read_all(&caller, request, &permit).await?.boxed());
+        let responses = responses.map_ok(|it| stream::iter(it.into_responses().map(Ok)));
+        json::respond_all(caller, permit, responses.try_flatten())
     })
 }
 

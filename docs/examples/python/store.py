@@ -41,7 +41,7 @@ class Store(Etcd3Client):
             if "Authorization" not in self.session.headers:
                 self.log_in()
             response = super().post(url, *args, **kwargs)
-            if "error" in response:  # A failed renewal can have the status 200.
+            if "error" in response:  # Before release 0.7.0, a failed renewal can have the status 200.
                 raise Etcd3Exception(str(response["error"]))
         except (Etcd3Exception, requests.RequestException) as error:
             self.endpoint = next(self.endpoints)

@@ -42,6 +42,16 @@ async fn put(channel: &Channel, key: &'static str, lease: i64) -> String {
     outcome(channel, "KV/Put", &PutRequest { key: key.into(), lease, ..Default::default() }).await
 }
 
+/// Watches the key `a` on a new stream, and returns a function that reads the next response.
+async fn watch(channel: &Channel) -> impl AsyncFnMut() -> WatchResponse + use<> {
+    let create = Watching::Create(WatchCreateRequest { key: "a".into(), ..Default::default() });
+    let requests = futures::stream::iter([WatchRequest { request: Some(create) }]);
+    let requests = futures::StreamExt::chain(requests, futures::stream::pending());
+    let mut watch =
+        channel.stream::<WatchResponse>("etcdserverpb.Watch/Watch", requests).await.unwrap();
+    async move || tokio::time::timeout(WAIT_LIMIT, watch.next()).await.unwrap().unwrap().unwrap()
+}
+
 async fn set_password(channel: &Channel, user: &str) -> String {
     let (name, password) = (user.to_owned(), "new".to_owned());
     let request = UserPasswordRequest { name, password, ..Default::default() };
@@ -121,13 +131,7 @@ async fn strict_mode_has_no_built_in_names_and_no_lease_owners() {
 async fn a_new_password_ends_tokens_but_no_open_watch_in_strict_mode() {
     let cluster = protected(1, &[]).await;
     let (root, app) = (log_in(&cluster, "root").await, log_in(&cluster, APP).await);
-    let create = Watching::Create(WatchCreateRequest { key: "a".into(), ..Default::default() });
-    let requests = futures::stream::iter([WatchRequest { request: Some(create) }]);
-    let requests = futures::StreamExt::chain(requests, futures::stream::pending());
-    let mut watch =
-        app.stream::<WatchResponse>("etcdserverpb.Watch/Watch", requests).await.unwrap();
-    let mut next =
-        async || tokio::time::timeout(WAIT_LIMIT, watch.next()).await.unwrap().unwrap().unwrap();
+    let mut next = watch(&app).await;
     assert!(next().await.created);
 
     assert_eq!(set_password(&root, APP).await, "");
@@ -175,7 +179,17 @@ async fn a_jwt_goes_stale_and_a_verify_only_node_takes_no_passwords() {
     let signing = format!("{verifying},priv-key={keys}/rsa.key,ttl=1h");
     let mut cluster = protected(1, &["--auth-token", &signing]).await;
     let root = log_in(&cluster, "root").await;
+    let mut open = watch(&root).await;
+    assert!(!open().await.canceled);
     assert_eq!(set_password(&root, "idle").await, "");
+    let mut later = watch(&root).await;
+    let rejected = later().await;
+    assert_eq!((rejected.watch_id, rejected.created, rejected.canceled), (-1, true, true));
+    let stale =
+        "rpc error: code = InvalidArgument desc = etcdserver: revision of auth store is old";
+    assert_eq!(rejected.cancel_reason, stale);
+    assert_eq!(put(&log_in(&cluster, APP).await, "a", 0).await, "");
+    assert_eq!(open().await.events.len(), 1);
     assert_eq!(put(&root, "a", 0).await, "etcdserver: revision of auth store is old");
     assert_eq!(outcome(&root, "Auth/UserList", &Nothing {}).await, "", "as in etcd");
     let jwt = token(&cluster, APP).await;

@@ -132,6 +132,22 @@ pub(crate) fn respond_all<A: Message + Serialize + 'static>(
     response(StatusCode::OK, Body::new(StreamBody::new(lines)))
 }
 
+/// Like [`respond_all`], but waits for the first response. If that is an error, it sets the status code.
+pub(crate) async fn respond_all_with_status<A: Message + Serialize + 'static>(
+    caller: Caller,
+    permit: Arc<CallPermit>,
+    responses: impl Stream<Item = GrpcResult<A>> + Send + 'static,
+) -> Response<Body> {
+    let (first, rest) = responses.boxed().into_future().await;
+    let status = match &first {
+        Some(Err(status)) => http_status(status),
+        Some(Ok(_)) | None => StatusCode::OK,
+    };
+    let mut response = respond_all(caller, permit, stream::iter(first).chain(rest));
+    *response.status_mut() = status;
+    response
+}
+
 async fn measure<A: Message + Serialize>(caller: Caller, response: A) -> GrpcResult<(usize, A)> {
     let bytes = caller.service().offload().run(response.encoded_len(), || encoded_len(&response));
     Ok((bytes.await, response))
@@ -190,7 +206,14 @@ fn describe(status: &Status) -> serde_json::Value {
 }
 
 pub(crate) fn error_response(status: &Status) -> Response<Body> {
-    let http = match status.code() {
+    let body = Body::new(Full::new(Bytes::from(describe(status).to_string())));
+    let mut response = response(http_status(status), body);
+    response.headers_mut().extend(status.metadata().clone().into_headers());
+    response
+}
+
+fn http_status(status: &Status) -> StatusCode {
+    match status.code() {
         Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
             StatusCode::BAD_REQUEST
         }
@@ -202,11 +225,7 @@ pub(crate) fn error_response(status: &Status) -> Response<Body> {
         Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
         Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
         _ => StatusCode::INTERNAL_SERVER_ERROR,
-    };
-    let mut response =
-        response(http, Body::new(Full::new(Bytes::from(describe(status).to_string()))));
-    response.headers_mut().extend(status.metadata().clone().into_headers());
-    response
+    }
 }
 
 fn response(status: StatusCode, body: Body) -> Response<Body> {

@@ -4,6 +4,7 @@ mod headers;
 mod http;
 mod maintenance;
 mod range_stream;
+mod stream_errors;
 
 use std::{net::TcpListener, sync::Arc, time::Duration};
 

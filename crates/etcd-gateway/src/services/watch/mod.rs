@@ -8,6 +8,7 @@
 //! duplicated.
 
 mod batch;
+mod invalid_token;
 mod multicast;
 mod requests;
 
@@ -41,6 +42,8 @@ use crate::{
     kv::range::Keys,
     transport::memory::Holdings,
 };
+
+pub(crate) use self::invalid_token::watch_with_invalid_token;
 
 /// The capacity of the channel to the client. Each item holds up to a page of changes, for any number of watches.
 const OUTBOX_CAPACITY: usize = 4;
@@ -94,6 +97,18 @@ pub(crate) fn watch(
         taken.fetch_add(1, Ordering::Relaxed);
         events.add(response.event_count() as u64);
     })
+}
+
+/// Returns the response to a request that creates no watch.
+fn rejection(caller: &Caller, reason: &str) -> WatchResponse {
+    WatchResponse {
+        header: caller.current_header(),
+        watch_id: NO_WATCH,
+        created: true,
+        canceled: true,
+        cancel_reason: reason.to_owned(),
+        ..WatchResponse::default()
+    }
 }
 
 /// The watches of one stream.
@@ -212,6 +227,10 @@ impl Watches {
             // As in etcd, the header has no revision, so no client resumes from it.
             (response.header, response.compact_revision) = (self.caller.header(0), signed(*oldest));
         } else if error.is_too_large() {
+            // The Go client and `python-etcd3` report a cancellation only if it is a compaction. The remedy is the same:
+            // to list the keys again, since resuming would fail at the same revision.
+            response.header = self.caller.header(0);
+            response.compact_revision = signed(self.caller.revision() + 1);
             response.cancel_reason = error.to_string();
         } else {
             response.cancel_reason = errors::cancel_reason(&self.caller.status(error));
@@ -325,15 +344,7 @@ impl Watches {
     }
 
     async fn reject(&mut self, reason: &str) -> Result<(), Disconnected> {
-        let refused = WatchResponse {
-            header: self.caller.current_header(),
-            watch_id: NO_WATCH,
-            created: true,
-            canceled: true,
-            cancel_reason: reason.to_owned(),
-            ..WatchResponse::default()
-        };
-        self.send(Outgoing::One(refused)).await
+        self.send(Outgoing::One(rejection(&self.caller, reason))).await
     }
 
     /// Returns the id and range of a new watch, or the reason for rejecting it.
