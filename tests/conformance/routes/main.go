@@ -16,11 +16,9 @@ import (
 	"strings"
 	"time"
 
-	"google.golang.org/genproto/googleapis/api/annotations"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/known/emptypb"
 
@@ -88,15 +86,6 @@ func checkJSON(url string, method protoreflect.MethodDescriptor) error {
 	return nil
 }
 
-func jsonPaths(method protoreflect.MethodDescriptor) (paths []string) {
-	if rule := proto.GetExtension(method.Options(), annotations.E_Http).(*annotations.HttpRule); rule != nil {
-		for _, binding := range append([]*annotations.HttpRule{rule}, rule.AdditionalBindings...) {
-			paths = append(paths, binding.GetPost())
-		}
-	}
-	return paths
-}
-
 func report(route string, err error) {
 	if err != nil {
 		fmt.Printf("FAIL %s: %v\n", route, err)
@@ -116,7 +105,7 @@ func main() {
 	for _, method := range api.Methods() {
 		name := fmt.Sprintf("/%s/%s", method.Parent().FullName(), method.Name())
 		report(name, checkGRPC(connection, name))
-		for _, path := range jsonPaths(method) {
+		for _, path := range api.JSONPaths(method) {
 			report(path, checkJSON("http://"+nodes.Endpoint(0)+path, method))
 		}
 	}

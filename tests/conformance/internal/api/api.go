@@ -5,6 +5,7 @@ import (
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
+	"google.golang.org/genproto/googleapis/api/annotations"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
@@ -17,6 +18,16 @@ func Methods() (all []protoreflect.MethodDescriptor) {
 		}
 	}
 	return all
+}
+
+// JSONPaths returns the paths at which the JSON gateway serves a method.
+func JSONPaths(method protoreflect.MethodDescriptor) (paths []string) {
+	if rule := proto.GetExtension(method.Options(), annotations.E_Http).(*annotations.HttpRule); rule != nil {
+		for _, binding := range append([]*annotations.HttpRule{rule}, rule.AdditionalBindings...) {
+			paths = append(paths, binding.GetPost())
+		}
+	}
+	return paths
 }
 
 // Messages returns every message that the requests and responses of these methods can contain.
