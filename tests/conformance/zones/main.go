@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"conformance/internal/results"
+	"conformance/internal/slow"
 )
 
 var (
@@ -25,13 +26,15 @@ var (
 	alone     = flag.Bool("alone", false, "skip etcd")
 )
 
+var network slow.Network
+
 var scenarios = map[string]func(round){
 	"idle": each((*run).idle), "steady": round.steady, "watch": round.watch, "neighbor": each((*run).neighbor), "freeze": each((*run).freeze),
 }
 
 // helpers are the roles in which this program runs as its own child. The first argument selects one.
 var helpers = map[string]func(args []string){
-	"filter-syncs": filterSyncs, "delay-syncs": delaySyncs, "time-syncs": timeSyncs, "list-forever": listForever,
+	"time-syncs": timeSyncs, "list-forever": listForever,
 }
 
 func usage(problem string) {
@@ -64,7 +67,8 @@ func main() {
 			usage(fmt.Sprintf("unknown part %q", name))
 		}
 	}
-	allowSleepers()
+	network.RoundTrip = *roundTrip
+	slow.AllowSleepers()
 	printFloor()
 	var table results.Table
 	for range *rounds {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"conformance/internal/results"
+	"conformance/internal/slow"
 )
 
 // turnLength is how long one store is measured before it is the other's turn. On a shared machine, the hypervisor takes
@@ -50,7 +51,7 @@ func (l load) offer(r *run, s *sample) {
 	for n, end := first, next.Add(turnLength); next.Before(end); n++ {
 		next = next.Add(time.Duration(rand.ExpFloat64() / l.rate * float64(time.Second)))
 		due := next
-		sleepUntil(due)
+		slow.SleepUntil(due)
 		running.Go(func() {
 			err := l.request(r, n)
 			took := time.Since(due)

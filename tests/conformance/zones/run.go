@@ -11,6 +11,7 @@ import (
 	"conformance/internal/cluster"
 	"conformance/internal/must"
 	"conformance/internal/results"
+	"conformance/internal/slow"
 )
 
 // requestTimeout ends a request that would otherwise hang the run.
@@ -27,10 +28,10 @@ type run struct {
 func start(program string, port int, record results.Recorder) *run {
 	r := &run{record: record}
 	proxy := func(address string) string {
-		r.proxies = append(r.proxies, slowProxy(address))
+		r.proxies = append(r.proxies, network.Proxy(address))
 		return r.proxies[len(r.proxies)-1].Addr().String()
 	}
-	options := cluster.Options{AsEtcd: true, Flags: strings.Fields(*nodeFlags), Wrapper: slowSyncs(), PeerProxy: proxy}
+	options := cluster.Options{AsEtcd: true, Flags: strings.Fields(*nodeFlags), Wrapper: slow.Syncs(*syncDelay), PeerProxy: proxy}
 	r.Cluster = cluster.New(program, port, options)
 	for i := range r.clients {
 		r.clients[i] = r.Client(i)

@@ -1,11 +1,9 @@
-package main
+package slow
 
 import (
 	"fmt"
 	"os"
 	"os/exec"
-	"runtime"
-	"slices"
 	"syscall"
 	"time"
 	"unsafe"
@@ -32,17 +30,24 @@ type (
 	}
 )
 
-// The filter and the parent-death signal belong to a thread, so the main thread must be the one that calls exec.
+// A program that imports this package serves as its own wrapper and supervisor. The filter and the parent-death signal
+// belong to a thread, so exec must be called by the main thread, on which Go runs init.
 func init() {
-	if slices.Contains(os.Args, "filter-syncs") {
-		runtime.LockOSThread()
+	if len(os.Args) < 3 {
+		return
+	}
+	switch os.Args[1] {
+	case "filter-syncs":
+		filterSyncs(os.Args[2], os.Args[3:])
+	case "delay-syncs":
+		delaySyncs(must.Get(time.ParseDuration(os.Args[2])))
 	}
 }
 
-// slowSyncs returns a command that delays the syncs of the program that follows it. That program keeps the process id.
-func slowSyncs() []string { return []string{os.Args[0], "-fsync", syncDelay.String(), "filter-syncs"} }
+// Syncs returns a command that delays the syncs of the program that follows it. That program keeps the process id.
+func Syncs(delay time.Duration) []string { return []string{os.Args[0], "filter-syncs", delay.String()} }
 
-func filterSyncs(command []string) {
+func filterSyncs(delay string, command []string) {
 	const load, equals, exit = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, unix.BPF_JMP | unix.BPF_JEQ, unix.BPF_RET
 	filter := []unix.SockFilter{
 		{Code: load},
@@ -59,33 +64,27 @@ func filterSyncs(command []string) {
 	if errno != 0 {
 		panic(fmt.Sprint("delaying syncs needs seccomp notifications, as of Linux 5.19: ", errno))
 	}
-	supervisor := exec.Command(os.Args[0], "-fsync", syncDelay.String(), "delay-syncs")
+	supervisor := exec.Command(os.Args[0], "delay-syncs", delay)
 	supervisor.ExtraFiles = []*os.File{os.NewFile(listener, "seccomp")}
 	supervisor.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	must.Do(supervisor.Start())
 	must.Do(syscall.Exec(must.Get(exec.LookPath(command[0])), command, os.Environ()))
 }
 
-func delaySyncs([]string) {
+func delaySyncs(delay time.Duration) {
 	const listener = 3
-	allowSleepers()
+	AllowSleepers()
 	for {
 		var call notification
 		// It fails only if the caller was interrupted or has ended, and so does the verdict.
 		if _, _, errno := unix.Syscall(unix.SYS_IOCTL, listener, unix.SECCOMP_IOCTL_NOTIF_RECV, uintptr(unsafe.Pointer(&call))); errno != 0 {
 			continue
 		}
-		due := time.Now().Add(*syncDelay)
+		due := time.Now().Add(delay)
 		go func() {
-			sleepUntil(due)
+			SleepUntil(due)
 			proceed := verdict{id: call.id, flags: unix.SECCOMP_USER_NOTIF_FLAG_CONTINUE}
 			_, _, _ = unix.Syscall(unix.SYS_IOCTL, listener, unix.SECCOMP_IOCTL_NOTIF_SEND, uintptr(unsafe.Pointer(&proceed)))
 		}()
 	}
-}
-
-func timeSyncs([]string) {
-	file := must.Get(os.CreateTemp("", "sync"))
-	defer os.Remove(file.Name())
-	fmt.Printf("%.1f", medianMillis(func() { must.Get(file.WriteAt([]byte{0}, 0)); must.Do(syscall.Fdatasync(int(file.Fd()))) }))
 }
