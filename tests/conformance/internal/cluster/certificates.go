@@ -18,8 +18,11 @@ import (
 	"conformance/internal/must"
 )
 
+// Nameless has a certificate without a common name. With users, etcd accepts no other for JSON.
+const Nameless = "nameless"
+
 // Users are the clients that have a certificate.
-var Users = []string{"root", "apiserver"}
+var Users = []string{"root", "apiserver", Nameless}
 
 // issueCertificates creates a CA, and a certificate for each node and each user.
 func (c *Cluster) issueCertificates() {
@@ -39,6 +42,9 @@ func (c *Cluster) issueCertificates() {
 			}
 			t.IPAddresses = []net.IP{net.IPv4(127, 0, 0, 1)}
 			t.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}
+		}
+		if name == Nameless {
+			t.Subject, t.URIs = pkix.Name{Organization: []string{name}}, nil
 		}
 		for ext, block := range map[string]*pem.Block{
 			".crt": {Type: "CERTIFICATE", Bytes: must.Get(x509.CreateCertificate(rand.Reader, t, ca, key.Public(), caKey))},

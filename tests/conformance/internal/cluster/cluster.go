@@ -33,13 +33,15 @@ type Options struct {
 	Quota int64
 	// MemoryLimit is the limit of each node in bytes.
 	MemoryLimit int64
+	// CPULimit is the limit of each node in cores.
+	CPULimit float64
 	// Dir replaces the temporary directory. Its data is reused, and kept afterwards.
 	Dir string
 	// Flags are passed to every node.
 	Flags []string
 	// Wrapper is a command that runs each node as its own process.
 	Wrapper []string
-	// PeerProxy returns the address at which peers reach a node that listens on address. It requires etcd's flags.
+	// PeerProxy returns the address at which peers reach a node that listens on address.
 	PeerProxy func(address string) string
 }
 
@@ -76,11 +78,20 @@ func New(program string, port int, options Options) *Cluster {
 	return c
 }
 
+// IsEtcd tells etcd from kv-server.
+func IsEtcd(program string) bool { return filepath.Base(program) == "etcd" }
+
+// Install replaces the program of the nodes that start from now on.
+func (c *Cluster) Install(program string) { c.program = program }
+
 // Successor starts a new cluster with the program and the ports of one that is closed.
 func (c *Cluster) Successor(options Options) *Cluster { return New(c.program, c.port, options) }
 
 // Endpoint returns the client address of node i.
 func (c *Cluster) Endpoint(i int) string { return fmt.Sprintf("127.0.0.1:%d", c.port+2*i) }
+
+// URL is like Endpoint, with the scheme.
+func (c *Cluster) URL(i int) string { return c.scheme() + c.Endpoint(i) }
 
 // AdminSocket returns the endpoint at which kvctl reaches node i without credentials.
 func (c *Cluster) AdminSocket(i int) string { return "unix:" + c.DataDir(i) + "/admin.sock" }
@@ -113,7 +124,7 @@ func (c *Cluster) initialCluster() string {
 
 // Start starts node i, on its existing data if it has run before.
 func (c *Cluster) Start(i int, flags ...string) {
-	args, isEtcd := []string{c.program}, filepath.Base(c.program) == "etcd"
+	args, isEtcd := []string{c.program}, IsEtcd(c.program)
 	cert, key, ca := c.DataDir(i)+".crt", c.DataDir(i)+".key", c.dir+"/ca.crt"
 	if isEtcd || c.options.AsEtcd {
 		scheme := c.scheme()
@@ -132,7 +143,7 @@ func (c *Cluster) Start(i int, flags ...string) {
 	} else {
 		var members []string
 		for j := range Size {
-			members = append(members, fmt.Sprintf("%d=%s/%s", j+1, c.peer(j), c.Endpoint(j)))
+			members = append(members, fmt.Sprintf("%d=%s/%s", j+1, c.advertised[j], c.Endpoint(j)))
 		}
 		args = append(args, "run", "--id", fmt.Sprint(i+1), "--cluster", strings.Join(members, ","),
 			"--listen-client", c.Endpoint(i), "--listen-peer", c.peer(i))
@@ -140,7 +151,7 @@ func (c *Cluster) Start(i int, flags ...string) {
 			args = append(args, "--tls-cert", cert, "--tls-key", key, "--tls-ca", ca, "--tls-required", "--tls-client-cert")
 		}
 	}
-	args = c.limited(i, slices.Concat(c.options.Wrapper, args, c.options.Flags, flags, []string{"--data-dir", c.DataDir(i)}))
+	args = slices.Concat(c.options.Wrapper, c.limiter(i), args, c.options.Flags, flags, []string{"--data-dir", c.DataDir(i)})
 	cmd := exec.Command(args[0], args[1:]...)
 	log := must.Get(os.OpenFile(c.DataDir(i)+".log", os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o600))
 	defer log.Close()
@@ -236,11 +247,8 @@ func (c *Cluster) Kill(i int) {
 func (c *Cluster) Close() {
 	for i := range Size {
 		c.Kill(i)
-		if c.options.MemoryLimit != 0 {
-			dir, _ := c.cgroup(i)
-			must.Do(os.Remove(dir))
-		}
 	}
+	must.Do(RemoveLimits(c.dir))
 	if c.options.Dir == "" {
 		os.RemoveAll(c.dir)
 	}

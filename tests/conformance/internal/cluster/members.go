@@ -49,7 +49,7 @@ func (c *Cluster) Remove(i int) {
 func (c *Cluster) Join(i int) {
 	ctx, client, start := context.Background(), c.Client((i+1)%Size), time.Now()
 	defer client.Close()
-	added := must.Get(client.MemberAddAsLearner(ctx, []string{c.scheme() + c.peer(i)})).Member.ID
+	added := must.Get(client.MemberAddAsLearner(ctx, []string{c.scheme() + c.advertised[i]})).Member.ID
 	c.Start(i, "--initial-cluster-state", "existing")
 	for ; ; time.Sleep(time.Second) {
 		_, err := client.MemberPromote(ctx, added)

@@ -81,7 +81,7 @@ func (c *Cluster) Gauge(name string) (mean float64, ok bool) {
 		transport.TLSClientConfig = c.clientTLS("root")
 	}
 	for i := range Size {
-		response := must.Get((&http.Client{Transport: transport}).Get(c.scheme() + c.Endpoint(i) + "/metrics"))
+		response := must.Get((&http.Client{Transport: transport}).Get(c.URL(i) + "/metrics"))
 		_, rest, found := strings.Cut(string(must.Get(io.ReadAll(response.Body))), "\n"+name+" ")
 		response.Body.Close()
 		if !found {
