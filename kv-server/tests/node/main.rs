@@ -16,6 +16,7 @@ mod large_requests;
 mod latency;
 mod members;
 mod one_state;
+mod overload;
 mod shutdown;
 mod stalls;
 mod starting;
