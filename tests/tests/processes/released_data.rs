@@ -87,6 +87,11 @@ async fn directory_of_0_5_0_opens_before_and_after_upgrade() {
     replay_transcript("0.5.0").await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn directory_of_0_6_0_opens_before_and_after_upgrade() {
+    replay_transcript("0.6.0").await;
+}
+
 /// Repeats the commands that a release ran on its data directory, and logs in as one of its users.
 async fn replay_transcript(release: &str) {
     let transcript = fs::read_to_string(data(release).join("transcript.txt")).unwrap();
@@ -134,11 +139,13 @@ async fn restore(release: &str, command: &[&str]) -> (TestCluster, Client) {
 }
 
 /// The backups that have users: the release, the command that reads one, and its file.
-const BACKUPS: [(&str, &str, &str); 4] = [
+const BACKUPS: [(&str, &str, &str); 6] = [
     ("0.4.0", "snapshot", "snapshot.zst"),
     ("0.4.0", "backup", "backup"),
     ("0.5.0", "snapshot", "snapshot.zst"),
     ("0.5.0", "backup", "backup"),
+    ("0.6.0", "snapshot", "snapshot.zst"),
+    ("0.6.0", "backup", "backup"),
 ];
 
 /// Copies a backup, since a restore leaves a record in it.
@@ -176,12 +183,26 @@ async fn backups_from_0_4_0_on_restore_users() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn encrypted_and_merged_backup_of_0_5_0_restores() {
+async fn backups_of_0_6_0_restore_limits() {
     let scratch = TempDir::new().unwrap();
-    let (backup, key) = (scratch.path().join("backup"), data("0.5.0/backup.key"));
-    unpack("0.5.0/encrypted.tar.zst", &backup);
-    let [backup, key] = [&backup, &key].map(|path| path.to_str().unwrap());
-    let (fresh, _kv) =
-        restore("0.5.0", &["backup", "restore", backup, "--identity", key, "--skip-users"]).await;
-    kvctl(&fresh.endpoints()[0], &["backup", "verify", backup, "--identity", key]);
+    for (release, kind, name) in BACKUPS.into_iter().filter(|it| it.0 == "0.6.0") {
+        let path = copy_of(release, name, &scratch);
+        let (_fresh, kv) = restore(release, &[kind, "restore", &path, "--skip-users"]).await;
+        let refused = kv.put("limited/more", "1").await.unwrap_err();
+        assert_eq!(refused.kind(), ErrorKind::LimitExceeded, "{path}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn encrypted_and_merged_backups_restore() {
+    let scratch = TempDir::new().unwrap();
+    for release in ["0.5.0", "0.6.0"] {
+        let (backup, key) = (scratch.path().join(release), data(release).join("backup.key"));
+        unpack(&format!("{release}/encrypted.tar.zst"), &backup);
+        let [backup, key] = [&backup, &key].map(|path| path.to_str().unwrap());
+        let (fresh, _kv) =
+            restore(release, &["backup", "restore", backup, "--identity", key, "--skip-users"])
+                .await;
+        kvctl(&fresh.endpoints()[0], &["backup", "verify", backup, "--identity", key]);
+    }
 }

@@ -1,4 +1,4 @@
-//! Checks that this build applies the logs of releases 0.1.0, 0.4.0 and 0.5.0 exactly as they did. The data comes from
+//! Checks that this build applies the logs of releases 0.1.0, 0.4.0, 0.5.0 and 0.6.0 exactly as they did. The data comes from
 //! killed nodes; `data/VERSION/README.md` describes how it was created.
 
 use std::{collections::BTreeSet, fs, path::Path, sync::Arc};
@@ -130,6 +130,11 @@ fn log_of_0_4_0_applies_identically() {
 #[test]
 fn log_of_0_5_0_applies_identically() {
     assert_log_applies("0.5.0", Level::FIVE, &[33, 34]);
+}
+
+#[test]
+fn log_of_0_6_0_applies_identically() {
+    assert_log_applies("0.6.0", Level::SIX, &[33, 34, 35]);
 }
 
 /// Replays the log of a release, which has the kinds of commands of 0.4.0 and `later_kinds`.
