@@ -14,10 +14,11 @@ use std::{
 use crate::process::Programs;
 
 /// The crates of all releases. Cargo ignores the settings for those that a release does not have.
-const CRATES: [&str; 12] = [
+const CRATES: [&str; 13] = [
     "raft-core",
     "raft-rpc",
     "lsm-store",
+    "lsm-table",
     "kv-client",
     "kv-server",
     "kv-units",
@@ -89,6 +90,13 @@ pub const V0_4_0: Release = Release {
 pub const V0_5_0: Release = Release {
     number: "0.5.0",
     commit: "a6c5ee21cad76c07db747c5cf4e8fbe862908f58",
+    align_features: None,
+};
+
+/// The first release with limits and fair writes.
+pub const V0_6_0: Release = Release {
+    number: "0.6.0",
+    commit: "01ce52e9b65cf04fe0bf1d93d0413edf145d3192",
     align_features: None,
 };
 

@@ -36,7 +36,7 @@ use tests::{
     cluster::{Cluster, WAIT_LIMIT, node},
     process::{Process, Programs, run, signal_process},
     programs,
-    releases::{Release, V0_1_0, V0_3_0, V0_4_0, V0_5_0},
+    releases::{Release, V0_1_0, V0_3_0, V0_4_0, V0_5_0, V0_6_0},
 };
 
 use crate::tls;
@@ -326,15 +326,15 @@ fn assert_builds(release: Release) {
 
 /// `.ci/run` runs this and the next test early, to build the releases while other tests wait.
 #[test]
-#[ignore = "needs releases 0.4.0 and 0.5.0"]
-fn release_builds_from_0_5_0() {
-    assert_builds(V0_5_0);
+#[ignore = "needs release 0.6.0"]
+fn release_builds_from_0_6_0() {
+    assert_builds(V0_6_0);
 }
 
 #[test]
 #[ignore = "needs earlier releases"]
-fn release_builds_from_0_1_0_to_0_4_0() {
-    [V0_1_0, V0_3_0, V0_4_0].into_iter().for_each(assert_builds);
+fn release_builds_from_0_1_0_to_0_5_0() {
+    [V0_1_0, V0_3_0, V0_4_0, V0_5_0].into_iter().for_each(assert_builds);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -361,6 +361,12 @@ async fn upgrade_and_rollback_from_0_4_0_with_tls_users_and_etcd() {
 #[ignore = "needs earlier releases"]
 async fn upgrade_and_rollback_from_0_5_0_with_tls_users_and_etcd() {
     upgrade_and_roll_back_secured(V0_5_0, Level::FIVE).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs release 0.6.0"]
+async fn upgrade_and_rollback_from_0_6_0_with_tls_users_and_etcd() {
+    upgrade_and_roll_back_secured(V0_6_0, Level::SIX).await;
 }
 
 /// Runs [`upgrade_and_roll_back`] with TLS, users, a quota and an etcd client. `level` is the newest of the release.
@@ -472,10 +478,15 @@ async fn upgrade_and_roll_back(
     let before = cluster.log(id).len();
     cluster.set_programs(&old);
     cluster.start(id);
-    assert_eq!(cluster.wait_for_exit(id), Some(1));
-    let log = &cluster.log(id)[before..];
-    let advice = ["start the newer program", "or newer on this node; nothing was changed"];
-    assert!(advice.iter().any(|it| log.contains(it)), "node {id}:\n{log}");
+    if old_level == Level::NEWEST {
+        cluster.wait_for_equal_states().await;
+        assert_eq!(cluster.stop(id), Some(0));
+    } else {
+        assert_eq!(cluster.wait_for_exit(id), Some(1));
+        let log = &cluster.log(id)[before..];
+        let advice = ["start the newer program", "or newer on this node; nothing was changed"];
+        assert!(advice.iter().any(|it| log.contains(it)), "node {id}:\n{log}");
+    }
     cluster.set_programs(&new);
     cluster.start(id);
     cluster.wait_for_equal_states().await;
