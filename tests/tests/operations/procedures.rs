@@ -47,9 +47,7 @@ pub(crate) fn set_up(world: &mut World<'_>) -> Outcome {
     result.map_err(|error| format!("cannot set up the cluster: {error}"))?;
     world.overwrite(0..2)?;
     world.load.start();
-    if !world.model.is_upgrading {
-        leases::start(&world.load);
-    }
+    leases::start(&world.load);
     Ok(())
 }
 

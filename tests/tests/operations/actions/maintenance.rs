@@ -1,7 +1,6 @@
 //! Routine work of operators: stops, upgrades, certificates, history and limits.
 
 use crate::{
-    leases,
     model::{Host, State},
     outcome::{Outcome, ensure, eventually, only_if},
     script::Script,
@@ -52,8 +51,6 @@ pub(super) fn finish_upgrade(world: &mut World<'_>, _: &mut Script) -> Outcome {
     only_if(world.model.is_upgrading && blockers == 0)?;
     world.kvctl("upgrade finish --yes")?;
     world.model.is_upgrading = false;
-    // Release 0.5.0 may renew a revoked lease.
-    leases::start(&world.load);
     Host::all().for_each(|host| world.model[host].has_old_release = false);
     Ok(())
 }
@@ -93,7 +90,7 @@ pub(super) fn compact(world: &mut World<'_>, _: &mut Script) -> Outcome {
 
 /// Limits a prefix, whose usage is checked after every later step. A write beyond a limit must have no effect.
 pub(super) fn set_limit(world: &mut World<'_>, script: &mut Script) -> Outcome {
-    only_if(world.model.is_available() && !world.model.is_upgrading)?;
+    only_if(world.model.is_available())?;
     let prefix = script.pick(["ledger/", "ledger/etcd/", "bulk/"])?;
     world.kvctl(&format!("limit set --prefix {prefix} --size 1GiB --keys 1000000"))?;
     world.kvctl("limit set --prefix closed/ --keys 0")?;

@@ -11,9 +11,6 @@ use crate::{
 };
 
 pub(super) fn verify_usage(world: &World<'_>, host: Host) -> Outcome {
-    if world.model.is_upgrading {
-        return Ok(());
-    }
     eventually(&format!("the usage of the limits on {host} to equal a scan"), || {
         let client = world.client(&[host]);
         let compare = async {

@@ -46,11 +46,9 @@ pub(crate) fn finish(world: &mut World<'_>) -> Outcome {
             ensure(world.load.ledger.lock().has_write_after(writer, revision), || "none".to_owned())
         })?;
     }
-    if !world.model.is_upgrading {
-        eventually("the renewal of a revoked lease to be refused", || {
-            ensure(world.load.history.lock().has_refused_renewal(), || "none was".to_owned())
-        })?;
-    }
+    eventually("the renewal of a revoked lease to be refused", || {
+        ensure(world.load.history.lock().has_refused_renewal(), || "none was".to_owned())
+    })?;
     world.load.endpoints.lock().clear();
     eventually("equal state hashes", || {
         let statuses = world.model.voters().into_iter().map(|host| world[host].status());
