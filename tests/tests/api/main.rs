@@ -9,7 +9,7 @@ mod surface;
 
 use std::path::Path;
 
-use tests::releases::{self, Release, V0_4_0, V0_5_0};
+use tests::releases::{self, Release, V0_4_0, V0_5_0, V0_6_0};
 
 use self::{index::Index, surface::Surface};
 
@@ -26,9 +26,9 @@ fn surface_of(release: Option<Release>) -> Surface {
 }
 
 #[test]
-#[ignore = "needs release 0.5.0"]
-fn api_of_0_5_0_is_intact_and_nothing_new_is_exhaustive() {
-    let (released, current) = (surface_of(Some(V0_5_0)), surface_of(None));
+#[ignore = "needs release 0.6.0"]
+fn api_of_0_6_0_is_intact_and_nothing_new_is_exhaustive() {
+    let (released, current) = (surface_of(Some(V0_6_0)), surface_of(None));
     assert!(released.len() > 5_000, "only {} facts are found", released.len());
     let breaks = Vec::from_iter(released.broken_by(&current));
     assert!(breaks.is_empty(), "these have changed or are gone: {breaks:#?}");
