@@ -4,6 +4,7 @@ import (
 	"context"
 	"log"
 	"regexp"
+	"strings"
 	"sync"
 	"time"
 )
@@ -29,7 +30,7 @@ func (o *outcome) note(message string) {
 	if o.Messages == nil {
 		o.Messages = map[string]int{}
 	}
-	o.Messages[numbers.ReplaceAllString(message, "N")]++
+	o.Messages[numbers.ReplaceAllString(strings.ReplaceAll(message, "\n", " "), "N")]++
 }
 
 // request makes and counts one request.
