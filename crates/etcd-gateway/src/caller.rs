@@ -193,17 +193,21 @@ impl Caller {
 
     /// Completes when a stream must end: the node stops, or has lost the leader that the client requires.
     pub(crate) async fn interrupted(self) -> Status {
-        let leaderless = async {
-            let mut roles = self.view().roles();
-            // The sender lives as long as the service.
-            while roles.wait_for(|it| it.leader.is_none()).await.is_ok() && self.has_leader().await
-            {
-            }
-        };
         tokio::select! {
             () = self.view().stopping() => errors::stopped(),
-            () = leaderless, if self.needs_leader => errors::no_leader(),
+            status = self.leader_lost() => status,
         }
+    }
+
+    /// Completes when the node has lost the leader, if the client requires one.
+    pub(crate) async fn leader_lost(&self) -> Status {
+        if !self.needs_leader {
+            return std::future::pending().await;
+        }
+        let mut roles = self.view().roles();
+        // The sender lives as long as the service.
+        while roles.wait_for(|it| it.leader.is_none()).await.is_ok() && self.has_leader().await {}
+        errors::no_leader()
     }
 
     /// Ends a stream of responses with an error once it is [`interrupted`](Self::interrupted).
@@ -214,15 +218,7 @@ impl Caller {
         self,
         responses: S,
     ) -> impl Stream<Item = GrpcResult<T>> + Send + 'static {
-        let open = (Box::pin(responses), when_woken(self.interrupted()));
-        stream::unfold(Some(open), |open| async {
-            let (mut responses, mut end) = open?;
-            tokio::select! {
-                biased;
-                status = &mut end => Some((Err(status), None)),
-                response = responses.next() => Some((response?, Some((responses, end)))),
-            }
-        })
+        end_with(responses, self.interrupted())
     }
 
     /// Waits until this node has applied every write that was acknowledged before the call, and returns its position.
@@ -259,6 +255,22 @@ impl Caller {
             drop(Box::pin(node.call_native(Request::Get(get))).await);
         }
     }
+}
+
+/// Ends a stream of responses with the error that `end` yields.
+pub(crate) fn end_with<T: Send + 'static>(
+    responses: impl Stream<Item = GrpcResult<T>> + Send + 'static,
+    end: impl Future<Output = Status> + Send + 'static,
+) -> impl Stream<Item = GrpcResult<T>> + Send + 'static {
+    let open = (Box::pin(responses), when_woken(end));
+    stream::unfold(Some(open), |open| async {
+        let (mut responses, mut end) = open?;
+        tokio::select! {
+            biased;
+            status = &mut end => Some((Err(status), None)),
+            response = responses.next() => Some((response?, Some((responses, end)))),
+        }
+    })
 }
 
 /// Converts a number for etcd. Lease ids may use all 64 bits; other numbers stay below 2^53.

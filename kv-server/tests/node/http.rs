@@ -37,8 +37,16 @@ impl KeptAlive {
     }
 
     pub(crate) fn send_put(&mut self, headers: &str) -> io::Result<()> {
-        let body = r#"{"key":"YQ=="}"#;
-        let head = format!("POST /v3/kv/put HTTP/1.1\r\n{headers}content-length: {}", body.len());
+        self.send("kv/put", headers, r#"{"key":"YQ=="}"#)
+    }
+
+    /// Returns all that arrives until the node closes the connection.
+    pub(crate) fn receive_all(self) -> io::Result<String> {
+        io::read_to_string(self.0)
+    }
+
+    pub(crate) fn send(&mut self, method: &str, headers: &str, body: &str) -> io::Result<()> {
+        let head = format!("POST /v3/{method} HTTP/1.1\r\n{headers}content-length: {}", body.len());
         self.0.get_mut().write_all(format!("{head}\r\n\r\n{body}").as_bytes())
     }
 

@@ -216,3 +216,29 @@ impl Drop for SetOnDrop<'_> {
         self.0.store(true, Relaxed);
     }
 }
+
+#[test]
+fn stopping_node_renews_a_lease_and_waits_for_a_slow_reader() {
+    let mut cluster = Cluster::start(1);
+    let (address, client) = (cluster.addresses[&1].0, cluster.client(1));
+    for number in 0..8 {
+        revision(cluster.one(&client, put(format!("a{number}"), vec![0; 1 << 20])));
+    }
+    let [mut renewer, mut reader, idle] = [1, 2, 3].map(|id| {
+        let mut client = KeptAlive::connect(address).unwrap();
+        client.send("lease/grant", "", &format!(r#"{{"ID":{id},"TTL":600}}"#)).unwrap();
+        assert!(client.receive().unwrap().contains("200 OK"));
+        client
+    });
+    reader.send("kv/range", "", r#"{"key":"YQ==","range_end":"Yg=="}"#).unwrap();
+    assert!(reader.receive().is_err(), "this reads only the head of a chunked response");
+    let node = cluster.take(1);
+    let stopped = std::thread::spawn(move || node.stop());
+    until("the node drains", || TcpStream::connect(address).is_err());
+    renewer.send("lease/keepalive", "", r#"{"ID":1}"#).unwrap();
+    let renewed = renewer.receive_all().unwrap();
+    assert!(renewed.contains(r#""TTL":"600""#) && !renewed.contains("error"), "{renewed}");
+    assert_eq!(idle.receive_all().unwrap(), "");
+    assert!(reader.receive_all().unwrap().ends_with("\r\n0\r\n\r\n"), "the response is truncated");
+    stopped.join().unwrap().unwrap();
+}

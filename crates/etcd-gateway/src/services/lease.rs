@@ -6,14 +6,15 @@ use etcd_wire::messages::{
     HeaderResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse,
     LeaseLeasesResponse, LeaseRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, Nothing,
 };
-use futures::{Stream, StreamExt as _};
+use futures::{Stream, StreamExt as _, stream};
+use kv_net::when_woken;
 use kv_service::entropy;
 use kv_state::{LONG_TTL_MS_MAX, TTL_MS_MAX, access::Need, level::Level};
 use kv_types::{AdminRequest, AdminResponse, LeaseStatus, Request, Response, WriteOperation};
 use tonic::Code;
 
 use crate::{
-    caller::{Caller, signed},
+    caller::{Caller, end_with, signed},
     errors::{self, GrpcResult, mismatch},
     transport::reply::Charged,
 };
@@ -29,12 +30,22 @@ pub(crate) fn keep_alive(
     caller: Caller,
     requests: impl Stream<Item = GrpcResult<LeaseRequest>> + Send + 'static,
 ) -> impl Stream<Item = GrpcResult<LeaseKeepAliveResponse>> + Send + 'static {
-    let renewer = caller.clone();
+    let (renewer, node) = (caller.clone(), caller.clone());
+    // A stopping node still serves the renewals that have arrived. Over JSON, they are ordinary requests that no client repeats.
+    let open = (Box::pin(requests), when_woken(async move { node.view().stopping().await }));
+    let requests = stream::unfold(Some(open), |open| async {
+        let (mut requests, mut stopping) = open?;
+        tokio::select! {
+            biased;
+            request = requests.next() => Some((request?, Some((requests, stopping)))),
+            () = &mut stopping => Some((Err(errors::stopped()), None)),
+        }
+    });
     let responses = requests.map(move |request| {
         let caller = renewer.clone();
         async move { caller.renew(request?.id).await }
     });
-    caller.until_interrupted(responses.buffered(IN_FLIGHT_MAX))
+    end_with(responses.buffered(IN_FLIGHT_MAX), async move { caller.leader_lost().await })
 }
 
 /// Rounds milliseconds to the nearest second, etcd's unit for TTLs.

@@ -16,7 +16,7 @@ use tokio::{
     time::sleep,
 };
 
-/// The time that a closing connection gets to finish its requests. A call of etcd's API times out after 7 s.
+/// The time that a closing connection gets to finish its requests. A call of etcd's API times out after 7 s by default.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(8);
 /// A closing connection is dropped once it has had no request and sent nothing for between one and two of these periods.
 pub(super) const QUIET_PERIOD: Duration = Duration::from_secs(1);
@@ -24,7 +24,7 @@ pub(super) const QUIET_PERIOD: Duration = Duration::from_secs(1);
 /// The references to the flags of a connection without requests: its own, and that of its stream.
 const IDLE_REFERENCES: usize = 2;
 
-/// The state of a connection. Each request holds a clone until its response begins.
+/// The state of a connection. Each request holds a clone until the body of its response ends.
 #[derive(Clone, Default)]
 pub(super) struct Drain(Arc<Flags>);
 
@@ -32,6 +32,8 @@ pub(super) struct Drain(Arc<Flags>);
 struct Flags {
     has_begun: AtomicBool,
     is_active: AtomicBool,
+    /// Whether a write waits for the client.
+    is_blocked: AtomicBool,
 }
 
 impl Drain {
@@ -50,7 +52,10 @@ impl Drain {
 
     /// Completes after a [`QUIET_PERIOD`] without a request or a write.
     pub(super) async fn quiet(&self) {
-        let has_requests = || Arc::strong_count(&self.0) > IDLE_REFERENCES;
+        let has_requests = || {
+            Arc::strong_count(&self.0) > IDLE_REFERENCES
+                || self.0.is_blocked.load(Ordering::Relaxed)
+        };
         loop {
             // A request that ends just before the check has not been written yet.
             self.0.is_active.store(has_requests(), Ordering::Relaxed);
@@ -85,9 +90,10 @@ impl<T: AsyncRead + AsyncWrite + Unpin> AsyncWrite for DrainedIo<T> {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let written = ready!(Pin::new(&mut self.io).poll_write(cx, buf));
+        let written = Pin::new(&mut self.io).poll_write(cx, buf);
+        self.flags.is_blocked.store(written.is_pending(), Ordering::Relaxed);
         self.flags.is_active.store(true, Ordering::Relaxed);
-        Poll::Ready(written)
+        written
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use http_body_util::BodyExt as _;
 use hyper::{
     Request, Response, Uri,
     body::{Body, Incoming},
@@ -102,7 +103,12 @@ where
             if drain.has_begun() && first != HTTP2 {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
-            Ok::<_, Infallible>(response)
+            // Unlike the other combinators, this one preserves the length of the body.
+            let hold = move |error| {
+                let _drain = &drain;
+                error
+            };
+            Ok::<_, Infallible>(response.map(|body| body.map_err(hold)))
         }
     });
     if first == HTTP2 {
