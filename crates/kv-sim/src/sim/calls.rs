@@ -9,8 +9,9 @@ use kv_state::{command, level};
 use kv_types::{AdminRequest, AdminResponse, Request, Response, WireError};
 
 use super::Sabotage;
+use super::event::Event;
 use super::node::{Token, position};
-use super::world::{Event, World};
+use super::world::World;
 
 /// How often a client learns that its connection was refused, per thousand.
 const REFUSAL_NOTICED: u64 = 500;

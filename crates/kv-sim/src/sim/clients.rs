@@ -14,9 +14,10 @@ use kv_types::{
 
 use super::Sabotage;
 use super::calls::{Call, Caller, Reply};
+use super::event::Event;
 use super::plan::{Plan, Span};
 use super::random::Random;
-use super::world::{Event, World};
+use super::world::World;
 use crate::history::{ClientId, OperationId};
 use crate::workload::lease::{Granter, Renewer};
 use crate::workload::lock::{GUARDED, Locker, fence_of};

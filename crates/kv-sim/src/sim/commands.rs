@@ -13,9 +13,10 @@ use kv_types::{
 use super::calls::{Call, Caller};
 use super::coverage::Counts;
 use super::decisions::{Feature, Withheld};
+use super::event::Event;
 use super::plan::{Plan, PlannedTask, Span, TaskKind};
 use super::random::Random;
-use super::world::{Event, World};
+use super::world::World;
 
 /// The time between two commands of the divergence check.
 const AUDIT_INTERVAL: Span = Span { min: 100_000, max: 2_000_000 };

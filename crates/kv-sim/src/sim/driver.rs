@@ -24,6 +24,7 @@ use raft_log::{FetchJob, LogDone, LogJob};
 
 use super::Sabotage;
 use super::calls::Caller;
+use super::event::Event;
 use super::node::{Lifecycle, Node, Token, position};
 use super::non_members::NON_MEMBER;
 use super::plan::Span;
@@ -31,7 +32,7 @@ use super::snapshots::SnapshotWork;
 use super::tamper::{skip_commands, skip_compares};
 use super::trace::brief;
 use super::wait_list::may_skip_revisions;
-use super::world::{Event, World};
+use super::world::World;
 
 /// A crash within a log write hits one of this many calls. Most writes make two, and more if they start a segment.
 const WRITE_CALLS_MAX: u64 = 4;

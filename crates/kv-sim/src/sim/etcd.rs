@@ -16,10 +16,11 @@ use raft_core::NodeId;
 use super::Sabotage;
 use super::calls::{Call, Caller, Reply};
 use super::decisions::{Feature, Withheld};
+use super::event::Event;
 use super::node::position;
 use super::plan::{Plan, Span};
 use super::random::Random;
-use super::world::{Event, World};
+use super::world::World;
 
 /// The number of consecutive redirects after which a request pauses.
 const REDIRECTS_MAX: u32 = 2;

@@ -12,10 +12,11 @@ use lsm_store::vfs::{CrashPolicy, Fault, FaultKind as VfsFault, FaultWhen, MemVf
 
 use super::Sabotage;
 use super::disk;
+use super::event::Event;
 use super::node::{Lifecycle, Node, SPACE_RESERVE};
 use super::plan::{CLOCK_DRIFT_MAX, FaultKind, PlannedFault};
 use super::random::Random;
-use super::world::{Event, World};
+use super::world::World;
 
 /// The maximum clock jump in microseconds, which exceeds the lifetime of a session.
 const CLOCK_JUMP_MAX: u64 = 7_200_000_000;

@@ -14,9 +14,10 @@ use kv_types::{
 };
 
 use super::calls::{Call, Caller, Reply};
+use super::event::Event;
 use super::plan::{Plan, PlannedTask, Span, TaskKind};
 use super::random::Random;
-use super::world::{Event, World};
+use super::world::World;
 use super::{Sabotage, get};
 
 const GUEST: &str = "guest";

@@ -57,6 +57,7 @@ pub mod decisions;
 mod disk;
 mod driver;
 mod etcd;
+mod event;
 mod faults;
 pub mod fleet;
 mod guests;

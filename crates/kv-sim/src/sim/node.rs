@@ -24,10 +24,10 @@ use raft_core::{
 use raft_log::{FetchDone, FetchJob, LogJob, LogReader, LogWriter};
 
 use super::etcd::Gateway;
+use super::event::Event;
 use super::plan::Plan;
 use super::snapshots::SnapshotWork;
 use super::wait_list::Watches;
-use super::world::Event;
 
 /// The data directory of every node, each on its own disk.
 const DATA_DIR: &str = "/data";

@@ -10,10 +10,11 @@ use std::sync::Arc;
 use kv_replica::ConsensusInput;
 use raft_core::{Envelope, LogIndex, LogPos, Message, Micros, ProbeId, ReadSeq, Term, VoteKind};
 
+use super::event::Event;
 use super::node::node_id;
 use super::plan::{FaultKind, Plan, PlannedFault};
 use super::random::Random;
-use super::world::{Event, World};
+use super::world::World;
 
 /// The position of a node that does not exist.
 pub(super) const NON_MEMBER: usize = 998;

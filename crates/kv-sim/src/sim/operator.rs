@@ -16,10 +16,11 @@ use kv_types::WireError;
 use raft_core::{Membership, MembershipChange, NodeChange, NodeId, NodeInfo, Voters};
 
 use super::checkers::{OperatorRequest, decides};
+use super::event::Event;
 use super::node::{Lifecycle, Token, node_id, node_info, position};
 use super::plan::{PlannedTask, Span, TaskKind};
 use super::random::Random;
-use super::world::{Event, World};
+use super::world::World;
 
 /// The timeout of a task, in microseconds.
 const TIMEOUT: Span = Span { min: 500_000, max: 5_000_000 };

@@ -12,9 +12,10 @@ use kv_types::{RepairRequest, RepairResponse};
 use raft_core::NodeId;
 
 use super::disk;
+use super::event::Event;
 use super::node::{Lifecycle, Node};
 use super::random::Random;
-use super::world::{Event, World};
+use super::world::World;
 
 /// The time for which a cluster is given a chance to recover although it need not, in microseconds.
 const GRACE: u64 = 10_000_000;

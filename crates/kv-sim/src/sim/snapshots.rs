@@ -14,9 +14,10 @@ use kv_state::jobs::{ApplyDone, ApplyJob};
 use kv_types::{SnapshotAsk, SnapshotPart};
 use raft_core::FetchId;
 
+use super::event::Event;
 use super::node::{Token, position};
 use super::plan::Span;
-use super::world::{Event, World};
+use super::world::World;
 
 /// The request timeout, in microseconds.
 const TIMEOUT: Span = Span { min: 200_000, max: 2_000_000 };

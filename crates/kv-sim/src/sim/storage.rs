@@ -21,10 +21,11 @@ use kv_types::{
 use raft_core::Voters;
 
 use super::decisions::{Feature, Withheld};
+use super::event::Event;
 use super::node::{Node, Token};
 use super::plan::{FaultKind, Plan, PlannedFault};
 use super::random::Random;
-use super::world::{Event, World};
+use super::world::World;
 use super::{Sabotage, put};
 use crate::history::{ClientId, may_put};
 

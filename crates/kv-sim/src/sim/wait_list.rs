@@ -13,9 +13,10 @@ use kv_types::{Response, WatchRequest, WireError};
 use raft_core::{Body, Entry};
 
 use super::Sabotage;
+use super::event::Event;
 use super::node::Token;
 use super::plan::Span;
-use super::world::{Event, World};
+use super::world::World;
 
 /// How often, per thousand, a node is late in advancing its list, so that compaction can pass the waiting requests.
 const BUSY: u64 = 100;

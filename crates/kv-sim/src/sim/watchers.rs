@@ -14,10 +14,11 @@ use kv_state::FIRST_REVISION;
 use kv_types::{Change, KeyRange, Request, Response, WatchRequest, WireError};
 
 use super::calls::{Call, Caller, Reply};
+use super::event::Event;
 use super::get;
 use super::plan::Span;
 use super::random::Random;
-use super::world::{Event, World};
+use super::world::World;
 use crate::workload::lock::GUARDED;
 
 /// The wait time of a watch request, in milliseconds.
