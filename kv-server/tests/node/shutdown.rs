@@ -242,3 +242,25 @@ fn stopping_node_renews_a_lease_and_waits_for_a_slow_reader() {
     assert!(reader.receive_all().unwrap().ends_with("\r\n0\r\n\r\n"), "the response is truncated");
     stopped.join().unwrap().unwrap();
 }
+
+#[test]
+fn contender_gets_a_lock_that_is_released_during_the_stop() {
+    let mut cluster = Cluster::start(1);
+    let (address, native) = (cluster.addresses[&1].0, cluster.client(1));
+    let [mut holder, mut contender] = [1, 2].map(|id| {
+        let mut client = KeptAlive::connect(address).unwrap();
+        client.send("lease/grant", "", &format!(r#"{{"ID":{id},"TTL":600}}"#)).unwrap();
+        assert!(client.receive().unwrap().contains("200 OK"));
+        client.send("lock/lock", "", &format!(r#"{{"name":"YQ==","lease":{id}}}"#)).unwrap();
+        until("it has joined the queue", || cluster.status(&native).revision > id);
+        client
+    });
+    assert!(holder.receive().unwrap().contains("200 OK"));
+    let node = cluster.take(1);
+    let stopped = std::thread::spawn(move || node.stop());
+    until("the node drains", || TcpStream::connect(address).is_err());
+    holder.send("lease/revoke", "", r#"{"ID":1}"#).unwrap();
+    let response = contender.receive().unwrap();
+    assert!(response.contains("200 OK"), "{response}");
+    stopped.join().unwrap().unwrap();
+}

@@ -4,6 +4,8 @@
 //! Each contender puts a key under the name of the lock or election, and the key with the lowest create revision wins.
 //! Every other contender waits for the deletion of its predecessor's key.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use etcd_wire::messages::{
     CampaignRequest, CampaignResponse, HeaderResponse, LeaderKey, LeaderRequest, LeaderResponse,
@@ -15,6 +17,7 @@ use kv_types::{
     Change, Check, Compare, CompareKeys, Condition, Fault, KeyRange, KeyValue, Relation, Response,
     Transaction, TransactionOperation, WatchRequest, WriteOperation, only,
 };
+use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use crate::{
@@ -28,6 +31,9 @@ use crate::{
 const DEFAULT_TTL_MS: u64 = 60_000;
 /// The timeout of one long poll for changes.
 const POLL_TIMEOUT_MS: u32 = 60_000;
+/// The time that a stopping node gives a contender, since most locks are held briefly. Watches do not wait then, so it polls.
+const STOP_GRACE: Duration = Duration::from_secs(2);
+const STOP_POLL: Duration = Duration::from_millis(50);
 
 /// Returns the range of the keys with the prefix `name/`.
 fn queue_range(name: &[u8]) -> KeyRange {
@@ -192,6 +198,7 @@ impl Caller {
     /// Waits until no earlier contender is left, and returns the store revision at that point.
     async fn wait_for_turn(&self, name: &[u8], contender: &Contender) -> GrpcResult<u64> {
         let mut guard = WaitGuard { caller: self, key: Some(contender.key.clone()) };
+        let mut stopping_since = None;
         loop {
             let RangeResult { revision, items, .. } =
                 self.range_all(queue_range(name), true).await?.0;
@@ -207,7 +214,14 @@ impl Caller {
                 guard.key = None;
                 return Ok(revision);
             };
-            drop(self.next_changes(only(&predecessor.key), revision).await?);
+            if let Err(status) = self.next_changes(only(&predecessor.key), revision).await {
+                if !self.view().is_stopping()
+                    || stopping_since.get_or_insert_with(Instant::now).elapsed() >= STOP_GRACE
+                {
+                    return Err(status);
+                }
+                sleep(STOP_POLL).await;
+            }
         }
     }
 
