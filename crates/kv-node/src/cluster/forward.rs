@@ -16,7 +16,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{StreamExt as _, stream::FuturesUnordered};
+use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use kv_net::Connector;
 use kv_state::{Footprint, command::reports_revision};
 use kv_types::{AdminRequest, CLIENT_FRAME_BYTES, Fault, Outcome, Overload, first_release};
@@ -26,8 +26,12 @@ use raft_rpc::{
     nodes::{AnyLeader, SendBacklog, Write, connect_leader},
 };
 use tarpc::client::RpcError;
-use tokio::sync::mpsc;
+use tokio::{
+    sync::mpsc,
+    time::{MissedTickBehavior, interval},
+};
 
+use super::link_queue::{self, LinkQueue, Queued};
 use crate::{cluster::ClusterHandle, handle::forwarded::Reply};
 
 const LOG_TARGET: &str = "kv_server::server::forward";
@@ -36,9 +40,6 @@ const LOG_TARGET: &str = "kv_server::server::forward";
 const QUEUE_CALLS: usize = 1_024;
 /// The maximum number of calls in flight to one peer.
 const IN_FLIGHT_MAX: usize = 64;
-/// A write is rejected if those ahead of it have waited for the link for this long, and for half of its timeout. The leader has to
-/// send all of them back over the same link.
-const SHED_DELAY_MIN: Duration = Duration::from_millis(250);
 /// The time that the leader's response may take beyond the caller's deadline.
 const GRACE: Duration = Duration::from_millis(100);
 
@@ -71,6 +72,19 @@ pub(crate) struct ForwardJob {
     pub deadline: Instant,
     /// The destination of the response.
     pub slot: Reply,
+}
+
+impl Queued for ForwardJob {
+    fn bytes(&self) -> usize {
+        match &self.request {
+            Forwarded::Write { command, .. } => command.len(),
+            Forwarded::Admin(_) => 0,
+        }
+    }
+
+    fn deadline(&self) -> Instant {
+        self.deadline
+    }
 }
 
 /// A handle that forwards requests to one peer.
@@ -208,30 +222,41 @@ impl Lane {
         let breaks_at = begun.changes + if begun.connected { 1 } else { 2 };
         let mut in_flight = FuturesUnordered::new();
         let mut calls = Vec::new();
+        let (mut held, mut poll) = (LinkQueue::new(), interval(link_queue::POLL));
+        poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let delay = || backlog.delay(usize::MAX);
         loop {
-            shed(jobs, backlog, self.cluster.local.node());
             // A batch is answered as a whole, so cheap writes must not share one with those that the leader measures first.
             let mut measured = jobs.extract_if(.., |job| job.request.is_measured()).collect();
             for jobs in [&mut *jobs, &mut measured] {
                 while let Some(batch) = next_batch(jobs, self.batch_bytes_max) {
                     let cluster = Arc::clone(&self.cluster);
-                    in_flight.push(forward_batch(cluster, self.peer, client.clone(), batch));
+                    let (bytes, sent_at) = (batch.iter().map(Queued::bytes).sum(), Instant::now());
+                    let call = forward_batch(cluster, self.peer, client.clone(), batch);
+                    in_flight.push(call.map(move |()| (bytes, sent_at.elapsed())));
                 }
             }
             tokio::select! {
                 biased;
-                Some(()) = in_flight.next(), if !in_flight.is_empty() => {}
+                Some((bytes, took)) = in_flight.next(), if !in_flight.is_empty() => held.on_response(bytes, took),
                 _ended = &mut dispatch => break,
                 _broken = link.wait_for(|link| link.changes >= breaks_at) => break,
                 () = replaced(&self.cluster, self.peer), if !in_flight.is_empty() => break,
-                count = self.queue.recv_many(&mut calls, QUEUE_CALLS), if in_flight.len() < IN_FLIGHT_MAX => {
+                _ = poll.tick(), if !held.is_empty() && in_flight.len() < IN_FLIGHT_MAX => {
+                    for job in held.release(Instant::now(), delay(), jobs) {
+                        job.slot.fill(Err(Overload::Bandwidth.at(self.cluster.local.node())));
+                    }
+                }
+                count = self.queue.recv_many(&mut calls, QUEUE_CALLS), if in_flight.len() < IN_FLIGHT_MAX && !held.is_full() => {
                     if count == 0 {
                         break;
                     }
                     jobs.extend(calls.drain(..).flatten());
+                    held.hold(jobs, delay());
                 }
             }
         }
+        jobs.extend(held.into_writes());
         // Without the dispatch task, every call in flight fails immediately.
         drop(client);
         drop(dispatch);
@@ -243,22 +268,6 @@ impl Lane {
 async fn replaced(cluster: &ClusterHandle, peer: NodeId) {
     let mut leadership = cluster.consensus.leadership.subscribe();
     drop(leadership.wait_for(|known| known.leader.is_some_and(|leader| leader != peer)).await);
-}
-
-/// Rejects the writes that would wait too long for the link. Otherwise, its queue would grow until every write times out.
-fn shed(jobs: &mut Vec<ForwardJob>, backlog: &SendBacklog, node: u64) {
-    let length = |job: &ForwardJob| match &job.request {
-        Forwarded::Write { command, .. } => command.len(),
-        Forwarded::Admin(_) => 0,
-    };
-    let delay = backlog.delay(jobs.iter().map(length).sum());
-    if delay < SHED_DELAY_MIN {
-        return;
-    }
-    let too_soon = Instant::now() + 2 * delay;
-    for job in jobs.extract_if(.., |job| length(job) > 0 && job.deadline < too_soon) {
-        job.slot.fill(Err(Overload::Bandwidth.at(node)));
-    }
 }
 
 /// Removes the next batch: as many writes as fit in `bytes_max` but at least one, or a single administrative request.

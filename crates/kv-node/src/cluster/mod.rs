@@ -5,6 +5,7 @@ mod dialer;
 pub(crate) mod forward;
 pub(crate) mod introduction;
 pub(crate) mod link_owner;
+mod link_queue;
 pub(crate) mod locator;
 pub mod peers;
 pub mod tls;
