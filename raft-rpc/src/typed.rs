@@ -51,7 +51,7 @@ pub trait Leader {
     async fn echo(padding: Bytes) -> Bytes;
 }
 
-/// What a node's machine can do.
+/// The measured capacity of a node's machine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Speed {
     /// The processor time that it can get, in thousandths of a core, and up to one core.

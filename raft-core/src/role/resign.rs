@@ -110,7 +110,7 @@ pub(super) struct Slowness {
     pub(super) is_resigning: bool,
 }
 
-/// What is slow on a leader.
+/// The stage in which a leader is slow.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Symptom {
     Commit,

@@ -1,6 +1,6 @@
 //! [`LinkQueue`]: the forwarded writes that wait for a slow link.
 //!
-//! What a connection has accepted cannot be taken back, so under a lasting overload its queue would grow until every write arrives
+//! A connection cannot withdraw a queued frame, so under a lasting overload its queue would grow until every write arrives
 //! too late. The writes wait here instead, and the link gets those that can still succeed.
 
 use std::time::{Duration, Instant};
