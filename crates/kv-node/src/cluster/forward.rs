@@ -224,7 +224,6 @@ impl Lane {
         let mut calls = Vec::new();
         let (mut held, mut poll) = (LinkQueue::new(), interval(link_queue::POLL));
         poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let delay = || backlog.delay(usize::MAX);
         loop {
             // A batch is answered as a whole, so cheap writes must not share one with those that the leader measures first.
             let mut measured = jobs.extract_if(.., |job| job.request.is_measured()).collect();
@@ -243,7 +242,7 @@ impl Lane {
                 _broken = link.wait_for(|link| link.changes >= breaks_at) => break,
                 () = replaced(&self.cluster, self.peer), if !in_flight.is_empty() => break,
                 _ = poll.tick(), if !held.is_empty() && in_flight.len() < IN_FLIGHT_MAX => {
-                    for job in held.release(Instant::now(), delay(), jobs) {
+                    for job in held.release(Instant::now(), backlog.delay(), jobs) {
                         job.slot.fill(Err(Overload::Bandwidth.at(self.cluster.local.node())));
                     }
                 }
@@ -252,7 +251,7 @@ impl Lane {
                         break;
                     }
                     jobs.extend(calls.drain(..).flatten());
-                    held.hold(jobs, delay());
+                    held.hold(jobs, backlog.delay());
                 }
             }
         }

@@ -5,8 +5,6 @@ use std::{sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::URGENT_BYTES_MAX;
-
 /// The queue of a connection to another node, as seen by the caller.
 #[derive(Clone, Debug, Default)]
 pub struct SendBacklog {
@@ -19,10 +17,9 @@ impl SendBacklog {
         *self.oldest.lock() = oldest;
     }
 
-    /// Returns for how long the requests ahead of a new one of `bytes` have been waiting. A small one overtakes them.
+    /// Returns for how long the oldest queued frame has been waiting.
     #[must_use]
-    pub fn delay(&self, bytes: usize) -> Duration {
-        let oldest = self.oldest.lock().filter(|_| bytes > URGENT_BYTES_MAX);
-        oldest.map(|at| at.elapsed()).unwrap_or_default()
+    pub fn delay(&self) -> Duration {
+        self.oldest.lock().map(|at| at.elapsed()).unwrap_or_default()
     }
 }
