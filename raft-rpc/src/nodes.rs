@@ -1,7 +1,7 @@
 //! Connections between nodes of any release. A node implements and calls only the services of protocol version 11, and the
 //! functions here translate them for an older peer. Not part of the stable API.
 
-use std::future::Future;
+use std::{future::Future, time::Duration};
 
 use kv_net::{Connector, Io};
 use kv_types::{AdminRequest, Fault, NodeQuery, NodeReply, Outcome, TYPED_VERSION, legacy};
@@ -12,6 +12,7 @@ use crate::{
     AnswerDelay, ConnectError, ConnectOptions, Connection, DELIVER_ANSWER_DELAY, ForwardClient,
     FrameError, Hello, Purpose, client_transport,
     codec::{paced_server_transport, pacing::Paced},
+    context_for,
     legacy::{self as adapters, Adapter},
     serve,
     serve::{NoParking, serve_probed},
@@ -203,4 +204,21 @@ impl AnyLeader {
             Client::Released(_) => Ok(None),
         }
     }
+}
+
+/// Makes a call that fails after `timeout`.
+///
+/// tarpc measures a deadline on the real clock, so a simulation needs a timer of its own to be repeatable.
+///
+/// # Errors
+/// The call has failed.
+pub async fn call_within<T, F: Future<Output = Result<T, RpcError>>>(
+    timeout: Duration,
+    call: impl FnOnce(Context) -> F,
+) -> Result<T, RpcError> {
+    if kv_runtime::is_simulated() {
+        let call = Box::pin(tokio::time::timeout(timeout, call(context_for(Duration::MAX))));
+        return call.await.unwrap_or(Err(RpcError::DeadlineExceeded));
+    }
+    call(context_for(timeout)).await
 }

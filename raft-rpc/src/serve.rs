@@ -185,11 +185,11 @@ where
                         } else {
                             let was_probe = is_probe(request.id, &message);
                             let answer = handler.clone().serve(request.context, message);
-                            running.push(async move {
+                            running.push(kv_runtime::scheduled(async move {
                                 let answer = answer.await;
                                 drop(room);
                                 (request.id, was_probe, answer)
-                            });
+                            }));
                         }
                     }
                     // A cancellation: see rule 2.

@@ -252,7 +252,7 @@ fn start_with(version: u16, in_flight_max: usize, response_bytes: usize) -> Fixt
         order: order_sender,
         response_bytes,
     };
-    let served = tokio::spawn(async move {
+    let served = kv_runtime::spawn(async move {
         let stop = async { drop(stopped.await) };
         serve(server_transport(b, version, LIMIT), handler.serve(), in_flight_max, overloaded, stop)
             .await
@@ -276,7 +276,7 @@ async fn handlers_start_in_order_and_overload_is_rejected() {
             async move { client.execute(soon(), timed(number)).await }
         })
         .collect();
-    let responses = tokio::spawn(futures::future::join_all(calls));
+    let responses = kv_runtime::spawn(futures::future::join_all(calls));
     for number in 0..4 {
         assert_eq!(fixture.order.recv().await, Some(number), "in order");
     }
@@ -297,7 +297,7 @@ async fn handlers_outlive_deadline_and_shutdown() {
     let mut fixture = start(4, 1);
     let context = context_for(Duration::from_millis(10));
     let client = fixture.client.clone();
-    let late = tokio::spawn(async move { client.execute(context, timed(1)).await });
+    let late = kv_runtime::spawn(async move { client.execute(context, timed(1)).await });
     assert_eq!(fixture.order.recv().await, Some(1));
     let answer = late.await.expect("no panic");
     assert!(matches!(answer, Err(tarpc::client::RpcError::DeadlineExceeded)), "{answer:?}");
@@ -371,7 +371,7 @@ async fn delayed_responses_flush_on_count_or_timeout() {
     let (sink, _delivered) = mpsc::channel(64);
     let delay = Some(AnswerDelay { count: 3, time: Duration::from_millis(25) });
     let overloaded = |_: &PeerRequest| None;
-    let served = tokio::spawn(async move {
+    let served = kv_runtime::spawn(async move {
         let transport = server_transport(b, NEWEST_VERSION, LIMIT);
         let never = std::future::pending();
         drop(
@@ -467,7 +467,7 @@ async fn accept_as(
     let (received, version) =
         handshake::receive(&mut io, &ours, Port::Peer).await.expect("a hello");
     handshake::answer(&mut io, &Hello { purpose: received.purpose, ..ours }).await.expect("sent");
-    tokio::spawn(async move {
+    kv_runtime::spawn(async move {
         let transport = server_transport(io, version, LIMIT);
         let overloaded = |_: &PeerRequest| Some(PeerResponse::Deliver(()));
         drop(
@@ -498,7 +498,7 @@ async fn link_redials_and_preserves_order() {
         LinkOptions::new(LIMIT),
         7,
     );
-    let running = tokio::spawn(task.run());
+    let running = kv_runtime::spawn(task.run());
     let mut watch = link.watch();
 
     let status = until(&mut watch, false).await;
@@ -555,7 +555,7 @@ async fn link_reconnects_when_its_address_changes() {
         LinkOptions::new(LIMIT),
         7,
     );
-    drop(tokio::spawn(task.run()));
+    drop(kv_runtime::spawn(task.run()));
     let mut greeted = async || {
         let mut io = listener.accept().await.expect("the connector lives");
         let ours = hello(2, Purpose::Raft);
@@ -592,7 +592,7 @@ async fn link_rejects_wrong_node_or_storage() {
             LinkOptions::new(LIMIT),
             7,
         );
-        let running = tokio::spawn(task.run());
+        let running = kv_runtime::spawn(task.run());
         let (sink, _kept_too) = mpsc::channel(1);
         let _server = accept_as(answers_as, &mut listener, sink).await;
         let status = until(&mut link.watch(), false).await;
@@ -611,7 +611,7 @@ async fn silent_peer_breaks_link_and_full_queue_drops() {
     (options.queue_batches, options.in_flight_max) = (2, 1);
     let (link, task) =
         Link::new(node(2), "peer-2".to_owned(), Arc::new(connector), owner, options, 7);
-    let _running = tokio::spawn(task.run());
+    let _running = kv_runtime::spawn(task.run());
     // Complete the handshake, then stop reading.
     let mut io = listener.accept().await.expect("dialled");
     let ours = hello(2, Purpose::Raft);

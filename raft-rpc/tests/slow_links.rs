@@ -104,8 +104,15 @@ impl Connector for Remote {
         let (near, far) = (tokio::io::split(near), tokio::io::split(far));
         let queue = || self.shared.clone().unwrap_or_else(|| Arc::new(Instant::now().into()));
         let [sent, returned] = self.packets.clone();
-        tokio::spawn(carry(near.0, far.1, Arc::clone(&self.bandwidth), self.delay, queue(), sent));
-        tokio::spawn(carry(
+        kv_runtime::spawn(carry(
+            near.0,
+            far.1,
+            Arc::clone(&self.bandwidth),
+            self.delay,
+            queue(),
+            sent,
+        ));
+        kv_runtime::spawn(carry(
             far.0,
             near.1,
             Arc::clone(&self.bandwidth),
@@ -113,7 +120,7 @@ impl Connector for Remote {
             queue(),
             returned,
         ));
-        tokio::spawn(self.clone().accept(Box::new(theirs)));
+        kv_runtime::spawn(self.clone().accept(Box::new(theirs)));
         Box::pin(async { Ok(Box::new(ours) as Io) })
     }
 }
@@ -162,7 +169,7 @@ impl Remote {
     async fn link(&self) -> Link {
         let (this, options) = (Arc::new(self.clone()), LinkOptions::new(LIMIT));
         let (link, task) = Link::new(node(2), "2".to_owned(), this.clone(), this, options, 7);
-        tokio::spawn(task.run());
+        kv_runtime::spawn(task.run());
         link.watch().wait_for(|status| status.connected).await.unwrap();
         link
     }
@@ -410,7 +417,7 @@ async fn small_calls_overtake_large_ones_in_both_directions() {
     let (remote, _delivered) = Remote::new(NEWEST_VERSION, SLOW, 1);
     let (ours, options) = (hello(1, NEWEST_VERSION), ConnectOptions::default());
     let connection = connect_forward(&remote, "2", &ours, node(2), &options).await.unwrap();
-    tokio::spawn(connection.dispatch);
+    kv_runtime::spawn(connection.dispatch);
     let call = async |bytes| {
         let write =
             ForwardedCommand { timeout_ms: 1, command: noise(bytes), return_previous: true };

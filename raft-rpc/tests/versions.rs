@@ -162,7 +162,7 @@ fn soon() -> Context {
 #[tokio::test(start_paused = true)]
 async fn unsupported_message_fails_only_its_call() {
     let (a, b) = tokio::io::duplex(LIMIT);
-    tokio::spawn(async move {
+    kv_runtime::spawn(async move {
         let transport = server_transport(Box::new(b), 6, LIMIT);
         serve(transport, Newer.serve(), 8, |_| None, std::future::pending()).await
     });
@@ -227,9 +227,9 @@ async fn link(ours: (u16, u16), theirs: (u16, u16)) -> (Link, mpsc::Receiver<Vec
     let options = LinkOptions::new(LIMIT);
     let (link, task) =
         Link::new(node(2), "peer-2".to_owned(), Arc::new(connector), owner, options, 7);
-    tokio::spawn(task.run());
+    kv_runtime::spawn(task.run());
     let (sink, delivered) = mpsc::channel(64);
-    tokio::spawn(async move {
+    kv_runtime::spawn(async move {
         while let Some(mut io) = listener.accept().await {
             let ours = hello(2, "2.1.0", theirs);
             let Ok((_, version)) = handshake::receive(&mut io, &ours, Port::Peer).await else {

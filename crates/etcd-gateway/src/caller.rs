@@ -193,7 +193,7 @@ impl Caller {
 
     /// Completes when a stream must end: the node stops, or has lost the leader that the client requires.
     pub(crate) async fn interrupted(self) -> Status {
-        tokio::select! {
+        kv_runtime::select! {
             () = self.view().stopping() => errors::stopped(),
             status = self.leader_lost() => status,
         }
@@ -229,7 +229,7 @@ impl Caller {
     /// Like [`barrier`](Self::barrier), for methods that etcd serves without a quorum. These fall back on the local state.
     pub(crate) async fn catch_up(&self) -> Applied {
         let mut roles = self.view().roles();
-        tokio::select! {
+        kv_runtime::select! {
             biased;
             () = async { drop(roles.wait_for(|it| it.leader.is_none()).await) } => {}
             _result = self.service().barrier(self.timeout.min(DEFAULT_TIMEOUT)) => {}
@@ -265,7 +265,7 @@ pub(crate) fn end_with<T: Send + 'static>(
     let open = (Box::pin(responses), when_woken(end));
     stream::unfold(Some(open), |open| async {
         let (mut responses, mut end) = open?;
-        tokio::select! {
+        kv_runtime::select! {
             biased;
             status = &mut end => Some((Err(status), None)),
             response = responses.next() => Some((response?, Some((responses, end)))),

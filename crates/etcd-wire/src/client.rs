@@ -119,7 +119,7 @@ impl Channel {
         let (sender, mut connection) = handshake.await.map_err(io::Error::other)?;
         let calls = Arc::new(());
         let in_flight = Arc::downgrade(&calls);
-        drop(tokio::spawn(async move {
+        drop(kv_runtime::spawn(async move {
             let ended = poll_fn(|context| {
                 let are_many = Arc::strong_count(&calls) > 2;
                 turns.poll(Pin::new(&mut connection), are_many, context)
@@ -209,7 +209,7 @@ impl Channel {
     ) -> Result<Answers<A>, CallError> {
         let (response, requests) = self.open(method).await?;
         let mut send_task = JoinSet::new();
-        send_task.spawn(send_all(messages, requests));
+        kv_runtime::spawn_in(&mut send_task, send_all(messages, requests));
         Ok(Answers::of(response, Some(send_task), self.in_flight.upgrade()))
     }
 }
@@ -337,7 +337,7 @@ mod tests {
             let response: Option<LeaseRequest> = responses.next().await.unwrap();
             assert_eq!(response.unwrap().id, 7);
         };
-        tokio::select! {
+        kv_runtime::select! {
             biased;
             () = client => {}
             _ended = server => panic!("the client got no response"),

@@ -28,11 +28,11 @@ impl Metrics {
         // Our TLS connections negotiate HTTP/2, which etcd otherwise reserves for gRPC.
         let response = if is_tls {
             let (mut sender, connection) = http2::handshake(TokioExecutor::new(), io).await?;
-            drop(tokio::spawn(connection));
+            drop(kv_runtime::spawn(connection));
             sender.send_request(Request::get("https://localhost/metrics").body(body)?).await?
         } else {
             let (mut sender, connection) = http1::handshake(io).await?;
-            drop(tokio::spawn(connection));
+            drop(kv_runtime::spawn(connection));
             sender
                 .send_request(Request::get("/metrics").header(HOST, "localhost").body(body)?)
                 .await?

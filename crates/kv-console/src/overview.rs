@@ -3,12 +3,7 @@
 //! Each member is queried over its peer port, at most once a second however many browsers are open, and again while it
 //! catches up. The verdicts are those of [`kv_types::health`].
 
-use std::{
-    io,
-    net::SocketAddr,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use http_body_util::{BodyExt as _, Empty, Limited};
@@ -29,7 +24,7 @@ use raft_core::{Membership, NodeId};
 use serde::Serialize;
 use tokio::{
     sync::Mutex,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 /// The timeout for fetching a member's summary over HTTP.
@@ -189,7 +184,7 @@ impl Overview {
                 body.await.map(http_body_util::Collected::to_bytes).map_err(io::Error::other)
             };
             // The connection must be driven until the response has arrived.
-            let body = tokio::select! {
+            let body = kv_runtime::select! {
                 biased;
                 body = response => body?,
                 ended = connection => {

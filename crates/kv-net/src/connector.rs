@@ -127,7 +127,7 @@ pub async fn first_success<T, E, F: Future<Output = Result<T, E>>>(
     let mut errors = Vec::new();
     loop {
         running.extend(waiting.next());
-        tokio::select! {
+        kv_runtime::select! {
             result = running.next() => match result {
                 Some(Ok(value)) => return Ok(value),
                 Some(Err(error)) => errors.push(error),
@@ -205,8 +205,7 @@ mod tests {
         }
         assert_eq!(dial(&[2, 2]).await, Err(vec!["refused"; 2]));
         assert_eq!(dial(&[]).await, Err(Vec::new()));
-        let still_pending =
-            tokio::select! { _ = dial(&[1, 2]) => false, () = sleep(ATTEMPT_DELAY * 9) => true };
+        let still_pending = kv_runtime::select! { _ = dial(&[1, 2]) => false, () = sleep(ATTEMPT_DELAY * 9) => true };
         assert!(still_pending, "only the caller times out");
     }
 }

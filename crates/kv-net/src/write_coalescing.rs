@@ -274,7 +274,7 @@ mod tests {
             let (io, mut turns) = gather(server);
             let (mut reader, mut writer) = tokio::io::split(io);
             let mut connection = pin!(async {
-                tokio::select! {
+                kv_runtime::select! {
                     biased;
                     read = reader.read_u8() => panic!("the response is abandoned: {read:?}"),
                     written = writer.write_all(&response) => written.unwrap(),

@@ -5,7 +5,7 @@ use std::{
     io,
     net::SocketAddr,
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use kv_config::{
@@ -16,6 +16,7 @@ use kv_config::{
 };
 use kv_net::Connector;
 use kv_replica::{Halted, OpenError, Parts, Progress, Repairer, StartReport, roll_call::RollCall};
+use kv_runtime::{entropy, spawn_on};
 use kv_state::level::{Level, RELEASE};
 use kv_telemetry::{Telemetry, audit::Audit, metrics::MeteredConnector};
 use kv_types::AdminRequest;
@@ -25,6 +26,7 @@ use raft_rpc::{ClusterId, Hello, Purpose, StorageId};
 use tokio::{
     runtime::Handle,
     sync::{mpsc, watch},
+    time::Instant,
 };
 
 use crate::{
@@ -32,7 +34,7 @@ use crate::{
     base::{
         claimed_dir::ClaimedDir,
         client_gate::ClientGate,
-        clock::{Clock, entropy},
+        clock::Clock,
         events::{EventKind, EventLog},
         inbox::Inbox,
         lifecycle::Lifecycle,
@@ -184,7 +186,7 @@ impl Node {
         (replica_config.storage.events, replica_config.progress) =
             (events, Arc::clone(&env.progress));
         let options = kv_replica::OpenOptions {
-            executor: Executor::Threads,
+            executor: if kv_runtime::is_simulated() { Executor::Inline } else { Executor::Threads },
             compaction_threads: Sizing::detect().compaction_threads(),
             seed: entropy(),
             now: clock.now(),
@@ -476,25 +478,28 @@ fn spawn_tasks(
         peer_addr: *peer_addr,
     };
     let sampler = Sampler { monitor: Arc::clone(monitor), reserve: config.storage.reserve_bytes };
-    drop(runtime.spawn(Arc::clone(&parts.watchers).run()));
-    drop(runtime.spawn(Arc::clone(&parts.dispatcher).release_writes()));
-    drop(runtime.spawn(count_prefixes(Arc::clone(monitor))));
-    drop(runtime.spawn(checker.run()));
-    drop(runtime.spawn(publish(Arc::clone(monitor), client_addr.port())));
-    drop(runtime.spawn(addresses.run()));
-    drop(runtime.spawn(Relocator::new(Arc::clone(monitor)).run()));
-    drop(runtime.spawn(lead_from_within_reach(Arc::clone(monitor))));
-    drop(runtime.spawn(compare_on_request(Arc::clone(monitor))));
-    drop(runtime.spawn(sampler.run()));
-    drop(runtime.spawn(report_disk(Arc::clone(&parts.capacity), Arc::clone(&parts.dispatcher))));
+    drop(spawn_on(runtime, Arc::clone(&parts.watchers).run()));
+    drop(spawn_on(runtime, Arc::clone(&parts.dispatcher).release_writes()));
+    drop(spawn_on(runtime, count_prefixes(Arc::clone(monitor))));
+    drop(spawn_on(runtime, checker.run()));
+    drop(spawn_on(runtime, publish(Arc::clone(monitor), client_addr.port())));
+    drop(spawn_on(runtime, addresses.run()));
+    drop(spawn_on(runtime, Relocator::new(Arc::clone(monitor)).run()));
+    drop(spawn_on(runtime, lead_from_within_reach(Arc::clone(monitor))));
+    drop(spawn_on(runtime, compare_on_request(Arc::clone(monitor))));
+    drop(spawn_on(runtime, sampler.run()));
+    drop(spawn_on(
+        runtime,
+        report_disk(Arc::clone(&parts.capacity), Arc::clone(&parts.dispatcher)),
+    ));
     let NodeParts { local, cluster, .. } = parts;
     if !local.members.peers.is_empty() {
         let search = Search::of_member(local.members.clone(), &local.data_dir, env.discovery_env());
-        drop(runtime.spawn(check_removal(Arc::clone(local), Arc::clone(cluster), search)));
+        drop(spawn_on(runtime, check_removal(Arc::clone(local), Arc::clone(cluster), search)));
     }
     if let Some(tls) = env.tls.clone() {
         let lifecycle = Arc::clone(&parts.local.lifecycle);
-        drop(runtime.spawn(tls.watch_files(Arc::clone(&parts.cluster), lifecycle)));
+        drop(spawn_on(runtime, tls.watch_files(Arc::clone(&parts.cluster), lifecycle)));
     }
 }
 
@@ -576,7 +581,7 @@ impl Threads {
             requests: received,
             inbox: Arc::clone(&inbox),
         };
-        drop(runtime.spawn(fetcher.run()));
+        drop(spawn_on(runtime, fetcher.run()));
         let snapshots = SnapshotThread {
             local: Arc::clone(local),
             consensus: Arc::clone(consensus),
@@ -615,7 +620,7 @@ impl Threads {
         let owner = Arc::new(Owner { cluster: Arc::clone(cluster), pins: peer_pins });
         let introducer =
             Introducer { cluster: Arc::clone(cluster), connector: Arc::clone(&connector) };
-        drop(runtime.spawn(introducer.await_leader()));
+        drop(spawn_on(runtime, introducer.await_leader()));
         let peers =
             PeerKeeper::new(Arc::clone(cluster), connector, owner, runtime.clone(), frames.peer);
         let bootstrap = Bootstrap::new(local.may_bootstrap, local.first_level());

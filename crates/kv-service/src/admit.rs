@@ -1,9 +1,6 @@
 //! The stages before dispatch: admit, validate and authorize.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use kv_replica::pipeline::{RequestKind, Retries};
@@ -19,6 +16,7 @@ use kv_types::{
     AccessChange, AdminRequest, BackupRequest, Condition, Consistency, Fault, MemberChange,
     OrderedOperation, Permission, Request, WriteOperation, WriteRequest, revocation::Revocation,
 };
+use tokio::time::Instant;
 
 use super::{
     Op, Operation, RequestContext, Service, locks::joined_queue, sessions::PooledTag, standby,

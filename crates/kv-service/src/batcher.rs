@@ -91,7 +91,7 @@ impl Service {
         lane: Lane,
         pending: Pending,
     ) -> impl Future<Output = Settled> + use<> {
-        let schedule = || drop(tokio::spawn(Arc::clone(self).flush(lane)));
+        let schedule = || drop(kv_runtime::spawn(Arc::clone(self).flush(lane)));
         let response = self.batcher.lanes[lane as usize].push(pending, schedule);
         let node = self.local.node();
         async move { response.await.unwrap_or_else(|_dropped| Err(Fault::ShuttingDown { node }).into()) }

@@ -1,9 +1,6 @@
 //! [`Call`]: dispatches a batch of authorized requests, and retries them until each has its response.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use kv_replica::{
     Usage,
@@ -20,7 +17,7 @@ use kv_types::{
     AdminRequest, AdminResponse, Consistency, Fault, Outcome, QuotaUse, Response, Success,
 };
 use raft_core::{NodeId, RoleChange};
-use tokio::time::{sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::{
     Operation, Protocol, Service,
@@ -100,7 +97,7 @@ impl<'a> Call<'a> {
             let changes_access = requests()
                 .any(|it| matches!(it.action, Action::Write { changes_access: true, .. }));
             if let Some(until) = requests().filter_map(|it| Some(it.delay.as_ref()?.until)).max() {
-                Box::pin(sleep_until(until.into())).await;
+                Box::pin(sleep_until(until)).await;
                 self.open.iter_mut().for_each(|(_, pending)| pending.delay = None);
             }
             self.retry_until_done(deadline, retry_until).await;
@@ -281,7 +278,7 @@ impl<'a> Call<'a> {
             true => retry_until.min(Instant::now() + RETRY_PAUSE),
             false => retry_until,
         };
-        drop(timeout_at(until.into(), elected).await);
+        drop(timeout_at(until, elected).await);
     }
 }
 

@@ -2,10 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
+use kv_runtime::spawn_blocking;
 use kv_state::access::Need;
 use kv_types::{Fault, Response};
 use raft_core::LogIndex;
-use tokio::{task::spawn_blocking, time::timeout};
+use tokio::time::timeout;
 
 use super::{RequestContext, Service};
 
@@ -45,7 +46,7 @@ impl Service {
             }
             Ok(remains)
         };
-        tokio::select! {
+        kv_runtime::select! {
             () = self.view.stopping() => Err(Fault::ShuttingDown { node }),
             result = defragment => result,
         }

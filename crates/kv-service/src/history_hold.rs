@@ -69,7 +69,7 @@ impl<P: Clone + Send + 'static> ParkedHolds<P> {
         }
         // A task of its own, because a connection whose client does not read is not polled.
         if !std::mem::replace(&mut parked.is_swept, true) {
-            drop(tokio::spawn(sweep(Arc::downgrade(&self.0))));
+            drop(kv_runtime::spawn(sweep(Arc::downgrade(&self.0))));
         }
     }
 

@@ -1,9 +1,6 @@
 //! Reports about the node, and exports. None of these go through the log.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use kv_replica::pipeline::{Attempt, Decision, RETRY_TIME_MAX, RequestKind, Retries, retry_time};
 use kv_state::{
@@ -16,7 +13,7 @@ use kv_telemetry::audit::{Record, ResponseRecord};
 use kv_types::{AccessBackup, Fault, Inspection, NodeDescription, NodeStatus};
 use raft_core::{NodeId, RoleKind};
 use rustix::process::{Resource, getrlimit};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{Format, NodeSummary, Operation, RequestContext, Service};
 use kv_node::{

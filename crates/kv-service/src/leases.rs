@@ -1,19 +1,17 @@
 //! Lease operations, which respect the permissions on the attached keys. The state machine checks revocations.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::join_all;
+use kv_runtime::spawn_blocking;
 use kv_state::{
     LeaseView, StateReader,
     access::{Keys, Need, Rules},
 };
 use kv_types::{AdminRequest, AdminResponse, Fault, LeaseStatus, Overload, Request, Response};
 use parking_lot::Mutex;
-use tokio::{task::spawn_blocking, time::sleep_until};
+use tokio::time::{Instant, sleep_until};
 
 use super::{
     Charge, Op, Operation, RequestContext, Service, batcher::Queue, renewal_check::Renewer,
@@ -74,7 +72,7 @@ impl Service {
             checked.inspect_err(|error| self.deny(ctx, Operation::Admin, "renew_lease", error))?;
         }
         let is_routine = ctx.conn.client.is_routine_renewal(self.local.clock.now(), lease);
-        let flush = || drop(tokio::spawn(Arc::clone(self).flush_renewals(is_routine)));
+        let flush = || drop(kv_runtime::spawn(Arc::clone(self).flush_renewals(is_routine)));
         let ttl = self.batcher.renewals.queue(is_routine).push(lease, flush);
         ctx.record_requests(1);
         let ttl_ms = ttl.await.unwrap_or(Err(Fault::ShuttingDown { node: self.local.node() }))?;
@@ -83,7 +81,7 @@ impl Service {
     }
 
     async fn flush_renewals(self: Arc<Self>, is_routine: bool) {
-        sleep_until(self.batcher.renewals.schedule(is_routine).into()).await;
+        sleep_until(self.batcher.renewals.schedule(is_routine)).await;
         let renewals = self.batcher.renewals.queue(is_routine).take();
         let deadline = Instant::now() + RENEWAL_TIMEOUT;
         let response =

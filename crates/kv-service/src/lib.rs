@@ -77,7 +77,6 @@ pub use kv_node::{
     base::{
         account::{Account, Charge},
         client_gate::ClientGate,
-        clock::entropy,
         memory::{MemoryBudget, MemoryUse},
         offload::Offload,
     },
@@ -156,9 +155,9 @@ impl Service {
     #[must_use]
     pub fn start(node: &Node, runtime: &Handle, network_threads: usize) -> Arc<Self> {
         let service = Arc::new(Self::new(node.parts(), Arc::clone(&node.monitor), network_threads));
-        drop(runtime.spawn(tokens::maintain_token_key(Arc::clone(&service))));
-        drop(runtime.spawn(standby::clean_up_after_cut_over(Arc::clone(&service))));
-        drop(runtime.spawn(tokens::extend_tokens(Arc::clone(&service))));
+        drop(kv_runtime::spawn_on(runtime, tokens::maintain_token_key(Arc::clone(&service))));
+        drop(kv_runtime::spawn_on(runtime, standby::clean_up_after_cut_over(Arc::clone(&service))));
+        drop(kv_runtime::spawn_on(runtime, tokens::extend_tokens(Arc::clone(&service))));
         service
     }
 

@@ -10,9 +10,10 @@ use kv_node::{
     base::{events::EventKind, read_request::ReadRequest},
     clients::{Counted, Delay, Refusal, UserUsage},
 };
+use kv_runtime::spawn_blocking;
 use kv_state::command::written_bytes;
 use kv_types::{ANONYMOUS, AdminRequest, Exceeded, Fault, Limit, Resource, Subject};
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::time::sleep;
 
 use super::{Operation, Protocol, RequestContext, Service, admit::Action};
 

@@ -2,17 +2,14 @@
 //!
 //! etcd's clients cannot notice this themselves. The check is a sample: it never delays a write, and only one runs at a time.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use kv_state::StateReader;
 use kv_types::{
     Condition, NATIVE_LOCKS, OrderedOperation, Request, TransactionOperation, WriteOperation,
     WriteRequest, lock_queue, other_lock_queue,
 };
-use tokio::sync::Mutex;
+use tokio::{sync::Mutex, time::Instant};
 
 const LOG_TARGET: &str = "kv_server::server::locks";
 
@@ -53,7 +50,7 @@ impl LockConflicts {
             return;
         }
         let state = state.clone();
-        drop(tokio::task::spawn_blocking(move || {
+        drop(kv_runtime::spawn_blocking(move || {
             if let Ok(Some(_key)) = state.lock_key_in(&other_lock_queue(&queue)) {
                 *warned_at = Some(Instant::now());
                 let name = queue.strip_prefix(NATIVE_LOCKS.as_bytes()).unwrap_or(&queue);

@@ -198,11 +198,10 @@ impl LongPolls {
         if Instant::now() > due.poll.deadline + READ_TIMEOUT {
             return Some((due.poll, Err(Overload::ReadQueue.at(service.local.node()))));
         }
-        self.reads.spawn(async move {
+        kv_runtime::spawn_in(&mut self.reads, async move {
             let (poll, pin) = (&due.poll, due.hold.clone().map(|it| it.pin));
-            let page = service
-                .next_changes(&poll.ctx, poll.request.clone(), pin, poll.deadline.into())
-                .await;
+            let page =
+                service.next_changes(&poll.ctx, poll.request.clone(), pin, poll.deadline).await;
             (due, page)
         });
         None

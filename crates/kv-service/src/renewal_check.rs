@@ -12,13 +12,14 @@ use std::{
 };
 
 use bytes::Bytes;
+use kv_runtime::spawn_blocking;
 use kv_state::{
     access::{Keys, UserId},
     successor,
 };
 use kv_types::{Fault, KeyRange};
 use parking_lot::Mutex;
-use tokio::{task::spawn_blocking, time::timeout};
+use tokio::time::timeout;
 
 /// The time after which a read counts as slow: half of the shortest TTL.
 const SLOW_READ: Duration = Duration::from_millis(250);
@@ -225,7 +226,7 @@ mod tests {
         let (other_disk, other_user) = renew(&check, 2, &["b"]);
         let (_stalled, verified) = renew(&check, 1, &["a", "c"]);
         let (mut revoked, mut other_user) = (pin!(revoked), pin!(other_user));
-        tokio::select! {
+        kv_runtime::select! {
             biased;
             result = &mut revoked => panic!("{result:?} without the permission"),
             result = &mut other_user => panic!("{result:?} for another user"),

@@ -11,9 +11,10 @@
 //!
 //! A call never waits while it holds shared memory, so calls cannot wait for each other.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
+use kv_runtime::spawn_blocking;
 use kv_state::{
     HistoryPin,
     limits::TRANSACTION_BYTES_MAX,
@@ -21,7 +22,7 @@ use kv_state::{
     withheld::{rebuild, withhold},
 };
 use kv_types::{Consistency, Fault, GetRequest, Outcome, Overload, Success, Withheld};
-use tokio::{task::spawn_blocking, time::timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::{
     Charge, MemoryBudget, RequestContext, Service,
@@ -194,7 +195,7 @@ impl Service {
         }
         let payer = ctx.payer();
         let cost = payer.cost(writes.iter().map(|it| it.0.bytes).sum());
-        let charge = timeout_at(deadline.into(), payer.account.charge(cost)).await;
+        let charge = timeout_at(deadline, payer.account.charge(cost)).await;
         let charge = charge.map_err(|_elapsed| Overload::ResponseMemory.at(self.local.node()))?;
         let state = self.state.clone();
         self.run_blocking(move || {
@@ -229,7 +230,7 @@ impl Service {
         let mut call = Call::new(self, reads.len());
         reads.into_iter().for_each(|pending| call.push(Ok(pending)));
         let charge = match may_wait {
-            true => timeout_at(deadline.into(), payer.account.charge(cost)).await.ok(),
+            true => timeout_at(deadline, payer.account.charge(cost)).await.ok(),
             false => None,
         };
         let Some(mut charge) = charge else {

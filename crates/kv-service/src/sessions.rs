@@ -2,7 +2,7 @@
 //!
 //! A write waits for a session. It is sent untagged only if the cluster refuses to register one.
 
-use std::{collections::BTreeMap, sync::Arc, time::Instant};
+use std::{collections::BTreeMap, sync::Arc};
 
 use kv_replica::pipeline::SessionPool;
 use kv_state::{NOBODY, UserId, command};
@@ -10,7 +10,7 @@ use kv_types::{
     Fault, Outcome, Overload, Request, Response, SessionTag, WriteOperation, WriteRequest,
 };
 use parking_lot::Mutex;
-use tokio::time::timeout_at;
+use tokio::time::{Instant, timeout_at};
 
 use super::{
     Op, Operation, Service,
@@ -89,7 +89,7 @@ impl Service {
         }
         let (node, pool) =
             (self.local.node(), self.sessions.of(pending.auth.user(), self.local.clock));
-        let registration = timeout_at(deadline.into(), pool.registration.lock()).await;
+        let registration = timeout_at(deadline, pool.registration.lock()).await;
         let _registration = registration.map_err(|_elapsed| Fault::Timeout { node })?;
         while !self.try_tag(pending) {
             if pool.sessions.lock().is_full() {

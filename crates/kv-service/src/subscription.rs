@@ -235,7 +235,7 @@ impl<T> Subscription<T> {
             } else if let Some(revision) = self.try_sync() {
                 Some(Update::Synced(revision))
             } else {
-                tokio::select! {
+                kv_runtime::select! {
                     biased;
                     () = poll_fn(|context| self.inbox.poll_filled(context)) => None,
                     Some(Ok(read)) = self.reads.join_next_with_id(), if !self.reads.is_empty() => self.finish_read(read),
@@ -355,7 +355,7 @@ impl<T> Subscription<T> {
     fn start_read(&mut self, group: Group) {
         let (service, ctx) = (Arc::clone(&self.service), self.ctx.clone());
         let (request, pin) = (group.request.clone(), group.hold.clone().map(|it| it.pin));
-        let read = self.reads.spawn(async move {
+        let read = kv_runtime::spawn_in(&mut self.reads, async move {
             let result = service.watch(&ctx, request, pin).await;
             if result.as_ref().is_err_and(|error| !is_final(error)) {
                 sleep(RETRY_DELAY).await;

@@ -1,12 +1,10 @@
 //! Background tasks that keep the replicated state of tokens current.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use kv_state::{command, level::Level};
 use kv_types::{AccessChange, Redacted, Request, WriteOperation, WriteRequest};
+use tokio::time::Instant;
 
 use super::{Op, Service};
 use kv_node::dispatch::dispatcher::Job;

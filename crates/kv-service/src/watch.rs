@@ -5,7 +5,7 @@ use std::{
     iter,
     ops::ControlFlow::{Break, Continue},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use kv_net::Reservation;
@@ -18,7 +18,7 @@ use kv_state::{
 };
 use kv_telemetry::audit::ResponseRecord;
 use kv_types::{Fault, Overload, Response, Success, WatchRequest};
-use tokio::time::timeout_at;
+use tokio::time::{Instant, timeout_at};
 
 use super::{
     Charge, MemoryUse, Operation, RequestContext, Service, history_hold::Hold, shared_reads::Turn,
@@ -262,7 +262,7 @@ impl Service {
                     pin = pin.or_else(|| self.state.pin_history_after(request.after));
                     payer.prepaid = payer.cost(bytes);
                     let deadline = next_deadline();
-                    let charge = timeout_at(deadline.into(), payer.account.charge(payer.prepaid));
+                    let charge = timeout_at(deadline, payer.account.charge(payer.prepaid));
                     prepaid = Box::pin(charge)
                         .await
                         .map_err(|_elapsed| Overload::ResponseMemory.at(node))?;
@@ -274,7 +274,7 @@ impl Service {
             // A change of permissions wakes all watchers for this check.
             auth.recheck_read(&permission)?;
             if Instant::now() < wait_until && self.may_wait(client_after) {
-                drop(timeout_at(wait_until.into(), poll_fn(|cx| inbox.poll_filled(cx))).await);
+                drop(timeout_at(wait_until, poll_fn(|cx| inbox.poll_filled(cx))).await);
             }
             if let Some(revision) = watcher.cancel() {
                 return Ok((Response::Changes { revision, changes: Vec::new() }, prepaid));

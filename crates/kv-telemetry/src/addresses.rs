@@ -3,11 +3,12 @@
 use std::{
     collections::BTreeMap,
     sync::atomic::{AtomicBool, Ordering},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use parking_lot::Mutex;
 use raft_core::NodeId;
+use tokio::time::Instant;
 
 /// An announcement expires unless it is repeated, since its sender may have stopped.
 const ANNOUNCEMENT_TTL: Duration = Duration::from_secs(4);

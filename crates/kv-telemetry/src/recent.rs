@@ -1,12 +1,9 @@
 //! [`Recent`]: remembers the remote ends of connections for an hour, so that an operator can find them before a change of TLS.
 
-use std::{
-    collections::BTreeMap,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 /// The time for which a remote end is remembered after it has disconnected.
 const REMEMBERED: Duration = Duration::from_secs(60 * 60);

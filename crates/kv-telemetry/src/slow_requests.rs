@@ -3,15 +3,13 @@
 //!
 //! The log target is `kv_server::server::slow_requests`.
 
-use std::{
-    collections::VecDeque,
-    time::{Duration, Instant},
-};
+use std::{collections::VecDeque, time::Duration};
 
 use bytes::Bytes;
 use kv_config::operations::LiveOperations;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use crate::metrics::Operation;
 

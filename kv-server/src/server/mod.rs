@@ -22,11 +22,11 @@ use futures::future::join_all;
 use kv_net::{Connector, InProcessConnector, TcpConnector};
 use kv_node::{base::lifecycle::Lifecycle, discovery::EtcdSource, start::Node};
 use kv_replica::{Progress, StartReport};
+use kv_runtime::Runtime;
 use kv_service::Service;
 use kv_state::level::Level;
 use lsm_store::vfs::{RealVfs, Vfs};
 use tokio::{
-    runtime::Runtime,
     sync::watch,
     task::{JoinHandle, JoinSet},
     time::{Instant, timeout_at},
@@ -191,8 +191,8 @@ impl Server {
     /// Runs a task until it ends or the node stops.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let (Some(runtime), service) = (&self.runtime, Arc::clone(self.service())) else { return };
-        drop(runtime.spawn(async move {
-            tokio::select! {
+        drop(kv_runtime::spawn_on(runtime.handle(), async move {
+            kv_runtime::select! {
                 () = task => {}
                 () = service.view().stopping() => {}
             }
@@ -244,7 +244,7 @@ impl Server {
             );
         }
         self.node.join();
-        runtime.shutdown_timeout(Duration::from_secs(1));
+        runtime.shut_down(Duration::from_secs(1));
         tracing::info!(node = self.service.view().id().get(), "stopped");
     }
 }

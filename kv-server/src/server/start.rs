@@ -30,10 +30,10 @@ use kv_replica::{
     Progress,
     fd_budget::{HTTP_MAX, Shares},
 };
+use kv_runtime::Runtime;
 use kv_service::Service;
 use lsm_store::vfs::{RealVfs, Vfs, create_dir_durable};
 use tokio::{
-    runtime::{self, Runtime},
     sync::{Semaphore, SetOnce},
     time::{sleep, timeout},
 };
@@ -91,7 +91,8 @@ pub(crate) fn start(
         .transpose();
     let (what, address) = ("TLS connections", config.listen_client);
     let tls = tls.map_err(|source| StartError::Listen { what, address, source, hint: "" })?;
-    let runtime = network_runtime(config)?;
+    let runtime = Runtime::new("kv-net", config.network_threads.max(1))
+        .map_err(|source| StartError::Threads { source })?;
     let lobby = Arc::new(lobby(config, operations, tls.clone(), Arc::clone(&progress)));
     let env = Environment {
         runtime: runtime.handle().clone(),
@@ -106,9 +107,9 @@ pub(crate) fn start(
         listeners: sockets.listeners(),
     };
     let mut acceptors = lobby.accept_clients(sockets.client, sockets.probes, runtime.handle())?;
-    let resolved = resolve_ids(config, &env, &sockets.peer, etcd).and_then(|config| {
+    let resolved = resolve_ids(config, &env, &runtime, &sockets.peer, etcd).and_then(|config| {
         if is_supervised {
-            check_founding(&config, &env, &sockets.peer)?;
+            check_founding(&config, &env, &runtime, &sockets.peer)?;
         }
         Ok(config)
     });
@@ -117,7 +118,7 @@ pub(crate) fn start(
         Err(error) => {
             runtime.block_on(acceptors.shutdown());
             // Dropping the runtime would wait for name lookups, which can hang.
-            runtime.shutdown_background();
+            runtime.shut_down(Duration::ZERO);
             return Err(error);
         }
     };
@@ -165,15 +166,6 @@ fn comparable(config: &ServerConfig) -> Vec<(String, String)> {
     ]
     .map(|(name, value)| (name.to_owned(), value))
     .into()
-}
-
-fn network_runtime(config: &ServerConfig) -> Result<Runtime, StartError> {
-    runtime::Builder::new_multi_thread()
-        .worker_threads(config.network_threads.max(1))
-        .thread_name("kv-net")
-        .enable_all()
-        .build()
-        .map_err(|source| StartError::Threads { source })
 }
 
 fn lobby(

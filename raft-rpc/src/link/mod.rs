@@ -341,7 +341,7 @@ impl LinkTask {
                 tokio::time::sleep(pause).await;
                 nudges.changed().await
             };
-            tokio::select! {
+            kv_runtime::select! {
                 () = tokio::time::sleep(wait) => {}
                 _nudged = nudged => {}
             }
@@ -364,7 +364,7 @@ impl LinkTask {
         nudges.mark_unchanged();
         let mut dials = FuturesUnordered::from_iter([self.dial_any(hello)]);
         loop {
-            tokio::select! {
+            kv_runtime::select! {
                 biased;
                 Some(dialled) = dials.next() => {
                     if dialled.is_ok() || dials.is_empty() {
@@ -424,7 +424,7 @@ impl LinkTask {
         let stream = Paced::dialler(io, version, self.options.connect.max_frame_bytes)
             .on_congestion(move || owner.congested(peer));
         let mut session = Session::new(stream, peer, version, &self.options, &*self.owner);
-        tokio::select! {
+        kv_runtime::select! {
             biased;
             end = poll_fn(|cx| session.poll(&mut self.queue, cx)) => end,
             () = self.owner.outdated(sent_hello) => End::Outdated,

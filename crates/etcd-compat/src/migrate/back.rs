@@ -26,7 +26,7 @@ use etcd_wire::{
 };
 use kv_node::discovery::EtcdOrigin;
 use kv_replica::{FinalState, IMPORTED_FILE, Retiring};
-use kv_service::entropy;
+use kv_runtime::entropy;
 use kv_state::{
     identity::{IDENTITY_FILE, Identity},
     level::Level,

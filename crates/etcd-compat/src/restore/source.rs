@@ -6,7 +6,7 @@ use etcd_wire::backend::Backend;
 use kv_config::members::MembersConfig;
 use kv_node::discovery::{EtcdDatabase, EtcdSource};
 use kv_replica::{Assignment, Progress, SeedOptions, StorageConfig, Survey, seed};
-use kv_service::entropy;
+use kv_runtime::entropy;
 use kv_state::{
     command,
     limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX},

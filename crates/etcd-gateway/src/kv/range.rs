@@ -1,7 +1,5 @@
 //! The `Range` method: reads native pages, then filters, sorts and counts the keys as etcd does.
 
-use std::time::Instant;
-
 use bytes::Bytes;
 use etcd_wire::messages::{self, SortOrder, SortTarget};
 use kv_service::Charge;
@@ -9,6 +7,7 @@ use kv_state::successor;
 use kv_types::{
     Consistency, GetRequest, KeyRange, KeyValue, Projection, RangeRequest, Request, Response,
 };
+use tokio::time::Instant;
 
 use crate::{
     caller::{Caller, signed, unsigned},

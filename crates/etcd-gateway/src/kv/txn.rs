@@ -1,6 +1,6 @@
 //! The `Txn` method: validates a transaction as etcd does, and translates it to a native ordered transaction.
 
-use std::{collections::BTreeSet, time::Instant, vec};
+use std::{collections::BTreeSet, vec};
 
 use bytes::Bytes;
 use etcd_wire::messages::{
@@ -14,6 +14,7 @@ use kv_types::{
     OrderedTransaction, Projection, Relation, Request, Response, TransactionResult, WriteOperation,
     WriteRequest,
 };
+use tokio::time::Instant;
 use tonic::Status;
 
 use crate::{

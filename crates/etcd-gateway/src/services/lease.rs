@@ -8,7 +8,7 @@ use etcd_wire::messages::{
 };
 use futures::{Stream, StreamExt as _, stream};
 use kv_net::when_woken;
-use kv_service::entropy;
+use kv_runtime::entropy;
 use kv_state::{LONG_TTL_MS_MAX, TTL_MS_MAX, access::Need, level::Level};
 use kv_types::{AdminRequest, AdminResponse, LeaseStatus, Request, Response, WriteOperation};
 use tonic::Code;
@@ -35,7 +35,7 @@ pub(crate) fn keep_alive(
     let open = (Box::pin(requests), when_woken(async move { node.view().stopping().await }));
     let requests = stream::unfold(Some(open), |open| async {
         let (mut requests, mut stopping) = open?;
-        tokio::select! {
+        kv_runtime::select! {
             biased;
             request = requests.next() => Some((request?, Some((requests, stopping)))),
             () = &mut stopping => Some((Err(errors::stopped()), None)),

@@ -61,7 +61,7 @@ impl Drop for WaitGuard<'_> {
     fn drop(&mut self) {
         let Some(key) = self.key.take() else { return };
         let caller = self.caller.clone();
-        drop(tokio::spawn(async move {
+        drop(kv_runtime::spawn(async move {
             // Best effort: the key also expires with its lease.
             drop(caller.write(delete(key)).await);
         }));

@@ -1,7 +1,5 @@
 //! etcd's Maintenance service, apart from alarms and snapshots.
 
-use std::time::Instant;
-
 use etcd_wire::messages::{
     DowngradeAction, DowngradeInfo, DowngradeRequest, DowngradeResponse, FullStatusResponse,
     HashKvRequest, HashKvResponse, HashResponse, HeaderResponse, MoveLeaderRequest, Nothing,
@@ -12,6 +10,7 @@ use kv_state::{
     successor,
 };
 use kv_types::{AdminRequest, AdminResponse, Fault, KeyRange, Projection, Request, Response};
+use tokio::time::Instant;
 use tonic::Code;
 use xxhash_rust::xxh3::Xxh3;
 

@@ -3,7 +3,7 @@
 //! The snapshot contains the current keys, leases, users and roles. Its keys are sorted on disk and its layout is computed up
 //! front, so the file is generated as it is streamed, and memory does not grow with the store.
 
-use std::{io, sync::Arc, time::SystemTime};
+use std::{io, sync::Arc};
 
 use bytes::Bytes;
 use etcd_wire::{
@@ -40,7 +40,7 @@ pub(crate) fn snapshot(
 async fn begin(
     caller: Caller,
 ) -> GrpcResult<impl Stream<Item = GrpcResult<SnapshotResponse>> + Send + 'static> {
-    let unix_ms = unix_ms(SystemTime::now());
+    let unix_ms = unix_ms(kv_runtime::wall_clock());
     let (state, access) = caller
         .service()
         .export(&caller.ctx, caller.timeout)
@@ -57,18 +57,18 @@ async fn begin(
         receiver.recv().await.map(|chunk| (chunk, receiver))
     });
     // The task ends when the receiver is dropped.
-    drop(tokio::task::spawn_blocking(move || {
+    drop(kv_runtime::spawn_blocking(move || {
         let export = state.export_sorted(record, || !sender.is_closed());
         drop(turn);
         let sent = export.map_err(status).and_then(|export| {
-            send(&export, &access, |chunk| sender.blocking_send(Ok(chunk)).is_ok())
+            send(&export, &access, |chunk| kv_runtime::block_on(sender.send(Ok(chunk))).is_ok())
         });
         match sent {
             // In the background, since a snapshot must not depend on a quorum.
-            Ok(()) => drop(tokio::spawn(async move {
+            Ok(()) => drop(kv_runtime::spawn(async move {
                 caller.as_node().call(Request::Admin(AdminRequest::RecordBackup { unix_ms })).await
             })),
-            Err(error) => drop(sender.blocking_send(Err(error))),
+            Err(error) => drop(kv_runtime::block_on(sender.send(Err(error)))),
         }
     }));
     Ok(responses.boxed())

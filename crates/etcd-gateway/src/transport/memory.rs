@@ -113,7 +113,7 @@ impl Holdings {
             drop(has_room.await);
             Some((permit, lender))
         };
-        tokio::select! {
+        kv_runtime::select! {
             biased;
             charge = account.charge(bytes) => Cover { charge, loan: None },
             loan = borrow => Cover { loan, ..Cover::default() },

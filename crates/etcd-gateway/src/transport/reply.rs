@@ -106,7 +106,7 @@ fn abandon_if_stalled(
 ) -> Box<dyn Iterator<Item = GrpcResult<Bytes>> + Send> {
     let state = Arc::new(Mutex::new((Some((chunks, memory)), true)));
     let watched = Arc::downgrade(&state);
-    drop(tokio::spawn(async move {
+    drop(kv_runtime::spawn(async move {
         while let Some(state) = watched.upgrade() {
             {
                 let (chunks, has_progressed) = &mut *state.lock();

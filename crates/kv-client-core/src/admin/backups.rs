@@ -1,6 +1,5 @@
 //! The cluster's record of its backups and its incarnation, for `kvctl` and the import.
 
-use std::hash::{BuildHasher as _, RandomState};
 use std::time::SystemTime;
 
 use kv_types::{
@@ -34,12 +33,12 @@ impl Client {
     /// Describes a new incarnation without a parent, whose numbers are above `reached`.
     #[doc(hidden)]
     pub async fn new_incarnation(&self, origin: IncarnationOrigin, reached: u64) -> Incarnation {
-        let (clocks, own_ms) = (self.cluster().clocks().await, unix_ms(SystemTime::now()));
+        let (clocks, own_ms) = (self.cluster().clocks().await, unix_ms(kv_runtime::wall_clock()));
         // A clock that is behind could repeat numbers, while one that is ahead only skips some.
         let in_doubt = || own_ms.max(clocks.best_ms().unwrap_or_default());
         let now = system_time(clocks.confirmed_ms(own_ms).unwrap_or_else(in_doubt));
         let now = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        let random = RandomState::new().hash_one(now).max(1);
+        let random = kv_runtime::entropy().max(1);
         Incarnation {
             id: IncarnationId(random),
             origin,

@@ -73,7 +73,7 @@ impl Survey {
             if enough(&survey) || direct.is_empty() && (relays.is_empty() || missing.is_empty()) {
                 return survey;
             }
-            tokio::select! {
+            kv_runtime::select! {
                 Some((at, response)) = direct.next() => survey.direct[at].1 = response,
                 Some(relayed) = relays.next() => survey.relayed.extend(relayed),
                 () = sleep_until(relay_at), if !is_relaying => {}

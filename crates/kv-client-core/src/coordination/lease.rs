@@ -192,7 +192,7 @@ impl Lease {
         let mut until = kept.until.clone();
         loop {
             let Some(end) = *until.borrow_and_update() else { return };
-            tokio::select! {
+            kv_runtime::select! {
                 () = sleep_until(end.checked_sub(time).unwrap_or(end)) => return,
                 // An error means that the lease is no longer renewed, and will expire.
                 changed = until.changed() => if changed.is_err() { return },
@@ -334,7 +334,7 @@ impl LeaseKeeper {
             Some(_later) => self.rescheduled.notify_one(),
             None => {
                 kept.next = Some(due);
-                drop(tokio::spawn(keep(Arc::clone(self), client.for_background())));
+                drop(kv_runtime::spawn(keep(Arc::clone(self), client.for_background())));
             }
         }
         receiver
@@ -389,7 +389,7 @@ impl LeaseKeeper {
 async fn keep(keeper: Arc<LeaseKeeper>, client: Client) {
     let mut not_before = Instant::now();
     while let Some(next) = keeper.next() {
-        tokio::select! {
+        kv_runtime::select! {
             () = sleep_until(next.max(not_before)) => {}
             () = keeper.rescheduled.notified() => continue,
         }

@@ -195,11 +195,11 @@ impl Lock {
     ) -> Result<Result<LockGuard, T>> {
         let mut stop = pin!(stop);
         // A lease without a key blocks no other client.
-        let mut guard = tokio::select! {
+        let mut guard = kv_runtime::select! {
             guard = self.begin() => guard?,
             stopped = &mut stop => return Ok(Err(stopped)),
         };
-        let stopped = tokio::select! {
+        let stopped = kv_runtime::select! {
             taken = guard.wait(&self, on_wait) => return match taken {
                 Ok(()) => Ok(Ok(guard.taken())),
                 Err(error) => Err(guard.abandon(error).await),
@@ -265,7 +265,7 @@ impl Drop for LockGuard {
     fn drop(&mut self) {
         if let Some(runtime) = self.waiting.take() {
             let (client, lease) = (self.client.clone(), self.lease.id());
-            drop(runtime.spawn(async move {
+            drop(kv_runtime::spawn_on(&runtime, async move {
                 if let Err(error) = client.revoke_own_lease(lease).await {
                     tracing::debug!(target: "kv_client::lock", %error, lease, "could not leave the queue of a lock: the lease will expire");
                 }
@@ -315,7 +315,7 @@ impl LockGuard {
     /// Completes when another client may acquire the lock within this time.
     #[doc(hidden)]
     pub async fn lost_within(&self, time: Duration) {
-        tokio::select! {
+        kv_runtime::select! {
             () = self.lease.expires_within(time) => {}
             () = self.removed() => {}
         }
@@ -444,7 +444,7 @@ impl LockGuard {
                 this.client.wait_for_deletion(&last.key, last.create_revision).await?;
             }
         };
-        tokio::select! {
+        kv_runtime::select! {
             (turn, ()) = join(turn, lock.warn_of_conflict()) => turn,
             () = this.lease.lost() => Err(this.lost_error()),
         }

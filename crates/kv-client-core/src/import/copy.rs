@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kv_types::{
@@ -11,6 +11,7 @@ use kv_types::{
 };
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
+use tokio::time::Instant;
 
 use super::{FIRST_REVISION, ImportError, replay::replay};
 use crate::{Client, Effect, Error, ErrorKind, KEY_BYTES_MAX};
@@ -96,7 +97,7 @@ impl Copy {
     /// Starts a copy into a cluster that is at revision `stored`.
     pub fn new(kv: Client, stored: u64) -> Self {
         let leases = Leases::default();
-        let renewing = tokio::spawn(renew(kv.clone(), Arc::clone(&leases))).abort_handle();
+        let renewing = kv_runtime::spawn(renew(kv.clone(), Arc::clone(&leases))).abort_handle();
         Self {
             kv,
             stored,

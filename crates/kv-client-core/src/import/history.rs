@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use futures::StreamExt as _;
 use futures::future::try_join_all;
+use kv_runtime::spawn_blocking;
 use kv_types::{Change, ChangeLog};
 use tokio::sync::mpsc;
-use tokio::task::spawn_blocking;
 
 use super::copy::{BATCH_BYTES, Copy, IN_FLIGHT, batched_bytes, size};
 use super::pruned::Pruned;
@@ -134,7 +134,8 @@ impl Copy {
         let (sender, mut batches) = mpsc::channel(READ_AHEAD);
         let reading = spawn_blocking(move || {
             let send = |batch| {
-                sender.blocking_send(batch).map_err(|_gone| io::ErrorKind::BrokenPipe.into())
+                kv_runtime::block_on(sender.send(batch))
+                    .map_err(|_gone| io::ErrorKind::BrokenPipe.into())
             };
             let (mut batch, mut bytes) = (Vec::new(), 0);
             source.for_each_revision(&mut |changes| {

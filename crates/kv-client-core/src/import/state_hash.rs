@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 use std::fs::{self, File};
-use std::hash::{BuildHasher as _, DefaultHasher, Hash, Hasher as _, RandomState};
+use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::io::{self, BufRead as _, BufReader, BufWriter, Read as _, Seek as _, Write as _};
 use std::num::Wrapping;
 
@@ -86,8 +86,7 @@ impl StateHash {
 
 /// Creates a private file that disappears with the process. The `tempfile` crate would burden every user of the library.
 fn unnamed_file() -> io::Result<BufWriter<File>> {
-    let path =
-        std::env::temp_dir().join(format!(".kv-import-{:x}", RandomState::new().hash_one(())));
+    let path = std::env::temp_dir().join(format!(".kv-import-{:x}", kv_runtime::entropy()));
     let mut options = File::options();
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);

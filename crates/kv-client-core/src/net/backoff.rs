@@ -3,7 +3,6 @@
 //! Each delay is random, between half of the current step and all of it, so that callers that failed together do not retry
 //! together. The first delays are short, as most failures are elections and restarts that take a few hundred milliseconds.
 
-use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::time::Duration;
 
 /// A sequence of delays.
@@ -44,7 +43,7 @@ impl Backoff {
 /// Returns a random duration between half of `duration` and all of it.
 pub(crate) fn jittered(duration: Duration) -> Duration {
     // The keys of the hasher are random and different each time, which is good enough here.
-    let random = RandomState::new().build_hasher().finish();
+    let random = kv_runtime::entropy();
     let half = duration / 2;
     let span = u64::try_from(half.as_nanos()).unwrap_or(u64::MAX).saturating_add(1);
     half + Duration::from_nanos(random % span)

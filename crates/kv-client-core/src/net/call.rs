@@ -1,13 +1,15 @@
 //! The RPCs of a connection, as a single type, so that they fit into one set of futures.
 
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use futures::TryFutureExt as _;
 use futures::future::try_join;
 use kv_types::{NodeDescription, TimedRequest};
-use raft_rpc::{clients::AnyNode, context_for};
+use raft_rpc::clients::AnyNode;
+use raft_rpc::nodes::call_within;
 use tarpc::client::RpcError;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use crate::net::job::{Lane, ManageJob, Managed, NodeInfo, WireResult};
 
@@ -19,7 +21,7 @@ const CLOCK_PRECISION: Duration = Duration::from_millis(250);
 
 /// Returns how far a node's clock is ahead, if the response was fast enough to tell.
 fn clock_ahead_ms(info: &NodeDescription, took: Duration) -> Option<i64> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).ok()?.as_millis();
+    let now = kv_runtime::wall_clock().duration_since(UNIX_EPOCH).ok()?.as_millis();
     let precise = info.unix_ms > 0 && took <= CLOCK_PRECISION;
     precise.then_some(i64::try_from(info.unix_ms).ok()? - i64::try_from(now).ok()?)
 }
@@ -75,15 +77,14 @@ pub(crate) enum Call {
 pub(crate) async fn perform(client: AnyNode, call: Call) -> Done {
     match call {
         Call::Batch { lane, timeout, requests, replies } => {
-            let result = client.execute(context_for(timeout), requests).await;
+            let result = call_within(timeout, |context| client.execute(context, requests)).await;
             Done::Batch { lane, replies, result }
         }
         Call::Status { reply, describes } => {
-            let status = client.status(context_for(CONTROL_TIMEOUT));
+            let status = call_within(CONTROL_TIMEOUT, |context| client.status(context));
             let result = if describes && reply.is_some() {
                 let sent_at = Instant::now();
-                let description = client
-                    .describe(context_for(CONTROL_TIMEOUT))
+                let description = call_within(CONTROL_TIMEOUT, |context| client.describe(context))
                     .map_ok(|info| (clock_ahead_ms(&info, sent_at.elapsed()), info.into_inner()));
                 try_join(status, description).await.map(
                     |(status, (clock_ahead_ms, description))| NodeInfo {
@@ -98,12 +99,16 @@ pub(crate) async fn perform(client: AnyNode, call: Call) -> Done {
             Done::Status { reply, result: result.map(Box::new) }
         }
         Call::Manage(ManageJob { request, deadline, reply }) => {
-            let left = deadline.saturating_duration_since(tokio::time::Instant::now());
+            let left = deadline.saturating_duration_since(Instant::now());
             let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
-            let result =
-                client.manage(context_for(left + CONTROL_TIMEOUT), request, timeout_ms).await;
+            let result = call_within(left + CONTROL_TIMEOUT, |context| {
+                client.manage(context, request, timeout_ms)
+            })
+            .await;
             Done::Manage { reply, result }
         }
-        Call::Ping => Done::Ping(client.ping(context_for(CONTROL_TIMEOUT)).await),
+        Call::Ping => {
+            Done::Ping(call_within(CONTROL_TIMEOUT, |context| client.ping(context)).await)
+        }
     }
 }

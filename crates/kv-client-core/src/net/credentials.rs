@@ -8,7 +8,8 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use kv_types::{Fault, Growing, LoggedIn, Login, Redacted, WireError};
 use parking_lot::Mutex;
-use raft_rpc::{Connection, clients::AnyNode, context_for};
+use raft_rpc::nodes::call_within;
+use raft_rpc::{Connection, clients::AnyNode};
 use tokio::task::unconstrained;
 use tokio::time::Instant;
 
@@ -118,9 +119,10 @@ impl Credentials {
         };
         let mut refused = None;
         for login in by_token.into_iter().chain(by_secret) {
-            let mut call =
-                pin!(connection.client.login(context_for(LOGIN_TIMEOUT), Growing(login)));
-            let response = tokio::select! {
+            let mut call = pin!(call_within(LOGIN_TIMEOUT, |context| connection
+                .client
+                .login(context, Growing(login))));
+            let response = kv_runtime::select! {
                 biased;
                 response = &mut call => response,
                 // The response may have arrived just before the close.

@@ -17,7 +17,6 @@
 
 use std::collections::VecDeque;
 use std::future::Future;
-use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::sync::Arc;
 
 use kv_types::SessionTag;
@@ -74,7 +73,7 @@ pub(crate) struct Tag {
 impl Sessions {
     pub(crate) fn new() -> Arc<Self> {
         // The keys of the hasher are random and different each time, which is good enough here.
-        Self::numbered_from(1 + RandomState::new().build_hasher().finish() % FIRST_MAX)
+        Self::numbered_from(1 + kv_runtime::entropy() % FIRST_MAX)
     }
 
     fn numbered_from(first: u64) -> Arc<Self> {

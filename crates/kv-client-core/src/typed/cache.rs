@@ -60,7 +60,7 @@ impl<T: Serialize + DeserializeOwned + Send + Sync + 'static, C: Codec> Typed<T,
     /// Any read error. Values that cannot be decoded are reported when they are read.
     pub async fn cache(&self) -> Result<Cache<T>> {
         let (updater, mirror) = Updater::start(self.clone()).await?;
-        let task = tokio::spawn(updater.run()).abort_handle();
+        let task = kv_runtime::spawn(updater.run()).abort_handle();
         Ok(Cache { mirror, seen: 0, _task: Arc::new(AbortOnDrop(task)) })
     }
 }

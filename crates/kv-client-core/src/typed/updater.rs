@@ -169,7 +169,7 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Updater<T, C> {
     async fn keep_updating(&self) {
         let shared = &*self.mirror.shared;
         loop {
-            let result = tokio::select! {
+            let result = kv_runtime::select! {
                 biased;
                 // This poll runs to completion, or frequent readers could starve it.
                 () = shared.poll_now.notified() => self.poll(Duration::ZERO).await,

@@ -1,7 +1,5 @@
 //! The backups on record, and the users and roles.
 
-use std::time::SystemTime;
-
 use kv_types::{
     AdminRequest, AdminResponse, BackupRequest, Fault, revocation::Revocation, unix_ms,
 };
@@ -15,7 +13,7 @@ pub(super) async fn backups(store: &Store<'_>) -> Result<Value, Fault> {
     else {
         return Err(unexpected_response());
     };
-    let now_ms = unix_ms(SystemTime::now());
+    let now_ms = unix_ms(kv_runtime::wall_clock());
     let listed = backups.list.iter().map(|backup| {
         json!({
             "name": backup.name,

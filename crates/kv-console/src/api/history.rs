@@ -1,10 +1,11 @@
 //! The history of a key, and of a prefix, newest first. A page starts at the revision `from`.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use kv_types::{Change, Fault, KeyRange, KeyValue};
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use super::{
     describe_change, kind,

@@ -14,7 +14,6 @@ use std::{
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     sync::Arc,
-    time::{SystemTime, UNIX_EPOCH},
 };
 
 use rcgen::{
@@ -275,7 +274,7 @@ fn distinguished_name(name: &str) -> DistinguishedName {
 
 /// Returns parameters that are valid for `days`, backdated by one day to tolerate clock skew.
 fn validity(days: u32) -> CertificateParams {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let now = kv_runtime::unix_time();
     let now = date_time_ymd(1970, 1, 1) + now;
     let mut params = CertificateParams::default();
     (params.not_before, params.not_after) = (now - DAY, now + DAY * days);

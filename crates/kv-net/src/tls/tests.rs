@@ -1,11 +1,6 @@
 //! Handshakes between an acceptor and a connector, over a pipe.
 
-use std::{
-    fs,
-    path::PathBuf,
-    sync::Arc,
-    time::{SystemTime, UNIX_EPOCH},
-};
+use std::{fs, path::PathBuf, sync::Arc};
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType,
@@ -61,7 +56,7 @@ struct Ca {
 
 /// Returns parameters that are valid between two times, in hours from now.
 fn params(name: &str, from: i32, until: i32) -> CertificateParams {
-    let now = date_time_ymd(1970, 1, 1) + SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+    let now = date_time_ymd(1970, 1, 1) + kv_runtime::unix_time();
     let at = |hours: i32| {
         let distance = Duration::from_secs(3_600) * hours.unsigned_abs();
         if hours < 0 { now - distance } else { now + distance }
@@ -334,7 +329,7 @@ async fn revocation_refuses_new_connections_and_ends_open_ones() {
     verifier.revocations = Some(Arc::clone(&lists));
     let (accepted, _client) = present(&revoked, &verifier, &Protocols::default()).await;
     let (mut open, _certificate) = accepted.unwrap();
-    let reading = tokio::spawn(async move { open.read_u8().await.unwrap_err().to_string() });
+    let reading = kv_runtime::spawn(async move { open.read_u8().await.unwrap_err().to_string() });
     let (kept, _client) = present(&other, &verifier, &Protocols::default()).await;
 
     ca.write("crl", ca.list(&[7]).pem().unwrap());

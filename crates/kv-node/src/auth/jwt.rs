@@ -78,7 +78,6 @@ mod tests {
     use kv_config::auth::TokenKind;
 
     use super::*;
-    use crate::auth::tokens::now;
 
     /// Throwaway keys, generated with OpenSSL.
     const KEYS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/jwt");
@@ -102,22 +101,27 @@ mod tests {
             let signer = load(format!("priv-key={private}"));
             let verifier = load(format!("pub-key={public}"));
             let both = load(format!("priv-key={private},pub-key={public}"));
-            let token = sign(&signer, "ci", 7, now()).unwrap();
+            let token = sign(&signer, "ci", 7, kv_runtime::unix_time()).unwrap();
             for config in [&signer, &verifier, &both] {
                 let claims = verify(config, &token).unwrap();
                 assert_eq!((&*claims.username, claims.revision()), ("ci", 7), "{method}");
             }
-            assert_eq!(sign(&verifier, "ci", 7, now()), Err(LoginRefusal::VerifyOnly));
+            assert_eq!(
+                sign(&verifier, "ci", 7, kv_runtime::unix_time()),
+                Err(LoginRefusal::VerifyOnly)
+            );
         }
     }
 
     #[test]
     fn rejects_expired_incomplete_and_foreign_tokens() {
         let config = load("sign-method=RS256,priv-key=rsa.key,ttl=1m").unwrap();
-        let old = sign(&config, "ci", 1, now() - Duration::from_secs(62)).unwrap();
+        let old =
+            sign(&config, "ci", 1, kv_runtime::unix_time() - Duration::from_secs(62)).unwrap();
         assert_eq!(verify(&config, &old), Err(refusal::EXPIRED));
 
-        let (key, exp) = (config.signing_key.as_ref().unwrap(), now().as_secs() + 600);
+        let (key, exp) =
+            (config.signing_key.as_ref().unwrap(), kv_runtime::unix_time().as_secs() + 600);
         let is_valid = |algorithm, key, claims: &serde_json::Value| {
             verify(&config, &jsonwebtoken::encode(&Header::new(algorithm), claims, key).unwrap())
                 .is_ok()
@@ -137,7 +141,8 @@ mod tests {
     #[test]
     fn time_claims_must_be_numbers() {
         let config = load("sign-method=ES256,priv-key=p256.key").unwrap();
-        let (past, future) = (now().as_secs() - 600, now().as_secs() + 600);
+        let (past, future) =
+            (kv_runtime::unix_time().as_secs() - 600, kv_runtime::unix_time().as_secs() + 600);
         let is_valid = |claim: &str, value: serde_json::Value| {
             let mut claims = json!({ "username": "ci", "revision": 1, "exp": future });
             claims[claim] = value;

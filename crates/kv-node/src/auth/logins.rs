@@ -10,6 +10,7 @@ use crate::auth::{
 };
 use kv_config::auth::TokenKind;
 use kv_replica::pipeline::Source;
+use kv_runtime::unix_time;
 use kv_state::{
     access::{Access, Need, Rules, SUPERUSER},
     level::Level,
@@ -90,7 +91,7 @@ impl Auth {
         }
         let token = Token::read(text, access.token_key()).map_err(refused)?;
         if token.user == SUPERUSER {
-            let is_valid = tokens::now() <= token.expires + SKEW;
+            let is_valid = unix_time() <= token.expires + SKEW;
             return is_valid
                 .then_some(Principal::Superuser)
                 .ok_or_else(|| refused(refusal::EXPIRED));
@@ -108,7 +109,7 @@ impl Auth {
     /// Extends a token unless it has expired, and returns whether it is valid.
     fn use_token(&self, token: TokenId) -> bool {
         let ttl = self.settings.load().auth.token_ttl;
-        self.token_uses.record(token, self.live.token_expiry_ms(token), tokens::now(), ttl)
+        self.token_uses.record(token, self.live.token_expiry_ms(token), unix_time(), ttl)
     }
 
     /// Extends the token that a stream was opened with, because the stream has received a request.
@@ -127,7 +128,7 @@ impl Auth {
     }
 
     fn end_token(&self, id: TokenId) -> AccessChange {
-        let (now, ttl) = (tokens::now(), self.settings.load().auth.token_ttl);
+        let (now, ttl) = (unix_time(), self.settings.load().auth.token_ttl);
         // Another node may have extended it without logging that yet.
         let expires_ms = millis(now + ttl).max(id.expires.saturating_mul(1_000));
         let expires_ms = expires_ms.max(self.live.token_expiry_ms(id).unwrap_or(0));
@@ -139,7 +140,7 @@ impl Auth {
     /// Waits for extensions that are not logged yet. Returns the current time in milliseconds, and a batch of them.
     pub async fn next_extensions(&self) -> (u64, Vec<(TokenId, u64)>) {
         loop {
-            let now = tokens::now();
+            let now = unix_time();
             let batch = self.token_uses.batch(now);
             if !batch.is_empty() {
                 // Extensions must be kept during their grace period.
@@ -178,7 +179,7 @@ impl Auth {
             timeout(TOKEN_KEY_TIMEOUT, epoch.wait_for(|_| !self.live.now().needs_token_key()))
                 .await,
         );
-        let (access, settings, now) = (self.live.now(), self.settings.load(), tokens::now());
+        let (access, settings, now) = (self.live.now(), self.settings.load(), unix_time());
         // Otherwise a token could be renewed across a rotation of its key.
         principal.user(&access).ok_or_else(|| refused(self.node, "the login has ended"))?;
         let ttl = settings.auth.token_ttl;
@@ -230,7 +231,7 @@ impl Auth {
 
     /// Returns a token that authenticates this node to another one, if there is a signing key.
     pub fn node_token(&self) -> Option<String> {
-        let expires = tokens::now() + NODE_TOKEN_LIFETIME;
+        let expires = unix_time() + NODE_TOKEN_LIFETIME;
         sign(&Token { user: SUPERUSER, generation: 0, expires }, &self.live.now())
     }
 

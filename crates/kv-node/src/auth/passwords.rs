@@ -9,21 +9,17 @@
 //! 2. Only an HMAC of a verified password is kept, in memory, and for at most [`RETENTION`]. It belongs to the stored hash, so it
 //!    is void once the password changes.
 
-use std::{
-    collections::HashMap,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use kv_net::Reservation;
 use kv_replica::pipeline::{Source, Throttle};
+use kv_runtime::spawn_blocking;
 use kv_types::{Fault, LoginRefusal, Overload};
 use parking_lot::Mutex;
 use ring::hmac;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
-    task::spawn_blocking,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use super::{logins::refused, refusal, secrets};
@@ -136,7 +132,9 @@ impl Passwords {
     }
 
     fn check_throttle(&self, source: &Source) -> Result<(), Fault> {
-        let Some(delay) = self.throttle.lock().delay(source, Instant::now()) else { return Ok(()) };
+        let Some(delay) = self.throttle.lock().delay(source, Instant::now().into_std()) else {
+            return Ok(());
+        };
         let retry_after_ms = u32::try_from(delay.as_millis()).unwrap_or(u32::MAX).max(1);
         let reason = format!("too many failures: try again in {} s", delay.as_secs() + 1);
         Err(Fault::LoginRefused {
@@ -152,7 +150,7 @@ impl Passwords {
         let is_right = verify();
         match source {
             Some(source) if is_right => self.throttle.lock().record_success(&source),
-            Some(source) => self.throttle.lock().record_failure(source, Instant::now()),
+            Some(source) => self.throttle.lock().record_failure(source, Instant::now().into_std()),
             None => {}
         }
         if is_right { Ok(()) } else { Err(refused(self.node, refusal::WRONG_PASSWORD)) }
@@ -178,7 +176,7 @@ impl Verified {
         let tag = hmac::sign(&key, password.as_bytes());
         if self.0.lock().insert(stored.clone(), (key, tag)).is_none() {
             let (entries, expiry) = (Arc::clone(&self.0), sleep(RETENTION));
-            drop(tokio::spawn(async move {
+            drop(kv_runtime::spawn(async move {
                 expiry.await;
                 entries.lock().remove(&stored);
             }));
@@ -235,7 +233,7 @@ mod tests {
         let mut queued = pin!(verify("right"));
         assert!(poll!(&mut queued).is_pending());
         for _ in 0..20 {
-            passwords.throttle.lock().record_failure(source.clone(), Instant::now());
+            passwords.throttle.lock().record_failure(source.clone(), Instant::now().into_std());
         }
         drop(busy);
         assert!(matches!(queued.await, Err(Fault::LoginRefused { retry_after_ms: 1.., .. })));

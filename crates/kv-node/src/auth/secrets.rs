@@ -16,8 +16,11 @@ use ring::{digest, hmac, rand::SecureRandom as _};
 const PASSWORD: &str = "$argon2id$v=19$m=19456,t=2,p=1$";
 const KEY: &str = "$sha256$";
 
-/// Returns random bytes from the operating system.
+/// Returns random bytes from the operating system, or from the seed of a simulation.
 pub(super) fn random<const BYTES: usize>() -> [u8; BYTES] {
+    if kv_runtime::is_simulated() {
+        return std::array::from_fn(|_| kv_runtime::entropy().to_le_bytes()[0]);
+    }
     let mut bytes = [0; BYTES];
     ring::rand::SystemRandom::new().fill(&mut bytes).expect("the system gives random bytes");
     bytes

@@ -7,7 +7,7 @@
 //! The HMAC key is part of the replicated state, so nodes need not share sessions. A token is valid until it has been
 //! unused for its TTL, its user is signed out, or the key is rotated.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
 use kv_state::access::UserId;
@@ -30,11 +30,6 @@ pub(super) struct Token {
     pub(super) generation: u32,
     /// The expiry unless it is extended, as time since the Unix epoch.
     pub(super) expires: Duration,
-}
-
-/// Returns the time since the Unix epoch.
-pub(super) fn now() -> Duration {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 impl Token {

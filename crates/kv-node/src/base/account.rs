@@ -121,7 +121,7 @@ impl Account {
 
     /// Waits until `bytes` are free, and reserves them. The caller must hold no shared memory, or two could wait for each other.
     pub async fn charge(&self, bytes: usize) -> Charge {
-        tokio::select! {
+        kv_runtime::select! {
             biased;
             allowance = self.allowance.reserve(bytes), if bytes <= MemoryBudget::SMALL => {
                 Charge { allowance, ..Charge::default() }
@@ -352,7 +352,7 @@ mod tests {
         let (mut client, io) = duplex(PROGRESS_BYTES);
         let mut io = account.meter(Box::new(io));
         account.hold_until_flushed(account.try_charge(7 * MIB).unwrap());
-        let writer = tokio::spawn(async move {
+        let writer = kv_runtime::spawn(async move {
             io.write_all(&vec![0; MIB]).await.unwrap();
             io.flush().await.unwrap();
             io
@@ -360,7 +360,7 @@ mod tests {
         let is_stalled = async || timeout(3 * STALL_TIME, account.stalled()).await.is_ok();
         assert!(!is_stalled().await, "no response needs its memory");
 
-        let waiting = tokio::spawn(async move { other.charge(MIB).await });
+        let waiting = kv_runtime::spawn(async move { other.charge(MIB).await });
         assert!(is_stalled().await);
 
         let read_slowly = async {
@@ -369,7 +369,7 @@ mod tests {
                 sleep(STALL_TIME / 2).await;
             }
         };
-        tokio::select! {
+        kv_runtime::select! {
             () = account.stalled() => panic!("a slow client is not stalled"),
             () = read_slowly => {}
         }

@@ -1,11 +1,9 @@
-//! The clock of a node, and its source of randomness.
+//! The clock of a node.
 
-use std::{
-    hash::{BuildHasher as _, Hasher as _, RandomState},
-    time::{Duration, Instant},
-};
+use std::time::Duration;
 
 use raft_core::Micros;
+use tokio::time::Instant;
 
 use crate::platform::since_boot;
 
@@ -33,9 +31,4 @@ impl Clock {
         let left = time.since(self.now());
         Instant::now().checked_add(left)
     }
-}
-
-/// Returns an unpredictable number. The standard library seeds its hash maps from the operating system.
-pub fn entropy() -> u64 {
-    RandomState::new().build_hasher().finish()
 }

@@ -7,7 +7,7 @@
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
-    time::{Duration, SystemTime},
+    time::Duration,
 };
 
 use kv_replica::EVENTS_FILE;
@@ -172,7 +172,12 @@ impl State {
 
 fn event(kind: EventKind, text: &str, is_incident: bool) -> Event {
     let text = text[..text.floor_char_boundary(TEXT_BYTES_MAX)].replace(char::is_control, " ");
-    Event { unix_ms: unix_ms(SystemTime::now()), kind: kind.name().to_owned(), text, is_incident }
+    Event {
+        unix_ms: unix_ms(kv_runtime::wall_clock()),
+        kind: kind.name().to_owned(),
+        text,
+        is_incident,
+    }
 }
 
 fn line(Event { unix_ms, kind, text, is_incident }: &Event) -> String {

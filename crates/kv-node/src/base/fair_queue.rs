@@ -7,8 +7,9 @@
 
 use std::collections::VecDeque;
 
+use kv_runtime::thread::Condvar;
 use kv_state::access::UserId;
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 
 /// The origin of a job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -1,8 +1,7 @@
 //! Tests of the limits and wake-ups of an inbox.
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::Instant;
 
 use crate::base::inbox::{Class, Inbox, Load, Taken};
 

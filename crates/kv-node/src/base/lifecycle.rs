@@ -3,8 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use kv_replica::ReplicaFailure;
-use parking_lot::{Condvar, Mutex};
-use tokio::sync::watch;
+use kv_runtime::thread::Condvar;
+use parking_lot::Mutex;
+use tokio::{sync::watch, time::Instant};
 
 const LOG_TARGET: &str = "kv_server::server::failure";
 
@@ -99,10 +100,10 @@ impl Lifecycle {
 
     /// Like [`wait_for_end`](Self::wait_for_end), but returns `false` after `timeout`.
     pub(crate) fn has_ended_within(&self, timeout: Duration) -> bool {
-        let deadline = std::time::Instant::now() + timeout;
+        let deadline = Instant::now() + timeout;
         let mut state = self.state.lock();
         while !state.stop && state.failure.is_none() {
-            if self.changed.wait_until(&mut state, deadline).timed_out() {
+            if self.changed.wait_until(&mut state, deadline) {
                 return state.stop || state.failure.is_some();
             }
         }
@@ -143,19 +144,18 @@ impl Lifecycle {
     ) -> std::io::Result<()> {
         self.state.lock().threads += 1;
         let guard = Guard { lifecycle: Arc::clone(self), name };
-        let spawned = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
+        kv_runtime::thread::spawn(name, move || {
             let _guard = guard;
             body();
-        });
-        spawned.map(drop)
+        })
     }
 
     /// Waits until all spawned threads have exited. Returns `false` on timeout.
     pub(crate) fn join(&self, timeout: Duration) -> bool {
-        let deadline = std::time::Instant::now() + timeout;
+        let deadline = Instant::now() + timeout;
         let mut state = self.state.lock();
         while state.threads > 0 {
-            if self.changed.wait_until(&mut state, deadline).timed_out() {
+            if self.changed.wait_until(&mut state, deadline) {
                 return state.threads == 0;
             }
         }

@@ -1,6 +1,7 @@
 //! [`Offload`]: encodes and decodes large messages without holding up a network thread.
 
-use tokio::{sync::Semaphore, task::block_in_place};
+use kv_runtime::thread::block_in_place;
+use tokio::sync::Semaphore;
 
 /// The size up to which a message is converted in a fraction of a millisecond, and is not worth a change of threads.
 const INLINE_BYTES_MAX: usize = 256 << 10;
@@ -26,14 +27,9 @@ impl Offload {
         // The semaphore is never closed.
         let _permit = self.threads.acquire().await;
         let (mut convert, mut converted) = (Some(convert), None);
-        hand_over_thread(&mut || converted = convert.take().map(|convert| convert()));
+        block_in_place(&mut || converted = convert.take().map(|convert| convert()));
         converted.unwrap_or_else(|| unreachable!("the closure runs exactly once"))
     }
-}
-
-/// Not generic, so that the runtime's code is not compiled again for each type of message.
-fn hand_over_thread(work: &mut dyn FnMut()) {
-    block_in_place(work);
 }
 
 #[cfg(test)]
@@ -48,11 +44,11 @@ mod tests {
     async fn other_tasks_run_during_a_large_conversion() {
         let wait_for_another_task = || {
             let (sender, receiver) = crossbeam_channel::bounded(1);
-            drop(tokio::spawn(async move { sender.send(()) }));
-            receiver.recv_timeout(Duration::from_secs(60))
+            drop(kv_runtime::spawn(async move { sender.send(()) }));
+            kv_runtime::thread::recv_timeout(&receiver, Duration::from_secs(60))
         };
         let convert = async move { Offload::new(1).run(1 << 20, wait_for_another_task).await };
-        assert_eq!(tokio::spawn(convert).await.unwrap(), Ok(()));
+        assert_eq!(kv_runtime::spawn(convert).await.unwrap(), Ok(()));
     }
 
     #[test]

@@ -13,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use kv_runtime::entropy;
 use kv_state::{
     UserId,
     access::{Access, NOBODY, SUPERUSER},
@@ -24,10 +25,7 @@ use tokio::{sync::watch, time::sleep};
 
 use self::meter::Meter;
 pub use self::usage::{Counted, Delay, Refusal, UserUsage};
-use crate::base::{
-    account::Account,
-    clock::{Clock, entropy},
-};
+use crate::base::{account::Account, clock::Clock};
 
 /// The time that a connection beyond its user's limit stays open, for the response that says so.
 const REFUSED_LINGER: Duration = Duration::from_secs(1);

@@ -5,13 +5,14 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use kv_replica::pipeline::TokenBucket;
 use kv_types::Resource;
 use parking_lot::Mutex;
 use raft_core::Micros;
+use tokio::time::Instant;
 
 use super::meter::Meter;
 

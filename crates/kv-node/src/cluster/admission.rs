@@ -35,7 +35,7 @@ pub(crate) async fn check_peer(
         None => {}
     }
     let (pins, is_member) = (pins.clone(), cluster.membership().nodes().contains_key(&node));
-    let checked = tokio::task::spawn_blocking(move || match is_member {
+    let checked = kv_runtime::spawn_blocking(move || match is_member {
         true => pins.check_peer(node, shown),
         false => pins.check_stranger(node, shown),
     });

@@ -6,8 +6,8 @@ use kv_net::Connector;
 use kv_types::{AdminRequest, NodeQuery, NodeReply, Outcome, Response, Since as _, Success};
 use raft_core::NodeId;
 use raft_rpc::{
-    ConnectOptions, Connection, Hello, context_for,
-    nodes::{AnyLeader, connect_leader},
+    ConnectOptions, Connection, Hello,
+    nodes::{AnyLeader, call_within, connect_leader},
 };
 use tarpc::client::RpcError;
 use tokio::{sync::Semaphore, time::timeout};
@@ -44,7 +44,9 @@ impl Dialer {
             if version < request.since() {
                 return Ok(None);
             }
-            let outcome = client.administer(context_for(TIMEOUT), request, TIMEOUT_MS).await?;
+            let outcome =
+                call_within(TIMEOUT, |context| client.administer(context, request, TIMEOUT_MS))
+                    .await?;
             Ok(Some(outcome.and_then(Success::into_response)))
         };
         self.exchange(target, TIMEOUT, call).await
@@ -57,7 +59,7 @@ impl Dialer {
         query: NodeQuery,
     ) -> Result<Option<NodeReply>, String> {
         let call = |client: AnyLeader, _version| async move {
-            client.query(context_for(QUERY_TIMEOUT), query).await
+            call_within(QUERY_TIMEOUT, |context| client.query(context, query)).await
         };
         self.exchange(target, QUERY_TIMEOUT, call).await
     }
@@ -76,7 +78,7 @@ impl Dialer {
                 connect_leader(&**connector, address, hello, peer, &options)
                     .await
                     .map_err(|error| error.to_string())?;
-            tokio::select! {
+            kv_runtime::select! {
                 biased;
                 response = call(client.clone(), version) => {
                     let response = response.map_err(|error| error.to_string())?;

@@ -10,10 +10,7 @@
 //!   deposed leader may be frozen and never respond.
 //! * The leader's response, or this node's own if it applies the write first (`handle/forwarded.rs`).
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
@@ -22,13 +19,13 @@ use kv_state::{Footprint, command::reports_revision};
 use kv_types::{AdminRequest, CLIENT_FRAME_BYTES, Fault, Outcome, Overload, first_release};
 use raft_core::NodeId;
 use raft_rpc::{
-    ConnectOptions, Connection, FrameError, Purpose, context_for,
-    nodes::{AnyLeader, SendBacklog, Write, connect_leader},
+    ConnectOptions, Connection, FrameError, Purpose,
+    nodes::{AnyLeader, SendBacklog, Write, call_within, connect_leader},
 };
 use tarpc::client::RpcError;
 use tokio::{
     sync::mpsc,
-    time::{MissedTickBehavior, interval},
+    time::{Instant, MissedTickBehavior, interval},
 };
 
 use super::link_queue::{self, LinkQueue, Queued};
@@ -160,7 +157,7 @@ impl Lane {
         let mut jobs = Vec::new();
         while self.take(&mut jobs).await {
             // A frozen leader accepts the connection, and then lets the handshake time out.
-            let connection = tokio::select! {
+            let connection = kv_runtime::select! {
                 connection = self.dial() => connection,
                 () = replaced(&self.cluster, self.peer) => None,
             };
@@ -235,7 +232,7 @@ impl Lane {
                     in_flight.push(call.map(move |()| (bytes, sent_at.elapsed())));
                 }
             }
-            tokio::select! {
+            kv_runtime::select! {
                 biased;
                 Some((bytes, took)) = in_flight.next(), if !in_flight.is_empty() => held.on_response(bytes, took),
                 _ended = &mut dispatch => break,
@@ -314,8 +311,10 @@ async fn forward_batch(
             }
             Forwarded::Admin(request) => {
                 cluster.telemetry.metrics.forwarded.add(1);
-                let answer =
-                    client.administer(context_for(left + GRACE), request, millis(left)).await;
+                let answer = call_within(left + GRACE, |context| {
+                    client.administer(context, request, millis(left))
+                })
+                .await;
                 return fill(&cluster, peer, vec![job.slot], answer.map(|answer| vec![answer]));
             }
         }
@@ -324,8 +323,10 @@ async fn forward_batch(
         return;
     }
     cluster.telemetry.metrics.forwarded.add(batch.len() as u64);
-    let (context, timeout_ms) = (context_for(longest + GRACE), millis(longest));
-    let answer = client.write(context, batch, timeout_ms, reports_revision).await;
+    let answer = call_within(longest + GRACE, |context| {
+        client.write(context, batch, millis(longest), reports_revision)
+    })
+    .await;
     fill(&cluster, peer, slots, answer);
 }
 

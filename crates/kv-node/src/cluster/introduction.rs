@@ -39,7 +39,7 @@ impl Introducer {
     pub(crate) async fn follow_link(self, peer: NodeId, mut link: watch::Receiver<LinkStatus>) {
         while link.wait_for(|status| status.connected).await.is_ok() {
             let address = link.borrow_and_update().address.clone();
-            tokio::select! {
+            kv_runtime::select! {
                 _changed = link.changed() => {}
                 () = self.introduce_until_reached(peer, &address) => {}
             }

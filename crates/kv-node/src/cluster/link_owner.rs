@@ -1,9 +1,6 @@
 //! The callbacks of outgoing links: this node's part of the handshake, and its reaction to refusals.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use kv_replica::{ConsensusInput, PeerPins, ReplicaFailure};
@@ -12,6 +9,7 @@ use raft_core::{
     peer::{Message, Packet},
 };
 use raft_rpc::{Hello, LinkOwner, Purpose, Refusal, Refused};
+use tokio::time::Instant;
 
 use crate::{
     cluster::{ClusterHandle, admission::check_peer, peers::Cluster},

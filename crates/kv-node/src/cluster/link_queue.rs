@@ -3,7 +3,9 @@
 //! A connection cannot withdraw a queued frame, so under a lasting overload its queue would grow until every write arrives
 //! too late. The writes wait here instead, and the link gets those that can still succeed.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 /// A link is slow once a frame has waited this long. A write is rejected this long before its deadline.
 const DELAY_MAX: Duration = Duration::from_millis(250);

@@ -10,7 +10,7 @@ pub(crate) mod locator;
 pub mod peers;
 pub mod tls;
 
-use std::{collections::BTreeMap, sync::Arc, time::Instant};
+use std::{collections::BTreeMap, sync::Arc};
 
 use kv_net::Connector;
 use kv_replica::{main_address, peer_addresses, url_address};
@@ -20,7 +20,7 @@ use kv_types::{AdminRequest, Levels, NodeQuery, NodeReply, Response};
 use parking_lot::Mutex;
 use raft_core::{Membership, NodeId};
 use raft_rpc::{ConnectError, Connection, Hello, Purpose};
-use tokio::sync::watch;
+use tokio::{sync::watch, time::Instant};
 
 use self::{
     locator::Locator,
@@ -132,7 +132,7 @@ impl ClusterHandle {
         for address in peer.into_iter().flat_map(|peer| peer.candidates()) {
             match connect(address).await {
                 Ok(connection) => {
-                    drop(tokio::spawn(connection.dispatch));
+                    drop(kv_runtime::spawn(connection.dispatch));
                     return Ok(connection.client);
                 }
                 Err(error) => failure = error.to_string(),

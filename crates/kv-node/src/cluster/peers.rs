@@ -16,18 +16,16 @@ use std::{collections::BTreeMap, sync::Arc};
 use futures::future::BoxFuture;
 use kv_net::Connector;
 use kv_replica::{InForce, PeerProgram, peer_addresses};
+use kv_runtime::entropy;
 use raft_core::{LogIndex, Membership, NodeId};
 use raft_rpc::{Link, LinkOptions, LinkOwner, LinkStatus, Refusal};
 use tokio::runtime::Handle;
 
-use crate::{
-    base::clock::entropy,
-    cluster::{
-        ClusterHandle,
-        dialer::Dialer,
-        forward::{ForwardTask, Forwarder},
-        introduction::Introducer,
-    },
+use crate::cluster::{
+    ClusterHandle,
+    dialer::Dialer,
+    forward::{ForwardTask, Forwarder},
+    introduction::Introducer,
 };
 
 /// The maximum number of non-members that are dialled because they have connected to this node.
@@ -259,7 +257,7 @@ impl PeerKeeper {
         self.handle.current.send_replace(Arc::clone(&self.cluster));
         // Spawned after publishing, because their handshakes advertise this node's address from the new view.
         for task in tasks {
-            drop(self.runtime.spawn(task));
+            drop(kv_runtime::spawn_on(&self.runtime, task));
         }
     }
 

@@ -1,20 +1,16 @@
 //! The search of a node that takes the place of an etcd member.
 
-use std::{
-    io,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{io, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use kv_config::members::ClusterState;
 use kv_replica::{Assignment, OpenError, UnassignedDir, finish_recovery_in_place};
+use kv_runtime::spawn_blocking;
 use kv_types::ImportStage;
 use raft_core::NodeId;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
-    task::spawn_blocking,
-    time::timeout,
+    time::{Instant, timeout},
 };
 
 use super::{

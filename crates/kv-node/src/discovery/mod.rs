@@ -20,7 +20,7 @@ use std::{
     },
     path::{Path, PathBuf},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use futures::future::join_all;
@@ -29,6 +29,7 @@ use kv_replica::{
     Assignment, Directory, FormerLog, LOG_DIR, OpenError, Progress, UnassignedDir, check_name,
     url_address,
 };
+use kv_runtime::entropy;
 use kv_state::identity::IDENTITY_FILE;
 use lsm_store::vfs::Vfs;
 use parking_lot::Mutex;
@@ -36,7 +37,7 @@ use raft_core::{LogIndex, Membership, NodeId, NodeInfo};
 use raft_rpc::{HandshakeError, Hello, Purpose, Refusal, Refused, handshake};
 use tokio::{
     net::lookup_host,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use self::message::{QUERY_BYTES_MAX, REPLY_BYTES_MAX};
@@ -50,7 +51,7 @@ pub use self::{
 use kv_config::members::{AfterRemoval, ClusterState, MembersConfig};
 
 pub use crate::base::etcd_origin::EtcdOrigin;
-use crate::{base::clock::entropy, cluster::tls::NodeTls};
+use crate::cluster::tls::NodeTls;
 
 const LOG_TARGET: &str = "kv_server::server::discovery";
 
@@ -208,7 +209,7 @@ impl Search {
         &self,
         search: impl Future<Output = Result<T, String>>,
     ) -> Result<T, OpenError> {
-        let found = tokio::select! {
+        let found = kv_runtime::select! {
             found = search => found,
             () = cancelled(&self.env.progress) => Err("the node was stopped".to_owned()),
         };

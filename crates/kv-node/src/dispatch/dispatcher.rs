@@ -10,17 +10,14 @@
 //! Dispatching does not wait. The writes of one connection keep their order while they wait for their turn (see `WriteQueue`),
 //! except for those that are measured first (see `Preflight`). Dropping a [`Batch`] cancels nothing.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use kv_replica::{Proposal, pipeline::Claim};
 use kv_state::level::{self, Level};
 use kv_types::{AdminRequest, Consistency, Fault, Outcome, Overload, Response};
 use raft_core::{LogIndex, Micros, NodeId};
-use tokio::time::{sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{bootstrap, preflight::Preflight};
 use crate::{
@@ -145,13 +142,13 @@ impl Dispatcher {
     pub(crate) async fn release_writes(self: Arc<Self>) {
         let (queue, mut drained) =
             (&self.consensus.writes, self.local.lifecycle.drained.subscribe());
-        let mut check_at = tokio::time::Instant::now();
+        let mut check_at = Instant::now();
         loop {
-            tokio::select! {
+            kv_runtime::select! {
                 biased;
                 _ = drained.wait_for(|is_drained| *is_drained) => break,
                 () = sleep_until(check_at), if queue.waiting() > 0 => {
-                    check_at = tokio::time::Instant::now() + OVERDUE_CHECK;
+                    check_at = Instant::now() + OVERDUE_CHECK;
                     self.write(queue.release_overdue(self.local.clock.now().after(OVERDUE_CHECK)));
                 }
                 () = queue.changed.notified() => {}

@@ -6,10 +6,7 @@
 //! While the store is damaged, every command is checked for reads of the damaged keys. If no member has an intact copy, no
 //! node could apply such a command, or any entry after it.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use kv_replica::Proposal;
@@ -17,7 +14,7 @@ use kv_state::{Budget, Footprint, StateReader};
 use kv_types::{Fault, Overload};
 use tokio::{
     sync::Semaphore,
-    time::{sleep, timeout_at},
+    time::{Instant, sleep, timeout_at},
 };
 
 use crate::{
@@ -82,7 +79,7 @@ impl Preflight {
                 continue;
             }
             let this = Arc::clone(self);
-            drop(tokio::spawn(async move {
+            drop(kv_runtime::spawn(async move {
                 match this.admit(&proposal.command, footprint, deadline).await {
                     Ok(()) => this.enqueue(vec![proposal], deadline),
                     Err(error) => proposal.waiter.answer(Err(error)),
@@ -124,9 +121,9 @@ impl Preflight {
         self.await_readable(command, deadline).await?;
         let Some(footprint) = footprint.map(Arc::new) else { return Ok(()) };
         for (lane, time) in [(&self.fast_lane, FAST_LANE_TIME), (&self.slow_lane, timeout)] {
-            let Ok(Ok(_permit)) = timeout_at(deadline.into(), lane.acquire()).await else { break };
+            let Ok(Ok(_permit)) = timeout_at(deadline, lane.acquire()).await else { break };
             let (this, footprint) = (Arc::clone(self), Arc::clone(&footprint));
-            let checked = tokio::task::spawn_blocking(move || {
+            let checked = kv_runtime::spawn_blocking(move || {
                 let until = deadline.min(Instant::now() + time);
                 let is_late = || Instant::now() >= until || *this.local.lifecycle.drained.borrow();
                 footprint.check(&this.state, Budget::default(), &is_late).map_err(Fault::from)
@@ -150,7 +147,7 @@ impl Preflight {
         while self.state.is_damaged() {
             let (state, command) = (self.state.clone(), command.clone());
             let permit = self.fast_lane.acquire().await;
-            let checked = tokio::task::spawn_blocking(move || state.check_readable(&command)).await;
+            let checked = kv_runtime::spawn_blocking(move || state.check_readable(&command)).await;
             drop(permit);
             match checked {
                 Ok(Err(_damaged)) if Instant::now() + REPAIR_POLL < deadline => {

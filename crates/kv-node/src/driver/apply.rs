@@ -8,11 +8,7 @@
 //!    response.
 //! 2. After a failure, the driver reports it to consensus and stops, and so does the node.
 
-use std::{
-    collections::VecDeque,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use kv_replica::ConsensusInput;
 use kv_state::{
@@ -21,6 +17,7 @@ use kv_state::{
 };
 use kv_telemetry::{Telemetry, audit::Record};
 use kv_types::ROOT;
+use tokio::time::Instant;
 
 use crate::{
     auth::Auth,

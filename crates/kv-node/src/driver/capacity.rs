@@ -9,7 +9,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use kv_config::operations::LiveOperations;
@@ -18,7 +18,7 @@ use kv_state::{DATA, FIRST_REVISION, StateReader, jobs::ApplyJob};
 use lsm_store::Store;
 use parking_lot::Mutex;
 use raft_core::LogIndex;
-use tokio::sync::watch;
+use tokio::{sync::watch, time::Instant};
 
 use crate::{
     base::local::LocalNode,
@@ -327,7 +327,7 @@ pub(crate) async fn report_disk(capacity: Arc<Capacity>, dispatcher: Arc<Dispatc
             let report = DiskReport::new(local.id, space);
             dispatcher.propose_internal(report.encode(), Instant::now() + DiskReport::INTERVAL);
         }
-        tokio::select! {
+        kv_runtime::select! {
             () = local.lifecycle.winding_down() => return,
             _changed = measurements.changed() => {}
             () = tokio::time::sleep(DiskReport::INTERVAL), if is_full => {}

@@ -18,11 +18,7 @@
 //!    §10.2.1). Consensus itself withholds messages that depend on durable state.
 //! 2. After a failure, consensus accepts no more input, and waiting callers get an unknown outcome.
 
-use std::{
-    ops::ControlFlow,
-    sync::Arc,
-    time::{Instant, UNIX_EPOCH},
-};
+use std::{ops::ControlFlow, sync::Arc};
 
 use kv_replica::{
     Consensus, ConsensusInput, Outbox, Outputs, Plan, ReplicaInput, SetAside,
@@ -36,7 +32,7 @@ use raft_core::{
     peer::{Message, Packet},
 };
 use raft_log::{FetchJob, LogJob};
-use tokio::sync::oneshot;
+use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
     base::{
@@ -270,7 +266,7 @@ impl ConsensusDriver {
     /// Collects and dispatches the outputs. Returns `true` after a fatal failure.
     fn flush(&mut self) -> bool {
         let now = self.local.clock.now();
-        self.consensus.set_wall_clock(now, UNIX_EPOCH.elapsed().unwrap_or_default());
+        self.consensus.set_wall_clock(now, kv_runtime::unix_time());
         self.consensus.flush_into(now, &mut self.out, &mut self.outbox);
         self.handle.set_durable_commit(self.consensus.durable_commit());
         if !self.metas.is_empty() {

@@ -2,12 +2,10 @@
 //!
 //! The flush policy of consensus handles an idle memtable. The blocks stay in the page cache, where the kernel can reclaim them.
 
-use std::{
-    hint::black_box,
-    time::{Duration, Instant},
-};
+use std::{hint::black_box, time::Duration};
 
 use kv_state::StateReader;
+use tokio::time::Instant;
 
 /// The polling interval for the engine's counters.
 const INTERVAL: Duration = Duration::from_secs(1);

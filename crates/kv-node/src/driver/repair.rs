@@ -1,20 +1,19 @@
 //! The repair thread, which drives a [`Repairer`], and the service that answers the other members' repairs.
 
-use std::{
-    collections::BTreeMap,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use crossbeam_channel::RecvTimeoutError;
 use kv_net::Connector;
 use kv_replica::{NoResponse, RepairPeers, RepairSource, Repairer, ReplicaInput};
+use kv_runtime::spawn_blocking;
 use kv_state::level::Level;
 use kv_types::{RepairRequest, RepairResponse};
 use raft_core::NodeId;
-use raft_rpc::{ConnectOptions, Purpose, Repairs, RepairsClient, connect_repairs, context_for};
+use raft_rpc::{
+    ConnectOptions, Purpose, Repairs, RepairsClient, connect_repairs, nodes::call_within,
+};
 use tarpc::context::Context;
-use tokio::{runtime::Handle, sync::oneshot, task::spawn_blocking};
+use tokio::{runtime::Handle, sync::oneshot, time::Instant};
 
 use crate::{
     base::{
@@ -58,7 +57,7 @@ impl RepairThread {
         loop {
             let (reply, status) = oneshot::channel();
             self.consensus.queue.push(Work::RepairStatus(reply));
-            let Ok(status) = status.blocking_recv() else { return };
+            let Ok(status) = kv_runtime::block_on(status) else { return };
             let report =
                 repairer.round(&status, &mut Connections { thread: self, open: BTreeMap::new() });
             let until = Instant::now() + report.pause().unwrap_or(IDLE);
@@ -108,20 +107,21 @@ impl RepairPeers for Connections<'_> {
         let options =
             ConnectOptions { max_frame_bytes: *max_frame_bytes, ..ConnectOptions::default() };
         let (reply, response) = crossbeam_channel::bounded(1);
-        let task = runtime.spawn(async move {
+        let task = kv_runtime::spawn_on(runtime, async move {
             let call = async {
                 let client = match open {
                     Some(client) => client,
                     None => connect(&cluster, &*connector, &options, to).await?,
                 };
-                let response = client.repair(context_for(REQUEST_TIMEOUT), request).await;
+                let response =
+                    call_within(REQUEST_TIMEOUT, |context| client.repair(context, request)).await;
                 response.map(|response| (response, client)).map_err(|error| error.to_string())
             };
             // The thread may have given up.
             drop(reply.send(call.await));
         });
         loop {
-            match response.recv_timeout(POLL) {
+            match kv_runtime::thread::recv_timeout(&response, POLL) {
                 Ok(Ok((response, client))) => {
                     self.open.insert(to, client);
                     return Ok(response);

@@ -58,7 +58,7 @@ impl RollCallDriver {
         let (node, queue) = (Arc::clone(local), unsaved.1.clone());
         local.lifecycle.spawn("kv-marks", move || {
             let mut is_failing = false;
-            for marks in queue {
+            while let Ok(marks) = kv_runtime::thread::recv(&queue) {
                 let written = marks.write(&*node.vfs, &node.data_dir);
                 if let (Err(error), false) = (&written, is_failing) {
                     tracing::warn!(target: LOG_TARGET, %error, "cannot record the progress of the peers");
@@ -66,7 +66,7 @@ impl RollCallDriver {
                 is_failing = written.is_err();
             }
         })?;
-        drop(runtime.spawn(Arc::new(caller).call_all()));
+        drop(kv_runtime::spawn_on(runtime, Arc::new(caller).call_all()));
         Ok(Self { roll_call, local: Arc::clone(local), unsaved })
     }
 
@@ -205,7 +205,7 @@ impl Caller {
             for peer in cluster.peers() {
                 links.entry(peer.id).or_insert_with(|| {
                     let calls = Arc::clone(&self).call_regularly(peer.id, peer.link.watch());
-                    (peer.link.watch(), tasks.spawn(calls))
+                    (peer.link.watch(), kv_runtime::spawn_in(&mut tasks, calls))
                 });
             }
             drop(cluster);
@@ -225,7 +225,7 @@ impl Caller {
         loop {
             let status = link.borrow_and_update().clone();
             if status.connected && status.levels.highest >= Level::FIVE.get() {
-                tokio::select! {
+                kv_runtime::select! {
                     changed = link.changed() => {
                         changed.ok()?;
                         failures = 0;

@@ -1,16 +1,13 @@
 //! [`SnapshotFetcher`]: sends the requests of the snapshot receiver, in chunks that suit the link.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use kv_net::Connector;
 use kv_replica::snapshot::{SnapshotAnswer, SnapshotQuestion};
 use kv_types::{SnapshotAsk, SnapshotPart};
 use raft_core::NodeId;
-use raft_rpc::{ConnectOptions, Purpose, SnapshotsClient, connect_snapshots, context_for};
-use tokio::sync::mpsc;
+use raft_rpc::{ConnectOptions, Purpose, SnapshotsClient, connect_snapshots, nodes::call_within};
+use tokio::{sync::mpsc, time::Instant};
 
 use crate::{base::inbox::Inbox, cluster::ClusterHandle, driver::snapshots::SnapshotWork};
 
@@ -83,7 +80,7 @@ impl SnapshotFetcher {
                 request,
                 client,
             );
-            let result = tokio::select! {
+            let result = kv_runtime::select! {
                 result = response => result,
                 // The receiver makes one request at a time, so a new one supersedes the previous one.
                 newer = self.requests.recv() => {
@@ -125,7 +122,7 @@ async fn send_request(
         SnapshotAsk::Describe { .. } => DESCRIBE_TIMEOUT,
         SnapshotAsk::Read { .. } => READ_TIMEOUT,
     };
-    let answer = client.fetch(context_for(timeout), request.ask).await;
+    let answer = call_within(timeout, |context| client.fetch(context, request.ask)).await;
     let answer = answer.map_err(|error| format!("node {} does not answer: {error}", request.to))?;
     answer.map(|part| (part, client)).map_err(|refusal| refusal.to_string())
 }

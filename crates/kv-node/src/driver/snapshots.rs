@@ -14,7 +14,7 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use kv_replica::{
@@ -28,7 +28,10 @@ use parking_lot::Mutex;
 use raft_core::{FetchId, NodeId};
 use raft_rpc::Snapshots;
 use tarpc::context::Context;
-use tokio::sync::{mpsc, oneshot};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::Instant,
+};
 
 use crate::{
     base::{
@@ -148,12 +151,14 @@ impl SnapshotThread {
         self.source.check_undamaged()?;
         let applied = self.source.applied();
         self.apply.push(ApplyJob::Flush);
+        // An engine without threads, as in a simulation, cannot wait for the flush.
+        kv_runtime::thread::yield_now();
         self.source.wait_for_tables(applied)?;
         let inbox = &self.consensus.queue;
         let made = self.source.make(self.local.clock.now(), |index| {
             let (reply, answer) = oneshot::channel();
             inbox.push(Work::SnapshotMeta { index, reply });
-            answer.blocking_recv().ok().flatten()
+            kv_runtime::block_on(answer).ok().flatten()
         })?;
         inbox.push(ConsensusInput::SnapshotMade(made).into());
         tracing::info!(target: LOG_TARGET, index = made.index.0,
@@ -318,7 +323,7 @@ impl Snapshots for SnapshotService {
             Ok(SnapshotPart::Chunk(chunk)) => {
                 let len = chunk.bytes.len();
                 let due = self.rate_limiter.reserve(Instant::now(), len);
-                tokio::time::sleep_until(due.into()).await;
+                tokio::time::sleep_until(due).await;
                 self.sent.bytes.fetch_add(len as u64, Ordering::Relaxed);
                 self.sent.metrics.snapshot_bytes_sent.add(len as u64);
             }

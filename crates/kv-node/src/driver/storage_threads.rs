@@ -2,15 +2,13 @@
 //!
 //! After a failure, a thread reports it to consensus and exits, and the node stops.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use kv_replica::{ConsensusInput, SpaceWatch};
 use kv_telemetry::Telemetry;
 use raft_core::LogIndex;
 use raft_log::{FetchJob, LogDone, LogJob, LogReader, LogWriter};
+use tokio::time::Instant;
 
 use crate::{
     base::{

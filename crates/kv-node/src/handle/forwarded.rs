@@ -110,11 +110,11 @@ impl ForwardedWrites {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Instant;
 
     use bytes::BytesMut;
     use kv_types::{Condition, Fault, Response, SessionTag, WriteOperation, WriteRequest};
     use raft_core::{LogIndex, LogPos, Term};
+    use tokio::time::Instant;
 
     use super::*;
     use crate::handle::pending::Batch;

@@ -15,12 +15,13 @@ use std::{
         atomic::{AtomicU32, Ordering},
     },
     task::{Poll, Waker},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use kv_state::{ResponseAccount, response_size::memory_bytes, withheld::withhold};
 use kv_types::{Consistency, Fault, Outcome, Overload, Response, Success};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::write_queue::Turn;
 use crate::{
@@ -172,7 +173,7 @@ impl Batch {
             Poll::Pending
         });
         // After a timeout, the responses that have arrived are still returned.
-        _ = tokio::time::timeout_at(deadline.into(), filled).await;
+        _ = tokio::time::timeout_at(deadline, filled).await;
         std::mem::take(&mut self.state.lock().answers)
     }
 

@@ -1,6 +1,6 @@
 //! The input of the consensus thread.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kv_replica::{
     Proposal, RepairStatus, ReplicaInput, ReplicaStatus,
@@ -8,7 +8,7 @@ use kv_replica::{
 };
 use kv_types::{AdminRequest, Fault};
 use raft_core::{LogIndex, LogPos, NodeId, SnapshotMeta, peer::Packet};
-use tokio::sync::oneshot;
+use tokio::{sync::oneshot, time::Instant};
 
 use super::{
     commit_delay::CommitDelay,

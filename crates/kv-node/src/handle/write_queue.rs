@@ -1,6 +1,6 @@
 //! [`WriteQueue`]: the writes of this node's clients that wait for their turn. [`FairWrites`] decides on the order.
 
-use std::{sync::Arc, time::Instant};
+use std::sync::Arc;
 
 use kv_replica::{
     Proposal,
@@ -9,7 +9,7 @@ use kv_replica::{
 use kv_state::command::{STAMP_BYTES, writer_of};
 use parking_lot::Mutex;
 use raft_core::{Body, Entry, Micros, NodeId};
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::Instant};
 
 use super::pending::Slot;
 use crate::base::clock::Clock;

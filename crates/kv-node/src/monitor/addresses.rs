@@ -38,7 +38,7 @@ impl AddressMonitor {
         let Self { monitor, .. } = &self;
         let mut suspect_ticks = 0_u32;
         loop {
-            tokio::select! {
+            kv_runtime::select! {
                 biased;
                 () = monitor.local.lifecycle.winding_down() => return,
                 () = sleep(TICK) => {}

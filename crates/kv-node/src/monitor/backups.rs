@@ -1,10 +1,11 @@
 //! The metrics of backups, and the release of their holds.
 
-use std::time::{Duration, Instant, SystemTime};
+use std::time::Duration;
 
 use kv_state::{access::Rules, command};
 use kv_telemetry::metrics::families::{Each, Families, label};
 use kv_types::{BackupChange, BackupMode, BackupStatus};
+use tokio::time::Instant;
 
 use crate::{auth::Principal, monitor::Monitor};
 
@@ -33,7 +34,7 @@ impl Monitor {
                 |it: &BackupStatus| vec![label("backup", &it.name), label("mode", it.mode.name())];
             Each(backups.iter().map(|it| (labels(it), value(it))).collect::<Vec<_>>())
         };
-        let now_ms = kv_types::unix_ms(SystemTime::now());
+        let now_ms = kv_types::unix_ms(kv_runtime::wall_clock());
         families.gauge(
             "kv_backup_lag_seconds",
             "Age of the latest state that a backup can restore, or of the backup if it has none.",

@@ -1,10 +1,6 @@
 //! The [`NodeDescription`] of this node, and the parts of a report that need no permission.
 
-use std::{
-    collections::BTreeSet,
-    sync::Arc,
-    time::{Duration, Instant, SystemTime},
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use kv_state::level::RELEASE;
@@ -14,6 +10,7 @@ use kv_types::{
     NodeStatus, RESTORE_MARKER, Response, SelfReport, TlsReport,
 };
 use serde_json::json;
+use tokio::time::Instant;
 
 use crate::{
     base::read_request::ReadRequest,
@@ -39,7 +36,7 @@ pub async fn describe(monitor: &Monitor) -> NodeDescription {
         leads_for_ms: monitor.consensus.leads_for_ms(),
         advice: monitor.telemetry.advice.load().to_vec(),
         settings: monitor.local.comparable.clone(),
-        unix_ms: kv_types::unix_ms(SystemTime::now()),
+        unix_ms: kv_types::unix_ms(kv_runtime::wall_clock()),
         has_certificate: monitor.tls.as_ref().is_some_and(|tls| tls.serves(kv_net::Port::Client)),
         plain_peers,
         plain_clients,

@@ -3,16 +3,12 @@
 //! Two members that have both moved may have stale addresses for each other, so that neither can reveal itself to the other.
 //! While one of them leads, the other cannot serve. Both can under a voter that has not moved.
 
-use std::{
-    collections::BTreeMap,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use kv_types::{AdminRequest, AdminResponse, Inspection, NodeStatus, Response};
 use raft_core::NodeId;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::{
     cluster::{
@@ -46,7 +42,7 @@ pub(crate) async fn lead_from_within_reach(monitor: Arc<Monitor>) {
             transfer(&monitor, detour).await;
         }
     };
-    tokio::select! {
+    kv_runtime::select! {
         biased;
         () = monitor.local.lifecycle.winding_down() => {}
         () = ticks => {}

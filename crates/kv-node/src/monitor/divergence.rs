@@ -1,11 +1,9 @@
 //! The task of the divergence check: it hashes rows, proposes markers and reports, and starts the repair.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use kv_replica::{ConsensusInput, condemn_store};
+use kv_runtime::spawn_blocking;
 use kv_state::{
     command::{self, StateCheck},
     level::Level,
@@ -13,7 +11,7 @@ use kv_state::{
 use kv_telemetry::{Telemetry, divergence::Verdict};
 use kv_types::AdminRequest;
 use raft_core::Membership;
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::time::{Instant, sleep};
 
 use crate::{
     base::local::LocalNode,
@@ -42,7 +40,7 @@ impl StateChecker {
     /// Runs until the node shuts down.
     pub(crate) async fn run(self) {
         loop {
-            tokio::select! {
+            kv_runtime::select! {
                 biased;
                 () = self.local.lifecycle.winding_down() => return,
                 () = sleep(TICK) => {}

@@ -37,7 +37,7 @@ impl Exposition {
             self.monitor.key_count.refresh(&self.monitor.dispatcher, revision).await;
         }
         let text =
-            tokio::task::spawn_blocking(move || self.families(&replica, is_restoring).text(format));
+            kv_runtime::spawn_blocking(move || self.families(&replica, is_restoring).text(format));
         text.await.ok()
     }
 
@@ -298,7 +298,7 @@ impl Exposition {
             families.gauge(
                 "kv_backup_age_seconds",
                 help,
-                backup.elapsed().unwrap_or_default().as_secs(),
+                kv_runtime::wall_clock().duration_since(backup).unwrap_or_default().as_secs(),
             );
         }
         self.monitor.backup_metrics(families);

@@ -5,14 +5,11 @@
 //! | `/livez` | the node needs no restart | consensus makes progress |
 //! | `/readyz` | the node can serve clients | a linearizable read succeeds |
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use kv_state::access::Access;
 use kv_types::{Fault, STANDBY_MARKER};
-use tokio::sync::Mutex;
+use tokio::{sync::Mutex, time::Instant};
 
 use crate::{
     base::read_request::ReadRequest,

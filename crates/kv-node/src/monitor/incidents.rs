@@ -1,6 +1,6 @@
 //! [`Incidents`]: what the data directory records about kept data and past repairs, as an alarm and as advice.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use kv_replica::kept::{self, Kept};
 use kv_types::Event;
@@ -23,7 +23,7 @@ impl Incidents {
     /// Reads the data directory. Returns `None` if that fails, which says nothing about the alarm.
     pub(super) fn read(local: &LocalNode) -> Option<Self> {
         let kept = kept::list(&*local.vfs, &local.data_dir).ok()?;
-        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+        let now = kv_runtime::unix_time();
         let kinds = [EventKind::Repair, EventKind::Image].map(EventKind::name);
         let events = local.events.list().into_iter();
         let repairs =

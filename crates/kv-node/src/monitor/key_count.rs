@@ -1,13 +1,10 @@
 //! [`KeyCount`]: the number of keys, for a metric. The state does not track it, so it takes a scan.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use kv_types::{Consistency, KeyRange, Projection, RangeRequest, Response};
 use parking_lot::Mutex;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::{base::read_request::ReadRequest, dispatch::dispatcher::Dispatcher};
 
@@ -61,7 +58,7 @@ impl KeyCount {
             consistency: Consistency::Stale { max_age_ms: None },
         });
         let (last, dispatcher) = (Arc::clone(&self.0), Arc::clone(dispatcher));
-        let scan = tokio::spawn(async move {
+        let scan = kv_runtime::spawn(async move {
             let counted = match dispatcher.read_internal(request, begun + SCAN_TIMEOUT).await {
                 Ok(Response::Count { revision, count }) => Some((revision, count)),
                 Ok(_) | Err(_) => None,

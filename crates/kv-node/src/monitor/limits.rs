@@ -1,14 +1,11 @@
 //! The usage of the limits: its reports, and the leader's count of the keys under a new limit.
 
-use std::{
-    collections::BTreeMap,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use kv_runtime::spawn_blocking;
 use kv_telemetry::metrics::families::{Each, Families, label};
 use kv_types::{Fault, Limit, LimitUse, NodeReply, Resource, Subject, Survey};
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::time::{Instant, sleep};
 
 use crate::monitor::{Monitor, survey::survey};
 
@@ -133,7 +130,7 @@ pub(crate) async fn count_prefixes(monitor: Arc<Monitor>) {
             }
         }
     };
-    tokio::select! {
+    kv_runtime::select! {
         () = local.lifecycle.winding_down() => {}
         () = count => {}
     }

@@ -1,15 +1,12 @@
 //! Publishes the node's name and URLs through the log, once per start.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use kv_config::members::MembersConfig;
 use kv_state::level::Level;
 use kv_types::{AdminRequest, Fault, Growing, MemberChange, MemberUpdate};
 use raft_core::{Membership, NodeId};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::{base::read_request::ReadRequest, dispatch::dispatcher::Job, monitor::Monitor};
 
@@ -41,7 +38,7 @@ pub(crate) async fn publish(monitor: Arc<Monitor>, client_port: u16) {
         }
         monitor.cluster.published.send_replace(true);
     };
-    tokio::select! {
+    kv_runtime::select! {
         biased;
         () = monitor.local.lifecycle.winding_down() => {}
         () = attempts => {}

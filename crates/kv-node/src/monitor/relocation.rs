@@ -7,14 +7,14 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use futures::future::join_all;
 use kv_replica::{peer_addresses, url_address};
 use kv_types::{AdminRequest, Fault, Growing, MemberChange, MemberUpdate};
 use raft_core::{Membership, NodeId};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::{
     cluster::peers::{Cluster, Peer},
@@ -65,7 +65,7 @@ impl Relocator {
                 }
             }
         };
-        tokio::select! {
+        kv_runtime::select! {
             biased;
             () = lifecycle.winding_down() => {}
             () = ticks => {}

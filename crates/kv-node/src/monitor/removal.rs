@@ -21,7 +21,7 @@ pub(crate) async fn check_removal(
         // `cluster` holds the sender, so this cannot fail.
         drop(changes.wait_for(|it| !it.membership().nodes().is_empty()).await);
     };
-    tokio::select! {
+    kv_runtime::select! {
         () = local.lifecycle.winding_down() => {}
         () = has_members => {}
         at = search.removal(cluster_id.0, local.id) => {

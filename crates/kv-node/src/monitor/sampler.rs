@@ -10,6 +10,7 @@ use std::{
 };
 
 use kv_config::memory_limit;
+use kv_runtime::spawn_blocking;
 use kv_telemetry::{
     advice::{AdviceInput, Elections, FileSystem, advice},
     alarms::{Change, Sample, Utilization},
@@ -19,11 +20,7 @@ use kv_telemetry::{
     rates::{LastHour, Rates},
 };
 use raft_core::Micros;
-use rustix::time::{ClockId, clock_gettime};
-use tokio::{
-    task::spawn_blocking,
-    time::{Instant, MissedTickBehavior, sleep_until, timeout},
-};
+use tokio::time::{Instant, MissedTickBehavior, sleep_until, timeout};
 
 use crate::{
     handle::work::Replica,
@@ -103,12 +100,12 @@ impl Sampler {
         let (mut counting, mut reading, mut incidents) = (None, None, Incidents::default());
         let mut timeline = Timeline::default();
         for tick in 0_u64.. {
-            tokio::select! {
+            kv_runtime::select! {
                 biased;
                 () = self.monitor.local.lifecycle.winding_down() => return,
                 pause = async { (measure_pause(tick).await, ticks.tick().await).0 } => last.pause = pause,
             }
-            if tick % FILES_EVERY == 0 {
+            if tick % FILES_EVERY == 0 && !kv_runtime::is_simulated() {
                 counting.get_or_insert_with(|| spawn_blocking(resources));
                 last.file_system = file_system(&self.monitor.local.data_dir);
             }
@@ -311,7 +308,7 @@ fn full_in(space: &VecDeque<(Duration, u64)>, reserve: u64) -> Option<Duration> 
 }
 
 fn offset(now: Micros) -> Duration {
-    let time_of_day = Duration::try_from(clock_gettime(ClockId::Realtime)).unwrap_or_default();
+    let time_of_day = kv_runtime::unix_time();
     time_of_day.saturating_sub(Duration::from_micros(now.0))
 }
 

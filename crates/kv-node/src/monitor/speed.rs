@@ -4,23 +4,20 @@
 //! their capacity, which load does not change: the processor time that they get when they ask for more, and the bandwidth of their
 //! links when they fill them. Errors favour the leader. It counts all its traffic, and a follower only the padding that has returned.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::join_all;
 use kv_replica::ReplicaInput;
+use kv_runtime::spawn_blocking;
 use raft_core::NodeId;
 use raft_rpc::{
-    ConnectOptions, Purpose, context_for,
-    nodes::{LeaderClient, Speed, connect_leader},
+    ConnectOptions, Purpose,
+    nodes::{LeaderClient, Speed, call_within, connect_leader},
 };
 use tokio::{
     runtime::Handle,
-    task::spawn_blocking,
-    time::{sleep, timeout, timeout_at},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 
 use crate::{monitor::Monitor, platform::cpu_time};
@@ -51,7 +48,7 @@ pub(crate) async fn compare_on_request(monitor: Arc<Monitor>) {
             compare(&monitor).await;
         }
     };
-    tokio::select! {
+    kv_runtime::select! {
         biased;
         () = monitor.local.lifecycle.winding_down() => {}
         () = serve => {}
@@ -61,7 +58,7 @@ pub(crate) async fn compare_on_request(monitor: Arc<Monitor>) {
 async fn compare(monitor: &Monitor) {
     let peers = connect_to_voters(monitor, monitor.local.id).await;
     let theirs = peers.clone().into_iter().map(|(id, peer)| async move {
-        Some((id, peer.measure(context_for(TIMEOUT)).await.ok()??))
+        Some((id, call_within(TIMEOUT, |context| peer.measure(context)).await.ok()??))
     });
     let (ours, theirs) = tokio::join!(measure_leader(monitor, &peers), join_all(theirs));
     let theirs = Vec::from_iter(theirs.into_iter().flatten());
@@ -119,6 +116,10 @@ pub(crate) async fn measure_successor(monitor: &Monitor, leader: NodeId) -> Opti
 
 /// Samples the use of the processor, first as it is, and then with a thread that takes all it can get.
 async fn measure_processor() -> Speed {
+    if kv_runtime::is_simulated() {
+        sleep(2 * CPU_TIME).await;
+        return Speed { millicores: CORE, is_busy: false, bandwidth: 0 };
+    }
     let runtime = Handle::current().metrics();
     let workers = || (0..runtime.num_workers()).map(|it| runtime.worker_total_busy_duration(it));
     let (sample, before) = (CpuSample::begin(), Vec::from_iter(workers()));
@@ -166,11 +167,10 @@ async fn fill_links(peers: &[(NodeId, LeaderClient)]) -> Vec<u64> {
 async fn echo_until(peer: &LeaderClient, padding: &Bytes, until: Instant) -> u64 {
     let mut total = 0;
     loop {
-        let echo = peer.echo(
-            context_for(TIMEOUT),
-            padding.slice(..(ECHO_BYTES_MIN + total).min(padding.len())),
-        );
-        match timeout_at(until.into(), echo).await {
+        let echo = call_within(TIMEOUT, |context| {
+            peer.echo(context, padding.slice(..(ECHO_BYTES_MIN + total).min(padding.len())))
+        });
+        match timeout_at(until, echo).await {
             Ok(Ok(echoed)) => total += echoed.len(),
             Ok(Err(_)) | Err(_) => return total as u64,
         }
@@ -195,7 +195,7 @@ async fn connect_to_voters(monitor: &Monitor, leader: NodeId) -> Vec<(NodeId, Le
         let link = Some(peer.link.status()).filter(|link| link.connected)?;
         let dial = connect_leader(&*peer.dialer.connector, &link.address, hello, id, options);
         let (connection, _backlog) = timeout(TIMEOUT, dial).await.ok()?.ok()?;
-        drop(tokio::spawn(connection.dispatch));
+        drop(kv_runtime::spawn(connection.dispatch));
         Some((id, connection.client.into_typed()?))
     };
     join_all(voters(monitor).into_iter().map(connect)).await.into_iter().flatten().collect()

@@ -1,13 +1,16 @@
 //! A member's side of discovery: it describes the cluster, and as the leader adds nodes that apply.
 
-use std::{io, time::Instant};
+use std::io;
 
 use kv_net::Io;
 use kv_telemetry::audit::ResponseRecord;
 use kv_types::AdminRequest;
 use raft_core::{NodeId, Term};
 use raft_rpc::Refusal;
-use tokio::{sync::oneshot, time::timeout};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, timeout},
+};
 
 use super::PeerPort;
 use crate::{

@@ -134,7 +134,7 @@ mod tests {
         assert!(!processes.is_duplicate(node, 1).await, "it connects once more");
         // A second connection that ends at once must not hide the first.
         drop(processes.connected(node, 1));
-        tokio::select! {
+        kv_runtime::select! {
             another = processes.is_duplicate(node, 2) => assert!(another, "both run"),
             () = speak(&first) => {}
         }
@@ -154,11 +154,11 @@ mod tests {
         assert!(!processes.is_duplicate(node, 2).await, "the first process is paused");
         let second = processes.connected(node, 2);
         assert!(!processes.is_duplicate(node, 2).await, "it connects once more");
-        tokio::select! {
+        kv_runtime::select! {
             () = processes.predecessor_resumed(node, &second) => {}
             () = speak(&first) => {}
         }
-        tokio::select! {
+        kv_runtime::select! {
             another = processes.is_duplicate(node, 2) => assert!(another, "both run"),
             () = speak(&first) => {}
         }

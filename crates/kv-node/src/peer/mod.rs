@@ -178,7 +178,7 @@ impl PeerPort {
         if purpose == Purpose::Raft {
             let mut drained = self.local.lifecycle.drained.subscribe();
             let mut leadership = self.consensus.leadership.subscribe();
-            tokio::select! {
+            kv_runtime::select! {
                 _drained = drained.wait_for(|is_drained| *is_drained) => {}
                 // It accepts no forwarded writes, so it must not keep its quorum.
                 _leads = leadership.wait_for(|it| it.leader == Some(self.local.id)) => {}
@@ -211,7 +211,7 @@ impl PeerPort {
         let Some(from) = theirs.node else { return Ok(()) };
         let _sightings = self.record_source(from, theirs, source);
         let stop = async {
-            tokio::select! {
+            kv_runtime::select! {
                 () = self.stopping(theirs.purpose) => {}
                 // It reconnects, and the handshake then tells it that it was removed.
                 () = self.cluster.removed(from) => {}
@@ -233,7 +233,7 @@ impl PeerPort {
                     self.local.limits.requests_per_connection,
                     Overload::WriteQueue.at(self.local.node()),
                 );
-                tokio::select! {
+                kv_runtime::select! {
                     served = serve_leader(accepted, service, limit, overloaded, stop) => served,
                     () = account.stalled() => Ok(()),
                 }
@@ -262,7 +262,7 @@ impl PeerPort {
             }
             // `serve_discovery` serves the nodes that have no id.
             Purpose::Discovery => {
-                tokio::select! {
+                kv_runtime::select! {
                     () = self.serve_roll_call(io, from, theirs.start) => Ok(()),
                     () = stop => Ok(()),
                 }
@@ -292,7 +292,7 @@ impl PeerPort {
         let watched = process.clone();
         let stop = async {
             let Some(process) = &watched else { return stop.await };
-            tokio::select! {
+            kv_runtime::select! {
                 () = stop => {}
                 () = self.processes.predecessor_resumed(from, process) => {}
             }

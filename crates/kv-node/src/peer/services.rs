@@ -3,11 +3,7 @@
 //! `deliver` never blocks: a batch that does not fit in the queue is dropped, and Raft retransmits. A message is only
 //! accepted over the connection of its sender.
 
-use std::{
-    iter,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{iter, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use kv_state::{limits::TRANSACTION_BYTES_MAX, response_size::total_bytes, withheld::withhold};
@@ -16,6 +12,7 @@ use kv_types::{AdminRequest, Fault, NodeQuery, NodeReply, Outcome, Success, TYPE
 use raft_core::{NodeId, peer::Packet};
 use raft_rpc::nodes::{Leader, Replication, Speed, Write, packet_bytes};
 use tarpc::context::Context;
+use tokio::time::Instant;
 
 use super::PeerPort;
 use crate::{

@@ -67,7 +67,7 @@ impl PeerPort {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) if has_returned().await => Ok(()),
             Ok(refused) => refused,
-            Err(_slow) => tokio::select! {
+            Err(_slow) => kv_runtime::select! {
                 Ok(()) = &mut by_name => Ok(()),
                 true = has_returned() => Ok(()),
                 else => Err(format!("its certificate is that of {certificate}, but none of its names resolves to {source} in time")),
@@ -98,7 +98,7 @@ impl PeerPort {
         let mut io = self.tls.as_ref()?.verify_server(&name, io).await?;
         // Without a handshake, the peer would log a broken connection. Its response may wait for its own resolver.
         let ours = Hello { purpose: Purpose::Discovery, ..Hello::of_client(None) };
-        drop(tokio::spawn(async move { drop(handshake::dial(&mut io, &ours).await) }));
+        drop(kv_runtime::spawn(async move { drop(handshake::dial(&mut io, &ours).await) }));
         Some(())
     }
 }

@@ -15,7 +15,7 @@ pub(crate) fn since_boot() -> Duration {
     // On macOS, this clock includes sleep.
     #[cfg(not(target_os = "linux"))]
     const CLOCK: ClockId = ClockId::Monotonic;
-    read(CLOCK)
+    kv_runtime::virtual_time().unwrap_or_else(|| read(CLOCK))
 }
 
 /// Returns the processor time that this process has used.

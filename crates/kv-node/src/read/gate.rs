@@ -13,12 +13,13 @@
 //! Only the applier calls `ReadGate::publish`; the other methods can be called from any thread. The lock
 //! protects the wait lists, and is held for a few map operations.
 
-use std::{collections::BTreeMap, sync::Arc, time::Instant};
+use std::{collections::BTreeMap, sync::Arc};
 
 use kv_state::{StateReader, access::Access, jobs::Applied};
 use kv_types::Overload;
 use parking_lot::Mutex;
 use raft_core::LogIndex;
+use tokio::time::Instant;
 
 use crate::{base::read_request::ReadRequest, handle::pending::ReadJob, read::queues::ReadQueues};
 

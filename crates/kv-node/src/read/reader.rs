@@ -1,13 +1,11 @@
 //! The threads that serve reads.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use kv_state::{ResponseAccount, StateReader, answer_bytes, jobs::Answer, read_on_account};
 use kv_telemetry::Telemetry;
 use kv_types::{AdminResponse, Fault, Growing, Overload, Response};
+use tokio::time::Instant;
 
 use crate::{
     base::read_request::ReadRequest, cluster::ClusterHandle, handle::pending::ReadJob,
@@ -33,7 +31,9 @@ pub(crate) struct Reader {
 impl Reader {
     /// Serves lookups until the gate is closed.
     pub(crate) fn serve_lookups(self) {
-        self.gate.queues.lookups.iter().for_each(|job| self.serve(job, Some(SLICE)));
+        while let Ok(job) = kv_runtime::thread::recv(&self.gate.queues.lookups) {
+            self.serve(job, Some(SLICE));
+        }
     }
 
     /// Serves scans until the gate is closed.
@@ -64,7 +64,7 @@ impl Reader {
             if shares_frame && bytes > self.answer_bytes_max {
                 return Some(Err(Overload::BatchSize.at(node)));
             }
-            let answer = self.read(request, account, until).map_err(Fault::from);
+            let answer = self.read(request, account, until.into_std()).map_err(Fault::from);
             // Before the response wakes the caller, who accounts for it.
             let now = Instant::now();
             charge(now - std::mem::replace(&mut charged_until, now));
@@ -81,7 +81,12 @@ impl Reader {
         }
     }
 
-    fn read(&self, request: &ReadRequest, account: &dyn ResponseAccount, until: Instant) -> Answer {
+    fn read(
+        &self,
+        request: &ReadRequest,
+        account: &dyn ResponseAccount,
+        until: std::time::Instant,
+    ) -> Answer {
         match request {
             ReadRequest::Get(get) => self.state.get(get),
             ReadRequest::Range(range) => self.state.range_until(range, Some(until)),

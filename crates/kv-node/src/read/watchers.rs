@@ -18,10 +18,11 @@ use std::{
 };
 
 use kv_replica::pipeline::{Offer, WaitList, WatchId, Woken, is_compacted};
+use kv_runtime::spawn_blocking;
 use kv_state::{HistoryPin, StateReader, jobs::Applied};
 use kv_types::{Change, KeyRange, WatchRequest};
 use parking_lot::{Mutex, MutexGuard};
-use tokio::{sync::Notify, task::spawn_blocking};
+use tokio::sync::Notify;
 
 /// All waiting watches of a node.
 #[derive(Debug)]

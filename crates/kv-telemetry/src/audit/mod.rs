@@ -107,7 +107,7 @@ mod tests {
         fs::{self, File},
         io::BufRead as _,
         process::Command,
-        time::{Duration, Instant},
+        time::Duration,
     };
 
     use kv_state::{
@@ -115,6 +115,7 @@ mod tests {
         command::Origin,
     };
     use serde_json::{Value, json};
+    use tokio::time::Instant;
 
     use super::*;
 

@@ -1,7 +1,5 @@
 //! The JSON form of audit records. `docs/access.md` lists the fields.
 
-use std::time::SystemTime;
-
 use kv_state::audit::{Action, AppliedCommand, AuditOutcome, WriteSummary};
 use kv_types::{
     AccessChange, AdminRequest, BackupRequest, KeyRange, MemberChange, Permission, Request,
@@ -222,7 +220,7 @@ impl Record {
     }
 
     pub(super) fn into_line(self, node: u64) -> String {
-        let time = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
+        let time = humantime::format_rfc3339_millis(kv_runtime::wall_clock()).to_string();
         let line = Value::Object(self.with("time", time).with("node", node).0).to_string();
         format!("{}\n", kv_units::sanitize_json(&line))
     }

@@ -6,10 +6,10 @@ use std::{
         Arc,
         atomic::{AtomicUsize, Ordering},
     },
-    time::Instant,
 };
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::{
     Counter, Histogram,

@@ -50,7 +50,7 @@ impl HttpConnection {
         *early.io.0.lock() = self.io;
         // This cannot fail, since a connection is handed over once.
         drop(early.handler.0.set(Box::new(handler)));
-        tokio::select! {
+        kv_runtime::select! {
             served = &mut early.served => served,
             () = stop => early.drain().await,
         }
@@ -104,7 +104,7 @@ impl EarlyConnection {
         opened: impl Future<Output = ()>,
         stop: impl Future<Output = ()>,
     ) -> Option<HttpConnection> {
-        tokio::select! {
+        kv_runtime::select! {
             biased;
             () = opened => {}
             // A client that has disconnected needs no response.

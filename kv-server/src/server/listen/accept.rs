@@ -116,7 +116,7 @@ impl Lobby {
         };
         let (mut is_failing, mut backlog) = (false, Vec::new());
         loop {
-            let accepted = tokio::select! {
+            let accepted = kv_runtime::select! {
                 biased;
                 () = self.stopping() => break,
                 Some(_ended) = connections.join_next(), if !connections.is_empty() => continue,
@@ -125,7 +125,7 @@ impl Lobby {
             match accepted {
                 Ok(connection) => {
                     is_failing = false;
-                    let handshake_permit = tokio::select! {
+                    let handshake_permit = kv_runtime::select! {
                         biased;
                         () = self.stopping() => {
                             backlog.push(connection);
@@ -133,7 +133,7 @@ impl Lobby {
                         }
                         handshake_permit = handshakes.admit() => handshake_permit,
                     };
-                    connections.spawn(serve(connection, handshake_permit));
+                    kv_runtime::spawn_in(&mut connections, serve(connection, handshake_permit));
                     // A burst waits in the backlog until the handshakes before it have had their turn.
                     state.greeting.run(pin!(yield_now())).await;
                 }
@@ -152,7 +152,7 @@ impl Lobby {
         state.is_closed.send_replace(true);
         for connection in backlog {
             let handshake_permit = handshakes.admit().await;
-            connections.spawn(serve(connection, handshake_permit));
+            kv_runtime::spawn_in(&mut connections, serve(connection, handshake_permit));
         }
         while connections.join_next().await.is_some() {}
     }
@@ -177,7 +177,7 @@ impl Lobby {
                 state.closed().await;
                 sleep(handshake::HELLO_TIMEOUT).await;
             };
-            tokio::select! {
+            kv_runtime::select! {
                 biased;
                 () = handshake_permit.evicted() => return Err(ConnectionError::Evicted),
                 greeted = state.greeting.run(greeted) => greeted?,
@@ -338,7 +338,7 @@ impl Acceptor {
         let is_revoked =
             || connection.is_logged_out() || lacks_tls && service.view().requires_tls();
         let stop = async {
-            tokio::select! {
+            kv_runtime::select! {
                 () = service.view().stopping() => {}
                 () = tracked.evicted() => {}
                 () = self.wait_for_access(is_revoked) => {}
@@ -355,7 +355,7 @@ impl Acceptor {
             reject,
             stop,
         );
-        tokio::select! {
+        kv_runtime::select! {
             biased;
             () = lapsed => Ok(()),
             () = service.list_until_closed(&conn) => Ok(()),

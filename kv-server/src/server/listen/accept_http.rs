@@ -66,7 +66,7 @@ impl Acceptor {
             }
         };
         let must_close = async {
-            tokio::select! {
+            kv_runtime::select! {
                 biased;
                 // A graceful shutdown would let watches keep sending values in plaintext.
                 () = self.wait_for_access(|| self.service.view().requires_tls()), if may_lose_trust => {}
@@ -77,7 +77,7 @@ impl Acceptor {
                 () = self.service.list_until_closed(&conn) => {}
             }
         };
-        tokio::select! {
+        kv_runtime::select! {
             biased;
             () = when_woken(must_close) => Ok(()),
             served = served => served,
@@ -107,12 +107,12 @@ impl Acceptor {
         let tracked;
         (connection.io, tracked) = client_limit.clients.track(connection.io);
         let stop = async {
-            tokio::select! {
+            kv_runtime::select! {
                 () = port.closed() => {}
                 () = tracked.evicted(), if is_http2 => {}
             }
         };
-        tokio::select! {
+        kv_runtime::select! {
             // A drain would outlast the wait of the connection that needs the permit.
             () = tracked.evicted(), if !is_http2 => Ok(()),
             served = Arc::clone(&self.http).serve(connection, client, stop) => Ok(served?),
@@ -146,7 +146,7 @@ impl Acceptor {
             }
         };
         // An evicted connection is dropped at once: it may have stalled within a request.
-        let _client_permit = tokio::select! {
+        let _client_permit = kv_runtime::select! {
             () = tracked.evicted() => return Ok(()),
             () = displaced => return Err(ConnectionError::Evicted),
             flow = serve_until_promoted(served.as_mut(), client_permit) => match flow {
@@ -157,7 +157,7 @@ impl Acceptor {
         let tracked = tracked.move_to(&client_limit.clients);
         drop((permit, open));
         let _open = connections.clients.hold(1);
-        tokio::select! {
+        kv_runtime::select! {
             () = tracked.evicted() => Ok(()),
             served = served => Ok(served?),
         }
@@ -169,7 +169,7 @@ async fn serve_until_promoted<T, P>(
     served: Pin<&mut impl Future<Output = T>>,
     client_permit: impl Future<Output = Option<P>>,
 ) -> ControlFlow<Option<T>, P> {
-    tokio::select! {
+    kv_runtime::select! {
         served = served => ControlFlow::Break(Some(served)),
         Some(permit) = client_permit => ControlFlow::Continue(permit),
         // This also closes a client that never reads its responses, which could otherwise block probes.

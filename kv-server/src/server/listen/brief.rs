@@ -28,7 +28,7 @@ pub(crate) async fn accept<F: Future + Send + 'static>(
     let (slots, mut connections) = (HandshakeLimit::new(CONNECTIONS_MAX), JoinSet::new());
     let mut stop = pin!(stop);
     loop {
-        let accepted = tokio::select! {
+        let accepted = kv_runtime::select! {
             biased;
             () = &mut stop => return connections,
             Some(_ended) = connections.join_next(), if !connections.is_empty() => continue,
@@ -40,8 +40,8 @@ pub(crate) async fn accept<F: Future + Send + 'static>(
         };
         let slot = slots.admit().await;
         let served = serve(io, remote);
-        connections.spawn(async move {
-            tokio::select! {
+        kv_runtime::spawn_in(&mut connections, async move {
+            kv_runtime::select! {
                 () = slot.evicted() => {}
                 _served = served => {}
             }

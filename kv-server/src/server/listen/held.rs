@@ -57,7 +57,7 @@ impl Lobby {
             let early = EarlyConnection::new(first, io, options, respond);
             early.serve_until(self.opened_to(remote), port.closed()).await
         };
-        let connection = tokio::select! {
+        let connection = kv_runtime::select! {
             connection = held => connection?,
             () = tracked.evicted() => return None,
             () = permit.evicted() => return None,
@@ -76,7 +76,7 @@ impl Lobby {
             }
         };
         let mut read = HTTP2.to_vec();
-        tokio::select! {
+        kv_runtime::select! {
             biased;
             () = self.opened_to(remote) => {}
             result = read_until_request(&mut io, &mut read) => result.ok()?,

@@ -49,7 +49,7 @@ impl Lobby {
                 None => stalled(progress).await,
             }
         };
-        tokio::select! {
+        kv_runtime::select! {
             () = self.opened_to(remote) => {}
             () = expired => {}
             () = self.stopping() => {}

@@ -10,6 +10,7 @@ use kv_node::{
     start::Environment,
 };
 use kv_replica::{OpenError, Progress, url_address};
+use kv_runtime::Runtime;
 use kv_service::Transport;
 use kv_state::identity::cluster_id;
 use raft_core::Membership;
@@ -39,6 +40,7 @@ pub(super) fn is_standing_by(progress: &Progress) -> bool {
 pub(crate) fn resolve_ids(
     config: &ServerConfig,
     env: &Environment,
+    runtime: &Runtime,
     sockets: &[Socket],
     etcd: Option<Arc<dyn EtcdSource>>,
 ) -> Result<ServerConfig, StartError> {
@@ -58,13 +60,15 @@ pub(crate) fn resolve_ids(
         match Search::prepare(members, &config.data_dir, env.discovery_env(), database)? {
             Start::Known(cluster_id, node_id) => (cluster_id, node_id),
             Start::Unknown(search, unassigned) => match etcd {
-                Some(etcd) => serve_during(&search, env, sockets, search.import(unassigned, etcd))?,
-                None => serve_during(&search, env, sockets, search.run(unassigned))?,
+                Some(etcd) => {
+                    serve_during(&search, env, runtime, sockets, search.import(unassigned, etcd))?
+                }
+                None => serve_during(&search, env, runtime, sockets, search.run(unassigned))?,
             },
             Start::Removed => {
                 tracing::warn!("{STANDING_BY}");
                 env.progress.set_awaited(Some(STANDING_BY));
-                env.runtime.block_on(cancelled(&env.progress));
+                runtime.block_on(cancelled(&env.progress));
                 let (dir, source) = (config.data_dir.clone(), io::Error::other(STANDING_BY));
                 return Err(OpenError::Directory { operation: "use", dir, source }.into());
             }
@@ -76,6 +80,7 @@ pub(crate) fn resolve_ids(
 pub(crate) fn check_founding(
     config: &ServerConfig,
     env: &Environment,
+    runtime: &Runtime,
     sockets: &[Socket],
 ) -> Result<(), StartError> {
     if config.join.is_some() {
@@ -85,24 +90,25 @@ pub(crate) fn check_founding(
     let search =
         Search::of_founder(config.node_id, &founders, &config.data_dir, env.discovery_env());
     let Some(search) = search else { return Ok(()) };
-    serve_during(&search, env, sockets, search.check_founding(cluster_id(&founders)))
+    serve_during(&search, env, runtime, sockets, search.check_founding(cluster_id(&founders)))
 }
 
 /// Lets `search` serve the peer port until `work` has completed.
 fn serve_during<T>(
     search: &Arc<Search>,
     env: &Environment,
+    runtime: &Runtime,
     sockets: &[Socket],
     work: impl Future<Output = Result<T, OpenError>>,
 ) -> Result<T, StartError> {
     let incoming = Socket::incoming(sockets, &env.runtime)?;
     let serve = |io, remote| serve(Arc::clone(search), env.tls.clone(), io, remote);
-    Ok(env.runtime.block_on(async {
+    Ok(runtime.block_on(async {
         let accepting = async {
             brief::accept(incoming, pending(), serve).await;
             pending().await
         };
-        tokio::select! {
+        kv_runtime::select! {
             done = work => done,
             never = accepting => never,
         }

@@ -123,9 +123,9 @@ impl Lobby {
     ) -> Result<JoinSet<()>, StartError> {
         let (incoming, probes) =
             (Socket::incoming(&clients, runtime)?, Socket::incoming(&probes, runtime)?);
-        let mut loops = JoinSet::new();
-        loops.spawn_on(Arc::clone(self).run(incoming, clients, Port::Client), runtime);
-        loops.spawn_on(probe_port::run(probes, Arc::clone(self)), runtime);
+        let (mut loops, _entered) = (JoinSet::new(), runtime.enter());
+        kv_runtime::spawn_in(&mut loops, Arc::clone(self).run(incoming, clients, Port::Client));
+        kv_runtime::spawn_in(&mut loops, probe_port::run(probes, Arc::clone(self)));
         Ok(loops)
     }
 }
@@ -139,8 +139,10 @@ impl Server {
     ) -> Result<(), StartError> {
         let Some(runtime) = &self.runtime else { return Ok(()) };
         let peers = Socket::incoming(&peers, runtime.handle())?;
-        self.peer_acceptor =
-            Some(runtime.spawn(Arc::clone(lobby).run(peers, Vec::new(), Port::Peer)));
+        self.peer_acceptor = Some(kv_runtime::spawn_on(
+            runtime.handle(),
+            Arc::clone(lobby).run(peers, Vec::new(), Port::Peer),
+        ));
 
         let listener = runtime.block_on(self.in_process.listen(&self.client_addr.to_string()));
         let in_process = stream::unfold(listener, |mut listener| async {
@@ -149,14 +151,15 @@ impl Server {
         });
         let in_process = in_process.chain(stream::pending()).boxed();
         let accepting = Arc::clone(lobby).run(in_process, Vec::new(), Port::Client);
-        self.acceptors.spawn_on(accepting, runtime.handle());
+        let _entered = runtime.handle().enter();
+        kv_runtime::spawn_in(&mut self.acceptors, accepting);
         Ok(())
     }
 
     /// Serves the admin socket. It grants all permissions, since a user who can open it can read the data anyway.
     pub(crate) fn accept_admin(&mut self, lobby: &Arc<Lobby>, path: &Path) {
         let Some(runtime) = &self.runtime else { return };
-        let _entered = runtime.enter();
+        let _entered = runtime.handle().enter();
         match admin_socket(path) {
             Ok(listener) => {
                 let accepted = stream::poll_fn(move |cx| listener.poll_accept(cx).map(Some));
@@ -164,11 +167,10 @@ impl Server {
                     let io: Io = Box::new(accepted?.0);
                     Ok((io, Remote::local("the admin socket")))
                 });
-                self.acceptors.spawn(Arc::clone(lobby).run(
-                    incoming.boxed(),
-                    Vec::new(),
-                    Port::Client,
-                ));
+                kv_runtime::spawn_in(
+                    &mut self.acceptors,
+                    Arc::clone(lobby).run(incoming.boxed(), Vec::new(), Port::Client),
+                );
             }
             Err(error) => {
                 let path = path.display();

@@ -72,7 +72,7 @@ impl Acceptor {
                 let Some(Holder::Node(node)) = certificate.holder else { return pending().await };
                 view.left(node).await;
             };
-            tokio::select! {
+            kv_runtime::select! {
                 () = self.wait_for_access(|| view.is_revoked(&certificate)) => {}
                 () = member_left => {}
             }

@@ -247,7 +247,7 @@ mod tests {
     /// Spawns a reader that completes with the time until it has received a BDP ping.
     fn await_ping(mut server: impl AsyncRead + Unpin + Send + 'static) -> JoinHandle<Duration> {
         let (start, mut buffer) = (Instant::now(), [0; 4096]);
-        tokio::spawn(async move {
+        kv_runtime::spawn(async move {
             let length = server.read(&mut buffer).await.unwrap();
             assert_eq!(&buffer[..length], BDP_PING);
             start.elapsed()

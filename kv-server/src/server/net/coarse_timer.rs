@@ -4,7 +4,7 @@
 
 use std::{
     pin::Pin,
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, Instant},
 };
 
 use hyper::rt::{Sleep, Timer};
@@ -32,6 +32,6 @@ impl Timer for CoarseTimer {
 
 /// Extends a delay to the next tick. The wall clock only gives all connections the same phase, so it may jump.
 fn round_up(delay: Duration) -> Duration {
-    let end = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().saturating_add(delay);
+    let end = kv_runtime::unix_time().saturating_add(delay);
     delay.saturating_add(Duration::new(0, TICK_NANOS - end.subsec_nanos() % TICK_NANOS))
 }

@@ -239,7 +239,7 @@ mod tests {
         let (_client, _io, tracked) = connect(&connections.clients);
         assert!(connections.acquire().await.is_none(), "the first is not idle yet");
         tokio::time::advance(IDLE_MIN).await;
-        drop(tokio::spawn(async move {
+        drop(kv_runtime::spawn(async move {
             tracked.evicted().await;
             drop(first);
         }));

@@ -65,7 +65,7 @@ impl HandshakeLimit {
                     None => std::future::pending().await,
                 }
             };
-            tokio::select! {
+            kv_runtime::select! {
                 biased;
                 Ok(permit) = Arc::clone(&self.permits).acquire_owned() => return self.enter(permit),
                 id = expired => {
@@ -151,7 +151,7 @@ mod tests {
         for _ in 0..3 {
             all.push(limit.admit().await);
         }
-        let late = tokio::spawn({
+        let late = kv_runtime::spawn({
             let limit = Arc::clone(&limit);
             async move { limit.admit().await }
         });

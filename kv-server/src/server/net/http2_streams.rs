@@ -47,7 +47,7 @@ pub(super) struct StreamQueue(Arc<Mutex<VecDeque<Request>>>);
 
 impl<F: Future<Output = ()> + Send + 'static> Executor<F> for StreamQueue {
     fn execute(&self, stream: F) {
-        self.0.lock().push_back(stream.boxed());
+        self.0.lock().push_back(kv_runtime::scheduled(stream).boxed());
     }
 }
 
@@ -110,7 +110,7 @@ impl Streams {
         let (mut batch, (started, starting)) =
             (queued.drain(..count).collect(), oneshot::channel());
         self.starting.push(starting);
-        self.tasks.spawn(async move {
+        kv_runtime::spawn_in(&mut self.tasks, async move {
             drop(started);
             poll_fn(|context| poll_all(&mut batch, context)).await;
         });

@@ -168,14 +168,14 @@ async fn until_stopped<C: Future<Output = hyper::Result<()>>>(
         streams.finish_turn(context);
         served
     };
-    tokio::select! {
+    kv_runtime::select! {
         served = poll_fn(|context| poll_once(connection.as_mut(), context)) => served,
         () = when_woken(stop) => {
             drain.begin();
             announce(connection.as_mut());
             woken.set();
             let rest = poll_fn(|context| poll_once(connection.as_mut(), context));
-            tokio::select! {
+            kv_runtime::select! {
                 biased;
                 served = rest => served,
                 () = drain.quiet() => Ok(()),
@@ -205,7 +205,7 @@ mod tests {
     /// Sends a request to a handler that ignores the body, which ends after `upload`. Returns the time to the response.
     async fn response_time(header: (&str, &str), upload: Duration) -> Duration {
         let (client, mut server) = duplex(1 << 16);
-        drop(tokio::spawn(async move {
+        drop(kv_runtime::spawn(async move {
             let mut first = [0; 4];
             server.read_exact(&mut first).await.unwrap();
             let options = HttpOptions::for_probes();
@@ -214,9 +214,9 @@ mod tests {
         }));
         let (mut sender, connection) =
             handshake(TokioExecutor::new(), TokioIo::new(client)).await.unwrap();
-        drop(tokio::spawn(connection));
+        drop(kv_runtime::spawn(connection));
         let (mut frames, body) = mpsc::channel::<Result<_, Infallible>>(1);
-        drop(tokio::spawn(async move {
+        drop(kv_runtime::spawn(async move {
             sleep(upload).await;
             frames.send(Ok(Frame::data(Bytes::from_static(b"{}")))).await
         }));

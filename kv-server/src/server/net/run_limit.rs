@@ -151,7 +151,7 @@ mod tests {
         let crowd = Vec::from_iter((0..1_000).map(|number| {
             let (limit, served) = (limit.clone(), Arc::clone(&served));
             let (sender, request) = oneshot::channel();
-            let task = tasks.spawn(async move {
+            let task = kv_runtime::spawn_in(&mut tasks, async move {
                 limit.run(pin!(request)).await.unwrap();
                 served.lock().push(number);
             });
@@ -167,7 +167,7 @@ mod tests {
             }
         }
         let seen = Arc::clone(&served);
-        assert_eq!(tokio::spawn(async move { seen.lock().clone() }).await.unwrap(), [0, 2, 3]);
+        assert_eq!(kv_runtime::spawn(async move { seen.lock().clone() }).await.unwrap(), [0, 2, 3]);
         sleep(Duration::from_secs(1)).await;
         assert_eq!((served.lock().len(), limit.0.lock().permits), (998, 4));
     }

@@ -6,7 +6,7 @@
 mod before_level_4;
 mod reconfig_check;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use etcd_wire::messages::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberRequest, MembersResponse,
@@ -18,7 +18,7 @@ use kv_types::{
     MemberUpdate, NewMember, Request, Response,
 };
 use raft_core::{Membership, NodeId};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
 use self::reconfig_check::{Voter, check_addition, check_removal, not_enough_started, unhealthy};
@@ -228,7 +228,7 @@ impl Caller {
         });
         if let Some(id) = id.filter(|_| !has_attributes && !is_learner) {
             // The request is already authorized, and the client's token may expire before the promotion.
-            drop(tokio::spawn(self.as_node().promote_when_ready(id)));
+            drop(kv_runtime::spawn(self.as_node().promote_when_ready(id)));
         }
         Ok(MemberAddResponse { header, member, members })
     }

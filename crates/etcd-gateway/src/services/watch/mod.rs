@@ -85,7 +85,7 @@ pub(crate) fn watch(
         notify_at: None,
     };
     // The task ends when the receiver is dropped.
-    drop(tokio::spawn(watches.run(requests)));
+    drop(kv_runtime::spawn(watches.run(requests)));
     let items = stream::poll_fn(move |context| receiver.poll_recv(context));
     let responses = items.flat_map(|item| match item {
         Outgoing::One(response) => stream::iter(vec![Ok(Multicast::from(response))]).left_stream(),
@@ -132,7 +132,7 @@ impl Watches {
     async fn run(mut self, requests: impl Stream<Item = GrpcResult<WatchRequest>> + Unpin) {
         let (caller, outbox) = (self.caller.clone(), self.outbox.clone());
         let mut ended = when_woken(async move {
-            tokio::select! {
+            kv_runtime::select! {
                 biased;
                 () = outbox.closed() => None,
                 status = caller.interrupted() => Some(status),
@@ -142,7 +142,7 @@ impl Watches {
         let caller = self.caller.clone();
         let mut batches = pin!(requests::batches(requests, || caller.catch_up()).fuse());
         loop {
-            let handled = tokio::select! {
+            let handled = kv_runtime::select! {
                 biased;
                 status = &mut ended => match status {
                     Some(status) => self.send(Outgoing::Error(status)).await.and(Err(Disconnected)),
@@ -154,7 +154,7 @@ impl Watches {
                 }
                 // Without a bias between them, or a flood of one would hold up the other.
                 next = async {
-                    tokio::select! {
+                    kv_runtime::select! {
                         update = self.subscription.next() => Ok(update),
                         // Existing watches continue after the client half-closes the stream.
                         Some(batch) = batches.next() => Err(batch),

@@ -55,7 +55,7 @@ impl Link {
             held_control: None,
             shared: Arc::clone(&shared),
         };
-        drop(tokio::spawn(task.run()));
+        drop(kv_runtime::spawn(task.run()));
         Self { lanes: [writes, reads, stale, watches, renewals], control, shared }
     }
 

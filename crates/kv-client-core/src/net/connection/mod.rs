@@ -233,7 +233,7 @@ impl Task {
                 return true;
             }
             let [writes, reads, stale, watches, renewals] = &mut self.queues;
-            tokio::select! {
+            kv_runtime::select! {
                 job = writes.recv() => match job {
                     Some(job) => self.held[0].push(job),
                     None => return false,
@@ -295,7 +295,7 @@ impl Task {
             self.drop_waiting();
             let [writes, reads, stale, watches, renewals] = &mut self.queues;
             // A closed queue ends the pause; `wait_for_work` then ends the task.
-            let job = tokio::select! {
+            let job = kv_runtime::select! {
                 () = sleep_until(until) => return,
                 job = writes.recv() => job.is_some(),
                 job = reads.recv() => job.is_some(),
@@ -351,7 +351,7 @@ impl Task {
             });
             let [writes, reads, stale, watches, renewals] = &mut self.queues;
             let [held_writes, held_reads, held_stale, held_watches, held_renewals] = &mut self.held;
-            let received = tokio::select! {
+            let received = kv_runtime::select! {
                 biased;
                 Some(done) = calls.next(), if !calls.is_empty() => {
                     // Calls to a frozen node complete too, by timing out.

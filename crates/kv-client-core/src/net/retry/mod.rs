@@ -421,7 +421,7 @@ impl<'a> Call<'a> {
         }
         let may_be_outpaced = !link.is_connected() && self.directory.len() > 1;
         let mut overtaken = pin!(async {
-            tokio::select! {
+            kv_runtime::select! {
                 () = self.directory.overtaken(position), if may_be_overtaken => {}
                 () = self.directory.outpaced(position, link), if may_be_outpaced => {}
             }
@@ -429,7 +429,7 @@ impl<'a> Call<'a> {
         loop {
             let limit = attempt_limit.map(|limit| since + limit);
             let until = limit.map_or(self.deadline.at, |limit| limit.min(self.deadline.at));
-            let waited = tokio::select! {
+            let waited = kv_runtime::select! {
                 biased;
                 waited = timeout_at(until, &mut completion) => waited,
                 () = &mut overtaken, if may_be_overtaken || may_be_outpaced => {

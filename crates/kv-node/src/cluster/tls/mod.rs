@@ -10,7 +10,7 @@ mod reload;
 use std::{
     io,
     sync::{Arc, OnceLock},
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::Duration,
 };
 
 use arc_swap::ArcSwap;
@@ -268,5 +268,5 @@ impl NodeTls {
 }
 
 fn unix_now() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+    kv_runtime::unix_time().as_secs()
 }

@@ -39,14 +39,14 @@ impl NodeTls {
         lifecycle: Arc<Lifecycle>,
     ) {
         loop {
-            tokio::select! {
+            kv_runtime::select! {
                 biased;
                 () = lifecycle.winding_down() => return,
                 () = tokio::time::sleep(RELOAD_INTERVAL) => {}
             }
             let (this, expected) = (Arc::clone(&self), cluster.expected_of_certificate());
             // This only fails if the task panics or the runtime shuts down.
-            drop(tokio::task::spawn_blocking(move || this.reload(&expected)).await);
+            drop(kv_runtime::spawn_blocking(move || this.reload(&expected)).await);
         }
     }
 

@@ -138,7 +138,7 @@ async fn only_the_authority_changes_despite_evictions() {
                 let (mut request, _responder) = server.accept().await.unwrap().unwrap();
                 assert_eq!(request.uri(), "http://-/", "seed {seed}");
                 assert_eq!(request.headers()["token"], token, "seed {seed}");
-                tokio::select! {
+                kv_runtime::select! {
                     body = request.body_mut().data() => assert_eq!(body.unwrap().unwrap(), token, "seed {seed}"),
                     closed = poll_fn(|cx| server.poll_closed(cx)) => panic!("seed {seed}: {closed:?}"),
                 }
@@ -161,7 +161,7 @@ async fn valid_authorities_survive_huffman_coding() {
         let ((near, far), sent) = (duplex(4 << 10), request.uri().authority().unwrap().to_string());
         let (mut client, connection) = h2::client::handshake(near).await.unwrap();
         let _response = client.send_request(request, true).unwrap();
-        drop(tokio::spawn(connection));
+        drop(kv_runtime::spawn(connection));
         let mut server = h2::server::handshake(tolerate(Box::new(far))).await.unwrap();
         let (received, _responder) = server.accept().await.unwrap().unwrap();
         assert_eq!(received.uri().authority().unwrap().as_str(), sent);
