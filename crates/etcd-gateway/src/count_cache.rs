@@ -6,11 +6,11 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use kv_types::{KeyRange, KeyValue};
+use kv_types::{KeyRange, KeyValue, Threshold};
 use parking_lot::Mutex;
 
 /// The maximum number of concurrent listings whose counts are cached.
-const COUNTS_MAX: usize = 1_000;
+const COUNTS_MAX: Threshold = Threshold::new("cached counts", 1_000);
 
 #[derive(Debug)]
 struct Count {
@@ -28,7 +28,7 @@ impl CountCache {
         let mut counts = self.0.lock();
         // A listing needs only its latest count.
         counts.retain(|it| it.revision != revision || it.range.end != range.end);
-        if counts.len() == COUNTS_MAX {
+        if counts.len() == COUNTS_MAX.get() {
             counts.pop_front();
         }
         counts.push_back(Count { range, revision, keys });
@@ -87,9 +87,9 @@ mod tests {
         assert_eq!(count_after(["c", "d"], "c", None, 5), None, "different end");
         counts.insert(range("f", Some("z")), 5, 3);
         assert_eq!(count_after(["c", "d"], "c", Some("z"), 5), None, "superseded by a later count");
-        for revision in 6..=(6 + COUNTS_MAX as u64) {
+        for revision in 6..=(6 + COUNTS_MAX.get() as u64) {
             counts.insert(range("a", None), revision, 1);
         }
-        assert_eq!(counts.0.lock().len(), COUNTS_MAX);
+        assert_eq!(counts.0.lock().len(), COUNTS_MAX.get());
     }
 }

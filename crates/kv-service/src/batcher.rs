@@ -5,14 +5,16 @@
 use std::sync::Arc;
 
 use futures::future::join_all;
-use kv_types::{Consistency, Fault, OrderedOperation, Request, WriteOperation, WriteRequest};
+use kv_types::{
+    Consistency, Fault, OrderedOperation, Request, Threshold, WriteOperation, WriteRequest,
+};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::{Op, Service, admit::Pending, call::Call, leases::Renewals, responses::Settled};
 
 /// A transaction with more operations is dispatched alone.
-const OPERATIONS_MAX: usize = 16;
+const OPERATIONS_MAX: Threshold = Threshold::new("batched operations", 16);
 
 /// The items that have arrived since the last batch, with the channels for their results.
 #[derive(Debug)]
@@ -69,7 +71,7 @@ pub(super) fn lane(op: &Op) -> Option<Lane> {
             | WriteOperation::Delete { .. }
             | WriteOperation::Update(_) => Some(Lane::Writes),
             WriteOperation::Ordered(transaction)
-                if transaction.operation_count() <= OPERATIONS_MAX =>
+                if transaction.operation_count() <= OPERATIONS_MAX.get() =>
             {
                 let is_cheap = transaction.operations().all(|operation| match operation {
                     OrderedOperation::Put(_) => true,

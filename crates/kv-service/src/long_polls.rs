@@ -17,7 +17,7 @@ use std::{
 use kv_node::read::watchers::{Polled, Wakeup, WatchInbox, Watcher};
 use kv_replica::pipeline::WatchId;
 use kv_state::{answer_bytes, response_size::memory_bytes};
-use kv_types::{Fault, Overload, Response, WatchRequest};
+use kv_types::{Fault, Overload, Response, Threshold, WatchRequest};
 use tokio::{
     task::{JoinSet, coop::poll_proceed},
     time::{Instant, Sleep, sleep_until},
@@ -32,7 +32,7 @@ use super::{
 /// The memory of a request beyond that of its ranges, as measured and rounded up.
 const REQUEST_BYTES: usize = 640;
 /// The reads of the history that one connection runs at once.
-const READS_MAX: usize = 16;
+const READS_MAX: Threshold = Threshold::new("poll reads", 16);
 
 /// A response, with the memory to hold until it is sent.
 type Page = Result<(Response, Charge), Fault>;
@@ -128,7 +128,7 @@ impl LongPolls {
         }
         while !self.is_empty() {
             let budget = ready!(poll_proceed(cx));
-            let finished = if self.reads.len() < READS_MAX
+            let finished = if self.reads.len() < READS_MAX.get()
                 && let Some(due) = self.lagging.pop_front()
             {
                 self.start_read(due)

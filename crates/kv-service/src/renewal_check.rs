@@ -17,7 +17,7 @@ use kv_state::{
     access::{Keys, UserId},
     successor,
 };
-use kv_types::{Fault, KeyRange};
+use kv_types::{Fault, KeyRange, Threshold};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
@@ -26,7 +26,7 @@ const SLOW_READ: Duration = Duration::from_millis(250);
 /// The timeout of a read for which there is no fallback.
 const READ_TIMEOUT: Duration = Duration::from_secs(7);
 /// The capacity of each of the two generations of entries.
-const GENERATION_BYTES: usize = 8 << 20;
+const GENERATION_BYTES: Threshold = Threshold::new("renewal generation", 8 << 20).at_least(128);
 /// The cost of an entry or a range in addition to its keys.
 const OVERHEAD_BYTES: usize = 96;
 
@@ -144,7 +144,7 @@ impl Entries {
     }
 
     fn insert(&mut self, id: (u64, UserId), ranges: Vec<KeyRange>) {
-        if self.current_bytes > GENERATION_BYTES {
+        if self.current_bytes > GENERATION_BYTES.get() {
             (self.previous, self.current_bytes) = (mem::take(&mut self.current), 0);
         }
         self.current_bytes += bytes(&ranges);
@@ -260,7 +260,7 @@ mod tests {
 
     #[test]
     fn entries_are_bounded_and_the_renewed_ones_stay() {
-        let (mut entries, most) = (Entries::default(), GENERATION_BYTES / OVERHEAD_BYTES + 1);
+        let (mut entries, most) = (Entries::default(), GENERATION_BYTES.get() / OVERHEAD_BYTES + 1);
         for lease in 1..3 * most as u64 {
             entries.insert((lease, 1), Vec::new());
             assert!(lease == 1 || entries.get((0, 1)).is_some());

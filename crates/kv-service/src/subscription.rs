@@ -20,7 +20,7 @@ use bytes::Bytes;
 use kv_node::read::watchers::{Wakeup, WatchInbox};
 use kv_replica::pipeline::WatchId;
 use kv_state::{answer_bytes, response_size::memory_bytes};
-use kv_types::{Change, Fault, KeyRange, Response, WatchRequest};
+use kv_types::{Change, Fault, KeyRange, Response, Threshold, WatchRequest};
 use tokio::{
     task::{self, JoinSet, coop::consume_budget},
     time::sleep,
@@ -35,7 +35,7 @@ const RANGE_BYTES: usize = 128;
 const _: () =
     assert!(WATCH_BYTES + RANGE_BYTES < MemoryBudget::WATCH, "the rehearsal relies on it");
 /// The reads of the history that one stream runs at once.
-const READS_MAX: usize = 4;
+const READS_MAX: Threshold = Threshold::new("stream reads", 4);
 /// The delay before a read is repeated after a transient error.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How often a request for [`Update::Synced`] checks whether the index has caught up.
@@ -221,7 +221,7 @@ impl<T> Subscription<T> {
     pub async fn next(&mut self) -> Update {
         loop {
             consume_budget().await;
-            while self.reads.len() < READS_MAX
+            while self.reads.len() < READS_MAX.get()
                 && let Some(group) = self.lagging.pop_front()
             {
                 self.start_read(group);

@@ -22,6 +22,7 @@ use hyper::{
 };
 use kv_net::{IncomingBody, Reservation, WakeFlag};
 use kv_service::Operation;
+use kv_types::Threshold;
 use prost::Message;
 use tokio::time::Instant;
 use tonic::{Code, Status, body::Body};
@@ -39,7 +40,7 @@ use crate::{
 };
 
 /// The target size of a frame that coalesces the ready responses of a stream.
-const FRAME_BYTES: usize = 32 << 10;
+const FRAME_BYTES: Threshold = Threshold::new("gRPC frame", 32 << 10).at_least(16);
 
 pub(crate) static OK: LazyLock<HeaderMap> = LazyLock::new(|| {
     HeaderMap::from_iter([(HeaderName::from_static("grpc-status"), HeaderValue::from_static("0"))])
@@ -185,7 +186,7 @@ pub(crate) fn respond_all<A: Messages + 'static>(
         let (mut data, mut memory) = (Vec::new(), Cover::default());
         while let Some((message, reserved)) = next.take() {
             message.append_to(&mut data, uses_gzip);
-            if memory.extend(reserved) && data.len() < FRAME_BYTES {
+            if memory.extend(reserved) && data.len() < FRAME_BYTES.get() {
                 let ready = poll_immediate(responses.as_mut().next_if(Result::is_ok)).await;
                 next = ready.flatten().and_then(Result::ok);
             }

@@ -8,7 +8,7 @@ use etcd_wire::{
     messages::{KeyValue, RangeResponse},
 };
 use kv_service::{Account, Charge, MemoryBudget};
-use kv_types::Overload;
+use kv_types::{Overload, Threshold};
 use parking_lot::Mutex;
 use prost::Message;
 use serde::Serialize;
@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// The size of the chunks in which a large range is encoded.
-const CHUNK_BYTES: usize = 128 << 10;
+const CHUNK_BYTES: Threshold = Threshold::new("reply chunk", 128 << 10).at_least(64);
 
 /// The time for which a client may stop reading a large range.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -172,7 +172,7 @@ fn split(
     let mut items = kvs.into_iter();
     let chunks = iter::from_fn(move || {
         let (mut chunk, mut bytes) = (Vec::new(), 0);
-        while bytes < CHUNK_BYTES
+        while bytes < CHUNK_BYTES.get()
             && let Some(item) = items.next()
         {
             bytes += item.encoded_len();

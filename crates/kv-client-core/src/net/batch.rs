@@ -3,7 +3,7 @@
 //! `connection` forms the batches. A node builds the response to a batch in memory and sends it in one frame, so both
 //! directions are kept well below the frame limit.
 
-use kv_types::{Request, Response};
+use kv_types::{Request, Response, Threshold};
 
 use crate::net::job::{Job, WireResult};
 
@@ -11,7 +11,7 @@ use crate::net::job::{Job, WireResult};
 pub(crate) const BATCH_REQUESTS_MAX: usize = 512;
 /// The maximum bytes of keys and values in a batch, unless it has only one request. This is well below the frame limit,
 /// and keeps a batch from delaying the next one for long.
-const BATCH_BYTES_MAX: usize = 1 << 20;
+const BATCH_BYTES_MAX: Threshold = Threshold::new("client batch", 1 << 20).at_least(64);
 /// The target size of the response to a batch of reads, which is estimated from earlier batches.
 pub(crate) const READ_RESPONSE_BYTES: usize = 4 << 20;
 /// The number of reads in the first batch. With the default limit on values, the response fills at most half a frame.
@@ -30,7 +30,7 @@ pub(crate) fn batch_length(held: &[Job], longest: usize) -> usize {
         bytes += job_bytes;
         pages += job_pages;
         let is_alone = job.alone || matches!(job.request, Request::Watch(_));
-        let full = bytes > BATCH_BYTES_MAX || pages > BATCH_PAGES_MAX || is_alone;
+        let full = bytes > BATCH_BYTES_MAX.get() || pages > BATCH_PAGES_MAX || is_alone;
         if length > 0 && full {
             break;
         }

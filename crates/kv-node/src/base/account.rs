@@ -19,6 +19,7 @@ use std::{
 
 use bytes::Bytes;
 use kv_net::{Io, RequestMemory, Reservation, WakeFlag};
+use kv_types::Threshold;
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -29,9 +30,10 @@ use tokio::{
 use super::memory::MemoryBudget;
 
 /// The small responses that a connection may hold outside the budget.
-const ALLOWANCE_BYTES: usize = 2 * MemoryBudget::SMALL;
+const ALLOWANCE_BYTES: Threshold =
+    Threshold::new("allowance", 2 * MemoryBudget::SMALL).at_least(1024);
 /// A response of this size is covered by the memory of its request.
-const FREE_BYTES: usize = 512;
+const FREE_BYTES: Threshold = Threshold::new("free response", 512);
 /// A connection is stalled if it has responses to send for this long, and sends less than [`PROGRESS_BYTES`].
 const STALL_TIME: Duration = Duration::from_secs(10);
 const PROGRESS_BYTES: usize = 64 << 10;
@@ -93,7 +95,7 @@ impl Account {
     pub fn new(budget: Arc<MemoryBudget>) -> Arc<Self> {
         Arc::new(Self {
             budget,
-            allowance: RequestMemory::new(ALLOWANCE_BYTES),
+            allowance: RequestMemory::new(ALLOWANCE_BYTES.get()),
             sending: AtomicUsize::new(0),
             began_sending: Notify::new(),
             attached: AtomicUsize::new(0),
@@ -116,7 +118,8 @@ impl Account {
     /// Reserves what an encoded response of `bytes` needs beyond `charge`, if that is free now. Returns whether it is covered.
     pub fn try_cover(&self, charge: &mut Charge, bytes: usize) -> bool {
         let missing = bytes.saturating_sub(charge.bytes());
-        missing <= FREE_BYTES || self.try_charge(missing).map(|more| charge.merge(more)).is_some()
+        missing <= FREE_BYTES.get()
+            || self.try_charge(missing).map(|more| charge.merge(more)).is_some()
     }
 
     /// Waits until `bytes` are free, and reserves them. The caller must hold no shared memory, or two could wait for each other.
@@ -228,7 +231,7 @@ impl Payer {
     /// Reserves what a response of `bytes` costs beyond the prepaid amount, if that is free now.
     pub fn try_charge(&self, bytes: usize) -> Option<Charge> {
         match self.cost(bytes).saturating_sub(self.prepaid) {
-            ..=FREE_BYTES => Some(Charge::default()),
+            missing if missing <= FREE_BYTES.get() => Some(Charge::default()),
             missing => self.account.try_charge(missing),
         }
     }
@@ -333,7 +336,7 @@ mod tests {
     async fn small_responses_depend_only_on_their_connection() {
         let [greedy, modest] = accounts();
         let held: Vec<_> = std::iter::from_fn(|| greedy.try_charge(MemoryBudget::SMALL)).collect();
-        assert_eq!(held.iter().map(Charge::bytes).sum::<usize>(), 7 * MIB + ALLOWANCE_BYTES);
+        assert_eq!(held.iter().map(Charge::bytes).sum::<usize>(), 7 * MIB + ALLOWANCE_BYTES.get());
         let mut large = Box::pin(modest.charge(MIB));
         assert!((&mut large).now_or_never().is_none());
 

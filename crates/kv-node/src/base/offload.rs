@@ -1,10 +1,11 @@
 //! [`Offload`]: encodes and decodes large messages without holding up a network thread.
 
 use kv_runtime::thread::block_in_place;
+use kv_types::Threshold;
 use tokio::sync::Semaphore;
 
 /// The size up to which a message is converted in a fraction of a millisecond, and is not worth a change of threads.
-const INLINE_BYTES_MAX: usize = 256 << 10;
+const INLINE_BYTES_MAX: Threshold = Threshold::new("inline conversion", 256 << 10).at_least(16);
 
 /// Runs conversions whose cost grows with the size of a message, such as those to and from JSON.
 #[derive(Debug)]
@@ -21,7 +22,7 @@ impl Offload {
 
     /// Runs `convert` on a message of about `bytes`. If that is large, the thread's other tasks move to another thread.
     pub async fn run<T>(&self, bytes: usize, convert: impl FnOnce() -> T) -> T {
-        if bytes <= INLINE_BYTES_MAX {
+        if bytes <= INLINE_BYTES_MAX.get() {
             return convert();
         }
         // The semaphore is never closed.
@@ -54,7 +55,7 @@ mod tests {
     #[test]
     fn only_large_conversions_wait_for_a_thread() {
         let busy = Offload::new(0);
-        assert_eq!(busy.run(INLINE_BYTES_MAX, || 7).now_or_never(), Some(7));
-        assert_eq!(busy.run(INLINE_BYTES_MAX + 1, || 7).now_or_never(), None);
+        assert_eq!(busy.run(INLINE_BYTES_MAX.get(), || 7).now_or_never(), Some(7));
+        assert_eq!(busy.run(INLINE_BYTES_MAX.get() + 1, || 7).now_or_never(), None);
     }
 }

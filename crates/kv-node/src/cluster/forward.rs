@@ -16,7 +16,9 @@ use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use kv_net::Connector;
 use kv_state::{Footprint, command::reports_revision};
-use kv_types::{AdminRequest, CLIENT_FRAME_BYTES, Fault, Outcome, Overload, first_release};
+use kv_types::{
+    AdminRequest, CLIENT_FRAME_BYTES, Fault, Outcome, Overload, Threshold, first_release,
+};
 use raft_core::NodeId;
 use raft_rpc::{
     ConnectOptions, Connection, FrameError, Purpose,
@@ -36,7 +38,7 @@ const LOG_TARGET: &str = "kv_server::server::forward";
 /// The number of calls that may be queued for one peer. Further ones are rejected as overloaded.
 const QUEUE_CALLS: usize = 1_024;
 /// The maximum number of calls in flight to one peer.
-const IN_FLIGHT_MAX: usize = 64;
+const IN_FLIGHT_MAX: Threshold = Threshold::new("forwarded calls", 64);
 /// The time that the leader's response may take beyond the caller's deadline.
 const GRACE: Duration = Duration::from_millis(100);
 
@@ -238,12 +240,12 @@ impl Lane {
                 _ended = &mut dispatch => break,
                 _broken = link.wait_for(|link| link.changes >= breaks_at) => break,
                 () = replaced(&self.cluster, self.peer), if !in_flight.is_empty() => break,
-                _ = poll.tick(), if !held.is_empty() && in_flight.len() < IN_FLIGHT_MAX => {
+                _ = poll.tick(), if !held.is_empty() && in_flight.len() < IN_FLIGHT_MAX.get() => {
                     for job in held.release(Instant::now(), backlog.delay(), jobs) {
                         job.slot.fill(Err(Overload::Bandwidth.at(self.cluster.local.node())));
                     }
                 }
-                count = self.queue.recv_many(&mut calls, QUEUE_CALLS), if in_flight.len() < IN_FLIGHT_MAX && !held.is_full() => {
+                count = self.queue.recv_many(&mut calls, QUEUE_CALLS), if in_flight.len() < IN_FLIGHT_MAX.get() && !held.is_full() => {
                     if count == 0 {
                         break;
                     }

@@ -16,7 +16,7 @@ use kv_state::{
     jobs::{Applied, ApplyDone, ApplyJob},
 };
 use kv_telemetry::{Telemetry, audit::Record};
-use kv_types::ROOT;
+use kv_types::{ROOT, Threshold};
 use tokio::time::Instant;
 
 use crate::{
@@ -39,7 +39,7 @@ const LOG_TARGET: &str = "kv_server::server::storage_threads";
 const RETRY: Duration = Duration::from_millis(50);
 
 /// Publishing a job serves the reads that wait for it. More than this many would hold up consensus.
-const INLINE_READS_MAX: usize = 8;
+const INLINE_READS_MAX: Threshold = Threshold::new("inline reads", 8);
 
 /// The queue of the applier.
 pub(crate) type ApplyQueue = DriverQueue<ApplyDriver>;
@@ -77,7 +77,7 @@ impl Driver for ApplyDriver {
     fn try_step(&mut self, work: &mut Vec<Self::Work>) -> Option<Step> {
         if self.jobs.is_empty()
             && matches!(&work[..], [job] if self.applier.is_quick(job))
-            && self.gate.waiting_reads() <= INLINE_READS_MAX
+            && self.gate.waiting_reads() <= INLINE_READS_MAX.get()
         {
             return Some(self.step(work));
         }

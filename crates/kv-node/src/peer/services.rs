@@ -8,7 +8,9 @@ use std::{iter, sync::Arc, time::Duration};
 use bytes::Bytes;
 use kv_state::{limits::TRANSACTION_BYTES_MAX, response_size::total_bytes, withheld::withhold};
 use kv_telemetry::Telemetry;
-use kv_types::{AdminRequest, Fault, NodeQuery, NodeReply, Outcome, Success, TYPED_VERSION};
+use kv_types::{
+    AdminRequest, Fault, NodeQuery, NodeReply, Outcome, Success, TYPED_VERSION, Threshold,
+};
 use raft_core::{NodeId, peer::Packet};
 use raft_rpc::nodes::{Leader, Replication, Speed, Write, packet_bytes};
 use tarpc::context::Context;
@@ -32,7 +34,7 @@ const LOG_TARGET: &str = "kv_server::server::peer_service";
 /// The protocol version from which a follower builds a withheld response itself. An older one retries the write.
 const REBUILDS_SINCE: u16 = 10;
 /// The size of the responses to a batch beyond which they are left to such a follower. It must read a frame before it can charge it.
-const FORWARDED_BYTES_MAX: usize = 2 << 20;
+const FORWARDED_BYTES_MAX: Threshold = Threshold::new("forwarded response", 2 << 20).at_least(64);
 
 /// The service that receives the messages of one peer.
 #[derive(Clone)]
@@ -104,8 +106,11 @@ impl ForwardService {
     /// Creates the service for a connection from the peer `from`, with protocol `version`.
     pub(crate) fn new(port: &PeerPort, from: NodeId, version: u16) -> Self {
         let account = Account::new(Arc::clone(&port.memory));
-        let bytes_max =
-            if version >= REBUILDS_SINCE { FORWARDED_BYTES_MAX } else { TRANSACTION_BYTES_MAX };
+        let bytes_max = if version >= REBUILDS_SINCE {
+            FORWARDED_BYTES_MAX.get()
+        } else {
+            TRANSACTION_BYTES_MAX
+        };
         Self {
             local: Arc::clone(&port.local),
             dispatcher: Arc::clone(&port.dispatcher),

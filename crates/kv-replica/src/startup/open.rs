@@ -34,6 +34,7 @@ use kv_state::{
     audit::AuditScope,
     identity::{DirectoryState, Identity, IdentityError, IdentityFile, boot_seed},
 };
+use kv_types::Threshold;
 use lsm_store::{
     Executor, IncomingSnapshot, Options,
     events::EventSink,
@@ -397,7 +398,9 @@ impl OpenContext<'_> {
         let mut applier =
             Applier::open(node_id.get(), store.clone(), &config.limits, identity_file.clone())?;
         applier.set_audit_scope(audit);
-        applier.set_event_cache_bytes(config.storage.recent_writes_bytes());
+        let event_cache =
+            Threshold::new("event cache", config.storage.recent_writes_bytes()).at_least(256);
+        applier.set_event_cache_bytes(event_cache.get());
         let replayed_bytes = if is_state_lost { 0 } else { replay(&log, &mut applier, config)? };
         if formatted {
             identity_file.set_ready()?;

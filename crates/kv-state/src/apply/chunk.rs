@@ -1,6 +1,7 @@
 //! The preparation of a chunk of committed entries: decoding its commands, and prefetching the rows of their keys.
 
 use bytes::Bytes;
+use kv_types::Threshold;
 use lsm_store::Run;
 use raft_core::{Body, Entry, LogIndex};
 
@@ -17,7 +18,7 @@ use crate::{
 };
 
 /// The number of rows per lookup, which bounds the memory for their values.
-const LOOKUP_BATCH: usize = 64;
+const LOOKUP_BATCH: Threshold = Threshold::new("lookup batch", 64);
 
 /// A decoded command with its log entry.
 pub(crate) struct LoggedCommand {
@@ -91,7 +92,9 @@ impl Slots {
         }
         let borrowed: Vec<&[u8]> = keys.iter().map(|key| &**key).collect();
         let mut rows = Vec::with_capacity(keys.len());
-        for (keys, needed) in borrowed.chunks(LOOKUP_BATCH).zip(needed.chunks(LOOKUP_BATCH)) {
+        for (keys, needed) in
+            borrowed.chunks(LOOKUP_BATCH.get()).zip(needed.chunks(LOOKUP_BATCH.get()))
+        {
             for (found, needed) in run.multi_get_lazy(DATA, keys)?.into_iter().zip(needed) {
                 let row = found.map(LazyRow::decode).transpose().map_err(malformed)?;
                 let row = row.map(|row| row.replaced(*needed || is_kept(row.value_len())));

@@ -3,7 +3,7 @@
 use std::{cmp::Ordering, ops::Bound};
 
 use bytes::Bytes;
-use kv_types::KeyRange;
+use kv_types::{KeyRange, Threshold};
 use lsm_store::{Error, Op, Run, SequenceNumber};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -21,7 +21,7 @@ use crate::{
     txn::compare,
 };
 
-const DELETE_BATCH: usize = 4_096;
+const DELETE_BATCH: Threshold = Threshold::new("delete batch", 4_096);
 
 /// The keys that the current command has deleted so far.
 #[derive(Default)]
@@ -47,7 +47,7 @@ impl Applier {
             let mut keys: Vec<Bytes> = Vec::new();
             let mut iter = run.iter(META, Bound::Included(&first), Bound::Excluded(&next))?;
             let mut is_valid = iter.seek_to_first()?;
-            while is_valid && keys.len() < DELETE_BATCH {
+            while is_valid && keys.len() < DELETE_BATCH.get() {
                 keys.push(Bytes::copy_from_slice(
                     iter.key().get(ATTACHMENT_BYTES..).unwrap_or_default(),
                 ));
@@ -96,7 +96,7 @@ impl Applier {
                 let row = found.row(self.keeps_previous(found.value_len))?;
                 rows.push((Bytes::copy_from_slice(found.key()), row));
                 let can_use_listing = self.changes.is_none() && listing.is_some();
-                Ok(rows.len() < DELETE_BATCH && !can_use_listing)
+                Ok(rows.len() < DELETE_BATCH.get() && !can_use_listing)
             })?;
             let Some((last, _row)) = rows.last() else { return Ok(()) };
             rest.start = successor(last);
@@ -157,7 +157,7 @@ impl Applier {
             if order.is_le() {
                 listed = keys.next().map_err(unreadable)?;
             }
-            if rows.len() == DELETE_BATCH {
+            if rows.len() == DELETE_BATCH.get() {
                 self.delete_rows(run, slots, &rows, deleted)?;
                 rows.clear();
             }

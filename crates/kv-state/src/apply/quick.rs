@@ -1,6 +1,6 @@
 //! Recognizes the jobs that a thread may run although it must not block.
 
-use kv_types::LEASE_HOLD;
+use kv_types::{LEASE_HOLD, Threshold};
 use lsm_store::View;
 use raft_core::{Body, Entry};
 
@@ -13,7 +13,7 @@ use crate::{
 
 /// The limits of a quick job. Beyond them, the work outweighs a wake-up, and is better done in parallel.
 const ENTRIES_MAX: usize = 8;
-const BYTES_MAX: usize = 16 << 10;
+const BYTES_MAX: Threshold = Threshold::new("quick apply", 16 << 10).at_least(16);
 
 impl Applier {
     /// Returns whether `job`, if it runs next, only writes a few single keys, and finds all that it reads in memory.
@@ -28,7 +28,7 @@ impl Applier {
         let view = self.store.view();
         let spend =
             |budget: usize, entry| budget.checked_sub(self.bytes_in_memory(&view, entry, budget)?);
-        entries.iter().try_fold(BYTES_MAX, spend).is_some()
+        entries.iter().try_fold(BYTES_MAX.get(), spend).is_some()
     }
 
     /// Returns whether any write would also read or change files.

@@ -12,7 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use kv_types::{Change, KeyRange, WatchRequest, WireError};
+use kv_types::{Change, KeyRange, Threshold, WatchRequest, WireError};
 use lsm_store::{Error, SequenceNumber, Store, View};
 use parking_lot::Mutex;
 
@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// The limit on sorted histories. One may be in memory, and each of the others has a file. Further readers scan until one is done.
-const SORTED_MAX: usize = 16;
+const SORTED_MAX: Threshold = Threshold::new("sorted backlogs", 16);
 /// A reader is forgotten once the others have read this many pages.
 const PAGES_REMEMBERED: usize = if cfg!(test) { 64 } else { 1_024 };
 
@@ -139,7 +139,7 @@ impl StateReader {
                 && it.origin.1 == origin.1
         });
         if found.is_some()
-            || state.sorted.len() == SORTED_MAX
+            || state.sorted.len() == SORTED_MAX.get()
             || !state.pauses.contains(&(hash, after))
         {
             return Ok(found.cloned());

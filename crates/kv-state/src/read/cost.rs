@@ -9,7 +9,7 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use kv_types::{Check, CompareKeys, Condition, KeyRange, Projection, WireError};
+use kv_types::{Check, CompareKeys, Condition, KeyRange, Projection, Threshold, WireError};
 use lsm_store::{View, formats::Formats, perf};
 
 use crate::{
@@ -27,9 +27,9 @@ use crate::{
 };
 
 /// A transaction that accesses at most this many single keys is not measured.
-const CHEAP_KEYS_MAX: usize = 256;
+const CHEAP_KEYS_MAX: Threshold = Threshold::new("cheap keys", 256);
 /// The same for keys whose values it returns.
-const CHEAP_VALUES_MAX: usize = 8;
+const CHEAP_VALUES_MAX: Threshold = Threshold::new("cheap values", 8);
 /// Keys between two checks of the deadline.
 const DEADLINE_INTERVAL: u64 = 64;
 
@@ -256,7 +256,7 @@ fn is_cheap(txn: Txn<'_>) -> bool {
             Part::Compare(_) | Part::Op(TxnOp::Range(_) | TxnOp::DeleteRange(_)) => return false,
         };
         (keys, values) = (keys + 1, values + usize::from(is_returned));
-        keys <= CHEAP_KEYS_MAX && values <= CHEAP_VALUES_MAX
+        keys <= CHEAP_KEYS_MAX.get() && values <= CHEAP_VALUES_MAX.get()
     })
 }
 

@@ -8,7 +8,7 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use kv_types::KeyRange;
+use kv_types::{KeyRange, Threshold};
 use lsm_store::{
     FillCache, IterOptions, View,
     coding::{DecodeError, Reader, put_varint},
@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// The limit on the total size of listings. The oldest are evicted, since their commands may never have been logged.
-const LISTED_BYTES_MAX: usize = 64 << 20;
+const LISTED_BYTES_MAX: Threshold = Threshold::new("listed deletes", 64 << 20).at_least(16);
 const LISTINGS_MAX: usize = 1_024;
 
 /// Listings for commands that are about to be applied. Clones share them.
@@ -57,7 +57,8 @@ impl Listings {
         let mut ready = self.0.lock();
         ready.push_back(listing);
         while ready.len() > LISTINGS_MAX
-            || ready.iter().map(|listing| listing.keys.len()).sum::<usize>() > LISTED_BYTES_MAX
+            || ready.iter().map(|listing| listing.keys.len()).sum::<usize>()
+                > LISTED_BYTES_MAX.get()
         {
             ready.pop_front();
         }

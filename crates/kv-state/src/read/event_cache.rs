@@ -7,11 +7,11 @@ use std::{
     collections::VecDeque,
     sync::{
         Arc,
-        atomic::{AtomicU32, Ordering},
+        atomic::{AtomicUsize, Ordering},
     },
 };
 
-use kv_types::{Change, KeyRange};
+use kv_types::{Change, KeyRange, Threshold};
 use parking_lot::RwLock;
 
 use crate::{keys::matches, read::events};
@@ -23,7 +23,7 @@ const CACHE_BYTES: usize = 32 << 20;
 const OVERHEAD_BYTES: usize = 256;
 
 /// The number of runs without a read after which the cache is disabled.
-const IDLE_RUNS_MAX: u32 = 20_000;
+const IDLE_RUNS_MAX: Threshold = Threshold::new("idle runs", 20_000);
 
 /// The events of the current run.
 #[derive(Debug)]
@@ -50,7 +50,7 @@ impl RunEvents {
 pub(crate) struct EventCache {
     ring: Arc<RwLock<Ring>>,
     /// The number of runs since the last read.
-    idle_runs: Arc<AtomicU32>,
+    idle_runs: Arc<AtomicUsize>,
     /// The capacity in bytes, which only the publishing clone uses.
     pub(crate) capacity: usize,
 }
@@ -59,7 +59,7 @@ impl Default for EventCache {
     fn default() -> Self {
         Self {
             ring: Arc::default(),
-            idle_runs: Arc::new(AtomicU32::new(IDLE_RUNS_MAX)),
+            idle_runs: Arc::new(AtomicUsize::new(IDLE_RUNS_MAX.get())),
             capacity: CACHE_BYTES,
         }
     }
@@ -100,7 +100,7 @@ impl EventCache {
 
     /// Returns a collector for the events of a run, unless the cache is disabled.
     pub(crate) fn begin_run(&self) -> Option<RunEvents> {
-        let is_enabled = self.idle_runs.load(Ordering::Relaxed) < IDLE_RUNS_MAX;
+        let is_enabled = self.idle_runs.load(Ordering::Relaxed) < IDLE_RUNS_MAX.get();
         is_enabled.then(|| RunEvents { changes: Vec::new(), bytes: 0, capacity: self.capacity })
     }
 

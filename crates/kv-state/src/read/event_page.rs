@@ -1,7 +1,7 @@
 //! [`Page`]: as many whole revisions of events from history as fit in a response.
 
 use bytes::Bytes;
-use kv_types::{Change, KeyValue, WatchRequest, WireError};
+use kv_types::{Change, KeyValue, Threshold, WatchRequest, WireError};
 
 use crate::{
     model::row::Row,
@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// Bounds the memory of a page of tiny events.
-const REVISIONS_MAX: usize = 10_000;
+const REVISIONS_MAX: Threshold = Threshold::new("page revisions", 10_000);
 
 /// An event from history, with the ordinal of its row; a delete has none.
 pub(super) struct Stored {
@@ -78,7 +78,7 @@ impl<'a> Page<'a> {
         self.revisions +=
             usize::from(self.events.last().is_some_and(|it| it.change.revision < revision));
         let bytes = self.bytes.max(self.previous_bytes);
-        let is_full = bytes > reader.page_bytes_max || self.revisions == REVISIONS_MAX;
+        let is_full = bytes > reader.page_bytes_max || self.revisions == REVISIONS_MAX.get();
         if is_full && self.revisions > 0 {
             self.events.truncate(self.events.partition_point(|it| it.change.revision < revision));
             self.upto = revision - 1;

@@ -13,7 +13,7 @@
 use std::{ops::Bound, time::Instant};
 
 use bytes::Bytes;
-use kv_types::{Change, KeyRange, Response, WatchRequest, WireError};
+use kv_types::{Change, KeyRange, Response, Threshold, WatchRequest, WireError};
 use lsm_store::{Error, SequenceNumber, View};
 
 use crate::{
@@ -28,15 +28,15 @@ use crate::{
 };
 
 /// The most revisions that one scan of history covers, unless the watch is narrow.
-const REVISIONS_PER_READ: u64 = 10_000;
+const REVISIONS_PER_READ: Threshold = Threshold::new("revisions per read", 10_000);
 
 /// The most events of other keys that a quick search of the cache passes. The cache has no index by key, so each watch that
 /// resumes after a failover would otherwise scan all of it.
-const CACHE_SKIPS_MAX: usize = 512;
+const CACHE_SKIPS_MAX: Threshold = Threshold::new("cache skips", 512);
 /// A watch of at most this many keys is *narrow*: history, which is ordered by key, finds its events with a seek.
-const NARROW_KEYS_MAX: usize = 64;
+const NARROW_KEYS_MAX: Threshold = Threshold::new("narrow keys", 64);
 /// The number of changes that [`StateReader::visit_stored_changes`] passes at once.
-const VISITED_AT_ONCE: usize = 1_024;
+const VISITED_AT_ONCE: Threshold = Threshold::new("visited changes", 1_024);
 
 /// The limit on the events of one revision: the old and new values of the largest transaction.
 const REVISION_BYTES_MAX: usize = 2 * TRANSACTION_BYTES_MAX;
@@ -105,7 +105,7 @@ impl StateReader {
     /// Returns the changes and the revision up to which they are complete, if the cache has them all, and finds them
     /// quickly.
     pub fn recent_changes(&self, request: &WatchRequest) -> Option<(Vec<Change>, u64)> {
-        self.cached_changes(request, CACHE_SKIPS_MAX)
+        self.cached_changes(request, CACHE_SKIPS_MAX.get())
     }
 
     /// Reads from the cache or from history, whichever has the changes and is faster.
@@ -138,11 +138,11 @@ impl StateReader {
         for range in ranges {
             let (lower, upper @ Bound::Excluded(_)) = bounds(range) else { return Ok(false) };
             let mut keys = view.iter(DATA, lower, upper)?.lazy();
-            while count <= NARROW_KEYS_MAX && keys.next()? {
+            while count <= NARROW_KEYS_MAX.get() && keys.next()? {
                 count += 1;
             }
         }
-        Ok(count <= NARROW_KEYS_MAX)
+        Ok(count <= NARROW_KEYS_MAX.get())
     }
 
     fn cached_changes(
@@ -209,14 +209,15 @@ impl StateReader {
         deadline: Option<Instant>,
     ) -> Result<(Vec<Change>, u64), WireError> {
         let after = request.after;
-        let is_long = current - after > REVISIONS_PER_READ && !self.is_narrow(request);
-        let mut upto = if is_long { after + REVISIONS_PER_READ } else { current };
+        let per_read = REVISIONS_PER_READ.get() as u64;
+        let is_long = current - after > per_read && !self.is_narrow(request);
+        let mut upto = if is_long { after + per_read } else { current };
         let mut events = loop {
             match self.scan(&self.advance(base, upto)?, request, upto - after == 1, deadline)? {
                 Some(events) => break events,
                 None if has_single_keys(request) => upto = after + (upto - after) / 2,
                 // A range with few keys may still have had many.
-                None => upto = after + REVISIONS_PER_READ.min((upto - after) / 2),
+                None => upto = after + per_read.min((upto - after) / 2),
             }
         };
         Stored::sort(&mut events);
@@ -248,7 +249,7 @@ impl StateReader {
         let (mut versions, mut changes) = (versions.map_err(failed)?.sizes(), Vec::new());
         while let Some(version) = versions.next().map_err(failed)? {
             changes.push((Bytes::copy_from_slice(version.key), version.sequence.0));
-            if changes.len() == VISITED_AT_ONCE {
+            if changes.len() == VISITED_AT_ONCE.get() {
                 visit(&changes);
                 changes.clear();
             }

@@ -7,6 +7,7 @@ use kv_net::{Io, Port};
 use kv_node::{cluster::tls::NodeTls, peer::PeerPort};
 use kv_service::{MemoryUse, Service};
 use kv_telemetry::{Telemetry, plaintext::RemoteEnd};
+use kv_types::Threshold;
 use raft_rpc::{
     FrameError, HandshakeError, Hello, Purpose, Refusal, Refused,
     clients::{Accepted, accept_client, serve_client},
@@ -45,7 +46,7 @@ pub(crate) const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The connections of a port that may run ahead of peers on each thread. A step of a TLS handshake takes milliseconds.
 const RUNNABLE_HANDSHAKES: usize = 4;
-const RUNNABLE_CLIENTS: usize = 32;
+const RUNNABLE_CLIENTS: Threshold = Threshold::new("runnable clients", 32);
 
 /// The state that the connections of one port share.
 pub(super) struct PortState {
@@ -99,7 +100,7 @@ impl Lobby {
         let state = Arc::new(PortState {
             connections: ConnectionLimit::new(max, IDLE_MIN),
             greeting: RunLimit::per_thread(RUNNABLE_HANDSHAKES),
-            serving: RunLimit::per_thread(RUNNABLE_CLIENTS),
+            serving: RunLimit::per_thread(RUNNABLE_CLIENTS.get()),
             is_closed: watch::Sender::new(false),
         });
         let handshakes = HandshakeLimit::new(self.handshakes_max);

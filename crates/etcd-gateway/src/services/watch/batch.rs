@@ -5,14 +5,14 @@ use std::iter;
 use etcd_wire::messages::{
     Event, EventType, FilterType, KeyValue, ResponseHeader, WatchCreateRequest, WatchResponse,
 };
-use kv_types::Change;
+use kv_types::{Change, Threshold};
 use prost::Message as _;
 
 use super::multicast::Multicast;
 use crate::{caller::signed, transport::memory::Held};
 
 /// The size above which a response is fragmented, if the client allows it: etcd's request limit plus its overhead.
-const FRAGMENT_BYTES: usize = 2 << 20;
+const FRAGMENT_BYTES: Threshold = Threshold::new("watch fragment", 2 << 20).at_least(64);
 
 /// The options of one watch.
 #[derive(Clone, Copy)]
@@ -119,7 +119,7 @@ impl EventBatch {
             let wanted =
                 events.iter().filter(|event| member.wants(event)).map(|it| member.view(it));
             let (fragments, last) = match member.allows_fragments {
-                true => split(wanted, FRAGMENT_BYTES),
+                true => split(wanted, FRAGMENT_BYTES.get()),
                 false => (Vec::new(), wanted.collect()),
             };
             let fragments = Vec::from_iter(fragments.into_iter().map(|it| response(it, true)));

@@ -26,7 +26,7 @@ use etcd_wire::messages::{WatchCreateRequest, WatchRequest, WatchResponse, Watch
 use futures::{Stream, StreamExt as _, TryStreamExt as _, future::OptionFuture, stream};
 use kv_net::when_woken;
 use kv_service::{GaugeGuard, Subscription, Update, WATCH_HOLD_TIME, WATCH_STALL_TIME};
-use kv_types::{Fault, KeyRange};
+use kv_types::{Fault, KeyRange, Threshold};
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep_until, timeout},
@@ -46,7 +46,7 @@ use crate::{
 pub(crate) use self::invalid_token::watch_with_invalid_token;
 
 /// The capacity of the channel to the client. Each item holds up to a page of changes, for any number of watches.
-const OUTBOX_CAPACITY: usize = 4;
+const OUTBOX_CAPACITY: Threshold = Threshold::new("watch outbox", 4);
 
 /// The number of ended watches whose cancellation is still answered. Most clients never send one.
 const ENDED_MAX: usize = 128;
@@ -69,7 +69,7 @@ pub(crate) fn watch(
     holdings: Holdings,
     requests: impl Stream<Item = GrpcResult<WatchRequest>> + Unpin + Send + 'static,
 ) -> impl Stream<Item = GrpcResult<Multicast>> + Send + 'static {
-    let (outbox, mut receiver) = mpsc::channel(OUTBOX_CAPACITY);
+    let (outbox, mut receiver) = mpsc::channel(OUTBOX_CAPACITY.get());
     let events = Arc::clone(&caller.service().etcd_metrics().events);
     let taken = Arc::new(AtomicUsize::new(0));
     let watches = Watches {

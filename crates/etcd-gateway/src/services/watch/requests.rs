@@ -6,12 +6,13 @@
 
 use etcd_wire::messages::{WatchRequest, Watching};
 use futures::{FutureExt as _, Stream, StreamExt as _, stream};
+use kv_types::Threshold;
 use prost::Message as _;
 
 use crate::errors::GrpcResult;
 
 /// The limits on the requests that share one round of catching up with the leader.
-const BATCH_REQUESTS_MAX: usize = 256;
+const BATCH_REQUESTS_MAX: Threshold = Threshold::new("watch requests", 256);
 const BATCH_BYTES_MAX: usize = 16 << 10;
 
 /// Yields the requests that have arrived together, after waiting for `catch_up` if they need it.
@@ -42,7 +43,7 @@ fn take_ready(
     let (mut batch, mut bytes) = (vec![first], 0);
     while let Some(Ok(last)) = batch.last() {
         bytes += last.encoded_len();
-        if batch.len() == BATCH_REQUESTS_MAX || bytes >= BATCH_BYTES_MAX {
+        if batch.len() == BATCH_REQUESTS_MAX.get() || bytes >= BATCH_BYTES_MAX {
             break;
         }
         let Some(Some(next)) = requests.next().now_or_never() else { break };
