@@ -251,7 +251,7 @@ impl Node {
 
     /// Returns the components that the request pipeline is built from.
     #[must_use]
-    pub fn parts(&self) -> &NodeParts {
+    pub const fn parts(&self) -> &Arc<NodeParts> {
         &self.threads.parts
     }
 

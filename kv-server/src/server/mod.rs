@@ -14,6 +14,9 @@ mod http;
 mod listen;
 mod native;
 mod net;
+#[cfg(feature = "simulation")]
+#[doc(hidden)]
+pub mod simulation;
 mod start;
 
 use std::{fmt, net::SocketAddr, sync::Arc, time::Duration};

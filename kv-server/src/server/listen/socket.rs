@@ -55,6 +55,13 @@ impl Remote {
         }
     }
 
+    fn at(address: SocketAddr, (scheme, protocols): (Scheme, Protocols)) -> Self {
+        // A listener on `[::]` sees IPv4 clients at mapped addresses.
+        let ip = address.ip().to_canonical();
+        let transport = if ip.is_loopback() { Transport::Loopback } else { Transport::Plaintext };
+        Self { address: ip.to_string().into(), transport, scheme, protocols }
+    }
+
     pub(crate) const fn lacks_tls(&self) -> bool {
         matches!(self.transport, Transport::Loopback | Transport::Plaintext)
     }
@@ -118,7 +125,13 @@ pub(crate) struct Socket {
 enum Listener {
     Tcp(TcpListener, SocketAddr),
     Unix(UnixListener, Arc<SocketFile>),
+    #[cfg(feature = "simulation")]
+    Simulated(Arc<parking_lot::Mutex<Backlog>>, SocketAddr),
 }
+
+/// The connections that a simulated network has established, each with its source.
+#[cfg(feature = "simulation")]
+pub type Backlog = tokio::sync::mpsc::Receiver<(Io, SocketAddr)>;
 
 /// Removes the file of a Unix socket when dropped.
 #[derive(Debug)]
@@ -175,23 +188,30 @@ impl Socket {
         Ok(Self { listener, what, scheme: Scheme::Unspecified, protocols: Protocols::All })
     }
 
-    /// Returns the address of the first TCP socket, or an unspecified one if there is none.
-    pub(crate) fn first_address(sockets: &[Self]) -> SocketAddr {
-        let tcp = sockets.iter().find_map(|socket| match socket.listener {
+    /// Listens at `address` of a simulated network.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn simulated(what: &'static str, backlog: Backlog, address: SocketAddr) -> Self {
+        let listener = Listener::Simulated(Arc::new(backlog.into()), address);
+        Self { listener, what, scheme: Scheme::Unspecified, protocols: Protocols::All }
+    }
+
+    const fn address(&self) -> Option<SocketAddr> {
+        match self.listener {
             Listener::Tcp(_, address) => Some(address),
             Listener::Unix(..) => None,
-        });
-        tcp.unwrap_or(NO_ADDRESS)
+            #[cfg(feature = "simulation")]
+            Listener::Simulated(_, address) => Some(address),
+        }
+    }
+
+    /// Returns the address of the first TCP socket, or an unspecified one if there is none.
+    pub(crate) fn first_address(sockets: &[Self]) -> SocketAddr {
+        sockets.iter().find_map(Self::address).unwrap_or(NO_ADDRESS)
     }
 
     /// Describes this socket as a listener for `port`, unless it is a Unix socket.
-    pub(crate) const fn describe(&self, port: Port) -> Option<listener::Listener> {
-        match self.listener {
-            Listener::Tcp(_, address) => {
-                Some(listener::Listener { port, scheme: self.scheme, address })
-            }
-            Listener::Unix(..) => None,
-        }
+    pub(crate) fn describe(&self, port: Port) -> Option<listener::Listener> {
+        Some(listener::Listener { port, scheme: self.scheme, address: self.address()? })
     }
 
     /// Returns the connections of all `sockets`, which stay open as long as either they or the stream exist.
@@ -225,6 +245,12 @@ impl Socket {
                 let accepted = stream::poll_fn(move |cx| listener.poll_accept(cx).map(Some));
                 accepted.map(move |accepted| Ok(unix_connection(accepted?.0, &file, kind))).boxed()
             }
+            #[cfg(feature = "simulation")]
+            Listener::Simulated(backlog, _address) => {
+                let backlog = Arc::clone(backlog);
+                let accepted = stream::poll_fn(move |cx| backlog.lock().poll_recv(cx));
+                accepted.map(move |(io, from)| Ok((io, Remote::at(from, kind)))).boxed()
+            }
         })
     }
 
@@ -248,19 +274,20 @@ impl Socket {
                 stream.set_nonblocking(true)?;
                 Ok(unix_connection(tokio::net::UnixStream::from_std(stream)?, file, kind))
             }
+            #[cfg(feature = "simulation")]
+            Listener::Simulated(backlog, _address) => {
+                let (io, from) = backlog.lock().try_recv().map_err(io::Error::other)?;
+                Ok((io, Remote::at(from, kind)))
+            }
         }
     }
 }
 
 fn tcp_connection(
     (stream, from): (tokio::net::TcpStream, SocketAddr),
-    (scheme, protocols): (Scheme, Protocols),
+    kind: (Scheme, Protocols),
 ) -> io::Result<(Io, Remote)> {
-    // A listener on `[::]` sees IPv4 clients at mapped addresses.
-    let ip = from.ip().to_canonical();
-    let transport = if ip.is_loopback() { Transport::Loopback } else { Transport::Plaintext };
-    let remote = Remote { address: ip.to_string().into(), transport, scheme, protocols };
-    Ok((tcp_io(stream).map_err(as_aborted)?, remote))
+    Ok((tcp_io(stream).map_err(as_aborted)?, Remote::at(from, kind)))
 }
 
 fn unix_connection(
