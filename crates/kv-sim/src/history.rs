@@ -16,7 +16,7 @@ use bytes::Bytes;
 use kv_types::{
     Compare, CompareKeys, Condition, KeyRange, KeyValue, OrderedOperation, OrderedTransaction,
     Request, Response, Transaction, TransactionOperation, TransactionResult, Update,
-    WriteOperation,
+    WriteOperation, WriteRequest,
 };
 
 /// A point in the order of a history's events.
@@ -166,6 +166,18 @@ impl fmt::Display for Operation {
             Outcome::Unknown => f.write_str("outcome unknown"),
         }
     }
+}
+
+/// Normalizes an update to a put, so that the linearizability checker needs only one form.
+#[must_use]
+pub fn normalize(request: Request) -> Request {
+    let Request::Write(WriteRequest { tag, operation: WriteOperation::Update(put) }) = request
+    else {
+        return request;
+    };
+    let Update { key, value, condition, return_previous, .. } = put.into_inner();
+    let operation = WriteOperation::Put { key, value, condition, return_previous };
+    Request::Write(WriteRequest { tag, operation })
 }
 
 /// Returns the key-value pairs that a write may store.

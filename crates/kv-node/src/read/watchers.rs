@@ -137,7 +137,8 @@ impl Watchers {
         }
     }
 
-    pub(crate) fn count(&self) -> usize {
+    /// Returns the number of watches.
+    pub fn count(&self) -> usize {
         self.count.load(Ordering::Relaxed)
     }
 

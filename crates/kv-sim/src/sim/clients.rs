@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use kv_state::jobs::Answer;
 use kv_types::{
-    AdminRequest, AdminResponse, Consistency, Request, Response, SessionTag, Update, WireError,
+    AdminRequest, AdminResponse, Consistency, Request, Response, SessionTag, WireError,
     WriteOperation, WriteRequest,
 };
 
@@ -18,7 +18,7 @@ use super::event::Event;
 use super::plan::{Plan, Span};
 use super::random::Random;
 use super::world::World;
-use crate::history::{ClientId, OperationId};
+use crate::history::{ClientId, OperationId, normalize};
 use crate::workload::lease::{Granter, Renewer};
 use crate::workload::lock::{GUARDED, Locker, fence_of};
 use crate::workload::{Repertoire, Workload};
@@ -134,17 +134,6 @@ const fn is_retryable(error: &WireError) -> bool {
         | WireError::LoginRefused { .. }
         | WireError::NoSpace { .. } => false,
     }
-}
-
-/// Normalizes an update to a put, so that the linearizability checker needs only one form.
-fn normalize(request: Request) -> Request {
-    let Request::Write(WriteRequest { tag, operation: WriteOperation::Update(put) }) = request
-    else {
-        return request;
-    };
-    let Update { key, value, condition, return_previous, .. } = put.into_inner();
-    let operation = WriteOperation::Put { key, value, condition, return_previous };
-    Request::Write(WriteRequest { tag, operation })
 }
 
 impl World {

@@ -1,0 +1,164 @@
+//! The events that disturb a run. Each undoes itself.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use kv_runtime::simulation::BLOCKING_POOL;
+use lsm_store::vfs::CrashPolicy;
+use tokio::time::{Instant, advance, sleep};
+
+use super::{
+    plan::Disturbance,
+    world::{Phase, World, random, up_to},
+};
+use crate::network::CLIENTS;
+
+const SECOND: Duration = Duration::from_secs(1);
+const WEEK: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+/// The threads that may wait for a disk.
+const THREADS: [&str; 7] =
+    ["kv-apply", "kv-read", "kv-read-scan", "kv-fetch", "kv-snapshot", "kv-marks", BLOCKING_POOL];
+
+/// Disturbs the cluster for the time of a round, and then ends the busy phase.
+pub(super) async fn inflict(world: &World<'_>) {
+    let end = Instant::now() + world.plan.round_time;
+    match world.plan.disturbance {
+        Disturbance::None => sleep(world.plan.round_time).await,
+        Disturbance::Maintenance => repeat(end, async || maintain(world).await).await,
+        Disturbance::Faults => {
+            tokio::join!(
+                repeat(end, async || strike_node(world).await),
+                repeat(end, async || strike_network(world).await)
+            );
+        }
+    }
+    world.phase.send_replace(Phase::Healed);
+}
+
+async fn repeat(end: Instant, event: impl AsyncFn()) {
+    sleep(up_to(SECOND)).await;
+    while Instant::now() < end {
+        event().await;
+        sleep(up_to(2 * SECOND)).await;
+    }
+}
+
+fn announce(world: &World<'_>, event: &'static str, node: u64) {
+    tracing::info!(node, "EVENT: {event}");
+    world.count(event);
+}
+
+/// Always picks the same follower, so that the other nodes remain a healthy majority.
+async fn maintain(world: &World<'_>) {
+    let id = world.cluster.leader().await % world.plan.nodes + 1;
+    match random().below(3) {
+        0 => restart(world, id, 4 * SECOND).await,
+        1 => pause(world, id, None, SECOND).await,
+        _ => pause(world, id, Some(*random().pick(&THREADS)), SECOND).await,
+    }
+}
+
+async fn restart(world: &World<'_>, id: u64, longest: Duration) {
+    announce(world, "restarts", id);
+    world.cluster.stop(id).await;
+    sleep(up_to(longest)).await;
+    world.cluster.restart(id).await;
+}
+
+async fn pause(world: &World<'_>, id: u64, threads: Option<&'static str>, longest: Duration) {
+    announce(world, if threads.is_some() { "paused threads" } else { "paused nodes" }, id);
+    let (_pause, time) = (world.cluster.process(id).pause(threads), up_to(longest));
+    tracing::info!(threads, ?time);
+    sleep(time).await;
+}
+
+/// Picks a node, with a preference for the leader.
+fn victim(world: &World<'_>) -> u64 {
+    let leader =
+        world.cluster.ids().into_iter().find(|id| world.cluster.parts(*id).consensus.is_leader());
+    leader.filter(|_| random().chance(400)).unwrap_or_else(|| random().between(1, world.plan.nodes))
+}
+
+async fn strike_node(world: &World<'_>) {
+    let (cluster, id) = (world.cluster, victim(world));
+    match random().below(9) {
+        0 | 1 => crash(world, &[id]).await,
+        2 => crash(world, &cluster.ids()).await,
+        3 => restart(world, id, SECOND).await,
+        4 => pause(world, id, None, 2 * SECOND).await,
+        5 => pause(world, id, Some(*random().pick(&THREADS)), 2 * SECOND).await,
+        6 => {
+            announce(world, "stalled disks", id);
+            let _stall = cluster.disk(id).stall();
+            sleep(up_to(3 * SECOND)).await;
+        }
+        7 => {
+            announce(world, "clock jumps", id);
+            cluster.process(id).set_clock_ahead(up_to(WEEK));
+            sleep(up_to(2 * SECOND)).await;
+            cluster.process(id).set_clock_ahead(Duration::ZERO);
+        }
+        _ => {
+            announce(world, "leadership transfers", id);
+            // A partition may prevent it.
+            drop(world.root().with_timeout(SECOND).cluster().transfer_leadership(Some(id)).await);
+        }
+    }
+}
+
+async fn crash(world: &World<'_>, ids: &[u64]) {
+    let cluster = world.cluster;
+    for &id in ids {
+        assert_eq!(
+            cluster.parts(id).local.lifecycle.failure(),
+            None,
+            "node {id} has failed by itself"
+        );
+        if random().chance(500) {
+            announce(world, "kills", id);
+            cluster.kill(id);
+        } else {
+            announce(world, "power losses", id);
+            cluster.cut_power(id, *random().pick(&CrashPolicy::ALL));
+        }
+    }
+    let come_back = async |id: &u64| {
+        sleep(up_to(2 * SECOND)).await;
+        cluster.restart(*id).await;
+    };
+    join_all(ids.iter().map(come_back)).await;
+}
+
+async fn strike_network(world: &World<'_>) {
+    let (network, id) = (world.cluster.network(), victim(world));
+    match random().below(4) {
+        0 => {
+            announce(world, "partitions", id);
+            world.cluster.partition(&[id]);
+        }
+        1 => {
+            announce(world, "cuts in one direction", id);
+            let other = random().between(CLIENTS, world.plan.nodes);
+            if random().chance(500) { network.cut(id, other) } else { network.cut(other, id) }
+        }
+        2 => {
+            announce(world, "reset connections", id);
+            network.reset(id);
+        }
+        _ => {}
+    }
+    sleep(up_to(2 * SECOND)).await;
+    network.heal();
+}
+
+/// Lets weeks pass at once. Some nodes are down meanwhile, and the others and the clients are frozen.
+pub(super) async fn skip_weeks(world: &World<'_>) {
+    let (cluster, stopped) = (world.cluster, random().subset(&world.cluster.ids()));
+    join_all(stopped.iter().map(|id| cluster.stop(*id))).await;
+    announce(world, "skips of weeks", 0);
+    advance(up_to(20 * WEEK)).await;
+    join_all(stopped.iter().map(|id| cluster.restart(*id))).await;
+    // The expired timers cause an election.
+    sleep(3 * SECOND).await;
+    cluster.leader().await;
+}

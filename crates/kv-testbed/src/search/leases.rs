@@ -1,0 +1,79 @@
+//! A client that renews leases for a while, and checks that they last as long as it was promised.
+
+use std::time::Duration;
+
+use etcd_wire::messages::{LeaseKeepAliveResponse, LeaseRequest};
+use kv_client_core::{Client, ErrorKind};
+use kv_types::{Consistency, GetRequest, Response};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::{
+    etcd::Etcd,
+    world::{World, random},
+};
+
+const TTL: Duration = Duration::from_secs(2);
+const TICK: Duration = Duration::from_millis(1);
+
+pub(super) async fn hold(world: &World<'_>) {
+    let kv = world.client();
+    while world.is_busy_after(TTL / 4).await {
+        match hold_one(world, &kv).await {
+            Err(error) if error.kind() != ErrorKind::LeaseNotFound => {
+                world.failed("a lease", error)
+            }
+            Ok(()) | Err(_) => {}
+        }
+    }
+}
+
+async fn hold_one(world: &World<'_>, kv: &Client) -> kv_client_core::Result<()> {
+    let mut promised = Instant::now() + TTL;
+    let lease = kv.lease(TTL).await?.id();
+    let key = format!("leased/{lease}");
+    let revision = kv.put(&key, "").lease_id(lease).await?.revision;
+    let get = GetRequest { key: key.into(), revision: None, consistency: Consistency::stale(None) };
+    let is_deleted = || {
+        let mut reads =
+            world.cluster.ids().into_iter().map(|id| world.cluster.parts(id).state.get(&get));
+        reads.any(
+            |it| matches!(it, Ok(Response::Value { revision: at, found: None }) if at >= revision),
+        )
+    };
+    while random().chance(800) && world.is_busy_after(TTL * 5 / 4).await {
+        let (sent_at, was_deleted) = (Instant::now(), is_deleted());
+        match renew(world, kv, lease).await? {
+            true => assert!(!was_deleted, "lease {lease} was renewed after its key was deleted"),
+            false => {
+                assert!(
+                    Instant::now() >= promised,
+                    "lease {lease} was reported as expired too early"
+                );
+                return Ok(());
+            }
+        }
+        promised = sent_at + TTL;
+        world.count("renewals");
+    }
+    sleep_until(promised - TICK).await;
+    assert!(Instant::now() >= promised || !is_deleted(), "lease {lease} has expired too early");
+    Ok(())
+}
+
+/// Returns whether the lease exists.
+async fn renew(world: &World<'_>, kv: &Client, lease: u64) -> kv_client_core::Result<bool> {
+    let through_etcd = async {
+        let (etcd, request) =
+            (Etcd::connect(world).await?, LeaseRequest { id: lease.cast_signed() });
+        etcd.channel
+            .ask::<LeaseKeepAliveResponse>("etcdserverpb.Lease/LeaseKeepAlive", &request)
+            .await
+            .ok()
+    };
+    if random().chance(500)
+        && let Ok(Some(response)) = timeout(TTL, through_etcd).await
+    {
+        return Ok(response.ttl > 0);
+    }
+    Ok(kv.keep_alive(&[lease]).await?[0].is_some())
+}

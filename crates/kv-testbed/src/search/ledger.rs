@@ -1,0 +1,163 @@
+//! [`Ledger`]: the changes of every revision, against which watches are checked.
+//!
+//! It compares the keys at consecutive revisions, so it shares no code with the delivery of events. The linearizability of the
+//! clients' reads vouches for those keys.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use kv_server::state_machine::StateReader;
+use kv_types::{Change, Consistency, GetRequest, KeyRange, KeyValue, Response};
+
+/// The prefix of the workload's keys.
+pub(super) const PREFIX: &str = "w/";
+/// The number of keys that a workload can have.
+const KEYS_MAX: u64 = 10;
+
+pub(super) fn key(number: u64) -> Bytes {
+    format!("{PREFIX}k{number}").into()
+}
+
+#[derive(Default)]
+pub(super) struct Ledger {
+    pub(super) revision: u64,
+    /// The highest compaction revision of any node.
+    pub(super) compacted: u64,
+    keys: BTreeMap<Bytes, KeyValue>,
+    /// By revision, and then by key.
+    changes: Vec<Change>,
+}
+
+/// The events that a watch has received.
+#[derive(Debug)]
+pub(super) struct Observed {
+    pub(super) range: KeyRange,
+    pub(super) has_previous: bool,
+    pub(super) after: u64,
+    /// The watch has been told that it has everything up to this revision.
+    pub(super) position: u64,
+    changes: Vec<Change>,
+    /// The revisions that may lack their previous values, because they were compacted before they arrived.
+    compacted: BTreeSet<u64>,
+}
+
+impl Observed {
+    pub(super) const fn new(range: KeyRange, has_previous: bool, after: u64) -> Self {
+        Self {
+            range,
+            has_previous,
+            after,
+            position: after,
+            changes: Vec::new(),
+            compacted: BTreeSet::new(),
+        }
+    }
+
+    /// Records the changes of one or more whole revisions.
+    pub(super) fn on_changes(&mut self, mut changes: Vec<Change>, compacted: u64) {
+        let revisions = Vec::from_iter(changes.iter().map(|change| change.revision));
+        assert!(
+            revisions.is_sorted() && revisions[0] > self.position,
+            "a watch at revision {} gets {revisions:?}",
+            self.position
+        );
+        self.position = revisions[revisions.len() - 1];
+        self.compacted.extend(revisions.into_iter().filter(|revision| *revision <= compacted));
+        changes.sort_by(|a, b| (a.revision, &a.key).cmp(&(b.revision, &b.key)));
+        self.changes.append(&mut changes);
+    }
+
+    pub(super) fn on_progress(&mut self, revision: u64) {
+        self.position = self.position.max(revision);
+    }
+}
+
+impl Ledger {
+    /// Adds the next revisions, as far as this node can read them.
+    pub(super) fn extend(&mut self, state: &StateReader) {
+        let applied = state.applied();
+        self.compacted = self.compacted.max(applied.oldest_revision);
+        for revision in self.revision + 1..=applied.revision {
+            let read = |key: Bytes| {
+                let request = GetRequest {
+                    key,
+                    revision: Some(revision),
+                    consistency: Consistency::stale(None),
+                };
+                let Ok(Response::Value { found, .. }) = state.get(&request) else { return None };
+                Some((request.key, found))
+            };
+            let Some(keys) = (0..KEYS_MAX).map(key).map(read).collect::<Option<Vec<_>>>() else {
+                return;
+            };
+            for (key, now) in keys {
+                let previous = self.keys.remove(&key);
+                self.keys.extend(now.clone().map(|now| (key.clone(), now)));
+                if now != previous {
+                    self.changes.push(Change { revision, key, now, previous });
+                }
+            }
+            self.revision = revision;
+        }
+    }
+
+    pub(super) fn check(&self, watch: &Observed) {
+        let Observed { range, after, position, .. } = watch;
+        assert!(
+            *position <= self.revision,
+            "a watch is at revision {position}, the ledger at {}",
+            self.revision
+        );
+        let is_due = |it: &&Change| {
+            (after + 1..=*position).contains(&it.revision) && range.contains(&it.key)
+        };
+        let mut received = watch.changes.iter();
+        for mut expected in self.changes.iter().filter(is_due).cloned() {
+            let next = received.next();
+            let is_excused = watch.compacted.contains(&expected.revision)
+                && next.is_some_and(|it| it.previous.is_none());
+            expected.previous.take_if(|_| !watch.has_previous || is_excused);
+            assert_eq!(
+                next,
+                Some(&expected),
+                "the watch of {range:?} after revision {after} has a wrong event"
+            );
+        }
+        assert_eq!(
+            received.next(),
+            None,
+            "the watch of {range:?} after revision {after} has an extra event"
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::panic::catch_unwind;
+
+    use super::*;
+
+    #[test]
+    fn only_the_exact_changes_pass() {
+        let change =
+            |revision: &u64| Change { revision: *revision, key: key(0), now: None, previous: None };
+        let passes = |revisions: &[u64], progress| {
+            let run = || {
+                let ledger = Ledger {
+                    revision: 9,
+                    changes: [2, 4, 6].iter().map(change).collect(),
+                    ..Ledger::default()
+                };
+                let mut watch = Observed::new(KeyRange::prefix(PREFIX), false, 1);
+                watch.on_changes(revisions.iter().map(change).collect(), 0);
+                watch.on_progress(progress);
+                ledger.check(&watch);
+            };
+            catch_unwind(run).is_ok()
+        };
+        assert!(passes(&[2, 4, 6], 9) && passes(&[2, 4], 5));
+        for wrong in [&[2, 6][..], &[2, 4], &[2, 4, 4, 6], &[4, 2, 6], &[2, 4, 6, 7]] {
+            assert!(!passes(wrong, 9), "{wrong:?}");
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! A seeded search for bugs in whole nodes.
+//!
+//! A seed determines a [`Plan`], the value of every [`Threshold`], and the schedule. Clients of both protocols then work while
+//! faults strike. A run fails by panicking, either in an assertion of the product or in one of these checks:
+//!
+//! | check | module |
+//! |---|---|
+//! | the history is linearizable | `traffic` |
+//! | a watch gets exactly the changes of its keys, and its progress on request | `watches`, `ledger` |
+//! | a lease lasts for its TTL after each renewal | `leases` |
+//! | no request fails without a fault, and no election occurs without an event | `world` |
+//! | the nodes converge, and leases, memory, connections and the usage of limits return to their starting values | `accounts` |
+
+mod accounts;
+mod etcd;
+mod faults;
+mod leases;
+mod ledger;
+mod plan;
+mod traffic;
+mod translate;
+mod watches;
+mod world;
+
+use std::{collections::BTreeMap, time::Duration};
+
+use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
+use kv_runtime::{scheduled, simulation::fingerprint};
+use kv_sim::linearizability;
+use kv_types::Threshold;
+use tokio::time::timeout;
+
+pub use self::plan::Plan;
+use self::world::{Phase, World};
+use crate::cluster::Cluster;
+
+/// The time after which the clients count as stuck.
+const ROUND_MAX: Duration = Duration::from_secs(300);
+
+/// The result of a run that has passed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Report {
+    /// How often each kind of event has occurred.
+    pub counts: BTreeMap<&'static str, u64>,
+    /// The digest of the schedule.
+    pub fingerprint: u64,
+}
+
+/// Runs one seed.
+///
+/// # Panics
+/// If it finds a bug.
+#[must_use]
+pub fn run(seed: u64) -> Report {
+    let plan = Plan::draw(seed);
+    Threshold::vary(Some(seed));
+    let report = plan.setup().seed(seed).run(async |cluster| explore(cluster, plan).await);
+    Threshold::vary(None);
+    report
+}
+
+async fn explore(cluster: &Cluster, plan: Plan) -> Report {
+    let world = &World::prepare(cluster, plan).await;
+    // They outlive the rounds, so that their sessions and tokens age.
+    let mut callers = Vec::from_iter((0..plan.callers).map(|id| traffic::Caller::new(world, id)));
+    for round in 0..plan.rounds {
+        if round > 0 {
+            faults::skip_weeks(world).await;
+        }
+        timeout(ROUND_MAX, run_round(world, &mut callers)).await.expect("the clients finish");
+    }
+    drop(callers);
+    linearizability::check(&world.history.borrow())
+        .unwrap_or_else(|violation| panic!("{violation}"));
+    accounts::check(world).await;
+    Report { counts: world.counts.take(), fingerprint: fingerprint() }
+}
+
+async fn run_round(world: &World<'_>, callers: &mut [traffic::Caller]) {
+    let (plan, term) = (world.plan, world.term());
+    world.phase.send_replace(Phase::Busy);
+    let mut writers =
+        vec![faults::inflict(world).boxed_local(), traffic::compact(world).boxed_local()];
+    writers.extend(callers.iter_mut().map(|caller| caller.run(world).boxed_local()));
+    writers.extend((0..plan.bulk_writers).map(|_| traffic::write_bulk(world).boxed_local()));
+    writers.push(leases::hold(world).boxed_local());
+    let writing = async {
+        run_all(writers).await;
+        world.phase.send_replace(Phase::Written(traffic::write_all_keys(world).await));
+    };
+    let (observed, ()) =
+        tokio::join!(run_all((0..plan.watchers).map(|_| watches::watch(world))), writing);
+    observed.iter().flatten().for_each(|watch| world.ledger().check(watch));
+    world.check_term(term);
+}
+
+async fn run_all<F: Future>(actors: impl IntoIterator<Item = F>) -> Vec<F::Output> {
+    FuturesUnordered::from_iter(actors.into_iter().map(scheduled)).collect().await
+}

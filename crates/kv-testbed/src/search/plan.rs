@@ -1,0 +1,160 @@
+//! [`Plan`]: the cluster, the clients and the kind of faults that a seed stands for.
+
+use std::time::Duration;
+
+use kv_sim::sim::{plan::Mix, random::Random};
+
+use crate::{cluster::Setup, network::Links};
+
+/// The events that disturb a run.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Disturbance {
+    /// Only load. No request may fail, and no election may occur.
+    None,
+    /// Followers restart gracefully, or pause briefly. No request that a node has accepted may fail.
+    Maintenance,
+    /// Anything short of losing durable data. Requests may fail.
+    Faults,
+}
+
+/// The parameters of one run.
+#[derive(Clone, Copy, Debug)]
+pub struct Plan {
+    pub(super) nodes: u64,
+    pub(super) disturbance: Disturbance,
+    pub(super) links: Links,
+    pub(super) sync_time: Duration,
+    /// Weeks pass between two rounds.
+    pub(super) rounds: u32,
+    pub(super) round_time: Duration,
+    pub(super) has_users: bool,
+    /// Whether the limits of the user and its prefix refuse some requests.
+    pub(super) has_tight_limits: bool,
+    pub(super) callers: u32,
+    /// The longest pause of a caller between two bursts.
+    pub(super) think_time: Duration,
+    pub(super) burst_max: u64,
+    pub(super) keys: u64,
+    pub(super) value_bytes_max: u64,
+    pub(super) mix: Mix,
+    pub(super) watchers: u32,
+    /// The number of clients that keep the links full.
+    pub(super) bulk_writers: u32,
+    /// The longest pause between two compactions.
+    pub(super) compaction_time: Duration,
+    settings: Settings,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Settings {
+    page_bytes: usize,
+    memtable_bytes: usize,
+    /// The log that is kept for a follower. Beyond it, the follower needs a snapshot.
+    log_bytes: u64,
+    batch_bytes: usize,
+    client_memory_bytes: usize,
+    history_revisions: usize,
+    lease_reads: bool,
+}
+
+impl Plan {
+    /// Returns the plan of a seed.
+    #[must_use]
+    pub fn draw(seed: u64) -> Self {
+        let (random, ms) = (&mut Random::new(seed), Duration::from_millis);
+        let disturbance = *random.pick(&[
+            Disturbance::None,
+            Disturbance::Maintenance,
+            Disturbance::Faults,
+            Disturbance::Faults,
+        ]);
+        let nodes = if disturbance == Disturbance::Maintenance {
+            3
+        } else {
+            *random.pick(&[1, 3, 3, 3, 4, 5])
+        };
+        let is_saturated = nodes > 1 && random.chance(250);
+        let rounds = if random.chance(120) { 3 } else { 1 };
+        let burst_max = *random.pick(&[1, 4, 12]);
+        Self {
+            nodes,
+            disturbance,
+            links: Links {
+                latency: ms(*random.pick(&[0, 1, 1, 10])),
+                bytes_per_second: is_saturated.then_some(1_000_000),
+                window: *random.pick(&[16 << 10, 64 << 10]),
+            },
+            sync_time: ms(*random.pick(&[0, 2, 20])),
+            rounds,
+            round_time: ms(random.between(4_000, 9_000)) / rounds,
+            has_users: random.chance(400),
+            has_tight_limits: disturbance == Disturbance::Faults && random.chance(300),
+            callers: *random.pick(&[2, 3, 5]),
+            think_time: ms(burst_max * random.pick(&[80, 250])),
+            burst_max,
+            keys: *random.pick(&[3, 6, 10]),
+            value_bytes_max: *random.pick(&[16, 200, 1_500]),
+            mix: draw_mix(random),
+            watchers: *random.pick(&[1, 2, 4]),
+            bulk_writers: if is_saturated { *random.pick(&[2, 12]) } else { 0 },
+            compaction_time: ms(*random.pick(&[300, 2_000, 60_000])),
+            settings: Settings {
+                page_bytes: *random.pick(&[1, 300, 1 << 20]),
+                memtable_bytes: if is_saturated {
+                    1 << 20
+                } else {
+                    *random.pick(&[8 << 10, 64 << 10, 1 << 20])
+                },
+                log_bytes: *random.pick(&[if is_saturated { 1 << 20 } else { 16 << 10 }, 64 << 20]),
+                batch_bytes: *random.pick(&[4 << 10, 1 << 20]),
+                client_memory_bytes: *random.pick(&[2 << 20, 64 << 20]),
+                history_revisions: *random.pick(&[50, 10_000]),
+                lease_reads: random.chance(200),
+            },
+        }
+    }
+
+    pub(super) fn setup(&self) -> Setup {
+        let settings = self.settings;
+        let setup = Setup::nodes(self.nodes).operate(|operations| {
+            operations.client_memory_bytes = settings.client_memory_bytes;
+            operations.etcd_progress = Duration::from_millis(500);
+        });
+        setup.configure(move |config| {
+            let (raft, storage) = (&mut config.raft, &mut config.storage);
+            (raft.append_bytes_max, raft.apply_bytes_max) =
+                (settings.batch_bytes, settings.batch_bytes);
+            raft.lease_reads = settings.lease_reads;
+            storage.memtable_bytes = settings.memtable_bytes;
+            storage.log_segment_bytes = settings.log_bytes.min(256 << 10);
+            (storage.flush_log_bytes, storage.log_lag_bytes) =
+                (settings.log_bytes, settings.log_bytes);
+            (storage.log_trailing_entries, storage.log_trailing_bytes) = (0, 0);
+            config.limits.page_bytes = settings.page_bytes;
+            (config.history.revisions, config.history.time) =
+                (settings.history_revisions, Duration::from_secs(2));
+        })
+    }
+}
+
+fn draw_mix(random: &mut Random) -> Mix {
+    let mut weight = || *random.pick(&[0, 1, 4]);
+    Mix {
+        put: 4,
+        put_if: weight(),
+        delete: weight(),
+        delete_range: weight(),
+        get: 2,
+        get_stale: weight(),
+        get_old: weight(),
+        range: weight(),
+        transaction: weight(),
+        lease: weight(),
+        update: weight(),
+        ordered: 2 * weight(),
+        // These need an administrator.
+        compact: 0,
+        migration: 0,
+        chosen_leases: false,
+    }
+}
