@@ -19,18 +19,16 @@ use kv_state::level::Level;
 use kv_state::limits::Limits;
 use kv_types::WireError;
 use lsm_store::vfs::CrashPolicy;
-use raft_core::{Body, Entry, Envelope, Message, RoleKind, Term};
+use raft_core::{Body, Entry, RoleKind, Term};
 use raft_log::{FetchJob, LogDone, LogJob};
 
 use super::Sabotage;
 use super::calls::Caller;
 use super::event::Event;
-use super::node::{Lifecycle, Node, Token, position};
-use super::non_members::NON_MEMBER;
+use super::node::{Lifecycle, Node, Token};
 use super::plan::Span;
 use super::snapshots::SnapshotWork;
 use super::tamper::{skip_commands, skip_compares};
-use super::trace::brief;
 use super::wait_list::may_skip_revisions;
 use super::world::World;
 
@@ -385,53 +383,6 @@ impl World {
         let policy = *self.random.pick(&CrashPolicy::ALL);
         self.crash(node, policy);
         self.start_later(node);
-    }
-
-    fn send(&mut self, from: usize, envelope: Envelope) {
-        let to = position(envelope.to);
-        if to == NON_MEMBER {
-            return;
-        }
-        if to >= self.nodes.len() {
-            self.fail(format!("node {from} sends to an unknown node: {envelope:?}"));
-            return;
-        }
-        let delays = self.carry(from, to);
-        self.trace.line(self.now, || {
-            let delivery = if delays.is_empty() { ", lost" } else { "" };
-            format!("{from} → {to} term {} {}{delivery}", envelope.term, brief(&envelope))
-        });
-        let is_cut = delays.is_empty() && self.network.is_cut(from, to);
-        if (is_cut || self.nodes[to].machine.is_none()) && self.random.chance(100) {
-            let boot = self.nodes[from].boot;
-            let input = Box::new(ConsensusInput::PeerUnreachable(envelope.to));
-            self.schedule(1, Event::Input { node: from, boot, input });
-        }
-        if is_cut && self.random.chance(20) {
-            self.break_connection(from, to);
-        }
-        let (bytes, is_bulk) = (raft_rpc::wire_bytes(&envelope), envelope.msg.is_ordered());
-        for delay in delays {
-            let delay = delay + self.network.transmit(self.now, from, to, bytes, is_bulk);
-            let envelope = envelope.clone();
-            self.schedule(delay, Event::Message { node: to, envelope });
-        }
-    }
-
-    pub(super) fn receive(&mut self, node: usize, envelope: Envelope) {
-        // The server drops the entries that are queued for a slow link when their leader steps down.
-        let from = position(envelope.from);
-        if matches!(envelope.msg, Message::Append { .. })
-            && from < self.nodes.len()
-            && self.network.bandwidth(from, node).is_some()
-            && !self.checkers.leads(from)
-        {
-            return;
-        }
-        if let Some(machine) = &mut self.nodes[node].machine {
-            machine.inbox.push_back(ConsensusInput::Message(envelope));
-            self.wake_soon(node);
-        }
     }
 
     pub(super) fn input(&mut self, node: usize, boot: u64, input: ConsensusInput<Token>) {

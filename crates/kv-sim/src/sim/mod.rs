@@ -63,6 +63,7 @@ pub mod fleet;
 mod guests;
 pub mod lasting;
 mod limits;
+mod links;
 pub mod mutation;
 pub mod network;
 pub mod node;
