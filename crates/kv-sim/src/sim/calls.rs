@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kv_node::auth::UserPass;
-use kv_replica::{ConsensusInput, Proposal};
+use kv_replica::{ConsensusInput, Proposal, ReplicaInput};
 use kv_state::jobs::Answer;
 use kv_state::limits::Limits;
 use kv_state::{command, level};
@@ -192,8 +192,10 @@ impl World {
                     waiter: token,
                 };
                 match machine.inbox.back_mut() {
-                    Some(ConsensusInput::Propose(proposals)) if join => proposals.push(proposal),
-                    _ => machine.inbox.push_back(ConsensusInput::Propose(vec![proposal])),
+                    Some(ReplicaInput::Released(ConsensusInput::Propose(proposals))) if join => {
+                        proposals.push(proposal)
+                    }
+                    _ => machine.inbox.push_back(ConsensusInput::Propose(vec![proposal]).into()),
                 }
             }
             Request::Get(_) | Request::Range(_) | Request::Watch(_) if serve_at_once => {
@@ -209,12 +211,14 @@ impl World {
                     return;
                 }
                 let leases = Some(leases.clone());
-                machine.inbox.push_back(ConsensusInput::KeepAlive { leases, waiter: token });
+                machine.inbox.push_back(ConsensusInput::KeepAlive { leases, waiter: token }.into());
             }
             Request::Get(_) | Request::Range(_) | Request::Admin(_) | Request::Watch(_) => {
                 match machine.inbox.back_mut() {
-                    Some(ConsensusInput::Read(tokens)) if join => tokens.push(token),
-                    _ => machine.inbox.push_back(ConsensusInput::Read(vec![token])),
+                    Some(ReplicaInput::Released(ConsensusInput::Read(tokens))) if join => {
+                        tokens.push(token)
+                    }
+                    _ => machine.inbox.push_back(ConsensusInput::Read(vec![token]).into()),
                 }
             }
         }

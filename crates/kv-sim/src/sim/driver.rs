@@ -12,12 +12,12 @@
 //! The driver keeps the contract in the documentation of `raft-core`, and uses all the freedom that it leaves: inboxes
 //! are handled in parts with flushes in between, log jobs are split, and fetches overtake each other.
 
-use kv_replica::{ConsensusInput, Outputs, ReplicaFailure};
+use kv_replica::{ConsensusInput, Outbox, Outputs, ReplicaFailure, ReplicaInput::Released};
 use kv_state::command::{self, Operation};
 use kv_state::jobs::{ApplyDone, ApplyJob};
 use kv_state::level::Level;
 use kv_state::limits::Limits;
-use kv_types::WireError;
+use kv_types::{WireError, legacy};
 use lsm_store::vfs::CrashPolicy;
 use raft_core::{Body, Entry, RoleKind, Term};
 use raft_log::{FetchJob, LogDone, LogJob};
@@ -83,17 +83,18 @@ impl World {
         for _ in 0..left {
             let Some(machine) = self.machine(node, boot) else { return };
             let Some(input) = machine.inbox.pop_front() else { break };
-            if let ConsensusInput::KeepAlive { leases: Some(leases), .. } = &input {
+            if let Released(ConsensusInput::KeepAlive { leases: Some(leases), .. }) = &input {
                 let is_stalled = now < self.nodes[node].apply_stalled_until;
                 self.counts.renewals_in_stall += u64::from(is_stalled && self.checkers.leads(node));
                 self.checkers.renewal_arrived(node, leases, local);
             }
             // A leader that is handing over leaves the refusal to the core. Flush before a timer can end the transfer.
-            let must_refuse = is_over_quota && self.expect_refusals(node, &input);
-            if let ConsensusInput::Propose(proposals) = input {
+            let must_refuse = is_over_quota
+                && matches!(&input, Released(input) if self.expect_refusals(node, input));
+            if let Released(ConsensusInput::Propose(proposals)) = input {
                 self.propose(node, proposals);
             } else if let Some(machine) = self.machine(node, boot) {
-                machine.consensus.handle(local, input);
+                machine.consensus.input(local, input);
             }
             if self.random.chance(self.plan.flush_between) || must_refuse {
                 self.flush(node, boot);
@@ -147,7 +148,8 @@ impl World {
             local,
             std::time::Duration::from_micros(local.0) + std::time::Duration::from_secs(1 << 30),
         );
-        machine.consensus.flush(local, &mut outputs);
+        let mut outbox = Outbox::default();
+        machine.consensus.flush_into(local, &mut outputs, &mut outbox);
         machine.consensus.check_invariants();
         let status = machine.consensus.status();
         if machine.consensus.take_comparison_request() {
@@ -204,7 +206,7 @@ impl World {
         if self.checkers.committed() > committed {
             self.check_leases(node, status.term);
         }
-        self.outputs(node, boot, &mut outputs);
+        self.outputs(node, boot, &mut outputs, outbox);
         if let Some(machine) = self.machine(node, boot) {
             machine.outputs = outputs;
         }
@@ -262,7 +264,13 @@ impl World {
         }
     }
 
-    fn outputs(&mut self, node: usize, boot: u64, outputs: &mut Outputs<Token>) {
+    fn outputs(
+        &mut self,
+        node: usize,
+        boot: u64,
+        outputs: &mut Outputs<Token>,
+        outbox: Outbox<Token>,
+    ) {
         for mut job in outputs.apply.drain(..) {
             if let ApplyJob::Adopt { at } = &job {
                 let checked = self.checkers.adopt(node, *at);
@@ -294,10 +302,8 @@ impl World {
         if let Some(machine) = self.machine(node, boot) {
             machine.log_queue.extend(outputs.log.drain(..));
         }
-        for envelope in outputs.send.drain(..) {
-            let checked = self.checkers.send(node, &envelope);
-            self.check(checked);
-            self.send(node, envelope);
+        for packet in outbox.packets {
+            self.send(node, packet);
         }
         for job in outputs.fetch.drain(..) {
             self.counts.fetches += 1;
@@ -321,8 +327,8 @@ impl World {
             }
         }
         self.serve_reads(node, boot);
-        for (token, answer) in outputs.answers.drain(..) {
-            self.answer(node, token, answer);
+        for (token, outcome) in outbox.outcomes {
+            self.answer(node, token, legacy::answer(outcome));
         }
         self.start_log(node, boot);
         self.start_apply(node, boot);
@@ -387,7 +393,7 @@ impl World {
 
     pub(super) fn input(&mut self, node: usize, boot: u64, input: ConsensusInput<Token>) {
         if let Some(machine) = self.machine(node, boot) {
-            machine.inbox.push_back(input);
+            machine.inbox.push_back(input.into());
             self.wake_soon(node);
         }
     }

@@ -2,7 +2,7 @@
 
 use kv_replica::ConsensusInput;
 use kv_replica::snapshot::SnapshotAnswer;
-use raft_core::Envelope;
+use raft_core::peer::Packet;
 use raft_log::FetchJob;
 
 use super::calls::{Call, Reply};
@@ -16,7 +16,7 @@ pub(super) enum Event {
     /// Consensus handles its inbox and its timer.
     Wake { node: usize, boot: u64 },
     /// A message arrives.
-    Message { node: usize, envelope: Envelope },
+    Message { node: usize, packet: Packet },
     /// The log writer appends and syncs.
     LogWritten { node: usize, boot: u64 },
     /// A full disk is measured again.

@@ -1,7 +1,9 @@
-//! Carries Raft's messages from one node to another.
+//! Carries Raft's messages from one node to another, in the current protocol or in that of release 0.5.0.
 
-use kv_replica::ConsensusInput;
-use raft_core::{Envelope, Message};
+use kv_replica::{ConsensusInput, ReplicaInput};
+use kv_state::level::Level;
+use raft_core::Envelope;
+use raft_core::peer::{Message, Packet};
 
 use super::event::Event;
 use super::node::position;
@@ -10,7 +12,10 @@ use super::trace::brief;
 use super::world::World;
 
 impl World {
-    pub(super) fn send(&mut self, from: usize, envelope: Envelope) {
+    pub(super) fn send(&mut self, from: usize, packet: Packet) {
+        let envelope = Envelope::from(packet.clone());
+        let checked = self.checkers.send(from, &envelope);
+        self.check(checked);
         let to = position(envelope.to);
         if to == NON_MEMBER {
             return;
@@ -36,24 +41,35 @@ impl World {
         let (bytes, is_bulk) = (raft_rpc::wire_bytes(&envelope), envelope.msg.is_ordered());
         for delay in delays {
             let delay = delay + self.network.transmit(self.now, from, to, bytes, is_bulk);
-            let envelope = envelope.clone();
-            self.schedule(delay, Event::Message { node: to, envelope });
+            self.schedule(delay, Event::Message { node: to, packet: packet.clone() });
         }
     }
 
-    pub(super) fn receive(&mut self, node: usize, envelope: Envelope) {
+    pub(super) fn receive(&mut self, node: usize, packet: Packet) {
         // The server drops the entries that are queued for a slow link when their leader steps down.
-        let from = position(envelope.from);
-        if matches!(envelope.msg, Message::Append { .. })
+        let from = position(packet.from);
+        if matches!(packet.msg, Message::Append { .. })
             && from < self.nodes.len()
             && self.network.bandwidth(from, node).is_some()
             && !self.checkers.leads(from)
         {
             return;
         }
+        let input = match self.is_legacy(from, node) {
+            true => ConsensusInput::Message(packet.into()).into(),
+            false => ReplicaInput::Packet(packet),
+        };
         if let Some(machine) = &mut self.nodes[node].machine {
-            machine.inbox.push_back(ConsensusInput::Message(envelope));
+            machine.inbox.push_back(input);
             self.wake_soon(node);
         }
+    }
+
+    /// Returns whether either node lacks the current protocol, so that the receiver has to infer what a message means.
+    fn is_legacy(&self, from: usize, to: usize) -> bool {
+        [from, to].iter().any(|node| {
+            self.nodes[*node].program < Level::NEWEST
+                || self.plan.legacy_nodes >> (node % 8) & 1 == 1
+        })
     }
 }

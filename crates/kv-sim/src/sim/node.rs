@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use kv_replica::pipeline::HeldWrites;
 use kv_replica::{
-    Consensus, ConsensusInput, OpenError, OpenOptions, Outputs, Parts, Repairer, ReplicaConfig,
+    Consensus, OpenError, OpenOptions, Outputs, Parts, Repairer, ReplicaConfig, ReplicaInput,
     SetAside, SnapshotReceiver, SnapshotSource, Space, SpaceWatch, StorageConfig, open_repairable,
 };
 use kv_state::jobs::ApplyJob;
@@ -137,7 +137,7 @@ pub(super) struct Machine {
     /// The index up to which consensus has given up its entries. The disk keeps them until their whole segment can go.
     pub(super) compacted: LogIndex,
     pub(super) outputs: Outputs<Token>,
-    pub(super) inbox: VecDeque<ConsensusInput<Token>>,
+    pub(super) inbox: VecDeque<ReplicaInput<Token>>,
     /// The time of the next wakeup of consensus.
     pub(super) wake_at: Option<u64>,
     /// The arrival time of the last report of each thread: log writer, applier, log reader, snapshots.

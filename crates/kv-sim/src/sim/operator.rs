@@ -343,7 +343,7 @@ impl World {
             self.operator.orders.remove(&token);
             return;
         };
-        machine.inbox.push_back(match order.operator_request.clone() {
+        let input = match order.operator_request.clone() {
             OperatorRequest::Change(change) => {
                 ConsensusInput::ChangeMembership { change, waiter: token }
             }
@@ -351,7 +351,8 @@ impl World {
             OperatorRequest::Raise(to) => {
                 ConsensusInput::RaiseLevel { to, programs, waiter: token }
             }
-        });
+        };
+        machine.inbox.push_back(input.into());
         self.checkers.operator_requested(node, token, order.operator_request.clone());
         self.wake_soon(node);
     }

@@ -54,6 +54,7 @@ impl Plan {
                 self.tasks.push(PlannedTask { at, kind: TaskKind::Raise, seed });
             }
         }
+        self.legacy_nodes = (random.any() & random.any()).to_le_bytes()[0];
     }
 }
 

@@ -316,7 +316,7 @@ mod tests {
         let call = Call::new(Caller::Probe, u64::MAX, get("transfer"), 0);
         world.waiting.insert(waiter, Waiting { node: leader, call, via: None, applying: None });
         let inbox = &mut world.nodes[leader].machine.as_mut().unwrap().inbox;
-        inbox.push_back(ConsensusInput::TransferLeader { to, waiter });
+        inbox.push_back(ConsensusInput::TransferLeader { to, waiter }.into());
         for _ in 0..800 {
             world.post(leader, &put("key", "too much"));
             world.run_for(SECOND / 1_000);

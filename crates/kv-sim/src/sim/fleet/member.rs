@@ -8,7 +8,7 @@ use kv_node::Promotions;
 use kv_node::discovery::{Query, Reply, View, changes_for};
 use kv_replica::roll_call::{Call, CallOutcome, Marks, RollCall, Verdict};
 use kv_replica::{
-    ConsensusInput, HistoryConfig, InForce, Outputs, Parts, Proposal, ReplicaConfig,
+    ConsensusInput, HistoryConfig, InForce, Outbox, Outputs, Parts, Proposal, ReplicaConfig,
     ReplicaFailure, ReplicaStatus, StorageConfig, kept, plan_with_attributes,
 };
 use kv_state::command;
@@ -18,7 +18,8 @@ use kv_state::limits::Limits;
 use kv_types::{Request, Response};
 use lsm_store::Executor;
 use raft_core::{
-    Envelope, LogIndex, Membership, Message, Micros, NodeId, Quarantine, RoleKind, Term,
+    LogIndex, Membership, Micros, NodeId, Quarantine, RoleKind, Term,
+    peer::{Message, Packet},
 };
 use raft_log::LogJob;
 
@@ -123,10 +124,11 @@ impl Fleet {
         {
             consensus.handle(now, ConsensusInput::ChangeMembership { change, waiter: None });
         }
+        let mut outbox = Outbox::default();
         match member.roll_call.judge(now, consensus, raft_core::Config::default().election_min) {
             Some(Verdict::Keep(reason)) => return self.keep_copy(at, &reason),
             Some(Verdict::Halt(halted)) => return self.halt(at, &halted),
-            None => consensus.flush(now, &mut out),
+            None => consensus.flush_into(now, &mut out, &mut outbox),
         }
         let (marks, deadline) = (member.roll_call.take_due(now, consensus), consensus.deadline().0);
         if let Some(InForce { membership, at, is_committed: true }) = out.membership.take() {
@@ -154,20 +156,25 @@ impl Fleet {
                 self.fail(format!("F5: machine {at} is quarantined, but has lost nothing"));
             }
         }
-        self.perform(at, &status, out);
+        self.perform(at, &status, out, outbox);
     }
 
-    fn perform(&mut self, at: usize, status: &ReplicaStatus, out: Outputs<Waiter>) {
+    fn perform(
+        &mut self,
+        at: usize,
+        status: &ReplicaStatus,
+        out: Outputs<Waiter>,
+        outbox: Outbox<Waiter>,
+    ) {
         let (now, cluster, id) = (Micros(self.now), status.cluster_id, status.node_id);
         for change in out.events.iter().filter(|it| it.role == RoleKind::Leader) {
             self.log(|| format!("machine {at} leads term {}", change.term));
             let checked = self.ledger.leads(cluster, change.term, id);
             self.check(checked);
         }
-        for envelope in out.send {
-            if let Some(to) = self.host_of(cluster, envelope.to).filter(|to| self.accepts(*to, at))
-            {
-                self.deliver(self.pid(to), Event::Message(envelope));
+        for packet in outbox.packets {
+            if let Some(to) = self.host_of(cluster, packet.to).filter(|to| self.accepts(*to, at)) {
+                self.deliver(self.pid(to), Event::Message(packet));
             }
         }
         let has_jobs = !out.apply.is_empty() || !out.fetch.is_empty();
@@ -248,10 +255,9 @@ impl Fleet {
             && !self.is_cut(from, to)
     }
 
-    pub(super) fn on_message(&mut self, at: usize, envelope: Envelope) {
+    pub(super) fn on_message(&mut self, at: usize, packet: Packet) {
         let now = Micros(self.now);
         let Some(member) = self.member_mut(at) else { return };
-        let packet = member.parts.consensus.interpret(envelope.into());
         if member.roll_call.admits(now, &mut member.parts.consensus, &packet) {
             member.parts.consensus.input(now, kv_replica::ReplicaInput::Packet(packet));
             self.drive(at);
@@ -321,8 +327,8 @@ impl Fleet {
             } else if member.knows_removed(caller) && is_heard {
                 // The refusal in the handshake.
                 let msg = Message::Removed { at: member.committed.1 };
-                let envelope = Envelope { from: id, to: caller, term: Term(0), msg };
-                self.deliver(from, Event::Message(envelope));
+                let packet = Packet { from: id, to: caller, term: Term(0), msg };
+                self.deliver(from, Event::Message(packet));
             }
         }
         self.deliver(from, Event::CallEnded { id, outcome });
