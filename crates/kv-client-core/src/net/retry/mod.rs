@@ -26,7 +26,7 @@
 //! | no common protocol version      | none                        | another node at once, or give up       |
 //! | another cluster                 | none                        | another node at once, or give up       |
 
-mod manage;
+mod request;
 mod span;
 #[cfg(test)]
 mod tests;
@@ -37,23 +37,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_types::{
-    AdminRequest, BackupRequest, Consistency, Fault, OLDEST_VERSION, Request, Response, Since as _,
-    WriteOperation, WriteRequest,
+    AdminRequest, BackupRequest, Fault, ManageRequest, ManageResponse, OLDEST_VERSION, Outcome,
+    Request, Response, WriteOperation, WriteRequest,
 };
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::{Instrument as _, Span};
 
-pub(crate) use self::manage::manage;
+use self::request::Retried;
 use self::verdict::Failure;
 use crate::error::{Effect, Error, ErrorKind, Result};
 use crate::net::backoff::{Backoff, jittered};
 use crate::net::connection::Link;
 use crate::net::endpoints::{Directory, Endpoint};
 use crate::net::incompatible::recreated;
-use crate::net::job::{Job, Lane, Stage, Ticket, WireResult};
+use crate::net::job::{Job, Lane, Stage, Ticket};
 use crate::net::session::{Sessions, Tag};
-use crate::net::transport::{has_secret, secret_withheld};
+use crate::net::transport::secret_withheld;
 
 /// Redirections followed without a pause. Two nodes that redirect to each other must not cause a tight loop.
 const IMMEDIATE_REDIRECTS_MAX: u32 = 3;
@@ -225,6 +225,24 @@ pub(crate) async fn administer(
     }
 }
 
+/// Sends an operator's request. Each kind is idempotent, and any node since release 0.6.0 serves it.
+pub(crate) async fn manage(
+    directory: &Directory,
+    request: ManageRequest,
+    deadline: Deadline,
+) -> Result<ManageResponse> {
+    let mut call = Call::new(directory, Lane::Stale, deadline);
+    (call.is_write, call.is_idempotent) = (matches!(request, ManageRequest::ChangeLimits(_)), true);
+    // The others wait for further nodes, which would take as long again at the next endpoint.
+    if request != ManageRequest::Limits {
+        call.attempt_limit = deadline.attempt;
+    }
+    call.run(|| request.clone()).await.map_err(|error| match error {
+        CallError::Failed(error) => error,
+        CallError::SessionExpired => call.final_error(),
+    })
+}
+
 /// Makes a read.
 pub(crate) async fn read(
     directory: &Directory,
@@ -311,7 +329,7 @@ impl<'a> Call<'a> {
         }
     }
 
-    async fn run(&mut self, request: impl Fn() -> Request) -> Result<Response, CallError> {
+    async fn run<R: Retried>(&mut self, request: impl Fn() -> R) -> Result<R::Response, CallError> {
         let span = span::of_call();
         let ended = self.make_attempts(request, &span).instrument(span.clone()).await;
         if let Err(CallError::Failed(error)) = &ended {
@@ -320,26 +338,26 @@ impl<'a> Call<'a> {
         ended
     }
 
-    async fn make_attempts(
+    async fn make_attempts<R: Retried>(
         &mut self,
-        request: impl Fn() -> Request,
+        request: impl Fn() -> R,
         span: &Span,
-    ) -> Result<Response, CallError> {
+    ) -> Result<R::Response, CallError> {
         let mut attempts = 0_u32;
         loop {
             let request = request();
-            if self.cluster != self.directory.cluster_number() && names_revision(&request) {
+            if self.cluster != self.directory.cluster_number() && request.names_revision() {
                 return Err(CallError::Failed(recreated()));
             }
-            self.needed = request.since();
+            self.needed = request.version();
             let (position, endpoint) = self.directory.route(self.lane, self.avoid, self.needed);
             if self.directory.has_alternatives() {
                 self.directory.check_leader(&endpoint);
             }
             attempts = attempts.saturating_add(1);
-            span::record_attempt(span, attempts, &request, &endpoint.address);
-            let (link, has_secret) = (endpoint.link(), has_secret(&request));
-            let next = match self.attempt(position, link, request).await {
+            span::record_attempt(span, attempts, request.name(), &endpoint.address);
+            let (link, has_secret) = (endpoint.link(), request.has_secret());
+            let next = match request.attempt(self, position, link).await {
                 Attempt::Response(Ok(response)) => {
                     self.directory.record_response();
                     return Ok(response);
@@ -384,7 +402,7 @@ impl<'a> Call<'a> {
         }
     }
 
-    async fn attempt(&self, position: usize, link: &Link, request: Request) -> Attempt {
+    async fn attempt(&self, position: usize, link: &Link, request: Request) -> Attempt<Response> {
         let may_be_overtaken = self.directory.may_be_overtaken(position);
         // Another node would only forward the write to the same leader, where it would wait for a slow disk all over again.
         let stays = may_be_overtaken && self.lane == Lane::Write;
@@ -612,20 +630,9 @@ impl<'a> Call<'a> {
     }
 }
 
-/// Returns whether a read refers to a revision that the client got from the cluster earlier.
-fn names_revision(request: &Request) -> bool {
-    let is_known = |consistency| matches!(consistency, Consistency::AtLeast(1..));
-    match request {
-        Request::Watch(_) => true,
-        Request::Get(get) => get.revision.is_some() || is_known(get.consistency),
-        Request::Range(range) => range.revision.is_some() || is_known(range.consistency),
-        Request::Write(_) | Request::Admin(_) => false,
-    }
-}
-
 /// The outcome of an attempt.
-enum Attempt {
-    Response(WireResult),
+enum Attempt<T> {
+    Response(Outcome<T>),
     /// The connection failed or could not be established.
     Failed {
         sent: bool,

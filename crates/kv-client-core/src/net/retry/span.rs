@@ -8,15 +8,15 @@ pub(super) fn of_call() -> Span {
     debug_span!(target: "kv_client", "call", operation = Empty, endpoint = Empty, attempts = Empty, error = Empty)
 }
 
-/// Records that the `number`th attempt of `request` goes to `endpoint`.
-pub(super) fn record_attempt(span: &Span, number: u32, request: &Request, endpoint: &str) {
+/// Records that the `number`th attempt of `operation` goes to `endpoint`.
+pub(super) fn record_attempt(span: &Span, number: u32, operation: &str, endpoint: &str) {
     if number == 1 {
-        span.record("operation", operation(request));
+        span.record("operation", operation);
     }
     span.record("attempts", number).record("endpoint", endpoint);
 }
 
-const fn operation(request: &Request) -> &'static str {
+pub(super) const fn operation(request: &Request) -> &'static str {
     match request {
         Request::Get(_) => "get",
         Request::Range(_) => "range",
