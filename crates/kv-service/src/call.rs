@@ -2,26 +2,22 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kv_replica::{
-    Usage,
-    pipeline::{Attempt, Claim, Decision, RETRY_TIME_MAX, Writer, retry_time},
-};
+use kv_replica::pipeline::{Attempt, Claim, Decision, RETRY_TIME_MAX, Writer, retry_time};
 use kv_state::{
-    access::{Keys, Need, Rules},
+    access::Rules,
     audit::AuditScope,
     command::{self, Origin},
     level::Level,
 };
 use kv_telemetry::metrics::Held;
-use kv_types::{
-    AdminRequest, AdminResponse, Consistency, Fault, Outcome, QuotaUse, Response, Success,
-};
+use kv_types::{AdminRequest, AdminResponse, Fault, Outcome, Response, Success};
 use raft_core::{NodeId, RoleChange};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::{
     Operation, Protocol, Service,
     admit::{Action, Pending},
+    amend::make_lag_retryable,
     responses::Settled,
 };
 use kv_node::{
@@ -30,10 +26,7 @@ use kv_node::{
         read_request::ReadRequest,
     },
     dispatch::dispatcher::Job,
-    handle::{
-        data_age::BEHIND,
-        pending::{Batch, Stage, response_of},
-    },
+    handle::pending::{Batch, Stage, response_of},
 };
 
 /// The number of redirects in a row after which a call waits for this node to learn of a leader.
@@ -129,22 +122,8 @@ impl<'a> Call<'a> {
             let batch = service.dispatcher.dispatch_to(batch, jobs, deadline, redirect);
             let mut results = batch.wait_until(deadline).await;
             for ((_, pending), result) in self.open.iter().zip(&mut results) {
-                let Some(Ok(Success::Response(Response::Admin(response)))) = result else {
-                    continue;
-                };
-                if let AdminResponse::Space(page) = response
-                    && matches!(&pending.action, Action::Read(ReadRequest::Space(it)) if it.prefix.is_empty())
-                {
-                    let Usage { used, quota, .. } = service.view().usage();
-                    page.0.quota = Some(QuotaUse { used_bytes: used, limit_bytes: quota });
-                }
-                if let AdminResponse::LockKeys(keys) = response {
-                    let auth = service.auth_of(&pending.ctx);
-                    keys.retain(|it| auth.permits(Need::Read(Keys::One(&it.key))));
-                }
-                if let AdminResponse::Leases(leases) = response
-                    && let Err(denied) =
-                        Box::pin(service.restrict_leases(&pending.auth, leases)).await
+                if let Some(Ok(Success::Response(Response::Admin(response)))) = result
+                    && let Err(denied) = service.complete_listing(pending, response).await
                 {
                     *result = Some(Err(denied));
                 }
@@ -227,12 +206,8 @@ impl<'a> Call<'a> {
             let mut has_time = has_time;
             if let (Action::Read(read), Some(Err(error))) = (&pending.action, &mut result) {
                 has_time &= !service.dispatcher.is_cut_off();
-                // Native clients retry a storage error until their deadline, but `TooStale` only once on each node.
-                if let Fault::TooStale { node, .. } = *error
-                    && !server_retries
-                    && read.consistency() == Consistency::Linearizable
-                {
-                    *error = Fault::Storage { node, reason: BEHIND.to_owned() };
+                if !server_retries {
+                    make_lag_retryable(read, error);
                 }
             }
             let attempt = Attempt { node: service.local.id, level, kind, server_retries, has_time };

@@ -13,6 +13,7 @@
 
 mod admit;
 mod alarms;
+mod amend;
 mod authenticate;
 mod batcher;
 mod call;

@@ -1,0 +1,44 @@
+//! Adapts the results of the dispatcher to the client that has asked for them.
+
+use kv_node::{base::read_request::ReadRequest, handle::data_age::BEHIND};
+use kv_replica::Usage;
+use kv_state::access::{Keys, Need};
+use kv_types::{AdminResponse, Consistency, Fault, QuotaUse};
+
+use super::{
+    Service,
+    admit::{Action, Pending},
+};
+
+impl Service {
+    /// Adds what a reader cannot know to a listing, and removes what its client must not see.
+    pub(super) async fn complete_listing(
+        &self,
+        pending: &Pending,
+        response: &mut AdminResponse,
+    ) -> Result<(), Fault> {
+        if let AdminResponse::Space(page) = response
+            && matches!(&pending.action, Action::Read(ReadRequest::Space(it)) if it.prefix.is_empty())
+        {
+            let Usage { used, quota, .. } = self.view().usage();
+            page.0.quota = Some(QuotaUse { used_bytes: used, limit_bytes: quota });
+        }
+        if let AdminResponse::LockKeys(keys) = response {
+            let auth = self.auth_of(&pending.ctx);
+            keys.retain(|it| auth.permits(Need::Read(Keys::One(&it.key))));
+        }
+        if let AdminResponse::Leases(leases) = response {
+            Box::pin(self.restrict_leases(&pending.auth, leases)).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Released native clients retry a storage error until their deadline, but `TooStale` only once on each node.
+pub(super) fn make_lag_retryable(read: &ReadRequest, error: &mut Fault) {
+    if let Fault::TooStale { node, .. } = *error
+        && read.consistency() == Consistency::Linearizable
+    {
+        *error = Fault::Storage { node, reason: BEHIND.to_owned() };
+    }
+}
