@@ -35,6 +35,16 @@ pub fn is_simulated() -> bool {
     false
 }
 
+/// Like `assert!`, but only in a simulation. It suits a check that is too costly for production, or not worth stopping a node.
+#[macro_export]
+macro_rules! invariant {
+    ($($assertion:tt)*) => {
+        if $crate::is_simulated() {
+            assert!($($assertion)*);
+        }
+    };
+}
+
 /// Returns the age of the caller's simulation, if it runs in one.
 #[inline]
 #[must_use]

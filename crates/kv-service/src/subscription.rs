@@ -19,6 +19,7 @@ use std::{
 use bytes::Bytes;
 use kv_node::read::watchers::{Wakeup, WatchInbox};
 use kv_replica::pipeline::WatchId;
+use kv_runtime::invariant;
 use kv_state::{answer_bytes, response_size::memory_bytes};
 use kv_types::{Change, Fault, KeyRange, Response, Threshold, WatchRequest};
 use tokio::{
@@ -220,6 +221,7 @@ impl<T> Subscription<T> {
     /// Waits for the next update. Dropping the future loses nothing.
     pub async fn next(&mut self) -> Update {
         loop {
+            invariant!(self.queued().is_sorted_by(|a, b| a < b), "a watch is queued twice");
             consume_budget().await;
             while self.reads.len() < READS_MAX.get()
                 && let Some(group) = self.lagging.pop_front()
@@ -246,6 +248,22 @@ impl<T> Subscription<T> {
                 return update;
             }
         }
+    }
+
+    /// Returns the sorted ids of the watches that are due, held, lagging or being read.
+    fn queued(&self) -> Vec<i64> {
+        let groups = self.lagging.iter().chain(self.reading.iter().map(|(_, group)| group));
+        let keys = self
+            .due
+            .iter()
+            .chain(&self.held)
+            .map(|due| &due.key)
+            .chain(groups.flat_map(|it| &it.keys));
+        let open =
+            keys.filter(|(id, entry)| self.watches.get(id).is_some_and(|it| it.entry == *entry));
+        let mut ids = Vec::from_iter(open.map(|key| key.0));
+        ids.sort_unstable();
+        ids
     }
 
     fn watch(&mut self, (id, entry): Key) -> Option<&mut Watch<T>> {
@@ -313,6 +331,11 @@ impl<T> Subscription<T> {
         {
             return None;
         }
+        invariant!(self.delivered <= limit, "progress is reported behind an event");
+        invariant!(
+            self.lagging.is_empty() && self.reading.is_empty(),
+            "progress overtakes a watch"
+        );
         self.sync_from = None;
         self.lift_limit();
         Some(limit)
@@ -392,6 +415,13 @@ impl<T> Subscription<T> {
             changes.truncate(changes.partition_point(|change| change.revision <= limit));
             revision = limit;
         }
+        invariant!(
+            changes.is_sorted_by_key(|it| it.revision)
+                && changes
+                    .iter()
+                    .all(|it| group.request.after < it.revision && it.revision <= revision),
+            "a page has changes outside its revisions"
+        );
         if !self.service.watchers.resume(&self.inbox, &group.keys, revision) {
             self.requeue(&group, revision);
         }

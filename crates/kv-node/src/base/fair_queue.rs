@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 
-use kv_runtime::thread::Condvar;
+use kv_runtime::{invariant, thread::Condvar};
 use kv_state::access::UserId;
 use parking_lot::Mutex;
 
@@ -83,6 +83,11 @@ impl<T> FairQueue<T> {
         }
         state.push(client, job);
         let shed = if state.len > self.len_max { state.shed() } else { None };
+        invariant!(
+            state.len == state.users.iter().flatten().map(|it| it.jobs.len()).sum::<usize>()
+                && state.len <= self.len_max,
+            "the queue miscounts its jobs"
+        );
         drop(state);
         self.changed.notify_one();
         shed.map_or(Ok(()), |job| Err(Shed::Full(job)))

@@ -11,12 +11,13 @@
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use kv_replica::ConsensusInput;
+use kv_runtime::invariant;
 use kv_state::{
     Applier, HistoryPin,
     jobs::{Applied, ApplyDone, ApplyJob},
 };
 use kv_telemetry::{Telemetry, audit::Record};
-use kv_types::{ROOT, Threshold};
+use kv_types::{Outcome, ROOT, Response, Threshold};
 use tokio::time::Instant;
 
 use crate::{
@@ -28,7 +29,7 @@ use crate::{
     },
     handle::{
         ConsensusHandle,
-        pending::{Stage, Waiter},
+        pending::{Stage, Waiter, response_of},
     },
     read::{gate::ReadGate, watchers::Watchers},
 };
@@ -129,6 +130,7 @@ impl ApplyDriver {
             self.consensus.queue.push(ConsensusInput::Leases(news).into());
         }
         for (waiter, answer) in answers {
+            invariant!(self.is_visible(&answer), "a write is acknowledged before readers see it");
             waiter.answer(answer);
         }
         // Report each job at once: the next one may hang. A single report need not wake consensus, which dispatches
@@ -139,6 +141,18 @@ impl ApplyDriver {
         } else {
             self.consensus.queue.push_lazily(done);
         }
+    }
+
+    fn is_visible(&self, outcome: &Outcome) -> bool {
+        let Some(
+            Response::Written { revision, .. }
+            | Response::Deleted { revision, .. }
+            | Response::Transaction { revision, .. },
+        ) = response_of(outcome)
+        else {
+            return true;
+        };
+        *revision <= self.gate.applied().revision
     }
 
     /// Publishes the result of a job to readers, watches and the audit log.

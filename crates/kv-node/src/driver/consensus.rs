@@ -24,6 +24,7 @@ use kv_replica::{
     Consensus, ConsensusInput, Outbox, Outputs, Plan, ReplicaInput, SetAside,
     pipeline::{Freshness, HeldWrites},
 };
+use kv_runtime::invariant;
 use kv_state::level::{self, Level};
 use kv_telemetry::Telemetry;
 use kv_types::{AdminRequest, AdminResponse, Consistency, Fault, MemberChange, Outcome, Response};
@@ -449,6 +450,14 @@ impl ConsensusDriver {
         // After sending, because one of the messages may notify a removed node.
         if let Some(membership) = out.membership.take() {
             self.peers.follow(&membership);
+            invariant!(
+                membership
+                    .membership
+                    .nodes()
+                    .keys()
+                    .all(|id| *id == self.local.id || self.peers.cluster().peer(*id).is_some()),
+                "a member has no link"
+            );
         }
         if !out.log.is_empty() {
             self.downstream.log.push_all(out.log.drain(..));

@@ -18,6 +18,7 @@ use std::{
     time::Duration,
 };
 
+use kv_runtime::invariant;
 use kv_state::{ResponseAccount, response_size::memory_bytes, withheld::withhold};
 use kv_types::{Consistency, Fault, Outcome, Overload, Response, Success};
 use parking_lot::Mutex;
@@ -207,6 +208,7 @@ impl Batch {
             assert!(slot.is_none(), "request {index} of a call was answered twice");
             *slot = Some(answer);
         }
+        invariant!(state.missing > 0, "a call gets more responses than it has requests");
         state.missing = state.missing.saturating_sub(1);
         if state.missing == 0
             && let Some(waker) = state.waker.take()

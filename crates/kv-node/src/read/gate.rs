@@ -15,6 +15,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use kv_runtime::invariant;
 use kv_state::{StateReader, access::Access, jobs::Applied};
 use kv_types::Overload;
 use parking_lot::Mutex;
@@ -140,6 +141,11 @@ impl ReadGate {
         let mut ready = Vec::new();
         {
             let mut waiting = self.waiting.lock();
+            invariant!(
+                applied.index >= waiting.applied.index
+                    && applied.revision >= waiting.applied.revision,
+                "the published state goes back"
+            );
             waiting.applied = applied;
             if let Some(state) = &self.state {
                 waiting.access = state.access().now();

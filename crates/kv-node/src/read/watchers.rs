@@ -18,7 +18,7 @@ use std::{
 };
 
 use kv_replica::pipeline::{Offer, WaitList, WatchId, Woken, is_compacted};
-use kv_runtime::spawn_blocking;
+use kv_runtime::{invariant, spawn_blocking};
 use kv_state::{HistoryPin, StateReader, jobs::Applied};
 use kv_types::{Change, KeyRange, WatchRequest};
 use parking_lot::{Mutex, MutexGuard};
@@ -80,6 +80,7 @@ impl WatchInbox {
     fn push(&self, key: i64, id: WatchId, mut wakeup: Wakeup) {
         let mut state = self.state.lock();
         wakeup.pin.take_if(|_| state.is_stalled);
+        invariant!(state.woken.iter().all(|it| it.1 != id), "a watch is woken twice");
         state.woken.push((key, id, wakeup));
         if let Some(task) = state.task.take() {
             task.wake();
