@@ -65,7 +65,7 @@ impl CallError {
         match field("grpc-status").map(str::parse::<i32>) {
             Some(Ok(0)) => Ok(()),
             Some(Ok(code)) => {
-                let message = percent_decode(field("grpc-message").unwrap_or_default());
+                let message = decode_message(field("grpc-message").unwrap_or_default());
                 Err(Self { code: Some(code), message })
             }
             Some(Err(_)) | None => Err(Self::broken("the answer ended without a status")),
@@ -73,25 +73,9 @@ impl CallError {
     }
 }
 
-/// Decodes percent-encoded text.
-fn percent_decode(text: &str) -> String {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((first, tail)) = rest.split_first() {
-        let digits = tail.get(..2).and_then(|digits| std::str::from_utf8(digits).ok());
-        let byte = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
-        match byte.filter(|_| *first == b'%') {
-            Some(byte) => {
-                bytes.push(byte);
-                rest = tail.get(2..).unwrap_or_default();
-            }
-            None => {
-                bytes.push(*first);
-                rest = tail;
-            }
-        }
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
+/// Decodes the text of a status. gRPC demands that a malformed one is kept.
+fn decode_message(text: &str) -> String {
+    percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
 impl Channel {
@@ -347,9 +331,9 @@ mod tests {
     #[test]
     fn error_messages_are_percent_decoded() {
         assert_eq!(
-            percent_decode("etcdserver: key is not provided"),
+            decode_message("etcdserver: key is not provided"),
             "etcdserver: key is not provided"
         );
-        assert_eq!(percent_decode("100%25 %E2%80%9Call%E2%80%9D %zz %"), "100% “all” %zz %");
+        assert_eq!(decode_message("100%25 %E2%80%9Call%E2%80%9D %zz %"), "100% “all” %zz %");
     }
 }

@@ -35,7 +35,8 @@ pub(crate) async fn list(
     else {
         return Err(Fault::BadInput { reason: "unexpected response to a range".to_owned() });
     };
-    let next = items.last().filter(|_| more).map(|last| hex(&[&last.key, &b"\0"[..]].concat()));
+    let next =
+        items.last().filter(|_| more).map(|last| hex::encode([&last.key, &b"\0"[..]].concat()));
     Ok(json!({ "keys": items.iter().map(describe).collect::<Vec<_>>(), "next": next }))
 }
 
@@ -66,7 +67,7 @@ pub(crate) async fn history(
 fn describe(item: &KeyValue) -> Value {
     json!({
         "key": text(&item.key),
-        "id": hex(&item.key),
+        "id": hex::encode(&item.key),
         "revision": item.mod_revision,
         "version": item.version,
         "lease": item.lease,
@@ -87,17 +88,6 @@ fn text(bytes: &[u8]) -> String {
     }
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-/// Decodes the output of [`hex`].
-pub(crate) fn unhex(text: &str) -> Option<Vec<u8>> {
-    let pair = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
-    let is_hex = text.len().is_multiple_of(2) && text.bytes().all(|it| it.is_ascii_hexdigit());
-    if is_hex { text.as_bytes().chunks(2).map(pair).collect() } else { None }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -110,13 +100,5 @@ mod tests {
         assert_eq!(text(&long.as_bytes()[..VALUE_BYTES_SHOWN]), "é".repeat(256));
         let odd = format!("x{long}");
         assert_eq!(text(&odd.as_bytes()[..VALUE_BYTES_SHOWN]), format!("x{}", "é".repeat(255)));
-    }
-
-    #[test]
-    fn hex_round_trip() {
-        assert_eq!(unhex(&hex(b"a\0\xff")).as_deref(), Some(&b"a\0\xff"[..]));
-        for bad in ["a", "zz", "+1", "é1"] {
-            assert_eq!(unhex(bad), None, "{bad}");
-        }
     }
 }

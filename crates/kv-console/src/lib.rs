@@ -106,7 +106,7 @@ impl Console {
         query: Query<'_>,
     ) -> Result<HttpResponse, Fault> {
         let service = &self.service;
-        let bytes = |name| legacy::unhex(query.raw(name).unwrap_or_default());
+        let bytes = |name| hex::decode(query.raw(name).unwrap_or_default()).ok();
         match (path, bytes("prefix").zip(bytes("from")), bytes("key")) {
             ("/node.json", ..) => json(service, ctx, &service.summary(ctx).await?),
             ("/cluster.json", ..) => {

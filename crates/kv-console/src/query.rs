@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use hyper::Uri;
+use kv_net::percent_decode;
 use kv_types::Fault;
 
 /// The query of a URL. A `+` stands for itself.
@@ -37,18 +38,6 @@ impl<'a> Query<'a> {
 
 fn invalid(name: &str, problem: &str) -> Fault {
     Fault::BadInput { reason: format!("the parameter `{name}` {problem}") }
-}
-
-fn percent_decode(text: &str) -> Option<Bytes> {
-    let (mut input, mut decoded) = (text.bytes(), Vec::with_capacity(text.len()));
-    while let Some(byte) = input.next() {
-        let mut digit = || char::from(input.next()?).to_digit(16);
-        decoded.push(match byte {
-            b'%' => u8::try_from(digit()? * 16 + digit()?).ok()?,
-            byte => byte,
-        });
-    }
-    Some(decoded.into())
 }
 
 #[cfg(test)]

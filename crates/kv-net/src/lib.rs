@@ -14,6 +14,7 @@ mod connector;
 mod in_process;
 #[cfg(feature = "http")]
 mod incoming_body;
+mod percent;
 mod port;
 mod request_memory;
 #[cfg(feature = "tls-minimal")]
@@ -27,6 +28,7 @@ pub use connector::{
 pub use in_process::{InProcessConnector, InProcessListener};
 #[cfg(feature = "http")]
 pub use incoming_body::{IncomingBody, UnreadBody, is_grpc};
+pub use percent::percent_decode;
 pub use port::Port;
 pub use request_memory::{MemoryGrant, RequestMemory, Reservation};
 pub use wake_flag::{WakeFlag, when_woken};

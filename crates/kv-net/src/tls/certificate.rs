@@ -80,7 +80,7 @@ impl Certificate {
         let lifetime = not_after.saturating_sub(not_before);
         let is_ours = holder.is_some() && lifetime == (DAY * (CERTIFICATE_DAYS + 1)).as_secs();
         let issued = not_before + if is_ours { DAY.as_secs() } else { 0 };
-        let key = hex(digest(&SHA256, parsed.public_key().raw).as_ref());
+        let key = hex::encode(digest(&SHA256, parsed.public_key().raw).as_ref());
         let top = chain.last().and_then(|der| parse(der).ok());
         Ok(Self {
             subject: Subject { key, user, issued },
@@ -191,7 +191,7 @@ pub(super) fn parse<'a>(der: &'a [u8]) -> Result<X509Certificate<'a>, Certificat
 pub(super) fn authority_id(ca: &X509Certificate<'_>) -> String {
     let key_id = ca.extensions().iter().find_map(|it| {
         let ParsedExtension::SubjectKeyIdentifier(id) = it.parsed_extension() else { return None };
-        Some(hex(id.0))
+        Some(hex::encode(id.0))
     });
     key_id.unwrap_or_else(|| ca.subject().to_string())
 }
@@ -207,10 +207,6 @@ pub(super) fn authority_key_id(extensions: &[X509Extension<'_>]) -> Option<Strin
         let ParsedExtension::AuthorityKeyIdentifier(id) = it.parsed_extension() else {
             return None;
         };
-        Some(hex(id.key_identifier.as_ref()?.0))
+        Some(hex::encode(id.key_identifier.as_ref()?.0))
     })
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

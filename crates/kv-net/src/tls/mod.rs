@@ -90,7 +90,7 @@ impl FromStr for Holder {
         let (kind, name) = uri.strip_prefix("kv://").and_then(|it| it.split_once('/')).ok_or(())?;
         match kind {
             "node" => name.parse().ok().and_then(NodeId::new).map(Self::Node).ok_or(()),
-            "user" if !name.is_empty() => percent_decode(name).map(Self::User).ok_or(()),
+            "user" if !name.is_empty() => decode_name(name).map(Self::User).ok_or(()),
             _ => Err(()),
         }
     }
@@ -105,15 +105,8 @@ fn percent_encode(name: &str) -> String {
     name.bytes().map(encode).collect()
 }
 
-fn percent_decode(text: &str) -> Option<String> {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next()?.as_bytes().to_vec();
-    for part in parts {
-        let (digits, rest) = part.split_at_checked(2)?;
-        bytes.push(u8::from_str_radix(digits, 16).ok()?);
-        bytes.extend(rest.bytes());
-    }
-    String::from_utf8(bytes).ok()
+fn decode_name(text: &str) -> Option<String> {
+    String::from_utf8(crate::percent::percent_decode(text)?.into()).ok()
 }
 
 #[expect(deprecated, reason = "the one with post-quantum algorithms takes minutes to build")]

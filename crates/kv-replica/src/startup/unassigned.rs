@@ -132,13 +132,11 @@ fn optional<T>(text: &str, parse: impl Fn(&str) -> Option<T>) -> Option<Option<T
 fn show_membership(membership: &Membership) -> String {
     let mut bytes = Vec::new();
     codec::encode_membership_into(membership, &mut bytes);
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(bytes)
 }
 
 fn parse_membership(text: &str) -> Option<Membership> {
-    let byte = |at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
-    let bytes = (0..text.len()).step_by(2).map(byte).collect::<Option<Vec<u8>>>()?;
-    codec::decode_membership(bytes.into()).ok()
+    codec::decode_membership(hex::decode(text).ok()?.into()).ok()
 }
 
 /// The state of a data directory before it is opened.
