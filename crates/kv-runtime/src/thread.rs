@@ -41,6 +41,20 @@ pub fn yield_now() {
     std::thread::yield_now();
 }
 
+/// Marks a point at which other threads can observe unfinished work, so that a simulation sometimes preempts a thread here.
+/// It does nothing otherwise.
+#[inline]
+pub fn preemption_point() {
+    #[cfg(feature = "simulation")]
+    if crate::simulation::thread_name().is_some() {
+        match crate::entropy() % 8 {
+            0 => yield_now(),
+            1 | 2 => block_on(tokio::task::yield_now()),
+            _ => {}
+        }
+    }
+}
+
 /// Runs a long computation in a task, and moves the thread's other tasks to another thread.
 ///
 /// It is not generic, so that the runtime's code is not compiled again for each caller.

@@ -11,7 +11,7 @@
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use kv_replica::ConsensusInput;
-use kv_runtime::invariant;
+use kv_runtime::{invariant, thread::preemption_point};
 use kv_state::{
     Applier, HistoryPin,
     jobs::{Applied, ApplyDone, ApplyJob},
@@ -157,6 +157,7 @@ impl ApplyDriver {
 
     /// Publishes the result of a job to readers, watches and the audit log.
     fn publish(&mut self, applied: &Applied, pin: HistoryPin) {
+        preemption_point();
         self.gate.publish(*applied);
         self.consensus
             .level
@@ -171,6 +172,7 @@ impl ApplyDriver {
             let mut divergence = self.telemetry.divergence.lock();
             checks.into_iter().for_each(|checked| divergence.record(checked));
         }
+        preemption_point();
         self.watchers.publish(applied, pin);
     }
 

@@ -18,7 +18,7 @@ use std::{
 };
 
 use kv_replica::pipeline::{Offer, WaitList, WatchId, Woken, is_compacted};
-use kv_runtime::{invariant, spawn_blocking};
+use kv_runtime::{invariant, spawn_blocking, thread::preemption_point};
 use kv_state::{HistoryPin, StateReader, jobs::Applied};
 use kv_types::{Change, KeyRange, WatchRequest};
 use parking_lot::{Mutex, MutexGuard};
@@ -280,6 +280,7 @@ impl Watchers {
     fn offer_stored(&self, after: u64) -> Offer {
         let visited = self.state.visit_stored_changes(after, self.pin().as_ref(), |changes| {
             self.wake(|list| list.offer_stored(changes));
+            preemption_point();
         });
         visited.map_or(Offer::Incomplete, Offer::Stored)
     }
