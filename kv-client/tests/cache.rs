@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kv_client::typed::{Codec, Json, Snapshot};
-use kv_client::{Client, Connector, ErrorKind, Io, TcpConnector};
-use kv_server::testing::{run, run_on};
+use kv_client::{Connector, ErrorKind, Io};
+use kv_testbed::{run, run_on};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::copy_bidirectional;
@@ -36,19 +36,19 @@ async fn eventually(condition: impl Fn() -> bool) {
 
 /// A connector whose connections can be cut.
 #[derive(Debug)]
-struct Cable(watch::Receiver<bool>);
+struct Cable(watch::Receiver<bool>, Arc<dyn Connector>);
 
 impl Connector for Cable {
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Io>> {
-        let (mut is_cut, dial) = (self.0.clone(), TcpConnector.connect(address));
+        let (mut is_cut, dial) = (self.0.clone(), self.1.connect(address));
         Box::pin(async move {
             if *is_cut.borrow() {
                 return Err(io::ErrorKind::HostUnreachable.into());
             }
             let mut far = dial.await?;
             let (near, mut relay) = tokio::io::duplex(64 << 10);
-            tokio::spawn(async move {
-                tokio::select! {
+            kv_runtime::spawn(async move {
+                kv_runtime::select! {
                     biased;
                     _cut = is_cut.wait_for(|is_cut| *is_cut) => {}
                     _closed = copy_bidirectional(&mut relay, &mut far) => {}
@@ -65,7 +65,7 @@ fn snapshots_never_show_part_of_a_transaction() {
         kv.put_many([("n/a", "0"), ("n/b", "0")]).await?;
         let mut cache = kv.typed::<i64>("n/").cache().await?;
         let first = cache.snapshot();
-        let writer = tokio::spawn(async move {
+        let writer = kv_runtime::spawn(async move {
             for n in 1..=50 {
                 kv.put_many([("n/a", n.to_string()), ("n/b", (-n).to_string())]).await?;
             }
@@ -101,7 +101,7 @@ fn loads_several_pages() {
 fn reaches_revisions_that_changed_other_keys() {
     run_on(1, async |cluster| {
         // Shorter than a long poll, which would eventually report the revision.
-        let builder = Client::builder().endpoints(cluster.endpoints());
+        let builder = cluster.client_builder(&[1]);
         let kv = builder.timeout(Duration::from_secs(2)).connect().await?;
         let mut cache = kv.typed::<i64>("n/").cache().await?;
         let other = cluster.client().put("other", "").await?.revision;
@@ -144,8 +144,9 @@ fn reports_an_outage_and_reloads_after_compaction() {
         let kv = cluster.client();
         kv.put_many([("n/deleted", "1"), ("n/kept", "2")]).await?;
         let cut = watch::Sender::new(false);
-        let builder = Client::builder().endpoints(cluster.endpoints());
-        let builder = builder.connector(Arc::new(Cable(cut.subscribe())));
+        let builder = cluster.client_builder(&[1]);
+        let builder =
+            builder.connector(Arc::new(Cable(cut.subscribe(), cluster.connector().clone())));
         let reader = builder.timeout(Duration::from_secs(1)).connect().await?;
         let mut cache = reader.typed::<i64>("n/").cache().await?;
 
@@ -216,7 +217,8 @@ fn task_ends_with_the_last_clone() {
 
 #[test]
 fn panic_of_the_task_is_reported() {
-    run(async |kv| {
+    // Any panic would end a simulation.
+    kv_server::testing::run(async |kv| {
         let (_codec, _alive) = watch::channel(());
         let mut cache = kv.typed_with::<i64, _>("n/", Tracked { _alive }).cache().await?;
         kv.put("n/a", "panic").await?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use kv_client::transaction::{OperationResult, either, put, range};
 use kv_client::{Client, ErrorKind, Result, WatchEvent, all, only, prefix};
-use kv_server::testing::run;
+use kv_testbed::run;
 use tokio::time::timeout;
 
 /// Much longer than any successful step, and much shorter than the leases.
@@ -23,7 +23,7 @@ fn cancelled_waiter_leaves_the_queue() {
     run(async |kv| {
         let holder = kv.lock("nightly").acquire().await?;
         let lock = kv.lock("nightly").ttl(LONG);
-        let waiting = tokio::spawn(lock.acquire());
+        let waiting = kv_runtime::spawn(lock.acquire());
         wait_for_entries(&kv, 2).await?;
         waiting.abort();
         assert!(waiting.await.is_err_and(|error| error.is_cancelled()), "it was cancelled");

@@ -2,7 +2,7 @@
 
 use kv_client::transaction::{get, key, put};
 use kv_client::{Conditional, Effect, ErrorKind, prefix};
-use kv_server::testing::run;
+use kv_testbed::run;
 
 #[test]
 fn fenced_writes_have_the_results_of_plain_ones() {

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use kv_client::{BlockingClient, Client, Effect, ErrorKind};
-use kv_server::testing::{run, run_on};
+use kv_server::testing::run_on;
+use kv_testbed::run;
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep, sleep_until, timeout};

@@ -7,7 +7,7 @@ use kv_client::transaction::{count, delete, delete_range, each_of, either, get, 
 use kv_client::{
     Client, ErrorKind, KEY_BYTES_MAX, KeyValue, Result, all, between, only, prefix, starting_at,
 };
-use kv_server::testing::{TestCluster, run};
+use kv_testbed::{Setup, run};
 
 const LONG: Duration = Duration::from_secs(600);
 
@@ -94,13 +94,14 @@ async fn transcript(kv: &Client) -> Result<Vec<String>> {
     Ok(lines)
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn scope_behaves_like_a_store_of_its_own() {
-    let cluster = TestCluster::start(1).await.unwrap();
-    // Both stores start at revision 3.
-    cluster.client().put("a", "").await.unwrap();
-    cluster.client().delete("a").await.unwrap();
-    let expected = transcript(&cluster.client()).await.unwrap();
+#[test]
+fn scope_behaves_like_a_store_of_its_own() {
+    let expected = Setup::nodes(1).run(async |cluster| {
+        // Both stores start at revision 3.
+        cluster.client().put("a", "").await.unwrap();
+        cluster.client().delete("a").await.unwrap();
+        transcript(&cluster.client()).await.unwrap()
+    });
 
     let scopes: [(Keys, Keys); 3] = [
         (&[b"app/", b"", b"eu/"], &[b"a", b"app/eu", b"app/eu/", b"app/eu0", b"eu/a", b"z"]),
@@ -108,19 +109,20 @@ async fn scope_behaves_like_a_store_of_its_own() {
         (&[b"\xff"], &[b"a", b"\xfe\xff", b"\xff"]),
     ];
     for (prefixes, neighbours) in scopes {
-        let cluster = TestCluster::start(1).await.unwrap();
-        let kv = cluster.client();
-        kv.put("a", "").await.unwrap();
-        kv.put_many(neighbours.iter().map(|key| (*key, "outside"))).await.unwrap();
-        let before = everything(&kv).await.unwrap();
+        Setup::nodes(1).run(async |cluster| {
+            let kv = cluster.client();
+            kv.put("a", "").await.unwrap();
+            kv.put_many(neighbours.iter().map(|key| (*key, "outside"))).await.unwrap();
+            let before = everything(&kv).await.unwrap();
 
-        let scoped = prefixes.iter().fold(kv.clone(), |kv, prefix| kv.scoped(*prefix));
-        let found = transcript(&scoped).await.unwrap();
-        assert_eq!(found.len(), expected.len());
-        for (found, expected) in found.iter().zip(&expected) {
-            assert_eq!(found, expected, "in {:?}", scoped.scope());
-        }
-        assert_eq!(everything(&kv).await.unwrap(), before);
+            let scoped = prefixes.iter().fold(kv.clone(), |kv, prefix| kv.scoped(*prefix));
+            let found = transcript(&scoped).await.unwrap();
+            assert_eq!(found.len(), expected.len());
+            for (found, expected) in found.iter().zip(&expected) {
+                assert_eq!(found, expected, "in {:?}", scoped.scope());
+            }
+            assert_eq!(everything(&kv).await.unwrap(), before);
+        });
     }
 }
 
@@ -168,7 +170,7 @@ fn locks_are_per_scope_and_fence_any_scope() {
 
         let mut holders = Box::pin(a.lock("leader").watch_holder());
         assert!(holders.try_next().await?.flatten().is_some_and(|it| it.value == "one"));
-        let successor = tokio::spawn(a.lock("leader").value("two").acquire());
+        let successor = kv_runtime::spawn(a.lock("leader").value("two").acquire());
         while a.count(prefix("__lock/")).await?.count < 2 {}
         let entry = everything(&a).await?.into_iter().find(|it| it.value == "one");
         a.delete(entry.ok_or("the leader has an entry")?.key).await?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::{Stream, StreamExt as _};
 use kv_client::typed::{Typed, TypedEvent, Versioned};
 use kv_client::{Client, Effect, ErrorKind, Result, prefix};
-use kv_server::testing::run;
+use kv_testbed::run;
 use tokio::time::timeout;
 
 /// Much longer than any test.

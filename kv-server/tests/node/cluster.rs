@@ -1,4 +1,4 @@
-//! A cluster of in-process nodes on loopback and real directories.
+//! A cluster of in-process nodes on loopback and real directories, for the tests that need real sockets or threads.
 //!
 //! Ephemeral ports are bound before the nodes start, so tests can run in parallel. Waits poll until a deadline instead
 //! of sleeping.
@@ -6,7 +6,7 @@
 use std::{
     collections::BTreeMap,
     fs,
-    net::{SocketAddr, TcpListener},
+    net::SocketAddr,
     path::Path,
     sync::Arc,
     time::{Duration, Instant},
@@ -37,15 +37,12 @@ pub(crate) struct Cluster {
     nodes: BTreeMap<u64, Server>,
     /// The initial members.
     initial_members: BTreeMap<NodeId, NodeInfo>,
-    /// The cluster id given to each node that joined later.
-    joined: BTreeMap<u64, u128>,
     pub(crate) addresses: BTreeMap<u64, (SocketAddr, SocketAddr)>,
     adjust: fn(&mut ServerConfig),
     vfs: Arc<dyn Vfs>,
-    connector: Arc<dyn Connector>,
     pub(crate) runtime: Runtime,
     dir: TempDir,
-    ports: Ports,
+    _ports: Ports,
 }
 
 impl Cluster {
@@ -58,16 +55,6 @@ impl Cluster {
     }
 
     pub(crate) fn start_on(size: u64, vfs: Arc<dyn Vfs>, adjust: fn(&mut ServerConfig)) -> Self {
-        Self::start_through(size, vfs, Arc::new(TcpConnector), adjust)
-    }
-
-    /// Starts nodes that dial each other with `connector`.
-    pub(crate) fn start_through(
-        size: u64,
-        vfs: Arc<dyn Vfs>,
-        connector: Arc<dyn Connector>,
-        adjust: fn(&mut ServerConfig),
-    ) -> Self {
         let dir = TempDir::new().expect("a directory");
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
@@ -88,14 +75,12 @@ impl Cluster {
         let mut cluster = Self {
             nodes: BTreeMap::new(),
             initial_members: initial_members(&addresses),
-            joined: BTreeMap::new(),
             addresses,
             adjust,
             vfs,
-            connector,
             runtime,
             dir,
-            ports,
+            _ports: ports,
         };
         for (id, sockets) in sockets {
             cluster.start_node(id, sockets);
@@ -106,12 +91,8 @@ impl Cluster {
     fn config(&self, id: u64) -> ServerConfig {
         let (client, peer) = self.addresses[&id];
         let data_dir = self.dir.path().join(format!("node-{id:02}"));
-        let mut config = match self.joined.get(&id) {
-            Some(cluster) => ServerConfig::joining(node(id), data_dir, client, peer, *cluster),
-            None => {
-                ServerConfig::new(node(id), data_dir, client, peer, self.initial_members.clone())
-            }
-        };
+        let mut config =
+            ServerConfig::new(node(id), data_dir, client, peer, self.initial_members.clone());
         if self.initial_members.len() > 1 {
             // Tests rely on the leader that they found, and a busy machine can stall it for the default timeout.
             config.raft.election = Duration::from_secs(2);
@@ -123,7 +104,7 @@ impl Cluster {
     fn start_node(&mut self, id: u64, sockets: Listeners) {
         let config = self.config(id);
         let server =
-            Server::start_on(&config, sockets, Arc::clone(&self.connector), Arc::clone(&self.vfs));
+            Server::start_on(&config, sockets, Arc::new(TcpConnector), Arc::clone(&self.vfs));
         self.nodes.insert(id, server.expect("the node starts"));
     }
 
@@ -146,28 +127,6 @@ impl Cluster {
         let config =
             ServerConfig { data_dir: copy, listen_client: any(), listen_peer: any(), ..original };
         Server::start(&config).expect("the copy starts")
-    }
-
-    /// Binds sockets for a new node, and returns them with the peer and client addresses.
-    pub(crate) fn sockets(&mut self) -> (Listeners, String, String) {
-        let mut bind = || self.ports.bind().expect("a free port");
-        let sockets = Listeners { client: bind(), peer: bind() };
-        let address = |socket: &TcpListener| socket.local_addr().expect("bound").to_string();
-        let (peer, client) = (address(&sockets.peer), address(&sockets.client));
-        (sockets, peer, client)
-    }
-
-    /// Starts a node that was added to this cluster.
-    pub(crate) fn join(&mut self, id: u64, sockets: Listeners, cluster_id: u128) {
-        self.joined.insert(id, cluster_id);
-        self.restart_on(id, sockets);
-    }
-
-    /// Starts a node on new addresses.
-    pub(crate) fn restart_on(&mut self, id: u64, sockets: Listeners) {
-        let address = |socket: &TcpListener| socket.local_addr().expect("bound");
-        self.addresses.insert(id, (address(&sockets.client), address(&sockets.peer)));
-        self.start_node(id, sockets);
     }
 
     /// Takes ownership of a running node.
@@ -217,12 +176,6 @@ impl Cluster {
 
     pub(crate) fn status(&self, client: &KvClient) -> NodeStatus {
         self.runtime.block_on(client.status(context_for(TIMEOUT))).expect("the connection is open")
-    }
-
-    /// Returns the feature level that a node reports. The node must have a leader.
-    pub(crate) fn level(&self, client: &KvClient) -> u16 {
-        let response = self.runtime.block_on(client.describe(context_for(TIMEOUT)));
-        response.expect("the connection is open").0.levels.in_force
     }
 
     /// Waits until node `id` knows a leader other than `not`, and returns it.

@@ -5,7 +5,6 @@ use std::{
     path::{Path, PathBuf},
     sync::Arc,
     thread,
-    time::Duration,
 };
 
 use lsm_store::vfs::{RealVfs, Vfs, VfsFile, VfsLock};
@@ -30,8 +29,6 @@ struct Gate {
     /// A part of the paths, or of the names of the readers, that are held up, and the number of calls that have been.
     state: Mutex<(Option<String>, usize)>,
     opened: Condvar,
-    /// If set, a call is replaced by a pause of this length.
-    simulated: Mutex<Option<Duration>>,
 }
 
 /// Keeps a gate closed until it is dropped.
@@ -52,15 +49,6 @@ impl Gate {
     }
 }
 
-impl GatedFile {
-    #[expect(clippy::disallowed_methods, reason = "the delay is the simulated disk's latency")]
-    fn sync(&self, sync: fn(&dyn VfsFile) -> io::Result<()>) -> io::Result<()> {
-        self.syncs.pass(&self.path);
-        let simulated = *self.syncs.simulated.lock();
-        simulated.map(thread::sleep).map_or_else(|| sync(&*self.file), Ok)
-    }
-}
-
 impl Stall {
     pub(crate) fn has_blocked(&self) -> bool {
         self.0.state.lock().1 > 0
@@ -78,11 +66,6 @@ impl GatedDisk {
     /// Holds up the syncs of the files whose path contains `path`.
     pub(crate) fn stall_syncs(&self, path: &str) -> Stall {
         self.syncs.close(path)
-    }
-
-    /// Makes every sync take exactly this long, without reaching the real disk.
-    pub(crate) fn simulate_syncs(&self, time: Duration) {
-        *self.syncs.simulated.lock() = Some(time);
     }
 
     /// Holds up the reads that serve clients.
@@ -145,10 +128,12 @@ impl Vfs for GatedDisk {
 
 impl VfsFile for GatedFile {
     fn sync_data(&self) -> io::Result<()> {
-        self.sync(|file| file.sync_data())
+        self.syncs.pass(&self.path);
+        self.file.sync_data()
     }
     fn sync_all(&self) -> io::Result<()> {
-        self.sync(|file| file.sync_all())
+        self.syncs.pass(&self.path);
+        self.file.sync_all()
     }
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
         self.reads.pass(thread::current().name().unwrap_or_default());

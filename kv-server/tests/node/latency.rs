@@ -1,75 +1,23 @@
 //! Slow disks and networks: what a follower does about them, and the cause that `kvctl doctor` names.
 
-use std::{
-    io,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::time::Duration;
 
-use futures::future::BoxFuture;
 use kv_client::Client;
-use raft_rpc::{
-    Connector, Io, Request, Response, SessionTag, TcpConnector, WriteOperation, WriteRequest,
-};
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    sync::mpsc,
-    time::{Instant, sleep_until},
-};
+use kv_testbed::{Cluster, Links, Setup, TIMEOUT, until};
+use raft_rpc::{Request, Response, SessionTag, WriteOperation, WriteRequest};
+use tokio::time::Instant;
 
 use crate::{
-    cluster::{Cluster, TIMEOUT, put, revision, until},
-    gated_disk::GatedDisk,
+    cluster::{put, revision},
+    native::Native,
 };
 
 const DELAY: Duration = Duration::from_millis(15);
 const DISK: &str = "the disk takes";
 const NETWORK: &str = "the network takes";
 
-/// A network that can add [`DELAY`] to every round trip.
-#[derive(Debug, Default)]
-struct Network {
-    is_slow: Arc<AtomicBool>,
-}
-
-impl Connector for Network {
-    fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Io>> {
-        let (far, is_slow) = (TcpConnector.connect(address), Arc::clone(&self.is_slow));
-        Box::pin(async move {
-            let far = far.await?;
-            let (near, relayed) = tokio::io::duplex(64 << 10);
-            tokio::spawn(relay(Box::new(relayed), far, is_slow));
-            Ok(Box::new(near) as Io)
-        })
-    }
-}
-
-async fn relay(near: Io, far: Io, is_slow: Arc<AtomicBool>) -> io::Result<()> {
-    let ((mut from_near, mut to_near), (mut from_far, mut to_far)) =
-        (tokio::io::split(near), tokio::io::split(far));
-    let (sender, mut in_flight) = mpsc::channel(1_024);
-    let send = async move {
-        let mut packet = vec![0; 16 << 10];
-        while let len @ 1.. = from_near.read(&mut packet).await? {
-            let delay = if is_slow.load(Ordering::Relaxed) { DELAY } else { Duration::ZERO };
-            drop(sender.send((Instant::now() + delay, packet[..len].to_vec())).await);
-        }
-        Ok(())
-    };
-    let deliver = async {
-        while let Some((due, packet)) = in_flight.recv().await {
-            sleep_until(due).await;
-            to_far.write_all(&packet).await?;
-        }
-        Ok(())
-    };
-    tokio::select! {
-        sent = async { tokio::try_join!(send, deliver) } => sent.map(drop),
-        received = tokio::io::copy(&mut from_far, &mut to_near) => received.map(drop),
-    }
+fn slow_down_network(cluster: &Cluster) {
+    cluster.network().set_links(Links { latency: DELAY / 2, ..Links::default() });
 }
 
 /// Writes until the advice blames `cause`, and not `other`.
@@ -91,46 +39,45 @@ async fn write_until_blamed(kv: &Client, cause: &str, other: &str) {
 /// A follower usually responds before the leader does, but must not depend on its own disk for that.
 #[test]
 fn follower_whose_disk_stalls_falls_back_on_the_leader() {
-    let (disk, network) = (Arc::new(GatedDisk::default()), Arc::new(Network::default()));
-    let cluster = Cluster::start_through(3, disk.clone(), network.clone(), |config| {
-        config.raft.election = Duration::from_secs(2);
-    });
-    let id = cluster.leader(1, None) % 3 + 1;
-    let follower = cluster.client(id);
-    until("pair quorums are enabled", || cluster.level(&follower) >= 5);
-    let register = WriteRequest { tag: None, operation: WriteOperation::RegisterSession };
-    let Ok(Response::Session { id: session, .. }) =
-        cluster.one(&follower, Request::Write(register))
-    else {
-        panic!("no session");
-    };
-    let write = |sequence| {
-        let Request::Write(write) = put("key", "value") else { unreachable!() };
-        let tag = Some(SessionTag { session, sequence, lowest_unacknowledged: sequence });
-        revision(cluster.one(&follower, Request::Write(WriteRequest { tag, ..write })))
-    };
-    disk.simulate_syncs(Duration::ZERO);
-    network.is_slow.store(true, Ordering::Relaxed);
-    let last = (1..=20).map(write).max().unwrap();
+    Setup::nodes(3).run(async |cluster| {
+        let id = cluster.leader().await % 3 + 1;
+        let follower = Native::connect(cluster, id).await;
+        until("pair quorums are enabled", async || follower.level().await >= 5).await;
+        let register = WriteRequest { tag: None, operation: WriteOperation::RegisterSession };
+        let Ok(Response::Session { id: session, .. }) =
+            follower.one(Request::Write(register)).await
+        else {
+            panic!("no session");
+        };
+        let write = async |sequence| {
+            let Request::Write(write) = put("key", "value") else { unreachable!() };
+            let tag = Some(SessionTag { session, sequence, lowest_unacknowledged: sequence });
+            revision(follower.one(Request::Write(WriteRequest { tag, ..write })).await)
+        };
+        slow_down_network(cluster);
+        let mut last = 0;
+        for sequence in 1..=20 {
+            last = write(sequence).await;
+        }
 
-    let stall = disk.stall_syncs(&format!("node-{id:02}"));
-    assert_eq!([21, 22, 23].map(write), [last + 1, last + 2, last + 3]);
-    until("the follower's sync is blocked", || stall.has_blocked());
+        let stall = cluster.disk(id).stall();
+        assert_eq!(
+            [write(21).await, write(22).await, write(23).await],
+            [last + 1, last + 2, last + 3]
+        );
+        until("the follower's sync is blocked", async || stall.has_blocked()).await;
+    });
 }
 
 #[test]
-#[ignore = "slow"]
 fn advice_tells_a_slow_disk_from_a_slow_network() {
-    let (disk, network) = (Arc::new(GatedDisk::default()), Arc::new(Network::default()));
-    let cluster = Cluster::start_through(3, disk.clone(), network.clone(), |_config| {});
-    let endpoints = cluster.addresses.values().map(|(client, _peer)| client.to_string());
-    cluster.runtime.block_on(async {
-        let kv = Client::builder().endpoints(endpoints).timeout(TIMEOUT).connect().await.unwrap();
-        disk.simulate_syncs(DELAY);
+    Setup::nodes(3).run(async |cluster| {
+        let kv = cluster.client();
+        (1..=3).for_each(|id| cluster.disk(id).set_sync_time(DELAY));
         write_until_blamed(&kv, DISK, NETWORK).await;
 
-        disk.simulate_syncs(Duration::ZERO);
-        network.is_slow.store(true, Ordering::Relaxed);
+        (1..=3).for_each(|id| cluster.disk(id).set_sync_time(Duration::ZERO));
+        slow_down_network(cluster);
         write_until_blamed(&kv, NETWORK, DISK).await;
     });
 }

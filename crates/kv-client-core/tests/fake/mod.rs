@@ -236,9 +236,9 @@ impl Fake {
         for id in self.cluster.nodes.keys().copied() {
             let mut listener = connector.listen(&self.address(id)).await;
             let fake = self.clone();
-            drop(tokio::spawn(async move {
+            drop(kv_runtime::spawn(async move {
                 while let Some(io) = listener.accept().await {
-                    drop(tokio::spawn(fake.clone().connection(id, io)));
+                    drop(kv_runtime::spawn(fake.clone().connection(id, io)));
                 }
             }));
         }
@@ -251,10 +251,10 @@ impl Fake {
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
             *node.address.lock() = listener.local_addr().expect("bound").to_string();
             let (fake, id) = (self.clone(), *id);
-            drop(tokio::spawn(async move {
+            drop(kv_runtime::spawn(async move {
                 while let Ok((stream, _)) = listener.accept().await {
                     let io = tcp_io(stream).expect("a fresh socket");
-                    drop(tokio::spawn(fake.clone().connection(id, io)));
+                    drop(kv_runtime::spawn(fake.clone().connection(id, io)));
                 }
             }));
         }
