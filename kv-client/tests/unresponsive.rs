@@ -1,10 +1,10 @@
-//! The client against fake nodes that are frozen or slow: when it waits, and when it moves on. Tokio's clock is paused.
+//! The client against nodes that are frozen or slow: when it waits, and when it moves on. Tokio's clock is paused.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use kv_client::{Client, Consistency, Result};
+use kv_client::{Client, Consistency, Effect, ErrorKind, Result};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -108,4 +108,20 @@ async fn write_moves_to_new_leader_promptly() {
     let waited = begun.elapsed();
     assert!(waited < Duration::from_millis(500), "after {waited:?}");
     assert_eq!(fake.value("k").as_deref(), Some(&b"after"[..]));
+}
+
+/// The former leader forwards the write, while the client finds the new one and sends it again.
+#[test]
+fn refusal_stays_definite_after_an_unnoticed_change_of_leader() {
+    kv_testbed::run_on(3, async |cluster| {
+        let (leader, kv) = (cluster.leader().await, cluster.client());
+        kv.put("key", "1").await?;
+        kv.cluster().status().await?;
+        cluster.client().cluster().transfer_leadership(Some(leader % 3 + 1)).await?;
+        cluster.leader().await;
+        (1..=3).for_each(|id| cluster.disk(id).set_sync_time(Duration::from_millis(200)));
+        let error = kv.put("key", "2").lease_id(77).await.expect_err("there is no such lease");
+        assert_eq!((error.kind(), error.effect()), (ErrorKind::LeaseNotFound, Effect::None));
+        Ok(())
+    });
 }

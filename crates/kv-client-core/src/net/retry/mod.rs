@@ -51,7 +51,7 @@ use crate::net::backoff::{Backoff, jittered};
 use crate::net::connection::Link;
 use crate::net::endpoints::{Directory, Endpoint};
 use crate::net::incompatible::recreated;
-use crate::net::job::{Job, Lane, Stage, Ticket};
+use crate::net::job::{Job, Lane, Stage, Ticket, WireResult};
 use crate::net::session::{Sessions, Tag};
 use crate::net::transport::secret_withheld;
 
@@ -290,6 +290,8 @@ struct Call<'a> {
     is_idempotent: bool,
     /// The first reason why the outcome of an attempt is unknown.
     unknown: Option<String>,
+    /// The response to an overtaken attempt, if nothing else is unknown.
+    overtaken: Option<oneshot::Receiver<WireResult>>,
     /// The failure of the last attempt.
     last: Failure,
     /// The [`Directory::cluster_number`] that the request is meant for.
@@ -324,6 +326,7 @@ impl<'a> Call<'a> {
             alone: false,
             is_idempotent: false,
             unknown: None,
+            overtaken: None,
             last: Failure::NoneYet,
             cluster: directory.cluster_number(),
         }
@@ -402,13 +405,19 @@ impl<'a> Call<'a> {
         }
     }
 
-    async fn attempt(&self, position: usize, link: &Link, request: Request) -> Attempt<Response> {
+    async fn attempt(
+        &self,
+        position: usize,
+        link: &Link,
+        request: Request,
+        reply: oneshot::Sender<WireResult>,
+        received: &mut oneshot::Receiver<WireResult>,
+    ) -> Attempt<Response> {
         let may_be_overtaken = self.directory.may_be_overtaken(position);
         // Another node would only forward the write to the same leader, where it would wait for a slow disk all over again.
         let stays = may_be_overtaken && self.lane == Lane::Write;
         let attempt_limit = if stays { self.deadline.attempt } else { self.attempt_limit };
         let ticket = Arc::new(Ticket::default());
-        let (reply, received) = oneshot::channel();
         let job = Job {
             request,
             deadline: self.deadline.at,
@@ -625,6 +634,7 @@ impl<'a> Call<'a> {
 
     fn record_unknown(&mut self, reason: impl FnOnce() -> String) {
         if self.is_write {
+            self.overtaken.take_if(|_| self.unknown.is_some());
             self.unknown.get_or_insert_with(reason);
         }
     }

@@ -6,7 +6,7 @@ use kv_types::{
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Attempt, Call, span};
+use super::{ATTEMPT_MIN, Attempt, Call, span};
 use crate::net::connection::Link;
 use crate::net::job::{ControlJob, ManageJob};
 use crate::net::transport::has_secret;
@@ -64,14 +64,40 @@ impl Retried for Request {
         }
     }
 
-    fn attempt(
-        self,
-        call: &mut Call<'_>,
-        position: usize,
-        link: &Link,
-    ) -> impl Future<Output = Attempt<Response>> + Send {
-        call.attempt(position, link, self)
+    async fn attempt(self, call: &mut Call<'_>, position: usize, link: &Link) -> Attempt<Response> {
+        let (reply, mut received) = oneshot::channel();
+        let attempt = call.attempt(position, link, self, reply, &mut received).await;
+        if call.is_write && matches!(attempt, Attempt::Overtaken { sent: true }) {
+            call.overtaken = Some(received);
+        } else if let Attempt::Response(Err(error)) = &attempt
+            && let Some(earlier) = call.overtaken.take_if(|_| is_refusal(error))
+        {
+            // A former leader that is healthy has forwarded the write, and is about to report the same.
+            let until = call.deadline.at.min(Instant::now() + ATTEMPT_MIN);
+            if matches!(timeout_at(until, earlier).await, Ok(Ok(Err(error))) if is_refusal(&error))
+            {
+                call.unknown = None;
+            }
+        }
+        attempt
     }
+}
+
+/// Returns whether an attempt had no effect, and repeating it is of no use.
+const fn is_refusal(error: &Fault) -> bool {
+    matches!(
+        error,
+        Fault::SessionExpired { .. }
+            | Fault::BadInput { .. }
+            | Fault::Compacted { .. }
+            | Fault::FutureRevision { .. }
+            | Fault::ResponseTooLarge { .. }
+            | Fault::DiskFull { .. }
+            | Fault::QuotaExceeded { .. }
+            | Fault::LimitExceeded { retry_after_ms: 0, .. }
+            | Fault::LeaseNotFound { .. }
+            | Fault::Denied { .. }
+    )
 }
 
 impl Retried for ManageRequest {
