@@ -209,8 +209,13 @@ impl Cluster {
 
     /// Stops a node gracefully.
     pub async fn stop(&self, id: u64) {
+        self.try_stop(id).await.unwrap_or_else(|failure| panic!("node {id} has failed: {failure}"));
+    }
+
+    /// Like [`stop`](Self::stop), for a node that may have failed.
+    pub async fn try_stop(&self, id: u64) -> Result<(), ServerFailure> {
         self.process(id).enter(|| self.node(id).handle.stop());
-        self.exit(id).await.unwrap_or_else(|failure| panic!("node {id} has failed: {failure}"));
+        self.exit(id).await
     }
 
     /// Waits until a node has stopped, and returns its failure.

@@ -7,16 +7,18 @@ use kv_client_core::{Client, prefix};
 use kv_types::Resource;
 use tokio::time::{Instant, sleep};
 
-use super::{ledger::PREFIX, world::World};
+use super::{faults::revive, ledger::PREFIX, world::World};
 
 /// Longer than any request, lease or idle connection of a run can last.
 const SETTLING_MAX: Duration = Duration::from_secs(150);
 
 pub(super) async fn check(world: &World<'_>) {
     let root = world.root();
-    settle(async || usage(&root).await.unwrap_or_else(|error| Some(error.to_string()))).await;
+    settle(world, async || usage(&root).await.unwrap_or_else(|error| Some(error.to_string())))
+        .await;
     drop(root);
-    settle(async || world.cluster.ids().into_iter().find_map(|id| resources(world, id))).await;
+    settle(world, async || world.cluster.ids().into_iter().find_map(|id| resources(world, id)))
+        .await;
     for id in world.cluster.ids() {
         let snapshots = world.cluster.parts(id).telemetry.metrics.snapshots_received.get();
         (0..snapshots).for_each(|_| world.count("snapshots"));
@@ -24,9 +26,11 @@ pub(super) async fn check(world: &World<'_>) {
 }
 
 /// Waits until `leftover` finds nothing.
-async fn settle(leftover: impl AsyncFn() -> Option<String>) {
+async fn settle(world: &World<'_>, leftover: impl AsyncFn() -> Option<String>) {
     let began = Instant::now();
-    while let Some(leftover) = leftover().await {
+    loop {
+        revive(world).await;
+        let Some(leftover) = leftover().await else { return };
         assert!(began.elapsed() < SETTLING_MAX, "{leftover}");
         sleep(Duration::from_millis(50) + began.elapsed() / 2).await;
     }
@@ -52,7 +56,6 @@ async fn usage(root: &Client) -> kv_client_core::Result<Option<String>> {
 /// Describes something that a node still holds, or in which it differs from node 1.
 fn resources(world: &World<'_>, id: u64) -> Option<String> {
     let node = world.cluster.parts(id);
-    assert_eq!(node.local.lifecycle.failure(), None, "node {id} has failed by itself");
     let connections = &node.telemetry.metrics.connections;
     let held = [
         (node.memory.total().used(), "bytes of client memory"),

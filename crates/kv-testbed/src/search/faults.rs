@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use kv_runtime::simulation::BLOCKING_POOL;
-use lsm_store::vfs::CrashPolicy;
+use lsm_store::vfs::{CrashPolicy, Fault, FaultKind, FaultWhen, OpSet};
 use tokio::time::{Instant, advance, sleep};
 
 use super::{
@@ -15,6 +15,8 @@ use crate::network::CLIENTS;
 
 const SECOND: Duration = Duration::from_secs(1);
 const WEEK: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+/// The only node whose files are damaged, so that the others can repair it.
+const DAMAGED: u64 = 1;
 /// The threads that may wait for a disk.
 const THREADS: [&str; 7] =
     ["kv-apply", "kv-read", "kv-read-scan", "kv-fetch", "kv-snapshot", "kv-marks", BLOCKING_POOL];
@@ -32,6 +34,7 @@ pub(super) async fn inflict(world: &World<'_>) {
             );
         }
     }
+    revive(world).await;
     world.phase.send_replace(Phase::Healed);
 }
 
@@ -58,9 +61,25 @@ async fn maintain(world: &World<'_>) {
     }
 }
 
+async fn stop(world: &World<'_>, id: u64) {
+    if let Err(failure) = world.cluster.try_stop(id).await {
+        let is_damaged = id == DAMAGED && world.counts.borrow().contains_key("damaged tables");
+        assert!(is_damaged && failure.is_mended_by_restart(), "node {id} has failed: {failure}");
+    }
+}
+
+/// Restarts a node that has stopped for a repair, as `kv-server run` does. No node may stop for another reason.
+pub(super) async fn revive(world: &World<'_>) {
+    for id in world.cluster.ids() {
+        if world.cluster.parts(id).local.lifecycle.failure().is_some() {
+            restart(world, id, Duration::ZERO).await;
+        }
+    }
+}
+
 async fn restart(world: &World<'_>, id: u64, longest: Duration) {
     announce(world, "restarts", id);
-    world.cluster.stop(id).await;
+    stop(world, id).await;
     sleep(up_to(longest)).await;
     world.cluster.restart(id).await;
 }
@@ -80,8 +99,9 @@ fn victim(world: &World<'_>) -> u64 {
 }
 
 async fn strike_node(world: &World<'_>) {
+    revive(world).await;
     let (cluster, id) = (world.cluster, victim(world));
-    match random().below(9) {
+    match random().below(12) {
         0 | 1 => crash(world, &[id]).await,
         2 => crash(world, &cluster.ids()).await,
         3 => restart(world, id, SECOND).await,
@@ -98,6 +118,17 @@ async fn strike_node(world: &World<'_>) {
             sleep(up_to(2 * SECOND)).await;
             cluster.process(id).set_clock_ahead(Duration::ZERO);
         }
+        8 => fail_syncs(world, id).await,
+        9 => {
+            announce(world, "full disks", id);
+            let files = cluster.disk(id).files;
+            files.set_capacity(Some(files.used() + (1 << 20)));
+            sleep(up_to(2 * SECOND)).await;
+            files.set_capacity(None);
+            // The node notices that, and tells the leader.
+            sleep(SECOND).await;
+        }
+        10 if world.plan.nodes > 1 => damage_table(world).await,
         _ => {
             announce(world, "leadership transfers", id);
             // A partition may prevent it.
@@ -109,11 +140,6 @@ async fn strike_node(world: &World<'_>) {
 async fn crash(world: &World<'_>, ids: &[u64]) {
     let cluster = world.cluster;
     for &id in ids {
-        assert_eq!(
-            cluster.parts(id).local.lifecycle.failure(),
-            None,
-            "node {id} has failed by itself"
-        );
         if random().chance(500) {
             announce(world, "kills", id);
             cluster.kill(id);
@@ -127,6 +153,36 @@ async fn crash(world: &World<'_>, ids: &[u64]) {
         cluster.restart(*id).await;
     };
     join_all(ids.iter().map(come_back)).await;
+}
+
+async fn fail_syncs(world: &World<'_>, id: u64) {
+    announce(world, "failing syncs", id);
+    let fault = Fault {
+        ops: OpSet::SYNCS,
+        when: FaultWhen::Always,
+        kind: FaultKind::Io,
+        path_contains: String::new(),
+    };
+    world.cluster.disk(id).files.add_fault(fault);
+    sleep(up_to(SECOND)).await;
+    world.cluster.cut_power(id, *random().pick(&CrashPolicy::ALL));
+    world.cluster.restart(id).await;
+}
+
+/// Flips a bit while the node is down, so that no cache hides it.
+async fn damage_table(world: &World<'_>) {
+    stop(world, DAMAGED).await;
+    let (files, random) = (world.cluster.disk(DAMAGED).files, &mut random());
+    let tables = Vec::from_iter(
+        files.files().into_iter().filter(|path| path.extension().is_some_and(|it| it == "sst")),
+    );
+    if !tables.is_empty() {
+        announce(world, "damaged tables", DAMAGED);
+        let table = random.pick(&tables);
+        let length = files.content(table).expect("it is listed").len();
+        files.flip(table, random.below(length as u64), 1).expect("it has that byte");
+    }
+    world.cluster.restart(DAMAGED).await;
 }
 
 async fn strike_network(world: &World<'_>) {
@@ -154,11 +210,12 @@ async fn strike_network(world: &World<'_>) {
 /// Lets weeks pass at once. Some nodes are down meanwhile, and the others and the clients are frozen.
 pub(super) async fn skip_weeks(world: &World<'_>) {
     let (cluster, stopped) = (world.cluster, random().subset(&world.cluster.ids()));
-    join_all(stopped.iter().map(|id| cluster.stop(*id))).await;
+    join_all(stopped.iter().map(|id| stop(world, *id))).await;
     announce(world, "skips of weeks", 0);
     advance(up_to(20 * WEEK)).await;
     join_all(stopped.iter().map(|id| cluster.restart(*id))).await;
     // The expired timers cause an election.
     sleep(3 * SECOND).await;
+    revive(world).await;
     cluster.leader().await;
 }

@@ -8,6 +8,7 @@
 //! | the history is linearizable | `traffic` |
 //! | a watch gets exactly the changes of its keys, and its progress on request | `watches`, `ledger` |
 //! | a lease lasts for its TTL after each renewal | `leases` |
+//! | a lock has one holder | `locks` |
 //! | no request fails without a fault, and no election occurs without an event | `world` |
 //! | the nodes converge, and leases, memory, connections and the usage of limits return to their starting values | `accounts` |
 
@@ -16,6 +17,7 @@ mod etcd;
 mod faults;
 mod leases;
 mod ledger;
+mod locks;
 mod plan;
 mod traffic;
 mod translate;
@@ -84,6 +86,7 @@ async fn run_round(world: &World<'_>, callers: &mut [traffic::Caller]) {
     writers.extend(callers.iter_mut().map(|caller| caller.run(world).boxed_local()));
     writers.extend((0..plan.bulk_writers).map(|_| traffic::write_bulk(world).boxed_local()));
     writers.push(leases::hold(world).boxed_local());
+    writers.extend(plan.has_lock.then(|| locks::contend(world).boxed_local()));
     let writing = async {
         run_all(writers).await;
         world.phase.send_replace(Phase::Written(traffic::write_all_keys(world).await));

@@ -38,6 +38,7 @@ pub struct Plan {
     pub(super) value_bytes_max: u64,
     pub(super) mix: Mix,
     pub(super) watchers: u32,
+    pub(super) has_lock: bool,
     /// The number of clients that keep the links full.
     pub(super) bulk_writers: u32,
     /// The longest pause between two compactions.
@@ -96,6 +97,7 @@ impl Plan {
             value_bytes_max: *random.pick(&[16, 200, 1_500]),
             mix: draw_mix(random),
             watchers: *random.pick(&[1, 2, 4]),
+            has_lock: random.chance(300),
             bulk_writers: if is_saturated { *random.pick(&[2, 12]) } else { 0 },
             compaction_time: ms(*random.pick(&[300, 2_000, 60_000])),
             settings: Settings {

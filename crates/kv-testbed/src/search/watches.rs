@@ -260,8 +260,8 @@ impl<'a> Session<'a> {
         let is_meant = |id: &i64, it: &mut Watch| {
             if response.created { !it.is_created } else { *id == response.watch_id }
         };
-        let (_, watch) =
-            self.open.extract_if(.., is_meant).next().expect("only an open watch is cancelled");
+        // As in etcd, cancelling a watch that the server has just ended gets a response too.
+        let Some((_, watch)) = self.open.extract_if(.., is_meant).next() else { return };
         let (cluster, position) = (self.world.cluster, watch.observed.position);
         if response.compact_revision > 0 {
             self.world.count("compacted watches");

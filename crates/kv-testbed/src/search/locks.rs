@@ -1,0 +1,78 @@
+//! A native client and an etcd client contend for one lock, and must never hold it together.
+
+use std::{cell::Cell, time::Duration};
+
+use etcd_wire::{
+    client::CallError,
+    messages::{
+        HeaderResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseRequest, LockRequest,
+        LockResponse,
+    },
+};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{
+    etcd::{self, Etcd, Method},
+    world::{World, up_to},
+};
+
+const NAME: &str = "lock";
+const TTL: Duration = Duration::from_secs(8);
+const HOLD_MAX: Duration = Duration::from_millis(400);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+const GRANT: Method = ("etcdserverpb.Lease/LeaseGrant", "/v3/lease/grant");
+const REVOKE: Method = ("etcdserverpb.Lease/LeaseRevoke", "/v3/lease/revoke");
+const LOCK: Method = ("v3lockpb.Lock/Lock", "/v3/lock/lock");
+
+pub(super) async fn contend(world: &World<'_>) {
+    let (kv, is_held) = (world.client(), &Cell::new(false));
+    let natively = async {
+        while world.is_busy_after(PAUSE_MAX).await {
+            let expiry = Instant::now() + TTL;
+            let held = async {
+                let guard = kv.etcd_lock(NAME).ttl(TTL).acquire().await?;
+                hold(world, is_held, expiry).await;
+                guard.release().await
+            };
+            held.await.unwrap_or_else(|error| world.failed("a native lock", error));
+        }
+    };
+    let through_etcd = async {
+        while world.is_busy_after(PAUSE_MAX).await {
+            let Some(etcd) = Etcd::connect(world).await else { continue };
+            // It does not renew its lease, so it gives up before that can expire.
+            match timeout(TTL, lock_through_etcd(world, &etcd, is_held)).await {
+                // A node cannot stop while it keeps a contender waiting.
+                Ok(Err(error)) if error.message != "etcdserver: server stopped" => {
+                    etcd::report(world, "an etcd lock", &error)
+                }
+                Ok(_) | Err(_) => {}
+            }
+        }
+    };
+    tokio::join!(natively, through_etcd);
+}
+
+async fn lock_through_etcd(
+    world: &World<'_>,
+    etcd: &Etcd<'_>,
+    is_held: &Cell<bool>,
+) -> Result<(), CallError> {
+    let (expiry, grant) =
+        (Instant::now() + TTL, LeaseGrantRequest { ttl: TTL.as_secs().cast_signed(), id: 0 });
+    let LeaseGrantResponse { id, .. } = etcd.call(GRANT, &grant).await?;
+    etcd.call::<LockResponse>(LOCK, &LockRequest { name: NAME.into(), lease: id }).await?;
+    hold(world, is_held, expiry).await;
+    etcd.call::<HeaderResponse>(REVOKE, &LeaseRequest { id }).await.map(drop)
+}
+
+/// Holds the lock for a while, if its lease is certain to last that long.
+async fn hold(world: &World<'_>, is_held: &Cell<bool>, expiry: Instant) {
+    if Instant::now() + HOLD_MAX < expiry {
+        assert!(!is_held.replace(true), "two clients hold the lock");
+        world.count("locks");
+        sleep(up_to(HOLD_MAX)).await;
+        is_held.set(false);
+    }
+}
