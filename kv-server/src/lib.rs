@@ -5,9 +5,11 @@
 )]
 
 #[cfg(feature = "cli")]
+#[expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "it runs real processes")]
 pub mod cli;
 pub mod config;
 #[cfg(feature = "embed")]
+#[expect(clippy::disallowed_methods, reason = "it runs on real threads")]
 mod embed;
 mod layers;
 #[cfg(feature = "testing")]

@@ -296,7 +296,7 @@ impl Connector for LinkConnector {
             }
             let mut far = dial.await?;
             let (near, mut relay) = tokio::io::duplex(64 << 10);
-            drop(tokio::spawn(async move {
+            drop(kv_runtime::spawn(async move {
                 tokio::select! {
                     // Dropping the streams closes both ends.
                     _over = copy_bidirectional(&mut relay, &mut far) => {}

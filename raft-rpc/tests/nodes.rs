@@ -229,7 +229,7 @@ impl Replication for Service {
 async fn serve_one(highest: u16) -> (InProcessConnector, mpsc::Receiver<Vec<Packet>>) {
     let (network, (sender, received)) = (InProcessConnector::default(), mpsc::channel(8));
     let mut listener = network.listen("two").await;
-    tokio::spawn(async move {
+    kv_runtime::spawn(async move {
         let (mut io, ours) = (listener.accept().await.unwrap(), hello(2, highest, Purpose::Raft));
         let (theirs, version) = handshake::receive(&mut io, &ours, Port::Peer).await.unwrap();
         handshake::answer(&mut io, &Hello { purpose: theirs.purpose, ..ours }).await.unwrap();
@@ -250,7 +250,7 @@ async fn outcomes_arrive_intact_in_both_versions() {
         let (ours, options) = (hello(1, 11, Purpose::Forward), ConnectOptions::default());
         let (leader, _) = connect_leader(&network, "two", &ours, node(2), &options).await.unwrap();
         assert_eq!(leader.version, version);
-        tokio::spawn(leader.dispatch);
+        kv_runtime::spawn(leader.dispatch);
         let context = context_for(Duration::from_secs(5));
         let batch = (0..outcomes().len()).map(write).collect();
         let found = leader.client.write(context, batch, 900, |command| command == b"0").await;
@@ -284,7 +284,7 @@ async fn link_sends_the_released_form_only_to_an_older_node() {
         let (network, owner) = (std::sync::Arc::new(network), std::sync::Arc::new(Owner));
         let options = LinkOptions::new(1 << 16);
         let (link, task) = Link::new(node(2), "two".to_owned(), network, owner, options, 1);
-        tokio::spawn(task.run());
+        kv_runtime::spawn(task.run());
         link.watch().wait_for(|status| status.connected).await.unwrap();
         link.send_packets(packets()).unwrap();
         assert_eq!(received.recv().await.unwrap(), expected, "version {version}");
@@ -298,7 +298,7 @@ async fn version_11_gets_nothing_of_version_12() {
         let (network, _) = serve_one(version).await;
         let (ours, options) = (hello(1, 12, Purpose::Forward), ConnectOptions::default());
         let (leader, _) = connect_leader(&network, "two", &ours, node(2), &options).await.unwrap();
-        tokio::spawn(leader.dispatch);
+        kv_runtime::spawn(leader.dispatch);
         let (client, context) =
             (leader.client.into_typed().unwrap(), context_for(Duration::from_secs(5)));
         assert_eq!(client.query(context, NodeQuery::Disconnect(7)).await.unwrap(), Err(fault));

@@ -11,6 +11,7 @@ mod api_0_4;
 mod documents;
 mod layers;
 mod portability;
+mod virtual_time;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -6,22 +6,30 @@
 
 mod bad_connections;
 mod clients;
+#[expect(clippy::disallowed_methods, reason = "in real time")]
 mod cluster;
 mod compaction;
+#[expect(clippy::disallowed_methods, reason = "in real time")]
 mod differential;
 mod etcd;
 mod etcd_api;
 mod etcd_watches;
+#[expect(clippy::disallowed_types, reason = "in real time")]
 mod gated_disk;
 mod http;
 mod large_requests;
 mod latency;
 mod members;
 mod native;
+#[expect(clippy::disallowed_methods, reason = "in real time")]
 mod one_state;
+#[expect(clippy::disallowed_methods, reason = "in real time")]
 mod overload;
+#[expect(clippy::disallowed_methods, reason = "in real time")]
 mod races;
+#[expect(clippy::disallowed_methods, reason = "in real time")]
 mod shutdown;
 mod stalls;
+#[expect(clippy::disallowed_methods, reason = "in real time")]
 mod starting;
 mod watchers;

@@ -83,6 +83,7 @@ pub fn peer_frame_limit(largest_entry_bytes: usize) -> usize {
 
 /// Returns a tarpc context whose deadline is `timeout` from now.
 #[must_use]
+#[expect(clippy::disallowed_methods, reason = "tarpc uses the real clock")]
 pub fn context_for(timeout: Duration) -> tarpc::context::Context {
     let mut context = tarpc::context::current();
     context.deadline = Instant::now() + timeout.min(LONGEST_TIMEOUT);
@@ -307,6 +308,7 @@ impl<Req: Serialize + Since, Resp> Encoder<ClientMessage<Req>> for ClientCodec<R
         match message {
             ClientMessage::Request(request) => {
                 check_supported(&request.message, self.version)?;
+                #[expect(clippy::disallowed_methods, reason = "tarpc uses the real clock")]
                 let left = request.context.deadline.saturating_duration_since(Instant::now());
                 let left_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
                 write_frame(buffer, self.max_frame_bytes, |out| {

@@ -17,6 +17,7 @@ const PASSWORD: &str = "$argon2id$v=19$m=19456,t=2,p=1$";
 const KEY: &str = "$sha256$";
 
 /// Returns random bytes from the operating system, or from the seed of a simulation.
+#[expect(clippy::disallowed_methods, reason = "secrets need a secure generator")]
 pub(super) fn random<const BYTES: usize>() -> [u8; BYTES] {
     if kv_runtime::is_simulated() {
         return std::array::from_fn(|_| kv_runtime::entropy().to_le_bytes()[0]);

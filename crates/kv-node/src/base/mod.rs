@@ -6,12 +6,14 @@ pub mod client_gate;
 pub mod clock;
 pub(crate) mod driver_queue;
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "they race real threads")]
 mod driver_queue_tests;
 pub(crate) mod etcd_origin;
 pub mod events;
 pub(crate) mod fair_queue;
 pub(crate) mod inbox;
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "they race real threads")]
 mod inbox_tests;
 pub mod lifecycle;
 pub mod local;

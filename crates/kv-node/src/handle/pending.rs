@@ -502,6 +502,7 @@ mod tests {
     fn dropped_slot_yields_unknown_outcome() {
         let batch = Batch::new(3, 3);
         let slots: Vec<Slot> = (0..3).map(|index| batch.slot(index)).collect();
+        #[expect(clippy::disallowed_methods, reason = "it races a real thread")]
         let filler = std::thread::spawn(move || {
             for (index, slot) in slots.into_iter().enumerate() {
                 match index {
