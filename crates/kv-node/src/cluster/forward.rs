@@ -167,14 +167,15 @@ impl Lane {
                 Some((connection, backlog)) => {
                     self.session(connection, &backlog, &mut jobs).await;
                 }
-                None => {
-                    let error = Fault::NoLeader { node: self.cluster.local.node() };
-                    for job in jobs.drain(..) {
-                        job.slot.fill(Err(error.clone()));
-                    }
-                }
+                None => self.turn_back(jobs.drain(..)),
             }
         }
+    }
+
+    /// Fails jobs that have not been sent, so that they are routed again.
+    fn turn_back(&self, jobs: impl IntoIterator<Item = ForwardJob>) {
+        let node = self.cluster.local.node();
+        jobs.into_iter().for_each(|job| job.slot.fill(Err(Fault::NoLeader { node })));
     }
 
     async fn dial(&self) -> Option<(Connection<AnyLeader>, SendBacklog)> {
@@ -240,8 +241,9 @@ impl Lane {
                 _ended = &mut dispatch => break,
                 _broken = link.wait_for(|link| link.changes >= breaks_at) => break,
                 () = replaced(&self.cluster, self.peer), if !in_flight.is_empty() => break,
-                _ = poll.tick(), if !held.is_empty() && in_flight.len() < IN_FLIGHT_MAX.get() => {
-                    for job in held.release(Instant::now(), backlog.delay(), jobs) {
+                _ = poll.tick(), if !held.is_empty() => {
+                    let has_room = in_flight.len() < IN_FLIGHT_MAX.get() && backlog.delay().is_zero();
+                    for job in held.release(Instant::now(), has_room, jobs) {
                         job.slot.fill(Err(Overload::Bandwidth.at(self.cluster.local.node())));
                     }
                 }
@@ -254,7 +256,7 @@ impl Lane {
                 }
             }
         }
-        jobs.extend(held.into_writes());
+        self.turn_back(held.into_writes());
         // Without the dispatch task, every call in flight fails immediately.
         drop(client);
         drop(dispatch);

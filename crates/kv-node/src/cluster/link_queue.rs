@@ -11,7 +11,7 @@ use tokio::time::Instant;
 const DELAY_MAX: Duration = Duration::from_millis(250);
 /// The interval at which [`LinkQueue::release`] is due.
 pub(super) const POLL: Duration = Duration::from_millis(10);
-/// Smaller writes overtake the others on the link, so they never wait.
+/// Smaller writes overtake the others on the link, so they are not held.
 const SMALL_BYTES: usize = 512;
 const PORTION_BYTES_MIN: usize = 32 << 10;
 const BYTES_MAX: usize = 64 << 20;
@@ -62,11 +62,11 @@ impl<T: Queued> LinkQueue<T> {
         }
     }
 
-    /// Moves the next writes to `send` if the link has no `delay`. Returns those whose time is up.
-    pub(super) fn release(&mut self, now: Instant, delay: Duration, send: &mut Vec<T>) -> Vec<T> {
+    /// Moves the next writes to `send` if the link `has_room`. Returns those whose time is up.
+    pub(super) fn release(&mut self, now: Instant, has_room: bool, send: &mut Vec<T>) -> Vec<T> {
         let writes = &mut self.writes;
         let expired = writes.extract_if(.., |it| it.deadline() <= now + DELAY_MAX).collect();
-        if delay.is_zero() {
+        if has_room {
             // If none seems to have enough time, the most patient one finds out whether that still holds.
             let latest = writes.iter().map(T::deadline).max().unwrap_or(now);
             let (earliest, mut bytes) = (latest.min(now + self.latency + self.latency / 4), 0);
@@ -115,7 +115,7 @@ mod tests {
         queue.hold(&mut writes, DELAY_MAX);
         assert!(queue.is_full() && writes.len() == 1);
         for (delay, total) in [(1, 1), (0, 2), (0, 4), (0, 8), (0, 16), (0, 32), (0, 64), (0, 65)] {
-            assert_eq!(queue.release(now, delay * SECOND, &mut writes), []);
+            assert_eq!(queue.release(now, delay == 0, &mut writes), []);
             assert_eq!(writes.len(), total);
         }
     }
@@ -127,9 +127,9 @@ mod tests {
         queue.hold(&mut [1, 2, 4, 5].map(write).to_vec(), SECOND);
         queue.on_response(LARGE, 2 * SECOND);
         for _ in 0..3 {
-            assert_eq!(queue.release(now, Duration::ZERO, &mut sent), []);
+            assert_eq!(queue.release(now, true, &mut sent), []);
         }
         assert_eq!(sent, [4, 5, 2].map(write));
-        assert_eq!(queue.release(now + SECOND - DELAY_MAX, SECOND, &mut sent), [write(1)]);
+        assert_eq!(queue.release(now + SECOND - DELAY_MAX, false, &mut sent), [write(1)]);
     }
 }
