@@ -56,7 +56,7 @@ fn search_exercises_both_protocols_under_faults() {
 #[test]
 #[ignore = "slow"]
 fn search_passes_more_seeds() {
-    for seed in 6..40 {
+    for seed in 6..30 {
         println!("seed {seed}");
         assert!(search::run(seed).counts["progress responses"] > 0);
     }

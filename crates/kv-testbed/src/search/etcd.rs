@@ -12,12 +12,9 @@ use hyper::{Request, client::conn::http1};
 use hyper_util::rt::TokioIo;
 use prost::Message;
 use serde::{Serialize, de::DeserializeOwned};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::{
-    plan::Disturbance,
-    world::{KEY, USER, World, random},
-};
+use super::world::{KEY, USER, World, random};
 use crate::cluster::TIMEOUT;
 
 /// The name of a method in gRPC, and its path in the JSON gateway.
@@ -30,6 +27,10 @@ pub(super) const TXN: Method = ("etcdserverpb.KV/Txn", "/v3/kv/txn");
 const AUTHENTICATE: Method = ("etcdserverpb.Auth/Authenticate", "/v3/auth/authenticate");
 
 const DEADLINE_EXCEEDED: i32 = 4;
+/// The time after which a call has certainly reached its node.
+const ARRIVAL: Duration = Duration::from_millis(10);
+/// The time that a stopping node gives its calls.
+const DRAIN_TIME: Duration = Duration::from_secs(8);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) struct Etcd<'a> {
@@ -37,6 +38,7 @@ pub(super) struct Etcd<'a> {
     pub(super) node: u64,
     pub(super) channel: Channel,
     token: Option<String>,
+    dialled_at: Instant,
 }
 
 pub(super) fn broken(error: impl Display) -> CallError {
@@ -46,32 +48,58 @@ pub(super) fn broken(error: impl Display) -> CallError {
 impl<'a> Etcd<'a> {
     /// Connects to a random node, and logs in. Pauses before it reports a failure.
     pub(super) async fn connect(world: &'a World<'a>) -> Option<Self> {
-        let node = random().between(1, world.plan.nodes);
-        let connected = async {
-            let io = world
-                .cluster
-                .connector()
-                .connect(&world.cluster.endpoint(node))
+        let (node, dialled_at) = (random().between(1, world.plan.nodes), Instant::now());
+        let dialled = async {
+            Channel::over(world.cluster.connector().connect(&world.cluster.endpoint(node)).await?)
                 .await
-                .map_err(broken)?;
-            let mut etcd = Self {
-                world,
-                node,
-                channel: Channel::over(io).await.map_err(broken)?,
-                token: None,
-            };
-            if world.plan.has_users {
-                let login = AuthenticateRequest { name: USER.to_owned(), password: KEY.to_owned() };
-                let AuthenticateResponse { token, .. } = etcd.call(AUTHENTICATE, &login).await?;
-                (etcd.channel, etcd.token) = (etcd.channel.with_token(&token)?, Some(token));
-            }
-            Ok(etcd)
         };
-        let connected = connected.await.inspect_err(|error| report(world, "a login", error));
-        if connected.is_err() {
+        let etcd = match dialled.await {
+            Ok(channel) => Self { world, node, channel, token: None, dialled_at }.log_in().await,
+            Err(_) if world.was_restarting(node, dialled_at, Instant::now()) => None,
+            Err(error) => {
+                world.failed("a connection", error);
+                None
+            }
+        };
+        if etcd.is_none() {
             sleep(RECONNECT_PAUSE).await;
         }
-        connected.ok()
+        etcd
+    }
+
+    async fn log_in(self) -> Option<Self> {
+        if !self.world.plan.has_users {
+            return Some(self);
+        }
+        let (login, sent_at) = (
+            AuthenticateRequest { name: USER.to_owned(), password: KEY.to_owned() },
+            Instant::now(),
+        );
+        let response = self.call(AUTHENTICATE, &login).await;
+        let AuthenticateResponse { token, .. } =
+            response.inspect_err(|error| self.call_failed("a login", sent_at, error)).ok()?;
+        Some(Self {
+            channel: self.channel.with_token(&token).expect("a token is text"),
+            token: Some(token),
+            ..self
+        })
+    }
+
+    /// Records a failed call. A node that restarts may close the connection, but must give a call that it has received time to finish.
+    pub(super) fn call_failed(&self, call: impl Display, sent_at: Instant, error: &CallError) {
+        let excused_until = (sent_at + ARRIVAL).max(Instant::now() - DRAIN_TIME);
+        if error.code.is_some()
+            || !self.world.was_restarting(self.node, self.dialled_at, excused_until)
+        {
+            self.world.failed(call, error);
+        }
+    }
+
+    /// Records the end of a stream, or of another wait without a bound, which a restart may interrupt.
+    pub(super) fn wait_failed(&self, wait: &str, error: impl Display) {
+        if !self.world.was_restarting(self.node, self.dialled_at, Instant::now()) {
+            self.world.failed(wait, error);
+        }
     }
 
     /// Makes a unary call, usually over gRPC.
@@ -113,12 +141,5 @@ impl<'a> Etcd<'a> {
         let (code, message) =
             error["code"].as_i64().zip(error["message"].as_str()).expect("it is a status");
         Err(CallError { code: code.try_into().ok(), message: message.to_owned() })
-    }
-}
-
-/// Records a failed call. A node that restarts closes its connections, and refuses new ones.
-pub(super) fn report(world: &World<'_>, request: impl Display, error: &CallError) {
-    if error.code.is_some() || world.plan.disturbance != Disturbance::Maintenance {
-        world.failed(request, error);
     }
 }

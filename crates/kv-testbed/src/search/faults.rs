@@ -9,7 +9,7 @@ use tokio::time::{Instant, advance, sleep};
 
 use super::{
     plan::Disturbance,
-    world::{Phase, World, random, up_to},
+    world::{Phase, Restart, World, random, up_to},
 };
 use crate::network::CLIENTS;
 
@@ -79,9 +79,11 @@ pub(super) async fn revive(world: &World<'_>) {
 
 async fn restart(world: &World<'_>, id: u64, longest: Duration) {
     announce(world, "restarts", id);
+    world.restarts.borrow_mut().push(Restart { node: id, began: Instant::now(), ended: None });
     stop(world, id).await;
     sleep(up_to(longest)).await;
     world.cluster.restart(id).await;
+    world.restarts.borrow_mut().last_mut().expect("it has begun").ended = Some(Instant::now());
 }
 
 async fn pause(world: &World<'_>, id: u64, threads: Option<&'static str>, longest: Duration) {

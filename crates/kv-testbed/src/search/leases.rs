@@ -5,7 +5,7 @@ use std::time::Duration;
 use etcd_wire::messages::{LeaseKeepAliveResponse, LeaseRequest};
 use kv_client_core::{Client, ErrorKind};
 use kv_types::{Consistency, GetRequest, Response};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 
 use super::{
     etcd::Etcd,
@@ -18,17 +18,22 @@ const TICK: Duration = Duration::from_millis(1);
 pub(super) async fn hold(world: &World<'_>) {
     let kv = world.client();
     while world.is_busy_after(TTL / 4).await {
-        match hold_one(world, &kv).await {
-            Err(error) if error.kind() != ErrorKind::LeaseNotFound => {
-                world.failed("a lease", error)
+        let promised = Instant::now() + TTL;
+        match hold_one(world, &kv, promised).await {
+            Ok(()) => {}
+            Err(error) if error.kind() == ErrorKind::LeaseNotFound => {
+                assert!(Instant::now() >= promised, "a new lease is gone: {error}")
             }
-            Ok(()) | Err(_) => {}
+            Err(error) => world.failed("a lease", error),
         }
     }
 }
 
-async fn hold_one(world: &World<'_>, kv: &Client) -> kv_client_core::Result<()> {
-    let mut promised = Instant::now() + TTL;
+async fn hold_one(
+    world: &World<'_>,
+    kv: &Client,
+    mut promised: Instant,
+) -> kv_client_core::Result<()> {
     let lease = kv.lease(TTL).await?.id();
     let key = format!("leased/{lease}");
     let revision = kv.put(&key, "").lease_id(lease).await?.revision;
@@ -62,18 +67,14 @@ async fn hold_one(world: &World<'_>, kv: &Client) -> kv_client_core::Result<()> 
 
 /// Returns whether the lease exists.
 async fn renew(world: &World<'_>, kv: &Client, lease: u64) -> kv_client_core::Result<bool> {
-    let through_etcd = async {
-        let (etcd, request) =
-            (Etcd::connect(world).await?, LeaseRequest { id: lease.cast_signed() });
-        etcd.channel
-            .ask::<LeaseKeepAliveResponse>("etcdserverpb.Lease/LeaseKeepAlive", &request)
-            .await
-            .ok()
-    };
     if random().chance(500)
-        && let Ok(Some(response)) = timeout(TTL, through_etcd).await
+        && let Some(etcd) = Etcd::connect(world).await
     {
-        return Ok(response.ttl > 0);
+        let request = LeaseRequest { id: lease.cast_signed() };
+        match etcd.channel.ask("etcdserverpb.Lease/LeaseKeepAlive", &request).await {
+            Ok(LeaseKeepAliveResponse { ttl, .. }) => return Ok(ttl > 0),
+            Err(error) => etcd.wait_failed("a stream of renewals", error),
+        }
     }
     Ok(kv.keep_alive(&[lease]).await?[0].is_some())
 }

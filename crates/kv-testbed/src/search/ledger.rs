@@ -68,6 +68,10 @@ impl Observed {
     }
 
     pub(super) fn on_progress(&mut self, revision: u64) {
+        assert!(
+            self.changes.last().is_none_or(|it| it.revision <= revision),
+            "progress to revision {revision} follows a later event"
+        );
         self.position = self.position.max(revision);
     }
 }

@@ -12,7 +12,7 @@ use etcd_wire::{
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    etcd::{self, Etcd, Method},
+    etcd::{Etcd, Method},
     world::{World, up_to},
 };
 
@@ -43,11 +43,11 @@ pub(super) async fn contend(world: &World<'_>) {
             let Some(etcd) = Etcd::connect(world).await else { continue };
             // It does not renew its lease, so it gives up before that can expire.
             match timeout(TTL, lock_through_etcd(world, &etcd, is_held)).await {
-                // A node cannot stop while it keeps a contender waiting.
-                Ok(Err(error)) if error.message != "etcdserver: server stopped" => {
-                    etcd::report(world, "an etcd lock", &error)
-                }
-                Ok(_) | Err(_) => {}
+                Ok(Ok(())) => {}
+                Ok(Err(error)) => etcd.wait_failed("an etcd lock", error),
+                // An interrupted contender keeps its place in the queue until its lease expires.
+                Err(_) if !world.restarts.borrow().is_empty() => {}
+                Err(elapsed) => world.failed("an etcd lock", elapsed),
             }
         }
     };

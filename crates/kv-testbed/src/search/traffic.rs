@@ -14,9 +14,10 @@ use kv_types::{
     KeyRange, Projection, Request, Response, Transaction, TransactionOperation, WriteOperation,
     WriteRequest,
 };
+use tokio::time::Instant;
 
 use super::{
-    etcd::{self, Etcd, PUT},
+    etcd::{Etcd, PUT},
     ledger::{PREFIX, key},
     translate,
     world::{World, random},
@@ -77,13 +78,8 @@ async fn call(
     request: Request,
 ) -> Outcome {
     let id = world.history.borrow_mut().invoke(client, normalize(request.clone()));
-    let outcome = match async { translate::send(etcd?, &request).await }.await {
-        Some(Ok(response)) => Outcome::Answered(response),
-        Some(Err(error)) if REJECTIONS.contains(&&*error.message) => Outcome::NoEffect,
-        Some(Err(error)) => {
-            etcd::report(world, ShowRequest(&request), &error);
-            Outcome::Unknown
-        }
+    let outcome = match async { call_etcd(world, etcd?, &request).await }.await {
+        Some(outcome) => outcome,
         None => call_natively(world, native, &request).await,
     };
     let mut history = world.history.borrow_mut();
@@ -98,16 +94,45 @@ async fn call(
     outcome
 }
 
+async fn call_etcd(world: &World<'_>, etcd: &Etcd<'_>, request: &Request) -> Option<Outcome> {
+    let sent_at = Instant::now();
+    Some(match translate::send(etcd, request).await? {
+        Ok(response) => Outcome::Answered(response),
+        Err(error) if REJECTIONS.contains(&&*error.message) && may_be_rejected(world, request) => {
+            Outcome::NoEffect
+        }
+        Err(error) => {
+            etcd.call_failed(ShowRequest(request), sent_at, &error);
+            Outcome::Unknown
+        }
+    })
+}
+
+/// Returns whether a request can name a revision, a lease or a key that does not exist.
+fn may_be_rejected(world: &World<'_>, request: &Request) -> bool {
+    match request {
+        Request::Get(get) => get.revision.is_some_and(|it| it < world.ledger().compacted),
+        Request::Write(write) => matches!(
+            write.operation,
+            WriteOperation::Transaction(_)
+                | WriteOperation::Ordered(_)
+                | WriteOperation::RevokeLease { .. }
+        ),
+        Request::Range(_) | Request::Admin(_) | Request::Watch(_) => false,
+    }
+}
+
 async fn call_natively(world: &World<'_>, kv: &Client, request: &Request) -> Outcome {
     world.count("native calls");
     send(kv, request.clone()).await.map(Outcome::Answered).unwrap_or_else(|error| {
-        if !matches!(
+        let is_rejected = matches!(
             error.kind(),
             ErrorKind::Compacted
                 | ErrorKind::FutureRevision
                 | ErrorKind::LeaseNotFound
                 | ErrorKind::BadInput
-        ) {
+        );
+        if !(is_rejected && may_be_rejected(world, request)) {
             world.failed(ShowRequest(request), &error);
         }
         if error.effect() == Effect::None { Outcome::NoEffect } else { Outcome::Unknown }
@@ -183,8 +208,9 @@ pub(super) async fn write_bulk(world: &World<'_>) {
     while world.is_busy_after(Duration::from_millis(100)).await {
         let Some(etcd) = Etcd::connect(world).await else { continue };
         while world.is_busy_after(Duration::from_millis(10)).await {
+            let sent_at = Instant::now();
             if let Err(error) = etcd.call::<PutResponse>(PUT, &put).await {
-                etcd::report(world, "a bulk put", &error);
+                etcd.call_failed("a bulk put", sent_at, &error);
                 break;
             }
             drop(world.ledger());

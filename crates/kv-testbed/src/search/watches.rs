@@ -1,6 +1,6 @@
 //! The clients that watch. Each has a series of sessions, of which the last begins on a quiet store.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use etcd_wire::{
     client::CallError,
@@ -11,6 +11,7 @@ use etcd_wire::{
 };
 use futures::{StreamExt as _, channel::mpsc};
 use kv_client_core::{ErrorKind, WatchEvent};
+use kv_node::parts::NodeParts;
 use kv_types::{Change, KeyRange, only};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -63,7 +64,9 @@ async fn watch_natively(world: &World<'_>) -> Observed {
     let watch = world.client().watch(observed.range.clone()).from_revision(observed.after + 1);
     let mut events = if observed.has_previous { watch.previous() } else { watch }.open();
     let mut has_caught_up = false;
-    while !is_complete(world, &observed) && random().chance(990) {
+    while !is_complete(world, &observed)
+        && (world.last_revision().is_some() || random().chance(990))
+    {
         let Ok(event) = timeout(PAUSE, events.next()).await else { continue };
         match event.expect("a watch ends only after an error") {
             Ok(WatchEvent::Changes { changes, .. }) => {
@@ -88,7 +91,7 @@ async fn watch_natively(world: &World<'_>) -> Observed {
 /// One stream of etcd's API.
 struct Session<'a> {
     world: &'a World<'a>,
-    node: u64,
+    node: Arc<NodeParts>,
     requests: mpsc::Sender<WatchRequest>,
     last_id: i64,
     open: BTreeMap<i64, Watch>,
@@ -107,22 +110,16 @@ struct Watch {
 
 impl<'a> Session<'a> {
     async fn run(world: &'a World<'a>, etcd: &Etcd<'_>) -> Vec<Observed> {
+        if !world.cluster.ids().contains(&etcd.node) {
+            return Vec::new();
+        }
+        let node = world.cluster.parts(etcd.node);
         let (requests, queue) = mpsc::channel(1_024);
         let (open, ended) = Default::default();
-        let mut session = Self {
-            world,
-            node: etcd.node,
-            requests,
-            last_id: 0,
-            open,
-            ended,
-            awaits_progress: false,
-        };
-        // A stop ends the streams of its node.
-        if let Err(error) = session.converse(etcd, queue).await
-            && world.plan.disturbance != Disturbance::Maintenance
-        {
-            world.failed("a watch stream", error);
+        let mut session =
+            Self { world, node, requests, last_id: 0, open, ended, awaits_progress: false };
+        if let Err(error) = session.converse(etcd, queue).await {
+            etcd.wait_failed("a watch stream", error);
         }
         session.ended.extend(session.open.into_values().map(|watch| watch.observed));
         session.ended
@@ -154,6 +151,10 @@ impl<'a> Session<'a> {
                 Err(_elapsed) => {
                     next_action += up_to(PAUSE);
                     match random().below(20) {
+                        // As in etcd, a node that has not reached the start of a watch drops the request.
+                        _ if world.last_revision().is_some() && self.awaits_progress => {
+                            self.request_progress()
+                        }
                         _ if world.last_revision().is_some() => {}
                         0 => break,
                         1..4 => self.cancel(),
@@ -220,7 +221,7 @@ impl<'a> Session<'a> {
         let WatchResponse { watch_id, created, canceled, fragment, .. } = response;
         let revision = revision(response.header.clone());
         tracing::trace!(
-            self.node,
+            node = self.node.local.node(),
             watch_id,
             created,
             canceled,
@@ -262,17 +263,18 @@ impl<'a> Session<'a> {
         };
         // As in etcd, cancelling a watch that the server has just ended gets a response too.
         let Some((_, watch)) = self.open.extract_if(.., is_meant).next() else { return };
-        let (cluster, position) = (self.world.cluster, watch.observed.position);
-        if response.compact_revision > 0 {
+        let (position, compacted) =
+            (watch.observed.position, response.compact_revision.cast_unsigned());
+        if compacted > 0 {
             self.world.count("compacted watches");
-            let may_have_snapshot = !cluster.ids().contains(&self.node)
-                || cluster.parts(self.node).telemetry.metrics.snapshots_received.get() > 0;
-            if watch.is_current && !may_have_snapshot {
-                self.world.failed(
-                    format_args!("a current watch at revision {position}"),
-                    format_args!("{response:?}"),
-                );
-            }
+            // A snapshot replaces the history that the node has kept for its watches.
+            let is_protected =
+                watch.is_current && self.node.telemetry.metrics.snapshots_received.get() == 0;
+            assert!(
+                !is_protected && position + 1 < compacted,
+                "a compaction to revision {compacted} cancels watch {} at {position}",
+                response.watch_id
+            );
         } else if !watch.is_cancelled {
             self.world.failed("a watch", &response.cancel_reason);
         }

@@ -11,7 +11,10 @@ use kv_client_core::{Client, ClientBuilder, Credentials, Permission, Secret, all
 use kv_runtime::{entropy, select};
 use kv_sim::{history::History, sim::random::Random};
 use kv_types::{Limit, LimitChange, Resource, Subject};
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
 
 use super::{
     ledger::{Ledger, PREFIX},
@@ -39,7 +42,15 @@ pub(super) struct World<'a> {
     pub(super) phase: watch::Sender<Phase>,
     pub(super) history: RefCell<History>,
     pub(super) counts: RefCell<BTreeMap<&'static str, u64>>,
+    pub(super) restarts: RefCell<Vec<Restart>>,
     ledger: RefCell<Ledger>,
+}
+
+/// A graceful restart, during which a node ends its streams and refuses new calls.
+pub(super) struct Restart {
+    pub(super) node: u64,
+    pub(super) began: Instant,
+    pub(super) ended: Option<Instant>,
 }
 
 /// Returns a generator that derives from the seed of the run.
@@ -54,9 +65,16 @@ pub(super) fn up_to(longest: Duration) -> Duration {
 
 impl<'a> World<'a> {
     pub(super) async fn prepare(cluster: &'a Cluster, plan: Plan) -> Self {
-        let (history, counts, ledger) = Default::default();
-        let world =
-            Self { cluster, plan, phase: watch::Sender::new(Phase::Busy), history, counts, ledger };
+        let (history, counts, restarts, ledger) = Default::default();
+        let world = Self {
+            cluster,
+            plan,
+            phase: watch::Sender::new(Phase::Busy),
+            history,
+            counts,
+            restarts,
+            ledger,
+        };
         world.add_users_and_limits().await.expect("a new cluster accepts them");
         cluster.network().set_links(plan.links);
         cluster.ids().into_iter().for_each(|id| cluster.disk(id).set_sync_time(plan.sync_time));
@@ -141,6 +159,14 @@ impl<'a> World<'a> {
             "without a fault, {request} has failed: {error}"
         );
         self.count("failed requests");
+    }
+
+    /// Returns whether a node was restarting at any moment from `since` to `until`.
+    pub(super) fn was_restarting(&self, node: u64, since: Instant, until: Instant) -> bool {
+        self.restarts
+            .borrow()
+            .iter()
+            .any(|it| it.node == node && it.began <= until && it.ended.is_none_or(|at| at >= since))
     }
 
     /// Returns the highest term of any node.
