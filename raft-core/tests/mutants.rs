@@ -24,6 +24,7 @@ fn mutants_patch_applies() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace");
     let checked = Command::new("git")
         .args(["apply", "--check", "raft-core/tests/mutants/mutants.patch"])
+        .arg("crates/kv-testbed/mutants.patch")
         .current_dir(root)
         // Inside another repository, git would look for the files there.
         .env("GIT_CEILING_DIRECTORIES", root.parent().unwrap_or(root))
