@@ -14,6 +14,7 @@ mod differential;
 mod etcd;
 mod etcd_api;
 mod etcd_watches;
+mod failover;
 #[expect(clippy::disallowed_types, reason = "in real time")]
 mod gated_disk;
 mod http;

@@ -32,7 +32,6 @@ mod etcd_auth;
 mod etcd_backup;
 mod etcd_counters;
 mod etcd_history;
-mod etcd_leader_lost;
 mod etcd_listeners;
 mod etcd_locks;
 mod etcd_peer_tls;
