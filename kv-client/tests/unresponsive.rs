@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt as _;
 use futures::future::join_all;
-use kv_client::{Client, Consistency, Effect, ErrorKind, Result};
+use kv_client::{Client, Consistency, Effect, ErrorKind, Result, WatchEvent, prefix};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -122,6 +123,26 @@ fn refusal_stays_definite_after_an_unnoticed_change_of_leader() {
         (1..=3).for_each(|id| cluster.disk(id).set_sync_time(Duration::from_millis(200)));
         let error = kv.put("key", "2").lease_id(77).await.expect_err("there is no such lease");
         assert_eq!((error.kind(), error.effect()), (ErrorKind::LeaseNotFound, Effect::None));
+        Ok(())
+    });
+}
+
+#[test]
+fn spread_watches_leave_a_partitioned_node() {
+    kv_testbed::run_on(3, async |cluster| {
+        let (leader, keys) =
+            (cluster.leader().await, Vec::from_iter((0..12).map(|it| format!("{it}/"))));
+        let kv = cluster.client_builder(&[1, 2, 3]).spread_reads(true).connect().await?;
+        cluster.partition(&[leader % 3 + 1]);
+        let revision = cluster.client_of(leader).revision().await? + 1;
+        cluster.client_of(leader).put_many(keys.iter().map(|key| (key, ""))).await?;
+        let began = Instant::now();
+        let watches = keys.iter().map(async |key| {
+            let mut events = kv.watch(prefix(key)).from_revision(revision).open();
+            while !matches!(events.next().await, Some(Ok(WatchEvent::Changes { .. }))) {}
+        });
+        tokio::time::timeout(Duration::from_secs(90), join_all(watches)).await?;
+        assert!(began.elapsed() > Duration::from_secs(5), "some began at the partitioned node");
         Ok(())
     });
 }

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join;
-use futures::{Stream, StreamExt as _, TryStreamExt as _};
+use futures::{Stream, StreamExt as _};
 use kv_types::{Compare, KeyValue, Relation};
 use tokio::runtime::Handle;
 
@@ -463,8 +463,7 @@ impl LockGuard {
 
 /// Returns the entries of a queue, in order of arrival.
 async fn entries(client: &Client, queue: &Queue) -> Result<Vec<KeyValue>> {
-    let mut entries: Vec<KeyValue> =
-        client.range(prefix(&queue.prefix)).stream().try_collect().await?;
+    let mut entries = client.read_all(prefix(&queue.prefix)).await?;
     entries.retain(|entry| queue.contains(&entry.key));
     entries.sort_by_key(|entry| entry.create_revision);
     Ok(entries)

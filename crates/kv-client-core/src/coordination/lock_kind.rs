@@ -107,12 +107,9 @@ pub fn native_lock_of(key: &Bytes) -> Option<Bytes> {
 /// # Errors
 /// A read failed.
 pub async fn queues(client: &Client, kind: Kind) -> Result<Vec<(Bytes, Vec<KeyValue>)>> {
-    use futures::TryStreamExt as _;
-
     let keys: Vec<KeyValue> = match kind {
         Kind::Native => {
-            let range = client.range(crate::prefix(NATIVE_LOCKS));
-            let unscoped: Vec<KeyValue> = range.stream().try_collect().await?;
+            let unscoped = client.read_all(crate::prefix(NATIVE_LOCKS)).await?;
             // Locks in scopes have no common prefix. Finding them is best effort: older nodes cannot.
             let mut others = lock_keys(client, None).await.unwrap_or_default();
             others.retain(|entry| !entry.key.starts_with(NATIVE_LOCKS.as_bytes()));

@@ -17,7 +17,7 @@ use crate::client::Client;
 use crate::error::{Effect, Error, ErrorKind, Result};
 use crate::kv::history::Point;
 use crate::kv::keys::only;
-use crate::kv::operation::mismatch;
+use crate::kv::operation::{mismatch, restart_if_compacted};
 use crate::net::incompatible::recreated;
 
 /// If nothing changes, a node responds after this time, to show that it is alive.
@@ -327,7 +327,7 @@ impl WatchState {
         if self.seen.is_none() {
             self.cluster = self.watch.client.directory().cluster_number();
             let event = if self.watch.initial_state {
-                self.state().await?
+                restart_if_compacted(|| self.state()).await?
             } else {
                 WatchEvent::Progress { revision: self.watch.client.revision_with_retry().await? }
             };
@@ -337,7 +337,7 @@ impl WatchState {
         let changes = match self.changes().await {
             Err(error) if self.watch.resync && was_missed(&error) => {
                 self.cluster = self.watch.client.directory().cluster_number();
-                let state = self.state().await?;
+                let state = restart_if_compacted(|| self.state()).await?;
                 self.seen = Some(state.revision());
                 return Ok(vec![state]);
             }

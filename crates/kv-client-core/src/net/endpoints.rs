@@ -14,7 +14,7 @@
 //! 5. If another cluster replaces the one in use, everything known about the old one is forgotten: see `incompatible`.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -59,10 +59,17 @@ pub(crate) struct Endpoint {
 impl Endpoint {
     /// Returns the connection for the next request, in round-robin order.
     pub(crate) fn link(&self) -> &Link {
+        self.link_for(None)
+    }
+
+    /// Like [`link`](Self::link), but the same `affinity` always gets the same connection.
+    pub(crate) fn link_for(&self, affinity: Option<usize>) -> &Link {
         match self.links.as_slice() {
             [only] => only,
             several => {
-                let turn = self.next_link.fetch_add(1, Ordering::Relaxed);
+                // The low bits have selected the endpoint.
+                let turn = affinity
+                    .map_or_else(|| self.next_link.fetch_add(1, Ordering::Relaxed), |it| it >> 8);
                 &several[turn % several.len()]
             }
         }
@@ -118,6 +125,8 @@ pub struct Directory {
     preferred: AtomicUsize,
     /// Position of the next read, if reads are spread.
     turn: AtomicUsize,
+    /// Sends equal watches of different clients to different nodes.
+    offset: AtomicU8,
     /// Number of voters, 0 if unknown.
     voters: AtomicUsize,
     started: Instant,
@@ -167,6 +176,7 @@ impl Directory {
             leader: AtomicUsize::new(NONE),
             preferred: AtomicUsize::new(0),
             turn: AtomicUsize::new(0),
+            offset: kv_runtime::entropy().to_le_bytes()[0].into(),
             voters: AtomicUsize::new(0),
             started: Instant::now(),
             checked_ms: AtomicU64::new(0),
@@ -275,6 +285,7 @@ impl Directory {
         lane: Lane,
         avoid: Option<usize>,
         needed: u16,
+        affinity: Option<usize>,
     ) -> (usize, Arc<Endpoint>) {
         let endpoints = self.endpoints.read();
         let count = endpoints.len();
@@ -290,7 +301,10 @@ impl Directory {
         let leader = self.leader.load(Ordering::Acquire);
         let first = match lane {
             Lane::Read | Lane::Stale | Lane::Watch if self.spread_reads => {
-                self.turn.fetch_add(1, Ordering::Relaxed) % count
+                let turn = || self.turn.fetch_add(1, Ordering::Relaxed);
+                affinity
+                    .map_or_else(turn, |it| it + usize::from(self.offset.load(Ordering::Relaxed)))
+                    % count
             }
             Lane::Write | Lane::Read | Lane::Renewal if leader != NONE => leader,
             Lane::Write | Lane::Read | Lane::Stale | Lane::Watch | Lane::Renewal => {
@@ -334,6 +348,11 @@ impl Directory {
     /// Returns whether the endpoint at `position` is probably the leader, and another one could replace it.
     pub(crate) fn may_be_overtaken(&self, position: usize) -> bool {
         self.leader.load(Ordering::Acquire) == position && self.len() > 1
+    }
+
+    /// Spreads the watches anew. A node that is cut off responds like one of an idle cluster, so none may stay with such a node.
+    pub(crate) fn move_watches(&self) {
+        self.offset.store(kv_runtime::entropy().to_le_bytes()[0], Ordering::Relaxed);
     }
 
     /// Returns the time at which a call without a response starts looking for a new leader.

@@ -359,12 +359,8 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
     /// # Errors
     /// [`BadInput`](crate::ErrorKind::BadInput) if a key holds something else; or any read error.
     pub async fn list(&self) -> Result<Vec<Versioned<T>>> {
-        let mut items = self.client.range(prefix(&self.prefix)).stream();
-        let mut all = Vec::new();
-        while let Some(found) = items.next().await {
-            all.push(self.decode(&found?)?);
-        }
-        Ok(all)
+        let items = self.client.read_all(prefix(&self.prefix)).await?;
+        items.into_iter().map(|found| self.decode(&found)).collect()
     }
 
     /// Watches the values: their current state, then every change.

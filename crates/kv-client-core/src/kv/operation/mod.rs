@@ -13,6 +13,7 @@ pub use delete::{ConditionalDelete, Delete, DeleteRange, DeleteTarget, Deleted};
 pub use get::{Get, GetWithRevision, ReadAt};
 pub(crate) use put::Lifetime;
 pub use put::{ConditionalPut, Put, Written};
+pub(crate) use range::restart_if_compacted;
 pub use range::{Count, Counted, Cursor, Page, Range, RangeStream};
 
 use kv_types::{KeyValue, Response};

@@ -8,8 +8,8 @@ use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use futures::Stream;
 use futures::future::BoxFuture;
+use futures::{Stream, TryStreamExt as _};
 use kv_types::{KeyRange, KeyValue, Projection, RangeRequest, Request, Response};
 
 use super::mismatch;
@@ -456,6 +456,27 @@ impl IntoFuture for Count {
             }
         })
     }
+}
+
+impl Client {
+    /// Reads all keys of a range at one revision.
+    pub(crate) async fn read_all(&self, range: KeyRange) -> Result<Vec<KeyValue>> {
+        restart_if_compacted(|| self.range(range.clone()).stream().try_collect()).await
+    }
+}
+
+/// Repeats a read of the current state whose revision is compacted between two of its pages.
+pub(crate) async fn restart_if_compacted<T, F: Future<Output = Result<T>>>(
+    read: impl Fn() -> F,
+) -> Result<T> {
+    const RESTARTS_MAX: u32 = 5;
+    for _ in 0..RESTARTS_MAX {
+        match read().await {
+            Err(error) if error.kind() == ErrorKind::Compacted => {}
+            result => return result,
+        }
+    }
+    read().await
 }
 
 #[cfg(test)]

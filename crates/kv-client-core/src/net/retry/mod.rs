@@ -143,7 +143,7 @@ fn not_started_error(directory: &Directory, sessions: &Sessions, deadline: Deadl
     // Another call has tried to register the session all this time, and fails for the same reason.
     let mut call = Call::new(directory, Lane::Write, deadline);
     if directory.reach().connected == 0 {
-        let (_, endpoint) = directory.route(Lane::Write, None, OLDEST_VERSION);
+        let (_, endpoint) = directory.route(Lane::Write, None, OLDEST_VERSION, None);
         call.last = Failure::Connection(endpoint.link().failure());
         return call.final_error();
     }
@@ -251,7 +251,15 @@ pub(crate) async fn read(
 ) -> Result<Response> {
     let mut call = Call::new(directory, Lane::of(&request), deadline);
     match call.run(|| request.clone()).await {
-        Ok(response) => Ok(response),
+        Ok(response) => {
+            if let (Request::Watch(watch), Response::Changes { revision, .. }) =
+                (&request, &response)
+                && *revision <= watch.after
+            {
+                directory.move_watches();
+            }
+            Ok(response)
+        }
         Err(CallError::Failed(error)) => Err(error),
         Err(CallError::SessionExpired) => Err(Error::new(
             ErrorKind::Protocol,
@@ -353,13 +361,15 @@ impl<'a> Call<'a> {
                 return Err(CallError::Failed(recreated()));
             }
             self.needed = request.version();
-            let (position, endpoint) = self.directory.route(self.lane, self.avoid, self.needed);
+            let affinity = request.affinity();
+            let (position, endpoint) =
+                self.directory.route(self.lane, self.avoid, self.needed, affinity);
             if self.directory.has_alternatives() {
                 self.directory.check_leader(&endpoint);
             }
             attempts = attempts.saturating_add(1);
             span::record_attempt(span, attempts, request.name(), &endpoint.address);
-            let (link, has_secret) = (endpoint.link(), request.has_secret());
+            let (link, has_secret) = (endpoint.link_for(affinity), request.has_secret());
             let next = match request.attempt(self, position, link).await {
                 Attempt::Response(Ok(response)) => {
                     self.directory.record_response();

@@ -1,5 +1,7 @@
 //! [`Retried`]: the kinds of requests that a call makes attempts at.
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+
 use kv_types::{
     Consistency, Fault, ManageRequest, ManageResponse, Request, Response, Since as _, TYPED_VERSION,
 };
@@ -30,6 +32,11 @@ pub(super) trait Retried {
         false
     }
 
+    /// Returns a number that is the same for all requests that should take the same connection.
+    fn affinity(&self) -> Option<usize> {
+        None
+    }
+
     /// Sends it once, to the endpoint at `position`.
     fn attempt(
         self,
@@ -52,6 +59,14 @@ impl Retried for Request {
 
     fn has_secret(&self) -> bool {
         has_secret(self)
+    }
+
+    /// A node keeps the history for the next poll of a watch only on the connection of the last one.
+    fn affinity(&self) -> Option<usize> {
+        let Self::Watch(watch) = self else { return None };
+        let [low, high, ..] =
+            BuildHasherDefault::<DefaultHasher>::new().hash_one(&watch.ranges).to_le_bytes();
+        Some(u16::from_le_bytes([low, high]).into())
     }
 
     fn names_revision(&self) -> bool {
