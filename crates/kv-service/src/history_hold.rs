@@ -61,7 +61,10 @@ impl<P: Clone + Send + 'static> ParkedHolds<P> {
     pub(super) fn park(&self, position: u64, hold: impl FnOnce() -> Option<Hold<P>>) {
         let mut parked = self.0.lock();
         match parked.by_position.entry(position) {
-            Entry::Occupied(mut entry) => entry.get_mut().watches += 1,
+            Entry::Occupied(entry) => {
+                let shared = entry.into_mut();
+                (shared.watches, shared.since) = (shared.watches + 1, Instant::now());
+            }
             Entry::Vacant(entry) => {
                 let Some(hold) = hold() else { return };
                 entry.insert(ParkedHold { hold, watches: 1, since: Instant::now() });

@@ -241,8 +241,11 @@ impl LongPolls {
 
     /// Responds to an idle request with its position, unless it has just been woken.
     fn expire(&mut self, entry: WatchId) -> Option<Finished> {
+        // First, so that it reaches back to the position.
+        let pin = self.service.watchers.pin();
         let revision = self.idle.get(&entry)?.1.cancel()?;
         let (poll, _watcher) = self.idle.remove(&entry)?;
+        self.holds.park(revision, || (!poll.was_ahead).then(|| Hold::new(pin)));
         Some((poll, Ok((Response::Changes { revision, changes: Vec::new() }, Charge::default()))))
     }
 }

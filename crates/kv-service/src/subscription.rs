@@ -73,7 +73,7 @@ struct Watch<T> {
     /// The revision up to which it has got all events.
     after: u64,
     previous: bool,
-    /// Its position is beyond this node's. It may stem from a store that is about to be restored here, whose history is lost.
+    /// Its position is beyond any that this node knows of. It may stem from a store that is about to be restored here, whose history is lost.
     is_ahead: bool,
     /// It gets an update even if there are no changes.
     must_report: bool,
@@ -142,6 +142,7 @@ impl<T> Subscription<T> {
     }
 
     /// Adds a watch of the changes after revision `after`, with or without the `previous` values. Its id must be free.
+    /// The store is `known` to have reached a revision, which this node may have yet to apply.
     ///
     /// # Errors
     /// As for [`Service::admit_watch`].
@@ -150,19 +151,21 @@ impl<T> Subscription<T> {
         id: i64,
         range: &KeyRange,
         (after, previous): (u64, bool),
+        known: u64,
         data: T,
     ) -> Result<(), Fault> {
         let ranges = Arc::<[_]>::from([compact(range)]);
         let request = WatchRequest { ranges: ranges.to_vec(), after, previous, wait_ms: 0 };
         self.service.add_watch(&self.ctx, &request, bytes_of(&ranges), &mut self.permit)?;
         let watchers = &self.service.watchers;
-        let (entry, is_ahead) =
-            (watchers.register(Arc::clone(&ranges)), after > watchers.revision());
+        let (entry, is_ahead) = (watchers.register(Arc::clone(&ranges)), after > known);
         self.watches.insert(
             id,
             Box::new(Watch { entry, ranges, after, previous, is_ahead, must_report: false, data }),
         );
-        self.due.push_back(Due { key: (id, entry), hold: None });
+        let hold =
+            Some(watchers.pin()).filter(|pin| !is_ahead && pin.revision() <= after).map(Hold::new);
+        self.due.push_back(Due { key: (id, entry), hold });
         // It may start beyond the limit.
         self.lift_limit();
         Ok(())
@@ -437,7 +440,7 @@ impl<T> Subscription<T> {
         for key in group.keys {
             let Some(watch) = self.watch(key) else { continue };
             assert_eq!(watch.after, group.request.after, "a page must begin where its watch is");
-            (watch.after, watch.is_ahead) = (revision, !is_reached);
+            (watch.after, watch.is_ahead) = (revision, watch.is_ahead && !is_reached);
             if std::mem::take(&mut watch.must_report) && is_reached || !changes.is_empty() {
                 watches.push(key.0);
             }

@@ -5,11 +5,12 @@ use futures::StreamExt as _;
 use kv_client::{Client, WatchEvent, WatchStream, prefix};
 use kv_testbed::{Links, Setup, TIMEOUT};
 use raft_rpc::{
-    Request, WriteOperation, WriteRequest,
+    Request, Response, WatchRequest, WriteOperation, WriteRequest,
     etcd::{
         client::Answers,
         messages::{
-            LeaseGrantRequest, LeaseGrantResponse, WatchCreateRequest, WatchResponse, Watching,
+            LeaseGrantRequest, LeaseGrantResponse, PutRequest, PutResponse, WatchCreateRequest,
+            WatchResponse, Watching,
         },
     },
 };
@@ -187,7 +188,9 @@ fn lease_grant_on_lagging_node_reports_current_revision() {
         for _ in 0..40 {
             written = revision(node.one(put("bulk", value.clone())).await);
         }
-        cluster.network().set_links(Links { bytes_per_second: Some(100_000), ..Links::default() });
+        cluster
+            .network()
+            .set_links(Links { bytes_per_second: Some(10_000_000), ..Links::default() });
         cluster.restart(lagging).await;
         let (channel, request) =
             (cluster.etcd(lagging).await, LeaseGrantRequest { ttl: 60, id: 0 });
@@ -231,5 +234,88 @@ fn watches_read_many_pages_of_compacted_history() {
             replaced += response.events.iter().filter(|it| it.prev_kv.is_some()).count();
         }
         native.await.unwrap();
+    });
+}
+
+#[test]
+fn idle_native_watch_keeps_its_history_between_two_polls() {
+    Setup::nodes(1).run(async |cluster| {
+        let (node, kv) = (Native::connect(cluster, 1).await, cluster.client());
+        let after = kv.put("other", "").await.unwrap().revision;
+        let poll = Request::Watch(WatchRequest {
+            ranges: vec![prefix("quiet")],
+            after,
+            previous: false,
+            wait_ms: 10,
+        });
+        assert_eq!(
+            node.one(poll.clone()).await,
+            Ok(Response::Changes { revision: after, changes: Vec::new() })
+        );
+        kv.put("quiet", "").await.unwrap();
+        kv.compact(overflow_cache(&kv).await).await.unwrap();
+        let response = node.one(poll).await;
+        assert!(
+            matches!(&response, Ok(Response::Changes { changes, .. }) if changes.len() == 1),
+            "{response:?}"
+        );
+    });
+}
+
+#[test]
+fn queue_of_a_lock_is_listed_again_after_a_compaction() {
+    Setup::nodes(1).configure(|config| config.limits.page_bytes = 1).run(async |cluster| {
+        let kv = cluster.client();
+        kv.put_many((10..30).map(|lease| (format!("door/{lease}"), ""))).await.unwrap();
+        let lock = kv.etcd_lock("door");
+        let compact = async {
+            kv.put("other", "").await?;
+            kv.compact(kv.put("other", "").await?.revision).await
+        };
+        assert!(tokio::try_join!(lock.holder(), compact).unwrap().0.is_some());
+    });
+}
+
+#[test]
+fn native_watch_polls_over_the_connection_that_holds_its_history() {
+    Setup::nodes(3).run(async |cluster| {
+        let kv = cluster.client();
+        let first = kv.put("quiet", "").await.unwrap().revision;
+        let spread = cluster
+            .client_builder(&[1, 2, 3])
+            .spread_reads(true)
+            .connections(2)
+            .connect()
+            .await
+            .unwrap();
+        let mut events = spread.watch(prefix("quiet")).from_revision(first).open();
+        assert_eq!(next_change(&mut events).await, first);
+        kv.put("quiet", "").await.unwrap();
+        kv.compact(overflow_cache(&kv).await).await.unwrap();
+        kv.put("other", "").await.unwrap();
+        assert_eq!(next_change(&mut events).await, first + 1);
+    });
+}
+
+/// The watch starts after the put that the follower has forwarded, which is beyond its own state.
+#[test]
+fn watch_of_a_lagging_follower_survives_a_compaction() {
+    Setup::nodes(3).run(async |cluster| {
+        let (lagging, kv) = (cluster.leader().await % 3 + 1, cluster.client());
+        overflow_cache(&kv).await;
+        let (etcd, put) = (
+            cluster.etcd(lagging).await,
+            PutRequest { key: "other".into(), ..PutRequest::default() },
+        );
+        cluster.client_of(lagging).get("other").await.unwrap();
+        let stall = cluster.disk(lagging).stall();
+        etcd.ask::<PutResponse>("etcdserverpb.KV/Put", &put).await.unwrap();
+        let (requests, mut responses) = watch(&etcd).await;
+        requests.send(Watching::Create(create("quiet"))).await.unwrap();
+        assert!(next(&mut responses).await.created);
+        let written = kv.put("quiet", "").await.unwrap().revision;
+        kv.compact(kv.delete(prefix("bulk/")).await.unwrap().revision).await.unwrap();
+        drop(stall);
+        assert_eq!(next_event(&mut responses).await.0, written);
     });
 }

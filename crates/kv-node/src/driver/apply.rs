@@ -13,7 +13,7 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 use kv_replica::ConsensusInput;
 use kv_runtime::{invariant, thread::preemption_point};
 use kv_state::{
-    Applier, HistoryPin,
+    Applier,
     jobs::{Applied, ApplyDone, ApplyJob},
 };
 use kv_telemetry::{Telemetry, audit::Record};
@@ -112,12 +112,12 @@ impl ApplyDriver {
             waiters.iter().for_each(|it| it.waiter.reached(Stage::Agreed, begun));
         }
         self.applier.set_audit_scope(self.telemetry.audit.scope());
-        let pin = self.watchers.pin_history();
+        self.watchers.begin_job();
         let (result, answers) = self.applier.handle_with(job, &Waiter::charge);
         self.telemetry.metrics.apply.record(begun.elapsed());
         match &result {
             ApplyDone::Applied(applied) => {
-                self.publish(applied, pin);
+                self.publish(applied);
                 if adopts {
                     self.record_snapshot(applied, begun.elapsed());
                 }
@@ -156,7 +156,7 @@ impl ApplyDriver {
     }
 
     /// Publishes the result of a job to readers, watches and the audit log.
-    fn publish(&mut self, applied: &Applied, pin: HistoryPin) {
+    fn publish(&mut self, applied: &Applied) {
         preemption_point();
         self.gate.publish(*applied);
         self.consensus
@@ -173,7 +173,7 @@ impl ApplyDriver {
             checks.into_iter().for_each(|checked| divergence.record(checked));
         }
         preemption_point();
-        self.watchers.publish(applied, pin);
+        self.watchers.publish(applied);
     }
 
     fn publish_counting(&self) {

@@ -97,6 +97,8 @@ struct Published {
     pin: Option<HistoryPin>,
     /// The history of that pass, while it runs.
     pass_pin: Option<HistoryPin>,
+    /// The history of the apply job that is running. Its compaction takes effect before it is published.
+    job_pin: Option<HistoryPin>,
 }
 
 /// The point from which a woken request continues.
@@ -131,7 +133,13 @@ impl Watchers {
         let Applied { revision, oldest_revision: oldest, .. } = state.applied();
         Self {
             state,
-            published: Mutex::new(Published { revision, oldest, pin: None, pass_pin: None }),
+            published: Mutex::new(Published {
+                revision,
+                oldest,
+                pin: None,
+                pass_pin: None,
+                job_pin: None,
+            }),
             count: AtomicUsize::new(0),
             notify: Notify::new(),
             waiting: Mutex::new(WaitList::new(revision)),
@@ -227,18 +235,23 @@ impl Watchers {
         is_compacted(after, self.published.lock().oldest)
     }
 
-    /// Pins the history that the next apply job creates, for [`publish`](Self::publish).
-    pub(crate) fn pin_history(&self) -> HistoryPin {
-        self.state.pin_history()
+    /// Pins the history that the next apply job creates.
+    pub(crate) fn begin_job(&self) {
+        let pin = self.state.pin_history();
+        self.published.lock().job_pin = Some(pin);
     }
 
     /// Announces the result of an apply job.
-    pub(crate) fn publish(&self, applied: &Applied, pin: HistoryPin) {
+    pub(crate) fn publish(&self, applied: &Applied) {
         let mut published = self.published.lock();
         (published.revision, published.oldest) = (applied.revision, applied.oldest_revision);
-        if self.count.load(Ordering::SeqCst) > 0 {
-            published.pin.get_or_insert(pin);
-            drop(published);
+        let (mut pin, is_watched) =
+            (published.job_pin.take(), self.count.load(Ordering::SeqCst) > 0);
+        if is_watched && published.pin.is_none() {
+            published.pin = pin.take();
+        }
+        drop(published);
+        if is_watched {
             self.notify.notify_one();
         }
     }
@@ -278,7 +291,7 @@ impl Watchers {
 
     /// Reads the keys of the changes from history, which spares each idle watch a read of its own.
     fn offer_stored(&self, after: u64) -> Offer {
-        let visited = self.state.visit_stored_changes(after, self.pin().as_ref(), |changes| {
+        let visited = self.state.visit_stored_changes(after, Some(&self.pin()), |changes| {
             self.wake(|list| list.offer_stored(changes));
             preemption_point();
         });
@@ -290,10 +303,11 @@ impl Watchers {
         self.wake(WaitList::drain);
     }
 
-    /// Returns the history that the list has yet to advance over.
-    fn pin(&self) -> Option<HistoryPin> {
-        let published = self.published.lock();
-        published.pass_pin.as_ref().or(published.pin.as_ref()).cloned()
+    /// Returns the history that the list has yet to advance over, which every watch that is caught up needs.
+    pub fn pin(&self) -> HistoryPin {
+        let Published { pass_pin, pin, job_pin, .. } = &*self.published.lock();
+        let oldest = [pass_pin, pin, job_pin].into_iter().flatten().next();
+        oldest.cloned().unwrap_or_else(|| self.state.pin_history())
     }
 
     /// Moves the watches that `select` takes from the list to their inboxes. The list stays locked meanwhile, because a request
@@ -304,7 +318,7 @@ impl Watchers {
     {
         let (mut list, mut pin) = (self.waiting.lock(), None);
         for Woken { id, waker: Waker(inbox, key), unchanged_until } in select(&mut list) {
-            let pin = pin.get_or_insert_with(|| self.pin()).clone();
+            let pin = Some(pin.get_or_insert_with(|| self.pin()).clone());
             inbox.push(key, id, Wakeup { unchanged_until, pin });
         }
     }
