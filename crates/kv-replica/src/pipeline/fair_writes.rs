@@ -9,8 +9,7 @@
 //! 1. The writes of a connection leave in order.
 //! 2. A write leaves at once if its connection has no other, and has not used more than its share.
 //! 3. A lone writer, a burst and equal writers are not held back.
-//! 4. No write waits for more than a quarter of its timeout. A lasting overload thus reaches consensus, which rejects it, or
-//!    replaces a slow leader.
+//! 4. No write waits for more than a quarter of its timeout. A lasting overload thus reaches consensus, which rejects it.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -83,8 +82,6 @@ struct Flow {
     finish: u64,
     /// Its writes that wait or are in flight.
     outstanding: usize,
-    /// The end of the wait of its last write.
-    until: Micros,
 }
 
 #[derive(Debug)]
@@ -195,13 +192,10 @@ impl<T> FairWrites<T> {
             self.virtual_time = start;
             return Offered::Send(self.send(now, now, claim), item);
         }
-        flow.until = flow.until.max(now.after(WAIT_MAX.min(timeout / 4)));
+        let until = now.after(WAIT_MAX.min(timeout / 4));
         self.backlogged_until = now.after(BACKLOG_MEMORY);
         self.arrivals += 1;
-        self.queue.insert(
-            (start, self.arrivals),
-            Waiting { claim, arrived_at: now, until: flow.until, item },
-        );
+        self.queue.insert((start, self.arrivals), Waiting { claim, arrived_at: now, until, item });
         self.queued_cost += cost;
         let mut shed = Vec::new();
         while self.queued_cost > QUEUED_COST_MAX
@@ -244,9 +238,17 @@ impl<T> FairWrites<T> {
         self.busy.len() as u64 + self.busy.get(&NOBODY).map_or(0, |connections| connections - 1)
     }
 
-    /// Like [`release`](Self::release), for the writes whose wait ends by `until`. It visits all, so call it only now and then.
+    /// Like [`release`](Self::release), for the writes whose wait ends by `until`, and those ahead of them on their connections.
+    /// It visits all, so call it only now and then.
     pub fn release_overdue(&mut self, now: Micros, until: Micros) -> Vec<(Sent, T)> {
-        let overdue = Vec::from_iter(self.queue.extract_if(.., |_, it| it.until <= until));
+        let mut last_overdue = BTreeMap::new();
+        for (place, waiting) in self.queue.iter().filter(|(_, it)| it.until <= until) {
+            last_overdue.insert(waiting.claim.writer, *place);
+        }
+        let overdue = Vec::from_iter(
+            self.queue
+                .extract_if(.., |place, it| Some(place) <= last_overdue.get(&it.claim.writer)),
+        );
         self.is_releasing |= !overdue.is_empty();
         let send = |(_, Waiting { claim, arrived_at, item, .. }): (_, Waiting<T>)| {
             self.queued_cost -= claim.cost;

@@ -211,3 +211,16 @@ fn full_queue_sheds_the_greedy_writer_and_a_stall_empties_it() {
     assert!(writes.release(end).is_empty());
     assert_eq!((writes.release_overdue(end, end).len(), writes.waiting()), (waiting, 0));
 }
+
+#[test]
+fn patient_write_does_not_extend_the_wait_of_those_behind_it() {
+    let mut writes = contended();
+    for connection in [1, 1, 2, 2] {
+        drop(offer(&mut writes, connection, 1 << 20));
+    }
+    let claim = Claim::new(Writer { user: NOBODY, connection: 1 }, 10, 0);
+    assert!(matches!(writes.offer(NOW, claim, TIMEOUT / 10, 0), Offered::Queued(_)));
+    let end = NOW.after(TIMEOUT / 40);
+    let released = Vec::from_iter(writes.release_overdue(end, end).into_iter().map(|it| it.1));
+    assert!(released.ends_with(&[1, 0]) && !released.contains(&2), "{released:?}");
+}
