@@ -20,6 +20,7 @@ use kv_telemetry::{
     rates::{LastHour, Rates},
 };
 use raft_core::Micros;
+use rustix::time::{ClockId, clock_gettime};
 use tokio::time::{Instant, MissedTickBehavior, sleep_until, timeout};
 
 use crate::{
@@ -308,7 +309,11 @@ fn full_in(space: &VecDeque<(Duration, u64)>, reserve: u64) -> Option<Duration> 
 }
 
 fn offset(now: Micros) -> Duration {
-    let time_of_day = kv_runtime::unix_time();
+    // Both clocks come directly from the kernel, so that an override in the C library cannot move only one.
+    let time_of_day = match kv_runtime::is_simulated() {
+        true => kv_runtime::unix_time(),
+        false => Duration::try_from(clock_gettime(ClockId::Realtime)).unwrap_or_default(),
+    };
     time_of_day.saturating_sub(Duration::from_micros(now.0))
 }
 
