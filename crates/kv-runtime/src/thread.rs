@@ -1,7 +1,7 @@
 //! Threads, and the calls that block them.
 //!
 //! In a simulation, a thread is a task with its own stack, and other tasks run whenever it blocks here or in
-//! [`block_on`](crate::block_on). It must not hold a lock meanwhile that they could wait for.
+//! [`crate::block_on`]. It must not hold a lock meanwhile that they could wait for.
 
 use std::{io, time::Duration};
 
