@@ -12,6 +12,7 @@ use super::{Codec, Typed, Versioned};
 use crate::error::{Error, Result};
 use crate::kv::consistency::Consistency;
 use crate::kv::keys::prefix;
+use crate::kv::operation::restart_if_compacted;
 
 /// A decoded value, or the reason why it cannot be decoded.
 pub(super) type Entry<T> = Result<Arc<Versioned<T>>>;
@@ -56,6 +57,10 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
     /// # Errors
     /// Any read error.
     pub async fn snapshot(&self) -> Result<Snapshot<T>> {
+        restart_if_compacted(|| self.read_pages()).await
+    }
+
+    async fn read_pages(&self) -> Result<Snapshot<T>> {
         let range = self.client.range(prefix(&self.prefix)).consistency(Consistency::Linearizable);
         let mut page = range.clone().await?;
         let mut entries = BTreeMap::new();

@@ -23,7 +23,7 @@ use super::{Codec, Typed};
 use crate::client::Client;
 use crate::error::{Effect, Error, ErrorKind, Result};
 use crate::kv::keys::prefix;
-use crate::kv::operation::{mismatch, restart_if_compacted};
+use crate::kv::operation::mismatch;
 use crate::kv::watch::{POLL_TIMEOUT, was_missed};
 use crate::net::backoff::{Backoff, jittered};
 
@@ -258,7 +258,7 @@ async fn load<T: Serialize + DeserializeOwned, C: Codec>(
     generation: u64,
 ) -> Result<Contents<T>> {
     let cluster = keyspace.client.directory().cluster_number();
-    let snapshot = restart_if_compacted(|| keyspace.snapshot()).await?;
+    let snapshot = keyspace.snapshot().await?;
     snapshot.errors().for_each(|(_key, error)| warn(error));
     Ok(Contents { snapshot, generation, cluster })
 }

@@ -465,11 +465,12 @@ impl Client {
     }
 }
 
+const RESTARTS_MAX: u32 = 5;
+
 /// Repeats a read of the current state whose revision is compacted between two of its pages.
 pub(crate) async fn restart_if_compacted<T, F: Future<Output = Result<T>>>(
     read: impl Fn() -> F,
 ) -> Result<T> {
-    const RESTARTS_MAX: u32 = 5;
     for _ in 0..RESTARTS_MAX {
         match read().await {
             Err(error) if error.kind() == ErrorKind::Compacted => {}
@@ -489,5 +490,18 @@ mod tests {
         let last = Bytes::from_static(b"m");
         assert_eq!(rest_after(range.clone(), &last, false), crate::between(b"m\0", "z"));
         assert_eq!(rest_after(range, &last, true), crate::between("a", "m"));
+    }
+
+    #[tokio::test]
+    async fn read_restarts_a_bounded_number_of_times() {
+        for compactions in [RESTARTS_MAX, RESTARTS_MAX + 1] {
+            let reads = std::cell::Cell::new(0);
+            let read = async || match reads.replace(reads.get() + 1) < compactions {
+                true => Err(Error::new(ErrorKind::Compacted, Effect::None, "compacted", "")),
+                false => Ok(()),
+            };
+            assert_eq!(restart_if_compacted(&read).await.is_ok(), compactions == RESTARTS_MAX);
+            assert_eq!(reads.get(), RESTARTS_MAX + 1);
+        }
     }
 }
