@@ -61,8 +61,6 @@ struct LongPoll {
     /// Its position advances over the revisions that have not changed its ranges.
     request: WatchRequest,
     client_after: u64,
-    /// Its position was beyond this node's. It may stem from a store that is about to be restored here, whose history is lost.
-    was_ahead: bool,
     deadline: Instant,
     _permit: WatchPermit,
 }
@@ -105,8 +103,7 @@ impl LongPolls {
         };
         let wait = Duration::from_millis(std::mem::take(&mut request.wait_ms).into());
         let (deadline, client_after) = (Instant::now() + wait.min(timeout), request.after);
-        let was_ahead = client_after > self.service.watchers.revision();
-        let poll = LongPoll { id, ctx, request, client_after, was_ahead, deadline, _permit };
+        let poll = LongPoll { id, ctx, request, client_after, deadline, _permit };
         self.due.push_back(Due { poll: Box::new(poll), hold: self.holds.take(client_after) });
     }
 
@@ -223,7 +220,7 @@ impl LongPolls {
         let Some((mut poll, _watcher)) = self.idle.remove(&entry) else { return };
         self.deadlines.remove(&(poll.deadline, entry));
         poll.request.after = poll.request.after.max(unchanged_until);
-        self.due.push_back(Due { hold: pin.filter(|_| !poll.was_ahead).map(Hold::new), poll });
+        self.due.push_back(Due { hold: pin.map(Hold::new), poll });
     }
 
     /// Returns the next idle request whose wait time is over.
@@ -245,7 +242,7 @@ impl LongPolls {
         let pin = self.service.watchers.pin();
         let revision = self.idle.get(&entry)?.1.cancel()?;
         let (poll, _watcher) = self.idle.remove(&entry)?;
-        self.holds.park(revision, || (!poll.was_ahead).then(|| Hold::new(pin)));
+        self.holds.park(revision, || Some(Hold::new(pin)));
         Some((poll, Ok((Response::Changes { revision, changes: Vec::new() }, Charge::default()))))
     }
 }

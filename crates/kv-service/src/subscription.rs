@@ -73,8 +73,6 @@ struct Watch<T> {
     /// The revision up to which it has got all events.
     after: u64,
     previous: bool,
-    /// Its position is beyond any that this node knows of. It may stem from a store that is about to be restored here, whose history is lost.
-    is_ahead: bool,
     /// It gets an update even if there are no changes.
     must_report: bool,
     data: T,
@@ -142,7 +140,6 @@ impl<T> Subscription<T> {
     }
 
     /// Adds a watch of the changes after revision `after`, with or without the `previous` values. Its id must be free.
-    /// The store is `known` to have reached a revision, which this node may have yet to apply.
     ///
     /// # Errors
     /// As for [`Service::admit_watch`].
@@ -150,21 +147,20 @@ impl<T> Subscription<T> {
         &mut self,
         id: i64,
         range: &KeyRange,
-        (after, previous): (u64, bool),
-        known: u64,
+        after: u64,
+        previous: bool,
         data: T,
     ) -> Result<(), Fault> {
         let ranges = Arc::<[_]>::from([compact(range)]);
         let request = WatchRequest { ranges: ranges.to_vec(), after, previous, wait_ms: 0 };
         self.service.add_watch(&self.ctx, &request, bytes_of(&ranges), &mut self.permit)?;
         let watchers = &self.service.watchers;
-        let (entry, is_ahead) = (watchers.register(Arc::clone(&ranges)), after > known);
+        let entry = watchers.register(Arc::clone(&ranges));
         self.watches.insert(
             id,
-            Box::new(Watch { entry, ranges, after, previous, is_ahead, must_report: false, data }),
+            Box::new(Watch { entry, ranges, after, previous, must_report: false, data }),
         );
-        let hold =
-            Some(watchers.pin()).filter(|pin| !is_ahead && pin.revision() <= after).map(Hold::new);
+        let hold = Some(watchers.pin()).filter(|pin| pin.revision() <= after).map(Hold::new);
         self.due.push_back(Due { key: (id, entry), hold });
         // It may start beyond the limit.
         self.lift_limit();
@@ -276,8 +272,6 @@ impl<T> Subscription<T> {
     fn take_woken(&mut self) {
         for (id, entry, Wakeup { unchanged_until, pin }) in self.inbox.take() {
             let Some(watch) = self.watch((id, entry)) else { continue };
-            let pin = pin.filter(|pin| !watch.is_ahead || watch.after <= pin.revision());
-            watch.is_ahead &= unchanged_until <= watch.after;
             watch.after = watch.after.max(unchanged_until);
             self.due.push_back(Due { key: (id, entry), hold: pin.map(Hold::new) });
         }
@@ -440,7 +434,7 @@ impl<T> Subscription<T> {
         for key in group.keys {
             let Some(watch) = self.watch(key) else { continue };
             assert_eq!(watch.after, group.request.after, "a page must begin where its watch is");
-            (watch.after, watch.is_ahead) = (revision, watch.is_ahead && !is_reached);
+            watch.after = revision;
             if std::mem::take(&mut watch.must_report) && is_reached || !changes.is_empty() {
                 watches.push(key.0);
             }

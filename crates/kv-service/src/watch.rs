@@ -182,15 +182,13 @@ impl Service {
         not_before: Instant,
     ) -> Result<(Response, Charge), Fault> {
         let auth = Arc::new(Arc::unwrap_or_clone(self.auth_of(ctx)).for_open_watch());
-        let (watchers, node) = (&self.watchers, self.local.node());
+        let node = self.local.node();
         let permission = ReadRequest::Changes(request.clone(), None);
         auth.check_read(&permission)?;
         let wait = Duration::from_millis(request.wait_ms.into());
         let inbox = Arc::new(WatchInbox::default());
         let (client_after, wait_until) = (request.after, Instant::now() + wait);
         let next_deadline = || Instant::now().max(wait_until).max(not_before) + READ_TIMEOUT;
-        // A position beyond this node's may stem from a store that is about to be restored here, whose history is lost.
-        let may_use_pin = client_after <= watchers.revision();
         let first_key = request.ranges.first().map(|range| range.start.clone());
         let record_cost =
             |bytes, reading| self.record_cost(ctx, bytes, reading, || first_key.clone());
@@ -281,7 +279,7 @@ impl Service {
             }
             for (.., wakeup) in inbox.take() {
                 request.after = request.after.max(wakeup.unchanged_until);
-                pin = wakeup.pin.filter(|_| may_use_pin);
+                pin = wakeup.pin;
             }
         }
     }

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use futures::StreamExt as _;
 use kv_client::{Client, WatchEvent, WatchStream, prefix};
-use kv_testbed::{Links, Setup, TIMEOUT};
+use kv_testbed::{Cluster, Links, Setup, TIMEOUT, until};
 use raft_rpc::{
-    Request, Response, WatchRequest, WriteOperation, WriteRequest,
+    Import, Request, Response, WatchRequest, WireError, WriteOperation, WriteRequest,
     etcd::{
         client::Answers,
         messages::{
@@ -17,7 +17,7 @@ use raft_rpc::{
 use tokio::time::timeout;
 
 use crate::{
-    cluster::{put, revision},
+    cluster::{Outcome, put, revision},
     etcd::{create, next, watch},
     etcd_watches::revisions,
     native::Native,
@@ -263,16 +263,18 @@ fn idle_native_watch_keeps_its_history_between_two_polls() {
 }
 
 #[test]
-fn queue_of_a_lock_is_listed_again_after_a_compaction() {
+fn lock_queue_and_typed_snapshot_are_listed_again_after_a_compaction() {
     Setup::nodes(1).configure(|config| config.limits.page_bytes = 1).run(async |cluster| {
         let kv = cluster.client();
-        kv.put_many((10..30).map(|lease| (format!("door/{lease}"), ""))).await.unwrap();
+        kv.put_many((10..30).map(|lease| (format!("door/{lease}"), "0"))).await.unwrap();
         let lock = kv.etcd_lock("door");
-        let compact = async {
+        let compact = async || {
             kv.put("other", "").await?;
             kv.compact(kv.put("other", "").await?.revision).await
         };
-        assert!(tokio::try_join!(lock.holder(), compact).unwrap().0.is_some());
+        assert!(tokio::try_join!(lock.holder(), compact()).unwrap().0.is_some());
+        let typed = kv.typed::<u32>("door/");
+        assert_eq!(tokio::try_join!(typed.snapshot(), compact()).unwrap().0.iter().count(), 20);
     });
 }
 
@@ -318,4 +320,61 @@ fn watch_of_a_lagging_follower_survives_a_compaction() {
         drop(stall);
         assert_eq!(next_event(&mut responses).await.0, written);
     });
+}
+
+/// Resumes a watch of `quiet` over each protocol, and returns when the node has both.
+async fn resume(
+    cluster: &Cluster,
+    id: u64,
+    after: u64,
+) -> impl Future<Output = (Outcome, WatchResponse)> {
+    let node = Native::connect(cluster, id).await;
+    let poll =
+        WatchRequest { ranges: vec![prefix("quiet")], after, previous: false, wait_ms: u32::MAX };
+    let native = kv_runtime::spawn(async move { node.one(Request::Watch(poll)).await });
+    let (requests, mut responses) = watch(&cluster.etcd(id).await).await;
+    let request = WatchCreateRequest { start_revision: after.cast_signed() + 1, ..create("quiet") };
+    requests.send(Watching::Create(request)).await.unwrap();
+    assert!(next(&mut responses).await.created, "the watch is created");
+    until("both watches wait", async || cluster.parts(id).watchers.count() == 2).await;
+    async move {
+        let _open = requests;
+        (native.await.unwrap(), next(&mut responses).await)
+    }
+}
+
+#[test]
+fn watches_that_resume_at_a_lagging_follower_survive_a_compaction() {
+    Setup::nodes(3).run(async |cluster| {
+        let (lagging, kv) = (cluster.leader().await % 3 + 1, cluster.client());
+        overflow_cache(&kv).await;
+        cluster.client_of(lagging).get("other").await.unwrap();
+        let stall = cluster.disk(lagging).stall();
+        let resumed = resume(cluster, lagging, kv.put("other", "").await.unwrap().revision).await;
+        let written = kv.put("quiet", "").await.unwrap().revision;
+        kv.compact(kv.delete(prefix("bulk/")).await.unwrap().revision).await.unwrap();
+        drop(stall);
+        let (native, etcd) = resumed.await;
+        assert!(matches!(&native, Ok(Response::Changes { changes, .. }) if changes[0].revision == written), "{native:?}");
+        assert_eq!(revisions(&etcd), [written.cast_signed()]);
+    });
+}
+
+#[test]
+fn watches_that_resume_before_a_restore_are_cancelled() {
+    let import = Import { after: 1, changes: Vec::new(), revision: 100, oldest: 100 };
+    for operation in
+        [WriteOperation::RaiseRevision { revision: 100 }, WriteOperation::Import(import)]
+    {
+        Setup::nodes(1).run(async |cluster| {
+            let resumed = resume(cluster, 1, 50).await;
+            let batch =
+                vec![Request::Write(WriteRequest { tag: None, operation }), put("quiet", "")];
+            let node = Native::connect(cluster, 1).await;
+            assert!(node.batch(batch, TIMEOUT).await.iter().all(Result::is_ok));
+            let (native, etcd) = resumed.await;
+            assert_eq!(native, Err(WireError::Compacted { requested: 50, oldest: 100 }));
+            assert_eq!((etcd.canceled, etcd.compact_revision), (true, 100));
+        });
+    }
 }

@@ -312,9 +312,7 @@ impl Watches {
         let now = now.max(oldest);
         let after = request.start_revision.cast_unsigned().checked_sub(1).unwrap_or(now);
         let member = Member::new(&request, after, oldest);
-        if let Err(error) =
-            self.subscription.insert(id, &range, (after, request.prev_kv), now, member)
-        {
+        if let Err(error) = self.subscription.insert(id, &range, after, request.prev_kv, member) {
             return self.reject_with(&error).await;
         }
         if request.progress_notify && self.notify_at.is_none() {
