@@ -98,7 +98,8 @@ impl Authority {
         if !parsed.is_ca() && parsed.version().0 > 0 {
             return Err(unusable(&file, &"not the certificate of a CA"));
         }
-        if !parsed.validity().is_valid() {
+        let Validity { not_before, not_after } = Validity::of(&parsed);
+        if !(not_before..=not_after).contains(&kv_runtime::unix_time().as_secs()) {
             return Err(unusable(&file, &"the CA has expired or is not valid yet"));
         }
         let issuer =

@@ -56,15 +56,15 @@ impl Roots {
         self.validities.iter().copied().max_by_key(|it| it.not_after)
     }
 
-    /// Validates a chain at `now`, or at its expiry if that was at most `grace` ago. Returns the validities along the
+    /// Validates a chain now, or at its expiry if that was at most `grace` ago. Returns the validities along the
     /// path, from the end entity to the CA.
     pub(super) fn verify(
         &self,
         certificate: &Certificate,
         side: Side,
-        now: UnixTime,
         grace: Duration,
     ) -> Result<Vec<Validity>, Error> {
+        let now = UnixTime::since_unix_epoch(kv_runtime::unix_time());
         let earliest = now.as_secs().saturating_sub(grace.as_secs());
         let mut at = now;
         loop {

@@ -3,7 +3,6 @@
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use rustls::pki_types::UnixTime;
 
 use super::{
     Certificate, Verifier,
@@ -44,5 +43,5 @@ impl TrustedCas {
 
 /// An open connection outlives the expiry of its certificate.
 fn vouches(roots: &Roots, certificate: &Certificate, side: Side) -> bool {
-    roots.verify(certificate, side, UnixTime::now(), Duration::MAX).is_ok()
+    roots.verify(certificate, side, Duration::MAX).is_ok()
 }

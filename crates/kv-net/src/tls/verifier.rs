@@ -67,7 +67,7 @@ impl Verifier {
     /// Returns the reason why none of the CAs vouches for the certificate.
     pub fn path(&self, certificate: &Certificate) -> Result<Vec<Validity>, String> {
         let side = if certificate.is_for_servers { Side::Server } else { Side::Client };
-        let verified = match self.roots.verify(certificate, side, UnixTime::now(), Duration::MAX) {
+        let verified = match self.roots.verify(certificate, side, Duration::MAX) {
             Err(webpki::Error::CertNotValidYet { not_before, .. }) => {
                 self.roots.verify_at(certificate, side, unix_time(not_before.as_secs()))
             }
@@ -108,10 +108,9 @@ impl Verifier {
         &self,
         (leaf, intermediates): (&CertificateDer<'_>, &[CertificateDer<'_>]),
         side: Side,
-        now: UnixTime,
     ) -> Result<Certificate, CertificateError> {
         let certificate = Certificate::new(&[std::slice::from_ref(leaf), intermediates].concat())?;
-        self.roots.verify(&certificate, side, now, self.grace).map_err(translate)?;
+        self.roots.verify(&certificate, side, self.grace).map_err(translate)?;
         if self.is_revoked(&certificate) {
             return Err(CertificateError::Revoked);
         }
@@ -202,10 +201,10 @@ impl ServerCertVerifier for ServerVerifier {
         intermediates: &[CertificateDer<'_>],
         server_name: &ServerName<'_>,
         _ocsp_response: &[u8],
-        now: UnixTime,
+        _now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let Some(verifier) = &self.verifier else { return Ok(ServerCertVerified::assertion()) };
-        let certificate = verifier.verify((end_entity, intermediates), Side::Server, now)?;
+        let certificate = verifier.verify((end_entity, intermediates), Side::Server)?;
         let is_node = self.accepts_any_node && matches!(certificate.holder, Some(Holder::Node(_)));
         let host = server_name.to_str();
         if !is_node && !certificate.fits(&host) {
@@ -266,9 +265,9 @@ impl ClientCertVerifier for ClientVerifier {
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
+        _now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.verifier.verify((end_entity, intermediates), Side::Client, now)?;
+        self.verifier.verify((end_entity, intermediates), Side::Client)?;
         Ok(ClientCertVerified::assertion())
     }
 
