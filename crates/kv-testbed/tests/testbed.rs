@@ -38,7 +38,7 @@ fn search_repeats_a_seed() {
 
 #[test]
 fn search_exercises_both_protocols_under_faults() {
-    let events = BTreeSet::from_iter((1..6).flat_map(|seed| search::run(seed).counts.into_keys()));
+    let events = BTreeSet::from_iter((1..10).flat_map(|seed| search::run(seed).counts.into_keys()));
     for event in [
         "native calls",
         "gRPC calls",
@@ -56,7 +56,7 @@ fn search_exercises_both_protocols_under_faults() {
 #[test]
 #[ignore = "slow"]
 fn search_passes_more_seeds() {
-    for seed in 6..30 {
+    for seed in 10..40 {
         println!("seed {seed}");
         assert!(search::run(seed).counts["progress responses"] > 0);
     }

@@ -11,7 +11,7 @@ use super::{
     plan::Disturbance,
     world::{Phase, Restart, World, random, up_to},
 };
-use crate::network::CLIENTS;
+use crate::{cluster::until, network::CLIENTS};
 
 const SECOND: Duration = Duration::from_secs(1);
 const WEEK: Duration = Duration::from_secs(7 * 24 * 60 * 60);
@@ -103,7 +103,7 @@ fn victim(world: &World<'_>) -> u64 {
 async fn strike_node(world: &World<'_>) {
     revive(world).await;
     let (cluster, id) = (world.cluster, victim(world));
-    match random().below(12) {
+    match random().below(13) {
         0 | 1 => crash(world, &[id]).await,
         2 => crash(world, &cluster.ids()).await,
         3 => restart(world, id, SECOND).await,
@@ -131,12 +131,30 @@ async fn strike_node(world: &World<'_>) {
             sleep(SECOND).await;
         }
         10 if world.plan.nodes > 1 => damage_table(world).await,
+        // Over full links, a learner does not count as caught up.
+        11 if world.plan.nodes > 1 && world.plan.bulk_writers == 0 => demote(world, id).await,
         _ => {
             announce(world, "leadership transfers", id);
             // A partition may prevent it.
             drop(world.root().with_timeout(SECOND).cluster().transfer_leadership(Some(id)).await);
         }
     }
+}
+
+/// Makes a voter a learner for a while.
+async fn demote(world: &World<'_>, id: u64) {
+    let members = world.root().cluster();
+    // The leader refuses it if the remaining voters are not healthy.
+    if members.demote(id).await.is_ok() {
+        announce(world, "demotions", id);
+    }
+    sleep(up_to(2 * SECOND)).await;
+    let members = world.root().with_timeout(2 * SECOND).cluster();
+    until("the learner is promoted", async || {
+        revive(world).await;
+        members.promote(id).await.is_ok()
+    })
+    .await;
 }
 
 async fn crash(world: &World<'_>, ids: &[u64]) {

@@ -17,7 +17,6 @@ use super::{
 };
 
 const NAME: &str = "lock";
-const TTL: Duration = Duration::from_secs(8);
 const HOLD_MAX: Duration = Duration::from_millis(400);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
@@ -25,13 +24,18 @@ const GRANT: Method = ("etcdserverpb.Lease/LeaseGrant", "/v3/lease/grant");
 const REVOKE: Method = ("etcdserverpb.Lease/LeaseRevoke", "/v3/lease/revoke");
 const LOCK: Method = ("v3lockpb.Lock/Lock", "/v3/lock/lock");
 
+/// It must cover the turns of both clients, which take six commits. Over full links, each takes up to two seconds.
+const fn ttl(world: &World<'_>) -> Duration {
+    Duration::from_secs(if world.plan.bulk_writers > 0 { 16 } else { 8 })
+}
+
 pub(super) async fn contend(world: &World<'_>) {
     let (kv, is_held) = (world.client(), &Cell::new(false));
     let natively = async {
         while world.is_busy_after(PAUSE_MAX).await {
-            let expiry = Instant::now() + TTL;
+            let expiry = Instant::now() + ttl(world);
             let held = async {
-                let guard = kv.etcd_lock(NAME).ttl(TTL).acquire().await?;
+                let guard = kv.etcd_lock(NAME).ttl(ttl(world)).acquire().await?;
                 hold(world, is_held, expiry).await;
                 guard.release().await
             };
@@ -42,7 +46,7 @@ pub(super) async fn contend(world: &World<'_>) {
         while world.is_busy_after(PAUSE_MAX).await {
             let Some(etcd) = Etcd::connect(world).await else { continue };
             // It does not renew its lease, so it gives up before that can expire.
-            match timeout(TTL, lock_through_etcd(world, &etcd, is_held)).await {
+            match timeout(ttl(world), lock_through_etcd(world, &etcd, is_held)).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => etcd.wait_failed("an etcd lock", error),
                 // An interrupted contender keeps its place in the queue until its lease expires.
@@ -59,8 +63,10 @@ async fn lock_through_etcd(
     etcd: &Etcd<'_>,
     is_held: &Cell<bool>,
 ) -> Result<(), CallError> {
-    let (expiry, grant) =
-        (Instant::now() + TTL, LeaseGrantRequest { ttl: TTL.as_secs().cast_signed(), id: 0 });
+    let (expiry, grant) = (
+        Instant::now() + ttl(world),
+        LeaseGrantRequest { ttl: ttl(world).as_secs().cast_signed(), id: 0 },
+    );
     let LeaseGrantResponse { id, .. } = etcd.call(GRANT, &grant).await?;
     etcd.call::<LockResponse>(LOCK, &LockRequest { name: NAME.into(), lease: id }).await?;
     hold(world, is_held, expiry).await;

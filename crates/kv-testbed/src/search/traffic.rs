@@ -31,6 +31,13 @@ const REJECTIONS: [&str; 5] = [
     "etcdserver: duplicate key given in txn request",
     "etcdserver: key not found",
 ];
+/// The errors that promise that a write has had no effect, however often its node has tried it.
+const REFUSALS: [&str; 4] = [
+    "etcdserver: no leader",
+    "etcdserver: too many requests",
+    "etcdserver: mvcc: database space exceeded",
+    "etcdserver: the limit",
+];
 const BULK_BYTES: usize = 40_000;
 
 /// A client that sends bursts of random requests.
@@ -103,7 +110,8 @@ async fn call_etcd(world: &World<'_>, etcd: &Etcd<'_>, request: &Request) -> Opt
         }
         Err(error) => {
             etcd.call_failed(ShowRequest(request), sent_at, &error);
-            Outcome::Unknown
+            let is_refused = REFUSALS.iter().any(|it| error.message.starts_with(it));
+            if is_refused { Outcome::NoEffect } else { Outcome::Unknown }
         }
     })
 }
