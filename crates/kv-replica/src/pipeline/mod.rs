@@ -1,6 +1,6 @@
 //! The decisions of the request pipeline.
 //!
-//! Time is an argument and nothing here waits, so a node and the simulation run the same code.
+//! Time is an argument and nothing here waits, so each can be tested without a runtime.
 
 mod contention;
 mod fair_writes;

@@ -21,10 +21,6 @@ const REFUSAL_NOTICED: u64 = 500;
 pub(super) enum Caller {
     /// A lane of a client.
     Lane { client: usize, lane: usize },
-    /// A lane of an etcd client, with the position of its operation in the history and its timeout in microseconds.
-    Etcd { client: usize, lane: usize, operation: usize, timeout: u64 },
-    /// A node, on behalf of an etcd client.
-    Gateway,
     /// A watcher.
     Watcher(usize),
     /// The administrator who grants and revokes the guest's permissions.
@@ -99,7 +95,7 @@ impl World {
         let answer = match &request {
             Request::Get(get) => machine.state_reader.get(get),
             Request::Range(range) => machine.state_reader.range(range),
-            Request::Watch(watch) => return self.serve_watch(node, token, watch.clone()),
+            Request::Watch(watch) => return self.serve_watch(node, token, watch),
             Request::Write(_) | Request::Admin(_) => return,
         };
         match &answer {
@@ -164,9 +160,6 @@ impl World {
         if let Err(error) = checked.and_then(|()| self.authorize_guest(node, &mut call)) {
             self.send_reply(node, via, call, Reply::Answered(Err(error)));
             return;
-        }
-        if let Caller::Etcd { operation, timeout, .. } = call.caller {
-            return self.accept_etcd(node, call, operation, timeout);
         }
         if let Request::Write(_) | Request::Admin(_) = &call.request
             && let Some(leader) = leader
@@ -265,9 +258,6 @@ impl World {
                     self.schedule(delay, Event::Returned { node: via, call, reply });
                 }
             }
-            None if call.caller == Caller::Gateway => {
-                self.schedule(1, Event::Returned { node, call, reply });
-            }
             None => {
                 let delay = self.network.client_delay(&mut self.random);
                 if !self.network.loses_for_client(&mut self.random) {
@@ -279,9 +269,7 @@ impl World {
 
     /// Relays the leader's response, if the follower is still running.
     pub(super) fn returned(&mut self, node: usize, call: Call, reply: Reply) {
-        if call.caller == Caller::Gateway {
-            self.gateway_reply(node, call.attempt, reply);
-        } else if self.nodes[node].machine.is_some() {
+        if self.nodes[node].machine.is_some() {
             self.send_reply(node, None, call, reply);
         }
     }

@@ -5,8 +5,8 @@
 use bytes::Bytes;
 use kv_state::command;
 use kv_types::{
-    OrderedOperation, OrderedTransaction, Request, Response, SessionTag, Transaction,
-    TransactionOperation, WriteOperation, WriteRequest,
+    OrderedOperation, OrderedTransaction, Request, Response, Transaction, TransactionOperation,
+    WriteOperation, WriteRequest,
 };
 
 use super::world::World;
@@ -36,7 +36,7 @@ impl World {
     pub(super) fn true_outcome(&self, operation: &Operation) -> Outcome {
         let Request::Write(write) = &operation.request else { return Outcome::Unknown };
         let model = &self.checkers.model;
-        let modeled = match self.tag_of(operation, write) {
+        let modeled = match write.tag {
             Some(tag) => model.executed(tag),
             // Values are unique, so a value identifies its write.
             None if !puts(&write.operation).is_empty() => {
@@ -51,11 +51,6 @@ impl World {
             Some(Expected::Response(response)) => Outcome::Answered(response.clone()),
             Some(_) | None => Outcome::NoEffect,
         }
-    }
-
-    /// Returns the tag of a write, whether its client or a node has set it.
-    fn tag_of(&self, operation: &Operation, write: &WriteRequest) -> Option<SessionTag> {
-        write.tag.or_else(|| self.pooled_tags.get(&operation.id.0).copied())
     }
 
     fn check_claim(&self, operation: &Operation, write: &WriteRequest) -> Result<(), String> {
@@ -75,7 +70,7 @@ impl World {
                 return Err(format!("the value is in the log {times} times"));
             }
         }
-        let Some(tag) = self.tag_of(operation, write) else { return Ok(()) };
+        let Some(tag) = write.tag else { return Ok(()) };
         match (&operation.outcome, model.executed(tag)) {
             (Outcome::NoEffect, Some(Expected::Response(modeled)))
                 if took_effect(&write.operation, modeled) =>

@@ -1,4 +1,4 @@
-//! Simulated clients, which behave like `kv-client` or like etcd clients (`etcd.rs`).
+//! Simulated clients, which behave like `kv-client`.
 //!
 //! A client has several lanes, each with one operation at a time. An operation is retried with the same tag until it
 //! gets a response or times out. A failed operation has *no effect* if no attempt can have reached a log, and an
@@ -29,9 +29,6 @@ const SECOND: u64 = 1_000_000;
 /// The pause between two operations of a client of chosen leases: well below their TTLs.
 const LEASE_THINK: Span = Span { min: 20_000, max: 400_000 };
 
-/// The timeout of an etcd request, long enough for its node to retry.
-const ETCD_TIMEOUT: Span = Span { min: 300_000, max: 1_500_000 };
-
 /// A client.
 #[derive(Debug)]
 pub(super) struct Client {
@@ -39,8 +36,6 @@ pub(super) struct Client {
     repertoire: Repertoire,
     /// The generator of its requests, which are thus independent of other clients.
     random: Random,
-    /// Whether the client leaves sessions and retries to its node, and only repeats requests that had no effect.
-    is_etcd: bool,
     wants_session: bool,
     session: Option<Session>,
     lanes: Vec<Lane>,
@@ -168,13 +163,11 @@ impl World {
         }
         // Without a session, a blocked write is given up after one attempt, and the next one is sent.
         let wants_session = wants_session && (number < lockers_end || self.random.chance(500));
-        let is_etcd = self.plan.has_etcd_clients && number.is_multiple_of(2);
         self.clients.push(Client {
             id: ClientId(id),
             repertoire,
             random: self.random.branch(),
-            is_etcd,
-            wants_session: wants_session && !is_etcd,
+            wants_session,
             session: None,
             lanes: (0..lanes).map(|_| Lane::default()).collect(),
             think,
@@ -297,21 +290,12 @@ impl World {
             }
         }
         let node = match (&running.request, client.leader) {
-            (Request::Write(_) | Request::Admin(_), Some(leader))
-                if !client.is_etcd && self.random.chance(700) =>
-            {
+            (Request::Write(_) | Request::Admin(_), Some(leader)) if self.random.chance(700) => {
                 leader
             }
             _ => anybody,
         };
         let (request, floor) = (running.request.clone(), running.floor);
-        if let Some(OperationId(operation)) = running.operation.filter(|_| client.is_etcd) {
-            let timeout = ETCD_TIMEOUT.draw(&mut self.random);
-            let caller = Caller::Etcd { client: number, lane, operation, timeout };
-            self.send_call(node, Call::new(caller, attempt, request, floor));
-            let timed_out = Event::Timeout { client: number, lane, attempt };
-            return self.schedule(timeout + SECOND / 10, timed_out);
-        }
         let caller = Caller::Lane { client: number, lane };
         self.send_call(node, Call::new(caller, attempt, request, floor));
         let wait = self.plan.attempt_timeout.draw(&mut self.random);
@@ -342,7 +326,7 @@ impl World {
 
     pub(super) fn reply(&mut self, call: &Call, reply: Reply) {
         let (number, lane) = match call.caller {
-            Caller::Lane { client, lane } | Caller::Etcd { client, lane, .. } => (client, lane),
+            Caller::Lane { client, lane } => (client, lane),
             Caller::Watcher(number) => return self.watcher_reply(number, call.attempt, &reply),
             Caller::Admin => return self.admin_reply(call.attempt, &reply),
             Caller::Guest => return self.guest_reply(call.attempt, &reply),
@@ -351,7 +335,7 @@ impl World {
                 self.probe = Some(reply);
                 return;
             }
-            Caller::Probe | Caller::Auditor | Caller::Gateway => return,
+            Caller::Probe | Caller::Auditor => return,
         };
         // Ignore the response to an abandoned attempt.
         if !self.awaits(number, lane, call.attempt) {

@@ -259,8 +259,6 @@ counts! {
     regrants_after_revocation: "lease ids reused after revocation",
     /// Renewals that reached a leader whose apply was stalled.
     renewals_in_stall: "renewals during stalled apply",
-    /// Waiting watches whose position was compacted before they were served.
-    watches_overtaken: "waiting watches passed by compaction",
     /// Revisions with several changes whose order was compared with an earlier response.
     orders_compared: "event orders compared",
     /// Appliers that were stalled for a while.
@@ -283,18 +281,6 @@ counts! {
     served_without_commits: "lasting faults: reads only",
     /// Runs in which all links stayed slow.
     served_over_slow_links: "lasting faults: all links slow",
-    /// Tags that nodes took from their session pools.
-    pooled_writes: "writes tagged from a session pool",
-    /// Attempts that a node retried for an etcd client after a pause.
-    node_retries: "retries by a node",
-    /// Retries of a tagged write whose outcome was unknown.
-    unknown_retried: "… after an unknown outcome",
-    /// Retries at the leader that another node named.
-    node_redirects: "redirects followed by a node",
-    /// Retries in another session, because the pooled one had expired.
-    pooled_sessions_replaced: "pooled sessions replaced",
-    /// Rejections reported as an unknown outcome, because an earlier attempt may have committed.
-    rejections_masked: "rejections after an unknown outcome",
     /// Periods in which a leader held writes.
     holds: "writes held for space",
     /// Releases that admitted a held write.
@@ -309,12 +295,6 @@ counts! {
     rollbacks_detected: "… and revealed by a peer",
     /// Rounds in which a stray waited for its namesake to return.
     strays_held: "fleet: strays held back",
-    /// Watch requests that entered a wait list.
-    watches_waiting: "watches in a wait list",
-    /// Requests that a wait list woke.
-    watches_woken: "… woken",
-    /// Requests that timed out at a later position than they were inserted with.
-    watches_progressed: "… timed out with progress",
 }
 
 impl Counts {
@@ -336,7 +316,7 @@ impl Counts {
 
 /// The events that must occur in at least a third of the seeds.
 const OFTEN: [&str; 8] = [
-    "watches in a wait list",
+    "watch events",
     "newest level reached",
     "command: ordered transaction",
     "client operations",

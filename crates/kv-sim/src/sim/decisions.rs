@@ -73,13 +73,11 @@ pub enum Feature {
     ChosenLeases,
     /// Apply stalls, all disks are slow, or the quota is exceeded.
     StorageFaults,
-    /// Some clients are etcd clients.
-    EtcdClients,
 }
 
 impl Feature {
     /// All features, in the order of their numbers.
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 22] = [
         Self::Lost,
         Self::Doubled,
         Self::Late,
@@ -102,7 +100,6 @@ impl Feature {
         Self::NewestLevel,
         Self::ChosenLeases,
         Self::StorageFaults,
-        Self::EtcdClients,
     ];
 }
 

@@ -29,7 +29,6 @@ use super::node::{Lifecycle, Node, Token};
 use super::plan::Span;
 use super::snapshots::SnapshotWork;
 use super::tamper::{skip_commands, skip_compares};
-use super::wait_list::may_skip_revisions;
 use super::world::World;
 
 /// A crash within a log write hits one of this many calls. Most writes make two, and more if they start a segment.
@@ -569,15 +568,8 @@ impl World {
         let identity = self.identity_before(node);
         let reclaims_until = self.now + RECLAIM_TIME;
         let Some(machine) = self.machine(node, boot) else { return };
-        let may_skip = may_skip_revisions(&job);
-        if !machine.watches.waiting.is_empty() {
-            machine.watches.pin.get_or_insert_with(|| machine.state_reader.pin_history());
-        }
         let oldest = machine.state_reader.applied().oldest_revision;
         let (mut done, answers) = machine.applier.handle(job);
-        if may_skip {
-            machine.watches.skipped_to = machine.state_reader.applied().revision;
-        }
         if machine.state_reader.applied().oldest_revision > oldest {
             machine.reclaims_until = reclaims_until;
         }
@@ -615,7 +607,6 @@ impl World {
         self.report(node, ConsensusInput::Leases(news));
         self.report(node, ConsensusInput::ApplyDone(done));
         self.serve_reads(node, boot);
-        self.publish_to_watches(node, boot);
         self.start_apply(node, boot);
     }
 

@@ -57,14 +57,8 @@ pub(super) enum Event {
     Guest { serial: u64 },
     /// A command of the divergence check is proposed.
     Audit,
-    /// The wait time of a watch request is over.
-    WatchOver { node: usize, boot: u64, token: Token },
-    /// A node advances its wait list.
-    AdvanceWatches { node: usize, boot: u64 },
     /// A slow leader has compared itself with its followers.
     Compared { node: usize, boot: u64 },
-    /// A node's attempt or pause for an etcd client is over.
-    GatewayTimer { node: usize, attempt: u64 },
     /// A fault of the plan.
     Fault { planned: PlannedFault },
     /// An operator task begins.
@@ -102,10 +96,7 @@ impl Event {
             | Self::Snapshot { node, .. }
             | Self::SnapshotCall { node, .. }
             | Self::SnapshotAnswer { node, .. }
-            | Self::WatchOver { node, .. }
-            | Self::AdvanceWatches { node, .. }
             | Self::Compared { node, .. }
-            | Self::GatewayTimer { node, .. }
             | Self::Order { node, .. } => Some(*node),
             Self::Reply { .. }
             | Self::Lane { .. }
@@ -153,14 +144,11 @@ impl Event {
             Self::SnapshotAnswer { node, request_id, .. } => [28, *node as u64 + 100 * *request_id],
             Self::DiskFull { node, .. } => [29, *node as u64],
             Self::Watcher { number, .. } => [30, *number as u64],
-            Self::WatchOver { node, .. } => [31, *node as u64],
             Self::Admin { serial } => [32, *serial],
             Self::Guest { serial } => [33, *serial],
             Self::Audit => [34, 0],
             Self::Repair { node, .. } => [50, *node as u64],
-            Self::AdvanceWatches { node, .. } => [35, *node as u64],
             Self::Compared { node, .. } => [70, *node as u64],
-            Self::GatewayTimer { attempt, .. } => [36, *attempt],
         }
     }
 }

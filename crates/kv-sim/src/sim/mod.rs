@@ -1,7 +1,7 @@
 //! A deterministic simulation of a whole cluster on one thread, with simulated network, disks and clocks.
 //!
-//! The replicas ([`kv_replica`]), their state machine and engine, and the decisions of the request pipeline
-//! ([`kv_replica::pipeline`]) are the server's own code. A run has two phases. In the first, faults are injected while
+//! The replicas ([`kv_replica`]), their state machine and their engine are the server's own code.
+//! A run has two phases. In the first, faults are injected while
 //! clients read and write:
 //! * each link has its own delay distribution, loses, duplicates, delays and reorders messages, and is cut in one or
 //!   both directions, clogged, or limited in bandwidth (`slow_links.rs`);
@@ -18,8 +18,7 @@
 //! In an eighth of the runs, a user's permissions are granted and revoked (`guests.rs`).
 //!
 //! Clients put, delete, read, compact, run transactions, attach keys to leases and take locks ([`crate::workload`]).
-//! Some are etcd clients, for which a node tags and retries writes (`etcd.rs`), and some watch (`watchers.rs`,
-//! `wait_list.rs`). Every kind of command is generated (`commands.rs`).
+//! Some poll for changes (`watchers.rs`). Every kind of command is generated (`commands.rs`).
 //!
 //! In the quiet phase (`quiet.rs`) all faults are healed and the cluster must recover: it has one leader, replaces lost
 //! members, serves new writes and reads, converges without losing an acknowledged write, expires abandoned leases, and
@@ -56,7 +55,6 @@ pub mod coverage;
 pub mod decisions;
 mod disk;
 mod driver;
-mod etcd;
 mod event;
 mod faults;
 pub mod fleet;
@@ -82,7 +80,6 @@ mod tamper;
 #[cfg(test)]
 mod tests;
 pub mod trace;
-mod wait_list;
 mod watchers;
 pub mod world;
 
@@ -122,8 +119,6 @@ pub enum Sabotage {
     ChangeDropped,
     /// A watch response reports a position before its last change.
     ChangeDuplicated,
-    /// Compaction cancels watches that are waiting for changes.
-    CompactionCancelsWatch,
     /// One node reverses the changes within each revision.
     ChangesReordered,
     /// Consensus does not learn that the quota is exceeded.
@@ -144,10 +139,6 @@ pub enum Sabotage {
     IdentityLast,
     /// Nodes check permissions only at the start of a read.
     PermissionsCached,
-    /// A node that retries for an etcd client forgets that an earlier attempt may have committed.
-    RetriesForgotten,
-    /// A woken watch resumes one revision too late.
-    WakeupSkipsRevision,
     /// Held writes are never released.
     HeldWritesForgotten,
 }

@@ -23,11 +23,9 @@ use raft_core::{
 };
 use raft_log::{FetchDone, FetchJob, LogJob, LogReader, LogWriter};
 
-use super::etcd::Gateway;
 use super::event::Event;
 use super::plan::Plan;
 use super::snapshots::SnapshotWork;
-use super::wait_list::Watches;
 
 /// The data directory of every node, each on its own disk.
 const DATA_DIR: &str = "/data";
@@ -155,8 +153,6 @@ pub(super) struct Machine {
     pub(super) snapshot_answered: u64,
     /// Reads that wait for an index to be applied.
     pub(super) reads: Vec<(LogIndex, Token)>,
-    pub(super) watches: Watches,
-    pub(super) gateway: Gateway,
     pub(super) held: HeldWrites<Token>,
     /// The time until which the last compaction may still free space.
     pub(super) reclaims_until: u64,
@@ -353,7 +349,6 @@ impl Node {
         let Parts { snapshot_source, snapshot_receiver, space, set_aside, report, .. } = parts;
         let last = consensus.status().last_index;
         let entries = read_log(&log_reader, last);
-        let watches = Watches::new(state_reader.applied().revision);
         let machine = Machine {
             consensus,
             log_writer,
@@ -383,8 +378,6 @@ impl Node {
             snapshot_requests: 0,
             snapshot_answered: 0,
             reads: Vec::new(),
-            watches,
-            gateway: Gateway::default(),
             held: HeldWrites::default(),
             reclaims_until: 0,
             served: 0,

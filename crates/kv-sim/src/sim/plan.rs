@@ -317,8 +317,6 @@ pub struct Plan {
     pub has_guests: bool,
     /// Whether the commands of the divergence check are proposed.
     pub has_audits: bool,
-    /// Whether every second client leaves sessions and retries to its node.
-    pub has_etcd_clients: bool,
     /// The fault that is injected at the end of the quiet phase.
     pub drill: Option<Drill>,
     /// How often a node notices a broken connection to a peer, per thousand.
@@ -391,7 +389,6 @@ impl Plan {
             releases: Vec::new(),
             has_guests: false,
             has_audits: false,
-            has_etcd_clients: false,
             drill: None,
             slow_link: None,
             breaks_noticed: 0,
@@ -412,7 +409,6 @@ impl Plan {
         plan.invite_guests(seed);
         plan.add_newer_commands(seed, withheld);
         plan.add_storage_faults(seed, withheld);
-        plan.add_etcd_clients(seed, withheld);
         plan.add_slow_link(seed, withheld);
         plan
     }
@@ -502,7 +498,6 @@ impl Plan {
             releases: Vec::new(),
             has_guests: false,
             has_audits: false,
-            has_etcd_clients: false,
             drill: None,
             slow_link: None,
             breaks_noticed: *random.pick(&[0, 500, 1_000]),
@@ -571,8 +566,7 @@ impl Plan {
                 Feature::Releases
                 | Feature::NewestLevel
                 | Feature::ChosenLeases
-                | Feature::StorageFaults
-                | Feature::EtcdClients => {}
+                | Feature::StorageFaults => {}
             }
         }
     }

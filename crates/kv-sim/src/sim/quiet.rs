@@ -289,8 +289,6 @@ impl World {
                 status.waiting_proposals,
                 status.waiting_reads,
                 machine.reads.len(),
-                machine.gateway.open.len(),
-                machine.watches.waiting.len(),
                 usize::from(machine.held.deadline(self.local(node)).is_some()),
                 machine.log_queue.len(),
                 machine.apply_queue.len() - usize::from(machine.apply_busy),
@@ -298,8 +296,7 @@ impl World {
             ];
             if kept.iter().sum::<usize>() > 0 {
                 self.fail(format!(
-                    "L6: node {node} is idle and keeps [writes, reads, reads to serve, etcd requests, watches, \
-                     held writes, log jobs, \
+                    "L6: node {node} is idle and keeps [writes, reads, reads to serve, held writes, log jobs, \
                      apply jobs, snapshot jobs] {kept:?}"
                 ));
             }

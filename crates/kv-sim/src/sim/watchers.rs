@@ -1,8 +1,9 @@
 //! Watch clients, which keep their position and request the next changes from any node, as `kv-client` does.
 //!
-//! The node's side is in `wait_list.rs`. In the quiet phase every watcher must reach the newest revision (L9).
+//! A node responds at once, from its state: waiting is left to the search over whole nodes.
+//! In the quiet phase every watcher must reach the newest revision (L9).
 //!
-//! * I33: compaction does not cancel a watch that is waiting at a node, nor one that starts at the compaction revision.
+//! * I33: compaction does not cancel a watch that starts at the compaction revision.
 //! * I34: the changes of one revision have the same order in every response, from memory or from history, on any node.
 //! * I36: a response has exactly the model's changes between the watcher's position and its new one. A watcher therefore
 //!   receives every change of its ranges once and in order, unless its position is compacted.
@@ -15,16 +16,14 @@ use kv_types::{Change, KeyRange, Request, Response, WatchRequest, WireError};
 
 use super::calls::{Call, Caller, Reply};
 use super::event::Event;
-use super::get;
+use super::node::Token;
 use super::plan::Span;
 use super::random::Random;
 use super::world::World;
+use super::{Sabotage, get};
 use crate::workload::lock::GUARDED;
 
-/// The wait time of a watch request, in milliseconds.
-const WAIT_MS: Span = Span { min: 50, max: 1_000 };
-
-/// The additional time after which a watcher tries another node, in microseconds.
+/// The time after which a watcher tries another node, in microseconds.
 const TIMEOUT: u64 = 300_000;
 
 /// The pause between a response and the next request, long enough that some watchers fall behind.
@@ -102,11 +101,10 @@ impl World {
         if watcher.serial != serial {
             return;
         }
-        let wait_ms = u32::try_from(WAIT_MS.draw(&mut watcher.random)).unwrap_or(0);
         let request = match watcher.seen {
             Some(after) => {
                 let (ranges, previous) = (watcher.ranges.clone(), watcher.previous);
-                Request::Watch(WatchRequest { ranges, after, previous, wait_ms })
+                Request::Watch(WatchRequest { ranges, after, previous, wait_ms: 0 })
             }
             None => get(GUARDED),
         };
@@ -116,8 +114,25 @@ impl World {
         let (attempt, serial, floor) = (self.attempts, watcher.serial, self.checkers.committed());
         let call = Call::new(Caller::Watcher(number), attempt, request, floor);
         self.send_call(node, call);
-        let timeout = u64::from(wait_ms) * 1_000 + TIMEOUT;
-        self.schedule(timeout, Event::Watcher { number, serial });
+        self.schedule(TIMEOUT, Event::Watcher { number, serial });
+    }
+
+    pub(super) fn serve_watch(&mut self, node: usize, token: Token, request: &WatchRequest) {
+        let Some(machine) = &self.nodes[node].machine else { return };
+        let mut answer = machine.state_reader.changes(request);
+        if let Ok(Response::Changes { revision, changes }) = &mut answer
+            && !changes.is_empty()
+        {
+            match self.sabotage {
+                Sabotage::ChangeDropped => drop(changes.pop()),
+                Sabotage::ChangeDuplicated => *revision -= 1,
+                Sabotage::ChangesReordered if node == 0 => {
+                    changes.chunk_by_mut(|a, b| a.revision == b.revision).for_each(<[_]>::reverse);
+                }
+                _ => {}
+            }
+        }
+        self.answer(node, token, answer);
     }
 
     /// Handles the reply to a watcher's request.

@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use kv_replica::{ConsensusInput, OpenError, ReplicaStatus};
 use kv_state::identity::IdentityError;
-use kv_types::SessionTag;
 use lsm_store::vfs::{CrashPolicy, MemVfs};
 use raft_core::{Micros, RoleKind};
 
@@ -87,8 +86,6 @@ pub struct World {
     pub(super) waiting: BTreeMap<Token, Waiting>,
     /// The waiting writes that add data and reached a leader over its quota.
     pub(super) over_quota: BTreeSet<Token>,
-    /// The last tag that a node gave to the write of an etcd client, by its position in the history.
-    pub(super) pooled_tags: BTreeMap<usize, SessionTag>,
     pub(super) tokens: u64,
     pub(super) attempts: u64,
     /// The requests of clients and their outcomes.
@@ -155,7 +152,6 @@ impl World {
             operator: Operator::default(),
             waiting: BTreeMap::new(),
             over_quota: BTreeSet::new(),
-            pooled_tags: BTreeMap::new(),
             tokens: 0,
             attempts: 0,
             history: History::new(),
@@ -338,10 +334,7 @@ impl World {
             Event::Guest { serial } => self.send_guest_request(serial),
             Event::Audit => self.audit(),
             Event::Repair { node, boot } => self.repair(node, boot),
-            Event::WatchOver { node, boot, token } => self.watch_over(node, boot, token),
-            Event::AdvanceWatches { node, boot } => self.advance_watches(node, boot),
             Event::Compared { node, boot } => self.compare_speeds(node, boot),
-            Event::GatewayTimer { node, attempt } => self.gateway_timer(node, attempt),
             Event::Fault { planned } => self.fault(planned),
             Event::Wanted { planned } => self.begin_task(planned),
             Event::Task { number, serial } => self.task(number, serial),

@@ -16,7 +16,7 @@ const COVERED_SEEDS: u64 = 60;
 /// The first seed of the quick tests.
 const FIRST_SEED: u64 = 120;
 
-/// Further seeds, for rare events that those lack: the loss of the last copy, a quarantine, a replaced session, and the repair
+/// Further seeds, for rare events that those lack: the loss of the last copy, a quarantine, and the repair
 /// of a damaged majority. When a change to consensus shifts them, the column "first seed" of a long run lists the new ones.
 const RARE: [u64; 4] = [140, 148, 179, 331];
 
@@ -152,7 +152,7 @@ fn detects_ack_without_sync() {
 
 #[test]
 fn history_detects_ack_without_sync() {
-    assert_caught(Sabotage::AcknowledgeWithoutSync, false, 102..302, &["not linearizable"]);
+    assert_caught(Sabotage::AcknowledgeWithoutSync, false, 134..334, &["not linearizable"]);
 }
 
 #[test]
@@ -193,11 +193,6 @@ fn detects_duplicate_watch_event() {
 }
 
 #[test]
-fn detects_waiting_watch_cancelled_by_compaction() {
-    assert_caught(Sabotage::CompactionCancelsWatch, true, 20..220, &["I33:"]);
-}
-
-#[test]
 #[ignore = "slow"]
 fn detects_node_dependent_event_order() {
     assert_caught(Sabotage::ChangesReordered, true, 0..50, &["I34:"]);
@@ -207,17 +202,6 @@ fn detects_node_dependent_event_order() {
 #[ignore = "slow"]
 fn detects_write_over_the_quota() {
     assert_caught(Sabotage::QuotaIgnored, true, 0..100, &["I35:"]);
-}
-
-#[test]
-fn detects_retry_that_forgets_an_unknown_outcome() {
-    let by = ["the value is in the log", "an effect was denied"];
-    assert_caught(Sabotage::RetriesForgotten, true, 51..151, &by);
-}
-
-#[test]
-fn detects_wakeup_that_skips_a_revision() {
-    assert_caught(Sabotage::WakeupSkipsRevision, true, 3..23, &["I36:"]);
 }
 
 #[test]
@@ -245,7 +229,7 @@ fn detects_read_with_a_revoked_permission() {
 
 #[test]
 fn detects_lease_reads_beyond_the_drift_bound() {
-    assert_caught(Sabotage::ClocksBeyondDrift, true, 122..322, &["I17:"]);
+    assert_caught(Sabotage::ClocksBeyondDrift, true, 156..356, &["I17:"]);
 }
 
 #[test]
@@ -277,5 +261,5 @@ fn detects_upgrade_bugs() {
     assert_caught(Sabotage::CommandAboveLevel, true, 13..63, &["halts without a fault"]);
     assert_caught(Sabotage::BranchWithoutLevel, true, 0..50, &["I18:", "I20:", "the model at"]);
     assert_caught(Sabotage::IdentityLast, true, 1..101, &["I29:"]);
-    assert_caught(Sabotage::RaiseWithMemberAway, true, 20..120, &["I30:"]);
+    assert_caught(Sabotage::RaiseWithMemberAway, true, 39..139, &["I30:"]);
 }
