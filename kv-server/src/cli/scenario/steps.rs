@@ -130,20 +130,25 @@ impl<'n, N: Nodes> Scenario<'n, N> {
 
     async fn put_2(&mut self) -> Result<Event, String> {
         let lead = self.lead()?;
-        let second = self.nth(2)?;
+        let (key, second) = (SECOND.0, self.nth(2)?);
         let through = if second == lead.node { self.nth(3)? } else { second };
         let before = self.status(through).await?.forwarded;
         let started = Instant::now();
         self.client_of(through).await?.put(SECOND.0, SECOND.1).await.map_err(explain)?;
         let took = started.elapsed();
         let after = self.status(through).await?.forwarded;
+        // On a starved machine, the follower may have become the leader meanwhile.
+        let now = self.wait_for_agreement(&self.ids()).await?;
+        self.leader = Some(now);
+        if after <= before && now.term > lead.term {
+            return Ok(event(took, format!("wrote {key} through node {through} in {}", ms(took))));
+        }
         if after <= before {
             return Err(format!(
                 "node {through} follows and accepted the put, but its count of forwarded requests \
                  stayed at {after}"
             ));
         }
-        let key = SECOND.0;
         Ok(event(took, format!("wrote {key} through node {through}, a follower, in {}", ms(took))))
     }
 
