@@ -18,22 +18,43 @@ use tokio::{sync::watch, time::sleep};
 pub struct Disk {
     /// The files, and the injection of errors and damage.
     pub files: MemVfs,
-    syncs: watch::Sender<Syncs>,
+    delays: watch::Sender<Delays>,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
-struct Syncs {
-    time: Duration,
-    stalls: usize,
+/// The calls that a [`Stall`] holds up. Each variant has a prefix of the names of the calling threads.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Calls {
+    /// Syncs of files.
+    Syncs(&'static str),
+    /// Reads. With an empty prefix, a read by a task fails the test, because it would block the runtime.
+    Reads(&'static str),
 }
 
-/// Holds up the syncs of a disk until it is dropped.
+impl Calls {
+    fn include(self, call: Self) -> bool {
+        match (self, call) {
+            (Self::Syncs(prefix), Self::Syncs(thread))
+            | (Self::Reads(prefix), Self::Reads(thread)) => thread.starts_with(prefix),
+            _ => false,
+        }
+    }
+}
+
+const LOG_SYNCS: Calls = Calls::Syncs("kv-log");
+
+#[derive(Debug, Default)]
+struct Delays {
+    sync_time: Duration,
+    stalls: Vec<Calls>,
+}
+
+/// Holds up some calls to a disk until it is dropped.
 #[derive(Debug)]
 #[must_use]
-pub struct Stall(watch::Sender<Syncs>);
+pub struct Stall(watch::Sender<Delays>, Calls);
 
 impl Stall {
-    /// Returns whether a sync is waiting.
+    /// Returns whether a call is waiting.
     #[must_use]
     pub fn has_blocked(&self) -> bool {
         self.0.receiver_count() > 0
@@ -42,35 +63,46 @@ impl Stall {
 
 impl Drop for Stall {
     fn drop(&mut self) {
-        self.0.send_modify(|syncs| syncs.stalls -= 1);
+        self.0.send_modify(|delays| _ = delays.stalls.extract_if(.., |it| *it == self.1).next());
     }
 }
 
 impl Disk {
     pub(crate) fn new() -> Self {
-        Self { files: MemVfs::new(entropy()), syncs: watch::Sender::default() }
+        Self { files: MemVfs::new(entropy()), delays: watch::Sender::default() }
     }
 
     /// Sets the duration of a sync.
     pub fn set_sync_time(&self, time: Duration) {
-        self.syncs.send_modify(|syncs| syncs.time = time);
+        self.delays.send_modify(|delays| delays.sync_time = time);
     }
 
-    /// Makes the disk hang.
+    /// Makes the syncs of the log hang.
     pub fn stall(&self) -> Stall {
-        self.syncs.send_modify(|syncs| syncs.stalls += 1);
-        Stall(self.syncs.clone())
+        self.stall_calls(LOG_SYNCS)
+    }
+
+    /// Makes the syncs or the reads of some threads hang.
+    pub fn stall_calls(&self, calls: Calls) -> Stall {
+        self.delays.send_modify(|delays| delays.stalls.push(calls));
+        Stall(self.delays.clone(), calls)
+    }
+
+    /// Returns an independent copy.
+    #[must_use]
+    pub fn image(&self) -> Self {
+        Self { files: self.files.fork(), delays: watch::Sender::default() }
     }
 
     /// Returns the disk as the next process would find it, after a power loss if there is a `policy`.
     pub(crate) fn after_crash(&self, policy: Option<CrashPolicy>) -> Self {
         let files = self.files.fork();
         policy.into_iter().for_each(|policy| files.crash(policy, entropy()));
-        Self { files, syncs: self.syncs.clone() }
+        Self { files, delays: self.delays.clone() }
     }
 
     fn slow(&self, file: Arc<dyn VfsFile>) -> Arc<dyn VfsFile> {
-        Arc::new(File { file, syncs: self.syncs.clone() })
+        Arc::new(File { file, delays: self.delays.clone() })
     }
 }
 
@@ -84,7 +116,7 @@ impl Vfs for Disk {
     }
 
     fn open_read(&self, path: &Path) -> io::Result<Arc<dyn VfsFile>> {
-        self.files.open_read(path)
+        Ok(self.slow(self.files.open_read(path)?))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -131,31 +163,37 @@ impl Vfs for Disk {
 #[derive(Debug)]
 struct File {
     file: Arc<dyn VfsFile>,
-    syncs: watch::Sender<Syncs>,
+    delays: watch::Sender<Delays>,
 }
 
 impl File {
-    fn wait_for_sync(&self) {
-        if thread_name() == Some("kv-log") {
-            let syncs = *block_on(self.syncs.subscribe().wait_for(|it| it.stalls == 0))
-                .expect("it has a sender");
-            block_on(sleep(syncs.time));
+    fn wait(&self, kind: fn(&'static str) -> Calls) {
+        let call = kind(thread_name().unwrap_or_default());
+        let is_free = |delays: &Delays| !delays.stalls.iter().any(|it| it.include(call));
+        if !is_free(&self.delays.borrow()) {
+            assert!(thread_name().is_some(), "a task waits for the disk");
+            block_on(self.delays.subscribe().wait_for(is_free)).expect("it has a sender");
+        }
+        if call == LOG_SYNCS {
+            let time = self.delays.borrow().sync_time;
+            block_on(sleep(time));
         }
     }
 }
 
 impl VfsFile for File {
     fn sync_data(&self) -> io::Result<()> {
-        self.wait_for_sync();
+        self.wait(Calls::Syncs);
         self.file.sync_data()
     }
 
     fn sync_all(&self) -> io::Result<()> {
-        self.wait_for_sync();
+        self.wait(Calls::Syncs);
         self.file.sync_all()
     }
 
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
+        self.wait(Calls::Reads);
         self.file.read_exact_at(buf, offset)
     }
 

@@ -8,12 +8,13 @@
 
 mod cluster;
 mod disk;
+mod files;
 mod log;
 mod network;
 mod node;
 pub mod search;
 mod stream;
 
-pub use cluster::{Cluster, Setup, TIMEOUT, run, run_on, until};
-pub use disk::{Disk, Stall};
+pub use cluster::{Cluster, Setup, TIMEOUT, eventually, run, run_on, until};
+pub use disk::{Calls, Disk, Stall};
 pub use network::{Links, Network, client_addr, peer_addr};

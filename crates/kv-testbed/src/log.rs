@@ -1,9 +1,17 @@
-//! Prints the log of a simulation, with virtual times, if `KV_LOG` holds a filter such as `info`.
+//! The log of a simulation, with virtual times. `KV_LOG` prints it, with a filter such as `info`.
 
-use std::fmt;
+use std::{fmt, io, sync::Arc};
 
+use kv_runtime::simulation::Process;
+use parking_lot::Mutex;
 use tracing::subscriber::{DefaultGuard, set_default};
-use tracing_subscriber::fmt::{format::Writer, time::FormatTime};
+use tracing_subscriber::{
+    EnvFilter, Layer as _,
+    filter::LevelFilter,
+    fmt::{format::Writer, layer, time::FormatTime},
+    layer::SubscriberExt as _,
+    registry,
+};
 
 struct VirtualTime;
 
@@ -13,9 +21,50 @@ impl FormatTime for VirtualTime {
     }
 }
 
-/// Prints this thread's events until the result is dropped.
-pub(crate) fn print() -> Option<DefaultGuard> {
-    let format =
-        tracing_subscriber::fmt().with_timer(VirtualTime).with_ansi(false).with_test_writer();
-    Some(set_default(format.with_env_filter(std::env::var("KV_LOG").ok()?).finish()))
+/// The recorded lines of all nodes.
+#[derive(Clone, Default)]
+pub(crate) struct Log(Arc<Mutex<Vec<Run>>>);
+
+/// The lines of one process.
+struct Run {
+    node: u64,
+    process: Process,
+    text: String,
+}
+
+impl Log {
+    /// Records this thread's events until the result is dropped.
+    pub(crate) fn record(&self) -> DefaultGuard {
+        let printed = std::env::var("KV_LOG").ok().map(|filter| {
+            layer()
+                .with_timer(VirtualTime)
+                .with_ansi(false)
+                .with_test_writer()
+                .with_filter(EnvFilter::new(filter))
+        });
+        let this = self.clone();
+        let recorded = layer().without_time().with_ansi(false).with_writer(move || this.clone());
+        set_default(registry().with(recorded.with_filter(LevelFilter::INFO)).with(printed))
+    }
+
+    pub(crate) fn follow(&self, node: u64, process: Process) {
+        self.0.lock().push(Run { node, process, text: String::new() });
+    }
+
+    pub(crate) fn of(&self, node: u64) -> String {
+        self.0.lock().iter().filter(|run| run.node == node).map(|run| &*run.text).collect()
+    }
+}
+
+impl io::Write for Log {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        if let Some(run) = self.0.lock().iter_mut().find(|run| run.process.is_current()) {
+            run.text += &String::from_utf8_lossy(line);
+        }
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }

@@ -14,6 +14,7 @@ use futures::future::BoxFuture;
 use kv_net::{Connector, Io};
 use kv_server::server::simulation::Backlog;
 use parking_lot::Mutex;
+use rustix::io::Errno;
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep},
@@ -201,8 +202,6 @@ impl Interface {
 impl Connector for Interface {
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Io>> {
         let (this, address) = (self.clone(), address.parse().map_err(io::Error::other));
-        Box::pin(
-            async move { this.dial(address?).await.ok_or(io::ErrorKind::ConnectionRefused.into()) },
-        )
+        Box::pin(async move { this.dial(address?).await.ok_or(Errno::CONNREFUSED.into()) })
     }
 }

@@ -30,12 +30,13 @@ pub(crate) struct Node {
 
 impl Node {
     pub(crate) async fn start(
+        process: Process,
         config: ServerConfig,
         operations: OperationsConfig,
         interface: Interface,
         disk: Disk,
     ) -> Self {
-        let (process, (started, start)) = (Process::create(), oneshot::channel());
+        let (started, start) = oneshot::channel();
         let (own_process, network) = (process.clone(), Arc::new(interface.clone()));
         let main = process.spawn_thread("main", move || {
             let backlogs = [config.listen_client, config.listen_peer].map(|it| network.listen(it));

@@ -76,6 +76,12 @@ impl Process {
         Self::on(Arc::clone(&Self::current().0.scheduler))
     }
 
+    /// Returns whether the caller is a part of this process.
+    #[must_use]
+    pub fn is_current(&self) -> bool {
+        with_current(|current| Arc::ptr_eq(&current.0, &self.0)) == Some(true)
+    }
+
     /// Runs `code` as a part of this process.
     pub fn enter<T>(&self, code: impl FnOnce() -> T) -> T {
         let outer = CURRENT.replace(Some(self.clone()));

@@ -1,35 +1,38 @@
 //! [`Cluster`]: the nodes of a test, and the faults that it can inflict on them.
 
+mod setup;
+
 use std::{
-    cell::{Ref, RefCell},
-    collections::BTreeMap,
-    error::Error,
+    cell::{LazyCell, Ref, RefCell},
+    collections::{BTreeMap, BTreeSet},
+    fmt::Debug,
+    fs,
     sync::Arc,
     time::Duration,
 };
 
 use etcd_wire::client::Channel;
-use futures::future::{LocalBoxFuture, join_all};
+use futures::future::join_all;
 use kv_client_core::{Client, ClientBuilder};
-use kv_net::{Connector, Io};
+use kv_net::{Connector, Io, tls::TlsConnector};
 use kv_node::parts::NodeParts;
-use kv_runtime::simulation::{self, Process};
-use kv_server::{
-    ServerFailure,
-    config::{OperationsConfig, ServerConfig},
-};
+use kv_runtime::simulation::Process;
+use kv_server::{ServerFailure, config::ServerConfig};
 use lsm_store::vfs::CrashPolicy;
 use raft_core::{NodeId, NodeInfo};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
+pub use self::setup::{Setup, run, run_on};
 use crate::{
     disk::Disk,
+    files::Files,
     network::{CLIENTS, Network, client_addr, peer_addr},
     node::{Exit, Node},
 };
 
 /// The virtual time after which a test gives up waiting.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
+const POLL: Duration = Duration::from_millis(10);
 
 /// Waits until `condition` holds.
 ///
@@ -38,84 +41,24 @@ pub const TIMEOUT: Duration = Duration::from_secs(30);
 pub async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let polling = async {
         while !condition().await {
-            sleep(Duration::from_millis(10)).await;
+            sleep(POLL).await;
         }
     };
     assert!(timeout(TIMEOUT, polling).await.is_ok(), "{what}: not within {TIMEOUT:?}");
 }
 
-/// Runs `test` with a client of a single node, and panics if it fails.
-pub fn run(test: impl AsyncFnOnce(Client) -> Result<(), Box<dyn Error>>) {
-    run_on(1, async |cluster| test(cluster.client()).await);
-}
-
-/// Runs `test` with a cluster of `nodes` nodes, and panics if it fails.
-pub fn run_on(nodes: u64, test: impl AsyncFnOnce(&Cluster) -> Result<(), Box<dyn Error>>) {
-    Setup::nodes(nodes).run(test).expect("the test succeeds");
-}
-
-/// The description of a cluster. Its nodes have the default settings, including the timeouts.
-pub struct Setup {
-    founders: u64,
-    seed: u64,
-    configure: Box<dyn Fn(&mut ServerConfig)>,
-    operations: OperationsConfig,
-}
-
-impl Setup {
-    /// Describes a cluster with the ids 1 to `count`. `KV_SEED` selects another schedule.
-    #[must_use]
-    pub fn nodes(count: u64) -> Self {
-        let seed =
-            std::env::var("KV_SEED").map_or(0, |seed| seed.parse().expect("KV_SEED is a number"));
-        let mut operations = OperationsConfig::default();
-        operations.admin_socket = None;
-        Self { founders: count, seed, configure: Box::new(|_| {}), operations }
-    }
-
-    /// Sets the seed of the schedule, and of all entropy.
-    #[must_use]
-    pub fn seed(self, seed: u64) -> Self {
-        Self { seed, ..self }
-    }
-
-    /// Changes the configuration of each node.
-    #[must_use]
-    pub fn configure(self, configure: impl Fn(&mut ServerConfig) + 'static) -> Self {
-        Self { configure: Box::new(configure), ..self }
-    }
-
-    /// Changes the operational settings of each node.
-    #[must_use]
-    pub fn operate(mut self, operate: impl FnOnce(&mut OperationsConfig)) -> Self {
-        operate(&mut self.operations);
-        self
-    }
-
-    /// Runs `test` once every node follows a leader and has reached its feature level.
-    pub fn run<T>(self, test: impl AsyncFnOnce(&Cluster) -> T) -> T {
-        self.run_from_start(async |cluster| {
-            cluster.formed().await;
-            test(cluster).await
-        })
-    }
-
-    /// Runs `test` as soon as the nodes have started.
-    pub fn run_from_start<T>(self, test: impl AsyncFnOnce(&Cluster) -> T) -> T {
-        let mut output = None;
-        self.simulate(Box::new(|cluster| {
-            Box::pin(async {
-                output = Some(test(&cluster).await);
-                cluster
-            })
-        }));
-        output.expect("the test has run")
-    }
-
-    /// Not generic, so that the runtime is compiled once for all tests.
-    fn simulate<'a>(self, test: Box<dyn FnOnce(Cluster) -> LocalBoxFuture<'a, Cluster> + 'a>) {
-        let _log = crate::log::print();
-        simulation::run(self.seed, async { test(Cluster::start(self).await).await.end().await });
+/// Repeats `attempt` until it succeeds.
+///
+/// # Panics
+/// With its last error, if that takes longer than [`TIMEOUT`].
+pub async fn eventually<T, E: Debug>(mut attempt: impl AsyncFnMut() -> Result<T, E>) -> T {
+    let began = Instant::now();
+    loop {
+        match timeout(2 * TIMEOUT, attempt()).await.expect("an attempt ends") {
+            Ok(value) => return value,
+            Err(error) => assert!(began.elapsed() < TIMEOUT, "after {TIMEOUT:?}: {error:?}"),
+        }
+        sleep(POLL).await;
     }
 }
 
@@ -127,6 +70,7 @@ pub struct Cluster {
     machines: RefCell<BTreeMap<u64, Machine>>,
     running: RefCell<BTreeMap<u64, Node>>,
     exits: RefCell<Vec<Exit>>,
+    files: LazyCell<Files>,
 }
 
 #[derive(Clone)]
@@ -142,7 +86,15 @@ impl Cluster {
         let network = Network::default();
         let connector = Arc::new(network.attach(CLIENTS));
         let (machines, running, exits) = Default::default();
-        let cluster = Self { setup, network, connector, machines, running, exits };
+        let cluster = Self {
+            setup,
+            network,
+            connector,
+            machines,
+            running,
+            exits,
+            files: LazyCell::new(Files::new),
+        };
         for id in 1..=cluster.setup.founders {
             cluster.add(id, None).await;
         }
@@ -177,7 +129,18 @@ impl Cluster {
 
     /// Starts a node that has stopped.
     pub async fn restart(&self, id: u64) {
-        let Machine { host, disk, join } = self.machines.borrow()[&id].clone();
+        let machine = self.machines.borrow()[&id].clone();
+        let node = self.launch(id, machine).await;
+        assert!(self.running.borrow_mut().insert(id, node).is_none(), "node {id} was running");
+    }
+
+    /// Runs a second instance of a node on another host, from an image of its disk, until it exits.
+    pub async fn run_copy(&self, id: u64, host: u64, disk: Disk) -> Result<(), ServerFailure> {
+        let machine = Machine { host, disk, ..self.machines.borrow()[&id] };
+        timeout(TIMEOUT, self.launch(id, machine).await.exit).await.expect("the copy exits")
+    }
+
+    async fn launch(&self, id: u64, Machine { host, disk, join }: Machine) -> Node {
         let node_id = |id| NodeId::new(id).expect("ids start at 1");
         let founders = (1..=self.setup.founders).filter(|_| join.is_none()).map(|id| {
             let (peer_addr, client_addr) = (peer_addr(id).to_string(), client_addr(id).to_string());
@@ -194,11 +157,28 @@ impl Cluster {
         // Segments are filled with zeros, which takes memory here.
         config.storage.log_segment_bytes = 1 << 20;
         (self.setup.configure)(&mut config);
-        let node =
-            Node::start(config, self.setup.operations.clone(), self.network.attach(host), disk)
-                .await;
+        let mut operations = self.setup.operations.clone();
+        operations.audit_file = self.setup.is_audited.then(|| self.files.audit_log(id));
+        if let Some(tls) = &mut operations.tls {
+            self.files.certify(config.node_id, tls);
+        }
+        let process = Process::create();
+        self.setup.log.follow(id, process.clone());
+        let node = Node::start(process, config, operations, self.network.attach(host), disk).await;
         self.exits.borrow_mut().push(node.exit.clone());
-        assert!(self.running.borrow_mut().insert(id, node).is_none(), "node {id} was running");
+        node
+    }
+
+    /// Gives a node that has stopped an empty disk.
+    pub fn wipe(&self, id: u64) {
+        self.machines.borrow_mut().entry(id).and_modify(|it| it.disk = Disk::new());
+    }
+
+    /// Kills all nodes at once, and starts them again.
+    pub async fn crash_all(&self) {
+        let ids = self.ids();
+        ids.iter().for_each(|id| self.kill(*id));
+        join_all(ids.iter().map(|id| self.restart(*id))).await;
     }
 
     /// Starts a node that has stopped on another host.
@@ -298,6 +278,28 @@ impl Cluster {
         agreed().expect("nothing has run since")
     }
 
+    /// Waits until all running nodes have the same state, and returns its revision.
+    pub async fn converged(&self) -> u64 {
+        let states = || {
+            let applied = self.ids().into_iter().map(|id| self.parts(id).state.applied());
+            BTreeSet::from_iter(applied.map(|it| (it.revision, it.index, it.state_hash)))
+        };
+        until("equal states", async || states().len() == 1).await;
+        states().first().expect("nothing has run since").0
+    }
+
+    /// Returns the log of a node, across restarts.
+    #[must_use]
+    pub fn log(&self, id: u64) -> String {
+        self.setup.log.of(id)
+    }
+
+    /// Returns the audit log of a node.
+    #[must_use]
+    pub fn audit_log(&self, id: u64) -> String {
+        fs::read_to_string(self.files.audit_log(id)).expect("the setup has audit logs")
+    }
+
     /// Returns the client address of a node.
     #[must_use]
     pub fn endpoint(&self, id: u64) -> String {
@@ -308,6 +310,12 @@ impl Cluster {
     #[must_use]
     pub const fn connector(&self) -> &Arc<dyn Connector> {
         &self.connector
+    }
+
+    /// Like [`connector`](Self::connector), with TLS, and with a certificate if there is a `user`.
+    #[must_use]
+    pub fn tls_connector(&self, user: Option<&str>) -> TlsConnector {
+        self.files.connector(user, Arc::clone(&self.connector))
     }
 
     /// Returns a builder for a client of these nodes.
