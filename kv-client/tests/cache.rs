@@ -8,7 +8,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kv_client::typed::{Codec, Json, Snapshot};
 use kv_client::{Connector, ErrorKind, Io};
-use kv_testbed::{run, run_on};
+use kv_testbed::{Setup, run, run_on};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::copy_bidirectional;
@@ -225,5 +225,26 @@ fn panic_of_the_task_is_reported() {
         let error = timeout(TIMEOUT, cache.changed()).await?.expect_err("the task has ended");
         assert_eq!(cache.error(), Some(error));
         Ok(())
+    });
+}
+
+#[test]
+fn cache_reloads_from_a_recreated_cluster() {
+    Setup::nodes(1).run(async |cluster| {
+        let numbers = cluster.client().typed::<u32>("n/");
+        for value in 0..5 {
+            numbers.put("old", &value).await.unwrap();
+        }
+        let cache = numbers.cache().await.unwrap();
+        let old_revision = cache.snapshot().revision();
+
+        cluster.kill(1);
+        cluster.wipe(1);
+        cluster.restart(1).await;
+        cluster.leader().await;
+        let written = cluster.client().put("n/new", "7").await.unwrap();
+        assert!(written.revision < old_revision);
+        let snapshot = cache.sync().await.unwrap();
+        assert_eq!(snapshot.iter().map(|it| it.value).collect::<Vec<_>>(), [7]);
     });
 }

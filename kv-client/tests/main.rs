@@ -8,6 +8,7 @@ mod environment;
 #[path = "../../crates/kv-client-core/tests/fake/mod.rs"]
 mod fake;
 mod fencing;
+mod host_names;
 #[cfg(feature = "cli")]
 mod kvctl;
 #[cfg(feature = "cli")]

@@ -15,15 +15,15 @@ use std::{
 };
 
 use kv_client::Client;
-use kv_server::cli::{
-    probe::{Probe, wait_until},
-    scenario::Nodes,
-};
+use kv_server::cli::{probe::Probe, scenario::Nodes};
 use parking_lot::Mutex;
 use raft_core::NodeId;
 use raft_rpc::{NodeStatus, Role};
 use tempfile::TempDir;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::{
+    sync::{Semaphore, SemaphorePermit},
+    time::MissedTickBehavior,
+};
 
 use crate::process::{self, Process, Programs};
 
@@ -33,9 +33,6 @@ pub const WAIT_LIMIT: Duration = Duration::from_secs(30);
 const LOG_TAIL_LINES: usize = 40;
 /// The offset of a peer port from its client port, as in `kv-server dev`.
 const PEER_PORT_OFFSET: u16 = 1000;
-
-/// The longest election timeout in a cluster from [`Cluster::started_calm`].
-pub const CALM_ELECTION_MAX: Duration = Duration::from_millis(1_500);
 
 /// Limits the number of concurrent clusters. Clusters are mostly idle, so it takes four to saturate two cores.
 static CLUSTER_SLOTS: Semaphore = Semaphore::const_new(4);
@@ -78,6 +75,24 @@ pub struct Lead {
 #[must_use]
 pub fn node(id: u64) -> NodeId {
     NodeId::new(id).unwrap()
+}
+
+/// Polls `condition` until it succeeds.
+///
+/// # Errors
+/// Its last error, after `limit`.
+pub async fn wait_until<T>(
+    limit: Duration,
+    mut condition: impl AsyncFnMut() -> Result<T, String>,
+) -> Result<T, String> {
+    // Unoptimized nodes would otherwise spend their time on status requests.
+    let mut ticks = tokio::time::interval(Duration::from_millis(25));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let paced = async || {
+        ticks.tick().await;
+        condition().await
+    };
+    kv_server::cli::probe::wait_until(limit, paced).await
 }
 
 impl Cluster {

@@ -30,7 +30,7 @@ const LONG_FILES: [(&str, usize); 1] = [
 ];
 
 /// The workspace's crates from the bottom up, each with those that it may depend on. Dev-dependencies are exempt.
-const ARROWS: [(&str, &[&str]); 33] = [
+const ARROWS: [(&str, &[&str]); 34] = [
     ("raft-core", &[]),
     ("crates/lsm-table", &[]),
     ("lsm-store", &["lsm-table"]),
@@ -195,6 +195,7 @@ const ARROWS: [(&str, &[&str]); 33] = [
             "raft-rpc",
         ],
     ),
+    ("crates/kv-test-client", &["kv-runtime", "raft-rpc"]),
     (
         "crates/kv-testbed",
         &[

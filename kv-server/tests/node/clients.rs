@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use crate::{
-    cluster::{STALE, get, put, revision, value},
-    native::Native,
-};
+use crate::native::{Native, STALE, get, put, revision, value};
 use bytes::Bytes;
 use futures::future::join_all;
 use kv_server::level::Level;

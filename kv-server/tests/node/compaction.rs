@@ -17,10 +17,9 @@ use raft_rpc::{
 use tokio::time::timeout;
 
 use crate::{
-    cluster::{Outcome, put, revision},
     etcd::{create, next, watch},
     etcd_watches::revisions,
-    native::Native,
+    native::{Native, Outcome, put, revision},
 };
 
 /// Writes more than the event cache holds, to keys that no test watches.

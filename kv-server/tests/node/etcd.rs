@@ -251,3 +251,20 @@ fn observer_receives_every_proclaimed_value() {
         }
     });
 }
+
+/// etcd clients do not retry transactions, and may connect before all members of a new cluster are up.
+#[test]
+fn transaction_waits_for_the_last_initial_member() {
+    Setup::nodes(3).run_from_start(async |cluster| {
+        cluster.kill(3);
+        cluster.leader().await;
+        let client = cluster.etcd(1).await;
+        let put = PutRequest { key: "key".into(), ..PutRequest::default() };
+        let success = vec![RequestOp { request: Some(Operation::Put(put)) }];
+        let write = TxnRequest { success, ..TxnRequest::default() };
+        let mut call = Box::pin(client.ask::<TxnResponse>("etcdserverpb.KV/Txn", &write));
+        timeout(Duration::from_secs(1), &mut call).await.unwrap_err();
+        cluster.restart(3).await;
+        assert_eq!(call.await.unwrap().header.unwrap().revision, 2, "it is the first write");
+    });
+}

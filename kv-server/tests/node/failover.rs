@@ -11,7 +11,7 @@ use raft_rpc::{
 };
 use tokio::time::{Instant, timeout};
 
-use crate::{cluster::put, native::Native};
+use crate::native::{Native, put};
 
 async fn wait_for_equal_states(cluster: &Cluster) {
     let state = |id| {

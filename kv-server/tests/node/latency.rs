@@ -7,10 +7,7 @@ use kv_testbed::{Cluster, Links, Setup, TIMEOUT, until};
 use raft_rpc::{Request, Response, SessionTag, WriteOperation, WriteRequest};
 use tokio::time::Instant;
 
-use crate::{
-    cluster::{put, revision},
-    native::Native,
-};
+use crate::native::{Native, put, revision};
 
 const DELAY: Duration = Duration::from_millis(15);
 const DISK: &str = "the disk takes";

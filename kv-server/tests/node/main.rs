@@ -5,32 +5,34 @@
 #![expect(clippy::unwrap_used, reason = "helpers fail their test")]
 
 mod bad_connections;
+mod catch_up;
 mod clients;
-#[expect(clippy::disallowed_methods, reason = "in real time")]
-mod cluster;
 mod compaction;
+mod console;
+mod coordination;
 #[expect(clippy::disallowed_methods, reason = "in real time")]
 mod differential;
 mod etcd;
 mod etcd_api;
 mod etcd_watches;
 mod failover;
-#[expect(clippy::disallowed_types, reason = "in real time")]
-mod gated_disk;
+mod front_end_matrix;
+mod history;
 mod http;
 mod large_requests;
 mod latency;
 mod members;
 mod native;
-#[expect(clippy::disallowed_methods, reason = "in real time")]
 mod one_state;
-#[expect(clippy::disallowed_methods, reason = "in real time")]
 mod overload;
+mod permission_changes;
+mod quota;
 #[expect(clippy::disallowed_methods, reason = "in real time")]
 mod races;
-#[expect(clippy::disallowed_methods, reason = "in real time")]
+mod secured;
 mod shutdown;
+mod snapshot;
+mod sockets;
 mod stalls;
-#[expect(clippy::disallowed_methods, reason = "in real time")]
 mod starting;
 mod watchers;

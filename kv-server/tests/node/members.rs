@@ -1,9 +1,6 @@
 //! Adding, removing and moving nodes while the cluster serves requests.
 
-use crate::{
-    cluster::{Outcome, get, node, put, revision, value},
-    native::Native,
-};
+use crate::native::{Native, Outcome, get, node, put, revision, value};
 use futures::future::join_all;
 use kv_server::{
     ServerFailure,

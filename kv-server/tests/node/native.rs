@@ -2,13 +2,19 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use kv_testbed::{Cluster, TIMEOUT};
+use raft_core::NodeId;
 use raft_rpc::{
-    ConnectOptions, Connection, KvClient, NodeStatus, Request, TimedRequest, connect_client,
+    Condition, ConnectOptions, Connection, Consistency, GetRequest, KvClient, NodeStatus, Request,
+    Response, TimedRequest, WireError, WriteOperation, WriteRequest, connect_client,
     nodes::call_within,
 };
 
-use crate::cluster::Outcome;
+pub(crate) type Outcome = Result<Response, WireError>;
+
+/// A stale read of any age.
+pub(crate) const STALE: Consistency = Consistency::Stale { max_age_ms: None };
 
 #[derive(Clone)]
 pub(crate) struct Native(KvClient);
@@ -47,4 +53,45 @@ impl Native {
     pub(crate) async fn level(&self) -> u16 {
         call_within(TIMEOUT, |context| self.0.describe(context)).await.unwrap().0.levels.in_force
     }
+}
+
+/// Returns the lowest id but this one.
+pub(crate) const fn other_than(id: u64) -> u64 {
+    if id == 1 { 2 } else { 1 }
+}
+
+pub(crate) fn node(id: u64) -> NodeId {
+    NodeId::new(id).expect("not zero")
+}
+
+pub(crate) fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Request {
+    Request::Write(WriteRequest {
+        tag: None,
+        operation: WriteOperation::Put {
+            key: key.into(),
+            value: value.into(),
+            condition: Condition::Always,
+            return_previous: false,
+        },
+    })
+}
+
+pub(crate) fn get(key: impl Into<Bytes>, consistency: Consistency) -> Request {
+    Request::Get(GetRequest { key: key.into(), revision: None, consistency })
+}
+
+/// Returns the revision of a successful write.
+pub(crate) fn revision(outcome: Outcome) -> u64 {
+    let Ok(Response::Written { revision, .. }) = outcome else {
+        unreachable!("expected a revision: {outcome:?}")
+    };
+    revision
+}
+
+/// Returns the value from a successful read.
+pub(crate) fn value(outcome: Outcome) -> Option<Bytes> {
+    let Ok(Response::Value { found, .. }) = outcome else {
+        unreachable!("expected a value: {outcome:?}")
+    };
+    found.map(|found| found.value)
 }

@@ -1,26 +1,23 @@
 //! A node whose queue of writes is full.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use futures::future::try_join_all;
-use kv_client::{Client, ErrorKind};
-use raft_rpc::etcd::{
-    client::Channel,
-    messages::{PutRequest, PutResponse},
-};
+use kv_client::ErrorKind;
+use kv_testbed::{Setup, until};
+use raft_rpc::etcd::messages::{PutRequest, PutResponse};
 
 use crate::{
-    cluster::{Cluster, TIMEOUT, put, until},
-    gated_disk::GatedDisk,
-    http::{KeptAlive, get},
+    etcd_api::get,
+    http::KeptAlive,
+    native::{Native, put},
 };
 
 #[test]
 fn burst_of_etcd_writes_waits_for_a_short_queue() {
-    let cluster = Cluster::start_with(1, |config| config.limits.queue = 8);
-    cluster.one(&cluster.client(1), put("first", "")).unwrap();
-    cluster.runtime.block_on(async {
-        let etcd = Channel::connect(&cluster.addresses[&1].0.to_string()).await.unwrap();
+    Setup::nodes(1).configure(|config| config.limits.queue = 8).run(async |cluster| {
+        Native::connect(cluster, 1).await.one(put("first", "")).await.unwrap();
+        let etcd = cluster.etcd(1).await;
         let request = PutRequest { key: "k".into(), ..PutRequest::default() };
         let puts = (0..40).map(|_| etcd.ask::<PutResponse>("etcdserverpb.KV/Put", &request));
         try_join_all(puts).await.unwrap();
@@ -29,33 +26,32 @@ fn burst_of_etcd_writes_waits_for_a_short_queue() {
 
 #[test]
 fn errors_and_their_counter_name_the_cause() {
-    let disk = Arc::new(GatedDisk::default());
-    let cluster = Cluster::start_on(1, disk.clone(), |config| config.limits.queue = 4);
-    let (runtime, address) = (&cluster.runtime, cluster.addresses[&1].0);
-    let [filler, kv] = [(); 2].map(|()| {
-        let kv = runtime
-            .block_on(Client::builder().endpoints([address.to_string()]).timeout(TIMEOUT).connect())
-            .unwrap();
-        runtime.block_on(kv.put("session", "").into_future()).unwrap();
-        kv
-    });
-    let mut json = KeptAlive::connect(address).unwrap();
-    let mut put_json =
-        || json.send_put("host: x\r\ngrpc-timeout: 3S\r\n").and_then(|()| json.receive()).unwrap();
-    assert!(put_json().starts_with("HTTP/1.1 200"));
+    Setup::nodes(1).configure(|config| config.limits.queue = 4).run(async |cluster| {
+        let [filler, kv] = [(); 2].map(|()| cluster.client());
+        tokio::try_join!(filler.put("session", ""), kv.put("session", "")).unwrap();
+        let mut json = KeptAlive::over(cluster.dial(1).await);
+        let mut put_json = async || {
+            json.send_put("host: x\r\ngrpc-timeout: 3S\r\n").await;
+            json.receive().await
+        };
+        assert!(put_json().await.starts_with("HTTP/1.1 200"));
 
-    let _stall = disk.stall_syncs("");
-    (0..4).for_each(|_| drop(runtime.spawn(filler.put("k", "").into_future())));
-    until("a write is rejected", || {
-        let put = kv.put("k", "").timeout(Duration::from_millis(300));
-        let error = runtime.block_on(put.into_future()).unwrap_err();
-        error.kind() == ErrorKind::Overloaded
-            && error.to_string().contains("node 1 is overloaded: its queue of writes is full")
+        let _stall = cluster.disk(1).stall();
+        (0..4).for_each(|_| drop(kv_runtime::spawn(filler.put("k", "").into_future())));
+        until("a write is rejected", async || {
+            let put = kv.put("k", "").timeout(Duration::from_millis(300));
+            let error = put.await.unwrap_err();
+            error.kind() == ErrorKind::Overloaded
+                && error.to_string().contains("node 1 is overloaded: its queue of writes is full")
+        })
+        .await;
+        until("a JSON write is rejected", async || {
+            let response = put_json().await;
+            response.contains("kv-overload-cause: write_queue")
+                && response.contains(r#""etcdserver: too many requests""#)
+        })
+        .await;
+        let (_status, metrics) = get((cluster, 1), "/metrics").await;
+        assert!(metrics.contains(r#"kv_overloads_total{cause="write_queue"} "#));
     });
-    until("a JSON write is rejected", || {
-        let response = put_json();
-        response.contains("kv-overload-cause: write_queue")
-            && response.contains(r#""etcdserver: too many requests""#)
-    });
-    assert!(get(address, "/metrics").1.contains(r#"kv_overloads_total{cause="write_queue"} "#));
 }

@@ -1,266 +1,228 @@
-//! Node shutdown after a failed sync and under load, and in-process clients.
+//! Node shutdown after a failed sync and under load.
 
-use std::{
-    net::TcpStream,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
-    },
-};
+use std::{cell::Cell, time::Duration};
 
-use futures::poll;
-use kv_client::Client;
+use futures::{future::join_all, poll};
 use kv_server::{ServerFailure, replica::ReplicaFailure};
-use lsm_store::vfs::{Fault, FaultKind, FaultWhen, MemVfs, OpSet};
-use raft_rpc::{Consistency, TimedRequest, WireError, context_for, etcd::client::Channel};
+use kv_testbed::{Cluster, Setup, until};
+use lsm_store::vfs::{Fault, FaultKind, FaultWhen, OpSet};
+use raft_rpc::{Consistency, TimedRequest, WireError};
+use tokio::time::sleep;
 
 use crate::{
-    cluster::{Cluster, TIMEOUT, get, put, revision, until, value},
     http::KeptAlive,
+    native::{Native, get, put, revision, value},
     starting::grpc_put,
 };
 
+/// Stops a node, and runs `clients` once it refuses new connections.
+async fn while_draining(cluster: &Cluster, id: u64, clients: impl Future<Output = ()>) {
+    let is_closed = async || cluster.connector().connect(&cluster.endpoint(id)).await.is_err();
+    tokio::join!(cluster.stop(id), async {
+        until("the node drains", is_closed).await;
+        clients.await;
+    });
+}
+
+async fn connect(cluster: &Cluster, id: u64) -> KeptAlive {
+    KeptAlive::over(cluster.dial(id).await)
+}
+
 #[test]
 fn failed_sync_stops_node_without_acknowledging() {
-    let disk = MemVfs::new(1);
-    let mut cluster = Cluster::start_on(1, Arc::new(disk.clone()), |_config| {});
-    let client = cluster.client(1);
-    revision(cluster.one(&client, put("key-01", "content 01")));
-    disk.add_fault(Fault {
-        ops: OpSet::SYNCS,
-        when: FaultWhen::Always,
-        kind: FaultKind::Io,
-        path_contains: String::new(),
+    Setup::nodes(1).run(async |cluster| {
+        let client = Native::connect(cluster, 1).await;
+        revision(client.one(put("key-01", "content 01")).await);
+        cluster.disk(1).files.add_fault(Fault {
+            ops: OpSet::SYNCS,
+            when: FaultWhen::Always,
+            kind: FaultKind::Io,
+            path_contains: String::new(),
+        });
+        let response = client.one(put("key-02", "content 02")).await;
+        assert!(
+            matches!(response, Err(WireError::OutcomeUnknown { .. } | WireError::Storage { .. })),
+            "{response:?}"
+        );
+        let failure = cluster.exit(1).await.expect_err("it failed");
+        assert!(
+            matches!(failure, ServerFailure::Replica(ReplicaFailure::Log { .. })),
+            "{failure:?}"
+        );
+        assert!(failure.to_string().contains("sync"), "it says what failed: {failure}");
     });
-    let response = cluster.one(&client, put("key-02", "content 02"));
-    assert!(
-        matches!(response, Err(WireError::OutcomeUnknown { .. } | WireError::Storage { .. })),
-        "{response:?}"
-    );
-    let node = cluster.take(1);
-    let (sender, ended) = std::sync::mpsc::sync_channel(1);
-    let waiting = std::thread::spawn(move || sender.send(node.wait()));
-    let failure =
-        ended.recv_timeout(TIMEOUT).expect("the node stops on its own").expect_err("it failed");
-    waiting.join().expect("no panic").expect("it was received");
-    assert!(matches!(failure, ServerFailure::Replica(ReplicaFailure::Log { .. })), "{failure:?}");
-    assert!(failure.to_string().contains("sync"), "it says what failed: {failure}");
 }
 
 #[test]
 fn acknowledged_writes_survive_stop_under_load() {
-    let mut cluster = Cluster::start(1);
-    let client = cluster.client(1);
-    cluster.one(&client, put("first", "x")).expect("it leads");
-    let calls: Vec<_> = (0..64_u32)
-        .map(|n| {
-            let (client, timeout_ms) = (client.clone(), 10_000);
-            cluster.runtime.spawn(async move {
-                let batch = (0..16)
-                    .map(|m| TimedRequest { timeout_ms, request: put(format!("{n}/{m}"), "x") })
-                    .collect();
-                (n, client.execute(context_for(TIMEOUT), batch).await)
+    Setup::nodes(1).run(async |cluster| {
+        let client = Native::connect(cluster, 1).await;
+        client.one(put("first", "x")).await.expect("it leads");
+        // So that the stop finds writes in flight.
+        cluster.disk(1).set_sync_time(Duration::from_millis(50));
+        let calls: Vec<_> = (0..64_u32)
+            .map(|n| {
+                let (client, timeout_ms) = (client.clone(), 10_000);
+                kv_runtime::spawn(async move {
+                    sleep(Duration::from_millis(5) * n).await;
+                    let batch = (0..16)
+                        .map(|m| TimedRequest { timeout_ms, request: put(format!("{n}/{m}"), "x") })
+                        .collect();
+                    (n, client.execute(batch).await)
+                })
             })
-        })
-        .collect();
-    until("some are done", || cluster.status(&client).revision > 32);
-    let node = cluster.take(1);
-    node.stop_handle().stop();
-    node.wait().expect("a graceful shutdown");
-    cluster.restart(1);
-    let client = cluster.client(1);
-    let mut acknowledged = 0;
-    for call in calls {
-        // An interrupted call has an unknown outcome.
-        let (n, Ok(responses)) = cluster.runtime.block_on(call).expect("no panic") else {
-            continue;
-        };
-        for (m, response) in responses.into_iter().enumerate() {
-            if response.is_ok() {
-                acknowledged += 1;
-                let key: &'static str = Box::leak(format!("{n}/{m}").into_boxed_str());
-                let found = cluster.one(&client, get(key, Consistency::Linearizable));
-                assert!(value(found).is_some(), "{key} was acknowledged and is lost");
+            .collect();
+        until("some are done", async || client.status().await.revision > 32).await;
+        cluster.stop(1).await;
+        cluster.restart(1).await;
+        let client = Native::connect(cluster, 1).await;
+        let mut acknowledged = 0;
+        for call in calls {
+            // An interrupted call has an unknown outcome.
+            let (n, Some(responses)) = call.await.expect("no panic") else {
+                continue;
+            };
+            for (m, response) in responses.into_iter().enumerate() {
+                if response.is_ok() {
+                    acknowledged += 1;
+                    let key = format!("{n}/{m}");
+                    let found = client.one(get(key.clone(), Consistency::Linearizable)).await;
+                    assert!(value(found).is_some(), "{key} was acknowledged and is lost");
+                }
             }
         }
-    }
-    assert!(acknowledged > 0, "no write was acknowledged");
+        assert!(acknowledged > 0, "no write was acknowledged");
+    });
 }
 
 #[test]
 fn stopping_node_follows_the_leader_until_its_requests_are_done() {
     for stops_leader in [false, true] {
-        let mut cluster = Cluster::start(3);
-        let leader = cluster.leader(1, None);
-        let stopping = if stops_leader { leader } else { leader % 3 + 1 };
-        let (client, other) = (cluster.client(stopping), stopping % 3 + 1);
-        let next = revision(cluster.one(&client, put("key", "old"))) + 1;
-        let request = get("key", Consistency::AtLeast(next));
-        let call = vec![TimedRequest { timeout_ms: 30_000, request }];
-        let mut reading = Box::pin(client.execute(context_for(TIMEOUT), call));
-        assert!(cluster.runtime.block_on(async { poll!(&mut reading) }).is_pending());
-        // Requests are read in order, so the node has the first read once this one returns.
-        value(cluster.one(&client, get("key", Consistency::Linearizable)));
+        Setup::nodes(3).run(async |cluster| {
+            let leader = cluster.leader().await;
+            let stopping = if stops_leader { leader } else { leader % 3 + 1 };
+            let (client, other) = (Native::connect(cluster, stopping).await, stopping % 3 + 1);
+            let next = revision(client.one(put("key", "old")).await) + 1;
+            let request = get("key", Consistency::AtLeast(next));
+            let call = vec![TimedRequest { timeout_ms: 30_000, request }];
+            let mut reading = Box::pin(client.execute(call));
+            assert!(poll!(&mut reading).is_pending());
+            // Requests are read in order, so the node has the first read once this one returns.
+            value(client.one(get("key", Consistency::Linearizable)).await);
 
-        let (node, other_client) = (cluster.take(stopping), cluster.client(other));
-        let stopped = std::thread::spawn(move || node.stop());
-        until("the node drains", || TcpStream::connect(cluster.addresses[&stopping].0).is_err());
-        cluster.leader(other, Some(stopping));
-        revision(cluster.one(&other_client, put("key", "new")));
-        let mut responses = cluster.runtime.block_on(reading).expect("the read completes");
-        assert_eq!(value(responses.remove(0)).as_deref(), Some(&b"new"[..]));
-        stopped.join().expect("no panic").expect("a graceful shutdown");
+            let other_client = Native::connect(cluster, other).await;
+            while_draining(cluster, stopping, async {
+                until("another node leads", async || {
+                    other_client.status().await.leader.is_some_and(|id| id != stopping)
+                })
+                .await;
+                revision(other_client.one(put("key", "new")).await);
+                let mut responses = reading.await.expect("the read completes");
+                assert_eq!(value(responses.remove(0)).as_deref(), Some(&b"new"[..]));
+            })
+            .await;
+        });
     }
-}
-
-#[test]
-fn in_process_client_serves_requests() {
-    let mut cluster = Cluster::start(1);
-    let node = cluster.take(1);
-    let client = cluster.client_through(&*node.in_process(), 1);
-    revision(cluster.one(&client, put("key-01", "content 01")));
-    let found = cluster.one(&client, get("key-01", Consistency::Linearizable));
-    assert_eq!(value(found).as_deref(), Some(&b"content 01"[..]));
-    node.stop().expect("a graceful shutdown");
 }
 
 #[test]
 fn idle_connections_get_a_last_request() {
-    let mut cluster = Cluster::start(1);
-    let address = cluster.addresses[&1].0;
-    let mut used = KeptAlive::connect(address).unwrap();
-    used.send_put("").unwrap();
-    assert!(!used.receive().unwrap().contains("connection: close"));
-    let mut clients = [used, KeptAlive::connect(address).unwrap()];
-    let node = cluster.take(1);
-    let stopped = std::thread::spawn(move || node.stop());
-    until("the node drains", || TcpStream::connect(address).is_err());
-    clients.iter_mut().for_each(|client| client.send_put("").unwrap());
-    for mut client in clients {
-        let response = client.receive().unwrap();
-        assert!(response.contains("200 OK"), "{response}");
-    }
-    stopped.join().unwrap().unwrap();
-}
-
-#[test]
-fn requests_in_the_listen_backlog_are_served() {
-    let mut cluster = Cluster::start(1);
-    let address = cluster.addresses[&1].0;
-    revision(cluster.one(&cluster.client(1), put("key", "value")));
-    // These take all handshake permits, so that the node stops accepting for a moment.
-    let silent: Vec<_> = (0..260).map(|_| TcpStream::connect(address).unwrap()).collect();
-    let mut client = KeptAlive::connect(address).unwrap();
-    client.send_put("connection: close\r\n").unwrap();
-    cluster.stop(1);
-    assert!(client.receive().unwrap().contains("200 OK"));
-    drop(silent);
+    Setup::nodes(1).run(async |cluster| {
+        let mut used = connect(cluster, 1).await;
+        used.send_put("").await;
+        assert!(!used.receive_ok().await.contains("connection: close"));
+        let puts = [used, connect(cluster, 1).await].map(async |mut client| {
+            client.send_put("").await;
+            client.receive_ok().await;
+        });
+        while_draining(cluster, 1, async { drop(join_all(puts).await) }).await;
+    });
 }
 
 #[test]
 fn stop_under_load_fails_no_request() {
     for stops_leader in [false, true] {
-        let mut cluster = Cluster::start(3);
-        let leader = cluster.leader(1, None);
-        let stopping = if stops_leader { leader } else { leader % 3 + 1 };
-        let [address, other] = [stopping, stopping % 3 + 1].map(|id| cluster.addresses[&id].0);
-        let (node, runtime) = (cluster.take(stopping), &cluster.runtime);
-        let (counts, has_stopped) = ([0; 3].map(AtomicUsize::new), AtomicBool::new(false));
-        let json = || {
-            let (mut client, mut response) = (KeptAlive::connect(address).unwrap(), String::new());
-            while !response.contains("connection: close") {
-                client.send_put("").unwrap();
-                response = client.receive().unwrap();
-                assert!(response.contains("200 OK"), "{response}");
-                counts[0].fetch_add(1, Relaxed);
-            }
-        };
-        let grpc = async || {
-            let channel = Channel::connect(&address.to_string()).await.unwrap();
-            let refused = loop {
-                let Err(error) = grpc_put(channel.clone()).await else {
-                    counts[1].fetch_add(1, Relaxed);
-                    continue;
-                };
-                break error;
+        Setup::nodes(3).run(async |cluster| {
+            let leader = cluster.leader().await;
+            let stopping = if stops_leader { leader } else { leader % 3 + 1 };
+            let counts = [0; 3].map(Cell::new);
+            let json = async {
+                let (mut client, mut response) = (connect(cluster, stopping).await, String::new());
+                while !response.contains("connection: close") {
+                    client.send_put("").await;
+                    response = client.receive_ok().await;
+                    counts[0].update(|it| it + 1);
+                }
             };
-            // This is h2's text for a call that was not sent because of a GOAWAY, and that a gRPC library sends elsewhere.
-            assert!(refused.message.contains("not a result of an error"), "{refused:?}");
-        };
-        let native = async || {
-            let builder = Client::builder().endpoints([address, other].map(|it| it.to_string()));
-            let client = builder.timeout(TIMEOUT).connect().await.unwrap();
-            while !has_stopped.load(Relaxed) {
-                client.put("native", "1").await.unwrap();
-                counts[2].fetch_add(1, Relaxed);
-            }
-        };
-        std::thread::scope(|scope| {
-            scope.spawn(json);
-            scope.spawn(|| runtime.block_on(grpc()));
-            scope.spawn(|| runtime.block_on(native()));
-            scope.spawn(|| {
-                let _stopped = SetOnDrop(&has_stopped);
-                until("all clients write", || counts.iter().all(|count| count.load(Relaxed) > 10));
-                node.stop().unwrap();
-            });
+            let grpc = async {
+                let channel = cluster.etcd(stopping).await;
+                let refused = loop {
+                    match grpc_put(channel.clone()).await {
+                        Ok(_) => counts[1].update(|it| it + 1),
+                        Err(error) => break error,
+                    }
+                };
+                // This is h2's text for a call that was not sent because of a GOAWAY, and that a gRPC library sends elsewhere.
+                assert!(refused.message.contains("not a result of an error"), "{refused:?}");
+            };
+            let native = async {
+                let client =
+                    cluster.client_builder(&[stopping, stopping % 3 + 1]).connect().await.unwrap();
+                while cluster.ids().contains(&stopping) {
+                    client.put("native", "1").await.unwrap();
+                    counts[2].update(|it| it + 1);
+                }
+            };
+            let stop = async {
+                until("all clients write", async || counts.iter().all(|it| it.get() > 10)).await;
+                cluster.stop(stopping).await;
+            };
+            tokio::join!(json, grpc, native, stop);
         });
-    }
-}
-
-/// Ends the clients of a test, even if it fails.
-struct SetOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for SetOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Relaxed);
     }
 }
 
 #[test]
 fn stopping_node_renews_a_lease_and_waits_for_a_slow_reader() {
-    let mut cluster = Cluster::start(1);
-    let (address, client) = (cluster.addresses[&1].0, cluster.client(1));
-    for number in 0..8 {
-        revision(cluster.one(&client, put(format!("a{number}"), vec![0; 1 << 20])));
-    }
-    let [mut renewer, mut reader, idle] = [1, 2, 3].map(|id| {
-        let mut client = KeptAlive::connect(address).unwrap();
-        client.send("lease/grant", "", &format!(r#"{{"ID":{id},"TTL":600}}"#)).unwrap();
-        assert!(client.receive().unwrap().contains("200 OK"));
-        client
+    Setup::nodes(1).run(async |cluster| {
+        for number in 0..8 {
+            cluster.client().put(format!("a{number}"), vec![0; 1 << 20]).await.unwrap();
+        }
+        let used = async |lease| {
+            let mut client = connect(cluster, 1).await;
+            client.grant(lease).await;
+            client
+        };
+        let (mut renewer, mut reader, idle) = tokio::join!(used(1), used(2), used(3));
+        reader.send("kv/range", "", r#"{"key":"YQ==","range_end":"Yg=="}"#).await;
+        assert!(reader.receive_ok().await.contains("chunked"), "this reads only the head");
+        while_draining(cluster, 1, async {
+            renewer.send("lease/keepalive", "", r#"{"ID":1}"#).await;
+            let renewed = renewer.receive_all().await;
+            assert!(renewed.contains(r#""TTL":"600""#) && !renewed.contains("error"), "{renewed}");
+            assert_eq!(idle.receive_all().await, "");
+            assert!(reader.receive_all().await.ends_with("\r\n0\r\n\r\n"), "it is truncated");
+        })
+        .await;
     });
-    reader.send("kv/range", "", r#"{"key":"YQ==","range_end":"Yg=="}"#).unwrap();
-    assert!(reader.receive().is_err(), "this reads only the head of a chunked response");
-    let node = cluster.take(1);
-    let stopped = std::thread::spawn(move || node.stop());
-    until("the node drains", || TcpStream::connect(address).is_err());
-    renewer.send("lease/keepalive", "", r#"{"ID":1}"#).unwrap();
-    let renewed = renewer.receive_all().unwrap();
-    assert!(renewed.contains(r#""TTL":"600""#) && !renewed.contains("error"), "{renewed}");
-    assert_eq!(idle.receive_all().unwrap(), "");
-    assert!(reader.receive_all().unwrap().ends_with("\r\n0\r\n\r\n"), "the response is truncated");
-    stopped.join().unwrap().unwrap();
 }
 
 #[test]
 fn contender_gets_a_lock_that_is_released_during_the_stop() {
-    let mut cluster = Cluster::start(1);
-    let (address, native) = (cluster.addresses[&1].0, cluster.client(1));
-    let [mut holder, mut contender] = [1, 2].map(|id| {
-        let mut client = KeptAlive::connect(address).unwrap();
-        client.send("lease/grant", "", &format!(r#"{{"ID":{id},"TTL":600}}"#)).unwrap();
-        assert!(client.receive().unwrap().contains("200 OK"));
-        client.send("lock/lock", "", &format!(r#"{{"name":"YQ==","lease":{id}}}"#)).unwrap();
-        until("it has joined the queue", || cluster.status(&native).revision > id);
-        client
+    Setup::nodes(1).run(async |cluster| {
+        let contend = async |id| {
+            let mut client = connect(cluster, 1).await;
+            client.grant(id).await;
+            client.send("lock/lock", "", &format!(r#"{{"name":"YQ==","lease":{id}}}"#)).await;
+            until("it has joined the queue", async || cluster.converged().await > id).await;
+            client
+        };
+        let (mut holder, mut contender) = (contend(1).await, contend(2).await);
+        holder.receive_ok().await;
+        while_draining(cluster, 1, async {
+            holder.send("lease/revoke", "", r#"{"ID":1}"#).await;
+            contender.receive_ok().await;
+        })
+        .await;
     });
-    assert!(holder.receive().unwrap().contains("200 OK"));
-    let node = cluster.take(1);
-    let stopped = std::thread::spawn(move || node.stop());
-    until("the node drains", || TcpStream::connect(address).is_err());
-    holder.send("lease/revoke", "", r#"{"ID":1}"#).unwrap();
-    let response = contender.receive().unwrap();
-    assert!(response.contains("200 OK"), "{response}");
-    stopped.join().unwrap().unwrap();
 }

@@ -6,7 +6,7 @@ use kv_testbed::{Setup, until};
 use raft_rpc::{AdminRequest, AdminResponse, Request, Response, StorageState, TimedRequest};
 use tokio::time::timeout;
 
-use crate::{cluster::put, native::Native};
+use crate::native::{Native, put};
 
 const TTL: Duration = Duration::from_secs(3);
 
@@ -53,5 +53,20 @@ fn follower_forwards_renewals_past_stalled_writes() {
         let renewal = Request::Admin(AdminRequest::KeepAlive { leases: vec![lease.id()] });
         let renewed = AdminResponse::KeptAlive { ttls_ms: vec![600_000] };
         assert_eq!(follower.one(renewal).await, Ok(Response::Admin(renewed)));
+    });
+}
+
+#[test]
+fn slow_request_is_logged_with_its_key() {
+    Setup::nodes(1).operate(|it| it.slow = Duration::from_millis(10)).run(async |cluster| {
+        cluster.disk(1).set_sync_time(Duration::from_millis(20));
+        Native::connect(cluster, 1).await.one(put("city/Utrecht\n", "")).await.unwrap();
+        let log = cluster.log(1);
+        let line =
+            log.lines().find(|it| it.contains("slow request") && it.contains("put")).expect(&log);
+        for part in ["city/Utrecht\\n", "took_ms=", "queue_ms=", "quorum_ms=", "from=\"127.0.1.0\""]
+        {
+            assert!(line.contains(part), "no {part} in {line}");
+        }
     });
 }

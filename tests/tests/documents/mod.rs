@@ -154,7 +154,10 @@ fn architecture_shows_every_crate() {
     let shown: BTreeSet<_> = diagram.split([' ', '*', '\n']).collect();
     let mut missing = ARROWS.map(|(member, _)| member.trim_start_matches("crates/")).to_vec();
     missing.retain(|name| !shown.contains(name));
-    assert_eq!(missing, ["workspace-hack", "kv-sim", "kv-testbed", "fuzz", "tests"]);
+    assert_eq!(
+        missing,
+        ["workspace-hack", "kv-sim", "kv-test-client", "kv-testbed", "fuzz", "tests"]
+    );
 }
 
 #[test]

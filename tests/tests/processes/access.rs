@@ -15,18 +15,16 @@ use futures::StreamExt as _;
 use kv_client::{
     Change, Client, Credentials, ErrorKind, Permission, Secret, WatchEvent, WatchStream, prefix,
 };
-use kv_server::cli::probe::wait_until;
-use raft_rpc::etcd::{
-    client::Channel,
-    messages::{Operation, RangeRequest, RequestOp, TxnRequest, TxnResponse},
-};
 use tests::{
-    cluster::{Cluster, WAIT_LIMIT, node},
+    cluster::{Cluster, WAIT_LIMIT, node, wait_until},
     process::run,
     programs,
 };
 
-use crate::tls::{certificates, restart_all, words};
+use crate::{
+    secured::Secured,
+    tls::{certificates, restart_all, words},
+};
 
 /// Runs `kvctl` on the admin socket of node 1.
 fn on_socket(cluster: &Cluster, arguments: &[&str]) -> Output {
@@ -238,27 +236,6 @@ async fn certificates_passwords_and_cookies_authenticate() {
     assert_eq!(curl(&other_site, &ca).0, "400", "cross-site forms are rejected");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn denied_serializable_transaction_is_audited() {
-    let mut cluster = Cluster::new(programs!(), 1).await;
-    let audit = cluster.root().join("audit.log");
-    cluster.set_extra_arguments(&["--audit-file", audit.to_str().unwrap()]);
-    cluster.start_all();
-    cluster.wait_for_agreement().await;
-    with_users(&cluster).await;
-    client_as(&cluster, "alice", "alice's").await.access().enable().await.unwrap();
-    let range = RangeRequest { key: "hidden".into(), serializable: true, ..Default::default() };
-    let success = vec![RequestOp { request: Some(Operation::Range(range)) }];
-    let read = TxnRequest { success, ..TxnRequest::default() };
-    let anonymous = Channel::connect(&cluster.endpoint(node(1))).await.unwrap();
-    anonymous.ask::<TxnResponse>("etcdserverpb.KV/Txn", &read).await.unwrap_err();
-    let audited = wait_until(WAIT_LIMIT, async || {
-        let text = fs::read_to_string(&audit).unwrap();
-        if text.contains("anonymous may not use this cluster") { Ok(()) } else { Err(text) }
-    });
-    audited.await.unwrap();
-}
-
 #[tokio::test]
 async fn node_that_knows_no_users_yet_does_not_reject_a_password() {
     let mut cluster = Cluster::started(programs!(), 1).await;
@@ -278,4 +255,19 @@ async fn node_that_knows_no_users_yet_does_not_reject_a_password() {
     let read = async { builder.connect().await?.get("key").await };
     let error = read.await.unwrap_err();
     assert!(error.is_retryable() && !error.to_string().contains("password"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refusals_and_the_audit_log_are_safe_to_show() {
+    let secured = Secured::start(1).await;
+    let script = r#"echo x > key; admin user add olga < key; admin user grant olga operator
+        lease=$(admin lease grant 10m); admin put $'merger\xc2\x9b' x --lease "$lease" > /dev/null
+        kvctl --user olga --password-file key lease keepalive "$lease" 2>&1 || true"#;
+    let said = crate::backup::shell(&secured.cluster, script, 0);
+    assert!(said.contains("write all its keys") && !said.contains("merger"), "{said}");
+    let audit = || fs::read_to_string(secured.cluster.root().join("audit-1.log")).unwrap();
+    let audit = tests::process::wait_for("the audit record", || {
+        Some(audit()).filter(|it| it.contains("merger"))
+    });
+    assert!(audit.contains(r"merger\u009b") && !audit.contains('\u{9b}'), "{audit}");
 }

@@ -7,11 +7,9 @@ use kv_client::{
     Client, ClientBuilder, Credentials, ErrorKind, Permission, WatchEvent, all, prefix,
     typed::Cache,
 };
-use kv_server::cli::probe::wait_until;
 use tests::{
-    cluster::{Cluster, WAIT_LIMIT, node},
+    cluster::{WAIT_LIMIT, node, wait_until},
     process::run,
-    programs,
 };
 use tokio::time::timeout;
 
@@ -94,24 +92,4 @@ async fn scoped_cache_survives_a_new_leader_compaction_and_lost_permissions() {
     assert_eq!(next_values(&mut cache).await, [0; 0]);
     guard.release().await.unwrap();
     assert_eq!(root.count(all()).await.unwrap().count, 1, "only the key outside the scope remains");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn cache_reloads_from_a_recreated_cluster() {
-    let mut cluster = Cluster::started(programs!(), 1).await;
-    let numbers = cluster.client().await.typed::<u32>("n/");
-    for value in 0..5 {
-        numbers.put("old", &value).await.unwrap();
-    }
-    let cache = numbers.cache().await.unwrap();
-    let old_revision = cache.snapshot().revision();
-
-    cluster.kill(node(1));
-    fs::remove_dir_all(cluster.directory(node(1))).unwrap();
-    cluster.start(node(1));
-    cluster.wait_for_agreement().await;
-    let written = cluster.client().await.put("n/new", "7").await.unwrap();
-    assert!(written.revision < old_revision);
-    let snapshot = cache.sync().await.unwrap();
-    assert_eq!(snapshot.iter().map(|it| it.value).collect::<Vec<_>>(), [7]);
 }

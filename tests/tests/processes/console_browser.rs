@@ -2,16 +2,15 @@
 
 use std::{path::Path, process::Stdio};
 
-use kv_server::{cli::probe::wait_until, require};
+use kv_server::require;
+use kv_test_client::HttpResponse;
 use raft_rpc::TcpConnector;
 use serde_json::{Value, json};
 use tests::{
-    cluster::{WAIT_LIMIT, free_ports},
+    cluster::{WAIT_LIMIT, free_ports, wait_until},
     process::Process,
 };
 use tokio::net::TcpStream;
-
-use crate::front_end::HttpResponse;
 
 /// WebDriver's codes for keys. Control stays down until the end of the input.
 pub(crate) mod keys {

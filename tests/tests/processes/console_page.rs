@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use kv_client::Client;
+use kv_test_client::Op;
 use serde_json::Value;
 use tests::{
     cluster::{Cluster, node},
@@ -14,7 +15,6 @@ use crate::{
         Browser,
         keys::{BACKSPACE, CONTROL, DOWN, END, ENTER, ESCAPE, RIGHT},
     },
-    front_end::Op,
     secured::Secured,
 };
 

@@ -160,7 +160,7 @@ async fn restores_the_second_before_a_mistake_after_losing_everything() {
     wait_for_writes(&kv, 20).await;
     runner.kill();
     kv.put("config/while", "the backup is down").await.unwrap();
-    secured.add_user("late").await;
+    secured.root.add_user("late").await;
     let cluster = &mut secured.cluster;
     let runner = start(cluster, "", &run);
     let status = format!("kvctl {as_alice} status -o json 2> /dev/null || true");

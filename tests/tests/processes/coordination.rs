@@ -1,15 +1,9 @@
-//! Transactions, watches, leases and locks across leader failures.
-
-use std::time::Duration;
+//! Watches and locks across leader failures.
 
 use futures::StreamExt as _;
-use kv_client::{
-    Change, Client, ErrorKind, KeyValue, WatchEvent, prefix,
-    transaction::{get, key, put},
-};
-use kv_server::cli::probe::wait_until;
+use kv_client::{Change, Client, ErrorKind, WatchEvent, prefix};
 use tests::{
-    cluster::{Cluster, WAIT_LIMIT},
+    cluster::{Cluster, WAIT_LIMIT, wait_until},
     process::test_data,
     programs,
 };
@@ -78,84 +72,6 @@ async fn watch_delivers_changes_once_in_order_across_failovers() {
     let late = cluster.client().await;
     let again = changes_up_to(&late, begin + 1, begin + 34_006).await;
     assert!(again == seen, "the replayed history differs");
-}
-
-#[tokio::test]
-#[ignore = "slow"]
-async fn concurrent_increments_survive_failover() {
-    let mut cluster = Cluster::started(programs!(), 4).await;
-    let leader = cluster.wait_for_agreement().await;
-    let mut tasks = Vec::new();
-    for _ in 0..4 {
-        let client = Client::builder()
-            .endpoints(cluster.ids().into_iter().map(|id| cluster.endpoint(id)))
-            .timeout(Duration::from_secs(30))
-            .connect()
-            .await
-            .unwrap();
-        tasks.push(tokio::spawn(async move {
-            for _ in 0..250 {
-                client
-                    .transact(async |attempt| {
-                        let found = attempt.get("counter").await?;
-                        let count: u64 = found
-                            .map_or(0, |text| std::str::from_utf8(&text).unwrap().parse().unwrap());
-                        attempt.put("counter", (count + 1).to_string());
-                        Ok(())
-                    })
-                    .await
-                    .unwrap();
-            }
-        }));
-    }
-    let client = cluster.client().await;
-    // In steps, so that the limit applies to a stall and not to the speed of the machine.
-    for count in (10..=300).step_by(10) {
-        wait_until(WAIT_LIMIT, async || match client.get("counter").await {
-            Ok(Some(KeyValue { version, .. })) if version >= count => Ok(()),
-            other => Err(format!("{other:?}")),
-        })
-        .await
-        .unwrap();
-    }
-    cluster.kill(leader.node);
-    for task in tasks {
-        task.await.unwrap();
-    }
-    let counter = client.get("counter").await.unwrap().unwrap();
-    assert_eq!((&*counter.value, counter.version), (&b"1000"[..], 1_000));
-}
-
-#[tokio::test]
-async fn leases_survive_failover_and_expire_with_their_keys() {
-    let mut cluster = Cluster::started(programs!(), 4).await;
-    let leader = cluster.wait_for_agreement().await;
-    let client = cluster.client().await;
-    let kept = client.lease(Duration::from_secs(2)).keep_alive().await.unwrap();
-    client.put("kept", "1").lease(&kept).await.unwrap();
-    client.put("forgotten", "1").ttl(Duration::from_secs(2)).await.unwrap();
-    let done = client
-        .txn()
-        .when([key("kept").lease(kept.id())])
-        .then([put("both", "1").lease(&kept), get("kept")])
-        .commit()
-        .await
-        .unwrap();
-    assert!(done.succeeded && done.results.len() == 2, "{done:?}");
-    cluster.kill(leader.node);
-    wait_until(WAIT_LIMIT, async || match client.get("forgotten").await {
-        Ok(None) => Ok(()),
-        other => Err(format!("{other:?}")),
-    })
-    .await
-    .unwrap();
-    assert!(!kept.is_lost(), "the lease survives the failover");
-    assert!(client.get("kept").await.unwrap().is_some());
-    assert_eq!(client.leases().await.unwrap().len(), 1, "the other lease expired");
-    assert_eq!(kept.revoke().await.unwrap().count, 2);
-    assert_eq!(client.get("both").await.unwrap(), None);
-    let gone = client.revoke_lease(1 << 40).await.unwrap_err();
-    assert_eq!(gone.kind(), ErrorKind::LeaseNotFound);
 }
 
 #[tokio::test]

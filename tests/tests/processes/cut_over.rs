@@ -10,14 +10,14 @@ use std::{
     },
 };
 
-use kv_server::{cli::probe::wait_until, require};
+use kv_server::require;
 use raft_rpc::etcd::{
     client::Channel,
     messages::{PutRequest, PutResponse},
 };
 use rustix::process::Signal;
 use tests::{
-    cluster::{Cluster, WAIT_LIMIT, free_ports, node},
+    cluster::{Cluster, WAIT_LIMIT, free_ports, node, wait_until},
     process::{Process, signal_process, wait_for},
     programs,
 };

@@ -12,11 +12,10 @@ use std::{
 };
 
 use kv_client::Client;
-use kv_server::cli::probe::wait_until;
 use raft_core::NodeId;
 use raft_rpc::{Role, StorageState};
 use tests::{
-    cluster::{Cluster, WAIT_LIMIT, node},
+    cluster::{Cluster, WAIT_LIMIT, node, wait_until},
     programs,
 };
 

@@ -3,20 +3,19 @@
 use std::{fs, process::Command};
 
 use bytes::Bytes;
-use kv_server::cli::probe::wait_until;
 use raft_core::NodeId;
 use raft_rpc::{
     StorageState,
     etcd::messages::{RangeRequest, RangeResponse},
 };
 use tests::{
-    cluster::{Cluster, WAIT_LIMIT, node},
+    cluster::{Cluster, WAIT_LIMIT, node, wait_until},
     programs,
 };
 
 use crate::{
     damage::{files_ending_with, flip},
-    large_values::Secured,
+    large_values::Pods,
 };
 
 /// Flips a bit of `text` in the tables of a stopped node.
@@ -30,7 +29,7 @@ fn damage(cluster: &Cluster, id: NodeId, text: &[u8]) {
     flip(&table, at, usize::MAX);
 }
 
-impl Secured {
+impl Pods {
     /// Restarts all nodes, each with a damaged value of one of `keys`.
     async fn damage_all(&mut self, keys: [&str; 3]) {
         self.cluster.wait_for_equal_states().await;
@@ -61,7 +60,7 @@ impl Secured {
 #[tokio::test]
 #[ignore = "slow"]
 async fn nodes_repair_each_other_and_name_a_value_that_all_have_lost() {
-    let mut it = Secured::start().await;
+    let mut it = Pods::start().await;
     it.client.cluster().raise_level(kv_server::level::Level::NEWEST.get()).await.unwrap();
     // The second round pushes the start of the log out, so that no node can rebuild its tables from it.
     for seed in [1, 2] {

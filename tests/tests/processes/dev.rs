@@ -8,10 +8,10 @@ use std::{
     time::Duration,
 };
 
-use kv_server::cli::probe::{Probe, wait_until};
+use kv_server::cli::probe::Probe;
 use rustix::process::Signal;
 use tests::{
-    cluster::{Cluster, WAIT_LIMIT, free_ports},
+    cluster::{Cluster, WAIT_LIMIT, free_ports, wait_until},
     process::{Process, run, signal_process},
     programs,
 };

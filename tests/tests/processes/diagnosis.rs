@@ -2,12 +2,12 @@
 
 use std::process::Stdio;
 
-use kv_server::{cli::probe::wait_until, level::Level};
+use kv_server::level::Level;
 use lsm_store::rng::SplitMix64;
 use raft_core::NodeId;
 use serde_json::Value;
 use tests::{
-    cluster::{Cluster, WAIT_LIMIT, free_ports, node},
+    cluster::{Cluster, WAIT_LIMIT, free_ports, node, wait_until},
     process::{Process, run},
     programs,
 };

@@ -2,14 +2,14 @@
 
 use std::{collections::BTreeMap, fs, ops::Bound, sync::Arc};
 
-use kv_server::{cli::probe::wait_until, identity::Identity, level::Level};
+use kv_server::{identity::Identity, level::Level};
 use lsm_store::{
     Executor, Keep, Op, Options, PartitionId, PartitionOptions, Position, SequenceNumber, Store,
     vfs::RealVfs,
 };
 use raft_core::NodeId;
 use tests::{
-    cluster::{Cluster, WAIT_LIMIT, node},
+    cluster::{Cluster, WAIT_LIMIT, node, wait_until},
     programs,
 };
 

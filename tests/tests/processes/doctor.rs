@@ -4,11 +4,12 @@ use std::{ffi::OsStr, io, net::SocketAddr, process::Command, sync::Arc, time::Du
 
 use futures::future::BoxFuture;
 use kv_client::Client;
-use kv_server::{cli::probe::wait_until, require};
+use kv_server::require;
+use kv_test_client::{FrontEnd, Op};
 use raft_rpc::{Connector, Io, tcp_io};
 use rustix::process::Signal;
 use tests::{
-    cluster::{Cluster, WAIT_LIMIT, node},
+    cluster::{Cluster, WAIT_LIMIT, node, wait_until},
     mount::Mount,
     process::{run, signal_process},
     programs,
@@ -20,7 +21,6 @@ use tokio::{
 };
 
 use crate::{
-    front_end::{FrontEnd, Op},
     secured::Secured,
     tls::{arguments, certificates, words},
 };

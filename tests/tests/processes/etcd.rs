@@ -3,14 +3,9 @@
 use std::{
     io::Write as _,
     process::{Command, Stdio},
-    time::{Duration, Instant},
 };
 
 use kv_server::require;
-use raft_rpc::etcd::{
-    client::Channel,
-    messages::{Operation, PutRequest, RequestOp, TxnRequest, TxnResponse},
-};
 use tests::{
     cluster::{Cluster, node},
     programs,
@@ -71,31 +66,4 @@ async fn etcdctl_works_through_any_node() {
     kv.put("a", "3").await.unwrap();
     let left = cluster.ids().into_iter().find(|id| *id != lead.node).unwrap_or(node(1));
     assert_eq!(etcdctl(&cluster.endpoint(left), &["put", "a", "4"], ""), "OK\n");
-}
-
-/// etcd clients do not retry transactions, and may connect before all members of a new cluster are up.
-#[tokio::test]
-async fn transaction_waits_for_the_last_initial_member() {
-    let mut cluster = Cluster::new(programs!(), 3).await;
-    let (first, last) = ([node(1), node(2)], node(3));
-    first.into_iter().for_each(|id| cluster.start(id));
-    cluster.wait_for_leader_above(0, &first).await;
-    let client = Channel::connect(&cluster.endpoint(node(1))).await.unwrap();
-    let put = PutRequest { key: "key".into(), ..PutRequest::default() };
-    let success = vec![RequestOp { request: Some(Operation::Put(put)) }];
-    let write = TxnRequest { success, ..TxnRequest::default() };
-    let sent_at = Instant::now();
-    let (response, ()) = tokio::join!(client.ask("etcdserverpb.KV/Txn", &write), async {
-        cluster.start(last);
-    });
-    let response: Result<TxnResponse, _> = response;
-    match response {
-        Ok(response) => assert_eq!(response.header.unwrap().revision, 2, "it is the first write"),
-        // On a busy machine, the last member can take more than half of the 7 s request timeout, and the first leader
-        // can lose its leadership.
-        Err(error) => {
-            let is_early = sent_at.elapsed() < Duration::from_secs(3);
-            assert!(!is_early || error.message.ends_with("request timed out"), "{error:?}");
-        }
-    }
 }

@@ -3,9 +3,9 @@
 use std::{path::Path, process::Stdio, time::Duration};
 
 use kv_client::{Client, ErrorKind, Permission, Secret, prefix};
-use kv_server::{cli::probe::wait_until, require};
+use kv_server::require;
 use tests::{
-    cluster::{Cluster, WAIT_LIMIT, node},
+    cluster::{Cluster, WAIT_LIMIT, node, wait_until},
     process::{Process, wait_for},
     programs,
 };

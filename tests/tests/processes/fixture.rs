@@ -15,11 +15,11 @@ use std::{
 };
 
 use kv_client::{Client, prefix};
-use kv_server::cli::probe::{Probe, wait_until};
+use kv_server::cli::probe::Probe;
 use raft_rpc::Role;
 use tempfile::TempDir;
 use tests::{
-    cluster::{WAIT_LIMIT, free_ports},
+    cluster::{WAIT_LIMIT, free_ports, wait_until},
     process::{Process, test_data},
     programs,
 };

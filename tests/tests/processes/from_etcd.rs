@@ -12,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use kv_server::{cli::probe::wait_until, require};
+use kv_server::require;
 use raft_rpc::etcd::{
     client::{Answers, Channel},
     messages::{
@@ -22,7 +22,7 @@ use raft_rpc::etcd::{
     },
 };
 use tests::{
-    cluster::{Cluster, WAIT_LIMIT, free_ports, node},
+    cluster::{Cluster, WAIT_LIMIT, free_ports, node, wait_until},
     process::{Process, run},
     programs,
 };

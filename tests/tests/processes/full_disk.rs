@@ -3,10 +3,9 @@
 use std::fs;
 
 use kv_client::{ErrorKind, prefix};
-use kv_server::cli::probe::wait_until;
 use raft_rpc::StorageState;
 use tests::{
-    cluster::{Cluster, WAIT_LIMIT, node},
+    cluster::{Cluster, WAIT_LIMIT, node, wait_until},
     mount::Mount,
     programs,
 };

@@ -5,11 +5,10 @@ use std::{
     process::{Command, Stdio},
 };
 
-use kv_server::cli::probe::wait_until;
 use raft_rpc::Role;
 use serde_json::Value;
 use tests::{
-    cluster::{Cluster, WAIT_LIMIT},
+    cluster::{Cluster, WAIT_LIMIT, wait_until},
     process::test_data,
     programs,
 };

@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, process::Stdio, time::Duration};
 
 use futures::{StreamExt as _, stream};
 use kv_client::{ErrorKind, all};
+use kv_test_client::{etcd_watch, in_time};
 use raft_rpc::etcd::{client::Channel, messages::WatchResponse};
 use tests::{
     cluster::{Cluster, node},
@@ -14,7 +15,6 @@ use tests::{
 use crate::{
     backup::{assert_contains, protected, shell, wipe},
     continuous_backup::{ONCE, covered, report},
-    front_end::{etcd_watch, in_time},
     secrets::authenticate,
 };
 

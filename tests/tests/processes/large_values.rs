@@ -5,7 +5,6 @@ use std::{collections::BTreeMap, fs, path::PathBuf};
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kv_client::{Client, Connector as _, Credentials, Secret, prefix, tls::TlsConnector};
-use kv_server::cli::probe::wait_until;
 use lsm_store::rng::SplitMix64;
 use raft_core::NodeId;
 use raft_rpc::etcd::{
@@ -16,7 +15,7 @@ use raft_rpc::etcd::{
     },
 };
 use tests::{
-    cluster::{Cluster, WAIT_LIMIT, node},
+    cluster::{Cluster, WAIT_LIMIT, node, wait_until},
     programs,
 };
 
@@ -34,14 +33,15 @@ const VALUE_BYTES: u64 = 8 << 10;
 const USER: &str = "admin";
 const SECRET: &str = "the key of admin";
 
-pub(crate) struct Secured {
+/// A cluster that stores large values, and their expected contents.
+pub(crate) struct Pods {
     pub(crate) cluster: Cluster,
     ca: PathBuf,
     pub(crate) client: Client,
     pub(crate) expected: BTreeMap<Bytes, Bytes>,
 }
 
-impl Secured {
+impl Pods {
     pub(crate) async fn start() -> Self {
         let mut cluster = Cluster::new(programs!(), 3).await;
         cluster.set_extra_arguments(SETTINGS);
@@ -147,36 +147,36 @@ impl Secured {
 #[ignore = "slow"]
 async fn blob_files_survive_conversion_snapshots_and_compaction() {
     const LIVE_BYTES: u64 = KEYS * VALUE_BYTES;
-    let mut secured = Secured::start().await;
-    secured.write(1).await;
-    secured.wait_for_metric("kv_store_table_bytes", |bytes| bytes >= LIVE_BYTES).await;
-    secured.wait_for_metric("kv_store_blob_files", |files| files == 0).await;
+    let mut pods = Pods::start().await;
+    pods.write(1).await;
+    pods.wait_for_metric("kv_store_table_bytes", |bytes| bytes >= LIVE_BYTES).await;
+    pods.wait_for_metric("kv_store_blob_files", |files| files == 0).await;
 
     let finish =
-        async || secured.client.cluster().finish_upgrade().await.map_err(|error| error.to_string());
+        async || pods.client.cluster().finish_upgrade().await.map_err(|error| error.to_string());
     assert_eq!(wait_until(WAIT_LIMIT, finish).await, Ok(kv_server::level::Level::NEWEST.get()));
     // It dies before or during its conversion.
-    secured.cluster.kill(node(3));
-    secured.cluster.start(node(3));
-    secured.wait_for_metric("kv_store_blob_bytes", |bytes| bytes >= LIVE_BYTES).await;
-    secured.wait_for_metric("kv_store_tables_to_convert", |tables| tables == 0).await;
-    secured.cluster.wait_for_equal_states().await;
-    secured.verify().await;
+    pods.cluster.kill(node(3));
+    pods.cluster.start(node(3));
+    pods.wait_for_metric("kv_store_blob_bytes", |bytes| bytes >= LIVE_BYTES).await;
+    pods.wait_for_metric("kv_store_tables_to_convert", |tables| tables == 0).await;
+    pods.cluster.wait_for_equal_states().await;
+    pods.verify().await;
 
-    secured.cluster.kill(node(3));
-    secured.cluster.wait_for_leader_above(0, &[node(1), node(2)]).await;
+    pods.cluster.kill(node(3));
+    pods.cluster.wait_for_leader_above(0, &[node(1), node(2)]).await;
     for seed in 2..5 {
-        secured.write(seed).await;
+        pods.write(seed).await;
     }
-    secured.assert_log_is_compressed(node(1));
-    secured.cluster.start(node(3));
-    let revision = secured.cluster.wait_for_equal_states().await.revision;
+    pods.assert_log_is_compressed(node(1));
+    pods.cluster.start(node(3));
+    let revision = pods.cluster.wait_for_equal_states().await.revision;
     tests::process::wait_for("a snapshot", || {
-        secured.cluster.log(node(3)).contains("snapshot installed").then_some(())
+        pods.cluster.log(node(3)).contains("snapshot installed").then_some(())
     });
-    secured.wait_for_metric("kv_store_blob_bytes", |bytes| bytes >= 4 * LIVE_BYTES).await;
+    pods.wait_for_metric("kv_store_blob_bytes", |bytes| bytes >= 4 * LIVE_BYTES).await;
 
-    secured.client.compact(revision).await.unwrap();
-    secured.wait_for_metric("kv_store_blob_bytes", |bytes| bytes < LIVE_BYTES * 3 / 2).await;
-    secured.verify().await;
+    pods.client.compact(revision).await.unwrap();
+    pods.wait_for_metric("kv_store_blob_bytes", |bytes| bytes < LIVE_BYTES * 3 / 2).await;
+    pods.verify().await;
 }

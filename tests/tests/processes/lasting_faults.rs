@@ -9,7 +9,7 @@ use std::{
 
 use futures::{Stream, StreamExt as _, future::join_all, stream};
 use kv_client::{Client, Consistency, ErrorKind};
-use kv_server::{cli::probe::wait_until, level::Level};
+use kv_server::level::Level;
 use lsm_store::rng::SplitMix64;
 use raft_core::NodeId;
 use raft_rpc::{
@@ -23,7 +23,7 @@ use raft_rpc::{
     },
 };
 use tests::{
-    cluster::{Cluster, Lead, WAIT_LIMIT},
+    cluster::{Cluster, Lead, WAIT_LIMIT, wait_until},
     mount::Mount,
     network::{self, Link, Network, Rate, Relay},
     programs,

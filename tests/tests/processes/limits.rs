@@ -4,17 +4,16 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use kv_client::{Client, Credentials, Effect, ErrorKind, prefix};
-use kv_server::cli::probe::wait_until;
+use kv_test_client::{FrontEnd, Op, Outcome, Rejection, in_time, ok};
 use serde_json::Value;
 use tests::{
-    cluster::{Cluster, WAIT_LIMIT, node},
+    cluster::{Cluster, WAIT_LIMIT, node, wait_until},
     programs,
 };
 
 use crate::{
     backup::{assert_contains, shell, wipe},
     continuous_backup::ONCE,
-    front_end::{FrontEnd, Op, Outcome, Rejection, in_time, ok},
     secured::Secured,
 };
 
@@ -227,7 +226,7 @@ async fn watches_leases_and_connections_are_counted_listed_and_given_back() {
 #[tokio::test(flavor = "multi_thread")]
 async fn tenant_sees_only_its_own_limits_and_changes_none() {
     let secured = Secured::start(1).await;
-    secured.add_user("other").await;
+    secured.root.add_user("other").await;
     for limit in [
         "--prefix app/ --keys 5",
         r#"--prefix 'se"cret\' --keys 6"#,

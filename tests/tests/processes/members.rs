@@ -7,11 +7,10 @@ use std::{
     process::{Command, Stdio},
 };
 
-use kv_server::cli::probe::wait_until;
 use raft_core::NodeId;
 use serde_json::Value;
 use tests::{
-    cluster::{Cluster, WAIT_LIMIT, free_ports, node},
+    cluster::{Cluster, WAIT_LIMIT, free_ports, node, wait_until},
     process::test_data,
     programs,
 };

@@ -9,10 +9,10 @@ use std::{
 };
 
 use futures::future::try_join_all;
-use kv_server::{cli::probe::wait_until, require};
+use kv_server::require;
 use rustix::fs::OFlags;
 use tests::{
-    cluster::{Cluster, WAIT_LIMIT, free_ports, node},
+    cluster::{Cluster, WAIT_LIMIT, free_ports, node, wait_until},
     process::{Process, run, wait_for},
     programs,
 };
@@ -130,25 +130,6 @@ async fn top_has_a_line_for_each_node() {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     assert_eq!(text.matches("\tsafe\n").count(), 3, "{text}");
     assert_eq!(text.matches("\tleader\t").count(), 1, "{text}");
-}
-
-#[tokio::test]
-async fn slow_request_is_logged_with_its_key() {
-    let mut cluster = Cluster::new(programs!(), 1).await;
-    cluster.set_extra_arguments(&["--log-slow", "1ms"]);
-    cluster.start(node(1));
-    cluster.wait_for_agreement().await;
-    let kv = cluster.client_of(node(1)).await;
-    let logged = wait_until(WAIT_LIMIT, async || {
-        kv.put("city/Utrecht\n", vec![0; 500_000]).await.map_err(|error| error.to_string())?;
-        let log = cluster.log(node(1));
-        let line = log.lines().find(|line| line.contains("slow request") && line.contains("put"));
-        line.map(str::to_owned).ok_or(log)
-    });
-    let line = logged.await.unwrap();
-    for part in ["city/Utrecht\\n", "took_ms=", "queue_ms=", "quorum_ms=", "from=\"127.0.0.1\""] {
-        assert!(line.contains(part), "no {part} in {line}");
-    }
 }
 
 /// In a container, lxcfs may serve these files, and it can hang. A FIFO that stays empty does the same.

@@ -1,12 +1,9 @@
-//! Restarts of the whole cluster, and nodes that catch up after an outage.
+//! Restarts of the whole cluster, after SIGKILL and SIGTERM.
 
-use std::{fmt::Write as _, time::Instant};
+use std::fmt::Write as _;
 
 use kv_client::{Client, Consistency, prefix};
-use tests::{
-    cluster::{CALM_ELECTION_MAX, Cluster, node},
-    programs,
-};
+use tests::{cluster::Cluster, programs};
 
 async fn put_many(client: &Client, name: &str, count: usize) {
     let puts = (0..count).map(|number| {
@@ -77,57 +74,4 @@ async fn graceful_shutdown_exits_with_0_and_loses_nothing() {
         assert!(started.contains(" formatted=false"), "node {id}, the second start: {started}");
         assert!(started.contains(" replayed=0"), "node {id} had everything in tables: {started}");
     }
-}
-
-#[tokio::test]
-async fn frozen_follower_catches_up() {
-    let mut cluster = Cluster::started_calm(programs!(), 4).await;
-    let lead = cluster.wait_for_agreement().await;
-    let follower = cluster.others(lead.node)[0];
-    let client = cluster.client_of(lead.node).await;
-    put_many(&client, "before", 100).await;
-    cluster.freeze(follower);
-    // Long enough for its election timeout to expire.
-    let frozen = Instant::now();
-    let mut rounds = 0;
-    while rounds == 0 || frozen.elapsed() < CALM_ELECTION_MAX {
-        put_many(&client, &format!("while away {rounds}"), 500).await;
-        rounds += 1;
-    }
-    let committed = cluster.status_of(lead.node).await.commit_index;
-    cluster.thaw(follower);
-    cluster
-        .wait_for_status(follower, "has applied what it missed", |s| s.applied_index >= committed)
-        .await;
-    let state = cluster.wait_for_equal_states().await;
-    assert_eq!(state.leader, Some(lead.node.get()), "the leader is unchanged");
-    assert_eq!(state.term, lead.term);
-}
-
-#[tokio::test]
-async fn restarted_node_catches_up_from_the_log() {
-    let mut cluster = Cluster::started(programs!(), 4).await;
-    let lead = cluster.wait_for_agreement().await;
-    let follower = cluster.others(lead.node)[0];
-    cluster.kill(follower);
-    let client = cluster.client_of(lead.node).await;
-    put_many(&client, "while away", 3_000).await;
-    cluster.start(follower);
-    let state = cluster.wait_for_equal_states().await;
-    assert_eq!(state.revision, 3_001);
-}
-
-#[tokio::test]
-async fn writes_need_three_of_four_nodes() {
-    let mut cluster = Cluster::started(programs!(), 4).await;
-    let client = cluster.client().await;
-    client.put("with", "four").await.unwrap();
-    cluster.kill(node(3));
-    client.put("with", "three").await.unwrap();
-    cluster.kill(node(4));
-    let refused = client.put("with", "two").timeout(std::time::Duration::from_secs(2)).await;
-    refused.expect_err("two of four are no quorum");
-    cluster.start(node(4));
-    cluster.wait_for_agreement().await;
-    client.put("with", "three again").await.unwrap();
 }

@@ -10,11 +10,10 @@ use std::{
     time::Duration,
 };
 
-use kv_server::cli::probe::wait_until;
 use raft_core::NodeId;
 use raft_rpc::Role;
 use tests::{
-    cluster::{Cluster, WAIT_LIMIT, free_ports, node},
+    cluster::{Cluster, WAIT_LIMIT, free_ports, node, wait_until},
     process::{Process, run},
     programs,
 };

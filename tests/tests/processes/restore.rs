@@ -6,10 +6,10 @@ use futures::StreamExt as _;
 use kv_client::{
     Client, Conditional, ErrorKind, KeyValue, WatchEvent, all, prefix, transaction::put,
 };
-use kv_server::{cli::probe::wait_until, require};
+use kv_server::require;
 use serde_json::Value;
 use tests::{
-    cluster::{Cluster, WAIT_LIMIT, node},
+    cluster::{Cluster, WAIT_LIMIT, node, wait_until},
     programs,
 };
 

@@ -21,7 +21,7 @@ use std::{
 
 use futures::StreamExt as _;
 use kv_client::{Client, Connector as _, Credentials, Secret, prefix, tls::TlsConnector};
-use kv_server::{cli::probe::wait_until, level::Level};
+use kv_server::level::Level;
 use raft_core::NodeId;
 use raft_rpc::etcd::{
     client::{CallError, Channel},
@@ -33,7 +33,7 @@ use raft_rpc::etcd::{
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tests::{
-    cluster::{Cluster, WAIT_LIMIT, node},
+    cluster::{Cluster, WAIT_LIMIT, node, wait_until},
     process::{Process, Programs, run, signal_process},
     programs,
     releases::{Release, V0_1_0, V0_3_0, V0_4_0, V0_5_0, V0_6_0},

@@ -3,7 +3,6 @@
 use std::fs;
 
 use kv_client::{Client, Credentials, ErrorKind};
-use kv_server::cli::probe::wait_until;
 use raft_rpc::etcd::{
     client::{CallError, Channel},
     messages::{
@@ -12,7 +11,7 @@ use raft_rpc::etcd::{
     },
 };
 use tests::{
-    cluster::{Cluster, WAIT_LIMIT, node},
+    cluster::{Cluster, WAIT_LIMIT, node, wait_until},
     programs,
 };
 

@@ -1,17 +1,18 @@
 //! The founding scenario with TLS, users, auditing of writes and a quota all enabled.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, fs, sync::Arc};
 
 use kv_server::cli::scenario::{self, Limits, Nodes, Step};
+use kv_test_client::{FrontEnd, Op, Rejection, Session};
 use raft_core::NodeId;
 use raft_rpc::{AccessChange, Connector};
 use serde_json::Value;
-use tests::cluster::{Cluster, WAIT_LIMIT};
-
-use crate::{
-    front_end::{FrontEnd, Op, Rejection, Session},
-    secured::Secured,
+use tests::{
+    cluster::{Cluster, WAIT_LIMIT},
+    process::wait_for,
 };
+
+use crate::secured::Secured;
 
 /// A cluster that the scenario reaches with a user's certificate.
 struct AsUser<'a> {
@@ -72,8 +73,10 @@ async fn the_founding_scenario_holds_with_tls_users_auditing_and_a_quota() {
     alice.change_access(AccessChange::SignOut { user: "ci".to_owned() }).await;
     let mut records = Vec::new();
     for id in secured.cluster.ids() {
-        let is_last = |record: &Value| record["action"] == "sign_out";
-        records.extend(secured.audit_until(id, &mut 0, is_last).await);
+        let path = secured.cluster.root().join(format!("audit-{id}.log"));
+        let is_complete = |text: &String| text.contains(r#""sign_out""#) && text.ends_with('\n');
+        let text = wait_for("the sign-out", || fs::read_to_string(&path).ok().filter(is_complete));
+        records.extend(text.lines().map(|line| line.parse::<Value>().unwrap()));
     }
     // Neither the crash, the replay of the log nor a retry has lost or duplicated a record.
     for (key, count) in [("key-01", 1), ("key-02", 1), ("key-03", 1), ("led-by", 2)] {

@@ -14,9 +14,8 @@ use std::{
 };
 
 use kv_client::{Client, ErrorKind};
-use kv_server::cli::probe::wait_until;
 use tests::{
-    cluster::{Cluster, WAIT_LIMIT, free_ports, node},
+    cluster::{Cluster, WAIT_LIMIT, free_ports, node, wait_until},
     process::{run, wait_for},
     programs,
 };

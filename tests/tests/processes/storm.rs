@@ -1,20 +1,20 @@
 //! The clients of a dead node all arrive at another one at once. The `crowd` benchmark has the same at full size.
+//!
+//! It needs real time, in which hashing a password has a cost.
 
 use std::sync::Arc;
 
 use futures::{StreamExt as _, future::join_all, stream};
 use kv_client::Secret;
+use kv_test_client::{
+    FrontEnd, Op, Session, WATCH, etcd_watch, in_time, native_watch, ok, texts, watched,
+};
 use raft_rpc::{
     AccessChange, Response,
     etcd::messages::{AuthenticateRequest, AuthenticateResponse},
 };
 
-use crate::{
-    front_end::{
-        FrontEnd, Op, Session, WATCH, etcd_watch, in_time, native_watch, ok, texts, watched,
-    },
-    secured::Secured,
-};
+use crate::secured::Secured;
 
 const AGENTS: u64 = 24;
 /// etcd's clients log in once for each of their streams.

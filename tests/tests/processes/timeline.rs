@@ -2,10 +2,9 @@
 
 use std::fs;
 
-use kv_server::cli::probe::wait_until;
 use serde_json::Value;
 use tests::{
-    cluster::{Cluster, WAIT_LIMIT},
+    cluster::{Cluster, WAIT_LIMIT, wait_until},
     programs,
 };
 

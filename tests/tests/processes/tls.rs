@@ -14,9 +14,8 @@ use kv_client::{
     Client,
     tls::{Identity, TlsConnector},
 };
-use kv_server::cli::probe::wait_until;
 use tests::{
-    cluster::{Cluster, WAIT_LIMIT, free_ports, node},
+    cluster::{Cluster, WAIT_LIMIT, free_ports, node, wait_until},
     process::{Process, run, wait_for},
     programs,
 };

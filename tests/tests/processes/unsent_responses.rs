@@ -5,7 +5,6 @@ use std::{fs, time::Duration};
 use bytes::Bytes;
 use futures::{StreamExt as _, future::join_all, stream};
 use kv_client::{Client, prefix};
-use kv_server::cli::probe::wait_until;
 use raft_core::NodeId;
 use raft_rpc::{
     Condition, ConnectOptions, Consistency, GetRequest, Request, Response, TcpConnector,
@@ -16,7 +15,7 @@ use raft_rpc::{
     },
 };
 use tests::{
-    cluster::{Cluster, WAIT_LIMIT, node},
+    cluster::{Cluster, WAIT_LIMIT, node, wait_until},
     programs,
 };
 use tokio::{

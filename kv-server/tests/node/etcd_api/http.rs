@@ -37,28 +37,32 @@ async fn metric(address: At<'_>, name: &str, labels: &[&str]) -> f64 {
 
 #[test]
 fn strict_probes_list_etcds_checks() {
-    Setup::nodes(2).operate( |it| it.etcd_strict = true).run(async |cluster| {
-        let at = (cluster, 1);
     let all = "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\nok\n";
-    until("it is ready", async || get(at, "/readyz?verbose").await == (200, all.to_owned())).await;
-    assert_eq!(get(at, "/livez/serializable_read").await, (200, "ok\n".to_owned()));
-    assert_eq!(get(at, "/livez/linearizable_read").await.0, 404);
-    let vars: Value = serde_json::from_str(&get(at, "/debug/vars").await.1).unwrap();
-    assert_eq!(vars["raft.status"]["id"], "1");
-    assert_eq!(post(at, "health/check", r#"{"service":"other"}"#).await["code"], 5);
+    Setup::nodes(2).operate(|it| it.etcd_strict = true).run(async |cluster| {
+        let at = (cluster, 1);
+        until("it is ready", async || get(at, "/readyz?verbose").await == (200, all.to_owned()))
+            .await;
+        assert_eq!(get(at, "/livez/serializable_read").await, (200, "ok\n".to_owned()));
+        assert_eq!(get(at, "/livez/linearizable_read").await.0, 404);
+        let vars: Value = serde_json::from_str(&get(at, "/debug/vars").await.1).unwrap();
+        assert_eq!(vars["raft.status"]["id"], "1");
+        assert_eq!(post(at, "health/check", r#"{"service":"other"}"#).await["code"], 5);
 
-    cluster.stop(2).await;
-    until("the leader is lost", async || get(at, "/health").await.1.contains("RAFT NO LEADER"))
-        .await;
-    until("it is not ready", async || get(at, "/readyz/linearizable_read").await.0 == 503).await;
-    assert!(get(at, "/readyz").await.1.contains("[-]linearizable_read failed: "));
-    for path in
-        ["/readyz?exclude=linearizable_read&exclude=other", "/health?serializable=true", "/livez"]
-    {
-        assert_eq!(get(at, path).await.0, 200, "{path}");
-    }
-    assert_eq!(post(at, "health/check", "").await["status"], "SERVING");
-});
+        cluster.stop(2).await;
+        until("the leader is lost", async || get(at, "/health").await.1.contains("RAFT NO LEADER"))
+            .await;
+        until("it is not ready", async || get(at, "/readyz/linearizable_read").await.0 == 503)
+            .await;
+        assert!(get(at, "/readyz").await.1.contains("[-]linearizable_read failed: "));
+        for path in [
+            "/readyz?exclude=linearizable_read&exclude=other",
+            "/health?serializable=true",
+            "/livez",
+        ] {
+            assert_eq!(get(at, path).await.0, 200, "{path}");
+        }
+        assert_eq!(post(at, "health/check", "").await["status"], "SERVING");
+    });
 }
 
 #[test]

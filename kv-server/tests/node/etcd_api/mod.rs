@@ -35,7 +35,7 @@ async fn open(
     timeout(TIMEOUT, sender.send_request(request)).await.unwrap().unwrap()
 }
 
-async fn send(
+pub(crate) async fn send(
     at: At<'_>,
     request: &str,
     headers: &[(&str, &str)],
@@ -46,7 +46,7 @@ async fn send(
     (head.status.as_u16(), head.headers, body.to_bytes())
 }
 
-async fn get(at: At<'_>, path: &str) -> (u16, String) {
+pub(crate) async fn get(at: At<'_>, path: &str) -> (u16, String) {
     let (status, _headers, body) = send(at, &format!("GET {path}"), &[], b"").await;
     (status, String::from_utf8(body.into()).unwrap())
 }

@@ -1,158 +1,28 @@
-//! [`Session`]: the same operations over each front end.
-//!
-//! It speaks the wire protocols directly. An operation is therefore exactly one request, and nothing retries or reconnects.
+//! [`Session`]: one client of one front end.
 
 use std::{fmt::Write as _, sync::Arc};
 
 use bytes::Bytes;
-use kv_client::prefix;
 use raft_rpc::{
     self as native, AccessChange, AdminRequest, AdminResponse, Check, CompareKeys, Condition,
-    ConnectOptions, Connector, Consistency, Growing, Io, KvClient, Login, Projection, Relation,
-    Request, Response, TimedRequest, TransactionOperation, WireError, WriteOperation, WriteRequest,
-    connect_client, context_for,
+    ConnectOptions, Connector, Consistency, Growing, KeyRange, KvClient, Login, Projection,
+    Relation, Request, Response, TimedRequest, TransactionOperation, WriteOperation, WriteRequest,
+    connect_client,
     etcd::{
-        client::{CallError, Channel},
+        client::Channel,
         messages::{self as etcd, WatchResponse},
     },
+    nodes::call_within,
 };
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use tests::cluster::WAIT_LIMIT;
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::io::AsyncBufReadExt as _;
 use xxhash_rust::xxh3::xxh3_128;
 
-pub(crate) const WATCH: &str = "etcdserverpb.Watch/Watch";
-pub(crate) const KEEP_ALIVE: &str = "etcdserverpb.Lease/LeaseKeepAlive";
-const LIMITED: &str = "the limit `";
+use crate::{FrontEnd, HttpResponse, Op, Outcome, Rejection, WAIT_LIMIT, in_time, texts};
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum FrontEnd {
-    Native,
-    Grpc,
-    Json,
-    Console,
-}
-
-impl FrontEnd {
-    pub(crate) const ALL: [Self; 4] = [Self::Native, Self::Grpc, Self::Json, Self::Console];
-    /// All but the console, which has no plain writes: see `console_api`.
-    pub(crate) const APIS: [Self; 3] = [Self::Native, Self::Grpc, Self::Json];
-
-    /// Returns the name in the audit log.
-    pub(crate) const fn protocol(self) -> &'static str {
-        match self {
-            Self::Native => "native",
-            Self::Grpc => "grpc",
-            Self::Json => "json",
-            Self::Console => "http",
-        }
-    }
-
-    pub(crate) const fn supports(self, op: Op<'_>) -> bool {
-        match self {
-            Self::Native => !matches!(op, Op::LeaseKeys(_)),
-            Self::Grpc | Self::Json => true,
-            Self::Console => matches!(op, Op::Range(_) | Op::Watch(_) | Op::Login { .. }),
-        }
-    }
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Op<'a> {
-    Get(&'a str),
-    /// Lists a prefix.
-    Range(&'a str),
-    /// Writes a value of this many bytes.
-    Put(&'a str, usize),
-    Delete(&'a str),
-    /// Deletes a prefix.
-    DeleteRange(&'a str),
-    /// Writes one key and deletes another, provided that a third is absent.
-    Txn {
-        absent: &'a str,
-        put: &'a str,
-        delete: &'a str,
-    },
-    /// Waits for the first changes in the history of a key.
-    Watch(&'a str),
-    Grant {
-        lease: u64,
-        seconds: u64,
-    },
-    KeepAlive(u64),
-    Revoke(u64),
-    Leases,
-    LeaseKeys(u64),
-    AddRole(&'a str),
-    Login {
-        user: &'a str,
-        secret: &'a str,
-    },
-}
-
-/// The class of an error.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Rejection {
-    Denied,
-    /// The credentials are wrong, or the token is no longer valid.
-    Unauthenticated,
-    Throttled,
-    /// The request is invalid or too large.
-    Invalid,
-    NoSpace,
-    /// The message of a limit on a prefix or a user.
-    Limited(String),
-    Other(String),
-}
-
-/// The keys or lease ids in a response, or its error.
-pub(crate) type Outcome = Result<Vec<String>, Rejection>;
-
-impl From<WireError> for Rejection {
-    fn from(error: WireError) -> Self {
-        match error {
-            WireError::Denied { .. } => Self::Denied,
-            WireError::LoginRefused { retry_after_ms: 0, .. } => Self::Unauthenticated,
-            WireError::LoginRefused { .. } => Self::Throttled,
-            WireError::TooLarge { .. } | WireError::BadInput { .. } => Self::Invalid,
-            WireError::NoSpace { .. } => Self::NoSpace,
-            WireError::ChangeRefused { reason, .. } if reason.starts_with(LIMITED) => {
-                Self::Limited(reason)
-            }
-            other => Self::Other(other.to_string()),
-        }
-    }
-}
-
-impl From<CallError> for Rejection {
-    fn from(error: CallError) -> Self {
-        Self::of_etcd(&error.message)
-    }
-}
-
-impl Rejection {
-    /// Classifies by text, as etcd's clients do: etcd uses the code `InvalidArgument` for three of the classes, and a
-    /// canceled watch has no code at all.
-    pub(crate) fn of_etcd(message: &str) -> Self {
-        if let Some(at) = message.find(LIMITED) {
-            return Self::Limited(message[at..].to_owned());
-        }
-        let classes = [
-            ("permission denied", Self::Denied),
-            ("user name is empty", Self::Denied),
-            ("authentication failed", Self::Unauthenticated),
-            ("invalid auth token", Self::Unauthenticated),
-            ("too many failures", Self::Throttled),
-            ("too large", Self::Invalid),
-            ("1 to 1024 bytes", Self::Invalid),
-            ("1 to 64 letters", Self::Invalid),
-            ("database space exceeded", Self::NoSpace),
-        ];
-        let class = classes.into_iter().find(|(text, _)| message.contains(text));
-        class.map_or_else(|| Self::Other(message.to_owned()), |(_, class)| class)
-    }
-}
+pub const WATCH: &str = "etcdserverpb.Watch/Watch";
+pub const KEEP_ALIVE: &str = "etcdserverpb.Lease/LeaseKeepAlive";
 
 enum Link {
     Native(KvClient),
@@ -161,57 +31,16 @@ enum Link {
     Http,
 }
 
-pub(crate) struct Session {
+pub struct Session {
     front_end: FrontEnd,
     connector: Arc<dyn Connector>,
     endpoint: String,
     link: Link,
-    pub(crate) token: String,
-}
-
-/// An HTTP response whose body has not been read yet.
-pub(crate) struct HttpResponse {
-    pub(crate) status: u16,
-    pub(crate) head: String,
-    body: BufReader<Io>,
-}
-
-impl HttpResponse {
-    /// Sends a request on a new connection. `head` has the request line and the headers, except for the length.
-    pub(crate) async fn to(
-        connector: &dyn Connector,
-        address: &str,
-        head: &str,
-        body: &[u8],
-    ) -> Self {
-        let head = format!("{head}content-length: {}\r\n\r\n", body.len());
-        let mut io = BufReader::new(connector.connect(address).await.unwrap());
-        io.write_all(&[head.as_bytes(), body].concat()).await.unwrap();
-        io.flush().await.unwrap();
-        let mut head = String::new();
-        while !head.ends_with("\r\n\r\n") {
-            assert_ne!(io.read_line(&mut head).await.unwrap(), 0, "closed after {head:?}");
-        }
-        let status = head.split(' ').nth(1).unwrap().parse().unwrap();
-        Self { status, head, body: io }
-    }
-
-    /// Reads a body whose length is given in the head.
-    pub(crate) async fn text(&mut self) -> String {
-        let head = self.head.to_lowercase();
-        let length = head.lines().find_map(|it| it.strip_prefix("content-length:")).unwrap();
-        let mut text = String::new();
-        (&mut self.body)
-            .take(length.trim().parse().unwrap())
-            .read_to_string(&mut text)
-            .await
-            .unwrap();
-        text
-    }
+    pub token: String,
 }
 
 impl Session {
-    pub(crate) async fn connect(
+    pub async fn connect(
         front_end: FrontEnd,
         connector: Arc<dyn Connector>,
         endpoint: String,
@@ -221,7 +50,7 @@ impl Session {
                 let options = ConnectOptions { connect_timeout: WAIT_LIMIT, ..Default::default() };
                 let connection = connect_client(&*connector, &endpoint, None, &options).await;
                 let connection = connection.unwrap();
-                drop(tokio::spawn(connection.dispatch));
+                drop(kv_runtime::spawn(connection.dispatch));
                 Link::Native(connection.client)
             }
             FrontEnd::Grpc => {
@@ -233,12 +62,16 @@ impl Session {
         Self { front_end, connector, endpoint, link, token: String::new() }
     }
 
-    pub(crate) async fn login(&mut self, user: &str, secret: &str) -> Result<(), Rejection> {
+    pub async fn login(&mut self, user: &str, secret: &str) -> Result<(), Rejection> {
         let (user, secret) = (user.to_owned(), secret.to_owned());
         self.token = match &self.link {
             Link::Native(client) => {
                 let login = Growing(Login { user, secret, token: String::new() });
-                client.login(context_for(WAIT_LIMIT), login).await.unwrap()?.0.token
+                call_within(WAIT_LIMIT, |context| client.login(context, login))
+                    .await
+                    .unwrap()?
+                    .0
+                    .token
             }
             Link::Http if self.front_end == FrontEnd::Console => {
                 let form = json!({ "user": user, "secret": secret }).to_string();
@@ -255,7 +88,7 @@ impl Session {
         Ok(())
     }
 
-    pub(crate) async fn run(&mut self, op: Op<'_>) -> Outcome {
+    pub async fn run(&mut self, op: Op<'_>) -> Outcome {
         assert!(self.front_end.supports(op), "{:?} has no {op:?}", self.front_end);
         in_time(async {
             match (op, self.front_end) {
@@ -268,19 +101,22 @@ impl Session {
         .await
     }
 
-    pub(crate) async fn execute(&self, request: Request) -> Result<Response, Rejection> {
+    pub async fn execute(&self, request: Request) -> Result<Response, Rejection> {
         let Link::Native(client) = &self.link else { panic!("not a native session") };
         let timeout_ms = WAIT_LIMIT.as_millis().try_into().unwrap();
         let batch = vec![TimedRequest { timeout_ms, request }];
-        Ok(client.execute(context_for(WAIT_LIMIT), batch).await.unwrap().remove(0)?)
+        Ok(call_within(WAIT_LIMIT, |context| client.execute(context, batch))
+            .await
+            .unwrap()
+            .remove(0)?)
     }
 
-    pub(crate) async fn change_access(&self, change: AccessChange) {
+    pub async fn change_access(&self, change: AccessChange) {
         self.execute(write(WriteOperation::Access(change))).await.unwrap();
     }
 
     /// Writes a key that is attached to `lease`, or to none for 0. Returns the revision.
-    pub(crate) async fn put(&self, key: &str, lease: u64) -> u64 {
+    pub async fn put(&self, key: &str, lease: u64) -> u64 {
         let transaction = native::Transaction {
             when: vec![],
             then: vec![native_put(key, lease)],
@@ -292,7 +128,7 @@ impl Session {
         }
     }
 
-    pub(crate) fn channel(&self) -> Channel {
+    pub fn channel(&self) -> Channel {
         let Link::Grpc(channel) = &self.link else { panic!("not a gRPC session") };
         match &*self.token {
             "" => channel.clone(),
@@ -307,7 +143,7 @@ impl Session {
                 Request::Get(native::GetRequest { key: bytes(key), revision: None, consistency })
             }
             Op::Range(keys) => Request::Range(native::RangeRequest {
-                range: prefix(bytes(keys)),
+                range: KeyRange::prefix(bytes(keys)),
                 limit: None,
                 reverse: false,
                 projection: Projection::KeyValues,
@@ -322,7 +158,7 @@ impl Session {
                 write(WriteOperation::Delete { key: bytes(key), condition, return_previous: false })
             }
             Op::DeleteRange(keys) => {
-                write(WriteOperation::DeleteRange { range: prefix(bytes(keys)) })
+                write(WriteOperation::DeleteRange { range: KeyRange::prefix(bytes(keys)) })
             }
             Op::Txn { absent, put, delete } => {
                 let keys = CompareKeys::One(bytes(absent));
@@ -360,7 +196,7 @@ impl Session {
 
     async fn run_etcd(&self, op: Op<'_>) -> Outcome {
         const RANGE: (&str, &str) = ("etcdserverpb.KV/Range", "kv/range");
-        let end = |keys: &str| prefix(bytes(keys)).end.unwrap();
+        let end = |keys: &str| KeyRange::prefix(bytes(keys)).end.unwrap();
         let put = |key, size| etcd::PutRequest {
             key: bytes(key),
             value: value(size),
@@ -498,11 +334,7 @@ impl Session {
     }
 
     /// Returns the head and the body of a successful response.
-    pub(crate) async fn console(
-        &self,
-        request: &str,
-        body: &str,
-    ) -> Result<(String, String), Rejection> {
+    pub async fn console(&self, request: &str, body: &str) -> Result<(String, String), Rejection> {
         let mut response = self.http(request, body).await;
         let text = response.text().await;
         match response.status {
@@ -535,36 +367,23 @@ trait Message: prost::Message + serde::Serialize {}
 
 impl<T: prost::Message + serde::Serialize> Message for T {}
 
-pub(crate) async fn in_time<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(WAIT_LIMIT, future).await.expect("timed out")
-}
-
-pub(crate) fn native_watch(key: &str, after: u64) -> Request {
+pub fn native_watch(key: &str, after: u64) -> Request {
     let (ranges, wait_ms) = (vec![native::only(&bytes(key))], u32::MAX);
     Request::Watch(native::WatchRequest { ranges, after, previous: false, wait_ms })
 }
 
-pub(crate) fn etcd_watch(key: &str, after: u64) -> etcd::WatchRequest {
+pub fn etcd_watch(key: &str, after: u64) -> etcd::WatchRequest {
     let start_revision = after.cast_signed() + 1;
     let create = etcd::WatchCreateRequest { key: bytes(key), start_revision, ..Default::default() };
     etcd::WatchRequest { request: Some(etcd::Watching::Create(create)) }
 }
 
 /// Returns the changed keys, or the reason that the watch was canceled.
-pub(crate) fn watched(response: WatchResponse) -> Outcome {
+pub fn watched(response: WatchResponse) -> Outcome {
     match response.canceled {
         true => Err(Rejection::of_etcd(&response.cancel_reason)),
         false => Ok(texts(response.events.into_iter().map(|it| it.kv.unwrap().key))),
     }
-}
-
-/// Returns the outcome of a request that succeeds with these keys or ids.
-pub(crate) fn ok<T: ToString>(items: &[T]) -> Outcome {
-    Ok(items.iter().map(ToString::to_string).collect())
-}
-
-pub(crate) fn texts(keys: impl IntoIterator<Item = Bytes>) -> Vec<String> {
-    keys.into_iter().map(|key| String::from_utf8(key.into()).unwrap()).collect()
 }
 
 fn ids(leases: impl IntoIterator<Item = u64>) -> Vec<String> {

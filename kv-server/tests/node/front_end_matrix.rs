@@ -4,14 +4,11 @@
 
 use std::collections::BTreeMap;
 
-use raft_core::NodeId;
+use kv_test_client::{FrontEnd, Op, Outcome, Rejection, Session, ok};
 use raft_rpc::AccessChange;
 use serde_json::{Value, json};
 
-use crate::{
-    front_end::{FrontEnd, Op, Outcome, Rejection, Session, ok},
-    secured::{OWNERLESS_LEASES, QUOTA_BYTES, Secured},
-};
+use crate::secured::{OWNERLESS_LEASES, QUOTA_BYTES, Secured};
 
 /// A lease of `ci`.
 const OWN: u64 = 1;
@@ -53,10 +50,8 @@ impl<'a> Row<'a> {
             Err(Rejection::NoSpace) => "no_space",
             Err(_) => "refused",
         };
-        let counter = match op {
-            Op::Login { .. } => logins(result),
-            _ => requests(label, result),
-        };
+        let counter =
+            if let Op::Login { .. } = op { logins(result) } else { requests(label, result) };
         Self { user: Some("ci"), setup: Setup::None, op, outcome, counter, record: None }
     }
 
@@ -219,22 +214,21 @@ fn over_quota() -> Vec<Row<'static>> {
 #[derive(Debug)]
 struct Effects {
     records: Vec<Value>,
-    counters: BTreeMap<(NodeId, String), u64>,
+    counters: BTreeMap<(u64, String), u64>,
 }
 
-struct Matrix {
-    secured: Secured,
+struct Matrix<'a> {
+    secured: Secured<'a>,
     /// For each node, a session that reads `/metrics` and the position in its audit log.
-    nodes: Vec<(NodeId, Session, usize)>,
-    counters: BTreeMap<(NodeId, String), u64>,
+    nodes: Vec<(u64, Session, usize)>,
+    counters: BTreeMap<(u64, String), u64>,
     failures: Vec<String>,
 }
 
-impl Matrix {
-    async fn start() -> Self {
-        let mut secured = Secured::start(3).await;
+impl<'a> Matrix<'a> {
+    async fn start(mut secured: Secured<'a>) -> Self {
         secured.root.change_access(AccessChange::RequireTls(true)).await;
-        secured.add_user(FENCE).await;
+        secured.root.add_user(FENCE).await;
         let mut ci = secured.session(FrontEnd::Native, "ci").await;
         ci.run(Op::Grant { lease: OWN, seconds: HOUR }).await.unwrap();
         secured.root.run(Op::Grant { lease: FOREIGN, seconds: HOUR }).await.unwrap();
@@ -342,7 +336,7 @@ impl Matrix {
     /// The delay after too many failures is short at first, so the number of attempts until it applies is not fixed.
     async fn check_throttled_login(&mut self, front_end: FrontEnd) {
         let user = format!("guess-{}", front_end.protocol());
-        self.secured.add_user(&user).await;
+        self.secured.root.add_user(&user).await;
         self.fence().await;
         let mut session = self.secured.anonymous(front_end).await;
         let (mut expected, mut outcome) = (Vec::new(), session.login(&user, "wrong").await);
@@ -380,8 +374,8 @@ impl Matrix {
             let is_replicated = record["action"] == "add_role" && record["outcome"] == "ok";
             for id in if is_replicated { self.secured.cluster.ids() } else { vec![entry] } {
                 let mut record = record.clone();
-                record["node"] = id.get().into();
-                record["from"] = "127.0.0.1".into();
+                record["node"] = id.into();
+                record["from"] = "127.0.1.0".into();
                 record["protocol"] = front_end.protocol().into();
                 expected.push(record);
             }
@@ -417,27 +411,33 @@ impl Matrix {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 #[ignore = "slow"]
-async fn allowed_and_denied_requests_are_the_same_on_every_front_end() {
-    let mut matrix = Matrix::start().await;
-    matrix.check_rows(allowed()).await;
-    matrix.check_rows(denied()).await;
-    matrix.finish();
+fn allowed_and_denied_requests_are_the_same_on_every_front_end() {
+    Secured::run(3, async |secured| {
+        let mut matrix = Matrix::start(secured).await;
+        matrix.check_rows(allowed()).await;
+        matrix.check_rows(denied()).await;
+        matrix.finish();
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 #[ignore = "slow"]
-async fn requests_over_a_limit_are_the_same_on_every_front_end() {
-    let mut matrix = Matrix::start().await;
-    matrix.check_rows(too_large(&format!("app/{}", "k".repeat(4_100)), &"r".repeat(1_100))).await;
-    for front_end in FrontEnd::ALL {
-        matrix.check_throttled_login(front_end).await;
-    }
-    // A write is admitted as long as the store is below the quota.
-    for key in ["big/1", "big/2"] {
-        matrix.secured.root.run(Op::Put(key, QUOTA_BYTES * 3 / 4)).await.unwrap();
-    }
-    matrix.check_rows(over_quota()).await;
-    matrix.finish();
+fn requests_over_a_limit_are_the_same_on_every_front_end() {
+    Secured::run(3, async |secured| {
+        let mut matrix = Matrix::start(secured).await;
+        matrix
+            .check_rows(too_large(&format!("app/{}", "k".repeat(4_100)), &"r".repeat(1_100)))
+            .await;
+        for front_end in FrontEnd::ALL {
+            matrix.check_throttled_login(front_end).await;
+        }
+        // A write is admitted as long as the store is below the quota.
+        for key in ["big/1", "big/2"] {
+            matrix.secured.root.run(Op::Put(key, QUOTA_BYTES * 3 / 4)).await.unwrap();
+        }
+        matrix.check_rows(over_quota()).await;
+        matrix.finish();
+    });
 }

@@ -1,0 +1,76 @@
+//! Transactions and leases across leader failures.
+
+use std::time::Duration;
+
+use kv_client::{
+    ErrorKind,
+    transaction::{get, key, put},
+};
+use kv_testbed::{Setup, eventually, until};
+
+#[test]
+#[ignore = "slow"]
+fn concurrent_increments_survive_failover() {
+    Setup::nodes(4).run(async |cluster| {
+        let leader = cluster.leader().await;
+        let mut tasks = Vec::new();
+        for _ in 0..4 {
+            let client = cluster.client();
+            tasks.push(kv_runtime::spawn(async move {
+                for _ in 0..250 {
+                    client
+                        .transact(async |attempt| {
+                            let found = attempt.get("counter").await?;
+                            let count: u64 = found.map_or(0, |text| {
+                                std::str::from_utf8(&text).unwrap().parse().unwrap()
+                            });
+                            attempt.put("counter", (count + 1).to_string());
+                            Ok(())
+                        })
+                        .await
+                        .unwrap();
+                }
+            }));
+        }
+        let client = cluster.client();
+        until("some increments", async || client.revision().await.unwrap() > 300).await;
+        cluster.kill(leader);
+        for task in tasks {
+            task.await.unwrap();
+        }
+        let counter = client.get("counter").await.unwrap().unwrap();
+        assert_eq!((&*counter.value, counter.version), (&b"1000"[..], 1_000));
+    });
+}
+
+#[test]
+fn leases_survive_failover_and_expire_with_their_keys() {
+    Setup::nodes(4).run(async |cluster| {
+        let leader = cluster.leader().await;
+        let client = cluster.client();
+        let kept = client.lease(Duration::from_secs(2)).keep_alive().await.unwrap();
+        client.put("kept", "1").lease(&kept).await.unwrap();
+        client.put("forgotten", "1").ttl(Duration::from_secs(2)).await.unwrap();
+        let done = client
+            .txn()
+            .when([key("kept").lease(kept.id())])
+            .then([put("both", "1").lease(&kept), get("kept")])
+            .commit()
+            .await
+            .unwrap();
+        assert!(done.succeeded && done.results.len() == 2, "{done:?}");
+        cluster.kill(leader);
+        eventually(async || match client.get("forgotten").await {
+            Ok(None) => Ok(()),
+            other => Err(format!("{other:?}")),
+        })
+        .await;
+        assert!(!kept.is_lost(), "the lease survives the failover");
+        assert!(client.get("kept").await.unwrap().is_some());
+        assert_eq!(client.leases().await.unwrap().len(), 1, "the other lease expired");
+        assert_eq!(kept.revoke().await.unwrap().count, 2);
+        assert_eq!(client.get("both").await.unwrap(), None);
+        let gone = client.revoke_lease(1 << 40).await.unwrap_err();
+        assert_eq!(gone.kind(), ErrorKind::LeaseNotFound);
+    });
+}

@@ -1,0 +1,108 @@
+//! [`Secured`]: a cluster with TLS, users, an audit log of writes and a quota.
+
+use std::sync::Arc;
+
+use kv_client::{Client, Credentials};
+use kv_server::config::OperationsConfig;
+use kv_test_client::{FrontEnd, Op, Session};
+use kv_testbed::{Cluster, Setup, eventually};
+use raft_rpc::Connector;
+use serde_json::Value;
+
+use crate::native::other_than;
+
+pub(crate) const QUOTA_BYTES: usize = 1 << 20;
+/// Leases without an owner, because they were granted before there were users.
+pub(crate) const OWNERLESS_LEASES: [u64; 3] = [101, 102, 103];
+
+/// It has the users of [`Session::enable_users`]. It offers TLS, but does not require it yet.
+pub(crate) struct Secured<'a> {
+    pub(crate) cluster: &'a Cluster,
+    /// The node that all sessions connect to: a follower, unless it is the only node.
+    pub(crate) entry: u64,
+    /// A native session of `alice`.
+    pub(crate) root: Session,
+}
+
+impl Secured<'_> {
+    pub(crate) fn run(nodes: u64, test: impl AsyncFnOnce(Secured<'_>)) {
+        Self::run_with(nodes, |_| {}, test);
+    }
+
+    pub(crate) fn run_with(
+        nodes: u64,
+        operate: fn(&mut OperationsConfig),
+        test: impl AsyncFnOnce(Secured<'_>),
+    ) {
+        let setup = Setup::nodes(nodes).with_tls().with_audit_log();
+        let setup =
+            setup.operate(|it| (it.audit_writes, it.quota_bytes) = (true, QUOTA_BYTES as u64));
+        setup.operate(operate).run(async |cluster| {
+            let entry = other_than(cluster.leader().await).min(nodes);
+            let connector = Arc::new(cluster.tls_connector(None));
+            let mut root =
+                Session::connect(FrontEnd::Native, connector, cluster.endpoint(entry)).await;
+            for lease in OWNERLESS_LEASES {
+                root.run(Op::Grant { lease, seconds: 3_600 }).await.unwrap();
+            }
+            root.enable_users().await;
+            test(Secured { cluster, entry, root }).await;
+        });
+    }
+
+    /// Returns a connector without a client certificate.
+    pub(crate) fn connector(&self) -> Arc<dyn Connector> {
+        Arc::new(self.cluster.tls_connector(None))
+    }
+
+    pub(crate) fn connector_of(&self, user: &str) -> Arc<dyn Connector> {
+        Arc::new(self.cluster.tls_connector(Some(user)))
+    }
+
+    /// Returns a new client of all nodes.
+    pub(crate) fn client(&self, user: &str) -> Client {
+        let builder = self.cluster.client_builder(&self.cluster.ids()).connector(self.connector());
+        builder.credentials(Credentials::password(user, user)).connect_lazily().unwrap()
+    }
+
+    pub(crate) fn endpoint(&self) -> String {
+        self.cluster.endpoint(self.entry)
+    }
+
+    pub(crate) async fn anonymous(&self, front_end: FrontEnd) -> Session {
+        Session::connect(front_end, self.connector(), self.endpoint()).await
+    }
+
+    pub(crate) async fn session(&self, front_end: FrontEnd, user: &str) -> Session {
+        let mut session = self.anonymous(front_end).await;
+        session.login(user, user).await.unwrap();
+        session
+    }
+
+    /// Waits until a node's audit log has a record that `is_last` accepts, after the byte `offset`.
+    ///
+    /// Returns the records before that one, and moves `offset` past it.
+    pub(crate) async fn audit_until(
+        &self,
+        id: u64,
+        offset: &mut usize,
+        is_last: impl Fn(&Value) -> bool,
+    ) -> Vec<Value> {
+        let found = eventually(async || {
+            let text = self.cluster.audit_log(id);
+            let (mut records, mut end) = (Vec::new(), *offset);
+            for line in text[*offset..].split_inclusive('\n').filter(|line| line.ends_with('\n')) {
+                let record: Value = serde_json::from_str(line).unwrap();
+                end += line.len();
+                if is_last(&record) {
+                    return Ok((records, end));
+                }
+                records.push(record);
+            }
+            Err(format!("the audit log of node {id} ends with {}", &text[*offset..]))
+        });
+        let (records, end) = found.await;
+        *offset = end;
+        records
+    }
+}
