@@ -13,22 +13,8 @@ use std::{
 
 use crate::process::Programs;
 
-/// The crates of all releases. Cargo ignores the settings for those that a release does not have.
-const CRATES: [&str; 13] = [
-    "raft-core",
-    "raft-rpc",
-    "lsm-store",
-    "lsm-table",
-    "kv-client",
-    "kv-server",
-    "kv-units",
-    "kv-types",
-    "etcd-wire",
-    "kv-state",
-    "kv-replica",
-    "kv-node",
-    "etcd-gateway",
-];
+/// The stable crates, which are not in `crates/`.
+const CRATES: [&str; 5] = ["raft-core", "raft-rpc", "lsm-store", "kv-client", "kv-server"];
 
 /// Dependency declarations of the first release, each with a replacement that has today's features. With different
 /// features, these crates and their dependents would be compiled again.
@@ -172,7 +158,11 @@ impl Release {
         // Dev-dependencies affect feature resolution, and building an example activates them. All registry dependencies
         // then match those of the tests.
         build.args(["--example", "four_nodes_in_memory"]);
-        for name in CRATES {
+        // The dependencies are optimized as for the tests, but the release's own crates would take too long.
+        build.args(profile("test").iter().flat_map(|setting| ["--config", setting]));
+        let internal = fs::read_dir(source.join("crates")).into_iter().flatten();
+        let internal = internal.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+        for name in internal.chain(CRATES.map(str::to_owned)) {
             for setting in ["opt-level=0", "debug=false", "debug-assertions=false"] {
                 build.arg("--config").arg(format!("profile.dev.package.{name}.{setting}"));
             }
@@ -218,7 +208,7 @@ fn lock_directory(target: &Path, release: &str) -> (PathBuf, File) {
 fn cargo(command: &str, source: &Path, target: &Path) -> Command {
     let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.arg(command);
-    for setting in profile() {
+    for setting in profile("dev") {
         cargo.arg("--config").arg(setting);
     }
     // As for this test, whose dependencies it reuses.
@@ -263,8 +253,8 @@ fn errors(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).trim_end().to_owned()
 }
 
-/// Returns this build's profile as Cargo settings, so that dependencies are not rebuilt.
-fn profile() -> Vec<String> {
+/// Returns one of our profiles as settings for `dev`, so that dependencies are not rebuilt.
+fn profile(name: &str) -> Vec<String> {
     fn flatten(at: &str, value: &toml::Value, settings: &mut Vec<String>) {
         let Some(table) = value.as_table() else { return settings.push(format!("{at}={value}")) };
         for (key, value) in table {
@@ -274,7 +264,7 @@ fn profile() -> Vec<String> {
     let manifest = repository().join("Cargo.toml");
     let manifest: toml::Table = fs::read_to_string(manifest).unwrap().parse().unwrap();
     let mut settings = Vec::new();
-    flatten("profile.dev", &manifest["profile"]["dev"], &mut settings);
+    flatten("profile.dev", &manifest["profile"][name], &mut settings);
     // An environment override applies to both builds, but `--config` would take precedence over it.
     settings.retain(|setting| {
         let name = setting.split('=').next().unwrap().replace('"', "");
