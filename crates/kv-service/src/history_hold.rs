@@ -63,6 +63,11 @@ impl<P: Clone + Send + 'static> ParkedHolds<P> {
         match parked.by_position.entry(position) {
             Entry::Occupied(entry) => {
                 let shared = entry.into_mut();
+                // Requests that keep returning to one position must not keep its first hold for good.
+                if shared.hold.since.elapsed() >= WATCH_HOLD_TIME {
+                    let Some(hold) = hold() else { return };
+                    shared.hold = hold;
+                }
                 (shared.watches, shared.since) = (shared.watches + 1, Instant::now());
             }
             Entry::Vacant(entry) => {
@@ -126,6 +131,24 @@ mod tests {
             assert_eq!([7, 7, 7, 8].map(|it| holds.take(it).is_some()), [true, true, false, false]);
             sleep(WATCH_STALL_TIME).await;
             assert!(holds.take(9).is_none());
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn position_that_never_advances_loses_its_old_hold() {
+        for newer in [Some("new"), None] {
+            let (holds, began) = (ParkedHolds::new(), Instant::now());
+            holds.park(7, || Some(Hold::new("old")));
+            let poll = async || {
+                sleep(WATCH_STALL_TIME / 2).await;
+                holds.park(7, || newer.map(Hold::new));
+                holds.take(7).map(|it| it.pin)
+            };
+            assert_eq!(poll().await, Some("old"));
+            while began.elapsed() <= WATCH_HOLD_TIME {
+                poll().await;
+            }
+            assert_eq!(poll().await, newer);
         }
     }
 }
