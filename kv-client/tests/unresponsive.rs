@@ -128,6 +128,20 @@ fn refusal_stays_definite_after_an_unnoticed_change_of_leader() {
 }
 
 #[test]
+fn refusal_waits_only_briefly_for_a_frozen_former_leader() {
+    kv_testbed::run_on(3, async |cluster| {
+        let (leader, kv) = (cluster.leader().await, cluster.client());
+        kv.put("key", "1").await?;
+        kv.cluster().status().await?;
+        let (_pause, began) = (cluster.process(leader).pause(None), Instant::now());
+        let error = kv.put("key", "2").lease_id(77).await.expect_err("there is no such lease");
+        assert_eq!(error.effect(), Effect::Unknown, "{error}");
+        assert!(began.elapsed() < Duration::from_secs(3), "after {:?}", began.elapsed());
+        Ok(())
+    });
+}
+
+#[test]
 fn spread_watches_leave_a_partitioned_node() {
     kv_testbed::run_on(3, async |cluster| {
         let (leader, keys) =

@@ -361,16 +361,20 @@ fn watches_that_resume_at_a_lagging_follower_survive_a_compaction() {
 
 #[test]
 fn watches_that_resume_before_a_restore_are_cancelled() {
-    let import = Import { after: 1, changes: Vec::new(), revision: 100, oldest: 100 };
-    for operation in
-        [WriteOperation::RaiseRevision { revision: 100 }, WriteOperation::Import(import)]
+    let import = |after, revision| {
+        WriteOperation::Import(Import { after, changes: Vec::new(), revision, oldest: 100 })
+    };
+    let raise = WriteOperation::RaiseRevision { revision: 100 };
+    for steps in
+        [vec![raise], vec![import(1, 100)], vec![import(1, 30), import(30, 50), import(50, 100)]]
     {
         Setup::nodes(1).run(async |cluster| {
             let resumed = resume(cluster, 1, 50).await;
-            let batch =
-                vec![Request::Write(WriteRequest { tag: None, operation }), put("quiet", "")];
-            let node = Native::connect(cluster, 1).await;
-            assert!(node.batch(batch, TIMEOUT).await.iter().all(Result::is_ok));
+            let kv = cluster.client();
+            for step in steps {
+                kv.write(step, None).await.unwrap();
+            }
+            kv.put("quiet", "").await.unwrap();
             let (native, etcd) = resumed.await;
             assert_eq!(native, Err(WireError::Compacted { requested: 50, oldest: 100 }));
             assert_eq!((etcd.canceled, etcd.compact_revision), (true, 100));

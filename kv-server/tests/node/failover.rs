@@ -4,22 +4,17 @@ use std::{cell::Cell, time::Duration};
 
 use futures::future::join_all;
 use kv_client::Consistency;
-use kv_testbed::{Cluster, Setup, TIMEOUT, until};
+use kv_testbed::{Links, Setup, TIMEOUT, until};
 use raft_rpc::{
     Role, WireError,
     etcd::messages::{PutRequest, PutResponse},
 };
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
-use crate::native::{Native, put};
-
-async fn wait_for_equal_states(cluster: &Cluster) {
-    let state = |id| {
-        let applied = cluster.parts(id).state.applied();
-        (applied.index, applied.state_hash)
-    };
-    until("equal states", async || cluster.ids().into_iter().all(|id| state(id) == state(1))).await;
-}
+use crate::{
+    native::{Native, other_than, put},
+    starting::grpc_put,
+};
 
 #[test]
 fn restarted_leader_follows_and_catches_up() {
@@ -34,7 +29,7 @@ fn restarted_leader_follows_and_catches_up() {
             kv.put(format!("after/{number:02}"), "y").await.unwrap();
         }
         cluster.restart(old).await;
-        wait_for_equal_states(cluster).await;
+        cluster.converged().await;
         let status = Native::connect(cluster, old).await.status().await;
         assert_eq!(
             (status.role, status.leader, status.term),
@@ -80,7 +75,7 @@ fn write_forwarded_to_frozen_leader_returns_after_failover() {
         let responses = timeout(TIMEOUT, follower.batch(vec![put("waiting", "")], 10 * TIMEOUT)).await.unwrap();
         assert!(matches!(responses[..], [Err(WireError::OutcomeUnknown { node, .. })] if node == through), "{responses:?}");
         drop(frozen);
-        wait_for_equal_states(cluster).await;
+        cluster.converged().await;
     });
 }
 
@@ -129,5 +124,56 @@ fn failover_is_transparent_to_etcd_clients() {
                 cluster.restart(leader).await;
             }
         }
+    });
+}
+
+#[test]
+fn etcd_write_whose_response_is_lost_is_neither_repeated_nor_denied() {
+    for heals in [true, false] {
+        Setup::nodes(3).run(async |cluster| {
+            let leader = cluster.leader().await;
+            let (follower, network) = (other_than(leader), cluster.network());
+            let etcd = cluster.etcd(follower).await;
+            grpc_put(etcd.clone()).await.unwrap();
+            network.cut(leader, follower);
+            let put = kv_runtime::spawn(grpc_put(etcd));
+            let revision = || cluster.parts(leader).state.applied().revision;
+            until("it is committed", async || revision() == 3).await;
+            cluster.partition(&[follower]);
+            until("it gives up on the leader", async || {
+                cluster.parts(follower).consensus.role().leader.is_none()
+            })
+            .await;
+            if heals {
+                network.heal();
+                assert_eq!(put.await.unwrap().unwrap().header.unwrap().revision, 3);
+            } else {
+                let error = put.await.unwrap().unwrap_err();
+                assert_eq!(error.message, "etcdserver: request timed out");
+            }
+            assert_eq!(revision(), 3);
+        });
+    }
+}
+
+#[test]
+fn writes_that_wait_for_a_slow_link_survive_its_reset() {
+    Setup::nodes(3).run(async |cluster| {
+        let (leader, network) = (cluster.leader().await, cluster.network());
+        let etcd = cluster.etcd(other_than(leader)).await;
+        network.set_links(Links { bytes_per_second: Some(2_000_000), ..Links::default() });
+        let value = (0..6_000).flat_map(|_| kv_runtime::entropy().to_le_bytes()).collect();
+        let request = PutRequest { key: "k".into(), value, ..PutRequest::default() };
+        let put = async |number| {
+            // Five times as fast as the link.
+            sleep(Duration::from_millis(5) * number).await;
+            etcd.ask::<PutResponse>("etcdserverpb.KV/Put", &request).await.unwrap();
+        };
+        tokio::join!(join_all((0..80).map(put)), async {
+            until("some are done", async || cluster.parts(leader).state.applied().revision > 10)
+                .await;
+            network.reset(leader);
+        });
+        assert_eq!(cluster.converged().await, 81);
     });
 }
