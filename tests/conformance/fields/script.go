@@ -25,7 +25,10 @@ func (s *session) script() {
 func (s *session) status(node int) (id, leader any) {
 	other := *s
 	other.node = node
-	responses, _ := other.send("Status", 0, `{}`)
+	responses, failed := other.send("Status", 0, `{}`)
+	if failed != nil {
+		panic(fmt.Sprintf("the status of node %d: %+v", node, *failed))
+	}
 	return responses[0]["header"].(object)["member_id"], responses[0]["leader"]
 }
 
@@ -197,6 +200,8 @@ func (s *session) unauthorized() {
 // members replaces the last node, since only a running learner can be promoted.
 func (s *session) members() {
 	const last = cluster.Size - 1
+	// A node checks permissions against its own state, in which authentication may still be enabled.
+	s.nodes.WaitReady(last)
 	id, _ := s.status(last)
 	var url any
 	for _, member := range s.call("MemberList", `{"linearizable": true}`)["members"].([]any) {
