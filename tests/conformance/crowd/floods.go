@@ -19,8 +19,6 @@ type write func(ctx context.Context, client *etcd.Client, worker int) error
 
 // flood records the latency of a light client, alone and beside workers that write without pause.
 func (t *trial) flood(name string, light *etcd.Client, heavy []*etcd.Client, workers int, write write) {
-	// The first write of a new cluster would otherwise be the 99th percentile.
-	must.Get(light.Put(ctx, "bystander", "x"))
 	t.bystander(name+" put-alone", light, func() { time.Sleep(2 * time.Second) })
 	var written atomic.Int64
 	t.bystander(name+" put-beside", light, func() {
