@@ -85,7 +85,7 @@ pub async fn wait_until<T>(
     limit: Duration,
     mut condition: impl AsyncFnMut() -> Result<T, String>,
 ) -> Result<T, String> {
-    // Unoptimized nodes would otherwise spend their time on status requests.
+    // The nodes would otherwise spend their time on status requests.
     let mut ticks = tokio::time::interval(Duration::from_millis(25));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let paced = async || {

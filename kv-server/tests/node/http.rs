@@ -39,13 +39,18 @@ impl KeptAlive {
         self.receive_ok().await;
     }
 
-    /// Returns the next response with its head, or only the head if it states no length.
+    pub(crate) async fn receive_head(&mut self) -> String {
+        let mut head = String::new();
+        while in_time(self.0.read_line(&mut head)).await.unwrap() > "\r\n".len() {}
+        head
+    }
+
+    /// Returns the next response, with its head.
     pub(crate) async fn receive(&mut self) -> String {
-        let mut response = String::new();
-        while in_time(self.0.read_line(&mut response)).await.unwrap() > "\r\n".len() {}
+        let mut response = self.receive_head().await;
         let length =
             response.lines().find_map(|it| it.strip_prefix("content-length: ")?.parse().ok());
-        in_time((&mut self.0).take(length.unwrap_or(0)).read_to_string(&mut response))
+        in_time((&mut self.0).take(length.expect("a length")).read_to_string(&mut response))
             .await
             .unwrap();
         response

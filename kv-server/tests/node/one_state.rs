@@ -9,7 +9,8 @@ use futures::{
     future::{join_all, join5},
     stream,
 };
-use kv_testbed::{Calls, Cluster, Setup, Stall, TIMEOUT, until};
+use kv_test_client::in_time;
+use kv_testbed::{Calls, Cluster, Setup, Stall, until};
 use prost::Message;
 use raft_rpc::etcd::{
     client::{CallError, Channel},
@@ -64,7 +65,7 @@ impl Etcd {
 }
 
 async fn finish<T>(call: JoinHandle<T>) -> T {
-    timeout(TIMEOUT, call).await.unwrap().unwrap()
+    in_time(call).await.unwrap()
 }
 
 /// Checks that a call waits, and returns it.

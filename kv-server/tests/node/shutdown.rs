@@ -195,7 +195,8 @@ fn stopping_node_renews_a_lease_and_waits_for_a_slow_reader() {
         };
         let (mut renewer, mut reader, idle) = tokio::join!(used(1), used(2), used(3));
         reader.send("kv/range", "", r#"{"key":"YQ==","range_end":"Yg=="}"#).await;
-        assert!(reader.receive_ok().await.contains("chunked"), "this reads only the head");
+        let head = reader.receive_head().await;
+        assert!(head.starts_with("HTTP/1.1 200") && head.contains("chunked"), "{head}");
         while_draining(cluster, 1, async {
             renewer.send("lease/keepalive", "", r#"{"ID":1}"#).await;
             let renewed = renewer.receive_all().await;
