@@ -2,7 +2,7 @@
 //!
 //! The size follows the rule of FAST TCP: what the pipeline completes within its unloaded latency, plus a fixed allowance.
 //! The first part fills distant links. The allowance is the queue, and is the same on every node, so busy nodes get similar
-//! shares. On a slow disk it is too small for the batch that gathers during a sync, so the first part may multiply instead.
+//! shares. On a slow disk it is too small for the batch that gathers during a sync, so the first part may double instead.
 //!
 //! The unloaded latency is the lowest of two *periods*. Under a lasting load, it would drift upwards. All nodes therefore shrink
 //! their windows for one round trip when a period begins. They agree on that moment because they take it from the log. A
@@ -73,7 +73,7 @@ impl WriteWindow {
         }
         let unloaded = self.lowest[0].min(self.lowest[1]);
         let in_transit = self.size * unloaded.div_duration_f64(latency);
-        let target = (in_transit + ALLOWANCE).max(in_transit * SLOWDOWN_MAX);
+        let target = in_transit + in_transit.max(ALLOWANCE);
         // A window that is not in use has not been put to the test.
         let target = if is_full { target } else { target.min(self.size.max(ALLOWANCE)) };
         // The writes of one round trip together make one step.
