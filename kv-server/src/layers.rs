@@ -43,7 +43,10 @@ pub mod replica {
 
     /// The inputs and outputs of [`Consensus`].
     pub mod io {
-        pub use kv_replica::io::{ConsensusInput, Outputs, Proposal, ReadsReady, ReplicaFailure};
+        pub use kv_replica::{
+            ConsensusInput,
+            io::{Outputs, Proposal, ReadsReady, ReplicaFailure},
+        };
     }
 }
 

@@ -17,9 +17,7 @@ use kv_state::{
     jobs::{Answer, ApplyDone, ApplyJob},
 };
 use kv_types::Outcome;
-use raft_core::{
-    Envelope, FatalError, LogIndex, MembershipChange, NodeId, RoleChange, peer::Packet,
-};
+use raft_core::{Envelope, FatalError, LogIndex, NodeId, RoleChange, peer::Packet};
 use raft_log::{FetchDone, FetchJob, LogDone, LogJob};
 
 use crate::{
@@ -40,11 +38,13 @@ pub struct Proposal<W> {
     pub waiter: W,
 }
 
-/// An input to [`Consensus`](crate::Consensus).
+/// An input that a node's own drivers give to [`Consensus`](crate::Consensus). Unlike the released enum, it may grow.
 #[derive(Debug)]
-pub enum ConsensusInput<W> {
+pub enum ReplicaInput<W> {
     /// A message from a peer whose identity has been verified.
-    Message(Envelope),
+    Packet(Packet),
+    /// The same from a node before protocol version 11, whose meaning depends on the state of this one.
+    LegacyPacket(Packet),
     /// Writes, in order.
     Propose(Vec<Proposal<W>>),
     /// Linearizable reads that need a read index.
@@ -79,14 +79,6 @@ pub enum ConsensusInput<W> {
     PeerUnreachable(NodeId),
     /// A peer's inbound connection broke. Must follow all messages received on that connection.
     PeerDisconnected(NodeId),
-    /// An atomic membership change. The caller receives the members once the change is committed, in effect, and no
-    /// longer joint.
-    ChangeMembership {
-        /// The changes to individual nodes.
-        change: MembershipChange,
-        /// The caller waiting for the response.
-        waiter: W,
-    },
     /// A request to raise the feature level. The caller receives the new level once it is applied.
     RaiseLevel {
         /// The target level. Intermediate levels are logged first.
@@ -107,15 +99,6 @@ pub enum ConsensusInput<W> {
     LinkCongested(NodeId),
     /// This node has made a snapshot, whose receivers will need the log that follows it.
     SnapshotMade(MadeSnapshot),
-}
-
-/// An input that a node's own drivers give to [`Consensus`](crate::Consensus). Unlike the released enum, it may grow.
-#[derive(Debug)]
-pub enum ReplicaInput<W> {
-    /// One of the released inputs.
-    Released(ConsensusInput<W>),
-    /// A message from a peer whose identity has been verified.
-    Packet(Packet),
     /// A request for the status of one lease, which only the leader can serve.
     LookUpLease {
         /// The id of the lease.
@@ -123,7 +106,7 @@ pub enum ReplicaInput<W> {
         /// The caller waiting for the response.
         waiter: W,
     },
-    /// Like [`ConsensusInput::ChangeMembership`], with names and URLs.
+    /// An atomic membership change. The caller receives the members once it is complete.
     ChangeMembership {
         /// The changes.
         plan: Plan,
@@ -146,13 +129,6 @@ pub enum ReplicaInput<W> {
     },
 }
 
-#[doc(hidden)]
-impl<W> From<ConsensusInput<W>> for ReplicaInput<W> {
-    fn from(input: ConsensusInput<W>) -> Self {
-        Self::Released(input)
-    }
-}
-
 /// The messages and the results of a flush. [`Outputs::send`] and [`Outputs::answers`] are their released forms.
 #[derive(Debug)]
 pub struct Outbox<W> {
@@ -160,11 +136,13 @@ pub struct Outbox<W> {
     pub packets: Vec<Packet>,
     /// Results for callers, mostly errors: overload, no leader, lost leadership.
     pub outcomes: Vec<(W, Outcome)>,
+    /// Whether this leader is slow, and needs a [`ReplicaInput::Compared`] to decide whether to hand over.
+    pub needs_comparison: bool,
 }
 
 impl<W> Default for Outbox<W> {
     fn default() -> Self {
-        Self { packets: Vec::new(), outcomes: Vec::new() }
+        Self { packets: Vec::new(), outcomes: Vec::new(), needs_comparison: false }
     }
 }
 

@@ -45,6 +45,7 @@ pub use capacity::{
     urgency::{Urgency, is_over_quota},
 };
 pub use config::*;
+pub use consensus::released::ConsensusInput;
 pub use consensus::{Admission, Consensus, status::ReplicaStatus};
 pub use directories::{LOG_DIR, other_copies};
 pub use halted::Halted;

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
-use kv_replica::{ConsensusInput, PeerPins, ReplicaFailure};
+use kv_replica::{PeerPins, ReplicaFailure, ReplicaInput};
 use raft_core::{
     LogIndex, NodeId, RoleKind, Term,
     peer::{Message, Packet},
@@ -72,11 +72,11 @@ impl LinkOwner for Owner {
     }
 
     fn broken(&self, peer: NodeId) {
-        self.cluster.consensus.queue.push(ConsensusInput::PeerUnreachable(peer).into());
+        self.cluster.consensus.queue.push(ReplicaInput::PeerUnreachable(peer).into());
     }
 
     fn congested(&self, peer: NodeId) {
-        self.cluster.consensus.queue.push(ConsensusInput::LinkCongested(peer).into());
+        self.cluster.consensus.queue.push(ReplicaInput::LinkCongested(peer).into());
     }
 
     fn round_trip(&self, peer: NodeId, took: Duration) {

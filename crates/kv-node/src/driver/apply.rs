@@ -10,7 +10,7 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use kv_replica::ConsensusInput;
+use kv_replica::ReplicaInput;
 use kv_runtime::{invariant, thread::preemption_point};
 use kv_state::{
     Applier,
@@ -127,7 +127,7 @@ impl ApplyDriver {
         let news = self.applier.take_lease_news();
         let is_urgent = self.has_failed || !is_single || !news.is_empty();
         if !news.is_empty() {
-            self.consensus.queue.push(ConsensusInput::Leases(news).into());
+            self.consensus.queue.push(ReplicaInput::Leases(news).into());
         }
         for (waiter, answer) in answers {
             invariant!(self.is_visible(&answer), "a write is acknowledged before readers see it");
@@ -135,7 +135,7 @@ impl ApplyDriver {
         }
         // Report each job at once: the next one may hang. A single report need not wake consensus, which dispatches
         // several batches at a time and so never waits for the report of one.
-        let done = ConsensusInput::ApplyDone(result).into();
+        let done = ReplicaInput::ApplyDone(result).into();
         if is_urgent {
             self.consensus.queue.push(done);
         } else {

@@ -21,7 +21,7 @@
 use std::{ops::ControlFlow, sync::Arc};
 
 use kv_replica::{
-    Consensus, ConsensusInput, Outbox, Outputs, Plan, ReplicaInput, SetAside,
+    Consensus, Outbox, Outputs, Plan, ReplicaInput, SetAside,
     pipeline::{Freshness, HeldWrites},
 };
 use kv_runtime::invariant;
@@ -153,13 +153,10 @@ impl Driver for ConsensusDriver {
         }
         if !self.reads.is_empty() {
             let reads = std::mem::take(&mut self.reads);
-            self.consensus.handle(now, ConsensusInput::Read(reads));
+            self.consensus.input(now, ReplicaInput::Read(reads));
         }
         if now >= self.consensus.deadline() {
-            self.consensus.handle(now, ConsensusInput::Timer);
-            if self.consensus.take_comparison_request() {
-                self.handle.comparison_requested.notify_one();
-            }
+            self.consensus.input(now, ReplicaInput::Timer);
         }
         let role = self.handle.role();
         if role.role == RoleKind::Leader {
@@ -229,13 +226,14 @@ impl ConsensusDriver {
         let change =
             change.or_else(|| self.promotions.due(now, membership, || self.consensus.peers()));
         if let Some(change) = change {
-            self.consensus.handle(now, ConsensusInput::ChangeMembership { change, waiter });
+            self.consensus
+                .input(now, ReplicaInput::ChangeMembership { plan: change.into(), waiter });
         } else if let Some(to) = self
             .bootstrap
             .due(now, &self.gate.applied(), membership, || self.peers.cluster().programs())
         {
             let programs = self.peers.cluster().programs();
-            self.consensus.handle(now, ConsensusInput::RaiseLevel { to, programs, waiter });
+            self.consensus.input(now, ReplicaInput::RaiseLevel { to, programs, waiter });
         }
     }
 
@@ -269,6 +267,9 @@ impl ConsensusDriver {
         let now = self.local.clock.now();
         self.consensus.set_wall_clock(now, kv_runtime::unix_time());
         self.consensus.flush_into(now, &mut self.out, &mut self.outbox);
+        if self.outbox.needs_comparison {
+            self.handle.comparison_requested.notify_one();
+        }
         self.handle.set_durable_commit(self.consensus.durable_commit());
         if !self.metas.is_empty() {
             self.describe_snapshots();
@@ -323,7 +324,7 @@ impl ConsensusDriver {
             Work::Disconnected(peer) => {
                 if self.peers.disconnected(peer) {
                     self.elections.on_disconnected(peer);
-                    self.consensus.handle(now, ConsensusInput::PeerDisconnected(peer));
+                    self.consensus.input(now, ReplicaInput::PeerDisconnected(peer));
                 }
             }
             // The caller may have given up.
@@ -358,12 +359,10 @@ impl ConsensusDriver {
         let input = match request {
             // A follower may have an old membership, and consensus refuses the change there anyway.
             AdminRequest::ChangeMembers { .. } if !leads => {
-                ConsensusInput::ChangeMembership { change: MembershipChange(Vec::new()), waiter }
+                ReplicaInput::ChangeMembership { plan: MembershipChange(Vec::new()).into(), waiter }
             }
             AdminRequest::ChangeMembers { changes } => match self.plan(&changes) {
-                ControlFlow::Continue(plan) => {
-                    return self.consensus.change_membership(self.local.clock.now(), plan, waiter);
-                }
+                ControlFlow::Continue(plan) => ReplicaInput::ChangeMembership { plan, waiter },
                 ControlFlow::Break(answer) => return waiter.answer(answer.map(Into::into)),
             },
             AdminRequest::TransferLeader { from: Some(from), to: None }
@@ -374,7 +373,7 @@ impl ConsensusDriver {
             }
             AdminRequest::TransferLeader { from: _, to } => {
                 self.elections.on_transfer_request(role.term);
-                ConsensusInput::TransferLeader { to: to.and_then(NodeId::new), waiter }
+                ReplicaInput::TransferLeader { to: to.and_then(NodeId::new), waiter }
             }
             AdminRequest::RaiseLevel { to } => {
                 let level = self.gate.applied().level.get();
@@ -383,15 +382,13 @@ impl ConsensusDriver {
                     return waiter.answer(Ok(Response::Admin(response).into()));
                 }
                 let programs = self.peers.cluster().programs();
-                ConsensusInput::RaiseLevel { to, programs, waiter }
+                ReplicaInput::RaiseLevel { to, programs, waiter }
             }
             AdminRequest::KeepAlive { leases } => {
-                ConsensusInput::KeepAlive { leases: Some(leases), waiter }
+                ReplicaInput::KeepAlive { leases: Some(leases), waiter }
             }
-            AdminRequest::Lease { lease } => {
-                return self.consensus.look_up_lease(self.local.clock.now(), lease, waiter);
-            }
-            AdminRequest::Leases => ConsensusInput::KeepAlive { leases: None, waiter },
+            AdminRequest::Lease { lease } => ReplicaInput::LookUpLease { lease, waiter },
+            AdminRequest::Leases => ReplicaInput::KeepAlive { leases: None, waiter },
             AdminRequest::Inspect { .. } | AdminRequest::AnnounceMisaddressed { .. } => {
                 return waiter.answer(Err(misdirected()));
             }
@@ -409,7 +406,7 @@ impl ConsensusDriver {
                 return waiter.answer(Err(Fault::BadInput { reason }));
             }
         };
-        self.consensus.handle(self.local.clock.now(), input);
+        self.consensus.input(self.local.clock.now(), input);
     }
 
     /// Returns the membership change to propose, or the response if there is nothing to propose.
@@ -528,7 +525,7 @@ impl ConsensusDriver {
             match position.and_then(|position| self.outgoing.get_mut(position)) {
                 Some(batch) => batch.push(packet),
                 // The peer was just added, or has been removed.
-                None => self.consensus.handle(now, ConsensusInput::PeerUnreachable(to)),
+                None => self.consensus.input(now, ReplicaInput::PeerUnreachable(to)),
             }
         }
         for (peer, batch) in peers.iter().zip(&mut self.outgoing) {
@@ -536,7 +533,7 @@ impl ConsensusDriver {
             if messages > 0 && peer.link.send_packets(std::mem::take(batch)).is_err() {
                 *self.telemetry.metrics.send_failures.lock().entry(peer.id).or_default() +=
                     messages;
-                self.consensus.handle(now, ConsensusInput::PeerUnreachable(peer.id));
+                self.consensus.input(now, ReplicaInput::PeerUnreachable(peer.id));
             }
         }
     }

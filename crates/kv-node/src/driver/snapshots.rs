@@ -18,7 +18,7 @@ use std::{
 };
 
 use kv_replica::{
-    ConsensusInput, SnapshotJob, SnapshotNews,
+    ReplicaInput, SnapshotJob, SnapshotNews,
     snapshot::{Received, SnapshotAnswer, SnapshotQuestion, SnapshotReceiver, SnapshotSource},
 };
 use kv_state::jobs::ApplyJob;
@@ -160,7 +160,7 @@ impl SnapshotThread {
             inbox.push(Work::SnapshotMeta { index, reply });
             kv_runtime::block_on(answer).ok().flatten()
         })?;
-        inbox.push(ConsensusInput::SnapshotMade(made).into());
+        inbox.push(ReplicaInput::SnapshotMade(made).into());
         tracing::info!(target: LOG_TARGET, index = made.index.0,
             tables = made.tables,
             bytes = made.bytes,
@@ -205,7 +205,7 @@ impl SnapshotThread {
                 }
             }
         }
-        self.consensus.queue.push(ConsensusInput::Snapshot(news).into());
+        self.consensus.queue.push(ReplicaInput::Snapshot(news).into());
     }
 }
 

@@ -4,7 +4,7 @@
 
 use std::{fmt, sync::Arc};
 
-use kv_replica::{ConsensusInput, SetAside, Space, SpaceWatch};
+use kv_replica::{ReplicaInput, SetAside, Space, SpaceWatch};
 use lsm_store::events::{Event, EventSink, Listener};
 use raft_core::NodeId;
 
@@ -77,7 +77,7 @@ pub(crate) fn check_space(
         tracing::info!(target: LOG_TARGET, node, free, "there is enough free disk space again");
     }
     capacity.disk.send_replace(Some(space));
-    consensus.queue.push(ConsensusInput::Space(space).into());
+    consensus.queue.push(ReplicaInput::Space(space).into());
 }
 
 /// Logs that the node has lost data, or that it has recovered everything; then removes the damaged files.

@@ -4,7 +4,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kv_replica::{ConsensusInput, SpaceWatch};
+use kv_replica::{ReplicaInput, SpaceWatch};
 use kv_telemetry::Telemetry;
 use raft_core::LogIndex;
 use raft_log::{FetchJob, LogDone, LogJob, LogReader, LogWriter};
@@ -122,7 +122,7 @@ impl StorageThreads {
             if taken.is_empty() && !log.lacks_room() {
                 if let Err(reason) = chores.run(&mut log, self.consensus.durable_commit()) {
                     let failed = LogDone::Failed { reason };
-                    self.consensus.queue.push(ConsensusInput::LogDone(failed).into());
+                    self.consensus.queue.push(ReplicaInput::LogDone(failed).into());
                     return;
                 }
                 continue;
@@ -138,7 +138,7 @@ impl StorageThreads {
             }
             chores.on_write(Instant::now());
             let failed = matches!(done, LogDone::Failed { .. });
-            self.consensus.queue.push_inline(ConsensusInput::LogDone(done).into());
+            self.consensus.queue.push_inline(ReplicaInput::LogDone(done).into());
             if failed {
                 return;
             }
@@ -156,7 +156,7 @@ impl StorageThreads {
         while jobs.take(&mut taken, None) == Taken::Open {
             for job in taken.drain(..) {
                 let done = reader.handle(job);
-                self.consensus.queue.push(ConsensusInput::Fetched(done).into());
+                self.consensus.queue.push(ReplicaInput::Fetched(done).into());
             }
         }
     }

@@ -73,9 +73,9 @@ pub(crate) enum Work {
     RepairStatus(oneshot::Sender<RepairStatus>),
 }
 
-impl<I: Into<ReplicaInput<Waiter>>> From<I> for Work {
-    fn from(input: I) -> Self {
-        Self::Input(input.into())
+impl From<ReplicaInput<Waiter>> for Work {
+    fn from(input: ReplicaInput<Waiter>) -> Self {
+        Self::Input(input)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kv_replica::{ConsensusInput, condemn_store};
+use kv_replica::{ReplicaInput, condemn_store};
 use kv_runtime::spawn_blocking;
 use kv_state::{
     command::{self, StateCheck},
@@ -110,7 +110,7 @@ impl StateChecker {
         match spawn_blocking(move || condemn_store(&*vfs, &dir)).await {
             Ok(Ok(())) => {
                 let reason = "this node's data has diverged from the majority".to_owned();
-                self.consensus.queue.push(ConsensusInput::Damaged(reason).into());
+                self.consensus.queue.push(ReplicaInput::Damaged(reason).into());
                 self.local.lifecycle.winding_down().await;
             }
             Ok(Err(error)) => {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use kv_config::server::FrameLimits;
 use kv_net::{Io, Port, tls::Certificate};
-use kv_replica::{ConsensusInput, PeerPins, PeerRefused, ReplicaInput, peer_addresses};
+use kv_replica::{PeerPins, PeerRefused, ReplicaInput, peer_addresses};
 use kv_telemetry::Telemetry;
 use kv_types::Overload;
 use raft_core::NodeId;
@@ -298,7 +298,7 @@ impl PeerPort {
             }
         };
         let queue = Arc::clone(&self.consensus.queue);
-        let on_congestion = move || queue.push(ConsensusInput::LinkCongested(from).into());
+        let on_congestion = move || queue.push(ReplicaInput::LinkCongested(from).into());
         let accepted = Accepted { io, version, max_frame_bytes: self.frames.peer, on_congestion };
         let service = PeerService::new(self, from, version, process);
         let served = serve_replication(accepted, service, stop).await;

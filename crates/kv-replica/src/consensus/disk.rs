@@ -41,7 +41,7 @@ pub(super) struct Disk {
     pub(super) space: Option<Space>,
     /// Whether space is low, in which case history is compacted early.
     pub(super) is_short: bool,
-    /// The last [`ConsensusInput::Quota`](crate::io::ConsensusInput::Quota).
+    /// The last [`ReplicaInput::Quota`](crate::io::ReplicaInput::Quota).
     pub(super) imposed_limit: Option<Space>,
     pub(super) quota: Quota,
     /// The duration after which a log write counts as stalled.

@@ -27,7 +27,7 @@ mod pending;
 mod proposals;
 mod purge;
 mod reads;
-mod released;
+pub(crate) mod released;
 mod repair;
 mod report;
 pub(crate) mod status;
@@ -66,8 +66,8 @@ use self::{
 use crate::{
     capacity::space::DiskReport,
     config::{HistoryConfig, StorageConfig},
-    io::{ConsensusInput, Outbox, Outputs, Proposal, ReplicaFailure, ReplicaInput},
-    membership::{changes::Changes, named::Plan},
+    io::{Outbox, Outputs, Proposal, ReplicaFailure, ReplicaInput},
+    membership::changes::Changes,
     snapshot::{SnapshotJob, SnapshotNews},
 };
 
@@ -208,11 +208,75 @@ impl<W> Consensus<W> {
     pub fn input(&mut self, now: Micros, input: ReplicaInput<W>) {
         self.now = self.now.max(now);
         match input {
-            ReplicaInput::Released(input) => self.on_released(now, input),
             ReplicaInput::Packet(packet) => {
                 if self.failure.is_none() && self.has_space_for(&packet) {
                     self.raft.receive(now, packet);
                 }
+            }
+            ReplicaInput::LegacyPacket(packet) => {
+                self.input(now, ReplicaInput::Packet(self.interpret(packet)))
+            }
+            ReplicaInput::Propose(proposals) => {
+                for proposal in proposals {
+                    self.queue(proposal);
+                }
+            }
+            ReplicaInput::Read(waiters) => {
+                for waiter in waiters {
+                    if self.reads.is_full() {
+                        let overloaded = self.overloaded(Overload::ReadQueue);
+                        self.rejected.push((waiter, overloaded));
+                    } else {
+                        self.reads.queued.push(waiter);
+                    }
+                }
+            }
+            ReplicaInput::Leases(news) => {
+                news.into_iter().for_each(|news| self.leases.learn(now, news));
+            }
+            ReplicaInput::KeepAlive { leases, waiter } => {
+                self.queue_lease_request(LeaseRequest {
+                    leases,
+                    listed: 0..=u64::MAX,
+                    arrived_at: now,
+                    waiter,
+                });
+            }
+            ReplicaInput::Timer => self.step(now, Input::Timer),
+            ReplicaInput::LogDone(LogDone::Persisted { upto }) => {
+                self.step(now, Input::Persisted { upto });
+            }
+            ReplicaInput::LogDone(LogDone::Failed { reason }) => {
+                self.step(now, Input::PersistFailed);
+                self.fail(ReplicaFailure::Log { reason });
+            }
+            ReplicaInput::ApplyDone(ApplyDone::Applied(applied)) => self.on_applied(now, applied),
+            ReplicaInput::ApplyDone(ApplyDone::Failed { reason }) => {
+                self.fail(ReplicaFailure::Apply { reason });
+            }
+            ReplicaInput::ApplyDone(ApplyDone::Damaged { reason }) => {
+                self.fail(ReplicaFailure::Damaged { reason });
+            }
+            ReplicaInput::Space(space) => self.on_space(now, space),
+            ReplicaInput::Quota(space) => self.disk.imposed_limit = space,
+            ReplicaInput::Damaged(reason) => self.on_damage(reason),
+            ReplicaInput::Fetched(done) => self.on_fetched(now, done),
+            ReplicaInput::Snapshot(news) => self.on_snapshot(now, news),
+            ReplicaInput::SnapshotMade(made) => self.restore_allowance = made.log_allowance(),
+            ReplicaInput::LinkCongested(peer) => self.raft.link_congested(now, peer),
+            ReplicaInput::PeerUnreachable(peer) => {
+                self.step(now, Input::PeerUnreachable(peer));
+            }
+            ReplicaInput::PeerDisconnected(peer) => {
+                self.step(now, Input::PeerDisconnected(peer));
+            }
+            ReplicaInput::RaiseLevel { to, programs, waiter } => {
+                self.levels.raises.push(upgrade::Raise { to, programs, waiter });
+            }
+            ReplicaInput::TransferLeader { to, waiter } => {
+                let ticket = self.ticket();
+                self.changes.push(ticket, None, waiter);
+                self.step(now, Input::TransferLeader { ticket, to });
             }
             ReplicaInput::LookUpLease { lease, waiter } => {
                 let (leases, listed) = (None, lease..=lease);
@@ -234,12 +298,6 @@ impl<W> Consensus<W> {
         }
     }
 
-    /// Returns whether this leader is slow, and needs a [`ReplicaInput::Compared`] to decide whether to hand over.
-    #[doc(hidden)]
-    pub fn take_comparison_request(&mut self) -> bool {
-        self.raft.take_comparison_request()
-    }
-
     /// Returns what a message from a node before protocol version 11 means. See [`Raft::interpret`].
     #[doc(hidden)]
     #[must_use]
@@ -247,97 +305,27 @@ impl<W> Consensus<W> {
         self.raft.interpret(packet)
     }
 
-    fn on_released(&mut self, now: Micros, input: ConsensusInput<W>) {
-        match input {
-            ConsensusInput::Message(envelope) => {
-                self.input(now, ReplicaInput::Packet(self.interpret(envelope.into())));
-            }
-            ConsensusInput::Propose(proposals) => {
-                for proposal in proposals {
-                    self.queue(proposal);
-                }
-            }
-            ConsensusInput::Read(waiters) => {
-                for waiter in waiters {
-                    if self.reads.is_full() {
-                        let overloaded = self.overloaded(Overload::ReadQueue);
-                        self.rejected.push((waiter, overloaded));
-                    } else {
-                        self.reads.queued.push(waiter);
-                    }
-                }
-            }
-            ConsensusInput::Leases(news) => {
-                news.into_iter().for_each(|news| self.leases.learn(now, news));
-            }
-            ConsensusInput::KeepAlive { leases, waiter } => {
-                self.queue_lease_request(LeaseRequest {
-                    leases,
-                    listed: 0..=u64::MAX,
-                    arrived_at: now,
-                    waiter,
-                });
-            }
-            ConsensusInput::Timer => self.step(now, Input::Timer),
-            ConsensusInput::LogDone(LogDone::Persisted { upto }) => {
-                self.step(now, Input::Persisted { upto });
-            }
-            ConsensusInput::LogDone(LogDone::Failed { reason }) => {
-                self.step(now, Input::PersistFailed);
-                self.fail(ReplicaFailure::Log { reason });
-            }
-            ConsensusInput::ApplyDone(ApplyDone::Applied(applied)) => {
-                if applied.level != self.applied.level {
-                    self.leases.on_level(now, applied.level);
-                    upgrade::adopt_level(&mut self.raft, applied.level);
-                }
-                self.applied = applied;
-                self.term_floor = self.state.counter_floors().term;
-                self.flush_policy.on_durable(applied.durable);
-                self.history.observe(&applied);
-                // A snapshot carries stamps from entries that were never in this log.
-                self.clock.observe(now, applied.cluster_time_ms);
-                self.backlog.on_applied(applied.index);
-                self.step(now, Input::Applied { upto: applied.index });
-                self.step(now, Input::StateDurable { upto: applied.durable });
-            }
-            ConsensusInput::ApplyDone(ApplyDone::Failed { reason }) => {
-                self.fail(ReplicaFailure::Apply { reason });
-            }
-            ConsensusInput::ApplyDone(ApplyDone::Damaged { reason }) => {
-                self.fail(ReplicaFailure::Damaged { reason });
-            }
-            ConsensusInput::Space(space) => self.on_space(now, space),
-            ConsensusInput::Quota(space) => self.disk.imposed_limit = space,
-            ConsensusInput::Damaged(reason) => self.on_damage(reason),
-            ConsensusInput::Fetched(done) => self.on_fetched(now, done),
-            ConsensusInput::Snapshot(news) => self.on_snapshot(now, news),
-            ConsensusInput::SnapshotMade(made) => self.restore_allowance = made.log_allowance(),
-            ConsensusInput::LinkCongested(peer) => self.raft.link_congested(now, peer),
-            ConsensusInput::PeerUnreachable(peer) => {
-                self.step(now, Input::PeerUnreachable(peer));
-            }
-            ConsensusInput::PeerDisconnected(peer) => {
-                self.step(now, Input::PeerDisconnected(peer));
-            }
-            ConsensusInput::ChangeMembership { change, waiter } => {
-                self.change_membership(now, Plan { change, attributes: Vec::new() }, waiter);
-            }
-            ConsensusInput::RaiseLevel { to, programs, waiter } => {
-                self.levels.raises.push(upgrade::Raise { to, programs, waiter });
-            }
-            ConsensusInput::TransferLeader { to, waiter } => {
-                let ticket = self.ticket();
-                self.changes.push(ticket, None, waiter);
-                self.step(now, Input::TransferLeader { ticket, to });
-            }
+    fn on_applied(&mut self, now: Micros, applied: Applied) {
+        if applied.level != self.applied.level {
+            self.leases.on_level(now, applied.level);
+            upgrade::adopt_level(&mut self.raft, applied.level);
         }
+        self.applied = applied;
+        self.term_floor = self.state.counter_floors().term;
+        self.flush_policy.on_durable(applied.durable);
+        self.history.observe(&applied);
+        // A snapshot carries stamps from entries that were never in this log.
+        self.clock.observe(now, applied.cluster_time_ms);
+        self.backlog.on_applied(applied.index);
+        self.step(now, Input::Applied { upto: applied.index });
+        self.step(now, Input::StateDurable { upto: applied.durable });
     }
 
     /// Like [`flush`](Self::flush), but leaves the messages and the results in `outbox`.
     #[doc(hidden)]
     pub fn flush_into(&mut self, now: Micros, out: &mut Outputs<W>, outbox: &mut Outbox<W>) {
         self.now = self.now.max(now);
+        outbox.needs_comparison = self.raft.take_comparison_request();
         if self.failure.is_none() {
             self.raft.skip_to_term(now, self.term_floor);
             self.propose_queued(now);
@@ -380,7 +368,7 @@ impl<W> Consensus<W> {
         outbox.outcomes.extend(self.rejected.drain(..).map(|(waiter, error)| (waiter, Err(error))));
     }
 
-    /// Returns when [`ConsensusInput::Timer`] is due.
+    /// Returns when [`ConsensusInput::Timer`](crate::ConsensusInput::Timer) is due.
     #[must_use]
     pub fn deadline(&self) -> Micros {
         if self.failure.is_some() {
@@ -425,7 +413,7 @@ impl<W> Consensus<W> {
         }
     }
 
-    /// Queues a single write, as [`ConsensusInput::Propose`] does for a batch.
+    /// Queues a single write, as [`ConsensusInput::Propose`](crate::ConsensusInput::Propose) does for a batch.
     pub fn queue(&mut self, proposal: Proposal<W>) {
         // An invalid command must not enter the log: every node would halt on applying it.
         let refusal = if self.failure.is_some() {

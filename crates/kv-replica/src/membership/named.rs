@@ -21,6 +21,12 @@ pub struct Plan {
     pub attributes: Vec<(NodeId, Attributes)>,
 }
 
+impl From<MembershipChange> for Plan {
+    fn from(change: MembershipChange) -> Self {
+        Self { change, attributes: Vec::new() }
+    }
+}
+
 impl Plan {
     /// Returns the id for the next node that is added.
     pub(crate) fn next_id(&self, membership: &Membership) -> Result<NodeId, String> {

@@ -53,7 +53,7 @@ use crate::{
     consensus::{Consensus, ConsensusParts, backlog::Backlog},
     directories::{LOG_DIR, SNAPSHOT_DIR, STORE_DIR},
     fd_budget::Shares,
-    io::ConsensusInput,
+    io::ReplicaInput,
     kept,
     membership::{is_only_voter, peer_pins::PeerPins},
     repair::{PATCH_FILE, RepairSource, Repairer, set_aside::SetAside},
@@ -460,7 +460,7 @@ impl OpenContext<'_> {
             },
             now,
         );
-        consensus.handle(now, ConsensusInput::Leases(applier.take_lease_news()));
+        consensus.input(now, ReplicaInput::Leases(applier.take_lease_news()));
         Ok(Parts {
             consensus,
             log_writer: writer,

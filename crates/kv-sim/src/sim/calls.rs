@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kv_node::auth::UserPass;
-use kv_replica::{ConsensusInput, Proposal, ReplicaInput};
+use kv_replica::{Proposal, ReplicaInput};
 use kv_state::jobs::Answer;
 use kv_state::limits::Limits;
 use kv_state::{command, level};
@@ -185,10 +185,8 @@ impl World {
                     waiter: token,
                 };
                 match machine.inbox.back_mut() {
-                    Some(ReplicaInput::Released(ConsensusInput::Propose(proposals))) if join => {
-                        proposals.push(proposal)
-                    }
-                    _ => machine.inbox.push_back(ConsensusInput::Propose(vec![proposal]).into()),
+                    Some(ReplicaInput::Propose(proposals)) if join => proposals.push(proposal),
+                    _ => machine.inbox.push_back(ReplicaInput::Propose(vec![proposal])),
                 }
             }
             Request::Get(_) | Request::Range(_) | Request::Watch(_) if serve_at_once => {
@@ -204,14 +202,12 @@ impl World {
                     return;
                 }
                 let leases = Some(leases.clone());
-                machine.inbox.push_back(ConsensusInput::KeepAlive { leases, waiter: token }.into());
+                machine.inbox.push_back(ReplicaInput::KeepAlive { leases, waiter: token });
             }
             Request::Get(_) | Request::Range(_) | Request::Admin(_) | Request::Watch(_) => {
                 match machine.inbox.back_mut() {
-                    Some(ReplicaInput::Released(ConsensusInput::Read(tokens))) if join => {
-                        tokens.push(token)
-                    }
-                    _ => machine.inbox.push_back(ConsensusInput::Read(vec![token]).into()),
+                    Some(ReplicaInput::Read(tokens)) if join => tokens.push(token),
+                    _ => machine.inbox.push_back(ReplicaInput::Read(vec![token])),
                 }
             }
         }

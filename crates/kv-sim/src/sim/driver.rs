@@ -12,7 +12,7 @@
 //! The driver keeps the contract in the documentation of `raft-core`, and uses all the freedom that it leaves: inboxes
 //! are handled in parts with flushes in between, log jobs are split, and fetches overtake each other.
 
-use kv_replica::{ConsensusInput, Outbox, Outputs, ReplicaFailure, ReplicaInput::Released};
+use kv_replica::{Outbox, Outputs, ReplicaFailure, ReplicaInput};
 use kv_state::command::{self, Operation};
 use kv_state::jobs::{ApplyDone, ApplyJob};
 use kv_state::level::Level;
@@ -82,15 +82,14 @@ impl World {
         for _ in 0..left {
             let Some(machine) = self.machine(node, boot) else { return };
             let Some(input) = machine.inbox.pop_front() else { break };
-            if let Released(ConsensusInput::KeepAlive { leases: Some(leases), .. }) = &input {
+            if let ReplicaInput::KeepAlive { leases: Some(leases), .. } = &input {
                 let is_stalled = now < self.nodes[node].apply_stalled_until;
                 self.counts.renewals_in_stall += u64::from(is_stalled && self.checkers.leads(node));
                 self.checkers.renewal_arrived(node, leases, local);
             }
             // A leader that is handing over leaves the refusal to the core. Flush before a timer can end the transfer.
-            let must_refuse = is_over_quota
-                && matches!(&input, Released(input) if self.expect_refusals(node, input));
-            if let Released(ConsensusInput::Propose(proposals)) = input {
+            let must_refuse = is_over_quota && self.expect_refusals(node, &input);
+            if let ReplicaInput::Propose(proposals) = input {
                 self.propose(node, proposals);
             } else if let Some(machine) = self.machine(node, boot) {
                 machine.consensus.input(local, input);
@@ -101,7 +100,7 @@ impl World {
         }
         let Some(machine) = self.machine(node, boot) else { return };
         if machine.inbox.is_empty() && local >= machine.consensus.deadline() {
-            machine.consensus.handle(local, ConsensusInput::Timer);
+            machine.consensus.input(local, ReplicaInput::Timer);
         }
         self.flush(node, boot);
         let Some(machine) = self.machine(node, boot) else { return };
@@ -128,9 +127,7 @@ impl World {
         let faster = (0..count).filter(|node| bandwidth(*node) / 4 >= bandwidth(leader));
         let faster = faster.map(|node| self.nodes[node].id).collect();
         let Some(machine) = self.machine(leader, boot) else { return };
-        machine
-            .consensus
-            .input(local, kv_replica::ReplicaInput::Compared { faster, is_busy: false });
+        machine.consensus.input(local, ReplicaInput::Compared { faster, is_busy: false });
     }
 
     pub(super) fn machine(&mut self, node: usize, boot: u64) -> Option<&mut super::node::Machine> {
@@ -151,7 +148,7 @@ impl World {
         machine.consensus.flush_into(local, &mut outputs, &mut outbox);
         machine.consensus.check_invariants();
         let status = machine.consensus.status();
-        if machine.consensus.take_comparison_request() {
+        if outbox.needs_comparison {
             self.schedule(COMPARISON_TIME, Event::Compared { node, boot });
         }
         self.trace.event(&[
@@ -390,37 +387,41 @@ impl World {
         self.start_later(node);
     }
 
-    pub(super) fn input(&mut self, node: usize, boot: u64, input: ConsensusInput<Token>) {
+    pub(super) fn input(&mut self, node: usize, boot: u64, input: ReplicaInput<Token>) {
         if let Some(machine) = self.machine(node, boot) {
-            machine.inbox.push_back(input.into());
+            machine.inbox.push_back(input);
             self.wake_soon(node);
         }
     }
 
     /// Delivers a thread's report to consensus after a delay. The reports of one thread stay in order.
-    pub(super) fn report(&mut self, node: usize, input: ConsensusInput<Token>) {
+    pub(super) fn report(&mut self, node: usize, input: ReplicaInput<Token>) {
         let delay = self.plan.report_latency.draw(&mut self.random);
         let boot = self.nodes[node].boot;
         let now = self.now;
         let Some(machine) = self.machine(node, boot) else { return };
         let thread = match input {
-            ConsensusInput::LogDone(_) | ConsensusInput::Space(_) | ConsensusInput::Quota(_) => 0,
-            ConsensusInput::ApplyDone(_)
-            | ConsensusInput::Damaged(_)
-            | ConsensusInput::Leases(_) => 1,
-            ConsensusInput::Message(_)
-            | ConsensusInput::Propose(_)
-            | ConsensusInput::Read(_)
-            | ConsensusInput::KeepAlive { .. }
-            | ConsensusInput::Timer
-            | ConsensusInput::Fetched(_)
-            | ConsensusInput::ChangeMembership { .. }
-            | ConsensusInput::TransferLeader { .. }
-            | ConsensusInput::RaiseLevel { .. }
-            | ConsensusInput::LinkCongested(_)
-            | ConsensusInput::PeerUnreachable(_)
-            | ConsensusInput::PeerDisconnected(_) => 2,
-            ConsensusInput::Snapshot(_) | ConsensusInput::SnapshotMade(_) => 3,
+            ReplicaInput::LogDone(_) | ReplicaInput::Space(_) | ReplicaInput::Quota(_) => 0,
+            ReplicaInput::ApplyDone(_) | ReplicaInput::Damaged(_) | ReplicaInput::Leases(_) => 1,
+            ReplicaInput::Packet(_)
+            | ReplicaInput::LegacyPacket(_)
+            | ReplicaInput::LookUpLease { .. }
+            | ReplicaInput::Repair(_)
+            | ReplicaInput::PurgeLog
+            | ReplicaInput::SlowForwarding(_)
+            | ReplicaInput::Compared { .. }
+            | ReplicaInput::Propose(_)
+            | ReplicaInput::Read(_)
+            | ReplicaInput::KeepAlive { .. }
+            | ReplicaInput::Timer
+            | ReplicaInput::Fetched(_)
+            | ReplicaInput::ChangeMembership { .. }
+            | ReplicaInput::TransferLeader { .. }
+            | ReplicaInput::RaiseLevel { .. }
+            | ReplicaInput::LinkCongested(_)
+            | ReplicaInput::PeerUnreachable(_)
+            | ReplicaInput::PeerDisconnected(_) => 2,
+            ReplicaInput::Snapshot(_) | ReplicaInput::SnapshotMade(_) => 3,
         };
         let at = machine.reported_at[thread].max(now + delay);
         machine.reported_at[thread] = at;
@@ -487,7 +488,7 @@ impl World {
         if matches!(done, LogDone::Persisted { .. }) && self.random.chance(NOTED) {
             self.record_durable(node, boot);
         }
-        self.report(node, ConsensusInput::LogDone(done));
+        self.report(node, ReplicaInput::LogDone(done));
         self.start_log(node, boot);
         self.watch_space(node);
     }
@@ -505,7 +506,7 @@ impl World {
             self.schedule(FULL_DISK, Event::DiskFull { node, boot });
         }
         if let Some(space) = news {
-            self.report(node, ConsensusInput::Space(space));
+            self.report(node, ReplicaInput::Space(space));
         }
     }
 
@@ -604,8 +605,8 @@ impl World {
             }
             self.answer(node, token, answer);
         }
-        self.report(node, ConsensusInput::Leases(news));
-        self.report(node, ConsensusInput::ApplyDone(done));
+        self.report(node, ReplicaInput::Leases(news));
+        self.report(node, ReplicaInput::ApplyDone(done));
         self.serve_reads(node, boot);
         self.start_apply(node, boot);
     }
@@ -621,7 +622,7 @@ impl World {
     pub(super) fn fetched(&mut self, node: usize, boot: u64, job: FetchJob) {
         let Some(machine) = self.machine(node, boot) else { return };
         let done = machine.log_reader.handle(job);
-        self.report(node, ConsensusInput::Fetched(done));
+        self.report(node, ReplicaInput::Fetched(done));
     }
 
     /// Schedules the reads whose index has been applied.

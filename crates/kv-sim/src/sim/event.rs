@@ -1,7 +1,6 @@
 //! [`Event`]: everything that can happen in a world.
 
-use kv_replica::ConsensusInput;
-use kv_replica::snapshot::SnapshotAnswer;
+use kv_replica::{ReplicaInput, snapshot::SnapshotAnswer};
 use raft_core::peer::Packet;
 use raft_log::FetchJob;
 
@@ -26,7 +25,7 @@ pub(super) enum Event {
     /// The log reader executes a job.
     Fetched { node: usize, boot: u64, job: FetchJob },
     /// Consensus receives a report.
-    Input { node: usize, boot: u64, input: Box<ConsensusInput<Token>> },
+    Input { node: usize, boot: u64, input: Box<ReplicaInput<Token>> },
     /// The snapshot thread handles its next item.
     Snapshot { node: usize, boot: u64 },
     /// A snapshot request arrives.

@@ -1,6 +1,6 @@
 //! Carries Raft's messages from one node to another, in the current protocol or in that of release 0.5.0.
 
-use kv_replica::{ConsensusInput, ReplicaInput};
+use kv_replica::ReplicaInput;
 use kv_state::level::Level;
 use raft_core::Envelope;
 use raft_core::peer::{Message, Packet};
@@ -32,7 +32,7 @@ impl World {
         let is_cut = delays.is_empty() && self.network.is_cut(from, to);
         if (is_cut || self.nodes[to].machine.is_none()) && self.random.chance(100) {
             let boot = self.nodes[from].boot;
-            let input = Box::new(ConsensusInput::PeerUnreachable(envelope.to));
+            let input = Box::new(ReplicaInput::PeerUnreachable(envelope.to));
             self.schedule(1, Event::Input { node: from, boot, input });
         }
         if is_cut && self.random.chance(20) {
@@ -56,7 +56,7 @@ impl World {
             return;
         }
         let input = match self.is_legacy(from, node) {
-            true => ConsensusInput::Message(packet.into()).into(),
+            true => ReplicaInput::LegacyPacket(Envelope::from(packet).into()),
             false => ReplicaInput::Packet(packet),
         };
         if let Some(machine) = &mut self.nodes[node].machine {

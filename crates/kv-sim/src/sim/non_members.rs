@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use kv_replica::ConsensusInput;
+use kv_replica::ReplicaInput;
 use raft_core::{Envelope, LogIndex, LogPos, Message, Micros, ProbeId, ReadSeq, Term, VoteKind};
 
 use super::event::Event;
@@ -56,7 +56,7 @@ impl World {
         for other in (0..self.nodes.len()).filter(|&other| other != leader) {
             self.network.set_cut(leader, other, true);
             let boot = self.nodes[other].boot;
-            let input = Box::new(ConsensusInput::PeerDisconnected(node_id(leader)));
+            let input = Box::new(ReplicaInput::PeerDisconnected(node_id(leader)));
             self.schedule(1, Event::Input { node: other, boot, input });
         }
         self.schedule(length.max(HELD_MAX), Event::HealNetwork);
@@ -94,7 +94,8 @@ impl World {
             Envelope { from: node_id(NON_MEMBER), to: node_id(node), term: Term(term), msg };
         self.trace
             .line(self.now, || format!("node {node} receives from a non-member: {envelope:?}"));
-        let (boot, input) = (self.nodes[node].boot, Box::new(ConsensusInput::Message(envelope)));
+        let (boot, input) =
+            (self.nodes[node].boot, Box::new(ReplicaInput::LegacyPacket(envelope.into())));
         self.schedule(1, Event::Input { node, boot, input });
     }
 }

@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_replica::ConsensusInput;
+use kv_replica::ReplicaInput;
 use kv_state::jobs::Answer;
 use kv_state::level::Level;
 use kv_types::WireError;
@@ -345,14 +345,12 @@ impl World {
         };
         let input = match order.operator_request.clone() {
             OperatorRequest::Change(change) => {
-                ConsensusInput::ChangeMembership { change, waiter: token }
+                ReplicaInput::ChangeMembership { plan: change.into(), waiter: token }
             }
-            OperatorRequest::Transfer(to) => ConsensusInput::TransferLeader { to, waiter: token },
-            OperatorRequest::Raise(to) => {
-                ConsensusInput::RaiseLevel { to, programs, waiter: token }
-            }
+            OperatorRequest::Transfer(to) => ReplicaInput::TransferLeader { to, waiter: token },
+            OperatorRequest::Raise(to) => ReplicaInput::RaiseLevel { to, programs, waiter: token },
         };
-        machine.inbox.push_back(input.into());
+        machine.inbox.push_back(input);
         self.checkers.operator_requested(node, token, order.operator_request.clone());
         self.wake_soon(node);
     }

@@ -9,7 +9,7 @@
 //! only the fetching node waits for the thread.
 
 use kv_replica::snapshot::{Received, SnapshotAnswer, SnapshotQuestion};
-use kv_replica::{ConsensusInput, SnapshotJob, SnapshotNews};
+use kv_replica::{ReplicaInput, SnapshotJob, SnapshotNews};
 use kv_state::jobs::{ApplyDone, ApplyJob};
 use kv_types::{SnapshotAsk, SnapshotPart};
 use raft_core::FetchId;
@@ -102,7 +102,7 @@ impl World {
             SnapshotNews::Failed { .. } => self.counts.snapshots_broken += 1,
             SnapshotNews::Progress { .. } => {}
         }
-        self.report(node, ConsensusInput::Snapshot(news));
+        self.report(node, ReplicaInput::Snapshot(news));
     }
 
     fn request_snapshot(&mut self, node: usize, request: SnapshotQuestion) {
@@ -171,7 +171,7 @@ impl World {
                 Ok(made) => {
                     self.counts.snapshots_made += 1;
                     self.trace.line(self.now, || format!("node {node} makes a snapshot: {made:?}"));
-                    self.report(node, ConsensusInput::SnapshotMade(made));
+                    self.report(node, ReplicaInput::SnapshotMade(made));
                 }
                 Err(refusal) => refused = Some(refusal.to_string()),
             }
@@ -210,6 +210,6 @@ impl World {
             let checked = self.checkers.applied(node, *applied);
             self.check(checked);
         }
-        self.report(node, ConsensusInput::ApplyDone(done));
+        self.report(node, ReplicaInput::ApplyDone(done));
     }
 }

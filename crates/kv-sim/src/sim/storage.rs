@@ -12,7 +12,7 @@
 
 use std::time::Duration;
 
-use kv_replica::{ConsensusInput, Proposal, Usage};
+use kv_replica::{Proposal, ReplicaInput, Usage};
 use kv_state::jobs::Answer;
 use kv_types::{
     Condition, OrderedOperation, OrderedTransaction, Request, Response, WireError, WriteOperation,
@@ -159,8 +159,8 @@ impl World {
     }
 
     /// Marks the writes in `input` that a node over its quota must not log. Returns whether there are any.
-    pub(super) fn expect_refusals(&mut self, node: usize, input: &ConsensusInput<Token>) -> bool {
-        let ConsensusInput::Propose(proposals) = input else { return false };
+    pub(super) fn expect_refusals(&mut self, node: usize, input: &ReplicaInput<Token>) -> bool {
+        let ReplicaInput::Propose(proposals) = input else { return false };
         let before = self.over_quota.len();
         for proposal in proposals.iter().filter(|_| self.checkers.leads(node)) {
             if let Some(waiting) = self.waiting.get(&proposal.waiter)
@@ -316,7 +316,7 @@ mod tests {
         let call = Call::new(Caller::Probe, u64::MAX, get("transfer"), 0);
         world.waiting.insert(waiter, Waiting { node: leader, call, via: None, applying: None });
         let inbox = &mut world.nodes[leader].machine.as_mut().unwrap().inbox;
-        inbox.push_back(ConsensusInput::TransferLeader { to, waiter }.into());
+        inbox.push_back(ReplicaInput::TransferLeader { to, waiter });
         for _ in 0..800 {
             world.post(leader, &put("key", "too much"));
             world.run_for(SECOND / 1_000);

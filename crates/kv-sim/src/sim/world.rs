@@ -10,7 +10,7 @@ use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::time::Duration;
 
-use kv_replica::{ConsensusInput, OpenError, ReplicaStatus};
+use kv_replica::{OpenError, ReplicaInput, ReplicaStatus};
 use kv_state::identity::IdentityError;
 use lsm_store::vfs::{CrashPolicy, MemVfs};
 use raft_core::{Micros, RoleKind};
@@ -507,7 +507,7 @@ impl World {
         if self.nodes[to].machine.is_some() && self.random.chance(self.plan.breaks_noticed) {
             let delay = self.network.client_delay(&mut self.random);
             let boot = self.nodes[to].boot;
-            let input = Box::new(ConsensusInput::PeerDisconnected(node_id(from)));
+            let input = Box::new(ReplicaInput::PeerDisconnected(node_id(from)));
             self.schedule(delay, Event::Input { node: to, boot, input });
         }
     }

@@ -8,8 +8,8 @@ use kv_node::Promotions;
 use kv_node::discovery::{Query, Reply, View, changes_for};
 use kv_replica::roll_call::{Call, CallOutcome, Marks, RollCall, Verdict};
 use kv_replica::{
-    ConsensusInput, HistoryConfig, InForce, Outbox, Outputs, Parts, Proposal, ReplicaConfig,
-    ReplicaFailure, ReplicaStatus, StorageConfig, kept, plan_with_attributes,
+    HistoryConfig, InForce, Outbox, Outputs, Parts, Proposal, ReplicaConfig, ReplicaFailure,
+    ReplicaInput, ReplicaStatus, StorageConfig, kept, plan_with_attributes,
 };
 use kv_state::command;
 use kv_state::jobs::ApplyJob;
@@ -115,14 +115,15 @@ impl Fleet {
         let Some(member) = self.member_mut(at) else { return };
         let consensus = &mut member.parts.consensus;
         if now >= consensus.deadline() {
-            consensus.handle(now, ConsensusInput::Timer);
+            consensus.input(now, ReplicaInput::Timer);
         }
         let status = consensus.status();
         if status.role == RoleKind::Leader
             && let Some(change) =
                 member.promotions.due(now, &status.membership, || consensus.peers())
         {
-            consensus.handle(now, ConsensusInput::ChangeMembership { change, waiter: None });
+            consensus
+                .input(now, ReplicaInput::ChangeMembership { plan: change.into(), waiter: None });
         }
         let mut outbox = Outbox::default();
         match member.roll_call.judge(now, consensus, raft_core::Config::default().election_min) {
@@ -186,13 +187,13 @@ impl Fleet {
             }
             let Some(Member { parts, .. }) = self.member_mut(at) else { return };
             let (done, answers) = parts.applier.handle(job);
-            parts.consensus.handle(now, ConsensusInput::ApplyDone(done));
+            parts.consensus.input(now, ReplicaInput::ApplyDone(done));
             self.acknowledged
                 .extend(answers.iter().filter_map(|(key, it)| key.filter(|_| it.is_ok())));
         }
         let Some(Member { parts, .. }) = self.member_mut(at) else { return };
         for job in out.fetch {
-            parts.consensus.handle(now, ConsensusInput::Fetched(parts.log_reader.handle(job)));
+            parts.consensus.input(now, ReplicaInput::Fetched(parts.log_reader.handle(job)));
         }
         match out.fatal {
             Some(ReplicaFailure::Removed { .. }) => self.restart_removed(at),
@@ -259,7 +260,7 @@ impl Fleet {
         let now = Micros(self.now);
         let Some(member) = self.member_mut(at) else { return };
         if member.roll_call.admits(now, &mut member.parts.consensus, &packet) {
-            member.parts.consensus.input(now, kv_replica::ReplicaInput::Packet(packet));
+            member.parts.consensus.input(now, ReplicaInput::Packet(packet));
             self.drive(at);
         }
     }
@@ -268,7 +269,7 @@ impl Fleet {
         let now = Micros(self.now);
         let Some(member) = self.member_mut(at) else { return };
         let done = member.parts.log_writer.handle(std::mem::take(&mut member.unwritten));
-        member.parts.consensus.handle(now, ConsensusInput::LogDone(done));
+        member.parts.consensus.input(now, ReplicaInput::LogDone(done));
         self.drive(at);
     }
 
@@ -388,7 +389,7 @@ impl Fleet {
             };
             let (command, waiter) = (command::encode(&write), Some(key));
             let proposal = Proposal { command, return_previous: false, waiter };
-            leader.parts.consensus.handle(now, ConsensusInput::Propose(vec![proposal]));
+            leader.parts.consensus.input(now, ReplicaInput::Propose(vec![proposal]));
             self.drive(at);
         }
     }
