@@ -10,6 +10,7 @@ use kv_state::{
     command, first_key,
     level::{self, Level},
     limits::{Limits, OPERATIONS_MAX, VALUE_BYTES_MAX},
+    validation,
 };
 use kv_telemetry::audit::ResponseRecord;
 use kv_types::{
@@ -262,8 +263,8 @@ impl Service {
         }
 
         match ctx.protocol.is_etcd() {
-            true => self.etcd_limits().check(node, &request)?,
-            false => self.local.limits.check(node, &request)?,
+            true => validation::check(&self.etcd_limits(), node, &request)?,
+            false => validation::check(&self.local.limits, node, &request)?,
         }
         self.dispatcher.check_level(level::needed(&request))?;
 

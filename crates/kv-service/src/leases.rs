@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use kv_runtime::spawn_blocking;
 use kv_state::{
-    LeaseView, StateReader,
+    LeaseView, Reads, StateReader,
     access::{Keys, Need, Rules},
 };
 use kv_types::{AdminRequest, AdminResponse, Fault, LeaseStatus, Overload, Request, Response};
@@ -234,7 +234,7 @@ impl Service {
     /// # Errors
     /// There is no leader.
     pub async fn lease_ids(&self, timeout: Duration) -> Result<(u64, Vec<u64>), Fault> {
-        self.read_state(timeout, |it| Ok(it.lease_ids()?)).await
+        self.read_state(timeout, |it| Reads(it).lease_ids()).await
     }
 
     async fn read_state<T: Send + 'static>(
@@ -267,7 +267,7 @@ impl Service {
     ) -> Result<Vec<Vec<Bytes>>, Fault> {
         let (state, auth) = (self.state.clone(), self.auth_of(ctx));
         let sample = move |lease| {
-            let mut keys = state.first_keys_of_lease(lease, limit)?;
+            let mut keys = Reads(&state).first_keys_of_lease(lease, limit)?;
             keys.retain(|key| auth.permits(Need::Read(Keys::One(key))));
             Ok(keys)
         };
@@ -277,7 +277,7 @@ impl Service {
 
 impl Renewer for (StateReader, AuthContext) {
     fn keys(&self, lease: u64) -> Result<impl Iterator<Item = Result<Bytes, Fault>>, Fault> {
-        Ok(LeaseView::new(&self.0, lease).keys()?.map(|key| Ok(key?)))
+        LeaseView::new(&self.0, lease).keys()
     }
 
     fn may_write(&self, keys: Keys<'_>) -> bool {

@@ -4,7 +4,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kv_state::StateReader;
+use kv_state::{Reads, StateReader};
 use kv_types::{
     Condition, NATIVE_LOCKS, OrderedOperation, Request, TransactionOperation, WriteOperation,
     WriteRequest, lock_queue, other_lock_queue,
@@ -51,7 +51,7 @@ impl LockConflicts {
         }
         let state = state.clone();
         drop(kv_runtime::spawn_blocking(move || {
-            if let Ok(Some(_key)) = state.lock_key_in(&other_lock_queue(&queue)) {
+            if let Ok(Some(_key)) = Reads(&state).lock_key_in(&other_lock_queue(&queue)) {
                 *warned_at = Some(Instant::now());
                 let name = queue.strip_prefix(NATIVE_LOCKS.as_bytes()).unwrap_or(&queue);
                 let lock = log_keys.then(|| name.escape_ascii().to_string());

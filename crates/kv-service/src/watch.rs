@@ -13,8 +13,8 @@ use kv_state::{
     HistoryPin,
     access::{Keys, Need},
     answer_bytes,
-    limits::Limits,
     response_size::memory_bytes,
+    validation,
 };
 use kv_telemetry::audit::ResponseRecord;
 use kv_types::{Fault, Overload, Response, Success, WatchRequest};
@@ -86,7 +86,7 @@ impl Service {
         let (auth, missing) =
             (self.auth_of(ctx), (permit.bytes + bytes).saturating_sub(permit.memory.bytes()));
         let admit = || {
-            Limits::check_watch(self.local.node(), request)?;
+            validation::check_watch(self.local.node(), request)?;
             auth.check_read(&ReadRequest::Changes(request.clone(), None))?;
             Ok((
                 self.count_watch(ctx, &auth)?,

@@ -34,11 +34,12 @@ pub mod level;
 pub mod limits;
 mod model;
 mod read;
+mod released;
 #[cfg(test)]
 mod tests;
 mod txn;
 mod user;
-mod validation;
+pub mod validation;
 
 pub use apply::{applier::Applier, withheld};
 pub use apply_error::ApplyError;
@@ -63,7 +64,7 @@ pub use read::{
     events::HistoryPin,
     export::{Export, Exported},
     leases::LeaseView,
-    reader::{StateReader, answer_bytes},
+    reader::{Reads, StateReader, answer_bytes},
     response_size,
     txn_response::{ResponseAccount, read_on_account},
 };

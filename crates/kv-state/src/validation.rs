@@ -4,9 +4,9 @@
 //! results in a typed error that names the setting, never in a closed connection.
 
 use kv_types::{
-    AccessChange, AdminRequest, BackupRequest, Check, CompareKeys, Condition, GetRequest, Import,
-    KeyRange, NESTING_MAX, RangeRequest, Request, STAMPS_MAX, WatchRequest, WireError,
-    WriteOperation, WriteRequest,
+    AccessChange, AdminRequest, BackupRequest, Check, CompareKeys, Condition, Fault, GetRequest,
+    Import, KeyRange, NESTING_MAX, RangeRequest, Request, STAMPS_MAX, WatchRequest, WriteOperation,
+    WriteRequest,
 };
 
 use crate::{
@@ -20,121 +20,109 @@ use crate::{
     limits::{KEY_BYTES_MAX, LONG_TTL_MS_MAX, Limits, TTL_MS_MAX, TTL_MS_MIN},
 };
 
+/// Checks a request of any kind.
+///
+/// # Errors
+/// [`Fault::TooLarge`] or [`Fault::BadInput`], attributed to `node`.
+pub fn check(limits: &Limits, node: u64, request: &Request) -> Result<(), Fault> {
+    match request {
+        Request::Write(write) => check_write(limits, node, write),
+        Request::Get(get) => check_get(node, get),
+        Request::Range(range) => check_range(node, range),
+        Request::Admin(AdminRequest::Stamps { changes }) if changes.len() > STAMPS_MAX => {
+            bad(&format!("at most {STAMPS_MAX} revisions can be looked up at once"))
+        }
+        Request::Admin(AdminRequest::Backup(BackupRequest::Range(range))) => {
+            check_range(node, range)
+        }
+        Request::Admin(AdminRequest::Backup(BackupRequest::Changes(watch))) => {
+            check_watch(node, watch)
+        }
+        Request::Admin(_) => Ok(()),
+        Request::Watch(watch) => check_watch(node, watch),
+    }
+}
+
+pub(crate) fn check_write(limits: &Limits, node: u64, request: &WriteRequest) -> Result<(), Fault> {
+    let registers = matches!(request.operation, WriteOperation::RegisterSession);
+    match request.tag {
+        Some(_) if registers => {
+            return bad("a session is registered without a session tag");
+        }
+        Some(tag) if tag.session == 0 => return bad("sessions are numbered from 1"),
+        Some(tag) if tag.sequence == 0 => {
+            return bad("the writes of a session are numbered from 1");
+        }
+        Some(tag) if tag.lowest_unacknowledged > tag.sequence => {
+            return bad("a write cannot be acknowledged before it is answered");
+        }
+        Some(_) | None => {}
+    }
+    match &request.operation {
+        WriteOperation::RegisterSession => Ok(()),
+        WriteOperation::Put { key, value, condition, .. } => {
+            check_key(node, key)?;
+            limits.check_value(node, value.len())?;
+            limits.check_condition(node, condition)
+        }
+        WriteOperation::Delete { key, condition, .. } => {
+            check_key(node, key)?;
+            limits.check_condition(node, condition)
+        }
+        WriteOperation::Update(update) => {
+            limits.check_put(node, PutOp::from(&update.0))?;
+            limits.check_condition(node, &update.condition)
+        }
+        WriteOperation::DeleteRange { range } => check_key_range(node, range),
+        WriteOperation::Transaction(transaction) => {
+            limits.check_txn(node, Txn::Snapshot(transaction))
+        }
+        WriteOperation::GrantLease { ttl_ms: TTL_MS_MIN..=TTL_MS_MAX } => Ok(()),
+        WriteOperation::GrantLease { .. } => bad("a lease lives 500 ms to 366 days"),
+        WriteOperation::Ordered(transaction) => limits.check_txn(node, Txn::Ordered(transaction)),
+        WriteOperation::GrantLeaseAs { lease: 0, .. } => bad("leases are numbered from 1"),
+        WriteOperation::GrantLeaseAs { ttl_ms: TTL_MS_MIN..=LONG_TTL_MS_MAX, .. } => Ok(()),
+        WriteOperation::GrantLeaseAs { .. } => bad("a lease lives 500 ms to 285 years"),
+        WriteOperation::Import(import) => limits.check_import(node, import),
+        WriteOperation::RevokeLease { .. } => Ok(()),
+        WriteOperation::Compact { revision } => check_revision(Some(*revision)),
+        WriteOperation::RaiseRevision { revision: 1..=REVISION_RAISED_MAX } => Ok(()),
+        // The caller has already hashed the secrets.
+        WriteOperation::Access(change) => {
+            if let AccessChange::Restore { .. } = change {
+                limits.check_size(node, "restore of users and roles", encode(request).len())?;
+            }
+            check_change(change).or_else(bad)
+        }
+        WriteOperation::RaiseRevision { revision } => bad(&format!(
+            "the revision cannot be raised to {revision}: {REVISION_RAISED_MAX} is the highest"
+        )),
+    }
+}
+
+pub(crate) fn check_get(node: u64, request: &GetRequest) -> Result<(), Fault> {
+    check_key(node, &request.key)?;
+    check_revision(request.revision)
+}
+
+pub(crate) fn check_range(node: u64, request: &RangeRequest) -> Result<(), Fault> {
+    check_key_range(node, &request.range)?;
+    check_revision(request.revision)
+}
+
+/// Checks a watch request.
+///
+/// # Errors
+/// As [`check`].
+pub fn check_watch(node: u64, request: &WatchRequest) -> Result<(), Fault> {
+    if request.ranges.is_empty() {
+        return bad("a watcher has at least one range");
+    }
+    request.ranges.iter().try_for_each(|range| check_key_range(node, range))
+}
+
 impl Limits {
-    /// Checks a request of any kind.
-    ///
-    /// # Errors
-    /// [`WireError::TooLarge`] or [`WireError::BadInput`], attributed to `node`.
-    pub fn check(&self, node: u64, request: &Request) -> Result<(), WireError> {
-        match request {
-            Request::Write(write) => self.check_write(node, write),
-            Request::Get(get) => Self::check_get(node, get),
-            Request::Range(range) => Self::check_range(node, range),
-            Request::Admin(AdminRequest::Stamps { changes }) if changes.len() > STAMPS_MAX => {
-                bad(&format!("at most {STAMPS_MAX} revisions can be looked up at once"))
-            }
-            Request::Admin(AdminRequest::Backup(BackupRequest::Range(range))) => {
-                Self::check_range(node, range)
-            }
-            Request::Admin(AdminRequest::Backup(BackupRequest::Changes(watch))) => {
-                Self::check_watch(node, watch)
-            }
-            Request::Admin(_) => Ok(()),
-            Request::Watch(watch) => Self::check_watch(node, watch),
-        }
-    }
-
-    /// Checks a write.
-    ///
-    /// # Errors
-    /// As [`Limits::check`].
-    pub fn check_write(&self, node: u64, request: &WriteRequest) -> Result<(), WireError> {
-        let registers = matches!(request.operation, WriteOperation::RegisterSession);
-        match request.tag {
-            Some(_) if registers => {
-                return bad("a session is registered without a session tag");
-            }
-            Some(tag) if tag.session == 0 => return bad("sessions are numbered from 1"),
-            Some(tag) if tag.sequence == 0 => {
-                return bad("the writes of a session are numbered from 1");
-            }
-            Some(tag) if tag.lowest_unacknowledged > tag.sequence => {
-                return bad("a write cannot be acknowledged before it is answered");
-            }
-            Some(_) | None => {}
-        }
-        match &request.operation {
-            WriteOperation::RegisterSession => Ok(()),
-            WriteOperation::Put { key, value, condition, .. } => {
-                check_key(node, key)?;
-                self.check_value(node, value.len())?;
-                self.check_condition(node, condition)
-            }
-            WriteOperation::Delete { key, condition, .. } => {
-                check_key(node, key)?;
-                self.check_condition(node, condition)
-            }
-            WriteOperation::Update(update) => {
-                self.check_put(node, PutOp::from(&update.0))?;
-                self.check_condition(node, &update.condition)
-            }
-            WriteOperation::DeleteRange { range } => check_key_range(node, range),
-            WriteOperation::Transaction(transaction) => {
-                self.check_txn(node, Txn::Snapshot(transaction))
-            }
-            WriteOperation::GrantLease { ttl_ms: TTL_MS_MIN..=TTL_MS_MAX } => Ok(()),
-            WriteOperation::GrantLease { .. } => bad("a lease lives 500 ms to 366 days"),
-            WriteOperation::Ordered(transaction) => self.check_txn(node, Txn::Ordered(transaction)),
-            WriteOperation::GrantLeaseAs { lease: 0, .. } => bad("leases are numbered from 1"),
-            WriteOperation::GrantLeaseAs { ttl_ms: TTL_MS_MIN..=LONG_TTL_MS_MAX, .. } => Ok(()),
-            WriteOperation::GrantLeaseAs { .. } => bad("a lease lives 500 ms to 285 years"),
-            WriteOperation::Import(import) => self.check_import(node, import),
-            WriteOperation::RevokeLease { .. } => Ok(()),
-            WriteOperation::Compact { revision } => check_revision(Some(*revision)),
-            WriteOperation::RaiseRevision { revision: 1..=REVISION_RAISED_MAX } => Ok(()),
-            // The caller has already hashed the secrets.
-            WriteOperation::Access(change) => {
-                if let AccessChange::Restore { .. } = change {
-                    self.check_size(node, "restore of users and roles", encode(request).len())?;
-                }
-                check_change(change).or_else(bad)
-            }
-            WriteOperation::RaiseRevision { revision } => bad(&format!(
-                "the revision cannot be raised to {revision}: {REVISION_RAISED_MAX} is the highest"
-            )),
-        }
-    }
-
-    /// Checks a read of one key.
-    ///
-    /// # Errors
-    /// As [`Limits::check`].
-    pub fn check_get(node: u64, request: &GetRequest) -> Result<(), WireError> {
-        check_key(node, &request.key)?;
-        check_revision(request.revision)
-    }
-
-    /// Checks a read of a range.
-    ///
-    /// # Errors
-    /// As [`Limits::check`].
-    pub fn check_range(node: u64, request: &RangeRequest) -> Result<(), WireError> {
-        check_key_range(node, &request.range)?;
-        check_revision(request.revision)
-    }
-
-    /// Checks a watch request.
-    ///
-    /// # Errors
-    /// As [`Limits::check`].
-    pub fn check_watch(node: u64, request: &WatchRequest) -> Result<(), WireError> {
-        if request.ranges.is_empty() {
-            return bad("a watcher has at least one range");
-        }
-        request.ranges.iter().try_for_each(|range| check_key_range(node, range))
-    }
-
-    fn check_put(&self, node: u64, put: PutOp<'_>) -> Result<(), WireError> {
+    fn check_put(&self, node: u64, put: PutOp<'_>) -> Result<(), Fault> {
         check_key(node, put.key)?;
         self.check_value(node, put.value.len())?;
         if put.keep_value && !put.value.is_empty() {
@@ -146,7 +134,7 @@ impl Limits {
         Ok(())
     }
 
-    fn check_count(&self, node: u64, operations: usize) -> Result<(), WireError> {
+    fn check_count(&self, node: u64, operations: usize) -> Result<(), Fault> {
         let limit = self.operations;
         if operations <= limit {
             return Ok(());
@@ -156,7 +144,7 @@ impl Limits {
         ))
     }
 
-    fn check_size(&self, node: u64, what: &str, bytes: usize) -> Result<(), WireError> {
+    fn check_size(&self, node: u64, what: &str, bytes: usize) -> Result<(), Fault> {
         let limit = self.transaction_bytes;
         if bytes <= limit {
             return Ok(());
@@ -164,7 +152,7 @@ impl Limits {
         Err(too_large(node, what, bytes, limit, "limits.transaction"))
     }
 
-    fn check_import(&self, node: u64, import: &Import) -> Result<(), WireError> {
+    fn check_import(&self, node: u64, import: &Import) -> Result<(), Fault> {
         let mut bytes = 0;
         for change in &import.changes {
             check_key(node, &change.key)?;
@@ -174,7 +162,7 @@ impl Limits {
         self.check_size(node, "import", bytes)
     }
 
-    fn check_txn(&self, node: u64, txn: Txn<'_>) -> Result<(), WireError> {
+    fn check_txn(&self, node: u64, txn: Txn<'_>) -> Result<(), Fault> {
         match txn {
             Txn::Snapshot(txn) => check_depth(txn.depth())?,
             // A read-only transaction is never logged, and release 0.3.0 accepted deeper ones from etcd clients.
@@ -196,7 +184,7 @@ impl Limits {
     }
 
     /// Returns the bytes that count towards the size of the transaction.
-    fn check_part(&self, node: u64, part: Part<'_>, mode: Mode) -> Result<usize, WireError> {
+    fn check_part(&self, node: u64, part: Part<'_>, mode: Mode) -> Result<usize, Fault> {
         match part {
             Part::Compare(compare) => {
                 match &compare.keys {
@@ -223,14 +211,14 @@ impl Limits {
         }
     }
 
-    fn check_value(&self, node: u64, size: usize) -> Result<(), WireError> {
+    fn check_value(&self, node: u64, size: usize) -> Result<(), Fault> {
         if size > self.value_bytes {
             return Err(too_large(node, "value", size, self.value_bytes, "limits.value"));
         }
         Ok(())
     }
 
-    fn check_condition(&self, node: u64, condition: &Condition) -> Result<(), WireError> {
+    fn check_condition(&self, node: u64, condition: &Condition) -> Result<(), Fault> {
         match condition {
             Condition::Value(value) => self.check_value(node, value.len()),
             Condition::Revision(revision) => check_revision(Some(*revision)),
@@ -239,7 +227,7 @@ impl Limits {
     }
 }
 
-fn check_key(node: u64, key: &[u8]) -> Result<(), WireError> {
+fn check_key(node: u64, key: &[u8]) -> Result<(), Fault> {
     if key.is_empty() {
         return bad("a key has at least one byte");
     }
@@ -250,7 +238,7 @@ fn check_key(node: u64, key: &[u8]) -> Result<(), WireError> {
 }
 
 /// Checks the bounds of a range. Unlike keys, they may be empty, or one byte longer to name the successor of any key.
-fn check_key_range(node: u64, range: &KeyRange) -> Result<(), WireError> {
+fn check_key_range(node: u64, range: &KeyRange) -> Result<(), Fault> {
     for bound in [Some(&range.start), range.end.as_ref()].into_iter().flatten() {
         if bound.len() > KEY_BYTES_MAX + 1 {
             return Err(too_large(node, "key", bound.len(), KEY_BYTES_MAX, "fixed"));
@@ -259,26 +247,26 @@ fn check_key_range(node: u64, range: &KeyRange) -> Result<(), WireError> {
     Ok(())
 }
 
-fn check_depth(depth: u32) -> Result<(), WireError> {
+fn check_depth(depth: u32) -> Result<(), Fault> {
     if depth <= NESTING_MAX {
         return Ok(());
     }
     bad(&format!("transactions are nested {depth} levels deep, limit is {NESTING_MAX}"))
 }
 
-fn check_revision(revision: Option<u64>) -> Result<(), WireError> {
+fn check_revision(revision: Option<u64>) -> Result<(), Fault> {
     match revision {
         Some(0) => bad("revisions start at 1"),
         Some(_) | None => Ok(()),
     }
 }
 
-fn bad(reason: &str) -> Result<(), WireError> {
-    Err(WireError::BadInput { reason: reason.to_owned() })
+fn bad(reason: &str) -> Result<(), Fault> {
+    Err(Fault::BadInput { reason: reason.to_owned() })
 }
 
-fn too_large(node: u64, what: &str, size: usize, limit: usize, setting: &str) -> WireError {
-    WireError::TooLarge {
+fn too_large(node: u64, what: &str, size: usize, limit: usize, setting: &str) -> Fault {
+    Fault::TooLarge {
         node,
         what: what.to_owned(),
         size: size as u64,
@@ -402,7 +390,7 @@ mod tests {
             Request::Range(range),
         ] {
             let error = limits.check(1, &request).unwrap_err();
-            assert!(matches!(error, WireError::BadInput { .. }), "{request:?}: {error}");
+            assert!(matches!(error, kv_types::WireError::BadInput { .. }), "{request:?}: {error}");
         }
         assert_eq!(limits.check(1, &tagged(1, 1, 1, delete())), Ok(()), "a sensible one");
     }

@@ -14,7 +14,7 @@ use etcd_wire::{
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use kv_service::ETCD_VERSION;
 use kv_state::SortedExport;
-use kv_types::{AccessBackup, AdminRequest, Request, WireError, unix_ms};
+use kv_types::{AccessBackup, AdminRequest, Fault, Request, unix_ms};
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -105,5 +105,5 @@ fn send(
 }
 
 fn status(error: io::Error) -> Status {
-    error.downcast::<WireError>().map_or_else(internal, |error| status_of(&error.into()))
+    error.downcast::<Fault>().map_or_else(internal, |error| status_of(&error))
 }

@@ -10,7 +10,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use kv_replica::Proposal;
-use kv_state::{Budget, Footprint, StateReader};
+use kv_state::{Budget, Footprint, Reads, StateReader};
 use kv_types::{Fault, Overload};
 use tokio::{
     sync::Semaphore,
@@ -126,7 +126,7 @@ impl Preflight {
             let checked = kv_runtime::spawn_blocking(move || {
                 let until = deadline.min(Instant::now() + time);
                 let is_late = || Instant::now() >= until || *this.local.lifecycle.drained.borrow();
-                footprint.check(&this.state, Budget::default(), &is_late).map_err(Fault::from)
+                footprint.check(&this.state, Budget::default(), &is_late)
             });
             match checked.await {
                 Ok(Err(Fault::Timeout { .. })) => {}
@@ -147,13 +147,14 @@ impl Preflight {
         while self.state.is_damaged() {
             let (state, command) = (self.state.clone(), command.clone());
             let permit = self.fast_lane.acquire().await;
-            let checked = kv_runtime::spawn_blocking(move || state.check_readable(&command)).await;
+            let checked =
+                kv_runtime::spawn_blocking(move || Reads(&state).check_readable(&command)).await;
             drop(permit);
             match checked {
                 Ok(Err(_damaged)) if Instant::now() + REPAIR_POLL < deadline => {
                     sleep(REPAIR_POLL).await
                 }
-                Ok(verdict) => return Ok(verdict?),
+                Ok(verdict) => return verdict,
                 Err(_cancelled) => return Err(Fault::ShuttingDown { node }),
             }
         }

@@ -16,7 +16,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use kv_runtime::invariant;
-use kv_state::{StateReader, access::Access, jobs::Applied};
+use kv_state::{Reads, StateReader, access::Access, jobs::Applied};
 use kv_types::Overload;
 use parking_lot::Mutex;
 use raft_core::LogIndex;
@@ -104,7 +104,7 @@ impl ReadGate {
     fn answer_from_memory(&self, job: ReadJob) -> Option<ReadJob> {
         let Some(state) = self.state.as_ref().filter(|_| job.len() == 1) else { return Some(job) };
         job.execute(|request, _account| match request {
-            ReadRequest::Get(get) => state.get_in_memory(get).map(|it| Ok(it?)),
+            ReadRequest::Get(get) => Reads(state).get_in_memory(get),
             ReadRequest::Range(_)
             | ReadRequest::Transaction(..)
             | ReadRequest::Members

@@ -2,9 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kv_state::{ResponseAccount, StateReader, answer_bytes, jobs::Answer, read_on_account};
+use kv_state::{Reads, ResponseAccount, StateReader, answer_bytes, read_on_account};
 use kv_telemetry::Telemetry;
-use kv_types::{AdminResponse, Fault, Growing, Overload, Response};
+use kv_types::{AdminResponse, Fault, Growing, Outcome, Overload, Response};
 use tokio::time::Instant;
 
 use crate::{
@@ -64,7 +64,7 @@ impl Reader {
             if shares_frame && bytes > self.answer_bytes_max {
                 return Some(Err(Overload::BatchSize.at(node)));
             }
-            let answer = self.read(request, account, until.into_std()).map_err(Fault::from);
+            let answer = self.read(request, account, until.into_std());
             // Before the response wakes the caller, who accounts for it.
             let now = Instant::now();
             charge(now - std::mem::replace(&mut charged_until, now));
@@ -86,23 +86,23 @@ impl Reader {
         request: &ReadRequest,
         account: &dyn ResponseAccount,
         until: std::time::Instant,
-    ) -> Answer {
+    ) -> Outcome<Response> {
         match request {
-            ReadRequest::Get(get) => self.state.get(get),
-            ReadRequest::Range(range) => self.state.range_until(range, Some(until)),
+            ReadRequest::Get(get) => Reads(&self.state).get(get),
+            ReadRequest::Range(range) => Reads(&self.state).range_until(range, Some(until)),
             ReadRequest::Changes(request, pin) => {
-                self.state.changes_until(request, pin.as_ref(), Some(until))
+                Reads(&self.state).changes_until(request, pin.as_ref(), Some(until))
             }
             ReadRequest::Transaction(transaction, _) => {
                 read_on_account(&self.state, transaction, account)
             }
-            ReadRequest::Stamps(changes) => self.state.stamps(changes),
-            ReadRequest::RevisionAt(unix_ms) => self.state.revision_at(*unix_ms),
+            ReadRequest::Stamps(changes) => Reads(&self.state).stamps(changes),
+            ReadRequest::RevisionAt(unix_ms) => Reads(&self.state).revision_at(*unix_ms),
             ReadRequest::Backups => {
                 Ok(Response::Admin(AdminResponse::Backups(Growing(self.state.backups()))))
             }
             ReadRequest::Space(request) => Ok(Response::Admin(AdminResponse::Space(Growing(
-                self.state.space(request, until)?,
+                Reads(&self.state).space(request, until)?,
             )))),
             ReadRequest::Held(request) => {
                 Self { state: self.state.with_held_history(), ..self.clone() }
@@ -118,8 +118,8 @@ impl Reader {
             }
             ReadRequest::LockKeys(queue) => {
                 let keys = match queue {
-                    Some(queue) => Vec::from_iter(self.state.lock_key_in(queue)?),
-                    None => self.state.lock_keys(until)?,
+                    Some(queue) => Vec::from_iter(Reads(&self.state).lock_key_in(queue)?),
+                    None => Reads(&self.state).lock_keys(until)?,
                 };
                 Ok(Response::Admin(AdminResponse::LockKeys(keys)))
             }

@@ -19,7 +19,7 @@ use std::{
 
 use kv_replica::pipeline::{Offer, WaitList, WatchId, Woken, is_compacted};
 use kv_runtime::{invariant, spawn_blocking, thread::preemption_point};
-use kv_state::{HistoryPin, StateReader, jobs::Applied};
+use kv_state::{HistoryPin, Reads, StateReader, jobs::Applied};
 use kv_types::{Change, KeyRange, WatchRequest};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
@@ -291,10 +291,11 @@ impl Watchers {
 
     /// Reads the keys of the changes from history, which spares each idle watch a read of its own.
     fn offer_stored(&self, after: u64) -> Offer {
-        let visited = self.state.visit_stored_changes(after, Some(&self.pin()), |changes| {
-            self.wake(|list| list.offer_stored(changes));
-            preemption_point();
-        });
+        let visited =
+            Reads(&self.state).visit_stored_changes(after, Some(&self.pin()), |changes| {
+                self.wake(|list| list.offer_stored(changes));
+                preemption_point();
+            });
         visited.map_or(Offer::Incomplete, Offer::Stored)
     }
 

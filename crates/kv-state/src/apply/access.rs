@@ -2,7 +2,7 @@
 
 use std::{ops::Bound, sync::Arc};
 
-use kv_types::{AccessChange, KeyRange, RESTORE_MARKER, RestoreMode, WireError};
+use kv_types::{AccessChange, Fault, KeyRange, RESTORE_MARKER, RestoreMode};
 use lsm_store::Run;
 
 use crate::{
@@ -78,7 +78,7 @@ impl Applier {
         &self,
         run: &Run,
         operation: &Operation,
-    ) -> Result<Option<WireError>, ApplyError> {
+    ) -> Result<Option<Fault>, ApplyError> {
         if self.state.level < Level::FOUR || !self.access.is_enabled() {
             return Ok(None);
         }
@@ -93,7 +93,7 @@ impl Applier {
         leases.dedup();
         for lease in leases {
             if self.leases.exists(lease) && !self.may_write_keys_of(run, lease)? {
-                return Ok(Some(self.access.lease_denied(self.node, self.user, lease)));
+                return Ok(Some(self.access.lease_denied(self.node, self.user, lease).into()));
             }
         }
         Ok(None)

@@ -1,6 +1,6 @@
 //! Checks the permissions of a command again when it is applied.
 
-use kv_types::WireError;
+use kv_types::Fault;
 
 use crate::{
     apply::{applier::Applier, chunk::LoggedCommand},
@@ -17,7 +17,7 @@ impl Applier {
         author: Option<Author>,
         operation: &Operation,
         logged: &LoggedCommand,
-    ) -> Option<WireError> {
+    ) -> Option<Fault> {
         if !self.access.is_enabled() {
             return None;
         }
@@ -28,14 +28,14 @@ impl Applier {
             None => matches!(operation, Operation::Compact { .. }),
         };
         if !is_checked && let Some(need) = self.access.missing(self.user, operation, rules) {
-            return Some(self.access.denied(self.node, self.user, need));
+            return Some(self.access.denied(self.node, self.user, need).into());
         }
         let is_foreign = |lease: &u64| ![NOBODY, self.user].contains(&self.leases.owner(*lease));
         let foreign = leases_used(operation).into_iter().find(is_foreign)?;
         if rules == Rules::Etcd || self.access.permits(self.user, Need::Operate) {
             return None;
         }
-        Some(self.access.denied(self.node, self.user, Need::Lease(foreign)))
+        Some(self.access.denied(self.node, self.user, Need::Lease(foreign)).into())
     }
 
     /// Returns whether the author is still authorized to read the previous value.

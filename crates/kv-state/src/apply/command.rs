@@ -1,6 +1,6 @@
 //! The stages of one command: deduplicate, authorize, execute, and record the outcome.
 
-use kv_types::{SessionTag, WireError};
+use kv_types::{Fault, SessionTag};
 use lsm_store::Run;
 
 use crate::{
@@ -70,7 +70,7 @@ impl Applier {
         };
         if let Some(denied) = unauthorized {
             self.fold_outcome(logged, outcome::DENIED);
-            return Ok(wants_previous.map(|_| PendingResponse::Now(Err(denied.into()))));
+            return Ok(wants_previous.map(|_| PendingResponse::Now(Err(denied))));
         }
         let (previous_revision, previous_floor) = (self.state.revision, self.state.floor());
         self.auditor.begin(logged, &self.access);
@@ -99,9 +99,9 @@ impl Applier {
         return_previous: bool,
     ) -> PendingResponse {
         let bad_sequence =
-            |reason: &str| WireError::BadSequence { session, sequence, reason: reason.to_owned() };
+            |reason: &str| Fault::BadSequence { session, sequence, reason: reason.to_owned() };
         let error = match skipped {
-            Skipped::Repeated(_) if !is_permitted => WireError::OutcomeUnknown {
+            Skipped::Repeated(_) if !is_permitted => Fault::OutcomeUnknown {
                 node: self.node,
                 reason: "it was applied, but its answer is not permitted any more".to_owned(),
             },
@@ -110,10 +110,10 @@ impl Applier {
                 return PendingResponse::FromHistory { reply, operation, return_previous, trace };
             }
             Skipped::Repeated(_) => bad_sequence("it was another operation before"),
-            Skipped::SessionUnknown => WireError::SessionExpired { session },
+            Skipped::SessionUnknown => Fault::SessionExpired { session },
             Skipped::OutOfOrder(reason) => bad_sequence(reason),
         };
-        PendingResponse::Now(Err(error.into()))
+        PendingResponse::Now(Err(error))
     }
 
     /// Adds a command that has changed nothing to the state hash.

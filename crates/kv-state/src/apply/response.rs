@@ -85,8 +85,7 @@ impl Applier {
     ) -> Outcome<Response> {
         let reader = &self.reader;
         if let Reply::Transacted { revision, wrote } = reply {
-            let lost = |error| {
-                let error = Fault::from(error);
+            let lost = |error: Fault| {
                 let is_rejected = !wrote && error.is_too_large();
                 if is_rejected { error } else { self.lost_response(revision, error) }
             };
@@ -115,7 +114,7 @@ impl Applier {
             | Reply::OverLimit { .. } => None,
         };
         let previous = match at {
-            Some(at) => self.reader.get_at(&key_of(operation), at).map_err(Fault::from),
+            Some(at) => self.reader.get_at(&key_of(operation), at),
             None => Ok(None),
         };
         match (previous, reply) {

@@ -12,7 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use kv_types::{Change, KeyRange, Threshold, WatchRequest, WireError};
+use kv_types::{Change, Fault, KeyRange, Threshold, WatchRequest};
 use lsm_store::{Error, SequenceNumber, Store, View};
 use parking_lot::Mutex;
 
@@ -101,14 +101,14 @@ impl StateReader {
         base: &HistoryPin,
         request: &WatchRequest,
         current: u64,
-    ) -> Result<Option<(Vec<Change>, u64)>, WireError> {
+    ) -> Result<Option<(Vec<Change>, u64)>, Fault> {
         let Some(history) = self.sorted_history(base, request, current)? else { return Ok(None) };
         let Some(records) = &history.records else { return Ok(None) };
         let mut page = Page::new(self, base, request, history.upto.min(current));
         let visited = records.visit(request.after + 1, |record| {
             self.load(base, record).and_then(|stored| page.push(stored)).map_err(io::Error::other)
         });
-        let page = match visited.map_err(io::Error::downcast::<WireError>) {
+        let page = match visited.map_err(io::Error::downcast::<Fault>) {
             Ok(()) => Some(page.finish()),
             Err(Ok(error)) => return Err(error),
             // The temporary file is unreadable, but the store may be fine.
@@ -129,7 +129,7 @@ impl StateReader {
         base: &HistoryPin,
         &WatchRequest { ref ranges, after, .. }: &WatchRequest,
         current: u64,
-    ) -> Result<Option<Arc<SortedHistory>>, WireError> {
+    ) -> Result<Option<Arc<SortedHistory>>, Fault> {
         let (origin, hash) = ((Arc::downgrade(&self.engine()), self.pins_from()), hash_of(ranges));
         let state = self.backlog.state.lock();
         let found = state.sorted.iter().find(|it| {
@@ -191,7 +191,7 @@ impl StateReader {
     }
 
     /// Returns the event of a record.
-    fn load(&self, base: &HistoryPin, record: Record<'_>) -> Result<Stored, WireError> {
+    fn load(&self, base: &HistoryPin, record: Record<'_>) -> Result<Stored, Fault> {
         let (revision, mut key) = (record.revision(), Bytes::copy_from_slice(record.payload));
         let row = key.split_off(record.size);
         let row = match (record.is_whole, row.is_empty()) {

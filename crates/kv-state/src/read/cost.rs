@@ -9,7 +9,7 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use kv_types::{Check, CompareKeys, Condition, KeyRange, Projection, Threshold, WireError};
+use kv_types::{Check, CompareKeys, Condition, Fault, KeyRange, Projection, Threshold};
 use lsm_store::{View, formats::Formats, perf};
 
 use crate::{
@@ -142,7 +142,7 @@ impl Footprint {
         reader: &StateReader,
         budget: Budget,
         is_late: &dyn Fn() -> bool,
-    ) -> Result<(), WireError> {
+    ) -> Result<(), Fault> {
         let (view, revision) = reader.newest();
         let mut meter = Meter { reader, view, budget, is_late, used: Usage::default() };
         let mut listings = Vec::new();
@@ -190,10 +190,10 @@ impl Footprint {
     }
 
     /// Measures the response that a transaction would get now, to see whether it fits.
-    fn check_response(&self, reader: &StateReader, revision: u64) -> Result<(), WireError> {
+    fn check_response(&self, reader: &StateReader, revision: u64) -> Result<(), Fault> {
         let Some(txn) = Txn::of(&self.operation) else { return Ok(()) };
         match reader.check_txn_response(txn, revision) {
-            Err(error @ WireError::TooLarge { .. }) => Err(error),
+            Err(error @ Fault::ResponseTooLarge { .. }) => Err(error),
             // The applier reports other failures, such as a compacted revision, in log order.
             Ok(()) | Err(_) => Ok(()),
         }
@@ -307,13 +307,13 @@ struct Meter<'a> {
 }
 
 impl Meter<'_> {
-    fn look_up(&mut self, key: &[u8]) -> Result<(), WireError> {
+    fn look_up(&mut self, key: &[u8]) -> Result<(), Fault> {
         let row =
             compare::lazy_row(&self.view, key).map_err(|error| self.reader.storage(&error))?;
         self.read(1, row.map_or(0, |row| item_bytes(key, &[]) + row.value_len()))
     }
 
-    fn scan(&mut self, scan: &Scan) -> Result<(), WireError> {
+    fn scan(&mut self, scan: &Scan) -> Result<(), Fault> {
         // A future revision may exist by the time the command is applied.
         let past = scan.revision.and_then(|revision| self.reader.view_of(revision).ok());
         let view = past.unwrap_or_else(|| self.view.clone());
@@ -342,7 +342,7 @@ impl Meter<'_> {
     }
 
     /// Charges the keys of a range as deleted. Returns them, and what it took to read them.
-    fn delete(&mut self, range: &KeyRange) -> Result<(Option<Listing>, Usage), WireError> {
+    fn delete(&mut self, range: &KeyRange) -> Result<(Option<Listing>, Usage), Fault> {
         let (view, mut usage, mut charged) = (self.view.clone(), Usage::default(), Ok(()));
         let (listing, engine) = perf::measure(|| {
             Listing::of(&view, range, |key, row| {
@@ -358,7 +358,7 @@ impl Meter<'_> {
         Ok((listing.map_err(|error| self.reader.storage(&error))?, usage))
     }
 
-    fn revoke(&mut self, lease: u64) -> Result<(), WireError> {
+    fn revoke(&mut self, lease: u64) -> Result<(), Fault> {
         let reader = self.reader;
         let failed = |error| reader.storage(&error);
         let (first, end) = (attachment(lease, b""), attachments_end(lease));
@@ -372,7 +372,7 @@ impl Meter<'_> {
         Ok(())
     }
 
-    fn read(&mut self, entries: u64, bytes: usize) -> Result<(), WireError> {
+    fn read(&mut self, entries: u64, bytes: usize) -> Result<(), Fault> {
         let Budget { read_entries, read_bytes, .. } = self.budget;
         self.used.read_entries += entries;
         self.used.read_bytes += bytes;
@@ -382,12 +382,12 @@ impl Meter<'_> {
                  use fewer or smaller ranges, or read them outside the transaction",
                 read_bytes >> 20
             );
-            return Err(WireError::BadInput { reason });
+            return Err(Fault::BadInput { reason });
         }
         self.check_deadline()
     }
 
-    fn delete_key(&mut self, key_bytes: usize) -> Result<(), WireError> {
+    fn delete_key(&mut self, key_bytes: usize) -> Result<(), Fault> {
         let Budget { deleted_keys, deleted_key_bytes, .. } = self.budget;
         self.used.deleted_keys += 1;
         self.used.deleted_key_bytes += key_bytes;
@@ -398,15 +398,15 @@ impl Meter<'_> {
                  delete them in smaller ranges, as `kvctl del --prefix` does",
                 deleted_key_bytes >> 20
             );
-            return Err(WireError::BadInput { reason });
+            return Err(Fault::BadInput { reason });
         }
         self.check_deadline()
     }
 
-    fn check_deadline(&mut self) -> Result<(), WireError> {
+    fn check_deadline(&mut self) -> Result<(), Fault> {
         self.used.charges += 1;
         if self.used.charges.is_multiple_of(DEADLINE_INTERVAL) && (self.is_late)() {
-            return Err(WireError::Timeout { node: self.reader.node });
+            return Err(Fault::Timeout { node: self.reader.node });
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! [`Page`]: as many whole revisions of events from history as fit in a response.
 
 use bytes::Bytes;
-use kv_types::{Change, KeyValue, Threshold, WatchRequest, WireError};
+use kv_types::{Change, Fault, KeyValue, Threshold, WatchRequest};
 
 use crate::{
     model::row::Row,
@@ -62,7 +62,7 @@ impl<'a> Page<'a> {
     }
 
     /// Adds the next event. Returns `false` if the page ends before its revision.
-    pub(super) fn push(&mut self, mut event: Stored) -> Result<bool, WireError> {
+    pub(super) fn push(&mut self, mut event: Stored) -> Result<bool, Fault> {
         let (reader, &mut Change { revision, ref key, ref now, ref mut previous }) =
             (self.reader, &mut event.change);
         if revision > self.upto {

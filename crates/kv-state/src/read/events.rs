@@ -13,17 +13,16 @@
 use std::{ops::Bound, time::Instant};
 
 use bytes::Bytes;
-use kv_types::{Change, KeyRange, Response, Threshold, WatchRequest, WireError};
+use kv_types::{Change, Fault, KeyRange, Outcome, Response, Threshold, WatchRequest};
 use lsm_store::{Error, SequenceNumber, View};
 
 use crate::{
-    jobs::Answer,
     keys::bounds,
     limits::TRANSACTION_BYTES_MAX,
     model::{partitions::DATA, row::Row},
     read::{
         event_page::{Page, Stored},
-        reader::StateReader,
+        reader::{Reads, StateReader},
     },
 };
 
@@ -76,25 +75,15 @@ fn has_single_keys(request: &WatchRequest) -> bool {
     request.ranges.iter().all(|range| range.single_key().is_some())
 }
 
-impl StateReader {
-    /// Returns the changes to some ranges after a revision, without waiting for any.
-    ///
-    /// # Errors
-    /// `Compacted` if changes after that revision may have been discarded; `Storage`.
-    pub fn changes(&self, request: &WatchRequest) -> Answer {
-        self.changes_until(request, None, None)
-    }
-
-    /// Like [`changes`](Self::changes), with a deadline and with access to the history that `pin` retains.
-    ///
-    /// # Errors
-    /// As [`changes`](Self::changes), and `Timeout`.
+#[expect(clippy::missing_errors_doc, reason = "the released methods list them")]
+impl Reads<'_> {
+    /// Like [`StateReader::changes_until`].
     pub fn changes_until(
         &self,
         request: &WatchRequest,
         pin: Option<&HistoryPin>,
         deadline: Option<Instant>,
-    ) -> Answer {
+    ) -> Outcome<Response> {
         let (changes, revision) = match self.recent_changes(request) {
             Some(found) => found,
             None => self.older_changes(request, pin, deadline)?,
@@ -102,6 +91,31 @@ impl StateReader {
         Ok(Response::Changes { revision, changes })
     }
 
+    /// Like [`StateReader::visit_stored_changes`].
+    pub fn visit_stored_changes(
+        &self,
+        after: u64,
+        pin: Option<&HistoryPin>,
+        mut visit: impl FnMut(&[(Bytes, u64)]),
+    ) -> Result<u64, Fault> {
+        let ((newest, current), failed) = (self.newest(), |error: Error| self.storage(&error));
+        let view = self.advance(&self.base_of(after, pin, (&newest, current))?, current)?;
+        let versions =
+            view.changes(DATA, SequenceNumber(after + 1), Bound::Unbounded, Bound::Unbounded);
+        let (mut versions, mut changes) = (versions.map_err(failed)?.sizes(), Vec::new());
+        while let Some(version) = versions.next().map_err(failed)? {
+            changes.push((Bytes::copy_from_slice(version.key), version.sequence.0));
+            if changes.len() == VISITED_AT_ONCE.get() {
+                visit(&changes);
+                changes.clear();
+            }
+        }
+        visit(&changes);
+        Ok(current)
+    }
+}
+
+impl StateReader {
     /// Returns the changes and the revision up to which they are complete, if the cache has them all, and finds them
     /// quickly.
     pub fn recent_changes(&self, request: &WatchRequest) -> Option<(Vec<Change>, u64)> {
@@ -114,7 +128,7 @@ impl StateReader {
         request: &WatchRequest,
         pin: Option<&HistoryPin>,
         deadline: Option<Instant>,
-    ) -> Result<(Vec<Change>, u64), WireError> {
+    ) -> Result<(Vec<Change>, u64), Fault> {
         let cached = || self.cached_changes(request, usize::MAX);
         let stored = || self.stored_changes(request, pin, deadline);
         // The cache outlives a compaction, also one that overtakes this read.
@@ -183,7 +197,7 @@ impl StateReader {
         request: &WatchRequest,
         pin: Option<&HistoryPin>,
         deadline: Option<Instant>,
-    ) -> Result<(Vec<Change>, u64), WireError> {
+    ) -> Result<(Vec<Change>, u64), Fault> {
         let after = request.after;
         let (newest, current) = self.newest();
         if after >= current {
@@ -207,7 +221,7 @@ impl StateReader {
         request: &WatchRequest,
         current: u64,
         deadline: Option<Instant>,
-    ) -> Result<(Vec<Change>, u64), WireError> {
+    ) -> Result<(Vec<Change>, u64), Fault> {
         let after = request.after;
         let per_read = REVISIONS_PER_READ.get() as u64;
         let is_long = current - after > per_read && !self.is_narrow(request);
@@ -230,41 +244,13 @@ impl StateReader {
         Ok(page.finish())
     }
 
-    /// Visits the keys and revisions of all changes after a revision, in any order, and returns the revision up to which it has.
-    /// Reads no values, but blocks on the disk.
-    ///
-    /// # Errors
-    /// As [`changes`](Self::changes).
-    #[doc(hidden)]
-    pub fn visit_stored_changes(
-        &self,
-        after: u64,
-        pin: Option<&HistoryPin>,
-        mut visit: impl FnMut(&[(Bytes, u64)]),
-    ) -> Result<u64, WireError> {
-        let ((newest, current), failed) = (self.newest(), |error: Error| self.storage(&error));
-        let view = self.advance(&self.base_of(after, pin, (&newest, current))?, current)?;
-        let versions =
-            view.changes(DATA, SequenceNumber(after + 1), Bound::Unbounded, Bound::Unbounded);
-        let (mut versions, mut changes) = (versions.map_err(failed)?.sizes(), Vec::new());
-        while let Some(version) = versions.next().map_err(failed)? {
-            changes.push((Bytes::copy_from_slice(version.key), version.sequence.0));
-            if changes.len() == VISITED_AT_ONCE.get() {
-                visit(&changes);
-                changes.clear();
-            }
-        }
-        visit(&changes);
-        Ok(current)
-    }
-
     /// Returns the state from which the events after a revision are read.
     fn base_of(
         &self,
         after: u64,
         pin: Option<&HistoryPin>,
         (newest, current): (&View, u64),
-    ) -> Result<HistoryPin, WireError> {
+    ) -> Result<HistoryPin, Fault> {
         // A pin on an engine that a snapshot has replaced does not reach the current revision.
         let is_usable = |pin: &&HistoryPin| {
             (self.pins_from()..=after).contains(&pin.revision) && self.advance(pin, current).is_ok()
@@ -275,7 +261,7 @@ impl StateReader {
                 // After a restart, the engine's floor is ahead of the state's until the compaction is applied again.
                 let oldest = self.floor(newest)?.max(self.engine().floor(DATA).0);
                 if after + 1 < oldest {
-                    return Err(WireError::Compacted { requested: after, oldest });
+                    return Err(Fault::Compacted { requested: after, oldest });
                 }
                 let revision = after.max(oldest);
                 HistoryPin { view: self.past(revision)?, revision }
@@ -284,7 +270,7 @@ impl StateReader {
     }
 
     /// Returns the state at a revision that is not below the pinned one.
-    pub(super) fn advance(&self, pin: &HistoryPin, revision: u64) -> Result<View, WireError> {
+    pub(super) fn advance(&self, pin: &HistoryPin, revision: u64) -> Result<View, Fault> {
         if revision <= pin.revision {
             return Ok(pin.view.clone());
         }
@@ -298,7 +284,7 @@ impl StateReader {
         request: &WatchRequest,
         is_one_revision: bool,
         deadline: Option<Instant>,
-    ) -> Result<Option<Vec<Stored>>, WireError> {
+    ) -> Result<Option<Vec<Stored>>, Fault> {
         let from = request.after + 1;
         let failed = |error: Error| self.history_error(from, &error);
         let (mut stored, mut bytes) = (Vec::new(), 0);
@@ -328,19 +314,19 @@ impl StateReader {
         Ok(Some(stored))
     }
 
-    pub(super) fn history_error(&self, from: u64, error: &Error) -> WireError {
+    pub(super) fn history_error(&self, from: u64, error: &Error) -> Fault {
         if let Error::Compacted { floor, .. } = error {
-            return WireError::Compacted { requested: from, oldest: *floor };
+            return Fault::Compacted { requested: from, oldest: *floor };
         }
         self.storage(error)
     }
 
     /// A revision is never split, so its events must fit in one response.
-    pub(super) fn check_revision_size(&self, bytes: usize) -> Result<(), WireError> {
+    pub(super) fn check_revision_size(&self, bytes: usize) -> Result<(), Fault> {
         if bytes <= REVISION_BYTES_MAX {
             return Ok(());
         }
-        Err(WireError::TooLarge {
+        Err(Fault::TooLarge {
             node: self.node,
             what: "what one revision has changed".to_owned(),
             size: bytes as u64,

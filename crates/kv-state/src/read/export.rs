@@ -3,7 +3,7 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use kv_types::{KeyRange, KeyValue, WireError};
+use kv_types::{Fault, KeyRange, KeyValue, WireError};
 use lsm_store::View;
 
 use crate::{
@@ -63,7 +63,7 @@ impl StateReader {
         Ok(Export { reader: self.clone(), view, revision, items, leases })
     }
 
-    pub(super) fn leases_in(&self, view: &View) -> Result<Vec<(u64, u64)>, WireError> {
+    pub(super) fn leases_in(&self, view: &View) -> Result<Vec<(u64, u64)>, Fault> {
         let failed = |error: lsm_store::Error| self.storage(&error);
         let (first, end) = ([LEASE_PREFIX], [LEASE_PREFIX + 1]);
         let mut iter =

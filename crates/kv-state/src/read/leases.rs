@@ -3,7 +3,7 @@
 use std::{iter, ops::Bound};
 
 use bytes::Bytes;
-use kv_types::WireError;
+use kv_types::Fault;
 use lsm_store::View;
 
 use crate::{
@@ -11,7 +11,7 @@ use crate::{
         lease::{ATTACHMENT_BYTES, LEASE_PREFIX, attachment, attachments_end, lease_key},
         partitions::META,
     },
-    read::reader::StateReader,
+    read::reader::{Reads, StateReader},
 };
 
 /// A lease in one state of the store. It may have more keys than fit in memory.
@@ -36,7 +36,7 @@ impl LeaseView {
     ///
     /// # Errors
     /// `Storage`.
-    pub fn exists(&self) -> Result<bool, WireError> {
+    pub fn exists(&self) -> Result<bool, Fault> {
         let row = self.view.get(META, &lease_key(self.lease));
         Ok(row.map_err(|error| self.reader.storage(&error))?.is_some())
     }
@@ -45,9 +45,7 @@ impl LeaseView {
     ///
     /// # Errors
     /// `Storage`.
-    pub fn keys(
-        &self,
-    ) -> Result<impl Iterator<Item = Result<Bytes, WireError>> + use<>, WireError> {
+    pub fn keys(&self) -> Result<impl Iterator<Item = Result<Bytes, Fault>> + use<>, Fault> {
         let (first, end) = (attachment(self.lease, b""), attachments_end(self.lease));
         let rows = self.view.iter(META, Bound::Included(&first), Bound::Excluded(&end));
         let reader = self.reader.clone();
@@ -61,13 +59,10 @@ impl LeaseView {
     }
 }
 
-impl StateReader {
-    /// Returns the store's revision, and the sorted ids of all leases.
-    ///
-    /// # Errors
-    /// `Storage`.
-    #[doc(hidden)]
-    pub fn lease_ids(&self) -> Result<(u64, Vec<u64>), WireError> {
+#[expect(clippy::missing_errors_doc, reason = "the released methods list them")]
+impl Reads<'_> {
+    /// Like [`StateReader::lease_ids`].
+    pub fn lease_ids(&self) -> Result<(u64, Vec<u64>), Fault> {
         let (view, revision) = self.newest();
         let failed = |error: lsm_store::Error| self.storage(&error);
         let (first, end) = ([LEASE_PREFIX], [LEASE_PREFIX + 1]);

@@ -55,7 +55,7 @@ impl StateReader {
             }
         }
         match baselines.is_empty() {
-            true => failure.map_or(Ok(None), |error| Err(error.into())),
+            true => failure.map_or(Ok(None), Err),
             false => Ok(Some(command::change_limits(&LimitChange::Counted(baselines)))),
         }
     }

@@ -3,7 +3,7 @@
 use std::{ops::Bound, time::Instant};
 
 use bytes::Bytes;
-use kv_types::{KeyRange, KeyValue, WireError, lock_queue};
+use kv_types::{Fault, KeyRange, KeyValue, lock_queue};
 use lsm_store::Error;
 
 use crate::{
@@ -11,19 +11,17 @@ use crate::{
         lease::{KEY_PREFIX, attachment},
         partitions::META,
     },
-    read::{reader::StateReader, response_size},
+    read::{reader::Reads, response_size},
     txn::compare,
 };
 
 /// The name of a lock may also be the prefix of any amount of ordinary data, so a search ends after this many keys.
 const SEARCHED_KEYS_MAX: usize = 1_000;
 
-impl StateReader {
-    /// Returns the first key that it finds in the queue of a lock.
-    ///
-    /// # Errors
-    /// `Storage`.
-    pub fn lock_key_in(&self, queue: &[u8]) -> Result<Option<KeyValue>, WireError> {
+#[expect(clippy::missing_errors_doc, reason = "the released methods list them")]
+impl Reads<'_> {
+    /// Like [`StateReader::lock_key_in`](crate::StateReader::lock_key_in).
+    pub fn lock_key_in(&self, queue: &[u8]) -> Result<Option<KeyValue>, Fault> {
         let (view, _revision) = self.newest();
         let (range, mut found, mut searched) = (KeyRange::prefix([queue, b"/"].concat()), None, 0);
         let read = compare::scan(&view, &range, |mut scanned| {
@@ -37,11 +35,8 @@ impl StateReader {
         Ok(found)
     }
 
-    /// Returns the keys of all locks. Reads the index of leased keys instead of the whole store.
-    ///
-    /// # Errors
-    /// `Storage`, `Timeout` and `TooLarge`.
-    pub fn lock_keys(&self, deadline: Instant) -> Result<Vec<KeyValue>, WireError> {
+    /// Like [`StateReader::lock_keys`](crate::StateReader::lock_keys).
+    pub fn lock_keys(&self, deadline: Instant) -> Result<Vec<KeyValue>, Fault> {
         let (view, _revision) = self.newest();
         let failed = |error: Error| self.storage(&error);
         let (first, end) = (attachment(0, b""), [KEY_PREFIX + 1]);

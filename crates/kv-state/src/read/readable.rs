@@ -8,8 +8,8 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use kv_types::{
-    AccessChange, BackupChange, CompareKeys, Condition, Incarnation, IncarnationOrigin, KeyRange,
-    LEASE_HOLD, Projection, RESTORE_MARKER, RestoreMode, Update, WireError,
+    AccessChange, BackupChange, CompareKeys, Condition, Fault, Incarnation, IncarnationOrigin,
+    KeyRange, LEASE_HOLD, Projection, RESTORE_MARKER, RestoreMode, Update,
 };
 use lsm_store::{FillCache, View};
 
@@ -25,28 +25,28 @@ use crate::{
         limits::LimitTable,
         partitions::META,
     },
-    read::reader::StateReader,
+    read::reader::{Reads, StateReader},
     txn::compare::{self, reads_value},
 };
 
-impl StateReader {
-    /// Returns whether the store is known to be damaged. Costs one atomic load if it is not.
-    #[must_use]
-    pub fn is_damaged(&self) -> bool {
-        self.engine().is_damaged()
-    }
-
-    /// Checks that this node could apply an encoded command now. May block on the disk.
-    ///
-    /// # Errors
-    /// `Storage`, which names the unreadable keys.
-    pub fn check_readable(&self, command: &Bytes) -> Result<(), WireError> {
+#[expect(clippy::missing_errors_doc, reason = "the released methods list them")]
+impl Reads<'_> {
+    /// Like [`StateReader::check_readable`].
+    pub fn check_readable(&self, command: &Bytes) -> Result<(), Fault> {
         // A malformed command is rejected when it is proposed.
         let Ok(command) = command::decode(command.clone()) else { return Ok(()) };
         let view = self.engine().view();
         let read = LimitTable::load(&view)
             .and_then(|limits| perform_reads(&view, &limits, &command.operation));
         read.map_err(|error| self.storage(&error))
+    }
+}
+
+impl StateReader {
+    /// Returns whether the store is known to be damaged. Costs one atomic load if it is not.
+    #[must_use]
+    pub fn is_damaged(&self) -> bool {
+        self.engine().is_damaged()
     }
 }
 

@@ -4,6 +4,7 @@
 //! Freshness is up to the caller, which must wait for the required index to be applied *before* it calls.
 
 use std::{
+    ops::Deref,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -13,7 +14,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use bytes::{Bytes, BytesMut};
-use kv_types::{Backups, GetRequest, KeyValue, Projection, RangeRequest, Response, WireError};
+use kv_types::{Backups, Fault, GetRequest, KeyValue, Outcome, Projection, RangeRequest, Response};
 use lsm_store::{Error, IterOptions, LazyIter, SequenceNumber, View};
 use raft_core::LogIndex;
 
@@ -21,7 +22,7 @@ use crate::{
     command::txn_view::RangeOp,
     counters::CounterFloors,
     damage,
-    jobs::{Answer, Applied},
+    jobs::Applied,
     keys::bounds,
     limits::{Limits, PAGE_ITEMS_MAX},
     model::{
@@ -81,10 +82,69 @@ pub struct StateReader {
     disk_reserve: Arc<AtomicU64>,
 }
 
+/// The reads of a node, which fail with a [`Fault`]. The methods of [`StateReader`] with the same names are their released forms.
+#[derive(Clone, Copy, Debug)]
+pub struct Reads<'a>(pub &'a StateReader);
+
+impl Deref for Reads<'_> {
+    type Target = StateReader;
+
+    fn deref(&self) -> &StateReader {
+        self.0
+    }
+}
+
 /// A view and the revision it shows.
 struct At {
     view: View,
     revision: u64,
+}
+
+#[expect(clippy::missing_errors_doc, reason = "the released methods list them")]
+impl Reads<'_> {
+    /// Like [`StateReader::get`].
+    pub fn get(&self, request: &GetRequest) -> Outcome<Response> {
+        let at = self.at(request.revision)?;
+        let found = self.row_in(&at.view, &request.key)?;
+        Ok(Response::Value {
+            revision: at.revision,
+            found: found.map(|row| row.key_value(request.key.clone())),
+        })
+    }
+
+    /// Like [`StateReader::get_in_memory`].
+    pub fn get_in_memory(&self, request: &GetRequest) -> Option<Outcome<Response>> {
+        if request.revision.is_some() {
+            return None;
+        }
+        let At { view, revision } = self.at(None).ok()?;
+        let found = view.get_in_memory(DATA, &request.key)?.ok()?;
+        let row =
+            found.map(|found| Row::decode(&found.value, found.sequence.0)).transpose().ok()?;
+        let found = row.map(|row| row.key_value(request.key.clone()));
+        Some(Ok(Response::Value { revision, found }))
+    }
+
+    /// Like [`StateReader::range_until`].
+    pub fn range_until(
+        &self,
+        request: &RangeRequest,
+        deadline: Option<Instant>,
+    ) -> Outcome<Response> {
+        let At { view, revision } = self.at(request.revision)?;
+        let RangeRequest { ref range, limit, reverse, projection, .. } = *request;
+        self.page(
+            &view,
+            revision,
+            RangeOp { range, revision: None, limit, reverse, projection },
+            deadline,
+        )
+    }
+
+    /// Like [`StateReader::first_keys_of_lease`].
+    pub fn first_keys_of_lease(&self, lease: u64, limit: usize) -> Result<Vec<Bytes>, Fault> {
+        LeaseView::new(self, lease).keys()?.take(limit).collect()
+    }
 }
 
 impl StateReader {
@@ -198,59 +258,6 @@ impl StateReader {
         self.store.now().clear_cache();
     }
 
-    /// Reads one key at the current or a past revision. This may block on the disk. For consistency, the caller must
-    /// first wait for the required [`Applied::index`] or [`Applied::revision`].
-    ///
-    /// # Errors
-    /// `Compacted`, `FutureRevision`, `Storage`.
-    pub fn get(&self, request: &GetRequest) -> Answer {
-        let at = self.at(request.revision)?;
-        let found = self.row_in(&at.view, &request.key)?;
-        Ok(Response::Value {
-            revision: at.revision,
-            found: found.map(|row| row.key_value(request.key.clone())),
-        })
-    }
-
-    /// Like [`get`](Self::get), but returns `None` for a past revision or if the read might block on the disk.
-    pub fn get_in_memory(&self, request: &GetRequest) -> Option<Answer> {
-        if request.revision.is_some() {
-            return None;
-        }
-        let At { view, revision } = self.at(None).ok()?;
-        let found = view.get_in_memory(DATA, &request.key)?.ok()?;
-        let row =
-            found.map(|found| Row::decode(&found.value, found.sequence.0)).transpose().ok()?;
-        let found = row.map(|row| row.key_value(request.key.clone()));
-        Some(Ok(Response::Value { revision, found }))
-    }
-
-    /// Reads a page of a range, or counts it; otherwise as [`StateReader::get`].
-    ///
-    /// A page ends at its limit, or when its keys and values exceed the page's byte limit; it holds at
-    /// least one item if there is any and the limit is not 0.
-    ///
-    /// # Errors
-    /// As [`StateReader::get`].
-    pub fn range(&self, request: &RangeRequest) -> Answer {
-        self.range_until(request, None)
-    }
-
-    /// Like [`range`](Self::range), with a deadline.
-    ///
-    /// # Errors
-    /// As [`StateReader::get`], and `Timeout`.
-    pub fn range_until(&self, request: &RangeRequest, deadline: Option<Instant>) -> Answer {
-        let At { view, revision } = self.at(request.revision)?;
-        let RangeRequest { ref range, limit, reverse, projection, .. } = *request;
-        self.page(
-            &view,
-            revision,
-            RangeOp { range, revision: None, limit, reverse, projection },
-            deadline,
-        )
-    }
-
     /// Reads one page from `view`, which shows `revision`.
     pub(crate) fn page(
         &self,
@@ -258,7 +265,7 @@ impl StateReader {
         revision: u64,
         request: RangeOp<'_>,
         deadline: Option<Instant>,
-    ) -> Answer {
+    ) -> Outcome<Response> {
         let limit = request.limit.unwrap_or(u64::MAX);
         let mut iter = self.iter(view, request)?;
         let advance = |iter: &mut LazyIter, first: bool| {
@@ -306,43 +313,23 @@ impl StateReader {
         Ok(Response::Page { revision, items, more })
     }
 
-    /// Returns the sorted keys that are attached to a lease.
-    ///
-    /// # Errors
-    /// `Storage`.
-    pub fn keys_of_lease(&self, lease: u64) -> Result<Vec<Bytes>, WireError> {
-        self.first_keys_of_lease(lease, usize::MAX)
-    }
-
-    /// Like [`keys_of_lease`](Self::keys_of_lease), but returns at most `limit` keys.
-    ///
-    /// # Errors
-    /// `Storage`.
-    pub fn first_keys_of_lease(&self, lease: u64, limit: usize) -> Result<Vec<Bytes>, WireError> {
-        LeaseView::new(self, lease).keys()?.take(limit).collect()
-    }
-
     /// Checks the deadline on every `STEPS`th step.
-    pub(crate) fn check_deadline(
-        &self,
-        deadline: Option<Instant>,
-        step: u64,
-    ) -> Result<(), WireError> {
+    pub(crate) fn check_deadline(&self, deadline: Option<Instant>, step: u64) -> Result<(), Fault> {
         const STEPS: u64 = 256;
         match deadline {
             Some(deadline) if step.is_multiple_of(STEPS) && Instant::now() >= deadline => {
-                Err(WireError::Timeout { node: self.node })
+                Err(Fault::Timeout { node: self.node })
             }
             Some(_) | None => Ok(()),
         }
     }
 
     /// Reads a key at an applied revision that the engine still has.
-    pub(crate) fn get_at(&self, key: &Bytes, revision: u64) -> Result<Option<KeyValue>, WireError> {
+    pub(crate) fn get_at(&self, key: &Bytes, revision: u64) -> Result<Option<KeyValue>, Fault> {
         Ok(self.row_in(&self.past(revision)?, key)?.map(|row| row.key_value(key.clone())))
     }
 
-    pub(crate) fn row_in(&self, view: &View, key: &[u8]) -> Result<Option<Row>, WireError> {
+    pub(crate) fn row_in(&self, view: &View, key: &[u8]) -> Result<Option<Row>, Fault> {
         let found = view.get(DATA, key).map_err(|error| self.storage(&error))?;
         found
             .map(|found| Row::decode(&found.value, found.sequence.0))
@@ -350,23 +337,23 @@ impl StateReader {
             .map_err(|error| self.storage(&error))
     }
 
-    fn at(&self, requested: Option<u64>) -> Result<At, WireError> {
+    fn at(&self, requested: Option<u64>) -> Result<At, Fault> {
         let (newest, current) = self.newest();
         let Some(requested) = requested else {
             return Ok(At { view: newest, revision: current });
         };
         if requested > current {
-            return Err(WireError::FutureRevision { node: self.node, requested, current });
+            return Err(Fault::FutureRevision { node: self.node, requested, current });
         }
         let oldest = self.floor(&newest)?;
         if requested < oldest {
-            return Err(WireError::Compacted { requested, oldest });
+            return Err(Fault::Compacted { requested, oldest });
         }
         Ok(At { view: self.past(requested)?, revision: requested })
     }
 
     /// Returns a view at a revision that clients may read.
-    pub(crate) fn view_of(&self, revision: u64) -> Result<View, WireError> {
+    pub(crate) fn view_of(&self, revision: u64) -> Result<View, Fault> {
         self.at(Some(revision)).map(|at| at.view)
     }
 
@@ -378,7 +365,7 @@ impl StateReader {
     }
 
     /// Returns a view at an applied revision. It ignores the compaction revision, which the engine learns slightly later.
-    pub(crate) fn past(&self, revision: u64) -> Result<View, WireError> {
+    pub(crate) fn past(&self, revision: u64) -> Result<View, Fault> {
         if let Some(view) = self.pin.as_ref().and_then(|pin| pin.view_at(revision)) {
             return Ok(view);
         }
@@ -389,20 +376,20 @@ impl StateReader {
         }
         store.view_at(DATA, SequenceNumber(revision)).map_err(|error| {
             if let Error::Compacted { floor, .. } = error {
-                return WireError::Compacted { requested: revision, oldest: floor };
+                return Fault::Compacted { requested: revision, oldest: floor };
             }
             self.storage(&error)
         })
     }
 
     /// Returns the oldest readable revision.
-    pub(crate) fn floor(&self, view: &View) -> Result<u64, WireError> {
+    pub(crate) fn floor(&self, view: &View) -> Result<u64, Fault> {
         let state = State::load(view.position(), view.sequence(DATA).0);
         let state = state.map_err(|error| self.storage(&error))?;
         Ok(if self.reads_held { state.kept() } else { state.floor() })
     }
 
-    fn iter(&self, view: &View, request: RangeOp<'_>) -> Result<LazyIter, WireError> {
+    fn iter(&self, view: &View, request: RangeOp<'_>) -> Result<LazyIter, Fault> {
         let (lower, upper) = bounds(request.range);
         let options = match request.projection {
             Projection::Count => IterOptions::default().heads_only(0),
@@ -413,8 +400,8 @@ impl StateReader {
         Ok(iter.map_err(|error| self.storage(&error))?.lazy())
     }
 
-    pub(crate) fn storage(&self, error: &(dyn std::error::Error + 'static)) -> WireError {
-        WireError::Storage { node: self.node, reason: damage::describe(&self.store.now(), error) }
+    pub(crate) fn storage(&self, error: &(dyn std::error::Error + 'static)) -> Fault {
+        Fault::Storage { node: self.node, reason: damage::describe(&self.store.now(), error) }
     }
 }
 

@@ -4,9 +4,7 @@
 //! from feature level 4 on, before it writes. That check must be deterministic, so it leaves out reads of the past, which a node
 //! may have compacted when it replays its log, and pages, whose size is a setting. `WRITTEN_BYTES_MAX` leaves room for those.
 
-use kv_types::{
-    AdminResponse, Change, Fault, KeyValue, LeaseStatus, Outcome, Overload, Response, WireError,
-};
+use kv_types::{AdminResponse, Change, Fault, KeyValue, LeaseStatus, Outcome, Overload, Response};
 
 use crate::{
     limits::TRANSACTION_BYTES_MAX,
@@ -32,9 +30,9 @@ pub(crate) fn too_large(node: u64, size: u64) -> Fault {
 }
 
 /// Checks the size of a transaction's response while it is built.
-pub(crate) fn check(node: u64, bytes: usize, wrote: bool) -> Result<(), WireError> {
+pub(crate) fn check(node: u64, bytes: usize, wrote: bool) -> Result<(), Fault> {
     let limit = if wrote { WRITTEN_BYTES_MAX } else { TRANSACTION_BYTES_MAX };
-    if bytes <= limit { Ok(()) } else { Err(too_large(node, bytes as u64).into()) }
+    if bytes <= limit { Ok(()) } else { Err(too_large(node, bytes as u64)) }
 }
 
 /// Makes the responses to a batch fit one frame, by replacing the surplus with an error that the caller retries. A retried write

@@ -1,28 +1,22 @@
 //! Looks up the time and the author of revisions, and the revision at a time.
 
 use bytes::Bytes;
-use kv_types::{AdminResponse, Response, WireError, WireStamp};
+use kv_types::{AdminResponse, Fault, Outcome, Response, WireStamp};
 use lsm_store::View;
 
 use crate::{
-    jobs::Answer,
     model::{
         partitions::{DATA, META},
         state::State,
         timeline::{self, Span, Writer, row_key},
     },
-    read::reader::StateReader,
+    read::reader::{Reads, StateReader},
 };
 
-impl StateReader {
-    /// Returns the time and the author of each revision. Both are unknown outside the history.
-    ///
-    /// The author is disclosed only if the revision changed the key that it is paired with, or if that key is empty. The caller
-    /// can therefore authorize the request by its keys.
-    ///
-    /// # Errors
-    /// `Storage`.
-    pub fn stamps(&self, changes: &[(u64, Bytes)]) -> Answer {
+#[expect(clippy::missing_errors_doc, reason = "the released methods list them")]
+impl Reads<'_> {
+    /// Like [`StateReader::stamps`].
+    pub fn stamps(&self, changes: &[(u64, Bytes)]) -> Outcome<Response> {
         let (view, current) = self.newest();
         let history = self.floor(&view)?..=current;
         // A backup asks without keys.
@@ -50,11 +44,8 @@ impl StateReader {
         Ok(Response::Admin(AdminResponse::Stamps(stamps)))
     }
 
-    /// Returns the revision that the store was at, at a time.
-    ///
-    /// # Errors
-    /// `Storage`.
-    pub fn revision_at(&self, unix_ms: u64) -> Answer {
+    /// Like [`StateReader::revision_at`].
+    pub fn revision_at(&self, unix_ms: u64) -> Outcome<Response> {
         let (view, current) = self.newest();
         let state = State::load(view.position(), view.sequence(DATA).0)
             .map_err(|error| self.storage(&error))?;
@@ -76,21 +67,23 @@ impl StateReader {
         let oldest_unix_ms = oldest_unix_ms.unwrap_or_default();
         Ok(Response::Admin(AdminResponse::RevisionAt { revision, oldest_unix_ms }))
     }
+}
 
-    fn spans(&self, view: &View, key: &[u8]) -> Result<Vec<Span>, WireError> {
+impl StateReader {
+    fn spans(&self, view: &View, key: &[u8]) -> Result<Vec<Span>, Fault> {
         let row = view.get(META, key).map_err(|error| self.storage(&error))?;
         let spans = row.map_or(Ok(Vec::new()), |row| timeline::decode(key, &row.value));
         spans.map_err(|error| self.storage(&error))
     }
 
     /// Returns the time at which the store reached a revision.
-    fn reached_at(&self, view: &View, revision: u64) -> Result<Option<u64>, WireError> {
+    fn reached_at(&self, view: &View, revision: u64) -> Result<Option<u64>, Fault> {
         let spans = self.spans(view, &row_key(revision))?;
         Ok(spans.iter().rfind(|span| span.first <= revision).map(|span| span.unix_ms))
     }
 
     /// Returns whether `revision` is known to have changed `key`.
-    fn changed(&self, revision: u64, key: &[u8]) -> Result<bool, WireError> {
+    fn changed(&self, revision: u64, key: &[u8]) -> Result<bool, Fault> {
         let written_at = |revision| {
             let found = self.past(revision)?.get_lazy(DATA, key);
             Ok(found.map_err(|error| self.storage(&error))?.map(|found| found.sequence().0))
@@ -99,6 +92,6 @@ impl StateReader {
             Some(written) => Ok(written == revision),
             None => Ok(written_at(revision - 1)?.is_some()),
         });
-        if let Err(WireError::Compacted { .. }) = changed { Ok(false) } else { changed }
+        if let Err(Fault::Compacted { .. }) = changed { Ok(false) } else { changed }
     }
 }

@@ -9,14 +9,13 @@ use std::{ops::RangeInclusive, slice};
 
 use bytes::Bytes;
 use kv_types::{
-    KeyRange, KeyValue, Nested, OrderedTransaction, Response, TransactionResult, WireError,
+    Fault, KeyRange, KeyValue, Nested, OrderedTransaction, Outcome, Response, TransactionResult,
 };
 use lsm_store::{FillCache, View};
 
 use crate::{
     apply_error::ApplyError,
     command::txn_view::{Mode, PutOp, RangeOp, Txn, TxnOp},
-    jobs::Answer,
     model::row::LazyRow,
     read::{
         reader::{StateReader, answer_bytes},
@@ -38,7 +37,7 @@ pub trait ResponseAccount {
 }
 
 /// Admits any response, which its receiver then charges.
-struct Uncharged;
+pub(crate) struct Uncharged;
 
 impl ResponseAccount for Uncharged {
     fn reserve(&self, _bytes: usize) -> bool {
@@ -54,7 +53,7 @@ pub fn read_on_account(
     reader: &StateReader,
     transaction: &OrderedTransaction,
     account: &dyn ResponseAccount,
-) -> Answer {
+) -> Outcome<Response> {
     let (txn, trace) = (Txn::Ordered(transaction), TxnTrace::default());
     loop {
         let (view, revision) = reader.newest();
@@ -63,21 +62,13 @@ pub fn read_on_account(
         (replay.readable, replay.size.account) = (oldest..=revision, account);
         match replay.response(txn) {
             // The error belongs to a later state, in which the comparisons may select another branch.
-            Err(WireError::Compacted { .. }) if reader.floor(&reader.newest().0)? > oldest => {}
+            Err(Fault::Compacted { .. }) if reader.floor(&reader.newest().0)? > oldest => {}
             response => return response,
         }
     }
 }
 
 impl StateReader {
-    /// Executes a read-only transaction on the current state.
-    ///
-    /// # Errors
-    /// `Compacted` or `FutureRevision` for a read at another revision; `TooLarge`; `Storage`.
-    pub fn read_in_order(&self, transaction: &OrderedTransaction) -> Answer {
-        read_on_account(self, transaction, &Uncharged)
-    }
-
     /// Returns the response to an applied transaction. `revision` is the store's after it, and its own if it `wrote`.
     pub(crate) fn txn_response(
         &self,
@@ -85,13 +76,13 @@ impl StateReader {
         revision: u64,
         wrote: bool,
         trace: &TxnTrace,
-    ) -> Answer {
+    ) -> Outcome<Response> {
         let before = revision - u64::from(wrote);
         Replay::new(self, txn, self.past(before)?, (before, revision), trace).response(txn)
     }
 
     /// Checks the response that a transaction would get at `revision`, without keeping it.
-    pub(crate) fn check_txn_response(&self, txn: Txn<'_>, revision: u64) -> Result<(), WireError> {
+    pub(crate) fn check_txn_response(&self, txn: Txn<'_>, revision: u64) -> Result<(), Fault> {
         let trace = TxnTrace::default();
         let mut replay = Replay::new(self, txn, self.past(revision)?, (revision, revision), &trace);
         replay.size.is_kept = false;
@@ -129,7 +120,7 @@ struct Size<'a> {
 
 impl Size<'_> {
     /// Adds the result of an operation, and returns whether to keep it.
-    fn add(&mut self, bytes: usize, memory: usize) -> Result<bool, WireError> {
+    fn add(&mut self, bytes: usize, memory: usize) -> Result<bool, Fault> {
         if self.mode == Mode::Ordered {
             // A measurement is cut short at the ordinary limit, so only the sum may exceed that.
             response_size::check(self.node, bytes, false)?;
@@ -142,7 +133,7 @@ impl Size<'_> {
         Ok(self.is_kept)
     }
 
-    fn admit(&mut self, response: Response) -> Result<Option<Response>, WireError> {
+    fn admit(&mut self, response: Response) -> Result<Option<Response>, Fault> {
         Ok(self.add(answer_bytes(&response), memory_bytes(&response))?.then_some(response))
     }
 }
@@ -204,16 +195,16 @@ impl<'a> Replay<'a> {
         }
     }
 
-    fn response(mut self, txn: Txn<'a>) -> Answer {
+    fn response(mut self, txn: Txn<'a>) -> Outcome<Response> {
         let result = Nested::new(self.result(txn)?);
         if !self.size.is_kept {
             self.size.account.defer(self.size.memory);
-            return Err(WireError::Overloaded { node: self.reader.node, retry_after_ms: 0 });
+            return Err(Fault::Overloaded { node: self.reader.node, retry_after_ms: 0 });
         }
         Ok(Response::Transaction { revision: self.after, result })
     }
 
-    fn result(&mut self, txn: Txn<'a>) -> Result<TransactionResult, WireError> {
+    fn result(&mut self, txn: Txn<'a>) -> Result<TransactionResult, Fault> {
         let reader = self.reader;
         let failed = |error: ApplyError| reader.storage(&error);
         let succeeded = match self.decisions.next() {
@@ -284,7 +275,7 @@ impl<'a> Replay<'a> {
     }
 
     /// Returns `None` if the response is only being measured.
-    fn range(&mut self, read: RangeOp<'_>) -> Result<Option<Response>, WireError> {
+    fn range(&mut self, read: RangeOp<'_>) -> Result<Option<Response>, Fault> {
         let (writes, view) = match (self.mode, read.revision) {
             (Mode::Snapshot, _) => {
                 return self.size.admit(self.reader.page(&self.view, self.before, read, None)?);
@@ -293,11 +284,11 @@ impl<'a> Replay<'a> {
             (Mode::Ordered, Some(requested)) => {
                 let (oldest, current) = (*self.readable.start(), *self.readable.end());
                 if requested < oldest {
-                    return Err(WireError::Compacted { requested, oldest });
+                    return Err(Fault::Compacted { requested, oldest });
                 }
                 if requested > current {
                     let node = self.reader.node;
-                    return Err(WireError::FutureRevision { node, requested, current });
+                    return Err(Fault::FutureRevision { node, requested, current });
                 }
                 (&WriteSet::new(self.writes.revision), &self.reader.past(requested)?)
             }

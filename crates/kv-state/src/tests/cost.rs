@@ -50,13 +50,13 @@ impl Node {
         self.write(ordered((0..keys).map(key).map(put).map(OrderedOperation::Put))).unwrap();
     }
 
-    fn check(&self, operation: WriteOperation, budget: Budget) -> Result<(), WireError> {
+    fn check(&self, operation: WriteOperation, budget: Budget) -> Result<(), Fault> {
         Footprint::of(&encode(operation)).unwrap().check(&self.0.reader(), budget, &|| false)
     }
 
     fn admits(&self, operation: WriteOperation) -> bool {
         let verdict = self.check(operation, BUDGET);
-        assert!(matches!(verdict, Ok(()) | Err(WireError::BadInput { .. })), "{verdict:?}");
+        assert!(matches!(verdict, Ok(()) | Err(Fault::BadInput { .. })), "{verdict:?}");
         verdict.is_ok()
     }
 }
@@ -176,7 +176,7 @@ fn a_transaction_whose_response_is_too_large_has_no_effect() {
         plain(keys().map(|key| TransactionOperation::Delete { key, return_previous: true })),
     ] {
         let verdict = node.check(drain.clone(), Budget::default());
-        assert!(matches!(verdict, Err(WireError::TooLarge { .. })), "{verdict:?}");
+        assert!(matches!(verdict, Err(Fault::ResponseTooLarge { .. })), "{verdict:?}");
         // As if the keys had been written after the leader's check.
         let applied = node.write(drain).map(drop);
         assert!(matches!(applied, Err(WireError::TooLarge { .. })), "{applied:?}");
@@ -311,10 +311,7 @@ fn response_is_charged_while_it_is_built() {
     ] {
         let txn = OrderedTransaction { then, ..OrderedTransaction::default() };
         let short = Account { free: 2 << 20, ..Account::default() };
-        assert!(matches!(
-            read_on_account(&reader, &txn, &short),
-            Err(WireError::Overloaded { .. })
-        ));
+        assert!(matches!(read_on_account(&reader, &txn, &short), Err(Fault::Overloaded { .. })));
 
         let enough = Account { free: short.deferred.get(), ..Account::default() };
         let bytes = memory_bytes(&read_on_account(&reader, &txn, &enough).unwrap());
