@@ -82,9 +82,10 @@ struct PeerLoss {
     last_probe: ProbeId,
 }
 
-/// Catch-up tracking (thesis §4.2.1). A round ends when the peer has all entries that were in the log when the round
+/// Catch-up tracking (thesis §4.2.1). A round ends when the peer has all entries that were committed when the round
 /// began. A learner whose rounds are shorter than an election timeout would not delay commits for longer than that as a
-/// voter. Unlike an entry count, a duration means the same at any load.
+/// voter. Unlike an entry count, a duration means the same at any load. Unlike in the thesis, uncommitted entries do not
+/// count: over saturated links, they take as long to reach the voters.
 #[derive(Clone, Copy, Debug)]
 struct CatchUp {
     /// The index that ends the current round.
@@ -291,7 +292,7 @@ impl Progress {
         }
     }
 
-    /// Returns whether the peer has recently replicated all entries within `span` of their append.
+    /// Returns whether the peer has recently replicated all entries within `span` of their commit.
     pub(crate) fn is_caught_up(&self, now: Micros, span: Duration) -> bool {
         self.catch_up.short_rounds >= CAUGHT_UP_ROUNDS
             && self.catch_up.began.after(span) >= now
@@ -304,16 +305,16 @@ impl Progress {
         self.catch_up.short_rounds = 0;
     }
 
-    /// Ends the catch-up round if the match index has reached its target, and starts the next with target `last`. A
+    /// Ends the catch-up round if the match index has reached its target, and starts the next with `target`. A
     /// round counts as short if it took at most `span`.
-    pub(crate) fn measure_round(&mut self, last: LogIndex, now: Micros, span: Duration) {
+    pub(crate) fn measure_round(&mut self, target: LogIndex, now: Micros, span: Duration) {
         let CatchUp { upto, began, short_rounds } = self.catch_up;
         if self.matched >= upto {
             let is_short = began.after(span) >= now && !matches!(self.flow, Flow::Snapshot(_));
             let short_rounds = if is_short { short_rounds.saturating_add(1) } else { 0 };
             // One short round proves nothing: it may end with the snapshot, before any later entry has arrived.
             self.is_restoring &= short_rounds < CAUGHT_UP_ROUNDS;
-            self.catch_up = CatchUp { upto: last, began: now, short_rounds };
+            self.catch_up = CatchUp { upto: target, began: now, short_rounds };
         }
     }
 

@@ -72,7 +72,7 @@ pub struct PeerStatus {
     pub answered_at: Micros,
     /// True if `answered_at` is within the minimum election timeout.
     pub is_heard: bool,
-    /// True if the peer has recently kept up with the log, so that it could be promoted.
+    /// True if the peer has recently kept up with the committed log, so that it could be promoted.
     pub is_caught_up: bool,
 }
 

@@ -500,6 +500,17 @@ fn dead_learner_never_promoted() {
     assert_works_with(&mut cluster, &[1, 2, 3, 4]);
 }
 
+/// Delivers the messages in transit, and lets 25 ms pass.
+fn pass_round(cluster: &mut Cluster) {
+    for envelope in core::mem::take(&mut cluster.network) {
+        cluster.deliver(envelope);
+    }
+    cluster.now = cluster.now.after(Duration::from_millis(25));
+    for other in cluster.ids() {
+        cluster.input(other, raft_core::Input::Timer);
+    }
+}
+
 #[test]
 fn lagging_learner_is_not_promoted() {
     let mut cluster = with_leader(3);
@@ -513,13 +524,7 @@ fn lagging_learner_is_not_promoted() {
         for other in [1, 2, 3] {
             cluster.persist(n(other), usize::MAX);
         }
-        for envelope in core::mem::take(&mut cluster.network) {
-            cluster.deliver(envelope);
-        }
-        cluster.now = cluster.now.after(Duration::from_millis(25));
-        for other in cluster.ids() {
-            cluster.input(other, raft_core::Input::Timer);
-        }
+        pass_round(&mut cluster);
     }
     let ticket = cluster.change(n(1), NodeChange::Promote(id));
     let end = end(&cluster, ticket);
@@ -532,6 +537,36 @@ fn lagging_learner_is_not_promoted() {
         panic!("{end:?}")
     };
     assert!(matched < last);
+}
+
+/// Writes for 1.5 s, and then asks for the promotion of a learner. From the round `begin`, each follower stores one write per round.
+fn promote_behind_a_queue(begin: u32) -> Option<End> {
+    let mut cluster = with_leader(3);
+    let id = learner(&mut cluster, n(1));
+    for round in 0..60 {
+        write(&mut cluster, n(1));
+        cluster.persist(n(1), usize::MAX);
+        for follower in [n(2), n(3), id] {
+            cluster.persist(follower, usize::from(round >= begin));
+        }
+        pass_round(&mut cluster);
+    }
+    let ticket = cluster.change(n(1), NodeChange::Promote(id));
+    run(&mut cluster, 400);
+    end(&cluster, ticket)
+}
+
+#[test]
+fn learner_may_be_as_slow_as_the_voters_but_must_store_entries() {
+    assert_eq!(promote_behind_a_queue(20), DONE);
+    let stalled = promote_behind_a_queue(u32::MAX);
+    assert!(
+        matches!(
+            stalled,
+            Some(End::Reply(Outcome::Rejected(Reject::Change(ChangeError::LearnerBehind { .. }))))
+        ),
+        "{stalled:?}"
+    );
 }
 
 #[test]

@@ -187,13 +187,17 @@ impl Leader {
     ) {
         let is_possible = matched <= common.log.last().index;
         let lease_expiry = common.lease_expiry(response.echo, promise);
+        // A new leader's commit index may be far behind the real one.
+        let committed = common.commit.max(self.term_start);
         if let Some(peer) = self.record_response(common, response, is_possible) {
             peer.promised_until = peer.promised_until.max(lease_expiry);
             peer.pair.reported_read = peer.pair.reported_read.max(response.read);
             let (base, last, now) = (common.log.base().index, common.log.last().index, common.now);
             peer.measure(response.probe, matched, response.echo, now);
             peer.on_ok(matched, response.echo, base, now);
-            peer.measure_round(last, now, common.config.election_min);
+            // While commits stall, a peer must still show that it stores entries.
+            let target = committed.max(peer.matched.next()).min(last);
+            peer.measure_round(target, now, common.config.election_min);
         }
     }
 

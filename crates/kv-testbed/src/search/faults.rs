@@ -131,7 +131,7 @@ async fn strike_node(world: &World<'_>) {
             sleep(SECOND).await;
         }
         10 if world.plan.nodes > 1 => damage_table(world).await,
-        // Over full links, a learner does not count as caught up.
+        // Over full links, a learner never makes up for what it has missed.
         11 if world.plan.nodes > 1 && world.plan.bulk_writers == 0 => demote(world, id).await,
         _ => {
             announce(world, "leadership transfers", id);
