@@ -159,7 +159,10 @@ pub use kv_net::{Connector, Io, TcpConnector};
 pub mod internals {
     pub use crate::{
         admin::{
-            clocks::VoterClocks, cluster::from_statuses, health::Contact, upgrade::first_release,
+            clocks::{VoterClocks, node_summary},
+            cluster::from_statuses,
+            health::Contact,
+            upgrade::first_release,
         },
         coordination::lock_kind::{Kind, conflict, native_lock_of, queues},
         environment::{DEFAULT_ENDPOINTS, TOKEN, TlsFiles, read_password},

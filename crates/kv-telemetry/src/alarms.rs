@@ -21,7 +21,7 @@
 //!
 //! [`Alarms::update`] does no I/O and reads no clock.
 
-use kv_types::legacy::{QUOTA_ALARM, connection_alarm};
+use kv_types::legacy::connection_alarm;
 use std::{fmt, time::Duration};
 
 use kv_replica::{RESUME_PERCENT, Usage, WARN_PERCENT};
@@ -327,7 +327,7 @@ pub fn quota_exceeded(usage: Usage) -> String {
 fn quota_text(usage: Usage, consequence: &str) -> String {
     let [used, quota] = [usage.used, usage.quota].map(|bytes| bytes as f64 / f64::from(1 << 20));
     format!(
-        "the data takes {used:.1} MiB, and {QUOTA_ALARM} {quota:.1} MiB; {consequence}: delete keys and discard their history (`kvctl compact`), or raise the quota"
+        "the data takes {used:.1} MiB, and `quota.size` permits {quota:.1} MiB; {consequence}: delete keys and discard their history (`kvctl compact`), or raise the quota"
     )
 }
 

@@ -91,12 +91,18 @@ impl Cluster {
         if info.description.levels.highest < CLUSTER_TIME_LEVEL {
             return Ok(None);
         }
-        let response = self.administer(AdminRequest::Inspect { node: info.status.id }).await?;
-        let AdminResponse::Inspected(Inspection::Report(report)) = response else {
-            return Err(unknown());
-        };
-        Ok(Some(report.into_inner().node_json))
+        node_summary(self, info.status.id).await?.ok_or_else(unknown).map(Some)
     }
+}
+
+/// Returns the `/node.json` of a member, or `None` if it does not report.
+///
+/// # Errors
+/// No node responds.
+pub async fn node_summary(cluster: &Cluster, node: u64) -> Result<Option<String>> {
+    let response = cluster.administer(AdminRequest::Inspect { node }).await?;
+    let AdminResponse::Inspected(Inspection::Report(report)) = response else { return Ok(None) };
+    Ok(Some(report.into_inner().node_json))
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@
 //! | the revision of a compaction or a lease grant | a transaction around the response, requested by `return_previous` |
 //! | a response that may be deferred | the highest bit of the timeout |
 //! | a probe | the highest bit of the request id |
-//! | two alarms | fragments of their text |
+//! | the peer that an alarm is about | the start of its text |
 
 mod errors;
 mod forwarded;
@@ -22,8 +22,6 @@ mod tests;
 pub use forwarded::*;
 
 use std::fmt::Display;
-
-use crate::NodeStatus;
 
 /// The first protocol version with probes.
 pub const PROBES_SINCE: u16 = 10;
@@ -39,15 +37,6 @@ pub const fn probe_id(id: u64) -> u64 {
 #[must_use]
 pub const fn is_probe(id: u64) -> bool {
     id & PROBE != 0
-}
-
-/// The text that every alarm about the quota contains.
-pub const QUOTA_ALARM: &str = "`quota.size` permits";
-
-/// Returns whether a node reports that its data is near the quota, or beyond it.
-#[must_use]
-pub fn nears_quota(status: &NodeStatus) -> bool {
-    status.alarms.iter().any(|alarm| alarm.contains(QUOTA_ALARM))
 }
 
 /// Returns the alarm of a node that cannot reach `peer`.
