@@ -66,7 +66,11 @@ pub(crate) async fn doctor(global: &Global, bundle: Option<PathBuf>) -> Result<(
     let mut output = Output::new(global.output)?;
     let kv = builder(global).discover(true).connect_lazily().map_err(Failure::Read)?;
     let mut status = super::status::report(&kv).await?;
-    if status.anyone_answered() && matches!(status.health(), Health::Unknown | Health::NoLeader) {
+    let is_unsettled = matches!(status.health(), Health::Unknown | Health::NoLeader);
+    // Over an admin socket, the details of the other nodes are relayed, and may have been late.
+    let is_partial = status.nodes.iter().any(NodeReport::is_redacted)
+        && status.nodes.iter().any(|node| node.is_reachable() && !node.is_redacted());
+    if status.anyone_answered() && is_unsettled || is_partial {
         tokio::time::sleep(SETTLE_TIME).await;
         status = kv.cluster().report().await;
     }
@@ -477,7 +481,8 @@ fn compare_clocks(status: &ClusterStatus) -> Option<Finding> {
 }
 
 fn examine_certificates(status: &ClusterStatus) -> Option<Finding> {
-    let reported = status.nodes.iter().filter(|node| node.details.unix_ms > 0);
+    let reported =
+        status.nodes.iter().filter(|node| node.details.unix_ms > 0 && !node.is_redacted());
     let reported = reported.filter_map(|node| Some((node.id?, node.details.has_certificate)));
     let differ = group_if_different(reported)?;
     let without = differ.get(&false)?;
@@ -678,5 +683,7 @@ mod tests {
             "nodes 1, 2, 3 and 4: the disk is small: buy a larger one",
         ];
         assert_eq!(reported(&status), expected);
+        status.nodes[1].status.as_mut().unwrap().state_hash.clear();
+        assert_eq!(examine_certificates(&status), None, "a redacted report does not tell");
     }
 }
