@@ -31,6 +31,7 @@ use super::{
     certificate::{CERTIFICATE_DAYS, DAY, parse},
     files::{certificates, certifies, failed, private_key, unusable},
     percent_encode,
+    roots::{check_time, unix_time},
 };
 
 const CA_DAYS: u32 = 3650;
@@ -98,8 +99,8 @@ impl Authority {
         if !parsed.is_ca() && parsed.version().0 > 0 {
             return Err(unusable(&file, &"not the certificate of a CA"));
         }
-        let Validity { not_before, not_after } = Validity::of(&parsed);
-        if !(not_before..=not_after).contains(&kv_runtime::unix_time().as_secs()) {
+        if check_time(Validity::of(&parsed), unix_time(kv_runtime::unix_time().as_secs())).is_err()
+        {
             return Err(unusable(&file, &"the CA has expired or is not valid yet"));
         }
         let issuer =

@@ -199,7 +199,7 @@ fn is_signed_by(leaf: &X509Certificate<'_>, root: &X509Certificate<'_>) -> bool 
     ecdsa_sha512::ALGORITHMS.iter().any(|it| it.verify_signature(key, signed, signature).is_ok())
 }
 
-fn check_time(validity: Validity, time: UnixTime) -> Result<Validity, Error> {
+pub(super) fn check_time(validity: Validity, time: UnixTime) -> Result<Validity, Error> {
     if time.as_secs() < validity.not_before {
         return Err(Error::CertNotValidYet { time, not_before: unix_time(validity.not_before) });
     }
