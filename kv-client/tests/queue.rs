@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 
 #[test]
 fn claim_outside_the_queue_names_no_job() {
-    kv_server::testing::run(async |kv| {
+    kv_testbed::run(async |kv| {
         let done = Notify::new();
         let perform = async |job: &[u8]| {
             assert_ne!(job, b"100");
@@ -35,7 +35,7 @@ fn claim_outside_the_queue_names_no_job() {
 
 #[test]
 fn job_of_a_dead_worker_is_reassigned() {
-    kv_server::testing::run(async |kv| {
+    kv_testbed::run(async |kv| {
         let (ttl, begun) = (Duration::from_secs(2), Notify::new());
         let perform = async |job: &[u8]| {
             assert_eq!(job, b"sweep");

@@ -16,7 +16,7 @@ use std::time::Duration;
 pub use console::Visitor;
 pub use http::HttpResponse;
 pub use operation::{FrontEnd, Op, Outcome, Rejection, ok, texts};
-pub use session::{KEEP_ALIVE, Session, WATCH, etcd_watch, native_watch, watched};
+pub use session::{KEEP_ALIVE, Session, WATCH, etcd_watch, native_watch, value, watched};
 
 /// It expires only if something is broken.
 const WAIT_LIMIT: Duration = Duration::from_secs(30);

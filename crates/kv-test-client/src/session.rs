@@ -405,6 +405,6 @@ fn bytes(text: &str) -> Bytes {
 }
 
 /// Returns an incompressible value.
-fn value(size: usize) -> Bytes {
+pub fn value(size: usize) -> Bytes {
     (0_u64..).flat_map(|at| xxh3_128(&at.to_le_bytes()).to_le_bytes()).take(size).collect()
 }

@@ -8,7 +8,7 @@ use kv_client::{
     transaction::{delete, either, get, key, put},
 };
 use kv_server::config::OperationsConfig;
-use kv_test_client::{FrontEnd, Session};
+use kv_test_client::{FrontEnd, Session, value};
 use kv_testbed::{Setup, eventually};
 use raft_rpc::etcd::{
     client::{CallError, Channel},
@@ -18,18 +18,13 @@ use raft_rpc::etcd::{
         TxnResponse,
     },
 };
-use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::{native::other_than, secured::Secured};
 
 const QUOTA: i64 = 4 << 20;
-const VALUE: i64 = 128 << 10;
+const VALUE_BYTES: usize = 128 << 10;
+const VALUE: i64 = VALUE_BYTES.cast_signed() as i64;
 const DEFRAGMENT: &str = "etcdserverpb.Maintenance/Defragment";
-
-/// Returns an incompressible value.
-fn value() -> Bytes {
-    (0..VALUE / 16).flat_map(|at| xxh3_128_with_seed(&at.to_le_bytes(), 1).to_le_bytes()).collect()
-}
 
 fn with_quota(test: impl AsyncFnOnce(Secured<'_>)) {
     let operate = |it: &mut OperationsConfig| {
@@ -83,7 +78,7 @@ fn etcd_put(key: &'static str, value: Bytes) -> Operation {
 #[test]
 fn quota_stops_writers_and_new_client_frees_space() {
     with_quota(async |secured| {
-        let (kv, value) = (secured.client("alice"), value());
+        let (kv, value) = (secured.client("alice"), value(VALUE_BYTES));
         let lock = kv.lock("job").acquire().await.unwrap();
         for n in 0..28 {
             kv.put(format!("big/{n}"), value.clone()).await.unwrap();
@@ -130,7 +125,7 @@ fn quota_stops_writers_and_new_client_frees_space() {
 #[test]
 fn etcd_runbook_recovers_space_after_a_crash() {
     with_quota(async |secured| {
-        let (etcd, value) = (secured.etcd(1, "alice").await, value());
+        let (etcd, value) = (secured.etcd(1, "alice").await, value(VALUE_BYTES));
         transact(&etcd, etcd_put("pod", "running".into())).await.unwrap();
         for _ in 0..QUOTA / VALUE {
             transact(&etcd, etcd_put("blob", value.clone())).await.unwrap();
@@ -175,7 +170,7 @@ fn put_after_compaction_waits_for_space() {
     Setup::nodes(1).operate(|it| it.quota_bytes = 1 << 20).run(async |cluster| {
         let kv = cluster.client();
         for _ in 0..8 {
-            kv.put("blob", value()).await.unwrap();
+            kv.put("blob", value(VALUE_BYTES)).await.unwrap();
         }
         assert_eq!(kv.put("a", "1").await.unwrap_err().kind(), ErrorKind::NoSpace);
         kv.compact(kv.delete("blob").await.unwrap().revision).await.unwrap();
@@ -188,7 +183,7 @@ fn compaction_frees_space_without_a_quota() {
     Setup::nodes(1).run(async |cluster| {
         let kv = cluster.client();
         for _ in 0..8 {
-            kv.put("blob", value()).await.unwrap();
+            kv.put("blob", value(VALUE_BYTES)).await.unwrap();
         }
         kv.compact(kv.delete("blob").await.unwrap().revision).await.unwrap();
         let etcd = cluster.etcd(1).await;

@@ -1,7 +1,7 @@
 //! `kvctl` near the quota.
 
-use bytes::Bytes;
 use kv_client::{ErrorKind, prefix};
+use kv_test_client::value;
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, node, wait_until},
     programs,
@@ -10,12 +10,7 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::backup::{assert_contains, shell};
 
-const VALUE: i64 = 128 << 10;
-
-/// Returns an incompressible value.
-fn value() -> Bytes {
-    (0..VALUE / 16).flat_map(|at| xxh3_128_with_seed(&at.to_le_bytes(), 1).to_le_bytes()).collect()
-}
+const VALUE: usize = 128 << 10;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_names_of_deleted_keys_do_not_keep_an_empty_store_full() {
@@ -48,7 +43,7 @@ async fn the_names_of_deleted_keys_do_not_keep_an_empty_store_full() {
     cluster.wait_for_agreement().await;
     let kv = cluster.client().await;
     for _ in 0..2 {
-        kv.put("blob", value()).await.unwrap();
+        kv.put("blob", value(VALUE)).await.unwrap();
     }
     let refused = kv.put("a", "2").await.unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::NoSpace, "the quota still applies");
@@ -64,7 +59,7 @@ async fn upgrade_to_blob_files_warns_only_near_the_quota() {
     let warns = || shell(&cluster, "kvctl upgrade", 0).contains("more than 80 % of `quota.size`");
     for number in 0..7 {
         assert!(!warns(), "with {number} eighths of the quota");
-        kv.put(format!("k/{number}"), value()).await.unwrap();
+        kv.put(format!("k/{number}"), value(VALUE)).await.unwrap();
     }
     wait_until(WAIT_LIMIT, async || warns().then_some(()).ok_or("no warning".to_owned()))
         .await
