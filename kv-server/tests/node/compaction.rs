@@ -1,5 +1,7 @@
 //! Watches and header revisions across compactions, restarts and lagging nodes, over both protocols.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures::StreamExt as _;
 use kv_client::{Client, WatchEvent, WatchStream, prefix};
@@ -14,7 +16,7 @@ use raft_rpc::{
         },
     },
 };
-use tokio::time::timeout;
+use tokio::time::{Instant, interval, timeout};
 
 use crate::{
     etcd::{create, next, watch},
@@ -258,6 +260,33 @@ fn idle_native_watch_keeps_its_history_between_two_polls() {
             matches!(&response, Ok(Response::Changes { changes, .. }) if changes.len() == 1),
             "{response:?}"
         );
+    });
+}
+
+#[test]
+fn watches_that_keep_up_outlast_the_limit_on_held_history() {
+    Setup::nodes(3).run(async |cluster| {
+        let kv = cluster.client();
+        let (requests, mut responses) =
+            watch(&cluster.etcd(cluster.leader().await % 3 + 1).await).await;
+        requests.send(Watching::Create(create("busy"))).await.unwrap();
+        assert!(next(&mut responses).await.created);
+        let mut events = kv.watch(prefix("busy")).from_revision(2).open();
+        let first = kv.put("busy", "").await.unwrap().revision;
+        assert_eq!(
+            (next_change(&mut events).await, next_event(&mut responses).await.0),
+            (first, first)
+        );
+        let (end, mut pace) = (
+            Instant::now() + 3 * kv_service::WATCH_HOLD_TIME,
+            interval(Duration::from_millis(200)),
+        );
+        while pace.tick().await < end {
+            let written = kv.put("busy", "").await.unwrap().revision;
+            kv.compact(kv.put("other", "").await.unwrap().revision).await.unwrap();
+            assert_eq!(next_change(&mut events).await, written);
+            assert_eq!(next_event(&mut responses).await.0, written);
+        }
     });
 }
 
