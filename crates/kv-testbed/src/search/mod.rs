@@ -33,7 +33,10 @@ use kv_types::Threshold;
 use tokio::time::timeout;
 
 pub use self::plan::Plan;
-use self::world::{Phase, World};
+use self::{
+    plan::Disturbance,
+    world::{Phase, World},
+};
 use crate::cluster::Cluster;
 
 /// The time after which the clients count as stuck.
@@ -75,6 +78,11 @@ async fn explore(cluster: &Cluster, plan: Plan) -> Report {
     linearizability::check(&world.history.borrow())
         .unwrap_or_else(|violation| panic!("{violation}"));
     accounts::check(world).await;
+    if plan.disturbance == Disturbance::None && plan.rounds == 1 {
+        let log: String = cluster.ids().into_iter().map(|id| cluster.log(id)).collect();
+        let error = log.lines().find(|line| line.starts_with("ERROR"));
+        assert_eq!(error, None, "a healthy node has logged an error");
+    }
     Report { counts: world.counts.take(), fingerprint: fingerprint() }
 }
 
