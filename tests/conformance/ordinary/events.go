@@ -175,7 +175,7 @@ func (t *trial) upgrade() {
 		if t.store == "this" && !t.isEtcd() {
 			kvctl := filepath.Join(filepath.Dir(program(t.store)), "kvctl")
 			leader, _ := t.leadership()
-			finish := exec.Command(kvctl, "--endpoints", t.Endpoint(leader), "upgrade", "finish", "--yes")
+			finish := exec.Command(kvctl, "--endpoints", t.AdminSocket(leader), "upgrade", "finish", "--yes")
 			finish.Stdout, finish.Stderr = os.Stderr, os.Stderr
 			if err := finish.Run(); err != nil {
 				panic(fmt.Sprint("kvctl upgrade finish: ", err))

@@ -84,7 +84,7 @@ var scenarios = []scenario{
 	{"rolling-restart", (*trial).rollingRestart, 15 * time.Second, secured | distant | ownFlags},
 	{"returning-follower", (*trial).returningFollower, 30 * time.Second, narrow | ownFlags},
 	{"replacement", (*trial).replacement, 15 * time.Second, secured | narrow | largeValues},
-	{upgradeName, (*trial).upgrade, 15 * time.Second, slowDisks},
+	{upgradeName, (*trial).upgrade, 15 * time.Second, secured | slowDisks},
 }
 
 // upgradeName is the scenario that starts on the previous release.
