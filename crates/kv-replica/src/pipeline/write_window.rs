@@ -10,16 +10,24 @@
 
 use std::time::Duration;
 
+use kv_types::Threshold;
 use raft_core::Micros;
 
 /// The cost of the writes that may queue in the pipeline.
-const ALLOWANCE: f64 = (192 << 10) as f64;
+const ALLOWANCE: Threshold = Threshold::new("write window", 192 << 10).at_least(2 << 10);
 /// A write may take this many times the unloaded latency without any queue: it waits for the sync in progress, and then for its own.
 const SLOWDOWN_MAX: f64 = 2.5;
-/// The size at the start of a period.
-const PROBE_SIZE: f64 = ALLOWANCE / 8.0;
 /// The length of a period, in milliseconds of cluster time.
 const PERIOD_MS: u64 = 10_000;
+
+fn allowance() -> f64 {
+    ALLOWANCE.get() as f64
+}
+
+/// Returns the size at the start of a period.
+fn probe_size() -> f64 {
+    allowance() / 8.0
+}
 
 #[derive(Debug)]
 pub(super) struct WriteWindow {
@@ -32,7 +40,12 @@ pub(super) struct WriteWindow {
 
 impl Default for WriteWindow {
     fn default() -> Self {
-        Self { size: PROBE_SIZE, lowest: [Duration::MAX; 2], period: 0, period_began_at: Micros(0) }
+        Self {
+            size: probe_size(),
+            lowest: [Duration::MAX; 2],
+            period: 0,
+            period_began_at: Micros(0),
+        }
     }
 }
 
@@ -44,7 +57,7 @@ impl WriteWindow {
 
     /// Returns whether writes of this cost exceed the queue that any window allows.
     pub(super) fn is_load(cost: u64) -> bool {
-        cost as f64 > ALLOWANCE
+        cost as f64 > allowance()
     }
 
     /// Returns the longest latency that is known to involve no queue.
@@ -60,7 +73,7 @@ impl WriteWindow {
             if self.lowest[0] != Duration::MAX {
                 self.lowest = [Duration::MAX, self.lowest[0]];
             }
-            (self.size, self.period_began_at) = (PROBE_SIZE, now);
+            (self.size, self.period_began_at) = (probe_size(), now);
         }
     }
 
@@ -73,9 +86,9 @@ impl WriteWindow {
         }
         let unloaded = self.lowest[0].min(self.lowest[1]);
         let in_transit = self.size * unloaded.div_duration_f64(latency);
-        let target = in_transit + in_transit.max(ALLOWANCE);
+        let target = in_transit + in_transit.max(allowance());
         // A window that is not in use has not been put to the test.
-        let target = if is_full { target } else { target.min(self.size.max(ALLOWANCE)) };
+        let target = if is_full { target } else { target.min(self.size.max(allowance())) };
         // The writes of one round trip together make one step.
         self.size += (target - self.size) * (cost as f64 / self.size).min(1.0);
     }
