@@ -73,10 +73,20 @@ struct State {
     cut: BTreeSet<(u64, u64)>,
     /// The time at which each host has sent everything.
     idle_at: BTreeMap<u64, Instant>,
+    bottleneck: Option<Bottleneck>,
     /// The sockets of each process that is alive.
     sockets: BTreeMap<Owner, Vec<Weak<Socket>>>,
     listeners: BTreeMap<SocketAddr, (Owner, mpsc::Sender<(Io, SocketAddr)>)>,
     processes: u64,
+}
+
+/// A slow hop with an unlimited buffer, which all traffic from `senders` to `receivers` shares.
+#[derive(Debug)]
+struct Bottleneck {
+    senders: Vec<u64>,
+    receivers: Vec<u64>,
+    bytes_per_second: u32,
+    idle_at: Instant,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -89,6 +99,13 @@ impl Network {
     /// Changes the quality of all links.
     pub fn set_links(&self, links: Links) {
         self.0.lock().links = links;
+    }
+
+    /// Limits the total rate from some hosts to others.
+    pub fn throttle(&self, senders: &[u64], receivers: &[u64], bytes_per_second: u32) {
+        let (senders, receivers) = (senders.to_vec(), receivers.to_vec());
+        self.0.lock().bottleneck =
+            Some(Bottleneck { senders, receivers, bytes_per_second, idle_at: Instant::now() });
     }
 
     /// Holds back everything that host `from` sends to host `to`.
@@ -150,7 +167,16 @@ impl Route for Link {
             state.links.bytes_per_second.map(|rate| Duration::from_secs(bytes as u64) / rate);
         let idle_at = state.idle_at.entry(self.from).or_insert(now);
         *idle_at = now.max(*idle_at) + takes.unwrap_or_default();
-        *idle_at + state.links.latency
+        let mut sent_at = *idle_at;
+        if let Some(hop) = &mut state.bottleneck
+            && hop.senders.contains(&self.from)
+            && hop.receivers.contains(&self.to)
+        {
+            sent_at =
+                sent_at.max(hop.idle_at) + Duration::from_secs(bytes as u64) / hop.bytes_per_second;
+            hop.idle_at = sent_at;
+        }
+        sent_at + state.links.latency
     }
 
     fn is_cut(&self) -> bool {

@@ -17,7 +17,10 @@ use kv_client_core::{Client, ClientBuilder};
 use kv_net::{Connector, Io, tls::TlsConnector};
 use kv_node::parts::NodeParts;
 use kv_runtime::simulation::Process;
-use kv_server::{ServerFailure, config::ServerConfig};
+use kv_server::{
+    ServerFailure,
+    config::{OperationsConfig, ServerConfig},
+};
 use lsm_store::vfs::CrashPolicy;
 use raft_core::{NodeId, NodeInfo};
 use tokio::time::{Instant, sleep, timeout};
@@ -102,7 +105,7 @@ impl Cluster {
     }
 
     async fn formed(&self) {
-        let level = self.setup.operations.first_level;
+        let level = self.setup.operations.borrow().first_level;
         let is_ready = |id: &u64| {
             let parts = self.parts(*id);
             parts.consensus.role().leader.is_some() && parts.state.applied().level.get() >= level
@@ -157,7 +160,7 @@ impl Cluster {
         // Segments are filled with zeros, which takes memory here.
         config.storage.log_segment_bytes = 1 << 20;
         (self.setup.configure)(&mut config);
-        let mut operations = self.setup.operations.clone();
+        let mut operations = self.setup.operations.borrow().clone();
         operations.audit_file = self.setup.is_audited.then(|| self.files.audit_log(id));
         if let Some(tls) = &mut operations.tls {
             self.files.certify(config.node_id, tls);
@@ -167,6 +170,11 @@ impl Cluster {
         let node = Node::start(process, config, operations, self.network.attach(host), disk).await;
         self.exits.borrow_mut().push(node.exit.clone());
         node
+    }
+
+    /// Changes the operational settings of the nodes that start from now on.
+    pub fn operate(&self, operate: impl FnOnce(&mut OperationsConfig)) {
+        operate(&mut self.setup.operations.borrow_mut());
     }
 
     /// Gives a node that has stopped an empty disk.

@@ -1,6 +1,6 @@
 //! [`Setup`]: describes a cluster, and runs a test with it.
 
-use std::error::Error;
+use std::{cell::RefCell, error::Error};
 
 use futures::future::LocalBoxFuture;
 use kv_client_core::Client;
@@ -25,7 +25,7 @@ pub struct Setup {
     pub(super) founders: u64,
     seed: u64,
     pub(super) configure: Box<dyn Fn(&mut ServerConfig)>,
-    pub(super) operations: OperationsConfig,
+    pub(super) operations: RefCell<OperationsConfig>,
     pub(super) is_audited: bool,
     pub(super) log: Log,
 }
@@ -42,7 +42,7 @@ impl Setup {
             founders: count,
             seed,
             configure: Box::new(|_| {}),
-            operations,
+            operations: operations.into(),
             is_audited: false,
             log: Log::default(),
         }
@@ -63,7 +63,7 @@ impl Setup {
     /// Changes the operational settings of each node.
     #[must_use]
     pub fn operate(mut self, operate: impl FnOnce(&mut OperationsConfig)) -> Self {
-        operate(&mut self.operations);
+        operate(self.operations.get_mut());
         self
     }
 
