@@ -9,6 +9,7 @@ pub mod console;
 mod http;
 mod operation;
 mod session;
+pub mod strict;
 mod users;
 
 use std::time::Duration;

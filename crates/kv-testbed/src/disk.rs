@@ -24,7 +24,7 @@ pub struct Disk {
 /// The calls that a [`Stall`] holds up. Each variant has a prefix of the names of the calling threads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Calls {
-    /// Syncs of files.
+    /// Syncs of files. The engine holds a real lock during its own, so pause its thread instead.
     Syncs(&'static str),
     /// Reads. With an empty prefix, a read by a task fails the test, because it would block the runtime.
     Reads(&'static str),

@@ -1,9 +1,9 @@
-//! Transactions and leases across leader failures.
+//! Transactions, leases and locks, also across leader failures.
 
 use std::time::Duration;
 
 use kv_client::{
-    ErrorKind,
+    ErrorKind, prefix,
     transaction::{get, key, put},
 };
 use kv_testbed::{Setup, eventually, until};
@@ -72,5 +72,39 @@ fn leases_survive_failover_and_expire_with_their_keys() {
         assert_eq!(client.get("both").await.unwrap(), None);
         let gone = client.revoke_lease(1 << 40).await.unwrap_err();
         assert_eq!(gone.kind(), ErrorKind::LeaseNotFound);
+    });
+}
+
+#[test]
+fn lock_is_exclusive_and_fences_the_previous_holder() {
+    Setup::nodes(4).run(async |cluster| {
+        let client = cluster.client();
+        let first = client.lock("nightly").acquire().await.unwrap();
+        assert!(client.lock("nightly").try_acquire().await.unwrap().is_none(), "it is taken");
+        let other = client.lock("nightly/backup").try_acquire().await.unwrap();
+        assert!(other.is_some(), "a lock with a common name prefix is independent");
+        let holder = client.lock("nightly").holder().await.unwrap();
+        assert_eq!(holder.map(|holder| holder.fence), Some(first.fence()));
+        client.put("out", "first").fenced_by(&first).await.unwrap();
+        let waiting = kv_runtime::spawn({
+            let client = client.clone();
+            async move { client.lock("nightly").acquire().await.unwrap() }
+        });
+        eventually(async || match client.count(prefix("__lock/nightly/")).await {
+            Ok(line) if line.count == 3 => Ok(()),
+            other => Err(format!("{other:?}")),
+        })
+        .await;
+        assert!(!waiting.is_finished(), "one holder at a time");
+        // Simulate a holder that stalled until its lease expired.
+        let lease = client.leases().await.unwrap()[0].lease;
+        client.revoke_lease(lease).await.unwrap();
+        let second = waiting.await.unwrap();
+        assert!(second.fence() > first.fence());
+        let late = client.put("out", "late").fenced_by(&first).await.unwrap_err();
+        assert_eq!(late.kind(), ErrorKind::LockLost);
+        client.put("out", "second").fenced_by(&second).await.unwrap();
+        second.release().await.unwrap();
+        assert!(client.lock("nightly").try_acquire().await.unwrap().is_some(), "free again");
     });
 }

@@ -8,7 +8,7 @@ use raft_rpc::etcd::{
     client::Channel,
     messages::{
         DeleteRangeRequest, DeleteRangeResponse, Operation, Outcome, PutRequest, PutResponse,
-        RangeRequest, RequestOp, TxnRequest, TxnResponse,
+        RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
     },
 };
 
@@ -144,5 +144,27 @@ fn etcd_write_burst_survives_silent_leader() {
         try_join_all((0..100).map(|_| etcd.ask::<TxnResponse>(TXN, &request))).await.unwrap();
         cluster.network().heal();
         assert_eq!(kv.get("counter").await.unwrap().unwrap().version, 100);
+    });
+}
+
+#[test]
+fn listing_that_only_starts_with_large_values_is_served() {
+    Setup::nodes(1).operate(|it| it.client_memory_bytes = 32 << 20).run(async |cluster| {
+        let item = |number| (key(number), vec![7; if number < 30 { 100_000 } else { 1 }]);
+        cluster.client().put_many((0..1_000).map(item)).await.unwrap();
+        let etcd = cluster.etcd(1).await;
+        for (limit, expected) in [(0, 1_000), (700, 700), (25, 25)] {
+            let request = RangeRequest {
+                key: "k/".into(),
+                range_end: "k0".into(),
+                limit,
+                ..Default::default()
+            };
+            let found: RangeResponse = etcd.ask("etcdserverpb.KV/Range", &request).await.unwrap();
+            assert_eq!((found.count, found.more), (1_000, limit > 0));
+            assert!(
+                found.kvs.into_iter().map(|it| it.key).eq((0..expected).map(key).map(Bytes::from))
+            );
+        }
     });
 }

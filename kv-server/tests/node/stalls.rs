@@ -1,12 +1,19 @@
-//! Leases and locks while the disks of all nodes hang.
+//! Leases and locks while disks hang.
 
 use std::time::Duration;
 
-use kv_testbed::{Setup, until};
-use raft_rpc::{AdminRequest, AdminResponse, Request, Response, StorageState, TimedRequest};
-use tokio::time::timeout;
+use futures::future::join_all;
+use kv_testbed::{Setup, TIMEOUT, until};
+use raft_rpc::{
+    AdminRequest, AdminResponse, Request, Response, StorageState, TimedRequest,
+    etcd::{
+        client::Channel,
+        messages::{LeaseKeepAliveResponse, LeaseRequest},
+    },
+};
+use tokio::time::{sleep, timeout};
 
-use crate::native::{Native, put};
+use crate::native::{Native, other_than, put};
 
 const TTL: Duration = Duration::from_secs(3);
 
@@ -69,4 +76,50 @@ fn slow_request_is_logged_with_its_key() {
             assert!(line.contains(part), "no {part} in {line}");
         }
     });
+}
+
+/// Renews a lease with etcd's protocol, and returns its TTL in seconds.
+async fn renew(etcd: &Channel, lease: u64) -> Option<i64> {
+    let request = LeaseRequest { id: lease.cast_signed() };
+    let response =
+        etcd.ask::<LeaseKeepAliveResponse>("etcdserverpb.Lease/LeaseKeepAlive", &request);
+    Some(timeout(TIMEOUT, response).await.ok()?.ok()?.ttl)
+}
+
+#[test]
+fn revoked_lease_is_not_renewed_while_the_leader_applies_nothing() {
+    // The leader must stay in office although it is stalled.
+    Setup::nodes(3).configure(|it| it.raft.disk_stall = Duration::from_secs(60)).run(
+        async |cluster| {
+            let leader = cluster.leader().await;
+            let follower = other_than(leader);
+            let (client, etcd) = (cluster.client_of(follower), cluster.etcd(follower).await);
+            let lease = client.lease(Duration::from_secs(120)).await.unwrap().id();
+            let revision = client.put("held", "yes").lease_id(lease).await.unwrap().revision;
+            cluster.converged().await;
+
+            let stall = cluster.process(leader).pause(Some("kv-apply"));
+            client.revoke_lease(lease).await.unwrap();
+            assert_eq!(client.get("held").await.unwrap(), None);
+            assert_eq!(
+                cluster.parts(leader).state.applied().revision,
+                revision,
+                "it is not stalled"
+            );
+
+            // A renewal may wait for the leader's apply, so that resumes after a while.
+            let (at_leader, etcd_at_leader) =
+                (cluster.client_of(leader), cluster.etcd(leader).await);
+            let natives =
+                join_all([&client, &at_leader].map(async |it| it.keep_alive(&[lease]).await));
+            let etcds = join_all([&etcd, &etcd_at_leader].map(|it| renew(it, lease)));
+            let resume = async {
+                sleep(Duration::from_secs(1)).await;
+                drop(stall);
+            };
+            let (natives, etcds, ()) = tokio::join!(natives, etcds, resume);
+            assert_eq!(natives.into_iter().flat_map(Result::unwrap).collect::<Vec<_>>(), [None; 2]);
+            assert_eq!(etcds, [Some(0); 2]);
+        },
+    );
 }

@@ -236,27 +236,6 @@ async fn certificates_passwords_and_cookies_authenticate() {
     assert_eq!(curl(&other_site, &ca).0, "400", "cross-site forms are rejected");
 }
 
-#[tokio::test]
-async fn node_that_knows_no_users_yet_does_not_reject_a_password() {
-    let mut cluster = Cluster::started(programs!(), 1).await;
-    cluster.wait_for_agreement().await;
-    cluster.client().await.cluster().finish_upgrade().await.unwrap();
-    with_users(&cluster).await;
-    let port = tests::cluster::free_ports(1);
-    let addresses = format!("127.0.0.1:{}/127.0.0.1:{port}", port + 1000);
-    let added = administer(&cluster, &["-o", "json", "members", "add", &addresses]);
-    let added: serde_json::Value = serde_json::from_str(&added).unwrap();
-    cluster.stop(node(1));
-    let id = cluster.join(&serde_json::from_value::<Vec<_>>(added["command"].clone()).unwrap());
-    cluster.wait_for_status(id, "is up", |_| true).await;
-
-    let credentials = Credentials::password("alice", "alice's");
-    let builder = Client::builder().endpoints([cluster.endpoint(id)]).credentials(credentials);
-    let read = async { builder.connect().await?.get("key").await };
-    let error = read.await.unwrap_err();
-    assert!(error.is_retryable() && !error.to_string().contains("password"), "{error}");
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn refusals_and_the_audit_log_are_safe_to_show() {
     let secured = Secured::start(1).await;

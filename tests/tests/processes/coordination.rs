@@ -1,7 +1,7 @@
 //! Watches and locks across leader failures.
 
 use futures::StreamExt as _;
-use kv_client::{Change, Client, ErrorKind, WatchEvent, prefix};
+use kv_client::{Change, Client, WatchEvent, prefix};
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, wait_until},
     process::test_data,
@@ -75,38 +75,9 @@ async fn watch_delivers_changes_once_in_order_across_failovers() {
 }
 
 #[tokio::test]
-async fn lock_is_exclusive_and_fences_the_previous_holder() {
-    let mut cluster = Cluster::started(programs!(), 4).await;
+async fn lock_command_passes_on_its_name_and_the_exit_code() {
+    let mut cluster = Cluster::started(programs!(), 1).await;
     cluster.wait_for_agreement().await;
-    let client = cluster.client().await;
-    let first = client.lock("nightly").acquire().await.unwrap();
-    assert!(client.lock("nightly").try_acquire().await.unwrap().is_none(), "it is taken");
-    let other = client.lock("nightly/backup").try_acquire().await.unwrap();
-    assert!(other.is_some(), "a lock with a common name prefix is independent");
-    let holder = client.lock("nightly").holder().await.unwrap();
-    assert_eq!(holder.map(|holder| holder.fence), Some(first.fence()));
-    client.put("out", "first").fenced_by(&first).await.unwrap();
-    let waiting = tokio::spawn({
-        let client = client.clone();
-        async move { client.lock("nightly").acquire().await.unwrap() }
-    });
-    wait_until(WAIT_LIMIT, async || match client.count(prefix("__lock/nightly/")).await {
-        Ok(line) if line.count == 3 => Ok(()),
-        other => Err(format!("{other:?}")),
-    })
-    .await
-    .unwrap();
-    assert!(!waiting.is_finished(), "one holder at a time");
-    // Simulate a holder that stalled until its lease expired.
-    let lease = client.leases().await.unwrap()[0].lease;
-    client.revoke_lease(lease).await.unwrap();
-    let second = waiting.await.unwrap();
-    assert!(second.fence() > first.fence());
-    let late = client.put("out", "late").fenced_by(&first).await.unwrap_err();
-    assert_eq!(late.kind(), ErrorKind::LockLost);
-    client.put("out", "second").fenced_by(&second).await.unwrap();
-    second.release().await.unwrap();
-    assert!(client.lock("nightly").try_acquire().await.unwrap().is_some(), "free again");
     let id = cluster.ids()[0];
     let run =
         cluster.kvctl(&[id], &["lock", "job", "--", "sh", "-c", "echo $KV_LOCK $KV_FENCE; exit 7"]);

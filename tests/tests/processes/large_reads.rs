@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::join_all;
 use kv_client::transaction::put;
 use raft_rpc::etcd::{
@@ -125,18 +124,6 @@ async fn listing_is_refused_before_it_fills_the_budget() {
         .unwrap();
     shell(&node.cluster, "$KVCTL du", 0);
     node.assert_growth_below(48);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn listing_that_only_starts_with_large_values_is_served() {
-    let node =
-        Filled::new("32MiB", 1_000, |number| (0, if number < 30 { 100_000 } else { 1 })).await;
-    for (limit, expected) in [(0, 1_000), (700, 700), (25, 25)] {
-        let request = RangeRequest { limit, ..below(1_000) };
-        let found = node.etcd.ask::<RangeResponse>(RANGE, &request).await.unwrap();
-        assert_eq!((found.count, found.more), (1_000, limit > 0));
-        assert!(found.kvs.into_iter().map(|it| it.key).eq((0..expected).map(key).map(Bytes::from)));
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -8,18 +8,16 @@ use std::{
 };
 
 use futures::{Stream, StreamExt as _, future::join_all, stream};
-use kv_client::{Client, Consistency, ErrorKind};
+use kv_client::{Client, Consistency};
 use kv_server::level::Level;
+use kv_test_client::{KEEP_ALIVE, in_time};
 use lsm_store::rng::SplitMix64;
 use raft_core::NodeId;
 use raft_rpc::{
     StorageState,
     etcd::{
         client::Channel,
-        messages::{
-            LeaseKeepAliveResponse, LeaseRequest, PutRequest, PutResponse, RangeRequest,
-            RangeResponse,
-        },
+        messages::{LeaseKeepAliveResponse, LeaseRequest, RangeRequest, RangeResponse},
     },
 };
 use tests::{
@@ -32,7 +30,7 @@ use tests::{
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
-    time::{Instant, sleep, sleep_until, timeout},
+    time::{Instant, sleep, sleep_until},
 };
 
 use crate::{
@@ -167,14 +165,6 @@ async fn write_until(client: Client, is_enough: fn(&[bool]) -> bool) -> Vec<bool
     outcomes
 }
 
-/// Renews a lease with etcd's protocol, and returns its TTL in seconds.
-async fn renew(etcd: &Channel, lease: u64) -> Option<i64> {
-    let request = LeaseRequest { id: lease.cast_signed() };
-    let response =
-        etcd.ask::<LeaseKeepAliveResponse>("etcdserverpb.Lease/LeaseKeepAlive", &request);
-    Some(timeout(WAIT_LIMIT, response).await.ok()?.ok()?.ttl)
-}
-
 /// Returns the value of "mode" that a node serves within the age limit.
 async fn read_stale(client: &Client) -> Result<String, String> {
     let read = client.get("mode").consistency(Consistency::Stale { max_age: Some(STALE_LIMIT) });
@@ -187,20 +177,6 @@ async fn await_stale(client: &Client, value: &str) {
         read_stale(client).await.and_then(|it| if it == value { Ok(()) } else { Err(it) })
     });
     found.await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow"]
-async fn leader_with_a_slow_link_hands_over() {
-    let mut machines = Machines::started(&[PROMPT]).await;
-    let (lead, followers) = machines.roles().await;
-    let client = machines.client(&followers);
-    client.put("small", "value").await.unwrap();
-
-    machines.link(lead.node).outgoing.set(SLOW);
-    // The slow link cannot sustain such a streak.
-    write_until(client, |written| written.len() >= 64 && written.ends_with(&[true; 24])).await;
-    assert!(machines.cluster.wait_for_agreement().await.term > lead.term);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -234,48 +210,6 @@ fn random_value(seed: u64, bytes: usize) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow"]
-async fn clients_that_saturate_equal_links_cause_neither_an_error_nor_an_election() {
-    let mut machines = Machines::started(&[PROMPT]).await;
-    let (lead, _) = machines.roles().await;
-    let ids = machines.cluster.ids();
-    ids.iter().for_each(|id| machines.link(*id).outgoing.set(SLOW));
-    // Each write waits for about three of its seven seconds.
-    let clients = ids.iter().cycle().take(12).map(async |id| {
-        let etcd = machines.etcd(*id).await;
-        for seed in 0..4 {
-            let put = PutRequest {
-                key: "k".into(),
-                value: random_value(seed, 32 << 10).into(),
-                ..PutRequest::default()
-            };
-            etcd.ask::<PutResponse>("etcdserverpb.KV/Put", &put).await.unwrap();
-        }
-    });
-    join_all(clients).await;
-    assert_eq!(machines.cluster.wait_for_agreement().await.term, lead.term);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow"]
-async fn follower_holds_a_read_for_as_long_as_it_catches_up() {
-    let mut machines = Machines::started(&[CALM]).await;
-    let (lead, [follower, _]) = machines.roles().await;
-    let writer = machines.client(&[lead.node]);
-    machines.link(follower).incoming.set(SLOW);
-    // The link needs longer for these than the default timeout.
-    for seed in 0..48 {
-        writer.put("large", random_value(seed, 64 << 10)).await.unwrap();
-    }
-    writer.put("key", "last").await.unwrap();
-    machines.await_readiness_for_stale_reads(follower, false).await;
-    let request = RangeRequest { key: "key".into(), ..RangeRequest::default() };
-    let found: RangeResponse =
-        machines.etcd(follower).await.ask("etcdserverpb.KV/Range", &request).await.unwrap();
-    assert_eq!(found.kvs[0].value, "last");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs permission to mount"]
 async fn reads_and_renewals_continue_with_a_full_and_a_frozen_follower() {
     let cluster = Cluster::new(programs!(), 3).await;
@@ -304,49 +238,12 @@ async fn reads_and_renewals_continue_with_a_full_and_a_frozen_follower() {
     let request = RangeRequest { key: "key".into(), ..RangeRequest::default() };
     let found: RangeResponse = etcd.ask("etcdserverpb.KV/Range", &request).await.unwrap();
     assert_eq!(found.kvs[0].value, "before");
-    assert_eq!(renew(&etcd, lease).await, Some(TTL.as_secs().cast_signed()));
+    let request = LeaseRequest { id: lease.cast_signed() };
+    let renewed = in_time(etcd.ask::<LeaseKeepAliveResponse>(KEEP_ALIVE, &request)).await;
+    assert_eq!(renewed.unwrap().ttl, TTL.as_secs().cast_signed());
     let through_full = machines.client(&[full, lead.node]);
     assert_eq!(through_full.get("key").await.unwrap().unwrap().value, "before");
     assert_eq!(through_full.keep_alive(&[lease]).await.unwrap(), [Some(TTL)]);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn revoked_lease_is_not_renewed_while_the_leader_applies_nothing() {
-    // The leader must stay in office although it is stalled.
-    let mut machines = Machines::started(&[CALM, "--raft-disk-stall=60s"]).await;
-    let (lead, [follower, _]) = machines.roles().await;
-    let (client, etcd) = (machines.client(&[follower]), machines.etcd(follower).await);
-    let lease = client.lease(TTL).await.unwrap().id();
-    client.put("held", "no").await.unwrap();
-    let revision = client.put("held", "yes").lease_id(lease).await.unwrap().revision;
-    machines.cluster.wait_for_equal_states().await;
-
-    // A node cannot apply a compaction without a sync of its tables.
-    machines.shim(lead.node).delay_syncs(Files::Tables, HANG);
-    let compactor = machines.client(&[lead.node]);
-    tokio::spawn(async move { drop(compactor.compact(revision).await) });
-    let compacted =
-        wait_until(WAIT_LIMIT, async || match client.get("held").at(revision - 1).await {
-            Err(error) if error.kind() == ErrorKind::Compacted => Ok(()),
-            other => Err(format!("{other:?}")),
-        });
-    compacted.await.unwrap();
-    client.revoke_lease(lease).await.unwrap();
-    assert_eq!(client.get("held").await.unwrap(), None);
-    assert_eq!(machines.cluster.status_of(lead.node).await.revision, revision, "it is not stalled");
-
-    // A renewal may wait for the leader's apply, so that resumes after a while.
-    let (at_leader, etcd_at_leader) =
-        (machines.client(&[lead.node]), machines.etcd(lead.node).await);
-    let natives = join_all([&client, &at_leader].map(async |it| it.keep_alive(&[lease]).await));
-    let etcds = join_all([&etcd, &etcd_at_leader].map(|it| renew(it, lease)));
-    let resume = async {
-        sleep(Duration::from_secs(1)).await;
-        machines.shim(lead.node).restore_disk();
-    };
-    let (natives, etcds, ()) = tokio::join!(natives, etcds, resume);
-    assert_eq!(natives.into_iter().flat_map(Result::unwrap).collect::<Vec<_>>(), [None; 2]);
-    assert_eq!(etcds, [Some(0); 2]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

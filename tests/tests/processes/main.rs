@@ -71,7 +71,6 @@ mod secured;
 mod secured_scenario;
 mod service;
 mod setup;
-mod slow_link;
 mod stale_names;
 mod storm;
 mod stuck_members;

@@ -1,0 +1,134 @@
+//! Links between the nodes that carry less than the clients offer.
+
+use std::{pin::pin, time::Duration};
+
+use futures::{StreamExt as _, future::join_all, stream};
+use kv_server::config::ServerConfig;
+use kv_test_client::value;
+use kv_testbed::{Cluster, Links, Setup, TIMEOUT, until};
+use raft_rpc::etcd::messages::{PutRequest, PutResponse, RangeRequest, RangeResponse};
+use tokio::time::{Instant, sleep_until};
+
+use crate::{etcd_api::get, native::other_than};
+
+/// The bytes per second of 2 Mbit/s.
+const SLOW: u32 = 250_000;
+
+async fn term(cluster: &Cluster) -> u64 {
+    cluster.parts(cluster.leader().await).consensus.role().term.0
+}
+
+fn with_election(seconds: u64) -> Setup {
+    Setup::nodes(3).configure(move |it: &mut ServerConfig| {
+        it.raft.election = Duration::from_secs(seconds);
+        it.limits.value_bytes = 4 << 20;
+    })
+}
+
+#[test]
+fn leader_with_a_slow_link_hands_over() {
+    with_election(1).run(async |cluster| {
+        let (leader, before) = (cluster.leader().await, term(cluster).await);
+        let followers = Vec::from_iter((1..=3).filter(|id| *id != leader));
+        let client = cluster.client_builder(&followers).connect().await.unwrap();
+        client.put("small", "value").await.unwrap();
+
+        cluster.network().throttle(&[leader], &followers, SLOW);
+        // 3 Mbit/s for up to a minute, whether or not earlier writes have completed.
+        let started = Instant::now();
+        let writes = stream::iter(0..480).map(async |number| {
+            sleep_until(started + Duration::from_millis(125) * number).await;
+            client.put("large", value(48 << 10)).timeout(Duration::from_secs(4)).await.is_ok()
+        });
+        let (mut writes, mut written) = (pin!(writes.buffered(64)), Vec::new());
+        // The slow link cannot sustain such a streak.
+        while written.len() < 64 || !written.ends_with(&[true; 24]) {
+            written.push(writes.next().await.expect("the writes succeed again"));
+        }
+        assert!(term(cluster).await > before);
+    });
+}
+
+#[test]
+fn clients_that_saturate_equal_links_cause_neither_an_error_nor_an_election() {
+    with_election(1).run(async |cluster| {
+        let before = term(cluster).await;
+        let ids = cluster.ids();
+        cluster.network().set_links(Links { bytes_per_second: Some(SLOW), ..Links::default() });
+        // Each write waits for about three of its seven seconds.
+        let clients = ids.iter().cycle().take(12).map(async |id| {
+            let etcd = cluster.etcd(*id).await;
+            for _ in 0..4 {
+                let put =
+                    PutRequest { key: "k".into(), value: value(32 << 10), ..PutRequest::default() };
+                etcd.ask::<PutResponse>("etcdserverpb.KV/Put", &put).await.unwrap();
+            }
+        });
+        join_all(clients).await;
+        assert_eq!(term(cluster).await, before);
+    });
+}
+
+#[test]
+fn follower_holds_a_read_for_as_long_as_it_catches_up() {
+    with_election(2).run(async |cluster| {
+        let leader = cluster.leader().await;
+        let follower = other_than(leader);
+        let writer = cluster.client_of(leader);
+        cluster.network().throttle(&cluster.ids(), &[follower], SLOW);
+        // The link needs longer for these than the default timeout.
+        for _ in 0..48 {
+            writer.put("large", value(64 << 10)).await.unwrap();
+        }
+        writer.put("key", "last").await.unwrap();
+        let readiness = async || get((cluster, follower), "/readyz/serializable_read").await.0;
+        until("it is not ready", async || readiness().await == 503).await;
+        let request = RangeRequest { key: "key".into(), ..RangeRequest::default() };
+        let found: RangeResponse =
+            cluster.etcd(follower).await.ask("etcdserverpb.KV/Range", &request).await.unwrap();
+        assert_eq!(found.kvs[0].value, "last");
+    });
+}
+
+#[test]
+fn large_forwarded_write_crosses_a_slow_link_without_an_election() {
+    with_election(2).run(async |cluster| {
+        let (ids, before) = (cluster.ids(), term(cluster).await);
+        cluster.network().throttle(&ids, &ids, 4 * SLOW);
+        let client = cluster.client_of(other_than(cluster.leader().await));
+        client.put("small", "value").await.unwrap();
+
+        // Each of these needs a round of heartbeats, which share their connections with the value.
+        let (large, mut reads) = (value(5 << 19), 0);
+        let written = kv_runtime::spawn(client.put("large", large.clone()).into_future());
+        while !written.is_finished() {
+            client.get("small").await.unwrap().unwrap();
+            reads += 1;
+        }
+        written.await.unwrap().unwrap();
+        assert!(reads > 10, "only {reads} reads got through meanwhile");
+        for id in ids {
+            let found = cluster.client_of(id).get("large").await.unwrap().unwrap();
+            assert!(found.value == large, "node {id} has another value");
+        }
+        assert_eq!(term(cluster).await, before);
+    });
+}
+
+#[test]
+fn learner_is_promoted_while_the_links_are_saturated() {
+    Setup::nodes(4).run(async |cluster| {
+        let leader = cluster.leader().await;
+        let (kv, learner) = (cluster.client_of(leader), other_than(leader));
+        kv.cluster().demote(learner).await.unwrap();
+        cluster.network().set_links(Links { bytes_per_second: Some(4 * SLOW), ..Links::default() });
+        let writer = kv.clone();
+        let writes = stream::repeat_with(move || writer.put("k", value(16 << 10)).into_future());
+        let flood =
+            kv_runtime::spawn(writes.buffer_unordered(24).for_each(async |it| drop(it.unwrap())));
+        until("a queue has formed", async || kv.revision().await.unwrap() > 72).await;
+        let members = kv.with_timeout(TIMEOUT).cluster();
+        until("the promotion", async || members.promote(learner).await.is_ok()).await;
+        assert!(!flood.is_finished(), "a write has failed");
+    });
+}
