@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt as _;
+use futures::{StreamExt as _, future::join_all};
 use kv_client::{Client, WatchEvent, WatchStream, prefix};
 use kv_testbed::{Cluster, Links, Setup, TIMEOUT, until};
 use raft_rpc::{
@@ -139,43 +139,70 @@ fn cache_returns_no_compacted_previous_value() {
     });
 }
 
+/// Describes three nodes, of which one needs a snapshot after [`overflow_cache`].
+fn with_short_log() -> Setup {
+    Setup::nodes(3).configure(|config| {
+        let storage = &mut config.storage;
+        (storage.log_segment_bytes, storage.flush_log_bytes) = (1 << 20, 1 << 20);
+        (storage.log_trailing_entries, storage.log_trailing_bytes) = (0, 0);
+        storage.log_lag_bytes = 1 << 20;
+    })
+}
+
+#[test]
+fn follower_that_awaits_a_snapshot_returns_large_responses_to_writes() {
+    with_short_log().run(async |cluster| {
+        let leader = cluster.leader().await;
+        let (kv, lagging) = (cluster.client_of(leader), leader % 3 + 1);
+        cluster.stop(lagging).await;
+        kv.compact(overflow_cache(&kv).await).await.unwrap();
+        cluster.restart(lagging).await;
+        let _pause = cluster.process(lagging).pause(Some("kv-snapshot"));
+        let etcd = cluster.etcd(lagging).await;
+        let puts = (0..8).map(async |number| {
+            let put = PutRequest {
+                key: format!("bulk/{number}").into(),
+                prev_kv: true,
+                ..Default::default()
+            };
+            let response: PutResponse = etcd.ask("etcdserverpb.KV/Put", &put).await.unwrap();
+            assert_eq!(response.prev_kv.unwrap().value.len(), 1 << 20);
+        });
+        timeout(TIMEOUT, join_all(puts)).await.expect("no write waits for the snapshot");
+        assert_eq!(cluster.parts(lagging).state.applied().revision, 1);
+    });
+}
+
 #[test]
 fn snapshot_cancels_only_overtaken_watches() {
-    Setup::nodes(3)
-        .configure(|config| {
-            let storage = &mut config.storage;
-            (storage.log_segment_bytes, storage.flush_log_bytes) = (1 << 20, 1 << 20);
-            (storage.log_trailing_entries, storage.log_trailing_bytes) = (0, 0);
-            storage.log_lag_bytes = 1 << 20;
-        })
-        .run(async |cluster| {
-            let kv = cluster.client_builder(&[1, 2]);
-            let kv = kv.connect().await.unwrap();
-            kv.put("k", "").await.unwrap();
-            cluster.stop(3).await;
-            kv.compact(overflow_cache(&kv).await).await.unwrap();
-            let written = kv.put("k", "").await.unwrap().revision;
-            cluster.stop(1).await;
-            cluster.stop(2).await;
+    with_short_log().run(async |cluster| {
+        let kv = cluster.client_builder(&[1, 2]);
+        let kv = kv.connect().await.unwrap();
+        kv.put("k", "").await.unwrap();
+        cluster.stop(3).await;
+        kv.compact(overflow_cache(&kv).await).await.unwrap();
+        let written = kv.put("k", "").await.unwrap().revision;
+        cluster.stop(1).await;
+        cluster.stop(2).await;
 
-            cluster.restart(3).await;
-            let (requests, mut responses) = watch(&cluster.etcd(3).await).await;
-            for start_revision in [written.cast_signed(), 3] {
-                let request = WatchCreateRequest { start_revision, ..create("k") };
-                requests.send(Watching::Create(request)).await.unwrap();
-                assert!(next(&mut responses).await.created);
-            }
-            cluster.restart(1).await;
-            cluster.restart(2).await;
-            let mut both = [next(&mut responses).await, next(&mut responses).await];
-            both.sort_by_key(|response| response.watch_id);
-            let [served, cancelled] = both;
-            assert_eq!(
-                (cancelled.watch_id, cancelled.compact_revision),
-                (1, written.cast_signed() - 1)
-            );
-            assert_eq!((served.canceled, revisions(&served)), (false, vec![written.cast_signed()]));
-        });
+        cluster.restart(3).await;
+        let (requests, mut responses) = watch(&cluster.etcd(3).await).await;
+        for start_revision in [written.cast_signed(), 3] {
+            let request = WatchCreateRequest { start_revision, ..create("k") };
+            requests.send(Watching::Create(request)).await.unwrap();
+            assert!(next(&mut responses).await.created);
+        }
+        cluster.restart(1).await;
+        cluster.restart(2).await;
+        let mut both = [next(&mut responses).await, next(&mut responses).await];
+        both.sort_by_key(|response| response.watch_id);
+        let [served, cancelled] = both;
+        assert_eq!(
+            (cancelled.watch_id, cancelled.compact_revision),
+            (1, written.cast_signed() - 1)
+        );
+        assert_eq!((served.canceled, revisions(&served)), (false, vec![written.cast_signed()]));
+    });
 }
 
 #[test]

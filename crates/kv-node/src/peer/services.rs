@@ -11,7 +11,7 @@ use kv_telemetry::Telemetry;
 use kv_types::{
     AdminRequest, Fault, NodeQuery, NodeReply, Outcome, Success, TYPED_VERSION, Threshold,
 };
-use raft_core::{NodeId, peer::Packet};
+use raft_core::{FlowKind, NodeId, peer::Packet};
 use raft_rpc::nodes::{Leader, Replication, Speed, Write, packet_bytes};
 use tarpc::context::Context;
 use tokio::time::Instant;
@@ -133,12 +133,13 @@ impl ForwardService {
         let batch = Batch::charged(id.get(), iter::repeat_n(payer, jobs.len()));
         let batch = self.dispatcher.dispatch_to(batch, jobs, deadline, Some(id));
         let (results, mut total) = (batch.wait_until(deadline).await, 0);
+        let bytes_max = self.limit_for(&results).await;
         let responses = results.into_iter().zip(batch.take_bills()).map(|(result, bill)| {
             let success = result.unwrap_or_else(|| self.unknown())?;
             let Some(response) = success.response() else { return Ok(success) };
             let bytes = total_bytes(response);
             if total > 0
-                && total + bytes > self.bytes_max
+                && total + bytes > bytes_max
                 && let Some(withheld) = withhold(id.get(), response)
             {
                 return Ok(Success::Withheld(withheld));
@@ -148,6 +149,20 @@ impl ForwardService {
             Ok(success)
         });
         responses.collect()
+    }
+
+    /// Returns the limit on these responses. A follower that may need a snapshot gets as many as a frame holds: it could build
+    /// them only afterwards, and a compaction may have removed their history by then.
+    async fn limit_for(&self, results: &[Option<Outcome>]) -> usize {
+        let responses = results.iter().flatten().flatten().filter_map(Success::response);
+        if responses.map(total_bytes).sum::<usize>() <= self.bytes_max {
+            return self.bytes_max;
+        }
+        let peers = Box::pin(self.monitor.replica_status()).await.peers;
+        match peers.iter().any(|it| it.id == self.from && it.flow != FlowKind::Replicate) {
+            true => TRANSACTION_BYTES_MAX,
+            false => self.bytes_max,
+        }
     }
 
     fn unknown(&self) -> Outcome {
