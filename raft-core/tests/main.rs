@@ -13,6 +13,7 @@ mod mutants;
 mod non_members;
 mod pair_quorums;
 mod pitfalls;
+mod promotions;
 mod quarantine;
 mod reads;
 mod rejections;

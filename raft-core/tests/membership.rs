@@ -29,13 +29,13 @@ pub(crate) fn end(cluster: &Cluster, ticket: Ticket) -> Option<End> {
     cluster.checks.outcomes.get(&ticket).copied()
 }
 
-const DONE: Option<End> = Some(End::Reply(Outcome::Done));
+pub(crate) const DONE: Option<End> = Some(End::Reply(Outcome::Done));
 
-fn rejected(reason: ChangeError) -> Option<End> {
+pub(crate) fn rejected(reason: ChangeError) -> Option<End> {
     Some(End::Reply(Outcome::Rejected(Reject::Change(reason))))
 }
 
-fn add(id: NodeId) -> NodeChange {
+pub(crate) fn add(id: NodeId) -> NodeChange {
     NodeChange::AddLearner { id, info: NodeInfo::default() }
 }
 
@@ -53,19 +53,19 @@ fn set(ids: &[u64]) -> std::collections::BTreeSet<NodeId> {
 }
 
 /// Cuts all links between the two groups.
-fn partition(cluster: &mut Cluster, one: &[u64], other: &[u64]) {
+pub(crate) fn partition(cluster: &mut Cluster, one: &[u64], other: &[u64]) {
     for (a, b) in one.iter().flat_map(|a| other.iter().map(move |b| (n(*a), n(*b)))) {
         cluster.cut.insert((a, b));
         cluster.cut.insert((b, a));
     }
 }
 
-fn write(cluster: &mut Cluster, leader: NodeId) -> Ticket {
+pub(crate) fn write(cluster: &mut Cluster, leader: NodeId) -> Ticket {
     cluster.propose(leader, vec![Bytes::from_static(b"x")])
 }
 
 /// Asserts that all `voters` have this uniform membership and that a write succeeds.
-fn assert_works_with(cluster: &mut Cluster, voters: &[u64]) {
+pub(crate) fn assert_works_with(cluster: &mut Cluster, voters: &[u64]) {
     let leaders = cluster.leaders();
     assert_eq!(leaders.len(), 1, "{leaders:?} lead");
     let ticket = write(cluster, leaders[0]);
@@ -79,7 +79,7 @@ fn assert_works_with(cluster: &mut Cluster, voters: &[u64]) {
 }
 
 /// Completes one write, batch, fetch or message on any node. Returns whether there was one.
-fn small_step(cluster: &mut Cluster) -> bool {
+pub(crate) fn small_step(cluster: &mut Cluster) -> bool {
     for id in cluster.ids() {
         if cluster.is_up(id) && !cluster.node(id).writes.is_empty() {
             cluster.persist(id, 1);
@@ -459,114 +459,6 @@ fn two_member_shrink() {
 /// Returns whether the change is still in node 1's log.
 fn is_change_kept(cluster: &Cluster) -> bool {
     cluster.node(n(1)).written.iter().any(|entry| matches!(entry.body, Body::Config(_)))
-}
-
-#[test]
-fn dead_learner_never_promoted() {
-    let mut cluster = with_leader(3);
-    let id = n(4);
-    cluster.join();
-    let added = cluster.change(n(1), add(id));
-    partition(&mut cluster, &[1, 2, 3], &[4]);
-    run(&mut cluster, 400);
-    assert_eq!(end(&cluster, added), DONE);
-    let ticket = cluster.change(n(1), NodeChange::Promote(id));
-    assert_eq!(end(&cluster, ticket), rejected(ChangeError::LearnerSilent(id)));
-    cluster.cut.clear();
-    // The learner responds, but has had no time to show that it keeps up.
-    let mut behind = None;
-    for _ in 0..500 {
-        let ticket = cluster.change(n(1), NodeChange::Promote(id));
-        match end(&cluster, ticket) {
-            Some(End::Reply(Outcome::Rejected(Reject::Change(ChangeError::LearnerSilent(_))))) => {}
-            other => {
-                behind = other;
-                break;
-            }
-        }
-        if !small_step(&mut cluster) {
-            cluster.timeout(n(1));
-        }
-    }
-    let reason = match behind {
-        Some(End::Reply(Outcome::Rejected(Reject::Change(reason)))) => reason.to_string(),
-        other => format!("{other:?}"),
-    };
-    assert!(reason.starts_with("learner 4 has the log up to index "), "{reason}");
-    run(&mut cluster, 400);
-    let ticket = cluster.change(n(1), NodeChange::Promote(id));
-    run(&mut cluster, 400);
-    assert_eq!(end(&cluster, ticket), DONE);
-    assert_works_with(&mut cluster, &[1, 2, 3, 4]);
-}
-
-/// Delivers the messages in transit, and lets 25 ms pass.
-fn pass_round(cluster: &mut Cluster) {
-    for envelope in core::mem::take(&mut cluster.network) {
-        cluster.deliver(envelope);
-    }
-    cluster.now = cluster.now.after(Duration::from_millis(25));
-    for other in cluster.ids() {
-        cluster.input(other, raft_core::Input::Timer);
-    }
-}
-
-#[test]
-fn lagging_learner_is_not_promoted() {
-    let mut cluster = with_leader(3);
-    let id = learner(&mut cluster, n(1));
-    assert!(cluster.status(n(1)).peers.iter().any(|peer| peer.id == id && peer.is_caught_up));
-    // The learner responds to heartbeats, but none of its writes completes.
-    for round in 0..40 {
-        if round % 8 == 0 {
-            write(&mut cluster, n(1));
-        }
-        for other in [1, 2, 3] {
-            cluster.persist(n(other), usize::MAX);
-        }
-        pass_round(&mut cluster);
-    }
-    let ticket = cluster.change(n(1), NodeChange::Promote(id));
-    let end = end(&cluster, ticket);
-    let Some(End::Reply(Outcome::Rejected(Reject::Change(ChangeError::LearnerBehind {
-        matched,
-        last,
-        ..
-    })))) = end
-    else {
-        panic!("{end:?}")
-    };
-    assert!(matched < last);
-}
-
-/// Writes for 1.5 s, and then asks for the promotion of a learner. From the round `begin`, each follower stores one write per round.
-fn promote_behind_a_queue(begin: u32) -> Option<End> {
-    let mut cluster = with_leader(3);
-    let id = learner(&mut cluster, n(1));
-    for round in 0..60 {
-        write(&mut cluster, n(1));
-        cluster.persist(n(1), usize::MAX);
-        for follower in [n(2), n(3), id] {
-            cluster.persist(follower, usize::from(round >= begin));
-        }
-        pass_round(&mut cluster);
-    }
-    let ticket = cluster.change(n(1), NodeChange::Promote(id));
-    run(&mut cluster, 400);
-    end(&cluster, ticket)
-}
-
-#[test]
-fn learner_may_be_as_slow_as_the_voters_but_must_store_entries() {
-    assert_eq!(promote_behind_a_queue(20), DONE);
-    let stalled = promote_behind_a_queue(u32::MAX);
-    assert!(
-        matches!(
-            stalled,
-            Some(End::Reply(Outcome::Rejected(Reject::Change(ChangeError::LearnerBehind { .. }))))
-        ),
-        "{stalled:?}"
-    );
 }
 
 #[test]
