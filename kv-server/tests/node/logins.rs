@@ -1,6 +1,6 @@
 //! Logins while a cluster changes its feature level or its members.
 
-use kv_client::{Client, Credentials, ErrorKind};
+use kv_client::{Credentials, ErrorKind, Result, Secret};
 use kv_test_client::strict::{INVALID_TOKEN, authenticate, outcome};
 use kv_testbed::{client_addr, peer_addr, until};
 use raft_rpc::etcd::messages::Nothing;
@@ -11,14 +11,21 @@ fn before_the_upgrade(nodes: u64, test: impl AsyncFnOnce(Secured<'_>)) {
     Secured::run_with(nodes, |it| (it.first_level, it.audit_writes) = (3, false), test);
 }
 
-async fn fails_with(kv: &Client, kind: ErrorKind) -> bool {
-    kv.put("app/1", "").await.is_err_and(|error| error.kind() == kind)
+async fn fails_with<T>(call: impl IntoFuture<Output = Result<T>>, kind: ErrorKind) -> bool {
+    call.await.is_err_and(|error| error.kind() == kind)
 }
 
 #[test]
 fn finishing_the_upgrade_rotates_the_signing_key() {
     before_the_upgrade(3, async |secured| {
         let cluster = secured.cluster;
+        // Its hash must not reach the audit log.
+        secured
+            .client("alice")
+            .access()
+            .add_user("bo", Secret::Password("secret".into()))
+            .await
+            .unwrap();
         cluster.converged().await;
         let log_in = async || authenticate(&cluster.etcd(1).await, "alice", "alice").await.unwrap();
         let (old, by_password) = (log_in().await, secured.client("ci"));
@@ -27,7 +34,10 @@ fn finishing_the_upgrade_rotates_the_signing_key() {
         let (by_token, leader) = (by_token.connect().await.unwrap(), cluster.leader().await);
 
         assert_eq!(by_token.cluster().raise_level(4).await.unwrap(), 4);
-        until("it is logged out", async || fails_with(&by_token, ErrorKind::Denied).await).await;
+        until("it is logged out", async || {
+            fails_with(by_token.get("app/1"), ErrorKind::Denied).await
+        })
+        .await;
         cluster.kill(leader);
         cluster.restart(leader).await;
         by_password.put("app/1", "after").await.unwrap();
@@ -57,7 +67,8 @@ fn full_store_still_rotates_the_signing_key() {
         cluster.operate(|it| it.quota_bytes = 1);
         cluster.restart(1).await;
         let alice = secured.client("alice");
-        until("it is full", async || fails_with(&alice, ErrorKind::NoSpace).await).await;
+        until("it is full", async || fails_with(alice.put("a", ""), ErrorKind::NoSpace).await)
+            .await;
         alice.cluster().raise_level(4).await.unwrap();
         authenticate(&cluster.etcd(1).await, "alice", "alice").await.unwrap();
     });

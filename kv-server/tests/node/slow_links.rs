@@ -1,13 +1,12 @@
 //! Links between the nodes that carry less than the clients offer.
 
-use std::{pin::pin, time::Duration};
+use std::time::Duration;
 
 use futures::{StreamExt as _, future::join_all, stream};
 use kv_server::config::ServerConfig;
 use kv_test_client::value;
 use kv_testbed::{Cluster, Links, Setup, TIMEOUT, until};
 use raft_rpc::etcd::messages::{PutRequest, PutResponse, RangeRequest, RangeResponse};
-use tokio::time::{Instant, sleep_until};
 
 use crate::{etcd_api::get, native::other_than};
 
@@ -23,30 +22,6 @@ fn with_election(seconds: u64) -> Setup {
         it.raft.election = Duration::from_secs(seconds);
         it.limits.value_bytes = 4 << 20;
     })
-}
-
-#[test]
-fn leader_with_a_slow_link_hands_over() {
-    with_election(1).run(async |cluster| {
-        let (leader, before) = (cluster.leader().await, term(cluster).await);
-        let followers = Vec::from_iter((1..=3).filter(|id| *id != leader));
-        let client = cluster.client_builder(&followers).connect().await.unwrap();
-        client.put("small", "value").await.unwrap();
-
-        cluster.network().throttle(&[leader], &followers, SLOW);
-        // 3 Mbit/s for up to a minute, whether or not earlier writes have completed.
-        let started = Instant::now();
-        let writes = stream::iter(0..480).map(async |number| {
-            sleep_until(started + Duration::from_millis(125) * number).await;
-            client.put("large", value(48 << 10)).timeout(Duration::from_secs(4)).await.is_ok()
-        });
-        let (mut writes, mut written) = (pin!(writes.buffered(64)), Vec::new());
-        // The slow link cannot sustain such a streak.
-        while written.len() < 64 || !written.ends_with(&[true; 24]) {
-            written.push(writes.next().await.expect("the writes succeed again"));
-        }
-        assert!(term(cluster).await > before);
-    });
 }
 
 #[test]

@@ -179,6 +179,21 @@ async fn await_stale(client: &Client, value: &str) {
     found.await.unwrap();
 }
 
+/// The nodes also compare their processors, which they cannot measure in virtual time.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn leader_with_a_slow_link_hands_over() {
+    let mut machines = Machines::started(&[PROMPT]).await;
+    let (lead, followers) = machines.roles().await;
+    let client = machines.client(&followers);
+    client.put("small", "value").await.unwrap();
+
+    machines.link(lead.node).outgoing.set(SLOW);
+    // The slow link cannot sustain such a streak.
+    write_until(client, |written| written.len() >= 64 && written.ends_with(&[true; 24])).await;
+    assert!(machines.cluster.wait_for_agreement().await.term > lead.term);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn uniformly_slow_links_complete_some_writes_without_an_election() {
