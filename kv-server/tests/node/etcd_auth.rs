@@ -6,24 +6,25 @@ use kv_client::Credentials;
 use kv_test_client::strict::{
     APP, DENIED, INVALID_TOKEN, PASSWORD, authenticate, enable_users, outcome, put,
 };
-use kv_testbed::{Cluster, Setup, TIMEOUT};
+use kv_testbed::{Cluster, Setup};
 use raft_rpc::etcd::{
     client::Channel,
     messages::{
         AuthStatusResponse, LeaseGrantRequest, LeaseRequest, Nothing, RolesResponse,
-        UserPasswordRequest, UserRequest, UsersResponse, WatchCreateRequest, WatchRequest,
-        WatchResponse, Watching,
+        UserPasswordRequest, UserRequest, UsersResponse, WatchResponse, Watching,
     },
 };
 
+use crate::etcd;
+
 /// Watches the key `a` on a new stream, and returns a function that reads the next response.
 async fn watch(channel: &Channel) -> impl AsyncFnMut() -> WatchResponse + use<> {
-    let create = Watching::Create(WatchCreateRequest { key: "a".into(), ..Default::default() });
-    let requests = futures::stream::iter([WatchRequest { request: Some(create) }]);
-    let requests = futures::StreamExt::chain(requests, futures::stream::pending());
-    let mut watch =
-        channel.stream::<WatchResponse>("etcdserverpb.Watch/Watch", requests).await.unwrap();
-    async move || tokio::time::timeout(TIMEOUT, watch.next()).await.unwrap().unwrap().unwrap()
+    let mut stream = etcd::watch(channel).await;
+    stream.0.send(Watching::Create(etcd::create("a"))).await.unwrap();
+    async move || {
+        let (_requests, responses) = &mut stream;
+        etcd::next(responses).await
+    }
 }
 
 async fn set_password(channel: &Channel, user: &str) -> String {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use kv_test_client::KEEP_ALIVE;
 use kv_testbed::{Setup, TIMEOUT, until};
 use raft_rpc::{
     AdminRequest, AdminResponse, Request, Response, StorageState, TimedRequest,
@@ -81,8 +82,7 @@ fn slow_request_is_logged_with_its_key() {
 /// Renews a lease with etcd's protocol, and returns its TTL in seconds.
 async fn renew(etcd: &Channel, lease: u64) -> Option<i64> {
     let request = LeaseRequest { id: lease.cast_signed() };
-    let response =
-        etcd.ask::<LeaseKeepAliveResponse>("etcdserverpb.Lease/LeaseKeepAlive", &request);
+    let response = etcd.ask::<LeaseKeepAliveResponse>(KEEP_ALIVE, &request);
     Some(timeout(TIMEOUT, response).await.ok()?.ok()?.ttl)
 }
 
