@@ -113,7 +113,7 @@ impl Network {
         self.0.lock().cut.insert((from, to));
     }
 
-    /// Restores all links.
+    /// Undoes every [`cut`](Self::cut).
     pub fn heal(&self) {
         self.0.lock().cut.clear();
         for socket in self.sockets(|_| true) {
