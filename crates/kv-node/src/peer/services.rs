@@ -155,7 +155,8 @@ impl ForwardService {
     /// them only afterwards, and a compaction may have removed their history by then.
     async fn limit_for(&self, results: &[Option<Outcome>]) -> usize {
         let responses = results.iter().flatten().flatten().filter_map(Success::response);
-        if responses.map(total_bytes).sum::<usize>() <= self.bytes_max {
+        // The first response is always sent.
+        if results.len() == 1 || responses.map(total_bytes).sum::<usize>() <= self.bytes_max {
             return self.bytes_max;
         }
         let peers = Box::pin(self.monitor.replica_status()).await.peers;
