@@ -10,7 +10,9 @@ use futures::{Stream, StreamExt as _, stream};
 use kv_net::when_woken;
 use kv_runtime::entropy;
 use kv_state::{LONG_TTL_MS_MAX, TTL_MS_MAX, access::Need, level::Level};
-use kv_types::{AdminRequest, AdminResponse, LeaseStatus, Request, Response, WriteOperation};
+use kv_types::{
+    AdminRequest, AdminResponse, LeaseStatus, Request, Response, Threshold, WriteOperation,
+};
 use tonic::Code;
 
 use crate::{
@@ -23,7 +25,7 @@ use crate::{
 const TTL_MIN: i64 = 2;
 
 /// The maximum number of keep-alive requests in flight on one stream.
-const IN_FLIGHT_MAX: usize = 256;
+const IN_FLIGHT_MAX: Threshold = Threshold::new("renewals in flight", 256);
 
 /// Renews the leases that a stream of requests names.
 pub(crate) fn keep_alive(
@@ -45,7 +47,7 @@ pub(crate) fn keep_alive(
         let caller = renewer.clone();
         async move { caller.renew(request?.id).await }
     });
-    end_with(responses.buffered(IN_FLIGHT_MAX), async move { caller.leader_lost().await })
+    end_with(responses.buffered(IN_FLIGHT_MAX.get()), async move { caller.leader_lost().await })
 }
 
 /// Rounds milliseconds to the nearest second, etcd's unit for TTLs.

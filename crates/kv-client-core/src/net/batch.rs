@@ -8,7 +8,7 @@ use kv_types::{Request, Response, Threshold};
 use crate::net::job::{Job, WireResult};
 
 /// The maximum number of requests in a batch: enough to make the overhead of a call negligible.
-pub(crate) const BATCH_REQUESTS_MAX: usize = 512;
+pub(crate) const BATCH_REQUESTS_MAX: Threshold = Threshold::new("client requests", 512);
 /// The maximum bytes of keys and values in a batch, unless it has only one request. This is well below the frame limit,
 /// and keeps a batch from delaying the next one for long.
 const BATCH_BYTES_MAX: Threshold = Threshold::new("client batch", 1 << 20).at_least(64);

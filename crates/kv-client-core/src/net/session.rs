@@ -19,14 +19,14 @@ use std::collections::VecDeque;
 use std::future::Future;
 use std::sync::Arc;
 
-use kv_types::SessionTag;
+use kv_types::{SessionTag, Threshold};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use crate::error::Result;
 
 /// The maximum number of outstanding writes per session; the store refuses numbers further apart.
-pub(crate) const WINDOW: usize = 1024;
+pub(crate) const WINDOW: Threshold = Threshold::new("session window", 1024).at_least(2);
 
 /// The upper limit for the first number, which keeps numbers short on the wire.
 const FIRST_MAX: u64 = 1 << 48;
@@ -79,7 +79,7 @@ impl Sessions {
     fn numbered_from(first: u64) -> Arc<Self> {
         Arc::new(Self {
             first,
-            permits: Arc::new(Semaphore::new(WINDOW)),
+            permits: Arc::new(Semaphore::new(WINDOW.get())),
             state: Mutex::new(State::default()),
             advanced: Notify::new(),
             registering: tokio::sync::Mutex::new(()),
@@ -124,7 +124,7 @@ impl Sessions {
         let mut state = self.state.lock();
         match &mut state.current {
             None => Allocation::NoSession,
-            Some(numbers) if numbers.ended.len() >= WINDOW => Allocation::WindowFull,
+            Some(numbers) if numbers.ended.len() >= WINDOW.get() => Allocation::WindowFull,
             Some(numbers) => {
                 let sequence = numbers.next;
                 numbers.next += 1;
@@ -164,7 +164,7 @@ impl Sessions {
         if let Some(ended) = numbers.ended.get_mut(index) {
             *ended = true;
         }
-        let was_full = numbers.ended.len() >= WINDOW;
+        let was_full = numbers.ended.len() >= WINDOW.get();
         let lowest = numbers.lowest;
         while numbers.ended.front() == Some(&true) {
             numbers.ended.pop_front();
@@ -238,7 +238,7 @@ mod tests {
     fn full_window_waits_for_oldest_write() {
         let sessions = Sessions::numbered_from(1);
         let mut tags: Vec<Tag> =
-            (0..WINDOW).map(|_| take(&sessions).expect("the window is not full")).collect();
+            (0..WINDOW.get()).map(|_| take(&sessions).expect("the window is not full")).collect();
         assert!(take(&sessions).is_none(), "the window is full");
         // Completing a later write frees a permit, but the numbers would be too far apart.
         drop(tags.pop());
@@ -246,7 +246,7 @@ mod tests {
         assert!(waiting.as_mut().now_or_never().is_none(), "the oldest holds the window");
         drop(tags.remove(0));
         let tag = waiting.now_or_never().expect("the window moved").expect("a tag");
-        assert_eq!(tag.wire().sequence, WINDOW as u64 + 1);
+        assert_eq!(tag.wire().sequence, WINDOW.get() as u64 + 1);
         assert_eq!(tag.wire().lowest_unacknowledged, 2);
     }
 

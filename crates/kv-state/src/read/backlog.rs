@@ -30,7 +30,8 @@ use crate::{
 /// The limit on sorted histories. One may be in memory, and each of the others has a file. Further readers scan until one is done.
 const SORTED_MAX: Threshold = Threshold::new("sorted backlogs", 16);
 /// A reader is forgotten once the others have read this many pages.
-const PAGES_REMEMBERED: usize = if cfg!(test) { 64 } else { 1_024 };
+const PAGES_REMEMBERED: Threshold =
+    Threshold::new("remembered pages", if cfg!(test) { 64 } else { 1_024 });
 
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
@@ -87,7 +88,7 @@ impl StateReader {
     pub(super) fn pause_backlog(&self, ranges: &[KeyRange], revision: u64) {
         let mut state = self.backlog.state.lock();
         let State { pauses, sorted, .. } = &mut *state;
-        pauses.truncate(PAGES_REMEMBERED - 1);
+        pauses.truncate(PAGES_REMEMBERED.get() - 1);
         pauses.push_front((hash_of(ranges), revision));
         let abandoned =
             sorted.extract_if(.., |it| !pauses.iter().any(|pause| it.continues(*pause)));
@@ -176,7 +177,7 @@ impl StateReader {
             let mut versions = view.changes(DATA, SequenceNumber(after + 1), lower, upper)?.sizes();
             while let Some(version) = versions.next()? {
                 let (row, len) = version.value.unwrap_or_default();
-                let is_whole = len == row.len() && len <= WHOLE_BYTES_MAX;
+                let is_whole = len == row.len() && len <= WHOLE_BYTES_MAX.get();
                 payload.clear();
                 payload.extend_from_slice(version.key);
                 payload.extend_from_slice(if is_whole { row } else { &[] });

@@ -9,6 +9,7 @@
 
 use std::{cmp::Reverse, collections::BinaryHeap, io, ops::Range, path::Path, sync::Arc};
 
+use kv_types::Threshold;
 use lsm_store::vfs::{Vfs, VfsFile};
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
@@ -16,13 +17,14 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::model::live_store::StoreHome;
 
 /// The memory of a sort.
-pub(super) const BATCH_BYTES: usize = if cfg!(test) { 4 << 10 } else { 8 << 20 };
+const BATCH_BYTES: Threshold =
+    Threshold::new("sort batch", if cfg!(test) { 4 << 10 } else { 8 << 20 }).at_least(128);
 /// A larger item is looked up again, instead of passing through the sort.
-pub(super) const WHOLE_BYTES_MAX: usize = if cfg!(test) { 24 } else { 1 << 10 };
+pub(super) const WHOLE_BYTES_MAX: Threshold =
+    Threshold::new("sorted item", if cfg!(test) { 24 } else { 1 << 10 }).at_least(8);
 /// The unit of writes, and the distance between the places where a merge can start.
-const BLOCK_BYTES: usize = BATCH_BYTES / 128;
-/// The memory that the read buffers of a merge share, unless that leaves less than an eighth of a block to each.
-const MERGE_BYTES: usize = BATCH_BYTES / 4;
+const BLOCK_BYTES: Threshold =
+    Threshold::new("sort block", if cfg!(test) { 32 } else { 64 << 10 }).at_least(32);
 const POSITION_BYTES: usize = 24;
 const HEADER_BYTES: usize = POSITION_BYTES + 9;
 const CHECKSUM_BYTES: usize = 4;
@@ -106,7 +108,7 @@ impl Batch {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.bytes.len() + size_of_val(&*self.index) >= BATCH_BYTES
+        self.bytes.len() + size_of_val(&*self.index) >= BATCH_BYTES.get()
     }
 
     pub(super) fn sort(&mut self) {
@@ -190,7 +192,8 @@ impl<'a> Sorter<'a> {
         let Self { home: StoreHome { vfs, dir }, batch, .. } = self;
         let start = self.spill.as_ref().and_then(|it| it.runs.last()).map_or(0, |it| it.bytes.end);
         // Half of the headroom is left to the writes, so that a sort does not make the node refuse them.
-        if vfs.free_space(dir)?.saturating_sub(self.reserve) < start + 2 * BATCH_BYTES as u64 {
+        if vfs.free_space(dir)?.saturating_sub(self.reserve) < start + 2 * BATCH_BYTES.get() as u64
+        {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let spill = match &mut self.spill {
@@ -204,7 +207,7 @@ impl<'a> Sorter<'a> {
             let at = block.len();
             record.encode(&mut block);
             block.extend(checksum(&block[at..]));
-            if block.len() >= BLOCK_BYTES || count == batch.index.len() {
+            if block.len() >= BLOCK_BYTES.get() || count == batch.index.len() {
                 spill.file.write_all_at(&block, run.bytes.end)?;
                 run.bytes.end += block.len() as u64;
                 run.blocks.push((record.revision(), run.bytes.end));
@@ -253,7 +256,9 @@ impl Spill {
         from: u64,
         visit: &mut dyn FnMut(Record<'_>) -> io::Result<bool>,
     ) -> io::Result<()> {
-        let read_bytes = (MERGE_BYTES / self.runs.len()).clamp(BLOCK_BYTES / 8, BLOCK_BYTES);
+        // The read buffers share a quarter of the sort's memory, unless that leaves less than an eighth of a block to each.
+        let read_bytes = (BATCH_BYTES.get() / 4 / self.runs.len())
+            .clamp(BLOCK_BYTES.get() / 8, BLOCK_BYTES.get());
         let (mut readers, mut heads) = (Vec::new(), BinaryHeap::new());
         for Run { bytes, blocks } in &self.runs {
             let skipped = &blocks[..blocks.partition_point(|(last, _)| *last < from)];

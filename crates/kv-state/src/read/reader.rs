@@ -14,7 +14,9 @@ use std::{
 
 use arc_swap::ArcSwap;
 use bytes::{Bytes, BytesMut};
-use kv_types::{Backups, Fault, GetRequest, KeyValue, Outcome, Projection, RangeRequest, Response};
+use kv_types::{
+    Backups, Fault, GetRequest, KeyValue, Outcome, Projection, RangeRequest, Response, Threshold,
+};
 use lsm_store::{Error, IterOptions, LazyIter, SequenceNumber, View};
 use raft_core::LogIndex;
 
@@ -43,7 +45,7 @@ use crate::{
 pub(crate) const ITEM_OVERHEAD_BYTES: usize = 48;
 
 /// The size from which a value is shared with the engine instead of copied.
-const SHARED_BYTES: usize = 4096;
+const SHARED_BYTES: Threshold = Threshold::new("shared value", 4096).at_least(8);
 
 /// An arena that copies many small slices into few allocations.
 #[derive(Default)]
@@ -298,7 +300,8 @@ impl StateReader {
             let (header, layout) = RowHeader::decode(head).map_err(|error| self.storage(&error))?;
             let value = if request.projection == Projection::KeysOnly {
                 Bytes::new()
-            } else if head.len() == len && len < SHARED_BYTES && layout.original_len.is_none() {
+            } else if head.len() == len && len < SHARED_BYTES.get() && layout.original_len.is_none()
+            {
                 copies.copy(&head[layout.at..])
             } else {
                 let row = iter.load().map_err(|error| self.storage(&error))?;

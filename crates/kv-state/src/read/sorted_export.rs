@@ -52,7 +52,7 @@ impl StateReader {
         let (view, revision) = self.newest();
         let leases = self.leases_in(&view).map_err(io::Error::other)?;
         let source = Source { reader: self.clone(), view, encode };
-        let sorted = match source.sort(WHOLE_BYTES_MAX, &is_wanted)? {
+        let sorted = match source.sort(WHOLE_BYTES_MAX.get(), &is_wanted)? {
             None => source.sort(0, &is_wanted)?,
             sorted => sorted,
         };

@@ -127,7 +127,7 @@ impl Size<'_> {
         }
         (self.bytes, self.memory) = (self.bytes + bytes, self.memory + memory);
         response_size::check(self.node, self.bytes, self.wrote)?;
-        if self.is_kept && self.memory > self.reserved + UNMEASURED_BYTES {
+        if self.is_kept && self.memory > self.reserved + UNMEASURED_BYTES.get() {
             (self.is_kept, self.reserved) = (self.account.reserve(self.memory), self.memory);
         }
         Ok(self.is_kept)

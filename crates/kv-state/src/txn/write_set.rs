@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use kv_types::{KeyRange, KeyValue, Projection, Response};
+use kv_types::{KeyRange, KeyValue, Projection, Response, Threshold};
 
 use crate::{
     apply_error::ApplyError,
@@ -23,12 +23,14 @@ use crate::{
 };
 
 /// The limit on previous values that are cached for watch events. The others are read again if needed.
-const CACHED_BYTES_MAX: usize = 1 << 20;
+const CACHED_BYTES_MAX: Threshold =
+    Threshold::new("cached previous values", 1 << 20).at_least(1 << 10);
 /// The least that a cached value counts, since it keeps a block of the engine alive.
 const CACHED_ROW_BYTES_MIN: usize = 4096;
 
 /// The memory up to which a range is read without being measured first.
-pub(crate) const UNMEASURED_BYTES: usize = 1 << 20;
+pub(crate) const UNMEASURED_BYTES: Threshold =
+    Threshold::new("unmeasured range", 1 << 20).at_least(64);
 
 /// The size of the result of a read.
 #[derive(Clone, Copy, Debug, Default)]
@@ -140,7 +142,7 @@ impl<'a> WriteSet<'a> {
         let found = compare::lazy_row(before, key)?;
         self.cached_bytes +=
             found.as_ref().map_or(0, |row| row.value_len().max(CACHED_ROW_BYTES_MIN));
-        let cached = found.clone().filter(|_| self.cached_bytes <= CACHED_BYTES_MAX);
+        let cached = found.clone().filter(|_| self.cached_bytes <= CACHED_BYTES_MAX.get());
         let before = found.as_ref().map(LazyRow::without_value);
         self.keys.insert(key, KeyWrite { before, cached, now: None });
         if found.is_none() || !self.deleted_ranges.contains(key) {
@@ -336,7 +338,7 @@ impl<'a> WriteSet<'a> {
             bytes += size(&item);
             items.push_back(item);
             bytes -= items.pop_front_if(|_| is_full).as_ref().map_or(0, size);
-            fits = measured.is_some() || items.len() == 1 || bytes <= UNMEASURED_BYTES;
+            fits = measured.is_some() || items.len() == 1 || bytes <= UNMEASURED_BYTES.get();
             fits
         })?;
         let mut items = Vec::from(items);

@@ -370,13 +370,13 @@ impl Task {
                 count = renewals.recv_many(held_renewals, 1), if take[4] => {
                     Some((Lane::Renewal, count))
                 }
-                count = writes.recv_many(held_writes, BATCH_REQUESTS_MAX), if take[0] => {
+                count = writes.recv_many(held_writes, BATCH_REQUESTS_MAX.get()), if take[0] => {
                     Some((Lane::Write, count))
                 }
-                count = reads.recv_many(held_reads, BATCH_REQUESTS_MAX), if take[1] => {
+                count = reads.recv_many(held_reads, BATCH_REQUESTS_MAX.get()), if take[1] => {
                     Some((Lane::Read, count))
                 }
-                count = stale.recv_many(held_stale, BATCH_REQUESTS_MAX), if take[2] => {
+                count = stale.recv_many(held_stale, BATCH_REQUESTS_MAX.get()), if take[2] => {
                     Some((Lane::Stale, count))
                 }
                 count = watches.recv_many(held_watches, WATCHES_TAKEN), if take[3] => {
@@ -436,7 +436,7 @@ impl Task {
         let lane = lane.number();
         if count < self.last_batch[lane] {
             tokio::task::yield_now().await;
-            while self.held[lane].len() < BATCH_REQUESTS_MAX {
+            while self.held[lane].len() < BATCH_REQUESTS_MAX.get() {
                 let Ok(job) = self.queues[lane].try_recv() else { break };
                 self.held[lane].push(job);
             }
@@ -448,7 +448,7 @@ impl Task {
     /// `version` does not support, or whose secret the connection would expose.
     fn next_batch(&mut self, lane: Lane, version: u16) -> Option<Call> {
         let longest = match lane {
-            Lane::Write => BATCH_REQUESTS_MAX,
+            Lane::Write => BATCH_REQUESTS_MAX.get(),
             Lane::Read | Lane::Stale => self.read_batch_max,
             Lane::Watch | Lane::Renewal => 1,
         };
@@ -489,7 +489,7 @@ impl Task {
     fn learn_sizes(&mut self, responses: &[WireResult]) {
         let bytes: usize = responses.iter().map(response_bytes).sum();
         let mean = bytes / responses.len().max(1);
-        let fitting = (READ_RESPONSE_BYTES / mean.max(1)).clamp(1, BATCH_REQUESTS_MAX);
+        let fitting = (READ_RESPONSE_BYTES / mean.max(1)).clamp(1, BATCH_REQUESTS_MAX.get());
         self.read_batch_max = fitting.min(self.read_batch_max * 2);
     }
 

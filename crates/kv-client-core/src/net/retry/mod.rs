@@ -135,7 +135,7 @@ fn not_started_error(directory: &Directory, sessions: &Sessions, deadline: Deadl
             format!(
                 "the write could not be sent within {:?}: {} other writes are in progress",
                 deadline.timeout,
-                crate::net::session::WINDOW
+                crate::net::session::WINDOW.get()
             ),
             "raise the timeout, or reduce the number of concurrent writes",
         );
