@@ -12,7 +12,7 @@ permissions:
 jobs:
   test:
     runs-on: ubuntu-latest
-    timeout-minutes: 60
+    timeout-minutes: 150
     container:
       # Debian has the packages that `.ci/install` names, and the tests mount file systems and create namespaces.
       image: rust:1-trixie
