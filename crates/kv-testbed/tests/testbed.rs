@@ -43,6 +43,7 @@ fn search_exercises_both_protocols_under_faults() {
         "native calls",
         "gRPC calls",
         "JSON calls",
+        "JSON streams",
         "native events",
         "etcd events",
         "renewals",

@@ -2,13 +2,17 @@
 
 use std::time::Duration;
 
-use etcd_wire::messages::{LeaseKeepAliveResponse, LeaseRequest};
+use etcd_wire::{
+    client::CallError,
+    messages::{LeaseKeepAliveResponse, LeaseRequest},
+};
+use futures::{StreamExt as _, stream};
 use kv_client_core::{Client, ErrorKind};
 use kv_types::{Consistency, GetRequest, Response};
 use tokio::time::{Instant, sleep_until};
 
 use super::{
-    etcd::Etcd,
+    etcd::{Etcd, broken},
     world::{World, random},
 };
 
@@ -70,11 +74,31 @@ async fn renew(world: &World<'_>, kv: &Client, lease: u64) -> kv_client_core::Re
     if random().chance(500)
         && let Some(etcd) = Etcd::connect(world).await
     {
-        let request = LeaseRequest { id: lease.cast_signed() };
-        match etcd.channel.ask("etcdserverpb.Lease/LeaseKeepAlive", &request).await {
-            Ok(LeaseKeepAliveResponse { ttl, .. }) => return Ok(ttl > 0),
+        match renew_through_etcd(&etcd, lease.cast_signed()).await {
+            Ok(exists) => return Ok(exists),
             Err(error) => etcd.wait_failed("a stream of renewals", error),
         }
     }
     Ok(kv.keep_alive(&[lease]).await?[0].is_some())
+}
+
+/// Renews the lease on a stream that first names a few unknown ones.
+async fn renew_through_etcd(etcd: &Etcd<'_>, lease: i64) -> Result<bool, CallError> {
+    let unknown = (0..*random().pick(&[0, 0, 4])).map(|it| i64::MAX - it);
+    let requests = Vec::from_iter(unknown.chain([lease]).map(|id| LeaseRequest { id }));
+    let mut responses = if random().chance(300) {
+        etcd.json_stream("/v3/lease/keepalive", &requests).await?
+    } else {
+        etcd.grpc_stream("etcdserverpb.Lease/LeaseKeepAlive", stream::iter(requests.clone()))
+            .await?
+    };
+    let mut exists = false;
+    for request in requests {
+        assert!(!exists, "an unknown lease was renewed");
+        let LeaseKeepAliveResponse { id, ttl, .. } =
+            responses.next().await.ok_or_else(|| broken("the stream has ended"))??;
+        assert_eq!(id, request.id, "the responses are out of order");
+        exists = ttl > 0;
+    }
+    Ok(exists)
 }

@@ -9,6 +9,7 @@
 //! | a watch gets exactly the changes of its keys, and its progress on request | `watches`, `ledger` |
 //! | a lease lasts for its TTL after each renewal | `leases` |
 //! | a lock has one holder | `locks` |
+//! | an unused token expires | `tokens` |
 //! | no request fails without a fault, and no election occurs without an event | `world` |
 //! | the nodes converge, and leases, memory, connections and the usage of limits return to their starting values | `accounts` |
 
@@ -19,6 +20,7 @@ mod leases;
 mod ledger;
 mod locks;
 mod plan;
+mod tokens;
 mod traffic;
 mod translate;
 mod watches;
@@ -70,7 +72,7 @@ async fn explore(cluster: &Cluster, plan: Plan) -> Report {
     let mut callers = Vec::from_iter((0..plan.callers).map(|id| traffic::Caller::new(world, id)));
     for round in 0..plan.rounds {
         if round > 0 {
-            faults::skip_weeks(world).await;
+            tokens::check_expiry(world, faults::skip_weeks(world)).await;
         }
         timeout(ROUND_MAX, run_round(world, &mut callers)).await.expect("the clients finish");
     }

@@ -17,7 +17,7 @@ use kv_types::{
 use tokio::time::Instant;
 
 use super::{
-    etcd::{Etcd, PUT},
+    etcd::{COMPACTED, Etcd, PUT},
     ledger::{PREFIX, key},
     translate,
     world::{World, random},
@@ -25,7 +25,7 @@ use super::{
 
 /// The errors with which etcd's API rejects a request of the workload on its merits.
 const REJECTIONS: [&str; 5] = [
-    "etcdserver: mvcc: required revision has been compacted",
+    COMPACTED,
     "etcdserver: mvcc: required revision is a future revision",
     "etcdserver: requested lease not found",
     "etcdserver: duplicate key given in txn request",

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use etcd_wire::{client::CallError, messages as wire};
+use futures::{TryStreamExt as _, stream};
 use kv_types::{
     Check, Compare, CompareKeys, Condition, Consistency, KeyRange, KeyValue, Nested,
     OrderedOperation, OrderedRead, OrderedTransaction, Projection, RangeRequest, Relation, Request,
@@ -9,8 +10,9 @@ use kv_types::{
 };
 
 use super::{
-    etcd::{DELETE, Etcd, PUT, RANGE, TXN},
+    etcd::{COMPACTED, DELETE, Etcd, PUT, RANGE, TXN},
     ledger::PREFIX,
+    world::random,
 };
 
 const DESCEND: i32 = 2;
@@ -36,7 +38,12 @@ pub(super) async fn send(
         Request::Range(request) => {
             let RangeRequest { range, limit, reverse, projection, revision, .. } = request.clone();
             let read = OrderedRead { range, revision, limit, reverse, projection };
-            etcd.call(RANGE, &range_request(&read)).await.map(|it| page(&read, it))
+            let response = if !reverse && random().chance(300) {
+                stream_range(etcd, range_request(&read)).await
+            } else {
+                etcd.call(RANGE, &range_request(&read)).await
+            };
+            response.map(|it| page(&read, it))
         }
         Request::Write(write) => match write.operation.clone() {
             WriteOperation::Put { key, value, condition: Condition::Always, return_previous } => {
@@ -57,6 +64,24 @@ pub(super) async fn send(
         },
         Request::Admin(_) | Request::Watch(_) => return None,
     })
+}
+
+/// Reads a range in chunks, and joins them.
+async fn stream_range(
+    etcd: &Etcd<'_>,
+    request: wire::RangeRequest,
+) -> Result<wire::RangeResponse, CallError> {
+    let chunks =
+        etcd.grpc_stream("etcdserverpb.KV/RangeStream", stream::iter([request.clone()])).await?;
+    let join = async |all: wire::RangeResponse, chunk: wire::RangeStreamResponse| {
+        let chunk = chunk.range_response.expect("a chunk has a response");
+        Ok(wire::RangeResponse { kvs: [all.kvs, chunk.kvs].concat(), ..chunk })
+    };
+    match chunks.try_fold(wire::RangeResponse::default(), join).await {
+        // A stream keeps no history, and cannot start again after its first chunk.
+        Err(error) if error.message == COMPACTED => etcd.call(RANGE, &request).await,
+        result => result,
+    }
 }
 
 pub(super) fn revision(header: Option<wire::ResponseHeader>) -> u64 {

@@ -134,10 +134,15 @@ impl<'a> Session<'a> {
         let is_idle = world.last_revision().is_some()
             && world.plan.disturbance == Disturbance::None
             && world.plan.bulk_writers == 0;
-        let mut responses =
-            etcd.channel.stream::<WatchResponse>("etcdserverpb.Watch/Watch", queue).await?;
         (0..*random().pick(&[1, 1, 6])).for_each(|_| self.create());
-        self.request_progress();
+        let is_json = world.last_revision().is_none() && random().chance(200);
+        let mut responses = if is_json {
+            self.requests.close_channel();
+            etcd.json_stream("/v3/watch", &queue.collect::<Vec<_>>().await).await?
+        } else {
+            self.request_progress();
+            etcd.grpc_stream("etcdserverpb.Watch/Watch", queue).await?
+        };
         let mut next_action = began + up_to(PAUSE);
         while !self.is_finished() {
             assert!(
@@ -146,7 +151,7 @@ impl<'a> Session<'a> {
             );
             match timeout_at(next_action, responses.next()).await {
                 Ok(response) => {
-                    self.on_response(response?.ok_or_else(|| broken("the stream has ended"))?)
+                    self.on_response(response.ok_or_else(|| broken("the stream has ended"))??)
                 }
                 Err(_elapsed) => {
                     next_action += up_to(PAUSE);
@@ -157,6 +162,7 @@ impl<'a> Session<'a> {
                         }
                         _ if world.last_revision().is_some() => {}
                         0 => break,
+                        _ if is_json => {}
                         1..4 => self.cancel(),
                         4..10 if self.open.len() < WATCHES_MAX => self.create(),
                         _ => self.request_progress(),
