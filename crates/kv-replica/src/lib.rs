@@ -41,7 +41,7 @@ mod testing;
 
 pub use capacity::{
     quota::{RESUME_PERCENT, Usage, WARN_PERCENT},
-    space::{DiskReport, Space, SpaceWatch},
+    space::{DISK_REPORT_LIFETIME, DiskReport, Space, SpaceWatch},
     urgency::{Urgency, is_over_quota},
 };
 pub use config::*;

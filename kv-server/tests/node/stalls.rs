@@ -1,8 +1,9 @@
-//! Leases and locks while disks hang.
+//! Leases, locks and writes while disks hang or fill up.
 
 use std::time::Duration;
 
 use futures::future::join_all;
+use kv_client::ErrorKind;
 use kv_test_client::KEEP_ALIVE;
 use kv_testbed::{Setup, TIMEOUT, until};
 use raft_rpc::{
@@ -122,4 +123,31 @@ fn revoked_lease_is_not_renewed_while_the_leader_applies_nothing() {
             assert_eq!(etcds, [Some(0); 2]);
         },
     );
+}
+
+#[test]
+fn writes_resume_although_a_report_of_free_space_is_lost() {
+    Setup::nodes(3).run(async |cluster| {
+        let (leader, second) = (cluster.leader().await, Duration::from_secs(1));
+        let (kv, full) = (cluster.client_of(leader).with_timeout(second), leader % 3 + 1);
+        let (files, spare) = (cluster.disk(full).files, full % 3 + 1);
+        cluster.stop(spare).await;
+        files.set_capacity(Some(files.used() + (1 << 20)));
+        let is_refused =
+            async || kv.put("k", "").await.is_err_and(|it| it.kind() == ErrorKind::NoSpace);
+        until("the leader knows", is_refused).await;
+        cluster.restart(spare).await;
+        until("it has a quorum", async || kv.put("k", "").await.is_ok()).await;
+
+        cluster.network().cut(full, leader);
+        files.set_capacity(None);
+        until("it has space", async || cluster.log(full).contains("enough free disk space")).await;
+        sleep(second / 10).await;
+        cluster.network().reset(leader);
+        cluster.network().heal();
+        sleep(second).await;
+        cluster.stop(spare).await;
+        sleep(second).await;
+        kv.put("k", "").await.unwrap();
+    });
 }

@@ -13,7 +13,10 @@ use std::{
 };
 
 use kv_config::operations::LiveOperations;
-use kv_replica::{DiskReport, RESUME_PERCENT, Space, Urgency, Usage, WARN_PERCENT, is_over_quota};
+use kv_replica::{
+    DISK_REPORT_LIFETIME, DiskReport, RESUME_PERCENT, Space, Urgency, Usage, WARN_PERCENT,
+    is_over_quota,
+};
 use kv_state::{DATA, FIRST_REVISION, StateReader, jobs::ApplyJob};
 use lsm_store::Store;
 use parking_lot::Mutex;
@@ -315,22 +318,24 @@ fn oldest_needed(store: &Store) -> u64 {
     store.floor(DATA).0.min(view.unwrap_or(u64::MAX)).max(FIRST_REVISION)
 }
 
-/// Sends the leader a [`DiskReport`] periodically while the disk is full, and once when it no longer is.
+/// Sends the leader a [`DiskReport`] periodically while the disk is full. Afterwards it reports free space until the earlier reports
+/// have expired, since any one can be lost.
 pub(crate) async fn report_disk(capacity: Arc<Capacity>, dispatcher: Arc<Dispatcher>) {
     let local = &dispatcher.local;
     let mut measurements = capacity.disk.subscribe();
-    let mut is_full = false;
+    let mut expires_at = Instant::now();
     loop {
-        let latest = *measurements.borrow_and_update();
-        if let Some(space) = latest.filter(|space| space.is_full || is_full) {
-            is_full = space.is_full;
-            let report = DiskReport::new(local.id, space);
-            dispatcher.propose_internal(report.encode(), Instant::now() + DiskReport::INTERVAL);
+        let (latest, now) = (*measurements.borrow_and_update(), Instant::now());
+        if latest.is_some_and(|space| space.is_full) {
+            expires_at = now + DISK_REPORT_LIFETIME;
+        }
+        if let Some(space) = latest.filter(|_| now < expires_at) {
+            dispatcher.propose_internal(DiskReport::new(local.id, space).encode(), expires_at);
         }
         kv_runtime::select! {
             () = local.lifecycle.winding_down() => return,
             _changed = measurements.changed() => {}
-            () = tokio::time::sleep(DiskReport::INTERVAL), if is_full => {}
+            () = tokio::time::sleep(DiskReport::INTERVAL), if now < expires_at => {}
         }
     }
 }

@@ -73,11 +73,12 @@ pub struct DiskReport {
     pub(crate) needed: u64,
 }
 
+/// The time after which the leader ignores a [`DiskReport`].
+pub const DISK_REPORT_LIFETIME: Duration = Duration::from_secs(5);
+
 impl DiskReport {
     /// The time between reports while the disk is full.
     pub const INTERVAL: Duration = Duration::from_millis(500);
-    /// The time after which the leader ignores a report.
-    pub(crate) const LIFETIME: Duration = Duration::from_secs(5);
     /// The command version that introduced reports, and their kind.
     const HEADER: [u8; 2] = [6, KIND_DISK_REPORT];
 

@@ -13,7 +13,7 @@ use raft_core::{
 use super::Consensus;
 use crate::capacity::{
     quota::{Quota, Usage},
-    space::{DiskReport, Space},
+    space::{DISK_REPORT_LIFETIME, DiskReport, Space},
 };
 
 /// The size up to which an append is still accepted on a nearly full disk.
@@ -137,7 +137,7 @@ impl<W> Consensus<W> {
     pub(super) fn on_disk_report(&mut self, report: DiskReport) -> Fault {
         let DiskReport { node, free, needed } = report;
         if free < needed && node != self.node_id && self.membership.contains(node) {
-            let until = self.now.after(DiskReport::LIFETIME);
+            let until = self.now.after(DISK_REPORT_LIFETIME);
             self.disk.full_peers.insert(node, (until, report));
             self.raft.report_peer_full(node, until);
         } else {
