@@ -665,3 +665,21 @@ fn failed_fetch_is_retried_after_backoff() {
     }
     assert!((4..=7).contains(&tries), "{tries} tries in two seconds");
 }
+
+#[test]
+fn heartbeats_overtake_entries_although_the_match_is_compacted() {
+    let mut cluster = with_leader(&config());
+    cluster.drop_if = |message| message.to == n(3);
+    write(&mut cluster, n(1), 20);
+    let held = cluster.status(n(3)).last.index;
+    run(&mut cluster, 10_000);
+    compact_fully(&mut cluster, n(1));
+    assert!(cluster.status(n(1)).base.index > held);
+
+    cluster.drop_if = |_| false;
+    cluster.network.clear();
+    cluster.now = cluster.now.after(config().heartbeat);
+    cluster.input(n(1), Input::Timer);
+    let mut sent = cluster.network.iter().filter(|it| it.to == n(3)).map(|it| &it.msg);
+    assert!(sent.any(|it| matches!(it, Message::Append { .. }) && !it.is_ordered()));
+}

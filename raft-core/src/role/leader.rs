@@ -417,9 +417,10 @@ impl Leader {
                 && matches!(peer.flow, Flow::Replicate(_))
                 && peer.is_heard(common.now, common.config.heartbeat / HEARTBEAT_SLACK_DIVISOR);
             if (heartbeat && !is_redundant) || (needs_round && !sent) {
-                // `prev` is acknowledged, so the peer can respond without waiting for its disk.
-                let prev = common.log.position(peer.matched);
-                sender.append(common, peer, prev, None);
+                // `prev` is acknowledged, so the peer can respond without waiting for its disk, and the message may overtake
+                // entries. If that position is compacted, the start of the log serves as well.
+                let prev = common.log.position(peer.matched).unwrap_or_default();
+                sender.append(common, peer, Some(prev), None);
             }
         }
         self.last_probe = sender.last_probe;
