@@ -7,7 +7,7 @@ use futures::StreamExt as _;
 use futures::future::join_all;
 use kv_client::{Client, Consistency, Effect, ErrorKind, Result, WatchEvent, prefix};
 use tokio::sync::Semaphore;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::client::{builder, client};
 use crate::fake::{Act, Fake};
@@ -102,7 +102,7 @@ async fn write_moves_to_new_leader_promptly() {
         let kv = kv.clone();
         tokio::spawn(async move { kv.put("k", "after").await })
     };
-    tokio::time::sleep(Duration::from_millis(400)).await;
+    sleep(Duration::from_millis(400)).await;
     assert!(!waiting.is_finished(), "there is no new leader yet");
     fake.lead(2);
     waiting.await.expect("no panic").expect("written through the new leader");
@@ -114,17 +114,23 @@ async fn write_moves_to_new_leader_promptly() {
 /// The former leader forwards the write, while the client finds the new one and sends it again.
 #[test]
 fn refusal_stays_definite_after_an_unnoticed_change_of_leader() {
-    kv_testbed::run_on(3, async |cluster| {
-        let (leader, kv) = (cluster.leader().await, cluster.client());
-        kv.put("key", "1").await?;
-        kv.cluster().status().await?;
-        cluster.client().cluster().transfer_leadership(Some(leader % 3 + 1)).await?;
-        cluster.leader().await;
-        (1..=3).for_each(|id| cluster.disk(id).set_sync_time(Duration::from_millis(200)));
-        let error = kv.put("key", "2").lease_id(77).await.expect_err("there is no such lease");
-        assert_eq!((error.kind(), error.effect()), (ErrorKind::LeaseNotFound, Effect::None));
-        Ok(())
-    });
+    for seconds in [0, 3] {
+        kv_testbed::run_on(3, async |cluster| {
+            let (leader, kv) = (cluster.leader().await, cluster.client());
+            kv.put("key", "1").await?;
+            kv.cluster().status().await?;
+            cluster.client().cluster().transfer_leadership(Some(leader % 3 + 1)).await?;
+            cluster.leader().await;
+            (1..=3).for_each(|id| cluster.disk(id).set_sync_time(Duration::from_millis(200)));
+            cluster.network().throttle(&[leader], &[leader % 3 + 1], 100_000);
+            let began = Instant::now();
+            let written = kv.put("key", "x".repeat(seconds * 100_000)).lease_id(77).await;
+            let error = written.expect_err("there is no such lease");
+            assert_eq!((error.kind(), error.effect()), (ErrorKind::LeaseNotFound, Effect::None));
+            assert_eq!(began.elapsed().as_secs(), seconds as u64, "the time of the forwarding");
+            Ok(())
+        });
+    }
 }
 
 #[test]

@@ -87,8 +87,9 @@ impl Retried for Request {
         } else if let Attempt::Response(Err(error)) = &attempt
             && let Some(earlier) = call.overtaken.take_if(|_| is_refusal(error))
         {
-            // A former leader that is healthy has forwarded the write, and is about to report the same.
-            let until = call.deadline.at.min(Instant::now() + ATTEMPT_MIN);
+            // A former leader that is healthy has forwarded the write, and reports the same within the time of an attempt.
+            let wait = call.attempt_limit.unwrap_or_default().max(ATTEMPT_MIN);
+            let until = call.deadline.at.min(Instant::now() + wait);
             if matches!(timeout_at(until, earlier).await, Ok(Ok(Err(error))) if is_refusal(&error))
             {
                 call.unknown = None;
