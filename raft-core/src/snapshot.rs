@@ -161,8 +161,12 @@ impl Common {
     /// Handles a failed fetch. After a backoff, the next offer starts a new one.
     pub(crate) fn on_snapshot_failed(&mut self, id: FetchId) {
         if self.receiver.take(id).is_some() {
-            self.receiver.not_before = self.now.after(self.config.election_min);
+            self.delay_next_fetch();
         }
+    }
+
+    fn delay_next_fetch(&mut self) {
+        self.receiver.not_before = self.now.after(self.config.election_min);
     }
 
     /// Returns whether the state machine has yet to adopt a snapshot.
@@ -310,6 +314,10 @@ impl Raft {
             }
             self.common.install(id, meta);
             return;
+        }
+        if replaces {
+            // The driver still needs a state, and would fetch the same snapshot again at once.
+            self.common.delay_next_fetch();
         }
         self.common.emit(Effect::DiscardSnapshot { id });
     }

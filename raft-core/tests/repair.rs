@@ -85,6 +85,26 @@ fn failed_replacement_resumes_applying() {
     assert_eq!(cluster.node(n(2)).state.len(), 8);
 }
 
+#[test]
+fn discarded_replacement_is_fetched_again_only_after_a_pause() {
+    let mut cluster = filled();
+    cluster.crash(n(2), 0);
+    write(&mut cluster, 2);
+    cluster.drop_if = |message| message.to == n(2);
+    cluster.restart(n(2));
+    call(&mut cluster, n(2), |raft| (raft.mark_state_lost(), raft.guard_log(true)));
+    assert!(replace_state(&mut cluster, n(2), n(3)));
+    cluster.settle();
+    assert!(call(&mut cluster, n(2), Raft::take_withheld_discard));
+    assert!(!replace_state(&mut cluster, n(2), n(3)));
+
+    call(&mut cluster, n(2), |raft| raft.guard_log(false));
+    run(&mut cluster, 1_000);
+    assert!(replace_state(&mut cluster, n(2), n(3)));
+    cluster.settle();
+    assert_eq!(cluster.node(n(2)).state, cluster.node(n(3)).state);
+}
+
 /// Returns a cluster whose only running node, 2, has lost all but two entries, and the complete log.
 fn with_gap() -> (Cluster, Vec<Entry>) {
     let mut cluster = filled();
