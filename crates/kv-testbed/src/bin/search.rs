@@ -2,11 +2,20 @@
 //!
 //! Build it with `--profile simulate`: in the release profile, the first failure aborts the program.
 
-use std::{collections::BTreeMap, process::ExitCode, thread};
+use std::{
+    collections::BTreeMap,
+    process::ExitCode,
+    sync::mpsc::{self, RecvTimeoutError},
+    thread,
+    time::Duration,
+};
 
 use clap::Parser;
 use kv_testbed::search::{self, Plan, Report};
 use parking_lot::Mutex;
+
+/// A seed normally takes a second. In a loop that never waits, virtual time stands still, so no timeout ends it.
+const SLOW: Duration = Duration::from_secs(120);
 
 /// Searches for bugs in whole nodes. `KV_LOG=info` prints their logs.
 #[derive(Debug, Parser)]
@@ -54,10 +63,15 @@ fn main() -> ExitCode {
 
 /// Runs a seed on a thread of its own, whose name appears in the message of a panic.
 fn run(seed: u64, twice: bool) -> Option<Report> {
+    let (running, ended) = mpsc::sync_channel::<()>(0);
     let thread = thread::Builder::new().name(format!("seed {seed}")).spawn(move || {
+        let _running = running;
         let report = search::run(seed);
         assert!(!twice || report == search::run(seed), "the second run has another history");
         report
     });
+    if ended.recv_timeout(SLOW) == Err(RecvTimeoutError::Timeout) {
+        eprintln!("seed {seed} has run for {SLOW:?}, and may be in a livelock");
+    }
     thread.expect("a thread starts").join().ok()
 }
