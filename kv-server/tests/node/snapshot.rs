@@ -1,11 +1,14 @@
 //! A node catches up by snapshot after the log entries it needs were truncated.
 
-use std::time::Duration;
+use std::{pin::pin, time::Duration};
 
 use kv_client::{Client, Consistency};
 use kv_server::config::ServerConfig;
 use kv_testbed::{Cluster, Setup, until};
-use tokio::sync::watch;
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 
 use crate::native::other_than;
 
@@ -97,5 +100,31 @@ fn snapshot_survives_receiver_and_sender_crashes() {
             logs.contains("snapshot made") && logs.contains("snapshot sent"),
             "the senders log the transfer"
         );
+    });
+}
+
+#[test]
+fn defragmentation_continues_on_the_installed_snapshot() {
+    Setup::nodes(3).configure(configure).run(async |cluster| {
+        let leader = cluster.leader().await;
+        let (client, lagging) = (cluster.client_of(leader), other_than(leader));
+        client.put("unflushed", "").await.unwrap();
+        cluster.converged().await;
+        cluster.partition(&[lagging]);
+        for number in 0..FIRST / 3 {
+            client.put(number.to_string(), value(number)).await.unwrap();
+        }
+
+        // The flush is queued behind the installation, so the engine that it was meant for never gets it.
+        let pause = cluster.process(lagging).pause(Some("kv-apply"));
+        cluster.network().heal();
+        until("the transfer", async || cluster.log(lagging).contains("snapshot received")).await;
+        let (parts, second) = (cluster.parts(lagging), Duration::from_secs(1));
+        sleep(second).await;
+        let mut defragmentation = pin!(parts.capacity.defragment());
+        assert!(timeout(second, &mut defragmentation).await.is_err());
+        drop(pause);
+        assert_eq!(timeout(second, defragmentation).await, Ok(Ok(None)));
+        assert!(cluster.log(lagging).contains("snapshot installed"));
     });
 }

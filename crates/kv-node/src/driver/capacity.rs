@@ -246,7 +246,9 @@ impl<'a> Reclaimer<'a> {
         // Remembered, because the urgency may fall again before the pass has returned.
         let was_cancelled = Cell::new(false);
         let is_cancelled = || {
-            let is_superseded = self.local.lifecycle.is_stopping() || capacity.urgency() > urgency;
+            let is_superseded = self.local.lifecycle.is_stopping()
+                || capacity.urgency() > urgency
+                || self.is_replaced(&store);
             was_cancelled.set(was_cancelled.get() || is_superseded);
             was_cancelled.get()
         };
@@ -276,6 +278,11 @@ impl<'a> Reclaimer<'a> {
         }
     }
 
+    /// Returns whether a snapshot has replaced `store`, which then never flushes again.
+    fn is_replaced(&self, store: &Store) -> bool {
+        !std::ptr::eq(store, Arc::as_ptr(&self.capacity.state.engine()))
+    }
+
     /// Flushes through the apply thread, which has to write the sessions first.
     fn flush(&self, store: &Store) -> Result<(), ReclaimError> {
         let index = store.visible_position().index;
@@ -283,7 +290,7 @@ impl<'a> Reclaimer<'a> {
         // Polled: the apply thread of a failed node never gets to the job, and a full disk may need `reclaim` first.
         let deadline = Instant::now() + FLUSH_TIMEOUT;
         let failures = store.metrics().job_failures;
-        while store.durable_position().index < index {
+        while store.durable_position().index < index && !self.is_replaced(store) {
             let has_failed = store.waits_for_space() || store.metrics().job_failures > failures;
             if has_failed
                 || Instant::now() >= deadline
