@@ -103,28 +103,47 @@ fn snapshot_survives_receiver_and_sender_crashes() {
     });
 }
 
+/// Requests a defragmentation from a node that has received a snapshot, but not installed it yet.
+async fn defragment_during_an_installation(cluster: &Cluster, has_closed_the_engine: bool) {
+    let leader = cluster.leader().await;
+    let (client, lagging) = (cluster.client_of(leader), other_than(leader));
+    client.put("unflushed", "").await.unwrap();
+    cluster.converged().await;
+    cluster.partition(&[lagging]);
+    for number in 0..FIRST / 3 {
+        client.put(number.to_string(), value(number)).await.unwrap();
+    }
+
+    let pause = cluster.process(lagging).pause(Some("kv-apply"));
+    cluster.network().heal();
+    until("the transfer", async || cluster.log(lagging).contains("snapshot received")).await;
+    let (parts, second) = (cluster.parts(lagging), Duration::from_secs(1));
+    sleep(second).await;
+    if has_closed_the_engine {
+        // The first step of an installation, at which a simulated thread cannot be paused.
+        let engine = lsm_store::Store::clone(&parts.state.engine());
+        engine.flush().unwrap();
+        engine.close().unwrap();
+    }
+    let mut defragmentation = pin!(parts.capacity.defragment());
+    let early = timeout(second, &mut defragmentation).await;
+    assert!(early.is_err(), "it has ended with {early:?}");
+    drop(pause);
+    assert_eq!(timeout(second, defragmentation).await, Ok(Ok(None)));
+    assert!(cluster.log(lagging).contains("snapshot installed"));
+}
+
+/// The flush is queued behind the installation, so the engine that it was meant for never gets it.
 #[test]
 fn defragmentation_continues_on_the_installed_snapshot() {
-    Setup::nodes(3).configure(configure).run(async |cluster| {
-        let leader = cluster.leader().await;
-        let (client, lagging) = (cluster.client_of(leader), other_than(leader));
-        client.put("unflushed", "").await.unwrap();
-        cluster.converged().await;
-        cluster.partition(&[lagging]);
-        for number in 0..FIRST / 3 {
-            client.put(number.to_string(), value(number)).await.unwrap();
-        }
+    Setup::nodes(3)
+        .configure(configure)
+        .run(async |cluster| defragment_during_an_installation(cluster, false).await);
+}
 
-        // The flush is queued behind the installation, so the engine that it was meant for never gets it.
-        let pause = cluster.process(lagging).pause(Some("kv-apply"));
-        cluster.network().heal();
-        until("the transfer", async || cluster.log(lagging).contains("snapshot received")).await;
-        let (parts, second) = (cluster.parts(lagging), Duration::from_secs(1));
-        sleep(second).await;
-        let mut defragmentation = pin!(parts.capacity.defragment());
-        assert!(timeout(second, &mut defragmentation).await.is_err());
-        drop(pause);
-        assert_eq!(timeout(second, defragmentation).await, Ok(Ok(None)));
-        assert!(cluster.log(lagging).contains("snapshot installed"));
-    });
+#[test]
+fn defragmentation_waits_for_the_successor_of_a_closed_engine() {
+    Setup::nodes(3)
+        .configure(configure)
+        .run(async |cluster| defragment_during_an_installation(cluster, true).await);
 }

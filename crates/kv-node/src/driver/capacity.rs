@@ -257,7 +257,8 @@ impl<'a> Reclaimer<'a> {
             .reclaim(&store, || capacity.urgency(), is_cancelled)
             .map_err(ReclaimError::Engine)
             .and(flushed);
-        if is_cancelled() {
+        // A snapshot closes the engine some time before its successor is published.
+        if is_cancelled() || matches!(result, Err(ReclaimError::Engine(lsm_store::Error::Closed))) {
             (self.urgency, self.must_retry) = (urgency, true);
             return;
         }
@@ -308,8 +309,7 @@ impl<'a> Reclaimer<'a> {
             Ok(()) if bytes > 0 && urgency >= Urgency::Full => {
                 tracing::info!(target: LOG_TARGET, node, bytes, "space reclaimed")
             }
-            // A snapshot has replaced the engine.
-            Ok(()) | Err(ReclaimError::Engine(lsm_store::Error::Closed)) => {}
+            Ok(()) => {}
             Err(_) if self.has_failed => {}
             Err(error) => {
                 tracing::warn!(target: LOG_TARGET, node, %error, "cannot reclaim space; retrying")
