@@ -31,8 +31,9 @@ async fn elections_have_causes_and_outlast_restarts_and_the_quorum() {
     await_output(&cluster, &all, "events", 0, "1,2,3\tmembers\tinfo\tthe voters are 1 (").await;
 
     cluster.kill(second);
-    let others = cluster.others(second);
-    let third = cluster.wait_for_leader_above(lead.term, &others).await;
+    // Not the first leader to appear: a node records only a leader that it has heard from, and slow syncs can cost a second election.
+    let third = cluster.wait_for_agreement().await;
+    assert!(third.term > lead.term);
     cluster.start(second);
     cluster.wait_for_agreement().await;
     let crash =
