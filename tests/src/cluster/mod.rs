@@ -4,19 +4,19 @@
 //! few clusters per test binary run concurrently, so that CPU contention does not cause spurious elections. When a test
 //! fails, the tail of each node's log is printed.
 
+mod command_line;
+mod ports;
+
 use std::{
     collections::BTreeMap,
     fmt::Write as _,
-    net::{Ipv4Addr, TcpStream, UdpSocket},
     path::{Path, PathBuf},
     process::{Output, Stdio},
-    sync::atomic::{AtomicU16, Ordering},
     time::Duration,
 };
 
 use kv_client::Client;
 use kv_server::cli::{probe::Probe, scenario::Nodes};
-use parking_lot::Mutex;
 use raft_core::NodeId;
 use raft_rpc::{NodeStatus, Role};
 use tempfile::TempDir;
@@ -25,14 +25,14 @@ use tokio::{
     time::MissedTickBehavior,
 };
 
+use self::ports::PEER_PORT_OFFSET;
+pub use self::ports::free_ports;
 use crate::process::{self, Process, Programs};
 
 /// The timeout for any wait. It expires only if something is broken.
 pub const WAIT_LIMIT: Duration = Duration::from_secs(30);
 /// The number of log lines per node that a failed test prints.
 const LOG_TAIL_LINES: usize = 40;
-/// The offset of a peer port from its client port, as in `kv-server dev`.
-const PEER_PORT_OFFSET: u16 = 1000;
 
 /// Limits the number of concurrent clusters. Clusters are mostly idle, so it takes four to saturate two cores.
 static CLUSTER_SLOTS: Semaphore = Semaphore::const_new(4);
@@ -187,44 +187,6 @@ impl Cluster {
     #[must_use]
     pub fn programs(&self) -> &Programs {
         &self.programs
-    }
-
-    /// Returns the initial members in the format of `--cluster`.
-    #[must_use]
-    pub fn member_list(&self) -> String {
-        let mut list = String::new();
-        for (id, _) in self.nodes.iter().filter(|(_, node)| node.joined.is_none()) {
-            let comma = if list.is_empty() { "" } else { "," };
-            write!(list, "{comma}{id}={}/{}", self.peer_address(*id), self.endpoint(*id)).unwrap();
-        }
-        list
-    }
-
-    /// Returns a node's command-line arguments.
-    #[must_use]
-    pub fn arguments(&self, id: NodeId) -> Vec<String> {
-        let node = &self.nodes[&id];
-        let mut arguments: Vec<String> = [
-            "run",
-            "--exit-on-stdin-close",
-            "--id",
-            &id.to_string(),
-            "--data-dir",
-            node.directory.to_str().unwrap(),
-            "--listen-client",
-            &self.endpoint(id),
-            "--listen-peer",
-            &self.peer_address(id),
-        ]
-        .map(str::to_owned)
-        .into();
-        arguments.extend(match &node.joined {
-            None => vec!["--cluster".to_owned(), self.member_list()],
-            Some(id) => vec!["--join".to_owned(), "--cluster-id".to_owned(), id.clone()],
-        });
-        let own = |argument: &String| argument.replace("{node}", &id.to_string());
-        arguments.extend(self.extra_arguments.iter().map(own));
-        arguments
     }
 
     /// Starts a node, without waiting for it.
@@ -532,45 +494,4 @@ impl Drop for Cluster {
             }
         }
     }
-}
-
-/// Marks a range of TCP ports as this process's, by holding the UDP port with the number of its first one.
-fn claim(base: u16) -> bool {
-    static CLAIMS: Mutex<BTreeMap<u16, UdpSocket>> = Mutex::new(BTreeMap::new());
-    let mut claims = CLAIMS.lock();
-    claims.extend(UdpSocket::bind((Ipv4Addr::LOCALHOST, base)).ok().map(|socket| (base, socket)));
-    claims.contains_key(&base)
-}
-
-/// Returns the first of `count` consecutive free ports. The ports 1,000 higher are free too.
-///
-/// The ports are below the ephemeral range, so they stay free while a node is down. Other test processes skip them until
-/// this one has ended.
-///
-/// # Panics
-/// If no such range is free.
-#[must_use]
-pub fn free_ports(count: u16) -> u16 {
-    const FIRST: u16 = 10_000;
-    const STEP: u16 = 16;
-    /// The number of slots whose client ports fit below the peer ports of the first one.
-    const SLOTS_PER_BLOCK: u16 = PEER_PORT_OFFSET / STEP;
-    const SLOTS: u16 = 9 * SLOTS_PER_BLOCK;
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    assert!(count <= STEP, "{count} ports in a row");
-    let begin = u16::try_from(std::process::id() % u32::from(SLOTS)).unwrap();
-    for _ in 0..SLOTS {
-        let slot = (begin + NEXT.fetch_add(1, Ordering::Relaxed)) % SLOTS;
-        let base =
-            FIRST + slot / SLOTS_PER_BLOCK * 2 * PEER_PORT_OFFSET + slot % SLOTS_PER_BLOCK * STEP;
-        // Probe by connecting, not by binding: a process that another test is spawning would briefly inherit the bound
-        // socket and keep the port busy.
-        let is_free = |port| TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_err();
-        let free = (base..base + count)
-            .all(|port| [port, port + PEER_PORT_OFFSET].into_iter().all(is_free));
-        if free && claim(base) {
-            return base;
-        }
-    }
-    panic!("no {count} free ports in a row");
 }
