@@ -49,7 +49,7 @@ struct Parked<P> {
 struct ParkedHold<P> {
     hold: Hold<P>,
     watches: usize,
-    since: Instant,
+    expires_at: Instant,
 }
 
 impl<P: Clone + Send + 'static> ParkedHolds<P> {
@@ -57,8 +57,16 @@ impl<P: Clone + Send + 'static> ParkedHolds<P> {
         Self(Arc::new(Mutex::new(Parked { by_position: BTreeMap::new(), is_swept: false })))
     }
 
-    /// Keeps a hold for the request that continues after `position`.
-    pub(super) fn park(&self, position: u64, hold: impl FnOnce() -> Option<Hold<P>>) {
+    /// Keeps a hold for the request that continues after `position`. The client sends that once its program has taken all
+    /// `events` of the response, so it has stalled only if one of them must have taken too long.
+    pub(super) fn park(
+        &self,
+        position: u64,
+        events: usize,
+        hold: impl FnOnce() -> Option<Hold<P>>,
+    ) {
+        let events = u32::try_from(events.max(1)).unwrap_or(u32::MAX);
+        let expires_at = Instant::now() + (WATCH_STALL_TIME * events).min(WATCH_HOLD_TIME);
         let mut parked = self.0.lock();
         match parked.by_position.entry(position) {
             Entry::Occupied(entry) => {
@@ -68,11 +76,12 @@ impl<P: Clone + Send + 'static> ParkedHolds<P> {
                     let Some(hold) = hold() else { return };
                     shared.hold = hold;
                 }
-                (shared.watches, shared.since) = (shared.watches + 1, Instant::now());
+                shared.watches += 1;
+                shared.expires_at = shared.expires_at.max(expires_at);
             }
             Entry::Vacant(entry) => {
                 let Some(hold) = hold() else { return };
-                entry.insert(ParkedHold { hold, watches: 1, since: Instant::now() });
+                entry.insert(ParkedHold { hold, watches: 1, expires_at });
             }
         }
         // A task of its own, because a connection whose client does not read is not polled.
@@ -96,7 +105,7 @@ async fn sweep<P>(parked: Weak<Mutex<Parked<P>>>) {
         sleep(WATCH_STALL_TIME / 4).await;
         let Some(parked) = parked.upgrade() else { return };
         let mut parked = parked.lock();
-        parked.by_position.retain(|_, it| it.since.elapsed() < WATCH_STALL_TIME);
+        parked.by_position.retain(|_, it| Instant::now() < it.expires_at);
         if parked.by_position.is_empty() {
             parked.is_swept = false;
             return;
@@ -125,7 +134,7 @@ mod tests {
         let holds = ParkedHolds::new();
         for _ in 0..2 {
             for position in [7, 7, 9] {
-                holds.park(position, || Some(Hold::new(())));
+                holds.park(position, 1, || Some(Hold::new(())));
             }
             sleep(WATCH_STALL_TIME * 9 / 10).await;
             assert_eq!([7, 7, 7, 8].map(|it| holds.take(it).is_some()), [true, true, false, false]);
@@ -135,13 +144,26 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn parked_hold_lasts_longer_after_more_events_up_to_a_limit() {
+        for (events, time) in [(3, 3 * WATCH_STALL_TIME), (usize::MAX, WATCH_HOLD_TIME)] {
+            let holds = ParkedHolds::new();
+            holds.park(7, events, || Some(Hold::new(())));
+            holds.park(7, 0, || Some(Hold::new(())));
+            sleep(time - WATCH_STALL_TIME / 10).await;
+            assert!(holds.take(7).is_some());
+            sleep(WATCH_STALL_TIME / 2).await;
+            assert!(holds.take(7).is_none());
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn position_that_never_advances_loses_its_old_hold() {
         for newer in [Some("new"), None] {
             let (holds, began) = (ParkedHolds::new(), Instant::now());
-            holds.park(7, || Some(Hold::new("old")));
+            holds.park(7, 0, || Some(Hold::new("old")));
             let poll = async || {
                 sleep(WATCH_STALL_TIME / 2).await;
-                holds.park(7, || newer.map(Hold::new));
+                holds.park(7, 0, || newer.map(Hold::new));
                 holds.take(7).map(|it| it.pin)
             };
             assert_eq!(poll().await, Some("old"));

@@ -162,12 +162,12 @@ impl LongPolls {
         match polled {
             Polled::NotCached => self.lag(poll, hold),
             Polled::Ready(changes, revision) => {
-                let response = Response::Changes { revision, changes };
+                let (events, response) = (changes.len(), Response::Changes { revision, changes });
                 let charged = ctx.payer_of_events().try_charge(memory_bytes(&response));
                 if let Some(memory) = charged {
                     let key = || request.ranges.first().map(|range| range.start.clone());
                     service.record_cost(ctx, answer_bytes(&response), Duration::ZERO, key);
-                    self.holds.park(revision, || service.renew_hold(hold, revision));
+                    self.holds.park(revision, events, || service.renew_hold(hold, revision));
                     return Some((poll, Ok((response, memory))));
                 }
                 self.lag(poll, hold);
@@ -211,7 +211,8 @@ impl LongPolls {
                 self.due.push_back(due);
                 return None;
             }
-            self.holds.park(*revision, || self.service.renew_hold(due.hold, *revision));
+            self.holds
+                .park(*revision, changes.len(), || self.service.renew_hold(due.hold, *revision));
         }
         Some((due.poll, page))
     }
@@ -242,7 +243,7 @@ impl LongPolls {
         let pin = self.service.watchers.pin();
         let revision = self.idle.get(&entry)?.1.cancel()?;
         let (poll, _watcher) = self.idle.remove(&entry)?;
-        self.holds.park(revision, || Some(Hold::new(pin)));
+        self.holds.park(revision, 0, || Some(Hold::new(pin)));
         Some((poll, Ok((Response::Changes { revision, changes: Vec::new() }, Charge::default()))))
     }
 }

@@ -354,6 +354,47 @@ fn native_watch_polls_over_the_connection_that_holds_its_history() {
     });
 }
 
+#[test]
+fn idle_watch_does_not_move_one_that_advances() {
+    Setup::nodes(3).run(async |cluster| {
+        let kv = cluster.client();
+        let spread = cluster.client_builder(&[1, 2, 3]).spread_reads(true).connect().await.unwrap();
+        let first = kv.put("busy", "").await.unwrap().revision;
+        let mut events = spread.watch(prefix("busy")).from_revision(first).open();
+        assert_eq!(next_change(&mut events).await, first);
+        for _ in 0..5 {
+            let written = kv.put("busy", "").await.unwrap().revision;
+            let after = overflow_cache(&kv).await;
+            kv.compact(after).await.unwrap();
+            cluster.converged().await;
+            let ranges = vec![prefix("idle")];
+            let idle = WatchRequest { ranges, after, previous: false, wait_ms: 0 };
+            spread.changes(idle, Duration::ZERO).await.unwrap();
+            assert_eq!(next_change(&mut events).await, written);
+        }
+    });
+}
+
+/// Its program needs longer for one page than a client may stall.
+#[test]
+fn native_watch_that_is_read_slowly_keeps_its_history() {
+    Setup::nodes(1).run(async |cluster| {
+        let (kv, mut written) = (cluster.client(), Vec::new());
+        for _ in 0..20 {
+            written.push(kv.put("slow", "").await.unwrap().revision);
+        }
+        let mut events = kv.watch(prefix("slow")).from_revision(written[0]).open();
+        assert_eq!(next_change(&mut events).await, written.remove(0));
+        written.push(kv.put("slow", "").await.unwrap().revision);
+        kv.compact(overflow_cache(&kv).await).await.unwrap();
+        let mut pace = interval(Duration::from_secs(1));
+        for revision in written {
+            pace.tick().await;
+            assert_eq!(next_change(&mut events).await, revision);
+        }
+    });
+}
+
 /// The watch starts after the put that the follower has forwarded, which is beyond its own state.
 #[test]
 fn watch_of_a_lagging_follower_survives_a_compaction() {

@@ -14,7 +14,7 @@
 //! 5. If another cluster replaces the one in use, everything known about the old one is forgotten: see `incompatible`.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -63,13 +63,12 @@ impl Endpoint {
     }
 
     /// Like [`link`](Self::link), but the same `affinity` always gets the same connection.
-    pub(crate) fn link_for(&self, affinity: Option<usize>) -> &Link {
+    pub(crate) fn link_for(&self, affinity: Option<u16>) -> &Link {
         match self.links.as_slice() {
             [only] => only,
             several => {
-                // The low bits have selected the endpoint.
-                let turn = affinity
-                    .map_or_else(|| self.next_link.fetch_add(1, Ordering::Relaxed), |it| it >> 8);
+                let turn = || self.next_link.fetch_add(1, Ordering::Relaxed);
+                let turn = affinity.map_or_else(turn, usize::from);
                 &several[turn % several.len()]
             }
         }
@@ -125,8 +124,9 @@ pub struct Directory {
     preferred: AtomicUsize,
     /// Position of the next read, if reads are spread.
     turn: AtomicUsize,
-    /// Sends equal watches of different clients to different nodes.
-    offset: AtomicU8,
+    /// The turn of each watch by its affinity, if reads are spread. It is random, so that equal watches of different clients go
+    /// to different nodes.
+    watch_turns: Mutex<BTreeMap<u16, u8>>,
     /// Number of voters, 0 if unknown.
     voters: AtomicUsize,
     started: Instant,
@@ -176,7 +176,7 @@ impl Directory {
             leader: AtomicUsize::new(NONE),
             preferred: AtomicUsize::new(0),
             turn: AtomicUsize::new(0),
-            offset: kv_runtime::entropy().to_le_bytes()[0].into(),
+            watch_turns: Mutex::default(),
             voters: AtomicUsize::new(0),
             started: Instant::now(),
             checked_ms: AtomicU64::new(0),
@@ -285,7 +285,7 @@ impl Directory {
         lane: Lane,
         avoid: Option<usize>,
         needed: u16,
-        affinity: Option<usize>,
+        affinity: Option<u16>,
     ) -> (usize, Arc<Endpoint>) {
         let endpoints = self.endpoints.read();
         let count = endpoints.len();
@@ -302,9 +302,7 @@ impl Directory {
         let first = match lane {
             Lane::Read | Lane::Stale | Lane::Watch if self.spread_reads => {
                 let turn = || self.turn.fetch_add(1, Ordering::Relaxed);
-                affinity
-                    .map_or_else(turn, |it| it + usize::from(self.offset.load(Ordering::Relaxed)))
-                    % count
+                affinity.map_or_else(turn, |it| self.watch_turn(it)) % count
             }
             Lane::Write | Lane::Read | Lane::Renewal if leader != NONE => leader,
             Lane::Write | Lane::Read | Lane::Stale | Lane::Watch | Lane::Renewal => {
@@ -350,9 +348,15 @@ impl Directory {
         self.leader.load(Ordering::Acquire) == position && self.len() > 1
     }
 
-    /// Spreads the watches anew. A node that is cut off responds like one of an idle cluster, so none may stay with such a node.
-    pub(crate) fn move_watches(&self) {
-        self.offset.store(kv_runtime::entropy().to_le_bytes()[0], Ordering::Relaxed);
+    fn watch_turn(&self, affinity: u16) -> usize {
+        let draw = || kv_runtime::entropy().to_le_bytes()[0];
+        (*self.watch_turns.lock().entry(affinity).or_insert_with(draw)).into()
+    }
+
+    /// Lets a watch that has not advanced try another node: one that is cut off responds like one of an idle cluster. The other
+    /// watches stay where their history is held.
+    pub(crate) fn move_watch(&self, affinity: u16) {
+        self.watch_turns.lock().remove(&affinity);
     }
 
     /// Returns the time at which a call without a response starts looking for a new leader.

@@ -255,8 +255,9 @@ pub(crate) async fn read(
             if let (Request::Watch(watch), Response::Changes { revision, .. }) =
                 (&request, &response)
                 && *revision <= watch.after
+                && let Some(affinity) = request.affinity()
             {
-                directory.move_watches();
+                directory.move_watch(affinity);
             }
             Ok(response)
         }

@@ -33,7 +33,7 @@ pub(super) trait Retried {
     }
 
     /// Returns a number that is the same for all requests that should take the same connection.
-    fn affinity(&self) -> Option<usize> {
+    fn affinity(&self) -> Option<u16> {
         None
     }
 
@@ -62,11 +62,11 @@ impl Retried for Request {
     }
 
     /// A node keeps the history for the next poll of a watch only on the connection of the last one.
-    fn affinity(&self) -> Option<usize> {
+    fn affinity(&self) -> Option<u16> {
         let Self::Watch(watch) = self else { return None };
         let [low, high, ..] =
             BuildHasherDefault::<DefaultHasher>::new().hash_one(&watch.ranges).to_le_bytes();
-        Some(u16::from_le_bytes([low, high]).into())
+        Some(u16::from_le_bytes([low, high]))
     }
 
     fn names_revision(&self) -> bool {
