@@ -4,11 +4,8 @@ use std::{pin::pin, time::Duration};
 
 use kv_client::{Client, Consistency};
 use kv_server::config::ServerConfig;
-use kv_testbed::{Cluster, Setup, until};
-use tokio::{
-    sync::watch,
-    time::{sleep, timeout},
-};
+use kv_testbed::{Calls, Cluster, Setup, until};
+use tokio::{sync::watch, time::timeout};
 
 use crate::native::other_than;
 
@@ -103,7 +100,7 @@ fn snapshot_survives_receiver_and_sender_crashes() {
     });
 }
 
-/// Requests a defragmentation from a node that has received a snapshot, but not installed it yet.
+/// Requests a defragmentation from a node that has begun to install a snapshot.
 async fn defragment_during_an_installation(cluster: &Cluster, has_closed_the_engine: bool) {
     let leader = cluster.leader().await;
     let (client, lagging) = (cluster.client_of(leader), other_than(leader));
@@ -114,13 +111,13 @@ async fn defragment_during_an_installation(cluster: &Cluster, has_closed_the_eng
         client.put(number.to_string(), value(number)).await.unwrap();
     }
 
-    let pause = cluster.process(lagging).pause(Some("kv-apply"));
+    let stall = cluster.disk(lagging).stall_calls(Calls::Reads("kv-apply"));
     cluster.network().heal();
-    until("the transfer", async || cluster.log(lagging).contains("snapshot received")).await;
+    until("the installation", async || stall.has_blocked()).await;
+    assert!(cluster.log(lagging).contains("snapshot received"));
     let (parts, second) = (cluster.parts(lagging), Duration::from_secs(1));
-    sleep(second).await;
     if has_closed_the_engine {
-        // The first step of an installation, at which a simulated thread cannot be paused.
+        // This is the next step of the installation, after which a simulated thread cannot be stalled.
         let engine = lsm_store::Store::clone(&parts.state.engine());
         engine.flush().unwrap();
         engine.close().unwrap();
@@ -128,7 +125,7 @@ async fn defragment_during_an_installation(cluster: &Cluster, has_closed_the_eng
     let mut defragmentation = pin!(parts.capacity.defragment());
     let early = timeout(second, &mut defragmentation).await;
     assert!(early.is_err(), "it has ended with {early:?}");
-    drop(pause);
+    drop(stall);
     assert_eq!(timeout(second, defragmentation).await, Ok(Ok(None)));
     assert!(cluster.log(lagging).contains("snapshot installed"));
 }
