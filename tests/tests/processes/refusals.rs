@@ -107,11 +107,13 @@ async fn malformed_import_line_is_reported_or_skipped() {
 #[tokio::test]
 async fn port_in_use_is_reported() {
     let mut cluster = Cluster::new(programs!(), 3).await;
-    for address in [cluster.endpoint(node(1)), cluster.peer_address(node(1))] {
-        let held = TcpListener::bind(&address).unwrap();
-        let message = refusal(&mut cluster, node(1));
+    // Two nodes, because a process that another test is spawning can keep the first port bound after it was closed here.
+    for (id, address) in
+        [(node(1), cluster.endpoint(node(1))), (node(2), cluster.peer_address(node(2)))]
+    {
+        let _held = TcpListener::bind(&address).unwrap();
+        let message = refusal(&mut cluster, id);
         assert_contains_all(&message, &[&address, "in use"]);
-        drop(held);
     }
 }
 
