@@ -5,11 +5,14 @@
 //! fails, the tail of each node's log is printed.
 
 mod command_line;
+mod images;
+mod operator;
 mod ports;
 
 use std::{
     collections::BTreeMap,
     fmt::Write as _,
+    fs,
     path::{Path, PathBuf},
     process::{Output, Stdio},
     time::Duration,
@@ -25,9 +28,20 @@ use tokio::{
     time::MissedTickBehavior,
 };
 
-use self::ports::PEER_PORT_OFFSET;
-pub use self::ports::free_ports;
-use crate::process::{self, Process, Programs};
+use self::ports::{PEER_PORT_OFFSET, PORTS_MAX};
+pub use self::{command_line::Mode, ports::free_ports};
+use crate::process::{self, Process, Programs, wait_for};
+
+/// Node 1.
+pub const N1: NodeId = node(1);
+/// Node 2.
+pub const N2: NodeId = node(2);
+/// Node 3.
+pub const N3: NodeId = node(3);
+/// Node 4.
+pub const N4: NodeId = node(4);
+/// Node 5.
+pub const N5: NodeId = node(5);
 
 /// The timeout for any wait. It expires only if something is broken.
 pub const WAIT_LIMIT: Duration = Duration::from_secs(30);
@@ -43,6 +57,8 @@ struct Node {
     client_port: u16,
     directory: PathBuf,
     log: PathBuf,
+    /// The length of the log at the last start.
+    log_start: usize,
     process: Option<Process>,
     probe: Probe,
     /// The id of the cluster that the node joined, or `None` for an initial member.
@@ -50,11 +66,18 @@ struct Node {
 }
 
 /// A cluster of node processes.
+///
+/// A node is addressed by the id of its machine, which also gives it its name. Without `--id`, the cluster may know it by another.
 #[derive(Debug)]
 pub struct Cluster {
     nodes: BTreeMap<NodeId, Node>,
     programs: Programs,
+    base_port: u16,
+    mode: Mode,
+    /// The number of nodes that the command lines list as initial members.
+    listed: usize,
     extra_arguments: Vec<String>,
+    client_flags: String,
     directory: TempDir,
     _permit: SemaphorePermit<'static>,
 }
@@ -73,7 +96,7 @@ pub struct Lead {
 /// # Panics
 /// If `id` is 0.
 #[must_use]
-pub fn node(id: u64) -> NodeId {
+pub const fn node(id: u64) -> NodeId {
     NodeId::new(id).unwrap()
 }
 
@@ -100,15 +123,16 @@ impl Cluster {
     pub async fn new(programs: Programs, count: u16) -> Self {
         let permit = CLUSTER_SLOTS.acquire().await.unwrap();
         let directory = tempfile::tempdir().unwrap();
-        let base = free_ports(count);
+        let base_port = free_ports(PORTS_MAX);
         let nodes = (0..count)
             .map(|at| {
                 let id = node(u64::from(at) + 1);
-                let client_port = base + at;
+                let client_port = base_port + at;
                 let node = Node {
                     client_port,
                     directory: directory.path().join(format!("node-{id:02}", id = id.get())),
                     log: directory.path().join(format!("log-{id:02}", id = id.get())),
+                    log_start: 0,
                     process: None,
                     probe: Probe::new(format!("127.0.0.1:{client_port}")),
                     joined: None,
@@ -116,7 +140,24 @@ impl Cluster {
                 (id, node)
             })
             .collect();
-        Self { nodes, programs, extra_arguments: Vec::new(), directory, _permit: permit }
+        Self {
+            nodes,
+            programs,
+            base_port,
+            mode: Mode::Numbered,
+            listed: usize::MAX,
+            extra_arguments: Vec::new(),
+            client_flags: String::new(),
+            directory,
+            _permit: permit,
+        }
+    }
+
+    /// Like [`new`](Self::new), in `mode`. Only the first `listed` nodes are initial members.
+    pub async fn in_mode(programs: Programs, mode: Mode, count: u16, listed: usize) -> Self {
+        let mut cluster = Self::new(programs, count).await;
+        (cluster.mode, cluster.listed) = (mode, listed);
+        cluster
     }
 
     /// Starts a cluster and waits until all nodes follow one leader.
@@ -140,6 +181,19 @@ impl Cluster {
     /// Sets additional arguments for nodes started from now on. `{node}` is replaced with the node's id.
     pub fn set_extra_arguments(&mut self, arguments: &[&str]) {
         self.extra_arguments = arguments.iter().map(ToString::to_string).collect();
+    }
+
+    /// Sets flags for every later run of `kvctl`.
+    pub fn set_client_flags(&mut self, flags: &str) {
+        flags.clone_into(&mut self.client_flags);
+    }
+
+    /// Gives a node the ports that the machine `place` has at first, from its next start on. There are 16 places.
+    pub fn move_to(&mut self, id: NodeId, place: u16) {
+        assert!((1..=PORTS_MAX).contains(&place), "there is no place {place}");
+        let node = self.nodes.get_mut(&id).unwrap();
+        node.client_port = self.base_port + place - 1;
+        node.probe = Probe::new(format!("127.0.0.1:{}", node.client_port));
     }
 
     /// Sets the binaries for nodes and commands started from now on.
@@ -194,7 +248,22 @@ impl Cluster {
     /// # Panics
     /// If the node is already running.
     pub fn start(&mut self, id: NodeId) {
-        self.start_as(id, &self.programs.node.clone(), &self.arguments(id));
+        self.start_with(id, "");
+    }
+
+    /// Like [`start`](Self::start), with more flags.
+    pub fn start_with(&mut self, id: NodeId, flags: &str) {
+        let mut arguments = self.arguments(id);
+        arguments.extend(flags.split_whitespace().map(str::to_owned));
+        self.start_as(id, &self.programs.node.clone(), &arguments);
+    }
+
+    /// Like [`start`](Self::start), with only its data directory added to `line`.
+    pub fn start_line(&mut self, id: NodeId, line: &str) {
+        let words =
+            line.split_whitespace().chain(["--data-dir", self.directory(id).to_str().unwrap()]);
+        let arguments = Vec::from_iter(words.map(str::to_owned));
+        self.start_as(id, &self.programs.node.clone(), &arguments);
     }
 
     /// Starts a node with another command line, without waiting for it.
@@ -204,6 +273,7 @@ impl Cluster {
     pub fn start_as(&mut self, id: NodeId, program: &Path, arguments: &[String]) {
         let node = self.nodes.get_mut(&id).unwrap();
         assert!(node.process.is_none(), "node {id} is already running");
+        node.log_start = fs::read(&node.log).unwrap_or_default().len();
         let process = Process::start(program, arguments, &node.log, Stdio::null());
         node.process = Some(process);
     }
@@ -225,6 +295,7 @@ impl Cluster {
             client_port,
             directory: self.root().join(value("--data-dir")),
             log: self.root().join(format!("log-{id:02}", id = id.get())),
+            log_start: 0,
             process: None,
             probe: Probe::new(format!("127.0.0.1:{client_port}")),
             joined: Some(value("--cluster-id")),
@@ -258,6 +329,17 @@ impl Cluster {
         self.take_process(id).kill();
     }
 
+    /// Kills every node that is running.
+    pub fn kill_all(&mut self) {
+        self.running().into_iter().for_each(|id| self.kill(id));
+    }
+
+    /// Kills a node, and deletes its data directory.
+    pub fn wipe(&mut self, id: NodeId) {
+        self.kill(id);
+        fs::remove_dir_all(self.directory(id)).unwrap();
+    }
+
     /// Sends SIGSTOP and waits until the process has stopped.
     pub fn freeze(&self, id: NodeId) {
         self.process(id).freeze();
@@ -283,8 +365,16 @@ impl Cluster {
     /// Returns a node's log, across restarts.
     #[must_use]
     pub fn log(&self, id: NodeId) -> String {
-        String::from_utf8_lossy(&std::fs::read(&self.nodes[&id].log).unwrap_or_default())
-            .into_owned()
+        String::from_utf8_lossy(&fs::read(&self.nodes[&id].log).unwrap_or_default()).into_owned()
+    }
+
+    /// Waits until a node has logged `part` since its last start.
+    pub fn wait_for_log(&self, id: NodeId, part: &str) {
+        let node = &self.nodes[&id];
+        wait_for(&format!("{part:?} in the log of node {id}"), || {
+            let log = fs::read(&node.log).unwrap();
+            String::from_utf8_lossy(&log[node.log_start..]).contains(part).then_some(())
+        });
     }
 
     /// Returns the process of a running node.
@@ -449,7 +539,7 @@ impl Cluster {
     pub fn kvctl(&self, ids: &[NodeId], arguments: &[&str]) -> Output {
         let endpoints = self.endpoints(ids);
         let mut all = vec!["--endpoints", &endpoints];
-        all.extend(arguments);
+        all.extend(self.client_flags.split_whitespace().chain(arguments.iter().copied()));
         process::run(&self.programs.kvctl, &all)
     }
 }

@@ -41,8 +41,7 @@ pub(crate) fn assert_contains(text: &str, part: &str) {
 
 /// Replaces the only node with an empty one.
 pub(crate) async fn wipe(cluster: &mut Cluster, arguments: &[&str]) {
-    cluster.kill(node(1));
-    fs::remove_dir_all(cluster.directory(node(1))).unwrap();
+    cluster.wipe(node(1));
     cluster.set_extra_arguments(arguments);
     cluster.start_all();
     cluster.wait_for_agreement().await;

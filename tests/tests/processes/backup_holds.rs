@@ -194,9 +194,7 @@ async fn a_deleted_value_leaves_every_file_once_no_backup_holds_it() {
         cluster.kvctl(&cluster.ids(), &["defrag"]).status.success().then_some(())
     });
     assert_eq!(Vec::from_iter(secrets.iter().flat_map(|secret| copies(&cluster, secret))), [""; 0]);
-    for id in cluster.ids() {
-        cluster.kill(id);
-    }
+    cluster.kill_all();
     cluster.start_all();
     cluster.wait_for_equal_states().await;
     assert_eq!(shell(&cluster, "kvctl range", 0), "later\t1\n");

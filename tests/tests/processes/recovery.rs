@@ -36,9 +36,7 @@ async fn crash_of_all_nodes_loses_nothing() {
     let before = content(&client, Consistency::Linearizable).await;
     let state = cluster.wait_for_equal_states().await;
 
-    for id in cluster.ids() {
-        cluster.kill(id);
-    }
+    cluster.kill_all();
     cluster.start_all();
     let lead = cluster.wait_for_agreement().await;
     assert!(lead.term > state.term, "the restart begins a new term");

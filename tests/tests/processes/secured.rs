@@ -33,9 +33,7 @@ impl Secured {
         // The entry node must remain a follower on a busy machine.
         let arguments = arguments(&certs, &[&more[..], &["--raft-election", "1s"]].concat());
         cluster.set_extra_arguments(&arguments.iter().map(String::as_str).collect::<Vec<_>>());
-        for id in cluster.ids() {
-            cluster.kill(id);
-        }
+        cluster.kill_all();
         cluster.start_all();
         let leader = cluster.wait_for_agreement().await.node;
         let entry = cluster.others(leader).first().copied().unwrap_or(leader);

@@ -52,9 +52,7 @@ async fn the_founding_scenario_holds_with_tls_users_auditing_and_a_quota() {
     secured.root.change_access(AccessChange::RequireTls(true)).await;
     let connector = secured.connector_of("alice");
     // The scenario starts the nodes itself.
-    for id in secured.cluster.ids() {
-        secured.cluster.kill(id);
-    }
+    secured.cluster.kill_all();
     let mut nodes = AsUser { cluster: &mut secured.cluster, connector: Arc::clone(&connector) };
     let mut played = Vec::new();
     let limits = Limits { elect: WAIT_LIMIT, step: WAIT_LIMIT };
