@@ -114,7 +114,7 @@ async fn defragment_during_an_installation(cluster: &Cluster, has_closed_the_eng
     let stall = cluster.disk(lagging).stall_calls(Calls::Reads("kv-apply"));
     cluster.network().heal();
     until("the installation", async || stall.has_blocked()).await;
-    assert!(cluster.log(lagging).contains("snapshot received"));
+    assert!(cluster.log(lagging).contains("snapshot received"), "another job has stalled");
     let (parts, second) = (cluster.parts(lagging), Duration::from_secs(1));
     if has_closed_the_engine {
         // This is the next step of the installation, after which a simulated thread cannot be stalled.
@@ -126,8 +126,8 @@ async fn defragment_during_an_installation(cluster: &Cluster, has_closed_the_eng
     let early = timeout(second, &mut defragmentation).await;
     assert!(early.is_err(), "it has ended with {early:?}");
     drop(stall);
-    assert_eq!(timeout(second, defragmentation).await, Ok(Ok(None)));
-    assert!(cluster.log(lagging).contains("snapshot installed"));
+    assert_eq!(timeout(second, defragmentation).await, Ok(Ok(None)), "after the installation");
+    assert!(cluster.log(lagging).contains("snapshot installed"), "it caught up from the log");
 }
 
 /// The flush is queued behind the installation, so the engine that it was meant for never gets it.
