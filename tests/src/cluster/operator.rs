@@ -1,4 +1,4 @@
-//! What an operator does with `kvctl` and `curl`. These calls block.
+//! Blocking helpers that run `kvctl` or send HTTP requests.
 
 use std::{
     io::{Read as _, Write as _},

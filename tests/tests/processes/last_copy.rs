@@ -76,7 +76,7 @@ fn wait_for_finding(cluster: &Cluster, id: NodeId, part: &str, is_present: bool)
     wait_for(&format!("doctor's finding {part:?} to be {is_present}"), is_so);
 }
 
-/// What the restored majority does before node 1 returns.
+/// The activity of the restored majority while node 1 is down.
 #[derive(Clone, Copy)]
 enum Meanwhile {
     /// It reuses the term of the write, and its log stays shorter.
