@@ -14,6 +14,7 @@
 //! 1. Bulk frames arrive in order, and so do urgent ones.
 //! 2. A listener sends none of these frames until it has received a ping.
 //! 3. No memory is allocated based on a length prefix, and all queues are bounded.
+//! 4. Bulk frames are dropped once the remote end has closed its side, since it can acknowledge none of them.
 //!
 //! Every operation drives both directions, so one task must own the whole stream.
 
@@ -164,9 +165,12 @@ impl Paced {
     }
 
     fn commit(&mut self) {
+        if self.read_end.is_some() && self.is_paced() {
+            // The remote end has left. Sent at once, its data would delay the heartbeats to the other peers.
+            self.outgoing.discard_bulk();
+        }
         // Acknowledgements may be stuck behind data that the codec does not read until it can write.
-        let expects_acks = self.read_end.is_none() && !self.incoming.is_full();
-        self.outgoing.commit(expects_acks);
+        self.outgoing.commit(!self.incoming.is_full());
         if let Some(backlog) = &self.backlog {
             backlog.set(self.outgoing.waiting_since());
         }
@@ -354,5 +358,25 @@ impl AsyncWrite for Paced {
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_drain(cx))?;
         Pin::new(&mut self.io).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncWriteExt as _, duplex};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn bulk_data_is_not_sent_to_a_closed_connection() -> io::Result<()> {
+        let (ours, mut theirs) = duplex(1 << 20);
+        let mut paced = Paced::dialler(Box::new(ours), PACING_SINCE, 1 << 20);
+        paced.push_bulk(vec![0; 256 << 10].into());
+        theirs.shutdown().await?;
+        assert_eq!(paced.read(&mut [0]).await?, 0);
+        paced.shutdown().await?;
+        let sent = theirs.read_to_end(&mut Vec::new()).await?;
+        assert_eq!(sent, LENGTH_BYTES + HEADER_BYTES, "only the first ping");
+        Ok(())
     }
 }
