@@ -6,12 +6,18 @@ use futures::{StreamExt as _, future::join_all, stream};
 use kv_server::config::ServerConfig;
 use kv_test_client::value;
 use kv_testbed::{Cluster, Links, Setup, TIMEOUT, until};
-use raft_rpc::etcd::messages::{PutRequest, PutResponse, RangeRequest, RangeResponse};
+use raft_rpc::etcd::{
+    client::{CallError, Channel},
+    messages::{PutRequest, PutResponse, RangeRequest, RangeResponse},
+};
+use tokio::time::Instant;
 
 use crate::{etcd_api::get, native::other_than};
 
 /// The bytes per second of 2 Mbit/s.
 const SLOW: u32 = 250_000;
+const RANGE: &str = "etcdserverpb.KV/Range";
+const UNAVAILABLE: i32 = 14;
 
 async fn term(cluster: &Cluster) -> u64 {
     cluster.parts(cluster.leader().await).consensus.role().term.0
@@ -44,25 +50,60 @@ fn clients_that_saturate_equal_links_cause_neither_an_error_nor_an_election() {
     });
 }
 
+/// Returns a follower that still lacks most of `count` large values, and then `key`. Each takes a quarter of a second to arrive.
+async fn fall_behind(cluster: &Cluster, count: usize) -> u64 {
+    let leader = cluster.leader().await;
+    let (follower, writer) = (other_than(leader), cluster.client_of(leader));
+    cluster.network().throttle(&cluster.ids(), &[follower], SLOW);
+    for _ in 0..count {
+        writer.put("large", value(64 << 10)).await.unwrap();
+    }
+    writer.put("key", "last").await.unwrap();
+    let readiness = async || get((cluster, follower), "/readyz/serializable_read").await.0;
+    until("it is not ready", async || readiness().await == 503).await;
+    follower
+}
+
+async fn read(etcd: Channel) -> Result<RangeResponse, CallError> {
+    let request = RangeRequest { key: "key".into(), ..RangeRequest::default() };
+    etcd.ask(RANGE, &request).await
+}
+
 #[test]
 fn follower_holds_a_read_for_as_long_as_it_catches_up() {
     with_election(2).run(async |cluster| {
-        let leader = cluster.leader().await;
-        let follower = other_than(leader);
-        let writer = cluster.client_of(leader);
-        cluster.network().throttle(&cluster.ids(), &[follower], SLOW);
         // The link needs longer for these than the default timeout.
-        for _ in 0..48 {
-            writer.put("large", value(64 << 10)).await.unwrap();
-        }
-        writer.put("key", "last").await.unwrap();
-        let readiness = async || get((cluster, follower), "/readyz/serializable_read").await.0;
-        until("it is not ready", async || readiness().await == 503).await;
-        let request = RangeRequest { key: "key".into(), ..RangeRequest::default() };
-        let found: RangeResponse =
-            cluster.etcd(follower).await.ask("etcdserverpb.KV/Range", &request).await.unwrap();
-        assert_eq!(found.kvs[0].value, "last");
+        let follower = fall_behind(cluster, 48).await;
+        assert_eq!(read(cluster.etcd(follower).await).await.unwrap().kvs[0].value, "last");
     });
+}
+
+#[test]
+fn stopping_follower_holds_a_read_for_the_drain_time_and_logs_no_false_warning() {
+    for (backlog, is_served) in [(20, true), (48, false)] {
+        with_election(2).run(async |cluster| {
+            let follower = fall_behind(cluster, backlog).await;
+            let etcd = cluster.etcd(follower).await;
+            let began = Instant::now();
+            let stop = async {
+                // Requests are read in order, so the node has the read once this one returns.
+                let local =
+                    RangeRequest { key: "key".into(), serializable: true, ..Default::default() };
+                etcd.ask::<RangeResponse>(RANGE, &local).await.unwrap();
+                cluster.stop(follower).await;
+            };
+            let (found, ()) = tokio::join!(biased; read(etcd.clone()), stop);
+            match found {
+                Ok(found) => assert!(is_served && found.kvs[0].value == "last", "{found:?}"),
+                Err(error) => {
+                    assert!(!is_served && began.elapsed() >= Duration::from_secs(8), "{error:?}");
+                    assert!(error.code.is_none_or(|it| it == UNAVAILABLE), "{error:?}");
+                }
+            }
+            let log = cluster.log(cluster.leader().await);
+            assert!(!log.contains("messages are ignored"), "{log}");
+        });
+    }
 }
 
 #[test]

@@ -35,7 +35,7 @@ const LOG_TARGET: &str = "kv_server::server::roll_call";
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after a call that has failed although the link to the peer is up.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// The number of such failures at which they are logged. A few are normal when the peer stops.
+/// The number of such failures at which they are logged, if the peer has never responded. One that drains refuses all calls.
 const FAILURES_REPORTED: u32 = 10;
 
 /// The part of the roll call that runs with consensus.
@@ -221,7 +221,7 @@ impl Caller {
         peer: NodeId,
         mut link: watch::Receiver<LinkStatus>,
     ) -> Option<()> {
-        let mut failures = 0_u32;
+        let (mut failures, mut has_responded) = (0_u32, false);
         loop {
             let status = link.borrow_and_update().clone();
             if status.connected && status.levels.highest >= Level::FIVE.get() {
@@ -230,9 +230,9 @@ impl Caller {
                         changed.ok()?;
                         failures = 0;
                     }
-                    error = self.call_until_failure(peer, &status.address) => {
+                    error = self.call_until_failure(peer, &status.address, &mut has_responded) => {
                         failures = failures.saturating_add(1);
-                        if failures == FAILURES_REPORTED {
+                        if failures == FAILURES_REPORTED && !has_responded {
                             tracing::warn!(target: LOG_TARGET, peer = peer.get(), %error,
                                 "cannot compare progress with a connected peer, whose messages are ignored until that has succeeded once");
                         }
@@ -252,7 +252,12 @@ impl Caller {
         }
     }
 
-    async fn call_until_failure(&self, peer: NodeId, address: &str) -> io::Error {
+    async fn call_until_failure(
+        &self,
+        peer: NodeId,
+        address: &str,
+        has_responded: &mut bool,
+    ) -> io::Error {
         let calls = async {
             let mut io = timeout(CALL_TIMEOUT, self.connect(peer, address)).await??;
             loop {
@@ -263,6 +268,7 @@ impl Caller {
                     message::receive(&mut io, REPLY_BYTES_MAX).await
                 };
                 let response = timeout(CALL_TIMEOUT, exchange).await??;
+                *has_responded = true;
                 let pause = self.finish(peer, CallOutcome::Responded(response)).await;
                 sleep(pause.ok_or(io::ErrorKind::Interrupted)?).await;
             }
