@@ -4,6 +4,7 @@
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
+    fmt,
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -39,26 +40,39 @@ impl<P> Hold<P> {
 #[derive(Debug)]
 pub(super) struct ParkedHolds<P = HistoryPin>(Arc<Mutex<Parked<P>>>);
 
-#[derive(Debug)]
 struct Parked<P> {
     by_position: BTreeMap<u64, ParkedHold<P>>,
     is_swept: bool,
+    is_store_full: Box<dyn Fn() -> bool + Send>,
+}
+
+impl<P: fmt::Debug> fmt::Debug for Parked<P> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Parked").field("by_position", &self.by_position).finish_non_exhaustive()
+    }
 }
 
 #[derive(Debug)]
 struct ParkedHold<P> {
     hold: Hold<P>,
     watches: usize,
+    parked_at: Instant,
     expires_at: Instant,
 }
 
 impl<P: Clone + Send + 'static> ParkedHolds<P> {
-    pub(super) fn new() -> Self {
-        Self(Arc::new(Mutex::new(Parked { by_position: BTreeMap::new(), is_swept: false })))
+    pub(super) fn new(is_store_full: impl Fn() -> bool + Send + 'static) -> Self {
+        let is_store_full = Box::new(is_store_full);
+        Self(Arc::new(Mutex::new(Parked {
+            by_position: BTreeMap::new(),
+            is_swept: false,
+            is_store_full,
+        })))
     }
 
     /// Keeps a hold for the request that continues after `position`. The client sends that once its program has taken all
-    /// `events` of the response, so it has stalled only if one of them must have taken too long.
+    /// `events` of the response, so it has stalled only if one of them must have taken too long. A full store cannot
+    /// wait for that, and allows the time of one event.
     pub(super) fn park(
         &self,
         position: u64,
@@ -66,7 +80,8 @@ impl<P: Clone + Send + 'static> ParkedHolds<P> {
         hold: impl FnOnce() -> Option<Hold<P>>,
     ) {
         let events = u32::try_from(events.max(1)).unwrap_or(u32::MAX);
-        let expires_at = Instant::now() + (WATCH_STALL_TIME * events).min(WATCH_HOLD_TIME);
+        let parked_at = Instant::now();
+        let expires_at = parked_at + (WATCH_STALL_TIME * events).min(WATCH_HOLD_TIME);
         let mut parked = self.0.lock();
         match parked.by_position.entry(position) {
             Entry::Occupied(entry) => {
@@ -77,11 +92,12 @@ impl<P: Clone + Send + 'static> ParkedHolds<P> {
                     shared.hold = hold;
                 }
                 shared.watches += 1;
+                shared.parked_at = parked_at;
                 shared.expires_at = shared.expires_at.max(expires_at);
             }
             Entry::Vacant(entry) => {
                 let Some(hold) = hold() else { return };
-                entry.insert(ParkedHold { hold, watches: 1, expires_at });
+                entry.insert(ParkedHold { hold, watches: 1, parked_at, expires_at });
             }
         }
         // A task of its own, because a connection whose client does not read is not polled.
@@ -105,7 +121,11 @@ async fn sweep<P>(parked: Weak<Mutex<Parked<P>>>) {
         sleep(WATCH_STALL_TIME / 4).await;
         let Some(parked) = parked.upgrade() else { return };
         let mut parked = parked.lock();
-        parked.by_position.retain(|_, it| Instant::now() < it.expires_at);
+        let (now, is_full) = (Instant::now(), (parked.is_store_full)());
+        let deadline = |it: &ParkedHold<P>| {
+            if is_full { it.parked_at + WATCH_STALL_TIME } else { it.expires_at }
+        };
+        parked.by_position.retain(|_, it| now < deadline(it));
         if parked.by_position.is_empty() {
             parked.is_swept = false;
             return;
@@ -131,7 +151,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn parked_hold_serves_each_of_its_watches_once_unless_they_stall() {
-        let holds = ParkedHolds::new();
+        let holds = ParkedHolds::new(|| false);
         for _ in 0..2 {
             for position in [7, 7, 9] {
                 holds.park(position, 1, || Some(Hold::new(())));
@@ -145,8 +165,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn parked_hold_lasts_longer_after_more_events_up_to_a_limit() {
-        for (events, time) in [(3, 3 * WATCH_STALL_TIME), (usize::MAX, WATCH_HOLD_TIME)] {
-            let holds = ParkedHolds::new();
+        for (events, is_full, time) in [
+            (3, false, 3 * WATCH_STALL_TIME),
+            (usize::MAX, false, WATCH_HOLD_TIME),
+            (3, true, WATCH_STALL_TIME),
+        ] {
+            let holds = ParkedHolds::new(move || is_full);
             holds.park(7, events, || Some(Hold::new(())));
             holds.park(7, 0, || Some(Hold::new(())));
             sleep(time - WATCH_STALL_TIME / 10).await;
@@ -159,7 +183,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn position_that_never_advances_loses_its_old_hold() {
         for newer in [Some("new"), None] {
-            let (holds, began) = (ParkedHolds::new(), Instant::now());
+            let (holds, began) = (ParkedHolds::new(|| false), Instant::now());
             holds.park(7, 0, || Some(Hold::new("old")));
             let poll = async || {
                 sleep(WATCH_STALL_TIME / 2).await;

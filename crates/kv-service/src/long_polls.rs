@@ -75,6 +75,7 @@ impl LongPolls {
     /// Creates the empty set of a new connection.
     #[must_use]
     pub fn new(service: Arc<Service>) -> Self {
+        let capacity = Arc::clone(&service.capacity);
         Self {
             service,
             rejected: VecDeque::new(),
@@ -83,7 +84,7 @@ impl LongPolls {
             reads: JoinSet::new(),
             idle: BTreeMap::new(),
             inbox: Arc::default(),
-            holds: ParkedHolds::new(),
+            holds: ParkedHolds::new(move || capacity.is_full()),
             deadlines: BTreeSet::new(),
             timer: Box::pin(sleep_until(Instant::now())),
         }

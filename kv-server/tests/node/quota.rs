@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::StreamExt as _;
 use kv_client::{
     ErrorKind, prefix,
     transaction::{delete, either, get, key, put},
@@ -18,6 +19,7 @@ use raft_rpc::etcd::{
         TxnResponse,
     },
 };
+use tokio::time::Instant;
 
 use crate::{native::other_than, secured::Secured};
 
@@ -162,6 +164,22 @@ fn etcd_runbook_recovers_space_after_a_crash() {
         transact(&etcd, etcd_put("new", "1".into())).await.unwrap();
         secured.wait_for_all(|it| it.db_size < 2 * VALUE).await;
         assert_eq!(secured.client("alice").get("blob").await.unwrap().unwrap().value, value);
+    });
+}
+
+#[test]
+fn stalled_native_watch_does_not_keep_a_full_store_unwritable() {
+    Secured::run(1, async |secured| {
+        let kv = secured.client("alice");
+        let page = kv.put_many((0..20).map(|it| (format!("small/{it}"), ""))).await.unwrap();
+        let mut stalled = kv.watch(prefix("small/")).from_revision(page).open();
+        stalled.next().await.unwrap().unwrap();
+        let began = Instant::now();
+        while kv.put("blob", value(VALUE_BYTES)).await.is_ok() {}
+        kv.compact(kv.delete("blob").await.unwrap().revision).await.unwrap();
+        assert_eq!(kv.put("a", "1").await.unwrap_err().kind(), ErrorKind::NoSpace);
+        eventually(async || kv.put("a", "1").await).await;
+        assert!(began.elapsed() < 2 * kv_service::WATCH_STALL_TIME, "{:?}", began.elapsed());
     });
 }
 

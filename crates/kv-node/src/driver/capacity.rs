@@ -157,6 +157,15 @@ impl Capacity {
         if self.requests.load(Ordering::Acquire) > self.defragmented.borrow().request {
             return Urgency::Requested;
         }
+        self.urgency_of_usage()
+    }
+
+    /// Returns whether the quota or the disk is full.
+    pub fn is_full(&self) -> bool {
+        self.urgency_of_usage() == Urgency::Full
+    }
+
+    fn urgency_of_usage(&self) -> Urgency {
         let usage = self.usage();
         let is_over_quota = is_over_quota(usage, self.was_over_quota.load(Ordering::Relaxed));
         Urgency::of(usage, is_over_quota, *self.disk.borrow())
