@@ -35,6 +35,7 @@ pub(super) const TXN: Method = ("etcdserverpb.KV/Txn", "/v3/kv/txn");
 const AUTHENTICATE: Method = ("etcdserverpb.Auth/Authenticate", "/v3/auth/authenticate");
 
 pub(super) const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
+const STOPPED: &str = "etcdserver: server stopped";
 const DEADLINE_EXCEEDED: i32 = 4;
 /// The time after which a call has certainly reached its node.
 const ARRIVAL: Duration = Duration::from_millis(10);
@@ -95,12 +96,14 @@ impl<'a> Etcd<'a> {
         Self { channel, token: Some(token), ..self }
     }
 
-    /// Records a failed call. A node that restarts may close the connection, but must give a call that it has received time to finish.
+    /// Records a failed call. A node that restarts may close the connection, but must give a call that it has received the whole
+    /// drain time. Only then may it respond that it has stopped.
     pub(super) fn call_failed(&self, call: impl Display, sent_at: Instant, error: &CallError) {
-        let excused_until = (sent_at + ARRIVAL).max(Instant::now() - DRAIN_TIME);
-        if error.code.is_some()
-            || !self.world.was_restarting(self.node, self.dialled_at, excused_until)
-        {
+        let was_restarting = |until| self.world.was_restarting(self.node, self.dialled_at, until);
+        let is_closed = error.code.is_none();
+        if (is_closed || error.message == STOPPED) && was_restarting(Instant::now() - DRAIN_TIME) {
+            self.world.count("calls that outlasted a stop");
+        } else if !(is_closed && was_restarting(sent_at + ARRIVAL)) {
             self.world.failed(call, error);
         }
     }
