@@ -102,10 +102,6 @@ impl Setup {
         );
     }
 
-    fn wait_for_log(&self, text: &str) {
-        wait_for(text, || self.cluster.log(node(1)).contains(text).then_some(()));
-    }
-
     fn wait_for_doctor(&self, text: &str) {
         wait_for(text, || self.admin("doctor").err().filter(|found| found.contains(text)));
     }
@@ -230,7 +226,7 @@ async fn wrong_renewal_is_rejected_while_running_and_at_startup() {
     };
     mount(&setup.pki, "own", "own");
     setup.start("--tls-cert @secret/tls.crt --tls-key @secret/tls.key --tls-ca @ca.pem");
-    setup.wait_for_log("can be read by every user");
+    setup.cluster.wait_for_log(node(1), "can be read by every user");
     let served = |setup: &Setup| setup.curl("/livez", "-v");
     let for_clients = format!("subjectAltName=IP:127.0.0.1\n{CLIENT}");
     let fatal = [
@@ -244,7 +240,7 @@ async fn wrong_renewal_is_rejected_while_running_and_at_startup() {
     for (name, issuer, extensions, key, reason) in fatal.into_iter().chain([moved]) {
         setup.pki.issue(name, issuer, extensions);
         mount(&setup.pki, name, key);
-        setup.wait_for_log(reason);
+        setup.cluster.wait_for_log(node(1), reason);
         assert!(served(&setup).contains("CN=own"), "{name}: {}", served(&setup));
     }
     setup.wait_for_doctor("the new certificate cannot be used");
@@ -273,7 +269,7 @@ async fn revoked_client_is_disconnected_logged_and_counted() {
     fs::write(setup.pki.file("own.pem"), "").unwrap();
     setup.assert_closed_by("alice", || setup.pki.revoke(&["alice"])).await;
     assert!(setup.read_as("alice").is_err(), "it is revoked");
-    setup.wait_for_log("the TLS handshake failed: its certificate is revoked");
+    setup.cluster.wait_for_log(node(1), "the TLS handshake failed: its certificate is revoked");
     let metrics = setup.curl("/metrics", "");
     assert!(metrics.contains("kv_connections_refused_total{reason=\"tls\"}"), "{metrics}");
     let address = setup.cluster.endpoint(node(1));
