@@ -49,3 +49,36 @@ fn writes_resume_after_full_disk() {
         assert_eq!((state.last.index, state.ballot.term), (LogIndex(4), Term(4)), "{file}");
     }
 }
+
+#[test]
+fn disk_may_fill_at_any_step_of_a_new_segment() {
+    const UNITS: u64 = 90;
+    for step in 0.. {
+        let vfs = MemVfs::new(1);
+        let OpenedLog { mut writer, .. } = reopen(&vfs);
+        let full_from = vfs.calls() + step;
+        vfs.add_fault(Fault {
+            ops: OpSet::WRITES,
+            when: FaultWhen::From(full_from),
+            kind: FaultKind::NoSpace,
+            path_contains: ".wal".to_owned(),
+        });
+        // Several units at once, so that some are still buffered when their segment ends.
+        for first in (1..=UNITS).step_by(9) {
+            let done = writer.handle((first..first + 9).map(unit).collect());
+            assert!(matches!(done, LogDone::Persisted { .. }), "step {step}: {done:?}");
+        }
+        let was_full = vfs.calls() > full_from;
+        vfs.clear_faults();
+        let all = LogDone::Persisted { upto: PersistSeq(UNITS) };
+        assert_eq!(writer.handle(Vec::new()), all, "step {step}");
+        drop(writer);
+        vfs.crash(CrashPolicy::LOSE_UNSYNCED, 1);
+        assert_eq!(reopen(&vfs).state.last.index, LogIndex(UNITS), "step {step}");
+        if !was_full {
+            let segments =
+                vfs.files().into_iter().filter(|it| it.extension() == Some("wal".as_ref()));
+            return assert!(segments.count() > 3, "the units fill several segments");
+        }
+    }
+}

@@ -54,6 +54,14 @@ impl Handover {
     fn settle(&self) -> Result<()> {
         sync_names(&*self.vfs, &self.dir)?;
         self.old.sync(self.end)?;
+        match self.seal() {
+            // The seal may lie beyond the preallocated space. A crash could lose it too.
+            Err(error) if error.is_full_disk() => Ok(()),
+            sealed => sealed,
+        }
+    }
+
+    fn seal(&self) -> Result<()> {
         let mut seal = Vec::new();
         let place = Place { epoch: self.epoch, offset: self.end };
         let meta = Meta { kind: kind::SEAL, sequence: self.last_sequence, durable_to: self.end };

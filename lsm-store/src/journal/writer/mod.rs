@@ -18,7 +18,7 @@ use lsm_table::rng::SplitMix64;
 use lsm_table::vfs::Vfs;
 
 use super::counters::{Counters, JournalMetrics};
-use super::draft::no_space;
+use super::draft::{Draft, no_space};
 use super::maintenance::{Maintenance, Plan, Prepared};
 use super::reader::{JournalReader, Shared};
 use super::record::{self, MAX_PAYLOAD_BYTES, Meta, Place, kind, record_bytes};
@@ -317,13 +317,7 @@ impl Journal {
     /// `NoSpace`, in which case the records stay buffered for the next call; otherwise as [`Journal::sync`].
     pub fn sync_if_room(&mut self) -> Result<()> {
         self.check_alive()?;
-        match self.write() {
-            Err(error) if error.is_full_disk() => {
-                let needed = self.buffer.len() as u64;
-                return Err(no_space(error, &*self.vfs, &self.dir, needed));
-            }
-            written => self.poison_on_error(written)?,
-        }
+        self.write_if_room()?;
         self.sync()
     }
 
@@ -443,6 +437,16 @@ impl Journal {
         if self.maintenance.has_helper() { Ok(()) } else { self.maintenance.run_pending() }
     }
 
+    /// Fails with `NoSpace` on a full disk, and keeps the records buffered. Any other failure poisons the journal.
+    fn write_if_room(&mut self) -> Result<()> {
+        match self.write() {
+            Err(error) if error.is_full_disk() => {
+                Err(no_space(error, &*self.vfs, &self.dir, self.buffer.len() as u64))
+            }
+            written => self.poison_on_error(written),
+        }
+    }
+
     fn write_and_sync(&mut self) -> Result<()> {
         if let Some(pending) = self.start_sync()? { pending.run() } else { Ok(()) }
     }
@@ -548,8 +552,7 @@ impl Journal {
         head: &[u8],
         first_record_bytes: u64,
     ) -> Result<()> {
-        let written = self.write();
-        self.poison_on_error(written)?;
+        self.write_if_room()?;
         let Some(old) = &self.tail else { return Ok(()) };
         let late = !old.syncer.is_settled()
             || (self.maintenance.has_helper() && !self.maintenance.is_ready());
@@ -557,7 +560,7 @@ impl Journal {
         let link_end = SEGMENT_HEADER_BYTES + record_bytes(LINK_BYTES);
         let head_end = link_end + record_bytes(head.len() as u64);
         let needed = head_end.saturating_add(first_record_bytes);
-        let number = old.number;
+        let (number, seal) = (old.number, [old.end, old.last_checksum]);
         // A segment prepared in an older format version is replaced.
         let prepared = match self.maintenance.claim().filter(|it| it.plan.formats == self.formats) {
             Some(prepared) => prepared,
@@ -566,8 +569,15 @@ impl Journal {
                 self.maintenance.prepare(plan)?
             }
         };
+        let (content, last_checksum) = first_records(seal, prepared.plan.epoch, sequence, head);
+        // Before the file has its name, so that a failure leaves the log unchanged.
+        let Draft { file, tmp, .. } = &prepared.draft;
+        if let Err(error) = file.write_all_at(&content, SEGMENT_HEADER_BYTES).context("write", tmp)
+        {
+            return Err(prepared.draft.discard(error, needed));
+        }
         let Some(old) = self.tail.take() else { return Ok(()) };
-        let begun = self.hand_over(&old, prepared, sequence, head);
+        let begun = self.hand_over(&old, prepared, sequence, (head_end, last_checksum));
         match self.poison_on_error(begun) {
             Ok(begun) => {
                 self.maintenance.schedule_handover(&begun.syncer);
@@ -581,29 +591,17 @@ impl Journal {
         }
     }
 
-    /// Publishes a prepared file and writes its link and head records.
+    /// Publishes a prepared file, whose last record is its head.
     fn hand_over(
         &self,
         old: &Tail,
         prepared: Prepared,
         sequence: u64,
-        head: &[u8],
+        (head_end, last_checksum): (u64, u64),
     ) -> Result<Tail> {
         let Prepared { plan: Plan { formats, number, epoch, len, .. }, draft } = prepared;
         let path = draft.name()?;
         let file = Arc::clone(&draft.file);
-        let seal = [old.end, old.last_checksum].map(u64::to_le_bytes).concat();
-        let mut content = Vec::new();
-        let meta = |kind| Meta { kind, sequence, durable_to: 0 };
-        let place = |content: &Vec<u8>| Place {
-            epoch,
-            offset: SEGMENT_HEADER_BYTES + content.len() as u64,
-        };
-        let at = place(&content);
-        record::encode(&mut content, at, meta(kind::JOINT), &[&seal]);
-        let at = place(&content);
-        let last_checksum = record::encode(&mut content, at, meta(kind::HEAD), &[head]);
-        file.write_all_at(&content, SEGMENT_HEADER_BYTES).context("write", &path)?;
         let handover = Handover {
             vfs: Arc::clone(&self.vfs),
             dir: self.dir.clone(),
@@ -614,7 +612,6 @@ impl Journal {
             published_end: SEGMENT_HEADER_BYTES,
             min_len: old.published_len,
         };
-        let head_end = SEGMENT_HEADER_BYTES + content.len() as u64;
         let len = len.unwrap_or(SEGMENT_HEADER_BYTES);
         let poison = Arc::clone(&self.poison);
         Ok(Tail {
@@ -664,4 +661,19 @@ impl Drop for Journal {
     fn drop(&mut self) {
         self.stop_helper();
     }
+}
+
+/// Encodes a segment's link and head records, and returns them with the checksum of the head. `seal` is the end and the last
+/// checksum of its predecessor.
+fn first_records(seal: [u64; 2], epoch: u64, sequence: u64, head: &[u8]) -> (Vec<u8>, u64) {
+    let seal = seal.map(u64::to_le_bytes).concat();
+    let mut content = Vec::new();
+    let meta = |kind| Meta { kind, sequence, durable_to: 0 };
+    let place =
+        |content: &Vec<u8>| Place { epoch, offset: SEGMENT_HEADER_BYTES + content.len() as u64 };
+    let at = place(&content);
+    record::encode(&mut content, at, meta(kind::JOINT), &[&seal]);
+    let at = place(&content);
+    let last_checksum = record::encode(&mut content, at, meta(kind::HEAD), &[head]);
+    (content, last_checksum)
 }
