@@ -5,11 +5,14 @@
 
 use kv_net::Reservation;
 use kv_service::{Charge, MemoryBudget, MemoryUse, Op};
-use kv_types::{Fault, Overload, Request, Response};
+use kv_types::{Fault, Overload, Request, Response, Threshold};
 use tokio::time::timeout;
 
 use crate::{caller::Caller, errors::GrpcResult};
 
+/// The size up to which a listing needs no reservation.
+const UNRESERVED_BYTES: Threshold =
+    Threshold::new("unreserved listing", MemoryBudget::SMALL).at_least(64);
 /// The memory that is left free for reading the next page, which reserves its own.
 const PAGE_BYTES: usize = 8 << 20;
 /// A gRPC message must stay below 2 GiB for etcd's client.
@@ -61,7 +64,7 @@ impl<'a> ListingMemory<'a> {
     /// Grows the reservation to `bytes`, leaving headroom for another page if `has_more`. Returns `false` if the memory
     /// does not become available in time.
     pub(crate) async fn grow(&mut self, bytes: usize, has_more: bool) -> GrpcResult<bool> {
-        if bytes <= MemoryBudget::SMALL {
+        if bytes <= UNRESERVED_BYTES.get() {
             return Ok(true);
         }
         self.check(bytes)?;

@@ -13,7 +13,7 @@ use crate::errors::GrpcResult;
 
 /// The limits on the requests that share one round of catching up with the leader.
 const BATCH_REQUESTS_MAX: Threshold = Threshold::new("watch requests", 256);
-const BATCH_BYTES_MAX: usize = 16 << 10;
+const BATCH_BYTES_MAX: Threshold = Threshold::new("bytes of watch requests", 16 << 10).at_least(16);
 
 /// Yields the requests that have arrived together, after waiting for `catch_up` if they need it.
 pub(super) fn batches<F: Future>(
@@ -43,7 +43,7 @@ fn take_ready(
     let (mut batch, mut bytes) = (vec![first], 0);
     while let Some(Ok(last)) = batch.last() {
         bytes += last.encoded_len();
-        if batch.len() == BATCH_REQUESTS_MAX.get() || bytes >= BATCH_BYTES_MAX {
+        if batch.len() == BATCH_REQUESTS_MAX.get() || bytes >= BATCH_BYTES_MAX.get() {
             break;
         }
         let Some(Some(next)) = requests.next().now_or_never() else { break };
