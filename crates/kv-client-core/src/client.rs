@@ -25,7 +25,7 @@ use crate::kv::keys::{IntoBytes, between};
 use crate::kv::operation::{ConditionalPut, Count, DeleteTarget, Get, Put, Range, mismatch};
 use crate::kv::scope::Scope;
 use crate::kv::transaction::Txn;
-use crate::kv::watch::{is_transient, retry_transient};
+use crate::kv::watch::retry_transient;
 use crate::kv::watch_dedup::WatchDedup;
 use crate::net::endpoints::Directory;
 use crate::net::retry::{self, Deadline, TIMEOUT_MAX};
@@ -487,13 +487,11 @@ impl Client {
     /// until there is a response or a permanent error.
     async fn wait_for(&self, request: Request, quiet: Duration) -> Result<Response> {
         let attempt_timeout = quiet + self.inner.settings.timeout;
-        loop {
+        retry_transient(|| {
             let deadline = Deadline::after(2 * attempt_timeout, Some(attempt_timeout));
-            match retry::read(&self.inner.directory, request.clone(), deadline).await {
-                Err(error) if is_transient(&error) => {}
-                result => return result,
-            }
-        }
+            retry::read(&self.inner.directory, request.clone(), deadline)
+        })
+        .await
     }
 
     /// Long-polls for changes, as [`wait_for`](Self::wait_for) does. Identical concurrent requests share one response.
