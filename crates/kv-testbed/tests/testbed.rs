@@ -46,7 +46,11 @@ fn search_exercises_both_protocols_under_faults() {
         "JSON streams",
         "native events",
         "etcd events",
+        "pages",
+        "etcd pages",
+        "cached snapshots",
         "renewals",
+        "kept leases",
         "compactions",
         "partitions",
     ] {

@@ -32,6 +32,8 @@ pub(super) const PUT: Method = ("etcdserverpb.KV/Put", "/v3/kv/put");
 pub(super) const RANGE: Method = ("etcdserverpb.KV/Range", "/v3/kv/range");
 pub(super) const DELETE: Method = ("etcdserverpb.KV/DeleteRange", "/v3/kv/deleterange");
 pub(super) const TXN: Method = ("etcdserverpb.KV/Txn", "/v3/kv/txn");
+pub(super) const GRANT: Method = ("etcdserverpb.Lease/LeaseGrant", "/v3/lease/grant");
+pub(super) const REVOKE: Method = ("etcdserverpb.Lease/LeaseRevoke", "/v3/lease/revoke");
 const AUTHENTICATE: Method = ("etcdserverpb.Auth/Authenticate", "/v3/auth/authenticate");
 
 pub(super) const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
@@ -58,7 +60,11 @@ pub(super) fn broken(error: impl Display) -> CallError {
 impl<'a> Etcd<'a> {
     /// Connects to a random node, and logs in. Pauses before it reports a failure.
     pub(super) async fn connect(world: &'a World<'a>) -> Option<Self> {
-        let (node, dialled_at) = (random().between(1, world.plan.nodes), Instant::now());
+        Self::connect_to(world, random().between(1, world.plan.nodes)).await
+    }
+
+    pub(super) async fn connect_to(world: &'a World<'a>, node: u64) -> Option<Self> {
+        let dialled_at = Instant::now();
         let dialled = async {
             Channel::over(world.cluster.connector().connect(&world.cluster.endpoint(node)).await?)
                 .await

@@ -1,4 +1,4 @@
-//! A client that renews leases for a while, and checks that they last as long as it was promised.
+//! Clients that renew leases for a while, and check that they last as long as promised, and not much longer.
 
 use std::time::Duration;
 
@@ -17,6 +17,10 @@ use super::{
 };
 
 const TTL: Duration = Duration::from_secs(2);
+/// It outlasts a failover of the client.
+const KEPT_TTL: Duration = Duration::from_secs(4);
+/// The time after its TTL by which a calm cluster has ended a lease.
+const EXPIRY_MAX: Duration = Duration::from_secs(1);
 const TICK: Duration = Duration::from_millis(1);
 
 pub(super) async fn hold(world: &World<'_>) {
@@ -39,16 +43,7 @@ async fn hold_one(
     mut promised: Instant,
 ) -> kv_client_core::Result<()> {
     let lease = kv.lease(TTL).await?.id();
-    let key = format!("leased/{lease}");
-    let revision = kv.put(&key, "").lease_id(lease).await?.revision;
-    let get = GetRequest { key: key.into(), revision: None, consistency: Consistency::stale(None) };
-    let is_deleted = || {
-        let mut reads =
-            world.cluster.ids().into_iter().map(|id| world.cluster.parts(id).state.get(&get));
-        reads.any(
-            |it| matches!(it, Ok(Response::Value { revision: at, found: None }) if at >= revision),
-        )
-    };
+    let is_deleted = attach_key(world, kv, lease).await?;
     while random().chance(800) && world.is_busy_after(TTL * 5 / 4).await {
         let (sent_at, was_deleted) = (Instant::now(), is_deleted());
         match renew(world, kv, lease).await? {
@@ -66,7 +61,50 @@ async fn hold_one(
     }
     sleep_until(promised - TICK).await;
     assert!(Instant::now() >= promised || !is_deleted(), "lease {lease} has expired too early");
+    if world.plan.is_calm() && random().chance(500) {
+        sleep_until(promised + EXPIRY_MAX).await;
+        assert!(is_deleted(), "lease {lease} has outlived its TTL");
+        world.count("expiries");
+    }
     Ok(())
+}
+
+/// Leaves the renewals to the client, which must report a loss before the cluster can act on it.
+pub(super) async fn keep(world: &World<'_>) {
+    let kv = world.client();
+    let keep_one = async || {
+        let lease = kv.lease(KEPT_TTL).keep_alive().await?;
+        let is_deleted = attach_key(world, &kv, lease.id()).await?;
+        while world.is_busy_after(TTL / 4).await && !lease.is_lost() {
+            assert!(!is_deleted(), "lease {} has expired unnoticed", lease.id());
+        }
+        kv_client_core::Result::<_>::Ok(lease.is_lost())
+    };
+    while world.is_busy_after(TTL / 4).await {
+        match keep_one().await {
+            Ok(false) => world.count("kept leases"),
+            Ok(true) => world.failed("a kept lease", "it is lost"),
+            Err(error) => world.failed("a kept lease", error),
+        }
+    }
+}
+
+/// Returns a function that tells whether any node has deleted the key since.
+async fn attach_key<'a>(
+    world: &'a World<'_>,
+    kv: &Client,
+    lease: u64,
+) -> kv_client_core::Result<impl Fn() -> bool + 'a> {
+    let key = format!("leased/{lease}");
+    let revision = kv.put(&key, "").lease_id(lease).await?.revision;
+    let get = GetRequest { key: key.into(), revision: None, consistency: Consistency::stale(None) };
+    Ok(move || {
+        let mut reads =
+            world.cluster.ids().into_iter().map(|id| world.cluster.parts(id).state.get(&get));
+        reads.any(
+            |it| matches!(it, Ok(Response::Value { revision: at, found: None }) if at >= revision),
+        )
+    })
 }
 
 /// Returns whether the lease exists.
@@ -83,7 +121,7 @@ async fn renew(world: &World<'_>, kv: &Client, lease: u64) -> kv_client_core::Re
 }
 
 /// Renews the lease on a stream that first names a few unknown ones.
-async fn renew_through_etcd(etcd: &Etcd<'_>, lease: i64) -> Result<bool, CallError> {
+pub(super) async fn renew_through_etcd(etcd: &Etcd<'_>, lease: i64) -> Result<bool, CallError> {
     let unknown = (0..*random().pick(&[0, 0, 4])).map(|it| i64::MAX - it);
     let requests = Vec::from_iter(unknown.chain([lease]).map(|id| LeaseRequest { id }));
     let mut responses = if random().chance(300) {

@@ -1,4 +1,4 @@
-//! [`Ledger`]: the changes of every revision, against which watches are checked.
+//! [`Ledger`]: the changes of every revision, against which watches and listings are checked.
 //!
 //! It compares the keys at consecutive revisions, so it shares no code with the delivery of events. The linearizability of the
 //! clients' reads vouches for those keys.
@@ -23,9 +23,23 @@ pub(super) struct Ledger {
     pub(super) revision: u64,
     /// The highest compaction revision of any node.
     pub(super) compacted: u64,
+    /// The limit on the size of the keys and values.
+    pub(super) bytes_max: Option<u64>,
     keys: BTreeMap<Bytes, KeyValue>,
     /// By revision, and then by key.
     changes: Vec<Change>,
+}
+
+/// The first keys of a range at one revision, as a client has received them.
+#[derive(Debug)]
+pub(super) struct Listing {
+    pub(super) range: KeyRange,
+    pub(super) revision: u64,
+    /// Each key with its value and the revision of its last change.
+    pub(super) items: Vec<(Bytes, Bytes, u64)>,
+    pub(super) has_more: bool,
+    /// The number of all keys in the range.
+    pub(super) count: Option<u64>,
 }
 
 /// The events that a watch has received.
@@ -33,6 +47,7 @@ pub(super) struct Ledger {
 pub(super) struct Observed {
     pub(super) range: KeyRange,
     pub(super) has_previous: bool,
+    pub(super) filter: Option<Filter>,
     pub(super) after: u64,
     /// The watch has been told that it has everything up to this revision.
     pub(super) position: u64,
@@ -41,11 +56,19 @@ pub(super) struct Observed {
     compacted: BTreeSet<u64>,
 }
 
+/// The kind of change that a watch leaves out, numbered as in etcd's API.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Filter {
+    NoPut = 0,
+    NoDelete = 1,
+}
+
 impl Observed {
     pub(super) const fn new(range: KeyRange, has_previous: bool, after: u64) -> Self {
         Self {
             range,
             has_previous,
+            filter: None,
             after,
             position: after,
             changes: Vec::new(),
@@ -102,7 +125,27 @@ impl Ledger {
                 }
             }
             self.revision = revision;
+            let bytes = self.keys.values().map(|it| (it.key.len() + it.value.len()) as u64).sum();
+            assert!(
+                self.bytes_max.is_none_or(|max| max >= bytes),
+                "revision {revision} exceeds the limit with {bytes} bytes"
+            );
         }
+    }
+
+    pub(super) fn check_listing(&self, listing: &Listing) {
+        let Listing { range, revision, items, has_more, count } = listing;
+        assert!(*revision <= self.revision, "{listing:?} is beyond revision {}", self.revision);
+        let changes = self.changes.iter().filter(|it| it.revision <= *revision);
+        let latest = BTreeMap::from_iter(changes.map(|it| (&it.key, it.now.clone())));
+        let found = latest.into_values().flatten().filter(|it| range.contains(&it.key));
+        let all = Vec::from_iter(found.map(|it| (it.key, it.value, it.mod_revision)));
+        assert!(
+            all.starts_with(items)
+                && *has_more == (items.len() < all.len())
+                && count.is_none_or(|it| it == all.len() as u64),
+            "{listing:?} should be the start of {all:?}"
+        );
     }
 
     pub(super) fn check(&self, watch: &Observed) {
@@ -113,7 +156,10 @@ impl Ledger {
             self.revision
         );
         let is_due = |it: &&Change| {
-            (after + 1..=*position).contains(&it.revision) && range.contains(&it.key)
+            let left_out_by = if it.now.is_some() { Filter::NoPut } else { Filter::NoDelete };
+            (after + 1..=*position).contains(&it.revision)
+                && range.contains(&it.key)
+                && watch.filter != Some(left_out_by)
         };
         let mut received = watch.changes.iter();
         for mut expected in self.changes.iter().filter(is_due).cloned() {

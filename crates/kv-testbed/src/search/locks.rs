@@ -12,7 +12,7 @@ use etcd_wire::{
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    etcd::{Etcd, Method},
+    etcd::{Etcd, GRANT, Method, REVOKE},
     world::{World, up_to},
 };
 
@@ -20,8 +20,6 @@ const NAME: &str = "lock";
 const HOLD_MAX: Duration = Duration::from_millis(400);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-const GRANT: Method = ("etcdserverpb.Lease/LeaseGrant", "/v3/lease/grant");
-const REVOKE: Method = ("etcdserverpb.Lease/LeaseRevoke", "/v3/lease/revoke");
 const LOCK: Method = ("v3lockpb.Lock/Lock", "/v3/lock/lock");
 
 /// It must cover the turns of both clients, which take six commits. Over full links, each takes up to two seconds.

@@ -7,19 +7,25 @@
 //! |---|---|
 //! | the history is linearizable | `traffic` |
 //! | a watch gets exactly the changes of its keys, and its progress on request | `watches`, `ledger` |
-//! | a lease lasts for its TTL after each renewal | `leases` |
-//! | a lock has one holder | `locks` |
+//! | pages, counts and caches match the keys at their revision, which is as recent as requested | `listings`, `ledger` |
+//! | a lease lasts for its TTL after each renewal, and then ends | `leases` |
+//! | a lock has one holder, and an increment counts once | `locks`, `counter` |
+//! | a forbidden request is denied, and only a faulty one is rejected | `permissions`, `rejections` |
 //! | an unused token expires | `tokens` |
 //! | no request fails without a fault, and no election occurs without an event | `world` |
-//! | the nodes converge, and leases, memory, connections and the usage of limits return to their starting values | `accounts` |
+//! | each node serves again, all converge, and leases, memory, connections, tasks and the usage of limits return to their starting values | `accounts` |
 
 mod accounts;
+mod counter;
 mod etcd;
 mod faults;
 mod leases;
 mod ledger;
+mod listings;
 mod locks;
+mod permissions;
 mod plan;
+mod rejections;
 mod tokens;
 mod traffic;
 mod translate;
@@ -67,6 +73,7 @@ pub fn run(seed: u64) -> Report {
 }
 
 async fn explore(cluster: &Cluster, plan: Plan) -> Report {
+    let tasks = cluster.ids().into_iter().map(|id| cluster.process(id).tasks()).max();
     let world = &World::prepare(cluster, plan).await;
     // They outlive the rounds, so that their sessions and tokens age.
     let mut callers = Vec::from_iter((0..plan.callers).map(|id| traffic::Caller::new(world, id)));
@@ -74,12 +81,14 @@ async fn explore(cluster: &Cluster, plan: Plan) -> Report {
         if round > 0 {
             tokens::check_expiry(world, faults::skip_weeks(world)).await;
         }
-        timeout(ROUND_MAX, run_round(world, &mut callers)).await.expect("the clients finish");
+        timeout(ROUND_MAX, run_round(world, round, &mut callers))
+            .await
+            .expect("the clients finish");
     }
     drop(callers);
     linearizability::check(&world.history.borrow())
         .unwrap_or_else(|violation| panic!("{violation}"));
-    accounts::check(world).await;
+    accounts::check(world, tasks.expect("there is a node")).await;
     if plan.disturbance == Disturbance::None && plan.rounds == 1 {
         let log: String = cluster.ids().into_iter().map(|id| cluster.log(id)).collect();
         let error = log.lines().find(|line| line.starts_with("ERROR"));
@@ -88,21 +97,25 @@ async fn explore(cluster: &Cluster, plan: Plan) -> Report {
     Report { counts: world.counts.take(), fingerprint: fingerprint() }
 }
 
-async fn run_round(world: &World<'_>, callers: &mut [traffic::Caller]) {
+async fn run_round(world: &World<'_>, round: u32, callers: &mut [traffic::Caller]) {
     let (plan, term) = (world.plan, world.term());
     world.phase.send_replace(Phase::Busy);
     let mut writers =
         vec![faults::inflict(world).boxed_local(), traffic::compact(world).boxed_local()];
     writers.extend(callers.iter_mut().map(|caller| caller.run(world).boxed_local()));
     writers.extend((0..plan.bulk_writers).map(|_| traffic::write_bulk(world).boxed_local()));
-    writers.push(leases::hold(world).boxed_local());
+    writers.extend([leases::hold(world).boxed_local(), leases::keep(world).boxed_local()]);
+    writers.extend(plan.has_counter.then(|| counter::contend(world, round).boxed_local()));
+    writers.extend(plan.has_users.then(|| permissions::trespass(world).boxed_local()));
     writers.extend(plan.has_lock.then(|| locks::contend(world).boxed_local()));
     let writing = async {
         run_all(writers).await;
         world.phase.send_replace(Phase::Written(traffic::write_all_keys(world).await));
     };
-    let (observed, ()) =
-        tokio::join!(run_all((0..plan.watchers).map(|_| watches::watch(world))), writing);
+    let watching = run_all((0..plan.watchers).map(|_| watches::watch(world)));
+    let (observed, listings, ()) =
+        tokio::join!(watching, scheduled(listings::list(world)), writing);
+    listings.iter().for_each(|listing| world.ledger().check_listing(listing));
     observed.iter().flatten().for_each(|watch| world.ledger().check(watch));
     world.check_term(term);
 }

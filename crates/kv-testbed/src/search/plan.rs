@@ -39,6 +39,7 @@ pub struct Plan {
     pub(super) mix: Mix,
     pub(super) watchers: u32,
     pub(super) has_lock: bool,
+    pub(super) has_counter: bool,
     /// The number of clients that keep the links full.
     pub(super) bulk_writers: u32,
     /// The longest pause between two compactions.
@@ -98,6 +99,7 @@ impl Plan {
             mix: draw_mix(random),
             watchers: *random.pick(&[1, 2, 4]),
             has_lock: random.chance(300),
+            has_counter: random.chance(300),
             bulk_writers: if is_saturated { *random.pick(&[2, 12]) } else { 0 },
             compaction_time: ms(*random.pick(&[300, 2_000, 60_000])),
             settings: Settings {
@@ -114,6 +116,11 @@ impl Plan {
                 lease_reads: random.chance(200),
             },
         }
+    }
+
+    /// Returns whether nothing delays a request: neither an event nor a full link.
+    pub(super) fn is_calm(&self) -> bool {
+        self.disturbance == Disturbance::None && self.bulk_writers == 0
     }
 
     pub(super) fn setup(&self) -> Setup {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use etcd_wire::messages::{PutRequest, PutResponse};
 use futures::future::join_all;
-use kv_client_core::{Client, Consistency, Effect, ErrorKind};
+use kv_client_core::{Client, Consistency, Effect};
 use kv_sim::{
     history::{ClientId, Outcome, ShowRequest, normalize},
     workload::Workload,
@@ -17,20 +17,13 @@ use kv_types::{
 use tokio::time::Instant;
 
 use super::{
-    etcd::{COMPACTED, Etcd, PUT},
+    etcd::{Etcd, PUT},
     ledger::{PREFIX, key},
+    rejections::Rejection,
     translate,
     world::{World, random},
 };
 
-/// The errors with which etcd's API rejects a request of the workload on its merits.
-const REJECTIONS: [&str; 5] = [
-    COMPACTED,
-    "etcdserver: mvcc: required revision is a future revision",
-    "etcdserver: requested lease not found",
-    "etcdserver: duplicate key given in txn request",
-    "etcdserver: key not found",
-];
 /// The errors that promise that a write has had no effect, however often its node has tried it.
 const REFUSALS: [&str; 4] = [
     "etcdserver: no leader",
@@ -51,7 +44,7 @@ impl Caller {
     pub(super) fn new(world: &World<'_>, id: u32) -> Self {
         let workload =
             Workload::new(id, world.plan.keys, world.plan.value_bytes_max, world.plan.mix);
-        Self { id: ClientId(id), workload, native: world.client().scoped(PREFIX) }
+        Self { id: ClientId(id), workload, native: world.client() }
     }
 
     pub(super) async fn run(&mut self, world: &World<'_>) {
@@ -91,7 +84,12 @@ async fn call(
     };
     let mut history = world.history.borrow_mut();
     match &outcome {
-        Outcome::Answered(response) => history.answer(id, response.clone()),
+        Outcome::Answered(response) => {
+            if let Response::Written { revision, .. } = response {
+                world.acknowledge(*revision);
+            }
+            history.answer(id, response.clone());
+        }
         Outcome::NoEffect => history.no_effect(id),
         Outcome::Unknown => history.give_up(id),
     }
@@ -105,7 +103,7 @@ async fn call_etcd(world: &World<'_>, etcd: &Etcd<'_>, request: &Request) -> Opt
     let sent_at = Instant::now();
     Some(match translate::send(etcd, request).await? {
         Ok(response) => Outcome::Answered(response),
-        Err(error) if REJECTIONS.contains(&&*error.message) && may_be_rejected(world, request) => {
+        Err(error) if Rejection::of_etcd(&error).is_some_and(|it| it.fits(world, request)) => {
             Outcome::NoEffect
         }
         Err(error) => {
@@ -116,39 +114,24 @@ async fn call_etcd(world: &World<'_>, etcd: &Etcd<'_>, request: &Request) -> Opt
     })
 }
 
-/// Returns whether a request can name a revision, a lease or a key that does not exist.
-fn may_be_rejected(world: &World<'_>, request: &Request) -> bool {
-    match request {
-        Request::Get(get) => get.revision.is_some_and(|it| it < world.ledger().compacted),
-        Request::Write(write) => matches!(
-            write.operation,
-            WriteOperation::Transaction(_)
-                | WriteOperation::Ordered(_)
-                | WriteOperation::RevokeLease { .. }
-        ),
-        Request::Range(_) | Request::Admin(_) | Request::Watch(_) => false,
-    }
-}
-
 async fn call_natively(world: &World<'_>, kv: &Client, request: &Request) -> Outcome {
     world.count("native calls");
     send(kv, request.clone()).await.map(Outcome::Answered).unwrap_or_else(|error| {
-        let is_rejected = matches!(
-            error.kind(),
-            ErrorKind::Compacted
-                | ErrorKind::FutureRevision
-                | ErrorKind::LeaseNotFound
-                | ErrorKind::BadInput
-        );
-        if !(is_rejected && may_be_rejected(world, request)) {
+        if !Rejection::of_native(error.kind()).is_some_and(|it| it.fits(world, request)) {
             world.failed(ShowRequest(request), &error);
         }
         if error.effect() == Effect::None { Outcome::NoEffect } else { Outcome::Unknown }
     })
 }
 
-async fn send(kv: &Client, request: Request) -> kv_client_core::Result<Response> {
+async fn send(unscoped: &Client, request: Request) -> kv_client_core::Result<Response> {
+    let kv = unscoped.scoped(PREFIX);
     match request {
+        // A scoped client refuses it.
+        Request::Write(WriteRequest {
+            operation: revoke @ WriteOperation::RevokeLease { .. },
+            ..
+        }) => unscoped.write(revoke, None).await,
         Request::Write(write) => kv.write(write.operation, None).await,
         Request::Admin(request) => kv.administer(request).await,
         Request::Get(request) => {
@@ -201,7 +184,7 @@ pub(super) async fn write_all_keys(world: &World<'_>) -> u64 {
     let then = (0..world.plan.keys).map(put).chain([clear]).collect();
     let operation = WriteOperation::Transaction(Transaction { then, ..Transaction::default() });
     let request = Request::Write(WriteRequest { tag: None, operation });
-    match call(world, ClientId(u32::MAX), &world.root().scoped(PREFIX), None, request).await {
+    match call(world, ClientId(u32::MAX), &world.root(), None, request).await {
         Outcome::Answered(Response::Transaction { revision, .. }) => revision,
         other => panic!("the cluster accepts no write after the faults: {other:?}"),
     }

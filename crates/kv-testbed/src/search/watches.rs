@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{
     etcd::{Etcd, broken},
-    ledger::{Observed, PREFIX, key},
+    ledger::{Filter, Observed, PREFIX, key},
     plan::Disturbance,
     translate::revision,
     world::{World, random, up_to},
@@ -75,11 +75,21 @@ async fn watch_natively(world: &World<'_>) -> Observed {
             }
             Ok(event) => observed.on_progress(event.revision()),
             Err(error) => {
-                // It may move to another node if its own one pauses or stops.
-                let is_protected = has_caught_up && world.plan.disturbance == Disturbance::None;
-                if error.kind() != ErrorKind::Compacted || is_protected {
-                    world.failed("a native watch", error);
-                }
+                let is_excused = match error.kind() {
+                    // It may move to another node if its own one pauses or stops.
+                    ErrorKind::Compacted => {
+                        let is_protected =
+                            has_caught_up && world.plan.disturbance == Disturbance::None;
+                        !is_protected && observed.position < world.ledger().compacted
+                    }
+                    ErrorKind::LimitExceeded => world.plan.has_tight_limits,
+                    _ => false,
+                };
+                assert!(
+                    is_excused,
+                    "a native watch at revision {} has failed: {error}",
+                    observed.position
+                );
                 break;
             }
         }
@@ -131,9 +141,7 @@ impl<'a> Session<'a> {
         queue: mpsc::Receiver<WatchRequest>,
     ) -> Result<(), CallError> {
         let (world, began) = (self.world, Instant::now());
-        let is_idle = world.last_revision().is_some()
-            && world.plan.disturbance == Disturbance::None
-            && world.plan.bulk_writers == 0;
+        let is_idle = world.last_revision().is_some() && world.plan.is_calm();
         (0..*random().pick(&[1, 1, 6])).for_each(|_| self.create());
         let is_json = world.last_revision().is_none() && random().chance(200);
         let mut responses = if is_json {
@@ -174,7 +182,12 @@ impl<'a> Session<'a> {
     }
 
     fn is_finished(&self) -> bool {
-        let is_done = |watch: &Watch| watch.is_created && is_complete(self.world, &watch.observed);
+        let is_done = |Watch { is_created, observed, .. }: &Watch| {
+            // The last revision consists of puts.
+            let misses_last =
+                observed.filter == Some(Filter::NoPut) && self.world.last_revision().is_some();
+            *is_created && (misses_last || is_complete(self.world, observed))
+        };
         self.open.is_empty() || !self.awaits_progress && self.open.values().all(is_done)
     }
 
@@ -184,7 +197,9 @@ impl<'a> Session<'a> {
     }
 
     fn create(&mut self) {
-        let (observed, is_current) = (draw(self.world), random().chance(600));
+        let (mut observed, is_current) = (draw(self.world), random().chance(600));
+        observed.filter =
+            random().chance(250).then(|| *random().pick(&[Filter::NoPut, Filter::NoDelete]));
         self.last_id += 1;
         self.send(Watching::Create(WatchCreateRequest {
             key: observed.range.start.clone(),
@@ -196,7 +211,7 @@ impl<'a> Session<'a> {
                 .unwrap_or_default(),
             start_revision: if is_current { 0 } else { observed.after.cast_signed() + 1 },
             progress_notify: random().chance(300),
-            filters: Vec::new(),
+            filters: Vec::from_iter(observed.filter.map(|it| it as i32)),
             prev_kv: observed.has_previous,
             watch_id: self.last_id,
             fragment: random().chance(300),

@@ -44,6 +44,8 @@ pub(super) struct World<'a> {
     pub(super) counts: RefCell<BTreeMap<&'static str, u64>>,
     pub(super) restarts: RefCell<Vec<Restart>>,
     ledger: RefCell<Ledger>,
+    /// The revisions of the acknowledged puts, each with the time of its response.
+    acknowledged: RefCell<Vec<(u64, Instant)>>,
 }
 
 /// A graceful restart, during which a node ends its streams and refuses new calls.
@@ -65,7 +67,7 @@ pub(super) fn up_to(longest: Duration) -> Duration {
 
 impl<'a> World<'a> {
     pub(super) async fn prepare(cluster: &'a Cluster, plan: Plan) -> Self {
-        let (history, counts, restarts, ledger) = Default::default();
+        let (history, counts, restarts, ledger, acknowledged) = Default::default();
         let world = Self {
             cluster,
             plan,
@@ -74,6 +76,7 @@ impl<'a> World<'a> {
             counts,
             restarts,
             ledger,
+            acknowledged,
         };
         world.add_users_and_limits().await.expect("a new cluster accepts them");
         cluster.network().set_links(plan.links);
@@ -96,6 +99,7 @@ impl<'a> World<'a> {
             limit(prefix, Resource::Keys, self.plan.keys),
             limit(prefix, Resource::Size, 3_000),
         ];
+        self.ledger.borrow_mut().bytes_max = Some(space[1].max);
         kv.change_limits(LimitChange::Set(space)).await?;
         if !self.plan.has_users {
             return Ok(());
@@ -149,6 +153,16 @@ impl<'a> World<'a> {
 
     pub(super) fn count(&self, event: &'static str) {
         *self.counts.borrow_mut().entry(event).or_default() += 1;
+    }
+
+    pub(super) fn acknowledge(&self, revision: u64) {
+        self.acknowledged.borrow_mut().push((revision, Instant::now()));
+    }
+
+    /// Returns the highest revision that was acknowledged at least `age` ago.
+    pub(super) fn acknowledged(&self, age: Duration) -> u64 {
+        let all = self.acknowledged.borrow();
+        all.iter().filter(|(_, at)| at.elapsed() >= age).map(|it| it.0).max().unwrap_or(0)
     }
 
     /// Records a failed request, which only a fault excuses.
