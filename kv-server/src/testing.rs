@@ -256,6 +256,7 @@ impl Drop for TestCluster {
     fn drop(&mut self) {
         self.nodes.values().for_each(Node::kill_at_once);
         // The errors only say that the nodes were killed.
+        #[expect(clippy::disallowed_methods, reason = "these nodes run in real time")]
         drop(block_on(join_all(self.nodes.values().map(Node::stopped))));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::{ARROWS, root, rust_files, shown};
+use crate::{ARROWS, root, rust_files, shown, tree};
 
 #[test]
 fn their_lints_include_those_of_the_workspace() {
@@ -24,5 +24,14 @@ fn they_select_with_the_seeded_macro() {
         let text = fs::read_to_string(path).unwrap();
         let mut code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
         assert_eq!(code.find(|line| line.contains("tokio::select")), None, "in {}", shown(path));
+    }
+}
+
+#[test]
+fn installed_programs_lack_the_simulation() {
+    for (package, is_simulated) in
+        [("kv-server", false), ("kv-client", false), ("kv-testbed", true)]
+    {
+        assert_eq!(tree(&["-p", package]).contains("generator"), is_simulated, "{package}");
     }
 }
