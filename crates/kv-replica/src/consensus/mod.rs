@@ -44,7 +44,7 @@ use kv_state::{
 use kv_types::{AdminResponse, Fault, Outcome, Overload, Response};
 use raft_core::{
     Effects, FetchFailed, Input, LogIndex, Membership, Micros, NodeId, Raft, RoleChange,
-    SnapshotMeta, Term, Ticket, peer::Packet,
+    SnapshotMeta, Ticket, peer::Packet,
 };
 use raft_log::{FetchDone, FetchError, LogDone};
 
@@ -96,8 +96,6 @@ pub struct Consensus<W> {
     applied: Applied,
     /// Only read, so a panic leaves it intact. The wrapper keeps `Consensus` unwind safe, as it was released.
     state: AssertUnwindSafe<StateReader>,
-    /// The term below which this node does not lead, according to the applied state.
-    term_floor: Term,
     next_ticket: u64,
     proposals: Proposals<W>,
     reads: Reads<W>,
@@ -177,7 +175,6 @@ impl<W> Consensus<W> {
             role,
             role_changes: 0,
             applied,
-            term_floor: parts.state.counter_floors().term,
             state: AssertUnwindSafe(parts.state),
             next_ticket: 0,
             proposals: Proposals::new(parts.waiting_proposals_max, parts.linger_max),
@@ -311,7 +308,6 @@ impl<W> Consensus<W> {
             upgrade::adopt_level(&mut self.raft, applied.level);
         }
         self.applied = applied;
-        self.term_floor = self.state.counter_floors().term;
         self.flush_policy.on_durable(applied.durable);
         self.history.observe(&applied);
         // A snapshot carries stamps from entries that were never in this log.
@@ -327,7 +323,8 @@ impl<W> Consensus<W> {
         self.now = self.now.max(now);
         outbox.needs_comparison = self.raft.take_comparison_request();
         if self.failure.is_none() {
-            self.raft.skip_to_term(now, self.term_floor);
+            // From the live state, because a client's next write can arrive before the news of the apply that has raised it.
+            self.raft.skip_to_term(now, self.state.counter_floors().term);
             self.propose_queued(now);
             self.read_queued(now);
             self.raft.set_restore_allowance(if self.disk.is_short {

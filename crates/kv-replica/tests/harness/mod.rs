@@ -405,6 +405,14 @@ impl Cluster {
         self.served.extend(now_served.into_iter().map(|(_, token)| (token, id)));
     }
 
+    /// Applies the next job, and returns the input that tells consensus so.
+    pub(crate) fn apply_unnoticed(&mut self, id: u64) -> ConsensusInput<u64> {
+        let job = self.node(id).apply.pop_front().unwrap();
+        let (done, responses) = self.parts(id).applier.handle(job);
+        record_responses(&mut self.responses, responses);
+        ConsensusInput::ApplyDone(done)
+    }
+
     pub(crate) fn token(&mut self) -> u64 {
         self.next_token += 1;
         self.next_token

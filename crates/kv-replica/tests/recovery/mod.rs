@@ -1,9 +1,10 @@
-//! Recovery in place, interrupted at every write.
+//! New incarnations: a recovery in place that is interrupted at every write, and the election after an import.
 
 use std::{path::Path, sync::Arc};
 
-use kv_replica::{finish_recovery_in_place, recover_in_place};
-use kv_state::{identity::Identity, level::Level};
+use kv_replica::{ConsensusInput, Proposal, finish_recovery_in_place, recover_in_place};
+use kv_state::{Author, SUPERUSER, command, identity::Identity, level::Level};
+use kv_types::{BackupChange, Incarnation, IncarnationId, IncarnationOrigin, WireError};
 use lsm_store::vfs::{CrashPolicy, Vfs};
 
 use crate::harness::{Cluster, DIR, put};
@@ -39,4 +40,40 @@ fn crash_leaves_the_old_node_or_the_new_one() {
         interrupted[usize::from(is_new)] += 1;
     }
     assert!(interrupted.iter().all(|count| *count > 3), "{interrupted:?}");
+}
+
+/// The apply thread responds before consensus hears from it, so the client's next write may get there first.
+#[test]
+fn write_after_a_new_incarnation_stays_out_of_the_term_that_it_ends() {
+    let mut cluster = Cluster::new(1, 1);
+    cluster.raise(Level::NEWEST.get()).unwrap();
+    let incarnation = Incarnation {
+        id: IncarnationId(7),
+        origin: IncarnationOrigin::Import,
+        parent: IncarnationId::default(),
+        parent_revision: 0,
+        base: 1 << 50,
+    };
+    let command = command::change_backups(&BackupChange::Begin { incarnation, revision: 0 });
+    let command = command::sign(&command, Author { user: SUPERUSER, epoch: 0 });
+    let waiter = cluster.token();
+    cluster.node(1).applies_nothing = true;
+    cluster.input(
+        1,
+        ConsensusInput::Propose(vec![Proposal { command, return_previous: false, waiter }]),
+    );
+    cluster.run(10);
+    let applied = cluster.apply_unnoticed(1);
+    cluster.await_response(waiter).unwrap();
+
+    let write = cluster.propose(1, &put("k", "v"));
+    cluster.node(1).stalls = true;
+    cluster.run(1);
+    cluster.input(1, applied);
+    cluster.run(1);
+    (cluster.node(1).stalls, cluster.node(1).applies_nothing) = (false, false);
+    let response = cluster.await_response(write);
+    assert!(matches!(response, Ok(_) | Err(WireError::NoLeader { .. })), "{response:?}");
+    cluster.await_leader();
+    assert!(cluster.status(1).term.0 > 1 << 30);
 }
