@@ -96,6 +96,32 @@ fn acknowledged_writes_survive_stop_under_load() {
 }
 
 #[test]
+fn graceful_stop_leaves_nothing_to_replay() {
+    Setup::nodes(4).run(async |cluster| {
+        let kv = cluster.client();
+        for number in 0..100 {
+            kv.put(format!("kept/{number}"), "value").await.unwrap();
+        }
+        cluster.converged().await;
+        let (leader, mut ids) = (cluster.leader().await, cluster.ids());
+        // Last, so that no successor appends an entry meanwhile.
+        ids.sort_by_key(|id| *id == leader);
+        for &id in &ids {
+            cluster.stop(id).await;
+        }
+        for id in ids {
+            cluster.restart(id).await;
+            let log = cluster.log(id);
+            let started = log.lines().rfind(|line| line.contains(" replayed=")).unwrap();
+            assert!(
+                started.contains(" formatted=false") && started.contains(" replayed=0"),
+                "{started}"
+            );
+        }
+    });
+}
+
+#[test]
 fn stopping_node_follows_the_leader_until_its_requests_are_done() {
     for stops_leader in [false, true] {
         Setup::nodes(3).run(async |cluster| {

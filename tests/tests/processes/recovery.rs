@@ -59,6 +59,7 @@ async fn graceful_shutdown_exits_with_0_and_loses_nothing() {
     let client = cluster.client().await;
     put_many(&client, "kept", 100).await;
     let before = content(&client, Consistency::Linearizable).await;
+    let applied = cluster.wait_for_equal_states().await.applied_index;
     for id in cluster.ids() {
         assert_eq!(cluster.stop(id), Some(0), "node {id}: {}", cluster.log(id));
     }
@@ -70,6 +71,9 @@ async fn graceful_shutdown_exits_with_0_and_loses_nothing() {
         let log = cluster.log(id);
         let started = log.lines().rfind(|line| line.contains(" replayed=")).expect("a start");
         assert!(started.contains(" formatted=false"), "node {id}, the second start: {started}");
-        assert!(started.contains(" replayed=0"), "node {id} had everything in tables: {started}");
+        // The nodes append entries of their own, of which the last may have been committed but not applied.
+        let durable = started.split(' ').find_map(|it| it.strip_prefix("durable_index="));
+        let durable: u64 = durable.expect("a field of the start").parse().unwrap();
+        assert!(durable >= applied, "node {id} had up to {applied} in tables: {started}");
     }
 }
