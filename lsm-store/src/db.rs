@@ -7,6 +7,7 @@ use bytes::Bytes;
 use lsm_table::error::Result;
 use lsm_table::types::PartitionId;
 
+use crate::options::Options;
 use crate::store::{Range, Store};
 use crate::wal::{Durability, WriteBatch};
 
@@ -26,6 +27,26 @@ impl Db {
     /// As [`Store::open_default`].
     pub fn open(dir: impl AsRef<Path>) -> Result<Self> {
         Ok(Self::new(Store::open_default(dir)?, PartitionId::DEFAULT))
+    }
+
+    /// Like [`open`](Self::open), but `configure` may first change the default options. They apply until the map is closed.
+    ///
+    /// ```
+    /// use lsm_store::Db;
+    ///
+    /// # let dir = tempfile::tempdir()?;
+    /// Db::open(&dir)?.put("apple", "red")?;
+    ///
+    /// let db = Db::open_with(&dir, |options| options.memtable_bytes = 4 << 20)?;
+    /// db.put("plum", "blue")?;
+    /// assert_eq!(db.iter().collect::<Result<Vec<_>, _>>()?.len(), 2);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Store::open`].
+    pub fn open_with(dir: impl AsRef<Path>, configure: impl FnOnce(&mut Options)) -> Result<Self> {
+        Ok(Self::new(Store::open_default_with(dir.as_ref(), configure)?, PartitionId::DEFAULT))
     }
 
     /// Returns a partition of an open store as a map. Writes require [`Mode::Wal`](crate::Mode::Wal).
@@ -68,12 +89,17 @@ impl Db {
         self.store.write(batch, Durability::Sync).map(drop)
     }
 
+    /// Returns all entries in the order of their keys, as of this call.
+    pub fn iter(&self) -> Range {
+        self.prefix([])
+    }
+
     /// Returns the entries whose keys are in `range`, as of this call.
     pub fn range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> Range {
         self.store.view().range(self.partition, range)
     }
 
-    /// Returns the entries whose keys start with `prefix`, as of this call. The empty prefix selects all entries.
+    /// Returns the entries whose keys start with `prefix`, as of this call.
     pub fn prefix(&self, prefix: impl AsRef<[u8]>) -> Range {
         self.store.view().prefix(self.partition, prefix)
     }

@@ -36,10 +36,19 @@ impl Store {
     /// # Errors
     /// As [`Store::open`]. A store that was created with other partitions is an `InvalidArgument`.
     pub fn open_default(dir: impl AsRef<Path>) -> Result<Self> {
-        let (vfs, dir) = (RealVfs::new(), dir.as_ref());
+        Self::open_default_with(dir.as_ref(), |_options| {})
+    }
+
+    /// Like [`open_default`](Self::open_default), with the options that `configure` has changed.
+    pub(crate) fn open_default_with(
+        dir: &Path,
+        configure: impl FnOnce(&mut Options),
+    ) -> Result<Self> {
+        let vfs = RealVfs::new();
         let store_id = recorded_id(&vfs, dir)?.unwrap_or_else(random_id);
         let partition = PartitionOptions { name: "default".to_owned(), keep: Keep::NewestOnly };
-        let options = Options { mode: Mode::Wal, ..Options::new(store_id, vec![partition]) };
+        let mut options = Options { mode: Mode::Wal, ..Options::new(store_id, vec![partition]) };
+        configure(&mut options);
         Self::open(Arc::new(vfs), dir, options, Executor::Threads)
     }
 }
