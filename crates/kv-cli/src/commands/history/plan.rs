@@ -53,8 +53,8 @@ pub(super) struct Plan {
     damaged: Vec<(Box<[u8]>, Damage)>,
     /// The old items, in the order of `damaged`.
     old: Values,
-    /// The indexes of the keys to write, each with its new lease.
-    steps: Vec<(usize, u64)>,
+    /// The indexes of the keys to write, each with its new lease, and whether it grows.
+    steps: Vec<(usize, u64, bool)>,
 }
 
 /// The write that reverts one key.
@@ -72,10 +72,15 @@ impl Plan {
         self.steps.len()
     }
 
+    /// Puts the steps that free space first. No intermediate state then exceeds a limit that the last one meets.
+    pub(super) fn shrink_first(&mut self) {
+        self.steps.sort_by_key(|(_index, _lease, grows)| *grows);
+    }
+
     /// Returns the steps from the one at `first` on.
     pub(super) fn steps(&mut self, first: usize) -> impl Iterator<Item = Result<Step, Failure>> {
         let Self { damaged, old, steps } = self;
-        steps[first..].iter().map(|&(index, lease)| {
+        steps[first..].iter().map(|&(index, lease, _grows)| {
             let ((key, damage), value) = (&damaged[index], old.get(index)?.map(|it| it.value));
             Ok(Step { key: Bytes::copy_from_slice(key), current: damage.current, value, lease })
         })
@@ -124,6 +129,8 @@ pub(super) async fn plan(
         planner.look_up_leases(then.iter().flatten()).await?;
         for (((index, (key, damage)), now), then) in (first..).zip(part).zip(now).zip(then) {
             let key = Bytes::copy_from_slice(key);
+            let size = |item: &Option<KeyValue>| item.as_ref().map(|it| it.value.len());
+            let grows = size(&then) > size(&now);
             let fate = if damage.good == 0 {
                 planner.exceptions.changed += 1;
                 planner.preview.push("keep", &key, now.as_ref(), None)?;
@@ -132,14 +139,14 @@ pub(super) async fn plan(
                 planner.undo(&key, now, then).await?
             };
             if let Fate::Written { lease } = fate {
-                steps.push((index, lease));
+                steps.push((index, lease, grows));
             }
             fates.push(fate);
         }
     }
     planner.finish()?;
     if selection.may_split_transactions(fates.contains(&Fate::Kept)) {
-        let written = steps.iter().map(|(index, _lease)| damaged[*index].1.changes);
+        let written = steps.iter().map(|(index, ..)| damaged[*index].1.changes);
         let revisions = written.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)));
         let fate_of =
             |key: &[u8], revision| match damaged.binary_search_by(|(it, _)| (**it).cmp(key)) {

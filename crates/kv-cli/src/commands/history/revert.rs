@@ -185,6 +185,7 @@ async fn apply(
 
 /// Applies the steps in several transactions, and stops at the first one whose keys have changed.
 async fn apply_in_batches(kv: &Client, plan: &mut Plan) -> Result<u64, Failure> {
+    plan.shrink_first();
     let (mut done, mut keys_max, mut revision) = (0, BATCH_KEYS, 0);
     while done < plan.len() {
         let batch = batch(plan, done, keys_max, BATCH_BYTES)?;
