@@ -59,6 +59,16 @@ async fn set(output: Output, kv: &Client, args: &SetLimits) -> Result<(), Failur
     if let Subject::User(name) = &subject {
         check_user(kv, name).await?;
     }
+    if let Subject::Prefix(prefix) = &subject
+        && let Some(stem) = prefix.strip_suffix(b"*")
+    {
+        narrate(&format!(
+            "warning: a prefix is not a pattern, so this limits only the keys that start with {}\n\
+             hint: to limit all keys under {stem}, use --prefix '{stem}'",
+            escape(prefix),
+            stem = escape(stem)
+        ));
+    }
     kv.change_limits(LimitChange::Set(limits)).await.map_err(Failure::Write)?;
     let usage = await_count(kv, &subject).await?;
     for LimitUse { limit, .. } in
