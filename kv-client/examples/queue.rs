@@ -35,7 +35,7 @@ pub(crate) async fn work(kv: &Client, ttl: Duration, perform: impl AsyncFn(&[u8]
     let alive = kv.lease(ttl).keep_alive().await?;
     // A job becomes available when it is written, and when its claim disappears with the lease of its worker.
     let watch = kv.watch(prefix("jobs/")).and(prefix("claims/jobs/"));
-    let mut events = watch.with_initial_state().resync().open();
+    let mut events = watch.with_initial_state().resync().await?;
     while let Some(event) = events.next().await {
         let keys: Vec<_> = match event? {
             WatchEvent::State { items, .. } => items.into_iter().map(|it| it.key).collect(),

@@ -147,7 +147,7 @@
 //! use futures::StreamExt as _;
 //! use kv_client::{WatchEvent, prefix};
 //!
-//! let mut jobs = kv.watch(prefix("job/")).with_initial_state().open();
+//! let mut jobs = kv.watch(prefix("job/")).with_initial_state().await?;
 //! # kv.put("job/1", "new").await?;
 //! while let Some(event) = jobs.next().await {
 //!     match event? {

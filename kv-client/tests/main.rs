@@ -1,5 +1,6 @@
 //! Integration tests of the client and `kvctl`, against fake and real nodes.
 
+mod async_code;
 #[cfg(feature = "typed")]
 mod cache;
 mod client;
@@ -20,6 +21,7 @@ mod releases;
 mod scope;
 mod spans;
 mod spawn;
+mod ttl;
 #[cfg(feature = "typed")]
 mod typed;
 mod unresponsive;

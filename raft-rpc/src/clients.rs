@@ -2,6 +2,7 @@
 //! here translate it for an older end. Not part of the stable API.
 
 use std::{
+    collections::BTreeSet,
     future::Future,
     task::{self, Poll},
     time::Duration,
@@ -10,7 +11,7 @@ use std::{
 use kv_net::{Connector, Io, RequestMemory};
 use kv_types::{
     Fault, Growing, LoggedIn, Login, ManageRequest, ManageResponse, NodeDescription, NodeStatus,
-    Outcome, Request, Response, TYPED_VERSION, TimedRequest, WatchRequest,
+    Outcome, Request, Response, TTL_VERSION, TYPED_VERSION, TimedRequest, WatchRequest, ttl::Ttls,
 };
 use tarpc::{client::RpcError, context::Context};
 
@@ -41,8 +42,8 @@ pub struct Accepted<'a> {
 
 /// The watches of a connection that are alone in their batches. The implementation bounds their number.
 pub trait Watches {
-    /// Adds the watch of request `id`.
-    fn push(&mut self, id: u64, watch: WatchRequest, timeout: Duration);
+    /// Adds the watch of request `id`. It `is_resumed` if a node has accepted it before.
+    fn push(&mut self, id: u64, watch: WatchRequest, timeout: Duration, is_resumed: bool);
 
     /// Returns the response to the next batch, with the id of its request.
     fn poll_response(&mut self, cx: &mut task::Context<'_>) -> Poll<(u64, Vec<Outcome<Response>>)>;
@@ -51,18 +52,33 @@ pub trait Watches {
     fn is_empty(&self) -> bool;
 }
 
-impl<W: Watches> Parked<NativeRequest, NativeResponse> for W {
+/// The watches of a connection with the typed service, in which two calls can be one.
+struct ParkedWatches<W> {
+    watches: W,
+    /// The ids of the calls of `resume_watch`.
+    resumed: BTreeSet<u64>,
+}
+
+impl<W: Watches> Parked<NativeRequest, NativeResponse> for ParkedWatches<W> {
     fn park(&mut self, id: u64, request: NativeRequest) -> Option<NativeRequest> {
+        if let NativeRequest::ResumeWatch { watch, timeout_ms } = request {
+            self.resumed.insert(id);
+            self.watches.push(id, watch, Duration::from_millis(timeout_ms.into()), true);
+            return None;
+        }
         let NativeRequest::Execute { batch } = request else { return Some(request) };
-        park_watch(self, id, batch).map(|batch| NativeRequest::Execute { batch })
+        park_watch(&mut self.watches, id, batch).map(|batch| NativeRequest::Execute { batch })
     }
 
     fn poll_response(&mut self, cx: &mut task::Context<'_>) -> Poll<(u64, NativeResponse)> {
-        Watches::poll_response(self, cx).map(|(id, batch)| (id, NativeResponse::Execute(batch)))
+        self.watches.poll_response(cx).map(|(id, batch)| match self.resumed.remove(&id) {
+            true => (id, NativeResponse::ResumeWatch(batch)),
+            false => (id, NativeResponse::Execute(batch)),
+        })
     }
 
     fn is_empty(&self) -> bool {
-        Watches::is_empty(self)
+        self.watches.is_empty()
     }
 }
 
@@ -92,7 +108,7 @@ fn park_watch(
     if let [TimedRequest { request: Request::Watch(_), .. }] = *batch
         && let Some(TimedRequest { request: Request::Watch(watch), timeout_ms }) = batch.pop()
     {
-        watches.push(id, watch, Duration::from_millis(timeout_ms.into()));
+        watches.push(id, watch, Duration::from_millis(timeout_ms.into()), false);
         return None;
     }
     Some(batch)
@@ -115,13 +131,13 @@ pub async fn serve_client(
     service: impl Native + Clone,
     watches: impl Watches,
     in_flight_max: usize,
-    reject: impl Fn(&[TimedRequest]) -> Fault,
+    reject: impl Fn(&mut dyn Iterator<Item = &TimedRequest>) -> Fault,
     stop: impl Future<Output = ()>,
 ) -> Result<(), FrameError> {
     if version < TYPED_VERSION {
         let reject = |request: &_| {
             let KvRequest::Execute { batch } = request else { return None };
-            Some(KvResponse::Execute(vec![Err(reject(batch).into()); batch.len()]))
+            Some(KvResponse::Execute(vec![Err(reject(&mut batch.iter()).into()); batch.len()]))
         };
         let transport = client_port_transport(io, version, max_frame_bytes, memory);
         let service = (crate::Kv::serve(Adapter(service)), watches);
@@ -129,17 +145,25 @@ pub async fn serve_client(
             .await;
     }
     let reject = |request: &_| {
+        if let NativeRequest::ExecuteWithTtls { batch } = request {
+            let error = reject(&mut batch.iter().map(|(timed, _ttls)| timed));
+            return Some(NativeResponse::ExecuteWithTtls(vec![Err(error); batch.len()]));
+        }
         let NativeRequest::Execute { batch } = request else { return None };
-        Some(NativeResponse::Execute(vec![Err(reject(batch)); batch.len()]))
+        Some(NativeResponse::Execute(vec![Err(reject(&mut batch.iter())); batch.len()]))
     };
     let transport = client_port_transport(io, version, max_frame_bytes, memory);
-    let service = (service.serve(), watches);
+    let service = (service.serve(), ParkedWatches { watches, resumed: BTreeSet::new() });
     serve_probed(transport, service, in_flight_max, reject, None, |_, _| false, stop).await
 }
 
 /// The client of a node of any release. Each method is the call of [`Native`] with that name.
 #[derive(Clone, Debug)]
-pub struct AnyNode(Client, Capabilities);
+pub struct AnyNode {
+    client: Client,
+    capabilities: Capabilities,
+    version: u16,
+}
 
 #[derive(Clone, Debug)]
 enum Client {
@@ -168,7 +192,7 @@ pub async fn connect_node(
         let new = NativeClient::new(config(options), client_transport(io, version, limit));
         (Client::Typed(new.client), Box::pin(new.dispatch) as _)
     };
-    Ok(Connection { client: AnyNode(client, capabilities), server, version, dispatch })
+    Ok(Connection { client: AnyNode { client, capabilities, version }, server, version, dispatch })
 }
 
 #[expect(missing_docs, reason = "`Native` documents the calls")]
@@ -176,7 +200,7 @@ impl AnyNode {
     /// Returns whether watches are exempt from the node's limit on the requests of a connection.
     #[must_use]
     pub const fn parks_watches(&self) -> bool {
-        self.1.parks_watches
+        self.capabilities.parks_watches
     }
 
     pub async fn execute(
@@ -184,7 +208,7 @@ impl AnyNode {
         context: Context,
         batch: Vec<TimedRequest>,
     ) -> Result<Vec<Outcome<Response>>, RpcError> {
-        match &self.0 {
+        match &self.client {
             Client::Typed(client) => client.execute(context, batch).await,
             Client::Released(client) => {
                 Ok(client.execute(context, batch).await?.into_iter().map(|it| Ok(it?)).collect())
@@ -192,22 +216,52 @@ impl AnyNode {
         }
     }
 
+    /// A node that is too old for it gets no request.
+    pub async fn execute_with_ttls(
+        &self,
+        context: Context,
+        batch: Vec<(TimedRequest, Ttls)>,
+    ) -> Result<Vec<Outcome<Response>>, RpcError> {
+        match &self.client {
+            Client::Typed(client) => client.execute_with_ttls(context, batch).await,
+            Client::Released(_) => Err(RpcError::Send("the node is too old for TTLs".into())),
+        }
+    }
+
+    /// A node that is too old for it gets a new watch.
+    pub async fn resume_watch(
+        &self,
+        context: Context,
+        watch: WatchRequest,
+        timeout_ms: u32,
+    ) -> Result<Vec<Outcome<Response>>, RpcError> {
+        match &self.client {
+            Client::Typed(client) if self.version >= TTL_VERSION => {
+                client.resume_watch(context, watch, timeout_ms).await
+            }
+            Client::Typed(_) | Client::Released(_) => {
+                let request = Request::Watch(watch);
+                self.execute(context, vec![TimedRequest { timeout_ms, request }]).await
+            }
+        }
+    }
+
     pub async fn status(&self, context: Context) -> Result<NodeStatus, RpcError> {
-        match &self.0 {
+        match &self.client {
             Client::Typed(client) => client.status(context).await,
             Client::Released(client) => client.status(context).await,
         }
     }
 
     pub async fn ping(&self, context: Context) -> Result<(), RpcError> {
-        match &self.0 {
+        match &self.client {
             Client::Typed(client) => client.ping(context).await,
             Client::Released(client) => client.ping(context).await,
         }
     }
 
     pub async fn describe(&self, context: Context) -> Result<Growing<NodeDescription>, RpcError> {
-        match &self.0 {
+        match &self.client {
             Client::Typed(client) => client.describe(context).await,
             Client::Released(client) => client.describe(context).await,
         }
@@ -218,7 +272,7 @@ impl AnyNode {
         context: Context,
         login: Growing<Login>,
     ) -> Result<Outcome<Growing<LoggedIn>>, RpcError> {
-        match &self.0 {
+        match &self.client {
             Client::Typed(client) => client.login(context, login).await,
             Client::Released(client) => {
                 Ok(client.login(context, login).await?.map_err(Fault::from))
@@ -233,7 +287,7 @@ impl AnyNode {
         request: ManageRequest,
         timeout_ms: u32,
     ) -> Result<Option<Outcome<ManageResponse>>, RpcError> {
-        match &self.0 {
+        match &self.client {
             Client::Typed(client) => client.manage(context, request, timeout_ms).await.map(Some),
             Client::Released(_) => Ok(None),
         }

@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use kv_types::{
     AdminRequest, Growing, LoggedIn, Login, ManageRequest, ManageResponse, NodeDescription,
-    NodeQuery, NodeReply, NodeStatus, OVERLOAD_VERSION, Outcome, Response, Since, TYPED_VERSION,
-    TimedRequest,
+    NodeQuery, NodeReply, NodeStatus, OVERLOAD_VERSION, Outcome, Response, Since, TTL_VERSION,
+    TYPED_VERSION, TimedRequest, WatchRequest, ttl::Ttls,
 };
 use raft_core::peer::Packet;
 use serde::{Deserialize, Serialize};
@@ -27,6 +27,10 @@ pub trait Native {
     async fn metrics(open_metrics: bool) -> Outcome<String>;
     /// Executes an operator's request.
     async fn manage(request: ManageRequest, timeout_ms: u32) -> Outcome<ManageResponse>;
+    /// Like `execute`, for writes that create leases for their keys. The codec recognizes it as call 7.
+    async fn execute_with_ttls(batch: Vec<(TimedRequest, Ttls)>) -> Vec<Outcome<Response>>;
+    /// Polls for a watch that a node has accepted before. The response is that to a batch of one.
+    async fn resume_watch(watch: WatchRequest, timeout_ms: u32) -> Vec<Outcome<Response>>;
 }
 
 /// Consensus messages (handshake purpose `Raft`).
@@ -80,7 +84,22 @@ macro_rules! since_typed_version {
         }
     )*};
 }
-since_typed_version!(NativeRequest, ReplicationRequest, ReplicationResponse);
+since_typed_version!(ReplicationRequest, ReplicationResponse);
+
+impl Since for NativeRequest {
+    fn since(&self) -> u16 {
+        match self {
+            Self::Execute { .. }
+            | Self::Status {}
+            | Self::Ping {}
+            | Self::Describe {}
+            | Self::Login { .. }
+            | Self::Metrics { .. }
+            | Self::Manage { .. } => TYPED_VERSION,
+            Self::ExecuteWithTtls { .. } | Self::ResumeWatch { .. } => TTL_VERSION,
+        }
+    }
+}
 
 impl Since for LeaderRequest {
     fn since(&self) -> u16 {
@@ -104,7 +123,9 @@ impl Since for NativeResponse {
 
     fn translate_errors(&mut self, version: u16) {
         match self {
-            Self::Execute(batch) => batch.iter_mut().for_each(|it| translate(it, version)),
+            Self::Execute(batch) | Self::ExecuteWithTtls(batch) | Self::ResumeWatch(batch) => {
+                batch.iter_mut().for_each(|it| translate(it, version))
+            }
             Self::Login(outcome) => translate(outcome, version),
             Self::Metrics(outcome) => translate(outcome, version),
             Self::Manage(outcome) => translate(outcome, version),

@@ -163,6 +163,11 @@ impl Caller {
         })
     }
 
+    /// Returns the caller for the later steps of a call whose first one has been charged.
+    pub(crate) fn continued(&self) -> Self {
+        Self { ctx: self.ctx.continued(), ..self.clone() }
+    }
+
     /// Returns a caller with all permissions, for work that the node does on its own behalf.
     pub(crate) fn as_node(&self) -> Self {
         Self { ctx: self.service().internal_context(), timeout: DEFAULT_TIMEOUT, ..self.clone() }

@@ -21,7 +21,7 @@ use crate::error::{Effect, Error, ErrorKind, Result};
 /// assert!(kv.call(|kv| kv.get("job/1"))?.is_some_and(|found| found.value == "new"));
 /// assert_eq!(kv.wait(kv.client().increment("visits", 1))?, 1);
 ///
-/// let mut jobs = kv.client().watch(prefix("job/")).with_initial_state().open();
+/// let mut jobs = kv.call(|kv| kv.watch(prefix("job/")).with_initial_state())?;
 /// let event = kv.wait(jobs.next()).transpose()?;
 /// println!("first of all: {event:?}");
 /// # Ok(()) }));

@@ -1,6 +1,6 @@
 //! The client: the entry point to everything else.
 //!
-//! It has no task of its own: each connection has one (`connection`), and a call runs in the future of its caller (`retry`).
+//! A read runs in the future of its caller (`retry`). Writes, the polls of watches and each connection run in the `background`.
 //! Connections are closed when the last clone is dropped. Every request passes through `write_fenced`, `read`, `changes` or
 //! `administer`, which apply the client's `scope`.
 
@@ -12,23 +12,28 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_types::{
     AdminRequest, BackupRequest, KeyRange, Request, Response, WatchRequest, WriteOperation,
+    ttl::Ttls,
 };
+use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use crate::admin::cluster::Cluster;
 use crate::builder::ClientBuilder;
 use crate::coordination::fence::Fence;
 use crate::coordination::lease::LeaseKeeper;
-use crate::error::{Effect, Error, ErrorKind, Result};
+use crate::error::{Effect, Error, ErrorKind, Result, UNKNOWN_HINT};
 use crate::kv::consistency::{Consistency, SeenRevision};
+use crate::kv::feed::retry_transient;
 use crate::kv::keys::{IntoBytes, between};
 use crate::kv::operation::{ConditionalPut, Count, DeleteTarget, Get, Put, Range, mismatch};
 use crate::kv::scope::Scope;
 use crate::kv::transaction::Txn;
-use crate::kv::watch::retry_transient;
 use crate::kv::watch_dedup::WatchDedup;
+use crate::net::background::Background;
 use crate::net::endpoints::Directory;
+use crate::net::job::Lane;
 use crate::net::retry::{self, Deadline, TIMEOUT_MAX};
+use crate::net::sendable::check_write;
 use crate::net::session::Sessions;
 
 /// A client of the store. Clones are cheap, and share its connections; every method takes `&self`.
@@ -36,6 +41,9 @@ use crate::net::session::Sessions;
 /// Concurrent calls, from any number of tasks, are sent in batches. A write is applied exactly once, even if requests
 /// or responses are lost: the client retries it with the same tag until the store confirms the outcome, or the deadline
 /// passes.
+///
+/// Any call can be dropped, or left unpolled in `select!`, without holding up another. The client runs its connections on the runtime
+/// that created it, which must keep running. If that shuts down, the runtime of the next call takes over.
 ///
 /// ```
 /// # kv_server::testing::run(async |kv| {
@@ -63,6 +71,8 @@ pub struct Client {
 struct Inner {
     directory: Arc<Directory>,
     sessions: Arc<Sessions>,
+    /// For revocations and logouts while other writes fill the first session.
+    spare_sessions: Arc<Sessions>,
     seen: SeenRevision,
     leases: Arc<LeaseKeeper>,
     watch_dedup: Arc<WatchDedup>,
@@ -106,11 +116,11 @@ impl Client {
     }
 
     pub(crate) fn new(directory: Arc<Directory>, settings: Settings) -> Self {
-        let sessions = Sessions::new();
         Self {
             inner: Arc::new(Inner {
                 directory,
-                sessions,
+                sessions: Sessions::new(),
+                spare_sessions: Sessions::new(),
                 seen: SeenRevision::default(),
                 leases: Arc::default(),
                 watch_dedup: Arc::default(),
@@ -146,6 +156,11 @@ impl Client {
     /// Returns a client whose requests all share one deadline. A call within another call keeps the outer deadline.
     pub(crate) fn start_call(&self) -> Self {
         Self { call_started: self.call_started.or_else(|| Some(Instant::now())), ..self.clone() }
+    }
+
+    /// Like [`start_call`](Self::start_call), for a call that may have a timeout of its own.
+    pub(crate) fn start_call_within(&self, timeout: Option<Duration>) -> Self {
+        self.with_timeout(timeout.unwrap_or(self.timeout)).start_call()
     }
 
     /// Returns the time until the deadline of the [current call](Self::start_call).
@@ -446,19 +461,67 @@ impl Client {
         fence: Option<&Fence>,
         timeout: Option<Duration>,
     ) -> Result<Response> {
-        let inner = &*self.inner;
-        let deadline = self.deadline(timeout)?;
+        self.send_write(self.prepare_write(operation, Ttls::default(), fence)?, fence, timeout)
+            .await
+    }
+
+    /// Applies the scope and the fence to a write, and checks that it can be sent.
+    pub(crate) fn prepare_write(
+        &self,
+        operation: WriteOperation,
+        mut ttls: Ttls,
+        fence: Option<&Fence>,
+    ) -> Result<(WriteOperation, Ttls)> {
         let operation = match fence {
             Some(fence) => fence.wrap(self.scope.apply(operation)?)?,
             None => self.scope.apply(operation)?,
         };
-        let response = retry::write(&inner.directory, &inner.sessions, operation, deadline).await?;
+        ttls.0.iter_mut().for_each(|(key, _ttl_ms)| *key = self.full_key(key));
+        check_write(&operation, &ttls).map(|()| (operation, ttls))
+    }
+
+    /// Sends a write that has been [prepared](Self::prepare_write) with `fence`.
+    pub(crate) async fn send_write(
+        &self,
+        write: (WriteOperation, Ttls),
+        fence: Option<&Fence>,
+        timeout: Option<Duration>,
+    ) -> Result<Response> {
+        let (inner, deadline) = (Arc::clone(&self.inner), self.deadline(timeout)?);
+        let call = async move {
+            let is_stuck = Lane::of_write(&write.0) == Lane::Release && inner.sessions.is_full();
+            let sessions = if is_stuck { &inner.spare_sessions } else { &inner.sessions };
+            retry::write(&inner.directory, sessions, write, deadline).await
+        };
+        let response = self.background().run(call).await.ok_or_else(interrupted)??;
+        let inner = &*self.inner;
         inner.seen.observe(revision_of(&response), inner.directory.cluster_number());
         let response = self.scope.strip(response, Effect::Unknown)?;
         match fence {
             Some(fence) => fence.inner_response(response),
             None => Ok(response),
         }
+    }
+
+    /// Returns whether the cluster is known to have a feature level that a write needs.
+    pub(crate) async fn has_level(&self, level: u16) -> Result<bool> {
+        if !self.directory().level.is_at_least(level) {
+            let (inner, deadline) = (Arc::clone(&self.inner), self.deadline(None)?);
+            let probe = async move {
+                // The write needs a session anyway, and the handshake for that reports the level.
+                if !inner.sessions.is_registered() {
+                    drop(retry::next_tag(&inner.directory, &inner.sessions, deadline).await?);
+                }
+                inner
+                    .directory
+                    .level
+                    .probe(&inner.directory, level, deadline.time_left() / 4)
+                    .await;
+                Result::<()>::Ok(())
+            };
+            Box::pin(self.background().run(probe)).await.unwrap_or(Ok(()))?;
+        }
+        Ok(self.directory().level.is_at_least(level))
     }
 
     pub(crate) async fn read(
@@ -473,7 +536,7 @@ impl Client {
             Request::Range(range) if self.reads_held => Some(Box::new(range.clone())),
             _ => None,
         };
-        let response = match (retry::read(&inner.directory, request, deadline).await, held) {
+        let response = match (retry::read(&inner.directory, request, false, deadline).await, held) {
             (Err(error), Some(range)) => {
                 Box::pin(self.read_held(BackupRequest::Range(*range), error)).await?
             }
@@ -485,23 +548,46 @@ impl Client {
 
     /// Long-polls: a node waits up to `quiet` for changes before it responds. The request is retried, on any node,
     /// until there is a response or a permanent error.
-    async fn wait_for(&self, request: Request, quiet: Duration) -> Result<Response> {
+    async fn wait_for(
+        &self,
+        request: Request,
+        quiet: Duration,
+        is_resumed: bool,
+    ) -> Result<Response> {
         let attempt_timeout = quiet + self.inner.settings.timeout;
-        retry_transient(|| {
-            let deadline = Deadline::after(2 * attempt_timeout, Some(attempt_timeout));
-            retry::read(&self.inner.directory, request.clone(), deadline)
-        })
-        .await
+        loop {
+            let (directory, request) = (Arc::clone(&self.inner.directory), request.clone());
+            let poll = async move {
+                let deadline = || Deadline::after(2 * attempt_timeout, Some(attempt_timeout));
+                retry_transient(|| retry::read(&directory, request.clone(), is_resumed, deadline()))
+                    .await
+            };
+            // Its timers must not belong to the runtime of whichever watcher polls it first.
+            if let Some(result) = self.background().run(poll).await {
+                return result;
+            }
+            yield_now().await;
+        }
     }
 
     /// Long-polls for changes, as [`wait_for`](Self::wait_for) does. Identical concurrent requests share one response.
     #[doc(hidden)]
     pub async fn changes(&self, watch: WatchRequest, quiet: Duration) -> Result<Response> {
+        self.poll_changes(watch, quiet, false).await
+    }
+
+    /// Like [`changes`](Self::changes). `is_resumed` is true if a node has accepted the watch before.
+    pub(crate) async fn poll_changes(
+        &self,
+        watch: WatchRequest,
+        quiet: Duration,
+        is_resumed: bool,
+    ) -> Result<Response> {
         let watch = self.scope.apply(watch)?;
         let held = self.reads_held.then(|| BackupRequest::Changes(watch.clone()));
-        let result = self.inner.watch_dedup.get_or_send(watch.clone(), || {
+        let result = self.inner.watch_dedup.get_or_send((watch.clone(), is_resumed), || {
             let client = self.clone();
-            Box::pin(async move { client.wait_for(Request::Watch(watch), quiet).await })
+            Box::pin(async move { client.wait_for(Request::Watch(watch), quiet, is_resumed).await })
         });
         match (result.await, held) {
             (Err(error), Some(held)) => self.read_held(held, error).await,
@@ -509,9 +595,8 @@ impl Client {
         }
     }
 
-    /// Returns the revision of the store, retrying until there is a leader.
-    pub(crate) async fn revision_with_retry(&self) -> Result<u64> {
-        retry_transient(|| self.revision()).await
+    pub(crate) fn background(&self) -> &Background {
+        &self.inner.directory.background
     }
 
     pub(crate) fn lease_keeper(&self) -> Arc<LeaseKeeper> {
@@ -564,6 +649,12 @@ impl Client {
         let consistency = consistency.unwrap_or(inner.settings.consistency);
         inner.seen.resolve(consistency, inner.directory.cluster_number())
     }
+}
+
+/// Returns the error for a write whose runtime has shut down.
+pub(crate) fn interrupted() -> Error {
+    let message = "write outcome unknown: the runtime of the client has shut down";
+    Error::new(ErrorKind::OutcomeUnknown, Effect::Unknown, message, UNKNOWN_HINT)
 }
 
 /// Returns the revision in a response, or 0 if it has none.

@@ -355,6 +355,7 @@ fn local_node(
             EtcdOrigin::default()
         }),
         settings: Arc::clone(&env.settings),
+        connections_max: config.limits.connections,
         comparable: env.comparable.clone(),
         heartbeat: config.raft.heartbeat,
         election_timeout: config.raft.election,

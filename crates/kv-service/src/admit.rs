@@ -7,7 +7,8 @@ use kv_replica::pipeline::{RequestKind, Retries};
 use kv_state::{
     HistoryPin,
     access::{Keys, Need},
-    command, first_key,
+    command::{self, Annex},
+    first_key,
     level::{self, Level},
     limits::{Limits, OPERATIONS_MAX, VALUE_BYTES_MAX},
     validation,
@@ -16,16 +17,17 @@ use kv_telemetry::audit::ResponseRecord;
 use kv_types::{
     AccessChange, AdminRequest, BackupRequest, Condition, Consistency, Fault, MemberChange,
     OrderedOperation, Permission, Request, WriteOperation, WriteRequest, revocation::Revocation,
+    ttl::Ttls,
 };
 use tokio::time::Instant;
 
 use super::{
-    Op, Operation, RequestContext, Service, locks::joined_queue, sessions::PooledTag, standby,
+    Op, Operation, RequestContext, Service, limits::Throttled, locks::joined_queue,
+    sessions::PooledTag, standby,
 };
 use kv_node::{
-    auth::AuthContext, base::read_request::ReadRequest, clients::Delay,
-    dispatch::bootstrap::CLIENT_LEVEL, handle::work::misdirected,
-    monitor::inspection::is_diagnostic,
+    auth::AuthContext, base::read_request::ReadRequest, dispatch::bootstrap::CLIENT_LEVEL,
+    handle::work::misdirected, monitor::inspection::is_diagnostic,
 };
 
 /// `etcd.max-txn-ops` applies to the comparisons and to each branch, while the native limit counts all three together.
@@ -50,8 +52,17 @@ pub(super) struct Pending {
     pub(super) prepaid: usize,
     /// See [`Op::holds_memory`].
     pub(super) holds_memory: bool,
-    /// The wait that keeps its user within a rate.
-    pub(super) delay: Option<Delay>,
+    /// What it must wait for before it is dispatched.
+    pub(super) admission: Option<Box<Admission>>,
+}
+
+/// The waits of a request that has not been admitted yet, in their order. It holds nothing meanwhile but its own bytes.
+#[derive(Debug)]
+pub(super) struct Admission {
+    /// The limits of its user.
+    throttled: Option<Throttled>,
+    /// Whether it must let the responses that wait for memory go first.
+    needs_turn: bool,
 }
 
 impl Pending {
@@ -76,7 +87,7 @@ impl Pending {
             pin: None,
             prepaid: 0,
             holds_memory: false,
-            delay: None,
+            admission: None,
         }
     }
 }
@@ -209,21 +220,35 @@ impl Service {
         {
             ctx.conn.client.record_lease(self.local.clock.now(), lease, 0);
         }
-        let admitted = async {
-            let (action, auth) = self.check(ctx, auth, op).await?;
-            let delay = self.pace(ctx, &auth, (operation, &action), timeout).await?;
-            Ok((action, auth, delay))
-        };
-        match admitted.await {
-            Ok((action, auth, delay)) => {
+        match self.check(ctx, auth, op).await {
+            Ok((action, auth)) => {
+                let throttled = self.pace(ctx, &auth, (operation, &action), timeout).await;
+                // A native client needs no turn, since it can fetch a response later by repeating its write.
+                let needs_turn = matches!(action, Action::Write { returns_data: true, .. })
+                    && ctx.protocol.server_retries()
+                    && self.memory().is_contended();
+                let admission = (throttled.is_some() || needs_turn)
+                    .then(|| Box::new(Admission { throttled, needs_turn }));
                 let pending = Pending::new(ctx, auth, operation, action, audit, timeout);
-                Ok(Pending { arrived, holds_memory, delay, ..pending })
+                Ok(Pending { arrived, holds_memory, admission, ..pending })
             }
             Err(error) => {
                 self.record(ctx, operation, audit, Some(&error), Duration::ZERO);
                 Err(error)
             }
         }
+    }
+
+    /// Waits until a request may be dispatched.
+    pub(super) async fn wait_for_admission(&self, pending: &mut Pending) -> Result<(), Fault> {
+        let Some(admission) = pending.admission.take() else { return Ok(()) };
+        if let Some(throttled) = admission.throttled {
+            self.wait_for_rate(pending, throttled).await?;
+        }
+        if admission.needs_turn {
+            self.wait_for_turn(pending).await?;
+        }
+        Ok(())
     }
 
     /// Returns the action, and the permissions that authorized it.
@@ -234,7 +259,7 @@ impl Service {
         op: Op,
     ) -> Result<(Action, Arc<AuthContext>), Fault> {
         let operation = op.label();
-        let Op { mut request, timeout, is_serializable, .. } = op;
+        let Op { mut request, ttls, timeout, is_serializable, .. } = op;
         let (node, level) = (self.local.node(), level::needed(&request));
         if timeout.is_zero() {
             return Err(Fault::Timeout { node });
@@ -268,10 +293,15 @@ impl Service {
         }
         self.dispatcher.check_level(level::needed(&request))?;
 
+        let annex = self.annex_of(ctx, &request, ttls)?;
+
         let lock = joined_queue(&request);
         // In its own statement, so that the lock is not held while a value is compressed.
         let level = *self.dispatcher.consensus.level.borrow();
-        let action = Action::of(request, is_serializable, level);
+        let mut action = Action::of(request, is_serializable, level);
+        if let (Some(annex), Action::Write { command, .. }) = (annex, &mut action) {
+            *command = command::with_annex(command, &annex);
+        }
         let auth = match self.check_action(auth, &action).await {
             // etcd's clients rotate among the nodes, so a permission may just have been granted through another one.
             Err(Fault::Denied { .. }) if ctx.protocol.is_etcd() => {
@@ -284,17 +314,37 @@ impl Service {
         if let Action::Write { command, .. } = &action {
             self.check_alarms(operation, command)?;
         }
-        // A native client needs no turn, since it can fetch a response later by repeating its write.
-        if let Action::Write { command, return_previous, returns_data: true, .. } = &action
-            && ctx.protocol.server_retries()
-            && self.memory().is_contended()
-        {
-            Box::pin(self.wait_for_turn(command.clone(), *return_previous, timeout)).await?;
-        }
         if let Some(queue) = lock {
             self.lock_conflicts.check(&self.state, queue, self.view.settings().log_keys);
         }
         Ok((action, auth))
+    }
+
+    /// Returns what the command of a request needs beyond its operation.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "other writes have no annex")]
+    fn annex_of(
+        &self,
+        ctx: &RequestContext,
+        request: &Request,
+        ttls: Ttls,
+    ) -> Result<Option<Annex>, Fault> {
+        let operation = match request {
+            Request::Write(write) => Some(&write.operation),
+            _ => None,
+        };
+        match operation {
+            Some(WriteOperation::Access(AccessChange::EndToken { now_ms, .. })) => {
+                self.record_logout(ctx, *now_ms);
+                Ok(ctx.principal.nonce().map(Annex::Login))
+            }
+            _ if ttls.is_empty() => Ok(None),
+            Some(WriteOperation::Update(_) | WriteOperation::Transaction(_)) => {
+                ttls.check()?;
+                // Only a client that has seen the level sends TTLs. If this node lags, the leader still knows it.
+                Ok(Some(Annex::Ttls(ttls)))
+            }
+            _ => Err(Fault::BadInput { reason: "only a put or a transaction has TTLs".to_owned() }),
+        }
     }
 
     async fn check_action(&self, auth: &AuthContext, action: &Action) -> Result<(), Fault> {

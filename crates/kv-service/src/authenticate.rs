@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use super::{ConnInfo, Op, Protocol, RequestContext, Service, Transport, WAIT_MAX};
 use kv_node::{
     auth::{AuthContext, Principal},
+    base::events::EventKind,
     dispatch::bootstrap::CLIENT_LEVEL,
 };
 
@@ -30,7 +31,7 @@ impl Service {
                 Principal::Anonymous
             }
         };
-        RequestContext { conn: Arc::clone(conn), protocol, principal }
+        RequestContext { conn: Arc::clone(conn), protocol, principal, is_charged: false }
     }
 
     /// Returns the principal that a client's certificate names.
@@ -74,6 +75,7 @@ impl Service {
         if is_new_login {
             self.record_login(&ctx, ctx.principal.name(), None);
         }
+        self.identify(&ctx);
         Ok(ctx)
     }
 
@@ -88,12 +90,12 @@ impl Service {
     ) -> Result<(RequestContext, LoggedIn), Fault> {
         let presented = login.token.clone();
         let principal = self.verify(ctx, login).await?;
-        let logged_in = self.auth.issue_token(&principal, presented, ctx.protocol.is_etcd()).await;
+        let terms = (ctx.protocol.is_etcd(), self.view.applied().level);
+        let logged_in = self.auth.issue_token(&principal, presented, terms).await;
         self.record_login(ctx, principal.name(), logged_in.as_ref().err());
         let (ctx, logged_in) = (RequestContext { principal, ..ctx.clone() }, logged_in?);
         ctx.record_requests(0);
-        // An idle connection counts too. If it is one too many, its first request says so.
-        drop(self.usage_of(&ctx, &self.auth_of(&ctx)));
+        self.identify(&ctx);
         Ok((ctx, logged_in))
     }
 
@@ -107,6 +109,18 @@ impl Service {
         match self.call(ctx, Op::new(Request::Write(write), LOGOUT_TIMEOUT)).await {
             Ok(_) | Err(Fault::Unsupported { .. }) => Ok(()),
             Err(error) => Err(error),
+        }
+    }
+
+    /// Adds an event if a logout is about to sign its user out everywhere.
+    pub(super) fn record_logout(&self, ctx: &RequestContext, now_ms: u64) {
+        let level = self.view.applied().level;
+        if self.auth.live.now().is_last_logout(ctx.principal.id(), now_ms, level) {
+            let text = format!(
+                "user {} has logged out too often within `auth.token-ttl`, and is signed out everywhere",
+                ctx.principal
+            );
+            self.local.events.add(EventKind::Limit, &text);
         }
     }
 

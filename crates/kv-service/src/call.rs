@@ -12,7 +12,7 @@ use kv_state::{
 use kv_telemetry::metrics::Held;
 use kv_types::{AdminRequest, AdminResponse, Fault, Outcome, Response, Success};
 use raft_core::{NodeId, RoleChange};
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::{
     Operation, Protocol, Service,
@@ -89,9 +89,9 @@ impl<'a> Call<'a> {
                 .unwrap_or(deadline);
             let changes_access = requests()
                 .any(|it| matches!(it.action, Action::Write { changes_access: true, .. }));
-            if let Some(until) = requests().filter_map(|it| Some(it.delay.as_ref()?.until)).max() {
-                Box::pin(sleep_until(until)).await;
-                self.open.iter_mut().for_each(|(_, pending)| pending.delay = None);
+            if requests().any(|it| it.admission.is_some()) {
+                Box::pin(self.retain(async |pending| service.wait_for_admission(pending).await))
+                    .await;
             }
             self.retry_until_done(deadline, retry_until).await;
             if changes_access {
@@ -110,7 +110,7 @@ impl<'a> Call<'a> {
         let (mut redirect, mut redirects) = (None, 0);
         while !self.open.is_empty() {
             if self.open.iter_mut().any(|(_, pending)| !service.try_tag(pending)) {
-                Box::pin(self.wait_for_sessions(deadline)).await;
+                Box::pin(self.retain(async |pending| service.tag(pending, deadline).await)).await;
             }
             self.pin_history();
             let role = service.dispatcher.consensus.role();
@@ -152,11 +152,11 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Registers the sessions that are missing, and fails the writes that get none.
-    async fn wait_for_sessions(&mut self, deadline: Instant) {
+    /// Takes each open request through a step, and responds to those that fail it.
+    async fn retain(&mut self, step: impl AsyncFnOnce(&mut Pending) -> Result<(), Fault> + Copy) {
         let mut at = 0;
         while let Some((_, pending)) = self.open.get_mut(at) {
-            match self.service.tag(pending, deadline).await {
+            match step(pending).await {
                 Ok(()) => at += 1,
                 Err(error) => {
                     let (index, pending) = self.open.remove(at);
@@ -316,7 +316,7 @@ impl Service {
                     };
                     command = command::with_origin(&command, &origin);
                 }
-                // Other writes wait for a session, and the node's own are few.
+                // A registration holds up the writes that need its session. The node's own writes are too few to matter.
                 let takes_turns = pending.operation != Operation::Session
                     && pending.ctx.protocol != Protocol::Internal;
                 let writer = Writer {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use kv_net::tls::Certificate;
 use kv_telemetry::metrics::Counter;
+use tokio::sync::watch;
 
 use super::Service;
 use kv_node::{
@@ -40,6 +41,12 @@ impl ConnInfo {
     #[must_use]
     pub fn account(&self) -> &Arc<Account> {
         &self.client.account
+    }
+
+    /// Returns a flag that is set once the connection has counted as that of some user.
+    #[must_use]
+    pub fn identified(&self) -> watch::Receiver<bool> {
+        self.client.identified()
     }
 
     /// Returns whether the connection is safe from eavesdropping: it uses TLS, or does not leave the machine.
@@ -111,6 +118,8 @@ pub struct RequestContext {
     pub(super) conn: Arc<ConnInfo>,
     pub(super) protocol: Protocol,
     pub(super) principal: Principal,
+    /// Whether its call has already been counted against the rates of its user.
+    pub(super) is_charged: bool,
 }
 
 impl RequestContext {
@@ -139,6 +148,13 @@ impl RequestContext {
         self.conn.client.record_requests(count, self.principal.id(), self.protocol.name());
     }
 
+    /// Returns the context for the later steps of a call, such as the pages of a listing. They do not count as requests, and so never
+    /// wait for a rate while the call holds memory.
+    #[must_use]
+    pub fn continued(&self) -> Self {
+        Self { is_charged: true, ..self.clone() }
+    }
+
     /// Returns the connection.
     #[must_use]
     pub fn conn(&self) -> &ConnInfo {
@@ -159,11 +175,16 @@ impl RequestContext {
 }
 
 impl Service {
-    /// Registers a connection from `address`.
+    /// Registers a connection from `address`. It counts for the user of its certificate.
     #[must_use]
     pub fn connect(&self, address: Arc<str>, transport: Transport) -> Arc<ConnInfo> {
         let requests = self.telemetry.metrics.clients.of(&address);
-        Arc::new(self.conn_info(address, transport, requests))
+        let conn = Arc::new(self.conn_info(address, transport, requests));
+        let ctx = self.context(&conn, Protocol::Native);
+        if !ctx.is_anonymous() {
+            self.identify(&ctx);
+        }
+        conn
     }
 
     fn conn_info(
@@ -191,6 +212,7 @@ impl Service {
             conn: Arc::new(conn),
             protocol: Protocol::Internal,
             principal: Principal::Superuser,
+            is_charged: false,
         }
     }
 }

@@ -71,6 +71,7 @@ impl Service {
                     .await;
             checked.inspect_err(|error| self.deny(ctx, Operation::Admin, "renew_lease", error))?;
         }
+        self.identify(ctx);
         let is_routine = ctx.conn.client.is_routine_renewal(self.local.clock.now(), lease);
         let flush = || drop(kv_runtime::spawn(Arc::clone(self).flush_renewals(is_routine)));
         let ttl = self.batcher.renewals.queue(is_routine).push(lease, flush);
@@ -177,6 +178,7 @@ impl Service {
         with_keys: bool,
         timeout: Duration,
     ) -> Result<(u64, Option<(Vec<Bytes>, Charge)>), Fault> {
+        self.pace_read(ctx, Operation::Lease, timeout).await?;
         let read = self.read_state(timeout, move |state| {
             let lease = LeaseView::new(state, lease);
             Ok((lease.exists()?, lease))

@@ -43,6 +43,7 @@ use kv_state::StateReader;
 use kv_telemetry::Telemetry;
 use kv_types::{
     AdminRequest, AdminResponse, Fault, Outcome, Request, Response, Success, TimedRequest,
+    ttl::Ttls,
 };
 use tokio::{runtime::Handle, sync::Semaphore};
 
@@ -81,6 +82,7 @@ pub use kv_node::{
         memory::{MemoryBudget, MemoryUse},
         offload::Offload,
     },
+    clients::STRANGER_GRACE,
     monitor::{
         etcd_metrics::{ETCD_CLUSTER_VERSION, ETCD_VERSION},
         health::{Health, Verdict},
@@ -96,6 +98,8 @@ pub const WAIT_MAX: Duration = Duration::from_secs(120);
 pub struct Op {
     /// The request.
     pub request: Request,
+    /// The keys of a write that get new leases.
+    pub ttls: Ttls,
     /// The time that the client waits for the response.
     pub timeout: Duration,
     /// Whether a read-only transaction may be served from the local state. Other reads carry their own consistency.
@@ -110,7 +114,8 @@ impl Op {
     /// Creates an operation with default options.
     #[must_use]
     pub const fn new(request: Request, timeout: Duration) -> Self {
-        Self { request, timeout, is_serializable: false, sent_as: None, holds_memory: false }
+        let ttls = Ttls(Vec::new());
+        Self { request, ttls, timeout, is_serializable: false, sent_as: None, holds_memory: false }
     }
 
     fn label(&self) -> Operation {
@@ -192,26 +197,20 @@ impl Service {
     ///
     /// An inspection or a defragmentation blocks, so it must be the only request in its batch. A watch does not wait here: see
     /// [`LongPolls`].
-    pub async fn execute(
-        &self,
-        ctx: &RequestContext,
-        batch: Vec<TimedRequest>,
-    ) -> (Vec<Outcome>, Charge) {
-        if let [TimedRequest { request: Request::Admin(AdminRequest::Inspect { node }), .. }] =
-            *batch
-        {
+    pub async fn execute(&self, ctx: &RequestContext, batch: Vec<Op>) -> (Vec<Outcome>, Charge) {
+        if let [Op { request: Request::Admin(AdminRequest::Inspect { node }), .. }] = *batch {
             let inspection = Box::pin(self.inspect(ctx, node)).await;
             let response = Response::Admin(AdminResponse::Inspected(inspection));
             return (vec![Ok(response.into())], Charge::default());
         }
-        if let [TimedRequest { request: Request::Admin(AdminRequest::Defragment), .. }] = *batch {
+        if let [Op { request: Request::Admin(AdminRequest::Defragment), .. }] = *batch {
             let outcome = Box::pin(self.erase_history(ctx)).await.map(Into::into);
             return (vec![outcome], Charge::default());
         }
         let auth = self.auth_of(ctx);
         let mut call = Call::new(self, batch.len());
-        for timed in batch {
-            call.push(self.admit(ctx, &auth, timed.into()).await);
+        for op in batch {
+            call.push(self.admit(ctx, &auth, op).await);
         }
         let mut settled = call.run().await;
         self.limit_to_frame(&mut settled);
@@ -256,13 +255,10 @@ impl Service {
         ctx: &RequestContext,
         op: Op,
     ) -> Outcome<(Success, Charge)> {
-        let (lane, timeout) = (batcher::lane(&op), op.timeout);
-        let pending = match self.admit(ctx, &self.auth_of(ctx), op).await {
-            Ok(pending) => pending,
-            Err(error) => return Err(Box::pin(limits::slow_down(error, timeout)).await),
-        };
+        let lane = batcher::lane(&op);
+        let pending = self.admit(ctx, &self.auth_of(ctx), op).await?;
         // A delayed request must not hold up a batch.
-        let mut settled = match lane.filter(|_| pending.delay.is_none()) {
+        let mut settled = match lane.filter(|_| pending.admission.is_none()) {
             Some(lane) => self.submit(lane, pending).await,
             None => Box::pin(self.call_alone(pending)).await,
         };

@@ -1,7 +1,7 @@
 //! The limits on a user that each node enforces by itself: rates, watches and connections.
 //!
-//! A request that is ahead of a rate is delayed, and refused only if it would miss its deadline. Lease renewals, health checks and
-//! `root` are exempt. The state machine enforces the limits on prefixes and leases.
+//! A request that is ahead of a rate waits in its user's queue, and is refused only if it would miss its deadline. Lease renewals,
+//! health checks, `root` and whatever gives something back are exempt. The state machine enforces the limits on prefixes and leases.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,21 +10,28 @@ use kv_node::{
     base::{events::EventKind, read_request::ReadRequest},
     clients::{Counted, Delay, Refusal, UserUsage},
 };
+use kv_replica::pipeline::{Demand, Toll};
 use kv_runtime::spawn_blocking;
-use kv_state::command::written_bytes;
+use kv_state::command::{Release, written_bytes};
 use kv_types::{ANONYMOUS, AdminRequest, Exceeded, Fault, Limit, Resource, Subject};
 use tokio::time::sleep;
 
-use super::{Operation, Protocol, RequestContext, Service, admit::Action};
+use super::{
+    Operation, Protocol, RequestContext, Service,
+    admit::{Action, Pending},
+};
 
 /// The time that a delayed request keeps for its execution, or a quarter of its timeout if that is less.
 const EXECUTION_TIME: Duration = Duration::from_millis(250);
-/// A delayed request books its tokens, so one with a distant deadline would make those with a near one fail.
+/// The longest that an etcd client waits for a rate, as long as a call without a deadline lasts.
 const ETCD_DELAY_MAX: Duration = Duration::from_secs(7);
 /// The time for which the refusal of a rate is held back from a client that is not told when to retry.
 const REFUSAL_PAUSE: Duration = Duration::from_millis(100);
 /// A limit that keeps refusing requests appears in the timeline again after this time.
 const EVENT_PERIOD: Duration = Duration::from_secs(60 * 60);
+
+/// A request that a limit holds up: its place in the queue of a rate, or the refusal.
+pub(super) type Throttled = Result<Delay, Refusal>;
 
 impl Service {
     /// Returns the limit of the principal on a resource.
@@ -33,65 +40,145 @@ impl Service {
         if limits.is_empty() { None } else { limits.max(auth.limited_name()?, resource) }
     }
 
-    /// Returns the usage of the principal, among whose connections this one counts from now on.
-    pub(super) fn usage_of(
+    /// Returns the usage of the principal, among whose connections this one counts from now on. The user may have those of `nodes`
+    /// nodes.
+    fn usage_of(
         &self,
         ctx: &RequestContext,
         auth: &AuthContext,
-    ) -> Result<Arc<UserUsage>, Fault> {
-        let max = || self.max_of(auth, Resource::Connections);
-        self.clients
-            .claim(&ctx.conn.client, ctx.principal.id(), max)
-            .map_err(|it| self.refuse(auth, it))
+        nodes: u64,
+    ) -> Result<Arc<UserUsage>, Refusal> {
+        let max = || Some(self.max_of(auth, Resource::Connections)?.saturating_mul(nodes));
+        self.clients.claim(&ctx.conn.client, ctx.principal.id(), max)
     }
 
+    /// Counts a connection for its user, even if it then stays idle. If it is one too many, its first request says so.
+    pub(super) fn identify(&self, ctx: &RequestContext) {
+        if ctx.protocol != Protocol::Internal && !ctx.conn.client.is_owned_by(ctx.principal.id()) {
+            drop(self.usage_of(ctx, &self.auth_of(ctx), 1));
+        }
+    }
+
+    /// Counts a watch for its user. One that `is_resumed` may come from another node, and one node may have to serve them all.
     pub(super) fn count_watch(
         &self,
         ctx: &RequestContext,
         auth: &AuthContext,
+        is_resumed: bool,
     ) -> Result<[Counted; 2], Fault> {
-        let (usage, max) = (self.usage_of(ctx, auth)?, self.max_of(auth, Resource::Watches));
-        ctx.conn.client.count_watch(&usage, max).map_err(|it| self.refuse(auth, it))
+        let count = |nodes: u64| {
+            let max = self.max_of(auth, Resource::Watches).map(|max| max.saturating_mul(nodes));
+            ctx.conn.client.count_watch(&*self.usage_of(ctx, auth, nodes)?, max)
+        };
+        let nodes = || self.view.membership().nodes().len().max(1) as u64;
+        count(1)
+            .or_else(
+                |refusal| if is_resumed { count(nodes()).or(Err(refusal)) } else { Err(refusal) },
+            )
+            .map_err(|refusal| self.refuse(auth, refusal))
     }
 
-    /// Counts an authorized request against the limits of its user, and returns the time that it must wait.
+    /// Counts an authorized request against the limits of its user. Returns `None` if it may proceed at once.
     pub(super) async fn pace(
         &self,
         ctx: &RequestContext,
         auth: &AuthContext,
         (operation, action): (Operation, &Action),
         timeout: Duration,
-    ) -> Result<Option<Delay>, Fault> {
+    ) -> Option<Throttled> {
         let Some(rate) = rate_of(operation, action).filter(|_| ctx.protocol != Protocol::Internal)
         else {
-            return Ok(None);
+            self.identify(ctx);
+            return None;
         };
-        let usage = self.usage_of(ctx, auth)?;
-        let (max, mut written) = (self.max_of(auth, rate), None);
-        if let Action::Write { command, .. } = action
-            && let Some(max) = self.max_of(auth, Resource::WriteBytes)
-        {
-            let (mut bytes, kept) = written_bytes(command.clone());
-            if !kept.is_empty() {
-                let state = self.state.clone();
-                bytes += spawn_blocking(move || state.value_bytes(&kept)).await.unwrap_or(0);
+        let (mut bytes, mut memory) = (None, 0);
+        if let Action::Write { command, .. } = action {
+            memory = command.len() as u64;
+            if let Some(rate) = self.max_of(auth, Resource::WriteBytes) {
+                let (mut written, kept) = written_bytes(command.clone());
+                if !kept.is_empty() {
+                    let state = self.state.clone();
+                    written += spawn_blocking(move || state.value_bytes(&kept)).await.unwrap_or(0);
+                }
+                // What stores nothing, such as a delete, does not wait for this rate.
+                bytes = (written > 0).then_some(Toll { tokens: written as u64, rate });
             }
-            // What stores nothing, such as a delete, does not wait for the bytes of earlier writes.
-            written = (bytes > 0).then_some((bytes as u64, Some(max)));
         }
-        if max.is_none() && written.is_none() {
+        self.charge(ctx, auth, rate, (bytes, memory), timeout).transpose()
+    }
+
+    /// Takes one request from `rate`, unless the call has been charged already, and `bytes` from theirs.
+    fn charge(
+        &self,
+        ctx: &RequestContext,
+        auth: &AuthContext,
+        rate: Resource,
+        (bytes, memory): (Option<Toll>, u64),
+        timeout: Duration,
+    ) -> Result<Option<Delay>, Refusal> {
+        let max = self.max_of(auth, rate).filter(|_| !ctx.is_charged);
+        let tolls = [max.map(|rate| Toll { tokens: 1, rate }), bytes];
+        if ctx.is_charged && bytes.is_none() {
             return Ok(None);
         }
-        let cost = |resource| match resource == Resource::WriteBytes {
-            true => written,
-            false => (resource == rate).then_some((1, max)),
-        };
-        let bytes = if let Action::Write { command, .. } = action { command.len() } else { 0 };
+        let usage = self.usage_of(ctx, auth, 1)?;
+        if tolls == [None; 2] {
+            return Ok(None);
+        }
         let timeout = if ctx.protocol.is_etcd() { timeout.min(ETCD_DELAY_MAX) } else { timeout };
         let patience = timeout - EXECUTION_TIME.min(timeout / 4);
-        usage
-            .pace(self.local.clock.now(), cost, bytes as u64, patience)
-            .map_err(|it| self.refuse(auth, it))
+        let rates = if rate == Resource::Reads { &usage.reads } else { &usage.writes };
+        rates.admit(Demand { connection: ctx.conn.client.id, tolls, memory, patience })
+    }
+
+    /// Charges a read that is served without being dispatched, and waits for its turn.
+    pub(super) async fn pace_read(
+        &self,
+        ctx: &RequestContext,
+        operation: Operation,
+        timeout: Duration,
+    ) -> Result<(), Fault> {
+        let auth = self.auth_of(ctx);
+        let charged = self.charge(ctx, &auth, Resource::Reads, (None, 0), timeout);
+        let Some(throttled) = charged.transpose() else { return Ok(()) };
+        let Err(refusal) = wait(throttled).await else { return Ok(()) };
+        let error = self.refuse(&auth, refusal);
+        self.reject(ctx, operation, &error);
+        Err(slow_down(error, timeout).await)
+    }
+
+    /// Waits until a request is within the limits of its user, unless it gives something back.
+    pub(super) async fn wait_for_rate(
+        &self,
+        pending: &Pending,
+        throttled: Throttled,
+    ) -> Result<(), Fault> {
+        let release = match &pending.action {
+            Action::Write { command, .. } => Release::of(command),
+            Action::Read(_) | Action::Admin(_) => None,
+        };
+        if self.is_held(release.as_ref()).await {
+            return Ok(());
+        }
+        let Err(refusal) = wait(throttled).await else { return Ok(()) };
+        let error = self.refuse(&pending.auth, refusal);
+        if !pending.ctx.protocol.server_retries() {
+            return Err(error);
+        }
+        // etcd's clients rotate among the nodes, so this one may not have applied the lock yet.
+        if release.is_some() {
+            Box::pin(self.catch_up_briefly()).await;
+            if self.is_held(release.as_ref()).await {
+                return Ok(());
+            }
+        }
+        Err(slow_down(error, pending.timeout).await)
+    }
+
+    async fn is_held(&self, release: Option<&Release>) -> bool {
+        let Some(release) = release.cloned() else { return false };
+        let state = self.state.clone();
+        self.run_blocking(move || release.is_held(&state)).await.unwrap_or(false)
     }
 
     fn refuse(
@@ -106,7 +193,14 @@ impl Service {
         Fault::LimitExceeded { node: self.local.node(), exceeded, retry_after_ms }
     }
 
-    pub(super) fn record_refusal(&self, Limit { subject, resource, max }: &Limit) {
+    pub(super) fn record_refusal(
+        &self,
+        ctx: &RequestContext,
+        Limit { subject, resource, max }: &Limit,
+    ) {
+        if *resource == Resource::Connections {
+            ctx.conn.client.refuse();
+        }
         let text = format!(
             "requests exceed the limit `{}` of {} on {subject}",
             resource.name(),
@@ -128,8 +222,12 @@ fn rate_of(operation: Operation, action: &Action) -> Option<Resource> {
     }
 }
 
+async fn wait(throttled: Throttled) -> Result<(), Refusal> {
+    throttled?.wait().await
+}
+
 /// Returns `error`, after a pause if it is the refusal of a rate. A client that repeats its request at once then cannot spin.
-pub(super) async fn slow_down(error: Fault, timeout: Duration) -> Fault {
+async fn slow_down(error: Fault, timeout: Duration) -> Fault {
     if let Fault::LimitExceeded { exceeded, .. } = &error
         && exceeded.limit.resource.is_rate()
     {

@@ -97,8 +97,9 @@ impl LongPolls {
         ctx: Arc<RequestContext>,
         mut request: WatchRequest,
         timeout: Duration,
+        is_resumed: bool,
     ) {
-        let _permit = match self.service.admit_watch(&ctx, &request, REQUEST_BYTES) {
+        let _permit = match self.service.admit_watch(&ctx, &request, REQUEST_BYTES, is_resumed) {
             Ok(permit) => permit,
             Err(error) => return self.rejected.push_back((id, error)),
         };

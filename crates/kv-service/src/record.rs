@@ -60,7 +60,7 @@ impl Service {
         ctx.conn.requests.add(1);
         ctx.record_requests(1);
         if let Some(Fault::LimitExceeded { exceeded, .. }) = error {
-            self.record_refusal(&exceeded.limit);
+            self.record_refusal(ctx, &exceeded.limit);
         }
         self.telemetry.metrics.requests.record(operation, error, took);
         let is_denied = matches!(error, Some(Fault::Denied { .. } | Fault::LoginRefused { .. }));

@@ -248,12 +248,10 @@ impl Service {
 
     /// Queues a write behind the responses that wait for memory, unless its own is small. Until it is dispatched, it can still be
     /// rejected without effect.
-    pub(super) async fn wait_for_turn(
-        &self,
-        command: Bytes,
-        return_previous: bool,
-        timeout: Duration,
-    ) -> Result<(), Fault> {
+    pub(super) async fn wait_for_turn(&self, pending: &Pending) -> Result<(), Fault> {
+        let Action::Write { command, return_previous, .. } = &pending.action else { return Ok(()) };
+        let (command, return_previous) = (command.clone(), *return_previous);
+        let timeout = pending.timeout.saturating_sub(pending.arrived.elapsed());
         let (state, limit) = (self.state.clone(), MemoryBudget::SMALL);
         let turn = async {
             if self
@@ -269,7 +267,7 @@ impl Service {
         turn.unwrap_or(Err(Overload::ResponseMemory.at(self.local.node())))
     }
 
-    async fn run_blocking<T: Send + 'static>(
+    pub(super) async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Fault> {

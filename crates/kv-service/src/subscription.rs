@@ -147,13 +147,19 @@ impl<T> Subscription<T> {
         &mut self,
         id: i64,
         range: &KeyRange,
-        after: u64,
+        (after, is_resumed): (u64, bool),
         previous: bool,
         data: T,
     ) -> Result<(), Fault> {
         let ranges = Arc::<[_]>::from([compact(range)]);
         let request = WatchRequest { ranges: ranges.to_vec(), after, previous, wait_ms: 0 };
-        self.service.add_watch(&self.ctx, &request, bytes_of(&ranges), &mut self.permit)?;
+        self.service.add_watch(
+            &self.ctx,
+            &request,
+            bytes_of(&ranges),
+            is_resumed,
+            &mut self.permit,
+        )?;
         let watchers = &self.service.watchers;
         let entry = watchers.register(Arc::clone(&ranges));
         self.watches.insert(

@@ -55,7 +55,8 @@ impl WatchPermit {
 }
 
 impl Service {
-    /// Validates and authorizes a new watch, and reserves `bytes` and the memory of its ranges for as long as it lasts.
+    /// Validates and authorizes a new watch, and reserves `bytes` and the memory of its ranges for as long as it lasts. It
+    /// `is_resumed` if some node may have accepted it before.
     ///
     /// # Errors
     /// The watch is invalid or denied, its user has too many, or the memory budget is exhausted.
@@ -64,13 +65,15 @@ impl Service {
         ctx: &RequestContext,
         request: &WatchRequest,
         bytes: usize,
+        is_resumed: bool,
     ) -> Result<WatchPermit, Fault> {
         let ranges = request
             .ranges
             .iter()
             .map(|it| RANGE_BYTES + it.start.len() + it.end.as_ref().map_or(0, |end| end.len()));
         let mut permit = WatchPermit::default();
-        self.add_watch(ctx, request, bytes + ranges.sum::<usize>(), &mut permit).map(|()| permit)
+        self.add_watch(ctx, request, bytes + ranges.sum::<usize>(), is_resumed, &mut permit)
+            .map(|()| permit)
     }
 
     /// Like [`admit_watch`](Self::admit_watch), for a watch of `bytes` in all that shares a permit with others.
@@ -79,6 +82,7 @@ impl Service {
         ctx: &RequestContext,
         request: &WatchRequest,
         bytes: usize,
+        is_resumed: bool,
         permit: &mut WatchPermit,
     ) -> Result<(), Fault> {
         ctx.record_requests(0);
@@ -89,7 +93,7 @@ impl Service {
             validation::check_watch(self.local.node(), request)?;
             auth.check_read(&ReadRequest::Changes(request.clone(), None))?;
             Ok((
-                self.count_watch(ctx, &auth)?,
+                self.count_watch(ctx, &auth, is_resumed)?,
                 self.memory().try_reserve(MemoryUse::Streams, missing)?,
             ))
         };

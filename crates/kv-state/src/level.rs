@@ -8,6 +8,7 @@
 //! | 4 | 0.4.0 | command version 6: row scans, origins, restores of users, key rotation, token extensions, etcd's auth rules and alarms; stricter access checks; member names and URLs; blob files; compressed values; times and authors of revisions; records of backups |
 //! | 5 | 0.5.0 | protocol version 10 between all members; command version 7: incarnations, holds of backups, logouts; key blocks |
 //! | 6 | 0.6.0 | command version 8: limits; the role `backup`; holds that outlast a recovery, and whose sizes are recorded |
+//! | 7 | 0.7.0 | command version 9: writes that create their leases; tokens with a nonce, and 10,000 logouts for each user |
 //!
 //! The level is part of the replicated state. Once every member supports the next one, an operator raises it with a command
 //! in the log, which takes effect from the next entry on. It can never be lowered.
@@ -46,8 +47,10 @@ impl Level {
     pub const FIVE: Self = Self(5);
     /// Release 0.6.0.
     pub const SIX: Self = Self(6);
+    /// Release 0.7.0.
+    pub const SEVEN: Self = Self(7);
     /// The highest level that this release supports.
-    pub const NEWEST: Self = Self::SIX;
+    pub const NEWEST: Self = Self::SEVEN;
 
     /// Returns the level with this number, or `None` for 0.
     #[must_use]
@@ -77,6 +80,7 @@ impl Level {
             4 => "0.4.0",
             5 => "0.5.0",
             6 => "0.6.0",
+            7 => "0.7.0",
             _ => "a later release",
         }
     }
@@ -91,7 +95,8 @@ impl Level {
             3 => 5,
             4 => 6,
             5 => 7,
-            _ => 8,
+            6 => 8,
+            _ => 9,
         }
     }
 
@@ -105,7 +110,8 @@ impl Level {
             5 => Self::THREE,
             6 => Self::FOUR,
             7 => Self::FIVE,
-            _ => Self::SIX,
+            8 => Self::SIX,
+            _ => Self::SEVEN,
         }
     }
 
@@ -115,7 +121,7 @@ impl Level {
         match self.0 {
             ..=3 => Formats::OLDEST,
             4 => Formats::BLOBS,
-            5 | 6 => Formats::KEY_BLOCKS,
+            5..=7 => Formats::KEY_BLOCKS,
             // Tests use a level above the newest to exercise the next change.
             _ => Formats::PRETENDED,
         }

@@ -13,10 +13,10 @@ pub const TRANSACTION_BYTES_MAX: usize = 16 << 20;
 pub const OPERATIONS_MAX: usize = 100_000;
 
 /// The minimum TTL of a lease in milliseconds. A slow network would expire shorter ones.
-pub const TTL_MS_MIN: u64 = 500;
+pub const TTL_MS_MIN: u64 = kv_types::ttl::TTL_MS_MIN;
 
 /// The maximum TTL of a lease in milliseconds: one year.
-pub const TTL_MS_MAX: u64 = 366 * 24 * 60 * 60 * 1000;
+pub const TTL_MS_MAX: u64 = kv_types::ttl::TTL_MS_MAX;
 
 /// The maximum TTL of a lease with a client-chosen id in milliseconds, as in etcd.
 pub const LONG_TTL_MS_MAX: u64 = 9_000_000_000_000;

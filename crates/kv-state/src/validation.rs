@@ -17,7 +17,7 @@ use crate::{
         transaction_codec::written_twice,
         txn_view::{Mode, Part, PutOp, Txn, TxnOp},
     },
-    limits::{KEY_BYTES_MAX, LONG_TTL_MS_MAX, Limits, TTL_MS_MAX, TTL_MS_MIN},
+    limits::{KEY_BYTES_MAX, LONG_TTL_MS_MAX, Limits, TTL_MS_MIN},
 };
 
 /// Checks a request of any kind.
@@ -77,8 +77,7 @@ pub(crate) fn check_write(limits: &Limits, node: u64, request: &WriteRequest) ->
         WriteOperation::Transaction(transaction) => {
             limits.check_txn(node, Txn::Snapshot(transaction))
         }
-        WriteOperation::GrantLease { ttl_ms: TTL_MS_MIN..=TTL_MS_MAX } => Ok(()),
-        WriteOperation::GrantLease { .. } => bad("a lease lives 500 ms to 366 days"),
+        WriteOperation::GrantLease { ttl_ms } => kv_types::ttl::check_ttl(*ttl_ms),
         WriteOperation::Ordered(transaction) => limits.check_txn(node, Txn::Ordered(transaction)),
         WriteOperation::GrantLeaseAs { lease: 0, .. } => bad("leases are numbered from 1"),
         WriteOperation::GrantLeaseAs { ttl_ms: TTL_MS_MIN..=LONG_TTL_MS_MAX, .. } => Ok(()),

@@ -2,7 +2,7 @@
 //!
 //! [`advice`] is a pure function.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use crate::{
     latency::{Latency, Parts},
@@ -17,6 +17,8 @@ const REMEMBERED_MAX: usize = 1_000;
 /// A client is reported if it sends more than this share of at least `BUSY` requests per second.
 const LARGE_PART: f64 = 0.5;
 const BUSY: u64 = 1_000;
+/// An address is reported if this fraction of `limits.connections` are its strangers.
+const STRANGERS_DIVISOR: usize = 4;
 /// A part of the latency is reported from this many milliseconds on. etcd recommends disks that sync faster.
 const SLOW_MS: f64 = 10.0;
 /// A user is reported with this share of the load and this much CPU time per second.
@@ -52,6 +54,21 @@ pub struct AdviceInput {
     pub is_leader: bool,
     /// The users with the most load.
     pub users: Vec<Consumer>,
+    /// The address with the most connections that count for no user.
+    pub strangers: Option<Strangers>,
+    /// `limits.connections`.
+    pub connections_max: usize,
+}
+
+/// The connections from one address that have not identified themselves, or exceed their user's limit.
+#[derive(Clone, Debug)]
+pub struct Strangers {
+    /// The address.
+    pub address: Arc<str>,
+    /// Their number.
+    pub count: usize,
+    /// A user who has exceeded its limit on connections from there.
+    pub user: Option<String>,
 }
 
 /// File systems that lose data, or are slow to sync.
@@ -134,6 +151,16 @@ pub fn advice(input: &AdviceInput) -> Vec<String> {
         all.push(format!(
             "client {client} makes {:.0} % of {requests} requests a second: `kvctl top` shows the load of all nodes",
             part * 100.0
+        ));
+    }
+    if let Some(Strangers { address, count, user }) = &input.strangers
+        && *count > (input.connections_max / STRANGERS_DIVISOR).max(1)
+    {
+        let user = user.as_ref().map(|user| format!(", where user {user} exceeds its limit"));
+        all.push(format!(
+            "{count} of at most {} connections count for no user, and come from {address}{}: a program there leaks clients, which `kvctl clients` lists",
+            input.connections_max,
+            user.unwrap_or_default()
         ));
     }
     all.extend(explain_latency(input));

@@ -16,6 +16,12 @@ use crate::{
 /// The maximum frame size on a client port in bytes, unless the configured limits require more.
 pub const CLIENT_FRAME_BYTES: usize = 32 * 1024 * 1024;
 
+/// Returns the size of a message in a frame.
+#[doc(hidden)]
+pub fn encoded_len(message: &impl Serialize) -> usize {
+    postcard::experimental::serialized_size(message).unwrap_or(usize::MAX)
+}
+
 /// A request with its timeout.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TimedRequest {

@@ -42,6 +42,7 @@ mod threshold;
 mod timeline;
 mod tls_report;
 mod transaction;
+pub mod ttl;
 mod value;
 mod version;
 

@@ -19,6 +19,8 @@ pub const NEWEST_VERSION: u16 = 10;
 pub const TYPED_VERSION: u16 = 11;
 /// The protocol version that names the cause of an overload, and in which nodes compare their speed.
 pub const OVERLOAD_VERSION: u16 = 12;
+/// The protocol version in which a write carries its TTLs, and a watch says that it is resumed.
+pub const TTL_VERSION: u16 = 12;
 /// The newest protocol version of nodes and `kv-client`.
 pub const CURRENT_VERSION: u16 = OVERLOAD_VERSION;
 

@@ -8,12 +8,12 @@ use std::{
 
 use arc_swap::ArcSwap;
 use kv_service::{
-    Charge, ConnInfo, Format, LongPolls, Operation, Protocol, RequestContext, Service,
+    Charge, ConnInfo, Format, LongPolls, Op, Operation, Protocol, RequestContext, Service,
 };
 use kv_state::response_size::fit_frame;
 use kv_types::{
     Fault, Growing, LoggedIn, Login, ManageRequest, ManageResponse, NodeDescription, NodeStatus,
-    Outcome, Overload, Response, Success, TimedRequest, WatchRequest,
+    Outcome, Overload, Request, Response, Success, TimedRequest, WatchRequest, ttl::Ttls,
 };
 use raft_rpc::clients::{Native, Watches};
 use tarpc::context::Context;
@@ -29,11 +29,26 @@ pub(crate) struct NativeConnection {
 
 impl Native for NativeConnection {
     async fn execute(self, _: Context, batch: Vec<TimedRequest>) -> Vec<Outcome<Response>> {
-        let (outcomes, memory) = self.service.execute(&self.context(), batch).await;
-        self.respond(
-            outcomes.into_iter().map(|it| it.and_then(Success::into_response)).collect(),
-            memory,
-        )
+        self.run(batch.into_iter().map(Op::from).collect()).await
+    }
+
+    async fn execute_with_ttls(
+        self,
+        _: Context,
+        batch: Vec<(TimedRequest, Ttls)>,
+    ) -> Vec<Outcome<Response>> {
+        self.run(batch.into_iter().map(|(timed, ttls)| Op { ttls, ..timed.into() }).collect()).await
+    }
+
+    /// `NativeWatches` takes these calls before they get here.
+    async fn resume_watch(
+        self,
+        context: Context,
+        watch: WatchRequest,
+        timeout_ms: u32,
+    ) -> Vec<Outcome<Response>> {
+        self.execute(context, vec![TimedRequest { timeout_ms, request: Request::Watch(watch) }])
+            .await
     }
 
     async fn status(self, _: Context) -> NodeStatus {
@@ -76,8 +91,8 @@ struct NativeWatches {
 }
 
 impl Watches for NativeWatches {
-    fn push(&mut self, id: u64, watch: WatchRequest, timeout: Duration) {
-        self.polls.push(id, self.connection.context(), watch, timeout);
+    fn push(&mut self, id: u64, watch: WatchRequest, timeout: Duration, is_resumed: bool) {
+        self.polls.push(id, self.connection.context(), watch, timeout, is_resumed);
     }
 
     fn poll_response(&mut self, cx: &mut task::Context<'_>) -> Poll<(u64, Vec<Outcome<Response>>)> {
@@ -101,6 +116,14 @@ impl NativeConnection {
     /// Creates the set that holds the connection's watches.
     pub(crate) fn watches(&self) -> impl Watches + use<> {
         NativeWatches { connection: self.clone(), polls: LongPolls::new(Arc::clone(&self.service)) }
+    }
+
+    async fn run(&self, batch: Vec<Op>) -> Vec<Outcome<Response>> {
+        let (outcomes, memory) = self.service.execute(&self.context(), batch).await;
+        self.respond(
+            outcomes.into_iter().map(|it| it.and_then(Success::into_response)).collect(),
+            memory,
+        )
     }
 
     /// Prepares the responses to a batch, which must be encoded next.
@@ -134,7 +157,7 @@ impl NativeConnection {
     }
 
     /// Rejects a batch beyond the connection's limit on requests in flight.
-    pub(crate) fn reject(&self, batch: &[TimedRequest]) -> Fault {
+    pub(crate) fn reject(&self, batch: &mut dyn Iterator<Item = &TimedRequest>) -> Fault {
         let (ctx, error) =
             (self.ctx.load(), Overload::Connection.at(self.service.view().id().get()));
         for timed in batch {

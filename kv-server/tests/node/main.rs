@@ -38,4 +38,5 @@ mod snapshot;
 mod sockets;
 mod stalls;
 mod starting;
+mod tenants;
 mod watchers;

@@ -424,9 +424,9 @@ impl<Req: DeserializeOwned, Resp> Decoder for ServerCodec<Req, Resp> {
 
 /// Rejects an oversized batch before decoding it, based on the count that precedes its requests.
 fn check_batch(message: &[u8], length: usize) -> Result<(), FrameError> {
-    // Variant 0 of `KvRequest` is the batch. Malformed input is reported later, by the decoder.
+    // Variant 0 of both services is a batch, and so is variant 7 of `NativeRequest`. Malformed input is reported later, by the decoder.
     let count = match postcard::take_from_bytes::<(u32, u64)>(message) {
-        Ok(((0, count), _requests)) => count,
+        Ok(((0 | 7, count), _requests)) => count,
         Ok(_) | Err(_) => 0,
     };
     if count <= BATCH_REQUESTS_MAX {

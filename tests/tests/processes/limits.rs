@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use kv_client::{Client, Credentials, Effect, ErrorKind, prefix};
-use kv_test_client::{FrontEnd, Op, Outcome, Rejection, in_time, ok};
+use kv_test_client::{FrontEnd, Op, Outcome, Rejection, in_time, ok, watched};
+use raft_rpc::etcd::messages::{WatchCreateRequest, WatchRequest, Watching};
 use serde_json::Value;
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, node, wait_until},
@@ -193,7 +194,12 @@ async fn watches_leases_and_connections_are_counted_listed_and_given_back() {
         }
     });
     let native = listed.await.unwrap()[1]["connection"].as_str().unwrap().to_owned();
-    assert_limited(second.run(Op::Watch("app/a")).await, "`watches` of user ci");
+    // Without a start revision, so that it does not count as resumed.
+    let create = WatchCreateRequest { key: "app/a".into(), ..Default::default() };
+    let watch = WatchRequest { request: Some(Watching::Create(create)) };
+    let mut responses = second.channel().begin("etcdserverpb.Watch/Watch", &watch).await.unwrap();
+    assert_limited(watched(responses.next().await.unwrap().unwrap()), "`watches` of user ci");
+    drop(responses);
     // Another node finds the usage, and closes the connection.
     let other = secured.cluster.others(secured.entry)[0];
     let elsewhere = |command: &str, code| {

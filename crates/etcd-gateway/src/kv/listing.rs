@@ -3,6 +3,8 @@
 //! Listings that waited for memory while holding some could deadlock, so a listing first tries without waiting. If that
 //! fails, it releases its reservation and restarts as the only listing that may wait.
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
 use kv_net::Reservation;
 use kv_service::{Charge, MemoryBudget, MemoryUse, Op};
 use kv_types::{Fault, Overload, Request, Response, Threshold};
@@ -21,19 +23,22 @@ const RESPONSE_BYTES_MAX: usize = 2_000 << 20;
 pub(crate) struct ListingMemory<'a> {
     caller: &'a Caller,
     may_wait: bool,
+    /// Whether the listing has been charged as a read.
+    is_charged: &'a AtomicBool,
     held: Charge,
 }
 
 impl<'a> ListingMemory<'a> {
-    pub(crate) fn new(caller: &'a Caller, may_wait: bool) -> Self {
-        Self { caller, may_wait, held: Charge::default() }
+    pub(crate) fn new(caller: &'a Caller, may_wait: bool, is_charged: &'a AtomicBool) -> Self {
+        Self { caller, may_wait, is_charged, held: Charge::default() }
     }
 
     /// Reads the next page. Returns `None` if the listing must restart to wait for its memory.
     pub(crate) async fn read(&self, request: Request) -> GrpcResult<Option<(Response, Charge)>> {
         let (caller, holds_memory) = (self.caller, !self.may_wait && self.held.is_shared());
         let op = Op { holds_memory, ..caller.op(request) };
-        match caller.service().call_charged(&caller.ctx, op).await {
+        let continued = self.is_charged.swap(true, Relaxed).then(|| caller.ctx.continued());
+        match caller.service().call_charged(continued.as_ref().unwrap_or(&caller.ctx), op).await {
             Err(Fault::Saturated { .. }) if holds_memory => Ok(None),
             result => result.map(Some).map_err(|error| caller.status(&error)),
         }

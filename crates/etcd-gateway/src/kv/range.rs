@@ -101,8 +101,9 @@ impl Caller {
         request: &messages::RangeRequest,
         order: Order,
     ) -> GrpcResult<(RangeResult, Charge)> {
+        let is_charged = &std::sync::atomic::AtomicBool::new(false);
         let read = |may_wait| async move {
-            let mut memory = ListingMemory::new(self, may_wait);
+            let mut memory = ListingMemory::new(self, may_wait, is_charged);
             let found = self.read_pages(keys, request, order, &mut memory).await?;
             Ok(found.map(|found| (found, memory.into_charge())))
         };

@@ -112,6 +112,7 @@ impl Cursor {
         let request = Request::Range(RangeRequest { limit, ..self.next.clone() });
         let (response, memory) = self.caller.call_charged(self.caller.op(request)).await?;
         self.memory = self.holdings.hold(memory);
+        self.caller.ctx = self.caller.ctx.continued();
         let Response::Page { revision, items, more } = response else {
             return Err(mismatch(&response));
         };

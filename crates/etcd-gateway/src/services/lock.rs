@@ -14,8 +14,8 @@ use etcd_wire::messages::{
 use futures::{Stream, TryStreamExt as _, stream};
 use kv_service::Charge;
 use kv_types::{
-    Change, Check, Compare, CompareKeys, Condition, Fault, KeyRange, KeyValue, Relation, Response,
-    Transaction, TransactionOperation, WatchRequest, WriteOperation, only,
+    Change, Check, Compare, CompareKeys, Condition, Fault, KeyRange, KeyValue, Relation, Request,
+    Response, Transaction, TransactionOperation, WatchRequest, WriteOperation, WriteRequest, only,
 };
 use tokio::time::{Instant, sleep};
 use tonic::Status;
@@ -75,7 +75,7 @@ const fn delete(key: Bytes) -> WriteOperation {
 impl Caller {
     pub(crate) async fn lock(&self, request: LockRequest) -> GrpcResult<LockResponse> {
         let contender = self.enqueue(&request.name, request.lease, &Bytes::new()).await?;
-        let revision = self.wait_for_turn(&request.name, &contender).await?;
+        let revision = self.continued().wait_for_turn(&request.name, &contender).await?;
         Ok(LockResponse { header: self.header(revision), key: contender.key })
     }
 
@@ -91,7 +91,7 @@ impl Caller {
         self.check_size(&request)?;
         let CampaignRequest { name, lease, value } = request;
         let contender = self.enqueue(&name, lease, &value).await?;
-        self.wait_for_turn(&name, &contender).await?;
+        self.continued().wait_for_turn(&name, &contender).await?;
         let Contender { key, created, lease, revision } = contender;
         let leader = Some(LeaderKey { name, key, rev: signed(created), lease });
         Ok(CampaignResponse { header: self.header(revision), leader })
@@ -148,17 +148,24 @@ impl Caller {
     }
 
     async fn enqueue(&self, name: &Bytes, lease: i64, value: &Bytes) -> GrpcResult<Contender> {
-        let lease = match lease {
-            0 => match self
-                .write_with_revision(WriteOperation::GrantLease { ttl_ms: DEFAULT_TTL_MS })
-                .await?
-                .2
-            {
-                Response::Lease { lease, .. } => signed(lease),
-                other => return Err(mismatch(&other)),
-            },
-            lease => lease,
+        if lease != 0 {
+            return self.enqueue_with(name, lease, value).await;
+        }
+        let grant = WriteOperation::GrantLease { ttl_ms: DEFAULT_TTL_MS };
+        let lease = match self.write_with_revision(grant).await?.2 {
+            Response::Lease { lease, .. } => lease,
+            other => return Err(mismatch(&other)),
         };
+        let caller = self.continued();
+        let enqueued = caller.enqueue_with(name, signed(lease), value).await;
+        if enqueued.is_err() {
+            // If this fails too, the lease expires.
+            drop(caller.write(WriteOperation::RevokeLease { lease }).await);
+        }
+        enqueued
+    }
+
+    async fn enqueue_with(&self, name: &Bytes, lease: i64, value: &Bytes) -> GrpcResult<Contender> {
         let sign = if lease < 0 { "-" } else { "" };
         let id = format!("/{sign}{:x}", lease.unsigned_abs());
         let key = Bytes::from([&**name, id.as_bytes()].concat());
@@ -173,9 +180,16 @@ impl Caller {
             then: vec![put],
             otherwise: vec![TransactionOperation::Get { key: key.clone() }],
         };
-        // etcd implements this service with an internal client, whose errors have the code `Unknown`.
-        let response = self.write(WriteOperation::Transaction(transaction)).await;
-        let response = response.map_err(|status| Status::unknown(status.message()))?;
+        let write = WriteRequest { tag: None, operation: WriteOperation::Transaction(transaction) };
+        let response = self.call_native(Request::Write(write)).await.map_err(|error| {
+            let status = self.status(&error);
+            // etcd implements this service with an internal client, whose errors have the code `Unknown`. It has no limits.
+            if matches!(error, Fault::LimitExceeded { .. }) {
+                status
+            } else {
+                Status::unknown(status.message())
+            }
+        })?;
         let Response::Transaction { revision, result } = response else {
             return Err(mismatch(&response));
         };
@@ -186,7 +200,9 @@ impl Caller {
                 if !is_same {
                     let (name, rev) = (name.clone(), signed(created));
                     let leader = Some(LeaderKey { name, key: key.clone(), rev, lease });
-                    self.proclaim(ProclaimRequest { leader, value: value.clone() }).await?;
+                    self.continued()
+                        .proclaim(ProclaimRequest { leader, value: value.clone() })
+                        .await?;
                 }
                 created
             }
@@ -297,6 +313,7 @@ pub(crate) fn observe(
     let observed = (caller.clone(), holdings, request.name, None);
     let values = stream::try_unfold(observed, |(caller, holdings, name, last)| async move {
         let (values, memory) = caller.next_proclaimed(&name, last).await?;
+        let caller = caller.continued();
         let last = values.last().map(|it| (Bytes::copy_from_slice(&it.key), it.mod_revision));
         let (sender, memory) = (caller.clone(), holdings.hold(memory));
         let responses = values.into_iter().map(move |value| {

@@ -13,12 +13,9 @@ use kv_types::{
 };
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::admin::health::{Contact, rules};
 use crate::admin::survey::{Relayed, Survey, TIMED_OUT, ask, fetch_status};
 use crate::admin::upgrade::{LevelBlocker, NOT_CONTACTED, next_level};
-use crate::admin::{
-    health::{Contact, rules},
-    survey::request_status,
-};
 use crate::client::Client;
 use crate::error::{Effect, Error, ErrorKind, Result};
 use crate::net::backoff::Backoff;
@@ -307,7 +304,9 @@ impl Cluster {
             let message = "its release cannot remove deleted values from its log";
             return Err(Error::new(ErrorKind::Unsupported, Effect::None, message, "upgrade it"));
         }
-        match ask(endpoint, request, Instant::now() + DEFRAGMENT_TIMEOUT).await {
+        match ask(self.client.background(), endpoint, request, Instant::now() + DEFRAGMENT_TIMEOUT)
+            .await
+        {
             Some(response) => response.map(drop).map_err(|it| Error::from_wire(&it, Effect::None)),
             None => Err(unreachable(&endpoint.link().failure())),
         }
@@ -344,7 +343,7 @@ impl Cluster {
         loop {
             let mut requests: FuturesUnordered<_> = endpoints
                 .iter()
-                .map(|endpoint| timeout_at(deadline, request_status(endpoint)))
+                .map(|endpoint| timeout_at(deadline, endpoint.request_status()))
                 .collect();
             while let Some(reply) = requests.next().await {
                 match reply {

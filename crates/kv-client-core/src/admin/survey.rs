@@ -9,13 +9,14 @@ use std::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kv_types::{
     AdminRequest, AdminResponse, Inspection, NodeDescription, NodeStatus, Request, Response,
-    Since as _, health::is_redacted,
+    Since as _, health::is_redacted, ttl::Ttls,
 };
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
+use crate::net::background::Background;
 use crate::net::endpoints::{Directory, Endpoint};
-use crate::net::job::{ControlJob, Job, Lane, NodeInfo, WireResult};
+use crate::net::job::{Job, Lane, NodeInfo, WireResult};
 
 pub(crate) const TIMED_OUT: &str = "no answer in time";
 /// The head start of direct requests. It is short, so that all reports describe about the same moment.
@@ -66,7 +67,13 @@ impl Survey {
                 let Ok(NodeInfo { status, .. }) = response else { continue };
                 for &node in &missing {
                     if is_relaying && requested.insert((status.id, node)) {
-                        relays.push(relay(Arc::clone(endpoint), status.clone(), node, deadline));
+                        relays.push(relay(
+                            &directory.background,
+                            Arc::clone(endpoint),
+                            status.clone(),
+                            node,
+                            deadline,
+                        ));
                     }
                 }
             }
@@ -121,23 +128,14 @@ pub(crate) async fn fetch_status(
     endpoint: &Endpoint,
     deadline: Instant,
 ) -> Result<NodeInfo, String> {
-    timeout_at(deadline, request_status(endpoint))
+    timeout_at(deadline, endpoint.request_status())
         .await
         .unwrap_or_else(|_elapsed| Err(TIMED_OUT.to_owned()))
 }
 
-/// Like [`fetch_status`], without a deadline.
-pub(crate) async fn request_status(endpoint: &Endpoint) -> Result<NodeInfo, String> {
-    let (reply, response) = oneshot::channel();
-    let link = endpoint.link();
-    if !link.control(ControlJob::Status { reply: Some(reply) }) {
-        return Err("too many status requests are waiting".to_owned());
-    }
-    response.await.map_err(|_dropped| link.failure())
-}
-
 /// Inspects `node` through `endpoint`, whose own status is `via`.
 async fn relay(
+    background: &Background,
     endpoint: Arc<Endpoint>,
     via: NodeStatus,
     node: u64,
@@ -148,20 +146,30 @@ async fn relay(
         let is_connected = via.peers.iter().any(|peer| peer.id == node && peer.connected);
         return is_connected.then_some(Relayed { node, via: via.id, inspection: None });
     }
-    let response = ask(&endpoint, request, deadline).await?;
+    let response = ask(background, &endpoint, request, deadline).await?;
     let Ok(Response::Admin(AdminResponse::Inspected(inspection))) = response else { return None };
     Some(Relayed { node, via: via.id, inspection: Some(inspection) })
 }
 
 /// Sends a request to one node, once. Returns `None` if there is no response.
 pub(crate) async fn ask(
+    background: &Background,
     endpoint: &Endpoint,
     request: Request,
     deadline: Instant,
 ) -> Option<WireResult> {
     let (reply, response) = oneshot::channel();
-    let job = Job { request, deadline, attempt: None, alone: true, ticket: Arc::default(), reply };
+    let job = Job {
+        request,
+        ttls: Ttls::default(),
+        is_resumed: false,
+        deadline,
+        attempt: None,
+        alone: true,
+        ticket: Arc::default(),
+        reply,
+    };
     // In this lane it does not queue behind writes, which may be stalled.
-    timeout_at(deadline, endpoint.link().submit(Lane::Watch, job)).await.ok()?;
+    timeout_at(deadline, endpoint.link().submit(background, Lane::Watch, job)).await.ok()?;
     timeout_at(deadline, response).await.ok()?.ok()
 }

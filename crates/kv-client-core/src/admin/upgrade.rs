@@ -13,7 +13,7 @@ use crate::admin::members::unexpected_admin_response;
 use crate::error::{Effect, Error, ErrorKind, Result};
 
 /// The first release that supports each level, from level 1, as in `level.rs` of `kv-server`.
-const RELEASES: [&str; 6] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"];
+const RELEASES: [&str; 7] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"];
 
 /// The failure of a member that was not contacted, because the client has no endpoint for it.
 pub(crate) const NOT_CONTACTED: &str = "not contacted, as it is not among the endpoints";
@@ -214,8 +214,8 @@ mod tests {
             let level = kv_server::level::Level::new(number).expect("not 0");
             assert_eq!(level.release(), release);
         }
-        assert_eq!(kv_server::level::Level::NEWEST.get(), 6, "RELEASES has them all");
-        assert_eq!((first_release(0), first_release(7)), (None, None));
+        assert_eq!(kv_server::level::Level::NEWEST.get(), 7, "RELEASES has them all");
+        assert_eq!((first_release(0), first_release(8)), (None, None));
     }
 
     #[test]
@@ -256,12 +256,12 @@ mod tests {
 
     #[test]
     fn next_level_is_the_highest_common_one() {
-        let nodes = [node(1, "0.7.1", 7), node(2, "0.6.0", 6)];
-        assert_eq!(next(1, &nodes), (6, Vec::new()), "both support level 6");
-        let (possible, blocked) = next(6, &nodes);
-        assert_eq!((possible, blocked.len()), (7, 1));
-        // This client does not know which release was the first with level 7.
-        assert_eq!(blocked[0].1, "release 0.6.0 supports levels up to 6: install 0.7.1 or newer");
+        let nodes = [node(1, "0.8.1", 8), node(2, "0.7.0", 7)];
+        assert_eq!(next(1, &nodes), (7, Vec::new()), "both support level 7");
+        let (possible, blocked) = next(7, &nodes);
+        assert_eq!((possible, blocked.len()), (8, 1));
+        // This client does not know which release was the first with level 8.
+        assert_eq!(blocked[0].1, "release 0.7.0 supports levels up to 7: install 0.8.1 or newer");
     }
 
     #[test]

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::future::IntoFuture;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -19,9 +19,11 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
 
-use crate::client::Client;
+use crate::client::{Client, interrupted};
 use crate::error::{Effect, Error, ErrorKind, Result};
 use crate::kv::operation::{Deleted, mismatch};
+use crate::kv::ttl::checked_ms;
+use crate::net::background::Resident;
 
 /// A lease is renewed after this fraction of its TTL.
 const RENEWED_AFTER: u32 = 3;
@@ -77,37 +79,51 @@ impl IntoFuture for Grant {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            let mut sent_at = Instant::now();
-            let ttl_ms = u64::try_from(self.ttl.as_millis()).unwrap_or(u64::MAX);
-            let operation = match self.id {
-                Some(lease) => WriteOperation::GrantLeaseAs { lease, ttl_ms },
-                None => WriteOperation::GrantLease { ttl_ms },
-            };
-            let granted = self.client.write(operation, None).await?;
-            if let (Response::Refused { .. }, Some(id)) = (&granted, self.id) {
-                let message = format!("lease {id} exists");
-                let advice = "choose another id, or let the store choose one";
-                return Err(Error::new(ErrorKind::Refused, Effect::None, message, advice));
+            if !self.keep_alive {
+                return self.run().await;
             }
-            let Response::Lease { lease: id, ttl_ms } = granted else {
-                return Err(mismatch("the creation of a lease", &granted, Effect::Unknown));
-            };
-            let ttl = Duration::from_millis(ttl_ms);
-            // The TTL counts from the request, so after a slow grant the lease would be lost before its first renewal.
-            let granted_at = Instant::now();
-            if self.keep_alive
-                && granted_at > sent_at + ttl / RENEWED_AFTER
-                && matches!(self.client.keep_alive(&[id]).await.as_deref(), Ok([Some(_)]))
-            {
-                sent_at = granted_at;
-            }
-            let kept = self.keep_alive.then(|| {
-                let keeper = self.client.lease_keeper();
-                let until = keeper.add(&self.client, id, ttl, sent_at);
-                Registration { keeper, id, until }
-            });
-            Ok(Lease { client: self.client, id, ttl, kept })
+            // The renewals must begin on time even if the caller is busy with another branch of its `select!`.
+            self.client
+                .clone()
+                .background()
+                .run(self.run())
+                .await
+                .unwrap_or_else(|| Err(interrupted()))
         })
+    }
+}
+
+impl Grant {
+    async fn run(self) -> Result<Lease> {
+        let mut sent_at = Instant::now();
+        let operation = match self.id {
+            Some(lease) => {
+                let ttl_ms = u64::try_from(self.ttl.as_millis()).unwrap_or(u64::MAX);
+                WriteOperation::GrantLeaseAs { lease, ttl_ms }
+            }
+            None => WriteOperation::GrantLease { ttl_ms: checked_ms(self.ttl)? },
+        };
+        let granted = self.client.write(operation, None).await?;
+        if let (Response::Refused { .. }, Some(id)) = (&granted, self.id) {
+            let message = format!("lease {id} exists");
+            let advice = "choose another id, or let the store choose one";
+            return Err(Error::new(ErrorKind::Refused, Effect::None, message, advice));
+        }
+        let Response::Lease { lease: id, ttl_ms } = granted else {
+            return Err(mismatch("the creation of a lease", &granted, Effect::Unknown));
+        };
+        let ttl = Duration::from_millis(ttl_ms);
+        // The TTL counts from the request, so after a slow grant the lease would be lost before its first renewal.
+        let granted_at = Instant::now();
+        if self.keep_alive
+            && granted_at > sent_at + ttl / RENEWED_AFTER
+            && matches!(self.client.keep_alive(&[id]).await.as_deref(), Ok([Some(_)]))
+        {
+            sent_at = granted_at;
+        }
+        let keep = || self.client.lease_keeper().add(&self.client, id, ttl, sent_at);
+        let kept = self.keep_alive.then(keep);
+        Ok(Lease { client: self.client, id, ttl, kept })
     }
 }
 
@@ -140,6 +156,7 @@ struct Registration {
     id: u64,
     /// The earliest time at which the lease may expire; `None` if it is lost.
     until: watch::Receiver<Option<Instant>>,
+    _task: Arc<Resident>,
 }
 
 impl Drop for Registration {
@@ -189,6 +206,7 @@ impl Lease {
     /// Completes when the lease may expire within `time`; never, unless it is renewed in the background.
     pub(crate) async fn expires_within(&self, time: Duration) {
         let Some(kept) = &self.kept else { return std::future::pending().await };
+        self.client.background().revive();
         let mut until = kept.until.clone();
         loop {
             let Some(end) = *until.borrow_and_update() else { return };
@@ -291,8 +309,9 @@ pub(crate) struct LeaseKeeper {
 #[derive(Debug, Default)]
 struct Registry {
     leases: BTreeMap<u64, Renewal>,
-    /// The time of the next renewal; `None` if the task is not running.
+    /// The time of the next renewal; `None` if there is no lease to renew.
     next: Option<Instant>,
+    task: Weak<Resident>,
 }
 
 #[derive(Debug)]
@@ -322,22 +341,25 @@ impl LeaseKeeper {
         id: u64,
         ttl: Duration,
         since: Instant,
-    ) -> watch::Receiver<Option<Instant>> {
-        let (until, receiver) = watch::channel(Some(since + ttl));
-        let held = Renewal { ttl, since, cluster: client.directory().cluster_number(), until };
+    ) -> Registration {
+        let (sender, until) = watch::channel(Some(since + ttl));
+        let held =
+            Renewal { ttl, since, cluster: client.directory().cluster_number(), until: sender };
         let due = held.due();
         let mut kept = self.kept.lock();
         kept.leases.insert(id, held);
-        match kept.next {
-            // Avoid waking the task: with thousands of leases, each scan is expensive.
-            Some(next) if next <= due => {}
-            Some(_later) => self.rescheduled.notify_one(),
-            None => {
-                kept.next = Some(due);
-                drop(kv_runtime::spawn(keep(Arc::clone(self), client.for_background())));
-            }
+        // Avoid waking the task: with thousands of leases, each scan is expensive.
+        if kept.next.is_none_or(|next| due < next) {
+            self.rescheduled.notify_one();
         }
-        receiver
+        let _task = kept.task.upgrade().unwrap_or_else(|| {
+            let (keeper, renewer) = (Arc::clone(self), client.for_background());
+            client
+                .background()
+                .keep_running(move || Box::pin(keep(Arc::clone(&keeper), renewer.clone())))
+        });
+        kept.task = Arc::downgrade(&_task);
+        Registration { keeper: Arc::clone(self), id, until, _task }
     }
 
     /// Updates and returns the time of the next renewal; `None` if there are no leases left.
@@ -388,7 +410,11 @@ impl LeaseKeeper {
 
 async fn keep(keeper: Arc<LeaseKeeper>, client: Client) {
     let mut not_before = Instant::now();
-    while let Some(next) = keeper.next() {
+    loop {
+        let Some(next) = keeper.next() else {
+            keeper.rescheduled.notified().await;
+            continue;
+        };
         kv_runtime::select! {
             () = sleep_until(next.max(not_before)) => {}
             () = keeper.rescheduled.notified() => continue,
@@ -427,9 +453,13 @@ mod tests {
         let (keeper, now) = (client.lease_keeper(), Instant::now());
         let mut held = Vec::new();
         for (id, seconds, next) in [(1, 60, 20), (2, 90, 20), (3, 30, 10)] {
-            let until = keeper.add(&client, id, Duration::from_secs(seconds), now);
-            assert_eq!(*until.borrow(), Some(now + Duration::from_secs(seconds)), "lease {id}");
-            held.push(until);
+            let kept = keeper.add(&client, id, Duration::from_secs(seconds), now);
+            assert_eq!(
+                *kept.until.borrow(),
+                Some(now + Duration::from_secs(seconds)),
+                "lease {id}"
+            );
+            held.push(kept);
             tokio::task::yield_now().await;
             let found = keeper.kept.lock().next;
             assert_eq!(found, Some(now + Duration::from_secs(next)), "lease {id}");
@@ -446,9 +476,8 @@ mod tests {
             .connect_lazily()
             .unwrap();
         let (started, ttl) = (Instant::now(), Duration::from_secs(6));
-        let keeper = client.lease_keeper();
-        let until = keeper.add(&client, 7, ttl, started);
-        let lease = Lease { client, id: 7, ttl, kept: Some(Registration { keeper, id: 7, until }) };
+        let kept = Some(client.lease_keeper().add(&client, 7, ttl, started));
+        let lease = Lease { client, id: 7, ttl, kept };
         lease.expires_within(Duration::from_secs(1)).await;
         assert_eq!(started.elapsed().as_secs(), 5, "a second before its end");
         assert!(!lease.is_lost(), "not expired yet");

@@ -19,16 +19,16 @@ use bytes::Bytes;
 use futures::future::join;
 use futures::{Stream, StreamExt as _};
 use kv_types::{Compare, KeyValue, Relation};
-use tokio::runtime::Handle;
 
 use crate::client::Client;
 use crate::coordination::fence::Fence;
 use crate::coordination::lease::Lease;
 use crate::coordination::lock_kind::{Kind, Queue, conflict};
 use crate::error::{Effect, Error, ErrorKind, Result};
+use crate::kv::feed::retry_transient;
 use crate::kv::keys::{IntoBytes, check_key, prefix};
 use crate::kv::transaction::{OperationResult, get, key, put};
-use crate::kv::watch::{WatchEvent, retry_transient};
+use crate::kv::watch::WatchEvent;
 
 /// The default time that a lock stays held after its holder disappears.
 const TTL: Duration = Duration::from_secs(10);
@@ -239,7 +239,7 @@ impl Lock {
             fence: 0,
             lease,
             removed: AtomicBool::new(false),
-            waiting: Some(Handle::current()),
+            leaves_on_drop: true,
         })
     }
 }
@@ -257,15 +257,15 @@ pub struct LockGuard {
     lease: Lease,
     /// True once the queue entry is known to be deleted.
     removed: AtomicBool,
-    /// While waiting for the lock: the runtime on which to leave the queue if this is dropped.
-    waiting: Option<Handle>,
+    /// True while waiting for the lock, and while releasing it.
+    leaves_on_drop: bool,
 }
 
 impl Drop for LockGuard {
     fn drop(&mut self) {
-        if let Some(runtime) = self.waiting.take() {
-            let (client, lease) = (self.client.clone(), self.lease.id());
-            drop(kv_runtime::spawn_on(&runtime, async move {
+        if self.leaves_on_drop {
+            let (client, lease) = (self.client.for_background(), self.lease.id());
+            drop(self.client.background().spawn(async move {
                 if let Err(error) = client.revoke_own_lease(lease).await {
                     tracing::debug!(target: "kv_client::lock", %error, lease, "could not leave the queue of a lock: the lease will expire");
                 }
@@ -350,8 +350,9 @@ impl LockGuard {
     /// # Errors
     /// Any write error. It is not an error if the lock was lost before.
     pub async fn release(mut self) -> Result<()> {
+        self.leaves_on_drop = true;
         let revoked = self.client.revoke_own_lease(self.lease.id()).await;
-        self.waiting = None;
+        self.leaves_on_drop = false;
         match revoked {
             Ok(_removed) => Ok(()),
             Err(error) if error.kind() == ErrorKind::LeaseNotFound => Ok(()),
@@ -395,7 +396,7 @@ impl LockGuard {
 
     /// Marks the lock as held: dropping it does not revoke the lease any more.
     fn taken(mut self) -> Self {
-        self.waiting = None;
+        self.leaves_on_drop = false;
         self
     }
 

@@ -44,7 +44,7 @@ impl Client {
     /// use kv_client::{WatchEvent, prefix};
     ///
     /// let written = kv.put("job/1", "new").await?;
-    /// let mut events = kv.watch(prefix("job/")).from_revision(written.revision).open();
+    /// let mut events = kv.watch(prefix("job/")).from_revision(written.revision).await?;
     /// if let Some(WatchEvent::Changes { changes, .. }) = events.next().await.transpose()? {
     ///     for (change, stamp) in changes.iter().zip(kv.stamps(&changes).await?) {
     ///         println!("{:?} changed at {:?} by {:?}", change.key, stamp.time, stamp.user);

@@ -136,7 +136,7 @@ pub fn prefix(prefix: impl IntoBytes) -> KeyRange {
 /// use kv_client::{WatchEvent, only};
 ///
 /// kv.put("mode", "on").await?;
-/// let mut mode = kv.watch(only("mode")).with_initial_state().open();
+/// let mut mode = kv.watch(only("mode")).with_initial_state().await?;
 /// let Some(WatchEvent::State { items, .. }) = mode.next().await.transpose()? else {
 ///     return Err("the state comes first".into());
 /// };

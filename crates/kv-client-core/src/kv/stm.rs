@@ -7,23 +7,22 @@
 #![expect(clippy::wildcard_enum_match_arm, reason = "any other response is a bug in the node")]
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
-use std::time::Duration;
 
 use bytes::Bytes;
 use kv_types::{
     Check, Compare, CompareKeys, KeyRange, KeyValue, Relation, Response, Transaction,
-    TransactionOperation, WriteOperation,
+    TransactionOperation, WriteOperation, ttl::Ttls,
 };
 
 use crate::client::Client;
 use crate::coordination::fence::Fence;
 use crate::coordination::lock::LockGuard;
-use crate::error::{Effect, Error, Result};
+use crate::error::{Effect, Error, ErrorKind, Result};
 use crate::kv::consistency::Consistency;
 use crate::kv::keys::{IntoBytes, check_key, check_value};
 use crate::kv::operation::{Lifetime, mismatch};
 use crate::kv::optimistic::Retries;
+use crate::kv::ttl::checked_ms;
 
 /// One run of the body of [`Client::transact`].
 ///
@@ -57,6 +56,8 @@ pub struct Attempt {
     /// The new values; `None` to delete the key.
     written: BTreeMap<Bytes, Option<(Bytes, Lifetime)>>,
     pub(crate) fence: Option<Fence>,
+    /// True if a read has failed because the revision was compacted meanwhile.
+    is_compacted: bool,
 }
 
 /// The state of a key when it was read; all zero if it did not exist.
@@ -82,6 +83,7 @@ impl Attempt {
             ranges: Vec::new(),
             written: BTreeMap::new(),
             fence: None,
+            is_compacted: false,
         })
     }
 
@@ -89,14 +91,14 @@ impl Attempt {
     /// [Example](Client::transact)
     ///
     /// # Errors
-    /// Any read error. Return them from the body; they do not cause a retry.
+    /// Any read error. Return them from the body. It runs again only if the history was compacted during this run.
     pub async fn get(&mut self, key: impl IntoBytes) -> Result<Option<Bytes>> {
         let key = key.into_bytes();
         if let Some(written) = self.written.get(&key) {
             return Ok(written.as_ref().map(|(value, _lifetime)| value.clone()));
         }
-        let found =
-            self.client.get(&key).at(self.revision).consistency(Consistency::Session).await?;
+        let found = self.client.get(&key).at(self.revision).consistency(Consistency::Session).await;
+        let found = self.note_compaction(found)?;
         self.read.insert(key, found.as_ref().map_or_else(Read::default, Read::from));
         Ok(found.map(|found| found.value))
     }
@@ -107,10 +109,10 @@ impl Attempt {
     /// Any read error.
     pub async fn range(&mut self, range: KeyRange) -> Result<Vec<KeyValue>> {
         let first = self.client.range(range.clone()).consistency(Consistency::Session);
-        let mut page = first.clone().at(self.revision).await?;
+        let mut page = self.note_compaction(first.clone().at(self.revision).await)?;
         let mut items = page.items;
         while let Some(next) = page.next {
-            page = first.clone().from(next).await?;
+            page = self.note_compaction(first.clone().from(next).await)?;
             items.append(&mut page.items);
         }
         for item in &items {
@@ -118,6 +120,10 @@ impl Attempt {
         }
         self.ranges.push(range);
         Ok(items)
+    }
+
+    fn note_compaction<T>(&mut self, read: Result<T>) -> Result<T> {
+        read.inspect_err(|error| self.is_compacted |= error.kind() == ErrorKind::Compacted)
     }
 
     /// Stores a value if the run succeeds. A key that this run has read stays attached to its lease; any other key is
@@ -162,20 +168,7 @@ impl Attempt {
 
     /// Applies the writes. Returns false after a conflict.
     async fn commit(&self) -> Result<bool> {
-        let mut granted = BTreeMap::new();
-        let result = self.send(&mut granted).await;
-        if result.as_ref().map_or_else(Error::is_rejection, |succeeded| !succeeded) {
-            for lease in granted.into_values() {
-                // If this fails too, the lease expires.
-                drop(self.client.revoke_own_lease(lease).await);
-            }
-        }
-        result
-    }
-
-    /// Sends the transaction. Keys with the same TTL share a new lease, which is recorded in `granted`.
-    async fn send(&self, granted: &mut BTreeMap<Duration, u64>) -> Result<bool> {
-        let mut then = Vec::with_capacity(self.written.len());
+        let (mut then, mut ttls) = (Vec::with_capacity(self.written.len()), Ttls::default());
         for (key, written) in &self.written {
             check_key(key)?;
             let key = key.clone();
@@ -188,10 +181,10 @@ impl Attempt {
                 Lifetime::Never => 0,
                 Lifetime::Kept => self.read.get(&key).map_or(0, |read| read.lease),
                 Lifetime::Lease(id) => id,
-                Lifetime::Ttl(ttl) => match granted.entry(ttl) {
-                    Entry::Occupied(entry) => *entry.get(),
-                    Entry::Vacant(entry) => *entry.insert(self.client.lease(ttl).await?.id()),
-                },
+                Lifetime::Ttl(ttl) => {
+                    ttls.0.push((key.clone(), checked_ms(ttl)?));
+                    0
+                }
             };
             then.push(TransactionOperation::Put { key, value, lease, return_previous: false });
         }
@@ -199,7 +192,7 @@ impl Attempt {
         let when = if then.is_empty() { Vec::new() } else { self.conditions() };
         let operation =
             WriteOperation::Transaction(Transaction { when, then, otherwise: Vec::new() });
-        match self.client.write_fenced(operation, self.fence.as_ref(), None).await? {
+        match self.client.write_with_ttls(operation, ttls, self.fence.as_ref()).await? {
             Response::Transaction { result, .. } => Ok(result.succeeded),
             other => Err(mismatch("a transaction", &other, Effect::Unknown)),
         }
@@ -324,7 +317,15 @@ impl Client {
         let mut retries = Retries::start(self);
         loop {
             let mut attempt = Attempt::begin(retries.client()).await?;
-            let result = body.clone()(&mut attempt).await?;
+            let result = match body.clone()(&mut attempt).await {
+                // Whatever the body has made of that error, it has not seen the data.
+                _ if attempt.is_compacted => None,
+                result => Some(result?),
+            };
+            let Some(result) = result else {
+                retries.after_conflict().await?;
+                continue;
+            };
             if attempt.written.is_empty() && attempt.fence.is_none() {
                 return Ok(result);
             }

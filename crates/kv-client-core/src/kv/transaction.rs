@@ -17,13 +17,10 @@ use crate::client::Client;
 use crate::coordination::fence::Fence;
 use crate::coordination::lease::Lease;
 use crate::coordination::lock::LockGuard;
-use crate::error::{Effect, Error, ErrorKind, Result};
+use crate::error::{Effect, Result};
 use crate::kv::keys::IntoBytes;
 use crate::kv::operation::{Cursor, Deleted, Page, Written, mismatch};
 use crate::kv::txn_ordered::{convert_results, ordered};
-
-/// The maximum number of comparisons and operations that nodes can be configured to accept in one transaction.
-const OPERATIONS_MAX: usize = 100_000;
 
 /// The subject of a condition: a key, or each key of a range.
 ///
@@ -485,7 +482,6 @@ impl Txn {
     /// [`BadInput`](crate::ErrorKind::BadInput) if a key is written twice; [`LeaseNotFound`](crate::ErrorKind::LeaseNotFound);
     /// [`TooLarge`](crate::ErrorKind::TooLarge); or any write error. A failed condition is not an error.
     pub async fn commit(self) -> Result<Committed> {
-        check_count(&self.transaction)?;
         let operation = match self.in_order {
             true => WriteOperation::Ordered(ordered(&self.transaction)),
             false => WriteOperation::Transaction(self.transaction.clone()),
@@ -505,19 +501,6 @@ impl Txn {
             other => Err(mismatch("a transaction", &other, Effect::Unknown)),
         }
     }
-}
-
-/// Fails if there are more operations than any node can be configured to accept. Sending them would break the
-/// connection.
-fn check_count(transaction: &Transaction) -> Result<()> {
-    let count = transaction.operation_count();
-    if count <= OPERATIONS_MAX {
-        return Ok(());
-    }
-    let message = format!(
-        "transaction has {count} comparisons and operations, the maximum is {OPERATIONS_MAX} (limits.operations)"
-    );
-    Err(Error::new(ErrorKind::TooLarge, Effect::None, message, "split it"))
 }
 
 fn committed(revision: u64, result: TransactionResult, request: &Transaction) -> Result<Committed> {
@@ -558,22 +541,4 @@ fn committed(revision: u64, result: TransactionResult, request: &Transaction) ->
         revision,
         results: results.collect::<Result<_>>()?,
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-
-    use super::*;
-
-    #[test]
-    fn rejects_oversized_transaction_locally() {
-        let of = |count| Transaction {
-            then: vec![TransactionOperation::Get { key: Bytes::from("k") }; count],
-            ..Transaction::default()
-        };
-        assert!(check_count(&of(OPERATIONS_MAX)).is_ok());
-        let error = check_count(&of(OPERATIONS_MAX + 1)).unwrap_err();
-        assert_eq!((error.kind(), error.effect()), (ErrorKind::TooLarge, Effect::None));
-    }
 }

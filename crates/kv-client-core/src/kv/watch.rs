@@ -1,29 +1,26 @@
 //! Watches: every change to some keys, exactly once and in order, optionally after their current state.
-//!
-//! A watch long-polls: the client tracks its revision, and requests later changes from any node. So it resumes where it
-//! was when a node fails or the leader changes, and a watch that is not read costs nothing.
 
 use std::collections::VecDeque;
+use std::future::IntoFuture;
 use std::pin::Pin;
-use std::task::{Context, Poll};
-use std::time::{Duration, SystemTime};
+use std::task::{Context, Poll, ready};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures::Stream;
 use futures::future::BoxFuture;
-use kv_types::{Change, Fault, KeyRange, KeyValue, Response, WatchRequest};
+use kv_types::{Change, KeyRange, KeyValue};
 
 use crate::client::Client;
-use crate::error::{Effect, Error, ErrorKind, Result};
+use crate::error::{ErrorKind, Result};
+use crate::kv::feed::{Feed, Update, retry_transient};
 use crate::kv::history::Point;
 use crate::kv::keys::only;
-use crate::kv::operation::{mismatch, restart_if_compacted};
-use crate::net::incompatible::recreated;
 
-/// If nothing changes, a node responds after this time, to show that it is alive.
-pub(crate) const POLL_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// A builder for a watch. Created by [`Client::watch`].
+/// Starts a watch when awaited. Created by [`Client::watch`].
+///
+/// The stream then delivers every later change, however long it takes until it is first polled. It ends after the first error;
+/// temporary failures, such as a dead node or an election, are not errors.
 ///
 /// ```
 /// # kv_server::testing::run(async |kv| {
@@ -37,7 +34,7 @@ pub(crate) const POLL_TIMEOUT: Duration = Duration::from_secs(10);
 ///     .with_initial_state()
 ///     .previous()
 ///     .resync()
-///     .open();
+///     .await?;
 /// let Some(WatchEvent::State { items, .. }) = events.next().await.transpose()? else {
 ///     return Err("the state comes first".into());
 /// };
@@ -51,17 +48,17 @@ pub(crate) const POLL_TIMEOUT: Duration = Duration::from_secs(10);
 /// assert!(changes[0].previous.as_ref().is_some_and(|job| job.value == "new"));
 /// # Ok(()) });
 /// ```
-#[must_use = "nothing is watched until it is opened"]
+#[must_use = "nothing is watched until it is awaited"]
 #[derive(Clone, Debug)]
 pub struct Watch {
-    client: Client,
-    ranges: Vec<KeyRange>,
-    from: Option<Point>,
-    initial_state: bool,
-    resync: bool,
-    previous: bool,
+    pub(super) client: Client,
+    pub(super) ranges: Vec<KeyRange>,
+    pub(super) from: Option<Point>,
+    pub(super) initial_state: bool,
+    pub(super) resync: bool,
+    pub(super) previous: bool,
     /// A revision that the store is known to have reached.
-    settled: u64,
+    pub(super) settled: u64,
 }
 
 /// An event of a watch.
@@ -72,7 +69,7 @@ pub struct Watch {
 /// use kv_client::{WatchEvent, prefix};
 ///
 /// kv.put("job/1", "new").await?;
-/// let mut events = kv.watch(prefix("job/")).with_initial_state().open();
+/// let mut events = kv.watch(prefix("job/")).with_initial_state().await?;
 /// while let Some(event) = events.next().await.transpose()? {
 ///     match &event {
 ///         WatchEvent::State { items, .. } => println!("{} jobs", items.len()),
@@ -138,15 +135,15 @@ impl Client {
     pub(crate) async fn wait_for_deletion(&self, key: &Bytes, created: u64) -> Result<()> {
         let is_same_key =
             |found: Option<&KeyValue>| found.is_some_and(|it| it.create_revision == created);
-        let mut watch = WatchState::new(self.watch(only(key)));
+        let mut feed = Feed::new(self.watch(only(key)));
         loop {
-            watch.seen = Some(self.revision_with_retry().await?);
+            feed.skip_to(retry_transient(|| self.revision()).await?);
             if !is_same_key(retry_transient(|| self.get(key).into_future()).await?.as_ref()) {
                 return Ok(());
             }
             loop {
-                match watch.changes().await {
-                    Ok(changes)
+                match feed.next().await {
+                    Ok(Update::Changes { changes, .. })
                         if changes.iter().any(|change| !is_same_key(change.now.as_ref())) =>
                     {
                         return Ok(());
@@ -169,7 +166,7 @@ impl Watch {
     }
 
     /// Starts with the changes of this revision, which must still be in the history. By default, a watch starts with
-    /// the first change after it was opened.
+    /// the first change after it was awaited.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
@@ -178,7 +175,7 @@ impl Watch {
     ///
     /// let first = kv.put("job/1", "new").await?;
     /// kv.delete("job/1").await?;
-    /// let mut events = kv.watch(prefix("job/")).from_revision(first.revision).open();
+    /// let mut events = kv.watch(prefix("job/")).from_revision(first.revision).await?;
     /// for revision in [first.revision, first.revision + 1] {
     ///     let event = events.next().await.transpose()?;
     ///     assert!(event.is_some_and(|event| event.revision() == revision));
@@ -199,7 +196,7 @@ impl Watch {
     ///
     /// let start = std::time::SystemTime::now();
     /// let written = kv.put("job/1", "new").await?;
-    /// let event = kv.watch(prefix("job/")).since(start).open().next().await.transpose()?;
+    /// let event = kv.watch(prefix("job/")).since(start).await?.next().await.transpose()?;
     /// assert!(event.is_some_and(|event| event.revision() == written.revision));
     /// # Ok(()) });
     /// ```
@@ -215,7 +212,8 @@ impl Watch {
     }
 
     /// Restarts with the current state, instead of failing with [`Compacted`](ErrorKind::Compacted), if missed changes
-    /// are no longer in the history. [Example](Self)
+    /// are no longer in the history. It does the same at a revision that is [too large](ErrorKind::TooLarge) for a watch.
+    /// [Example](Self)
     pub fn resync(mut self) -> Self {
         self.resync = true;
         self
@@ -234,29 +232,86 @@ impl Watch {
         self
     }
 
-    /// Opens the watch. No request is made until the stream is polled. It ends after the first error; temporary failures, such
-    /// as a dead node or an election, are not errors. [Example](Self)
+    /// Returns the stream without a request, and waits out any outage when that is first polled. The watch starts only then, so
+    /// it misses the changes in between unless it has a [revision](Self::from_revision) or an
+    /// [initial state](Self::with_initial_state). Prefer to await the watch.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// use futures::StreamExt as _;
+    /// use kv_client::{WatchEvent, prefix};
+    ///
+    /// let mut events = kv.watch(prefix("job/")).with_initial_state().open();
+    /// kv.put("job/1", "new").await?;
+    /// let first = events.next().await.transpose()?;
+    /// assert!(matches!(first, Some(WatchEvent::State { items, .. }) if items.len() == 1));
+    /// # Ok(()) });
+    /// ```
     #[must_use]
     pub fn open(self) -> WatchStream {
-        let mut watching = WatchState::new(self);
-        WatchStream {
-            ready: VecDeque::new(),
-            next: Some(Box::pin(async move {
-                let events = watching.next().await;
-                (watching, events)
-            })),
-        }
+        WatchStream::new(Feed::new(self))
     }
 }
 
-type Step = BoxFuture<'static, (WatchState, Result<Vec<WatchEvent>>)>;
+impl IntoFuture for Watch {
+    type Output = Result<WatchStream>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
 
-/// The events of a watch. Created by [`Watch::open`].
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(async move {
+            let mut feed = Feed::new(self);
+            feed.start().await?;
+            Ok(WatchStream::new(feed))
+        })
+    }
+}
+
+type Step = BoxFuture<'static, (Feed, Result<Update>)>;
+
+/// The events of a watch. Created by awaiting a [`Watch`].
 ///
 /// [Example](Watch)
 pub struct WatchStream {
     ready: VecDeque<WatchEvent>,
     next: Option<Step>,
+}
+
+impl WatchStream {
+    fn new(feed: Feed) -> Self {
+        Self { ready: VecDeque::new(), next: Some(step(feed)) }
+    }
+
+    /// Queues the events of an update.
+    fn push(&mut self, update: Update) {
+        let (seen, changes) = match update {
+            Update::State { revision, items } => {
+                return self.ready.push_back(WatchEvent::State { revision, items });
+            }
+            Update::Changes { revision, changes } => (revision, changes),
+        };
+        for change in changes {
+            match self.ready.back_mut() {
+                Some(WatchEvent::Changes { revision, changes }) if *revision == change.revision => {
+                    changes.push(change);
+                }
+                _ => self.ready.push_back(WatchEvent::Changes {
+                    revision: change.revision,
+                    changes: vec![change],
+                }),
+            }
+        }
+        // Nothing has changed, or only other keys have.
+        if self.ready.back().is_none_or(|last| last.revision() < seen) {
+            self.ready.push_back(WatchEvent::Progress { revision: seen });
+        }
+    }
+}
+
+fn step(mut feed: Feed) -> Step {
+    Box::pin(async move {
+        let update = feed.next().await;
+        (feed, update)
+    })
 }
 
 impl std::fmt::Debug for WatchStream {
@@ -273,164 +328,11 @@ impl Stream for WatchStream {
             if let Some(event) = self.ready.pop_front() {
                 return Poll::Ready(Some(Ok(event)));
             }
-            let Some(step) = &mut self.next else { return Poll::Ready(None) };
-            let Poll::Ready((mut watching, events)) = step.as_mut().poll(context) else {
-                return Poll::Pending;
-            };
-            match events {
-                Ok(events) => {
-                    self.ready.extend(events);
-                    self.next = Some(Box::pin(async move {
-                        let events = watching.next().await;
-                        (watching, events)
-                    }));
-                }
-                Err(error) => {
-                    self.next = None;
-                    return Poll::Ready(Some(Err(error)));
-                }
-            }
-        }
-    }
-}
-
-/// The position of a watch.
-struct WatchState {
-    watch: Watch,
-    /// All changes up to this revision were delivered.
-    seen: Option<u64>,
-    /// The [`Directory::cluster_number`](crate::net::endpoints::Directory::cluster_number) that `seen` belongs to.
-    cluster: u64,
-}
-
-impl WatchState {
-    fn new(watch: Watch) -> Self {
-        let cluster = watch.client.directory().cluster_number();
-        Self { watch, seen: None, cluster }
-    }
-
-    async fn next(&mut self) -> Result<Vec<WatchEvent>> {
-        if let Some(from) = self.watch.from.take() {
-            let first = match from {
-                Point::Revision(revision) => Ok(revision),
-                Point::Time(time) => {
-                    retry_transient(|| self.watch.client.revision_since(time)).await
-                }
-            };
-            match first {
-                Err(error) if self.watch.resync && was_missed(&error) => {
-                    self.watch.initial_state = true
-                }
-                first => self.seen = Some(first?.saturating_sub(1)),
-            }
-        }
-        if self.seen.is_none() {
-            self.cluster = self.watch.client.directory().cluster_number();
-            let event = if self.watch.initial_state {
-                restart_if_compacted(|| self.state()).await?
-            } else {
-                WatchEvent::Progress { revision: self.watch.client.revision_with_retry().await? }
-            };
-            self.seen = Some(event.revision());
-            return Ok(vec![event]);
-        }
-        let changes = match self.changes().await {
-            Err(error) if self.watch.resync && was_missed(&error) => {
-                self.cluster = self.watch.client.directory().cluster_number();
-                let state = restart_if_compacted(|| self.state()).await?;
-                self.seen = Some(state.revision());
-                return Ok(vec![state]);
-            }
-            result => result?,
-        };
-        let seen = self.seen.unwrap_or_default();
-        let mut events: Vec<WatchEvent> = Vec::new();
-        for change in changes {
-            match events.last_mut() {
-                Some(WatchEvent::Changes { revision, changes }) if *revision == change.revision => {
-                    changes.push(change);
-                }
-                _ => events
-                    .push(WatchEvent::Changes { revision: change.revision, changes: vec![change] }),
-            }
-        }
-        // Nothing has changed, or only other keys have.
-        if events.last().is_none_or(|last| last.revision() < seen) {
-            events.push(WatchEvent::Progress { revision: seen });
-        }
-        Ok(events)
-    }
-
-    /// Polls for the next changes. Also returns after a while without any.
-    async fn changes(&mut self) -> Result<Vec<Change>> {
-        let client = &self.watch.client;
-        if self.cluster != client.directory().cluster_number() {
-            return Err(recreated());
-        }
-        let after = self.seen.unwrap_or_default();
-        let wait = if after < self.watch.settled { Duration::ZERO } else { POLL_TIMEOUT };
-        let request = WatchRequest {
-            ranges: self.watch.ranges.clone(),
-            after,
-            previous: self.watch.previous,
-            wait_ms: u32::try_from(wait.as_millis()).unwrap_or(u32::MAX),
-        };
-        match client.changes(request, POLL_TIMEOUT).await {
-            Ok(Response::Changes { revision, changes }) => {
-                self.seen = Some(revision);
-                Ok(changes)
-            }
-            Ok(other) => Err(mismatch("a watch", &other, Effect::None)),
-            Err(error) => Err(match error.oldest_revision() {
-                // The nodes report the revision before the requested one.
-                Some(oldest) => {
-                    let wanted = Fault::Compacted { requested: after + 1, oldest };
-                    Error::from_wire(&wanted, Effect::None)
-                }
-                None => error,
-            }),
-        }
-    }
-
-    /// Reads the current state of the ranges, at one revision.
-    async fn state(&self) -> Result<WatchEvent> {
-        let client = &self.watch.client;
-        let revision = client.revision_with_retry().await?;
-        let mut items = Vec::new();
-        for range in &self.watch.ranges {
-            let first = client.range(range.clone());
-            let mut page = retry_transient(|| first.clone().at(revision).into_future()).await?;
-            loop {
-                items.append(&mut page.items);
-                let Some(next) = page.next.take() else { break };
-                page = retry_transient(|| first.clone().from(next.clone()).into_future()).await?;
-            }
-        }
-        items.sort_by(|a: &KeyValue, b: &KeyValue| a.key.cmp(&b.key));
-        items.dedup_by(|a, b| a.key == b.key);
-        Ok(WatchEvent::State { revision, items })
-    }
-}
-
-/// Returns whether an error is transient. A watch retries those without a deadline.
-pub(crate) fn is_transient(error: &Error) -> bool {
-    error.is_retryable() || error.kind() == ErrorKind::OutcomeUnknown
-}
-
-/// Returns whether a watch can recover from this error by restarting with the current state.
-pub(crate) fn was_missed(error: &Error) -> bool {
-    matches!(error.kind(), ErrorKind::Compacted | ErrorKind::AnotherCluster)
-}
-
-/// Retries a request until there is a response or a permanent error.
-pub(crate) async fn retry_transient<T, F>(request: impl Fn() -> F) -> Result<T>
-where
-    F: Future<Output = Result<T>>,
-{
-    loop {
-        match request().await {
-            Err(error) if is_transient(&error) => {}
-            result => return result,
+            let Some(next) = &mut self.next else { return Poll::Ready(None) };
+            let (feed, update) = ready!(next.as_mut().poll(context));
+            self.next = None;
+            self.push(update?);
+            self.next = Some(step(feed));
         }
     }
 }

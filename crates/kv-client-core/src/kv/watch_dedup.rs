@@ -13,17 +13,19 @@ use parking_lot::Mutex;
 
 use crate::error::Result;
 
+/// A request, and whether its watch is resumed. A new one may be refused where a resumed one is not.
+type Poll = (WatchRequest, bool);
 type Pending = BoxFuture<'static, Result<Response>>;
 
 /// The watch requests in flight.
 #[derive(Debug, Default)]
-pub(crate) struct WatchDedup(Mutex<HashMap<WatchRequest, WeakShared<Pending>>>);
+pub(crate) struct WatchDedup(Mutex<HashMap<Poll, WeakShared<Pending>>>);
 
 impl WatchDedup {
     /// Returns the response to a request, calling `get_or_send` to send it unless an identical one is in flight. Cancel safe.
     pub(crate) fn get_or_send(
         self: &Arc<Self>,
-        request: WatchRequest,
+        request: Poll,
         get_or_send: impl FnOnce() -> Pending,
     ) -> Shared<Pending> {
         let mut in_flight = self.0.lock();
@@ -43,7 +45,7 @@ impl WatchDedup {
 }
 
 /// A guard that unregisters a request when it completes, or when its last watcher is dropped.
-struct Unregister(Arc<WatchDedup>, WatchRequest);
+struct Unregister(Arc<WatchDedup>, Poll);
 
 impl Drop for Unregister {
     fn drop(&mut self) {
@@ -58,8 +60,8 @@ mod tests {
 
     use super::*;
 
-    fn request(after: u64) -> WatchRequest {
-        WatchRequest { ranges: vec![crate::all()], after, previous: false, wait_ms: 0 }
+    fn request(after: u64) -> Poll {
+        (WatchRequest { ranges: vec![crate::all()], after, previous: false, wait_ms: 0 }, false)
     }
 
     #[tokio::test]

@@ -3,13 +3,13 @@
 //! `connection` forms the batches. A node builds the response to a batch in memory and sends it in one frame, so both
 //! directions are kept well below the frame limit.
 
-use kv_types::{Request, Response, Threshold};
+use kv_types::{Request, Response, Threshold, WriteOperation, encoded_len};
 
 use crate::net::job::{Job, WireResult};
 
 /// The maximum number of requests in a batch: enough to make the overhead of a call negligible.
 pub(crate) const BATCH_REQUESTS_MAX: Threshold = Threshold::new("client requests", 512);
-/// The maximum bytes of keys and values in a batch, unless it has only one request. This is well below the frame limit,
+/// The maximum size of a batch, unless it has only one request. This is well below the frame limit,
 /// and keeps a batch from delaying the next one for long.
 const BATCH_BYTES_MAX: Threshold = Threshold::new("client batch", 1 << 20).at_least(64);
 /// The target size of the response to a batch of reads, which is estimated from earlier batches.
@@ -26,9 +26,8 @@ pub(crate) fn batch_length(held: &[Job], longest: usize) -> usize {
     let (mut bytes, mut pages) = (0, 0);
     let mut length = 0;
     for job in held.iter().take(longest) {
-        let (job_bytes, job_pages) = estimate_size(&job.request);
-        bytes += job_bytes;
-        pages += job_pages;
+        bytes += estimate_size(&job.request);
+        pages += usize::from(matches!(job.request, Request::Range(_)));
         let is_alone = job.alone || matches!(job.request, Request::Watch(_));
         let full = bytes > BATCH_BYTES_MAX.get() || pages > BATCH_PAGES_MAX || is_alone;
         if length > 0 && full {
@@ -42,45 +41,17 @@ pub(crate) fn batch_length(held: &[Job], longest: usize) -> usize {
     length
 }
 
-/// Returns the size of a request's keys and values, and the number of pages in its response.
-fn estimate_size(request: &Request) -> (usize, usize) {
-    match request {
-        Request::Write(write) => {
-            let bytes = match &write.operation {
-                kv_types::WriteOperation::RegisterSession => 0,
-                kv_types::WriteOperation::Put { key, value, condition, .. } => {
-                    key.len() + value.len() + condition_bytes(condition)
-                }
-                kv_types::WriteOperation::Delete { key, condition, .. } => {
-                    key.len() + condition_bytes(condition)
-                }
-                kv_types::WriteOperation::Update(update) => {
-                    update.key.len() + update.value.len() + condition_bytes(&update.condition)
-                }
-                kv_types::WriteOperation::DeleteRange { range } => range_bytes(range),
-                // A transaction may be large, so keep its batch small.
-                kv_types::WriteOperation::Transaction(transaction) => {
-                    TRANSACTION_BYTES * (1 + transaction.then.len() + transaction.otherwise.len())
-                }
-                kv_types::WriteOperation::Ordered(transaction) => {
-                    TRANSACTION_BYTES * (1 + transaction.operations().count())
-                }
-                kv_types::WriteOperation::Import(import) => {
-                    TRANSACTION_BYTES * (1 + import.changes.len())
-                }
-                kv_types::WriteOperation::GrantLease { .. }
-                | kv_types::WriteOperation::GrantLeaseAs { .. }
-                | kv_types::WriteOperation::RevokeLease { .. }
-                | kv_types::WriteOperation::Compact { .. }
-                | kv_types::WriteOperation::RaiseRevision { .. }
-                | kv_types::WriteOperation::Access(_) => 0,
-            };
-            (bytes, 0)
-        }
-        Request::Get(get) => (get.key.len(), 0),
-        Request::Range(range) => (range_bytes(&range.range), 1),
-        Request::Admin(_) | Request::Watch(_) => (0, 0),
-    }
+/// Returns the size of a request, or more if its response may be large.
+#[expect(clippy::wildcard_enum_match_arm, reason = "other writes have one operation")]
+fn estimate_size(request: &Request) -> usize {
+    let Request::Write(write) = request else { return encoded_len(request) };
+    let operations = match &write.operation {
+        WriteOperation::Transaction(it) => 1 + it.then.len() + it.otherwise.len(),
+        WriteOperation::Ordered(it) => 1 + it.operations().count(),
+        WriteOperation::Import(import) => 1 + import.changes.len(),
+        _ => 0,
+    };
+    encoded_len(request).max(TRANSACTION_BYTES * operations)
 }
 
 /// Returns the size of the keys and values in a response.
@@ -103,17 +74,4 @@ pub(crate) fn response_bytes(response: &WireResult) -> usize {
         )
         | Err(_) => 0,
     }
-}
-
-fn condition_bytes(condition: &kv_types::Condition) -> usize {
-    match condition {
-        kv_types::Condition::Value(value) => value.len(),
-        kv_types::Condition::Always
-        | kv_types::Condition::Absent
-        | kv_types::Condition::Revision(_) => 0,
-    }
-}
-
-fn range_bytes(range: &kv_types::KeyRange) -> usize {
-    range.start.len() + range.end.as_ref().map_or(0, bytes::Bytes::len)
 }

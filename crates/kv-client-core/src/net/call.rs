@@ -4,10 +4,10 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use futures::TryFutureExt as _;
 use futures::future::try_join;
-use kv_types::{NodeDescription, TimedRequest};
+use kv_types::{NodeDescription, Request, TimedRequest, ttl::Ttls};
 use raft_rpc::clients::AnyNode;
 use raft_rpc::nodes::call_within;
-use tarpc::client::RpcError;
+use tarpc::{client::RpcError, context::Context};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -61,7 +61,9 @@ pub(crate) enum Call {
     Batch {
         lane: Lane,
         timeout: Duration,
-        requests: Vec<TimedRequest>,
+        requests: Vec<(TimedRequest, Ttls)>,
+        /// True for a single watch that a node may have accepted before.
+        is_resumed: bool,
         replies: Vec<oneshot::Sender<WireResult>>,
     },
     Status {
@@ -76,9 +78,9 @@ pub(crate) enum Call {
 /// Makes a call.
 pub(crate) async fn perform(client: AnyNode, call: Call) -> Done {
     match call {
-        Call::Batch { lane, timeout, requests, replies } => {
-            let result = call_within(timeout, |context| client.execute(context, requests)).await;
-            Done::Batch { lane, replies, result }
+        Call::Batch { lane, timeout, requests, is_resumed, replies } => {
+            let call = |context| execute(&client, context, requests, is_resumed);
+            Done::Batch { lane, replies, result: call_within(timeout, call).await }
         }
         Call::Status { reply, describes } => {
             let status = call_within(CONTROL_TIMEOUT, |context| client.status(context));
@@ -110,5 +112,23 @@ pub(crate) async fn perform(client: AnyNode, call: Call) -> Done {
         Call::Ping => {
             Done::Ping(call_within(CONTROL_TIMEOUT, |context| client.ping(context)).await)
         }
+    }
+}
+
+/// Sends a batch with the oldest call that can carry it.
+async fn execute(
+    client: &AnyNode,
+    context: Context,
+    mut batch: Vec<(TimedRequest, Ttls)>,
+    is_resumed: bool,
+) -> Result<Vec<WireResult>, RpcError> {
+    if let Some((TimedRequest { request: Request::Watch(watch), timeout_ms }, _)) =
+        batch.pop_if(|_| is_resumed)
+    {
+        client.resume_watch(context, watch, timeout_ms).await
+    } else if batch.iter().all(|(_, ttls)| ttls.is_empty()) {
+        client.execute(context, batch.into_iter().map(|(request, _)| request).collect()).await
+    } else {
+        client.execute_with_ttls(context, batch).await
     }
 }

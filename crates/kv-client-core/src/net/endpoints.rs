@@ -21,14 +21,16 @@ use std::time::Duration;
 use kv_types::{NodeStatus, first_release};
 use parking_lot::{Mutex, RwLock};
 use raft_rpc::{ClusterId, Hello, StorageId};
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::{Effect, Error, ErrorKind};
+use crate::net::background::Background;
 use crate::net::connection::Link;
 use crate::net::credentials::Credentials;
 use crate::net::incompatible::Incompatible;
-use crate::net::job::{ControlJob, Lane};
+use crate::net::job::{ControlJob, Lane, NodeInfo};
+use crate::net::level::KnownLevel;
 use crate::net::transport::Transport;
 
 /// How often to verify a known leader.
@@ -57,6 +59,16 @@ pub(crate) struct Endpoint {
 }
 
 impl Endpoint {
+    /// Requests the status of its node, without a deadline.
+    pub(crate) async fn request_status(&self) -> Result<NodeInfo, String> {
+        let (reply, response) = oneshot::channel();
+        let link = self.link();
+        if !link.control(ControlJob::Status { reply: Some(reply) }) {
+            return Err("too many status requests are waiting".to_owned());
+        }
+        response.await.map_err(|_dropped| link.failure())
+    }
+
     /// Returns the connection for the next request, in round-robin order.
     pub(crate) fn link(&self) -> &Link {
         self.link_for(None)
@@ -108,6 +120,8 @@ impl Endpoint {
 #[derive(Debug)]
 pub struct Directory {
     this: Weak<Self>,
+    pub(crate) background: Background,
+    pub(crate) level: KnownLevel,
     transport: Transport,
     credentials: Option<Credentials>,
     cluster: Arc<OnceLock<ClusterId>>,
@@ -165,6 +179,8 @@ impl Directory {
     pub(crate) fn new(addresses: Vec<String>, options: DirectoryOptions) -> Arc<Self> {
         let directory = Arc::new_cyclic(|this| Self {
             this: this.clone(),
+            background: Background::new(),
+            level: KnownLevel::default(),
             transport: options.transport,
             credentials: options.credentials,
             cluster: Arc::new(OnceLock::new()),
@@ -202,6 +218,7 @@ impl Directory {
             let links = (0..self.connections_per_endpoint)
                 .map(|_| {
                     Link::spawn(
+                        &self.background,
                         address.clone(),
                         self.transport.clone(),
                         Arc::clone(&self.cluster),
@@ -230,6 +247,12 @@ impl Directory {
     /// Records a completed handshake. Returns whether the cluster was recreated since this node's previous one.
     pub(crate) fn record_handshake(&self, server: &Hello) -> bool {
         self.record_response();
+        let is_recreated = self.record_storage(server);
+        self.level.learn(server.levels.map_or(0, |levels| levels.in_force));
+        is_recreated
+    }
+
+    fn record_storage(&self, server: &Hello) -> bool {
         let (Some(node), Some(storage)) = (server.node, server.storage) else { return false };
         let mut storages = self.storages.lock();
         let before = storages.insert(node.get(), storage);
@@ -240,6 +263,7 @@ impl Directory {
         self.leader.store(NONE, Ordering::Release);
         self.leader_term.store(0, Ordering::Release);
         self.members_at.store(0, Ordering::Relaxed);
+        self.level.reset();
         self.cluster_number.fetch_add(1, Ordering::AcqRel);
         // Log filters may name the target of release 0.3.0.
         tracing::warn!(target: "kv_client::directory", node = node.get(), "the cluster was recreated");
@@ -266,6 +290,7 @@ impl Directory {
     }
 
     pub(crate) fn endpoints(&self) -> Vec<Arc<Endpoint>> {
+        self.background.revive();
         self.endpoints.read().clone()
     }
 
@@ -287,6 +312,7 @@ impl Directory {
         needed: u16,
         affinity: Option<u16>,
     ) -> (usize, Arc<Endpoint>) {
+        self.background.revive();
         let endpoints = self.endpoints.read();
         let count = endpoints.len();
         if count == 1 {
@@ -304,10 +330,13 @@ impl Directory {
                 let turn = || self.turn.fetch_add(1, Ordering::Relaxed);
                 affinity.map_or_else(turn, |it| self.watch_turn(it)) % count
             }
-            Lane::Write | Lane::Read | Lane::Renewal if leader != NONE => leader,
-            Lane::Write | Lane::Read | Lane::Stale | Lane::Watch | Lane::Renewal => {
-                self.preferred.load(Ordering::Relaxed) % count
-            }
+            Lane::Write | Lane::Read | Lane::Renewal | Lane::Release if leader != NONE => leader,
+            Lane::Write
+            | Lane::Read
+            | Lane::Stale
+            | Lane::Watch
+            | Lane::Renewal
+            | Lane::Release => self.preferred.load(Ordering::Relaxed) % count,
         };
         let round_robin = |first: usize| (0..count).map(move |step| (first + step) % count);
         let next = avoid.map_or(first, |avoid| (avoid + 1) % count);

@@ -8,15 +8,20 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use kv_types::{
-    Levels, ManageRequest, ManageResponse, NodeDescription, NodeStatus, Outcome, Request, Response,
+    AccessChange, Levels, ManageRequest, ManageResponse, NodeDescription, NodeStatus, Outcome,
+    Request, Response, WriteOperation, ttl::Ttls,
 };
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-/// The queues of a connection, which keep fast requests from waiting for slow ones.
+/// The queues of a connection, which keep fast requests from waiting for slow ones. They are served in this order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Lane {
-    /// Writes.
+    /// Lease renewals, which must get through while writes are stalled.
+    Renewal,
+    /// Revocations and logouts, which must get through while a rate limit delays other writes.
+    Release,
+    /// Other writes.
     Write,
     /// Reads that wait for a leader or a revision.
     Read,
@@ -24,12 +29,10 @@ pub(crate) enum Lane {
     Stale,
     /// Watches, which wait for changes; each has a batch of its own.
     Watch,
-    /// Lease renewals, which must get through while writes are stalled.
-    Renewal,
 }
 
-pub(crate) const LANES: [Lane; 5] =
-    [Lane::Write, Lane::Read, Lane::Stale, Lane::Watch, Lane::Renewal];
+pub(crate) const LANES: [Lane; 6] =
+    [Lane::Renewal, Lane::Release, Lane::Write, Lane::Read, Lane::Stale, Lane::Watch];
 
 impl Lane {
     pub(crate) fn of(request: &Request) -> Self {
@@ -45,14 +48,17 @@ impl Lane {
         }
     }
 
-    pub(crate) fn number(self) -> usize {
-        match self {
-            Self::Write => 0,
-            Self::Read => 1,
-            Self::Stale => 2,
-            Self::Watch => 3,
-            Self::Renewal => 4,
-        }
+    pub(crate) const fn of_write(operation: &WriteOperation) -> Self {
+        let gives_back = matches!(
+            operation,
+            WriteOperation::RevokeLease { .. }
+                | WriteOperation::Access(AccessChange::EndToken { .. })
+        );
+        if gives_back { Self::Release } else { Self::Write }
+    }
+
+    pub(crate) const fn number(self) -> usize {
+        self as usize
     }
 }
 
@@ -101,6 +107,9 @@ pub(crate) type WireResult = Outcome<Response>;
 #[derive(Debug)]
 pub(crate) struct Job {
     pub(crate) request: Request,
+    pub(crate) ttls: Ttls,
+    /// True for a watch that a node may have accepted before.
+    pub(crate) is_resumed: bool,
     pub(crate) deadline: Instant,
     /// The timeout of this attempt, if it is shorter than the time until the deadline.
     pub(crate) attempt: Option<Duration>,

@@ -1,6 +1,7 @@
 //! The way of a call to a node and back: routing, connections, retries and sessions.
 
 pub(crate) mod addresses;
+pub(crate) mod background;
 #[doc(hidden)]
 pub(crate) mod backoff;
 pub(crate) mod batch;
@@ -10,6 +11,8 @@ pub(crate) mod credentials;
 pub(crate) mod endpoints;
 pub(crate) mod incompatible;
 pub(crate) mod job;
+pub(crate) mod level;
 pub(crate) mod retry;
+pub(crate) mod sendable;
 pub(crate) mod session;
 pub(crate) mod transport;

@@ -13,6 +13,8 @@
 //!    its session may belong to another client there: its writes are then out of order, and never mistaken for repetitions of
 //!    writes by that client.
 //!
+//! A write holds locks, permits and its number across awaits, so it must run in the [background](super::background).
+//!
 //! Source: Raft dissertation §6.3.
 
 use std::collections::VecDeque;
@@ -132,6 +134,13 @@ impl Sessions {
                 Allocation::Number { session: numbers.session, sequence, lowest: numbers.lowest }
             }
         }
+    }
+
+    /// Returns whether the next write would have to wait for earlier ones.
+    pub(crate) fn is_full(&self) -> bool {
+        let is_exhausted = |numbers: &SequenceWindow| numbers.ended.len() >= WINDOW.get();
+        self.permits.available_permits() == 0
+            || self.state.lock().current.as_ref().is_some_and(is_exhausted)
     }
 
     pub(crate) fn is_registered(&self) -> bool {

@@ -60,7 +60,7 @@ impl<T: Serialize + DeserializeOwned + Send + Sync + 'static, C: Codec> Typed<T,
     /// Any read error. Values that cannot be decoded are reported when they are read.
     pub async fn cache(&self) -> Result<Cache<T>> {
         let (updater, mirror) = Updater::start(self.clone()).await?;
-        let task = kv_runtime::spawn(updater.run()).abort_handle();
+        let task = self.client.background().spawn(updater.run());
         Ok(Cache { mirror, seen: 0, _task: Arc::new(AbortOnDrop(task)) })
     }
 }
@@ -85,7 +85,7 @@ impl<T> Cache<T> {
     /// a change. Cancel safe. [Example](Self)
     ///
     /// # Errors
-    /// [`Unavailable`](crate::ErrorKind::Unavailable) if the background task has panicked, or its runtime was shut down.
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) if the background task has panicked, or the client's runtime was shut down.
     pub async fn changed(&mut self) -> Result<Snapshot<T>> {
         let contents = self.mirror.contents.wait_for(|contents| contents.generation != self.seen);
         let contents = contents.await.map_err(|_closed| stopped())?;

@@ -6,6 +6,7 @@
 mod attempt;
 mod cache;
 mod encoding;
+mod finite;
 mod options;
 mod snapshot;
 mod updater;
@@ -71,7 +72,7 @@ pub trait Codec: Clone + Send + Sync + 'static {
     fn decode<T: DeserializeOwned>(&self, bytes: &[u8]) -> Result<T, String>;
 }
 
-/// A codec that stores values as JSON.
+/// A codec that stores values as JSON. Numbers are read back exactly. JSON has no NaN or infinity, so those are rejected.
 ///
 /// ```
 /// # kv_server::testing::run(async |kv| {
@@ -87,7 +88,11 @@ pub struct Json;
 
 impl Codec for Json {
     fn encode<T: Serialize>(&self, value: &T) -> Result<Vec<u8>, String> {
-        serde_json::to_vec(value).map_err(|error| error.to_string())
+        let json = serde_json::to_vec(value).map_err(|error| error.to_string())?;
+        if json.windows(4).any(|it| it == b"null") {
+            value.serialize(finite::Check).map_err(|error| error.to_string())?;
+        }
+        Ok(json)
     }
 
     fn decode<T: DeserializeOwned>(&self, bytes: &[u8]) -> Result<T, String> {

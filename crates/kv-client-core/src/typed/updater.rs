@@ -1,6 +1,6 @@
 //! The background task of a [`Cache`](super::Cache), and the state that it shares with its readers.
 //!
-//! The task long-polls for changes, and applies each response as a whole. A long poll has two blind spots:
+//! The task follows a [`Feed`], and applies each update as a whole. A long poll has two blind spots:
 //!
 //! * It does not return when only other keys change. A reader that waits for such a revision therefore interrupts it, and the
 //!   task polls once without waiting.
@@ -10,21 +10,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use kv_types::{Response, WatchRequest};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::snapshot::{Entry, Snapshot};
+use super::encoding::Decoded;
+use super::snapshot::Snapshot;
 use super::{Codec, Typed};
 use crate::client::Client;
 use crate::error::{Effect, Error, ErrorKind, Result};
+use crate::kv::feed::{Feed, Update};
 use crate::kv::keys::prefix;
-use crate::kv::operation::mismatch;
-use crate::kv::watch::{POLL_TIMEOUT, was_missed};
 use crate::net::backoff::{Backoff, jittered};
 
 /// The pause between confirmations of the revision, and the longest pause after an error.
@@ -148,41 +146,39 @@ pub(super) struct Updater<T, C> {
     keyspace: Typed<T, C>,
     contents: watch::Sender<Contents<T>>,
     mirror: Mirror<T>,
+    feed: Feed,
 }
 
 impl<T: Serialize + DeserializeOwned, C: Codec> Updater<T, C> {
     /// Loads the keyspace.
     pub(super) async fn start(keyspace: Typed<T, C>) -> Result<(Self, Mirror<T>)> {
         let health = Health { current_at: Instant::now(), update_error: None, sync_error: None };
-        let (contents, receiver) = watch::channel(load(&keyspace, 0).await?);
         let client = keyspace.client.clone();
+        let mut feed = Feed::new(client.watch(prefix(&keyspace.prefix)).resync());
+        // Unlike a reload, this has a deadline.
+        let snapshot = keyspace.snapshot().await?;
+        snapshot.errors().for_each(|(_key, error)| warn(error));
+        feed.skip_to(snapshot.revision);
+        let (contents, receiver) =
+            watch::channel(Contents { snapshot, generation: 0, cluster: feed.cluster() });
         let shared = Shared { client, poll_now: Notify::new(), health: Mutex::new(health) };
         let mirror = Mirror { contents: receiver, shared: Arc::new(shared) };
-        Ok((Self { keyspace, contents, mirror: mirror.clone() }, mirror))
+        Ok((Self { keyspace, contents, mirror: mirror.clone(), feed }, mirror))
     }
 
     /// Runs until the task is aborted.
-    pub(super) async fn run(self) {
-        tokio::join!(self.keep_updating(), self.mirror.keep_confirming());
+    pub(super) async fn run(mut self) {
+        let mirror = self.mirror.clone();
+        tokio::join!(self.keep_updating(), mirror.keep_confirming());
     }
 
-    async fn keep_updating(&self) {
-        let shared = &*self.mirror.shared;
+    async fn keep_updating(&mut self) {
+        let shared = Arc::clone(&self.mirror.shared);
         loop {
-            let result = kv_runtime::select! {
-                biased;
-                // This poll runs to completion, or frequent readers could starve it.
-                () = shared.poll_now.notified() => self.poll(Duration::ZERO).await,
-                result = self.poll(POLL_TIMEOUT) => result,
-            };
-            let result = match result {
-                Ok(Polled::Updated) => Ok(()),
-                Ok(Polled::Missed) => self.reload().await,
-                Err(error) => Err(error),
-            };
-            let previous =
-                std::mem::replace(&mut shared.health.lock().update_error, result.clone().err());
-            if let Err(error) = result {
+            let update = self.feed.next_or_progress(|| shared.poll_now.notified()).await;
+            let error = update.map(|update| self.apply(update)).err();
+            let previous = std::mem::replace(&mut shared.health.lock().update_error, error.clone());
+            if let Some(error) = error {
                 if previous.is_none() {
                     tracing::warn!(target: "kv_client::typed::updater", %error, "cannot update a cache, retrying");
                 }
@@ -193,74 +189,34 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Updater<T, C> {
         }
     }
 
-    /// Applies the next changes, waiting up to `wait` for any. Cancel safe.
-    async fn poll(&self, wait: Duration) -> Result<Polled> {
-        let client = &self.keyspace.client;
-        let (after, cluster) = {
-            let contents = self.contents.borrow();
-            (contents.snapshot.revision, contents.cluster)
-        };
-        if cluster != client.directory().cluster_number() {
-            return Ok(Polled::Missed);
+    /// Applies an update as a whole. It decodes first, since readers wait while the contents are locked.
+    fn apply(&self, update: Update) {
+        let entry = |decoded: Decoded<T>| decoded.map(Arc::new).inspect_err(warn);
+        match update {
+            Update::State { revision, items } => {
+                let entries = self.keyspace.decode_items(&items).map(|(key, it)| (key, entry(it)));
+                let snapshot = Snapshot { revision, entries: Arc::new(entries.collect()) };
+                let generation = self.contents.borrow().generation + 1;
+                let cluster = self.feed.cluster();
+                self.contents.send_replace(Contents { snapshot, generation, cluster });
+            }
+            Update::Changes { revision, changes } => {
+                let changes = self.keyspace.decode_changes(&changes);
+                let changes = Vec::from_iter(changes.map(|(key, now)| (key, now.map(entry))));
+                self.contents.send_modify(|contents| {
+                    contents.snapshot.revision = revision;
+                    contents.generation += u64::from(!changes.is_empty());
+                    for (key, entry) in changes {
+                        let entries = Arc::make_mut(&mut contents.snapshot.entries);
+                        match entry {
+                            Some(entry) => entries.insert(key, entry),
+                            None => entries.remove(&key),
+                        };
+                    }
+                });
+            }
         }
-        let request = WatchRequest {
-            ranges: vec![prefix(&self.keyspace.prefix)],
-            after,
-            previous: false,
-            wait_ms: u32::try_from(wait.as_millis()).unwrap_or(u32::MAX),
-        };
-        let (revision, changes) = match client.changes(request, wait).await {
-            Ok(Response::Changes { revision, changes }) => (revision, changes),
-            Ok(other) => return Err(mismatch("a watch", &other, Effect::None)),
-            Err(error) if was_missed(&error) || error.kind() == ErrorKind::TooLarge => {
-                return Ok(Polled::Missed);
-            }
-            Err(error) => return Err(error),
-        };
-        // Decode first, since readers wait while the contents are locked.
-        let changes: Vec<(Bytes, Option<Entry<T>>)> = self
-            .keyspace
-            .decode_changes(&changes)
-            .map(|(key, now)| (key, now.map(|decoded| decoded.map(Arc::new).inspect_err(warn))))
-            .collect();
-        self.contents.send_modify(|contents| {
-            contents.snapshot.revision = revision.max(after);
-            contents.generation += u64::from(!changes.is_empty());
-            for (key, entry) in changes {
-                let entries = Arc::make_mut(&mut contents.snapshot.entries);
-                match entry {
-                    Some(entry) => entries.insert(key, entry),
-                    None => entries.remove(&key),
-                };
-            }
-        });
-        Ok(Polled::Updated)
     }
-
-    /// Replaces the contents with the current state. Readers see the old contents until it is complete.
-    async fn reload(&self) -> Result<()> {
-        let generation = self.contents.borrow().generation + 1;
-        self.contents.send_replace(load(&self.keyspace, generation).await?);
-        Ok(())
-    }
-}
-
-/// The outcome of a poll.
-enum Polled {
-    Updated,
-    /// The changes are no longer in the history, a revision is too large for a watch, or the cluster was recreated.
-    Missed,
-}
-
-/// Reads the whole keyspace at one revision.
-async fn load<T: Serialize + DeserializeOwned, C: Codec>(
-    keyspace: &Typed<T, C>,
-    generation: u64,
-) -> Result<Contents<T>> {
-    let cluster = keyspace.client.directory().cluster_number();
-    let snapshot = keyspace.snapshot().await?;
-    snapshot.errors().for_each(|(_key, error)| warn(error));
-    Ok(Contents { snapshot, generation, cluster })
 }
 
 /// Logs a malformed value, which would otherwise go unnoticed until its key is read.

@@ -44,6 +44,8 @@ pub enum Credential {
     Token {
         /// The id of the token.
         id: TokenId,
+        /// Identifies the login, from feature level 7.
+        nonce: Option<u64>,
         /// A fingerprint of the signing key. Rotating the key ends the login.
         key: Redacted<u64>,
     },
@@ -56,8 +58,8 @@ pub enum Credential {
 
 impl Credential {
     /// Ties a token to the current signing key.
-    pub(super) fn token(id: TokenId, access: &Access) -> Self {
-        Self::Token { id, key: Redacted::new(xxh3_64(access.token_key())) }
+    pub(super) fn token(id: TokenId, nonce: Option<u64>, access: &Access) -> Self {
+        Self::Token { id, nonce, key: Redacted::new(xxh3_64(access.token_key())) }
     }
 }
 
@@ -89,8 +91,9 @@ impl Principal {
             Self::User { id, generation, credential, .. } => {
                 let (_name, user) = access.user_by_id(*id)?;
                 let is_valid = match credential {
-                    Credential::Token { id, key } => {
-                        *key.expose() == xxh3_64(access.token_key()) && !access.has_ended(*id)
+                    Credential::Token { id, nonce, key } => {
+                        *key.expose() == xxh3_64(access.token_key())
+                            && !access.has_login_ended(*id, *nonce)
                     }
                     Credential::Direct | Credential::Jwt { .. } => true,
                 };
@@ -98,6 +101,14 @@ impl Principal {
             }
             Self::Superuser => Some(SUPERUSER),
         }
+    }
+
+    /// Returns the nonce of the token that the user has authenticated with.
+    pub const fn nonce(&self) -> Option<u64> {
+        let Self::User { credential: Credential::Token { nonce, .. }, .. } = self else {
+            return None;
+        };
+        *nonce
     }
 
     /// Returns the id of the user, even if the login has ended.

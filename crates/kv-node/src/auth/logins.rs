@@ -10,7 +10,7 @@ use crate::auth::{
 };
 use kv_config::auth::TokenKind;
 use kv_replica::pipeline::Source;
-use kv_runtime::unix_time;
+use kv_runtime::{entropy, unix_time};
 use kv_state::{
     access::{Access, Need, Rules, SUPERUSER},
     level::Level,
@@ -97,13 +97,13 @@ impl Auth {
                 .ok_or_else(|| refused(refusal::EXPIRED));
         }
         let user = access.user_by_id(token.user).filter(|(_name, user)| {
-            user.generation == token.generation && !access.has_ended(token.id())
+            user.generation == token.generation && !access.has_login_ended(token.id(), token.nonce)
         });
         let (name, _user) = user.ok_or_else(|| refused("the login has ended"))?;
         if !self.use_token(token.id()) {
             return Err(refused(refusal::EXPIRED));
         }
-        Ok(Principal::named(name, &access).by(Credential::token(token.id(), &access)))
+        Ok(Principal::named(name, &access).by(Credential::token(token.id(), token.nonce, &access)))
     }
 
     /// Extends a token unless it has expired, and returns whether it is valid.
@@ -164,7 +164,7 @@ impl Auth {
         &self,
         principal: &Principal,
         presented: String,
-        is_etcd: bool,
+        (is_etcd, level): (bool, Level),
     ) -> Result<LoggedIn, Fault> {
         let Principal::User { id, generation, name, credential } = principal else {
             return Ok(LoggedIn::default());
@@ -193,9 +193,11 @@ impl Auth {
                     )
                 }
                 (_, Ok(token)) if token.expires > now + ttl / 2 => (presented, token.expires),
-                (_, Ok(_) | Err(_)) => {
+                (_, renewed) => {
+                    let new_nonce = |_none| (level >= Level::SEVEN).then(entropy);
+                    let nonce = renewed.map_or_else(new_nonce, |renewed| renewed.nonce);
                     let mut token =
-                        Token { user: *id, generation: *generation, expires: now + ttl };
+                        Token { user: *id, generation: *generation, expires: now + ttl, nonce };
                     // A login in the same second as one that has ended would get the same token.
                     while access.has_ended(token.id()) {
                         token.expires += Duration::from_secs(1);
@@ -232,7 +234,7 @@ impl Auth {
     /// Returns a token that authenticates this node to another one, if there is a signing key.
     pub fn node_token(&self) -> Option<String> {
         let expires = unix_time() + NODE_TOKEN_LIFETIME;
-        sign(&Token { user: SUPERUSER, generation: 0, expires }, &self.live.now())
+        sign(&Token { user: SUPERUSER, generation: 0, expires, nonce: None }, &self.live.now())
     }
 
     /// Replaces the secrets in a change by their hashes, and generates a signing key where one is needed.

@@ -1,11 +1,13 @@
 //! Bearer tokens, which a login returns and every node accepts.
 //!
 //! ```text
-//! "kvt_" | base64url( user u32 | generation u32 | expiry in seconds since 1970 u64 | HMAC-SHA256 of these )
+//! "kvt_" | base64url( user u32 | generation u32 | expiry in seconds since 1970 u64 | [nonce u64] | HMAC-SHA256 of these )
 //! ```
 //!
 //! The HMAC key is part of the replicated state, so nodes need not share sessions. A token is valid until it has been
 //! unused for its TTL, its user is signed out, or the key is rotated.
+//!
+//! From feature level 7, the nonce tells apart the logins of one second. A token that renews another keeps it.
 
 use std::time::Duration;
 
@@ -19,7 +21,7 @@ pub(super) const SKEW: Duration = Duration::from_secs(60);
 
 /// The start of every token.
 pub(super) const PREFIX: &str = "kvt_";
-const CONTENT_BYTES: usize = 4 + 4 + 8;
+const TAG_BYTES: usize = 32;
 
 /// The claims of a token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -30,6 +32,8 @@ pub(super) struct Token {
     pub(super) generation: u32,
     /// The expiry unless it is extended, as time since the Unix epoch.
     pub(super) expires: Duration,
+    /// Identifies the login.
+    pub(super) nonce: Option<u64>,
 }
 
 impl Token {
@@ -40,10 +44,11 @@ impl Token {
 
     /// Returns the text of the token, signed with `key`.
     pub(super) fn write(&self, key: &[u8]) -> String {
-        let mut bytes = Vec::with_capacity(CONTENT_BYTES + 32);
+        let mut bytes = Vec::new();
         bytes.extend_from_slice(&self.user.to_le_bytes());
         bytes.extend_from_slice(&self.generation.to_le_bytes());
         bytes.extend_from_slice(&self.expires.as_secs().to_le_bytes());
+        bytes.extend(self.nonce.iter().flat_map(|nonce| nonce.to_le_bytes()));
         let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), &bytes);
         bytes.extend_from_slice(tag.as_ref());
         format!("{PREFIX}{}", BASE64.encode(bytes))
@@ -58,15 +63,16 @@ impl Token {
             "the token is invalid: it is from another cluster, or the signing key was rotated";
         let bytes = text.strip_prefix(PREFIX).and_then(|text| BASE64.decode(text).ok());
         let bytes = bytes.filter(|_| !key.is_empty()).ok_or(FORGED)?;
-        let (content, tag) = bytes.split_first_chunk::<CONTENT_BYTES>().ok_or(FORGED)?;
+        let (content, tag) = bytes.split_last_chunk::<TAG_BYTES>().ok_or(FORGED)?;
         hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, key), content, tag)
             .map_err(|_forged| FORGED)?;
         let (user, rest) = content.split_first_chunk().ok_or(FORGED)?;
-        let (generation, expires) = rest.split_first_chunk().ok_or(FORGED)?;
-        let expires =
-            Duration::from_secs(u64::from_le_bytes(expires.try_into().map_err(|_short| FORGED)?));
+        let (generation, rest) = rest.split_first_chunk().ok_or(FORGED)?;
+        let (expires, rest) = rest.split_first_chunk().ok_or(FORGED)?;
+        let expires = Duration::from_secs(u64::from_le_bytes(*expires));
+        let nonce = rest.first_chunk().copied().map(u64::from_le_bytes);
         let (user, generation) = (u32::from_le_bytes(*user), u32::from_le_bytes(*generation));
-        Ok(Self { user, generation, expires })
+        Ok(Self { user, generation, expires, nonce })
     }
 }
 
@@ -77,7 +83,9 @@ mod tests {
     #[test]
     fn rejects_forged_tokens() {
         let (key, hour) = ([7; 32], Duration::from_secs(3_600));
-        let token = Token { user: 3, generation: 5, expires: hour };
+        let token = Token { user: 3, generation: 5, expires: hour, nonce: Some(9) };
+        let older = Token { nonce: None, ..token };
+        assert_eq!(Token::read(&older.write(&key), &key), Ok(older));
         let text = token.write(&key);
         assert_eq!(Token::read(&text, &key), Ok(token));
         for forged in [

@@ -22,6 +22,8 @@ pub struct LocalNode {
     pub hello: Hello,
     /// The limits on requests.
     pub limits: Limits,
+    /// `limits.connections`.
+    pub(crate) connections_max: usize,
     /// The node's name and URLs, with the ports that it listens on.
     pub(crate) members: MembersConfig,
     /// The members in `node.cluster`, if `node.cluster-id` marks it as a list of current addresses.

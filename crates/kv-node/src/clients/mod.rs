@@ -1,6 +1,7 @@
 //! [`Clients`]: the connections of this node's clients, and what each user consumes through them.
 
 mod meter;
+mod rates;
 mod usage;
 
 use std::{
@@ -18,17 +19,24 @@ use kv_state::{
     UserId,
     access::{Access, NOBODY, SUPERUSER},
 };
-use kv_types::{ANONYMOUS, ClientReport, ROOT, Resource};
+use kv_telemetry::advice::Strangers;
+use kv_types::{ANONYMOUS, ClientReport, ROOT, Resource, show_name};
 use parking_lot::Mutex;
 use raft_core::Micros;
 use tokio::{sync::watch, time::sleep};
 
 use self::meter::Meter;
-pub use self::usage::{Counted, Delay, Refusal, UserUsage};
+pub use self::{
+    rates::{Delay, Rates},
+    usage::{Counted, Refusal, UserUsage},
+};
 use crate::base::{account::Account, clock::Clock};
 
 /// The time that a connection beyond its user's limit stays open, for the response that says so.
 const REFUSED_LINGER: Duration = Duration::from_secs(1);
+
+/// The time that a connection has to identify itself, before it can be evicted or counts as leaked.
+pub const STRANGER_GRACE: Duration = Duration::from_secs(1);
 
 /// A routine renewal follows at least this pause on its connection, and its lease has at least this time left.
 const ROUTINE_PAUSE: Duration = Duration::from_secs(1);
@@ -42,6 +50,8 @@ pub struct Clients {
     open: Mutex<BTreeMap<u64, Arc<Client>>>,
     users: Mutex<BTreeMap<UserId, Arc<UserUsage>>>,
     ticked_at: Mutex<Micros>,
+    /// The address and the user of the last connection that exceeded a limit.
+    last_surplus: Mutex<Option<(Arc<str>, UserId)>>,
 }
 
 /// A client's connection.
@@ -60,6 +70,8 @@ pub struct Client {
     state: Mutex<State>,
     /// Set once the connection must be closed, to the time that it may stay open.
     closing: watch::Sender<Option<Duration>>,
+    /// Set once it has counted as the connection of some user.
+    is_identified: watch::Sender<bool>,
 }
 
 #[derive(Debug, Default)]
@@ -104,6 +116,21 @@ impl Client {
                 .leases
                 .get(&lease)
                 .is_some_and(|expiry| now.after(ROUTINE_TIME_LEFT) <= *expiry)
+    }
+
+    /// Returns whether the connection counts as one of `user`.
+    pub fn is_owned_by(&self, user: UserId) -> bool {
+        self.state.lock().owner.as_ref().is_some_and(|(owner, ..)| *owner == user)
+    }
+
+    /// Returns a flag that is set once the connection has counted as that of some user.
+    pub fn identified(&self) -> watch::Receiver<bool> {
+        self.is_identified.subscribe()
+    }
+
+    /// Closes a connection beyond its user's limit, once it has had time for the response that says so.
+    pub fn refuse(&self) {
+        self.closing.send_replace(Some(REFUSED_LINGER));
     }
 
     /// Counts a watch for this connection and for `user`, who may have `max`.
@@ -154,6 +181,7 @@ impl Clients {
             open: Mutex::default(),
             users: Mutex::default(),
             ticked_at: Mutex::new(clock.now()),
+            last_surplus: Mutex::default(),
         }
     }
 
@@ -169,6 +197,7 @@ impl Clients {
             watches: Arc::default(),
             state: Mutex::default(),
             closing: watch::Sender::new(None),
+            is_identified: watch::Sender::new(false),
         })
     }
 
@@ -191,7 +220,7 @@ impl Clients {
     /// Counts a connection for `user`, unless it does already, and returns the user's usage. `max` returns the user's limit.
     ///
     /// # Errors
-    /// The user has that many connections already. This one is closed shortly.
+    /// The user has that many connections already.
     pub fn claim(
         &self,
         client: &Client,
@@ -202,12 +231,15 @@ impl Clients {
         if let Some((_, usage, _)) = state.owner.as_ref().filter(|(owner, ..)| *owner == user) {
             return Ok(Arc::clone(usage));
         }
-        let (usage, max) = (Arc::clone(self.users.lock().entry(user).or_default()), max());
+        state.latest.get_or_insert((user, ""));
+        let new = || Arc::new(UserUsage::new(self.clock));
+        let (usage, max) = (Arc::clone(self.users.lock().entry(user).or_insert_with(new)), max());
         let counted = Counted::add(&usage.connections, 1, max).map_err(|used| {
-            client.closing.send_replace(Some(REFUSED_LINGER));
+            *self.last_surplus.lock() = Some((Arc::clone(&client.address), user));
             refusal(Resource::Connections, max, used)
         })?;
         state.owner = Some((user, Arc::clone(&usage), counted));
+        client.is_identified.send_replace(true);
         Ok(usage)
     }
 
@@ -223,6 +255,20 @@ impl Clients {
         let mut reports = Vec::from_iter(open.iter().map(|client| client.report(now, access)));
         reports.sort_by_key(|it| Reverse((it.requests, it.unsent_bytes, it.watches)));
         reports
+    }
+
+    /// Returns the address with the most connections that count for no user.
+    pub(crate) fn strangers(&self, access: &Access) -> Option<Strangers> {
+        let (now, mut counts) = (self.clock.now(), BTreeMap::<Arc<str>, usize>::new());
+        for client in self.open.lock().values() {
+            if !*client.is_identified.borrow() && now.since(client.opened_at) >= STRANGER_GRACE {
+                *counts.entry(Arc::clone(&client.address)).or_default() += 1;
+            }
+        }
+        let (address, count) = counts.into_iter().max_by_key(|(_address, count)| *count)?;
+        let surplus = self.last_surplus.lock().clone().filter(|(from, _user)| *from == address);
+        let user = surplus.and_then(|(_from, user)| access.limited_name(user));
+        Some(Strangers { address, count, user: user.map(|name| show_name(name).into_owned()) })
     }
 
     /// Returns the users who have connected since the node started.

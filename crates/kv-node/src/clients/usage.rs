@@ -1,4 +1,4 @@
-//! [`UserUsage`]: what one user consumes at this node, and the delays that keep it within its rates.
+//! [`UserUsage`]: what one user consumes at this node.
 
 use std::{
     sync::{
@@ -8,29 +8,20 @@ use std::{
     time::Duration,
 };
 
-use kv_replica::pipeline::TokenBucket;
 use kv_types::Resource;
-use parking_lot::Mutex;
-use raft_core::Micros;
-use tokio::time::Instant;
 
-use super::meter::Meter;
-
-/// The memory that the delayed requests of a user may hold. They draw on a budget that all users share.
-const DELAYED_BYTES_MAX: u64 = 16 << 20;
-/// The memory of a delayed request beyond its own bytes.
-const REQUEST_BYTES: u64 = 2 << 10;
-const RATES: [Resource; 3] = [Resource::Writes, Resource::Reads, Resource::WriteBytes];
+use super::rates::Rates;
+use crate::base::clock::Clock;
 
 /// The usage of one user.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct UserUsage {
     pub(super) connections: Arc<AtomicU64>,
     pub(super) watches: Arc<AtomicU64>,
-    delayed_bytes: Arc<AtomicU64>,
-    /// These two follow the order of [`RATES`].
-    buckets: Mutex<[TokenBucket; 3]>,
-    meters: [Meter; 3],
+    /// Its reads.
+    pub reads: Arc<Rates>,
+    /// Its writes, and their bytes.
+    pub writes: Arc<Rates>,
 }
 
 /// A part of a count, which is given back when this is dropped.
@@ -68,14 +59,6 @@ impl Drop for Counted {
     }
 }
 
-/// The wait of a request that is ahead of its user's rate.
-#[derive(Debug)]
-pub struct Delay {
-    /// The time at which it may be dispatched.
-    pub until: Instant,
-    _memory: Counted,
-}
-
 /// A limit that refuses a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Refusal {
@@ -85,102 +68,33 @@ pub struct Refusal {
     pub max: u64,
     /// The usage without the request.
     pub used: u64,
-    /// The time after which it would pass at once; zero if waiting does not help.
+    /// The time after which it may pass; zero if waiting does not help.
     pub retry_after: Duration,
 }
 
 impl UserUsage {
-    /// Admits a request, with a delay if it is ahead of a rate. `cost` returns, for each rate, what the request consumes and the
-    /// limit. It occupies `bytes` while it waits.
-    ///
-    /// # Errors
-    /// It would have to wait for longer than `patience`, or too many requests are waiting. It then consumes nothing.
-    pub fn pace(
-        &self,
-        now: Micros,
-        cost: impl Fn(Resource) -> Option<(u64, Option<u64>)>,
-        bytes: u64,
-        patience: Duration,
-    ) -> Result<Option<Delay>, Refusal> {
-        let (costs, mut buckets) = (RATES.map(cost), self.buckets.lock());
-        let delays = (0..RATES.len()).filter_map(|at| {
-            let (tokens, max) = costs[at]?;
-            Some((buckets[at].delay(now, max?, tokens), at, max?))
-        });
-        let mut delay = None;
-        if let Some((wait, at, max)) = delays.max().filter(|(wait, ..)| !wait.is_zero()) {
-            let retry_after = if max == 0 { Duration::ZERO } else { wait };
-            let refusal =
-                Refusal { resource: RATES[at], max, used: self.meters[at].peak(), retry_after };
-            if wait > patience {
-                return Err(refusal);
-            }
-            let memory = (bytes + REQUEST_BYTES).min(DELAYED_BYTES_MAX);
-            let memory = Counted::add(&self.delayed_bytes, memory, Some(DELAYED_BYTES_MAX));
-            delay = Some(Delay {
-                until: Instant::now() + wait,
-                _memory: memory.map_err(|_full| refusal)?,
-            });
+    pub(super) fn new(clock: Clock) -> Self {
+        Self {
+            connections: Arc::default(),
+            watches: Arc::default(),
+            reads: Rates::new(clock, Resource::Reads),
+            writes: Rates::new(clock, Resource::Writes),
         }
-        for (at, (tokens, max)) in (0..RATES.len()).filter_map(|at| Some((at, costs[at]?))) {
-            self.meters[at].add(tokens);
-            if max.is_some() {
-                buckets[at].take(tokens);
-            }
-        }
-        Ok(delay)
     }
 
     /// Returns the usage of a resource that each node limits by itself.
     pub(crate) fn used(&self, resource: Resource) -> u64 {
-        match RATES.iter().position(|it| *it == resource) {
-            Some(at) => self.meters[at].rate(),
-            None if resource == Resource::Watches => self.watches.load(Relaxed),
-            None => self.connections.load(Relaxed),
+        match resource {
+            Resource::Reads => self.reads.meters[0].rate(),
+            Resource::Writes => self.writes.meters[0].rate(),
+            Resource::WriteBytes => self.writes.meters[1].rate(),
+            Resource::Watches => self.watches.load(Relaxed),
+            Resource::Connections => self.connections.load(Relaxed),
+            Resource::Size | Resource::Keys | Resource::Leases => 0,
         }
     }
 
     pub(super) fn tick(&self, seconds: f64) {
-        self.meters.iter().for_each(|meter| meter.tick(seconds));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const SECOND: Duration = Duration::from_secs(1);
-
-    #[test]
-    fn refused_request_consumes_nothing_and_names_the_slower_rate() {
-        let usage = UserUsage::default();
-        let write = |bytes| {
-            let costs =
-                [(Resource::Writes, (1, Some(2))), (Resource::WriteBytes, (bytes, Some(100)))];
-            let cost = |resource| costs.iter().find(|it| it.0 == resource).map(|it| it.1);
-            usage.pace(Micros(1), cost, bytes, SECOND / 2).map(|delay| delay.is_some())
-        };
-        assert_eq!(write(100), Ok(false));
-        for _ in 0..10 {
-            let refusal = Refusal {
-                resource: Resource::WriteBytes,
-                max: 100,
-                used: 100,
-                retry_after: SECOND,
-            };
-            assert_eq!(write(100), Err(refusal));
-        }
-        assert_eq!(write(10), Ok(true));
-    }
-
-    #[test]
-    fn delayed_requests_hold_a_bounded_amount_of_memory() {
-        let usage = UserUsage::default();
-        let cost = |resource| (resource == Resource::Writes).then_some((1, Some(1)));
-        let write = || usage.pace(Micros(1), cost, 1 << 20, 1_000 * SECOND);
-        let mut delays = Vec::from_iter(std::iter::from_fn(|| write().ok()));
-        assert_eq!(delays.len(), 16);
-        delays.pop();
-        assert!(write().is_ok());
+        self.reads.meters.iter().chain(&self.writes.meters).for_each(|meter| meter.tick(seconds));
     }
 }

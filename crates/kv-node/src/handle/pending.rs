@@ -157,7 +157,7 @@ impl Batch {
 
     /// Returns the slot of request `index`. Must be called at most once per index.
     pub(crate) fn slot(self: &Arc<Self>, index: usize) -> Slot {
-        Slot { batch: Some(Arc::clone(self)), index, turn: None }
+        Slot { batch: Some(Arc::clone(self)), index, turn: None, scans: None }
     }
 
     /// Waits until all slots are filled or `deadline` passes. Unfilled slots yield `None`.
@@ -234,6 +234,8 @@ pub struct Slot {
     batch: Option<Arc<Batch>>,
     index: usize,
     pub(super) turn: Option<Turn>,
+    /// The scans of a write, which count against its user until it is applied.
+    pub(crate) scans: Option<tokio::sync::OwnedSemaphorePermit>,
 }
 
 impl Slot {

@@ -89,6 +89,13 @@ pub async fn usage(monitor: &Arc<Monitor>, viewer: Option<&str>) -> Result<Vec<L
     Ok(limits.into_iter().map(complete).collect())
 }
 
+/// Keeps a name from controlling the terminal that shows the metrics.
+fn escape_controls(name: &str) -> String {
+    let escaped =
+        |it: char| if it.is_control() { it.escape_default().collect() } else { it.to_string() };
+    name.chars().map(escaped).collect()
+}
+
 /// Adds the metrics of the limits. Blocks on the disk.
 pub(super) fn export(monitor: &Monitor, families: &mut Families) {
     let of_prefixes =
@@ -98,7 +105,7 @@ pub(super) fn export(monitor: &Monitor, families: &mut Families) {
         });
     let of_users = of_users(monitor)
         .into_iter()
-        .map(|it| (label("user", it.user), it.resource, it.used, it.max));
+        .map(|it| (label("user", escape_controls(&it.user)), it.resource, it.used, it.max));
     let (mut usage, mut maxima) = (Vec::new(), Vec::new());
     for (subject, resource, used, max) in of_prefixes.chain(of_users) {
         let labels = vec![subject, label("resource", resource.name())];

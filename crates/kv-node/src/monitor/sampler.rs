@@ -243,6 +243,8 @@ impl Sampler {
             history: last.latency.history(now),
             is_leader: self.monitor.consensus.is_leader(),
             users: rates.load.users.clone(),
+            strangers: self.monitor.clients.strangers(&self.monitor.auth.live.now()),
+            connections_max: self.monitor.local.connections_max,
         }
     }
 

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use kv_state::command::{self, Operation};
+use kv_state::command::{self, Operation, STAMP_BYTES};
 use raft_core::{Body, Entry, LogIndex, LogPos};
 
 /// The most leases that one entry expires. Applying it takes a few milliseconds.
@@ -50,6 +50,8 @@ impl Backlog {
             }
             if command::changes_leases(body) {
                 self.track(entry.pos, body.clone());
+            } else if body.get(STAMP_BYTES..).is_some_and(command::creates_leases) {
+                self.insert(entry.pos.index, vec![entry.pos.index.0], LeaseChange::Grant);
             }
         }
     }
@@ -69,6 +71,10 @@ impl Backlog {
         if matches!(change, LeaseChange::Expire { .. }) && leases.len() >= EXPIRIES_MAX {
             self.mass_expiry = Some(index);
         }
+        self.insert(index, leases, change);
+    }
+
+    fn insert(&mut self, index: LogIndex, leases: Vec<u64>, change: LeaseChange) {
         for lease in leases {
             self.changes.insert((lease, index), change);
             self.order.push_back((lease, index));

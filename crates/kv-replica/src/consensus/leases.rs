@@ -15,7 +15,8 @@
 //! 2. A response promises only time that every possible successor will honour ([`Lease::safe_bound_ms`]).
 //! 3. An expiry is logged only if the id still belongs to the same lease at the end of the log.
 //! 4. A renewal fails if any node may have applied the end of its lease before it arrived, and only if that end is
-//!    committed.
+//!    committed. The end of an implicit lease with its last key counts only once the leader has applied it, since nothing
+//!    depends on that lease any more.
 //!
 //! None of them depends on the progress of the state machine: the [`Backlog`] covers what it has not applied.
 
@@ -78,6 +79,8 @@ struct Lease {
     renewed_at: Option<Micros>,
     /// The applied bound, in cluster time.
     bound_ms: Option<u64>,
+    /// The time of its timer, while this node leads.
+    due_at: Micros,
 }
 
 impl Lease {
@@ -147,7 +150,10 @@ impl LeaseKeeper {
         match news {
             LeaseNews::Granted { lease, ttl_ms } => self.add(now, lease, ttl_ms),
             LeaseNews::Ended { lease } => {
-                if self.leases.remove(&lease).is_some() && lease == LEASE_HOLD {
+                let Some(ended) = self.leases.remove(&lease) else { return };
+                // A key that is refreshed often would otherwise leave a timer for each write.
+                self.due.remove(&(ended.due_at, lease));
+                if lease == LEASE_HOLD {
                     self.leases.values_mut().for_each(|lease| lease.renewed_at = Some(now));
                 }
             }
@@ -171,10 +177,11 @@ impl LeaseKeeper {
 
     fn add(&mut self, now: Micros, id: u64, ttl_ms: u64) {
         let ttl = Duration::from_millis(ttl_ms);
+        let due_at = now.after(ttl);
         if self.is_leader {
-            self.due.insert((now.after(ttl), id));
+            self.due.insert((due_at, id));
         }
-        self.leases.insert(id, Lease { ttl, renewed_at: Some(now), bound_ms: None });
+        self.leases.insert(id, Lease { ttl, renewed_at: Some(now), bound_ms: None, due_at });
     }
 
     /// Restarts the TTL of every lease, within its bound.
@@ -183,7 +190,8 @@ impl LeaseKeeper {
         self.is_leader = true;
         for (id, lease) in &mut self.leases {
             lease.renewed_at = None;
-            self.due.insert((lease.expires_at(leadership), *id));
+            lease.due_at = lease.expires_at(leadership);
+            self.due.insert((lease.due_at, *id));
         }
         self.on_level(leadership.began_at, level);
     }
@@ -303,14 +311,12 @@ impl LeaseKeeper {
             if id != LEASE_HOLD && self.leases.contains_key(&LEASE_HOLD) {
                 self.renew(view, &[id]);
             }
-            let Some(lease) = self.leases.get(&id) else { continue };
+            let Some(lease) = self.leases.get_mut(&id) else { continue };
             let expires_at = lease.expires_at(view.leadership);
-            if expires_at > view.now {
-                self.due.insert((expires_at, id));
-                continue;
-            }
-            self.due.insert((view.now.after(RECHECK_AFTER), id));
-            if view.backlog.expiry(id).is_none() && !view.backlog.may_replace(id) {
+            let is_expired = expires_at <= view.now;
+            lease.due_at = if is_expired { view.now.after(RECHECK_AFTER) } else { expires_at };
+            self.due.insert((lease.due_at, id));
+            if is_expired && view.backlog.expiry(id).is_none() && !view.backlog.may_replace(id) {
                 expired.push(id);
             }
         }

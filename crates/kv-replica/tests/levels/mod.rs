@@ -123,10 +123,11 @@ fn crash_while_raising(to: Level) {
         cluster.start(1).unwrap();
         let level = cluster.status(1).applied.level;
         let named = |level: &Level| cluster.identity(1).contains(&format!("\nlevel = {level}\n"));
-        let named = [NEXT, Level::SIX, Level::FIVE, Level::FOUR, Level::THREE, Level::TWO]
-            .into_iter()
-            .find(named)
-            .unwrap_or_default();
+        let named =
+            [NEXT, Level::SEVEN, Level::SIX, Level::FIVE, Level::FOUR, Level::THREE, Level::TWO]
+                .into_iter()
+                .find(named)
+                .unwrap_or_default();
         assert!(named >= level, "call {call}: level {level}, IDENTITY names {named}");
         let needed = cluster.formats(1).into_iter().max().unwrap();
         assert!(named.formats() >= needed, "call {call}: {needed:?}, IDENTITY names {named}");
@@ -236,7 +237,9 @@ fn raise_is_refused_until_all_nodes_upgrade() {
 
 #[test]
 fn identity_is_raised_before_snapshot_arrives() {
-    for level in [Level::TWO, Level::THREE, Level::FOUR, Level::FIVE, Level::SIX, NEXT] {
+    for level in
+        [Level::TWO, Level::THREE, Level::FOUR, Level::FIVE, Level::SIX, Level::SEVEN, NEXT]
+    {
         receive_snapshot(level);
     }
 }

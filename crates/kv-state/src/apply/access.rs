@@ -11,11 +11,11 @@ use crate::{
         chunk::{LoggedCommand, Slots},
     },
     apply_error::ApplyError,
-    command::{Operation, STAMP_BYTES, rules_of},
+    command::{Annex, Operation, STAMP_BYTES, rules_of},
     keys::successor,
     level::Level,
     model::{
-        access::{Keys, Need, Rejection, Rules, leases_used},
+        access::{Ended, Keys, Need, Rejection, Rules, leases_used},
         lease::{ATTACHMENT_BYTES, attachment, attachments_end},
         partitions::{META, write_rows},
         session::Reply,
@@ -46,7 +46,15 @@ impl Applier {
             return Ok(rejected(Rejection::ForeignToken));
         }
         let (index, level) = (logged.index.0, self.state.level);
-        let (access, rows) = match self.access.changed(index, change, level, logged.rules()) {
+        let changed = match (change, &logged.annex) {
+            (AccessChange::EndToken { token, now_ms, until_ms }, Some(Annex::Login(nonce))) => {
+                self.access.changed_by(index, change, level, |next| {
+                    next.end_login((token.user, Ended::Nonce(*nonce)), *now_ms, *until_ms, level)
+                })
+            }
+            _ => self.access.changed(index, change, level, logged.rules()),
+        };
+        let (access, rows) = match changed {
             Ok(changed) => changed,
             Err(why) => return Ok(rejected(why)),
         };

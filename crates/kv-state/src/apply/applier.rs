@@ -14,7 +14,7 @@
 //! Entries wait for the repair of known damage (`schedule.rs`). Any other engine failure, or an unknown command, stops the state machine permanently. All current and later callers get
 //! `Storage`, which means that the outcome is unknown.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use kv_types::{Fault, Outcome, legacy};
 use lsm_store::{Error, Position, Run, Store, error::is_damage, formats::Formats};
@@ -99,6 +99,8 @@ pub struct Applier {
     pub(crate) state: State,
     pub(crate) sessions: SessionTable,
     pub(crate) leases: LeaseTable,
+    /// The implicit leases of the command being applied, by TTL.
+    pub(crate) new_leases: BTreeMap<u64, u64>,
     /// Lease events that have not been taken yet.
     pub(crate) lease_events: Vec<LeaseNews>,
     pub(crate) access: Arc<Access>,
@@ -176,6 +178,7 @@ impl Applier {
             sessions,
             lease_events: leases.all().into(),
             leases,
+            new_leases: BTreeMap::new(),
             access,
             live_access,
             backups,

@@ -8,7 +8,7 @@ use raft_core::{Body, Entry, LogIndex};
 use crate::{
     apply::limits::LoggedLimits,
     apply_error::ApplyError,
-    command::{self, Command, CommandError, Operation, STAMP_BYTES, version_of_body},
+    command::{self, Annex, Command, CommandError, Operation, STAMP_BYTES, version_of_body},
     level::{Level, UnknownLevel},
     model::{
         partitions::DATA,
@@ -26,6 +26,7 @@ pub(crate) struct LoggedCommand {
     pub(crate) body: Bytes,
     pub(crate) stamp_ms: u64,
     pub(crate) command: Command,
+    pub(crate) annex: Option<Annex>,
     /// The value of a put in the form that its row stores, if that is compressed.
     pub(crate) compressed: Option<Bytes>,
 }
@@ -150,5 +151,6 @@ fn decode_body(index: LogIndex, body: Bytes, supported: u8) -> Result<Decoded, C
         return Ok(Decoded::Limits(LoggedLimits { index, body, stamp_ms, command }));
     }
     let (stamp_ms, command, compressed) = command::decode_entry(body.clone())?;
-    Ok(Decoded::Command(LoggedCommand { index, body, stamp_ms, command, compressed }))
+    let annex = command::annex_of(&body[STAMP_BYTES..])?;
+    Ok(Decoded::Command(LoggedCommand { index, body, stamp_ms, command, annex, compressed }))
 }

@@ -10,7 +10,7 @@ use crate::{
         response::{PendingResponse, matches_operation},
     },
     apply_error::ApplyError,
-    command::{Command, Operation, txn_view::Txn},
+    command::{Annex, Command, Operation, txn_view::Txn},
     model::{
         session::{DedupResult, Reply},
         state::StateChange,
@@ -74,7 +74,16 @@ impl Applier {
         }
         let (previous_revision, previous_floor) = (self.state.revision, self.state.floor());
         self.auditor.begin(logged, &self.access);
-        let effect = self.execute_operation(run, slots, at, logged)?;
+        let effect = match &logged.annex {
+            Some(Annex::Ttls(ttls)) => {
+                let operation = self.begin_leases(logged.index.0, ttls, operation);
+                self.execute_operation(run, slots, (at, logged), &operation)?
+            }
+            Some(Annex::Login(_)) | None => {
+                self.execute_operation(run, slots, (at, logged), operation)?
+            }
+        };
+        self.settle_leases(run)?;
         self.record_effect(run, slots, logged, &effect, previous_revision)?;
         Ok(wants_previous.map(|return_previous| {
             self.first_response(logged, effect, return_previous, previous_floor)
@@ -125,16 +134,16 @@ impl Applier {
         );
     }
 
-    /// Executes the `at`th command of the run.
+    /// Executes the operation of the `at`th command of the run.
     fn execute_operation(
         &mut self,
         run: &mut Run,
         slots: &mut Slots,
-        at: usize,
-        logged: &LoggedCommand,
+        (at, logged): (usize, &LoggedCommand),
+        operation: &Operation,
     ) -> Result<Effect, ApplyError> {
         let now_ms = self.state.cluster_time_ms;
-        Ok(match &logged.command.operation {
+        Ok(match operation {
             Operation::RegisterSession => {
                 let evicted = self.sessions.register(logged.index.0, self.user, now_ms);
                 Effect::of_ids(outcome::REGISTERED, &evicted)

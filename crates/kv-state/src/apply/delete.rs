@@ -66,12 +66,18 @@ impl Applier {
             }
             self.delete_rows(run, slots, &rows, &mut deleted)?;
         }
+        self.remove_lease(run, lease)?;
+        Ok(deleted.count)
+    }
+
+    /// Deletes a lease that has no keys.
+    pub(super) fn remove_lease(&mut self, run: &mut Run, lease: u64) -> Result<(), ApplyError> {
         write_meta(run, &[Op::Delete { key: &lease_key(lease) }])?;
         let owner = self.leases.owner(lease);
         self.leases.end(lease);
         self.live_access.remove_lease(&self.leases, lease, owner);
         self.lease_events.push(LeaseNews::Ended { lease });
-        Ok(deleted.count)
+        Ok(())
     }
 
     pub(crate) fn delete_keys_in(
@@ -207,6 +213,7 @@ impl Applier {
         for (key, row) in rows {
             self.record_event(revision, key, None, Some(row));
             self.limits.charge(key, Usage::of_write(key, row.value_len, None));
+            self.leases.move_key(row.header.lease, 0);
             slots.set(key, None);
         }
         rows.iter().filter_map(|(key, row)| detached(key, row.header.lease)).collect()

@@ -16,7 +16,7 @@ use crate::{
         applier::{Applier, Effect, outcome},
         chunk::Slots,
         delete::Deleted,
-        writes::{Put, no_lease},
+        writes::{Put, lease_of, no_lease},
     },
     apply_error::ApplyError,
     command::txn_view::{Mode, Txn, TxnOp},
@@ -56,6 +56,10 @@ impl Applier {
         if self.limits.has_prefixes()
             && let Some(refusal) = self.refuse_transaction(run, &writes, txn.mode())?
         {
+            return Ok(refusal);
+        }
+        let moved = |it: &KeyWrite| (lease_of(it.before.as_ref()), lease_of(it.now.as_ref()));
+        if let Some(refusal) = self.refuse_new_leases(writes.keys.values().map(moved)) {
             return Ok(refusal);
         }
 

@@ -138,11 +138,10 @@ impl Applier {
         Ok(self.limits.check(&growth).map(over_limit))
     }
 
-    /// Refuses a lease if the author of the command has as many as permitted.
-    pub(super) fn refuse_lease(&self) -> Option<Effect> {
+    /// Refuses a command that would leave its author with `count` leases, if that is too many.
+    pub(super) fn refuse_leases(&self, count: u64) -> Option<Effect> {
         let max = self.limits.users.max(self.access.limited_name(self.user)?, Resource::Leases)?;
-        (self.leases.count_of(self.user) >= max)
-            .then(|| over_limit((self.user.into(), Resource::Leases)))
+        (count > max).then(|| over_limit((self.user.into(), Resource::Leases)))
     }
 
     /// Returns the error for a [`Reply::OverLimit`]. For a retry, it describes the limit as it is now.

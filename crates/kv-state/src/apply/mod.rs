@@ -11,6 +11,7 @@ mod command;
 mod delete;
 mod engine;
 mod execute;
+mod implicit_leases;
 mod import;
 mod limits;
 mod quick;

@@ -2,6 +2,8 @@
 //!
 //! Every write of a key must also update the chunk's [`Slots`], the lease attachments, the usage of limits and the watch events.
 
+use std::iter::once;
+
 use bytes::Bytes;
 use kv_types::{Change, Condition, KeyRange, Update};
 use lsm_store::{Op, Run, SequenceNumber};
@@ -16,7 +18,7 @@ use crate::{
     apply_error::ApplyError,
     level::Level,
     model::{
-        lease::{LeaseNews, attachment, lease_key},
+        lease::{LEASES_MAX, LeaseNews, attachment, lease_key},
         limits::Usage,
         partitions::{DATA, MetaRow, write_meta, write_rows},
         row::{Encoded, Row, RowHeader},
@@ -80,6 +82,9 @@ impl Applier {
             if let Some(refusal) = self.refuse_put(key, change) {
                 return Ok(refusal);
             }
+        }
+        if let Some(refusal) = self.refuse_new_leases(once((lease_of(before.as_ref()), lease))) {
+            return Ok(refusal);
         }
         let revision = self.next_revision();
         let header = RowHeader::after(before.as_ref(), revision, lease, 0);
@@ -173,15 +178,14 @@ impl Applier {
         if self.leases.exists(lease) {
             return Ok(self.refused(None));
         }
-        if self.leases.is_full() {
+        if self.leases.len() >= LEASES_MAX {
             return Ok(no_lease(lease));
         }
-        if let Some(refusal) = self.refuse_lease() {
+        if let Some(refusal) = self.refuse_leases(self.leases.count_of(self.user) + 1) {
             return Ok(refusal);
         }
         let row = self.leases.begin(lease, ttl_ms, self.user);
-        self.live_access.insert_lease(&self.leases, lease, self.user);
-        self.lease_events.push(LeaseNews::Granted { lease, ttl_ms });
+        self.announce_lease(lease, ttl_ms);
         if self.state.level >= Level::TWO {
             self.extend(run, &[lease])?;
         } else {
@@ -236,7 +240,7 @@ impl Applier {
     }
 
     /// Extends the bounds of leases, and returns the ids of those that exist.
-    fn extend(&mut self, run: &mut Run, leases: &[u64]) -> Result<Vec<u64>, ApplyError> {
+    pub(super) fn extend(&mut self, run: &mut Run, leases: &[u64]) -> Result<Vec<u64>, ApplyError> {
         let (mut bounds, mut rows) = (Vec::new(), Vec::new());
         for lease in leases {
             let extended = self.leases.extend(*lease, self.state.cluster_time_ms);
@@ -300,10 +304,11 @@ impl Applier {
         let change = Usage::of_write(put.key, len(put.before.as_ref()), Some(put.value.len()));
         self.limits.charge(put.key, change);
         put.header.encode_with(put.encoded, &mut self.row);
-        let previous_lease = put.before.as_ref().map_or(0, |row| row.header.lease);
+        let previous_lease = lease_of(put.before.as_ref());
         if previous_lease == lease {
             return Vec::new();
         }
+        self.leases.move_key(previous_lease, lease);
         let mut meta: Vec<MetaRow> = detached(put.key, previous_lease).into_iter().collect();
         if lease > 0 {
             meta.push((attachment(lease, put.key), Some(Vec::new())));
@@ -378,6 +383,11 @@ impl Applier {
             trace: TxnTrace::default(),
         }
     }
+}
+
+/// Returns the lease of a key, or 0 if it has none or is missing.
+pub(super) fn lease_of(row: Option<&Row>) -> u64 {
+    row.map_or(0, |row| row.header.lease)
 }
 
 /// Returns the row that detaches `key` from `lease`, unless that is 0.

@@ -1,13 +1,14 @@
-//! The wrappers around a command: its origin, and the user who issued it.
+//! The wrappers around a command: its origin, the user who issued it, and its annex.
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use kv_types::SessionTag;
 
 use super::{
-    CommandError, HEADER_BYTES, KIND_ORIGIN, KIND_SIGNED, KIND_SIGNED_ETCD, TAG_BYTES, version_of,
+    CommandError, HEADER_BYTES, KIND_ANNEX, KIND_ORIGIN, KIND_SIGNED, KIND_SIGNED_ETCD, TAG_BYTES,
+    version_of,
 };
 use crate::{
-    command::fields::{get_u8, get_u64},
+    command::fields::{get_bytes, get_u8, get_u64},
     user::{Author, NOBODY, Rules, UserId},
 };
 
@@ -76,7 +77,7 @@ pub fn set_tag(command: Bytes, tag: SessionTag) -> Bytes {
     command.freeze()
 }
 
-fn wrapper(kind: u8, size: usize, command: &[u8]) -> BytesMut {
+pub(super) fn wrapper(kind: u8, size: usize, command: &[u8]) -> BytesMut {
     let mut out = BytesMut::with_capacity(size + command.len());
     // The first byte determines the feature level of the whole command.
     out.put_u8(version_of(kind).max(command.first().copied().unwrap_or_default()));
@@ -132,7 +133,8 @@ pub(crate) fn rules_of(command: &[u8]) -> Rules {
 }
 
 /// Returns the user who issued an encoded command, unless that is the anonymous one.
-pub(super) fn signer_of(command: &[u8]) -> Option<UserId> {
+#[must_use]
+pub fn signer_of(command: &[u8]) -> Option<UserId> {
     let signed = RawOrigin::parse(command).map_or(command, |origin| origin.command);
     let [_, KIND_SIGNED | KIND_SIGNED_ETCD, author @ ..] = signed else { return None };
     Some(UserId::from_le_bytes(*author.first_chunk()?)).filter(|user| *user != NOBODY)
@@ -141,12 +143,24 @@ pub(super) fn signer_of(command: &[u8]) -> Option<UserId> {
 /// Returns an encoded command without its wrappers.
 #[inline]
 pub(super) fn unwrapped(command: &[u8]) -> &[u8] {
-    match RawOrigin::parse(command).map_or(command, |origin| origin.command) {
+    split_annex(command).1
+}
+
+/// Returns the encoded annex of a command, and the command without its wrappers.
+#[inline]
+pub(super) fn split_annex(command: &[u8]) -> (Option<&[u8]>, &[u8]) {
+    let unsigned = match RawOrigin::parse(command).map_or(command, |origin| origin.command) {
         signed @ [_, KIND_SIGNED | KIND_SIGNED_ETCD, ..] => {
             signed.get(SIGNATURE_BYTES..).unwrap_or_default()
         }
         unsigned => unsigned,
-    }
+    };
+    let [_, KIND_ANNEX, rest @ ..] = unsigned else { return (None, unsigned) };
+    let parts = rest
+        .split_first_chunk()
+        .and_then(|(length, rest)| rest.split_at_checked(u32::from_le_bytes(*length) as usize));
+    let (annex, plain) = parts.unwrap_or_default();
+    (Some(annex), plain)
 }
 
 /// Consumes the wrappers, the version and the kind of a command. Returns the author and the kind.
@@ -158,18 +172,21 @@ pub(super) fn open(input: &mut Bytes) -> Result<(Option<Author>, u8), CommandErr
         input.advance(size - 2);
         kind = get_kind(input)?;
     }
-    if !matches!(kind, KIND_SIGNED | KIND_SIGNED_ETCD) {
-        return Ok((None, kind));
-    }
-    let user =
-        input.try_get_u32_le().map_err(|_short| CommandError::Malformed { field: "user" })?;
-    let epoch = get_u64(input, "epoch")?;
-    match get_kind(input)? {
-        KIND_SIGNED | KIND_SIGNED_ETCD => {
-            Err(CommandError::Malformed { field: "signature: there are two" })
+    let mut author = None;
+    if matches!(kind, KIND_SIGNED | KIND_SIGNED_ETCD) {
+        let user =
+            input.try_get_u32_le().map_err(|_short| CommandError::Malformed { field: "user" })?;
+        author = Some(Author { user, epoch: get_u64(input, "epoch")? });
+        kind = get_kind(input)?;
+        if matches!(kind, KIND_SIGNED | KIND_SIGNED_ETCD) {
+            return Err(CommandError::Malformed { field: "signature: there are two" });
         }
-        kind => Ok((Some(Author { user, epoch }), kind)),
     }
+    if kind == KIND_ANNEX {
+        get_bytes(input, "annex")?;
+        kind = get_kind(input)?;
+    }
+    Ok((author, kind))
 }
 
 fn get_kind(input: &mut Bytes) -> Result<u8, CommandError> {

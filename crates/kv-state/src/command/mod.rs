@@ -15,6 +15,7 @@
 //!               27 update with a compressed value   28 set clock   29 record backup             version 6
 //!               33 backup   34 access, for changes that need level 5                           version 7
 //!               35 limits                                                                       version 8
+//!               36 annex                                                                        version 9
 //! put           condition | key | value
 //! delete        condition | key
 //! delete range  start | has end u8 (0, 1) | [end]
@@ -32,8 +33,9 @@
 //! limits        a `LimitChange`, encoded as on the wire
 //! check         node u64 | log index u64 | state hash u64
 //! scan rows     node u64 | start
-//! signed        version u8 | 16 u8 | user u32 | epoch u64 | a plain command; from version 6, 32 instead of 16 selects etcd's rules
-//! origin        version u8 | 26 u8 | node u64 | length u8 | protocol | length u8 | address | a signed or plain command
+//! annex         version u8 | 36 u8 | length u32 | an `Annex`, encoded as on the wire | a plain command
+//! signed        version u8 | 16 u8 | user u32 | epoch u64 | a plain or annexed command; from version 6, 32 instead of 16 selects etcd's rules
+//! origin        version u8 | 26 u8 | node u64 | length u8 | protocol | length u8 | address | a signed, annexed or plain command
 //! key, value, start, end, bytes    length u32 | that many bytes
 //! ```
 //!
@@ -42,6 +44,7 @@
 //! skipping the command would make it diverge.
 
 pub(crate) mod access_change;
+mod annex;
 mod checks;
 mod classify;
 mod envelope;
@@ -49,6 +52,7 @@ mod fields;
 pub(crate) mod first_key;
 pub(crate) mod growth;
 mod limits;
+mod release;
 pub(crate) mod transaction_codec;
 pub(crate) mod txn_view;
 mod validate;
@@ -73,6 +77,8 @@ use crate::{
     user::Author,
 };
 
+pub(crate) use self::annex::annex_of;
+pub use self::annex::{Annex, creates_leases, with_annex};
 pub(crate) use self::checks::row_scan_of;
 pub use self::checks::{RowScan, StateCheck, check_state, scan_rows};
 pub use self::classify::stamp_of;
@@ -80,14 +86,15 @@ pub use self::classify::{
     changes_leases, data_write_id, is_retry_safe, is_tick, may_delete_ranges, reports_revision,
     version_of_body, writer_of,
 };
-pub use self::envelope::{Origin, set_tag, sign, sign_under, with_origin};
+pub use self::envelope::{Origin, set_tag, sign, sign_under, signer_of, with_origin};
 pub(crate) use self::envelope::{origin_of, rules_of};
 pub(crate) use self::limits::{LimitCommand, decode_limits};
 pub use self::limits::{change_limits, changes_limits, written_bytes};
+pub use self::release::Release;
 pub use self::validate::validate;
 
 /// The newest command version that this release applies.
-pub const COMMAND_VERSION: u8 = 8;
+pub const COMMAND_VERSION: u8 = 9;
 
 /// The highest revision that a store can be raised to. JSON represents integers up to 2^53 exactly, and the remainder
 /// lasts for centuries of writes.
@@ -132,6 +139,7 @@ const KIND_RECORD_BACKUP: u8 = 29;
 const KIND_BACKUP: u8 = 33;
 const KIND_ACCESS_V7: u8 = 34;
 const KIND_LIMITS: u8 = 35;
+const KIND_ANNEX: u8 = 36;
 
 /// A decoded command. Keys and values may share memory with its log entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -520,7 +528,7 @@ pub(crate) fn decode_entry(mut body: Bytes) -> Result<(u64, Command, Option<Byte
     Ok((stamp, command, compressed))
 }
 
-/// Decodes a command. Its [`Origin`], if any, is skipped.
+/// Decodes a command. Its [`Origin`] and its `Annex`, if any, are skipped.
 ///
 /// # Errors
 /// The command is malformed, has an unknown version, or changes limits, for which there is no [`Operation`].
@@ -635,6 +643,7 @@ const fn version_of(kind: u8) -> u8 {
         KIND_ACCESS..=KIND_IMPORT => 5,
         KIND_BACKUP | KIND_ACCESS_V7 => 7,
         KIND_LIMITS => 8,
+        KIND_ANNEX => 9,
         _ => 6,
     }
 }

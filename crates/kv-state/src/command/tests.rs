@@ -216,6 +216,6 @@ fn unknown_version_is_rejected() {
     let mut bytes = encode(&put(Condition::Always)).to_vec();
     bytes[0] = COMMAND_VERSION + 1;
     let error = decode(Bytes::from(bytes)).unwrap_err();
-    assert_eq!(error, CommandError::UnknownVersion { found: 9, supported: 8 }, "named");
+    assert_eq!(error, CommandError::UnknownVersion { found: 10, supported: 9 }, "named");
     assert!(error.to_string().contains("newer program"), "says what to do: {error}");
 }

@@ -6,7 +6,7 @@ use kv_types::{BACKUP_TEXT_BYTES_MAX, BackupChange, Check, CompareKeys, Import};
 use super::{
     CommandError, Operation, REVISION_RAISED_MAX,
     access_change::check_change,
-    changes_limits, decode, decode_limits,
+    annex_of, changes_limits, decode, decode_limits,
     transaction_codec::written_twice,
     txn_view::{Part, Txn, TxnOp},
 };
@@ -25,6 +25,12 @@ use crate::{
 /// The command is malformed, or exceeds a fixed limit of the data model. Configurable limits are not checked.
 pub fn validate(bytes: Bytes) -> Result<Level, CommandError> {
     let version = bytes.first().copied().unwrap_or_default();
+    if let Some(annex) = annex_of(&bytes)? {
+        let operation = decode(bytes)?.operation;
+        annex.check(&operation)?;
+        check(operation)?;
+        return Ok(Level::of_command(version).max(Level::SEVEN));
+    }
     if changes_limits(&bytes) {
         decode_limits(bytes)?;
     } else {

@@ -10,13 +10,17 @@
 //! "l" | lease u64 big-endian          format u8 = 1 | milliseconds varint
 //!                                     format u8 = 2 | milliseconds varint | bound varint      from level 2 on
 //!                                     format u8 = 3 | as format 2 | owner varint              if a user owns it
+//!                                     format u8 = 4 | as format 3 | keys varint               if it is implicit
 //! "k" | lease u64 big-endian | key    empty: the key is attached to the lease
 //! ```
 //!
 //! The *bound* is the cluster time at which a lease expires under any leader. A new leader does not know when a lease was
 //! last renewed and grants it a full TTL again, so without the bound, frequent elections would keep it alive forever.
+//!
+//! From level 7, a write can create an *implicit* lease for the keys that it puts. Such a lease counts its keys, and ends with the
+//! command that takes away the last one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use lsm_store::coding::{DecodeError, Reader, put_varint};
 
@@ -31,7 +35,7 @@ pub use crate::limits::{LONG_TTL_MS_MAX, TTL_MS_MAX, TTL_MS_MIN};
 pub const LEASES_MAX: usize = 1_000_000;
 
 /// The newest row format that this release reads.
-const NEWEST_FORMAT: u8 = 3;
+const NEWEST_FORMAT: u8 = 4;
 
 /// A grant or an extension sets the bound this many TTLs ahead. The leader extends a renewed lease before fewer than two
 /// are left: on every sixth renewal, if the client renews after a third of the TTL.
@@ -72,6 +76,8 @@ struct Lease {
     /// 0 if the lease was granted below level 2 and has no bound.
     bound_ms: u64,
     owner: UserId,
+    /// The number of its keys, if it is implicit.
+    keys: Option<u32>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -79,6 +85,8 @@ pub(crate) struct LeaseTable {
     leases: BTreeMap<u64, Lease>,
     /// The number of leases of each owner who has any.
     counts: BTreeMap<UserId, u64>,
+    /// The implicit leases that the current command has created, or whose keys it has changed.
+    touched: BTreeSet<u64>,
 }
 
 impl LeaseTable {
@@ -86,8 +94,8 @@ impl LeaseTable {
         self.leases.contains_key(&lease)
     }
 
-    pub(crate) fn is_full(&self) -> bool {
-        self.leases.len() >= LEASES_MAX
+    pub(crate) fn len(&self) -> usize {
+        self.leases.len()
     }
 
     /// Returns the id for a new lease: `number`, unless a client has already chosen that.
@@ -122,9 +130,37 @@ impl LeaseTable {
 
     /// Inserts a lease, and returns its row.
     pub(crate) fn begin(&mut self, lease: u64, ttl_ms: u64, owner: UserId) -> Vec<u8> {
-        let begun = Lease { ttl_ms, bound_ms: 0, owner };
+        let begun = Lease { ttl_ms, bound_ms: 0, owner, keys: None };
         self.insert(lease, begun);
         begun.row()
+    }
+
+    /// Inserts an implicit lease without keys.
+    pub(crate) fn begin_implicit(&mut self, lease: u64, ttl_ms: u64, owner: UserId) {
+        self.insert(lease, Lease { ttl_ms, bound_ms: 0, owner, keys: Some(0) });
+        self.touched.insert(lease);
+    }
+
+    /// Returns the number of keys of a lease, if it is implicit.
+    pub(crate) fn keys_of(&self, lease: u64) -> Option<u32> {
+        self.leases.get(&lease)?.keys
+    }
+
+    /// Records that a key has moved between two leases, either of which may be 0.
+    pub(crate) fn move_key(&mut self, from: u64, to: u64) {
+        for (id, change) in [(from, -1), (to, 1)].into_iter().filter(|(id, _)| *id != 0) {
+            if let Some(Lease { keys: Some(keys), .. }) = self.leases.get_mut(&id) {
+                *keys = keys.saturating_add_signed(change);
+                self.touched.insert(id);
+            }
+        }
+    }
+
+    /// Takes the next implicit lease that has changed and still exists. Returns it with its row, unless it has no keys.
+    pub(crate) fn pop_touched(&mut self) -> Option<(u64, Option<Vec<u8>>)> {
+        let (id, lease) = std::iter::from_fn(|| self.touched.pop_first())
+            .find_map(|id| Some((id, self.leases.get(&id)?)))?;
+        Some((id, (lease.keys != Some(0)).then(|| lease.row())))
     }
 
     /// Extends the bound of a lease from `now_ms`. Returns the bound and the row, or `None` if the lease does not exist.
@@ -171,22 +207,26 @@ impl LeaseTable {
         let owner = if format > 2 { reader.varint()? } else { 0 };
         let owner = UserId::try_from(owner)
             .map_err(|_large| reader.error("a user id that is too large"))?;
+        let keys = (format > 3).then(|| reader.varint()).transpose()?;
+        let keys = keys.map(u32::try_from).transpose();
+        let keys = keys.map_err(|_large| reader.error("a number of keys that is too large"))?;
         reader.finish()?;
-        self.insert(lease, Lease { ttl_ms, bound_ms, owner });
+        self.insert(lease, Lease { ttl_ms, bound_ms, owner, keys });
         Ok(())
     }
 }
 
 impl Lease {
     fn row(self) -> Vec<u8> {
-        let Self { ttl_ms, bound_ms, owner } = self;
+        let Self { ttl_ms, bound_ms, owner, keys } = self;
         let format = match (bound_ms, owner) {
+            _ if keys.is_some() => 4,
             (0, NOBODY) => 1,
             (_, NOBODY) => 2,
             _ => 3,
         };
         let mut row = vec![format];
-        let numbers = [ttl_ms, bound_ms, owner.into()];
+        let numbers = [ttl_ms, bound_ms, owner.into(), keys.unwrap_or(0).into()];
         numbers.iter().take(format.into()).for_each(|number| put_varint(&mut row, *number));
         row
     }
@@ -246,7 +286,12 @@ mod tests {
         let owned = table.begin(7, TTL_MS_MAX, 5);
         loaded.load_row(&key, &owned).unwrap();
         assert_eq!((&loaded, loaded.owner(7), owned[0]), (&table, 5, 3));
-        assert_eq!(loaded.load_row(&key, &[4, 1]).unwrap_err().what, NEWER, "another format");
+        table.begin_implicit(7, TTL_MS_MAX, 5);
+        table.move_key(0, 7);
+        let Some((7, Some(implicit))) = table.pop_touched() else { panic!("it has a key") };
+        loaded.load_row(&key, &implicit).unwrap();
+        assert_eq!((&loaded, loaded.keys_of(7), implicit[0]), (&table, Some(1), 4));
+        assert_eq!(loaded.load_row(&key, &[5, 1]).unwrap_err().what, NEWER, "another format");
         assert_eq!(attachment(7, b"x"), [b"k", &7_u64.to_be_bytes()[..], b"x"].concat());
     }
 }

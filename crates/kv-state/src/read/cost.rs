@@ -133,7 +133,8 @@ impl Footprint {
         Some(Self { operation, steps })
     }
 
-    /// Measures the command against the current state, and lists the keys of the large ranges that it deletes.
+    /// Measures the command against the current state, and lists the keys of the large ranges that it deletes. Returns the number
+    /// of entries that it reads or deletes. `is_late` is given that number so far.
     ///
     /// # Errors
     /// `BadInput` if it exceeds the budget, `TooLarge` if its response would be, `Timeout` once `is_late`, or `Storage`.
@@ -141,8 +142,8 @@ impl Footprint {
         &self,
         reader: &StateReader,
         budget: Budget,
-        is_late: &dyn Fn() -> bool,
-    ) -> Result<(), Fault> {
+        is_late: &dyn Fn(u64) -> bool,
+    ) -> Result<u64, Fault> {
         let (view, revision) = reader.newest();
         let mut meter = Meter { reader, view, budget, is_late, used: Usage::default() };
         let mut listings = Vec::new();
@@ -163,7 +164,13 @@ impl Footprint {
             self.check_response(reader, revision)?;
         }
         listings.into_iter().for_each(|listing| reader.listings().insert(listing));
-        Ok(())
+        Ok(meter.used.entries())
+    }
+
+    /// Returns whether the command revokes a lease.
+    #[must_use]
+    pub const fn revokes_lease(&self) -> bool {
+        matches!(self.operation, Operation::RevokeLease { .. })
     }
 
     /// Returns how often an ordered transaction may walk a range that it deletes: once for each other range that overlaps it,
@@ -298,11 +305,17 @@ struct Usage {
 }
 
 /// A dry run of a command's steps, charged to a budget.
+impl Usage {
+    const fn entries(&self) -> u64 {
+        self.read_entries + self.deleted_keys
+    }
+}
+
 struct Meter<'a> {
     reader: &'a StateReader,
     view: View,
     budget: Budget,
-    is_late: &'a dyn Fn() -> bool,
+    is_late: &'a dyn Fn(u64) -> bool,
     used: Usage,
 }
 
@@ -405,7 +418,9 @@ impl Meter<'_> {
 
     fn check_deadline(&mut self) -> Result<(), Fault> {
         self.used.charges += 1;
-        if self.used.charges.is_multiple_of(DEADLINE_INTERVAL) && (self.is_late)() {
+        if self.used.charges.is_multiple_of(DEADLINE_INTERVAL)
+            && (self.is_late)(self.used.entries())
+        {
             return Err(Fault::Timeout { node: self.reader.node });
         }
         Ok(())

@@ -3,10 +3,11 @@
 use std::{iter, ops::Bound};
 
 use bytes::Bytes;
-use kv_types::Fault;
+use kv_types::{Consistency, Fault, GetRequest, Response};
 use lsm_store::View;
 
 use crate::{
+    command::Release,
     model::{
         lease::{ATTACHMENT_BYTES, LEASE_PREFIX, attachment, attachments_end, lease_key},
         partitions::META,
@@ -22,6 +23,22 @@ pub struct LeaseView {
     lease: u64,
     /// The store's revision.
     pub revision: u64,
+}
+
+impl Release {
+    /// Returns whether there is something to give back in the local state: the lease exists, or the key has one. Blocks on the disk.
+    #[must_use]
+    pub fn is_held(self, reader: &StateReader) -> bool {
+        match self {
+            Self::Key(key) => {
+                let get = GetRequest { key, revision: None, consistency: Consistency::stale(None) };
+                let found = Reads(reader).get(&get);
+                matches!(found, Ok(Response::Value { found: Some(it), .. }) if it.lease != 0)
+            }
+            Self::Lease(lease) => LeaseView::new(reader, lease).exists().unwrap_or(false),
+            Self::Login => true,
+        }
+    }
 }
 
 impl LeaseView {

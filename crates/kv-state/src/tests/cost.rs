@@ -51,7 +51,10 @@ impl Node {
     }
 
     fn check(&self, operation: WriteOperation, budget: Budget) -> Result<(), Fault> {
-        Footprint::of(&encode(operation)).unwrap().check(&self.0.reader(), budget, &|| false)
+        Footprint::of(&encode(operation))
+            .unwrap()
+            .check(&self.0.reader(), budget, &|_entries| false)
+            .map(drop)
     }
 
     fn admits(&self, operation: WriteOperation) -> bool {

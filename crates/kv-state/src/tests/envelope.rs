@@ -1,11 +1,11 @@
 //! Everything that inspects encoded commands must see through their wrappers.
 
-use kv_types::{AccessChange, Redacted};
+use kv_types::{AccessChange, Redacted, ttl::Ttls};
 
 use super::*;
 use crate::{
     command::{
-        Origin, RowScan, StateCheck, first_key::first_key, growth::adds_data, set_tag, sign,
+        Annex, Origin, RowScan, StateCheck, first_key::first_key, growth::adds_data, set_tag, sign,
         with_origin,
     },
     level::Level,
@@ -59,6 +59,11 @@ fn encode(tag: Option<SessionTag>, operation: WriteOperation) -> Bytes {
     command::encode(&WriteRequest { tag, operation })
 }
 
+fn with_ttl(tag: Option<SessionTag>) -> Bytes {
+    let update = WriteOperation::Update(Growing(Update { key: "k".into(), ..Update::default() }));
+    command::with_annex(&encode(tag, update), &Annex::Ttls(Ttls(vec![("k".into(), 500)])))
+}
+
 fn all_kinds() -> Vec<Bytes> {
     let mut commands = vec![
         encode(None, WriteOperation::RegisterSession),
@@ -73,6 +78,7 @@ fn all_kinds() -> Vec<Bytes> {
         command::scan_rows(&RowScan { node: 1, start: Bytes::new() }),
     ];
     for tag in [None, Some(TAG)] {
+        commands.push(with_ttl(tag));
         commands.extend(writes().into_iter().map(|operation| encode(tag, operation)));
         let put = WriteRequest { tag, operation: access::put("k") };
         commands.push(command::encode_compressed_by(&put, |it| Some(compressed::compress(it))));
@@ -152,5 +158,6 @@ fn set_tag_equals_encoding_with_the_tag() {
         let address = plain.as_ptr();
         assert_eq!(set_tag(plain, TAG).as_ptr(), address, "a unique buffer is reused");
     }
+    assert_eq!(set_tag(sign(&with_ttl(None), AUTHOR), TAG), sign(&with_ttl(Some(TAG)), AUTHOR));
     assert_eq!(set_tag("short".into(), TAG), "short");
 }

@@ -12,7 +12,7 @@ fn limit(prefix: &'static [u8], resource: Resource, max: u64) -> Limit {
     Limit { subject: Subject::Prefix(Bytes::from_static(prefix)), resource, max }
 }
 
-fn at_newest_level() -> Log {
+pub(super) fn at_newest_level() -> Log {
     let mut log = Log::new();
     while log.applier.state.level < Level::NEWEST {
         log.push(0, &command::raise_level(log.applier.state.level.next()));
@@ -22,7 +22,7 @@ fn at_newest_level() -> Log {
 }
 
 /// Appends a command, applies all that is outstanding, and returns its result.
-fn execute(log: &mut Log, command: &[u8]) -> Outcome {
+pub(super) fn execute(log: &mut Log, command: &[u8]) -> Outcome {
     log.apply();
     log.push(0, command);
     let entries = Arc::from(&log.entries[log.entries.len() - 1..]);
@@ -36,7 +36,7 @@ fn execute(log: &mut Log, command: &[u8]) -> Outcome {
     outcomes.remove(0).1
 }
 
-fn contents(reader: &StateReader) -> Vec<KeyValue> {
+pub(super) fn contents(reader: &StateReader) -> Vec<KeyValue> {
     let (mut items, mut range) = (Vec::new(), KeyRange::prefix(""));
     loop {
         let consistency = Consistency::Stale { max_age_ms: None };

@@ -9,6 +9,7 @@ mod envelope;
 mod events;
 mod export;
 mod generator;
+mod implicit_leases;
 mod limits;
 mod log;
 mod model;
@@ -358,7 +359,7 @@ fn unknown_command_version_stops_the_applier() {
         entries: Arc::from([entry.clone()]),
         waiters: vec![ApplyWaiter { index: LogIndex(1), return_previous: false, waiter: () }],
     };
-    let expected = "entry 1 of the log: a command of version 9, this program applies up to 8: start the newer program";
+    let expected = "entry 1 of the log: a command of version 10, this program applies up to 9: start the newer program";
     for _ in 0..2 {
         let (done, responses) = applier.handle(job());
         assert_eq!(

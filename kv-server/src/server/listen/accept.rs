@@ -30,7 +30,7 @@ use crate::server::{
     },
     native::NativeConnection,
     net::{
-        connection_limit::ConnectionLimit,
+        connection_limit::{ConnectionLimit, Seat},
         handshake_limit::{HandshakeLimit, HandshakePermit},
         http_connection::HttpOptions,
         run_limit::RunLimit,
@@ -278,9 +278,8 @@ impl Acceptor {
             Port::Peer => &connections.peers,
         };
         let (ours, trust) = (self.hello(port), self.trust(&remote, port));
-        let permit = limit.acquire().await;
-        drop(handshake_permit);
-        let mut admitted = match permit {
+        let seat = limit.seat(handshake_permit).await;
+        let mut admitted = match &seat {
             Some(_) => self
                 .check_trust(trust, port, &theirs, &remote)
                 .await
@@ -315,9 +314,10 @@ impl Acceptor {
                 .map_or_else(|| RemoteEnd::Client(Arc::clone(&remote.address)), RemoteEnd::Peer)
         };
         let _plaintext = remote.lacks_tls().then(|| self.telemetry.plaintext.connected(who()));
+        let Some(seat) = seat else { return Ok(()) };
         Ok(match port {
             Port::Client => {
-                state.serving.run(pin!(self.serve_native(io, remote, limit, version))).await
+                state.serving.run(pin!(self.serve_native(io, remote, (limit, seat), version))).await
             }
             Port::Peer => self.peers.serve(io, &theirs, version, &remote.address).await,
         }?)
@@ -327,7 +327,7 @@ impl Acceptor {
         &self,
         io: Io,
         remote: Remote,
-        limit: &ConnectionLimit,
+        (limit, seat): (&ConnectionLimit, Seat),
         version: u16,
     ) -> Result<(), FrameError> {
         let (service, lacks_tls) = (&self.service, remote.lacks_tls());
@@ -347,7 +347,7 @@ impl Acceptor {
         };
         let memory = service.memory().share(MemoryUse::Bodies);
         let accepted = Accepted { io, version, max_frame_bytes: self.client_frame_bytes, memory };
-        let reject = |batch: &[_]| connection.reject(batch);
+        let reject = |batch: &mut dyn Iterator<Item = &_>| connection.reject(batch);
         let served = serve_client(
             accepted,
             connection.clone(),
@@ -358,6 +358,7 @@ impl Acceptor {
         );
         kv_runtime::select! {
             biased;
+            () = seat.keep(limit, &tracked, conn.identified()) => Ok(()),
             () = lapsed => Ok(()),
             () = service.list_until_closed(&conn) => Ok(()),
             served = served => served,

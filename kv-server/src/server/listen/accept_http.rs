@@ -4,7 +4,10 @@ use std::{future::pending, ops::ControlFlow, pin::Pin, sync::Arc, time::Duration
 
 use kv_net::{Port, when_woken};
 use raft_rpc::{HandshakeError, Refusal};
-use tokio::{sync::OwnedSemaphorePermit, time::sleep};
+use tokio::{
+    sync::{OwnedSemaphorePermit, watch},
+    time::sleep,
+};
 
 use crate::server::{
     http::{HttpClient, Trust, handover::HttpConnection},
@@ -13,7 +16,7 @@ use crate::server::{
         error::ConnectionError,
         socket::Remote,
     },
-    net::{handshake_limit::HandshakePermit, http_connection::HTTP2},
+    net::{connection_limit::Seat, handshake_limit::HandshakePermit, http_connection::HTTP2},
 };
 
 /// A connection that has not called etcd's API is evicted only after it has been idle for this long.
@@ -58,10 +61,11 @@ impl Acceptor {
             match permit {
                 // Only gRPC uses HTTP/2.
                 Permit::Handshake(permit) if connection.first != HTTP2 => {
-                    self.serve_http1(connection, client, port, permit).await
+                    self.serve_http1(connection, (client, conn.identified()), port, permit).await
                 }
                 Permit::Handshake(_) | Permit::Client(_) => {
-                    self.serve_as_client(connection, client, port, permit).await
+                    self.serve_as_client(connection, (client, conn.identified()), port, permit)
+                        .await
                 }
             }
         };
@@ -87,16 +91,16 @@ impl Acceptor {
     async fn serve_as_client(
         &self,
         mut connection: HttpConnection,
-        client: Arc<HttpClient>,
+        (client, identified): (Arc<HttpClient>, watch::Receiver<bool>),
         port: &PortState,
         permit: Permit,
     ) -> Result<(), ConnectionError> {
         let client_limit = &port.connections;
-        let permit = match permit {
-            Permit::Handshake(_permit) => client_limit.acquire().await,
-            Permit::Client(permit) => Some(permit),
+        let seat = match permit {
+            Permit::Handshake(permit) => client_limit.seat(permit).await,
+            Permit::Client(permit) => Some(Seat::Taken(permit)),
         };
-        let Some(_permit) = permit else {
+        let Some(seat) = seat else {
             return Err(HandshakeError::Refused(
                 Refusal::Busy { limit: client_limit.max as u64 }.into(),
             )
@@ -113,6 +117,8 @@ impl Acceptor {
             }
         };
         kv_runtime::select! {
+            biased;
+            () = seat.keep(client_limit, &tracked, identified) => Err(ConnectionError::Evicted),
             // A drain would outlast the wait of the connection that needs the permit.
             () = tracked.evicted(), if !is_http2 => Ok(()),
             served = Arc::clone(&self.http).serve(connection, client, stop) => Ok(served?),
@@ -122,7 +128,7 @@ impl Acceptor {
     async fn serve_http1(
         &self,
         mut connection: HttpConnection,
-        client: Arc<HttpClient>,
+        (client, identified): (Arc<HttpClient>, watch::Receiver<bool>),
         port: &PortState,
         handshake_permit: HandshakePermit,
     ) -> Result<(), ConnectionError> {
@@ -137,7 +143,10 @@ impl Acceptor {
         tokio::pin!(served);
         let client_permit = async {
             client.called_etcd().await;
-            client_limit.acquire().await
+            match client_limit.acquire().await {
+                Some(permit) => permit,
+                None => client_limit.displace(identified.clone()).await,
+            }
         };
         let displaced = async {
             match &permit {
@@ -155,6 +164,7 @@ impl Acceptor {
             },
         };
         let tracked = tracked.move_to(&client_limit.clients);
+        tracked.suspect(identified.clone());
         drop((permit, open));
         let _open = connections.clients.hold(1);
         kv_runtime::select! {
@@ -167,11 +177,11 @@ impl Acceptor {
 /// Serves a connection until it closes, acquires a client permit, or reaches `HTTP_LIFETIME`.
 async fn serve_until_promoted<T, P>(
     served: Pin<&mut impl Future<Output = T>>,
-    client_permit: impl Future<Output = Option<P>>,
+    client_permit: impl Future<Output = P>,
 ) -> ControlFlow<Option<T>, P> {
     kv_runtime::select! {
         served = served => ControlFlow::Break(Some(served)),
-        Some(permit) = client_permit => ControlFlow::Continue(permit),
+        permit = client_permit => ControlFlow::Continue(permit),
         // This also closes a client that never reads its responses, which could otherwise block probes.
         () = sleep(HTTP_LIFETIME) => ControlFlow::Break(None),
     }
@@ -186,11 +196,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn connection_expires_without_client_permit() {
         let served = || Box::pin(pending::<()>());
-        let probe = serve_until_promoted(served().as_mut(), pending::<Option<()>>()).await;
+        let probe = serve_until_promoted(served().as_mut(), pending::<()>()).await;
         assert_eq!(probe, ControlFlow::Break(None));
-        let one_too_many = serve_until_promoted(served().as_mut(), ready(None::<()>)).await;
-        assert_eq!(one_too_many, ControlFlow::Break(None));
-        let client = serve_until_promoted(served().as_mut(), ready(Some(7))).await;
+        let client = serve_until_promoted(served().as_mut(), ready(7)).await;
         assert_eq!(client, ControlFlow::Continue(7));
     }
 }

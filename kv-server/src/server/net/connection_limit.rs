@@ -2,24 +2,32 @@
 //!
 //! Closing an idle connection is harmless: the client reconnects for its next request. A watcher's connection carries a
 //! response at least once a minute.
+//!
+//! A *stranger* is a connection that counts for no user: it has never identified itself, or exceeds its user's limit. A leaked gRPC
+//! client keeps such a connection busy with pings, and redials at once if it is closed. If any newcomer could evict a stranger, leaked
+//! clients would evict each other without end. So a newcomer gets a provisional [`Seat`], and evicts one only once it has identified
+//! itself.
 
 use std::{
     collections::BTreeMap,
-    future::Future,
+    future::{Future, pending},
     io,
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     task::{Context, Poll},
     time::Duration,
 };
 
 use kv_net::Io;
+use kv_service::STRANGER_GRACE;
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    sync::{Notify, OwnedSemaphorePermit, Semaphore},
-    time::{Instant, timeout},
+    sync::{Notify, OwnedSemaphorePermit, Semaphore, watch},
+    time::{Instant, sleep, timeout},
 };
+
+use super::handshake_limit::HandshakePermit;
 
 /// The time that a new connection waits for an evicted one to close.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -41,14 +49,75 @@ impl ConnectionLimit {
 
     /// Acquires a permit, evicting an idle connection if necessary. Returns `None` if no permit becomes available.
     pub(crate) async fn acquire(&self) -> Option<OwnedSemaphorePermit> {
+        self.acquire_by(|| self.clients.evict()).await
+    }
+
+    /// Finds a seat for a connection that has completed its handshake.
+    pub(crate) async fn seat(&self, handshake: HandshakePermit) -> Option<Seat> {
+        match self.acquire().await {
+            Some(permit) => Some(Seat::Taken(permit)),
+            None => self.clients.oldest_stranger().map(|_id| Seat::Provisional(handshake)),
+        }
+    }
+
+    /// Waits until a connection has identified itself, and a permit is free or can be taken from a stranger.
+    pub(crate) async fn displace(
+        &self,
+        mut identified: watch::Receiver<bool>,
+    ) -> OwnedSemaphorePermit {
+        drop(identified.wait_for(|is_identified| *is_identified).await);
+        let evict =
+            || self.clients.oldest_stranger().is_some_and(|id| self.clients.evict_by_id(id));
+        loop {
+            match self.acquire_by(evict).await {
+                Some(permit) => return permit,
+                None => sleep(STRANGER_GRACE).await,
+            }
+        }
+    }
+
+    async fn acquire_by(&self, evict: impl FnOnce() -> bool) -> Option<OwnedSemaphorePermit> {
         if let Ok(permit) = Arc::clone(&self.free).try_acquire_owned() {
             return Some(permit);
         }
-        if !self.clients.evict() {
+        if !evict() {
             return None;
         }
         let freed = timeout(EVICTION_TIMEOUT, Arc::clone(&self.free).acquire_owned()).await;
         freed.ok()?.ok()
+    }
+}
+
+/// The right of a connection to stay open.
+pub(crate) enum Seat {
+    Taken(OwnedSemaphorePermit),
+    /// The port is full, but has strangers. The connection is served on the permit of its handshake.
+    Provisional(HandshakePermit),
+}
+
+impl Seat {
+    /// Holds the seat of a connection. Completes if it is provisional, and must make room for another handshake.
+    pub(crate) async fn keep(
+        self,
+        limit: &ConnectionLimit,
+        tracked: &ClientConnection,
+        identified: watch::Receiver<bool>,
+    ) {
+        let _permit = match self {
+            Self::Taken(permit) => permit,
+            Self::Provisional(handshake) => {
+                // Evicting it would free no permit.
+                let entry = limit.clients.connections.lock().all.remove(&tracked.id);
+                let permit = kv_runtime::select! {
+                    () = handshake.evicted() => return,
+                    permit = Box::pin(limit.displace(identified.clone())) => permit,
+                };
+                limit.clients.connections.lock().all.extend(entry.map(|it| (tracked.id, it)));
+                permit
+            }
+        };
+        tracked.suspect(identified);
+        pending().await
     }
 }
 
@@ -69,13 +138,18 @@ struct Connections {
 struct Connection {
     active_at: Mutex<Instant>,
     evicted: Notify,
+    /// The time since which it may have been a stranger, and whether it has identified itself.
+    identity: OnceLock<(Instant, watch::Receiver<bool>)>,
 }
 
 impl IdleClients {
     /// Tracks the activity on `io` until the [`ClientConnection`] is dropped.
     pub(crate) fn track(self: &Arc<Self>, io: Io) -> (Io, ClientConnection) {
-        let connection =
-            Arc::new(Connection { active_at: Mutex::new(Instant::now()), evicted: Notify::new() });
+        let connection = Arc::new(Connection {
+            active_at: Mutex::new(Instant::now()),
+            evicted: Notify::new(),
+            identity: OnceLock::new(),
+        });
         let tracked = self.admit(Arc::clone(&connection));
         (Box::new(TrackedIo { io, connection }), tracked)
     }
@@ -90,18 +164,32 @@ impl IdleClients {
 
     /// Closes the connection that has been idle for longest. Returns whether there was one to close.
     pub(crate) fn evict(&self) -> bool {
-        let mut connections = self.connections.lock();
         let active_at = |connection: &Connection| *connection.active_at.lock();
+        let connections = self.connections.lock();
         let oldest = connections.all.iter().min_by_key(|(_id, connection)| active_at(connection));
-        let Some((&id, _)) = oldest.filter(|(_, it)| active_at(it).elapsed() >= self.idle_min)
-        else {
-            return false;
+        let idle =
+            oldest.filter(|(_, it)| active_at(it).elapsed() >= self.idle_min).map(|it| *it.0);
+        drop(connections);
+        idle.is_some_and(|id| self.evict_by_id(id))
+    }
+
+    /// Returns the first connection that has had time to identify itself, and has not.
+    fn oldest_stranger(&self) -> Option<u64> {
+        let is_stranger = |(since, identified): &(Instant, watch::Receiver<bool>)| {
+            !*identified.borrow() && since.elapsed() >= STRANGER_GRACE
         };
+        let connections = self.connections.lock();
+        connections
+            .all
+            .iter()
+            .find(|(_, it)| it.identity.get().is_some_and(is_stranger))
+            .map(|it| *it.0)
+    }
+
+    fn evict_by_id(&self, id: u64) -> bool {
         // Remove the entry now, so that the next eviction picks another connection.
-        if let Some(connection) = connections.all.remove(&id) {
-            connection.evicted.notify_one();
-        }
-        true
+        let connection = self.connections.lock().all.remove(&id);
+        connection.inspect(|it| it.evicted.notify_one()).is_some()
     }
 }
 
@@ -117,6 +205,11 @@ impl ClientConnection {
     /// Completes when the connection has been evicted and must close.
     pub(crate) fn evicted(&self) -> impl Future<Output = ()> {
         self.connection.evicted.notified()
+    }
+
+    /// Treats the connection as a stranger until it has `identified` itself.
+    pub(crate) fn suspect(&self, identified: watch::Receiver<bool>) {
+        self.connection.identity.get_or_init(|| (Instant::now(), identified));
     }
 
     /// Transfers the connection to `clients`, which tracks it until the returned handle is dropped.

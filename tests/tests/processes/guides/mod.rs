@@ -146,7 +146,7 @@ fn upgrade() {
     all.extend(practice_cluster());
     all.extend(console("$ kvctl upgrade # repeat until all have connected\nlevel 5 possible 6"));
     all.extend(page("docs/upgrade.md"));
-    all.extend(console("$ kvctl upgrade\nlevel 6 possible 6"));
+    all.extend(console("$ kvctl upgrade\nlevel 7 possible 7"));
     follow(&all);
 }
 

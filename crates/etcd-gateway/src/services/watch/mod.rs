@@ -312,7 +312,9 @@ impl Watches {
         let now = now.max(oldest);
         let after = request.start_revision.cast_unsigned().checked_sub(1).unwrap_or(now);
         let member = Member::new(&request, after, oldest);
-        if let Err(error) = self.subscription.insert(id, &range, after, request.prev_kv, member) {
+        // A client that has lost its node creates its watches again, at the revisions that they had reached.
+        let start = (after, request.start_revision > 0);
+        if let Err(error) = self.subscription.insert(id, &range, start, request.prev_kv, member) {
             return self.reject_with(&error).await;
         }
         if request.progress_notify && self.notify_at.is_none() {

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use kv_types::{Condition, KeyRange, KeyValue, Response, TransactionOperation, WriteOperation};
+use kv_types::{
+    Condition, KeyRange, KeyValue, Response, TransactionOperation, WriteOperation, ttl::Ttls,
+};
 
 use super::single::SingleWrite;
 use super::{Conditional, mismatch};
@@ -178,7 +180,9 @@ impl Delete {
         if fence.is_some() {
             let delete = TransactionOperation::Delete { key: key.clone(), return_previous };
             let delete = SingleWrite::new(delete).when(key, condition);
-            return delete.commit(&client, fence.as_ref(), timeout).await;
+            return delete
+                .commit(&client.start_call_within(timeout), Ttls::default(), fence.as_ref())
+                .await;
         }
         client.write(WriteOperation::Delete { key, condition, return_previous }, timeout).await
     }
@@ -365,7 +369,9 @@ impl IntoFuture for DeleteRange {
             let Self { client, range, fence, timeout } = self;
             let response = if fence.is_some() {
                 let delete = SingleWrite::new(TransactionOperation::DeleteRange { range });
-                delete.commit(&client, fence.as_ref(), timeout).await?
+                delete
+                    .commit(&client.start_call_within(timeout), Ttls::default(), fence.as_ref())
+                    .await?
             } else {
                 client.write(WriteOperation::DeleteRange { range }, timeout).await?
             };

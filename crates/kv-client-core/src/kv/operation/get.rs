@@ -94,7 +94,7 @@ impl Get {
     /// let read = kv.get("mode").with_revision().await?;
     /// assert!(read.found.is_none());
     /// // All changes after this read.
-    /// let changes = kv.watch(only("mode")).from_revision(read.revision + 1).open();
+    /// let changes = kv.watch(only("mode")).from_revision(read.revision + 1).await?;
     /// # Ok(()) });
     /// ```
     pub fn with_revision(self) -> GetWithRevision {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use kv_types::{
-    Condition, Growing, KeyValue, Response, TransactionOperation, Update, WriteOperation,
+    Condition, Growing, KeyValue, Response, TransactionOperation, Update, WriteOperation, ttl::Ttls,
 };
 
 use super::single::SingleWrite;
@@ -19,6 +19,7 @@ use crate::coordination::lease::Lease;
 use crate::coordination::lock::LockGuard;
 use crate::error::{Effect, Error, Result};
 use crate::kv::keys::{IntoBytes, check_key, check_value};
+use crate::kv::ttl::{TTL_LEVEL, checked_ms};
 
 /// The result of a write.
 ///
@@ -92,6 +93,9 @@ impl Put {
 
     /// Expires the key after `ttl`, at least 500 ms, unless it is written again first.
     ///
+    /// The key gets a new lease. From [level](crate::ClusterStatus::level) 7, that is part of the same write, and the lease ends
+    /// when its last key is deleted or written again. At a lower level, each lease lasts for its whole TTL.
+    ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
     /// use std::time::Duration;
@@ -99,7 +103,7 @@ impl Put {
     /// use kv_client::{WatchEvent, only};
     ///
     /// let written = kv.put("online/7", "yes").ttl(Duration::from_millis(500)).await?;
-    /// let mut later = kv.watch(only("online/7")).from_revision(written.revision + 1).open();
+    /// let mut later = kv.watch(only("online/7")).from_revision(written.revision + 1).await?;
     /// let Some(WatchEvent::Changes { changes, .. }) = later.next().await.transpose()? else {
     ///     return Err("it has expired".into());
     /// };
@@ -275,24 +279,18 @@ impl Put {
             ));
         }
         if is_update || self.fence.is_some() || !matches!(self.lifetime, Lifetime::Never) {
-            // The timeout also covers the grant of a lease.
-            let timeout = self.timeout.unwrap_or(self.client.default_timeout());
-            self.client = self.client.with_timeout(timeout).start_call();
-            let (client, lease) = (self.client.clone(), self.new_lease().await?);
-            let owns_lease = matches!(self.lifetime, Lifetime::Ttl(_));
-            let response = match is_update {
-                true => self.run_as_update(condition, lease).await,
-                false => self.run_as_transaction(condition, lease).await,
+            self.client = self.client.start_call_within(self.timeout);
+            let (lease, ttls) = match self.lifetime {
+                Lifetime::Never | Lifetime::Kept => (0, Ttls::default()),
+                Lifetime::Lease(id) => (id, Ttls::default()),
+                Lifetime::Ttl(ttl) => (0, Ttls(vec![(self.key.clone(), checked_ms(ttl)?)])),
             };
-            let is_unwritten = match &response {
-                Ok(response) => matches!(response, Response::Refused { .. }),
-                Err(error) => error.is_rejection(),
+            // An update is cheaper than a transaction, but the oldest clusters lack it.
+            let may_be_update = !ttls.is_empty() && self.fence.is_none();
+            return match is_update || may_be_update && self.client.has_level(TTL_LEVEL).await? {
+                true => self.run_as_update(condition, lease, ttls).await,
+                false => self.run_as_transaction(condition, lease, ttls).await,
             };
-            if owns_lease && is_unwritten {
-                // If this fails too, the lease expires.
-                drop(client.revoke_own_lease(lease).await);
-            }
-            return response;
         }
         let operation = WriteOperation::Put {
             key: self.key,
@@ -303,17 +301,7 @@ impl Put {
         self.client.write(operation, self.timeout).await
     }
 
-    /// Returns the lease to attach the key to, granting one for a TTL; 0 for none.
-    async fn new_lease(&self) -> Result<u64> {
-        match self.lifetime {
-            Lifetime::Never | Lifetime::Kept => Ok(0),
-            Lifetime::Lease(id) => Ok(id),
-            Lifetime::Ttl(ttl) => Ok(self.client.lease(ttl).await?.id()),
-        }
-    }
-
-    /// Performs a write that keeps the value or the lease of the key.
-    async fn run_as_update(self, condition: Condition, lease: u64) -> Result<Response> {
+    async fn run_as_update(self, condition: Condition, lease: u64, ttls: Ttls) -> Result<Response> {
         let update = Update {
             lease,
             key: self.key,
@@ -323,14 +311,19 @@ impl Put {
             keep_value: self.keep_value,
             keep_lease: matches!(self.lifetime, Lifetime::Kept),
         };
-        self.client.write(WriteOperation::Update(Growing(update)), self.timeout).await
+        self.client.write_with_ttls(WriteOperation::Update(Growing(update)), ttls, None).await
     }
 
     /// Performs the write as a transaction, and converts the response to that of a plain put.
-    async fn run_as_transaction(self, condition: Condition, lease: u64) -> Result<Response> {
-        let Self { client, key, value, return_previous, timeout, fence, .. } = self;
+    async fn run_as_transaction(
+        self,
+        condition: Condition,
+        lease: u64,
+        ttls: Ttls,
+    ) -> Result<Response> {
+        let Self { client, key, value, return_previous, fence, .. } = self;
         let put = TransactionOperation::Put { key: key.clone(), value, lease, return_previous };
-        SingleWrite::new(put).when(key, condition).commit(&client, fence.as_ref(), timeout).await
+        SingleWrite::new(put).when(key, condition).commit(&client, ttls, fence.as_ref()).await
     }
 }
 

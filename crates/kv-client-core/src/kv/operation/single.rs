@@ -1,11 +1,9 @@
 //! Runs one put or delete as a transaction, for what the plain requests cannot express: a lease or a fence.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use kv_types::{
     Check, Compare, CompareKeys, Condition, Relation, Response, Transaction, TransactionOperation,
-    WriteOperation,
+    WriteOperation, ttl::Ttls,
 };
 
 use super::mismatch;
@@ -38,11 +36,11 @@ impl SingleWrite {
     pub(super) async fn commit(
         self,
         client: &Client,
+        ttls: Ttls,
         fence: Option<&Fence>,
-        timeout: Option<Duration>,
     ) -> Result<Response> {
         let response =
-            client.write_fenced(WriteOperation::Transaction(self.0), fence, timeout).await?;
+            client.write_with_ttls(WriteOperation::Transaction(self.0), ttls, fence).await?;
         let Response::Transaction { revision, result } = response else {
             return Err(mismatch("a transaction", &response, Effect::Unknown));
         };

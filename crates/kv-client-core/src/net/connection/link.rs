@@ -4,9 +4,11 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, Weak};
 
 use raft_rpc::ClusterId;
-use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::{Mutex, mpsc};
 
 use super::{BROKEN, CONNECTED, INCOMPATIBLE, LinkShared, Task};
+use crate::net::background::{Background, Resident};
 use crate::net::batch::READ_BATCH_FIRST;
 use crate::net::credentials::Credentials;
 use crate::net::endpoints::Directory;
@@ -23,22 +25,22 @@ pub(crate) struct Link {
     lanes: [mpsc::Sender<Job>; LANES.len()],
     control: mpsc::Sender<ControlJob>,
     shared: Arc<LinkShared>,
+    _task: Arc<Resident>,
 }
 
 impl Link {
-    /// Starts the task. It connects once there is something to send, and ends when the last link is dropped.
+    /// Starts the task. It connects once there is something to send, and ends when the link is dropped.
     pub(crate) fn spawn(
+        background: &Background,
         address: String,
         transport: Transport,
         cluster: Arc<OnceLock<ClusterId>>,
         directory: Weak<Directory>,
         credentials: Option<Credentials>,
     ) -> Self {
-        let (writes, write_jobs) = mpsc::channel(LANE_JOBS_MAX);
-        let (reads, read_jobs) = mpsc::channel(LANE_JOBS_MAX);
-        let (stale, stale_jobs) = mpsc::channel(LANE_JOBS_MAX);
-        let (watches, watch_jobs) = mpsc::channel(LANE_JOBS_MAX);
-        let (renewals, renewal_jobs) = mpsc::channel(LANE_JOBS_MAX);
+        let channels = LANES.map(|_| mpsc::channel(LANE_JOBS_MAX));
+        let lanes = channels.each_ref().map(|(sender, _)| sender.clone());
+        let queues = channels.map(|(_, receiver)| receiver);
         let (control, control_jobs) = mpsc::channel(64);
         let shared = Arc::new(LinkShared::default());
         let task = Task {
@@ -47,7 +49,7 @@ impl Link {
             cluster,
             directory,
             credentials,
-            queues: [write_jobs, read_jobs, stale_jobs, watch_jobs, renewal_jobs],
+            queues,
             held: [const { Vec::new() }; LANES.len()],
             last_batch: [0; LANES.len()],
             read_batch_max: READ_BATCH_FIRST,
@@ -55,22 +57,23 @@ impl Link {
             held_control: None,
             shared: Arc::clone(&shared),
         };
-        drop(kv_runtime::spawn(task.run()));
-        Self { lanes: [writes, reads, stale, watches, renewals], control, shared }
+        // Its queues outlive a runtime that shuts down.
+        let task = Arc::new(Mutex::new(task));
+        let _task = background.keep_running(move || {
+            let task = Arc::clone(&task);
+            Box::pin(async move { task.lock().await.run().await })
+        });
+        Self { lanes, control, shared, _task }
     }
 
     /// Queues a job; waits while the lane is full. Dropping the future cancels this.
-    pub(crate) async fn submit(&self, lane: Lane, job: Job) {
+    pub(crate) async fn submit(&self, background: &Background, lane: Lane, job: Job) {
         let sender = &self.lanes[lane.number()];
-        // The task lives as long as this link. If it did not, the job would be dropped here, which its caller would see as a
-        // failure before anything was sent.
-        match sender.try_send(job) {
-            Ok(()) | Err(mpsc::error::TrySendError::Closed(_)) => {}
-            Err(mpsc::error::TrySendError::Full(job)) => {
-                if let Err(closed) = sender.send(job).await {
-                    drop(closed);
-                }
-            }
+        // The caller of a job that is dropped sees a failure before anything was sent.
+        if let Err(TrySendError::Full(job)) = sender.try_send(job) {
+            // The channel reserves places for its waiters, even for those that nobody polls.
+            let sender = sender.clone();
+            Box::pin(background.run(async move { drop(sender.send(job).await) })).await;
         }
     }
 

@@ -1,11 +1,12 @@
 //! A connection to a node, owned by one task, which sends queued requests in batches and reconnects.
 //!
 //! ```text
-//! callers ──job──► lane of writes ─┐   at most BATCHES_IN_FLIGHT per lane    ┌──► responses, each to its
-//! callers ──job──► lane of reads ──┼──► batch ──► execute() ──► node ────────┘    own caller
-//! callers ──job──► lane of stale ──┤
-//! callers ──job──► lane of leases ─┤
-//! callers ──job──► lane of watches ┘   each alone
+//! callers ──job──► lane of renewals ─┐
+//! callers ──job──► lane of releases ─┤   at most BATCHES_IN_FLIGHT per lane    ┌──► responses, each to its
+//! callers ──job──► lane of writes ───┼──► batch ──► execute() ──► node ────────┘    own caller
+//! callers ──job──► lane of reads ────┤
+//! callers ──job──► lane of stale ────┤
+//! callers ──job──► lane of watches ──┘   each alone
 //! ```
 //!
 //! `retry` decides where a job goes and what its failure means. A batch is whatever is waiting in a lane: a single request,
@@ -24,13 +25,15 @@
 
 mod link;
 
+use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
+use std::task::Poll;
 use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::stream::{FuturesUnordered, StreamExt};
-use kv_types::{NEWEST_VERSION, Since as _, TimedRequest};
+use kv_types::{NEWEST_VERSION, Since as _, TTL_VERSION, TimedRequest};
 use parking_lot::Mutex;
 use raft_rpc::{
     ClusterId, ConnectOptions, Connection, KvRequest,
@@ -61,7 +64,7 @@ const WATCHES_IN_FLIGHT: usize = 1 << 14;
 const COUNTED_WATCHES_IN_FLIGHT: usize = 900;
 /// The maximum number of concurrent calls: those of all lanes, and a few for the status of the node. With fewer, watches could
 /// block everything else.
-const CALLS_IN_FLIGHT: usize = WATCHES_IN_FLIGHT + 4 * BATCHES_IN_FLIGHT + 8;
+const CALLS_IN_FLIGHT: usize = WATCHES_IN_FLIGHT + LANES.len() * BATCHES_IN_FLIGHT + 8;
 /// The maximum number of watches taken from their lane at once. They are sent one by one, and each shifts the rest.
 const WATCHES_TAKEN: usize = 32;
 /// A call is abandoned this long after the last deadline in its batch, so that the node can report a timeout first.
@@ -126,23 +129,19 @@ struct Task {
     shared: Arc<LinkShared>,
 }
 
-/// The reason why [`Task::serve`] returned.
-enum ServeEnd {
-    /// There are no more callers.
-    Closed,
-    /// The connection failed. `responded` is true if it delivered any response.
-    Broken { responded: bool },
-}
-
 impl Task {
-    async fn run(mut self) {
+    async fn run(&mut self) {
+        // A runtime that has shut down took the connection with it.
+        self.shared.version.store(0, Ordering::Release);
+        self.shared.state.store(IDLE, Ordering::Release);
         let mut backoff = Backoff::for_connections();
         let options = ConnectOptions {
             in_flight_max: CALLS_IN_FLIGHT,
             waiting_max: CALLS_IN_FLIGHT,
             ..ConnectOptions::default()
         };
-        while self.wait_for_work().await {
+        loop {
+            self.wait_for_work().await;
             let expected = self.cluster.get().copied();
             let dialer = self.transport.dialer();
             self.shared.is_dialling.store(true, Ordering::Release);
@@ -194,13 +193,11 @@ impl Task {
                     self.shared.version.store(connection.version, Ordering::Release);
                     self.shared.state.store(CONNECTED, Ordering::Release);
                     tracing::debug!(target: "kv_client::connection", address = %self.address, node, "connected");
-                    match self.serve(connection).await {
-                        ServeEnd::Closed => return,
-                        ServeEnd::Broken { responded: true } => backoff.reset(),
+                    if self.serve(connection).await {
+                        backoff.reset();
+                    } else {
                         // Do not reconnect in a tight loop to a node that accepts connections and then closes them.
-                        ServeEnd::Broken { responded: false } => {
-                            self.pause(backoff.next_delay()).await;
-                        }
+                        self.pause(backoff.next_delay()).await;
                     }
                 }
                 Err(error) => {
@@ -226,40 +223,38 @@ impl Task {
         self.pause(if is_tls { TLS_RETRY_DELAY } else { INCOMPATIBLE_RETRY_DELAY }).await;
     }
 
-    /// Waits for a job, and takes only that one; false if there are no more callers.
-    async fn wait_for_work(&mut self) -> bool {
-        loop {
-            if self.held_control.is_some() || self.held.iter().any(|held| !held.is_empty()) {
-                return true;
-            }
-            let [writes, reads, stale, watches, renewals] = &mut self.queues;
-            kv_runtime::select! {
-                job = writes.recv() => match job {
-                    Some(job) => self.held[0].push(job),
-                    None => return false,
-                },
-                job = reads.recv() => match job {
-                    Some(job) => self.held[1].push(job),
-                    None => return false,
-                },
-                job = stale.recv() => match job {
-                    Some(job) => self.held[2].push(job),
-                    None => return false,
-                },
-                job = watches.recv() => match job {
-                    Some(job) => self.held[3].push(job),
-                    None => return false,
-                },
-                job = renewals.recv() => match job {
-                    Some(job) => self.held[4].push(job),
-                    None => return false,
-                },
-                job = self.control.recv() => match job {
-                    Some(job) => self.held_control = Some(job),
-                    None => return false,
-                },
-            }
+    /// Waits until a job is held.
+    async fn wait_for_work(&mut self) {
+        if self.held_control.is_none() && self.held.iter().all(Vec::is_empty) {
+            self.receive([true; LANES.len()]).await;
         }
+    }
+
+    /// Takes a control job, or jobs from the first of the `wanted` lanes that has any. Returns that lane and their number.
+    fn receive(
+        &mut self,
+        wanted: [bool; LANES.len()],
+    ) -> impl Future<Output = Option<(Lane, usize)>> {
+        poll_fn(move |cx| {
+            for lane in LANES.into_iter().filter(|lane| wanted[lane.number()]) {
+                let most = match lane {
+                    Lane::Renewal => 1,
+                    Lane::Watch => WATCHES_TAKEN,
+                    Lane::Release | Lane::Write | Lane::Read | Lane::Stale => {
+                        BATCH_REQUESTS_MAX.get()
+                    }
+                };
+                let (queue, held) =
+                    (&mut self.queues[lane.number()], &mut self.held[lane.number()]);
+                if let Poll::Ready(count @ 1..) = queue.poll_recv_many(cx, held, most) {
+                    return Poll::Ready(Some((lane, count)));
+                }
+            }
+            // Once the channels are closed, the task is about to be aborted.
+            let Poll::Ready(Some(job)) = self.control.poll_recv(cx) else { return Poll::Pending };
+            self.held_control = Some(job);
+            Poll::Ready(None)
+        })
     }
 
     /// Records why there is no connection, and drops all jobs that wait for one.
@@ -285,38 +280,25 @@ impl Task {
 
     /// Waits for the backoff. Jobs that arrive in the meantime fail at once, so that their callers can try another node.
     async fn pause(&mut self, delay: Duration) {
-        self.wait_refusing(Instant::now() + delay).await;
+        let until = Instant::now() + delay;
+        loop {
+            self.drop_waiting();
+            kv_runtime::select! {
+                biased;
+                () = sleep_until(until) => break,
+                _taken = self.wait_for_work() => {}
+            }
+        }
         // The next job triggers another attempt.
         self.shared.state.store(IDLE, Ordering::Release);
     }
 
-    async fn wait_refusing(&mut self, until: Instant) {
-        loop {
-            self.drop_waiting();
-            let [writes, reads, stale, watches, renewals] = &mut self.queues;
-            // A closed queue ends the pause; `wait_for_work` then ends the task.
-            let job = kv_runtime::select! {
-                () = sleep_until(until) => return,
-                job = writes.recv() => job.is_some(),
-                job = reads.recv() => job.is_some(),
-                job = stale.recv() => job.is_some(),
-                job = watches.recv() => job.is_some(),
-                job = renewals.recv() => job.is_some(),
-                job = self.control.recv() => job.is_some(),
-            };
-            if !job {
-                return;
-            }
-        }
-    }
-
-    /// Serves an established connection until it ends.
-    async fn serve(&mut self, connection: Connection<AnyNode>) -> ServeEnd {
+    /// Serves an established connection until it fails. Returns whether it has delivered any response.
+    async fn serve(&mut self, connection: Connection<AnyNode>) -> bool {
         let Connection { client, server: _, version, mut dispatch } = connection;
         let describes = version >= KvRequest::Describe {}.since();
         let mut calls = FuturesUnordered::new();
         let mut in_flight = [0_usize; LANES.len()];
-        let mut closed = false;
         let mut responded = false;
         let mut pinging = false;
         let mut silent = 0;
@@ -325,9 +307,6 @@ impl Task {
 
         let failure = loop {
             if calls.is_empty() {
-                if closed {
-                    return ServeEnd::Closed;
-                }
                 silent = 0;
             }
             if let Some(job) = self.held_control.take() {
@@ -347,10 +326,8 @@ impl Task {
             // Only take jobs that can be sent at once, so that the limit of the queue holds.
             let take = LANES.map(|lane| {
                 let (number, most) = (lane.number(), in_flight_max(lane, &client));
-                !closed && self.held[number].is_empty() && in_flight[number] < most
+                self.held[number].is_empty() && in_flight[number] < most
             });
-            let [writes, reads, stale, watches, renewals] = &mut self.queues;
-            let [held_writes, held_reads, held_stale, held_watches, held_renewals] = &mut self.held;
             let received = kv_runtime::select! {
                 biased;
                 Some(done) = calls.next(), if !calls.is_empty() => {
@@ -367,28 +344,7 @@ impl Task {
                     Ok(()) => "the node closed the connection".to_owned(),
                     Err(error) => causes(&error),
                 },
-                count = renewals.recv_many(held_renewals, 1), if take[4] => {
-                    Some((Lane::Renewal, count))
-                }
-                count = writes.recv_many(held_writes, BATCH_REQUESTS_MAX.get()), if take[0] => {
-                    Some((Lane::Write, count))
-                }
-                count = reads.recv_many(held_reads, BATCH_REQUESTS_MAX.get()), if take[1] => {
-                    Some((Lane::Read, count))
-                }
-                count = stale.recv_many(held_stale, BATCH_REQUESTS_MAX.get()), if take[2] => {
-                    Some((Lane::Stale, count))
-                }
-                count = watches.recv_many(held_watches, WATCHES_TAKEN), if take[3] => {
-                    Some((Lane::Watch, count))
-                }
-                job = self.control.recv(), if !closed => {
-                    match job {
-                        Some(job) => self.held_control = Some(job),
-                        None => closed = true,
-                    }
-                    None
-                }
+                received = self.receive(take) => received,
                 _ = silence.tick(), if !calls.is_empty() => {
                     silent += 1;
                     if silent >= SILENT_MAX {
@@ -402,11 +358,7 @@ impl Task {
                 }
             };
             if let Some((lane, count)) = received {
-                if count == 0 {
-                    closed = true;
-                } else {
-                    self.coalesce(lane, count).await;
-                }
+                self.coalesce(lane, count).await;
             }
         };
         *self.shared.failure.lock() = Some(failure.clone());
@@ -424,7 +376,7 @@ impl Task {
         tracing::info!(target: "kv_client::connection", address = %self.address, failure, "connection lost");
         // These own the reply channels, so dropping them notifies their callers.
         drop((incomplete, calls));
-        ServeEnd::Broken { responded }
+        responded
     }
 
     /// Yields if there are fewer jobs than in the last batch: its callers may be about to send their next requests from this
@@ -448,7 +400,7 @@ impl Task {
     /// `version` does not support, or whose secret the connection would expose.
     fn next_batch(&mut self, lane: Lane, version: u16) -> Option<Call> {
         let longest = match lane {
-            Lane::Write => BATCH_REQUESTS_MAX.get(),
+            Lane::Write | Lane::Release => BATCH_REQUESTS_MAX.get(),
             Lane::Read | Lane::Stale => self.read_batch_max,
             Lane::Watch | Lane::Renewal => 1,
         };
@@ -459,9 +411,10 @@ impl Task {
             let length = batch_length(held, longest);
             let mut requests = Vec::with_capacity(length);
             let mut replies = Vec::with_capacity(length);
-            let mut timeout = Duration::ZERO;
+            let (mut timeout, mut is_resumed) = (Duration::ZERO, false);
             for job in held.drain(..length) {
-                let is_known = version >= NEWEST_VERSION || job.request.since() <= version;
+                let is_known = (version >= NEWEST_VERSION || job.request.since() <= version)
+                    && (version >= TTL_VERSION || job.ttls.is_empty());
                 let is_withheld = is_exposed && has_secret(&job.request);
                 if job.reply.is_closed() || !is_known || is_withheld || !job.ticket.take() {
                     continue;
@@ -470,7 +423,8 @@ impl Task {
                 let left = job.attempt.map_or(left, |attempt| attempt.min(left));
                 timeout = timeout.max(left);
                 let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
-                requests.push(TimedRequest { timeout_ms, request: job.request });
+                requests.push((TimedRequest { timeout_ms, request: job.request }, job.ttls));
+                is_resumed |= job.is_resumed;
                 replies.push(job.reply);
             }
             if !requests.is_empty() {
@@ -478,6 +432,7 @@ impl Task {
                     lane,
                     timeout: timeout + CALL_GRACE,
                     requests,
+                    is_resumed,
                     replies,
                 });
             }
@@ -533,6 +488,7 @@ impl Task {
             Done::Status { reply, result: Ok(info) } => {
                 if let Some(directory) = self.directory.upgrade() {
                     directory.learn(&info.status);
+                    directory.level.learn(info.description.levels.in_force);
                 }
                 if let Some(reply) = reply {
                     drop(reply.send(*info));
@@ -573,7 +529,7 @@ impl Task {
 /// Returns the maximum number of batches in flight for a lane.
 const fn in_flight_max(lane: Lane, node: &AnyNode) -> usize {
     match lane {
-        Lane::Write | Lane::Read | Lane::Stale | Lane::Renewal => BATCHES_IN_FLIGHT,
+        Lane::Write | Lane::Read | Lane::Stale | Lane::Renewal | Lane::Release => BATCHES_IN_FLIGHT,
         Lane::Watch if node.parks_watches() => WATCHES_IN_FLIGHT,
         Lane::Watch => COUNTED_WATCHES_IN_FLIGHT,
     }

@@ -26,24 +26,25 @@
 //! | no common protocol version      | none                        | another node at once, or give up       |
 //! | another cluster                 | none                        | another node at once, or give up       |
 
+mod attempt;
 mod request;
 mod span;
 #[cfg(test)]
 mod tests;
 mod verdict;
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kv_types::{
-    AdminRequest, BackupRequest, Fault, ManageRequest, ManageResponse, OLDEST_VERSION, Outcome,
-    Request, Response, WriteOperation, WriteRequest,
+    AdminRequest, BackupRequest, Fault, ManageRequest, ManageResponse, OLDEST_VERSION, Request,
+    Resource, Response, TTL_VERSION, WriteOperation, WriteRequest, ttl::Ttls,
 };
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::{Instrument as _, Span};
 
+use self::attempt::Attempt;
 use self::request::Retried;
 use self::verdict::Failure;
 use crate::error::{Effect, Error, ErrorKind, Result};
@@ -51,7 +52,8 @@ use crate::net::backoff::{Backoff, jittered};
 use crate::net::connection::Link;
 use crate::net::endpoints::{Directory, Endpoint};
 use crate::net::incompatible::recreated;
-use crate::net::job::{Job, Lane, Stage, Ticket, WireResult};
+use crate::net::job::{Lane, WireResult};
+use crate::net::sendable::check_request;
 use crate::net::session::{Sessions, Tag};
 use crate::net::transport::secret_withheld;
 
@@ -85,27 +87,23 @@ impl Deadline {
     pub(crate) fn since(started: Instant, timeout: Duration, attempt: Option<Duration>) -> Self {
         Self { at: started + timeout.min(TIMEOUT_MAX), timeout, attempt }
     }
+
+    pub(crate) fn time_left(&self) -> Duration {
+        self.at.saturating_duration_since(Instant::now())
+    }
 }
 
-/// Makes a write that takes effect exactly once, and registers a session for it if necessary.
+/// Makes a write that takes effect exactly once, and registers a session for it if necessary. It must run in the background.
 pub(crate) async fn write(
     directory: &Directory,
     sessions: &Arc<Sessions>,
-    operation: WriteOperation,
+    (operation, ttls): (WriteOperation, Ttls),
     deadline: Deadline,
 ) -> Result<Response> {
     for _ in 0..=SESSIONS_REPLACED_MAX {
-        let register = || register(directory, deadline);
-        let tag = match timeout_at(deadline.at, sessions.tag(register)).await {
-            Ok(Ok(tag)) => tag,
-            // There was not enough time left to register a session.
-            Ok(Err(error)) if error.kind() == ErrorKind::Timeout => {
-                return Err(not_started_error(directory, sessions, deadline));
-            }
-            Ok(Err(error)) => return Err(error),
-            Err(_elapsed) => return Err(not_started_error(directory, sessions, deadline)),
-        };
-        let mut call = Call::new(directory, Lane::Write, deadline);
+        let tag = next_tag(directory, sessions, deadline).await?;
+        let mut call = Call::new(directory, Lane::of_write(&operation), deadline);
+        call.ttls.clone_from(&ttls);
         let ended = call.run(|| {
             let operation = operation.clone();
             Request::Write(WriteRequest { tag: Some(tag.wire()), operation })
@@ -124,6 +122,20 @@ pub(crate) async fn write(
         "every new session was unknown to the cluster right after its registration",
         "check that all endpoints belong to one cluster",
     ))
+}
+
+/// Returns the next number of the session, after registering one if necessary. It must run in the background.
+pub(crate) async fn next_tag(
+    directory: &Directory,
+    sessions: &Arc<Sessions>,
+    deadline: Deadline,
+) -> Result<Tag> {
+    match timeout_at(deadline.at, sessions.tag(|| register(directory, deadline))).await {
+        Ok(Ok(tag)) => Ok(tag),
+        // Unless there was not enough time left to register a session.
+        Ok(Err(error)) if error.kind() != ErrorKind::Timeout => Err(error),
+        Ok(Err(_)) | Err(_) => Err(not_started_error(directory, sessions, deadline)),
+    }
 }
 
 /// Returns the error for a write that got no session, or no sequence number, before its deadline.
@@ -156,7 +168,7 @@ fn forget(sessions: &Sessions, tag: &Tag) {
 }
 
 async fn register(directory: &Directory, deadline: Deadline) -> Result<u64> {
-    let mut call = Call::new(directory, Lane::Write, deadline);
+    let mut call = Call::new(directory, Lane::Release, deadline);
     // If the response is lost, an unused session may remain, which the store expires later. So it does not matter
     // whether the registration took effect.
     call.is_write = false;
@@ -209,7 +221,9 @@ pub(crate) async fn administer(
     // A batch completes as a whole, and other requests should not have to wait for a membership change.
     call.alone = true;
     call.is_idempotent = true;
-    match call.run(|| Request::Admin(request.clone())).await {
+    let request = Request::Admin(request);
+    check_request(&request)?;
+    match call.run(|| request.clone()).await {
         Ok(response) => Ok(response),
         Err(CallError::Failed(error)) if error.effect() == Effect::Unknown => {
             let hint = "`kvctl members list` shows whether it took effect; it is safe to retry";
@@ -243,13 +257,16 @@ pub(crate) async fn manage(
     })
 }
 
-/// Makes a read.
+/// Makes a read. `is_resumed` is true for a watch that a node has accepted before.
 pub(crate) async fn read(
     directory: &Directory,
     request: Request,
+    is_resumed: bool,
     deadline: Deadline,
 ) -> Result<Response> {
+    check_request(&request)?;
     let mut call = Call::new(directory, Lane::of(&request), deadline);
+    call.is_resumed = is_resumed;
     match call.run(|| request.clone()).await {
         Ok(response) => {
             if let (Request::Watch(watch), Response::Changes { revision, .. }) =
@@ -283,6 +300,9 @@ struct Call<'a> {
     lane: Lane,
     deadline: Deadline,
     is_write: bool,
+    ttls: Ttls,
+    /// True for a watch that a node may have accepted before.
+    is_resumed: bool,
     /// The protocol version that introduced the request.
     needed: u16,
     backoff: Backoff,
@@ -326,7 +346,9 @@ impl<'a> Call<'a> {
             directory,
             lane,
             deadline,
-            is_write: matches!(lane, Lane::Write | Lane::Renewal),
+            is_write: matches!(lane, Lane::Write | Lane::Renewal | Lane::Release),
+            ttls: Ttls::default(),
+            is_resumed: false,
             needed: OLDEST_VERSION,
             backoff: Backoff::for_attempts(),
             tried: 0,
@@ -361,7 +383,7 @@ impl<'a> Call<'a> {
             if self.cluster != self.directory.cluster_number() && request.names_revision() {
                 return Err(CallError::Failed(recreated()));
             }
-            self.needed = request.version();
+            self.needed = if self.ttls.is_empty() { request.version() } else { TTL_VERSION };
             let affinity = request.affinity();
             let (position, endpoint) =
                 self.directory.route(self.lane, self.avoid, self.needed, affinity);
@@ -399,6 +421,8 @@ impl<'a> Call<'a> {
                     return Err(CallError::Failed(self.final_error()));
                 }
             };
+            // A node that goes away during the first poll has not said whether it had accepted the watch.
+            self.is_resumed |= self.lane == Lane::Watch;
             let pause = match next {
                 Next::Now => continue,
                 Next::Pause => self.backoff.next_delay(),
@@ -413,91 +437,6 @@ impl<'a> Call<'a> {
                 self.directory.record_outage(reason);
             }
             sleep_until(until).await;
-        }
-    }
-
-    async fn attempt(
-        &self,
-        position: usize,
-        link: &Link,
-        request: Request,
-        reply: oneshot::Sender<WireResult>,
-        received: &mut oneshot::Receiver<WireResult>,
-    ) -> Attempt<Response> {
-        let may_be_overtaken = self.directory.may_be_overtaken(position);
-        // Another node would only forward the write to the same leader, where it would wait for a slow disk all over again.
-        let stays = may_be_overtaken && self.lane == Lane::Write;
-        let attempt_limit = if stays { self.deadline.attempt } else { self.attempt_limit };
-        let ticket = Arc::new(Ticket::default());
-        let job = Job {
-            request,
-            deadline: self.deadline.at,
-            attempt: attempt_limit,
-            alone: self.alone,
-            ticket: Arc::clone(&ticket),
-            reply,
-        };
-        let mut completion = pin!(async {
-            link.submit(self.lane, job).await;
-            received.await
-        });
-        let mut was_queued = false;
-        // The time for this attempt starts here.
-        let mut since = Instant::now();
-        let mut batches_completed = link.batches_completed();
-        if may_be_overtaken {
-            // Nearly every attempt ends here, at the cost of a single timer.
-            let limit = attempt_limit.map_or(self.deadline.at, |limit| since + limit);
-            let until = Directory::slow_at().min(limit).min(self.deadline.at);
-            match timeout_at(until, &mut completion).await {
-                Ok(Ok(received)) => return Attempt::Response(received),
-                Ok(Err(_dropped)) => {
-                    return Attempt::Failed { sent: ticket.cancel() == Stage::Sent };
-                }
-                Err(_elapsed) => {}
-            }
-        }
-        let may_be_outpaced = !link.is_connected() && self.directory.len() > 1;
-        let mut overtaken = pin!(async {
-            kv_runtime::select! {
-                () = self.directory.overtaken(position), if may_be_overtaken => {}
-                () = self.directory.outpaced(position, link), if may_be_outpaced => {}
-            }
-        });
-        loop {
-            let limit = attempt_limit.map(|limit| since + limit);
-            let until = limit.map_or(self.deadline.at, |limit| limit.min(self.deadline.at));
-            let waited = kv_runtime::select! {
-                biased;
-                waited = timeout_at(until, &mut completion) => waited,
-                () = &mut overtaken, if may_be_overtaken || may_be_outpaced => {
-                    return Attempt::Overtaken { sent: ticket.cancel() == Stage::Sent };
-                }
-            };
-            match waited {
-                Ok(Ok(received)) => return Attempt::Response(received),
-                Ok(Err(_dropped)) => {
-                    return Attempt::Failed { sent: ticket.cancel() == Stage::Sent };
-                }
-                Err(_elapsed) if until < self.deadline.at => {
-                    let completed_now = link.batches_completed();
-                    match ticket.stage() {
-                        // The node is working through the backlog of this client; another one would not be
-                        // faster.
-                        Stage::Queued if completed_now != batches_completed => was_queued = true,
-                        // The request was sent in the meantime, so the attempt's timeout starts now.
-                        Stage::Sent if was_queued => was_queued = false,
-                        Stage::Queued | Stage::Sent => {
-                            return Attempt::TimedOut { sent: ticket.cancel() == Stage::Sent };
-                        }
-                    }
-                    batches_completed = completed_now;
-                    since = Instant::now();
-                }
-                Err(_elapsed) => {
-                    return Attempt::DeadlineExceeded { sent: ticket.cancel() == Stage::Sent };
-                }
-            }
         }
     }
 
@@ -569,6 +508,16 @@ impl<'a> Call<'a> {
             Fault::ChangeRefused { retry_after_ms: after @ 1.., .. }
             | Fault::LimitExceeded { retry_after_ms: after @ 1.., .. } => {
                 Next::After(Duration::from_millis(u64::from(*after)))
+            }
+            // Another node may have room, or this one once the others are back.
+            Fault::LimitExceeded { exceeded, .. }
+                if self.is_resumed
+                    && matches!(
+                        exceeded.limit.resource,
+                        Resource::Watches | Resource::Connections
+                    ) =>
+            {
+                self.skip_endpoint(position)
             }
             Fault::ShuttingDown { .. } => self.fail_over(position),
             // The node closes the connection, and the next one logs in again.
@@ -649,24 +598,4 @@ impl<'a> Call<'a> {
             self.unknown.get_or_insert_with(reason);
         }
     }
-}
-
-/// The outcome of an attempt.
-enum Attempt<T> {
-    Response(Outcome<T>),
-    /// The connection failed or could not be established.
-    Failed {
-        sent: bool,
-    },
-    /// Another node became the leader before there was a response, or connected sooner.
-    Overtaken {
-        sent: bool,
-    },
-    /// The attempt timed out.
-    TimedOut {
-        sent: bool,
-    },
-    DeadlineExceeded {
-        sent: bool,
-    },
 }

@@ -17,8 +17,19 @@ impl Access {
         level: Level,
         rules: Rules,
     ) -> Result<(Self, Vec<MetaRow>), Rejection> {
+        self.changed_by(index, change, level, |next| next.change(change, level, rules))
+    }
+
+    /// Like [`changed`](Self::changed), for a change that `apply` makes.
+    pub(crate) fn changed_by(
+        &self,
+        index: u64,
+        change: &AccessChange,
+        level: Level,
+        apply: impl FnOnce(&mut Self) -> Result<Vec<MetaRow>, Rejection>,
+    ) -> Result<(Self, Vec<MetaRow>), Rejection> {
         let mut next = self.clone();
-        let mut rows = next.change(change, level, rules)?;
+        let mut rows = apply(&mut next)?;
         if level >= Level::FOUR {
             self.check_effective(change, level)?;
             let revision = self.revision() + u64::from(self.advances_revision(change));
@@ -249,9 +260,12 @@ impl Access {
             }
             // The applier keeps extensions apart, so that they do not begin an epoch.
             AccessChange::ExtendTokens { .. } => Ok(Vec::new()),
-            AccessChange::EndToken { token, now_ms, until_ms } => {
-                self.end_token(*token, *now_ms, *until_ms, level)
-            }
+            AccessChange::EndToken { token, now_ms, until_ms } => self.end_login(
+                (token.user, super::Ended::Expiry(token.expires)),
+                *now_ms,
+                *until_ms,
+                level,
+            ),
             AccessChange::Enable { token_key } => {
                 self.settings.enabled = true;
                 self.settings.token_key = Redacted::new(token_key.clone());

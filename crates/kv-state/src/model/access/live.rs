@@ -81,7 +81,7 @@ impl LiveAccess {
         if owner != NOBODY {
             self.0.lease_owners.write().insert(lease, owner);
         }
-        self.0.lease_counts.write().insert(owner, leases.count_of(owner));
+        self.count_leases(leases, owner);
     }
 
     /// Publishes the end of a lease that has just been removed from `leases`.
@@ -89,6 +89,11 @@ impl LiveAccess {
         if owner != NOBODY {
             self.0.lease_owners.write().remove(&lease);
         }
+        self.count_leases(leases, owner);
+    }
+
+    /// Publishes the number of leases that `owner` has.
+    pub(crate) fn count_leases(&self, leases: &LeaseTable, owner: UserId) {
         match leases.count_of(owner) {
             0 => self.0.lease_counts.write().remove(&owner),
             count => self.0.lease_counts.write().insert(owner, count),

@@ -1,49 +1,84 @@
-//! The tokens that their users have ended by logging out.
+//! The logins that their users have ended by logging out.
 
 use kv_types::{AccessChange, TokenId};
 
-use super::{ACCESS_PREFIX, Access, ENDED, Rejection, Rules, encode};
+use super::{ACCESS_PREFIX, Access, ENDED, ENDED_NONCE, Rejection, Rules, UserId, encode};
 use crate::{level::Level, model::partitions::MetaRow};
 
-/// Beyond this number of ended tokens, their user is signed out everywhere, which needs no record of each.
-const ENDED_OF_USER_MAX: usize = 100;
+/// What a logout has ended.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Ended {
+    /// All tokens of the user that were issued with this expiry.
+    Expiry(u64),
+    /// One login, with the tokens that have renewed it.
+    Nonce(u64),
+}
+
+/// Beyond this number of ended logins, their user is signed out everywhere, which needs no record of each.
+const fn ended_of_user_max(level: Level) -> usize {
+    if level.get() < Level::SEVEN.get() { 100 } else { 10_000 }
+}
 
 impl Access {
     /// Returns whether a token was ended before its expiry.
     #[inline]
     pub fn has_ended(&self, token: TokenId) -> bool {
-        self.ended.contains_key(&token)
+        self.ended.contains_key(&(token.user, Ended::Expiry(token.expires)))
     }
 
-    /// Ends a token that expires by `until_ms` anyway, and forgets those that had expired at `now_ms`.
-    pub(super) fn end_token(
+    /// Like [`has_ended`](Self::has_ended), for a token that may have a nonce.
+    #[doc(hidden)]
+    #[inline]
+    pub fn has_login_ended(&self, token: TokenId, nonce: Option<u64>) -> bool {
+        self.has_ended(token)
+            || nonce.is_some_and(|it| self.ended.contains_key(&(token.user, Ended::Nonce(it))))
+    }
+
+    /// Returns whether one more logout at `now_ms` would sign the user out everywhere.
+    #[doc(hidden)]
+    pub fn is_last_logout(&self, user: UserId, now_ms: u64, level: Level) -> bool {
+        self.count_ended(user, now_ms) >= ended_of_user_max(level)
+    }
+
+    fn count_ended(&self, user: UserId, now_ms: u64) -> usize {
+        let own = self.ended.range((user, Ended::Expiry(0))..=(user, Ended::Nonce(u64::MAX)));
+        own.filter(|(_, until_ms)| **until_ms >= now_ms).count()
+    }
+
+    /// Ends a login that expires by `until_ms` anyway, and forgets those that had expired at `now_ms`.
+    pub(crate) fn end_login(
         &mut self,
-        token: TokenId,
+        login: (UserId, Ended),
         now_ms: u64,
         until_ms: u64,
         level: Level,
     ) -> Result<Vec<MetaRow>, Rejection> {
-        let user = self.names.get(&token.user).ok_or(Rejection::NoUser)?.clone();
-        let row = |token: &TokenId, until_ms: Option<&u64>| {
-            ([&[ACCESS_PREFIX, ENDED][..], &encode(token)].concat(), until_ms.map(encode))
-        };
-        self.ended.insert(token, until_ms);
+        let (id, _ended) = login;
+        let user = self.names.get(&id).ok_or(Rejection::NoUser)?.clone();
+        self.ended.insert(login, until_ms);
         // Only the user's own: another user's request does not get to say what time it is.
-        let own = self.ended.iter().filter(|(it, _)| it.user == token.user);
-        let is_full = own.filter(|(_, until_ms)| **until_ms >= now_ms).count() > ENDED_OF_USER_MAX;
+        let is_full = self.count_ended(id, now_ms) > ended_of_user_max(level);
         let mut rows = if is_full {
             self.change(&AccessChange::SignOut { user }, level, Rules::Native)?
         } else {
             Vec::new()
         };
-        let (names, mut changed) = (&self.names, vec![token]);
+        let (names, mut changed) = (&self.names, vec![login]);
         self.ended.retain(|it, until_ms| {
-            let is_obsolete = !names.contains_key(&it.user)
-                || it.user == token.user && (is_full || *until_ms < now_ms);
-            changed.extend((is_obsolete && *it != token).then_some(*it));
+            let is_obsolete =
+                !names.contains_key(&it.0) || it.0 == id && (is_full || *until_ms < now_ms);
+            changed.extend((is_obsolete && *it != login).then_some(*it));
             !is_obsolete
         });
-        rows.extend(changed.iter().map(|it| row(it, self.ended.get(it))));
+        rows.extend(changed.into_iter().map(|it| (row_key(it), self.ended.get(&it).map(encode))));
         Ok(rows)
     }
+}
+
+fn row_key((user, ended): (UserId, Ended)) -> Vec<u8> {
+    let (kind, number) = match ended {
+        Ended::Expiry(expires) => (ENDED, expires),
+        Ended::Nonce(nonce) => (ENDED_NONCE, nonce),
+    };
+    [&[ACCESS_PREFIX, kind][..], &encode(&(user, number))].concat()
 }

@@ -6,6 +6,7 @@
 //! "a"           settings
 //! "aa"          the active alarms, from level 4
 //! "ae" | token  a token that was ended, from level 5
+//! "an" | login  the user and the nonce of a login that was ended, from level 7
 //! "ai"          the first auth revision of the incarnation, from level 5
 //! "ar" | name   a role
 //! "at" | token  the extension of a token, from level 4
@@ -50,6 +51,7 @@ use crate::{
 };
 
 pub use self::live::LiveAccess;
+pub(crate) use self::logouts::Ended;
 pub use self::needs::{Keys, Need, leases_used, needs, needs_of_ordered};
 pub use self::tokens::EXTENSIONS_MAX;
 pub(crate) use self::{rejection::Rejection, tokens::Extensions};
@@ -61,6 +63,7 @@ pub use crate::user::{Author, NOBODY, Rules, SUPERUSER, UserId};
 pub(crate) const ACCESS_PREFIX: u8 = b'a';
 const ALARMS: u8 = b'a';
 const ENDED: u8 = b'e';
+const ENDED_NONCE: u8 = b'n';
 const FIRST_REVISION: u8 = b'i';
 const ROLE: u8 = b'r';
 const TOKEN: u8 = b't';
@@ -86,8 +89,8 @@ pub struct Access {
     alarms: BTreeSet<ClusterAlarm>,
     /// The auth revisions below this one belong to earlier incarnations.
     first_revision: u64,
-    /// The tokens that were ended, with the Unix time in milliseconds by which they would have expired.
-    ended: BTreeMap<TokenId, u64>,
+    /// The logins that were ended, with the Unix time in milliseconds by which they would have expired.
+    ended: BTreeMap<(UserId, Ended), u64>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -405,7 +408,12 @@ impl Access {
             [ACCESS_PREFIX] => self.settings = decode(row)?,
             [ACCESS_PREFIX, ALARMS] => self.alarms = decode(row)?,
             [ACCESS_PREFIX, ENDED, token @ ..] => {
-                self.ended.insert(decode(token)?, decode(row)?);
+                let TokenId { user, expires } = decode(token)?;
+                self.ended.insert((user, Ended::Expiry(expires)), decode(row)?);
+            }
+            [ACCESS_PREFIX, ENDED_NONCE, login @ ..] => {
+                let (user, nonce) = decode(login)?;
+                self.ended.insert((user, Ended::Nonce(nonce)), decode(row)?);
             }
             [ACCESS_PREFIX, FIRST_REVISION] => self.first_revision = decode(row)?,
             [ACCESS_PREFIX, REVISION] => self.revision = Some(decode(row)?),
