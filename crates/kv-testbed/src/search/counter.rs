@@ -31,8 +31,8 @@ pub(super) async fn contend(world: &World<'_>, round: u32) {
                 }
                 Err(error) => {
                     tally.begun -= i64::from(error.effect() == Effect::None);
-                    // The other client may always be first, and a compaction may overtake the snapshot.
-                    if !matches!(error.kind(), ErrorKind::ConditionFailed | ErrorKind::Compacted) {
+                    // The other client may always be first.
+                    if error.kind() != ErrorKind::ConditionFailed {
                         world.failed("an increment", error);
                     }
                 }

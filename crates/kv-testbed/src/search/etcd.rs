@@ -34,7 +34,7 @@ pub(super) const DELETE: Method = ("etcdserverpb.KV/DeleteRange", "/v3/kv/delete
 pub(super) const TXN: Method = ("etcdserverpb.KV/Txn", "/v3/kv/txn");
 pub(super) const GRANT: Method = ("etcdserverpb.Lease/LeaseGrant", "/v3/lease/grant");
 pub(super) const REVOKE: Method = ("etcdserverpb.Lease/LeaseRevoke", "/v3/lease/revoke");
-const AUTHENTICATE: Method = ("etcdserverpb.Auth/Authenticate", "/v3/auth/authenticate");
+pub(super) const AUTHENTICATE: Method = ("etcdserverpb.Auth/Authenticate", "/v3/auth/authenticate");
 
 pub(super) const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 const STOPPED: &str = "etcdserver: server stopped";

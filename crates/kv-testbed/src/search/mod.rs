@@ -11,11 +11,14 @@
 //! | a lease lasts for its TTL after each renewal, and then ends | `leases` |
 //! | a lock has one holder, and an increment counts once | `locks`, `counter` |
 //! | a forbidden request is denied, and only a faulty one is rejected | `permissions`, `rejections` |
+//! | a tenant that floods, scans, leaks connections or stops reading disturbs no other | `tenant` |
+//! | a call that is dropped or not polled holds up no other, and an awaited watch has started | `careless` |
 //! | an unused token expires | `tokens` |
 //! | no request fails without a fault, and no election occurs without an event | `world` |
 //! | each node serves again, all converge, and leases, memory, connections, tasks and the usage of limits return to their starting values | `accounts` |
 
 mod accounts;
+mod careless;
 mod counter;
 mod etcd;
 mod faults;
@@ -26,6 +29,7 @@ mod locks;
 mod permissions;
 mod plan;
 mod rejections;
+mod tenant;
 mod tokens;
 mod traffic;
 mod translate;
@@ -108,6 +112,8 @@ async fn run_round(world: &World<'_>, round: u32, callers: &mut [traffic::Caller
     writers.extend(plan.has_counter.then(|| counter::contend(world, round).boxed_local()));
     writers.extend(plan.has_users.then(|| permissions::trespass(world).boxed_local()));
     writers.extend(plan.has_lock.then(|| locks::contend(world).boxed_local()));
+    writers.extend(plan.has_tenant.then(|| tenant::misbehave(world).boxed_local()));
+    writers.extend(plan.is_careless.then(|| careless::run(world).boxed_local()));
     let writing = async {
         run_all(writers).await;
         world.phase.send_replace(Phase::Written(traffic::write_all_keys(world).await));

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use kv_sim::sim::{plan::Mix, random::Random};
 
+use super::tenant::CONNECTIONS_MAX;
 use crate::{cluster::Setup, network::Links};
 
 /// The events that disturb a run.
@@ -40,6 +41,10 @@ pub struct Plan {
     pub(super) watchers: u32,
     pub(super) has_lock: bool,
     pub(super) has_counter: bool,
+    /// Whether a second user misbehaves.
+    pub(super) has_tenant: bool,
+    /// Whether a program drops and parks its futures.
+    pub(super) is_careless: bool,
     /// The number of clients that keep the links full.
     pub(super) bulk_writers: u32,
     /// The longest pause between two compactions.
@@ -78,6 +83,7 @@ impl Plan {
         let is_saturated = nodes > 1 && random.chance(250);
         let rounds = if random.chance(120) { 3 } else { 1 };
         let burst_max = *random.pick(&[1, 4, 12]);
+        let has_users = random.chance(400);
         Self {
             nodes,
             disturbance,
@@ -89,7 +95,7 @@ impl Plan {
             sync_time: ms(*random.pick(&[0, 2, 20])),
             rounds,
             round_time: ms(random.between(4_000, 9_000)) / rounds,
-            has_users: random.chance(400),
+            has_users,
             has_tight_limits: disturbance == Disturbance::Faults && random.chance(300),
             callers: *random.pick(&[2, 3, 5]),
             think_time: ms(burst_max * random.pick(&[80, 250])),
@@ -100,6 +106,8 @@ impl Plan {
             watchers: *random.pick(&[1, 2, 4]),
             has_lock: random.chance(300),
             has_counter: random.chance(300),
+            has_tenant: has_users && random.chance(500),
+            is_careless: random.chance(300),
             bulk_writers: if is_saturated { *random.pick(&[2, 12]) } else { 0 },
             compaction_time: ms(*random.pick(&[300, 2_000, 60_000])),
             settings: Settings {
@@ -124,7 +132,7 @@ impl Plan {
     }
 
     pub(super) fn setup(&self) -> Setup {
-        let settings = self.settings;
+        let Self { settings, has_tenant, .. } = *self;
         let setup = Setup::nodes(self.nodes).operate(|operations| {
             operations.client_memory_bytes = settings.client_memory_bytes;
             operations.etcd_progress = Duration::from_millis(500);
@@ -139,6 +147,9 @@ impl Plan {
             (storage.flush_log_bytes, storage.log_lag_bytes) =
                 (settings.log_bytes, settings.log_bytes);
             (storage.log_trailing_entries, storage.log_trailing_bytes) = (0, 0);
+            if has_tenant {
+                config.limits.connections = CONNECTIONS_MAX;
+            }
             config.limits.page_bytes = settings.page_bytes;
             (config.history.revisions, config.history.time) =
                 (settings.history_revisions, Duration::from_secs(2));

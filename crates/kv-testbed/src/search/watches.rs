@@ -62,7 +62,8 @@ fn is_complete(world: &World<'_>, watch: &Observed) -> bool {
 async fn watch_natively(world: &World<'_>) -> Observed {
     let mut observed = draw(world);
     let watch = world.client().watch(observed.range.clone()).from_revision(observed.after + 1);
-    let mut events = if observed.has_previous { watch.previous() } else { watch }.open();
+    let watch = if observed.has_previous { watch.previous() } else { watch };
+    let mut events = watch.await.expect("with a revision, it starts without a request");
     let mut has_caught_up = false;
     while !is_complete(world, &observed)
         && (world.last_revision().is_some() || random().chance(990))

@@ -19,11 +19,12 @@ use tokio::{
 use super::{
     ledger::{Ledger, PREFIX},
     plan::{Disturbance, Plan},
+    tenant,
 };
 use crate::cluster::Cluster;
 
 pub(super) const USER: &str = "app";
-/// The secret of both users. A key is checked much faster than a password.
+/// The secret of all users. A key is checked much faster than a password.
 pub(super) const KEY: &str = "the key of a simulated user, long enough to be one";
 
 /// The stage of a round.
@@ -123,6 +124,9 @@ impl<'a> World<'a> {
             tight.map(|(resource, max)| limit(user, resource, max)).into(),
         ))
         .await?;
+        if self.plan.has_tenant {
+            tenant::add(&kv).await?;
+        }
         access.enable().await
     }
 
@@ -133,8 +137,12 @@ impl<'a> World<'a> {
 
     /// Returns a client of the application, with random options.
     pub(super) fn client(&self) -> Client {
+        self.client_of(USER)
+    }
+
+    pub(super) fn client_of(&self, user: &str) -> Client {
         let is_impatient = self.plan.disturbance == Disturbance::Faults && random().chance(500);
-        let builder = self.builder(USER).spread_reads(random().chance(500));
+        let builder = self.builder(user).spread_reads(random().chance(500));
         let builder = if is_impatient { builder.timeout(Duration::from_secs(1)) } else { builder };
         builder.connect_lazily().expect("the addresses are valid")
     }
