@@ -105,6 +105,24 @@ fn shared_lease_lasts_until_its_last_key_leaves() {
 }
 
 #[test]
+fn history_keeps_the_ttls_of_ended_leases_until_it_is_compacted() {
+    run(async |kv| {
+        let (first, mut expected) = (kv.revision().await?, Vec::new());
+        for seconds in 1..=200 {
+            kv.put("key", "").ttl(Duration::from_secs(seconds)).await?;
+            expected.push((lease_of(&kv, "key").await?, seconds * 1_000));
+        }
+        let created = async |after, upto| kv.created_leases(after, upto).await.map(Vec::from_iter);
+        assert_eq!(created(first, first + 200).await?, expected);
+        assert_eq!(created(first + 60, first + 130).await?, expected[60..130]);
+        kv.compact(first + 150).await?;
+        let left = created(0, u64::MAX).await?;
+        assert!(left.ends_with(&expected[149..]) && left.len() < 120, "{left:?}");
+        Ok(())
+    });
+}
+
+#[test]
 fn cluster_at_an_earlier_level_grants_a_lease_until_it_is_raised() {
     let test = Setup::nodes(3).operate(|it| it.first_level = 6).run(async |cluster| {
         let kv = cluster.client();

@@ -7,8 +7,6 @@ use kv_client_core::{Client, Effect, ErrorKind, Result, internals::mismatch};
 use kv_types::{AdminRequest, AdminResponse, LeaseStatus, Response};
 
 const IN_FLIGHT_MAX: usize = 256;
-/// The TTL of a lease that had ended before the backup could look it up.
-pub(crate) const UNKNOWN_TTL_MS: u64 = 60_000;
 
 /// Returns the TTL in milliseconds of each of `leases` that still exists. Older nodes return all their leases.
 pub async fn lease_ttls(kv: &Client, leases: BTreeSet<u64>) -> Result<BTreeMap<u64, u64>> {

@@ -16,8 +16,8 @@ use kv_state::{
 use kv_telemetry::audit::ResponseRecord;
 use kv_types::{
     AccessChange, AdminRequest, BackupRequest, Condition, Consistency, Fault, MemberChange,
-    OrderedOperation, Permission, Request, WriteOperation, WriteRequest, revocation::Revocation,
-    ttl::Ttls,
+    OrderedOperation, Permission, Request, WriteOperation, WriteRequest, encoded_len,
+    revocation::Revocation, ttl::Ttls,
 };
 use tokio::time::Instant;
 
@@ -338,8 +338,15 @@ impl Service {
                 Ok(ctx.principal.nonce().map(Annex::Login))
             }
             _ if ttls.is_empty() => Ok(None),
-            Some(WriteOperation::Update(_) | WriteOperation::Transaction(_)) => {
+            Some(operation @ (WriteOperation::Update(_) | WriteOperation::Transaction(_))) => {
                 ttls.check()?;
+                // The limits on the write thus bound its TTLs too.
+                if ttls.0.iter().map(|(key, _)| key.len().max(1)).sum::<usize>()
+                    > encoded_len(operation)
+                {
+                    let reason = "the TTLs name keys that the write does not put".to_owned();
+                    return Err(Fault::BadInput { reason });
+                }
                 // Only a client that has seen the level sends TTLs. If this node lags, the leader still knows it.
                 Ok(Some(Annex::Ttls(ttls)))
             }

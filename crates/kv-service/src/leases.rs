@@ -239,7 +239,7 @@ impl Service {
         self.read_state(timeout, |it| Reads(it).lease_ids()).await
     }
 
-    async fn read_state<T: Send + 'static>(
+    pub(super) async fn read_state<T: Send + 'static>(
         &self,
         timeout: Duration,
         read: impl FnOnce(&StateReader) -> Result<T, Fault> + Send + 'static,

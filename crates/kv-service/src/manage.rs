@@ -1,4 +1,5 @@
-//! The requests of operators for limits, clients and events. No rate applies to them, so that a limit can always be lifted.
+//! The requests of operators for limits, clients and events, and of backups for leases. No rate applies to the former, so that a
+//! limit can always be lifted.
 
 use std::time::Duration;
 
@@ -63,6 +64,12 @@ impl Service {
             }
             ManageRequest::Disconnect { node, connection } => {
                 ManageResponse::Disconnected(self.disconnect(ctx, node, connection).await?)
+            }
+            ManageRequest::CreatedLeases { after, upto } => {
+                self.authorize(ctx, Operation::Lease, "list_leases", Need::Read(Keys::ALL))?;
+                self.pace_read(ctx, Operation::Lease, timeout).await?;
+                let read = self.read_state(timeout / 2, move |it| it.created_leases(after, upto));
+                ManageResponse::CreatedLeases(read.await?)
             }
         })
     }

@@ -158,9 +158,9 @@ pub fn advice(input: &AdviceInput) -> Vec<String> {
     {
         let user = user.as_ref().map(|user| format!(", where user {user} exceeds its limit"));
         all.push(format!(
-            "{count} of at most {} connections count for no user, and come from {address}{}: a program there leaks clients, which `kvctl clients` lists",
-            input.connections_max,
-            user.unwrap_or_default()
+            "{count} connections count for no user, and come from {address}{}: a program there leaks clients, which `kvctl clients` lists (limits.connections is {})",
+            user.unwrap_or_default(),
+            input.connections_max
         ));
     }
     all.extend(explain_latency(input));

@@ -24,6 +24,13 @@ pub enum ManageRequest {
         /// The [id](ClientReport::id) of the connection.
         connection: u64,
     },
+    /// Lists the leases that writes have created. Needs protocol version 12.
+    CreatedLeases {
+        /// The revision before the first.
+        after: u64,
+        /// The last revision.
+        upto: u64,
+    },
 }
 
 /// The response to a [`ManageRequest`].
@@ -39,6 +46,8 @@ pub enum ManageResponse {
     Survey(Vec<(u64, Result<NodeReply, String>)>),
     /// Whether the connection existed.
     Disconnected(bool),
+    /// A first page of the leases.
+    CreatedLeases(crate::ttl::CreatedLeases),
 }
 
 /// What every member can be asked for.

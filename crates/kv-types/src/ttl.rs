@@ -65,6 +65,15 @@ impl Ttls {
     }
 }
 
+/// The leases that the writes of some revisions have created, including those that have ended.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct CreatedLeases {
+    /// The revision up to which they are complete.
+    pub upto: u64,
+    /// Their ids, with their TTLs in milliseconds.
+    pub ttls_ms: Vec<(u64, u64)>,
+}
+
 /// The leases that have been created for [`Ttls`].
 #[derive(Debug)]
 pub struct KeyLeases<'a>(BTreeMap<&'a [u8], u64>);

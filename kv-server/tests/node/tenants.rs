@@ -4,7 +4,10 @@ use std::{cell::Cell, time::Duration};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, future::join_all, stream};
-use kv_client::{Client, Credentials, ErrorKind, WatchEvent, only, transaction::put};
+use kv_client::{
+    Client, Credentials, ErrorKind, WatchEvent, only,
+    transaction::{self, put},
+};
 use kv_runtime::select;
 use kv_test_client::{FrontEnd, Op, Rejection, Session, etcd_watch, strict::authenticate, value};
 use kv_testbed::{Setup, eventually, until};
@@ -215,9 +218,18 @@ fn giving_back_works_when_every_write_is_refused() {
         }
         let console = secured.session(FrontEnd::Console, "ci").await;
         kv.put("app/plain", "").await.unwrap();
+        kv.put("app/leader", "").ttl(MINUTE).await.unwrap();
         limit_ci(&secured, &[(Resource::Writes, 0), (Resource::Reads, 0)]).await;
 
+        // This would not delete the key, and so could be repeated for ever.
+        let never =
+            kv.txn().when([transaction::key(&key).absent()]).then([transaction::delete(&key)]);
+        let error = never.otherwise([transaction::get("app/plain")]).commit().await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::LimitExceeded, "{error}");
+
         guard.release().await.unwrap();
+        let resign = kv.txn().when([transaction::key("app/leader").exists()]);
+        assert!(resign.then([transaction::delete("app/leader")]).commit().await.unwrap().succeeded);
         assert_eq!(etcd_unlock(&etcd, key).await.unwrap(), 1);
         for (lease, mut session) in sessions {
             session.run(Op::Revoke(lease)).await.unwrap();
@@ -259,6 +271,26 @@ fn logout_ends_only_its_own_login() {
         secured.cluster.crash_all().await;
         assert!(is_logged_in(&secured, &service.token).await);
     });
+}
+
+#[test]
+fn login_stays_ended_while_another_of_the_same_second_is_in_use() {
+    Secured::run_with(
+        1,
+        |it| it.auth.token_ttl = MINUTE,
+        async |secured| {
+            let job = secured.session(FrontEnd::Console, "ci").await;
+            let service = secured.session(FrontEnd::Grpc, "ci").await;
+            log_out(&job).await;
+            for _ in 0..30 {
+                sleep(MINUTE / 3).await;
+                assert!(is_logged_in(&secured, &service.token).await);
+                // A logout discards the records of earlier ones that have expired.
+                log_out(&secured.session(FrontEnd::Console, "ci").await).await;
+                assert!(!is_logged_in(&secured, &job.token).await);
+            }
+        },
+    );
 }
 
 #[test]

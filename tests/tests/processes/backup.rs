@@ -210,3 +210,20 @@ async fn documented_rollback_cannot_empty_a_key() {
         "warning: standard input is empty",
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_keeps_the_ttl_of_a_key_that_was_overwritten_before_it_ran() {
+    let mut cluster = Cluster::started(programs!(), 1).await;
+    let script = "admin upgrade finish; admin backup run dest --once
+        good=$(admin put a good --ttl 24h); admin put a bad; admin backup run dest --once
+        admin backup restore dest --to $good --save good.zst";
+    shell(&cluster, script, 0);
+    wipe(&mut cluster, &[]).await;
+    shell(&cluster, "admin snapshot restore good.zst", 0);
+    let kv = cluster.client().await;
+    let (key, leases) = (kv.get("a").await.unwrap().unwrap(), kv.leases().await.unwrap());
+    assert_eq!(
+        Vec::from_iter(leases.iter().map(|it| (it.lease, it.ttl_ms))),
+        [(key.lease, 86_400_000)]
+    );
+}

@@ -163,12 +163,20 @@ impl Feed<'_> {
 
     async fn annotate(self, changes: Vec<Change>) -> Result<Vec<Entry>, Error> {
         let lease_of = |change: &Change| change.now.as_ref().map_or(0, |now| now.lease);
-        let leases = changes.iter().map(lease_of).filter(|lease| *lease > 0).collect();
         let revisions: BTreeSet<u64> = changes.iter().map(|change| change.revision).collect();
-        let (stamps, ttls) = futures::try_join!(
-            self.kv.stamps_of(revisions.iter().copied()),
-            lease_ttls(self.kv, leases)
-        )?;
+        let ttls = async {
+            let leased = || changes.iter().filter(|change| lease_of(change) > 0);
+            let Some((first, last)) = leased().next().zip(leased().next_back()) else {
+                return Ok(BTreeMap::new());
+            };
+            let mut ttls = self.kv.created_leases(first.revision - 1, last.revision).await?;
+            let granted =
+                leased().map(lease_of).filter(|lease| !ttls.contains_key(lease)).collect();
+            ttls.extend(lease_ttls(self.kv, granted).await?);
+            Ok(ttls)
+        };
+        let (stamps, ttls) =
+            futures::try_join!(self.kv.stamps_of(revisions.iter().copied()), ttls)?;
         let stamps: BTreeMap<u64, _> = revisions.into_iter().zip(stamps).collect();
         let entries = changes.into_iter().map(|change| {
             let stamp = stamps.get(&change.revision);

@@ -10,12 +10,13 @@ use bytes::Bytes;
 
 use super::segment::Entry;
 use crate::error::BackupError;
-use crate::lease_ttls::UNKNOWN_TTL_MS;
 use crate::snapshot::{Head, Input, Reader, Record, Totals, Writer};
 use crate::spill_map::{Merge, Spill, SpillMap};
 
 /// The approximate limit on the changes in memory.
 const MEMORY_BYTES: usize = 64 << 20;
+/// The TTL of a lease that had ended before the backup could look it up.
+const UNKNOWN_TTL_MS: u64 = 60_000;
 
 impl Spill for Entry {
     type Key = Bytes;

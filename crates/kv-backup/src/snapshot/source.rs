@@ -5,17 +5,15 @@
 
 use std::collections::BTreeMap;
 use std::future::ready;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use futures::{Stream, StreamExt as _, stream};
-use kv_client_core::{Client, WatchEvent, all, internals::system_time};
-use kv_types::{Change, IMPORT_MARKER, RESTORE_MARKER, health::Health, unix_ms};
+use kv_client_core::{Client, all, internals::system_time};
+use kv_types::{IMPORT_MARKER, RESTORE_MARKER, health::Health, unix_ms};
 
 use super::{Head, Record, SavedAccess};
 use crate::error::BackupError;
-use crate::lease_ttls::UNKNOWN_TTL_MS;
 use crate::observer::Observer;
 
 /// A snapshot whose revision is chosen, but whose keys are not read yet.
@@ -40,8 +38,9 @@ impl Source {
         let access = SavedAccess::fetch(kv, observer).await?;
         let revision = kv.revision().await.map_err(BackupError::Read)?;
         let after = kv.leases().await.map_err(BackupError::Read)?;
-        let mut leases = before.into_iter().chain(after).map(|it| (it.lease, it.ttl_ms)).collect();
-        add_brief_leases(kv, first..=revision, &mut leases).await.map_err(BackupError::Read)?;
+        // A key that is refreshed often with a TTL has a lease that may be in neither listing.
+        let mut leases = kv.created_leases(first, revision).await.map_err(BackupError::Read)?;
+        leases.extend(before.into_iter().chain(after).map(|it| (it.lease, it.ttl_ms)));
         check_not_importing(kv, &access).await?;
         let cluster_id = kv.directory().cluster_id().map(|id| id.to_string()).unwrap_or_default();
         let own_ms = unix_ms(SystemTime::now());
@@ -77,33 +76,6 @@ impl Source {
         });
         stream::iter(first).chain(keys).chain(check.filter_map(|failure| ready(failure.map(Err))))
     }
-}
-
-/// Adds the leases that have begun after the first of `revisions` and ended soon after the last, so that no listing has them. A key
-/// that is refreshed often with a TTL has such a lease, and would be missing from the snapshot. It gets the TTL of its previous one.
-async fn add_brief_leases(
-    kv: &Client,
-    revisions: RangeInclusive<u64>,
-    leases: &mut BTreeMap<u64, u64>,
-) -> kv_client_core::Result<()> {
-    let (mut seen, last) = revisions.into_inner();
-    let watch = kv.with_held_history().watch(all()).from_revision(seen + 1).previous();
-    let (mut events, mut brief) = (watch.settled(last).await?, BTreeMap::new());
-    while seen < last
-        && let Some(event) = events.next().await.transpose()?
-    {
-        seen = event.revision();
-        let WatchEvent::Changes { changes, .. } = event else { continue };
-        for Change { key, now, previous, .. } in changes.into_iter().filter(|_| seen <= last) {
-            let earlier = brief.remove(&key).map(|(_lease, ttl_ms)| ttl_ms);
-            if let Some(now) = now.filter(|it| it.lease > 0 && !leases.contains_key(&it.lease)) {
-                let ttl_ms = previous.and_then(|it| leases.get(&it.lease).copied()).or(earlier);
-                brief.insert(key, (now.lease, ttl_ms.unwrap_or(UNKNOWN_TTL_MS)));
-            }
-        }
-    }
-    leases.extend(brief.into_values());
-    Ok(())
 }
 
 /// Returns the time of a revision in milliseconds since the Unix epoch, if the cluster knows it.

@@ -50,7 +50,7 @@ impl Client {
     }
 }
 
-fn unexpected() -> Error {
+pub(crate) fn unexpected() -> Error {
     let hint = "the client and the node are incompatible; check their versions";
     Error::new(ErrorKind::Protocol, Effect::None, "the node sent a response of another kind", hint)
 }

@@ -6,7 +6,7 @@ pub(crate) mod clocks;
 pub(crate) mod cluster;
 pub(crate) mod health;
 pub(crate) mod join;
-mod limits;
+pub(crate) mod limits;
 pub(crate) mod members;
 mod space;
 pub(crate) mod survey;

@@ -9,8 +9,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kv_types::ttl::{Ttls, check_ttl};
-use kv_types::{Growing, Response, WriteOperation};
+use kv_types::{Growing, ManageRequest, ManageResponse, Response, WriteOperation};
 
+use crate::admin::limits::unexpected;
 use crate::client::Client;
 use crate::coordination::fence::Fence;
 use crate::error::{Effect, Error, Result};
@@ -38,6 +39,19 @@ impl Client {
             return self.send_write((operation, ttls), fence, None).await;
         }
         Box::pin(self.grant_and_write(operation, &ttls, fence)).await
+    }
+
+    /// Returns the TTLs of the leases that the revisions after `after` and up to `upto` have created, even if those have ended.
+    #[doc(hidden)]
+    pub async fn created_leases(&self, mut after: u64, upto: u64) -> Result<BTreeMap<u64, u64>> {
+        let mut ttls_ms = BTreeMap::new();
+        while after < upto && self.has_level(TTL_LEVEL).await? {
+            let response = self.manage(ManageRequest::CreatedLeases { after, upto }).await?;
+            let ManageResponse::CreatedLeases(page) = response else { return Err(unexpected()) };
+            ttls_ms.extend(page.ttls_ms);
+            after = page.upto;
+        }
+        Ok(ttls_ms)
     }
 
     async fn grant_and_write(

@@ -26,7 +26,7 @@ pub(crate) fn batch_length(held: &[Job], longest: usize) -> usize {
     let (mut bytes, mut pages) = (0, 0);
     let mut length = 0;
     for job in held.iter().take(longest) {
-        bytes += estimate_size(&job.request);
+        bytes += estimate_size(&job.request) + encoded_len(&job.ttls);
         pages += usize::from(matches!(job.request, Request::Range(_)));
         let is_alone = job.alone || matches!(job.request, Request::Watch(_));
         let full = bytes > BATCH_BYTES_MAX.get() || pages > BATCH_PAGES_MAX || is_alone;

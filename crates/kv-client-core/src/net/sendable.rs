@@ -17,7 +17,8 @@ pub(crate) fn check_request(request: &Request) -> Result<()> {
     if let Request::Watch(watch) = request
         && watch.ranges.len() > decode_budget::items(bytes)
     {
-        return Err(too_large(format!("a watch cannot have {} ranges", watch.ranges.len())));
+        let message = format!("a watch cannot have {} ranges", watch.ranges.len());
+        return Err(Error::bad_input(message, "split it"));
     }
     check_bytes(bytes)
 }

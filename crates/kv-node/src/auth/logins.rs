@@ -193,9 +193,13 @@ impl Auth {
                     )
                 }
                 (_, Ok(token)) if token.expires > now + ttl / 2 => (presented, token.expires),
-                (_, renewed) => {
-                    let new_nonce = |_none| (level >= Level::SEVEN).then(entropy);
-                    let nonce = renewed.map_or_else(new_nonce, |renewed| renewed.nonce);
+                // Its use has just extended it. With a second token, a logout would leave the other one valid.
+                (_, Ok(token)) if token.nonce.is_some() => {
+                    let logged = self.live.token_expiry_ms(token.id()).map(Duration::from_millis);
+                    (presented, (now + ttl / 2).max(logged.unwrap_or_default()))
+                }
+                _ => {
+                    let nonce = (level >= Level::SEVEN).then(entropy);
                     let mut token =
                         Token { user: *id, generation: *generation, expires: now + ttl, nonce };
                     // A login in the same second as one that has ended would get the same token.

@@ -8,9 +8,13 @@
 //! 1. The requests of a connection leave in order.
 //! 2. Prompt requests overtake a regular one only until they have cost as much as it does. A job that opens a connection for each
 //!    request therefore gets at most about half of the rate.
-//! 3. A request that is refused or cancelled has consumed nothing.
+//! 3. A request that waits for the debt of an earlier large one holds up only its own connection.
+//! 4. A request that is refused or cancelled has consumed nothing.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use raft_core::Micros;
 
@@ -186,9 +190,15 @@ impl<T> RateQueue<T> {
     /// Passes on the requests whose turn it is. Returns the wait of the next one, if there is one.
     pub fn release(&mut self, now: Micros, mut pass: impl FnMut(T)) -> Option<Duration> {
         loop {
-            let place = self.next()?;
-            let demand = self.queue.get(&place)?.demand;
-            let Shortage { wait, .. } = self.shortage(now, &demand, [0; 2]);
+            let mut place = self.next()?;
+            let mut demand = self.queue.get(&place)?.demand;
+            let mut wait = self.shortage(now, &demand, [0; 2]).wait;
+            if self.owes(&demand)
+                && let Some(other) = self.first_without_debt()
+            {
+                (place, demand) = other;
+                wait = self.shortage(now, &demand, [0; 2]).wait;
+            }
             if !wait.is_zero() {
                 return Some(wait);
             }
@@ -227,6 +237,19 @@ impl<T> RateQueue<T> {
                 self.flows.get(&demand.connection).and_then(|flow| flow.prompt).unwrap_or(place)
             }
             Some(_) | None => first,
+        })
+    }
+
+    fn owes(&self, demand: &Demand) -> bool {
+        demand.each_toll().any(|(at, toll)| self.buckets[at].is_owed_by(toll.rate, toll.tokens))
+    }
+
+    /// Returns the first request that neither waits for a debt, nor follows one that does on its connection.
+    fn first_without_debt(&self) -> Option<(Place, Demand)> {
+        let mut blocked = BTreeSet::new();
+        self.queue.iter().map(|(place, it)| (*place, it.demand)).find(|(_, demand)| {
+            blocked.extend(self.owes(demand).then_some(demand.connection));
+            !blocked.contains(&demand.connection)
         })
     }
 

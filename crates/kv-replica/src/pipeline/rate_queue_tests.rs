@@ -82,6 +82,25 @@ fn heartbeat_passes_requests_that_exceed_the_rate() {
 }
 
 #[test]
+fn debt_of_a_large_request_stalls_no_other_connection() {
+    let (mut queue, mut passed) = (RateQueue::default(), Vec::new());
+    let mut offer = |ms, demand: Demand| {
+        let verdict = queue.offer(at(ms), demand, || (demand.connection, ms));
+        queue.release(at(ms), |(connection, sent_ms)| passed.push((connection, ms - sent_ms)));
+        verdict
+    };
+    assert_eq!(offer(0, put(1, 10 << 20)), Verdict::Pass);
+    assert!(matches!(offer(0, put(1, 1_100 << 10)), Verdict::Wait(..)));
+    // Its connection is never quiet for long enough to be prompt.
+    (10..300).for_each(|step| {
+        assert!(!matches!(offer(step * 100, put(2, 30 << 10)), Verdict::Refuse(_)))
+    });
+    let longest = |connection| passed.iter().filter(|it| it.0 == connection).map(|it| it.1).max();
+    assert!(longest(2) <= Some(1_000), "{passed:?}");
+    assert!(longest(1).is_some_and(|ms| (10_000..16_000).contains(&ms)), "{passed:?}");
+}
+
+#[test]
 fn pipelining_earns_no_larger_share() {
     let workers = (0..200).map(|_| request(1, 100)).chain([request(2, 100)]);
     let (passed, _) = run(workers, |it| it, None);

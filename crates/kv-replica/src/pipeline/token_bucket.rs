@@ -7,8 +7,8 @@ use raft_core::Micros;
 /// A bucket that holds one second's worth of tokens.
 ///
 /// A request that is larger than the bucket waits only until that is full, or it could never pass. The rest of its cost becomes a
-/// debt, which the tokens that overflow the bucket pay off. Only the next such request waits for that, so small ones are not
-/// affected. The debt is in tokens rather than time, so that a higher rate takes effect at once.
+/// debt, which the tokens that overflow the bucket pay off. Only the next such request waits for that. A small one pays off as
+/// much as it costs, so those go on at half of the rate. The debt is in tokens rather than time, so that a higher rate takes effect at once.
 #[derive(Debug, Default)]
 pub(super) struct TokenBucket {
     /// The tokens that are missing from a full bucket at `updated_at`.
@@ -30,10 +30,16 @@ impl TokenBucket {
         Duration::try_from_secs_f64(missing / rate).unwrap_or(Duration::MAX)
     }
 
+    /// Returns whether a request that costs `tokens` waits for a debt, as of the last [delay](Self::delay).
+    pub(super) fn is_owed_by(&self, rate: u64, tokens: u64) -> bool {
+        tokens > rate && self.debt > 0.0
+    }
+
     /// Takes the tokens of a request that has no [delay](Self::delay).
     pub(super) fn take(&mut self, rate: u64, tokens: u64) {
-        self.spent += tokens.min(rate) as f64;
-        self.debt += tokens.saturating_sub(rate) as f64;
+        let repaid = self.debt.min(tokens as f64);
+        self.spent += tokens.min(rate) as f64 + repaid;
+        self.debt += tokens.saturating_sub(rate) as f64 - repaid;
     }
 }
 

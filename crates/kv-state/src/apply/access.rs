@@ -46,13 +46,21 @@ impl Applier {
             return Ok(rejected(Rejection::ForeignToken));
         }
         let (index, level) = (logged.index.0, self.state.level);
-        let changed = match (change, &logged.annex) {
-            (AccessChange::EndToken { token, now_ms, until_ms }, Some(Annex::Login(nonce))) => {
-                self.access.changed_by(index, change, level, |next| {
-                    next.end_login((token.user, Ended::Nonce(*nonce)), *now_ms, *until_ms, level)
-                })
-            }
-            _ => self.access.changed(index, change, level, logged.rules()),
+        let changed = if let AccessChange::EndToken { token, now_ms, until_ms } = change {
+            let ended = match logged.annex {
+                Some(Annex::Login(nonce)) => Ended::Nonce(token.expires, nonce),
+                Some(Annex::Ttls(_)) | None => Ended::Expiry(token.expires),
+            };
+            self.access.changed_by(index, change, level, |next| {
+                let extension = |token| self.live_access.token_expiry_ms(token);
+                let mut prolonged = next.prolong_logouts(token.user, *now_ms, extension);
+                let mut rows = next.end_login((token.user, ended), *now_ms, *until_ms, level)?;
+                rows.iter().for_each(|(key, _row)| drop(prolonged.remove(key)));
+                rows.extend(prolonged);
+                Ok(rows)
+            })
+        } else {
+            self.access.changed(index, change, level, logged.rules())
         };
         let (access, rows) = match changed {
             Ok(changed) => changed,

@@ -77,6 +77,7 @@ impl Applier {
             match (new.map(|(ttl_ms, _id)| *ttl_ms), row) {
                 (Some(ttl_ms), Some(_row)) => {
                     self.announce_lease(lease, ttl_ms);
+                    self.timeline.record_lease(self.state.revision, lease, ttl_ms);
                     self.extend(run, &[lease])?;
                 }
                 (Some(_ttl_ms), None) => drop(self.leases.end(lease)),

@@ -94,6 +94,7 @@ impl Applier {
             let previous_lease = before.map_or(0, |row| row.header.lease);
             let lease = now.as_ref().map_or(0, |now| now.lease);
             if previous_lease != lease {
+                self.leases.move_key(previous_lease, lease);
                 meta.extend(detached(key, previous_lease));
                 // An old version may refer to a lease that had already expired in the source.
                 if self.leases.exists(lease) {

@@ -59,6 +59,13 @@ impl Timeline {
         self.is_dirty = true;
     }
 
+    /// Records a lease that `revision` has created.
+    pub(super) fn record_lease(&mut self, revision: u64, lease: u64, ttl_ms: u64) {
+        let mut row = Vec::new();
+        lsm_store::coding::put_varint(&mut row, ttl_ms);
+        self.unwritten.push((timeline::lease_key(revision, lease), Some(row)));
+    }
+
     fn seal(&mut self) {
         if let Some(span) = self.spans.first().filter(|_| self.is_dirty) {
             let row = timeline::encode(&self.spans);

@@ -1,7 +1,7 @@
 //! [`Release`]: recognizes the commands that give something back, which no limit on a user may refuse.
 
 use bytes::Bytes;
-use kv_types::{AccessChange, CompareKeys};
+use kv_types::{AccessChange, Check, Compare, CompareKeys, Condition, Relation};
 
 use super::{
     KIND_ACCESS_V7, KIND_DELETE, KIND_ORDERED, KIND_REVOKE_LEASE, KIND_TRANSACTION, Operation,
@@ -16,8 +16,8 @@ const PARTS_MAX: usize = 8;
 /// What a command would give back.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Release {
-    /// A key that may stand for a lock or a leadership.
-    Key(Bytes),
+    /// A key that may stand for a lock or a leadership, if the comparisons hold.
+    Key(Bytes, Vec<Compare>),
     /// A lease.
     Lease(u64),
     /// A login.
@@ -35,30 +35,39 @@ impl Release {
             return None;
         }
         match decode(command.clone()).ok()?.operation {
-            Operation::Delete { key, .. } => Some(Self::Key(key)),
+            Operation::Delete { key, condition, .. } => {
+                let check = match condition {
+                    Condition::Always => Check::Exists,
+                    Condition::Absent => return None,
+                    Condition::Value(value) => Check::Value(Relation::Equal, value),
+                    Condition::Revision(it) => Check::ModRevision(Relation::Equal, it),
+                };
+                Some(Self::Key(key.clone(), vec![Compare { keys: CompareKeys::One(key), check }]))
+            }
             Operation::RevokeLease { lease } => Some(Self::Lease(lease)),
             Operation::Access(AccessChange::EndToken { .. }) => Some(Self::Login),
-            operation => only_deleted_key(Txn::of(&operation)?).cloned().map(Self::Key),
+            operation => {
+                let txn = Txn::of(&operation)?;
+                Some(Self::Key(only_deleted_key(txn)?.clone(), txn.comparisons().to_vec()))
+            }
         }
     }
 }
 
-/// Returns the key of a short transaction that deletes one key, and otherwise only looks at single keys.
+/// Returns the key of a short transaction that deletes it if its comparisons hold, and otherwise only looks at single keys.
 fn only_deleted_key(txn: Txn<'_>) -> Option<&Bytes> {
-    let mut deleted = None;
-    for (index, part) in txn.parts().enumerate() {
-        let key = match part {
-            _ if index == PARTS_MAX => return None,
-            Part::Op(TxnOp::Delete { key, .. }) => key,
-            Part::Op(TxnOp::DeleteRange(range)) => range.single_key()?,
-            Part::Compare(compare) if matches!(compare.keys, CompareKeys::One(_)) => continue,
-            Part::Op(TxnOp::Range(read)) if read.range.single_key().is_some() => continue,
-            Part::Op(TxnOp::Get(_) | TxnOp::Nested(_)) => continue,
-            Part::Compare(_) | Part::Op(TxnOp::Put(_) | TxnOp::Range(_)) => return None,
-        };
-        if *deleted.get_or_insert(key) != key {
-            return None;
-        }
+    let is_lookup = |part: &Part<'_>| match part {
+        Part::Compare(compare) => matches!(compare.keys, CompareKeys::One(_)),
+        Part::Op(TxnOp::Range(read)) => read.range.single_key().is_some(),
+        Part::Op(operation) => matches!(operation, TxnOp::Get(_)),
+    };
+    if txn.parts().nth(PARTS_MAX).is_some() || txn.parts().filter(|it| !is_lookup(it)).count() != 1
+    {
+        return None;
     }
-    deleted
+    txn.branch(true).find_map(|operation| match operation {
+        TxnOp::Delete { key, .. } => Some(key),
+        TxnOp::DeleteRange(range) => range.single_key(),
+        TxnOp::Put(_) | TxnOp::Get(_) | TxnOp::Range(_) | TxnOp::Nested(_) => None,
+    })
 }

@@ -10,6 +10,14 @@
 //! span     first revision % 64 u8 | milliseconds since the previous span, or the epoch, wrapping: varint | author
 //! author   0 anonymous   1 foreign   2 a name follows, with a varint length   3 + n: the name of span n
 //! ```
+//!
+//! From level 7, the timeline also records the leases that writes have created. Such a lease ends with its last key, often before a
+//! backup can look up its TTL.
+//!
+//! ```text
+//! key      the key of the revision's row | revision % 64 u8 | lease as a big-endian u64
+//! row      TTL in milliseconds: varint
+//! ```
 
 use std::sync::Arc;
 
@@ -66,6 +74,23 @@ pub(crate) fn row_key(revision: u64) -> [u8; 9] {
     let mut key = [TIMELINE_PREFIX; 9];
     key[1..].copy_from_slice(&(revision / ROW_REVISIONS).to_be_bytes());
     key
+}
+
+/// Returns the key that records a lease which `revision` has created.
+pub(crate) fn lease_key(revision: u64, lease: u64) -> Vec<u8> {
+    [&row_key(revision)[..], &[(revision % ROW_REVISIONS) as u8], &lease.to_be_bytes()].concat()
+}
+
+/// Returns the revision, the id and the TTL of a lease, or `None` for a row of spans.
+pub(crate) fn decode_lease(key: &[u8], row: &[u8]) -> Result<Option<(u64, u64, u64)>, DecodeError> {
+    let mut key = Reader::new(key);
+    key.u8()?;
+    let start = u64::from_be_bytes(key.array()?).saturating_mul(ROW_REVISIONS);
+    if key.is_empty() {
+        return Ok(None);
+    }
+    let revision = start.saturating_add(key.u8()?.into());
+    Ok(Some((revision, u64::from_be_bytes(key.array()?), Reader::new(row).varint()?)))
 }
 
 /// Encodes the spans of one row.

@@ -304,13 +304,13 @@ struct Usage {
     charges: u64,
 }
 
-/// A dry run of a command's steps, charged to a budget.
 impl Usage {
     const fn entries(&self) -> u64 {
         self.read_entries + self.deleted_keys
     }
 }
 
+/// A dry run of a command's steps, charged to a budget.
 struct Meter<'a> {
     reader: &'a StateReader,
     view: View,

@@ -3,7 +3,7 @@
 use std::{iter, ops::Bound};
 
 use bytes::Bytes;
-use kv_types::{Consistency, Fault, GetRequest, Response};
+use kv_types::Fault;
 use lsm_store::View;
 
 use crate::{
@@ -13,6 +13,7 @@ use crate::{
         partitions::META,
     },
     read::reader::{Reads, StateReader},
+    txn::compare,
 };
 
 /// A lease in one state of the store. It may have more keys than fit in memory.
@@ -26,14 +27,15 @@ pub struct LeaseView {
 }
 
 impl Release {
-    /// Returns whether there is something to give back in the local state: the lease exists, or the key has one. Blocks on the disk.
+    /// Returns whether there is something to give back in the local state: the lease exists, or the key has one and would be
+    /// deleted. Blocks on the disk.
     #[must_use]
     pub fn is_held(self, reader: &StateReader) -> bool {
         match self {
-            Self::Key(key) => {
-                let get = GetRequest { key, revision: None, consistency: Consistency::stale(None) };
-                let found = Reads(reader).get(&get);
-                matches!(found, Ok(Response::Value { found: Some(it), .. }) if it.lease != 0)
+            Self::Key(key, when) => {
+                let view = reader.newest().0;
+                matches!(compare::row(&view, &key), Ok(Some(row)) if row.header.lease != 0)
+                    && compare::succeeds(&when, &view).unwrap_or(false)
             }
             Self::Lease(lease) => LeaseView::new(reader, lease).exists().unwrap_or(false),
             Self::Login => true,

@@ -1,17 +1,22 @@
 //! Looks up the time and the author of revisions, and the revision at a time.
 
+use std::ops::Bound;
+
 use bytes::Bytes;
-use kv_types::{AdminResponse, Fault, Outcome, Response, WireStamp};
+use kv_types::{AdminResponse, Fault, Outcome, Response, Threshold, WireStamp, ttl::CreatedLeases};
 use lsm_store::View;
 
 use crate::{
     model::{
         partitions::{DATA, META},
         state::State,
-        timeline::{self, Span, Writer, row_key},
+        timeline::{self, Span, Writer, lease_key, row_key},
     },
     read::reader::{Reads, StateReader},
 };
+
+/// The number of leases at which a listing ends with the current revision.
+const LEASES_PAGE: Threshold = Threshold::new("page of created leases", 1 << 14);
 
 #[expect(clippy::missing_errors_doc, reason = "the released methods list them")]
 impl Reads<'_> {
@@ -70,6 +75,32 @@ impl Reads<'_> {
 }
 
 impl StateReader {
+    /// Lists the leases that the revisions after `after` and up to `upto` have created, as far as the history reaches.
+    ///
+    /// # Errors
+    /// `Storage`.
+    #[doc(hidden)]
+    pub fn created_leases(&self, after: u64, upto: u64) -> Result<CreatedLeases, Fault> {
+        let failed = |error: lsm_store::Error| self.storage(&error);
+        let (view, mut created) = (self.newest().0, CreatedLeases { upto, ttls_ms: Vec::new() });
+        let (first, last) = (lease_key(after, u64::MAX), lease_key(upto.max(after), u64::MAX));
+        let rows = view.iter(META, Bound::Excluded(&first), Bound::Included(&last));
+        let (mut rows, mut previous) = (rows.map_err(failed)?, after);
+        let mut has_row = rows.seek_to_first().map_err(failed)?;
+        while has_row {
+            let row = timeline::decode_lease(rows.key(), rows.value());
+            if let Some((revision, lease, ttl_ms)) = row.map_err(|error| self.storage(&error))? {
+                if revision > previous && created.ttls_ms.len() >= LEASES_PAGE.get() {
+                    return Ok(CreatedLeases { upto: previous, ..created });
+                }
+                created.ttls_ms.push((lease, ttl_ms));
+                previous = revision;
+            }
+            has_row = rows.next().map_err(failed)?;
+        }
+        Ok(created)
+    }
+
     fn spans(&self, view: &View, key: &[u8]) -> Result<Vec<Span>, Fault> {
         let row = view.get(META, key).map_err(|error| self.storage(&error))?;
         let spans = row.map_or(Ok(Vec::new()), |row| timeline::decode(key, &row.value));

@@ -142,9 +142,9 @@ $ grep -r --exclude=MARKS.new hunter2 kv-data",
 #[test]
 #[ignore = "needs namespaces"]
 fn upgrade() {
-    let mut all = console("$ export KV_FIRST_LEVEL=5");
+    let mut all = console("$ export KV_FIRST_LEVEL=6");
     all.extend(practice_cluster());
-    all.extend(console("$ kvctl upgrade # repeat until all have connected\nlevel 5 possible 6"));
+    all.extend(console("$ kvctl upgrade # repeat until all have connected\nlevel 6 possible 7"));
     all.extend(page("docs/upgrade.md"));
     all.extend(console("$ kvctl upgrade\nlevel 7 possible 7"));
     follow(&all);

@@ -248,7 +248,7 @@ pub(crate) async fn manage(
     let mut call = Call::new(directory, Lane::Stale, deadline);
     (call.is_write, call.is_idempotent) = (matches!(request, ManageRequest::ChangeLimits(_)), true);
     // The others wait for further nodes, which would take as long again at the next endpoint.
-    if request != ManageRequest::Limits {
+    if !matches!(request, ManageRequest::Limits | ManageRequest::CreatedLeases { .. }) {
         call.attempt_limit = deadline.attempt;
     }
     call.run(|| request.clone()).await.map_err(|error| match error {

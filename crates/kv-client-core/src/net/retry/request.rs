@@ -124,7 +124,11 @@ impl Retried for ManageRequest {
     }
 
     fn version(&self) -> u16 {
-        TYPED_VERSION
+        if matches!(self, Self::CreatedLeases { .. }) {
+            kv_types::TTL_VERSION
+        } else {
+            TYPED_VERSION
+        }
     }
 
     async fn attempt(

@@ -6,7 +6,7 @@
 //! "a"           settings
 //! "aa"          the active alarms, from level 4
 //! "ae" | token  a token that was ended, from level 5
-//! "an" | login  the user and the nonce of a login that was ended, from level 7
+//! "an" | login  the user, the expiry and the nonce of a token that was ended, from level 7
 //! "ai"          the first auth revision of the incarnation, from level 5
 //! "ar" | name   a role
 //! "at" | token  the extension of a token, from level 4
@@ -412,8 +412,8 @@ impl Access {
                 self.ended.insert((user, Ended::Expiry(expires)), decode(row)?);
             }
             [ACCESS_PREFIX, ENDED_NONCE, login @ ..] => {
-                let (user, nonce) = decode(login)?;
-                self.ended.insert((user, Ended::Nonce(nonce)), decode(row)?);
+                let (user, expires, nonce) = decode(login)?;
+                self.ended.insert((user, Ended::Nonce(expires, nonce)), decode(row)?);
             }
             [ACCESS_PREFIX, FIRST_REVISION] => self.first_revision = decode(row)?,
             [ACCESS_PREFIX, REVISION] => self.revision = Some(decode(row)?),
