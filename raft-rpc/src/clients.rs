@@ -24,7 +24,7 @@ use crate::{
     handshake,
     legacy::Adapter,
     serve::{Parked, serve_probed},
-    transport::{Established, config, connect_unpaced},
+    transport::{Established, config, connect_unpaced, until_old},
 };
 
 /// An accepted connection.
@@ -187,10 +187,10 @@ pub async fn connect_node(
         connect_unpaced(connector, address, &ours, None, options).await?;
     let (client, dispatch) = if version < TYPED_VERSION {
         let new = KvClient::new(config(options), client_transport(io, version, limit));
-        (Client::Released(new.client), Box::pin(new.dispatch) as _)
+        (Client::Released(new.client), until_old(new.dispatch))
     } else {
         let new = NativeClient::new(config(options), client_transport(io, version, limit));
-        (Client::Typed(new.client), Box::pin(new.dispatch) as _)
+        (Client::Typed(new.client), until_old(new.dispatch))
     };
     Ok(Connection { client: AnyNode { client, capabilities, version }, server, version, dispatch })
 }

@@ -17,7 +17,7 @@ use crate::{
     serve,
     serve::{NoParking, serve_probed},
     serve_with_delay,
-    transport::{config, connect_paced},
+    transport::{config, connect_paced, until_old},
 };
 pub use crate::{
     codec::pacing::SendBacklog,
@@ -132,10 +132,10 @@ pub async fn connect_leader(
         connect_paced(connector, address, &ours, Some(expected), options, Some(&backlog)).await?;
     let (client, dispatch) = if version < TYPED_VERSION {
         let new = ForwardClient::new(config(options), client_transport(io, version, limit));
-        (Client::Released(new.client), Box::pin(new.dispatch) as _)
+        (Client::Released(new.client), until_old(new.dispatch))
     } else {
         let new = LeaderClient::new(config(options), client_transport(io, version, limit));
-        (Client::Typed(new.client), Box::pin(new.dispatch) as _)
+        (Client::Typed(new.client), until_old(new.dispatch))
     };
     Ok((Connection { client: AnyLeader(client), server, version, dispatch }, backlog))
 }

@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use kv_net::{Connector, Io, first_success};
 use kv_types::{CLIENT_FRAME_BYTES, OLDEST_VERSION};
 use raft_core::NodeId;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::{
     ClusterId, ForwardClient, FrameError, HandshakeError, Hello, KvClient, NoCommonVersion,
@@ -19,6 +19,9 @@ use crate::{
     extension::Capabilities,
     handshake,
 };
+
+/// The age at which a dialled connection ends.
+const AGE_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// Limits of a dialled connection.
 #[derive(Clone, Debug)]
@@ -130,7 +133,7 @@ pub struct Connection<C> {
     /// affecting the connection.
     pub version: u16,
     /// The future that drives the connection. It ends when the connection does, or once all clones of `client` are
-    /// dropped and their calls have completed. Spawn it, or poll it alongside the calls.
+    /// dropped and their calls have completed, or after a year. Spawn it, or poll it alongside the calls.
     pub dispatch: BoxFuture<'static, Ended>,
 }
 
@@ -157,7 +160,7 @@ pub async fn connect_client(
     let (io, server, version) = connect(connector, address, &ours, None, options).await?;
     let new =
         KvClient::new(config(options), client_transport(io, version, options.max_frame_bytes));
-    Ok(Connection { client: new.client, server, version, dispatch: Box::pin(new.dispatch) })
+    Ok(Connection { client: new.client, server, version, dispatch: until_old(new.dispatch) })
 }
 
 /// Connects to the peer port of node `expected` at `address` for consensus messages.
@@ -175,7 +178,7 @@ pub async fn connect_raft(
     let (io, server, version) = connect(connector, address, &ours, Some(expected), options).await?;
     let new =
         PeerClient::new(config(options), client_transport(io, version, options.max_frame_bytes));
-    Ok(Connection { client: new.client, server, version, dispatch: Box::pin(new.dispatch) })
+    Ok(Connection { client: new.client, server, version, dispatch: until_old(new.dispatch) })
 }
 
 /// Connects to the peer port of node `expected` at `address` to forward client writes.
@@ -193,7 +196,7 @@ pub async fn connect_forward(
     let (io, server, version) = connect(connector, address, &ours, Some(expected), options).await?;
     let new =
         ForwardClient::new(config(options), client_transport(io, version, options.max_frame_bytes));
-    Ok(Connection { client: new.client, server, version, dispatch: Box::pin(new.dispatch) })
+    Ok(Connection { client: new.client, server, version, dispatch: until_old(new.dispatch) })
 }
 
 /// Connects to the peer port of node `expected` at `address` to fetch a snapshot.
@@ -213,7 +216,7 @@ pub async fn connect_snapshots(
         config(options),
         client_transport(io, version, options.max_frame_bytes),
     );
-    Ok(Connection { client: new.client, server, version, dispatch: Box::pin(new.dispatch) })
+    Ok(Connection { client: new.client, server, version, dispatch: until_old(new.dispatch) })
 }
 
 /// Connects to the peer port of node `expected` at `address` to fetch lost data. The node must support version 10.
@@ -231,7 +234,22 @@ pub async fn connect_repairs(
     let (io, server, version) = connect(connector, address, &ours, Some(expected), options).await?;
     let new =
         RepairsClient::new(config(options), client_transport(io, version, options.max_frame_bytes));
-    Ok(Connection { client: new.client, server, version, dispatch: Box::pin(new.dispatch) })
+    Ok(Connection { client: new.client, server, version, dispatch: until_old(new.dispatch) })
+}
+
+/// Ends a connection before its age overflows tarpc's queue of deadlines. That advances only when a call times out, and panics
+/// after 795 days without one.
+pub(crate) fn until_old(
+    dispatch: impl Future<Output = Ended> + Send + 'static,
+) -> BoxFuture<'static, Ended> {
+    let old = sleep(AGE_MAX);
+    Box::pin(async {
+        kv_runtime::select! {
+            biased;
+            () = old => Ok(()),
+            ended = dispatch => ended,
+        }
+    })
 }
 
 pub(crate) fn config(options: &ConnectOptions) -> tarpc::client::Config {
