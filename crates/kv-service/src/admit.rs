@@ -15,9 +15,9 @@ use kv_state::{
 };
 use kv_telemetry::audit::ResponseRecord;
 use kv_types::{
-    AccessChange, AdminRequest, BackupRequest, Condition, Consistency, Fault, MemberChange,
-    OrderedOperation, Permission, Request, WriteOperation, WriteRequest, encoded_len,
-    revocation::Revocation, ttl::Ttls,
+    AccessChange, AdminRequest, BackupRequest, Check, Compare, CompareKeys, Condition, Consistency,
+    Fault, MemberChange, OrderedOperation, Permission, RESTORE_MARKER, Request, WriteOperation,
+    WriteRequest, encoded_len, revocation::Revocation, ttl::Ttls,
 };
 use tokio::time::Instant;
 
@@ -63,6 +63,19 @@ pub(super) struct Admission {
     throttled: Option<Throttled>,
     /// Whether it must let the responses that wait for memory go first.
     needs_turn: bool,
+}
+
+/// Returns whether a request is a transaction that writes only while a restore is in progress.
+fn is_part_of_restore(request: &Request) -> bool {
+    let Request::Write(WriteRequest { operation: WriteOperation::Transaction(txn), .. }) = request
+    else {
+        return false;
+    };
+    let needs_marker = |Compare { keys, check }: &Compare| {
+        matches!(keys, CompareKeys::One(key) if key == RESTORE_MARKER)
+            && matches!(check, Check::Exists | Check::Value(..))
+    };
+    txn.otherwise.is_empty() && txn.when.first().is_some_and(needs_marker)
 }
 
 impl Pending {
@@ -289,6 +302,9 @@ impl Service {
 
         match ctx.protocol.is_etcd() {
             true => validation::check(&self.etcd_limits(), node, &request)?,
+            false if is_part_of_restore(&request) => {
+                validation::check(&self.restore_limits(), node, &request)?;
+            }
             false => validation::check(&self.local.limits, node, &request)?,
         }
         self.dispatcher.check_level(level::needed(&request))?;
@@ -373,6 +389,15 @@ impl Service {
             // As in etcd, a value is limited only by the size of its request.
             value_bytes: VALUE_BYTES_MAX,
             operations: limits.operations.max(operations),
+            ..limits.clone()
+        }
+    }
+
+    /// Returns the limits for a restore, which admit any value that a client of either protocol can write.
+    fn restore_limits(&self) -> Limits {
+        let (limits, settings) = (&self.local.limits, self.local.settings.load());
+        Limits {
+            value_bytes: limits.value_bytes.max(settings.etcd_request_bytes),
             ..limits.clone()
         }
     }

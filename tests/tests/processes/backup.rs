@@ -3,7 +3,13 @@
 use std::{env, fs, os::unix::fs::PermissionsExt as _, process::Command};
 
 use kv_client::{ErrorKind, Permission, Secret, all, prefix};
-use raft_rpc::RESTORE_MARKER;
+use raft_rpc::{
+    RESTORE_MARKER,
+    etcd::{
+        client::Channel,
+        messages::{LeaseGrantRequest, LeaseGrantResponse, PutRequest, PutResponse},
+    },
+};
 use tests::{
     cluster::{Cluster, node},
     programs,
@@ -111,6 +117,30 @@ async fn retried_restore_keeps_users_but_not_tokens() {
     let new_token = authenticate(&endpoint, "ci", "ci's").await.unwrap();
     shell(&cluster, &format!("KVCTL_TOKEN={new_token} kvctl get build/1"), 0);
     shell(&cluster, &format!("KVCTL_TOKEN={old_token} kvctl get build/1"), 4);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_accepts_the_longest_lease_and_the_largest_value_of_etcds_clients() {
+    const TTL: i64 = 9_000_000_000;
+    let mut cluster = Cluster::started(programs!(), 1).await;
+    shell(&cluster, "admin upgrade finish", 0);
+    let etcd = Channel::connect(&cluster.endpoint(node(1))).await.unwrap();
+    let grant = LeaseGrantRequest { ttl: TTL, id: 0 };
+    let granted = etcd.ask::<LeaseGrantResponse>("etcdserverpb.Lease/LeaseGrant", &grant).await;
+    let (value, lease) = (kv_test_client::value(1_535 << 10), granted.unwrap().id);
+    let put = PutRequest { key: "k".into(), value: value.clone(), lease, ..PutRequest::default() };
+    etcd.ask::<PutResponse>("etcdserverpb.KV/Put", &put).await.unwrap();
+    shell(&cluster, "admin snapshot save all.zst; admin backup run dest --once", 0);
+    for restore in ["snapshot restore all.zst", "backup restore dest"] {
+        wipe(&mut cluster, &[]).await;
+        shell(&cluster, &format!("admin {restore}"), 0);
+        let kv = cluster.client().await;
+        let (key, leases) = (kv.get("k").await.unwrap().unwrap(), kv.leases().await.unwrap());
+        assert!(key.value == value, "the value differs");
+        assert_eq!((leases[0].lease, leases[0].ttl_ms), (key.lease, TTL.cast_unsigned() * 1_000));
+        // The exception is for restores only.
+        assert_eq!(kv.put("k", value.clone()).await.unwrap_err().kind(), ErrorKind::TooLarge);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

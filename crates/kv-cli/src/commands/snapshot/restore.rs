@@ -10,6 +10,7 @@
 //! still be running, so the claim first gets a new suffix.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,6 +30,7 @@ use kv_types::{
     BackupChange, Incarnation, IncarnationOrigin, KeyRange, KeyValue, Limit,
     RESTORE_MARKER as MARKER, Response, RestoreMode,
     revision_clock::{SKEW_MAX_MS, first_revision},
+    ttl::TTL_MS_MAX,
     unix_ms,
 };
 use tokio::task::JoinSet;
@@ -270,6 +272,16 @@ impl RestoreJob {
         access.apply(RestoreMode::Finish { claim: self.claim.clone() }).await.map_err(failed)
     }
 
+    /// Grants a lease, and keeps it alive. One that lasts longer than a year needs an id of the client's choice.
+    async fn grant(&self, ttl: Duration) -> kv_client_core::Result<Lease> {
+        let grant = self.kv.lease(ttl).keep_alive();
+        if ttl <= Duration::from_millis(TTL_MS_MAX) {
+            return grant.await;
+        }
+        // etcd's clients read an id as a signed number.
+        grant.id((RandomState::new().hash_one(ttl) >> 1).max(1)).await
+    }
+
     /// Restores leases, keys and users. Returns the final revision.
     async fn fill(&self, input: &Input, expected: Checksum) -> Result<u64, Failure> {
         let mut reader = Reader::rewind(input)?;
@@ -277,10 +289,7 @@ impl RestoreJob {
         let progress = Progress::new(bytes);
         let (leases, first) = read_leases(&mut reader)?;
         let leases: BTreeMap<u64, Lease> = futures::stream::iter(leases)
-            .map(|(id, ttl)| {
-                let granted = self.kv.lease(ttl).keep_alive().into_future();
-                async move { granted.await.map(|lease| (id, lease)) }
-            })
+            .map(|(id, ttl)| async move { self.grant(ttl).await.map(|lease| (id, lease)) })
             .buffer_unordered(LEASES_IN_FLIGHT)
             .try_collect()
             .await
