@@ -41,6 +41,8 @@ pub struct Catalog {
     pub(super) index: Checked<Index>,
     /// The snapshots that have not expired, with the sizes of those that exist.
     pub(super) snapshots: BTreeMap<SnapshotId, Option<u64>>,
+    /// The snapshots that have expired, but still exist, as in an archive from which nothing is deleted.
+    pub(super) expired: Vec<SnapshotId>,
     /// The numbers and sizes of the segments from the newest snapshot on.
     pub(super) recent: Vec<(u64, u64)>,
     /// The packs and their sizes, in order.
@@ -67,16 +69,20 @@ impl Catalog {
         let index = checked(Index::read(from).await)?;
         let expected = index.as_ref().map_or(&[][..], |index| &index.snapshots);
         let mut snapshots: BTreeMap<_, _> = expected.iter().map(|id| (*id, None)).collect();
+        let mut expired = Vec::new();
         for (id, bytes) in snapshots::list(from).await? {
             if expected.first().is_none_or(|oldest| id >= *oldest) {
                 snapshots.insert(id, Some(bytes));
+            } else {
+                expired.push(id);
             }
         }
+        expired.sort_unstable();
         let base = snapshots.last_key_value().map_or(0, |(id, _)| id.segment);
         let (recent, packs) = list_segments(from, base).await?;
         let listed = recent.last().map_or(base, |(number, _)| *number);
         let last = listed.max(index.as_ref().map_or(0, |index| index.segment));
-        Ok(Self { index, snapshots, recent, packs, last })
+        Ok(Self { index, snapshots, expired, recent, packs, last })
     }
 
     /// Reads the catalog of a backup, and fails if there is nothing to restore.

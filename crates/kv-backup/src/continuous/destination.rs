@@ -5,7 +5,7 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, atomic::AtomicU64};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -48,6 +48,8 @@ pub struct Destination {
     keys: Keys,
     /// The lowest number of an index in the last listing.
     pub(super) oldest_index: Arc<AtomicU64>,
+    /// The highest number of an index that this process has seen or written.
+    pub(super) newest_index: Arc<AtomicU64>,
 }
 
 impl Destination {
@@ -83,6 +85,7 @@ impl Destination {
             observer,
             keys: Keys::default(),
             oldest_index: Arc::default(),
+            newest_index: Arc::default(),
         })
     }
 
@@ -199,6 +202,20 @@ impl Destination {
         }
     }
 
+    /// Returns whether a file exists.
+    pub(super) async fn has(&self, file: &str) -> Result<bool, BackupError> {
+        match self.size(file).await {
+            Err(BackupError::BadFile { .. }) => Ok(false),
+            size => size.map(|_| true),
+        }
+    }
+
+    /// Treats a directory as a bucket.
+    #[cfg(test)]
+    pub(super) fn like_bucket(self) -> Self {
+        Self { is_directory: false, ..self }
+    }
+
     pub(super) async fn size(&self, file: &str) -> Result<u64, BackupError> {
         match self.clients.general.head(&Location::from(file)).await {
             Ok(found) => Ok(found.size),
@@ -270,14 +287,14 @@ impl Destination {
     pub(super) async fn identify(&self, backup_id: u64) -> Result<u64, BackupError> {
         // Only the storage assigns these, so no copy can preserve them.
         let stamp = if self.is_directory {
-            let stat = |file| fs::metadata(self.name.join(file));
-            if stat(PROBE).is_err() {
+            if self.stat_probe().is_err() {
                 self.create(PROBE, PROBE_CONTENT).await?;
             }
-            let found = stat("").and_then(|directory| Ok((directory, stat(PROBE)?)));
             let (directory, probe) =
-                found.map_err(|it| BackupError::io(self.name_of(PROBE), it))?;
-            format!("{} {} {}.{}", directory.ino(), probe.ino(), probe.ctime(), probe.ctime_nsec())
+                self.stat_probe().map_err(|it| BackupError::io(self.name_of(PROBE), it))?;
+            // Inodes are reused. Not every file system has the time of birth.
+            let born = probe.created().ok().and_then(|it| it.duration_since(UNIX_EPOCH).ok());
+            format!("{} {} {}", directory.ino(), probe.ino(), born.unwrap_or_default().as_nanos())
         } else {
             self.check_conditional_writes().await?;
             let probe = self.clients.general.head(&PROBE.into()).await;
@@ -285,6 +302,26 @@ impl Destination {
             format!("{} {:?}", probe.last_modified.timestamp(), probe.version)
         };
         Ok(xxh3_64_with_seed(stamp.as_bytes(), backup_id).max(1))
+    }
+
+    /// Returns the numbers by which releases 0.5.0 and 0.6.0 have identified a directory.
+    pub(super) fn former_identities(&self, backup_id: u64) -> impl Iterator<Item = u64> + use<> {
+        let of_0_6 = self.stat_probe().ok().map(|(directory, probe)| {
+            let stamp = format!(
+                "{} {} {}.{}",
+                directory.ino(),
+                probe.ino(),
+                probe.ctime(),
+                probe.ctime_nsec()
+            );
+            xxh3_64_with_seed(stamp.as_bytes(), backup_id).max(1)
+        });
+        [backup_id].into_iter().chain(of_0_6)
+    }
+
+    /// Returns the metadata of a directory and of its probe.
+    fn stat_probe(&self) -> io::Result<(fs::Metadata, fs::Metadata)> {
+        Ok((fs::metadata(&self.name)?, fs::metadata(self.name.join(PROBE))?))
     }
 
     /// Fails unless the server refuses to create a file twice, which is all that keeps two writers from forking the chain.

@@ -3,6 +3,8 @@
 //! It is written after the files that it names, so it may lag behind them, and a backup can be restored without it. In a directory,
 //! it is the only file that is ever replaced. A bucket may keep every version of an object, and limit their number, so there each
 //! index has a new name. Readers accept both forms, since a backup can be copied from one kind of destination to the other.
+//!
+//! A listing costs as much as a put, and ten times a get. So a process remembers the newest number, and looks only for the next.
 
 use std::sync::atomic::Ordering;
 
@@ -18,7 +20,9 @@ use crate::error::BackupError;
 const FILE: &str = "index.zst";
 const FOLDER: &str = "index";
 /// Superseded files are deleted in batches of this size.
-const SUPERSEDED_MAX: usize = 12;
+const SUPERSEDED_MAX: u64 = 12;
+/// A reader that is more files behind than this lists them.
+const PROBES_MAX: u64 = 3;
 
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
 pub(super) struct Index {
@@ -40,7 +44,7 @@ impl Index {
         let read = async |file: &str| -> Result<Self, BackupError> {
             Ok(Unsealed::open(from.name_of(file), &from.get(file).await?)?.0)
         };
-        let Some(newest) = list(from).await?.pop() else { return read(FILE).await };
+        let Some(newest) = newest(from).await? else { return read(FILE).await };
         let (replaced, numbered) =
             (checked(read(FILE).await)?, checked(read(&path(newest)).await)?);
         let (own, other) =
@@ -63,15 +67,57 @@ impl Index {
         }
         let mut older = list(to).await?;
         let newest = older.pop();
-        to.replace(&path(newest.unwrap_or(0) + 1), content).await?;
+        let number = newest.unwrap_or(0) + 1;
+        to.replace(&path(number), content).await?;
+        to.newest_index.store(number, Ordering::Relaxed);
         // The one before stays, since a reader may just have listed it. Retention reports if files cannot be deleted.
         if newest.is_none() {
             drop(to.delete(FOLDER, [FILE.to_owned()].into_iter()).await);
-        } else if older.len() >= SUPERSEDED_MAX {
+        } else if !older.is_empty() {
             drop(to.delete(FOLDER, older.into_iter().map(path)).await);
         }
         Ok(())
     }
+
+    /// Writes the index to a bucket if the last one that this process has seen is still the newest. Returns whether it has.
+    pub(super) async fn write_if_next(
+        &self,
+        to: &Destination,
+        version: Version,
+    ) -> Result<bool, BackupError> {
+        let known = to.newest_index.load(Ordering::Relaxed);
+        // If others have written many, the next number is free again, but then the known one is deleted too.
+        let is_written = !to.is_directory()
+            && known > 0
+            && to.has(&path(known)).await?
+            && to.create(&path(known + 1), seal(version, self, &[])?.0).await?;
+        if is_written {
+            to.newest_index.store(known + 1, Ordering::Relaxed);
+            if known.is_multiple_of(SUPERSEDED_MAX) {
+                let superseded = (known - SUPERSEDED_MAX).max(1)..known;
+                drop(to.delete(FOLDER, superseded.map(path)).await);
+            }
+        }
+        Ok(is_written)
+    }
+}
+
+/// Returns the number of the newest numbered file.
+async fn newest(from: &Destination) -> Result<Option<u64>, BackupError> {
+    let known = from.newest_index.load(Ordering::Relaxed);
+    for number in (known..known + PROBES_MAX).filter(|_| known > 0) {
+        if from.has(&path(number + 1)).await? {
+            continue;
+        }
+        if number == known && !from.has(&path(known)).await? {
+            break;
+        }
+        from.newest_index.store(number, Ordering::Relaxed);
+        return Ok(Some(number));
+    }
+    let newest = list(from).await?.pop();
+    from.newest_index.store(newest.unwrap_or(0), Ordering::Relaxed);
+    Ok(newest)
 }
 
 fn path(number: u64) -> String {

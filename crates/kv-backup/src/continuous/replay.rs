@@ -50,7 +50,7 @@ impl Target {
 
     /// Returns the snapshots from which a replay can reach the target, the newest first.
     pub(super) fn bases(self, catalog: &Catalog) -> impl Iterator<Item = SnapshotId> {
-        let snapshots = catalog.snapshots.keys().rev().copied();
+        let snapshots = catalog.expired.iter().chain(catalog.snapshots.keys()).rev().copied();
         snapshots.filter(move |id| self.includes(id.revision, id.time_ms))
     }
 
@@ -249,11 +249,24 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
+    /// Returns whether a snapshot that includes a revision is dated well before it.
+    fn was_corrected(&self, revision: u64, time_ms: u64) -> bool {
+        let mut later = self.catalog.snapshots.keys().filter(|id| id.revision >= revision);
+        later.any(|id| time_ms.saturating_sub(id.time_ms) > SKEW_MAX_MS)
+    }
+
     /// Ends the replay at the first change after the target.
     fn stop_before(&mut self, next: &Entry, header: &Header) {
         match (self.target, next.time_ms) {
             // An imported history may skip revisions.
             (Target::Revision(revision), _) => self.head.revision = revision,
+            (Target::Time(_), Some(time_ms)) if self.was_corrected(next.revision, time_ms) => {
+                self.from.note(&format!(
+                    "warning: revision {} is left out because it is dated {}, but the clocks were set back afterwards; to be sure, \
+                     select a revision",
+                    next.revision, time_text(time_ms)
+                ));
+            }
             (Target::Time(_), _) if self.has_reached_target() => {}
             (Target::Time(_), None) => self.from.note(&format!(
                 "warning: the next revisions have no recorded times; using the last one known to be earlier: {}",

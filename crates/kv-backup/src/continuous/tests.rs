@@ -37,7 +37,7 @@ struct Backup {
     notes: mpsc::Receiver<String>,
     tail: Header,
     checksum: u64,
-    _directory: TempDir,
+    directory: TempDir,
 }
 
 const BASE: SnapshotId = SnapshotId { segment: 1, revision: 1, time_ms: 100, checksum: None };
@@ -55,7 +55,7 @@ impl Backup {
         Writer::begin(snapshot.rewound().unwrap(), &head).unwrap().finish().unwrap();
         to.upload(&BASE.path(), &snapshot).await.unwrap();
         let tail = Header { revision: 1, since: 1, ..Header::default() };
-        let mut backup = Self { to, notes, tail, checksum: 0, _directory: directory };
+        let mut backup = Self { to, notes, tail, checksum: 0, directory };
         backup.append(&[], (100, 100), SavedAccess::Unknown).await;
         backup
     }
@@ -113,6 +113,26 @@ impl Backup {
             ..Index::default()
         };
         index.write(&self.to, sealed::Version::Plain).await.unwrap();
+    }
+
+    /// Adds a snapshot at the newest segment, and makes `others` the rest of the index.
+    async fn snapshot(&self, time_ms: u64, others: &[SnapshotId]) {
+        let Header { number: segment, revision, until_ms, .. } = self.tail;
+        let (id, file) = (
+            SnapshotId { segment, revision, time_ms, checksum: None },
+            Input::temporary(String::new()).unwrap(),
+        );
+        let head = Head { revision, access: users(false), ..Head::default() };
+        Writer::begin(file.rewound().unwrap(), &head).unwrap().finish().unwrap();
+        self.to.upload(&id.path(), &file).await.unwrap();
+        let snapshots = [others, &[id]].concat();
+        let index = Index { segment, revision, until_ms, snapshots, ..Index::default() };
+        index.write(&self.to, sealed::Version::Plain).await.unwrap();
+    }
+
+    /// Opens the destination as another process would.
+    fn reopen(&self) -> Destination {
+        Destination::open(self.directory.path(), Arc::clone(self.to.observer())).unwrap()
     }
 
     /// Returns the first line of the restored state, and the warnings.
@@ -199,4 +219,61 @@ async fn verify_reports_revisions_without_times() {
     backup.append(&[200, 0], (300, 300), SavedAccess::Unknown).await;
     backup.append(&[0, 400, 0], (500, 500), SavedAccess::Unknown).await;
     assert_eq!(verify(&backup.to).await.unwrap().untimed, [(3, 4), (6, 6)]);
+}
+
+#[tokio::test]
+async fn a_restore_warns_about_changes_from_before_a_clock_was_set_back() {
+    let mut backup = Backup::new().await;
+    backup.append(&[], (HOUR, HOUR), SavedAccess::Unknown).await;
+    for time_ms in [HOUR + 100, HOUR + 200] {
+        backup.append(&[time_ms], (time_ms, time_ms), SavedAccess::Unknown).await;
+    }
+    backup.snapshot(900, &[BASE]).await;
+    let (head, said) = backup.restore(Target::Time(800)).await;
+    assert!(head.revision == 1 && said.contains("clocks were set back"), "{head:?}: {said}");
+    let (head, said) = backup.restore(Target::Time(900)).await;
+    assert_eq!((head.revision, &*said), (3, ""));
+}
+
+#[tokio::test]
+async fn an_archive_restores_what_its_index_has_expired() {
+    let mut backup = Backup::new().await;
+    backup.append(&[200, 300], (400, 400), SavedAccess::Unknown).await;
+    backup.snapshot(400, &[]).await;
+    assert_eq!(backup.restore(Target::Revision(2)).await.0.revision, 2);
+}
+
+#[tokio::test]
+async fn a_directory_keeps_its_identity_when_its_permissions_change() {
+    use std::{fs, os::unix::fs::PermissionsExt as _};
+    let (backup, other) = (Backup::new().await, Backup::new().await);
+    let identity = backup.to.identify(7).await.unwrap();
+    let (probe, former) =
+        (backup.directory.path().join("probe"), backup.to.former_identities(7).last());
+    // The time of a change is coarse.
+    while backup.to.former_identities(7).last() == former {
+        fs::set_permissions(&probe, fs::Permissions::from_mode(0o640)).unwrap();
+    }
+    assert_eq!(backup.reopen().identify(7).await.unwrap(), identity);
+    assert_ne!(other.to.identify(7).await.unwrap(), identity);
+}
+
+#[tokio::test]
+async fn writers_of_a_bucket_notice_each_other_however_far_they_are_behind() {
+    let backup = Backup::new().await;
+    let [ours, theirs] = [(); 2].map(|()| backup.reopen().like_bucket());
+    let (at, plain) = (|segment| Index { segment, ..Index::default() }, sealed::Version::Plain);
+    let mut segment = 10;
+    at(segment).write(&ours, plain).await.unwrap();
+    for lead in [1, 2, 5, 30] {
+        assert_eq!(Index::read(&theirs).await.unwrap().segment, segment);
+        for _ in 0..lead {
+            segment += 1;
+            assert!(at(segment).write_if_next(&theirs, plain).await.unwrap());
+        }
+        assert!(!at(0).write_if_next(&ours, plain).await.unwrap(), "{lead} behind");
+        assert_eq!(Index::read(&ours).await.unwrap().segment, segment);
+    }
+    let files = std::fs::read_dir(backup.directory.path().join("index")).unwrap().count();
+    assert!(files <= 14, "{files} files remain");
 }

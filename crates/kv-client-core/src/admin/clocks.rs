@@ -77,17 +77,20 @@ impl Cluster {
         self.clocks().await.best_ms()
     }
 
-    /// Returns the `/node.json` of a voter, or `None` if the node is too old to tell the cluster time in it.
+    /// Returns the `/node.json` of a member, or `None` if the node is too old to tell the cluster time in it.
     ///
     /// # Errors
     /// No node responds, or the user may neither operate the cluster nor read all keys.
     #[doc(hidden)]
     pub async fn timed_summary(&self) -> Result<Option<String>> {
         let unknown = || {
-            let (message, hint) = ("no voter has responded", "check `kvctl status`");
+            let (message, hint) = ("no member has responded", "check `kvctl status`");
             Error::new(ErrorKind::Unavailable, Effect::None, message, hint)
         };
-        let info = self.first_info(|info| info.status.voter).await.ok_or_else(unknown)?;
+        // A client of the admin socket may reach only a learner.
+        let info =
+            self.first_info(|it| it.status.members.iter().any(|member| member.id == it.status.id));
+        let info = info.await.ok_or_else(unknown)?;
         if info.description.levels.highest < CLUSTER_TIME_LEVEL {
             return Ok(None);
         }

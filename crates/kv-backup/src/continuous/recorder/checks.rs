@@ -86,10 +86,13 @@ impl Recorder<'_> {
     }
 
     pub(super) async fn write_index(&mut self) -> Result<(), Stop> {
-        self.merge_stored_index().await?;
-        self.check_tail().await?;
         let (index, version) = self.index();
-        index.write(self.destination, version).await?;
+        let is_whole = !self.destination.is_directory() && self.check_tail().await.is_ok();
+        if !(is_whole && index.write_if_next(self.destination, version).await?) {
+            self.merge_stored_index().await?;
+            self.check_tail().await?;
+            self.index().0.write(self.destination, version).await?;
+        }
         self.next_index = Timer::after(HEARTBEAT);
         Ok(())
     }

@@ -20,12 +20,12 @@ use kv_client_core::{
     Client, ErrorKind,
     internals::{FIRST_REVISION, bytes_text},
 };
-use kv_types::{AccessReport, IncarnationId};
+use kv_types::{AccessReport, BackupReport, IncarnationId};
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, timeout};
 
 use self::handover::Handover;
-use self::upkeep::{Merging, Upkeep};
+use self::upkeep::{Merging, Task, Upkeep};
 use super::ages::{Ages, read_cluster_time};
 use super::clocks::{Clocks, SKEW_MAX_MS};
 use super::destination::Destination;
@@ -41,6 +41,8 @@ use crate::snapshot::{SavedAccess, Source, check_not_restoring};
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(5);
 /// How often users are exported although their listing is unchanged. Only that finds a new password, but each export is audited.
 const EXPORT_EVERY: Duration = Duration::from_secs(60);
+/// The time for which the cluster time may be unknown before that is reported.
+const CLUSTER_TIME_PATIENCE: Duration = Duration::from_secs(60);
 /// A snapshot is taken early once the later segments exceed this size and twice its own, which bounds the time of a restore.
 const REPLAY_BYTES: u64 = 256 << 20;
 
@@ -123,8 +125,14 @@ pub(super) struct Recorder<'a> {
     /// The position that was last reported, unless the cluster keeps no record of backups.
     reported: Option<u64>,
     is_refused: bool,
-    /// Why the latest snapshot failed; empty if it did not.
-    failure: String,
+    /// The background tasks whose latest attempt has failed, and why.
+    failures: BTreeMap<Task, String>,
+    /// The task that `upkeep` is running.
+    upkeep_task: Task,
+    /// The time from which a failure to read the cluster time counts as lasting.
+    cluster_time_overdue: Timer,
+    /// Whether the cluster has a record of this path under another host name.
+    may_have_moved: bool,
     /// The revision of the snapshot that is being read.
     snapshot_hold: Weak<u64>,
     merging: Merging,
@@ -202,7 +210,13 @@ impl<'a> Recorder<'a> {
     pub(super) async fn round(&mut self) -> Result<(), Stop> {
         if self.identity == 0 {
             let identity = self.destination.identify(self.tail.backup_id).await;
-            self.identity = identity.map_err(Stop::unless_transient)?;
+            let identity = identity.map_err(Stop::unless_transient)?;
+            // A report under the id of an earlier release moves that record to the present name.
+            let former = self.destination.former_identities(self.tail.backup_id);
+            for id in former.filter(|_| self.may_have_moved) {
+                self.slot.report(BackupReport { id, ..BackupReport::default() }).await;
+            }
+            self.identity = identity;
             // The report also brings the cluster time up to date.
             self.report_position(self.needed()).await;
         }
@@ -262,9 +276,19 @@ impl<'a> Recorder<'a> {
     async fn read_clocks(&mut self) {
         let before = std::mem::replace(&mut self.clocks, Clocks::read(self.kv).await);
         self.ages.track(self.snapshots.keys().copied(), self.tail.until_ms);
-        // If this fails, the snapshots only age later.
-        if let Ok(Ok(cluster_time_ms)) = timeout(HEARTBEAT, read_cluster_time(self.kv)).await {
-            self.ages.advance(cluster_time_ms);
+        let read = timeout(HEARTBEAT, read_cluster_time(self.kv)).await;
+        match read.map_err(|it| it.to_string()).and_then(|it| it.map_err(|it| it.to_string())) {
+            Ok(cluster_time_ms) => {
+                self.ages.advance(cluster_time_ms);
+                self.cluster_time_overdue = Timer::after(CLUSTER_TIME_PATIENCE);
+                self.succeeded(Task::Ageing);
+            }
+            Err(error) if self.cluster_time_overdue.is_due() => {
+                self.cluster_time_overdue = Timer::after(CLUSTER_TIME_PATIENCE);
+                self.failed(Task::Ageing, &error);
+            }
+            // The snapshots only age later.
+            Err(_passing) => {}
         }
         if before.disagreement().is_none() {
             self.warn_about_clocks();
@@ -314,7 +338,11 @@ impl<'a> Recorder<'a> {
         let hold = Arc::new(revision);
         self.snapshot_hold = Arc::downgrade(&hold);
         self.save(self.observation(revision, access)).await?;
-        let time_ms = self.tail.seen_ms.max(self.written_ms().unwrap_or_default());
+        // After a correction, the dates of the latest changes are in the future, although those have happened.
+        let time_ms = match self.is_misdated {
+            true => self.clocks.latest_ms(),
+            false => self.tail.seen_ms.max(self.written_ms().unwrap_or_default()),
+        };
         let id = SnapshotId { segment: self.tail.number, revision, time_ms, checksum: None };
         self.ages.start(id);
         let to = self.destination.clone();
@@ -330,7 +358,7 @@ impl<'a> Recorder<'a> {
             bytes_text(bytes)
         ));
         self.snapshots.insert(id, Some(bytes));
-        self.failure.clear();
+        self.succeeded(Task::Snapshot);
         (self.next_index, self.next_report) = Default::default();
     }
 

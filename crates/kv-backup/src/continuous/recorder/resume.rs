@@ -1,5 +1,6 @@
 //! Decides whether a cluster may continue a backup, and from where.
 
+use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Weak;
 
@@ -9,7 +10,9 @@ use tokio::task::JoinSet;
 
 use super::handover::Handover;
 use super::upkeep::Merging;
-use super::{FIRST_REVISION, HEARTBEAT, RecordOptions, Recorder, Stop, Timer};
+use super::{
+    CLUSTER_TIME_PATIENCE, FIRST_REVISION, HEARTBEAT, RecordOptions, Recorder, Stop, Task, Timer,
+};
 use crate::continuous::catalog::Catalog;
 use crate::continuous::clocks::Clocks;
 use crate::continuous::destination::Destination;
@@ -72,6 +75,8 @@ impl<'a> Recorder<'a> {
         tail.until_ms = catalog.idle_until(tail.number).unwrap_or_default().max(tail.until_ms);
         let has_hole = catalog.recent.windows(2).any(|pair| pair[0].0 + 1 != pair[1].0);
         let replay_bytes = catalog.recent.iter().map(|(_, bytes)| bytes).sum();
+        let mut names = backups.iter().flat_map(|it| &it.list).map(|it| &it.name);
+        let may_have_moved = names.any(|name| slot.has_path_of(name) && *name != slot.name);
         let mut recorder = Self {
             kv,
             destination,
@@ -82,7 +87,10 @@ impl<'a> Recorder<'a> {
             is_seamless: false,
             reported: backups.as_ref().map(|_| 0),
             is_refused: false,
-            failure: String::new(),
+            failures: BTreeMap::new(),
+            upkeep_task: Task::Expiry,
+            cluster_time_overdue: Timer::after(CLUSTER_TIME_PATIENCE),
+            may_have_moved,
             snapshot_hold: Weak::new(),
             merging: Merging::of(&catalog),
             cluster_number: kv.directory().cluster_number(),

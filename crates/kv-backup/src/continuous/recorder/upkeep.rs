@@ -1,5 +1,7 @@
 //! What a recorder does besides appending: retention, merging, and reports to the cluster.
 
+use std::{fmt::Display, time::Duration};
+
 use kv_types::{BackupMode, BackupReport};
 use tokio::time::timeout;
 
@@ -8,7 +10,6 @@ use crate::continuous::catalog::{Catalog, checked};
 use crate::continuous::packs::{self, Merged};
 use crate::continuous::snapshots::SnapshotId;
 use crate::continuous::{retention, system_time};
-use std::time::Duration;
 
 /// How often the backup is reported to the cluster while its position stays the same. A report costs a log entry.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
@@ -52,13 +53,42 @@ pub(super) enum Upkeep {
     Merged(Merged),
 }
 
+/// The work that a recorder retries without stopping.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Task {
+    Snapshot,
+    /// Reading the cluster time, by which snapshots age.
+    Ageing,
+    Expiry,
+    Merge,
+}
+
 impl Recorder<'_> {
+    /// Reports a failure to the operator, and to the cluster until the task has succeeded.
+    pub(super) fn failed(&mut self, task: Task, failure: &impl Display) {
+        let what = match task {
+            Task::Snapshot => "a snapshot failed, retrying",
+            Task::Ageing => "cannot read the cluster time, so no snapshot is due or expires",
+            Task::Expiry | Task::Merge => "cannot delete or merge old files",
+        };
+        self.destination.note(&format!("warning: {what}: {failure}"));
+        let text =
+            if task == Task::Snapshot { failure.to_string() } else { format!("{what}: {failure}") };
+        self.failures.insert(task, text);
+        self.next_report = Timer::default();
+    }
+
+    pub(super) fn succeeded(&mut self, task: Task) {
+        if self.failures.remove(&task).is_some() {
+            self.next_report = Timer::default();
+        }
+    }
+
     pub(super) fn collect_background_work(&mut self) {
         match self.uploading.try_join_next().map(flatten) {
             Some(Ok(uploaded)) => self.add_snapshot(uploaded),
             Some(Err(failure)) => {
-                self.destination.note(&format!("warning: a snapshot failed, retrying: {failure}"));
-                (self.failure, self.next_report) = (failure.to_string(), Timer::default());
+                self.failed(Task::Snapshot, &failure);
                 self.next_upload = Timer::after(RETRY_AFTER);
             }
             None => {}
@@ -66,8 +96,7 @@ impl Recorder<'_> {
         match self.upkeep.try_join_next().map(flatten) {
             Some(Ok(step)) => self.record_upkeep(step),
             Some(Err(failure)) => {
-                self.destination
-                    .note(&format!("warning: cannot delete or merge old files: {failure}"));
+                self.failed(self.upkeep_task, &failure);
                 (self.deleted_before, self.next_upkeep) = (None, Timer::after(RETRY_AFTER));
             }
             None => {}
@@ -82,8 +111,9 @@ impl Recorder<'_> {
                     .note(&format!("warning: {problem}; keeping the snapshot before it"));
                 self.snapshots.insert(id, None);
             }
-            Upkeep::Deleted => {}
+            Upkeep::Deleted => self.succeeded(Task::Expiry),
             Upkeep::Merged(Merged { upto, has_more }) => {
+                self.succeeded(Task::Merge);
                 self.merging.upto = upto;
                 // A job that has to end leaves the rest to its next run.
                 if has_more && self.slot.mode == BackupMode::Continuous {
@@ -128,6 +158,7 @@ impl Recorder<'_> {
             return Ok(());
         };
         let from = self.destination.clone();
+        self.upkeep_task = Task::Expiry;
         // An older snapshot can stand in for a damaged one, so it must not be deleted on trust.
         if self.snapshots.range(..oldest).next().is_some() && self.verified != Some(oldest) {
             self.upkeep.spawn(async move {
@@ -158,6 +189,7 @@ impl Recorder<'_> {
             self.write_index().await?;
         }
         let to = self.destination.clone();
+        self.upkeep_task = Task::Merge;
         let numbers = self.merging.upto + 1..=self.tail.number - UNMERGED;
         let snapshots: Vec<u64> = self.snapshots.keys().map(|id| id.segment).collect();
         self.upkeep
@@ -217,7 +249,7 @@ impl Recorder<'_> {
             position,
             until_ms: self.base().map_or(0, |_| self.tail.until_ms),
             chain: self.tail.last_loss.unwrap_or(self.tail.since),
-            failure: self.failure.clone(),
+            failure: self.failures.values().next().cloned().unwrap_or_default(),
             ..BackupReport::default()
         };
         let is_refused = !self.slot.report(report).await;
