@@ -90,7 +90,7 @@ impl From<&StorageSettings> for StorageConfig {
 /// The history retention. A revision is kept while either limit covers it. The leader's settings apply to all nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HistoryConfig {
-    /// The number of past revisions that can be read.
+    /// The number of past revisions that can be read, unless the quota is nearly full.
     pub revisions: usize,
     /// How far back in time the store can be read, unless disk space is low.
     pub time: Duration,

@@ -56,8 +56,6 @@ pub use model::{
     session::{EVICTED, IDLE_MAX_MS, OUTSTANDING_MAX, SESSIONS_MAX},
     state::{FIRST_REVISION, level_of},
 };
-#[doc(hidden)]
-pub use read::sorted_export::SortedExport;
 pub use read::{
     cost::{Budget, Footprint},
     digest::{Checked, Digest, Slice},
@@ -68,4 +66,6 @@ pub use read::{
     response_size,
     txn_response::{ResponseAccount, read_on_account},
 };
+#[doc(hidden)]
+pub use read::{sorted_export::SortedExport, timeline::StoredAges};
 pub use user::{Author, NOBODY, SUPERUSER, UserId};

@@ -52,6 +52,10 @@ impl Quota {
         self.usage = usage;
     }
 
+    pub(crate) const fn is_nearly_full(&self) -> bool {
+        self.usage.exceeds(WARN_PERCENT)
+    }
+
     /// Returns the usage while the quota is exceeded.
     pub(crate) fn exceeded(&self) -> Option<Usage> {
         self.is_exceeded.then_some(self.usage)

@@ -1,13 +1,13 @@
 //! [`HistoryPolicy`]: decides when old history is compacted.
 //!
 //! The leader applies its own settings and logs a compaction, as a client would, so all nodes reject the same reads
-//! regardless of their settings. Every node samples the revision over cluster time, so that a new leader knows the
-//! age of a revision. A node has no samples from before it started, and compacts that history once its start is old
-//! enough.
+//! regardless of their settings. Every node samples the revision over cluster time, which no wrong clock can advance,
+//! so that a new leader knows the age of a revision. For the history from before its start or its last snapshot, it has only
+//! the stored times.
 
 use std::collections::VecDeque;
 
-use kv_state::jobs::Applied;
+use kv_state::{StoredAges, jobs::Applied};
 
 use crate::config::HistoryConfig;
 
@@ -17,6 +17,21 @@ const SAMPLES: u32 = 60;
 /// History is compacted in steps of the retained revisions divided by this number, because each step costs a log
 /// entry and a durable edit in the engine.
 const STEPS: u64 = 10;
+
+/// The shortest time between two compactions that ignore the number of revisions.
+const YIELD_EVERY_MS: u64 = 10_000;
+
+/// No store reaches this number of revisions, so it turns automatic compaction off.
+const NEVER: u64 = 1_000_000_000_000;
+
+/// The lack of space that shortens the history.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Pressure {
+    /// The disk is low, so `history.time` yields.
+    pub(crate) on_disk: bool,
+    /// The quota is nearly full, so `history.revisions` yields.
+    pub(crate) on_quota: bool,
+}
 
 /// The compaction schedule. Performs no I/O: the caller supplies progress.
 #[derive(Debug)]
@@ -29,13 +44,17 @@ pub(crate) struct HistoryPolicy {
     samples: VecDeque<(u64, u64)>,
     /// The compaction revision, including a compaction that is only proposed.
     oldest: u64,
+    /// The cluster time from which the number of revisions may yield again.
+    yields_at_ms: u64,
 }
 
 impl HistoryPolicy {
     pub(crate) fn new(config: HistoryConfig, applied: &Applied) -> Self {
         let time_ms = u64::try_from(config.time.as_millis()).unwrap_or(u64::MAX);
         let (revisions, samples) = (config.revisions as u64, VecDeque::new());
-        let mut policy = Self { revisions, time_ms, now_ms: 0, revision: 0, samples, oldest: 0 };
+        let (now_ms, revision, oldest, yields_at_ms) = (0, 0, 0, 0);
+        let mut policy =
+            Self { revisions, time_ms, now_ms, revision, samples, oldest, yields_at_ms };
         policy.observe(applied);
         policy
     }
@@ -61,31 +80,54 @@ impl HistoryPolicy {
         self.now_ms.saturating_sub(at_ms) >= self.time_ms
     }
 
-    /// Returns the compaction revision that the revision limit allows, if that advances by at least one step.
-    fn by_count(&self) -> Option<u64> {
-        let oldest = self.revision.saturating_sub(self.revisions);
+    /// Returns `oldest` if compacting to it advances by at least one step.
+    fn whole_step(&self, oldest: u64) -> Option<u64> {
         (oldest >= self.oldest + (self.revisions / STEPS).max(1)).then_some(oldest)
     }
 
-    /// Returns whether a compaction is only waiting for time to pass.
-    pub(crate) fn is_pending(&self) -> bool {
-        self.by_count().is_some()
+    /// Returns the compaction revision that the revision limit allows.
+    fn by_count(&self) -> Option<u64> {
+        self.whole_step(self.revision.saturating_sub(self.revisions))
     }
 
-    /// Returns the revision to compact to, at most once. If disk space is low (`is_short`), the time limit is ignored.
-    pub(crate) fn take_due(&mut self, is_short: bool) -> Option<u64> {
-        let by_count = self.by_count()?;
-        let by_time = self.samples.front().filter(|(at_ms, _revision)| self.is_old(*at_ms));
-        let oldest = match by_time {
-            _ if is_short => by_count,
-            Some((_at_ms, revision)) => by_count.min(*revision),
-            None => return None,
-        };
-        if oldest < self.oldest + (self.revisions / STEPS).max(1) {
-            return None;
+    /// Returns the compaction revision that the time limit allows. A stored time counts as old only if both the clock of the leader
+    /// that logged the state and `unix_ms`, this node's own, say so.
+    fn by_time(&self, stored: &StoredAges, unix_ms: Option<u64>) -> u64 {
+        let sampled = self.samples.front().filter(|(at_ms, _revision)| self.is_old(*at_ms));
+        let elapsed_ms = self.now_ms.saturating_sub(stored.cluster_time_ms);
+        let now_ms = stored.unix_ms.saturating_add(elapsed_ms).min(unix_ms.unwrap_or(0));
+        let is_old = |(_, at_ms): &&(u64, u64)| now_ms.saturating_sub(*at_ms) >= self.time_ms;
+        let stored = stored.revisions.iter().rfind(is_old);
+        sampled.map_or(0, |it| it.1).max(stored.map_or(0, |it| it.0)).min(self.revision)
+    }
+
+    const fn yields(&self, pressure: Pressure) -> bool {
+        pressure.on_quota && self.revisions < NEVER && self.oldest < self.revision
+    }
+
+    /// Returns whether a compaction is only waiting for time to pass.
+    pub(crate) fn is_pending(&self, pressure: Pressure) -> bool {
+        self.by_count().is_some() || self.yields(pressure)
+    }
+
+    /// Returns the revision to compact to, at most once.
+    pub(crate) fn take_due(
+        &mut self,
+        pressure: Pressure,
+        stored: &StoredAges,
+        unix_ms: Option<u64>,
+    ) -> Option<u64> {
+        let by_time = self.by_time(stored, unix_ms);
+        let regular = self.by_count().and_then(|by_count| {
+            self.whole_step(if pressure.on_disk { by_count } else { by_count.min(by_time) })
+        });
+        let is_yielding =
+            self.yields(pressure) && by_time > self.oldest && self.now_ms >= self.yields_at_ms;
+        if is_yielding {
+            self.yields_at_ms = self.now_ms + YIELD_EVERY_MS;
         }
-        self.oldest = oldest;
-        Some(oldest)
+        self.oldest = regular.max(is_yielding.then_some(by_time))?;
+        Some(self.oldest)
     }
 }
 
@@ -96,6 +138,16 @@ mod tests {
     use super::*;
 
     const HOUR_MS: u64 = 60 * 60 * 1000;
+
+    const NONE: Pressure = Pressure { on_disk: false, on_quota: false };
+    const DISK: Pressure = Pressure { on_disk: true, ..NONE };
+    const QUOTA: Pressure = Pressure { on_quota: true, ..NONE };
+
+    impl HistoryPolicy {
+        fn due(&mut self, pressure: Pressure) -> Option<u64> {
+            self.take_due(pressure, &StoredAges::default(), None)
+        }
+    }
 
     fn policy(revisions: usize, time: Duration) -> HistoryPolicy {
         HistoryPolicy::new(HistoryConfig { revisions, time }, &Applied::default())
@@ -109,18 +161,18 @@ mod tests {
     fn revision_limit_compacts_in_steps() {
         let mut policy = policy(1_000, Duration::ZERO);
         policy.observe(&at(1, 1_099));
-        assert_eq!((policy.is_pending(), policy.take_due(false)), (false, None));
+        assert_eq!((policy.is_pending(NONE), policy.due(NONE)), (false, None));
         policy.observe(&at(1, 1_100));
-        assert_eq!((policy.is_pending(), policy.take_due(false)), (true, Some(100)));
+        assert_eq!((policy.is_pending(NONE), policy.due(NONE)), (true, Some(100)));
         assert_eq!(
-            (policy.is_pending(), policy.take_due(false)),
+            (policy.is_pending(NONE), policy.due(NONE)),
             (false, None),
             "proposed only once"
         );
         policy.observe(&Applied { oldest_revision: 1_500, ..at(1, 2_550) });
-        assert_eq!(policy.take_due(false), None, "a client has compacted further");
+        assert_eq!(policy.due(NONE), None, "a client has compacted further");
         policy.observe(&at(1, 2_600));
-        assert_eq!(policy.take_due(false), Some(1_600));
+        assert_eq!(policy.due(NONE), Some(1_600));
     }
 
     #[test]
@@ -129,7 +181,7 @@ mod tests {
         // A thousand revisions a minute, for two hours.
         for minute in 0..=120 {
             policy.observe(&at(minute * 60_000, minute * 1_000));
-            let Some(oldest) = policy.take_due(false) else { continue };
+            let Some(oldest) = policy.due(NONE) else { continue };
             let age_ms = minute * 60_000 - oldest * 60;
             assert!(age_ms >= HOUR_MS, "{oldest} was compacted after {age_ms} ms");
             assert!(
@@ -141,26 +193,67 @@ mod tests {
         assert!(policy.samples.len() <= SAMPLES as usize + 2, "{} samples", policy.samples.len());
         // Writes almost stop. Age alone does not allow a compaction.
         policy.observe(&at(4 * HOUR_MS, 120_100));
-        assert_eq!(policy.take_due(false), Some(119_100), "the last 1,000 revisions are kept");
+        assert_eq!(policy.due(NONE), Some(119_100), "the last 1,000 revisions are kept");
         policy.observe(&at(9 * HOUR_MS, 120_150));
-        assert_eq!((policy.is_pending(), policy.take_due(false)), (false, None));
+        assert_eq!((policy.is_pending(NONE), policy.due(NONE)), (false, None));
     }
 
     #[test]
-    fn restart_delays_compaction_unless_space_is_low() {
+    fn restart_without_stored_times_delays_compaction_unless_space_is_low() {
         let started = at(5 * HOUR_MS, 50_000);
         let config = HistoryConfig { revisions: 1_000, time: Duration::from_secs(3_600) };
         let mut policy = HistoryPolicy::new(config, &started);
         policy.observe(&at(6 * HOUR_MS - 1, 90_000));
         assert_eq!(
-            (policy.is_pending(), policy.take_due(false)),
+            (policy.is_pending(NONE), policy.due(NONE)),
             (true, None),
             "it may be a minute old"
         );
         let mut short = HistoryPolicy::new(config, &started);
         short.observe(&at(5 * HOUR_MS, 90_000));
-        assert_eq!(short.take_due(true), Some(89_000));
+        assert_eq!(short.due(DISK), Some(89_000));
         policy.observe(&at(6 * HOUR_MS, 90_000));
-        assert_eq!(policy.take_due(false), Some(50_000), "the revision at startup");
+        assert_eq!(policy.due(NONE), Some(50_000), "the revision at startup");
+    }
+
+    #[test]
+    fn stored_time_counts_only_if_both_clocks_agree() {
+        let config = HistoryConfig { revisions: 1_000, time: Duration::from_secs(3_600) };
+        let due = |logged_hour: u64, own_hour: u64| {
+            let revisions = Vec::from_iter((1..=5).map(|hour| (hour * 10_000, hour * HOUR_MS)));
+            let stored =
+                StoredAges { cluster_time_ms: 7, unix_ms: logged_hour * HOUR_MS, revisions };
+            let mut policy = HistoryPolicy::new(config, &at(7, 90_000));
+            policy.take_due(NONE, &stored, Some(own_hour * HOUR_MS))
+        };
+        assert_eq!([due(5, 5), due(5, 9_000), due(9_000, 5)], [Some(40_000); 3]);
+        assert_eq!(due(5, 0), None);
+    }
+
+    #[test]
+    fn full_quota_overrides_the_number_of_revisions_but_not_the_time() {
+        let mut policy = policy(100_000, Duration::from_secs(3_600));
+        policy.observe(&at(HOUR_MS, 200));
+        policy.observe(&at(2 * HOUR_MS - 1, 300));
+        assert_eq!((policy.is_pending(QUOTA), policy.due(QUOTA)), (true, None));
+        policy.observe(&at(2 * HOUR_MS, 400));
+        assert_eq!(
+            [NONE, DISK, QUOTA, QUOTA].map(|it| policy.due(it)),
+            [None, None, Some(200), None]
+        );
+    }
+
+    #[test]
+    fn full_quota_compacts_at_intervals_and_only_where_that_is_automatic() {
+        let mut policy = policy(1_000, Duration::ZERO);
+        let due =
+            [(0, 5), (YIELD_EVERY_MS - 1, 6), (YIELD_EVERY_MS, 7)].map(|(now_ms, revision)| {
+                policy.observe(&at(now_ms, revision));
+                policy.due(QUOTA)
+            });
+        assert_eq!((due, policy.is_pending(QUOTA)), ([Some(5), None, Some(7)], false));
+        policy.revisions = NEVER;
+        policy.observe(&at(HOUR_MS, 9));
+        assert_eq!((policy.is_pending(QUOTA), policy.due(QUOTA)), (false, None));
     }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kv_state::{command, level::Level};
 use raft_core::{Micros, RoleKind};
 
-use super::Consensus;
+use super::{Consensus, history::Pressure};
 
 impl<W> Consensus<W> {
     /// Supplies the wall clock, as the time since the Unix epoch. Without it, revisions get no time.
@@ -27,9 +27,13 @@ impl<W> Consensus<W> {
         self.wall_clock.take_due(now, stamp_ms).map(|unix_ms| (command::set_clock(unix_ms), None))
     }
 
+    const fn pressure(&self) -> Pressure {
+        Pressure { on_disk: self.disk.is_short, on_quota: self.disk.quota.is_nearly_full() }
+    }
+
     /// Returns when to log a tick. Sessions, history and leases expire by cluster time, even without writes.
     pub(super) fn tick_at(&self) -> Option<Micros> {
-        let is_needed = self.applied.sessions > 0 || self.history.is_pending();
+        let is_needed = self.applied.sessions > 0 || self.history.is_pending(self.pressure());
         let regular = self.clock.tick_at().filter(|_at| is_needed);
         let checkpoint = self.clock.checkpoint_at().filter(|_at| self.leases.has_bounds());
         regular.into_iter().chain(checkpoint).min()
@@ -43,7 +47,12 @@ impl<W> Consensus<W> {
         }
         let [expiry, extension] = self.take_lease_commands();
         let leads = self.role.role == RoleKind::Leader;
-        let oldest = if leads { self.history.take_due(self.disk.is_short) } else { None };
+        let pressure = self.pressure();
+        let oldest = if leads && self.history.is_pending(pressure) {
+            self.history.take_due(pressure, &self.state.stored_ages(), self.wall_clock.unix_ms(now))
+        } else {
+            None
+        };
         let commands = [ticks.then(command::tick), expiry, extension, oldest.map(command::compact)];
         let level_raises = self.take_level_raises().into_iter();
         let level_raises =

@@ -22,6 +22,11 @@ impl WallClock {
         self.reading = Some((now, unix));
     }
 
+    pub(crate) fn unix_ms(&self, now: Micros) -> Option<u64> {
+        let (read_at, unix) = self.reading?;
+        u64::try_from((unix + now.since(read_at)).as_micros().div_ceil(1000)).ok()
+    }
+
     /// Forgets what was logged, because the entry may be lost or superseded.
     pub(crate) const fn forget(&mut self) {
         self.logged_offset_ms = None;
@@ -29,9 +34,7 @@ impl WallClock {
 
     /// Returns the Unix time to log before commands with the cluster time `stamp_ms`, unless the log already implies it.
     pub(crate) fn take_due(&mut self, now: Micros, stamp_ms: u64) -> Option<u64> {
-        let (read_at, unix) = self.reading?;
-        let unix_ms = (unix + now.since(read_at)).as_micros().div_ceil(1000);
-        let unix_ms = u64::try_from(unix_ms).ok()?;
+        let unix_ms = self.unix_ms(now)?;
         let derived_ms = self.logged_offset_ms.map(|offset| stamp_ms.wrapping_add(offset));
         if derived_ms.is_some_and(|derived| derived.wrapping_sub(unix_ms) <= AHEAD_MAX_MS) {
             return None;

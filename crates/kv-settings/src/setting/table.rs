@@ -295,7 +295,7 @@ pub static SETTINGS: &[Setting] = &[
         "One memory budget for request bodies, responses, streams, watches and password hashing over all protocols; by default, half of `node.memory`; capped at a quarter of the process's memory limit"),
 
     count!("history.revisions", "history-revisions", "KV_HISTORY_REVISIONS", history.revisions, 1_000..=1_000_000_000_000,
-        "Minimum number of old revisions kept for reads and watches"),
+        "Minimum number of old revisions kept for reads and watches; fewer if the quota is nearly full"),
     duration!("history.time", "history-time", "KV_HISTORY_TIME", history.time, Duration::ZERO..=Duration::MAX,
         "Minimum time that old revisions are kept; less if disk space is low"),
     file_size!("history.backup-hold", "history-backup-hold", "KV_HISTORY_BACKUP_HOLD", operations.backup_hold_bytes, 0..=u64::MAX,

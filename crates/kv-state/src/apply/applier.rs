@@ -165,6 +165,7 @@ impl Applier {
         let reader =
             StateReader::new(node, live.clone(), event_cache.clone(), live_access.clone(), limits);
         reader.publish_backups(&backups);
+        reader.publish_ages(&store.view(), &state);
         let mut this = Self {
             node,
             listings: reader.listings().clone(),
@@ -343,6 +344,7 @@ impl Applier {
         self.live_access.replace_extensions(loaded.extensions);
         self.backups = loaded.backups;
         self.reader.publish_backups(&self.backups);
+        self.reader.publish_ages(&store.view(), &self.state);
         self.timeline = Timeline::load(&store.view(), &self.state)?;
         self.floor = store.floor(DATA).0;
         self.formats = Formats::OLDEST;

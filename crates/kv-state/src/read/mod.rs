@@ -17,5 +17,5 @@ pub(crate) mod reader;
 pub mod response_size;
 pub(crate) mod sorted_export;
 mod space;
-mod timeline;
+pub(crate) mod timeline;
 pub(crate) mod txn_response;

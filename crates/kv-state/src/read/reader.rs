@@ -78,6 +78,7 @@ pub struct StateReader {
     /// The history before this revision is another store's, so no pin may bridge it.
     pins_from: Arc<AtomicU64>,
     backups: Arc<ArcSwap<BackupTable>>,
+    pub(super) stored_ages: Arc<ArcSwap<super::timeline::StoredAges>>,
     /// Whether the compacted history that backups hold is readable.
     reads_held: bool,
     pub(super) backlog: Arc<Backlog>,
@@ -168,6 +169,7 @@ impl StateReader {
             pin: None,
             pins_from: Arc::default(),
             backups: Arc::default(),
+            stored_ages: Arc::default(),
             reads_held: false,
             backlog: Arc::default(),
             disk_reserve: Arc::default(),

@@ -1,6 +1,6 @@
 //! Looks up the time and the author of revisions, and the revision at a time.
 
-use std::ops::Bound;
+use std::{ops::Bound, sync::Arc};
 
 use bytes::Bytes;
 use kv_types::{AdminResponse, Fault, Outcome, Response, Threshold, WireStamp, ttl::CreatedLeases};
@@ -17,6 +17,20 @@ use crate::{
 
 /// The number of leases at which a listing ends with the current revision.
 const LEASES_PAGE: Threshold = Threshold::new("page of created leases", 1 << 14);
+
+/// The number of revisions in [`StoredAges`].
+const AGES: u64 = 64;
+
+/// The ages of some revisions in the history, by their stored times, when the state was loaded.
+#[derive(Debug, Default)]
+pub struct StoredAges {
+    /// The cluster time of that state, in milliseconds.
+    pub cluster_time_ms: u64,
+    /// Its Unix time, by the clock of the leader that logged it.
+    pub unix_ms: u64,
+    /// Evenly spaced revisions, oldest first, each with the Unix time at which the store had reached it.
+    pub revisions: Vec<(u64, u64)>,
+}
 
 #[expect(clippy::missing_errors_doc, reason = "the released methods list them")]
 impl Reads<'_> {
@@ -99,6 +113,26 @@ impl StateReader {
             has_row = rows.next().map_err(failed)?;
         }
         Ok(created)
+    }
+
+    /// Returns the ages as of the last start or snapshot. Does no I/O.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn stored_ages(&self) -> Arc<StoredAges> {
+        self.stored_ages.load_full()
+    }
+
+    /// Reads the ages from a state that has just been loaded. A revision whose row is damaged only counts as young.
+    pub(crate) fn publish_ages(&self, view: &View, state: &State) {
+        let first = state.floor().max(state.clock.ordered_from);
+        let step = state.revision.saturating_sub(first).div_ceil(AGES);
+        let picked = (1..=AGES).map(|at| (first + at * step).min(state.revision));
+        let dated = picked.filter_map(|it| Some((it, self.reached_at(view, it).ok()??)));
+        self.stored_ages.store(Arc::new(StoredAges {
+            cluster_time_ms: state.cluster_time_ms,
+            unix_ms: state.clock.unix_ms(state.cluster_time_ms).unwrap_or(0),
+            revisions: dated.collect(),
+        }));
     }
 
     fn spans(&self, view: &View, key: &[u8]) -> Result<Vec<Span>, Fault> {
