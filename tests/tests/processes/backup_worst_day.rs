@@ -133,7 +133,7 @@ async fn a_restore_checks_the_limits_first_and_can_be_repeated_under_a_quota() {
     let saved =
         shell(&cluster, "kvctl snapshot save all.zst 2> /dev/null; kvctl export | cksum", 0);
 
-    wipe(&mut cluster, &["--limits-value", "100KiB"]).await;
+    wipe(&mut cluster, &["--limits-value", "100KiB", "--etcd-max-request-bytes", "100KiB"]).await;
     assert_contains(&shell(&cluster, "kvctl snapshot restore all.zst", 4), "nothing was changed");
     assert_eq!(shell(&cluster, "kvctl range --count", 0), "0\n");
 
