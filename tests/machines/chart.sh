@@ -86,7 +86,7 @@ run_helm uninstall kv
 kubectl create secret generic age --from-file identity=backup.key > /dev/null
 restore=(kv "$chart" --values values.yaml --set "restore.from=/backups/kv,restore.identitySecret=age,restore.replacesOriginal=true")
 refused 'delete the old claims' install "${restore[@]}"
-kubectl delete pvc --selector app.kubernetes.io/instance=kv > /dev/null
+kubectl delete pvc --selector app.kubernetes.io/instance=kv,app.kubernetes.io/name=kv > /dev/null
 run_helm install "${restore[@]}"
 check_cluster 3
 equal 1 "$(as_shop get shop/a)"
