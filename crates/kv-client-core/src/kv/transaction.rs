@@ -453,7 +453,7 @@ impl Txn {
     }
 
     /// Runs the transaction only if this lock is still held. Otherwise neither list of operations is applied, and the commit
-    /// fails with [`LockLost`](ErrorKind::LockLost). The check takes one level of nesting.
+    /// fails with [`LockLost`](crate::ErrorKind::LockLost). The check takes one level of nesting.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
