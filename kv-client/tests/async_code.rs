@@ -212,3 +212,17 @@ fn client_outlives_the_runtime_of_its_first_call_and_of_its_creation() {
         assert_renews(&orphan.await?).await
     });
 }
+
+#[test]
+fn idle_client_replaces_its_session_before_the_store_expires_it() {
+    run_on(1, async |cluster| {
+        let (kv, mut sessions) = (cluster.client(), Vec::new());
+        for minutes in [0, 20, 20, 31] {
+            tokio::time::advance(Duration::from_secs(60 * minutes)).await;
+            kv.put("key", "").await?;
+            sessions.push(cluster.parts(1).state.applied().sessions);
+        }
+        assert_eq!(sessions, [1, 1, 1, 2]);
+        Ok(())
+    });
+}

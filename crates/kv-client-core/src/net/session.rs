@@ -20,10 +20,12 @@
 use std::collections::VecDeque;
 use std::future::Future;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kv_types::{SessionTag, Threshold};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
 
 use crate::error::Result;
 
@@ -32,6 +34,10 @@ pub(crate) const WINDOW: Threshold = Threshold::new("session window", 1024).at_l
 
 /// The upper limit for the first number, which keeps numbers short on the wire.
 const FIRST_MAX: u64 = 1 << 48;
+
+/// The idle time after which a session is replaced: half of that after which the store expires it. If a write had to be repeated
+/// before the client learned of the expiry, its outcome would be unknown.
+const IDLE_MAX: Duration = Duration::from_secs(30 * 60);
 
 /// The session of a client and its clones.
 #[derive(Debug)]
@@ -59,6 +65,8 @@ struct SequenceWindow {
     lowest: u64,
     /// For each number from `lowest` up to `next`: whether its call has ended.
     ended: VecDeque<bool>,
+    /// When the last number was assigned.
+    used_at: Instant,
 }
 
 /// The permit for a write, with its number. Returned when dropped.
@@ -113,8 +121,9 @@ impl Sessions {
                     if self.state.lock().current.is_none() {
                         let session = register().await?;
                         let (next, lowest, ended) = (self.first, self.first, VecDeque::new());
+                        let used_at = Instant::now();
                         self.state.lock().current =
-                            Some(SequenceWindow { session, next, lowest, ended });
+                            Some(SequenceWindow { session, next, lowest, ended, used_at });
                     }
                     drop(registering);
                 }
@@ -123,13 +132,14 @@ impl Sessions {
     }
 
     fn take_number(&self) -> Allocation {
-        let mut state = self.state.lock();
+        let (mut state, now) = (self.state.lock(), Instant::now());
+        state.current.take_if(|it| it.ended.is_empty() && now - it.used_at > IDLE_MAX);
         match &mut state.current {
             None => Allocation::NoSession,
             Some(numbers) if numbers.ended.len() >= WINDOW.get() => Allocation::WindowFull,
             Some(numbers) => {
                 let sequence = numbers.next;
-                numbers.next += 1;
+                (numbers.next, numbers.used_at) = (sequence + 1, now);
                 numbers.ended.push_back(false);
                 Allocation::Number { session: numbers.session, sequence, lowest: numbers.lowest }
             }
