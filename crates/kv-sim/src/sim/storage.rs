@@ -202,6 +202,9 @@ impl World {
 
     fn drill_slow_disks(&mut self, leader: usize) -> Result<(), String> {
         self.counts.slow_disk_drills += 1;
+        // For ten stall thresholds after its links were slow, a leader limits its backlog, whatever delays it.
+        let calm = (11 * self.plan.raft.persist_stall).as_micros();
+        self.run_for(calm.try_into().unwrap_or(u64::MAX));
         let terms = self.checkers.terms_led();
         // Longer than the time after which a leader's log counts as stalled.
         let delay = self.random.between(6 * SECOND / 5, 2 * SECOND);
