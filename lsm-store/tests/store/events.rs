@@ -4,7 +4,7 @@ use std::ops::Bound::Unbounded;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use lsm_store::events::{Event, EventSink, Listener};
 use lsm_store::perf::measure;
@@ -297,4 +297,39 @@ fn log_roll_events_are_emitted() {
     let segments: Vec<u64> = seen.iter().filter_map(segment).collect();
     assert!(begun > 3 && segments.len() as u64 == begun, "{begun} were begun: {seen:?}");
     assert!(segments.windows(2).all(|two| two[0] + 1 == two[1]), "{segments:?}");
+}
+
+/// Sends the time of each failure of a background job.
+#[derive(Debug)]
+struct Failures(Sender<Instant>);
+
+impl Listener for Failures {
+    fn on_event(&self, event: &Event) {
+        if matches!(event, Event::JobFailed { .. }) {
+            let _test_has_ended = self.0.send(Instant::now());
+        }
+    }
+}
+
+#[test]
+fn failing_compaction_pauses_between_attempts() {
+    let (vfs, (sender, failures)) = (Arc::new(MemVfs::new(1)), channel());
+    let partitions = vec![PartitionOptions { name: "data".to_owned(), keep: Keep::All }];
+    let events = EventSink::new(Arc::new(Failures(sender)));
+    let options = Options { events, l0_trigger: 100, l0_stop: 101, ..Options::new(7, partitions) };
+    let open = |options| {
+        Store::open(Arc::<MemVfs>::clone(&vfs), Path::new("/store"), options, Executor::Threads)
+    };
+    let store = open(options.clone()).expect("opens");
+    for index in 1..=4 {
+        put(&store, index);
+        store.flush().expect("flushes");
+    }
+    drop(store);
+    let (when, kind, path_contains) = (FaultWhen::Always, FaultKind::Io, ".sst".to_owned());
+    vfs.add_fault(Fault { ops: OpSet::WRITES, when, kind, path_contains });
+    let _store = open(Options { l0_trigger: 2, ..options }).expect("opens");
+    let next = |_| failures.recv_timeout(Duration::from_secs(60)).expect("it is attempted again");
+    let [first, .., last]: [Instant; 6] = std::array::from_fn(next);
+    assert!(last - first >= Duration::from_millis(100), "{:?}", last - first);
 }

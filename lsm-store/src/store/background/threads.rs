@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TrySendError, bounded};
 use lsm_table::error::{Error, Result};
@@ -83,8 +83,8 @@ type ThreadMain = fn(&Inner, &Receiver<()>);
 /// # Errors
 /// `Io` if a thread cannot be spawned; the threads already started are stopped.
 pub(crate) fn start(inner: &Arc<Inner>, receivers: WakeupReceivers) -> Result<Vec<JoinHandle<()>>> {
-    let flush: ThreadMain = |inner, wakeup| run_jobs(inner, wakeup, Inner::flush_once);
-    let compact: ThreadMain = |inner, wakeup| run_jobs(inner, wakeup, Inner::compact_once);
+    let flush: ThreadMain = |inner, wakeup| run_jobs(inner, wakeup, Inner::flush_once, true);
+    let compact: ThreadMain = |inner, wakeup| run_jobs(inner, wakeup, Inner::compact_once, false);
     let mut mains: Vec<(&str, Receiver<()>, ThreadMain)> = vec![
         ("lsm-flush", receivers.flush, flush),
         ("lsm-delete", receivers.obsolete_files, obsolete_files::run),
@@ -158,16 +158,22 @@ impl Drop for PoisonOnPanic<'_> {
 }
 
 /// Runs `job` after each wakeup until no work is due or it fails.
-fn run_jobs(inner: &Inner, wakeup: &Receiver<()>, job: fn(&Inner) -> Result<bool>) {
-    let mut backoff = None;
+///
+/// A compaction wakes its own threads, also when it fails, so only a job that `is_urgent` lets a wakeup end its backoff.
+fn run_jobs(
+    inner: &Inner,
+    wakeup: &Receiver<()>,
+    job: fn(&Inner) -> Result<bool>,
+    is_urgent: bool,
+) {
+    let mut backoff: Option<(Duration, Instant)> = None;
     loop {
         let woken = match backoff {
             None => wakeup.recv().map_err(|_closed| RecvTimeoutError::Disconnected),
-            Some(wait) => wakeup.recv_timeout(wait),
+            Some((_, until)) => wakeup.recv_deadline(until),
         };
-        match woken {
-            Ok(()) | Err(RecvTimeoutError::Timeout) => {}
-            Err(RecvTimeoutError::Disconnected) => return,
+        if woken == Err(RecvTimeoutError::Disconnected) {
+            return;
         }
         loop {
             if inner.state.lock().closing {
@@ -176,17 +182,14 @@ fn run_jobs(inner: &Inner, wakeup: &Receiver<()>, job: fn(&Inner) -> Result<bool
                 inner.schedule_compaction();
                 return;
             }
-            match job(inner) {
-                Ok(true) => backoff = None,
-                Ok(false) => {
-                    backoff = None;
-                    break;
-                }
-                Err(_recorded) => {
-                    backoff =
-                        Some(backoff.map_or(BACKOFF_MIN, |b: Duration| (b * 2).min(BACKOFF_MAX)));
-                    break;
-                }
+            if !is_urgent && backoff.is_some_and(|(_, until)| Instant::now() < until) {
+                break;
+            }
+            let ran = job(inner);
+            let wait = backoff.map_or(BACKOFF_MIN, |(wait, _)| (wait * 2).min(BACKOFF_MAX));
+            backoff = ran.is_err().then(|| (wait, Instant::now() + wait));
+            if !matches!(ran, Ok(true)) {
+                break;
             }
         }
     }
