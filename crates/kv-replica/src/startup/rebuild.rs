@@ -35,7 +35,7 @@ use lsm_store::{
     vfs::{Vfs, VfsLock, create_dir_durable},
 };
 use raft_core::{
-    Entry, LogIndex, LogPos, Membership, PersistSeq, Quarantine, StartError, Term, WriteOp,
+    Ballot, Entry, LogIndex, LogPos, Membership, PersistSeq, Quarantine, StartError, Term, WriteOp,
 };
 use raft_log::{
     FetchError, LogDone, LogJob,
@@ -249,6 +249,12 @@ impl Damaged<'_> {
 
         let entries = salvaged.entries_after(held, usize::MAX);
         let end = entries.last().map_or(held, |entry| entry.pos);
+        // Older files were copied over the directory, as in a rollback by kubeadm. The vote keeps the node from casting another.
+        let is_ballot_stale = ballot.term < end.term;
+        let ballot = match is_ballot_stale {
+            true => Ballot { term: end.term, voted_for: Some(self.config.node_id) },
+            false => ballot,
+        };
         let is_complete = salvaged.last >= Some(held.index)
             && salvaged.end(ballot.term).is_some_and(|had| end >= had);
         if let Some(base) = base.clone().filter(|_| is_complete) {

@@ -121,3 +121,28 @@ fn image_that_is_found_in_time_may_hear_of_a_later_term() {
     call(&mut cluster, &mut own, &mut peers[1]);
     assert_ne!(own.take_detection(), Some(Detection::Late));
 }
+
+/// kubeadm undoes an upgrade by copying the files from before it over the directory.
+#[test]
+fn only_voter_starts_after_older_files_were_copied_over_its_own() {
+    let mut cluster = Cluster::with(1, 8, tune);
+    fill(&mut cluster, 0, 3);
+    let vfs = cluster.node(1).vfs.clone();
+    let older = vfs.fork();
+    for round in 1..3 {
+        fill(&mut cluster, round, 200);
+        cluster.crash(1, CrashPolicy::KEEP_ALL);
+        cluster.start(1).unwrap();
+    }
+    fill(&mut cluster, 3, 3);
+    let newest = cluster.content(1);
+    cluster.crash(1, CrashPolicy::KEEP_ALL);
+    for file in older.files().iter().filter(|it| !it.ends_with("LOCK")) {
+        let _absent = vfs.unlink(file);
+        vfs.create_new(file).unwrap().write_all_at(&older.content(file).unwrap(), 0).unwrap();
+    }
+    cluster.start(1).unwrap();
+    cluster.await_leader();
+    cluster.run(50);
+    assert_eq!(cluster.content(1), newest);
+}
