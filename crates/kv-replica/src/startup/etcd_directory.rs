@@ -1,6 +1,9 @@
-//! Detects etcd's data in a data directory. A node cannot read it, and would start healthy and empty beside it.
+//! Detects data that a node would not read: etcd's, or a store one level away. It would start healthy and empty beside it.
 
-use std::{io, path::Path};
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
 
 use kv_state::identity::IDENTITY_FILE;
 use lsm_store::vfs::Vfs;
@@ -13,6 +16,9 @@ pub const IMPORTING_FILE: &str = "IMPORTING";
 pub const IMPORTED_FILE: &str = "IMPORTED";
 
 const LOG_TARGET: &str = "kv_server::replica::etcd_directory";
+
+/// The directory within a volume in which Bitnami's chart keeps the store.
+const NESTED_DIR: &str = "data";
 
 /// One page. A smaller file is the note with which `kv-server etcd` keeps etcd from starting.
 const DATABASE_BYTES_MIN: u64 = 1 << 10;
@@ -36,7 +42,7 @@ pub fn refuse_unfinished_import(vfs: &dyn Vfs, dir: &Path) -> Result<(), OpenErr
     Err(OpenError::Directory { operation: "use", dir: dir.to_owned(), source })
 }
 
-/// Checks that `dir` is neither an etcd data directory nor its `member/` subdirectory.
+/// Checks that `dir` is neither an etcd data directory nor its `member/` subdirectory, and is not empty beside a store.
 ///
 /// Only logs a warning if a node already uses the directory, which earlier releases allowed.
 ///
@@ -49,8 +55,10 @@ pub fn refuse_etcd_directory(vfs: &dyn Vfs, dir: &Path) -> Result<(), OpenError>
         "member/"
     } else if holds("snap/db") || holds("snap") && holds("wal") {
         "snap/"
-    } else {
+    } else if holds(IDENTITY_FILE) {
         return Ok(());
+    } else {
+        return refuse_other_layout(vfs, dir);
     };
     if holds(IMPORTING_FILE) || holds(IMPORTED_FILE) && holds(IDENTITY_FILE) {
         return Ok(());
@@ -66,4 +74,52 @@ pub fn refuse_etcd_directory(vfs: &dyn Vfs, dir: &Path) -> Result<(), OpenError>
     let reason = format!("it holds etcd's {found}, which has to be imported: {HOW_TO_IMPORT}");
     let source = io::Error::new(io::ErrorKind::InvalidData, reason);
     Err(OpenError::Directory { operation: "use", dir: dir.to_owned(), source })
+}
+
+/// Checks that an empty `dir` does not miss a store by one level. Bitnami's chart keeps it in `data/`, and others in the volume's root.
+fn refuse_other_layout(vfs: &dyn Vfs, dir: &Path) -> Result<(), OpenError> {
+    let is_store = |dir: &PathBuf| {
+        [IDENTITY_FILE, "member/snap/db"]
+            .iter()
+            .any(|it| vfs.exists(&dir.join(it)).unwrap_or(false))
+    };
+    let above = dir.parent().filter(|_| dir.ends_with(NESTED_DIR)).map(Path::to_owned);
+    let Some(store) = above.into_iter().chain([dir.join(NESTED_DIR)]).find(is_store) else {
+        return Ok(());
+    };
+    let reason = format!(
+        "it is empty, but there is a store in {}: use that directory (in the Helm chart, change `bitnami.enabled`), or move it away",
+        store.display()
+    );
+    let source = io::Error::new(io::ErrorKind::InvalidData, reason);
+    Err(OpenError::Directory { operation: "use", dir: dir.to_owned(), source })
+}
+
+#[cfg(test)]
+mod tests {
+    use lsm_store::{
+        small_file,
+        vfs::{MemVfs, create_dir_durable},
+    };
+
+    use super::*;
+
+    fn starts(dir: &str, files: &[&str]) -> bool {
+        let vfs = MemVfs::new(1);
+        for file in files.iter().map(Path::new) {
+            create_dir_durable(&vfs, file.parent().unwrap()).unwrap();
+            small_file::replace(&vfs, file, b"").unwrap();
+        }
+        refuse_etcd_directory(&vfs, Path::new(dir)).is_ok()
+    }
+
+    #[test]
+    fn empty_directory_beside_a_store_is_refused() {
+        assert!(!starts("/v", &["/v/data/IDENTITY"]) && !starts("/v", &["/v/data/member/snap/db"]));
+        assert!(!starts("/v/data", &["/v/IDENTITY"]) && !starts("/v/data", &["/v/member/snap/db"]));
+        assert!(starts("/v", &["/v/IDENTITY", "/v/data/IDENTITY"]), "it is in use");
+        assert!(starts("/v/data", &["/v/IDENTITY", "/v/data/IDENTITY"]), "it is in use");
+        assert!(starts("/v", &["/v/data/notes", "/v/other/IDENTITY"]));
+        assert!(starts("/v/other", &["/v/IDENTITY"]));
+    }
 }
