@@ -34,6 +34,7 @@ tests:
       - { series: 'kv_log_write_duration_seconds_bucket{job="kv",instance="a",le="0.25"}', values: "0+100x120" }
       - { series: 'kv_log_write_duration_seconds_bucket{job="kv",instance="a",le="+Inf"}', values: "0+100x120" }
       - { series: 'kv_raft_peer_lag_entries{job="kv",instance="a",peer="2"}', values: "20000x120" }
+      - { series: 'kv_store_damaged_tables{job="kv",instance="a"}', values: "1x120" }
       - { series: 'kv_disk_free_bytes{job="kv",instance="a"}', values: "1000000000-5000000x120" }
       - { series: 'kv_alarm{job="kv",instance="a",name="certificate"}', values: "1x120" }
       - { series: 'kv_requests_total{job="kv",instance="a",op="put",result="ok"}', values: "0+90x120" }
@@ -57,6 +58,7 @@ tests:
           - { labels: '{alertname="KvLeaderChangesOften"}', value: 1 }
           - { labels: '{alertname="KvLogWritesSlow"}', value: 1 }
           - { labels: '{alertname="KvPeerBehind"}', value: 1 }
+          - { labels: '{alertname="KvDataDamaged"}', value: 1 }
           - { labels: '{alertname="KvDiskFillsUp"}', value: 1 }
           - { labels: '{alertname="KvAlarm"}', value: 1 }
           - { labels: '{alertname="KvRequestsFail"}', value: 1 }

@@ -107,7 +107,7 @@ impl ClientBuilder {
     /// Sets the timeout of each call, retries included. Calls can override it. The default is [`DEFAULT_TIMEOUT`].
     /// [Example](Self)
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = timeout;
+        self.timeout = timeout.min(crate::net::retry::TIMEOUT_MAX);
         self
     }
 

@@ -18,8 +18,9 @@ use kv_net::Connector;
 use kv_replica::{Halted, OpenError, Parts, Progress, Repairer, StartReport, roll_call::RollCall};
 use kv_runtime::{entropy, spawn_on};
 use kv_state::level::{Level, RELEASE};
-use kv_telemetry::{Telemetry, audit::Audit, metrics::MeteredConnector};
+use kv_telemetry::{Telemetry, audit::Audit, jobs::FailingJobs, metrics::MeteredConnector};
 use kv_types::AdminRequest;
+use kv_types::ImportStage;
 use lsm_store::{Executor, vfs::Vfs};
 use raft_core::MembershipError;
 use raft_rpc::{ClusterId, Hello, Purpose, StorageId};
@@ -50,7 +51,10 @@ use crate::{
         tls::{NodeTls, PeerConnector, listener::Listener},
     },
     control::Control,
-    discovery::{DiscoveryEnv, EtcdOrigin, Search},
+    discovery::{
+        DiscoveryEnv, EtcdOrigin, Search,
+        token_guard::{self, TokenGuard},
+    },
     dispatch::{bootstrap::Bootstrap, dispatcher::Dispatcher, preflight::Preflight},
     driver::{
         apply::ApplyDriver,
@@ -181,7 +185,8 @@ impl Node {
         let env = &Environment { vfs: Arc::clone(&dir) as _, ..env.clone() };
         let (clock, settings) = (Clock::start(), env.settings.load_full());
         let audit = Audit::new(config.node_id.get());
-        let (events, damage_reports) = storage_events::listen(config.node_id);
+        let jobs = Arc::default();
+        let (events, damage_reports) = storage_events::listen(config.node_id, Arc::clone(&jobs));
         let mut replica_config = replica_config(config)?;
         (replica_config.storage.events, replica_config.progress) =
             (events, Arc::clone(&env.progress));
@@ -213,14 +218,14 @@ impl Node {
             .map_err(NodeError::Audit)?;
         audit.record_applied(replica.applier.take_audit(), replica.report.last.index.0);
 
-        let local = local_node(config, env, &replica, replica_config.newest_level, clock);
+        let local = local_node(config, env, &replica, replica_config.newest_level, clock, jobs);
         local.events.add_start(RELEASE);
         replica
             .report
             .mended
             .iter()
             .for_each(|it| local.events.add_incident(EventKind::Repair, it));
-        local.events.save();
+        local.events.save(&local.jobs);
         let parts = assemble(config, env, local, audit, &replica);
         let monitor =
             Arc::new(Monitor::new(&parts, env.listeners.clone(), replica.consensus.status()));
@@ -333,6 +338,7 @@ fn local_node(
     replica: &Parts<Waiter>,
     newest_level: Level,
     clock: Clock,
+    jobs: Arc<FailingJobs>,
 ) -> LocalNode {
     let identity = &replica.identity;
     let (cluster, storage) = (ClusterId(identity.cluster_id), StorageId(identity.storage_id));
@@ -341,6 +347,8 @@ fn local_node(
     hello.versions.highest = kv_types::CURRENT_VERSION;
     let members = env.settings.load().members.clone();
     let is_founder = !replica.consensus.status().membership.nodes().is_empty();
+    let import = env.settings.load().etcd_import.as_ref().map(|it| it.stage);
+    let is_new = replica.report.formatted || import.is_some_and(|it| it != ImportStage::Done);
     let has_list = config.join.is_some() && members.peers.is_empty();
     let mut local = LocalNode {
         id: config.node_id,
@@ -361,11 +369,13 @@ fn local_node(
         election_timeout: config.raft.election,
         disk_stall: config.raft.disk_stall,
         newest_level,
-        may_bootstrap: replica.report.formatted && is_founder,
+        may_bootstrap: is_new && is_founder,
         log_end: replica.report.last.index,
         vfs: Arc::clone(&env.vfs),
         data_dir: config.data_dir.clone(),
         events: EventLog::open(Arc::clone(&env.vfs), &config.data_dir),
+        jobs,
+        may_be_clone: false,
         client_gate: ClientGate::new(&env.settings.load()),
         clock,
         lifecycle: Lifecycle::new(),
@@ -374,6 +384,7 @@ fn local_node(
     local.destination = local.configured_address().filter(|address| {
         !local.members.is_auto() && !registered.is_empty() && !registered.contains(address)
     });
+    local.may_be_clone = token_guard::examine(&local, &registered, replica.report.formatted);
     local
 }
 
@@ -449,13 +460,17 @@ fn assemble(
 
 /// Adds TLS to the connector, where the node's certificate or a peer's URL calls for it.
 fn secure(env: &Environment, parts: &NodeParts) -> Arc<dyn Connector> {
-    Arc::new(PeerConnector {
+    let connector = Arc::new(PeerConnector {
         tls: env.dialling_tls(),
         cluster: Arc::downgrade(&parts.cluster),
         connector: Arc::clone(&parts.cluster.locator) as _,
         access: Some(parts.auth.live.clone()),
         secured: Arc::default(),
-    })
+    });
+    match parts.local.may_be_clone {
+        true => Arc::new(TokenGuard::new(connector, &parts.local.members.token)),
+        false => connector,
+    }
 }
 
 fn spawn_tasks(
@@ -656,7 +671,7 @@ impl Threads {
         }
         // On another thread, because the disk may hang. Without it, the next start reports a crash.
         let node = Arc::clone(local);
-        drop(local.lifecycle.spawn("kv-events", move || node.events.save()));
+        drop(local.lifecycle.spawn("kv-events", move || node.events.save(&node.jobs)));
         if !local.lifecycle.join(JOIN_TIMEOUT) {
             tracing::error!(target: LOG_TARGET, "some threads did not exit in time; the disk may be hung");
         }

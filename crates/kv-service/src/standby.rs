@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use kv_telemetry::jobs::Job;
 use kv_types::{
     AccessChange, AdminRequest, CompareKeys, Fault, Request, STANDBY_MARKER, WriteOperation,
     WriteRequest,
@@ -87,7 +88,10 @@ pub(crate) async fn clean_up_after_cut_over(service: Arc<Service>) {
             && let Some(change) = next_removal()
         {
             let write = WriteRequest { tag: None, operation: WriteOperation::Access(change) };
-            if service.call(&ctx, Op::new(Request::Write(write), PROPOSAL_TIMEOUT)).await.is_ok() {
+            let removed =
+                service.call(&ctx, Op::new(Request::Write(write), PROPOSAL_TIMEOUT)).await;
+            service.local.jobs.record(Job::CleanUp, &removed);
+            if removed.is_ok() {
                 continue;
             }
         }

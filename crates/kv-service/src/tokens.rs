@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use kv_state::{command, level::Level};
+use kv_telemetry::jobs::Job as BackgroundJob;
 use kv_types::{AccessChange, Redacted, Request, WriteOperation, WriteRequest};
 use tokio::time::Instant;
 
@@ -27,7 +28,9 @@ pub(crate) async fn maintain_token_key(service: Arc<Service>) {
                 token_key: Redacted::default(),
             });
             let request = Request::Write(WriteRequest { tag: None, operation });
-            match service.call(&ctx, Op::new(request, PROPOSAL_TIMEOUT)).await {
+            let installed = service.call(&ctx, Op::new(request, PROPOSAL_TIMEOUT)).await;
+            service.local.jobs.record(BackgroundJob::Tokens, &installed);
+            match installed {
                 Ok(_written) => {
                     tracing::info!(target: LOG_TARGET, "installed a new token signing key")
                 }
@@ -56,7 +59,10 @@ pub(crate) async fn extend_tokens(service: Arc<Service>) {
             let is_applied = matches!(batch.wait_until(deadline).await.pop(), Some(Some(Ok(_))))
                 && service.barrier(PROPOSAL_TIMEOUT).await.is_ok();
             if is_applied {
+                service.local.jobs.succeeded(BackgroundJob::Tokens);
                 service.auth.confirm_extensions(&tokens);
+            } else {
+                service.local.jobs.failed(BackgroundJob::Tokens, "their use cannot be logged");
             }
         }
         // This also batches the extensions of many tokens.

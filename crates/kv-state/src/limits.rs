@@ -19,7 +19,7 @@ pub const TTL_MS_MIN: u64 = kv_types::ttl::TTL_MS_MIN;
 pub const TTL_MS_MAX: u64 = kv_types::ttl::TTL_MS_MAX;
 
 /// The maximum TTL of a lease with a client-chosen id in milliseconds, as in etcd.
-pub const LONG_TTL_MS_MAX: u64 = 9_000_000_000_000;
+pub const LONG_TTL_MS_MAX: u64 = kv_types::ttl::LONG_TTL_MS_MAX;
 
 /// The maximum number of items in a page.
 pub const PAGE_ITEMS_MAX: usize = 65_536;

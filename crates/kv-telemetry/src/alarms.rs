@@ -17,6 +17,7 @@
 //! | `kept_data` | the node has kept data aside, or has voted as an outdated copy | the operator has deleted that directory |
 //! | `address` | no peer has been able to connect to the node since it started | one connects |
 //! | `backup` | the history that a backup [holds](crate::holds) is about to be given up, or was | that backup continues, or is dropped |
+//! | `job_failing` | a [background job](crate::jobs) has been failing for a minute | it succeeds, or stops failing |
 //! | `no_quorum`, `peer_down`, `quarantined` | the condition has lasted 10 seconds | immediately |
 //!
 //! [`Alarms::update`] does no I/O and reads no clock.
@@ -53,6 +54,7 @@ label_enum! {
         KeptData = "kept_data",
         Address = "address",
         Backup = "backup",
+        JobFailing = "job_failing",
     }
 }
 
@@ -99,6 +101,8 @@ pub struct Sample {
     pub address_problem: Option<String>,
     /// The problem with the history that backups hold.
     pub hold_problem: Option<String>,
+    /// The background job that keeps failing.
+    pub failing_job: Option<String>,
 }
 
 /// The usage of a limited resource.
@@ -312,6 +316,7 @@ fn evaluate(kind: Kind, sample: &Sample) -> Finding {
         Kind::KeptData => while_present(sample.kept_data.as_ref()),
         Kind::Address => while_present(sample.address_problem.as_ref()),
         Kind::Backup => while_present(sample.hold_problem.as_ref()),
+        Kind::JobFailing => while_present(sample.failing_job.as_ref()),
         Kind::Quarantined => after_grace_period(sample.is_quarantined, || {
             "this node has lost data and is getting it from the others; it does not vote until then"
                 .to_owned()

@@ -8,6 +8,7 @@ pub mod alarms;
 pub mod audit;
 pub mod divergence;
 pub mod holds;
+pub mod jobs;
 pub mod latency;
 pub mod load;
 pub mod metrics;

@@ -23,6 +23,9 @@ pub const BACKUP: &str = "backup";
 /// The key that marks a store whose restore from a snapshot is incomplete.
 pub const RESTORE_MARKER: &str = "__restore";
 
+/// The only user while a restore fills a cluster that was open. From feature level 7, restoring the real users removes it.
+pub const RESTORE_USER: &str = "__restore";
+
 /// The name of an empty role that exists while an import from etcd is incomplete. A key would use up one of etcd's revisions.
 pub const IMPORT_MARKER: &str = "incomplete-import";
 

@@ -29,8 +29,9 @@ mod outcome;
 mod overload;
 mod redacted;
 mod repair;
-pub mod revert;
 #[doc(hidden)]
+pub mod reported_settings;
+pub mod revert;
 pub mod revision_clock;
 #[doc(hidden)]
 pub mod revocation;

@@ -11,6 +11,8 @@ use crate::{Fault, Nested, Transaction, TransactionOperation, Update};
 pub const TTL_MS_MIN: u64 = 500;
 /// The maximum TTL of a lease in milliseconds: one year.
 pub const TTL_MS_MAX: u64 = 366 * 24 * 60 * 60 * 1000;
+/// The maximum TTL of a lease with a client-chosen id in milliseconds, as in etcd.
+pub const LONG_TTL_MS_MAX: u64 = 9_000_000_000_000;
 /// The most leases that one write creates.
 pub const DISTINCT_TTLS_MAX: usize = 256;
 

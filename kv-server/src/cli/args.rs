@@ -50,8 +50,8 @@ fn run_command() -> Command {
     let command = Command::new("run")
         .about("Run one node until SIGTERM or SIGINT")
         .long_about(
-            "Run one node until SIGTERM or SIGINT. In a systemd service with a configuration file, SIGHUP reloads \
-             the file.\n\nEvery setting can be given as a flag, as an \
+            "Run one node until SIGTERM or SIGINT. SIGHUP reloads the configuration \
+             file.\n\nEvery setting can be given as a flag, as an \
              environment variable or in the configuration file, in this order of precedence. Durations \
              need a unit (50ms, 2s); sizes can have one (64MiB).",
         )

@@ -67,7 +67,9 @@ pub(super) fn run(matches: &ArgMatches) -> exit::Code {
         Err(error) => output::narrate(&format!("error: {error}")),
     }
     output::narrate(
-        "start the node with this command, then add new nodes: kvctl members add PEER_ADDR/CLIENT_ADDR",
+        "start the node with this command and its other settings, such as those for TLS, then add new nodes: kvctl members add \
+         PEER_ADDR/CLIENT_ADDR\n\
+         a node with `node.peers` needs only the new directory, and empty nodes then join it",
     );
     exit::DONE
 }

@@ -1,4 +1,4 @@
-//! Reloads the configuration file of a service on SIGHUP. The reload is rejected as a whole if it has any error, or
+//! Reloads the configuration file on SIGHUP. The reload is rejected as a whole if it has any error, or
 //! changes a setting that requires a restart.
 
 use std::{env, path::PathBuf};

@@ -49,8 +49,7 @@ pub(super) fn run(matches: &ArgMatches) -> exit::Code {
     });
     match process.and_then(Process::prepare) {
         Ok(process) => {
-            // Outside a service, SIGHUP means that the terminal was closed.
-            let reloaded = file.filter(|_| Supervisor::is_present()).map(|file| (file, flags));
+            let reloaded = file.map(|file| (file, flags));
             process.serve(reloaded, matches.get_flag("exit-on-stdin-close"), &|_server| ())
         }
         Err(code) => code,
@@ -243,12 +242,12 @@ impl SharedState {
         let mut is_stopping = false;
         loop {
             let reason = tokio::select! {
-                name = signals.next(), if !is_stopping => match &mut reload {
-                    Some(reload) if name == "SIGHUP" => {
-                        self.reload(reload);
+                request = signals.next_request(), if !is_stopping => match request {
+                    Some(name) => name,
+                    None => {
+                        self.reload(reload.as_mut());
                         continue;
                     }
-                    Some(_) | None => name,
                 },
                 () = &mut stdin, if !is_stopping => "standard input was closed",
                 _tick = ticks.tick(), if Supervisor::is_present() => {
@@ -282,7 +281,12 @@ impl SharedState {
         }
     }
 
-    fn reload(&self, reload: &mut Reload) {
+    fn reload(&self, reload: Option<&mut Reload>) {
+        let Some(reload) = reload else {
+            return tracing::info!(
+                "ignoring SIGHUP, since there is no configuration file to reload"
+            );
+        };
         let done = reload.read(|config, operations| {
             let mut state = self.0.lock();
             if let Activity::Running(control) = &state.activity {

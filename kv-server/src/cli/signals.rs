@@ -1,6 +1,9 @@
 //! Stop requests: SIGTERM, SIGINT, SIGHUP and, for children of `dev`, the closing of standard input.
+//!
+//! SIGHUP also asks a node to reload its settings. It means that the terminal was closed only if the terminal is gone.
 
 use std::{
+    fs::File,
     io::{self, Read as _},
     thread,
 };
@@ -16,8 +19,10 @@ use tokio::{
 pub(super) struct StopSignals {
     terminate: Signal,
     interrupt: Signal,
-    /// `None` if the process was started with SIGHUP ignored, as by `nohup`.
-    hangup: Option<Signal>,
+    hangup: Signal,
+    /// Whether the process was started with SIGHUP ignored, as by `nohup`.
+    ignores_hangup: bool,
+    had_terminal: bool,
 }
 
 impl StopSignals {
@@ -27,20 +32,41 @@ impl StopSignals {
     /// Fails if a handler cannot be registered.
     pub(super) fn listen() -> io::Result<Self> {
         Ok(Self {
+            // First, because a handler changes the answer.
+            ignores_hangup: ignores_hangup(),
+            had_terminal: has_terminal(),
             terminate: signal(SignalKind::terminate())?,
             interrupt: signal(SignalKind::interrupt())?,
-            hangup: (!ignores_hangup()).then(|| signal(SignalKind::hangup())).transpose()?,
+            hangup: signal(SignalKind::hangup())?,
         })
     }
 
-    /// Waits for the next signal and returns its name.
+    /// Waits for the next signal and returns its name. For a process that has nothing to reload.
     pub(super) async fn next(&mut self) -> &'static str {
-        tokio::select! {
-            _ = self.terminate.recv() => "SIGTERM",
-            _ = self.interrupt.recv() => "SIGINT",
-            Some(_) = async { self.hangup.as_mut()?.recv().await } => "SIGHUP",
+        loop {
+            match self.next_request().await {
+                Some(name) => return name,
+                None if self.ignores_hangup => {}
+                None => return "SIGHUP",
+            }
         }
     }
+
+    /// Waits for the next signal. Returns its name if it asks to stop, and `None` if it asks to reload.
+    pub(super) async fn next_request(&mut self) -> Option<&'static str> {
+        tokio::select! {
+            _ = self.terminate.recv() => Some("SIGTERM"),
+            _ = self.interrupt.recv() => Some("SIGINT"),
+            _ = self.hangup.recv() => {
+                (self.had_terminal && !has_terminal() && !self.ignores_hangup).then_some("SIGHUP")
+            }
+        }
+    }
+}
+
+/// Returns whether the process has a controlling terminal.
+fn has_terminal() -> bool {
+    File::open("/dev/tty").is_ok()
 }
 
 /// Returns a receiver that completes when standard input is closed.

@@ -36,6 +36,13 @@ groups:
         annotations:
           summary: "node {{ $labels.peer }} is {{ $value | printf \"%.0f\" }} entries behind"
           action: "compare its disk and network with those of the others"
+      - alert: KvDataDamaged
+        expr: kv_store_damaged_tables > 0
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has damaged tables that it has not been able to repair"
+          action: "kvctl doctor names the keys and the remedy"
       - alert: KvDiskFillsUp
         expr: predict_linear(kv_disk_free_bytes[6h], 86400) < 0
         for: 30m

@@ -11,6 +11,7 @@ use std::{
 };
 
 use kv_replica::EVENTS_FILE;
+use kv_telemetry::jobs::{FailingJobs, Job};
 use kv_types::{Event, unix_ms};
 use lsm_store::{small_file, vfs::Vfs};
 use parking_lot::Mutex;
@@ -138,7 +139,7 @@ impl EventLog {
     }
 
     /// Writes the file, if there is anything new. A failure is logged, and the next call tries again.
-    pub(crate) fn save(&self) {
+    pub(crate) fn save(&self, jobs: &FailingJobs) {
         let mut has_failed = self.saving.lock();
         let mut state = self.state.lock();
         if std::mem::replace(&mut state.is_saved, true) {
@@ -153,6 +154,7 @@ impl EventLog {
                 tracing::warn!(target: LOG_TARGET, %error, "cannot save the events; trying again");
             }
         }
+        jobs.record(Job::Events, &result);
         *has_failed = result.is_err();
     }
 }
@@ -209,7 +211,7 @@ mod tests {
         }
         (0..1_000)
             .for_each(|n| log.add_incident(EventKind::Alarm, &format!("{n}{}", "é".repeat(999))));
-        log.save();
+        log.save(&FailingJobs::default());
         let mut damaged = std::fs::read(dir.path().join(EVENTS_FILE)).unwrap();
         damaged.extend(b"\xff\0 12\n17 x");
         std::fs::write(dir.path().join(EVENTS_FILE), damaged).unwrap();

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc, time
 
 use kv_config::{members::MembersConfig, operations::LiveOperations};
 use kv_state::{level::Level, limits::Limits};
+use kv_telemetry::jobs::FailingJobs;
 use lsm_store::vfs::Vfs;
 use raft_core::{LogIndex, NodeId, NodeInfo};
 use raft_rpc::Hello;
@@ -44,7 +45,7 @@ pub struct LocalNode {
     pub(crate) disk_stall: Duration,
     /// The newest feature level that this release applies.
     pub(crate) newest_level: Level,
-    /// Whether the node started with an empty directory and did not join an existing cluster.
+    /// Whether the node started with an empty directory or with etcd's, and did not join an existing cluster.
     pub may_bootstrap: bool,
     /// The last log index at startup.
     pub log_end: LogIndex,
@@ -52,6 +53,10 @@ pub struct LocalNode {
     pub(crate) data_dir: PathBuf,
     /// The timeline for `kvctl events`.
     pub events: EventLog,
+    /// The background jobs that have failed.
+    pub jobs: Arc<FailingJobs>,
+    /// Whether the node talks only to peers with its cluster token. See [`crate::discovery::token_guard`].
+    pub(crate) may_be_clone: bool,
     /// Keeps clients out during an import.
     pub client_gate: ClientGate,
     /// The monotonic clock.

@@ -32,7 +32,7 @@ use crate::{base::local::LocalNode, handle::ConsensusHandle};
 /// The latest [`Cluster`], and this node's side of a handshake.
 #[derive(Debug)]
 pub struct ClusterHandle {
-    local: Arc<LocalNode>,
+    pub(crate) local: Arc<LocalNode>,
     pub(crate) consensus: Arc<ConsensusHandle>,
     telemetry: Arc<Telemetry>,
     current: watch::Sender<Arc<Cluster>>,

@@ -34,6 +34,9 @@ pub struct Query {
     /// Asks whether the cluster has committed the log of a removed node. Older releases reply with their view.
     #[serde(default)]
     pub(crate) former_log: Option<LogEnd>,
+    /// Asks whether the member has the cluster token with this digest. Older releases reply with their view.
+    #[serde(default)]
+    pub(crate) token_digest: Option<Vec<u8>>,
 }
 
 /// The end of a log in a cluster.
@@ -74,6 +77,8 @@ pub enum Reply {
     Admitted(Result<(), String>),
     /// Whether the cluster has committed a removed node's log, if the member can tell.
     Committed(Option<bool>),
+    /// Whether the member has the cluster token of the query.
+    HasToken(bool),
 }
 
 /// A member's view of its cluster.

@@ -12,6 +12,7 @@ pub(crate) mod message;
 mod model;
 mod rounds;
 mod succession;
+pub(crate) mod token_guard;
 
 use std::{
     io::{
@@ -288,7 +289,12 @@ impl Search {
                     Ok(Reply::Admitted(Err(reason))) | Err(reason) => {
                         format!("waiting for the leader at {url} to add this node: {reason}")
                     }
-                    Ok(Reply::Vacant { .. } | Reply::Member(_) | Reply::Committed(_)) => {
+                    Ok(
+                        Reply::Vacant { .. }
+                        | Reply::Member(_)
+                        | Reply::Committed(_)
+                        | Reply::HasToken(_),
+                    ) => {
                         format!("{url} is no longer the leader")
                     }
                 },

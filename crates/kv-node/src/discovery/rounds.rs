@@ -52,7 +52,13 @@ impl Response {
     pub(super) const fn view(&self) -> Option<&View> {
         match &self.reply {
             Ok(Reply::Member(view)) => Some(view),
-            Ok(Reply::Vacant { .. } | Reply::Admitted(_) | Reply::Committed(_)) | Err(_) => None,
+            Ok(
+                Reply::Vacant { .. }
+                | Reply::Admitted(_)
+                | Reply::Committed(_)
+                | Reply::HasToken(_),
+            )
+            | Err(_) => None,
         }
     }
 }
@@ -359,7 +365,10 @@ impl Discovery {
                     (found.get_or_insert(view).cluster_id == view.cluster_id).then_some(())?;
                 }
                 Reply::Vacant { .. } => {}
-                Reply::Member(_) | Reply::Admitted(_) | Reply::Committed(_) => return None,
+                Reply::Member(_)
+                | Reply::Admitted(_)
+                | Reply::Committed(_)
+                | Reply::HasToken(_) => return None,
             }
         }
         let View { cluster_id, membership, .. } = found?;
@@ -448,9 +457,9 @@ fn describe(responses: &[Response]) -> String {
                 format!("is empty, but {objection}")
             }
             Ok(Reply::Vacant { .. }) => "is empty".to_owned(),
-            Ok(Reply::Member(_) | Reply::Admitted(_) | Reply::Committed(_)) => {
-                "is a member".to_owned()
-            }
+            Ok(
+                Reply::Member(_) | Reply::Admitted(_) | Reply::Committed(_) | Reply::HasToken(_),
+            ) => "is a member".to_owned(),
         };
         format!("{} at {} {state}", it.name.as_deref().unwrap_or("the leader"), it.url)
     };

@@ -18,6 +18,7 @@ use kv_replica::{
     is_over_quota,
 };
 use kv_state::{DATA, FIRST_REVISION, StateReader, jobs::ApplyJob};
+use kv_telemetry::jobs::Job;
 use lsm_store::Store;
 use parking_lot::Mutex;
 use raft_core::LogIndex;
@@ -314,6 +315,7 @@ impl<'a> Reclaimer<'a> {
 
     fn log(&self, result: &Result<(), ReclaimError>, bytes: u64, urgency: Urgency) {
         let node = self.local.node();
+        self.local.jobs.record(Job::Reclaim, result);
         match result {
             Ok(()) if bytes > 0 && urgency >= Urgency::Full => {
                 tracing::info!(target: LOG_TARGET, node, bytes, "space reclaimed")

@@ -7,6 +7,7 @@ use kv_net::Connector;
 use kv_replica::{NoResponse, RepairPeers, RepairSource, Repairer, ReplicaInput};
 use kv_runtime::spawn_blocking;
 use kv_state::level::Level;
+use kv_telemetry::jobs::Job;
 use kv_types::{RepairRequest, RepairResponse};
 use raft_core::NodeId;
 use raft_rpc::{
@@ -60,6 +61,10 @@ impl RepairThread {
             let Ok(status) = kv_runtime::block_on(status) else { return };
             let report =
                 repairer.round(&status, &mut Connections { thread: self, open: BTreeMap::new() });
+            match report.error() {
+                Some(error) => self.local.jobs.failed(Job::Repair, error),
+                None => self.local.jobs.succeeded(Job::Repair),
+            }
             let until = Instant::now() + report.pause().unwrap_or(IDLE);
             let is_repaired = !std::mem::replace(&mut was_intact, report.is_intact()) && was_intact;
             self.consensus.queue.push(ReplicaInput::Repair(report).into());

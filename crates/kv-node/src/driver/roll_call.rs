@@ -12,6 +12,7 @@ use kv_replica::{
     roll_call::{CallOutcome, Detection, Marks, RollCall, Verdict},
 };
 use kv_state::level::Level;
+use kv_telemetry::jobs::Job;
 use raft_core::{FatalError, LogPos, Micros, NodeId, peer::Packet};
 use raft_rpc::{Hello, LinkStatus, Purpose, handshake};
 use tokio::{
@@ -63,6 +64,7 @@ impl RollCallDriver {
                 if let (Err(error), false) = (&written, is_failing) {
                     tracing::warn!(target: LOG_TARGET, %error, "cannot record the progress of the peers");
                 }
+                node.jobs.record(Job::Marks, &written);
                 is_failing = written.is_err();
             }
         })?;
@@ -126,7 +128,7 @@ impl RollCallDriver {
         let local = Arc::clone(&self.local);
         let spawned = self.local.lifecycle.spawn("kv-image", move || {
             local.events.add_incident(EventKind::Image, "the data directory was found to be an outdated copy");
-            local.events.save();
+            local.events.save(&local.jobs);
             let text = "this node was restored from an outdated copy and took part in an election, so acknowledged writes may be lost";
             let reason = Reason { text: text.to_owned(), last: LogPos::default() };
             if detection == Detection::Late
@@ -232,6 +234,9 @@ impl Caller {
                     }
                     error = self.call_until_failure(peer, &status.address, &mut has_responded) => {
                         failures = failures.saturating_add(1);
+                        if !has_responded {
+                            self.cluster.local.jobs.failed(Job::RollCall, format_args!("node {peer}: {error}"));
+                        }
                         if failures == FAILURES_REPORTED && !has_responded {
                             tracing::warn!(target: LOG_TARGET, peer = peer.get(), %error,
                                 "cannot compare progress with a connected peer, whose messages are ignored until that has succeeded once");

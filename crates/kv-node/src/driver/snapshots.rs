@@ -22,6 +22,7 @@ use kv_replica::{
     snapshot::{Received, SnapshotAnswer, SnapshotQuestion, SnapshotReceiver, SnapshotSource},
 };
 use kv_state::jobs::ApplyJob;
+use kv_telemetry::jobs::Job;
 use kv_telemetry::{Telemetry, metrics::Metrics};
 use kv_types::{SnapshotAsk, SnapshotPart, SnapshotRefusal};
 use parking_lot::Mutex;
@@ -129,7 +130,9 @@ impl SnapshotThread {
     fn serve(&mut self, request: SnapshotAsk) -> FetchResult {
         let clock = self.local.clock;
         if self.source.has_to_make(clock.now(), &request) {
-            self.make().inspect_err(|refusal| {
+            let made = self.make();
+            self.local.jobs.record(Job::Snapshot, &made);
+            made.inspect_err(|refusal| {
                 if self.telemetry.refusals.is_new("snapshot source", &refusal.to_string()) {
                     tracing::warn!(target: LOG_TARGET, %refusal, "cannot make a snapshot");
                 }

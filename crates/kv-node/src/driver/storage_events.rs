@@ -17,6 +17,7 @@ use crate::{
     driver::capacity::Capacity,
     handle::ConsensusHandle,
 };
+use kv_telemetry::jobs::{FailingJobs, Job};
 
 const LOG_TARGET: &str = "kv_server::server::storage_events";
 
@@ -24,12 +25,13 @@ const LOG_TARGET: &str = "kv_server::server::storage_events";
 struct EngineListener {
     node: u64,
     repair: Arc<Inbox<()>>,
+    jobs: Arc<FailingJobs>,
 }
 
 /// Returns the event sink for the engine, and the inbox that it notifies of damage.
-pub(crate) fn listen(node: NodeId) -> (EventSink, Arc<Inbox<()>>) {
+pub(crate) fn listen(node: NodeId, jobs: Arc<FailingJobs>) -> (EventSink, Arc<Inbox<()>>) {
     let repair = Arc::new(Inbox::new(Load::NONE, Load::NONE));
-    let listener = EngineListener { node: node.get(), repair: Arc::clone(&repair) };
+    let listener = EngineListener { node: node.get(), repair: Arc::clone(&repair), jobs };
     (EventSink::new(Arc::new(listener)), repair)
 }
 
@@ -52,6 +54,14 @@ impl Listener for EngineListener {
                 error,
                 "a background job of the storage engine failed; retrying"
             );
+            let job = match *job {
+                "flush" => Job::Flush,
+                "scrub" => Job::Scrub,
+                _compaction => Job::Compaction,
+            };
+            self.jobs.failed(job, error);
+        } else if let Event::Flushed { .. } = event {
+            self.jobs.succeeded(Job::Flush);
         }
     }
 }

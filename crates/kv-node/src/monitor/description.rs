@@ -3,11 +3,13 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use kv_state::FIRST_REVISION;
 use kv_state::level::RELEASE;
 use kv_telemetry::divergence::Verdict;
 use kv_types::{
     CertifiedClient, Consistency, Fault, GetRequest, Growing, Inspection, NodeDescription,
     NodeStatus, RESTORE_MARKER, Response, SelfReport, TlsReport,
+    reported_settings::{AUTH_REQUIRED, FIRST_LEVEL, TLS_REQUIRED},
 };
 use serde_json::json;
 use tokio::time::Instant;
@@ -35,7 +37,7 @@ pub async fn describe(monitor: &Monitor) -> NodeDescription {
         levels: monitor.cluster.levels(),
         leads_for_ms: monitor.consensus.leads_for_ms(),
         advice: monitor.telemetry.advice.load().to_vec(),
-        settings: monitor.local.comparable.clone(),
+        settings: settings(monitor),
         unix_ms: kv_types::unix_ms(kv_runtime::wall_clock()),
         has_certificate: monitor.tls.as_ref().is_some_and(|tls| tls.serves(kv_net::Port::Client)),
         plain_peers,
@@ -51,6 +53,21 @@ pub async fn describe(monitor: &Monitor) -> NodeDescription {
         stuck_members: stuck.into_iter().collect(),
         tls: describe_tls(monitor),
     }
+}
+
+/// Returns the settings that should be equal on all nodes, including those that can be reloaded.
+fn settings(monitor: &Monitor) -> Vec<(String, String)> {
+    let requires_tls = monitor.tls.as_ref().is_some_and(|tls| tls.is_required());
+    let mut live = vec![
+        (AUTH_REQUIRED, monitor.local.settings.load().auth.required.to_string()),
+        (TLS_REQUIRED, requires_tls.to_string()),
+    ];
+    // Afterwards, it has no effect.
+    if monitor.state.applied().revision == FIRST_REVISION {
+        live.push((FIRST_LEVEL, monitor.local.first_level().get().to_string()));
+    }
+    let live = live.into_iter().map(|(name, value)| (name.to_owned(), value));
+    monitor.local.comparable.iter().cloned().chain(live).collect()
 }
 
 fn describe_tls(monitor: &Monitor) -> TlsReport {

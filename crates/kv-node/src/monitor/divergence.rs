@@ -8,6 +8,7 @@ use kv_state::{
     command::{self, StateCheck},
     level::Level,
 };
+use kv_telemetry::jobs;
 use kv_telemetry::{Telemetry, divergence::Verdict};
 use kv_types::AdminRequest;
 use raft_core::Membership;
@@ -71,7 +72,8 @@ impl StateChecker {
                     self.telemetry.divergence.lock().record_digest(index, digest);
                 }
                 Ok(Err(error)) => {
-                    tracing::warn!(target: LOG_TARGET, %error, "cannot read rows to compare them")
+                    tracing::warn!(target: LOG_TARGET, %error, "cannot read rows to compare them");
+                    self.local.jobs.failed(jobs::Job::Comparison, error);
                 }
                 Err(_stopping) => return,
             }

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use kv_runtime::spawn_blocking;
+use kv_telemetry::jobs::Job;
 use kv_telemetry::metrics::families::{Each, Families, label};
 use kv_types::{Fault, Limit, LimitUse, NodeReply, Resource, Subject, Survey};
 use tokio::time::{Instant, sleep};
@@ -155,6 +156,7 @@ async fn count_once(monitor: &Arc<Monitor>) -> bool {
         Ok(Ok(None)) | Err(_) => return false,
         Ok(Err(error)) => {
             tracing::debug!(target: LOG_TARGET, %error, "cannot count the keys under a limit; trying again");
+            monitor.local.jobs.failed(Job::Counting, error);
             return false;
         }
     };

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use kv_config::members::MembersConfig;
 use kv_state::level::Level;
+use kv_telemetry::jobs::Job as BackgroundJob;
 use kv_types::{AdminRequest, Fault, Growing, MemberChange, MemberUpdate};
 use raft_core::{Membership, NodeId};
 use tokio::time::{Instant, sleep, timeout};
@@ -30,12 +31,16 @@ pub(crate) async fn publish(monitor: Arc<Monitor>, client_port: u16) {
             if is_refused && logged.replace(error.clone()).as_ref() != Some(&error) {
                 tracing::warn!(target: LOG_TARGET, %error, "cannot publish this node's name and URLs; retrying");
             }
+            if matches!(error, Fault::ChangeRefused { retry_after_ms: 0, .. }) {
+                monitor.local.jobs.failed(BackgroundJob::Publication, &error);
+            }
             // A cluster below level 4 refuses until it is upgraded, which must not keep the node from serving.
             if is_refused {
                 monitor.cluster.published.send_replace(true);
             }
             sleep(if is_refused { REFUSED_PAUSE } else { RETRY_PAUSE }).await;
         }
+        monitor.local.jobs.succeeded(BackgroundJob::Publication);
         monitor.cluster.published.send_replace(true);
     };
     kv_runtime::select! {

@@ -12,6 +12,7 @@ use std::{
 
 use futures::future::join_all;
 use kv_replica::{peer_addresses, url_address};
+use kv_telemetry::jobs::Job as BackgroundJob;
 use kv_types::{AdminRequest, Fault, Growing, MemberChange, MemberUpdate};
 use raft_core::{Membership, NodeId};
 use tokio::time::{Instant, sleep};
@@ -59,6 +60,7 @@ impl Relocator {
                     refusals = 0;
                     continue;
                 };
+                self.monitor.local.jobs.failed(BackgroundJob::Relocation, &error);
                 refusals = refusals.saturating_add(1);
                 if refusals == REFUSALS_REPORTED {
                     tracing::warn!(target: LOG_TARGET, %error, "cannot register the new addresses of members; retrying");

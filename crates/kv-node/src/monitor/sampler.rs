@@ -15,6 +15,7 @@ use kv_telemetry::{
     advice::{AdviceInput, Elections, FileSystem, advice},
     alarms::{Change, Sample, Utilization},
     holds::Holds,
+    jobs::Job,
     latency::{Latency, LatencyTracker, Second},
     metrics::{Counts, Histogram},
     rates::{LastHour, Rates},
@@ -77,6 +78,8 @@ struct Last {
     latency: LatencyTracker,
     hour: LastHour,
     file_system: Option<FileSystem>,
+    /// The audit records that were lost, and the files that the engine could not delete.
+    losses: [u64; 2],
 }
 
 /// Returns how long a request that arrives in this tick waits for the process to run.
@@ -118,12 +121,15 @@ impl Sampler {
             let local = Arc::clone(&self.monitor.local);
             let task = reading.get_or_insert_with(|| {
                 spawn_blocking(move || {
-                    local.events.save();
+                    local.events.save(&local.jobs);
                     Incidents::read(&local)
                 })
             });
             if let Ok(result) = timeout(FILES_WAIT, task).await {
                 (reading, incidents) = (None, result.ok().flatten().unwrap_or(incidents));
+            }
+            if tick % FILES_EVERY == 0 {
+                self.record_losses(&mut last);
             }
             let mut sample = self.measure(&mut last).await;
             sample.kept_data.clone_from(&incidents.alarm);
@@ -146,6 +152,9 @@ impl Sampler {
             }
             let rates = self.rates(&mut last, &sample, now);
             let mut advice = advice(&self.advice_input(&mut last, &rates, now));
+            advice.extend(self.monitor.tls.as_ref().and_then(|tls| {
+                tls.client_advice(&self.monitor.cluster.expected_of_certificate())
+            }));
             advice.extend_from_slice(&incidents.advice);
             self.monitor.telemetry.advice.store(Arc::new(advice));
             let changes = self.monitor.telemetry.alarms.lock().update(now, &sample);
@@ -167,6 +176,19 @@ impl Sampler {
             if let Some(upto) = holds.to_release() {
                 self.monitor.release_holds(upto);
             }
+        }
+    }
+
+    /// Records the failures of the jobs that only count them.
+    fn record_losses(&self, last: &mut Last) {
+        let Monitor { local, telemetry, state, .. } = &*self.monitor;
+        let losses = [telemetry.audit.dropped.get(), state.engine().metrics().files_left];
+        let [records, files] = std::mem::replace(&mut last.losses, losses);
+        if losses[0] > records {
+            local.jobs.failed(Job::Audit, format_args!("{} records are lost", losses[0]));
+        }
+        if losses[1] > files {
+            local.jobs.failed(Job::Deletion, format_args!("{} files remain", losses[1]));
         }
     }
 
@@ -289,6 +311,10 @@ impl Sampler {
             state: self.monitor.telemetry.divergence.lock().verdict(cluster.membership()),
             address_problem: self.monitor.telemetry.addresses.problem(),
             hold_problem: None,
+            // Most jobs fail without a leader or without space, and those have their own alarms.
+            failing_job: (replica.leader.is_some() && !last.is_disk_full)
+                .then(|| self.monitor.local.jobs.problem())
+                .flatten(),
             kept_data: None,
         }
     }
@@ -306,8 +332,8 @@ fn full_in(space: &VecDeque<(Duration, u64)>, reserve: u64) -> Option<Duration> 
     if space.len() < SPACE_SAMPLES_MIN || taken == 0 {
         return None;
     }
-    let left = time.mul_f64(free.saturating_sub(reserve) as f64 / taken as f64);
-    (left < DAY).then_some(left)
+    let left = time.as_secs_f64() * (free.saturating_sub(reserve) as f64 / taken as f64);
+    Duration::try_from_secs_f64(left).ok().filter(|left| *left < DAY)
 }
 
 fn offset(now: Micros) -> Duration {

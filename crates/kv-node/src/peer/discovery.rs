@@ -40,9 +40,12 @@ impl PeerPort {
     ) -> io::Result<()> {
         let query: Query =
             timeout(QUERY_TIMEOUT, message::receive(&mut io, QUERY_BYTES_MAX)).await??;
-        let reply = match (query.application, query.former_log) {
-            (None, Some(log)) => Reply::Committed(self.has_committed(log).await),
-            (None, None) => {
+        let reply = match (query.application, query.former_log, query.token_digest) {
+            (None, Some(log), _) => Reply::Committed(self.has_committed(log).await),
+            (None, None, Some(digest)) => {
+                Reply::HasToken(digest == token_digest(&self.local.members.token))
+            }
+            (None, None, None) => {
                 let view = self.view();
                 if let Some(found) = query.cluster_id.filter(|it| *it != view.cluster_id)
                     && self.telemetry.refusals.is_new(from, "cluster id")
@@ -52,7 +55,7 @@ impl PeerPort {
                 }
                 Reply::Member(view)
             }
-            (Some(application), _) => {
+            (Some(application), ..) => {
                 let outcome = self.add(&application, may_claim).await;
                 self.record(&application, from, &outcome);
                 Reply::Admitted(outcome.map(drop))

@@ -77,6 +77,7 @@ pub struct RepairReport {
     pub(crate) condition: Condition,
     pub(crate) remedies: Vec<Remedy>,
     pause: Option<Duration>,
+    error: Option<String>,
 }
 
 impl RepairReport {
@@ -84,6 +85,12 @@ impl RepairReport {
     #[must_use]
     pub fn is_intact(&self) -> bool {
         self.condition == Condition::Intact
+    }
+
+    /// Returns the error that has ended the round, if any. Data that no member has is a condition, not an error.
+    #[must_use]
+    pub fn error(&self) -> Option<&str> {
+        self.error.as_deref()
     }
 
     /// Returns the time until the next round, or `None` if it is needed only once the engine reports damage.
@@ -124,11 +131,13 @@ pub struct Repairer {
     condition: Condition,
     /// The consecutive rounds that have left the tables damaged.
     failures: u32,
+    /// The error of the current round.
+    error: Option<String>,
 }
 
 impl Repairer {
     pub(crate) const fn new(source: RepairSource, patch: PathBuf) -> Self {
-        Self { source, patch, condition: Condition::Intact, failures: 0 }
+        Self { source, patch, condition: Condition::Intact, failures: 0, error: None }
     }
 
     /// Returns the source that serves the other members' requests.
@@ -149,7 +158,12 @@ impl Repairer {
             failures => PAUSE_MIN.saturating_mul(1 << (failures - 1).min(16)).min(PAUSE_MAX),
         });
         let pause = pause.into_iter().chain(backoff).min();
-        RepairReport { condition: self.condition.clone(), remedies, pause }
+        RepairReport {
+            condition: self.condition.clone(),
+            remedies,
+            pause,
+            error: self.error.take(),
+        }
     }
 
     /// Finds the entries that continue a log with a gap, in its own remains or in any member's log.
@@ -176,7 +190,8 @@ impl Repairer {
             match store.repair(donors, &self.patch) {
                 Ok(unavailable) => missing = unavailable,
                 Err(error) => {
-                    tracing::warn!(target: LOG_TARGET, %error, "cannot repair the tables yet")
+                    tracing::warn!(target: LOG_TARGET, %error, "cannot repair the tables yet");
+                    self.error = Some(error.to_string());
                 }
             }
         }

@@ -94,9 +94,9 @@ impl Applier {
         Ok(())
     }
 
-    /// Makes a new lease of the command's author known to readers and to consensus.
+    /// Makes a new lease known to readers and to consensus.
     pub(super) fn announce_lease(&mut self, lease: u64, ttl_ms: u64) {
-        self.live_access.insert_lease(&self.leases, lease, self.user);
+        self.live_access.insert_lease(&self.leases, lease, self.leases.owner(lease));
         self.lease_events.push(LeaseNews::Granted { lease, ttl_ms });
     }
 }

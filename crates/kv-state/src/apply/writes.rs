@@ -184,7 +184,10 @@ impl Applier {
         if let Some(refusal) = self.refuse_leases(self.leases.count_of(self.user) + 1) {
             return Ok(refusal);
         }
-        let row = self.leases.begin(lease, ttl_ms, self.user);
+        // That user is about to be removed, after which only operators could use its leases.
+        let is_restored = self.access.restorer(self.state.level) == Some(self.user);
+        let row =
+            self.leases.begin(lease, ttl_ms, if is_restored { crate::NOBODY } else { self.user });
         self.announce_lease(lease, ttl_ms);
         if self.state.level >= Level::TWO {
             self.extend(run, &[lease])?;

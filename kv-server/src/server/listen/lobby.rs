@@ -15,6 +15,9 @@ use crate::server::{
 /// The address of an in-process client, which is how the node itself imports.
 pub(super) const IN_PROCESS: &str = "this process";
 
+const AWAITING_AUTH: &str = "waiting for authentication to be enabled; until then, use the admin socket on its machine, \
+    `--endpoints unix:DATA_DIR/admin.sock`";
+
 /// The state of the accept loops. Those for clients and probes run while the node starts, whereas peers wait in the backlog.
 pub(crate) struct Lobby {
     /// Set once the node has started.
@@ -39,7 +42,7 @@ impl Lobby {
     pub(super) fn closed_to(&self, remote: &Remote) -> Option<String> {
         let Some(node) = self.node.get() else { return Some(self.progress.to_string()) };
         let is_held = node.awaits_auth() && !matches!(remote.transport, Transport::Local);
-        let awaited = || is_held.then(|| "waiting for authentication to be enabled".to_owned());
+        let awaited = || is_held.then(|| AWAITING_AUTH.to_owned());
         let activity = node.service.view().client_gate().closed().or_else(awaited);
         activity.filter(|_| &*remote.address != IN_PROCESS)
     }

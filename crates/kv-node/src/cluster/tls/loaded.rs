@@ -1,6 +1,9 @@
 //! [`Loaded`]: one version of a node's TLS files, and the checks of its own certificates.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use kv_config::{
     policies::TlsPolicy,
@@ -187,7 +190,19 @@ impl Loaded {
             left @ ..172_800 => format!("expires in {} hours", left / 3_600),
             left => format!("expires in {} days", left / 86_400),
         };
-        Some(format!("{what} {when}: renew it with `kvctl tls node` or your own CA"))
+        let is_own = |it: &&Own| what.ends_with(&*it.identity.file().to_string_lossy());
+        let remedy = match self.own.iter().find(is_own).is_some_and(Own::is_generated) {
+            true => "restart the node, which then signs a new one",
+            false => "renew it with `kvctl tls node` or your own CA",
+        };
+        Some(format!("{what} {when}: {remedy}"))
+    }
+
+    /// Returns the file of the certificate for clients, if that is not valid for the host of `address`.
+    pub(super) fn lacking(&self, address: &str) -> Option<&Path> {
+        let own = self.own.iter().find(|it| it.usage == Usage::AcceptingClients)?;
+        (!own.is_generated() && !own.identity.certificate().fits(address))
+            .then(|| own.identity.file())
     }
 
     /// Returns whether the certificate for peers has a `kv://` URI.
@@ -212,6 +227,11 @@ impl Loaded {
 }
 
 impl Own {
+    /// Returns whether the node has signed the certificate itself, as etcd's `--auto-tls` and `--peer-auto-tls` ask.
+    fn is_generated(&self) -> bool {
+        self.identity.file().ancestors().nth(2).is_some_and(|it| it.ends_with("fixtures"))
+    }
+
     fn problems(&self, rule: HostRule, expected: &Expected, now: u64) -> Vec<TlsProblem> {
         let (usage, certificate) = (self.usage, self.identity.certificate());
         let mut problems = Vec::new();

@@ -187,6 +187,19 @@ impl NodeTls {
         self.now.load().overdue(unix_now()).or_else(rejected).or_else(for_peers)
     }
 
+    /// Returns advice if the certificate lacks the host at which clients are told to connect. It is no alarm, since they may use
+    /// another name, and the native client also accepts a node's id.
+    pub(crate) fn client_advice(&self, expected: &Expected) -> Option<String> {
+        let address =
+            expected.client_addr.as_ref().filter(|it| !it.starts_with(kv_net::UNIX_ADDRESS))?;
+        let (loaded, host) = (self.now.load(), kv_net::tls::host_of(address));
+        let file = loaded.lacking(address)?.display();
+        Some(format!(
+            "etcd's clients and browsers refuse this node at {address}, because its certificate {file} lacks that host: issue one \
+             that has it, with your own CA or with the option `--address {host}` of `kvctl tls node`"
+        ))
+    }
+
     /// Returns the reasons for which peers would refuse a node at `address`.
     #[must_use]
     pub fn peer_problems(&self, address: String) -> Vec<String> {

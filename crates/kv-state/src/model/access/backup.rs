@@ -1,14 +1,19 @@
 //! Backup and restore of users, roles and the auth state.
 
-use kv_types::{AccessBackup, AccessChange, IMPORT_MARKER, Secret, UserBackup};
+use kv_types::{AccessBackup, AccessChange, IMPORT_MARKER, RESTORE_USER, Secret, UserBackup};
 
 use super::{Access, PERMISSIONS_MAX, Rejection, Rules};
-use crate::{level::Level, model::partitions::MetaRow};
+use crate::{UserId, level::Level, model::partitions::MetaRow};
 
 impl Access {
     /// Returns whether an import from etcd is running or was interrupted.
     pub fn is_importing(&self) -> bool {
         self.roles.contains_key(IMPORT_MARKER)
+    }
+
+    /// Returns the id of [`RESTORE_USER`], if it exists and has its special meaning.
+    pub(crate) fn restorer(&self, level: Level) -> Option<UserId> {
+        self.user(RESTORE_USER).filter(|_| level >= Level::SEVEN).map(|user| user.id)
     }
 
     /// Returns everything except the token signing key, so that a backup cannot be used to forge tokens.
@@ -34,6 +39,11 @@ impl Access {
         level: Level,
     ) -> Result<Vec<MetaRow>, Rejection> {
         let mut rows = Vec::new();
+        // In the same step, since that user can take no other afterwards. First, since the backup may have the most users possible.
+        if backup.enabled && self.restorer(level).is_some() {
+            let removal = AccessChange::RemoveUser { user: RESTORE_USER.to_owned() };
+            rows.extend(self.change(&removal, level, Rules::Native)?);
+        }
         for role in &backup.roles {
             if self.roles.contains_key(&role.name) {
                 continue;

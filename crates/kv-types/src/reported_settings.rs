@@ -1,0 +1,8 @@
+//! The names of the settings in a [`NodeDescription`](crate::NodeDescription) on which `kvctl` acts. Nodes report them from release 0.7.0.
+
+/// Whether the node refuses clients until authentication is enabled.
+pub const AUTH_REQUIRED: &str = "auth.required";
+/// Whether the node refuses plaintext, whatever the cluster demands.
+pub const TLS_REQUIRED: &str = "tls.required";
+/// The feature level that a new cluster should reach. Only reported while the store is unused.
+pub const FIRST_LEVEL: &str = "node.first-level";
