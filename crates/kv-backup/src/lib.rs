@@ -16,6 +16,7 @@ mod files;
 mod keys;
 mod lease_ttls;
 mod observer;
+mod platform;
 mod redacted;
 mod slot;
 pub mod snapshot;

@@ -102,8 +102,8 @@ async fn retried_restore_keeps_users_but_not_tokens() {
     assert_eq!(cluster.client().await.revision().await.unwrap(), 1);
     administer(&cluster, &["upgrade", "finish", "--yes"]);
     assert_contains(&shell(&cluster, restore, 4), "the restore is incomplete");
-    assert!(cluster.client().await.get(RESTORE_MARKER).await.unwrap().is_some());
-    shell(&cluster, "kvctl snapshot save half.zst", 4);
+    shell(&cluster, &format!("admin get {RESTORE_MARKER}"), 0);
+    shell(&cluster, "admin snapshot save half.zst", 4);
 
     for script in [&format!("{restore}; admin del padding"), "true"] {
         cluster.stop(node(1));
@@ -141,6 +141,27 @@ async fn restore_accepts_the_longest_lease_and_the_largest_value_of_etcds_client
         // The exception is for restores only.
         assert_eq!(kv.put("k", value.clone()).await.unwrap_err().kind(), ErrorKind::TooLarge);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn interrupted_restore_leaves_no_key_readable() {
+    let mut cluster = protected().await;
+    let before = shell(&cluster, LIST_ACCESS, 0);
+    shell(&cluster, &format!("{PUT_PADDING}; admin snapshot save all.zst"), 0);
+    wipe(&mut cluster, &["--limits-transaction", "8KiB"]).await;
+    let restore = "kvctl snapshot restore all.zst";
+    shell(&cluster, "admin upgrade finish", 0);
+    assert_contains(&shell(&cluster, restore, 4), "the restore is incomplete");
+    let denied = cluster.client().await.get(RESTORE_MARKER).await.unwrap_err();
+    assert_eq!(denied.kind(), ErrorKind::Denied);
+
+    cluster.stop(node(1));
+    cluster.set_extra_arguments(&[]);
+    cluster.start_all();
+    cluster.wait_for_agreement().await;
+    shell(&cluster, &format!("{restore}; admin del padding"), 0);
+    assert_protected(&cluster).await;
+    assert_eq!(shell(&cluster, LIST_ACCESS, 0), before, "the user of the restore is gone");
 }
 
 #[tokio::test(flavor = "multi_thread")]

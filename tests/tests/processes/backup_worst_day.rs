@@ -43,7 +43,7 @@ async fn a_wrong_clock_on_the_client_changes_nothing() {
 }
 
 /// Runs `backup run` against an empty bucket whose server answers every put with `status`.
-async fn back_up_to_a_server_that_answers(status: &'static str, code: i32) -> String {
+async fn back_up_to_a_server_that_answers(status: &'static str, more: &str, code: i32) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     thread::spawn(move || {
@@ -67,18 +67,18 @@ async fn back_up_to_a_server_that_answers(status: &'static str, code: i32) -> St
     let variables = format!(
         "AWS_ENDPOINT_URL=http://{address} AWS_ALLOW_HTTP=true AWS_ACCESS_KEY_ID=a AWS_SECRET_ACCESS_KEY=b"
     );
-    shell(&cluster, &format!("{variables} kvctl backup run s3://bucket/kv"), code)
+    shell(&cluster, &format!("{variables} {more} kvctl backup run s3://bucket/kv"), code)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the system's CA certificates"]
 async fn odd_buckets_are_refused_with_the_remedy() {
     assert_contains(
-        &back_up_to_a_server_that_answers("200 OK", 4).await,
+        &back_up_to_a_server_that_answers("200 OK", "", 4).await,
         "ignores conditional writes",
     );
     assert_contains(
-        &back_up_to_a_server_that_answers("400 Bad Request", 7).await,
+        &back_up_to_a_server_that_answers("400 Bad Request", "", 7).await,
         "AWS_CHECKSUM_ALGORITHM",
     );
 }
@@ -93,6 +93,27 @@ async fn missing_ca_certificates_are_named() {
         listener.local_addr().unwrap()
     );
     assert_contains(&shell(&cluster, &verify, 2), "ca-certificates");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn plain_bucket_needs_no_ca_certificates() {
+    let said =
+        back_up_to_a_server_that_answers("200 OK", "SSL_CERT_FILE=/dev/null SSL_CERT_DIR=none", 4);
+    assert_contains(&said.await, "ignores conditional writes");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damage_that_verify_finds_makes_the_writer_take_a_snapshot() {
+    let cluster = Cluster::started(programs!(), 1).await;
+    let once = "kvctl put a 1; kvctl backup run dest --once";
+    shell(&cluster, &format!("{once}; kvctl backup verify dest"), 0);
+    assert!(!shell(&cluster, once, 0).contains("snapshot"), "an intact backup needs none");
+    shell(&cluster, "truncate -s -9 dest/snapshots/*", 0);
+    assert_contains(&shell(&cluster, "kvctl backup verify dest", 6), "now takes a new snapshot");
+    assert_contains(&shell(&cluster, once, 0), "saved a snapshot");
+    shell(&cluster, "kvctl backup restore dest --save now.zst", 0);
+    assert_contains(&shell(&cluster, "kvctl backup verify dest", 6), "can be restored");
+    assert!(!shell(&cluster, once, 0).contains("saved a snapshot"), "one is enough");
 }
 
 #[tokio::test(flavor = "multi_thread")]

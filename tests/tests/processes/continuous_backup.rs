@@ -365,7 +365,7 @@ async fn retention_keeps_what_the_period_needs() {
     let intact = fs::read(newest).unwrap();
     fs::write(newest, &intact[..intact.len() - 1]).unwrap();
     let said = shell(&cluster, &format!("{ONCE} --retain 1ms"), 0);
-    assert_contains(&said, "keeping the snapshot before it");
+    assert_contains(&said, "the one before it is kept");
     fs::write(newest, intact).unwrap();
     assert_eq!(covered(&cluster), [(2, 8)]);
 
@@ -476,12 +476,12 @@ async fn users_and_leases_are_restored_as_of_the_point_and_a_restore_can_be_reru
     assert_contains(&shell(&cluster, as_reader, 0), "will not include users and roles");
     shell(&cluster, "kvctl backup run anonymous", 4);
 
-    let restore = format!("kvctl upgrade finish --yes; kvctl backup restore dest --to {to}");
+    let restore = format!("admin upgrade finish; kvctl backup restore dest --to {to}");
     wipe(&mut cluster, &["--limits-transaction", "8KiB"]).await;
     let interrupted = shell(&cluster, &restore, 4);
     assert_contains(&interrupted, "the restore is incomplete");
     assert_contains(&interrupted, "run this again with --to 2");
-    assert!(cluster.client().await.get(RESTORE_MARKER).await.unwrap().is_some());
+    shell(&cluster, &format!("admin get {RESTORE_MARKER}"), 0);
     assert_contains(&shell(&cluster, ONCE, 4), "being restored");
     cluster.set_extra_arguments(&[]);
     restart(&mut cluster).await;

@@ -64,6 +64,7 @@ mod recovery;
 mod refusals;
 mod released_data;
 mod restore;
+mod restore_extremes;
 mod revert_exceptions;
 mod rolling;
 mod secrets;

@@ -142,6 +142,38 @@ async fn all_nodes_can_change_their_urls_at_once() {
 }
 
 #[tokio::test]
+async fn clone_with_another_token_does_not_take_the_place_of_a_member() {
+    let mut cluster = three_named().await;
+    let url = cluster.peer_url(N3);
+    cluster.kill(N3);
+    cluster.move_to(N3, 9);
+    cluster.start_with(N3, "--cluster-token staging");
+    cluster.wait_for_log(N3, "may be a clone of a member");
+    assert_eq!(cluster.etcd_member(N1, "list", "{}")["members"][2]["peerURLs"][0], url);
+
+    // With the token of its peers, it has only moved.
+    cluster.kill(N3);
+    cluster.start(N3);
+    assert_has_data(&cluster, N3);
+}
+
+#[tokio::test]
+async fn tokens_can_change_one_by_one_and_with_all_urls() {
+    let mut cluster = three_named().await;
+    cluster.kill(N3);
+    cluster.start_with(N3, "--cluster-token second");
+    assert_has_data(&cluster, N3);
+
+    [N1, N2, N3].into_iter().for_each(|id| cluster.kill(id));
+    for (id, place) in [(N1, 9), (N2, 10), (N3, 11)] {
+        cluster.move_to(id, place);
+    }
+    [N1, N2, N3].into_iter().for_each(|id| cluster.start_with(id, "--cluster-token third"));
+    assert_eq!(cluster.wait_for_voters(N1, &[N1, N2, N3]), [1, 2, 3]);
+    assert_has_data(&cluster, N3);
+}
+
+#[tokio::test]
 async fn joining_needs_a_fitting_certificate_and_is_audited() {
     let mut cluster = named(1).await;
     let certificates = cluster.root().join("tls");

@@ -16,7 +16,7 @@ use std::{
 use kv_client::{Client, ErrorKind};
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, free_ports, node, wait_until},
-    process::{run, wait_for},
+    process::{run, signal_process, wait_for},
     programs,
 };
 
@@ -213,4 +213,12 @@ async fn blocked_log_does_not_stall_the_node() {
     Client::connect([&client]).await.unwrap().put("key", "value").await.unwrap();
     service.signal(Signal::TERM);
     assert!(wait_for("the node to exit", || service.process.try_wait().unwrap()).success());
+}
+
+#[tokio::test]
+async fn hangup_does_not_stop_a_node_outside_a_service() {
+    let cluster = Cluster::started(programs!(), 1).await;
+    signal_process(cluster.process(node(1)).id(), Signal::HUP);
+    cluster.wait_for_log(node(1), "ignoring SIGHUP");
+    cluster.client().await.put("key", "value").await.unwrap();
 }

@@ -44,7 +44,9 @@ pub(super) fn open(location: &str) -> Result<Clients, BackupError> {
     let builder = AmazonS3Builder::from_env();
     let setting = |key| builder.get_config_value(&key);
     // `object_store` panics on the first request if its URL is malformed.
-    if let Some(endpoint) = setting(Key::S3Endpoint).or_else(|| setting(Key::Endpoint)) {
+    let endpoint = setting(Key::S3Endpoint).or_else(|| setting(Key::Endpoint));
+    let is_plain = endpoint.as_ref().is_some_and(|it| it.to_lowercase().starts_with("http:"));
+    if let Some(endpoint) = endpoint {
         // The error of each request would show them.
         if endpoint.contains('@') {
             return Err(BackupError::usage(
@@ -74,7 +76,14 @@ pub(super) fn open(location: &str) -> Result<Clients, BackupError> {
     let retry = RetryConfig { max_retries: 6, ..RetryConfig::default() };
     let builder = builder.with_bucket_name(bucket).with_retry(retry);
     let build = |builder: AmazonS3Builder| -> Result<Arc<dyn ObjectStore>, BackupError> {
-        let bucket = builder.build().map_err(|error| match tls_cause(&error) {
+        // A plain endpoint needs no CAs, but the source of its credentials may, so they are loaded if there are any.
+        let built = builder.clone().build().or_else(|error| match tls_cause(&error) {
+            Some(_) if is_plain => builder
+                .with_config(Key::Client(ClientConfigKey::NoSystemCertificates), "true")
+                .build(),
+            Some(_) | None => Err(error),
+        });
+        let bucket = built.map_err(|error| match tls_cause(&error) {
             Some(cause) => BackupError::usage(
                 format!("the S3 client cannot set up TLS: {cause}"),
                 "install the package ca-certificates, or set SSL_CERT_FILE to a bundle of CAs",

@@ -110,6 +110,19 @@ impl Destination {
         self.is_directory
     }
 
+    /// Fails if this is a directory on a disk that should be mounted, but is not.
+    pub(super) fn check_mounted(&self) -> Result<(), BackupError> {
+        let Some(point) = crate::platform::missing_mount(&self.name) else { return Ok(()) };
+        Err(BackupError::refused(
+            format!(
+                "{} is empty, and {} is not mounted; nothing was written",
+                self.name(),
+                point.display()
+            ),
+            "mount it, or remove it from /etc/fstab",
+        ))
+    }
+
     pub(super) const fn keys(&self) -> &Keys {
         &self.keys
     }

@@ -158,11 +158,13 @@ impl<'a> Fetcher<'a> {
 }
 
 /// How far a call of [`merge`] has come.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) struct Merged {
     /// The last segment that needs no further attempt.
     pub(super) upto: u64,
     pub(super) has_more: bool,
+    /// A damaged segment after the newest snapshot, without which the current state cannot be restored.
+    pub(super) damage: Option<String>,
 }
 
 /// Merges the segments with these `numbers`. A pack starts at each of `snapshots`, so that it expires as a whole.
@@ -174,7 +176,7 @@ pub(super) async fn merge(
     let mut segments = segment::list(to, *numbers.start()).await?;
     segments.retain(|(number, _bytes)| numbers.contains(number));
     let runs = runs(&segments, snapshots);
-    let mut upto = numbers.start() - 1;
+    let (mut upto, mut damage) = (numbers.start() - 1, None);
     for id in runs.iter().take(PACKS_PER_MERGE) {
         if id.first < id.last
             && let Err(problem) = checked(write(to, *id).await)?
@@ -183,10 +185,11 @@ pub(super) async fn merge(
                 "warning: {problem}; not merging segments {} to {}",
                 id.first, id.last
             ));
+            damage = Some(problem).filter(|_| snapshots.iter().all(|it| *it < id.last));
         }
         upto = id.last;
     }
-    Ok(Merged { upto, has_more: runs.len() > PACKS_PER_MERGE })
+    Ok(Merged { upto, has_more: runs.len() > PACKS_PER_MERGE, damage })
 }
 
 /// Divides segments into the runs that no later one can extend.

@@ -38,6 +38,11 @@ impl SnapshotId {
         format!("{FOLDER}/{:012}-{}-{}{end}", self.segment, self.revision, self.time_ms)
     }
 
+    /// Returns the name of the empty file by which `verify` tells the writer that this snapshot, or a later segment, is damaged.
+    pub(super) fn damage_report(self) -> String {
+        format!("damaged/{:012}-{}", self.segment, self.time_ms)
+    }
+
     fn parse(file: &str) -> Option<Self> {
         let mut numbers = file.rsplit_once('/')?.1.split_once(".zst")?.0.split('-');
         let mut next = || numbers.next()?.parse().ok();

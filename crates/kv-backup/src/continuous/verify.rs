@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::pin::pin;
 
+use bytes::Bytes;
 use futures::StreamExt as _;
 use kv_types::IncarnationId;
 
@@ -63,6 +64,8 @@ pub struct Report {
     pub segments: u64,
     /// The size of all files.
     pub bytes: u64,
+    /// The newest snapshot, and whether it is intact.
+    newest: Option<(SnapshotId, bool)>,
 }
 
 /// Checks every file of a backup.
@@ -91,6 +94,16 @@ impl Report {
     #[must_use]
     pub const fn covers_newest(&self) -> bool {
         self.link.is_some()
+    }
+
+    /// Asks the writer for a new snapshot, if the current state depends on a damaged file. Returns whether it does.
+    ///
+    /// # Errors
+    /// The destination cannot be written.
+    pub async fn request_snapshot(&self, to: &Destination) -> Result<bool, BackupError> {
+        let is_sound = |(_, is_intact): &(SnapshotId, bool)| *is_intact && self.covers_newest();
+        let Some((id, _)) = self.newest.filter(|it| !is_sound(it)) else { return Ok(false) };
+        to.create(&id.damage_report(), Bytes::new()).await.map(|_is_first| true)
     }
 
     async fn walk(&mut self, from: &Destination, catalog: &Catalog) -> Result<(), BackupError> {
@@ -153,6 +166,7 @@ impl Report {
     }
 
     fn add_snapshot(&mut self, id: SnapshotId, head: Checked<Option<Head>>) {
+        self.newest = Some((id, head.is_ok()));
         let head = match head {
             Ok(head) => head,
             // The segments may still cover its period.

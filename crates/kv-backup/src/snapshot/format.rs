@@ -24,11 +24,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use kv_client_core::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use kv_jsonl::{
     Fields, Object, item,
     lines::{self, Found, LINE_BYTES_MAX, Lines},
 };
-use kv_types::{IncarnationId, KeyValue};
+use kv_types::{
+    IncarnationId, KeyValue,
+    ttl::{LONG_TTL_MS_MAX, TTL_MS_MIN},
+};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{Input, SavedAccess};
@@ -257,6 +261,22 @@ impl Reader {
         Ok(record)
     }
 
+    /// Fails if no cluster accepts the last `record`. Only a file from another program can have such a one.
+    pub(super) fn check_restorable(&self, record: &Record) -> Result<(), BackupError> {
+        let (what, size, permitted) = match record {
+            Record::Lease { ttl_ms, .. } => ("a TTL in ms", *ttl_ms, TTL_MS_MIN..=LONG_TTL_MS_MAX),
+            Record::Key(it) if it.value.len() > VALUE_BYTES_MAX => {
+                ("a value's size", it.value.len() as u64, 0..=VALUE_BYTES_MAX as u64)
+            }
+            Record::Key(it) => ("a key's size", it.key.len() as u64, 1..=KEY_BYTES_MAX as u64),
+        };
+        if permitted.contains(&size) {
+            return Ok(());
+        }
+        let (min, max) = permitted.into_inner();
+        Err(self.bad(&format!("cannot be restored: {what} must be {min} to {max}, and is {size}")))
+    }
+
     /// Reads a line. The inner error describes invalid content.
     fn line(&mut self) -> Result<Result<Fields, String>, BackupError> {
         Ok(match self.lines.next(&mut self.buffer) {
@@ -447,6 +467,30 @@ mod tests {
         let last = format!("{{\"keys\":3,\"leases\":1,\"xxh3\":\"{}\"}}\n", totals.checksum);
         assert_eq!(String::from_utf8(plain.clone()).unwrap(), expected.to_owned() + &last);
         assert_eq!(read(&plain), Ok((head(), records(), totals)), "uncompressed, too");
+    }
+
+    #[test]
+    fn file_that_no_cluster_accepts_is_not_valid() {
+        let sized = |key_bytes, value_bytes| {
+            let Record::Key(item) = key(b"", b"", 0) else { unreachable!() };
+            let (key, value) = (vec![b'k'; key_bytes].into(), vec![b'v'; value_bytes].into());
+            Record::Key(KeyValue { key, value, ..item })
+        };
+        let lease = |ttl_ms| Record::Lease { id: 1, ttl_ms };
+        for (within, beyond) in [
+            (sized(1, 0), sized(0, 0)),
+            (sized(KEY_BYTES_MAX, 0), sized(KEY_BYTES_MAX + 1, 0)),
+            (sized(1, VALUE_BYTES_MAX), sized(1, VALUE_BYTES_MAX + 1)),
+            (lease(TTL_MS_MIN), lease(TTL_MS_MIN - 1)),
+            (lease(LONG_TTL_MS_MAX), lease(LONG_TTL_MS_MAX + 1)),
+        ] {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            std::fs::write(file.path(), written().0).unwrap();
+            let reader = Reader::open(file.path(), &Keys::default()).unwrap();
+            reader.check_restorable(&within).unwrap();
+            let refusal = reader.check_restorable(&beyond).unwrap_err().to_string();
+            assert!(refusal.contains("line 1: cannot be restored"), "{refusal}");
+        }
     }
 
     #[test]

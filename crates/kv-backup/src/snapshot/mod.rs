@@ -40,12 +40,13 @@ pub struct Verified {
     pub largest: (usize, usize),
 }
 
-/// Reads a file to its end. Blocks.
+/// Reads a file to its end, and checks that a cluster with the highest limits would accept it. Blocks.
 pub fn read_all(mut reader: Reader, observer: &dyn Observer) -> Result<Verified, BackupError> {
     let (bytes, bytes_read) = reader.progress();
     let progress = observer.progress(bytes);
     let (mut records, mut largest) = (0_u64, (0, 0));
     while let Some(record) = reader.next()? {
+        reader.check_restorable(&record)?;
         if let Record::Key(item) = record {
             largest = (item.key.len().max(largest.0), item.value.len().max(largest.1));
         }

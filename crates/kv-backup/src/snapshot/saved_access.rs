@@ -39,6 +39,12 @@ pub enum SavedAccess {
 }
 
 impl SavedAccess {
+    /// Returns whether restoring this enables authentication.
+    #[must_use]
+    pub const fn enables_authentication(&self) -> bool {
+        matches!(self, Self::Complete(backup, _) if backup.enabled)
+    }
+
     /// Fetches users and roles. Warns instead of failing if that is not allowed or supported: the keys still need a
     /// backup.
     pub(crate) async fn fetch(

@@ -11,9 +11,9 @@ pub(crate) struct Status {
     /// Wait up to this long until the cluster is healthy, or, with --restart, until it is safe to restart the node.
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(crate) wait: Option<Duration>,
-    /// Only check whether node N can be restarted without interrupting service: exit code 0 if so, 6 if not.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
-    pub(crate) restart: Option<u64>,
+    /// Only check whether node N, an id or a name, can be restarted without interrupting service: exit code 0 if so, 6 if not.
+    #[arg(long, value_name = "N", value_parser = member)]
+    pub(crate) restart: Option<Member>,
     /// In a table, also show releases, addresses, log positions and counters.
     #[arg(short, long)]
     pub(crate) verbose: bool,

@@ -51,6 +51,9 @@ pub(crate) struct Global {
     /// `kvctl login`.
     #[arg(long, global = true, env = "KVCTL_USER", value_name = "NAME", hide_env_values = true)]
     pub(crate) user: Option<String>,
+    /// True if `--user` was on the command line.
+    #[arg(skip)]
+    pub(crate) has_explicit_user: bool,
     /// File with the password of that user.
     #[arg(
         long,

@@ -168,8 +168,11 @@ pub(crate) enum Command {
     /// Discard history older than a revision or a time; asks for confirmation on a terminal.
     Compact {
         /// Oldest revision to keep, or a time such as 09:10 or 2h (ago).
-        #[arg(value_parser = nonzero_point)]
-        revision: When,
+        #[arg(value_parser = nonzero_point, required_unless_present = "all")]
+        revision: Option<When>,
+        /// Discard all history, including the values that the latest write has replaced or deleted.
+        #[arg(long, conflicts_with = "revision")]
+        all: bool,
     },
     /// Erase compacted history from the files of every node; exit code 6 if that fails on any.
     ///
@@ -329,10 +332,12 @@ fn parse_native(arguments: &[OsString]) -> Result<Cli, clap::Error> {
         .or_else(|_error| help::document(command()).try_get_matches_from(arguments))
         .map_err(|error| tips::correct(error, arguments))?;
     let has_default_timeout = matches.value_source("timeout") == Some(ValueSource::DefaultValue);
+    let has_explicit_user = matches.value_source("user") == Some(ValueSource::CommandLine);
     let warnings = [ignored::warnings(&matches), etcdctl::warnings(&matches)].concat();
     let mut cli =
         Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command()))?;
     cli.global.has_default_timeout = has_default_timeout;
+    cli.global.has_explicit_user = has_explicit_user;
     cli.warnings = warnings;
     Ok(cli)
 }
@@ -365,10 +370,24 @@ pub(crate) fn parse(mut arguments: Vec<OsString>) -> Result<Cli, clap::Error> {
     parsed
 }
 
+/// Like [`parse`], for a line that somebody has typed on a terminal.
+pub(crate) fn parse_typed(arguments: Vec<OsString>) -> Result<Cli, clap::Error> {
+    let is_literal = arguments.iter().any(|it| it == "--");
+    let cli = parse(arguments)?;
+    if !is_literal {
+        etcdctl::refuse_harmful(&cli.command)?;
+    }
+    Ok(cli)
+}
+
 /// Parses a duration that is not zero.
 fn duration(text: &str) -> Result<Duration, String> {
     let duration = kv_units::duration(text)?;
-    if duration.is_zero() { Err("must be greater than zero".to_owned()) } else { Ok(duration) }
+    match duration {
+        Duration::ZERO => Err("must be greater than zero".to_owned()),
+        // No timer can be further away, and nobody will notice.
+        duration => Ok(duration.min(Duration::from_secs(1_000 * 365 * 24 * 60 * 60))),
+    }
 }
 
 #[cfg(test)]

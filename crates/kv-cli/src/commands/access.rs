@@ -11,7 +11,7 @@ use kv_jsonl::Object;
 use kv_types::{AccessReport, KeyRange, Permission, ROOT, Secret, UserReport, show_name};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
-use super::{builder, client, connect, connector};
+use super::{builder, client, connect, connector, tls::nodes_require_tls};
 use crate::args::{
     Auth, Format, Global, NewSecret, PermissionArgs, PermissionKind, Role, RolePermission, User,
 };
@@ -20,7 +20,7 @@ use crate::failure::Failure;
 use crate::login;
 use crate::output::{Output, narrate};
 
-/// Without mandatory TLS, nodes do not authenticate their peers. Clients cannot see the setting `tls.required`.
+/// Without mandatory TLS, nodes do not authenticate their peers. Those before release 0.7.0 do not report `tls.required`.
 pub(super) const OPEN_PEER_PORT_WARNING: &str = "warning: anyone who can reach a peer port can bypass authentication until \
     TLS is required: run `kvctl tls require`, unless all nodes set `tls.required`";
 
@@ -378,8 +378,10 @@ async fn enable(global: &Global, mut access: Access) -> Result<(), Failure> {
         let builder = builder(global).credentials(login::password_of(global, &root.name)?);
         access = connect(builder).map_err(Failure::Read)?.access();
     }
+    // Afterwards, this client may not be permitted to see that.
+    let requires_tls = report.requires_tls || nodes_require_tls(&client(global)?).await;
     access.enable().await.map_err(Failure::Write)?;
-    if !report.requires_tls {
+    if !requires_tls {
         narrate(OPEN_PEER_PORT_WARNING);
     }
     Ok(())

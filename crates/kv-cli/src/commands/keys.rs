@@ -30,6 +30,9 @@ use crate::{
 /// The default timeout for counting and deleting a prefix, which may have millions of keys.
 const PREFIX_TIMEOUT: Duration = Duration::from_secs(300);
 
+/// The key that `compact --all` writes and deletes.
+const COMPACTION_MARKER: &str = "__compact";
+
 pub(crate) async fn put(global: &Global, put: Put) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let key = bytes(put.key);
@@ -318,17 +321,25 @@ async fn confirm(kv: &Client, prefix: &std::ffi::OsStr) -> Result<(), Failure> {
     ask::confirm(&question, "nothing was deleted").await
 }
 
-pub(crate) async fn compact(global: &Global, point: When) -> Result<(), Failure> {
+pub(crate) async fn compact(global: &Global, point: Option<When>) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let kv = client(global)?;
-    let revision = revision_of(&kv, point).await.map_err(Failure::Read)?;
+    let revision = revision_at(&kv, point).await.map_err(Failure::Read)?;
     // Scripts have always run it without --yes.
     if !global.yes && io::stdin().is_terminal() && io::stdout().is_terminal() {
-        let question = format!(
-            "discard the history before revision {revision}? It cannot be reverted to afterwards."
-        );
+        let what = revision
+            .map_or("all history".to_owned(), |it| format!("the history before revision {it}"));
+        let question = format!("discard {what}? It cannot be reverted to afterwards.");
         ask::confirm(&question, "nothing was compacted").await?;
     }
+    let revision = match revision {
+        Some(revision) => revision,
+        // The values that the oldest revision has replaced are kept for watches, so that revision must be one without any.
+        None => {
+            kv.put(COMPACTION_MARKER, "").await.map_err(Failure::Write)?;
+            kv.delete(COMPACTION_MARKER).await.map_err(Failure::Write)?.revision
+        }
+    };
     let oldest = waiting("compacting", kv.compact(revision)).await.map_err(Failure::Write)?;
     output.line(&match output.format() {
         Format::Json => Object::new().with("oldest", oldest).to_line(),

@@ -119,7 +119,13 @@ async fn acquire(
             () = too_long => Failure::No,
         }
     };
-    let acquired = lock.acquire_unless(cancelled, on_wait).await.map_err(Failure::Write)?;
+    let acquired = lock.acquire_unless(cancelled, on_wait).await.map_err(|error| {
+        if args.etcd || error.kind() != kv_client_core::ErrorKind::Denied {
+            return Failure::Write(error);
+        }
+        let hint = format!("{}; with --etcd, the lock's keys are under its own name", error.hint());
+        Failure::Write(error.with_hint(hint))
+    })?;
     acquired.inspect_err(|failure| {
         if let (Failure::No, Some(wait)) = (failure, args.wait) {
             let waited = humantime::format_duration(wait);

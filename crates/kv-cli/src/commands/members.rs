@@ -1,13 +1,14 @@
 //! `members` and `transfer-leader`: changes of membership and leadership.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use kv_client_core::{Client, Effect, Error, ErrorKind, NewMember, join_command};
 use kv_jsonl::Object;
-use kv_types::MemberStatus;
+use kv_net::tls::host_of;
+use kv_types::{MemberStatus, reported_settings::TLS_REQUIRED};
 
-use super::{client, shrink::shrink};
+use super::{client, reported, shrink::shrink};
 use crate::args::{Addresses, Format, Global, Member, Members};
 use crate::failure::Failure;
 use crate::output::{Output, escape, narrate};
@@ -35,8 +36,9 @@ pub(crate) async fn members(global: &Global, args: Members) -> Result<(), Failur
             return list(output, &found, &cluster.member_names().await);
         }
         Members::Add { addresses } => {
+            let tls = TlsUse::of(&kv).await;
             return match cluster.add_learner(&addresses.peer, &addresses.client).await {
-                Ok(added) => added_node(output, &added, &addresses),
+                Ok(added) => added_node(output, &added, &addresses, tls),
                 Err(error) => Err(not_added(&kv, error, &addresses).await),
             };
         }
@@ -164,10 +166,42 @@ async fn not_added(kv: &Client, error: Error, at: &Addresses) -> Failure {
     }
 }
 
+/// What a cluster demands of a new node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum TlsUse {
+    None,
+    Optional,
+    Required,
+}
+
+impl TlsUse {
+    async fn of(kv: &Client) -> Self {
+        let status = kv.cluster().report().await;
+        if !status.nodes.iter().any(|node| node.details.has_certificate) {
+            return Self::None;
+        }
+        let is_required = status.nodes.iter().any(|it| reported(it, TLS_REQUIRED) == Some("true"))
+            || kv.access().report().await.is_ok_and(|it| it.requires_tls);
+        if is_required { Self::Required } else { Self::Optional }
+    }
+}
+
 /// Prints the command that starts the new node.
-fn added_node(mut output: Output, added: &NewMember, at: &Addresses) -> Result<(), Failure> {
+fn added_node(
+    mut output: Output,
+    added: &NewMember,
+    at: &Addresses,
+    tls: TlsUse,
+) -> Result<(), Failure> {
     let data_dir = format!("node-{:02}", added.id);
-    let command = join_command(added.id, &data_dir, &at.client, &at.peer, &added.cluster_id);
+    let mut command = join_command(added.id, &data_dir, &at.client, &at.peer, &added.cluster_id);
+    let id = added.id;
+    let files = format!(
+        "--tls-ca certs/ca.pem --tls-cert certs/node-{id}.pem --tls-key certs/node-{id}.key"
+    );
+    if tls == TlsUse::Required {
+        command.extend(files.split(' ').map(str::to_owned));
+    }
     match output.format() {
         Format::Json => {
             let document = Object::new()
@@ -185,9 +219,18 @@ fn added_node(mut output: Output, added: &NewMember, at: &Addresses) -> Result<(
         }
     }
     output.flush()?;
+    if tls != TlsUse::None {
+        let hosts = BTreeSet::from([&at.peer, &at.client].map(|it| host_of(it)));
+        let hosts = String::from_iter(hosts.iter().map(|host| format!(" --address {host}")));
+        narrate(&format!(
+            "first issue its certificate, and copy that to it: kvctl tls node {id}{hosts}"
+        ));
+    }
+    if tls == TlsUse::Optional {
+        narrate(&format!("to use TLS like the other nodes, add: {files}"));
+    }
     narrate(&format!(
-        "start it with that command; when it has caught up: kvctl members promote {}",
-        added.id
+        "start it with that command; when it has caught up: kvctl members promote {id}"
     ));
     Ok(())
 }

@@ -43,7 +43,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_client_core::{
-    Client, ClientBuilder, Consistency, Error,
+    Client, ClientBuilder, ClusterStatus, Consistency, Error, ErrorKind, NodeReport,
     internals::{Point, TlsFiles},
 };
 use kv_net::Connector;
@@ -71,13 +71,35 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
     global.connector = connector(&global)?;
     if !matches!(cli.command, Command::Login { .. }) {
         access::split_user(&mut global).await;
-        global.credentials = credentials(&global)?;
+        log_in(&mut global).await?;
     }
     let ended = perform(&global, cli.command).await;
     if let Some(credentials) = &global.credentials {
         renew(&global, credentials);
     }
     ended
+}
+
+/// Sets the credentials. On a Unix socket, those that were only inherited are left out unless they work: the admin socket is the
+/// way in when the users are gone or a password is lost, and the shell still has its variables then.
+async fn log_in(global: &mut Global) -> Result<(), Failure> {
+    let is_socket = global.endpoints.iter().all(|it| it.starts_with(kv_net::UNIX_ADDRESS));
+    if !is_socket || global.has_explicit_user {
+        return credentials(global).map(|found| global.credentials = found);
+    }
+    let has_password = global.password.is_some() || global.password_file.is_some();
+    if global.user.is_none() || has_password {
+        global.credentials = credentials(global).ok().flatten();
+    }
+    if global.credentials.is_some()
+        && let Err(error) = builder(global).connect().await
+        && matches!(error.kind(), ErrorKind::Denied | ErrorKind::NoLeader)
+    {
+        narrate(&format!("warning: using the socket without a login: {error}"));
+        global.credentials = None;
+    }
+    global.user.take_if(|_| global.credentials.is_none());
+    Ok(())
 }
 
 /// Returns whether a command needs no cluster, and so ignores the endpoints, credentials and TLS files. It may be about to
@@ -115,7 +137,7 @@ async fn perform(global: &Global, command: Command) -> Result<(), Failure> {
         Command::Revert(args) => suggest_backup(history::revert(global, &args).await, &args.backup),
         Command::Edit { key } => edit::edit(global, key).await,
         Command::Defrag => defrag::defrag(global).await,
-        Command::Compact { revision } => keys::compact(global, revision).await,
+        Command::Compact { revision, .. } => keys::compact(global, revision).await,
         Command::Apply(args) => apply::apply(global, args).await,
         Command::Import(import) => import::import(global, import).await,
         Command::Export(export) => export::export(global, export).await,
@@ -206,6 +228,17 @@ async fn survey(global: &Global, what: Survey) -> Result<Vec<(u64, NodeReply)>, 
         Some((node, reply.inspect_err(warn).ok()?))
     });
     Ok(responded.collect())
+}
+
+/// Returns the value of one of the [settings that a node reports](kv_types::reported_settings).
+fn reported<'a>(node: &'a NodeReport, setting: &str) -> Option<&'a str> {
+    node.details.settings.iter().find(|(name, _)| name == setting).map(|(_, value)| &**value)
+}
+
+/// Returns whether every node has reported that a setting is on.
+fn all_nodes_set(status: &ClusterStatus, setting: &str) -> bool {
+    status.anyone_answered()
+        && status.nodes.iter().all(|node| reported(node, setting) == Some("true"))
 }
 
 /// Creates a lazy client that reports an outage while its requests are still being retried.

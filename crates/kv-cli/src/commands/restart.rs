@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::overview::{DIVERGED, is_misaddressed};
 use super::status::{POLL, await_catch_up};
-use crate::args::Format;
+use crate::args::{Format, Member};
 use crate::failure::Failure;
 use crate::output::{Output, escape};
 use crate::progress::Progress;
@@ -28,16 +28,16 @@ enum Verdict {
 pub(super) async fn restart(
     output: &mut Output,
     kv: &Client,
-    node: u64,
+    node: &Member,
     wait: Option<Duration>,
 ) -> Result<(), Failure> {
     let until = wait.map(|wait| Instant::now() + wait);
     let progress = Progress::new(None);
-    let verdict = loop {
-        let verdict = check_restart(kv, node).await?;
+    let (node, verdict) = loop {
+        let (id, verdict) = check_restart(kv, node).await?;
         let is_final = matches!(verdict, Verdict::Safe(_));
         if is_final || until.is_none_or(|until| Instant::now() + POLL >= until) {
-            break verdict;
+            break (id, verdict);
         }
         if let Verdict::Unsafe(reason) = &verdict {
             progress.wait(reason);
@@ -62,15 +62,21 @@ pub(super) async fn restart(
 }
 
 /// Gives the other voters time to reach the initial commit index.
-async fn check_restart(kv: &Client, node: u64) -> Result<Verdict, Failure> {
+async fn check_restart(kv: &Client, member: &Member) -> Result<(u64, Verdict), Failure> {
     let first = kv.cluster().status().await.map_err(Failure::Read)?;
-    if !first.nodes.iter().any(|it| it.id == Some(node)) {
+    let (found, shown) = match member {
+        Member::Id(id) => (first.nodes.iter().find(|it| it.id == Some(*id)), id.to_string()),
+        Member::Name(name) => {
+            (first.nodes.iter().find(|it| it.name.as_ref() == Some(name)), escape(name.as_bytes()))
+        }
+    };
+    let Some(node) = found.and_then(|it| it.id) else {
         let hint = "`kvctl members list` shows all members";
-        return Err(Failure::usage(format!("node {node} is not a member of the cluster"), hint));
-    }
+        return Err(Failure::usage(format!("node {shown} is not a member of the cluster"), hint));
+    };
     let index = first.rules().commit_index();
     let is_safe = |it: &ClusterStatus| matches!(without(it, node, index), Verdict::Safe(_));
-    Ok(without(&await_catch_up(kv, first, is_safe).await, node, index))
+    Ok((node, without(&await_catch_up(kv, first, is_safe).await, node, index)))
 }
 
 /// Words the verdict on whether the other voters include a quorum whose logs reach `index`.

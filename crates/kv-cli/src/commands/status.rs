@@ -26,7 +26,7 @@ pub(crate) async fn status(global: &Global, args: Status) -> Result<(), Failure>
     // Discover members that are not among the endpoints.
     let kv = builder(global).discover(true).connect_lazily().map_err(Failure::Read)?;
     if let Some(node) = args.restart {
-        return restart(&mut output, &kv, node, args.wait).await;
+        return restart(&mut output, &kv, &node, args.wait).await;
     }
     let until = args.wait.map(|wait| Instant::now() + wait);
     let progress = Progress::new(None);

@@ -2,12 +2,16 @@
 //!
 //! A check that fails ends the recorder. Its successor then compares the whole destination with the cluster.
 
+use std::{fmt::Display, time::Duration};
+
 use super::{HEARTBEAT, Observation, Recorder, Stop, Timer};
 use crate::continuous::catalog::checked;
 use crate::continuous::index::Index;
 use crate::continuous::sealed::Version;
 use crate::continuous::{packs, segment};
 use crate::error::BackupError;
+
+const DAMAGE_CHECK_EVERY: Duration = Duration::from_secs(60);
 
 impl Recorder<'_> {
     /// Fails if the cluster may have been replaced.
@@ -53,6 +57,26 @@ impl Recorder<'_> {
         }
         self.next_check = Timer::after(HEARTBEAT);
         Ok(())
+    }
+
+    /// Notices that `verify` has found the current state unrestorable.
+    pub(super) async fn check_for_damage(&mut self) -> Result<(), BackupError> {
+        if let Some((id, _)) = self.base().filter(|_| self.next_damage_check.is_due()) {
+            self.next_damage_check = Timer::after(DAMAGE_CHECK_EVERY);
+            if self.destination.has(&id.damage_report()).await? {
+                self.replace_damaged(&"`backup verify` has found a damaged file");
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes a snapshot due, because of `problem`.
+    pub(super) fn replace_damaged(&mut self, problem: &impl Display) {
+        // A snapshot that is under way does not depend on the file.
+        if self.uploading.is_empty() {
+            self.destination.note(&format!("warning: {problem}; taking a new snapshot"));
+            self.replay_bytes = u64::MAX;
+        }
     }
 
     /// Returns whether the check of the destination is so late that another writer may have taken over.

@@ -164,6 +164,7 @@ pub(super) struct Recorder<'a> {
     uploading: JoinSet<Result<(SnapshotId, u64), BackupError>>,
     upkeep: JoinSet<Result<Upkeep, BackupError>>,
     next_check: Timer,
+    next_damage_check: Timer,
     next_index: Timer,
     next_export: Timer,
     next_report: Timer,
@@ -223,6 +224,7 @@ impl<'a> Recorder<'a> {
         self.collect_background_work();
         self.read_clocks().await;
         self.hand_over().await?;
+        self.check_for_damage().await?;
         if self.needs_snapshot() {
             self.start_snapshot().await?;
         } else {

@@ -47,6 +47,7 @@ impl<'a> Recorder<'a> {
             if is_shared || known.name == slot.name {
                 check_not_behind(destination, catalog.end(newest.as_ref()), known)?;
             } else if catalog.last == 0 && known.position > 0 {
+                destination.check_mounted()?;
                 destination.note(&format!(
                     "warning: {} is empty, so a new backup begins; if it should be {}, stop, and mount that disk",
                     destination.name(),
@@ -111,6 +112,7 @@ impl<'a> Recorder<'a> {
             uploading: JoinSet::new(),
             upkeep: JoinSet::new(),
             next_check: Timer::after(HEARTBEAT),
+            next_damage_check: Timer::default(),
             next_index: Timer::default(),
             next_export: Timer::default(),
             next_report: Timer::default(),

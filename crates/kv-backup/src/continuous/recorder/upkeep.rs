@@ -59,6 +59,8 @@ pub(super) enum Task {
     Snapshot,
     /// Reading the cluster time, by which snapshots age.
     Ageing,
+    /// Checking the snapshot that is about to become the oldest.
+    Verification,
     Expiry,
     Merge,
 }
@@ -69,6 +71,7 @@ impl Recorder<'_> {
         let what = match task {
             Task::Snapshot => "a snapshot failed, retrying",
             Task::Ageing => "cannot read the cluster time, so no snapshot is due or expires",
+            Task::Verification => "a snapshot is damaged, so the one before it is kept",
             Task::Expiry | Task::Merge => "cannot delete or merge old files",
         };
         self.destination.note(&format!("warning: {what}: {failure}"));
@@ -105,14 +108,19 @@ impl Recorder<'_> {
 
     pub(super) fn record_upkeep(&mut self, step: Upkeep) {
         match step {
-            Upkeep::Verified(id) => self.verified = Some(id),
+            Upkeep::Verified(id) => {
+                self.succeeded(Task::Verification);
+                self.verified = Some(id);
+            }
             Upkeep::Damaged(id, problem) => {
-                self.destination
-                    .note(&format!("warning: {problem}; keeping the snapshot before it"));
+                self.failed(Task::Verification, &problem);
                 self.snapshots.insert(id, None);
             }
             Upkeep::Deleted => self.succeeded(Task::Expiry),
-            Upkeep::Merged(Merged { upto, has_more }) => {
+            Upkeep::Merged(Merged { upto, has_more, damage }) => {
+                if let Some(problem) = damage {
+                    self.replace_damaged(&problem);
+                }
                 self.succeeded(Task::Merge);
                 self.merging.upto = upto;
                 // A job that has to end leaves the rest to its next run.

@@ -1,13 +1,35 @@
-//! Warnings for valid command lines that etcdctl would read differently. Scripts may rely on them, so they keep their meaning.
+//! Valid command lines that etcdctl would read differently. In scripts, which may rely on them, they keep their meaning, with a warning.
 
 use std::io::{IsTerminal as _, stderr};
 
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 
-use super::ids::ambiguous_lease;
+use super::{Difference, ids::ambiguous_lease};
+use crate::args::{Command, User};
 
 const PUT_SWITCHES: [&str; 3] = ["--ignore-lease", "--ignore-value", "--prev-kv"];
+
+/// Refuses a line that would destroy a value or publish a password, if it was meant for etcdctl.
+pub(in crate::args) fn refuse_harmful(command: &Command) -> Result<(), Difference> {
+    if let Command::Put(put) = command
+        && let Some(switch) =
+            PUT_SWITCHES.iter().find(|it| put.value.as_ref().is_some_and(|value| value == **it))
+    {
+        let tip = format!(
+            "kvctl lease attach changes only the lease; to store this text, use kvctl put KEY -- {switch}"
+        );
+        return Err(Difference::new(*switch, tip));
+    }
+    if let Command::User(User::Add { name, secret }) = command
+        && name.contains(':')
+        && !(secret.generate || secret.no_password)
+    {
+        let tip = "kvctl user add NAME asks for the password; for a name with a colon, use kvctl user add -- NAME";
+        return Err(Difference::new("user add NAME:PASSWORD", tip));
+    }
+    Ok(())
+}
 
 pub(in crate::args) fn warnings(root: &ArgMatches) -> Vec<String> {
     let (mut path, mut matches) = (Vec::new(), root);

@@ -1,6 +1,6 @@
 //! Tests of the translation, by what the parser finally returns.
 
-use crate::args::{Cli, parse};
+use crate::args::{Cli, parse, parse_typed};
 
 fn parsed(line: &str) -> Result<Cli, String> {
     let words = shlex::split(&format!("kvctl {line}")).unwrap();
@@ -104,6 +104,28 @@ fn never_guesses_a_missing_or_surplus_argument() {
         "revert --to 3 --prefix --dry-run --cacert a",
     ] {
         assert!(parsed(line).is_err(), "{line}");
+    }
+}
+
+#[test]
+fn harmful_lookalikes_are_refused_on_a_terminal() {
+    let typed =
+        |line: &str| parse_typed(format!("kvctl {line}").split(' ').map(Into::into).collect());
+    for (line, tip) in [
+        ("put k --ignore-value", "put KEY -- --ignore-value"),
+        ("user add a:b", "user add -- NAME"),
+    ] {
+        let refusal = typed(line).unwrap_err().to_string();
+        assert!(refusal.contains(tip), "{refusal}");
+    }
+    for line in [
+        "put k -- --ignore-value",
+        "put k --other",
+        "user add -- a:b",
+        "user add a:b --generate",
+        "user add a",
+    ] {
+        assert!(typed(line).is_ok(), "{line}");
     }
 }
 

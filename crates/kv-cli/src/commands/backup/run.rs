@@ -79,9 +79,11 @@ pub(super) async fn run(global: &Global, args: BackupRun) -> Result<(), Failure>
                 done => return Ok(done?),
             };
             narrate(&format!("warning: the backup has failed, starting over: {failure}"));
+            let failure = Failure::from(failure);
+            failure.report().iter().for_each(|it| narrate(&format!("hint: {}", it.hint)));
             let mut stopping = stopping.clone();
             if timeout(START_OVER_AFTER, stopping.wait_for(|it| *it)).await.is_ok() {
-                return Err(failure.into());
+                return Err(failure);
             }
         }
     };

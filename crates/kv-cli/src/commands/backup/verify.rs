@@ -36,9 +36,17 @@ pub(super) async fn verify(global: &Global, args: &BackupVerify) -> Result<(), F
     }
     problems.iter().for_each(|problem| narrate(&format!("error: {problem}")));
     if !report.problems.is_empty() {
-        narrate(
-            "hint: to make the current state restorable, stop `kvctl backup run`, and run it with `--once --snapshot-every 1s` added",
-        );
+        narrate(match report.request_snapshot(&from).await {
+            Ok(false) => {
+                "hint: the current state can be restored, and the damaged files will expire"
+            }
+            Ok(true) => {
+                "hint: `kvctl backup run` now takes a new snapshot, which makes the current state restorable"
+            }
+            Err(_read_only) => {
+                "hint: to make the current state restorable, verify the backup with credentials that can write to it"
+            }
+        });
     }
     if !problems.is_empty() {
         return Err(Failure::Problem);

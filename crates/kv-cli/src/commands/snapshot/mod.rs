@@ -1,10 +1,11 @@
 //! `snapshot`: saves the whole store to a file, and restores it.
 //!
 //! [`kv_backup::snapshot`] defines the file. `save` writes one; `restore` and `selected` write to a cluster, and
-//! `restore_access` adds users and roles.
+//! `restore_access` adds users and roles, in whose place `restore_guard` protects the keys until then.
 
 mod restore;
 mod restore_access;
+mod restore_guard;
 mod restore_limits;
 mod save;
 mod selected;

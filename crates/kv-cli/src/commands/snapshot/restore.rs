@@ -1,7 +1,7 @@
 //! `snapshot restore`: restores a whole file into an empty cluster.
 //!
 //! ```text
-//! check the file ─► start an incarnation ─► claim the store ─► leases ─► keys, in batches ─► users; release the claim
+//! check the file ─► start an incarnation ─► claim the store ─► lock out clients ─► leases ─► keys ─► users; release the claim
 //! ```
 //!
 //! The claim is a key that holds the file's checksum. Each batch is a transaction conditional on it, so nothing is
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
-use futures::{StreamExt as _, TryStreamExt as _};
+use futures::{StreamExt as _, TryStreamExt as _, future::OptionFuture};
 use kv_backup::continuous::{Restores, time_text};
 use kv_backup::snapshot::{
     BATCH_KEYS, Batches, Checksum, Head, Input, Reader, Record, Totals, Verified, read_all,
@@ -29,15 +29,16 @@ use kv_jsonl::Object;
 use kv_types::{
     BackupChange, Incarnation, IncarnationOrigin, KeyRange, KeyValue, Limit,
     RESTORE_MARKER as MARKER, Response, RestoreMode,
+    reported_settings::FIRST_LEVEL,
     revision_clock::{SKEW_MAX_MS, first_revision},
     ttl::TTL_MS_MAX,
     unix_ms,
 };
 use tokio::task::JoinSet;
 
-use super::{AccessRestore, Done, restore_limits, warn_if_exposed};
+use super::{AccessRestore, Done, restore_guard::Guard, restore_limits, warn_if_exposed};
 use crate::args::{Global, RestoreOptions};
-use crate::commands::{builder, connect};
+use crate::commands::{builder, connect, reported};
 use crate::failure::{Failure, failed};
 use crate::output::{Output, escape, narrate};
 use crate::progress::{Progress, Terminal};
@@ -61,8 +62,20 @@ pub(super) async fn restore(
     let reader = Reader::rewind(&input)?;
     let Verified { head, totals, bytes, largest } =
         kv_backup::blocking(move || read_all(reader, &Terminal)).await?;
-    let settings = builder(global).timeout(patience).attempt_timeout(global.timeout);
-    let kv = connect(settings).map_err(Failure::Write)?;
+    let connect = |global: &Global| {
+        connect(builder(global).timeout(patience).attempt_timeout(global.timeout))
+            .map_err(Failure::Write)
+    };
+    let guard =
+        (!skip_users && head.access.enables_authentication()).then(|| Guard::new(totals.checksum));
+    let mut kv = connect(global)?;
+    let resumed =
+        OptionFuture::from(guard.as_ref().map(|it| it.resume(global, &kv))).await.flatten();
+    if let Some(own) = &resumed {
+        kv = connect(own)?;
+    }
+    let global = resumed.as_ref().unwrap_or(global);
+    reach_first_level(&kv).await;
     let access = if skip_users {
         warn_if_exposed(&kv, &head.access).await?;
         AccessRestore::plan_revocations(global, &kv, &head.access).await
@@ -77,13 +90,17 @@ pub(super) async fn restore(
         Some(found) => store.take_over(&found, patience).await?,
         None => store.claim(&head, restores, margin).await?,
     }
-    let restored = store.fill(&input, totals.checksum).await;
-    let revision = restored.inspect_err(|_failure| {
-        narrate("the restore is incomplete: run the same command again");
-        if store.access.is_some() {
-            narrate("users and roles are restored last, so they do not protect the keys yet");
+    let restored = async {
+        if let Some(guard) = &guard
+            && let Some(own) = guard.raise(global, &store.kv).await?
+        {
+            store.kv = connect(&own)?;
         }
-    })?;
+        store.fill(&input, totals.checksum).await
+    };
+    let revision = restored
+        .await
+        .inspect_err(|_failure| narrate("the restore is incomplete: run the same command again"))?;
     let done = Done { revision, totals, bytes, elapsed: started.elapsed() };
     done.print(&mut output, "restored", Object::new())
 }
@@ -98,6 +115,20 @@ struct RestoreJob {
     limits: Arc<[Limit]>,
     /// How long a write waits for the space of an earlier attempt to be freed.
     space_wait: Duration,
+}
+
+/// Raises an unused cluster to the feature level that its nodes are set to start at, since the backup may need all features.
+///
+/// A new cluster does that by itself, but not if its leader has restarted before all nodes were up. If this fails, the restore
+/// reports what it has to leave out.
+async fn reach_first_level(kv: &Client) {
+    let status = kv.cluster().report().await;
+    let wanted = status.nodes.iter().map(|node| reported(node, FIRST_LEVEL)?.parse::<u16>().ok());
+    if let Some(level) = wanted.min().flatten().filter(|level| *level > status.level)
+        && kv.cluster().raise_level(level).await.is_ok()
+    {
+        narrate(&format!("raised the new cluster to feature level {level}"));
+    }
 }
 
 /// Fails if the cluster would reject a key or a value of these sizes, which would otherwise stop the restore halfway.
@@ -269,7 +300,10 @@ impl RestoreJob {
             return self.write(last).await;
         };
         self.write(last).await?;
-        access.apply(RestoreMode::Finish { claim: self.claim.clone() }).await.map_err(failed)
+        access
+            .apply_through(&self.kv, RestoreMode::Finish { claim: self.claim.clone() })
+            .await
+            .map_err(failed)
     }
 
     /// Grants a lease, and keeps it alive. One that lasts longer than a year needs an id of the client's choice.

@@ -1,7 +1,6 @@
 //! [`AccessRestore`]: restores users, roles and the auth state.
 //!
-//! They are checked before the first key is written and applied after the last: enabling authentication earlier would lock
-//! the restore, and any rerun of it, out of a new cluster.
+//! They are checked before the first key is written, and applied after the last, so that no client sees a part of the keys.
 
 use kv_backup::snapshot::{SavedAccess, counts};
 use kv_client_core::{
@@ -12,7 +11,7 @@ use kv_types::{AccessBackup, AccessChange, Response, RestoreMode, WriteOperation
 
 use crate::args::Global;
 use crate::commands::access::OPEN_PEER_PORT_WARNING;
-use crate::commands::tls::check_nodes_use_tls;
+use crate::commands::tls::{check_nodes_use_tls, nodes_require_tls};
 use crate::failure::Failure;
 use crate::output::narrate;
 
@@ -51,9 +50,9 @@ impl AccessRestore {
             return Ok(None);
         }
         let mut restore = Self { kv: kv.clone(), backup, had_required_tls: false };
-        restore.send(RestoreMode::DryRun).await.map_err(|error| {
-            // A full store would reject the keys as well.
-            if error.kind() == ErrorKind::NoSpace {
+        restore.send(kv, RestoreMode::DryRun).await.map_err(|error| {
+            // The keys would fail as well.
+            if matches!(error.kind(), ErrorKind::NoSpace | ErrorKind::Unavailable) {
                 return Failure::Write(error);
             }
             let message = format!("cannot restore users and roles: {error}");
@@ -68,7 +67,7 @@ impl AccessRestore {
         })?;
         let existing = kv.access().backup().await.map_err(Failure::Read)?;
         restore.warn_of_conflicts(&existing);
-        restore.had_required_tls = existing.requires_tls;
+        restore.had_required_tls = existing.requires_tls || nodes_require_tls(kv).await;
         Ok(Some(restore))
     }
 
@@ -89,7 +88,12 @@ impl AccessRestore {
 
     /// Applies the backup, and returns the store's revision.
     pub(crate) async fn apply(&self, mode: RestoreMode) -> Result<u64, Error> {
-        let revision = self.send(mode).await?;
+        self.apply_through(&self.kv, mode).await
+    }
+
+    /// Like [`apply`](Self::apply), with a client that has logged in since.
+    pub(super) async fn apply_through(&self, kv: &Client, mode: RestoreMode) -> Result<u64, Error> {
+        let revision = self.send(kv, mode).await?;
         narrate(&format!("restored {}", counts(&self.backup)));
         if self.backup.enabled {
             narrate("authentication is enabled: log in over TLS, or from a node's own machine");
@@ -102,9 +106,9 @@ impl AccessRestore {
         Ok(revision)
     }
 
-    async fn send(&self, mode: RestoreMode) -> Result<u64, Error> {
+    async fn send(&self, kv: &Client, mode: RestoreMode) -> Result<u64, Error> {
         let change = AccessChange::Restore { backup: self.backup.clone(), mode };
-        let response = self.kv.write(WriteOperation::Access(change), None).await?;
+        let response = kv.write(WriteOperation::Access(change), None).await?;
         let Response::Written { revision, .. } = response else {
             return Err(mismatch("a restore of users and roles", &response, Effect::Unknown));
         };

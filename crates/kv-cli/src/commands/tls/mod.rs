@@ -7,13 +7,13 @@ mod status;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use kv_client_core::NodeReport;
+use kv_client_core::{Client, NodeReport};
 use kv_net::tls::{Authority, Holder, TlsError, host_of};
-use kv_types::{NAME_BYTES_MAX, is_valid_name};
+use kv_types::{NAME_BYTES_MAX, is_valid_name, reported_settings::TLS_REQUIRED};
 use raft_core::NodeId;
 
 use super::overview::NEEDS_OPERATE;
-use super::{builder, client};
+use super::{all_nodes_set, builder, client};
 use crate::args::{Global, NodeName, Tls};
 use crate::ask;
 use crate::failure::Failure;
@@ -67,6 +67,11 @@ pub(super) async fn check_nodes_use_tls(global: &Global) -> Result<BTreeSet<Stri
         return Err(Failure::refused(reason, hint));
     }
     Ok(clients)
+}
+
+/// Returns whether all nodes refuse plaintext by their own settings.
+pub(super) async fn nodes_require_tls(kv: &Client) -> bool {
+    all_nodes_set(&kv.cluster().report().await, TLS_REQUIRED)
 }
 
 /// Makes TLS mandatory, unless that would cut off a node.
@@ -152,7 +157,14 @@ fn sign_node(
     hosts.sort();
     hosts.dedup();
     match node {
-        NodeName::Id(id) => authority.sign(&Holder::Node(*id), &hosts).map_err(unusable),
+        NodeName::Id(id) => {
+            if hosts.is_empty() {
+                narrate(&format!(
+                    "warning: etcd's clients and browsers refuse a certificate without an address: kvctl tls node {id} --address HOST"
+                ));
+            }
+            authority.sign(&Holder::Node(*id), &hosts).map_err(unusable)
+        }
         NodeName::Name(name) if hosts.is_empty() => Err(Failure::usage(
             format!("{name:?} is not a node id, so it needs an address"),
             "--address HOST",
@@ -172,5 +184,8 @@ fn unusable(error: TlsError) -> Failure {
     if let TlsError::File { file, source } = error {
         return Failure::Io { what: file.display().to_string(), error: source };
     }
-    Failure::usage(error.to_string(), "another --dir, or `kvctl tls node` to renew")
+    Failure::usage(
+        error.to_string(),
+        "`kvctl tls init` creates a new CA in another --dir, and `kvctl tls node` renews a certificate under a valid CA",
+    )
 }

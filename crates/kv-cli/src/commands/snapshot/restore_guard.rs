@@ -1,0 +1,87 @@
+//! [`Guard`]: keeps the keys of a protected cluster unreadable while they are restored into an open one.
+//!
+//! The saved users come last, because clients must not see a part of the keys, and the restore does not know their passwords. So
+//! it enables authentication with a user of its own, which the last step replaces with the saved ones. That user's secret is the
+//! checksum of the file, so that the same command can finish an interrupted restore.
+
+use kv_backup::snapshot::Checksum;
+use kv_client_core::{Client, Credentials, ErrorKind};
+use kv_types::{RESTORE_MARKER, RESTORE_USER, ROOT, Secret, reported_settings::AUTH_REQUIRED};
+
+use crate::args::Global;
+use crate::commands::{all_nodes_set, builder};
+use crate::failure::{Failure, failed};
+use crate::output::narrate;
+
+/// The feature level at which restoring the users removes [`RESTORE_USER`].
+const LEVEL: u16 = 7;
+
+pub(super) struct Guard {
+    secret: String,
+}
+
+impl Guard {
+    pub(super) fn new(checksum: Checksum) -> Self {
+        Self { secret: checksum.to_string() }
+    }
+
+    /// Returns the options with which to continue, if an earlier attempt has left `kv` locked out.
+    pub(super) async fn resume(&self, global: &Global, kv: &Client) -> Option<Global> {
+        kv.get(RESTORE_MARKER).await.err().filter(|error| error.kind() == ErrorKind::Denied)?;
+        self.log_in(global).await.ok()
+    }
+
+    /// Enables authentication, unless the cluster is closed already. Returns the options with which to continue, if they change.
+    pub(super) async fn raise(
+        &self,
+        global: &Global,
+        kv: &Client,
+    ) -> Result<Option<Global>, Failure> {
+        let (access, status) = (kv.access(), kv.cluster().status().await.map_err(failed)?);
+        let report = access.report().await.map_err(failed)?;
+        // Under `auth.required`, clients wait, which is better for them than to be denied.
+        if report.enabled || all_nodes_set(&status, AUTH_REQUIRED) {
+            return Ok(None);
+        }
+        if status.level < LEVEL {
+            warn(&format!("the cluster is below feature level {LEVEL}"));
+            return Ok(None);
+        }
+        if report.users.iter().any(|user| user.name == RESTORE_USER) {
+            access.remove_user(RESTORE_USER).await.map_err(failed)?;
+        }
+        access.add_user(RESTORE_USER, Secret::Key(self.secret.clone())).await.map_err(failed)?;
+        access.grant(RESTORE_USER, ROOT).await.map_err(failed)?;
+        let own = match self.log_in(global).await {
+            Ok(own) => own,
+            // Over plaintext, the nodes may accept no secret.
+            Err(error) if error.kind() == ErrorKind::Denied => {
+                access.remove_user(RESTORE_USER).await.map_err(failed)?;
+                warn(&error.to_string());
+                return Ok(None);
+            }
+            Err(error) => return Err(failed(error)),
+        };
+        let kv = builder(&own).connect_lazily().map_err(failed)?;
+        kv.access().enable().await.map_err(failed)?;
+        Ok(Some(own))
+    }
+
+    async fn log_in(&self, global: &Global) -> kv_client_core::Result<Global> {
+        let own = || Global {
+            credentials: Some(Credentials::password(RESTORE_USER, &self.secret)),
+            // The secret reveals no more than the keys, which take the same way.
+            allow_plaintext_secrets: true,
+            ..global.clone()
+        };
+        // A login has no token while authentication is disabled, so the result gets credentials of its own.
+        builder(&own()).connect().await.map(|_client| own())
+    }
+}
+
+fn warn(reason: &str) {
+    narrate(&format!(
+        "warning: anyone who reaches the cluster can read the keys until the restore is complete, because {reason}; \
+         `auth.required` on the nodes prevents that"
+    ));
+}
