@@ -152,6 +152,8 @@ spec:
               valueFrom: {secretKeyRef: {name: kv-backup, key: AWS_REGION, optional: true}}
             - name: AWS_ENDPOINT_URL
               valueFrom: {secretKeyRef: {name: kv-backup, key: AWS_ENDPOINT_URL, optional: true}}
+            - name: AWS_ALLOW_HTTP
+              valueFrom: {secretKeyRef: {name: kv-backup, key: AWS_ALLOW_HTTP, optional: true}}
             - name: AWS_ACCESS_KEY_ID
               valueFrom: {secretKeyRef: {name: kv-backup, key: AWS_ACCESS_KEY_ID, optional: true}}
             - name: AWS_SECRET_ACCESS_KEY
@@ -169,7 +171,7 @@ spec:
             - {name: tmp, mountPath: /tmp}
       volumes:
         - name: backup
-          secret: {secretName: kv-backup, items: [{key: ca.pem, path: ca.pem}]}
+          secret: {secretName: kv-backup, optional: true, items: [{key: ca.pem, path: ca.pem}]}
         - {name: tmp, emptyDir: {}}
         - name: tls
           # A node warns about a world-readable key.

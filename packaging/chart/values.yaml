@@ -4,6 +4,7 @@
 replicaCount: 3
 
 image:
+  # Prefixed with global.imageRegistry, unless it names a registry.
   repository: kv-server
   # The chart's own version by default.
   tag: ""
@@ -28,7 +29,7 @@ tls:
   certManager:
     # The issuer of a Certificate, such as {name: internal-ca, kind: ClusterIssuer}. It must provide ca.crt.
     issuerRef: {}
-  # Further DNS names for a generated certificate, or one from cert-manager.
+  # Further DNS names and IP addresses for a generated certificate, or one from cert-manager.
   extraHosts: []
   # Clients need a certificate from the same CA, and its common name is their user.
   clientAuth: false
@@ -63,6 +64,12 @@ toolResources:
 # The node's settings: flags of `kv-server run`, or of etcd with bitnami.enabled, and variables.
 extraArgs: []
 extraEnv: []
+# Volumes for the node's container, such as a Secret with a key for JWTs.
+extraVolumes: []
+extraVolumeMounts: []
+
+# Restarts the pods although that costs the quorum. It applies only to the Helm revision with this number, which the refusal names.
+forceRollout: 0
 
 backup:
   # s3://BUCKET/PREFIX, or a directory below /backups. There is no backup if it is empty.
@@ -72,7 +79,8 @@ backup:
   # Further options of `kvctl backup run`, such as --retain=30d.
   extraArgs: []
   # The remaining values also apply to a restore.
-  # A Secret with any of AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL, and with the CAs to trust in ca.pem.
+  # A Secret with any of AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL and AWS_ALLOW_HTTP. For https://,
+  # it also needs the CAs to trust in ca.pem.
   existingSecret: ""
   # A claim with ReadWriteMany, which is mounted at /backups.
   existingClaim: ""
@@ -120,6 +128,8 @@ priorityClassName: ""
 serviceAccountName: ""
 podLabels: {}
 podAnnotations: {}
+# For the pod of the Job that scales down, which by default opts out of service meshes.
+jobAnnotations: {}
 # Replaces the default user and group, 65532, or 1001 with bitnami.enabled. runAsNonRoot and seccompProfile stay, unless you set them.
 podSecurityContext: {}
 

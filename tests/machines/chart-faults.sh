@@ -32,6 +32,31 @@ enlarge() {
     upgrade --set persistence.size=20Gi
 }
 
+resume_rollout() {
+    kubectl patch statefulset kv -p '{"spec": {"updateStrategy": {"type": "RollingUpdate"}}}' > /dev/null
+    kubectl rollout status statefulset kv --timeout 10m > /dev/null
+}
+
+is_kept_out() { kubectl -n "$namespace-copy" logs kv-2 -c kv | grep 'another cluster token'; }
+
+# Restores the objects and the volume of kv-2 under another name, as Velero does, while the original cannot start.
+restart_beside_a_copy() {
+    local node volume copy=$namespace-copy
+    node=$(kubectl get pod kv-2 -o jsonpath='{.spec.nodeName}')
+    volume=$(kubectl get pv "$(kubectl get pvc data-kv-2 -o jsonpath='{.spec.volumeName}')" -o json | jq -r '.spec | (.local // .hostPath).path')
+    { kubectl get secrets,configmaps -o json; kubectl get pod kv-2 -o json; } > objects.json
+    kubectl cordon "$node" > /dev/null
+    kubectl delete pod kv-2 > /dev/null
+    on "${node#node}" cp -a "$volume" "$volume-copy"
+    kubectl create namespace "$copy" > /dev/null
+    jq --arg copy "$copy" --arg path "$volume-copy" '(.items[]? // .) | select(.metadata.name != "kube-root-ca.crt")
+        | .metadata |= {name, labels, namespace: $copy} | del(.status)
+        | (.spec.volumes[]? | select(.name == "data")) = {name: "data", hostPath: {$path}}' objects.json | kubectl create -f - > /dev/null
+    eventually is_kept_out
+    kubectl uncordon "$node" > /dev/null
+    eventually kubectl wait --for condition=Ready pod kv-2
+}
+
 start_namespace restricted
 set_password first
 run_helm install kv "$chart" --set replicaCount=1,auth.existingSecret=root
@@ -53,10 +78,22 @@ node=$(kubectl get pod kv-0 -o jsonpath='{.spec.nodeName}')
 kubectl cordon "$node" > /dev/null
 kubectl delete pod kv-0 > /dev/null
 refused 'kv-shrink' upgrade kv "$chart" --reuse-values --set replicaCount=1
+healthy=$(pod_ids kv-1 kv-2)
+refused 'while kv-0 is not ready' upgrade kv "$chart" --reuse-values --set resources.limits.memory=2Gi
+kvctl put a 2 > /dev/null
+kubectl patch statefulset kv -p '{"spec": {"updateStrategy": {"type": "OnDelete", "rollingUpdate": null}}}' > /dev/null
+helm upgrade kv "$chart" --reuse-values --set resources.limits.memory=2Gi >> "$WORK/helm.log"
+kubectl delete pod kv-0 > /dev/null
 kubectl uncordon "$node" > /dev/null
+eventually kubectl wait --for condition=Ready pod kv-0
+equal "$healthy" "$(pod_ids kv-1 kv-2)"
+step upgrade-with-a-pod-down 3 resume_rollout
 equal 3 "$(kubectl get statefulset kv -o jsonpath='{.spec.replicas}')"
 check_cluster 3
 ok "scaling down to a node that is down is refused"
+
+step copy-of-the-namespace 3 restart_beside_a_copy
+kubectl delete namespace "$namespace-copy" --wait=false > /dev/null
 
 kvctl tls init --host "*.kv-nodes.$namespace.svc" --host "kv.$namespace.svc" > /dev/null 2>&1
 secret kv-tls tls.crt > old.crt

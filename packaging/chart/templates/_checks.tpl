@@ -6,6 +6,11 @@
 {{- if not (regexMatch "^[a-z]([-a-z0-9]{0,50}[a-z0-9])?$" $kv.name) }}
 {{- fail (printf "the name %s must begin with a letter, and have at most 52 letters, digits and hyphens: set fullnameOverride" $kv.name) }}
 {{- end }}
+{{- /* Subcharts share only this map. An alias cannot be part of the name, because that would rename existing releases. */}}
+{{- if hasKey .Release (print "kv-server/" $kv.name) }}
+{{- fail (printf "two aliases of this chart have the name %s: set nameOverride for each but the one that is installed already" $kv.name) }}
+{{- end }}
+{{- $_ := set .Release (print "kv-server/" $kv.name) true }}
 {{- if eq (int $values.replicaCount) 2 }}
 {{- fail "replicaCount is 2, so writes would stop whenever either node restarts: use 1 or 3" }}
 {{- end }}
@@ -89,11 +94,16 @@
 
 {{- if $record }}
 {{- include "kv.checkRecord" (list . (fromJson $record) (include "kv.record" . | fromJson)) }}
+{{- include "kv.checkRollout" (list . $set) }}
 {{- else if $set }}
 {{- fail (printf "the StatefulSet %s is not from this chart, and its pods cannot be replaced one at a time: scale it to 0 and delete it first. For Bitnami's, follow docs/bitnami.md, or its pods may remove their members" $kv.name) }}
 {{- else if $hasData }}
 {{- if $kv.restore }}
 {{- fail (printf "the claim %s exists, but a backup is restored only into a new cluster: delete the old claims, or remove restore.from if their data is complete" $claim) }}
+{{- end }}
+{{- $scheme := include "kv.live" (list . "v1" "ConfigMap" (print $kv.name "-record")) | fromJson | dig "data" "peerScheme" $kv.peerScheme }}
+{{- if and (ne $scheme $kv.peerScheme) (not .Values.bitnami.enabled) }}
+{{- fail (printf "the claim %s exists, and its members are registered with %s, so TLS cannot be turned on or off: restore the old value of tls.enabled, or delete the old claims" $claim $scheme) }}
 {{- end }}
 {{- $next := printf "data-%s-%d" $kv.name (len $kv.pods) }}
 {{- $isKnown := include "kv.live" (list . "v1" "ConfigMap" (print $kv.name "-members")) | fromJson }}
@@ -103,6 +113,41 @@
 {{- $root := dig "root" dict ($kv.passwords | default dict) }}
 {{- if and .Values.bitnami.enabled $root.isGenerated (not (dig "data" $root.key "" (include "kv.live" (list . "v1" "Secret" $root.secret) | fromJson))) }}
 {{- fail (printf "the claim %s exists, but the Secret %s with its root password does not, and a new password would lock its clients out: set auth.existingSecret, or auth.enabled=false if etcd had no users" $claim $root.secret) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/*
+Takes (list $ STATEFULSET). Kubernetes replaces the pods from the highest ordinal down. It waits for those that it has passed, but
+ignores unready ones further down, and a disruption budget does not apply.
+*/}}
+{{- define "kv.checkRollout" -}}
+{{- $root := first . }}
+{{- $set := last . }}
+{{- $count := int $set.spec.replicas }}
+{{- $restarts := ne (dig "metadata" "annotations" "kv-server/pods" "" $set) (include "kv.node" $root | sha256sum) }}
+{{- $isManual := eq (dig "spec" "updateStrategy" "type" "" $set) "OnDelete" }}
+{{- $isForced := eq (int $root.Values.forceRollout) (int $root.Release.Revision) }}
+{{- if and $restarts (ge $count 3) (not (or $isManual $isForced)) }}
+{{- $unready := list }}
+{{- $ignored := list }}
+{{- range until $count }}
+{{- $name := printf "%s-%d" $set.metadata.name . }}
+{{- $pod := include "kv.live" (list $root "v1" "Pod" $name) | fromJson }}
+{{- $isReady := false }}
+{{- range dig "status" "conditions" list $pod }}
+{{- $isReady = or $isReady (and (eq .type "Ready") (eq .status "True") (not $pod.metadata.deletionTimestamp)) }}
+{{- end }}
+{{- if $isReady }}
+{{- $ignored = $unready }}
+{{- else }}
+{{- $unready = append $unready $name }}
+{{- end }}
+{{- end }}
+{{- $spare := div (sub $count 1) 2 }}
+{{- /* With more, the quorum is lost already, and the change may be the remedy. */}}
+{{- if and (eq (len $ignored) $spare) (eq (len $unready) $spare) }}
+{{- fail (printf "this change restarts the pods, which would stop all writes while %s %s not ready: repair that first, or see \"Upgrade while a pod is down\" in docs/helm.md. To accept the outage, add --set forceRollout=%d" (join " and " $ignored) (ternary "is" "are" (eq (len $ignored) 1)) (int $root.Release.Revision)) }}
 {{- end }}
 {{- end }}
 {{- end }}

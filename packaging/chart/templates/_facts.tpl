@@ -10,6 +10,8 @@ name: {{ quote $name }}
 headless: {{ quote $headless }}
 {{- /* The members are registered under this domain, so each layout keeps its own form. */}}
 domain: {{ printf "%s.%s.svc%s" $headless .Release.Namespace (ternary (printf ".%s" .Values.clusterDomain) "" $bitnami) | quote }}
+{{- /* A pod that is copied to another namespace must not claim the address and the token of its original. */}}
+podDomain: {{ printf "%s.$(NAMESPACE).svc%s" $headless (ternary (printf ".%s" .Values.clusterDomain) "" $bitnami) | quote }}
 pods:
   {{- range until (int .Values.replicaCount) }}
   - {{ printf "%s-%d" $name . | quote }}
@@ -25,7 +27,10 @@ toolSelector:
   app.kubernetes.io/name: {{ printf "%s-tool" $app | quote }}
   app.kubernetes.io/instance: {{ quote .Release.Name }}
 {{- with .Values.image }}
-image: {{ printf "%s%s" .repository (ternary (printf ":%s" (.tag | default $.Chart.AppVersion)) (printf "@%s" .digest) (empty .digest)) | quote }}
+{{- $registry := dig "imageRegistry" "" ($.Values.global | default dict) }}
+{{- $hasRegistry := regexMatch "^(localhost|[^/]*[.:][^/]*)/" .repository }}
+{{- $repository := ternary .repository (print $registry "/" .repository) (or $hasRegistry (empty $registry)) }}
+image: {{ printf "%s%s" $repository (ternary (printf ":%s" (.tag | default $.Chart.AppVersion)) (printf "@%s" .digest) (empty .digest)) | quote }}
 {{- end }}
 {{- if $bitnami }}
 ports: {client: "2379", peer: "2380", metrics: "2381"}
@@ -57,9 +62,15 @@ hosts:
   - {{ quote . }}
   - {{ printf "%s.%s" . $.Values.clusterDomain | quote }}
   {{- end }}
+  {{- $ips := list }}
   {{- range concat (list $name $service "localhost") .Values.tls.extraHosts }}
+  {{- if regexMatch "^[0-9.]+$|:" . }}
+  {{- $ips = append $ips . }}
+  {{- else }}
   - {{ quote . }}
   {{- end }}
+  {{- end }}
+ips: {{ toJson $ips }}
 passwords:
   {{- if .Values.auth.enabled }}
   root:

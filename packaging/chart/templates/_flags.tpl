@@ -3,9 +3,9 @@
 {{- define "kv.flags" -}}
 {{- $kv := include "kv.facts" . | fromYaml }}
 - --peers=$(PEERS)
-- --cluster-token={{ $kv.domain }}
-- --advertise-peer={{ $kv.peerScheme }}://$(POD).{{ $kv.domain }}:{{ $kv.ports.peer }}
-- --advertise-client={{ $kv.clientScheme }}://$(POD).{{ $kv.domain }}:{{ $kv.ports.client }}
+- --cluster-token={{ $kv.podDomain }}
+- --advertise-peer={{ $kv.peerScheme }}://$(POD).{{ $kv.podDomain }}:{{ $kv.ports.peer }}
+- --advertise-client={{ $kv.clientScheme }}://$(POD).{{ $kv.podDomain }}:{{ $kv.ports.client }}
 {{- if .Values.ipv6 }}
 - --listen-client=[::]:{{ $kv.ports.client }}
 - --listen-peer=[::]:{{ $kv.ports.peer }}
@@ -33,12 +33,12 @@
 - --name=$(POD)
 - --data-dir={{ $kv.dataDir }}
 - --initial-cluster=$(PEERS)
-- --initial-cluster-token={{ $kv.domain }}
+- --initial-cluster-token={{ $kv.podDomain }}
 - --listen-peer-urls={{ $kv.peerScheme }}://0.0.0.0:{{ $kv.ports.peer }}
 - --listen-client-urls={{ $kv.clientScheme }}://0.0.0.0:{{ $kv.ports.client }}
 - --listen-metrics-urls=http://0.0.0.0:{{ $kv.ports.metrics }}
-- --initial-advertise-peer-urls={{ $kv.peerScheme }}://$(POD).{{ $kv.domain }}:{{ $kv.ports.peer }}
-- --advertise-client-urls={{ $kv.clientScheme }}://$(POD).{{ $kv.domain }}:{{ $kv.ports.client }}
+- --initial-advertise-peer-urls={{ $kv.peerScheme }}://$(POD).{{ $kv.podDomain }}:{{ $kv.ports.peer }}
+- --advertise-client-urls={{ $kv.clientScheme }}://$(POD).{{ $kv.podDomain }}:{{ $kv.ports.client }}
 {{- if $kv.tls }}
 - --cert-file=/tls/tls.crt
 - --key-file=/tls/tls.key

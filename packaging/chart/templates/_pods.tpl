@@ -52,7 +52,11 @@ securityContext:
 {{- with .Values.backup.existingSecret }}
 - {name: SSL_CERT_FILE, value: /backup/ca.pem}
 {{- /* Not envFrom: a bundle of CAs is too large for a variable. */}}
-{{- range $key := list "AWS_REGION" "AWS_ENDPOINT_URL" "AWS_ACCESS_KEY_ID" "AWS_SECRET_ACCESS_KEY" }}
+{{- $keys := list "AWS_REGION" "AWS_ENDPOINT_URL" "AWS_ALLOW_HTTP" "AWS_ACCESS_KEY_ID" "AWS_SECRET_ACCESS_KEY" }}
+{{- range $.Values.backup.extraEnv }}
+{{- $keys = without $keys .name }}
+{{- end }}
+{{- range $key := $keys }}
 - name: {{ $key }}
   valueFrom: {secretKeyRef: {name: {{ quote $.Values.backup.existingSecret }}, key: {{ $key }}, optional: true}}
 {{- end }}
@@ -132,4 +136,10 @@ securityContext:
 {{- end }}
 {{- end }}
 {{- toJson $setup }}
+{{- end }}
+
+{{/* The name of the ConfigMap with that file. It changes with the users, and with the Secrets of their passwords. */}}
+{{- define "kv.setupName" -}}
+{{- $kv := include "kv.facts" . | fromYaml }}
+{{- printf "%s-setup-%s" $kv.name (print (include "kv.setup" .) (toJson $kv.passwords) | sha256sum | trunc 10) }}
 {{- end }}

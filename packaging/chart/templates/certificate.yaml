@@ -1,9 +1,9 @@
 {{- $kv := include "kv.facts" . | fromYaml }}
 {{- if $kv.generatesTLS }}
 {{- $old := include "kv.live" (list . "v1" "Secret" $kv.tlsSecret) | fromJson }}
-{{- $hosts := join "," $kv.hosts }}
+{{- $hosts := join "," (concat $kv.hosts $kv.ips) }}
 {{- $signed := dig "metadata" "annotations" "kv-server/hosts" $hosts $old }}
-{{- range $kv.hosts }}
+{{- range concat $kv.hosts $kv.ips }}
 {{- if not (has . (splitList "," $signed)) }}
 {{- fail (printf "the generated certificate is not valid for %s, and its CA's key was not kept: see \"Change the CA\" in docs/helm.md" .) }}
 {{- end }}
@@ -25,7 +25,7 @@ data:
   {{- toYaml $old.data | nindent 2 }}
   {{- else }}
   {{- $ca := genCA (printf "%s CA" $kv.name) 3650 }}
-  {{- $node := genSignedCert $kv.headless (list "127.0.0.1") $kv.hosts 3650 $ca }}
+  {{- $node := genSignedCert $kv.headless (prepend $kv.ips "127.0.0.1") $kv.hosts 3650 $ca }}
   ca.crt: {{ b64enc $ca.Cert }}
   tls.crt: {{ b64enc $node.Cert }}
   tls.key: {{ b64enc $node.Key }}
@@ -42,6 +42,9 @@ spec:
   issuerRef: {{ toJson .Values.tls.certManager.issuerRef }}
   commonName: {{ quote $kv.headless }}
   dnsNames: {{- toYaml $kv.hosts | nindent 4 }}
+  {{- with $kv.ips }}
+  ipAddresses: {{ toJson . }}
+  {{- end }}
   usages: [digital signature, server auth, client auth]
   privateKey: {algorithm: ECDSA, size: 256, rotationPolicy: Always}
 {{- end }}

@@ -46,7 +46,7 @@ spec:
     metadata:
       labels: {{- merge (dict) $kv.toolSelector .Values.podLabels | toYaml | nindent 8 }}
       # A sidecar would keep the Job from finishing.
-      annotations: {sidecar.istio.io/inject: "false", linkerd.io/inject: disabled}
+      annotations: {{ merge (dict) .Values.jobAnnotations (dict "sidecar.istio.io/inject" "false" "linkerd.io/inject" "disabled") | toJson }}
     spec:
       {{- include "kv.pod" . | nindent 6 }}
       restartPolicy: Never
