@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Simulates the machines of docs/production.md, inside the namespaces of the test `guides::production`.
+# Simulates the machines of docs/production.md, inside the namespaces of the tests `guides::*`.
 #
 # The nodes, the backup, the bucket and Prometheus are real. A machine is an address on the loopback interface, with its own
 # /etc and /var/lib. The functions below stand in for ssh, apt and systemd, and all users are one. tests/machines runs the
@@ -8,8 +8,17 @@
 REPOSITORY=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../..")
 export REPOSITORY MACHINES=$PWD/../machines
 
-# ssh root@HOST COMMAND…
-ssh() (
+# ssh root@HOST COMMAND…, or ssh -N -L SOCKET:SOCKET root@HOST
+ssh() {
+    if [ "$1" = -N ]; then
+        ln -s "$MACHINES/${4#root@}${3#*:}" "${3%:*}"
+        exec sleep infinity
+    fi
+    # The command has no terminal.
+    if [ -t 0 ]; then remotely "$@" < /dev/null; else remotely "$@"; fi | cat
+}
+
+remotely() (
     unset "${!KVCTL_@}"
     local disk=$MACHINES/${1#root@}
     # shellcheck disable=SC2016
@@ -35,8 +44,9 @@ scp() {
 # apt-get install --yes FILE
 apt-get() {
     test -f "$3" &&
-        install -D -m 644 -t "${MACHINE:?}/etc/kv-server" "$REPOSITORY/packaging/deb/kv.toml" &&
-        install -D -m 644 -t "$MACHINE/usr/share/doc/kv-server/monitoring" "$REPOSITORY"/packaging/monitoring/*
+        mkdir -p /etc/kv-server &&
+        { test -e /etc/kv-server/kv.toml || cp "$REPOSITORY/packaging/deb/kv.toml" /etc/kv-server; } &&
+        install -D -m 644 -t "${MACHINE:?}/usr/share/doc/kv-server/monitoring" "$REPOSITORY"/packaging/monitoring/*
 }
 
 # Replaces the shell with the command of a unit, in the unit's environment.
@@ -48,32 +58,55 @@ run_unit() {
     eval "exec $(sed -n 's|^ExecStart=/usr/bin/||p' "$unit")"
 }
 
-systemctl() {
-    local unit=${*: -1} pid
-    local state=${MACHINE:?}/$unit
-    case ${*:1:$#-1} in
-        'enable --now' | start | restart)
-            run_unit "$unit" < /dev/null >> "$state.log" 2>&1 &
-            echo $! > "$state.pid"
-            ;;
-        stop)
-            pid=$(< "$state.pid")
-            kill "$pid" || return
-            # Nothing reaps the process, but it loses this link when it exits.
-            while [ -e "/proc/$pid/exe" ]; do sleep 0.1; done
-            ;;
-        *) return 2 ;;
-    esac
-}
-export -f apt-get run_unit systemctl
+# Nothing reaps the process of a unit, but it loses this link when it exits.
+is_active() { [ -e "${MACHINE:?}/$1.pid" ] && [ -e "/proc/$(< "$MACHINE/$1.pid")/exe" ]; }
 
-for number in 1 2 3 9; do
+# systemctl VERB [OPTION…] UNIT…
+systemctl() {
+    local unit state
+    for unit in "${@:2}"; do
+        state=${MACHINE:?}/$unit
+        case $1:$unit in
+            *:--*) ;;
+            is-active:*) is_active "$unit" || return ;;
+            reload:*) kill -HUP "$(< "$state.pid")" || return ;;
+            try-restart:*) ! is_active "$unit" || systemctl restart "$unit" ;;
+            restart:*) systemctl stop "$unit" && systemctl start "$unit" ;;
+            enable:* | start:*)
+                is_active "$unit" && continue
+                run_unit "$unit" < /dev/null >> "$state.log" 2>&1 &
+                echo $! > "$state.pid"
+                ;;
+            disable:* | stop:*)
+                ! is_active "$unit" || kill "$(< "$state.pid")" || return
+                while is_active "$unit"; do sleep 0.1; done
+                ;;
+            *) return 2 ;;
+        esac
+    done
+}
+export -f apt-get is_active run_unit systemctl
+
+# Writes, reads and watches through every node, as the application of an etcd client.
+use_with_etcdctl() {
+    local endpoint revision etcdctl
+    for endpoint in ${KVCTL_ENDPOINTS//,/ }; do
+        etcdctl=(etcdctl --endpoints "https://$endpoint" --cacert certs/ca.pem --user "shop:$(< shop.key)" --{dial,command}-timeout=30s)
+        revision=$("${etcdctl[@]}" put shop/check "$endpoint" --write-out json | jq .header.revision) &&
+            [ "$("${etcdctl[@]}" get shop/check --print-value-only)" = "$endpoint" ] &&
+            grep -qxF "$endpoint" < <(timeout 30 "${etcdctl[@]}" watch shop/check --rev "$revision" 2>&1 || true) || return
+    done
+}
+
+for number in 1 2 3 4 9; do
     ip address add "10.0.0.$number/32" dev lo
+    ip address add "10.0.1.$number/32" dev lo
     machine=$MACHINES/10.0.0.$number
     mkdir -p "$machine"/{root,etc/{default,prometheus},var/lib}
     install -D -t "$machine/etc/ssl/certs" /etc/ssl/certs/ca-certificates.crt
     printf '%s:x:0:0::/:/bin/sh\n' root kv prometheus > "$machine/etc/passwd"
     printf '%s:x:0:\n' root kv prometheus > "$machine/etc/group"
+    ln -s "$machine" "$MACHINES/10.0.1.$number"
 done
 touch "kv-server_$(kv-server --version | cut -d ' ' -f 2)_amd64.deb"
 

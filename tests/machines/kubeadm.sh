@@ -65,7 +65,7 @@ check_no_port_is_reported_open() {
         kubectl -n kube-system logs "etcd-node$n" > "store-$n.log"
         grep -q 'ready to serve client requests' "store-$n.log" || fail "the log of node$n is incomplete"
         # A busy machine has other findings, which change the exit code.
-        kubectl -n kube-system exec "etcd-node$n" -- kvctl --endpoints unix:/var/lib/etcd/admin.sock doctor > "doctor-$n.log" 2>&1 || true
+        kubectl -n kube-system exec "etcd-node$n" -- kvctl --endpoints unix:/run/kv/admin.sock doctor > "doctor-$n.log" 2>&1 || true
         grep -qE '^(nothing is wrong|problem)' "doctor-$n.log" || fail "kvctl doctor did not run: $(< "doctor-$n.log")"
         ! grep -iE 'can reach|without TLS|anonymous' "store-$n.log" "doctor-$n.log" || fail "node$n reports an open port"
     done

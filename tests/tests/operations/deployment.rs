@@ -42,7 +42,7 @@ pub(crate) fn arguments(world: &World<'_>, host: Host) -> String {
     let (data, ca, [cert, key]) = (data.display(), ca.display(), world.security.identity(host));
     let run = format!(
         "run --exit-on-stdin-close --data-dir {data} --listen-client {client} --listen-peer {peer} \
-         --tls-required --tls-ca {ca} --tls-cert {cert} --tls-key {key}"
+         --auth-required --tls-required --tls-ca {ca} --tls-cert {cert} --tls-key {key}"
     );
     let list = |hosts: &[Host], entry: &dyn Fn(Host) -> String| {
         hosts.iter().copied().map(entry).collect::<Vec<_>>().join(",")
@@ -52,7 +52,7 @@ pub(crate) fn arguments(world: &World<'_>, host: Host) -> String {
     match (world.deployment, &machine.enrollment) {
         (Deployment::Named, _) => {
             format!(
-                "{run} --name {host} --advertise-client https://{client} --peers {}",
+                "{run} --name {host} --cluster-token production --advertise-client https://{client} --peers {}",
                 list(&voters, &url)
             )
         }

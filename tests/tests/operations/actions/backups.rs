@@ -160,9 +160,7 @@ fn unless_unreachable(output: Output) -> Result<Output, String> {
 fn restore_through(world: &World<'_>, socket: &str) -> Outcome<Vec<KeyValue>> {
     let root = Client::builder().endpoints([socket]).timeout(Duration::from_secs(60));
     let root = root.connect_lazily().unwrap();
-    eventually("the new cluster", || {
-        block_on(root.cluster().finish_upgrade()).map_err(|it| it.to_string())
-    })?;
+    eventually("the new cluster", || block_on(root.revision()).map_err(|it| it.to_string()))?;
     let line =
         format!("--endpoints {socket} backup restore {} {}", destination(world), identity(world));
     let output = eventually("the destination", || unless_unreachable(world.bare_kvctl()(&line)))?;

@@ -20,7 +20,6 @@
 //! `kvctl`.
 
 mod developers;
-mod emergencies;
 mod markdown;
 mod production;
 mod session;
@@ -39,22 +38,22 @@ fn page(name: &str) -> Vec<Step> {
     steps(&read(name))
 }
 
-/// Returns the steps under a second- or third-level heading of a page.
-fn section(name: &str, heading: &str) -> Vec<Step> {
+/// Returns the text under a second- or third-level heading of a page.
+fn section_text(name: &str, heading: &str) -> String {
     let text = read(name);
     let (before, rest) = text.split_once(&format!("## {heading}\n")).expect(heading);
     let end = if before.ends_with('#') { "\n##" } else { "\n## " };
-    steps(rest.split_once(end).map_or(rest, |(section, _)| section))
+    rest.split_once(end).map_or(rest, |(section, _)| section).to_owned()
+}
+
+/// Returns the steps in that text.
+fn section(name: &str, heading: &str) -> Vec<Step> {
+    steps(&section_text(name, heading))
 }
 
 /// Returns the steps of the lines of a `console` block.
 fn console(lines: &str) -> Vec<Step> {
     steps(&format!("```console\n{lines}\n```\n"))
-}
-
-/// Returns the steps that start three nodes, and define the shell functions `start` and `stop`.
-fn practice_cluster() -> Vec<Step> {
-    section("docs/emergencies.md", "A practice cluster")
 }
 
 /// Runs `steps`, and panics at the first one that does not behave as the page says.
@@ -72,15 +71,6 @@ fn tour() {
     let (tour, _) = tour.split_once("\n## ").unwrap();
     require::program("etcdctl", "etcd-client");
     follow(&steps(tour));
-}
-
-#[test]
-#[ignore = "needs curl and namespaces"]
-fn tls() {
-    require::program("curl", "curl");
-    let mut all = practice_cluster();
-    all.extend(page("docs/tls.md"));
-    follow(&all);
 }
 
 #[test]
@@ -122,31 +112,6 @@ fn backup() {
 $ kvctl get config/limit
 200",
     ));
-    follow(&all);
-}
-
-#[test]
-#[ignore = "needs namespaces"]
-fn erase() {
-    // A running node keeps renaming that file, and grep fails if one vanishes.
-    let mut all = console(
-        "$ kv-server dev
-$ kvctl put secrets/token hunter2
-$ grep -r --exclude=MARKS.new hunter2 kv-data",
-    );
-    all.extend(page("docs/erase.md"));
-    all.extend(console("$ grep -r --exclude=MARKS.new hunter2 kv-data # exit code 1"));
-    follow(&all);
-}
-
-#[test]
-#[ignore = "needs namespaces"]
-fn upgrade() {
-    let mut all = console("$ export KV_FIRST_LEVEL=6");
-    all.extend(practice_cluster());
-    all.extend(console("$ kvctl upgrade # repeat until all have connected\nlevel 6 possible 7"));
-    all.extend(page("docs/upgrade.md"));
-    all.extend(console("$ kvctl upgrade\nlevel 7 possible 7"));
     follow(&all);
 }
 
