@@ -375,7 +375,7 @@ fn local_node(
         data_dir: config.data_dir.clone(),
         events: EventLog::open(Arc::clone(&env.vfs), &config.data_dir),
         jobs,
-        may_be_clone: false,
+        token_witnesses: None.into(),
         client_gate: ClientGate::new(&env.settings.load()),
         clock,
         lifecycle: Lifecycle::new(),
@@ -384,7 +384,7 @@ fn local_node(
     local.destination = local.configured_address().filter(|address| {
         !local.members.is_auto() && !registered.is_empty() && !registered.contains(address)
     });
-    local.may_be_clone = token_guard::examine(&local, &registered, replica.report.formatted);
+    token_guard::examine(&local, &registered, replica.report.formatted);
     local
 }
 
@@ -467,8 +467,8 @@ fn secure(env: &Environment, parts: &NodeParts) -> Arc<dyn Connector> {
         access: Some(parts.auth.live.clone()),
         secured: Arc::default(),
     });
-    match parts.local.may_be_clone {
-        true => Arc::new(TokenGuard::new(connector, &parts.local.members.token)),
+    match token_guard::may_be_clone(&parts.local) {
+        true => Arc::new(TokenGuard { connector, local: Arc::clone(&parts.local) }),
         false => connector,
     }
 }

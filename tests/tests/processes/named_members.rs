@@ -171,6 +171,35 @@ async fn tokens_can_change_one_by_one_and_with_all_urls() {
     [N1, N2, N3].into_iter().for_each(|id| cluster.start_with(id, "--cluster-token third"));
     assert_eq!(cluster.wait_for_voters(N1, &[N1, N2, N3]), [1, 2, 3]);
     assert_has_data(&cluster, N3);
+
+    // Once the move is confirmed, tokens no longer matter.
+    let token = |id| fs::read_to_string(cluster.directory(id).join("TOKEN")).unwrap();
+    let has_recorded = |id: &NodeId| token(*id).contains(&cluster.peer_address(*id));
+    wait_for("the new records", || [N1, N2, N3].iter().all(has_recorded).then_some(()));
+    cluster.kill(N3);
+    cluster.start(N3);
+    cluster.kill(N2);
+    assert_has_data(&cluster, N1);
+}
+
+/// kubeadm undoes an upgrade in this way.
+#[tokio::test]
+async fn older_files_that_are_copied_over_a_directory_count_as_an_image() {
+    let mut cluster = three_named().await;
+    cluster.take_image(N1);
+    for _ in 0..2 {
+        [N1, N2, N3].into_iter().for_each(|id| cluster.kill(id));
+        [N1, N2, N3].into_iter().for_each(|id| cluster.start(id));
+        cluster.wait_for_success(N1, "put later v");
+    }
+    cluster.wait_for_start(N2, N1, 3);
+    cluster.stop(N1);
+    let (older, current) = (cluster.image(N1).join("."), cluster.directory(N1).to_owned());
+    let copied = run(Path::new("cp"), &["-a", older.to_str().unwrap(), current.to_str().unwrap()]);
+    assert!(copied.status.success(), "{}", words(&copied));
+    cluster.start(N1);
+    cluster.wait_for_log(N1, "the data directory is an outdated copy");
+    cluster.wait_for_value(N1, "later", "v");
 }
 
 #[tokio::test]

@@ -1,11 +1,18 @@
 //! [`LocalNode`]: the identity, settings and clock of this node.
 
-use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
 
 use kv_config::{members::MembersConfig, operations::LiveOperations};
 use kv_state::{level::Level, limits::Limits};
 use kv_telemetry::jobs::FailingJobs;
 use lsm_store::vfs::Vfs;
+use parking_lot::Mutex;
 use raft_core::{LogIndex, NodeId, NodeInfo};
 use raft_rpc::Hello;
 
@@ -55,8 +62,8 @@ pub struct LocalNode {
     pub events: EventLog,
     /// The background jobs that have failed.
     pub jobs: Arc<FailingJobs>,
-    /// Whether the node talks only to peers with its cluster token. See [`crate::discovery::token_guard`].
-    pub(crate) may_be_clone: bool,
+    /// While the node may be a clone, the addresses that have confirmed its cluster token. See [`crate::discovery::token_guard`].
+    pub(crate) token_witnesses: Mutex<Option<BTreeSet<String>>>,
     /// Keeps clients out during an import.
     pub client_gate: ClientGate,
     /// The monotonic clock.

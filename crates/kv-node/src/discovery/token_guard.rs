@@ -2,16 +2,19 @@
 //!
 //! A clone has the ids of its original, so while that is down, the peers take it for the member at a new address. What sets it
 //! apart is that both its address and its cluster token have changed. Such a node asks each peer for its token before it
-//! connects, and the original's members never learn of its address. If all volumes move together, they all have the new token.
+//! connects, and the original's members never learn of its address. If all volumes move together, they all have the new token,
+//! and the node stops asking once every member has confirmed that at its registered address.
 //!
 //! Tokens are not compared otherwise: as in etcd, members that were added later often have none.
 
-use std::{io, sync::Arc};
+use std::{collections::BTreeSet, fmt, io, sync::Arc};
 
 use futures::future::BoxFuture;
 use kv_net::{Connector, Io};
+use kv_replica::peer_addresses;
+use kv_runtime::spawn_blocking;
 use lsm_store::small_file::{self, SmallFileError};
-use raft_core::NodeId;
+use raft_core::{Membership, NodeId};
 use raft_rpc::{Hello, Purpose, handshake};
 use tokio::time::timeout;
 
@@ -45,54 +48,79 @@ impl Origin {
         fields.finish().map(|()| Some(origin))
     }
 
-    fn write(self, local: &LocalNode) -> Result<(), SmallFileError> {
+    fn current(local: &LocalNode) -> Option<Self> {
+        let address = local.configured_address().filter(|_| !local.members.peers.is_empty())?;
+        Some(Self { token_digest: hex::encode(token_digest(&local.members.token)), address })
+    }
+
+    fn write(self, local: &LocalNode) {
         let fields = [("token_digest", self.token_digest), ("address", self.address)];
-        small_file::write(&*local.vfs, &local.data_dir.join(FILE), NAME, VERSION, &fields)
+        let file = local.data_dir.join(FILE);
+        if let Err(error) = small_file::write(&*local.vfs, &file, NAME, VERSION, &fields) {
+            tracing::warn!(target: LOG_TARGET, %error, "cannot record the cluster token");
+        }
     }
 }
 
-/// Returns whether the node may be a clone, and otherwise records its settings. `registered` are its addresses in the membership.
-pub(crate) fn examine(local: &LocalNode, registered: &[String], is_new: bool) -> bool {
-    let address = local.configured_address().filter(|_| !local.members.peers.is_empty());
-    let Some(address) = address else { return false };
-    let current = Origin { token_digest: hex::encode(token_digest(&local.members.token)), address };
+/// Decides whether the node may be a clone, and otherwise records its settings. `registered` are its addresses in the membership.
+pub(crate) fn examine(local: &LocalNode, registered: &[String], is_new: bool) {
+    let Some(current) = Origin::current(local) else { return };
     // The file is only a precaution, so a damaged one counts as missing.
     let recorded = Origin::read(local).ok().flatten().filter(|_| !is_new);
-    let may_be_clone = match &recorded {
-        // This stays true after the move is registered, since other members may still have the original's addresses.
+    let has_changed = match &recorded {
         Some(it) => it.token_digest != current.token_digest && it.address != current.address,
-        // An earlier release has written the directory, so the token may have changed.
-        None => !is_new && !registered.is_empty() && !registered.contains(&current.address),
+        // An earlier release has written the directory, so the token may have changed, if there is one.
+        None => {
+            let has_moved = !registered.is_empty() && !registered.contains(&current.address);
+            !is_new && has_moved && !local.members.token.is_empty()
+        }
     };
-    if !may_be_clone
-        && recorded.as_ref() != Some(&current)
-        && let Err(error) = current.write(local)
-    {
-        tracing::warn!(target: LOG_TARGET, %error, "cannot record the cluster token");
+    if has_changed {
+        *local.token_witnesses.lock() = Some(BTreeSet::new());
+    } else if recorded.as_ref() != Some(&current) {
+        current.write(local);
     }
-    may_be_clone
 }
 
-/// A connector that reaches only the peers with this node's cluster token.
-#[derive(Clone, Debug)]
+pub(crate) fn may_be_clone(local: &LocalNode) -> bool {
+    local.token_witnesses.lock().is_some()
+}
+
+/// Ends the suspicion if no member's address can lead to the original cluster any more.
+pub(crate) async fn release_if_confirmed(local: &Arc<LocalNode>, membership: &Membership) {
+    let is_confirmed = |witnesses: &mut BTreeSet<String>| {
+        let mut others = membership.nodes().keys().filter(|id| **id != local.id);
+        others.all(|id| peer_addresses(membership, *id).iter().any(|it| witnesses.contains(it)))
+    };
+    let is_released = local.token_witnesses.lock().take_if(is_confirmed).is_some();
+    if let Some(current) = is_released.then(|| Origin::current(local)).flatten() {
+        let local = Arc::clone(local);
+        drop(spawn_blocking(move || current.write(&local)).await);
+    }
+}
+
+/// A connector that reaches only the peers with this node's cluster token, for as long as the node may be a clone.
+#[derive(Clone)]
 pub(crate) struct TokenGuard {
-    connector: Arc<dyn Connector>,
-    query: Query,
+    pub(crate) connector: Arc<dyn Connector>,
+    pub(crate) local: Arc<LocalNode>,
+}
+
+impl fmt::Debug for TokenGuard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("TokenGuard").field(&self.connector).finish()
+    }
 }
 
 impl TokenGuard {
-    pub(crate) fn new(connector: Arc<dyn Connector>, token: &str) -> Self {
-        let query = Query { token_digest: Some(token_digest(token)), ..Query::default() };
-        Self { connector, query }
-    }
-
     /// Asks anonymously, since a handshake with this node's ids would already have an effect.
     async fn check(&self, address: &str, peer: Option<NodeId>) -> io::Result<()> {
         let mut io = self.connector.connect_to(address, peer).await?;
         let ours = Hello { purpose: Purpose::Discovery, ..Hello::of_client(None) };
         handshake::dial(&mut io, &ours).await.map_err(io::Error::other)?;
+        let token_digest = Some(token_digest(&self.local.members.token));
         let exchange = async {
-            message::send(&mut io, &self.query).await?;
+            message::send(&mut io, &Query { token_digest, ..Query::default() }).await?;
             message::receive(&mut io, REPLY_BYTES_MAX).await
         };
         match timeout(QUERY_TIMEOUT, exchange).await?? {
@@ -122,17 +150,26 @@ impl Connector for TokenGuard {
     ) -> BoxFuture<'static, io::Result<Io>> {
         let (this, address) = (self.clone(), address.to_owned());
         Box::pin(async move {
-            this.check(&address, peer).await?;
+            if may_be_clone(&this.local) {
+                this.check(&address, peer).await?;
+                if let Some(witnesses) = &mut *this.local.token_witnesses.lock() {
+                    witnesses.insert(address.clone());
+                }
+            }
             this.connector.connect_to(&address, peer).await
         })
+    }
+
+    fn uses_tls(&self) -> bool {
+        self.connector.uses_tls()
     }
 
     fn per_address(
         &self,
         address: &str,
     ) -> BoxFuture<'static, io::Result<Vec<Arc<dyn Connector>>>> {
-        let (query, routes) = (self.query.clone(), self.connector.per_address(address));
-        let guard = move |connector| Arc::new(Self { connector, query: query.clone() }) as _;
+        let (local, routes) = (Arc::clone(&self.local), self.connector.per_address(address));
+        let guard = move |connector| Arc::new(Self { connector, local: Arc::clone(&local) }) as _;
         Box::pin(async move { Ok(routes.await?.into_iter().map(guard).collect()) })
     }
 }

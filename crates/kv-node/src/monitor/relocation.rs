@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     cluster::peers::{Cluster, Peer},
+    discovery::token_guard,
     dispatch::dispatcher::Job,
     monitor::Monitor,
 };
@@ -81,6 +82,7 @@ impl Relocator {
             return Ok(());
         }
         let (monitor, membership) = (Arc::clone(&self.monitor), cluster.membership());
+        token_guard::release_if_confirmed(&monitor.local, membership).await;
         let gone = join_all(suspects.iter().map(|(peer, _)| has_left(&monitor, membership, peer)));
         let moved = suspects.iter().zip(gone.await).filter(|(_, has_left)| *has_left);
         let mut moved: BTreeMap<_, _> =

@@ -249,7 +249,8 @@ impl Damaged<'_> {
 
         let entries = salvaged.entries_after(held, usize::MAX);
         let end = entries.last().map_or(held, |entry| entry.pos);
-        // Older files were copied over the directory, as in a rollback by kubeadm. The vote keeps the node from casting another.
+        // Older files were copied over the directory, as in a rollback by kubeadm. The vote keeps the node from casting another
+        // in this term. Those of later terms are lost, as with any image: the marks are as old, so the roll call reveals that.
         let is_ballot_stale = ballot.term < end.term;
         let ballot = match is_ballot_stale {
             true => Ballot { term: end.term, voted_for: Some(self.config.node_id) },
