@@ -154,6 +154,12 @@ async fn interrupted_restore_leaves_no_key_readable() {
     assert_contains(&shell(&cluster, restore, 4), "the restore is incomplete");
     let denied = cluster.client().await.get(RESTORE_MARKER).await.unwrap_err();
     assert_eq!(denied.kind(), ErrorKind::Denied);
+    // Anybody could read the checksum in the marker before the lock.
+    let log_in = r#"admin get __restore | grep -oE '[0-9a-f]{16}' | head -1 > guess; test -s guess
+        kvctl --user __restore --password-file guess get __restore"#;
+    shell(&cluster, log_in, 4);
+    let skipping = shell(&cluster, "admin snapshot restore all.zst --skip-users", 4);
+    assert_contains(&skipping, "its temporary user");
 
     cluster.stop(node(1));
     cluster.set_extra_arguments(&[]);

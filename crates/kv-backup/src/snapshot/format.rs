@@ -174,6 +174,8 @@ pub struct Reader {
     lines: Lines,
     buffer: Vec<u8>,
     hash: Xxh3,
+    /// A second hash of the same lines. See [`Verified::secret`](super::Verified::secret).
+    pub(super) secret: Xxh3,
     head: Head,
     leases: BTreeSet<u64>,
     keys: u64,
@@ -215,6 +217,7 @@ impl Reader {
             lines,
             buffer: Vec::new(),
             hash: Xxh3::new(),
+            secret: Xxh3::with_seed(1),
             head: Head::default(),
             leases: BTreeSet::new(),
             keys: 0,
@@ -224,6 +227,7 @@ impl Reader {
         let first = reader.line()?;
         reader.head = first.and_then(read_head).map_err(|reason| reader.bad(&reason))?;
         reader.hash.update(&reader.buffer);
+        reader.secret.update(&reader.buffer);
         Ok(reader)
     }
 
@@ -255,6 +259,7 @@ impl Reader {
         let record = read.map_err(|reason| self.bad(&reason))?;
         if record.is_some() {
             self.hash.update(&self.buffer);
+            self.secret.update(&self.buffer);
         } else {
             self.expect_end()?;
         }

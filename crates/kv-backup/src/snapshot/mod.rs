@@ -38,6 +38,8 @@ pub struct Verified {
     pub bytes: u64,
     /// The sizes of the longest key and of the largest value.
     pub largest: (usize, usize),
+    /// A number that only those know who can read the file. Unlike the checksum, it is neither stored nor printed.
+    pub secret: u128,
 }
 
 /// Reads a file to its end, and checks that a cluster with the highest limits would accept it. Blocks.
@@ -57,5 +59,11 @@ pub fn read_all(mut reader: Reader, observer: &dyn Observer) -> Result<Verified,
     }
     let totals = reader.totals().unwrap_or_default();
     let bytes = bytes_read.load(Ordering::Relaxed);
-    Ok(Verified { head: reader.head().clone(), totals, bytes, largest })
+    Ok(Verified {
+        head: reader.head().clone(),
+        totals,
+        bytes,
+        largest,
+        secret: reader.secret.digest128(),
+    })
 }

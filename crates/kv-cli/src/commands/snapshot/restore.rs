@@ -36,7 +36,11 @@ use kv_types::{
 };
 use tokio::task::JoinSet;
 
-use super::{AccessRestore, Done, restore_guard::Guard, restore_limits, warn_if_exposed};
+use super::{
+    AccessRestore, Done,
+    restore_guard::{Guard, refuse_to_strand_user},
+    restore_limits, warn_if_exposed,
+};
 use crate::args::{Global, RestoreOptions};
 use crate::commands::{builder, connect, reported};
 use crate::failure::{Failure, failed};
@@ -60,14 +64,13 @@ pub(super) async fn restore(
     let RestoreOptions { margin, patience, skip_users, .. } = options;
     let started = Instant::now();
     let reader = Reader::rewind(&input)?;
-    let Verified { head, totals, bytes, largest } =
+    let Verified { head, totals, bytes, largest, secret } =
         kv_backup::blocking(move || read_all(reader, &Terminal)).await?;
     let connect = |global: &Global| {
         connect(builder(global).timeout(patience).attempt_timeout(global.timeout))
             .map_err(Failure::Write)
     };
-    let guard =
-        (!skip_users && head.access.enables_authentication()).then(|| Guard::new(totals.checksum));
+    let guard = (!skip_users && head.access.enables_authentication()).then(|| Guard::new(secret));
     let mut kv = connect(global)?;
     let resumed =
         OptionFuture::from(guard.as_ref().map(|it| it.resume(global, &kv))).await.flatten();
@@ -77,6 +80,7 @@ pub(super) async fn restore(
     let global = resumed.as_ref().unwrap_or(global);
     reach_first_level(&kv).await;
     let access = if skip_users {
+        refuse_to_strand_user(&kv).await?;
         warn_if_exposed(&kv, &head.access).await?;
         AccessRestore::plan_revocations(global, &kv, &head.access).await
     } else {

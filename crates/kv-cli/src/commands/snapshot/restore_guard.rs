@@ -1,10 +1,9 @@
 //! [`Guard`]: keeps the keys of a protected cluster unreadable while they are restored into an open one.
 //!
 //! The saved users come last, because clients must not see a part of the keys, and the restore does not know their passwords. So
-//! it enables authentication with a user of its own, which the last step replaces with the saved ones. That user's secret is the
-//! checksum of the file, so that the same command can finish an interrupted restore.
+//! it enables authentication with a user of its own, which the last step replaces with the saved ones. That user's secret is
+//! derived from the file, so that the same command can finish an interrupted restore.
 
-use kv_backup::snapshot::Checksum;
 use kv_client_core::{Client, Credentials, ErrorKind};
 use kv_types::{RESTORE_MARKER, RESTORE_USER, ROOT, Secret, reported_settings::AUTH_REQUIRED};
 
@@ -21,8 +20,8 @@ pub(super) struct Guard {
 }
 
 impl Guard {
-    pub(super) fn new(checksum: Checksum) -> Self {
-        Self { secret: checksum.to_string() }
+    pub(super) fn new(secret: u128) -> Self {
+        Self { secret: format!("{secret:032x}") }
     }
 
     /// Returns the options with which to continue, if an earlier attempt has left `kv` locked out.
@@ -77,6 +76,20 @@ impl Guard {
         // A login has no token while authentication is disabled, so the result gets credentials of its own.
         builder(&own()).connect().await.map(|_client| own())
     }
+}
+
+/// Fails if an interrupted restore has left [`RESTORE_USER`], since only restoring the users removes it.
+pub(super) async fn refuse_to_strand_user(kv: &Client) -> Result<(), Failure> {
+    let users = kv.access().report().await.map(|report| report.users).unwrap_or_default();
+    if users.iter().all(|user| user.name != RESTORE_USER) {
+        return Ok(());
+    }
+    Err(Failure::refused(
+        format!("an interrupted restore has left its temporary user, {RESTORE_USER}"),
+        format!(
+            "omit --skip-users, or first run `kvctl auth disable` and `kvctl user remove {RESTORE_USER}`"
+        ),
+    ))
 }
 
 fn warn(reason: &str) {
