@@ -56,6 +56,15 @@ impl Index {
         }
     }
 
+    /// Reads the numbered file after the last one that this process has seen, in one request. Returns `None` if there is none.
+    pub(super) async fn read_next(from: &Destination) -> Option<Self> {
+        let next = from.newest_index.load(Ordering::Relaxed) + 1;
+        let file = path(next);
+        let index = Unsealed::open(from.name_of(&file), &from.get(&file).await.ok()?).ok()?.0;
+        from.newest_index.store(next, Ordering::Relaxed);
+        Some(index)
+    }
+
     pub(super) async fn write(
         &self,
         to: &Destination,

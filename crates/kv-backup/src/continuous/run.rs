@@ -187,14 +187,17 @@ impl Runner {
             "another process is writing to {}; standing by",
             self.destination.name()
         ));
-        let position = async || {
-            let index = Index::read(&self.destination).await.ok();
-            index.map(|index| (index.segment, index.until_ms))
-        };
-        let (mut previous, mut missed) = (position().await, 0);
+        let position = |index: Option<Index>| index.map(|index| (index.segment, index.until_ms));
+        let (mut previous, mut missed) = (position(Index::read(&self.destination).await.ok()), 0);
+        // Reading each index of a bucket in turn takes the fewest requests, but must not fall behind the writer.
+        let keeps_pace = !self.destination.is_directory() && self.options.interval <= HEARTBEAT;
         while missed < MISSED_HEARTBEATS {
             sleep(HEARTBEAT.max(self.options.interval)).await;
-            let current = position().await;
+            // A heartbeat is often a little late, which is no reason to pay for a search of the bucket.
+            let current = match missed == 0 && keeps_pace {
+                true => position(Index::read_next(&self.destination).await).or(previous),
+                false => position(Index::read(&self.destination).await.ok()),
+            };
             missed = if current == previous { missed + 1 } else { 0 };
             previous = current;
         }

@@ -277,3 +277,17 @@ async fn writers_of_a_bucket_notice_each_other_however_far_they_are_behind() {
     let files = std::fs::read_dir(backup.directory.path().join("index")).unwrap().count();
     assert!(files <= 14, "{files} files remain");
 }
+
+#[tokio::test]
+async fn standby_follows_the_indexes_of_a_bucket() {
+    let backup = Backup::new().await;
+    let [writer, standby] = [(); 2].map(|()| backup.reopen().like_bucket());
+    let (at, plain) = (|segment| Index { segment, ..Index::default() }, sealed::Version::Plain);
+    at(10).write(&writer, plain).await.unwrap();
+    Index::read(&standby).await.unwrap();
+    for segment in 11..40 {
+        assert!(Index::read_next(&standby).await.is_none());
+        assert!(at(segment).write_if_next(&writer, plain).await.unwrap());
+        assert_eq!(Index::read_next(&standby).await.unwrap().segment, segment);
+    }
+}

@@ -11,7 +11,7 @@ use crate::continuous::sealed::Version;
 use crate::continuous::{packs, segment};
 use crate::error::BackupError;
 
-const DAMAGE_CHECK_EVERY: Duration = Duration::from_secs(60);
+const SNAPSHOT_CHECK_EVERY: Duration = Duration::from_secs(60);
 
 impl Recorder<'_> {
     /// Fails if the cluster may have been replaced.
@@ -47,7 +47,12 @@ impl Recorder<'_> {
         {
             return Err(Stop::Superseded);
         }
-        if let Some((id, _)) = self.base()
+        // In a bucket, each check is paid for.
+        let is_due = self.destination.is_directory() || self.next_base_check.is_due();
+        if is_due {
+            self.next_base_check = Timer::after(SNAPSHOT_CHECK_EVERY);
+        }
+        if let Some((id, _)) = self.base().filter(|_| is_due)
             && let Err(problem) = checked(self.destination.size(&id.path()).await)?
         {
             self.merge_stored_index().await?;
@@ -62,7 +67,7 @@ impl Recorder<'_> {
     /// Notices that `verify` has found the current state unrestorable.
     pub(super) async fn check_for_damage(&mut self) -> Result<(), BackupError> {
         if let Some((id, _)) = self.base().filter(|_| self.next_damage_check.is_due()) {
-            self.next_damage_check = Timer::after(DAMAGE_CHECK_EVERY);
+            self.next_damage_check = Timer::after(SNAPSHOT_CHECK_EVERY);
             if self.destination.has(&id.damage_report()).await? {
                 self.replace_damaged(&"`backup verify` has found a damaged file");
             }

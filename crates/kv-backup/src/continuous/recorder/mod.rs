@@ -164,6 +164,7 @@ pub(super) struct Recorder<'a> {
     uploading: JoinSet<Result<(SnapshotId, u64), BackupError>>,
     upkeep: JoinSet<Result<Upkeep, BackupError>>,
     next_check: Timer,
+    next_base_check: Timer,
     next_damage_check: Timer,
     next_index: Timer,
     next_export: Timer,

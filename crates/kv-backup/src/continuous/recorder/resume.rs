@@ -112,6 +112,7 @@ impl<'a> Recorder<'a> {
             uploading: JoinSet::new(),
             upkeep: JoinSet::new(),
             next_check: Timer::after(HEARTBEAT),
+            next_base_check: Timer::default(),
             next_damage_check: Timer::default(),
             next_index: Timer::default(),
             next_export: Timer::default(),
