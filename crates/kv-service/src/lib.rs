@@ -59,6 +59,7 @@ use kv_node::{
 
 pub use kv_replica::{main_address, peer_addresses, url_address};
 pub use kv_telemetry::{
+    jobs::Job as BackgroundJob,
     metrics::{
         EtcdMetrics, Held as GaugeGuard, Operation,
         families::Format,

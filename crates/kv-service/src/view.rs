@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use kv_config::operations::OperationsConfig;
 use kv_replica::Usage;
 use kv_state::{CounterFloors, StateReader, access::Access, audit::AuditScope, jobs::Applied};
-use kv_telemetry::Telemetry;
+use kv_telemetry::{Telemetry, jobs::FailingJobs};
 use raft_core::{Membership, NodeId, RoleChange, Term};
 use raft_rpc::ClusterId;
 use tokio::sync::watch;
@@ -82,6 +82,12 @@ impl NodeView {
     #[must_use]
     pub fn client_gate(&self) -> &super::ClientGate {
         &self.local.client_gate
+    }
+
+    /// Returns the record of failing background jobs.
+    #[must_use]
+    pub fn jobs(&self) -> &FailingJobs {
+        &self.local.jobs
     }
 
     /// Returns the position of the applied state.

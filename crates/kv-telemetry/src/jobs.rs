@@ -15,6 +15,7 @@ const LASTING: Duration = Duration::from_secs(60);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[expect(missing_docs, reason = "`activity` describes them")]
 pub enum Job {
+    Accept,
     Flush,
     Compaction,
     Scrub,
@@ -32,11 +33,13 @@ pub enum Job {
     Relocation,
     Tokens,
     CleanUp,
+    Import,
 }
 
 impl Job {
     const fn activity(self) -> &'static str {
         match self {
+            Self::Accept => "accepting connections",
             Self::Flush => "flushing the memtables",
             Self::Compaction => "compacting the tables",
             Self::Scrub => "checking the tables for damage",
@@ -54,6 +57,7 @@ impl Job {
             Self::Relocation => "registering the new address of a member",
             Self::Tokens => "maintaining the login tokens",
             Self::CleanUp => "cleaning up after a cut-over",
+            Self::Import => "importing etcd's database",
         }
     }
 
@@ -62,10 +66,11 @@ impl Job {
     const fn recovery(self) -> Duration {
         match self {
             Self::Scrub => Duration::from_secs(48 * 60 * 60),
-            Self::Deletion | Self::Audit | Self::Comparison | Self::Reclaim => {
+            Self::Deletion | Self::Audit | Self::Comparison | Self::Reclaim | Self::Import => {
                 Duration::from_secs(10 * 60)
             }
-            Self::Flush
+            Self::Accept
+            | Self::Flush
             | Self::Compaction
             | Self::Repair
             | Self::Snapshot
@@ -110,6 +115,11 @@ impl FailingJobs {
     /// Records a successful attempt.
     pub fn succeeded(&self, job: Job) {
         self.0.lock().remove(&job);
+    }
+
+    /// Records the end of a pass that continues after errors. It has succeeded if none has occurred since it `began`.
+    pub fn finished_pass(&self, job: Job, began: Instant) {
+        self.0.lock().retain(|failing, streak| *failing != job || streak.latest >= began);
     }
 
     /// Records the result of an attempt.
@@ -159,6 +169,21 @@ mod tests {
         assert!(problem.starts_with("flushing the memtables keeps failing (a.sst, read-only): "));
         advance(31 * SECOND).await;
         assert_eq!(jobs.problem(), None, "it is no longer attempted");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pass_without_an_error_ends_the_report() {
+        let jobs = FailingJobs::default();
+        for (fails, is_reported) in [(true, false), (true, true), (false, false), (true, false)] {
+            let began = Instant::now();
+            advance(LASTING).await;
+            if fails {
+                jobs.failed(Job::Scrub, "timed out");
+            }
+            advance(SECOND).await;
+            jobs.finished_pass(Job::Scrub, began);
+            assert_eq!(jobs.problem().is_some(), is_reported);
+        }
     }
 
     #[tokio::test(start_paused = true)]

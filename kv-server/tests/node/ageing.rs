@@ -156,6 +156,8 @@ fn job_that_keeps_failing_raises_an_alarm_until_it_recovers() {
         assert!(!has_alarm(), "it is too early");
         until("the alarm", async || has_alarm()).await;
         assert!(cluster.log(1).contains("saving the events keeps failing"));
+        let status = kv.cluster().status().await.unwrap().nodes.remove(0).status.unwrap();
+        assert!(status.alarms.iter().any(|it| it.contains("keeps failing")), "{status:?}");
         disk.clear_faults();
         until("the end of the alarm", async || !has_alarm()).await;
     });

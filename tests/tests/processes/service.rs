@@ -1,9 +1,10 @@
 //! Running under a supervisor: notifications, configuration reloads, quotas and the probe port.
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
 use std::{
     fs,
     io::Write as _,
+    net::TcpStream,
     os::{
         fd::OwnedFd,
         unix::net::{UnixDatagram, UnixStream},
@@ -221,4 +222,28 @@ async fn hangup_does_not_stop_a_node_outside_a_service() {
     signal_process(cluster.process(node(1)).id(), Signal::HUP);
     cluster.wait_for_log(node(1), "ignoring SIGHUP");
     cluster.client().await.put("key", "value").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn node_that_cannot_accept_connections_raises_an_alarm() {
+    let cluster = Cluster::started(programs!(), 1).await;
+    // A node stops if it cannot create the files for its feature level.
+    cluster.wait_for_success(node(1), "upgrade finish --yes");
+    cluster.wait_for_success(node(1), "defrag");
+    cluster.wait_for_success(node(1), "put k v");
+    let pid = Pid::from_raw(cluster.process(node(1)).id().cast_signed());
+    let limit = getrlimit(Resource::Nofile);
+    let limit = prlimit(pid, Resource::Nofile, Rlimit { current: Some(3), ..limit }).unwrap();
+    let _waiting = TcpStream::connect(cluster.endpoint(node(1))).unwrap();
+    let finding = "accepting connections keeps failing";
+    wait_until(Duration::from_secs(60) + WAIT_LIMIT, async || {
+        let log = cluster.log(node(1));
+        log.contains(finding).then_some(()).ok_or(log)
+    })
+    .await
+    .unwrap();
+    prlimit(pid, Resource::Nofile, limit).unwrap();
+    let report = words(&cluster.kvctl_at(node(1), "doctor"));
+    assert!(report.contains(finding), "{report}");
 }

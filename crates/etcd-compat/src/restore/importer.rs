@@ -16,7 +16,7 @@ use etcd_wire::{backend::Backend, bolt::Database, member::DATABASE_PATH};
 use futures::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use kv_client_core::{Client, import_once};
 use kv_replica::SEED_VERSION;
-use kv_service::{Op, Service};
+use kv_service::{BackgroundJob, Op, Service};
 use kv_state::{FIRST_REVISION, identity::IDENTITY_FILE, level::Level};
 use kv_types::{BackupChange, ImportStage, IncarnationOrigin, Inspection, Request, WriteRequest};
 use raft_core::{LogIndex, Membership, NodeId};
@@ -100,13 +100,15 @@ pub(super) struct Importer {
 impl Importer {
     /// Runs until the node accepts clients.
     pub(super) async fn run(self) {
-        let gate = self.service.view().client_gate();
+        let (gate, jobs) = (self.service.view().client_gate(), self.service.view().jobs());
         while let Err(error) = self.advance().await {
+            jobs.failed(BackgroundJob::Import, &error);
             let activity = format!("unable to import etcd's database, and retrying: {error}");
             gate.close(&activity);
             tracing::error!(target: LOG_TARGET, "{activity}");
             sleep(RETRY_INTERVAL).await;
         }
+        jobs.succeeded(BackgroundJob::Import);
         gate.open();
     }
 

@@ -80,6 +80,8 @@ struct Last {
     file_system: Option<FileSystem>,
     /// The audit records that were lost, and the files that the engine could not delete.
     losses: [u64; 2],
+    /// The number of finished scrub passes, and when it was first seen.
+    scrubbed: Option<(u64, Instant)>,
 }
 
 /// Returns how long a request that arrives in this tick waits for the process to run.
@@ -129,7 +131,7 @@ impl Sampler {
                 (reading, incidents) = (None, result.ok().flatten().unwrap_or(incidents));
             }
             if tick % FILES_EVERY == 0 {
-                self.record_losses(&mut last);
+                self.record_jobs(&mut last);
             }
             let mut sample = self.measure(&mut last).await;
             sample.kept_data.clone_from(&incidents.alarm);
@@ -179,10 +181,16 @@ impl Sampler {
         }
     }
 
-    /// Records the failures of the jobs that only count them.
-    fn record_losses(&self, last: &mut Last) {
+    /// Records the results of the jobs that only count them.
+    fn record_jobs(&self, last: &mut Last) {
         let Monitor { local, telemetry, state, .. } = &*self.monitor;
-        let losses = [telemetry.audit.dropped.get(), state.engine().metrics().files_left];
+        let engine = state.engine().metrics();
+        if last.scrubbed.is_none_or(|(passes, _)| passes != engine.scrub_passes)
+            && let Some((_, began)) = last.scrubbed.replace((engine.scrub_passes, Instant::now()))
+        {
+            local.jobs.finished_pass(Job::Scrub, began);
+        }
+        let losses = [telemetry.audit.dropped.get(), engine.files_left];
         let [records, files] = std::mem::replace(&mut last.losses, losses);
         if losses[0] > records {
             local.jobs.failed(Job::Audit, format_args!("{} records are lost", losses[0]));

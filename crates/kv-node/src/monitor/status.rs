@@ -104,25 +104,24 @@ impl Monitor {
         let usage = self.capacity.usage();
         alarms.extend(replica.is_over_quota.then(|| quota_exceeded(usage)));
         let nears_quota = !replica.is_over_quota && usage.exceeds(WARN_PERCENT);
-        // The other kinds were added above, without waiting for the sampler.
-        let sampled_kinds = [
-            Kind::DiskLow,
-            Kind::DiskSlow,
-            Kind::Memory,
-            Kind::Files,
-            Kind::Clock,
-            Kind::Certificate,
-            Kind::PlainText,
-            Kind::Diverged,
-            Kind::Backup,
-            Kind::KeptData,
-        ];
         let active = self.telemetry.alarms.lock();
-        let active = active.all().filter(|alarm| {
-            let is_reported = alarm.kind == Kind::DiskSlow && replica.is_stalled
-                || alarm.kind == Kind::DiskLow && replica.space.is_some();
-            let is_quota = alarm.kind == Kind::QuotaLow && nears_quota;
-            is_quota || sampled_kinds.contains(&alarm.kind) && !is_reported
+        let active = active.all().filter(|alarm| match alarm.kind {
+            // These were added above, without waiting for the sampler.
+            Kind::DiskFull | Kind::CommitSlow | Kind::Quarantined | Kind::Address => false,
+            Kind::DiskSlow => !replica.is_stalled,
+            Kind::DiskLow => replica.space.is_none(),
+            Kind::QuotaLow => nears_quota,
+            // These are problems of the peers.
+            Kind::NoQuorum | Kind::PeerDown => false,
+            Kind::Memory
+            | Kind::Files
+            | Kind::Clock
+            | Kind::Certificate
+            | Kind::PlainText
+            | Kind::Diverged
+            | Kind::Backup
+            | Kind::KeptData
+            | Kind::JobFailing => true,
         });
         alarms.extend(active.map(ToString::to_string));
         alarms

@@ -142,6 +142,7 @@ impl Lobby {
                     if !std::mem::replace(&mut is_failing, true) {
                         tracing::error!(target: LOG_TARGET, %port, %error, "cannot accept connections; trying again");
                     }
+                    self.record_accept_error(&error);
                     sleep(ACCEPT_BACKOFF).await;
                 }
             }

@@ -1,16 +1,13 @@
 //! An accept loop for brief connections, such as probes, which must get through however many others are open.
 
-use std::pin::pin;
+use std::{io, pin::pin};
 
-use futures::StreamExt as _;
+use futures::{Stream, StreamExt as _};
 use kv_net::Io;
 use tokio::{task::JoinSet, time::sleep};
 
 use crate::server::{
-    listen::{
-        accept::ACCEPT_BACKOFF,
-        socket::{Incoming, Remote},
-    },
+    listen::{accept::ACCEPT_BACKOFF, socket::Remote},
     net::handshake_limit::HandshakeLimit,
 };
 
@@ -21,7 +18,7 @@ const CONNECTIONS_MAX: usize = 64;
 ///
 /// The result of `serve` is dropped: a client that has disconnected needs no response.
 pub(crate) async fn accept<F: Future + Send + 'static>(
-    mut incoming: Incoming,
+    mut incoming: impl Stream<Item = io::Result<(Io, Remote)>> + Unpin,
     stop: impl Future<Output = ()>,
     serve: impl Fn(Io, Remote) -> F,
 ) -> JoinSet<()> {

@@ -1,10 +1,10 @@
 //! [`Lobby`]: what the listeners know about their node, from before it has started.
 
-use std::sync::Arc;
+use std::{io, sync::Arc};
 
 use kv_node::cluster::tls::NodeTls;
 use kv_replica::Progress;
-use kv_service::Transport;
+use kv_service::{BackgroundJob, Transport};
 use tokio::sync::{Semaphore, SetOnce};
 
 use crate::server::{
@@ -70,6 +70,16 @@ impl Lobby {
     #[cfg_attr(not(feature = "etcd"), expect(dead_code, reason = "only etcd's requests wait"))]
     pub(super) async fn awaits_operator(&self) -> bool {
         seeking::is_standing_by(&self.progress) || self.cluster_awaits_auth().await
+    }
+
+    /// Records a failure to accept a connection.
+    pub(super) fn record_accept_error(&self, error: &io::Error) {
+        // Some systems report a client that has given up in this way.
+        if let Some(node) = self.node.get()
+            && error.kind() != io::ErrorKind::ConnectionAborted
+        {
+            node.service.view().jobs().failed(BackgroundJob::Accept, error);
+        }
     }
 
     /// Completes when the node has begun to shut down.

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures::TryStreamExt as _;
 use hyper::StatusCode;
 use kv_config::listen::Scheme;
 use kv_net::{Io, Port};
@@ -23,6 +24,7 @@ const LIFETIME: Duration = Duration::from_secs(10);
 /// Serves probes until the node shuts down.
 pub(crate) async fn run(incoming: Incoming, lobby: Arc<Lobby>) {
     let serve = |io, remote| timeout(LIFETIME, serve(io, remote, Arc::clone(&lobby)));
+    let incoming = incoming.inspect_err(|error| lobby.record_accept_error(error));
     let mut connections = brief::accept(incoming, lobby.stopping(), serve).await;
     while connections.join_next().await.is_some() {}
 }
