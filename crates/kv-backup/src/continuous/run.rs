@@ -1,11 +1,11 @@
 //! Keeps a [`Recorder`] running through failures, and stands by for another process.
 
-use std::time::Duration;
+use std::{mem, time::Duration};
 
 use kv_client_core::{Client, ErrorKind, internals::Backoff};
 use kv_types::BackupReport;
 use tokio::sync::watch;
-use tokio::time::{MissedTickBehavior, interval, sleep};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::destination::Destination;
 use super::index::Index;
@@ -191,10 +191,13 @@ impl Runner {
         let (mut previous, mut missed) = (position(Index::read(&self.destination).await.ok()), 0);
         // Reading each index of a bucket in turn takes the fewest requests, but must not fall behind the writer.
         let keeps_pace = !self.destination.is_directory() && self.options.interval <= HEARTBEAT;
+        let mut polled = Instant::now();
         while missed < MISSED_HEARTBEATS {
             sleep(HEARTBEAT.max(self.options.interval)).await;
+            // After a suspension, old indexes would pass for heartbeats.
+            let is_on_time = mem::replace(&mut polled, Instant::now()).elapsed() < 2 * HEARTBEAT;
             // A heartbeat is often a little late, which is no reason to pay for a search of the bucket.
-            let current = match missed == 0 && keeps_pace {
+            let current = match missed == 0 && keeps_pace && is_on_time {
                 true => position(Index::read_next(&self.destination).await).or(previous),
                 false => position(Index::read(&self.destination).await.ok()),
             };

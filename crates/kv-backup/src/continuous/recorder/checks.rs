@@ -11,7 +11,8 @@ use crate::continuous::sealed::Version;
 use crate::continuous::{packs, segment};
 use crate::error::BackupError;
 
-const SNAPSHOT_CHECK_EVERY: Duration = Duration::from_secs(60);
+/// How often the files in a bucket are checked, where each request is paid for.
+const BUCKET_CHECK_EVERY: Duration = Duration::from_secs(60);
 
 impl Recorder<'_> {
     /// Fails if the cluster may have been replaced.
@@ -24,7 +25,7 @@ impl Recorder<'_> {
         }
     }
 
-    /// Fails if the newest segment is gone, as when the destination is unmounted or rolled back. This precedes every write, so
+    /// Fails if the newest segment is gone, as when the destination is unmounted or rolled back. This precedes every segment, so
     /// the hold never advances beyond what the destination has.
     pub(super) async fn check_tail(&self) -> Result<(), BackupError> {
         if self.is_linked
@@ -36,8 +37,8 @@ impl Recorder<'_> {
         Ok(())
     }
 
-    /// Notices another writer after this process was suspended, and the loss of the newest snapshot.
-    pub(super) async fn check_destination(&mut self) -> Result<(), Stop> {
+    /// Notices another writer after this process was suspended.
+    pub(super) async fn check_for_successor(&mut self) -> Result<(), Stop> {
         // After a long suspension, the other writer may have merged the segments that this one would create next.
         if self.was_suspended()
             && packs::list(self.destination)
@@ -47,30 +48,28 @@ impl Recorder<'_> {
         {
             return Err(Stop::Superseded);
         }
-        // In a bucket, each check is paid for.
-        let is_due = self.destination.is_directory() || self.next_base_check.is_due();
-        if is_due {
-            self.next_base_check = Timer::after(SNAPSHOT_CHECK_EVERY);
-        }
-        if let Some((id, _)) = self.base().filter(|_| is_due)
-            && let Err(problem) = checked(self.destination.size(&id.path()).await)?
-        {
-            self.merge_stored_index().await?;
-            self.check_tail().await?;
-            self.destination.note(&format!("warning: {problem}; taking a new snapshot"));
-            self.snapshots.insert(id, None);
-        }
         self.next_check = Timer::after(HEARTBEAT);
         Ok(())
     }
 
-    /// Notices that `verify` has found the current state unrestorable.
-    pub(super) async fn check_for_damage(&mut self) -> Result<(), BackupError> {
-        if let Some((id, _)) = self.base().filter(|_| self.next_damage_check.is_due()) {
-            self.next_damage_check = Timer::after(SNAPSHOT_CHECK_EVERY);
-            if self.destination.has(&id.damage_report()).await? {
-                self.replace_damaged(&"`backup verify` has found a damaged file");
-            }
+    /// Notices the loss of the newest segment or snapshot, and that `verify` has found the current state unrestorable.
+    pub(super) async fn check_files(&mut self) -> Result<(), Stop> {
+        let Some((id, _)) = self.base().filter(|_| self.next_file_check.is_due()) else {
+            return Ok(());
+        };
+        let period = if self.destination.is_directory() { HEARTBEAT } else { BUCKET_CHECK_EVERY };
+        self.next_file_check = Timer::after(period);
+        let snapshot = checked(self.destination.size(&id.path()).await)?;
+        if snapshot.is_err() || self.check_tail().await.is_err() {
+            // Another writer may have merged or expired them.
+            self.merge_stored_index().await?;
+            self.check_tail().await?;
+        }
+        if let Err(problem) = snapshot {
+            self.destination.note(&format!("warning: {problem}; taking a new snapshot"));
+            self.snapshots.insert(id, None);
+        } else if self.destination.has(&id.damage_report()).await? {
+            self.replace_damaged(&"`backup verify` has found a damaged file");
         }
         Ok(())
     }
@@ -116,8 +115,8 @@ impl Recorder<'_> {
 
     pub(super) async fn write_index(&mut self) -> Result<(), Stop> {
         let (index, version) = self.index();
-        let is_whole = !self.destination.is_directory() && self.check_tail().await.is_ok();
-        if !(is_whole && index.write_if_next(self.destination, version).await?) {
+        // A bucket that still has the previous index was neither emptied nor rolled back.
+        if !index.write_if_next(self.destination, version).await? {
             self.merge_stored_index().await?;
             self.check_tail().await?;
             self.index().0.write(self.destination, version).await?;

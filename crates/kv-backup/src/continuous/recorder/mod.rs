@@ -164,8 +164,7 @@ pub(super) struct Recorder<'a> {
     uploading: JoinSet<Result<(SnapshotId, u64), BackupError>>,
     upkeep: JoinSet<Result<Upkeep, BackupError>>,
     next_check: Timer,
-    next_base_check: Timer,
-    next_damage_check: Timer,
+    next_file_check: Timer,
     next_index: Timer,
     next_export: Timer,
     next_report: Timer,
@@ -225,7 +224,7 @@ impl<'a> Recorder<'a> {
         self.collect_background_work();
         self.read_clocks().await;
         self.hand_over().await?;
-        self.check_for_damage().await?;
+        self.check_files().await?;
         if self.needs_snapshot() {
             self.start_snapshot().await?;
         } else {
@@ -400,7 +399,7 @@ impl<'a> Recorder<'a> {
     async fn save(&mut self, seen: Observation) -> Result<(), Stop> {
         self.check_cluster(&seen)?;
         if self.next_check.is_due() {
-            self.check_destination().await?;
+            self.check_for_successor().await?;
         }
         // Reading changes checks this too. Without a time, it would cost a read of the whole revision.
         if seen.revision == self.tail.revision && self.written_ms().is_some() {
