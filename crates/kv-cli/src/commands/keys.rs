@@ -1,4 +1,4 @@
-//! `put`, `get`, `del` and `compact`: the basic operations on keys.
+//! `put`, `get` and `del`: the basic operations on keys.
 
 use std::io::{self, IsTerminal as _, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
@@ -17,21 +17,15 @@ use super::{
     builder, bytes, client, connect, consistency, history::History, prefix_range, range,
     revision_at, revision_of,
 };
+use crate::args::{Del, Format, Get, Global, Put};
 use crate::ask;
 use crate::failure::Failure;
 use crate::output::{Output, cell, escape, narrate};
 use crate::progress::waiting;
-use crate::value;
-use crate::{
-    args::{Del, Format, Get, Global, Put},
-    time::When,
-};
+use crate::{time::When, value};
 
 /// The default timeout for counting and deleting a prefix, which may have millions of keys.
 const PREFIX_TIMEOUT: Duration = Duration::from_secs(300);
-
-/// The key that `compact --all` writes and deletes.
-const COMPACTION_MARKER: &str = "__compact";
 
 pub(crate) async fn put(global: &Global, put: Put) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
@@ -319,33 +313,6 @@ async fn confirm(kv: &Client, prefix: &std::ffi::OsStr) -> Result<(), Failure> {
     let found = waiting("counting keys", counting).await.map_err(Failure::Read)?;
     let question = format!("delete {} with prefix \"{shown}\"?", counted(found.count, "key"));
     ask::confirm(&question, "nothing was deleted").await
-}
-
-pub(crate) async fn compact(global: &Global, point: Option<When>) -> Result<(), Failure> {
-    let mut output = Output::new(global.output)?;
-    let kv = client(global)?;
-    let revision = revision_at(&kv, point).await.map_err(Failure::Read)?;
-    // Scripts have always run it without --yes.
-    if !global.yes && io::stdin().is_terminal() && io::stdout().is_terminal() {
-        let what = revision
-            .map_or("all history".to_owned(), |it| format!("the history before revision {it}"));
-        let question = format!("discard {what}? It cannot be reverted to afterwards.");
-        ask::confirm(&question, "nothing was compacted").await?;
-    }
-    let revision = match revision {
-        Some(revision) => revision,
-        // The values that the oldest revision has replaced are kept for watches, so that revision must be one without any.
-        None => {
-            kv.put(COMPACTION_MARKER, "").await.map_err(Failure::Write)?;
-            kv.delete(COMPACTION_MARKER).await.map_err(Failure::Write)?.revision
-        }
-    };
-    let oldest = waiting("compacting", kv.compact(revision)).await.map_err(Failure::Write)?;
-    output.line(&match output.format() {
-        Format::Json => Object::new().with("oldest", oldest).to_line(),
-        Format::Plain | Format::Raw | Format::Table => oldest.to_string(),
-    })?;
-    output.flush()
 }
 
 fn print_deleted(output: &mut Output, deleted: &Deleted) -> Result<(), Failure> {

@@ -6,6 +6,7 @@ mod backup;
 mod bench;
 mod bundle;
 mod clients;
+mod compact;
 mod defrag;
 mod doctor;
 mod du;
@@ -137,7 +138,7 @@ async fn perform(global: &Global, command: Command) -> Result<(), Failure> {
         Command::Revert(args) => suggest_backup(history::revert(global, &args).await, &args.backup),
         Command::Edit { key } => edit::edit(global, key).await,
         Command::Defrag => defrag::defrag(global).await,
-        Command::Compact { revision, .. } => keys::compact(global, revision).await,
+        Command::Compact { revision, .. } => compact::compact(global, revision).await,
         Command::Apply(args) => apply::apply(global, args).await,
         Command::Import(import) => import::import(global, import).await,
         Command::Export(export) => export::export(global, export).await,
