@@ -342,15 +342,17 @@ async fn an_interrupted_import_is_reported_and_resumes() {
         cluster.set_extra_arguments(&[]);
         cluster.start_all();
         cluster.wait_for_agreement().await;
-        assert_contains(&shell(&cluster, "kvctl snapshot save x.zst", 4), "incomplete");
-        assert_contains(&shell(&cluster, "kvctl status -o json", 6), "restoring");
-        let other = shell(&cluster, "kvctl import --from-etcd-snapshot other.db", 4);
+        shell(&cluster, "kvctl get other", anonymous_code);
+        assert_contains(&shell(&cluster, "admin snapshot save x.zst", 4), "incomplete");
+        assert_contains(&shell(&cluster, "admin status -o json", 6), "restoring");
+        let other = shell(&cluster, "admin import --from-etcd-snapshot other.db", 4);
         assert_contains(&other, "cannot resume");
 
         let resumed = shell(&cluster, &import, 0);
         assert_contains(&resumed, "resuming an interrupted import");
         assert_contains(&resumed, &format!("revision {revision}"));
         assert_eq!(shell(&cluster, "admin range --count", 0).trim(), "8");
+        assert!(!shell(&cluster, "admin user list", 0).contains("__restore"));
         shell(&cluster, "admin status; admin snapshot save x.zst", 0);
         shell(&cluster, "kvctl get other", anonymous_code);
     }

@@ -110,6 +110,14 @@ impl Copy {
         }
     }
 
+    /// Continues with another client of the same cluster.
+    pub fn set_client(&mut self, kv: Client) {
+        self.renewing.abort();
+        self.renewing =
+            kv_runtime::spawn(renew(kv.clone(), Arc::clone(&self.leases))).abort_handle();
+        self.kv = kv;
+    }
+
     /// Returns the last revision stored.
     pub const fn revision(&self) -> u64 {
         self.stored

@@ -2,10 +2,12 @@
 
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
 use etcd_wire::{backend::Backend, bolt::Database};
+use kv_client_core::Client;
 use kv_client_core::internals::{Copy, FIRST_REVISION, ImportError};
 use kv_types::ChangeLog;
 
@@ -41,12 +43,20 @@ fn unreadable(name: &str, error: io::Error) -> Failure {
 pub(super) struct Verified {
     name: String,
     pub(super) backend: Backend,
+    /// A part of the checksum, which only a reader of the file knows.
+    pub(super) secret: u128,
 }
 
 /// Reads the whole database once.
 pub(super) async fn verify(file: File, name: &str) -> Result<Verified, Failure> {
-    let backend = read(name, move || read_backend(file)).await?;
-    Ok(Verified { name: name.to_owned(), backend })
+    let (backend, secret) = read(name, move || {
+        let (backend, mut end) = (read_backend(file.try_clone()?)?, [0; 16]);
+        let at = file.metadata()?.len().saturating_sub(end.len() as u64);
+        file.read_exact_at(&mut end, at)?;
+        Ok((backend, u128::from_be_bytes(end)))
+    })
+    .await?;
+    Ok(Verified { name: name.to_owned(), backend, secret })
 }
 
 fn read_backend(file: File) -> io::Result<Backend> {
@@ -81,10 +91,13 @@ pub(crate) async fn check(file: File, name: &str) -> Result<u64, Failure> {
 }
 
 /// Sets the marker, and copies the leases and the changes that the cluster does not have yet.
+///
+/// `protect` runs once the database is known to fit. It returns the client with which to continue, if that changes.
 pub(super) async fn copy(
-    Verified { name, backend }: Verified,
+    Verified { name, backend, .. }: Verified,
     copy: &mut Copy,
     marker: &mut Marker,
+    protect: impl Future<Output = Result<Option<Client>, Failure>>,
 ) -> Result<(), Failure> {
     let log: Arc<dyn ChangeLog> = Arc::new(backend);
     let warn = |warning| narrate(&format!("warning: {warning}"));
@@ -93,6 +106,10 @@ pub(super) async fn copy(
         narrate(&format!("resuming an interrupted import after revision {}", copy.revision()));
     }
     marker.set().await?;
+    if let Some(kv) = protect.await? {
+        *marker = Marker::find(&kv).await?;
+        copy.set_client(kv);
+    }
     let progress = Progress::new(None);
     let show = |done: u64| {
         if done.is_multiple_of(SHOWN_EVERY) {

@@ -56,7 +56,7 @@ impl Marker {
     /// Imports the users, if any, and removes the marker in the same write.
     pub(super) async fn finish(&mut self, access: Option<AccessRestore>) -> Result<(), Failure> {
         let finished = match access {
-            Some(access) => access.apply(RestoreMode::Apply).await.map(drop),
+            Some(access) => access.apply(&self.kv, RestoreMode::Apply).await.map(drop),
             None => self.kv.access().remove_role(IMPORT_MARKER).await,
         };
         finished.map_err(Failure::Write)?;
@@ -76,6 +76,5 @@ impl Marker {
         } else {
             "the import is incomplete: run the same command again to resume it"
         });
-        narrate("users and roles are imported last, so they do not protect the keys yet");
     }
 }

@@ -17,9 +17,10 @@ mod source;
 mod users;
 mod watchdog;
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use etcd_wire::messages::AlarmAction;
+use futures::future::OptionFuture;
 use kv_backup::snapshot::Input;
 use kv_client_core::{
     Client,
@@ -31,8 +32,9 @@ use kv_units::counted;
 
 use self::compare::{Difference, compare};
 use self::cut_over::{CutOver, Switched, until_signalled};
+use self::database::Verified;
 use self::{fence::Fence, follow::Follower, marker::Marker, source::Source, users::Users};
-use super::{builder, connect};
+use super::snapshot::{Guard, is_open, refuse_to_strand_user};
 use crate::args::{CutOverMode, Format, FromEtcd, Global};
 use crate::failure::Failure;
 use crate::output::{Output, narrate};
@@ -61,8 +63,12 @@ pub(crate) async fn import(
     patience: Duration,
 ) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
-    let settings = builder(global).timeout(patience).attempt_timeout(global.timeout);
-    let kv = connect(settings).map_err(Failure::Write)?;
+    let file =
+        OptionFuture::from(args.from_etcd_snapshot.clone().map(read_file)).await.transpose()?;
+    let is_protected = |file: &&Verified| file.backend.access.backup.enabled && !args.skip_users;
+    let guard = file.as_ref().filter(is_protected).map(|file| Guard::new(file.secret));
+    let (kv, resumed) = Guard::connect(guard.as_ref(), global, patience).await?;
+    let global = resumed.as_ref().unwrap_or(global);
     let cut_over = args.cut_over.map(|_| CutOver::new(&kv, &args, global.timeout)).transpose()?;
     let initial_revision = kv.revision().await.map_err(Failure::Read)?;
     if let Some(id) = args.watchdog {
@@ -83,9 +89,14 @@ pub(crate) async fn import(
     let level = kv.cluster().report().await.level;
     let copy = Copy::new(kv.clone(), initial_revision);
     let mut import = Import { global, args: &args, kv: &kv, copy, marker };
-    let outcome = match cut_over {
-        Some(cut_over) => Box::pin(import.cut_over(cut_over)).await,
-        None => import.run().await,
+    let outcome = match (cut_over, file) {
+        (Some(cut_over), _) => Box::pin(import.cut_over(cut_over)).await,
+        (None, _) if import.marker.is_on_standby() => Err(Failure::refused(
+            "this cluster is waiting for a cut-over, and would otherwise serve clients next to etcd",
+            "continue with --from-etcd, --follow and --cut-over",
+        )),
+        (None, Some(file)) => import.copy_file(file, guard, patience).await,
+        (None, None) => import.run().await,
     };
     let outcome = outcome.inspect_err(|failure| import.marker.explain(failure))?;
     if import.copy.has_lease(LEASE_HOLD) {
@@ -94,31 +105,42 @@ pub(crate) async fn import(
     print_result(&mut output, &outcome)
 }
 
+async fn read_file(path: PathBuf) -> Result<Verified, Failure> {
+    let input = Input::open(path).await?;
+    let file = input.rewound().map_err(|error| Failure::io(&input.name, error))?;
+    let verified = database::verify(file, &input.name).await?;
+    if verified.backend.is_cut_over().map_err(|error| Failure::io(&input.name, error))? {
+        narrate(
+            "warning: this etcd had been cut over to another cluster, and lacks the writes since",
+        );
+    }
+    Ok(verified)
+}
+
 impl<'a> Import<'a> {
+    async fn copy_file(
+        &mut self,
+        file: Verified,
+        guard: Option<Guard>,
+        patience: Duration,
+    ) -> Result<Outcome, Failure> {
+        let Self { global, args, kv, .. } = *self;
+        check_new(self.copy.revision(), &self.marker)?;
+        let access = users::plan(global, kv, args, &file.backend.access).await?;
+        let protect = async {
+            match guard {
+                Some(guard) => guard.raise(global, kv, patience).await,
+                None => refuse_to_strand_user(kv).await.map(|()| None),
+            }
+        };
+        database::copy(file, &mut self.copy, &mut self.marker, protect).await?;
+        self.marker.finish(access).await?;
+        Ok(Outcome::Copied { revision: self.copy.revision() })
+    }
+
     /// Imports without changing etcd.
     async fn run(&mut self) -> Result<Outcome, Failure> {
         let Self { global, args, kv, .. } = *self;
-        if self.marker.is_on_standby() {
-            return Err(Failure::refused(
-                "this cluster is waiting for a cut-over, and would otherwise serve clients next to etcd",
-                "continue with --from-etcd, --follow and --cut-over",
-            ));
-        }
-        if let Some(path) = &args.from_etcd_snapshot {
-            check_new(self.copy.revision(), &self.marker)?;
-            let input = Input::open(path.clone()).await?;
-            let file = input.rewound().map_err(|error| Failure::io(&input.name, error))?;
-            let verified = database::verify(file, &input.name).await?;
-            if verified.backend.is_cut_over().map_err(|error| Failure::io(&input.name, error))? {
-                narrate(
-                    "warning: this etcd had been cut over to another cluster, and lacks the writes since",
-                );
-            }
-            let access = users::plan(global, kv, args, &verified.backend.access).await?;
-            database::copy(verified, &mut self.copy, &mut self.marker).await?;
-            self.marker.finish(access).await?;
-            return Ok(Outcome::Copied { revision: self.copy.revision() });
-        }
         let mut source = source(global, args)?;
         if source.alarm(AlarmAction::Get, 0).await?.iter().any(|it| Fence::of(it).is_some()) {
             return Err(Failure::refused(
@@ -187,10 +209,16 @@ impl<'a> Import<'a> {
         if resumes || args.cut_over.is_some() {
             users.check_leftovers().await?;
         }
+        if args.cut_over.is_some() && users.backup().enabled && is_open(kv).await? {
+            narrate(
+                "warning: etcd's users take effect at the cut-over; until then, `kvctl` can read the copy without a login",
+            );
+        }
         if resumes {
             marker.set().await?;
         } else {
-            database::copy(verified, copy, marker).await?;
+            let protect = async { refuse_to_strand_user(kv).await.map(|()| None) };
+            database::copy(verified, copy, marker, protect).await?;
         }
         if args.follow {
             narrate(&format!("copied up to revision {}; following", copy.revision()));

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
-use futures::{StreamExt as _, TryStreamExt as _, future::OptionFuture};
+use futures::{StreamExt as _, TryStreamExt as _};
 use kv_backup::continuous::{Restores, time_text};
 use kv_backup::snapshot::{
     BATCH_KEYS, Batches, Checksum, Head, Input, Reader, Record, Totals, Verified, read_all,
@@ -42,7 +42,7 @@ use super::{
     restore_limits, warn_if_exposed,
 };
 use crate::args::{Global, RestoreOptions};
-use crate::commands::{builder, connect, reported};
+use crate::commands::reported;
 use crate::failure::{Failure, failed};
 use crate::output::{Output, escape, narrate};
 use crate::progress::{Progress, Terminal};
@@ -66,17 +66,8 @@ pub(super) async fn restore(
     let reader = Reader::rewind(&input)?;
     let Verified { head, totals, bytes, largest, secret } =
         kv_backup::blocking(move || read_all(reader, &Terminal)).await?;
-    let connect = |global: &Global| {
-        connect(builder(global).timeout(patience).attempt_timeout(global.timeout))
-            .map_err(Failure::Write)
-    };
     let guard = (!skip_users && head.access.enables_authentication()).then(|| Guard::new(secret));
-    let mut kv = connect(global)?;
-    let resumed =
-        OptionFuture::from(guard.as_ref().map(|it| it.resume(global, &kv))).await.flatten();
-    if let Some(own) = &resumed {
-        kv = connect(own)?;
-    }
+    let (kv, resumed) = Guard::connect(guard.as_ref(), global, patience).await?;
     let global = resumed.as_ref().unwrap_or(global);
     reach_first_level(&kv).await;
     let access = if skip_users {
@@ -96,9 +87,9 @@ pub(super) async fn restore(
     }
     let restored = async {
         if let Some(guard) = &guard
-            && let Some(own) = guard.raise(global, &store.kv).await?
+            && let Some(own) = guard.raise(global, &store.kv, patience).await?
         {
-            store.kv = connect(&own)?;
+            store.kv = own;
         }
         store.fill(&input, totals.checksum).await
     };
@@ -305,7 +296,7 @@ impl RestoreJob {
         };
         self.write(last).await?;
         access
-            .apply_through(&self.kv, RestoreMode::Finish { claim: self.claim.clone() })
+            .apply(&self.kv, RestoreMode::Finish { claim: self.claim.clone() })
             .await
             .map_err(failed)
     }

@@ -20,7 +20,6 @@ const OPEN_WARNING: &str = "warning: authentication is disabled here, so the key
 /// A backup of users and roles that the cluster has accepted in a dry run.
 #[derive(Debug)]
 pub(crate) struct AccessRestore {
-    kv: Client,
     backup: AccessBackup,
     /// True if the cluster required TLS before the restore.
     had_required_tls: bool,
@@ -49,7 +48,7 @@ impl AccessRestore {
         if backup.is_empty() {
             return Ok(None);
         }
-        let mut restore = Self { kv: kv.clone(), backup, had_required_tls: false };
+        let mut restore = Self { backup, had_required_tls: false };
         restore.send(kv, RestoreMode::DryRun).await.map_err(|error| {
             // The keys would fail as well.
             if matches!(error.kind(), ErrorKind::NoSpace | ErrorKind::Unavailable) {
@@ -87,12 +86,7 @@ impl AccessRestore {
     }
 
     /// Applies the backup, and returns the store's revision.
-    pub(crate) async fn apply(&self, mode: RestoreMode) -> Result<u64, Error> {
-        self.apply_through(&self.kv, mode).await
-    }
-
-    /// Like [`apply`](Self::apply), with a client that has logged in since.
-    pub(super) async fn apply_through(&self, kv: &Client, mode: RestoreMode) -> Result<u64, Error> {
+    pub(crate) async fn apply(&self, kv: &Client, mode: RestoreMode) -> Result<u64, Error> {
         let revision = self.send(kv, mode).await?;
         narrate(&format!("restored {}", counts(&self.backup)));
         if self.backup.enabled {
@@ -160,7 +154,7 @@ pub(crate) async fn warn_if_exposed(kv: &Client, saved: &SavedAccess) -> Result<
 }
 
 /// Returns whether the cluster serves clients without authentication.
-async fn is_open(kv: &Client) -> Result<bool, Failure> {
+pub(crate) async fn is_open(kv: &Client) -> Result<bool, Failure> {
     match kv.access().report().await {
         Ok(report) => Ok(!report.enabled),
         Err(error) if error.kind() == ErrorKind::Denied => Ok(false),

@@ -4,38 +4,51 @@
 //! it enables authentication with a user of its own, which the last step replaces with the saved ones. That user's secret is
 //! derived from the file, so that the same command can finish an interrupted restore.
 
+use std::time::Duration;
+
 use kv_client_core::{Client, Credentials, ErrorKind};
 use kv_types::{RESTORE_MARKER, RESTORE_USER, ROOT, Secret, reported_settings::AUTH_REQUIRED};
 
 use crate::args::Global;
-use crate::commands::{all_nodes_set, builder};
+use crate::commands::{all_nodes_set, builder, connect};
 use crate::failure::{Failure, failed};
 use crate::output::narrate;
 
 /// The feature level at which restoring the users removes [`RESTORE_USER`].
 const LEVEL: u16 = 7;
 
-pub(super) struct Guard {
+pub(crate) struct Guard {
     secret: String,
 }
 
 impl Guard {
-    pub(super) fn new(secret: u128) -> Self {
+    pub(crate) fn new(secret: u128) -> Self {
         Self { secret: format!("{secret:032x}") }
     }
 
-    /// Returns the options with which to continue, if an earlier attempt has left `kv` locked out.
-    pub(super) async fn resume(&self, global: &Global, kv: &Client) -> Option<Global> {
-        kv.get(RESTORE_MARKER).await.err().filter(|error| error.kind() == ErrorKind::Denied)?;
-        self.log_in(global).await.ok()
+    /// Connects to the cluster. If an earlier attempt has locked it, also returns the options that log in.
+    pub(crate) async fn connect(
+        guard: Option<&Self>,
+        global: &Global,
+        patience: Duration,
+    ) -> Result<(Client, Option<Global>), Failure> {
+        let kv = patient_client(global, patience)?;
+        if let Some(guard) = guard
+            && kv.get(RESTORE_MARKER).await.is_err_and(|error| error.kind() == ErrorKind::Denied)
+            && let Ok(own) = guard.log_in(global).await
+        {
+            return Ok((patient_client(&own, patience)?, Some(own)));
+        }
+        Ok((kv, None))
     }
 
-    /// Enables authentication, unless the cluster is closed already. Returns the options with which to continue, if they change.
-    pub(super) async fn raise(
+    /// Enables authentication, unless the cluster is closed already. Returns the client with which to continue, if it changes.
+    pub(crate) async fn raise(
         &self,
         global: &Global,
         kv: &Client,
-    ) -> Result<Option<Global>, Failure> {
+        patience: Duration,
+    ) -> Result<Option<Client>, Failure> {
         let (access, status) = (kv.access(), kv.cluster().status().await.map_err(failed)?);
         let report = access.report().await.map_err(failed)?;
         // Under `auth.required`, clients wait, which is better for them than to be denied.
@@ -63,7 +76,7 @@ impl Guard {
         };
         let kv = builder(&own).connect_lazily().map_err(failed)?;
         kv.access().enable().await.map_err(failed)?;
-        Ok(Some(own))
+        patient_client(&own, patience).map(Some)
     }
 
     async fn log_in(&self, global: &Global) -> kv_client_core::Result<Global> {
@@ -78,8 +91,13 @@ impl Guard {
     }
 }
 
+fn patient_client(global: &Global, patience: Duration) -> Result<Client, Failure> {
+    connect(builder(global).timeout(patience).attempt_timeout(global.timeout))
+        .map_err(Failure::Write)
+}
+
 /// Fails if an interrupted restore has left [`RESTORE_USER`], since only restoring the users removes it.
-pub(super) async fn refuse_to_strand_user(kv: &Client) -> Result<(), Failure> {
+pub(crate) async fn refuse_to_strand_user(kv: &Client) -> Result<(), Failure> {
     let users = kv.access().report().await.map(|report| report.users).unwrap_or_default();
     if users.iter().all(|user| user.name != RESTORE_USER) {
         return Ok(());
@@ -87,7 +105,7 @@ pub(super) async fn refuse_to_strand_user(kv: &Client) -> Result<(), Failure> {
     Err(Failure::refused(
         format!("an interrupted restore has left its temporary user, {RESTORE_USER}"),
         format!(
-            "omit --skip-users, or first run `kvctl auth disable` and `kvctl user remove {RESTORE_USER}`"
+            "repeat that restore without --skip-users, or first run `kvctl auth disable` and `kvctl user remove {RESTORE_USER}`"
         ),
     ))
 }
