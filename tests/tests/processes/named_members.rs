@@ -15,6 +15,7 @@ use tests::{
     cluster::{Cluster, Mode, N1, N2, N3, N4, N5, node},
     process::{run, wait_for},
     programs,
+    releases::V0_6_0,
 };
 
 use crate::tls::words;
@@ -153,6 +154,54 @@ async fn clone_with_another_token_does_not_take_the_place_of_a_member() {
 
     // With the token of its peers, it has only moved.
     cluster.kill(N3);
+    cluster.start(N3);
+    assert_has_data(&cluster, N3);
+}
+
+#[tokio::test]
+async fn clone_with_a_valid_certificate_stays_out() {
+    let mut cluster = named(3).await;
+    let authority = Authority::create(cluster.root()).unwrap();
+    let [cert, key] = authority.sign_hosts("a", &["127.0.0.1".to_owned()]).unwrap();
+    let ca = cluster.root().join(Authority::CERTIFICATE);
+    let [ca, cert, key] = [&ca, &cert, &key].map(|it| it.to_str().unwrap());
+    cluster.set_extra_arguments(&[
+        "--tls-required",
+        "--tls-ca",
+        ca,
+        "--tls-cert",
+        cert,
+        "--tls-key",
+        key,
+    ]);
+    cluster.set_client_flags(&format!("--tls-ca {ca}"));
+    [N1, N2, N3].into_iter().for_each(|id| cluster.start(id));
+    cluster.wait_for_voters(N1, &[N1, N2, N3]);
+    cluster.wait_for_success(N1, "put k v");
+    let address = cluster.peer_address(N3);
+    cluster.kill(N3);
+    cluster.move_to(N3, 9);
+    cluster.start_with(N3, "--cluster-token staging");
+    cluster.wait_for_log(N3, "may be a clone of a member");
+    assert!(words(&cluster.kvctl_at(N1, "members list")).contains(&address));
+    cluster.kill(N3);
+    cluster.start(N3);
+    assert_has_data(&cluster, N3);
+}
+
+/// The older peers cannot confirm the token.
+#[tokio::test]
+#[ignore = "needs release 0.6.0"]
+async fn member_moves_while_it_is_upgraded_from_0_6_0() {
+    let (mut cluster, current) = (named(3).await, programs!());
+    cluster.set_programs(&V0_6_0.programs(&current));
+    cluster.set_extra_arguments(&["--cluster-token", "production"]);
+    [N1, N2, N3].into_iter().for_each(|id| cluster.start(id));
+    cluster.wait_for_voters(N1, &[N1, N2, N3]);
+    cluster.wait_for_success(N1, "put k v");
+    cluster.stop(N3);
+    cluster.set_programs(&current);
+    cluster.move_to(N3, 9);
     cluster.start(N3);
     assert_has_data(&cluster, N3);
 }
