@@ -385,7 +385,7 @@ fn duration(text: &str) -> Result<Duration, String> {
     let duration = kv_units::duration(text)?;
     match duration {
         Duration::ZERO => Err("must be greater than zero".to_owned()),
-        // No timer can be further away, and nobody will notice.
+        // A longer timeout would overflow the timers.
         duration => Ok(duration.min(Duration::from_secs(1_000 * 365 * 24 * 60 * 60))),
     }
 }

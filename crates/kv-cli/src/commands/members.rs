@@ -166,7 +166,7 @@ async fn not_added(kv: &Client, error: Error, at: &Addresses) -> Failure {
     }
 }
 
-/// What a cluster demands of a new node.
+/// The need of a new node for TLS. One node that requires it is enough, since the new one must reach them all.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum TlsUse {
     None,

@@ -151,7 +151,7 @@ impl ClusterHandle {
         level::told(self.local.newest_level, *self.consensus.level.borrow())
     }
 
-    /// Returns what the membership demands of this node's certificates.
+    /// Returns the membership's requirements for this node's certificates.
     pub(crate) fn expected_of_certificate(&self) -> Expected {
         let cluster = self.current();
         let members = cluster.membership().nodes();
