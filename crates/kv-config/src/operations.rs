@@ -75,6 +75,8 @@ pub struct OperationsConfig {
     pub backup_hold_bytes: u64,
     /// The node's name and URLs, and how it finds its cluster.
     pub members: MembersConfig,
+    /// The preference for this node as the leader. It takes over from a leader with a lower one.
+    pub priority: u8,
 }
 
 impl OperationsConfig {
@@ -117,6 +119,7 @@ impl Default for OperationsConfig {
             quota_bytes: 0,
             backup_hold_bytes: 2 << 30,
             members: MembersConfig::default(),
+            priority: 0,
         }
     }
 }

@@ -78,8 +78,9 @@ use crate::{
     },
     monitor::{
         Monitor, addresses::AddressMonitor, detour::lead_from_within_reach,
-        divergence::StateChecker, limits::count_prefixes, publish::publish, relocation::Relocator,
-        removal::check_removal, sampler::Sampler, speed::compare_on_request,
+        divergence::StateChecker, limits::count_prefixes, priority::lead_if_preferred,
+        publish::publish, relocation::Relocator, removal::check_removal, sampler::Sampler,
+        speed::compare_on_request,
     },
     parts::NodeParts,
     peer::PeerPort,
@@ -502,6 +503,7 @@ fn spawn_tasks(
     drop(spawn_on(runtime, addresses.run()));
     drop(spawn_on(runtime, Relocator::new(Arc::clone(monitor)).run()));
     drop(spawn_on(runtime, lead_from_within_reach(Arc::clone(monitor))));
+    drop(spawn_on(runtime, lead_if_preferred(Arc::clone(monitor))));
     drop(spawn_on(runtime, compare_on_request(Arc::clone(monitor))));
     drop(spawn_on(runtime, sampler.run()));
     drop(spawn_on(

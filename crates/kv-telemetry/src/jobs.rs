@@ -31,6 +31,7 @@ pub enum Job {
     Counting,
     Publication,
     Relocation,
+    Priority,
     Tokens,
     CleanUp,
     Import,
@@ -55,6 +56,7 @@ impl Job {
             Self::Counting => "counting the keys under a new limit",
             Self::Publication => "publishing this node's name and URLs",
             Self::Relocation => "registering the new address of a member",
+            Self::Priority => "recording the attempts to become the leader",
             Self::Tokens => "maintaining the login tokens",
             Self::CleanUp => "cleaning up after a cut-over",
             Self::Import => "importing etcd's database",
@@ -80,6 +82,7 @@ impl Job {
             | Self::Counting
             | Self::Publication
             | Self::Relocation
+            | Self::Priority
             | Self::Tokens
             | Self::CleanUp => Duration::from_secs(30),
         }

@@ -29,6 +29,7 @@ mod native;
 mod one_state;
 mod overload;
 mod permission_changes;
+mod priorities;
 mod quota;
 #[expect(clippy::disallowed_methods, reason = "in real time")]
 mod races;

@@ -1,13 +1,15 @@
 //! [`Secured`]: a cluster with TLS, users, an audit log of writes and a quota.
 
-use std::sync::Arc;
+use std::{cell::Cell, sync::Arc, time::Duration};
 
+use futures::{FutureExt as _, future::join_all};
 use kv_client::{Client, Credentials};
 use kv_server::config::OperationsConfig;
 use kv_test_client::{FrontEnd, Op, Session};
 use kv_testbed::{Cluster, Setup, eventually};
 use raft_rpc::Connector;
 use serde_json::Value;
+use tokio::time::sleep;
 
 use crate::native::other_than;
 
@@ -77,6 +79,28 @@ impl Secured<'_> {
         let mut session = self.anonymous(front_end).await;
         session.login(user, user).await.unwrap();
         session
+    }
+
+    /// Runs `event` while every node serves writes and reads over each front end. None of them may fail.
+    pub(crate) async fn while_busy<T>(&self, event: impl Future<Output = T>) -> T {
+        let mut sessions = Vec::new();
+        for id in self.cluster.ids() {
+            for front_end in FrontEnd::APIS {
+                let mut session =
+                    Session::connect(front_end, self.connector(), self.cluster.endpoint(id)).await;
+                session.login("alice", "alice").await.unwrap();
+                sessions.push(session);
+            }
+        }
+        let is_over = &Cell::new(false);
+        let clients = sessions.into_iter().map(async |mut session| {
+            while !is_over.get() {
+                session.run(Op::Put("busy", 1)).await.unwrap();
+                session.run(Op::Get("busy")).await.unwrap();
+                sleep(Duration::from_millis(kv_runtime::entropy() % 400)).await;
+            }
+        });
+        tokio::join!(event.inspect(|_| is_over.set(true)), join_all(clients)).0
     }
 
     /// Waits until a node's audit log has a record that `is_last` accepts, after the byte `offset`.

@@ -39,7 +39,9 @@ pub(crate) async fn lead_from_within_reach(monitor: Arc<Monitor>) {
             let is_lasting = std::mem::replace(&mut previous, found) == found;
             let Some(detour) = found.filter(|_| is_lasting) else { continue };
             handled.insert(detour.member, detour.outage);
-            transfer(&monitor, detour).await;
+            let (member, to) = (detour.member.get(), detour.via.get());
+            tracing::info!(target: LOG_TARGET, member, to, "transferring leadership to a voter that can reach a member that this node cannot");
+            transfer(&monitor, monitor.local.id, detour.via).await;
         }
     };
     kv_runtime::select! {
@@ -99,16 +101,15 @@ async fn status(monitor: &Monitor, via: &Peer, node: NodeId) -> Option<NodeStatu
     Some(report.into_inner().status)
 }
 
-fn is_connected(status: &NodeStatus, to: NodeId) -> bool {
+pub(super) fn is_connected(status: &NodeStatus, to: NodeId) -> bool {
     status.peers.iter().any(|peer| peer.id == to.get() && peer.connected)
 }
 
-async fn transfer(monitor: &Monitor, Detour { member, via, .. }: Detour) {
-    let (member, to) = (member.get(), via.get());
-    tracing::info!(target: LOG_TARGET, member, to, "transferring leadership to a voter that can reach a member that this node cannot");
-    let request = AdminRequest::TransferLeader { from: Some(monitor.local.node()), to: Some(to) };
+/// Requests a transfer from the leader `from`. It has no effect if another node leads by then.
+pub(super) async fn transfer(monitor: &Monitor, from: NodeId, to: NodeId) {
+    let request = AdminRequest::TransferLeader { from: Some(from.get()), to: Some(to.get()) };
     let (jobs, deadline) = ([Job::Admin(request)].into_iter(), Instant::now() + TIMEOUT);
-    let batch = monitor.dispatcher.dispatch(jobs, deadline, Some(monitor.local.id));
+    let batch = monitor.dispatcher.dispatch(jobs, deadline, Some(from));
     if let Some(Err(error)) = batch.wait_until(deadline).await.pop().flatten() {
         tracing::info!(target: LOG_TARGET, %error, "leadership transfer failed");
     }

@@ -14,6 +14,7 @@ pub mod inspection;
 mod key_count;
 mod latency_metrics;
 pub mod limits;
+pub(crate) mod priority;
 pub(crate) mod publish;
 pub(crate) mod relocation;
 pub(crate) mod removal;
@@ -24,7 +25,7 @@ pub mod summary;
 pub mod survey;
 mod timeline;
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::AtomicBool};
 
 use kv_replica::ReplicaStatus;
 use kv_state::StateReader;
@@ -65,6 +66,8 @@ pub struct Monitor {
     tls: Option<Arc<NodeTls>>,
     listeners: Vec<Listener>,
     key_count: key_count::KeyCount,
+    /// Whether this node has a priority, and is ready to take over.
+    is_contender: AtomicBool,
     /// The last status that consensus reported.
     last_status: Mutex<Replica>,
 }
@@ -87,6 +90,7 @@ impl Monitor {
             tls: parts.tls.clone(),
             listeners,
             key_count: key_count::KeyCount::default(),
+            is_contender: AtomicBool::new(false),
             last_status: Mutex::new(Replica {
                 status,
                 peers: Vec::new(),

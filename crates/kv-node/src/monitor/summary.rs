@@ -1,6 +1,6 @@
 //! [`NodeSummary`]: the status of a node for the web console. Later releases may add fields.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use kv_state::level::RELEASE;
 use kv_telemetry::{alarms::Alarm, rates::Rates, slow_requests::SlowRequest};
@@ -25,6 +25,10 @@ pub struct NodeSummary {
     pub leader: Option<u64>,
     /// The seconds since the node became the leader, or 0 if it is not.
     pub leads_for_s: u64,
+    /// `node.priority`.
+    pub priority: u8,
+    /// Whether the node is ready to take over from a leader with a lower priority.
+    pub is_contender: bool,
     /// The applied revision.
     pub revision: u64,
     /// The index of the last log entry.
@@ -93,6 +97,8 @@ impl NodeSummary {
             term: status.term,
             leader: status.leader,
             leads_for_s: monitor.consensus.leads_for_ms() / 1000,
+            priority: monitor.local.settings.load().priority,
+            is_contender: monitor.is_contender.load(Ordering::Relaxed),
             revision: status.revision,
             last_index: status.last_index,
             applied_index: status.applied_index,

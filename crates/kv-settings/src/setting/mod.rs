@@ -155,6 +155,7 @@ impl Setting {
 
 /// The settings that can be reloaded without a restart.
 const LIVE: &[&str] = &[
+    "node.priority",
     "storage.snapshot-rate",
     "quota.size",
     "history.backup-hold",

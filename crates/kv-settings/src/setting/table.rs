@@ -235,6 +235,15 @@ pub static SETTINGS: &[Setting] = &[
         set: |draft, text| { draft.operations.members.state = text.trim().parse()?; Ok(()) },
         show: |draft| Some(draft.operations.members.state.to_string()),
         check: |_draft| None },
+    Setting { name: "node.priority", flag: "priority", variable: "KV_PRIORITY", value_name: "N",
+        help: "Preference for this node as the leader, from 0 to 255; the healthy voter with the highest one leads",
+        set: |draft, text| {
+            let invalid = |_error| format!("invalid priority `{text}`: expected a number from 0 to 255");
+            draft.operations.priority = text.trim().parse().map_err(invalid)?;
+            Ok(())
+        },
+        show: |draft| Some(draft.operations.priority.to_string()),
+        check: |_draft| None },
     Setting { name: "node.admin-socket", flag: "admin-socket", variable: "KV_ADMIN_SOCKET", value_name: "FILE",
         help: "Unix socket in the data directory that gives its owner full access without authentication; empty to disable",
         set: |draft, text| { draft.operations.admin_socket = optional_file(text); Ok(()) },

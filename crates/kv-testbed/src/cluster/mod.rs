@@ -82,6 +82,7 @@ struct Machine {
     disk: Disk,
     /// The cluster id of a node that is not a founder.
     join: Option<u128>,
+    priority: u8,
 }
 
 impl Cluster {
@@ -120,7 +121,9 @@ impl Cluster {
     }
 
     async fn add(&self, id: u64, join: Option<u128>) {
-        self.machines.borrow_mut().insert(id, Machine { host: id, disk: Disk::new(), join });
+        self.machines
+            .borrow_mut()
+            .insert(id, Machine { host: id, disk: Disk::new(), join, priority: 0 });
         self.restart(id).await;
     }
 
@@ -143,7 +146,7 @@ impl Cluster {
         timeout(TIMEOUT, self.launch(id, machine).await.exit).await.expect("the copy exits")
     }
 
-    async fn launch(&self, id: u64, Machine { host, disk, join }: Machine) -> Node {
+    async fn launch(&self, id: u64, Machine { host, disk, join, priority }: Machine) -> Node {
         let node_id = |id| NodeId::new(id).expect("ids start at 1");
         let founders = (1..=self.setup.founders).filter(|_| join.is_none()).map(|id| {
             let (peer_addr, client_addr) = (peer_addr(id).to_string(), client_addr(id).to_string());
@@ -161,6 +164,7 @@ impl Cluster {
         config.storage.log_segment_bytes = 1 << 20;
         (self.setup.configure)(&mut config);
         let mut operations = self.setup.operations.borrow().clone();
+        operations.priority = priority;
         operations.audit_file = self.setup.is_audited.then(|| self.files.audit_log(id));
         if let Some(tls) = &mut operations.tls {
             self.files.certify(config.node_id, tls);
@@ -175,6 +179,15 @@ impl Cluster {
     /// Changes the operational settings of the nodes that start from now on.
     pub fn operate(&self, operate: impl FnOnce(&mut OperationsConfig)) {
         operate(&mut self.setup.operations.borrow_mut());
+    }
+
+    /// Sets `node.priority` of a running node, as a reload does.
+    pub fn set_priority(&self, id: u64, priority: u8) {
+        self.machines.borrow_mut().entry(id).and_modify(|it| it.priority = priority);
+        let settings = &self.parts(id).local.settings;
+        let mut reloaded = OperationsConfig::clone(&settings.load());
+        reloaded.priority = priority;
+        settings.store(Arc::new(reloaded));
     }
 
     /// Gives a node that has stopped an empty disk.
