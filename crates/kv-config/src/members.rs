@@ -1,6 +1,10 @@
 //! [`MembersConfig`]: a node's name and URLs, and how it finds its cluster.
 
-use std::{collections::BTreeMap, fmt, str::FromStr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    str::FromStr,
+};
 
 /// The settings of a node that is identified by a name and URLs instead of an id.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -11,6 +15,8 @@ pub struct MembersConfig {
     /// The peer URLs of the nodes to contact, by name. If there are any, the node id and the initial members of
     /// [`ServerConfig`](super::server::ServerConfig) are ignored.
     pub peers: BTreeMap<String, Vec<String>>,
+    /// The names of the nodes that stay learners when they first join. A node that replaces a member takes its role instead.
+    pub standbys: BTreeSet<String>,
     /// The URLs at which peers reach this node. By default, its entry in `peers`.
     pub advertise_peer: Vec<String>,
     /// The URLs at which clients reach this node. By default, the host of its peer URL with the port that it listens on.

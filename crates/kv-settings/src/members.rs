@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kv_config::members::MembersConfig;
 use kv_replica::{MEMBERS_MAX, check_name, main_address, url_address};
 use kv_state::level::Level;
 
@@ -13,6 +14,11 @@ pub(super) fn parse_name(text: &str) -> Result<String, String> {
         check_name(text)?;
     }
     Ok(text.to_owned())
+}
+
+/// Parses a list of names, which may be empty.
+pub(super) fn parse_names(text: &str) -> Result<BTreeSet<String>, String> {
+    items(text).map(parse_name).collect()
 }
 
 /// Parses a list of URLs, which may be empty.
@@ -74,6 +80,7 @@ fn check_urls(urls: &[String]) -> Result<(), String> {
 /// Checks `node.peers` against the settings that it replaces or needs.
 pub(super) fn check(draft: &Draft, found: &mut Vec<(&'static str, String)>) {
     let (members, level) = (&draft.operations.members, draft.operations.first_level);
+    found.extend(check_standbys(members).err().map(|message| ("node.standbys", message)));
     if members.peers.is_empty() {
         if !members.advertise_peer.is_empty() {
             let message = "node.advertise-peer only goes with node.peers; use `kvctl members move` to change the address of a node with an id";
@@ -97,6 +104,16 @@ pub(super) fn check(draft: &Draft, found: &mut Vec<(&'static str, String)>) {
     }
 }
 
+fn check_standbys(MembersConfig { peers, standbys, .. }: &MembersConfig) -> Result<(), String> {
+    // With a misspelled name, the node would get a vote.
+    match standbys.iter().find(|name| !peers.contains_key(*name)) {
+        Some(_) if peers.is_empty() => Err("node.standbys only goes with node.peers; a node with an id is a standby until it is promoted".to_owned()),
+        Some(name) => Err(format!("node.standbys has `{name}`, which is not in node.peers: correct the name, or add it there")),
+        None if !peers.is_empty() && standbys.len() == peers.len() => Err("node.standbys has every node of node.peers: list the voters in node.peers too".to_owned()),
+        None => Ok(()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -106,6 +123,22 @@ mod tests {
         let text = "a=https://A.example:2380,a=http://[::1]:2380,b=unix://b:1";
         assert_eq!(show_peers(&parse_peers(text).unwrap()), text);
         assert_eq!(parse_peers("a=http://localhost:0").unwrap().len(), 1);
+    }
+
+    #[test]
+    fn standbys_are_some_of_the_peers() {
+        let check = |peers, standbys| {
+            let mut members = MembersConfig::named("a".to_owned(), parse_peers(peers)?);
+            members.standbys = parse_names(standbys)?;
+            check_standbys(&members)
+        };
+        let two = "a=http://a:1,b=http://b:1";
+        assert_eq!([check("", ""), check(two, ""), check(two, " b, ")], [Ok(()), Ok(()), Ok(())]);
+        for (peers, standbys, part) in
+            [("", "b", "only goes with"), (two, "c", "`c`"), (two, "a,b", "every node")]
+        {
+            assert!(check(peers, standbys).unwrap_err().contains(part), "{standbys}");
+        }
     }
 
     #[test]

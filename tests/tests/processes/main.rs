@@ -73,6 +73,7 @@ mod secured_scenario;
 mod service;
 mod setup;
 mod stale_names;
+mod standbys;
 mod storm;
 mod stuck_members;
 mod terminal;

@@ -126,7 +126,10 @@ impl EtcdSource for Source {
     }
 
     fn founders(&self) -> MembersConfig {
-        self.founders.clone()
+        let mut founders = self.founders.clone();
+        // They are etcd's voters, any of which may have to lead the import.
+        founders.standbys.clear();
+        founders
     }
 
     fn member_id(&self, name: &str) -> Option<u64> {

@@ -37,7 +37,7 @@ pub fn changes_for(
     application: &Application,
     is_running: impl Fn(NodeId) -> bool,
 ) -> Result<Vec<MemberChange>, String> {
-    let Application { name, peer_urls, storage_id, .. } = application;
+    let Application { name, peer_urls, storage_id, is_standby, .. } = application;
     if membership.nodes().values().any(|it| it.storage_id == Some(*storage_id)) {
         return Ok(Vec::new());
     }
@@ -46,14 +46,15 @@ pub fn changes_for(
     if let Some(id) = predecessors.iter().find(|id| is_running(**id)) {
         return Err(still_running(*id));
     }
-    // A learner that an operator has added or demoted stays one.
+    // A replacement takes the member's current role, which a switch or an operator may have changed.
     let is_to_vote = |id: &NodeId| {
         membership.is_voter(*id) || attributes(id).is_some_and(|it| it.promote_when_ready)
     };
     let new = NewMember {
         name: name.clone(),
         peer_urls: peer_urls.clone(),
-        promote_when_ready: predecessors.is_empty() || predecessors.iter().any(is_to_vote),
+        promote_when_ready: predecessors.is_empty() && !is_standby
+            || predecessors.iter().any(is_to_vote),
         storage_id: Some(*storage_id),
         learners_max: None,
     };

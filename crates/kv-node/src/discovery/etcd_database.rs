@@ -277,6 +277,7 @@ mod tests {
             membership_at: 9,
             started: Vec::new(),
             running: Vec::new(),
+            admits_standbys: true,
             is_pristine: false,
             etcd_import: Some(database.import.clone()),
             etcd_origin: EtcdOrigin { applied: database.applied, members: Vec::new() },

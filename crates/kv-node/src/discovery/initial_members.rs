@@ -1,10 +1,10 @@
 //! The initial membership and the id of a cluster that is bootstrapped from `node.peers`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kv_config::members::MembersConfig;
 use kv_replica::{Assignment, main_address};
-use raft_core::{Attributes, Membership, NodeId, NodeInfo};
+use raft_core::{Attributes, Membership, NodeId, NodeInfo, Voters};
 use xxhash_rust::xxh3::xxh3_128;
 
 /// Returns the listed nodes in the order of their ids, which is that of their URLs.
@@ -14,14 +14,17 @@ pub(super) fn in_order(config: &MembersConfig) -> Vec<(&String, &Vec<String>)> {
     founders
 }
 
-/// Returns a hash of the peer URLs and the token. As in etcd, names and the order of the list do not matter.
+/// Returns a hash of the peer URLs, their roles and the token. As in etcd, names and the order of the list do not matter.
 pub(super) fn fingerprint(config: &MembersConfig) -> u128 {
     let mut text = format!("kv cluster 2\0{}", config.token);
-    for (_name, urls) in in_order(config) {
+    for (name, urls) in in_order(config) {
         let mut urls = urls.clone();
         urls.sort();
         text.push('\0');
         text.push_str(&urls.join(","));
+        if config.standbys.contains(name) {
+            text.push_str(" standby");
+        }
     }
     xxh3_128(text.as_bytes())
 }
@@ -35,6 +38,7 @@ pub(super) fn assignment(
     storage_ids: &BTreeMap<String, u128>,
 ) -> Result<Assignment, String> {
     let (mut nodes, mut attributes, mut own) = (BTreeMap::new(), Vec::new(), None);
+    let (mut voters, mut learners) = (BTreeSet::new(), BTreeSet::new());
     for (id, (name, urls)) in (1..).filter_map(NodeId::new).zip(in_order(config)) {
         let (peer_addr, storage_id) = (main_address(urls)?, storage_ids.get(name).copied());
         nodes.insert(id, NodeInfo { peer_addr, client_addr: String::new(), storage_id });
@@ -42,10 +46,20 @@ pub(super) fn assignment(
             id,
             Attributes { name: name.clone(), peer_urls: urls.clone(), ..Attributes::default() },
         ));
+        let role = if config.standbys.contains(name) { &mut learners } else { &mut voters };
+        role.insert(id);
         own = own.or((*name == config.name).then_some(id));
     }
     let node_id = own.ok_or_else(|| not_listed(config))?;
-    let founders = Membership::of_voters(nodes).map_err(|error| error.to_string())?;
+    let highest_id = nodes.keys().copied().fold(node_id, NodeId::max);
+    let founders = Membership::from_parts(
+        Voters::Uniform(voters),
+        learners,
+        BTreeSet::new(),
+        nodes,
+        highest_id,
+    )
+    .map_err(|error| error.to_string())?;
     let parts = std::iter::once(fingerprint(config)).chain(storage_ids.values().copied());
     let cluster_id = xxh3_128(&parts.flat_map(u128::to_le_bytes).collect::<Vec<u8>>());
     Ok(Assignment { cluster_id, node_id, founders: Some(founders.with_attributes(attributes)) })

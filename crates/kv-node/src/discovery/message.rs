@@ -54,6 +54,9 @@ pub struct Application {
     pub(crate) name: String,
     pub(crate) peer_urls: Vec<String>,
     pub(crate) storage_id: u128,
+    /// Whether it is to stay a learner, unless it replaces a voter.
+    #[serde(default)]
+    pub(crate) is_standby: bool,
 }
 
 /// The response to a [`Query`].
@@ -103,6 +106,9 @@ pub struct View {
     /// Whether the member has no data, and has never taken part in an election.
     #[serde(default)]
     pub is_pristine: bool,
+    /// Whether the member knows standbys. Before release 0.7.0, a leader would promote one.
+    #[serde(default)]
+    pub admits_standbys: bool,
     /// The etcd database that the member started with.
     #[serde(default)]
     pub etcd_import: Option<EtcdImport>,

@@ -104,6 +104,7 @@ impl World {
                     membership_at,
                     started: Vec::new(),
                     running: Vec::new(),
+                    admits_standbys: true,
                     is_pristine: false,
                     etcd_import: None,
                     etcd_origin: Default::default(),

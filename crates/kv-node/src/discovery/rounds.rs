@@ -136,8 +136,10 @@ impl Discovery {
         self.is_round_void |= query.is_confirmation;
         let fingerprint = initial_members::fingerprint(&self.config);
         let differs = query.fingerprint != fingerprint;
-        let differs =
-            differs.then(|| "it has a different `node.peers` or `node.cluster-token`".to_owned());
+        let differs = differs.then(|| {
+            "it has a different `node.peers` or `node.cluster-token`, or other `node.standbys`"
+                .to_owned()
+        });
         let (name, objection) = (self.config.name.clone(), differs.or_else(|| self.objection(now)));
         (!self.is_assigned).then_some(Reply::Vacant {
             name,
@@ -340,7 +342,14 @@ impl Discovery {
             name: self.config.name.clone(),
             peer_urls: self.config.peer_urls().to_vec(),
             storage_id: self.storage_id,
+            is_standby: self.config.standbys.contains(&self.config.name),
         };
+        if application.is_standby && !view.admits_standbys {
+            return Step::Wait(format!(
+                "waiting to join as a standby: the leader at {} would make this node a voter, so upgrade it to release 0.7.0",
+                leader.url
+            ));
+        }
         let is_dialled = self.contact(now).is_some();
         let checked = predecessors(&view.membership, &application)
             .and_then(|ids| self.succession.check(now, &ids, &view.running, is_dialled));

@@ -90,6 +90,7 @@ impl PeerPort {
             membership_at: at.0,
             started: membership.nodes().keys().copied().filter(has_run).collect(),
             running: membership.nodes().keys().copied().filter(|id| self.is_running(*id)).collect(),
+            admits_standbys: true,
             is_pristine: term == Term(0) && self.local.settings.load().etcd_import.is_none(),
             etcd_import: self.local.client_gate.import(),
             etcd_origin: self.local.etcd_origin.clone(),

@@ -361,6 +361,7 @@ impl Fleet {
                 membership_at: committed_at.0,
                 started: committed.nodes().keys().copied().collect(),
                 running: committed.nodes().keys().copied().filter(|id| is_running(*id)).collect(),
+                admits_standbys: true,
                 is_pristine: status.term == Term(0),
                 etcd_import: None,
                 etcd_origin: Default::default(),

@@ -1,0 +1,61 @@
+//! Named nodes that join without a vote.
+
+use raft_core::NodeId;
+use tests::{
+    cluster::{Cluster, N1, N2, N3, N4},
+    programs,
+    releases::V0_6_0,
+};
+
+use crate::named_members::{assert_has_data, named};
+
+/// Waits until `id` has caught up, and returns whether it neither votes nor is about to.
+fn is_standby(cluster: &Cluster, id: NodeId) -> bool {
+    assert_has_data(cluster, id);
+    let list = cluster.etcd_member(id, "list", r#"{"linearizable":true}"#);
+    let mut members = list["members"].as_array().unwrap().iter();
+    members.find(|it| it["name"] == Cluster::name(id)).unwrap()["isLearner"] == true
+}
+
+/// With `etcd.strict`, the list of members shows a pending promotion.
+fn list_standby(cluster: &mut Cluster, id: NodeId) {
+    cluster.set_extra_arguments(&["--etcd-strict", "--standbys", &Cluster::name(id)]);
+}
+
+#[tokio::test]
+async fn founders_keep_their_current_roles_when_their_disks_are_replaced() {
+    let mut cluster = named(4).await;
+    // It is the one that bootstraps.
+    list_standby(&mut cluster, N1);
+    [N1, N2, N3, N4].into_iter().for_each(|id| cluster.start(id));
+    cluster.wait_for_success(N1, "put k v");
+    assert_eq!([N1, N2, N3, N4].map(|id| is_standby(&cluster, id)), [true, false, false, false]);
+    let replace = |cluster: &mut Cluster, id| {
+        cluster.wipe(id);
+        cluster.start(id);
+        is_standby(cluster, id)
+    };
+    assert!(replace(&mut cluster, N1));
+
+    cluster.wait_for_success(N2, &format!("members promote {}", Cluster::name(N1)));
+    cluster.wait_for_success(N2, &format!("members demote {}", Cluster::name(N4)));
+    assert!(replace(&mut cluster, N4));
+    assert!(!replace(&mut cluster, N1));
+}
+
+#[tokio::test]
+#[ignore = "needs release 0.6.0"]
+async fn standby_joins_once_the_leader_is_upgraded_from_0_6_0() {
+    let (mut cluster, current) = (named(1).await, programs!());
+    cluster.set_programs(&V0_6_0.programs(&current));
+    cluster.start(N1);
+    cluster.wait_for_success(N1, "put k v");
+    cluster.set_programs(&current);
+    cluster.set_listed(2);
+    list_standby(&mut cluster, N2);
+    cluster.start(N2);
+    cluster.wait_for_log(N2, "would make this node a voter");
+    cluster.stop(N1);
+    cluster.start(N1);
+    assert!(is_standby(&cluster, N2));
+}
