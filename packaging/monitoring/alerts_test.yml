@@ -84,3 +84,23 @@ tests:
       - expr: count by (prefix) (ALERTS{alertname="KvLimitNearlyReached",alertstate="firing"})
         eval_time: 8m
         exp_samples: [{ labels: '{prefix="full/"}', value: 1 }]
+  - name: only the standby that is cut off raises an alert, with its lag
+    interval: 1m
+    input_series:
+      - { series: 'kv_raft_role{job="kv",instance="a",role="learner"}', values: "0x10" }
+      - { series: 'kv_revision{job="kv",instance="a"}', values: "100+10x10" }
+      - { series: 'kv_data_age_seconds{job="kv",instance="a"}', values: "0.2x10" }
+      - { series: 'kv_raft_role{job="kv",instance="b",role="learner"}', values: "1x10" }
+      - { series: 'kv_revision{job="kv",instance="b"}', values: "95+10x10" }
+      - { series: 'kv_data_age_seconds{job="kv",instance="b"}', values: "0.3x10" }
+      - { series: 'kv_raft_role{job="kv",instance="c",role="learner"}', values: "1x10" }
+      - { series: 'kv_revision{job="kv",instance="c"}', values: "100x10" }
+      - { series: 'kv_data_age_seconds{job="kv",instance="c"}', values: "0+60x10" }
+    alert_rule_test:
+      - alertname: KvStandbyBehind
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { job: kv, instance: c, severity: warning }
+            exp_annotations:
+              summary: "the standby c is 5m 0s and 50 revisions behind"
+              action: "check the link between the sites; kvctl status shows the other standbys"

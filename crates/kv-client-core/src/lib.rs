@@ -159,7 +159,7 @@ pub use kv_net::{Connector, Io, TcpConnector};
 pub mod internals {
     pub use crate::{
         admin::{
-            clocks::{VoterClocks, node_summary},
+            clocks::{VoterClocks, node_summary, own_summary},
             cluster::from_statuses,
             health::Contact,
             upgrade::first_release,

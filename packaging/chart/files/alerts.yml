@@ -36,6 +36,21 @@ groups:
         annotations:
           summary: "node {{ $labels.peer }} is {{ $value | printf \"%.0f\" }} entries behind"
           action: "compare its disk and network with those of the others"
+      - record: kv:standby_lag_revisions
+        # The nodes are scraped at different times, so this includes up to one scrape interval of writes.
+        expr: >
+          max by (job) (kv_revision) - on (job) group_right () kv_revision
+          and on (job, instance) kv_raft_role{role="learner"} == 1
+      - alert: KvStandbyBehind
+        expr: kv_data_age_seconds > 30 and on (job, instance) kv_raft_role{role="learner"} == 1
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: >-
+            the standby {{ $labels.instance }} is {{ $value | humanizeDuration }}
+            {{- range printf "kv:standby_lag_revisions{job=%q,instance=%q}" $labels.job $labels.instance | query }}
+            and {{ .Value | printf "%.0f" }} revisions{{ end }} behind
+          action: "check the link between the sites; kvctl status shows the other standbys"
       - alert: KvDataDamaged
         expr: kv_store_damaged_tables > 0
         for: 10m

@@ -1,13 +1,18 @@
 //! Named nodes that join without a vote.
 
 use raft_core::NodeId;
+use serde_json::Value;
 use tests::{
     cluster::{Cluster, N1, N2, N3, N4},
+    process::wait_for,
     programs,
     releases::V0_6_0,
 };
 
-use crate::named_members::{assert_has_data, named};
+use crate::{
+    monitoring::fetch,
+    named_members::{assert_has_data, named},
+};
 
 /// Waits until `id` has caught up, and returns whether it neither votes nor is about to.
 fn is_standby(cluster: &Cluster, id: NodeId) -> bool {
@@ -58,4 +63,26 @@ async fn standby_joins_once_the_leader_is_upgraded_from_0_6_0() {
     cluster.stop(N1);
     cluster.start(N1);
     assert!(is_standby(&cluster, N2));
+}
+
+#[tokio::test]
+async fn standby_reports_its_lag_also_without_the_voters() {
+    let mut cluster = named(1).await;
+    cluster.start(N1);
+    cluster.wait_for_success(N1, "put k v");
+    cluster.set_listed(2);
+    list_standby(&mut cluster, N2);
+    cluster.start(N2);
+    assert!(is_standby(&cluster, N2));
+    let lag = |cluster: &Cluster| {
+        let status = cluster.kvctl_at(N2, "status -o json").stdout;
+        let node = &serde_json::from_slice::<Value>(&status).unwrap()["nodes"][1];
+        (node["lag_revisions"].as_u64(), node["lag_ms"].as_u64())
+    };
+    wait_for("a small lag", || matches!(lag(&cluster), (Some(0), Some(..1_000))).then_some(()));
+    cluster.kill(N1);
+    wait_for("a growing lag", || matches!(lag(&cluster), (None, Some(2_000..))).then_some(()));
+    let metrics = fetch(&cluster.endpoint(N2), "/metrics").await.unwrap();
+    let age = metrics.lines().find_map(|line| line.strip_prefix("kv_data_age_seconds "));
+    assert!(age.unwrap().parse::<f64>().unwrap() >= 2.0, "{age:?}");
 }

@@ -29,6 +29,7 @@ mod restart;
 mod setup;
 mod shrink;
 mod snapshot;
+mod standbys;
 mod status;
 mod tls;
 mod top;

@@ -9,6 +9,7 @@ use kv_types::{
     health::{Health, STUCK},
 };
 
+use super::standbys::Lags;
 use super::status::{connected_peers, role, storage};
 use super::upgrade::{levels, release};
 use crate::failure::Failure;
@@ -25,6 +26,7 @@ const NODES: [&str; 5] = ["node", "address", "role", "behind", "problem"];
 pub(super) fn print(
     output: &mut Output,
     status: &ClusterStatus,
+    lags: &Lags,
     verbose: bool,
 ) -> Result<(), Failure> {
     match status.leader {
@@ -44,6 +46,11 @@ pub(super) fn print(
     output.fact("voters", emphasis, &quorum(status))?;
     if let Some((emphasis, text)) = agreement(status) {
         output.fact("data", emphasis, &text)?;
+    }
+    for node in &status.nodes {
+        if let Some(lag) = node.id.and_then(|id| lags.get(&id)) {
+            output.fact("standby", Emphasis::None, &format!("node {} {lag}", id(node)))?;
+        }
     }
     if let Some(impairment) = impairment(status) {
         output.fact("problem", Emphasis::Alarm, impairment)?;

@@ -12,6 +12,7 @@ use kv_types::{
 };
 
 use super::restart::restart;
+use super::standbys::{Lags, lags};
 use super::{builder, overview, upgrade};
 use crate::args::{Format, Global, Status};
 use crate::failure::Failure;
@@ -40,9 +41,11 @@ pub(crate) async fn status(global: &Global, args: Status) -> Result<(), Failure>
     };
     drop(progress);
     match output.format() {
-        Format::Json => output.line(&document(&status).to_line())?,
+        Format::Json => output.line(&document(&status, &lags(&kv, &status).await).to_line())?,
         Format::Plain | Format::Raw => print_plain(&mut output, &status)?,
-        Format::Table => overview::print(&mut output, &status, args.verbose)?,
+        Format::Table => {
+            overview::print(&mut output, &status, &lags(&kv, &status).await, args.verbose)?
+        }
     }
     output.flush()?;
     // The table and the JSON document already include this.
@@ -92,7 +95,7 @@ pub(super) async fn await_catch_up(
     status
 }
 
-fn document(status: &ClusterStatus) -> Object {
+fn document(status: &ClusterStatus, lags: &Lags) -> Object {
     let leader_for_ms = status.leader_for.and_then(|time| u64::try_from(time.as_millis()).ok());
     Object::new()
         .with("leader", status.leader)
@@ -106,10 +109,13 @@ fn document(status: &ClusterStatus) -> Object {
         .with("level", status.level)
         .with("level_possible", status.level_possible)
         .with_list("level_blocked", upgrade::blockers(status))
-        .with_list("nodes", status.nodes.iter().map(|node| node_document(status, node)).collect())
+        .with_list(
+            "nodes",
+            status.nodes.iter().map(|node| node_document(status, node, lags)).collect(),
+        )
 }
 
-fn node_document(status: &ClusterStatus, report: &NodeReport) -> Object {
+fn node_document(status: &ClusterStatus, report: &NodeReport, lags: &Lags) -> Object {
     let object =
         Object::new().with("id", report.id).with("client_addr", report.client_addr.as_str());
     let object = report.name.iter().fold(object, |object, name| object.with("name", name.as_str()));
@@ -129,7 +135,7 @@ fn node_document(status: &ClusterStatus, report: &NodeReport) -> Object {
             Object::new().with("id", peer.id).with("state", state).with("changes", peer.changes)
         })
         .collect();
-    object
+    let object = object
         .with("peer_addr", report.peer_addr.clone())
         .with("reachable", true)
         .with("voter", node.voter)
@@ -149,7 +155,11 @@ fn node_document(status: &ClusterStatus, report: &NodeReport) -> Object {
         .with("connection_changes", node.connection_changes)
         .with("forwarded", node.forwarded)
         .with_list("peers", peers)
-        .with("healthy", status.is_node_healthy(report))
+        .with("healthy", status.is_node_healthy(report));
+    match lags.get(&node.id) {
+        Some(lag) => object.with("lag_revisions", lag.revisions).with("lag_ms", lag.millis),
+        None => object,
+    }
 }
 
 const HEADER: [&str; 12] = [

@@ -2,11 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use kv_types::{AdminRequest, AdminResponse, Inspection, revision_clock::SKEW_MAX_MS};
-use tokio::time::Instant;
+use kv_types::{
+    AdminRequest, AdminResponse, Inspection, Request, Response, Since as _,
+    revision_clock::SKEW_MAX_MS,
+};
+use tokio::time::{Instant, timeout_at};
 
 use super::cluster::{Cluster, STATUS_TIMEOUT};
-use super::survey::Survey;
+use super::survey::{Survey, ask};
 use crate::error::{Effect, Error, ErrorKind, Result};
 
 /// The feature level of the first release that reports its cluster time.
@@ -106,6 +109,21 @@ pub async fn node_summary(cluster: &Cluster, node: u64) -> Result<Option<String>
     let response = cluster.administer(AdminRequest::Inspect { node }).await?;
     let AdminResponse::Inspected(Inspection::Report(report)) = response else { return Ok(None) };
     Ok(Some(report.into_inner().node_json))
+}
+
+/// Like [`node_summary`], but asks the member itself first, since it may be cut off from the others.
+pub async fn own_summary(cluster: &Cluster, node: u64) -> Option<String> {
+    let (client, request) = (cluster.client(), Request::Admin(AdminRequest::Inspect { node }));
+    let (endpoints, deadline) = (client.directory().endpoints(), Instant::now() + STATUS_TIMEOUT);
+    if let Some(endpoint) = endpoints
+        .iter()
+        .find(|it| it.node() == Some(node) && !it.link().is_older_than(request.since()))
+        && let Some(Ok(Response::Admin(AdminResponse::Inspected(Inspection::Report(report))))) =
+            ask(client.background(), endpoint, request, deadline).await
+    {
+        return Some(report.into_inner().node_json);
+    }
+    timeout_at(deadline, node_summary(cluster, node)).await.ok()?.ok()?
 }
 
 #[cfg(test)]

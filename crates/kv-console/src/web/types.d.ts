@@ -158,6 +158,9 @@ declare namespace Api {
     release: string;
     role: string;
     leads_for_s: number;
+    priority: number;
+    revision: number;
+    data_age_ms: number | null;
     last_index: number;
     applied_index: number;
     alarms: Alarm[];

@@ -2,7 +2,7 @@
 //!
 //! Collection reads the disk and visits every table, so it runs on a blocking thread.
 
-use std::{fs, sync::Arc};
+use std::{fs, sync::Arc, time::Duration};
 
 use kv_replica::LOG_DIR;
 use kv_state::level::RELEASE;
@@ -288,6 +288,12 @@ impl Exposition {
         );
 
         families.gauge("kv_revision", "Revision of the data.", status.applied.revision);
+        let uptime = Duration::from_micros(self.monitor.local.clock.now().0);
+        families.gauge(
+            "kv_data_age_seconds",
+            "Time since the data was last known to be current, or else since the start.",
+            self.monitor.consensus.data_age.get().unwrap_or(uptime).as_secs_f64(),
+        );
         families.gauge(
             "kv_oldest_revision",
             "Oldest revision that can be read.",

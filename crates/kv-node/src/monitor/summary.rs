@@ -31,6 +31,8 @@ pub struct NodeSummary {
     pub is_contender: bool,
     /// The applied revision.
     pub revision: u64,
+    /// An upper bound on the age of its data in milliseconds, unless no leader has confirmed that data since the start.
+    pub data_age_ms: Option<u64>,
     /// The index of the last log entry.
     pub last_index: u64,
     /// The index of the last applied entry.
@@ -100,6 +102,11 @@ impl NodeSummary {
             priority: monitor.local.settings.load().priority,
             is_contender: monitor.is_contender.load(Ordering::Relaxed),
             revision: status.revision,
+            data_age_ms: monitor
+                .consensus
+                .data_age
+                .get()
+                .and_then(|age| age.as_millis().try_into().ok()),
             last_index: status.last_index,
             applied_index: status.applied_index,
             cluster_time_ms: Some(monitor.state.applied().cluster_time_ms),
